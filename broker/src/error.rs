@@ -9,6 +9,9 @@ use quire_storage::{AppendErrorKind, ReadError};
 
 use crate::metadata_log::ProposeError;
 
+/// The result of a request.
+pub(crate) type Result<T, E = RequestError> = std::result::Result<T, E>;
+
 /// A failed request, as the client will see it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{code}: {message}")]

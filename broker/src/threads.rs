@@ -37,11 +37,8 @@ pub(crate) fn spawn_task(
 }
 
 fn abort_on_panic(name: &str, panic: &(dyn Any + Send)) -> ! {
-    tracing::error!(
-        name,
-        what = panic_message(panic),
-        "the broker panicked and ends at once: this is a defect"
-    );
+    let what = panic_message(panic);
+    tracing::error!(name, what, "the broker panicked and ends at once: this is a defect");
     std::process::abort();
 }
 

@@ -147,12 +147,8 @@ fn check_large_requests() {
             let mut input = vec![request];
             prost::encoding::encode_varint(2 * count as u64, &mut input);
             input.extend([element, 0].repeat(count));
-            run_within_budget(
-                &format!("field {request:#x} with {count} elements"),
-                fuzz_requests,
-                PROPORTIONAL_BUDGET,
-                &input,
-            );
+            let what = format!("field {request:#x} with {count} elements");
+            run_within_budget(&what, fuzz_requests, PROPORTIONAL_BUDGET, &input);
             assert_eq!(decode_request(&input).is_ok(), count < limits::RPC_REQUEST_ITEMS_MAX);
         }
     }
@@ -175,12 +171,8 @@ fn check_long_lists() {
             let each = [*last as u8 * 8, 1].repeat(count);
             for (list, is_packed) in [(packed, true), (each, false)] {
                 let input = outer.iter().rev().fold(list, |body, number| fields(*number, &body));
-                run_within_budget(
-                    &format!("{count} numbers at {path:?}"),
-                    fuzz_requests,
-                    PROPORTIONAL_BUDGET,
-                    &input,
-                );
+                let what = format!("{count} numbers at {path:?}");
+                run_within_budget(&what, fuzz_requests, PROPORTIONAL_BUDGET, &input);
                 // Unpacked numbers directly in the body count as ordinary fields.
                 let fits = count <= max && (is_packed || path.len() > 2);
                 assert_eq!(decode_request(&input).is_ok(), fits, "{count} numbers at {path:?}, {is_packed}");

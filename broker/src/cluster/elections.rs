@@ -205,14 +205,8 @@ pub(super) async fn run_unclean_elections(cluster: ClusterView) {
         let (image, now) = (images.borrow_and_update().clone(), Instant::now());
         let wait = |id| {
             let replicas = image.partition(id).into_iter().flat_map(|partition| &partition.replicas);
-            (
-                id,
-                ElectionWait::next(
-                    pending.get(&id),
-                    replicas.filter(|id| image.is_active(**id)).count(),
-                    now,
-                ),
-            )
+            let active = replicas.filter(|id| image.is_active(**id)).count();
+            (id, ElectionWait::next(pending.get(&id), active, now))
         };
         pending = election::partitions_to_elect(&image).into_iter().map(wait).collect();
         if pending.is_empty() && images.changed().await.is_err() {

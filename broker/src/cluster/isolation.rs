@@ -85,10 +85,8 @@ async fn poll_peers(view: &ClusterView) {
 
 /// Returns for how long a broker counts as having no controller; `None` if it does not respond.
 async fn probe_peer(view: &ClusterView, broker: BrokerId) -> Option<Duration> {
-    match tokio::join!(
-        status::query_peer_status(view, broker),
-        view.peers.is_port_closed(broker, PROBE_INTERVAL)
-    ) {
+    let status = status::query_peer_status(view, broker);
+    match tokio::join!(status, view.peers.is_port_closed(broker, PROBE_INTERVAL)) {
         (PeerStatus::Reported(status), _) if !status.has_controller => Some(RESPONSE_VALID_FOR),
         (PeerStatus::Reported(_) | PeerStatus::Older, _) => Some(Duration::ZERO),
         (PeerStatus::Silent, is_closed) => is_closed.then_some(CLOSED_PORT_VALID_FOR),

@@ -133,11 +133,8 @@ fn reject_unknown(tree: &DeTable<'_>, known: &Table, text: &str, origin: &str) -
                     let (name, nearest) = (format!("{name}.{option}"), Some(format!("{name}.{instead}")));
                     return Err(ConfigError::Unknown { place, name, nearest });
                 }
-                return Err(unknown_key_error(
-                    place,
-                    format!("{name}.{option}"),
-                    &qualified_names(name, options),
-                ));
+                let known = qualified_names(name, options);
+                return Err(unknown_key_error(place, format!("{name}.{option}"), &known));
             }
         }
     }

@@ -23,7 +23,7 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use crate::clock::SystemClock;
-use crate::error::RequestError;
+use crate::error::{RequestError, Result};
 use crate::metadata_log::Metadata;
 use crate::shard::Partitions;
 use crate::shutdown::Stopping;
@@ -65,18 +65,13 @@ impl Coordinators {
     /// Returns the location of the group's coordinator according to this broker's metadata. Fails if the
     /// partition has no leader, or the metadata lacks the internal topic. The first lookup of a coordinator
     /// creates the topic, so other brokers may have it already.
-    pub(crate) fn locate(&self, group: &str) -> Result<CoordinatorLocation, RequestError> {
+    pub(crate) fn locate(&self, group: &str) -> Result<CoordinatorLocation> {
         self.groups.locate(group)
     }
 
     /// Sends a request to the group's coordinator on this broker. Fails if another broker coordinates the
     /// group, or the coordinator rejects the request.
-    pub(crate) async fn send(
-        &self,
-        principal: &str,
-        group: &str,
-        request: Request,
-    ) -> Result<Response, RequestError> {
+    pub(crate) async fn send(&self, principal: &str, group: &str, request: Request) -> Result<Response> {
         let location = self.locate(group)?;
         // Followers have a coordinator too, but it is not active.
         if location.leader != self.groups.broker {

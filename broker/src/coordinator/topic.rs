@@ -6,7 +6,7 @@ use quire_engine::controller::image::Topic;
 use quire_engine::controller::{CreateTopic, Request, Response};
 use quire_protocol::{ErrorCode, OFFSETS_TOPIC, PartitionIndex, limits};
 
-use crate::error::RequestError;
+use crate::error::{RequestError, Result};
 use crate::metadata_log::{Metadata, ProposeError};
 
 /// Each failover reads the whole log. If only the dirty ratio triggered compaction, an old log would keep
@@ -30,9 +30,7 @@ pub fn offsets_topic_config() -> BTreeMap<String, String> {
 }
 
 /// Returns the topic, and creates it if it does not exist. Fails if it cannot be created at the moment.
-pub(crate) async fn ensure_offsets_topic(
-    metadata: &dyn Metadata,
-) -> Result<std::sync::Arc<Topic>, RequestError> {
+pub(crate) async fn ensure_offsets_topic(metadata: &dyn Metadata) -> Result<std::sync::Arc<Topic>> {
     if let Some(topic) = metadata.image().topic_named(OFFSETS_TOPIC) {
         return Ok(topic.clone());
     }

@@ -13,7 +13,7 @@ use quire_protocol::{ErrorCode, TopicPartition, is_internal_topic};
 use tokio::sync::watch;
 
 use super::caller::Caller;
-use crate::error::RequestError;
+use crate::error::{RequestError, Result};
 
 /// The permission of an open stream. It is checked again whenever permissions change.
 pub(crate) struct StreamPermission<'a> {
@@ -28,14 +28,14 @@ impl<'a> StreamPermission<'a> {
         caller: &'a Caller,
         operation: Operation,
         partition: TopicPartition,
-    ) -> Result<StreamPermission<'a>, RequestError> {
+    ) -> Result<StreamPermission<'a>> {
         let changes = caller.permission_changes();
         check_partition(caller, operation, partition)?;
         Ok(StreamPermission { caller, operation, partition, changes })
     }
 
     /// Fails if the permission was revoked. Costs one atomic load while nothing has changed.
-    pub(crate) fn check(&mut self) -> Result<(), RequestError> {
+    pub(crate) fn check(&mut self) -> Result<()> {
         if self.changes.has_changed().unwrap_or(false) {
             *self = StreamPermission::acquire(self.caller, self.operation, self.partition)?;
         }
@@ -55,11 +55,11 @@ impl<'a> StreamPermission<'a> {
 }
 
 /// Fails unless the caller may perform the operation on the topic or group. An empty name means the cluster.
-pub(super) fn authorize(caller: &Caller, operation: Operation, topic: &str) -> Result<(), RequestError> {
+pub(super) fn authorize(caller: &Caller, operation: Operation, topic: &str) -> Result<()> {
     check_topic(&caller.image(), &caller.principal, operation, topic)
 }
 
-fn check_topic(image: &Image, principal: &str, operation: Operation, name: &str) -> Result<(), RequestError> {
+fn check_topic(image: &Image, principal: &str, operation: Operation, name: &str) -> Result<()> {
     if is_allowed(image, principal, operation, name) {
         return Ok(());
     }
@@ -87,7 +87,7 @@ fn required_permission(operation: Operation, name: &str) -> Operation {
 }
 
 /// Fails unless the caller may join the group. `what` is the verb for the error message, such as "look at".
-pub(super) fn check_group(caller: &Caller, what: &str, group: &str) -> Result<(), RequestError> {
+pub(super) fn check_group(caller: &Caller, what: &str, group: &str) -> Result<()> {
     authorize(caller, Operation::Join, group).map_err(|_| {
         denied_error(&caller.principal, &format!("{what} group {group:?}"), Operation::Join, group)
     })
@@ -99,11 +99,7 @@ pub(super) fn may_join(image: &Image, principal: &str, group: &str) -> bool {
 }
 
 /// Authorizes an operation on a partition's topic. An unknown topic id passes here and is rejected later.
-pub(super) fn check_partition(
-    caller: &Caller,
-    operation: Operation,
-    id: TopicPartition,
-) -> Result<(), RequestError> {
+pub(super) fn check_partition(caller: &Caller, operation: Operation, id: TopicPartition) -> Result<()> {
     let image = caller.image();
     match image.topic(id.topic) {
         Some(topic) if operation == Operation::Produce && is_internal_topic(&topic.name) => {

@@ -15,7 +15,7 @@ use quire_protocol::{LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartitio
 
 use super::access;
 use super::caller::Caller;
-use crate::error::RequestError;
+use crate::error::Result;
 use crate::shard::PartitionHandle;
 
 /// The operation that a handle is authorized for.
@@ -96,10 +96,7 @@ impl<'a, P: AuthorizedOperation> AuthorizedTopic<'a, P> {
         self.id
     }
 
-    pub(crate) fn led_partition(
-        self,
-        partition: PartitionIndex,
-    ) -> Result<AuthorizedPartition<'a, P>, RequestError> {
+    pub(crate) fn led_partition(self, partition: PartitionIndex) -> Result<AuthorizedPartition<'a, P>> {
         let handle =
             self.caller.context.partitions.leader_replica(TopicPartition { topic: self.id, partition })?;
         Ok(AuthorizedPartition::new(self.caller, handle))
@@ -108,10 +105,7 @@ impl<'a, P: AuthorizedOperation> AuthorizedTopic<'a, P> {
 
 impl<'a> AuthorizedTopic<'a, ToConsume> {
     /// Returns a partition that this broker leads or follows.
-    pub(crate) fn local_replica(
-        self,
-        partition: PartitionIndex,
-    ) -> Result<ReadablePartition<'a>, RequestError> {
+    pub(crate) fn local_replica(self, partition: PartitionIndex) -> Result<ReadablePartition<'a>> {
         let id = TopicPartition { topic: self.id, partition };
         Ok(AuthorizedPartition::new(self.caller, self.caller.context.partitions.find_replica(id)?))
     }

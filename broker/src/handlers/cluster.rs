@@ -11,12 +11,12 @@ use super::access;
 use super::caller::Caller;
 use super::context::Context;
 use crate::cluster::announcing;
-use crate::error::{RequestError, unexpected_response};
+use crate::error::{RequestError, Result, unexpected_response};
 use crate::metadata_log::ProposeError;
 use crate::threads::blocking;
 
 /// Moves leaderships away from a broker. Returns how many partitions it still leads.
-pub(crate) async fn drain(caller: &Caller, broker: BrokerId) -> Result<u32, RequestError> {
+pub(crate) async fn drain(caller: &Caller, broker: BrokerId) -> Result<u32> {
     access::authorize(caller, Operation::Administer, "")?;
     let metadata = &caller.context.metadata;
     let epoch = metadata.image().broker(broker).ok_or(Refusal::UnknownBroker { broker })?.epoch;
@@ -30,7 +30,7 @@ pub(crate) async fn drain(caller: &Caller, broker: BrokerId) -> Result<u32, Requ
 }
 
 /// Lets a drained broker lead again. A fenced one stays fenced, because only its heartbeats show it is alive.
-pub(crate) async fn undrain(caller: &Caller, broker: BrokerId) -> Result<(), RequestError> {
+pub(crate) async fn undrain(caller: &Caller, broker: BrokerId) -> Result<()> {
     access::authorize(caller, Operation::Administer, "")?;
     let metadata = &caller.context.metadata;
     let image = metadata.image();
@@ -43,7 +43,7 @@ pub(crate) async fn undrain(caller: &Caller, broker: BrokerId) -> Result<(), Req
 }
 
 /// Removes a broker from the cluster. Fails if it still holds replicas.
-pub(crate) async fn remove_broker(caller: &Caller, broker: BrokerId) -> Result<(), RequestError> {
+pub(crate) async fn remove_broker(caller: &Caller, broker: BrokerId) -> Result<()> {
     access::authorize(caller, Operation::Administer, "")?;
     if broker == caller.context.identity.broker {
         let message = format!("broker {broker} answers this request; ask another one to remove it");
@@ -65,10 +65,7 @@ pub(crate) async fn remove_broker(caller: &Caller, broker: BrokerId) -> Result<(
 
 /// Plans a rebalance that empties the brokers in `without`; changes nothing. Fails if the other brokers
 /// cannot take their replicas.
-pub(crate) async fn plan_rebalance(
-    caller: &Caller,
-    without: BTreeSet<BrokerId>,
-) -> Result<rebalance::Plan, RequestError> {
+pub(crate) async fn plan_rebalance(caller: &Caller, without: BTreeSet<BrokerId>) -> Result<rebalance::Plan> {
     access::authorize(caller, Operation::Administer, "")?;
     let image = caller.image();
     if let Some(unknown) = without.iter().find(|id| image.broker(**id).is_none()) {
@@ -104,7 +101,7 @@ pub(crate) async fn reassign(
     topic: &str,
     partition: PartitionIndex,
     replicas: Option<Vec<BrokerId>>,
-) -> Result<Arc<Partition>, RequestError> {
+) -> Result<Arc<Partition>> {
     access::authorize(caller, Operation::Administer, "")?;
     if replicas.as_ref().is_some_and(|replicas| replicas.len() > limits::REPLICAS_MAX) {
         let message = format!("a partition has at most {} replicas", limits::REPLICAS_MAX);
@@ -131,7 +128,7 @@ pub(crate) async fn advertise_kafka(context: Arc<Context>, addresses: Vec<KafkaA
     announcing::keep_announced(&*context.metadata, broker, |own| own.kafka == addresses, request).await;
 }
 
-pub(super) fn find_topic(caller: &Caller, name: &str) -> Result<Arc<Topic>, RequestError> {
+pub(super) fn find_topic(caller: &Caller, name: &str) -> Result<Arc<Topic>> {
     let image = caller.image();
     let unknown = || Refusal::UnknownTopic {
         name: name.chars().take(limits::TOPIC_NAME_BYTES_MAX).collect(),

@@ -20,7 +20,7 @@ use quire_protocol::{ErrorCode, OFFSETS_TOPIC, PartitionIndex, TopicId, TopicPar
 use super::access;
 use super::caller::Caller;
 use crate::coordinator::{CoordinatorLocation, MemberTimeout, OffsetRewind, topic};
-use crate::error::RequestError;
+use crate::error::{RequestError, Result};
 
 /// A group that the caller may join.
 pub(crate) struct AuthorizedGroup<'a> {
@@ -30,17 +30,17 @@ pub(crate) struct AuthorizedGroup<'a> {
 
 impl<'a> AuthorizedGroup<'a> {
     /// `action` is the verb for the error message, such as "delete".
-    pub(crate) fn authorize(caller: &'a Caller, action: &str, name: &'a str) -> Result<Self, RequestError> {
+    pub(crate) fn authorize(caller: &'a Caller, action: &str, name: &'a str) -> Result<Self> {
         access::check_group(caller, action, name).map(|()| AuthorizedGroup { caller, name })
     }
 
     /// As [`AuthorizedGroup::authorize`], after checking the length of the name.
-    fn open(caller: &'a Caller, action: &str, name: &'a str) -> Result<Self, RequestError> {
+    fn open(caller: &'a Caller, action: &str, name: &'a str) -> Result<Self> {
         check_group_name(name)?;
         AuthorizedGroup::authorize(caller, action, name)
     }
 
-    async fn send(&self, request: Request) -> Result<Response, RequestError> {
+    async fn send(&self, request: Request) -> Result<Response> {
         self.caller.context.coordinators.send(&self.caller.principal, self.name, request).await
     }
 
@@ -64,7 +64,7 @@ impl<'a> AuthorizedGroup<'a> {
         (coordinators.recent_departures(self.name), coordinators.recent_rewinds(self.name))
     }
 
-    async fn description(&self) -> Result<Box<GroupDescription>, RequestError> {
+    async fn description(&self) -> Result<Box<GroupDescription>> {
         match self.send(Request::Describe { group: self.name.into() }).await? {
             Response::Description(description) => Ok(description),
             _ => Err(unexpected_response()),
@@ -73,15 +73,12 @@ impl<'a> AuthorizedGroup<'a> {
 }
 
 /// Returns the partition of the internal topic that holds a group, if it has a leader.
-pub(crate) fn partition_of(caller: &Caller, group: &str) -> Result<TopicPartition, RequestError> {
+pub(crate) fn partition_of(caller: &Caller, group: &str) -> Result<TopicPartition> {
     caller.context.coordinators.locate(group).map(|place| place.partition)
 }
 
 /// Finds a group's coordinator. The first call creates the internal offsets topic.
-pub(crate) async fn coordinator_of(
-    caller: &Caller,
-    group: &str,
-) -> Result<CoordinatorLocation, RequestError> {
+pub(crate) async fn coordinator_of(caller: &Caller, group: &str) -> Result<CoordinatorLocation> {
     AuthorizedGroup::open(caller, "join", group)?;
     topic::ensure_offsets_topic(&*caller.context.metadata).await?;
     caller.context.coordinators.locate(group)
@@ -89,10 +86,7 @@ pub(crate) async fn coordinator_of(
 
 /// Handles a member's heartbeat. Returns `None` if the member left. Leaving needs no permission, so that its
 /// partitions are released at once.
-pub(crate) async fn heartbeat(
-    caller: &Caller,
-    heartbeat: Heartbeat,
-) -> Result<Option<HeartbeatResponse>, RequestError> {
+pub(crate) async fn heartbeat(caller: &Caller, heartbeat: Heartbeat) -> Result<Option<HeartbeatResponse>> {
     let group = Arc::clone(&heartbeat.group);
     check_group_name(&group)?;
     if heartbeat.epoch >= Generation::JOIN_EPOCH {
@@ -113,10 +107,7 @@ pub(crate) async fn heartbeat(
 }
 
 /// Commits offsets, one outcome for each. Fails if the member is unknown or belongs to another principal.
-pub(crate) async fn commit(
-    caller: &Caller,
-    commit: Commit,
-) -> Result<Vec<(TopicPartition, CommitOutcome)>, RequestError> {
+pub(crate) async fn commit(caller: &Caller, commit: Commit) -> Result<Vec<(TopicPartition, CommitOutcome)>> {
     let group = Arc::clone(&commit.group);
     let authorized = AuthorizedGroup::open(caller, "commit offsets of", &group)?;
     check_partitions(caller, commit.offsets.iter().map(|offset| offset.partition))?;
@@ -139,7 +130,7 @@ pub(crate) async fn commit(
 pub(crate) async fn fetch(
     caller: &Caller,
     fetch: FetchOffsets,
-) -> Result<Vec<(TopicPartition, CommittedOffset)>, RequestError> {
+) -> Result<Vec<(TopicPartition, CommittedOffset)>> {
     let group = Arc::clone(&fetch.group);
     let group = AuthorizedGroup::open(caller, "look at", &group)?;
     check_partitions(caller, fetch.partitions.iter().flatten().copied())?;
@@ -175,15 +166,15 @@ pub(crate) async fn list(caller: &Caller) -> (Vec<GroupSummary>, Vec<PartitionIn
 pub(crate) async fn describe<'a>(
     caller: &'a Caller,
     group: &'a str,
-) -> Result<(AuthorizedGroup<'a>, Box<GroupDescription>), RequestError> {
+) -> Result<(AuthorizedGroup<'a>, Box<GroupDescription>)> {
     let group = AuthorizedGroup::open(caller, "look at", group)?;
     let description = group.description().await?;
-    check_may_describe_topics(caller, &caller.image(), &description)?;
+    check_may_describe(caller, &caller.image(), &description)?;
     Ok((group, description))
 }
 
 /// Resets the offsets of a group that has no members.
-pub(crate) async fn reset(caller: &Caller, reset: ResetOffsets) -> Result<(), RequestError> {
+pub(crate) async fn reset(caller: &Caller, reset: ResetOffsets) -> Result<()> {
     let group = Arc::clone(&reset.group);
     let authorized = AuthorizedGroup::open(caller, "reset", &group)?;
     let moved = reset.offsets.iter().map(|offset| offset.partition);
@@ -197,7 +188,7 @@ pub(crate) async fn reset(caller: &Caller, reset: ResetOffsets) -> Result<(), Re
 }
 
 /// Deletes a group without members. The caller must be allowed to consume every topic it has offsets for.
-pub(crate) async fn delete(caller: &Caller, group: &str) -> Result<(), RequestError> {
+pub(crate) async fn delete(caller: &Caller, group: &str) -> Result<()> {
     let authorized = AuthorizedGroup::open(caller, "delete", group)?;
     let description = authorized.description().await?;
     check_partitions(caller, description.offsets.iter().map(|(id, _)| *id))?;
@@ -212,14 +203,11 @@ pub(crate) async fn delete(caller: &Caller, group: &str) -> Result<(), RequestEr
 
 /// Checks only the length. The coordinator applies the rules for new names, because a Kafka client may have
 /// created a group that breaks them.
-fn check_group_name(group: &str) -> Result<(), RequestError> {
+fn check_group_name(group: &str) -> Result<()> {
     group_name::check_len(group).map_err(|error| RequestError::invalid(error.to_string()))
 }
 
-fn check_partitions(
-    caller: &Caller,
-    partitions: impl IntoIterator<Item = TopicPartition>,
-) -> Result<(), RequestError> {
+fn check_partitions(caller: &Caller, partitions: impl IntoIterator<Item = TopicPartition>) -> Result<()> {
     let mut seen = BTreeSet::new();
     for id in partitions {
         if seen.insert(id.topic) {
@@ -230,11 +218,7 @@ fn check_partitions(
 }
 
 /// Fails unless the caller may describe every topic of the group.
-fn check_may_describe_topics(
-    caller: &Caller,
-    image: &Image,
-    group: &GroupDescription,
-) -> Result<(), RequestError> {
+fn check_may_describe(caller: &Caller, image: &Image, group: &GroupDescription) -> Result<()> {
     let committed = group.offsets.iter().filter_map(|(id, _)| image.topic(id.topic)).map(|topic| &topic.name);
     let mut names = group.summary.topics.iter().chain(committed);
     match names.find(|name| !access::may_describe(image, &caller.principal, name)) {

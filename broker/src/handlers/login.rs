@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 use super::context::Context;
 use crate::cluster::certificates::SignedCert;
-use crate::error::RequestError;
+use crate::error::Result;
 use crate::shutdown::Stopping;
 use crate::tls::authority::{self, LEAF_LIFETIME, PublicKey, Subject};
 use crate::tls::certificates::ADMINISTRATOR;
@@ -130,10 +130,7 @@ impl Login {
 
     /// Signs a new certificate for the same key if the client's is past half its lifetime, or the certificate
     /// authority is being rotated.
-    pub(crate) async fn renew_certificate(
-        &mut self,
-        context: &Context,
-    ) -> Result<Option<SignedCert>, RequestError> {
+    pub(crate) async fn renew_certificate(&mut self, context: &Context) -> Result<Option<SignedCert>> {
         let Credential::Cluster(certificate) = &self.proof else { return Ok(None) };
         let Some(key) = PublicKey::from_bytes(&certificate.public_key) else { return Ok(None) };
         let (image, now) = (context.metadata.image(), authority::now());

@@ -9,7 +9,7 @@ use super::authorized::ReadablePartition;
 use super::caller::Caller;
 use super::reading::readable_end;
 use crate::clock::{Clock, SystemClock};
-use crate::error::RequestError;
+use crate::error::{RequestError, Result};
 use crate::shard::{PartitionHandle, not_leader_error};
 
 /// A resolved offset. The timestamp is set only if a timestamp lookup found a record.
@@ -31,7 +31,7 @@ pub(crate) enum OffsetSpec {
 
 /// The result for one partition.
 pub(crate) struct ListedOffset {
-    pub(crate) found: Result<FoundOffset, RequestError>,
+    pub(crate) found: Result<FoundOffset>,
     pub(crate) log_start: Offset,
     pub(crate) high_watermark: Offset,
 }
@@ -44,7 +44,7 @@ pub(crate) struct OffsetFinder<'a> {
 
 impl<'a> OffsetFinder<'a> {
     /// Fails if the caller has no permission on the topic.
-    pub(crate) fn open(caller: &'a Caller, topic: TopicId) -> Result<OffsetFinder<'a>, RequestError> {
+    pub(crate) fn open(caller: &'a Caller, topic: TopicId) -> Result<OffsetFinder<'a>> {
         check_topic_exists(caller, topic)?;
         Ok(OffsetFinder { caller, topic })
     }
@@ -69,19 +69,19 @@ impl<'a> OffsetFinder<'a> {
 
 impl ReadablePartition<'_> {
     /// Fails on a follower, and on a new leader whose high watermark is not confirmed yet.
-    pub(crate) fn check_end_known(&self) -> Result<(), RequestError> {
+    pub(crate) fn check_end_known(&self) -> Result<()> {
         check_end_known(&self.handle)
     }
 
     /// Finds the first readable record with this timestamp or a later one.
-    pub(crate) async fn offset_for_time(&self, time: i64) -> Result<Option<FoundOffset>, RequestError> {
+    pub(crate) async fn offset_for_time(&self, time: i64) -> Result<Option<FoundOffset>> {
         let found = find_by_timestamp(self.caller, &self.handle, Timestamp(time)).await?;
         Ok(Some(found).filter(|found| found.timestamp != Timestamp::NONE))
     }
 
     /// Finds the readable record with the largest timestamp. The log's own maximum may belong to a deleted or uncommitted record; then
     /// this does a binary search.
-    pub(crate) async fn max_timestamp_offset(&self) -> Result<Option<FoundOffset>, RequestError> {
+    pub(crate) async fn max_timestamp_offset(&self) -> Result<Option<FoundOffset>> {
         let (mut low, mut high) = (0, self.handle.reader().max_timestamp().map_or(-1, |latest| latest.0));
         let (mut sought, mut best) = (high, None);
         while low <= high {
@@ -121,7 +121,7 @@ impl From<RequestError> for ListedOffset {
     }
 }
 
-fn check_topic_exists(caller: &Caller, topic: TopicId) -> Result<(), RequestError> {
+fn check_topic_exists(caller: &Caller, topic: TopicId) -> Result<()> {
     let image = caller.image();
     match image.topic(topic) {
         Some(known) if !access::may_describe(&image, &caller.principal, &known.name) => {
@@ -131,11 +131,7 @@ fn check_topic_exists(caller: &Caller, topic: TopicId) -> Result<(), RequestErro
     }
 }
 
-async fn find_offset(
-    caller: &Caller,
-    partition: &PartitionHandle,
-    at: OffsetSpec,
-) -> Result<FoundOffset, RequestError> {
+async fn find_offset(caller: &Caller, partition: &PartitionHandle, at: OffsetSpec) -> Result<FoundOffset> {
     if at != OffsetSpec::Beginning {
         check_end_known(partition)?;
     }
@@ -152,7 +148,7 @@ async fn find_offset(
 
 /// Fails with a retriable error unless this broker is the leader and its high watermark is confirmed. A new
 /// leader's high watermark may be below the one its predecessor exposed, and a follower's always may.
-pub(super) fn check_end_known(partition: &PartitionHandle) -> Result<(), RequestError> {
+pub(super) fn check_end_known(partition: &PartitionHandle) -> Result<()> {
     let role = partition.role();
     if !role.is_leading {
         return Err(not_leader_error(role.leader));
@@ -165,7 +161,7 @@ pub(super) fn check_end_known(partition: &PartitionHandle) -> Result<(), Request
 }
 
 /// Checks that the offset is between log start and readable end, inclusive. The error names the range.
-pub(super) fn check_in_range(partition: &PartitionHandle, offset: Offset) -> Result<Offset, RequestError> {
+pub(super) fn check_in_range(partition: &PartitionHandle, offset: Offset) -> Result<Offset> {
     let (log_start, end) = (partition.reader().log_start(), readable_end(partition));
     if offset < log_start || offset > end {
         return Err(RequestError::out_of_range(offset, log_start, end));
@@ -190,7 +186,7 @@ pub(super) async fn frame_at(
     caller: &Caller,
     partition: &PartitionHandle,
     offset: Offset,
-) -> Result<Option<FrameHeader>, RequestError> {
+) -> Result<Option<FrameHeader>> {
     let permit = caller.time_lookups.reserve(1).await;
     let reader = partition.reader().clone();
     let look = move || {
@@ -210,7 +206,7 @@ pub(super) async fn find_by_timestamp(
     caller: &Caller,
     partition: &PartitionHandle,
     timestamp: Timestamp,
-) -> Result<FoundOffset, RequestError> {
+) -> Result<FoundOffset> {
     let permit = caller.time_lookups.reserve(1).await;
     let reader = partition.reader().clone();
     let end = readable_end(partition);

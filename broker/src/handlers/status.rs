@@ -12,7 +12,7 @@ use quire_protocol::{BrokerId, PartitionIndex, TopicPartition};
 use super::caller::Caller;
 use super::context::Context;
 use super::{access, resources};
-use crate::error::RequestError;
+use crate::error::Result;
 use crate::findings::Finding;
 use crate::metadata_log::Quorum;
 
@@ -58,7 +58,7 @@ pub(crate) struct SuspectReplica {
     pub(crate) why: String,
 }
 
-pub(crate) async fn status(caller: &Caller) -> Result<Status, RequestError> {
+pub(crate) async fn status(caller: &Caller) -> Result<Status> {
     access::authorize(caller, Operation::Administer, "")?;
     let context = &caller.context;
     let disk = resources::disk_space(context).await;
@@ -79,16 +79,14 @@ pub(crate) async fn status(caller: &Caller) -> Result<Status, RequestError> {
 }
 
 /// Returns the path of the data directory. Only administrators may see it.
-pub(crate) fn data_dir(caller: &Caller) -> Result<PathBuf, RequestError> {
+pub(crate) fn data_dir(caller: &Caller) -> Result<PathBuf> {
     access::authorize(caller, Operation::Administer, "")
         .map(|()| caller.context.settings.broker.data_dir.clone())
 }
 
 /// Returns why the next broker of a rolling restart may not stop yet, if so, and warnings about what any stop
 /// would interrupt.
-pub(crate) async fn check_safe_to_stop(
-    caller: &Caller,
-) -> Result<(Option<String>, Vec<String>), RequestError> {
+pub(crate) async fn check_safe_to_stop(caller: &Caller) -> Result<(Option<String>, Vec<String>)> {
     access::authorize(caller, Operation::Administer, "")?;
     let Context { cluster, metadata, .. } = &*caller.context;
     let waiting_for = cluster.check_safe_to_stop().await.err();

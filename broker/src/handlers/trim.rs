@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use super::caller::Caller;
 use super::{access, offsets, topics};
-use crate::error::RequestError;
+use crate::error::{RequestError, Result};
 use crate::shard::PartitionHandle;
 
 /// Which records to delete.
@@ -30,10 +30,7 @@ pub(crate) enum TrimPoint {
 /// Returns each partition's new log start once its records are deleted on this broker; one failure does not
 /// fail the others. With `validate_only` nothing is deleted. Fails if the topic is unknown or internal, or
 /// the caller may not manage it.
-pub(crate) async fn trim(
-    caller: &Caller,
-    request: TrimRequest,
-) -> Result<Vec<Result<Offset, RequestError>>, RequestError> {
+pub(crate) async fn trim(caller: &Caller, request: TrimRequest) -> Result<Vec<Result<Offset, RequestError>>> {
     let topic = request.topic;
     let image = caller.image();
     let Some(known) = image.topic(topic) else {
@@ -60,7 +57,7 @@ pub(crate) async fn trim(
     Ok(join_all(trimmed).await)
 }
 
-fn reject_duplicates(partitions: &[(PartitionIndex, TrimPoint)]) -> Result<(), RequestError> {
+fn reject_duplicates(partitions: &[(PartitionIndex, TrimPoint)]) -> Result<()> {
     let mut named = BTreeSet::new();
     match partitions.iter().find(|(partition, _)| !named.insert(partition)) {
         Some((partition, _)) => {
@@ -76,7 +73,7 @@ async fn find_new_log_start(
     caller: &Caller,
     id: TopicPartition,
     before: TrimPoint,
-) -> Result<(PartitionHandle, Offset), RequestError> {
+) -> Result<(PartitionHandle, Offset)> {
     let partition = caller.context.partitions.leader_replica(id)?;
     offsets::check_end_known(&partition)?;
     if !partition.config().cleanup.deletes() {
@@ -96,7 +93,7 @@ async fn find_new_log_start(
 }
 
 /// Returns the resulting log start.
-async fn delete_before(partition: &PartitionHandle, to: Offset) -> Result<Offset, RequestError> {
+async fn delete_before(partition: &PartitionHandle, to: Offset) -> Result<Offset> {
     timeout(limits::MESSAGE_TIME_MAX / 2, partition.trim(to)).await.unwrap_or_else(|_| {
         let message = "the records are not deleted yet: the log is busy, or its disk does not answer";
         Err(RequestError::new(ErrorCode::TimedOut, message))
@@ -105,11 +102,7 @@ async fn delete_before(partition: &PartitionHandle, to: Offset) -> Result<Offset
 
 /// Returns the base offset of the batch that holds `offset`. A log must start with a whole batch, or a new
 /// replica could not copy it.
-async fn batch_start(
-    caller: &Caller,
-    partition: &PartitionHandle,
-    offset: Offset,
-) -> Result<Offset, RequestError> {
+async fn batch_start(caller: &Caller, partition: &PartitionHandle, offset: Offset) -> Result<Offset> {
     let reader = partition.reader();
     let (log_start, high_watermark) = (reader.log_start(), reader.high_watermark());
     if offset <= log_start || offset >= high_watermark {

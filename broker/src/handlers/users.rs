@@ -9,26 +9,26 @@ use quire_protocol::limits;
 use super::access;
 use super::caller::Caller;
 use crate::cluster::certificates::SignedCert;
-use crate::error::RequestError;
+use crate::error::{RequestError, Result};
 use crate::random::random;
 use crate::threads::blocking;
 use crate::tls::authority::{PublicKey, Subject};
 use crate::tls::password;
 
 /// Creates a user, and signs a certificate for its first key.
-pub(crate) async fn create(caller: &Caller, name: &str, key: &[u8]) -> Result<SignedCert, RequestError> {
+pub(crate) async fn create(caller: &Caller, name: &str, key: &[u8]) -> Result<SignedCert> {
     let (signed, issued) = sign_certificate(caller, name, new_certificate_series(), key).await?;
     update_user(caller, name, UserChange::Create(issued), "user created").await.map(|()| signed)
 }
 
 /// Signs a certificate for another key of a user. Its other certificates stay valid.
-pub(crate) async fn certify_key(caller: &Caller, name: &str, key: &[u8]) -> Result<SignedCert, RequestError> {
+pub(crate) async fn certify_key(caller: &Caller, name: &str, key: &[u8]) -> Result<SignedCert> {
     let series = caller.image().logins().series(name);
     let (signed, issued) = sign_certificate(caller, name, series, key).await?;
     update_user(caller, name, UserChange::Certify(issued), "certificate signed").await.map(|()| signed)
 }
 
-pub(crate) async fn set_password(caller: &Caller, name: &str, password: String) -> Result<(), RequestError> {
+pub(crate) async fn set_password(caller: &Caller, name: &str, password: String) -> Result<()> {
     access::authorize(caller, Operation::Administer, "")?;
     if password.is_empty()
         || password.len() > limits::PASSWORD_BYTES_MAX
@@ -44,16 +44,16 @@ pub(crate) async fn set_password(caller: &Caller, name: &str, password: String) 
 }
 
 /// Invalidates a user's certificates and password.
-pub(crate) async fn revoke(caller: &Caller, name: &str) -> Result<(), RequestError> {
+pub(crate) async fn revoke(caller: &Caller, name: &str) -> Result<()> {
     update_user(caller, name, UserChange::Revoke(new_certificate_series()), "user revoked").await
 }
 
-pub(crate) async fn delete(caller: &Caller, name: &str) -> Result<(), RequestError> {
+pub(crate) async fn delete(caller: &Caller, name: &str) -> Result<()> {
     update_user(caller, name, UserChange::Delete, "user deleted").await
 }
 
 /// Lists all users, sorted by name.
-pub(crate) fn list(caller: &Caller) -> Result<Vec<Arc<User>>, RequestError> {
+pub(crate) fn list(caller: &Caller) -> Result<Vec<Arc<User>>> {
     access::authorize(caller, Operation::Administer, "")?;
     Ok(caller.image().logins().users().cloned().collect())
 }
@@ -65,7 +65,7 @@ async fn sign_certificate(
     name: &str,
     series: Series,
     key: &[u8],
-) -> Result<(SignedCert, IssuedCertificate), RequestError> {
+) -> Result<(SignedCert, IssuedCertificate)> {
     access::authorize(caller, Operation::Administer, "")?;
     let key =
         PublicKey::from_bytes(key).ok_or_else(|| RequestError::invalid("the key is not a point of P-256"))?;
@@ -74,12 +74,7 @@ async fn sign_certificate(
     Ok((signed, issued))
 }
 
-async fn update_user(
-    caller: &Caller,
-    name: &str,
-    change: UserChange,
-    done: &str,
-) -> Result<(), RequestError> {
+async fn update_user(caller: &Caller, name: &str, change: UserChange, done: &str) -> Result<()> {
     access::authorize(caller, Operation::Administer, "")?;
     caller.context.certificates.propose_login_change(LoginRequest::User(name.to_owned(), change)).await?;
     tracing::info!(user = name, by = caller.principal, "{done}");

@@ -11,6 +11,7 @@ use quinn::{
     AsyncUdpSocket, Connecting, Endpoint, EndpointConfig, Incoming, ServerConfig, TransportConfig, VarInt,
 };
 use quire_protocol::limits;
+use quire_quic::enlarge_buffer;
 use socket2::{Domain, Protocol, Socket, Type};
 
 use super::reset::{RandomConnectionIds, ResetKey};
@@ -110,14 +111,9 @@ fn udp_socket(listen: SocketAddr) -> io::Result<Socket> {
 fn enlarge_buffers(socket: &Socket) {
     let asked = limits::SOCKET_BUFFER_BYTES;
     let granted = |set: io::Result<()>, read: io::Result<usize>| set.and(read).unwrap_or(0);
-    let send = granted(
-        quire_quic::enlarge_buffer(|bytes| socket.set_send_buffer_size(bytes)),
-        socket.send_buffer_size(),
-    );
-    let receive = granted(
-        quire_quic::enlarge_buffer(|bytes| socket.set_recv_buffer_size(bytes)),
-        socket.recv_buffer_size(),
-    );
+    let send = granted(enlarge_buffer(|bytes| socket.set_send_buffer_size(bytes)), socket.send_buffer_size());
+    let receive =
+        granted(enlarge_buffer(|bytes| socket.set_recv_buffer_size(bytes)), socket.recv_buffer_size());
     static HAS_WARNED: AtomicBool = AtomicBool::new(false);
     if let Some(warning) = buffer_warning(send, receive, &HAS_WARNED) {
         tracing::warn!(send, receive, asked, "{warning}");

@@ -252,7 +252,7 @@ impl Feed {
             }
         }
         for answer in answers {
-            self.on_slot_message(answer, &find);
+            self.on_message(answer, &find);
         }
         for slot in moved {
             self.enqueue(slot);
@@ -318,11 +318,7 @@ impl Feed {
         self.cursors.contains_key(&slot).then_some(LeaderMessage::Chain { slot, end, chain })
     }
 
-    fn on_slot_message(
-        &mut self,
-        answer: SlotMessage,
-        find: impl Fn(TopicPartition) -> Option<PartitionHandle>,
-    ) {
+    fn on_message(&mut self, answer: SlotMessage, find: impl Fn(TopicPartition) -> Option<PartitionHandle>) {
         let SlotMessage { partition, leader_epoch, message } = answer;
         let slot = message.slot();
         let credit = self.early_credit.remove(&slot);

@@ -20,6 +20,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use crate::metadata_log::Metadata;
+use crate::replication::proposals::{propose_isr_change, report_suspect_leader};
 use crate::shard::{Outgoing, Router};
 
 pub use follower::split;
@@ -93,22 +94,11 @@ impl ReplicationTask {
                     }
                 }
                 Outgoing::Propose { partition, proposal } => {
-                    under_way.spawn(proposals::propose_isr_change(
-                        metadata,
-                        router,
-                        self.broker,
-                        partition,
-                        proposal,
-                    ));
+                    under_way.spawn(propose_isr_change(metadata, router, self.broker, partition, proposal));
                 }
                 Outgoing::ReportSuspect { partition } => self.report_suspect(&mut reports, partition),
                 Outgoing::ReportSuspectLeader { partition, leader, leader_epoch } => {
-                    under_way.spawn(proposals::report_suspect_leader(
-                        metadata,
-                        partition,
-                        leader,
-                        leader_epoch,
-                    ));
+                    under_way.spawn(report_suspect_leader(metadata, partition, leader, leader_epoch));
                 }
             }
         }

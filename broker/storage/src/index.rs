@@ -10,7 +10,7 @@ use std::path::Path;
 use bytes::Buf;
 use quire_protocol::frame::FrameHeader;
 use quire_protocol::ids::{Offset, Timestamp};
-use quire_protocol::limits;
+use quire_protocol::limits::INDEX_ENTRIES_MAX;
 
 use crate::disk::Disk;
 use crate::manifest::{SealedBounds, SegmentFile, SegmentName};
@@ -20,16 +20,10 @@ use crate::small_file::{self, Format, LoadError};
 const HEAD_LEN: usize = 28;
 const OFFSET_ENTRY_LEN: usize = 8;
 const TIME_ENTRY_LEN: usize = 16;
-const OFFSET_FORMAT: Format = Format {
-    magic: *b"QOIX",
-    version: 1,
-    body_len_max: HEAD_LEN + OFFSET_ENTRY_LEN * limits::INDEX_ENTRIES_MAX,
-};
-const TIME_FORMAT: Format = Format {
-    magic: *b"QTIX",
-    version: 1,
-    body_len_max: HEAD_LEN + TIME_ENTRY_LEN * limits::INDEX_ENTRIES_MAX,
-};
+const OFFSET_FORMAT: Format =
+    Format { magic: *b"QOIX", version: 1, body_len_max: HEAD_LEN + OFFSET_ENTRY_LEN * INDEX_ENTRIES_MAX };
+const TIME_FORMAT: Format =
+    Format { magic: *b"QTIX", version: 1, body_len_max: HEAD_LEN + TIME_ENTRY_LEN * INDEX_ENTRIES_MAX };
 
 /// A frame that an index points to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -79,7 +73,7 @@ impl SegmentIndex {
         let indexed_to = self.offsets.last().map_or(0, |entry| u64::from(entry.position));
         // After `resume`, the last indexed frame is added again.
         let is_due = position > indexed_to && position - indexed_to >= interval;
-        if !is_due || self.offsets.len() >= limits::INDEX_ENTRIES_MAX {
+        if !is_due || self.offsets.len() >= INDEX_ENTRIES_MAX {
             return;
         }
         // A value beyond 32 bits gets no entry. The index is then sparser, but still correct.
@@ -248,7 +242,7 @@ fn decode_entries<const LEN: usize, T>(
 ) -> Result<Vec<T>, &'static str> {
     let entries = body.strip_prefix(head).ok_or("of another segment, or of another length of this one")?;
     let (entries, rest) = entries.as_chunks::<LEN>();
-    if !rest.is_empty() || entries.len() > limits::INDEX_ENTRIES_MAX {
+    if !rest.is_empty() || entries.len() > INDEX_ENTRIES_MAX {
         return Err("a wrong length");
     }
     Ok(entries.iter().map(decode).collect())
@@ -298,11 +292,8 @@ mod tests {
         proptest::collection::vec((0u32..50, 149u64..5000, -5i64..100), 1..60).prop_map(|frames| {
             let (mut base_offset, mut position) = (SEGMENT_NAME.base_offset, 0);
             let place = |(last_offset_delta, len, max_timestamp)| {
-                let frame = Frame {
-                    header: frame_header(base_offset, last_offset_delta, max_timestamp),
-                    position,
-                    len,
-                };
+                let header = frame_header(base_offset, last_offset_delta, max_timestamp);
+                let frame = Frame { header, position, len };
                 base_offset = frame.header.next_offset();
                 position += len;
                 frame
@@ -465,11 +456,8 @@ mod tests {
     fn an_indexed_frame_is_found_itself() {
         let mut index = SegmentIndex::new(SEGMENT_NAME.base_offset);
         for frame in 0..3 {
-            index.add_frame(
-                &frame_header(Offset(SEGMENT_NAME.base_offset.0 + frame * 10), 9, 1),
-                frame * 500,
-                1,
-            );
+            let header = frame_header(Offset(SEGMENT_NAME.base_offset.0 + frame * 10), 9, 1);
+            index.add_frame(&header, frame * 500, 1);
         }
         let second = IndexPoint { offset: Offset(SEGMENT_NAME.base_offset.0 + 10), position: 500 };
         for offset in [second.offset, Offset(second.offset.0 + 9)] {

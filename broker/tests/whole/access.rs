@@ -9,7 +9,7 @@ use quire_protocol::rpc::control::{
 };
 use quire_protocol::stream::{Answer, Start};
 
-use crate::support::{RawClient, error_code, expect_failure};
+use crate::support::{RawClient, expect_failure};
 
 /// Starts a broker that allows anonymous clients, and connects an administrator and an anonymous client.
 pub async fn start_with_anonymous() -> Result<(Broker, tempfile::TempDir, RawClient, RawClient)> {
@@ -77,7 +77,7 @@ async fn every_request_is_rejected_without_permission() -> Result<()> {
             partitions: Vec::new(),
         }),
     ] {
-        assert_eq!(error_code(anonymous.rpc(body.clone()).await?)?, ErrorCode::NotAuthorized, "{body:?}");
+        assert_eq!(anonymous.rpc_error(body.clone()).await?, ErrorCode::NotAuthorized, "{body:?}");
     }
     let (_stream, rejected) = anonymous.produce(flights).await?;
     assert_eq!(expect_failure(rejected)?.code, ErrorCode::NotAuthorized);
@@ -124,13 +124,13 @@ async fn permission_covers_its_operation_and_prefix_until_revoked() -> Result<()
     );
     admin.rpc(change_acl_request(AclOperation::Manage, "own.", false)).await?;
     anonymous.create_topic("own.things", &[]).await?;
-    assert_eq!(error_code(anonymous.rpc(create_topic_request("others")).await?)?, ErrorCode::NotAuthorized);
+    assert_eq!(anonymous.rpc_error(create_topic_request("others")).await?, ErrorCode::NotAuthorized);
 
     admin.rpc(change_acl_request(AclOperation::Consume, "fl", true)).await?;
     let (_stream, rejected) = anonymous.consume(flights, Start::Beginning, 1024).await?;
     assert_eq!(expect_failure(rejected)?.code, ErrorCode::NotAuthorized);
     assert_eq!(
-        error_code(admin.rpc(change_acl_request(AclOperation::Consume, "fl", true)).await?)?,
+        admin.rpc_error(change_acl_request(AclOperation::Consume, "fl", true)).await?,
         ErrorCode::InvalidRequest
     );
     Ok(())

@@ -10,7 +10,7 @@ use quire_protocol::{ErrorCode, OFFSETS_TOPIC, TopicId};
 
 use crate::access;
 use crate::embedded::EmbeddedCluster;
-use crate::support::{RawClient, error_code, poll_until, start_connected};
+use crate::support::{RawClient, poll_until, start_connected};
 
 const GROUP: &str = "billing";
 const TOPIC: &str = "flights";
@@ -186,10 +186,7 @@ async fn only_the_joining_principal_acts_for_a_member() -> Result<()> {
         ensure!(rejected(auth_message).await? == ErrorCode::NotAuthorized, "in epoch {epoch}");
     }
     let commit = commit_request(topic, "m1", joined.member_epoch);
-    ensure!(
-        error_code(anonymous.rpc(commit.clone()).await?)? == ErrorCode::NotAuthorized,
-        "in the member's name"
-    );
+    ensure!(anonymous.rpc_error(commit.clone()).await? == ErrorCode::NotAuthorized, "in the member's name");
     let unnamed = send_heartbeat(&admin, join_heartbeat("", &[TOPIC]))
         .await?
         .err()
@@ -282,7 +279,7 @@ async fn every_group_request_needs_join_permission() -> Result<()> {
     }
     let unknown = request::Body::DescribeGroup(control::DescribeGroupRequest { group: "unknown".into() });
     ensure!(
-        error_code(anonymous.rpc(unknown).await?)? == ErrorCode::NotAuthorized,
+        anonymous.rpc_error(unknown).await? == ErrorCode::NotAuthorized,
         "alike whether there is one or not"
     );
     ensure!(list_groups(&anonymous).await?.is_empty(), "groups without a permission are hidden");
@@ -322,7 +319,7 @@ async fn joining_needs_group_and_topic_permissions() -> Result<()> {
         rejected.message
     );
     ensure!(
-        error_code(anonymous.rpc(commit_request(topic, "", 0)).await?)? == ErrorCode::NotAuthorized,
+        anonymous.rpc_error(commit_request(topic, "", 0)).await? == ErrorCode::NotAuthorized,
         "nor by itself"
     );
     change_acl(&admin, AclOperation::Consume, TOPIC, false).await?;
@@ -337,7 +334,7 @@ async fn joining_needs_group_and_topic_permissions() -> Result<()> {
         list_groups(&anonymous).await? == [(GROUP.to_owned(), Vec::new())],
         "listing a topic needs a permission on it"
     );
-    ensure!(error_code(anonymous.rpc(describe_request()).await?)? == ErrorCode::NotAuthorized);
+    ensure!(anonymous.rpc_error(describe_request()).await? == ErrorCode::NotAuthorized);
     change_acl(&admin, AclOperation::Join, "bill", true).await?;
     let rejected = send_heartbeat(&anonymous, member_heartbeat("m1", joined.member_epoch))
         .await?
@@ -381,7 +378,7 @@ async fn acl_has_either_a_topic_or_a_group_prefix() -> Result<()> {
             ..given.clone()
         };
         let change = control::ChangeAclRequest { acl: Some(acl), remove: false };
-        ensure!(error_code(admin.rpc(request::Body::ChangeAcl(change)).await?)? == ErrorCode::InvalidRequest);
+        ensure!(admin.rpc_error(request::Body::ChangeAcl(change)).await? == ErrorCode::InvalidRequest);
     }
     Ok(())
 }
@@ -474,14 +471,8 @@ async fn unsafe_settings_of_the_offsets_topic_are_rejected() -> Result<()> {
         ("sync", "interval"),
         ("unclean.leader.election.enable", "true"),
     ] {
-        ensure!(
-            error_code(client.rpc(alter(&[setting], &[])).await?)? == ErrorCode::NotPossible,
-            "{setting:?}"
-        );
-        ensure!(
-            error_code(client.rpc(alter(&[], &[setting.0])).await?)? == ErrorCode::NotPossible,
-            "{setting:?}"
-        );
+        ensure!(client.rpc_error(alter(&[setting], &[])).await? == ErrorCode::NotPossible, "{setting:?}");
+        ensure!(client.rpc_error(alter(&[], &[setting.0])).await? == ErrorCode::NotPossible, "{setting:?}");
     }
     let harmless = client.rpc(alter(&[("segment.bytes", "1048576")], &[])).await?;
     ensure!(matches!(harmless, response::Body::AlterTopic(_)), "unexpected response {harmless:?}");

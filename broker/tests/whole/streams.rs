@@ -157,7 +157,7 @@ async fn nothing_is_served_before_hello() -> Result<()> {
     let (_, answer) = client.consume(partition, Start::Beginning, 0).await?;
     assert_eq!(expect_failure(answer)?.code, ErrorCode::InvalidRequest);
     let describe = request::Body::DescribeTopics(DescribeTopicsRequest::default());
-    assert_eq!(error_code(client.rpc(describe).await?)?, ErrorCode::InvalidRequest);
+    assert_eq!(client.rpc_error(describe).await?, ErrorCode::InvalidRequest);
     Ok(())
 }
 

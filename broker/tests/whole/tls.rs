@@ -13,11 +13,7 @@ use crate::support::{RawClient, read_response, start, start_connected};
 
 /// Returns the principal that these credentials get, if they are accepted. Under TLS 1.3 a client sees a
 /// rejection only at its first request.
-async fn accepted_principal(
-    broker: &Broker,
-    authority: &str,
-    identity: Option<(&str, &str)>,
-) -> Option<String> {
+async fn principal_of(broker: &Broker, authority: &str, identity: Option<(&str, &str)>) -> Option<String> {
     let client = RawClient::connect_as(broker.address(), authority, identity).await.ok()?;
     let hello = HelloRequest { version_min: 1, version_max: 1, ..HelloRequest::default() };
     match client.rpc(request::Body::Hello(hello)).await.ok()? {
@@ -31,19 +27,16 @@ async fn only_certificates_of_the_cluster_authority_are_accepted() -> Result<()>
     let (ours, theirs) = (start().await?, start().await?);
     let (own, foreign) = (ours.broker.credentials(), theirs.broker.credentials());
     let identity = Some((own.certificate_pem.as_str(), own.key_pem.as_str()));
-    assert_eq!(
-        accepted_principal(&ours.broker, &own.authority_pem, identity).await.as_deref(),
-        Some("admin")
-    );
-    assert_eq!(accepted_principal(&ours.broker, &own.authority_pem, None).await, None, "no certificate");
+    assert_eq!(principal_of(&ours.broker, &own.authority_pem, identity).await.as_deref(), Some("admin"));
+    assert_eq!(principal_of(&ours.broker, &own.authority_pem, None).await, None, "no certificate");
     let stranger = Some((foreign.certificate_pem.as_str(), foreign.key_pem.as_str()));
     assert_eq!(
-        accepted_principal(&ours.broker, &own.authority_pem, stranger).await,
+        principal_of(&ours.broker, &own.authority_pem, stranger).await,
         None,
         "another authority's client"
     );
     assert_eq!(
-        accepted_principal(&ours.broker, &foreign.authority_pem, identity).await,
+        principal_of(&ours.broker, &foreign.authority_pem, identity).await,
         None,
         "another authority's broker"
     );
@@ -55,7 +48,7 @@ async fn anonymous_clients_are_accepted_when_enabled() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let broker = Broker::builder().data_dir(dir.path()).shards(1).anonymous(true).start().await?;
     let authority = broker.credentials().authority_pem;
-    assert_eq!(accepted_principal(&broker, &authority, None).await.as_deref(), Some("anonymous"));
+    assert_eq!(principal_of(&broker, &authority, None).await.as_deref(), Some("anonymous"));
     Ok(())
 }
 

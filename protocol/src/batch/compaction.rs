@@ -136,7 +136,7 @@ impl<'a> Compactable<'a> {
             &self.records,
             limits::BATCH_DECOMPRESSED_BYTES_MAX,
             |_, record| {
-                let offset_delta = record.checked_offset_delta(&header, delta_min)?;
+                let offset_delta = record.checked_delta(&header, delta_min)?;
                 delta_min = offset_delta + 1;
                 each(
                     RecordKey { offset_delta, key: record.key, is_tombstone: record.value.is_none() },

@@ -77,11 +77,7 @@ impl<'a> RawRecord<'a> {
     /// it is the record's index, whatever the record says, because Kafka and earlier releases store any
     /// value.
     #[inline(always)]
-    pub(super) fn checked_offset_delta(
-        &self,
-        header: &BatchHeader,
-        delta_min: u32,
-    ) -> Result<u32, &'static str> {
+    pub(super) fn checked_delta(&self, header: &BatchHeader, delta_min: u32) -> Result<u32, &'static str> {
         if header.is_whole() {
             return Ok(delta_min);
         }

@@ -132,7 +132,7 @@ impl Records {
         is_wanted: impl FnOnce(Offset, Timestamp) -> bool,
     ) -> Result<Option<RecordView>, &'static str> {
         let record = RawRecord::parse::<false>(&self.rest)?;
-        let offset_delta = record.checked_offset_delta(&self.header, self.delta_min)?;
+        let offset_delta = record.checked_delta(&self.header, self.delta_min)?;
         let offset = Offset(self.header.base_offset.0 + u64::from(offset_delta));
         let timestamp = match self.header.timestamp_type {
             TimestampType::CreateTime => {

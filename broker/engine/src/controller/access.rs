@@ -97,7 +97,7 @@ pub(super) fn redeem_token(
     }
 }
 
-pub(super) fn set_certificate_authority(image: &Image, sealed: Arc<[u8]>) -> Result<Vec<Record>, Refusal> {
+pub(super) fn set_authority(image: &Image, sealed: Arc<[u8]>) -> Result<Vec<Record>, Refusal> {
     if sealed.is_empty() || sealed.len() > limits::AUTHORITY_BYTES_MAX {
         return Err(Refusal::AuthorityLength { given: sealed.len() });
     }

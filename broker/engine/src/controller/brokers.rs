@@ -8,6 +8,7 @@ use super::image::apply::is_new_directory;
 use super::image::{Broker, BrokerState, Image, KafkaAddress, Partition};
 use super::leadership::{self, ReconcileContext, reconcile_partition};
 use super::records::Record;
+use super::refusal::Result;
 use super::{Refusal, RegisterBroker, settings, topics};
 use crate::mutant::{self, Mutant};
 
@@ -16,7 +17,7 @@ use crate::mutant::{self, Mutant};
 /// A broker that registers has restarted. It stays fenced, without leaderships and outside every ISR, until
 /// it sends heartbeats and has caught up with the metadata. Replicas that may lack acknowledged records also
 /// stop being eligible leaders.
-pub(super) fn register(image: &Image, request: RegisterBroker) -> Result<(u64, Vec<Record>), Refusal> {
+pub(super) fn register(image: &Image, request: RegisterBroker) -> Result<(u64, Vec<Record>)> {
     let mut records = Vec::new();
     match image.cluster_id() {
         None => records.push(Record::ClusterCreated { cluster_id: request.cluster_id.as_str().into() }),
@@ -91,7 +92,7 @@ pub(super) fn advertise_kafka(
     broker: BrokerId,
     epoch: u64,
     addresses: Vec<KafkaAddress>,
-) -> Result<Vec<Record>, Refusal> {
+) -> Result<Vec<Record>> {
     registered_broker(image, broker, epoch)?;
     let record = |cluster_id| Record::KafkaAdvertised { cluster_id, broker, epoch, addresses };
     Ok(image.cluster_id.clone().map(record).into_iter().collect())
@@ -103,7 +104,7 @@ fn is_stale_data_dir(known: &Broker, remembered: Option<u64>) -> bool {
     remembered.is_some_and(|epoch| epoch < known.served_epoch) && !mutant::is_on(Mutant::RememberedEpoch)
 }
 
-pub(super) fn fence(image: &Image, broker: BrokerId, epoch: u64) -> Result<Vec<Record>, Refusal> {
+pub(super) fn fence(image: &Image, broker: BrokerId, epoch: u64) -> Result<Vec<Record>> {
     let state = registered_broker(image, broker, epoch)?.state;
     change_state(image, broker, epoch, (state, BrokerState::Fenced))
 }
@@ -111,7 +112,7 @@ pub(super) fn fence(image: &Image, broker: BrokerId, epoch: u64) -> Result<Vec<R
 /// Unfences a broker, which then leads the leaderless partitions that it is eligible for.
 ///
 /// A cluster's only broker registers unfenced. It still gets one record, with its serving epoch.
-pub(super) fn unfence(image: &Image, broker: BrokerId, epoch: u64) -> Result<Vec<Record>, Refusal> {
+pub(super) fn unfence(image: &Image, broker: BrokerId, epoch: u64) -> Result<Vec<Record>> {
     let known = registered_broker(image, broker, epoch)?;
     let (state, is_noted) = (known.state, !known.is_remembered || known.served_epoch == epoch);
     if state == BrokerState::Unfenced && !is_noted {
@@ -125,7 +126,7 @@ fn change_state(
     broker: BrokerId,
     epoch: u64,
     (before, state): (BrokerState, BrokerState),
-) -> Result<Vec<Record>, Refusal> {
+) -> Result<Vec<Record>> {
     if before == state {
         return Ok(Vec::new());
     }
@@ -141,11 +142,7 @@ fn change_state(
 }
 
 /// Moves leaderships off a broker. Also returns how many cannot move yet.
-pub(super) fn drain_leaderships(
-    image: &Image,
-    broker: BrokerId,
-    epoch: u64,
-) -> Result<(u32, Vec<Record>), Refusal> {
+pub(super) fn drain(image: &Image, broker: BrokerId, epoch: u64) -> Result<(u32, Vec<Record>)> {
     let state = registered_broker(image, broker, epoch)?.state;
     if state == BrokerState::Fenced {
         // A fenced broker leads nothing.
@@ -170,7 +167,7 @@ pub(super) fn drain_leaderships(
 ///
 /// The broker also leaves their ISRs if enough replicas remain, so that commits do not wait for it. A
 /// relieved broker is never the new leader, so full brokers do not pass a partition back and forth.
-pub(super) fn demote_broker(image: &Image, broker: BrokerId, epoch: u64) -> Result<Vec<Record>, Refusal> {
+pub(super) fn demote_broker(image: &Image, broker: BrokerId, epoch: u64) -> Result<Vec<Record>> {
     let mut records = match registered_broker(image, broker, epoch)?.state {
         BrokerState::Unfenced => {
             vec![Record::BrokerStateChanged { broker, epoch, state: BrokerState::Relieved }]
@@ -207,7 +204,7 @@ pub(super) fn report_suspect(
     (broker, epoch): (BrokerId, u64),
     id: TopicPartition,
     leader_epoch: Option<LeaderEpoch>,
-) -> Result<Vec<Record>, Refusal> {
+) -> Result<Vec<Record>> {
     registered_broker(image, broker, epoch)?;
     let (topic, partition) = topics::find_partition(image, id)?;
     if let Some(given) = leader_epoch {
@@ -225,7 +222,7 @@ pub(super) fn report_suspect(
 }
 
 /// Returns the broker if it is registered with this epoch.
-pub(super) fn registered_broker(image: &Image, broker: BrokerId, epoch: u64) -> Result<&Broker, Refusal> {
+pub(super) fn registered_broker(image: &Image, broker: BrokerId, epoch: u64) -> Result<&Broker> {
     let known = image.broker(broker).ok_or(Refusal::UnknownBroker { broker })?;
     if known.epoch != epoch {
         return Err(Refusal::StaleBrokerEpoch { broker, have: known.epoch, given: epoch });

@@ -145,7 +145,7 @@ impl Controller {
                 empty_response(brokers::unfence(image, broker, epoch)?)
             }
             Request::DrainBroker { broker, epoch } => {
-                let (leaderships, records) = brokers::drain_leaderships(image, broker, epoch)?;
+                let (leaderships, records) = brokers::drain(image, broker, epoch)?;
                 Ok(Decision { records, response: Response::Draining { leaderships } })
             }
             Request::RelieveBroker { broker, epoch } => {
@@ -180,7 +180,7 @@ impl Controller {
                 Ok(self.partition_decision(partition, records))
             }
             Request::AllocateProducerIds { broker, epoch } => {
-                let (first, record) = producers::allocate_id_block(image, broker, epoch)?;
+                let (first, record) = producers::allocate_ids(image, broker, epoch)?;
                 let count = quire_protocol::limits::PRODUCER_ID_BLOCK;
                 Ok(Decision { records: vec![record], response: Response::ProducerIds { first, count } })
             }
@@ -193,9 +193,7 @@ impl Controller {
                 let (broker, records) = access::redeem_token(image, now, hash, redeemer)?;
                 Ok(Decision { records, response: Response::TokenRedeemed { broker } })
             }
-            Request::SetAuthority { sealed } => {
-                empty_response(access::set_certificate_authority(image, sealed)?)
-            }
+            Request::SetAuthority { sealed } => empty_response(access::set_authority(image, sealed)?),
             Request::Login(request) => empty_response(users::decide_login(image, now, request)?),
             Request::RevokeCertificate { serial } => {
                 empty_response(access::revoke_certificate(image, serial)?)

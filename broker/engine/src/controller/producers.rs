@@ -6,13 +6,10 @@ use super::Refusal;
 use super::brokers::registered_broker;
 use super::image::Image;
 use super::records::Record;
+use super::refusal::Result;
 
 /// Allocates a block, and returns its first id. A block whose response is lost is never reused.
-pub(super) fn allocate_id_block(
-    image: &Image,
-    broker: BrokerId,
-    epoch: u64,
-) -> Result<(u64, Record), Refusal> {
+pub(super) fn allocate_ids(image: &Image, broker: BrokerId, epoch: u64) -> Result<(u64, Record)> {
     registered_broker(image, broker, epoch)?;
     let first = image.next_producer_id();
     let next = first

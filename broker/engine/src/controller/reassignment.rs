@@ -5,9 +5,10 @@ use quire_protocol::{BrokerId, limits};
 use super::image::{Image, Partition, Topic};
 use super::leadership::{ReconcileContext, partitions_record, reconcile_partition};
 use super::records::Record;
+use super::refusal::Result;
 use super::{Reassign, Refusal, topics};
 
-pub(super) fn reassign(image: &Image, request: Reassign) -> Result<Vec<Record>, Refusal> {
+pub(super) fn reassign(image: &Image, request: Reassign) -> Result<Vec<Record>> {
     let (topic, before) = topics::find_partition(image, request.partition)?;
     let draft = match &request.replicas {
         Some(target) => {
@@ -68,12 +69,7 @@ fn revert_reassignment(before: &Partition) -> Partition {
     }
 }
 
-fn check_target(
-    image: &Image,
-    topic: &Topic,
-    before: &Partition,
-    target: &[BrokerId],
-) -> Result<(), Refusal> {
+fn check_target(image: &Image, topic: &Topic, before: &Partition, target: &[BrokerId]) -> Result<()> {
     let (replicas, brokers) = (target.len() as u32, image.brokers().len());
     if target.is_empty() || target.len() > limits::REPLICAS_MAX {
         return Err(Refusal::ReplicaCount { given: replicas, brokers });

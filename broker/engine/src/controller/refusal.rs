@@ -7,6 +7,9 @@ use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, PartitionIndex, TopicId, 
 
 use super::Level;
 
+/// The result of deciding a request.
+pub(super) type Result<T, E = Refusal> = std::result::Result<T, E>;
+
 /// Why the controller rejected a request. The metadata is unchanged.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {

@@ -7,6 +7,7 @@ use quire_protocol::{BrokerId, TopicPartition, is_internal_topic};
 
 use super::image::{Image, Partition, Topic};
 use super::records::Record;
+use super::refusal::Result;
 use super::topics::{MIN_ISR_KEY, REPLICAS_FOR_DEFAULT_MIN_ISR};
 use super::{AlterTopic, Reassign, Refusal, reassignment, topics};
 use crate::Random;
@@ -15,7 +16,7 @@ use crate::Random;
 ///
 /// # Errors
 /// If it is unknown, or holds replicas that must move first.
-pub fn check_removable(image: &Image, broker: BrokerId) -> Result<(), Refusal> {
+pub fn check_removable(image: &Image, broker: BrokerId) -> Result<()> {
     image.broker(broker).ok_or(Refusal::UnknownBroker { broker })?;
     let needed = |topic: &Topic| {
         partitions_on_broker(topic, broker).filter(|it| !is_spare_replica(image, topic, it, broker)).count()
@@ -27,11 +28,7 @@ pub fn check_removable(image: &Image, broker: BrokerId) -> Result<(), Refusal> {
 }
 
 /// Removes the broker, and its spare replicas of internal topics.
-pub(super) fn remove_broker(
-    image: &Image,
-    random: &mut dyn Random,
-    broker: BrokerId,
-) -> Result<Vec<Record>, Refusal> {
+pub(super) fn remove_broker(image: &Image, random: &mut dyn Random, broker: BrokerId) -> Result<Vec<Record>> {
     if image.is_broker_removed(broker) {
         return Ok(Vec::new());
     }

@@ -56,10 +56,10 @@ pub fn find_restart_blocker(image: &Image, voters: &Voters) -> Option<RestartBlo
     if let Some(broker) = image.brokers().find(|broker| !broker.is_active() && is_needed(broker.id)) {
         return Some(RestartBlocker::Fenced(broker.id));
     }
-    if let Some((first, more)) = find_affected_partitions(image, |_, partition| partition.leader.is_none()) {
+    if let Some((first, more)) = find_affected(image, |_, partition| partition.leader.is_none()) {
         return Some(RestartBlocker::Offline { first, more });
     }
-    if let Some((first, more)) = find_affected_partitions(image, has_lagging_replica) {
+    if let Some((first, more)) = find_affected(image, has_lagging_replica) {
         return Some(RestartBlocker::Behind { first, more });
     }
     if internal_topics::lacks_replicas(image) {
@@ -120,10 +120,7 @@ fn partitions(image: &Image) -> impl Iterator<Item = (&Topic, &Partition)> {
 }
 
 /// The name of the first affected partition, and the number of the others.
-fn find_affected_partitions(
-    image: &Image,
-    is_affected: fn(&Topic, &Partition) -> bool,
-) -> Option<(String, usize)> {
+fn find_affected(image: &Image, is_affected: fn(&Topic, &Partition) -> bool) -> Option<(String, usize)> {
     let mut affected = partitions(image).filter(|(topic, partition)| is_affected(topic, partition));
     let (topic, partition) = affected.next()?;
     Some((format!("{}-{}", topic.name, partition.index), affected.count()))

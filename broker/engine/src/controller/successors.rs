@@ -45,12 +45,8 @@ impl<'a> LeaderChooser<'a> {
                 partition.in_sync.iter().filter(|id| Some(**id) != before && image.is_fully_active(**id));
             let best = able.copied().min_by_key(|id| {
                 let is_preferred = partition.replicas.first() == Some(id);
-                (
-                    !is_preferred,
-                    partition.removing.contains(id),
-                    of_topic.for_broker(*id),
-                    of_all.for_broker(*id),
-                )
+                let is_leaving = partition.removing.contains(id);
+                (!is_preferred, is_leaving, of_topic.for_broker(*id), of_all.for_broker(*id))
             });
             let leader = best.unwrap_or(elected);
             partition.leader = Some(leader);

@@ -9,6 +9,7 @@ use super::image::{Image, Partition, Topic};
 use super::leadership::{self, ReconcileContext, reconcile_partition};
 use super::placement::Placement;
 use super::records::Record;
+use super::refusal::Result;
 use super::settings::{self, SettingsBuilder};
 use super::{AlterTopic, CreateTopic, Refusal};
 use crate::Random;
@@ -28,7 +29,7 @@ pub(super) fn create(
     random: &mut dyn Random,
     request: CreateTopic,
     chosen: Option<&[Vec<BrokerId>]>,
-) -> Result<(TopicId, Record), Refusal> {
+) -> Result<(TopicId, Record)> {
     check_name(&request.name)?;
     if image.topic_named(&request.name).is_some() {
         return Err(Refusal::TopicExists { name: request.name });
@@ -51,7 +52,7 @@ pub(super) fn alter(
     random: &mut dyn Random,
     request: AlterTopic,
     chosen: Option<&[Vec<BrokerId>]>,
-) -> Result<(TopicId, Vec<Record>), Refusal> {
+) -> Result<(TopicId, Vec<Record>)> {
     let topic = find_topic(image, &request.name)?;
     let mut records = Vec::new();
     let mut settings = SettingsBuilder::of(topic);
@@ -72,7 +73,7 @@ pub(super) fn alter(
     Ok((topic.id, records))
 }
 
-pub(super) fn delete(image: &Image, now: Timestamp, name: &str) -> Result<(TopicId, Record), Refusal> {
+pub(super) fn delete(image: &Image, now: Timestamp, name: &str) -> Result<(TopicId, Record)> {
     let id = find_topic(image, name)?.id;
     Ok((id, Record::TopicDeleted { id, deleted_at: now }))
 }
@@ -111,10 +112,7 @@ fn reconcile_topic(after: &Image, id: TopicId) -> Option<Record> {
 }
 
 /// A partition and its topic.
-pub(super) fn find_partition(
-    image: &Image,
-    id: TopicPartition,
-) -> Result<(&Arc<Topic>, &Arc<Partition>), Refusal> {
+pub(super) fn find_partition(image: &Image, id: TopicPartition) -> Result<(&Arc<Topic>, &Arc<Partition>)> {
     let topic = image.topic(id.topic).ok_or(Refusal::UnknownTopicId(id.topic))?;
     let partition = topic.partition(id.partition).ok_or_else(|| Refusal::UnknownPartition {
         topic: topic.name.clone(),
@@ -124,7 +122,7 @@ pub(super) fn find_partition(
     Ok((topic, partition))
 }
 
-fn find_topic<'a>(image: &'a Image, name: &str) -> Result<&'a Arc<Topic>, Refusal> {
+fn find_topic<'a>(image: &'a Image, name: &str) -> Result<&'a Arc<Topic>> {
     image.topic_named(name).ok_or_else(|| Refusal::UnknownTopic {
         name: name.chars().take(limits::TOPIC_NAME_BYTES_MAX).collect(),
         nearest: image.closest_topic_name(name),
@@ -135,7 +133,7 @@ fn find_topic<'a>(image: &'a Image, name: &str) -> Result<&'a Arc<Topic>, Refusa
 ///
 /// # Errors
 /// If the name is invalid.
-pub fn check_name(name: &str) -> Result<(), Refusal> {
+pub fn check_name(name: &str) -> Result<()> {
     let refuse = |why| {
         let name = name.chars().take(limits::TOPIC_NAME_BYTES_MAX).collect();
         Err(Refusal::InvalidTopicName { name, why })
@@ -160,14 +158,14 @@ pub fn check_name(name: &str) -> Result<(), Refusal> {
     }
 }
 
-fn check_partitions(given: u32, min: u32) -> Result<(), Refusal> {
+fn check_partitions(given: u32, min: u32) -> Result<()> {
     if !(min..=limits::TOPIC_PARTITIONS_MAX).contains(&given) {
         return Err(Refusal::PartitionCount { given, min, max: limits::TOPIC_PARTITIONS_MAX });
     }
     Ok(())
 }
 
-fn check_replicas(image: &Image, replicas: u32) -> Result<u32, Refusal> {
+fn check_replicas(image: &Image, replicas: u32) -> Result<u32> {
     let brokers = image.brokers().len();
     if replicas == 0 || replicas as usize > brokers.min(limits::REPLICAS_MAX) {
         return Err(Refusal::ReplicaCount { given: replicas, brokers });
@@ -180,7 +178,7 @@ fn check_manual_assignment(
     chosen: &[Vec<BrokerId>],
     partitions: usize,
     replicas: u32,
-) -> Result<(), Refusal> {
+) -> Result<()> {
     if chosen.len() != partitions || chosen.iter().any(|brokers| brokers.len() != replicas as usize) {
         return Err(Refusal::ChosenReplicas { partitions, replicas });
     }
@@ -204,7 +202,7 @@ fn assign_replicas(
     partitions: std::ops::Range<u32>,
     replicas: u32,
     chosen: Option<&[Vec<BrokerId>]>,
-) -> Result<Vec<Partition>, Refusal> {
+) -> Result<Vec<Partition>> {
     if let Some(chosen) = chosen {
         check_manual_assignment(image, chosen, partitions.len(), replicas)?;
     }

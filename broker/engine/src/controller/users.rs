@@ -8,12 +8,9 @@ use super::Refusal;
 use super::image::{Acl, Image};
 use super::logins::{LoginRecord, LoginRequest, Rotation, Series, User, UserChange};
 use super::records::Record;
+use super::refusal::Result;
 
-pub(super) fn decide_login(
-    image: &Image,
-    now: Timestamp,
-    request: LoginRequest,
-) -> Result<Vec<Record>, Refusal> {
+pub(super) fn decide_login(image: &Image, now: Timestamp, request: LoginRequest) -> Result<Vec<Record>> {
     let set = |rotation| Record::Login(LoginRecord::RotationSet(rotation));
     let rotation = image.logins().rotation();
     match request {
@@ -43,19 +40,14 @@ pub(super) fn decide_login(
 }
 
 /// A broker that misses two rotation steps shares no authority with the rest, so cannot fetch the new one.
-fn check_brokers_alive(image: &Image) -> Result<(), Refusal> {
+fn check_brokers_alive(image: &Image) -> Result<()> {
     match image.brokers().find(|broker| !broker.is_active()) {
         Some(down) => Err(Refusal::RotationNeedsBroker { broker: down.id }),
         None => Ok(()),
     }
 }
 
-fn change_user(
-    image: &Image,
-    now: Timestamp,
-    name: &str,
-    change: UserChange,
-) -> Result<Vec<Record>, Refusal> {
+fn change_user(image: &Image, now: Timestamp, name: &str, change: UserChange) -> Result<Vec<Record>> {
     let is_administrator = name == Acl::ADMINISTRATOR;
     let new = || User {
         name: name.into(),
@@ -100,7 +92,7 @@ fn change_user(
     Ok(vec![Record::Login(LoginRecord::UserSet(Arc::new(user)))])
 }
 
-fn check_new_user(image: &Image, name: &str) -> Result<(), Refusal> {
+fn check_new_user(image: &Image, name: &str) -> Result<()> {
     let is_valid = name.len() <= limits::USER_NAME_BYTES_MAX
         && name.starts_with(|first: char| first.is_ascii_alphanumeric())
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.@".contains(&byte));

@@ -18,6 +18,10 @@ use crate::mutant::{self, Mutant};
 
 type TargetAssignments = BTreeMap<Arc<str>, Partitions>;
 
+fn subscribed_partitions(members: &Members<'_>, topics: &Topics) -> impl Iterator<Item = TopicPartition> {
+    subscribed_topics(members).into_iter().filter_map(|id| topics.topic(id)).flat_map(|it| it.partitions())
+}
+
 /// Returns whether an assignor could exceed a member's read limit. Most groups have too few partitions.
 pub(super) fn may_exceed_read_limits(members: &Members<'_>, topics: &Topics) -> bool {
     if mutant::is_on(Mutant::ReadableAssignment) {
@@ -38,11 +42,7 @@ pub(super) fn excess_partitions(
 ) -> Partitions {
     let capacity = members.iter().map(|(_, subscriber)| subscriber.reads_max).sum::<usize>();
     let mut by_broker: BTreeMap<Option<BrokerId>, Vec<TopicPartition>> = BTreeMap::new();
-    for partition in subscribed_topics(members)
-        .into_iter()
-        .filter_map(|id| topics.topic(id))
-        .flat_map(|topic| topic.partitions())
-    {
+    for partition in subscribed_partitions(members, topics) {
         by_broker.entry(topics.leader(partition)).or_default().push(partition);
     }
     by_broker.retain(|_, partitions| partitions.len() > capacity);
@@ -116,11 +116,8 @@ pub(super) fn is_capacity_optimal(
             assigned.insert(*partition);
         }
     }
-    let all = subscribed_topics(members)
-        .into_iter()
-        .filter_map(|id| topics.topic(id))
-        .flat_map(|topic| topic.partitions());
-    all.filter(|partition| !assigned.contains(partition))
+    subscribed_partitions(members, topics)
+        .filter(|partition| !assigned.contains(partition))
         .all(|partition| capacities.members_with_capacity(partition).is_empty())
 }
 

@@ -8,6 +8,7 @@ use quire_protocol::group_name::{self, control_character};
 use quire_protocol::{Timestamp, limits};
 
 use super::assignment::assign;
+use super::error::Result;
 use super::records::{CurrentAssignment, Generation, GroupRecord, MemberRecord, Protocol, Record};
 use super::request::{Heartbeat, HeartbeatResponse, Response};
 use super::state::GroupKind;
@@ -15,7 +16,7 @@ use super::{CoordinatorError, GroupUpdate, Groups};
 use crate::Random;
 use crate::mutant::{self, Mutant};
 
-type HeartbeatResult = Result<(Vec<Record>, Response), CoordinatorError>;
+type HeartbeatResult = Result<(Vec<Record>, Response)>;
 
 impl Groups {
     pub(super) fn heartbeat(
@@ -65,11 +66,7 @@ impl Groups {
     }
 
     /// Validates a join, and returns the static member that it replaces, if any.
-    fn check_join(
-        &self,
-        request: &Heartbeat,
-        topics: &BTreeSet<Arc<str>>,
-    ) -> Result<Option<Arc<str>>, CoordinatorError> {
+    fn check_join(&self, request: &Heartbeat, topics: &BTreeSet<Arc<str>>) -> Result<Option<Arc<str>>> {
         let Some(state) = self.groups.get(&request.group) else {
             self.check_can_create_group(&request.principal)?;
             self.check_partitions(request, topics)?;
@@ -93,23 +90,15 @@ impl Groups {
             });
         }
         let is_more = predecessor.is_none() && !state.native().members.contains_key(&request.member);
-        if is_more && state.native().members.len() >= self.settings.members_max {
-            return Err(too_many_error(
-                "members",
-                state.native().members.len() + 1,
-                self.settings.members_max,
-            ));
+        let count = state.native().members.len();
+        if is_more && count >= self.settings.members_max {
+            return Err(too_many_error("members", count + 1, self.settings.members_max));
         }
         Ok(predecessor.cloned())
     }
 
     /// Accepts requests for a member only from the principal that it joined as.
-    pub(super) fn check_principal(
-        &self,
-        group: &Arc<str>,
-        member: &Arc<str>,
-        principal: &str,
-    ) -> Result<(), CoordinatorError> {
+    pub(super) fn check_principal(&self, group: &Arc<str>, member: &Arc<str>, principal: &str) -> Result<()> {
         let known = self.groups.get(group).and_then(|state| state.native().members.get(member));
         if known.is_some_and(|known| !known.accepts_principal(principal)) {
             return Err(CoordinatorError::WrongPrincipal { group: group.clone(), member: member.clone() });
@@ -118,12 +107,7 @@ impl Groups {
     }
 
     /// Checks that the growth of the member's record fits into the quota.
-    fn check_growth_quota(
-        &self,
-        group: &Arc<str>,
-        member: &Arc<str>,
-        record: &MemberRecord,
-    ) -> Result<(), CoordinatorError> {
+    fn check_growth_quota(&self, group: &Arc<str>, member: &Arc<str>, record: &MemberRecord) -> Result<()> {
         let known = self.groups.get(group).and_then(|state| state.native().members.get(member));
         let known = known.map_or(0, MemberRecord::stored_bytes);
         let principal = record.principal.as_deref().unwrap_or_default();
@@ -131,11 +115,7 @@ impl Groups {
     }
 
     /// Checks that the group has few enough partitions for its assignment to be stored and sent.
-    fn check_partitions(
-        &self,
-        request: &Heartbeat,
-        topics: &BTreeSet<Arc<str>>,
-    ) -> Result<(), CoordinatorError> {
+    fn check_partitions(&self, request: &Heartbeat, topics: &BTreeSet<Arc<str>>) -> Result<()> {
         let members = self.groups.get(&request.group).map(|state| &state.native().members);
         let others = members.into_iter().flatten().filter(|(member, _)| **member != request.member);
         let names: BTreeSet<&Arc<str>> = others.flat_map(|(_, other)| &other.topics).chain(topics).collect();
@@ -235,7 +215,7 @@ impl Groups {
         &self,
         group: &Arc<str>,
         member: &Arc<str>,
-    ) -> Result<(&MemberRecord, &CurrentAssignment), CoordinatorError> {
+    ) -> Result<(&MemberRecord, &CurrentAssignment)> {
         let state = self.groups.get(group);
         let known = state
             .and_then(|state| Some((state.native().members.get(member)?, state.current_assignment(member))));
@@ -390,13 +370,8 @@ impl GroupUpdate<'_> {
             let owner = state.native().owners.get(partition);
             owner.is_none_or(|owner| owner == member) || mutant::is_on(Mutant::RevokeBeforeAssign)
         };
-        let current = state.current_assignment(member);
-        let next = current.step_towards_target(
-            state.target_assignment(member),
-            state.generation(),
-            has_revoked,
-            is_free,
-        );
+        let (current, target) = (state.current_assignment(member), state.target_assignment(member));
+        let next = current.step_towards_target(target, state.generation(), has_revoked, is_free);
         if next != *current {
             self.put_current_assignment(member, Some(next));
         }
@@ -423,7 +398,7 @@ impl GroupUpdate<'_> {
 
 /// Checks the member epoch. After a lost response a member still sends its previous epoch, which is accepted
 /// if it owns only partitions that are assigned to it.
-fn check_epoch(request: &Heartbeat, current: &CurrentAssignment) -> Result<(), CoordinatorError> {
+fn check_epoch(request: &Heartbeat, current: &CurrentAssignment) -> Result<()> {
     let is_retry = request.epoch == current.previous
         && request.owned.as_ref().is_some_and(|owned| owned.is_subset(&current.assigned));
     if request.epoch == current.epoch || is_retry {
@@ -436,7 +411,7 @@ fn check_epoch(request: &Heartbeat, current: &CurrentAssignment) -> Result<(), C
     })
 }
 
-fn validate_heartbeat(request: &Heartbeat) -> Result<(), CoordinatorError> {
+fn validate_heartbeat(request: &Heartbeat) -> Result<()> {
     group_name::check(&request.group)?;
     check_text("member id", &request.member, limits::GROUP_MEMBER_ID_BYTES_MAX)?;
     for (what, text) in [("instance id", &request.instance), ("rack", &request.rack)] {
@@ -460,7 +435,7 @@ fn validate_heartbeat(request: &Heartbeat) -> Result<(), CoordinatorError> {
 }
 
 /// Checks a client's string for its length and for control characters, because it is displayed to operators.
-pub(super) fn check_text(what: &'static str, text: &str, max: usize) -> Result<(), CoordinatorError> {
+pub(super) fn check_text(what: &'static str, text: &str, max: usize) -> Result<()> {
     if text.len() > max {
         return Err(CoordinatorError::TooLong { what, given: text.len(), max });
     }

@@ -8,6 +8,7 @@ use quire_protocol::{Offset, PartitionIndex, Timestamp, TopicId, TopicPartition,
 
 use super::assignment::Assignor;
 use super::classic::subscription;
+use super::error::Result;
 use super::heartbeat::too_many_error;
 use super::records::{CommittedOffset, Generation, GroupRecord, Phase, Protocol, Record};
 use super::request::{
@@ -19,11 +20,7 @@ use super::{AddedPartitions, CoordinatorError, GroupUpdate, Groups};
 use crate::mutant::{self, Mutant};
 
 impl Groups {
-    pub(super) fn commit(
-        &mut self,
-        now: Timestamp,
-        request: Commit,
-    ) -> Result<(Vec<Record>, Response), CoordinatorError> {
+    pub(super) fn commit(&mut self, now: Timestamp, request: Commit) -> Result<(Vec<Record>, Response)> {
         match request.may_rewind {
             true => group_name::check_len(&request.group)?,
             false => group_name::check(&request.group)?,
@@ -56,11 +53,7 @@ impl Groups {
         Response::Offsets(offsets)
     }
 
-    pub(super) fn reset_offsets(
-        &mut self,
-        now: Timestamp,
-        request: ResetOffsets,
-    ) -> Result<Vec<Record>, CoordinatorError> {
+    pub(super) fn reset_offsets(&mut self, now: Timestamp, request: ResetOffsets) -> Result<Vec<Record>> {
         group_name::check(&request.group)?;
         check_offset_count(request.offsets.len())?;
         self.check_empty_or_new(&request.group, &request.principal)?;
@@ -104,7 +97,7 @@ impl Groups {
         &mut self,
         now: Timestamp,
         request: &DeleteOffsets,
-    ) -> Result<(Vec<Record>, Response), CoordinatorError> {
+    ) -> Result<(Vec<Record>, Response)> {
         let state = self.existing_group(&request.group)?;
         let is_consumers = state
             .classic_protocol()
@@ -128,11 +121,7 @@ impl Groups {
         Ok((change.finish(), response))
     }
 
-    pub(super) fn delete_group(
-        &mut self,
-        now: Timestamp,
-        group: &Arc<str>,
-    ) -> Result<Vec<Record>, CoordinatorError> {
+    pub(super) fn delete_group(&mut self, now: Timestamp, group: &Arc<str>) -> Result<Vec<Record>> {
         self.existing_empty_group(group)?;
         Ok(self.remove_empty_group(now, group))
     }
@@ -148,7 +137,7 @@ impl Groups {
     }
 
     /// Checks the member id, principal and epoch of a native member's commit.
-    fn check_sender(&self, group: &Arc<str>, sender: &MemberRef) -> Result<(), CoordinatorError> {
+    fn check_sender(&self, group: &Arc<str>, sender: &MemberRef) -> Result<()> {
         let (_, current) = self.member(group, &sender.member)?;
         self.check_principal(group, &sender.member, &sender.principal)?;
         if sender.epoch != current.epoch && !mutant::is_on(Mutant::MemberEpochOnCommit) {
@@ -164,7 +153,7 @@ impl Groups {
 
     /// Checks a classic member's commit. It is accepted while the group waits for rejoins, because members
     /// commit before they revoke. While the group waits for the assignment, no member owns a partition.
-    fn check_classic_sender(&self, group: &Arc<str>, sender: &MemberRef) -> Result<(), CoordinatorError> {
+    fn check_classic_sender(&self, group: &Arc<str>, sender: &MemberRef) -> Result<()> {
         self.check_classic_member(group, sender)?;
         let state = self.existing_group(group)?;
         let (have, given) = (state.generation(), sender.epoch);
@@ -178,7 +167,7 @@ impl Groups {
     }
 
     /// Checks that the group is empty, or may be created.
-    fn check_empty_or_new(&self, group: &Arc<str>, principal: &str) -> Result<(), CoordinatorError> {
+    fn check_empty_or_new(&self, group: &Arc<str>, principal: &str) -> Result<()> {
         if self.groups.contains_key(group) {
             return self.existing_empty_group(group).map(|_| ());
         }
@@ -381,7 +370,7 @@ impl OffsetToCommit {
     }
 }
 
-fn check_offset_count(given: usize) -> Result<(), CoordinatorError> {
+fn check_offset_count(given: usize) -> Result<()> {
     if given > limits::GROUP_OFFSETS_MAX {
         return Err(too_many_error("offsets", given, limits::GROUP_OFFSETS_MAX));
     }

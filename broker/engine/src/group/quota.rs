@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use quire_protocol::{Timestamp, limits};
 
+use super::error::Result;
 use super::records::{GroupRecord, Record};
 use super::state::Group;
 use super::{CoordinatorError, GroupUpdate, Groups};
@@ -124,12 +125,7 @@ impl Groups {
     }
 
     /// Checks that this principal may add `more` bytes to a group. Adding none always passes.
-    pub(super) fn check_quota(
-        &self,
-        group: &str,
-        principal: &str,
-        more: usize,
-    ) -> Result<(), CoordinatorError> {
+    pub(super) fn check_quota(&self, group: &str, principal: &str, more: usize) -> Result<()> {
         if more == 0 {
             return Ok(());
         }
@@ -149,17 +145,12 @@ impl Groups {
             return Err(CoordinatorError::TooMany { what, given, max });
         }
         let what = "bytes of all users' groups on one partition of the internal topic";
-        check_total_limit(
-            what,
-            self.quotas.bytes - self.quotas.user_usage(NO_OWNER).bytes,
-            usage.bytes,
-            more,
-            max,
-        )
+        let owned_bytes = self.quotas.bytes - self.quotas.user_usage(NO_OWNER).bytes;
+        check_total_limit(what, owned_bytes, usage.bytes, more, max)
     }
 
     /// Checks that this principal may create a group, if necessary by evicting an unused one.
-    pub(super) fn check_can_create_group(&self, principal: &str) -> Result<(), CoordinatorError> {
+    pub(super) fn check_can_create_group(&self, principal: &str) -> Result<()> {
         let (usage, max) = (self.quotas.user_usage(principal), limits::GROUPS_MAX);
         if usage.groups >= max && usage.unused.is_empty() {
             return Err(CoordinatorError::TooMany {
@@ -188,13 +179,7 @@ fn owner_name(group: &Group) -> &str {
 }
 
 /// Checks the limit for all users together. They use `all`; the requesting user has `own` and needs `more`.
-fn check_total_limit(
-    what: &'static str,
-    all: usize,
-    own: usize,
-    more: usize,
-    user_max: usize,
-) -> Result<(), CoordinatorError> {
+fn check_total_limit(what: &'static str, all: usize, own: usize, more: usize, user_max: usize) -> Result<()> {
     // Beyond its quota a user's groups evict each other, so the total does not grow.
     let after = (own + more).min(user_max);
     let is_small = after <= user_max / limits::GROUP_SMALL_USER_DIVISOR;

@@ -52,7 +52,7 @@ fn timestamp_generator() -> impl FnMut(u64, i64, Option<ClockStatus>) -> i64 {
 }
 
 /// Returns the verdicts on clocks with these offsets (ms), after two session timeouts.
-fn clock_statuses(ahead_ms: &[i64]) -> Vec<ClockStatus> {
+fn statuses(ahead_ms: &[i64]) -> Vec<ClockStatus> {
     let mut shows = skew_checker(image_with_brokers(ahead_ms.len() as u32));
     let mut round = |ms| (1..).zip(ahead_ms).map(|(id, ahead)| shows(ms, id, *ahead)).collect::<Vec<_>>();
     round(100);
@@ -63,27 +63,21 @@ fn clock_statuses(ahead_ms: &[i64]) -> Vec<ClockStatus> {
 #[test]
 fn only_the_clock_that_differs_from_the_majority_is_wrong() {
     use ClockStatus::{Right, Wrong};
+    assert_eq!(statuses(&[0, 29_000, 10 * DAY_MS]), [Right, Right, Wrong { ahead_ms: 10 * DAY_MS - 29_000 }]);
     assert_eq!(
-        clock_statuses(&[0, 29_000, 10 * DAY_MS]),
-        [Right, Right, Wrong { ahead_ms: 10 * DAY_MS - 29_000 }]
-    );
-    assert_eq!(
-        clock_statuses(&[-DAY_MS, 0, 0]),
+        statuses(&[-DAY_MS, 0, 0]),
         [Wrong { ahead_ms: -DAY_MS }, Right, Right],
         "the controller's own"
     );
-    assert_eq!(
-        clock_statuses(&[0, 0, 0, 0, 31_000]),
-        [Right, Right, Right, Right, Wrong { ahead_ms: 31_000 }]
-    );
+    assert_eq!(statuses(&[0, 0, 0, 0, 31_000]), [Right, Right, Right, Right, Wrong { ahead_ms: 31_000 }]);
 }
 
 #[test]
 fn where_no_time_has_a_majority_every_clock_is_wrong() {
     use ClockStatus::{Alone, Wrong};
-    assert_eq!(clock_statuses(&[5]), [Alone]);
-    assert_eq!(clock_statuses(&[0, DAY_MS]), [Wrong { ahead_ms: -DAY_MS }, Wrong { ahead_ms: DAY_MS }]);
-    assert!(clock_statuses(&[0, DAY_MS, 5 * DAY_MS]).iter().all(|verdict| matches!(verdict, Wrong { .. })));
+    assert_eq!(statuses(&[5]), [Alone]);
+    assert_eq!(statuses(&[0, DAY_MS]), [Wrong { ahead_ms: -DAY_MS }, Wrong { ahead_ms: DAY_MS }]);
+    assert!(statuses(&[0, DAY_MS, 5 * DAY_MS]).iter().all(|verdict| matches!(verdict, Wrong { .. })));
 }
 
 #[test]

@@ -54,7 +54,7 @@ fn start_leader(in_sync: &[u32], min: u32, end: u64, high_watermark: u64) -> Lea
     Leader::start(time_ms(0), start, &mut Vec::new())
 }
 
-fn follow_input(follower: u32, last_epoch: Option<u32>, end: u64, known: Option<(u32, u64)>) -> LeaderInput {
+fn follow(follower: u32, last_epoch: Option<u32>, end: u64, known: Option<(u32, u64)>) -> LeaderInput {
     LeaderInput::Follow(FollowRequest {
         follower: BrokerId(follower),
         broker_epoch: 10 + u64::from(follower),
@@ -67,11 +67,11 @@ fn follow_input(follower: u32, last_epoch: Option<u32>, end: u64, known: Option<
 
 /// Connects a follower whose log is a prefix of the leader's, up to `end`.
 fn connect_follower(leader: &mut Leader, ms: u64, follower: u32, end: u64) {
-    let actions = leader.on(time_ms(ms), follow_input(follower, Some(4), end, Some((4, end))));
+    let actions = leader.on(time_ms(ms), follow(follower, Some(4), end, Some((4, end))));
     assert_eq!(actions, [accept_action(end)]);
 }
 
-fn progress_input(follower: u32, end: u64) -> LeaderInput {
+fn progress(follower: u32, end: u64) -> LeaderInput {
     LeaderInput::Progress {
         follower: BrokerId(follower),
         broker_epoch: 10 + u64::from(follower),
@@ -107,11 +107,11 @@ fn high_watermark_is_the_durable_end_that_the_whole_isr_reported_in_this_epoch()
     assert!(!leader.has_committed_epoch_start(), "the last leader may have shown more");
     connect_follower(&mut leader, 1, 1, 8);
     connect_follower(&mut leader, 1, 2, 8);
-    assert_eq!(leader.on(time_ms(2), progress_input(1, 8)), [], "one clock is still missing");
+    assert_eq!(leader.on(time_ms(2), progress(1, 8)), [], "one clock is still missing");
     let behind = LeaderInput::Progress { follower: BrokerId(2), broker_epoch: 12, ends: log_progress(8, 6) };
     assert_eq!(leader.on(time_ms(3), behind), [high_watermark_action(6)]);
     assert!(!leader.has_committed_epoch_start());
-    assert_eq!(leader.on(time_ms(4), progress_input(2, 8)), [high_watermark_action(8)]);
+    assert_eq!(leader.on(time_ms(4), progress(2, 8)), [high_watermark_action(8)]);
     assert!(leader.has_committed_epoch_start());
     assert_eq!(leader.replicas_on_disk(Offset(8)), 3);
 }
@@ -120,9 +120,7 @@ fn high_watermark_is_the_durable_end_that_the_whole_isr_reported_in_this_epoch()
 fn follower_needs_the_current_leader_epoch_and_broker_epoch() {
     let mut leader = start_leader(&[0, 1, 2], 2, 8, 3);
     let refusal = |leader: &mut Leader, change: &dyn Fn(&mut FollowRequest)| {
-        let LeaderInput::Follow(mut request) = follow_input(1, Some(4), 8, Some((4, 8))) else {
-            unreachable!()
-        };
+        let LeaderInput::Follow(mut request) = follow(1, Some(4), 8, Some((4, 8))) else { unreachable!() };
         change(&mut request);
         match leader.on(time_ms(1), LeaderInput::Follow(request)).as_slice() {
             [LeaderAction::Respond(FollowResponse::Refused(why))] => *why,
@@ -145,25 +143,17 @@ fn leader_responds_with_the_diverging_epoch_and_offset() {
     };
     let diverging = |epoch, end| FollowResponse::Diverging(epoch_end(epoch, end));
     let accepted = |from| FollowResponse::Accepted { from: Offset(from) };
-    assert_eq!(
-        answer(&mut leader, follow_input(1, Some(3), 15, Some((3, 12)))),
-        diverging(3, 12),
-        "too long"
-    );
-    assert_eq!(
-        answer(&mut leader, follow_input(1, Some(4), 15, Some((2, 9)))),
-        diverging(2, 9),
-        "unknown epoch"
-    );
-    assert_eq!(answer(&mut leader, follow_input(1, Some(3), 12, Some((3, 12)))), accepted(12));
-    assert_eq!(answer(&mut leader, follow_input(1, None, 0, None)), accepted(0), "it has nothing");
+    assert_eq!(answer(&mut leader, follow(1, Some(3), 15, Some((3, 12)))), diverging(3, 12), "too long");
+    assert_eq!(answer(&mut leader, follow(1, Some(4), 15, Some((2, 9)))), diverging(2, 9), "unknown epoch");
+    assert_eq!(answer(&mut leader, follow(1, Some(3), 12, Some((3, 12)))), accepted(12));
+    assert_eq!(answer(&mut leader, follow(1, None, 0, None)), accepted(0), "it has nothing");
     leader.on(time_ms(2), LeaderInput::Trimmed { start: Offset(3) });
     assert_eq!(
-        answer(&mut leader, follow_input(1, Some(1), 2, None)),
+        answer(&mut leader, follow(1, Some(1), 2, None)),
         accepted(3),
         "behind the log start: it resets"
     );
-    assert_eq!(answer(&mut leader, follow_input(1, None, 0, None)), accepted(3));
+    assert_eq!(answer(&mut leader, follow(1, None, 0, None)), accepted(3));
 }
 
 /// KAFKA-7128: a new leader whose high watermark lags must not add a follower that has only reached it.
@@ -171,8 +161,8 @@ fn leader_responds_with_the_diverging_epoch_and_offset() {
 fn follower_joins_the_isr_only_after_reaching_the_epoch_start() {
     let mut leader = start_leader(&[0, 1], 2, 8, 3);
     connect_follower(&mut leader, 1, 2, 3);
-    assert_eq!(leader.on(time_ms(2), progress_input(2, 5)), [], "beyond the high watermark, and not enough");
-    assert_eq!(leader.on(time_ms(3), progress_input(2, 8)), [isr_proposal(1, 1, &[0, 1, 2])]);
+    assert_eq!(leader.on(time_ms(2), progress(2, 5)), [], "beyond the high watermark, and not enough");
+    assert_eq!(leader.on(time_ms(3), progress(2, 8)), [isr_proposal(1, 1, &[0, 1, 2])]);
 }
 
 /// Regression: a broker led with an empty log from an older copy of its data directory. A lagging follower
@@ -181,14 +171,14 @@ fn follower_joins_the_isr_only_after_reaching_the_epoch_start() {
 #[test]
 fn follower_joins_the_isr_only_after_reporting_progress() {
     let mut leader = start_leader(&[0], 2, 0, 0);
-    let actions = leader.on(time_ms(1), follow_input(1, Some(3), 7, None));
+    let actions = leader.on(time_ms(1), follow(1, Some(3), 7, None));
     assert_eq!(
         actions,
         [accept_action(0)],
         "it has everything that the leader knows of, and may know better"
     );
     assert_eq!(leader.on(time_ms(2), LeaderInput::TimePassed), []);
-    assert_eq!(leader.on(time_ms(3), progress_input(1, 0)), [isr_proposal(1, 1, &[0, 1])]);
+    assert_eq!(leader.on(time_ms(3), progress(1, 0)), [isr_proposal(1, 1, &[0, 1])]);
 }
 
 /// Regression: retention had emptied a log under `sync = interval`, and a follower that had to reset to its
@@ -203,19 +193,11 @@ fn follower_that_must_reset_has_no_progress_until_it_does() {
     };
     leader.on(time_ms(1), interval);
     leader.on(time_ms(1), LeaderInput::Trimmed { start: Offset(8) });
-    assert_eq!(
-        leader.on(time_ms(2), follow_input(2, Some(1), 3, None)),
-        [accept_action(8)],
-        "nothing is proposed"
-    );
+    assert_eq!(leader.on(time_ms(2), follow(2, Some(1), 3, None)), [accept_action(8)], "nothing is proposed");
     assert_eq!(leader.progress_of(BrokerId(2)), Some(Progress::default()));
-    assert_eq!(
-        leader.on(time_ms(3), follow_input(2, Some(1), 8, None)),
-        [accept_action(8)],
-        "it needs no reset"
-    );
-    assert_eq!(leader.on(time_ms(4), follow_input(2, None, 8, None)), [accept_action(8)]);
-    assert_eq!(leader.on(time_ms(5), progress_input(2, 8)), [isr_proposal(1, 1, &[0, 1, 2])]);
+    assert_eq!(leader.on(time_ms(3), follow(2, Some(1), 8, None)), [accept_action(8)], "it needs no reset");
+    assert_eq!(leader.on(time_ms(4), follow(2, None, 8, None)), [accept_action(8)]);
+    assert_eq!(leader.on(time_ms(5), progress(2, 8)), [isr_proposal(1, 1, &[0, 1, 2])]);
 }
 
 /// Regression: a follower's uncommitted records happened to end at the leader's log start. It applied the
@@ -243,7 +225,7 @@ fn follower_ending_at_the_leaders_log_start_resets_unless_its_records_are_commit
 fn proposed_replica_holds_back_commits_until_the_isr_change_is_settled() {
     let mut leader = start_leader(&[0], 1, 8, 8);
     connect_follower(&mut leader, 1, 1, 8);
-    assert_eq!(leader.on(time_ms(2), progress_input(1, 8)), [isr_proposal(1, 1, &[0, 1])]);
+    assert_eq!(leader.on(time_ms(2), progress(1, 8)), [isr_proposal(1, 1, &[0, 1])]);
     assert_eq!(leader.on(time_ms(3), LeaderInput::Appended { end: Offset(10) }), []);
     assert_eq!(
         leader.on(time_ms(3), LeaderInput::LocalDurable { end: Offset(10) }),
@@ -268,22 +250,18 @@ fn lagging_follower_leaves_the_isr_exactly_after_the_lag_time() {
     let mut leader = start_leader(&[0, 1, 2], 2, 8, 8);
     for follower in [1, 2] {
         connect_follower(&mut leader, 1, follower, 8);
-        leader.on(time_ms(2), progress_input(follower, 8));
+        leader.on(time_ms(2), progress(follower, 8));
     }
     assert_eq!(leader.deadline(), None, "a caught-up follower does not lag");
     leader.on(time_ms(100), LeaderInput::Appended { end: Offset(9) });
     leader.on(time_ms(100), LeaderInput::LocalDurable { end: Offset(9) });
-    leader.on(time_ms(101), progress_input(1, 9));
+    leader.on(time_ms(101), progress(1, 9));
     assert_eq!(leader.deadline(), Some(time_ms(1100)));
     assert_eq!(leader.on(time_ms(1099), LeaderInput::TimePassed), []);
     assert_eq!(leader.on(time_ms(1100), LeaderInput::TimePassed), [isr_proposal(1, 1, &[0, 1])]);
     let taken = ProposalOutcome::Accepted(membership(2, &[0, 1]));
     assert_eq!(leader.on(time_ms(1101), proposal_outcome(1, taken)), [high_watermark_action(9)]);
-    assert_eq!(
-        leader.on(time_ms(1200), progress_input(2, 9)),
-        [isr_proposal(2, 2, &[0, 1, 2])],
-        "it came back"
-    );
+    assert_eq!(leader.on(time_ms(1200), progress(2, 9)), [isr_proposal(2, 2, &[0, 1, 2])], "it came back");
 }
 
 /// Regression: below min ISR the high watermark stands still, so a dead follower had every committed record.
@@ -293,21 +271,17 @@ fn lagging_follower_at_the_high_watermark_does_not_rejoin_until_it_keeps_up() {
     let mut leader = start_leader(&[0, 1, 2], 3, 8, 8);
     for follower in [1, 2] {
         connect_follower(&mut leader, 1, follower, 8);
-        leader.on(time_ms(2), progress_input(follower, 8));
+        leader.on(time_ms(2), progress(follower, 8));
     }
     leader.on(time_ms(100), LeaderInput::Appended { end: Offset(9) });
     leader.on(time_ms(100), LeaderInput::LocalDurable { end: Offset(9) });
-    leader.on(time_ms(101), progress_input(1, 9));
+    leader.on(time_ms(101), progress(1, 9));
     assert_eq!(leader.on(time_ms(1100), LeaderInput::TimePassed), [isr_proposal(1, 1, &[0, 1])]);
     let taken = ProposalOutcome::Accepted(membership(2, &[0, 1]));
     assert_eq!(leader.on(time_ms(1101), proposal_outcome(1, taken)), [], "it is gone, whatever it had");
-    assert_eq!(leader.on(time_ms(1102), progress_input(1, 9)), []);
+    assert_eq!(leader.on(time_ms(1102), progress(1, 9)), []);
     assert_eq!(leader.deadline(), None);
-    assert_eq!(
-        leader.on(time_ms(1200), progress_input(2, 9)),
-        [isr_proposal(2, 2, &[0, 1, 2])],
-        "it came back"
-    );
+    assert_eq!(leader.on(time_ms(1200), progress(2, 9)), [isr_proposal(2, 2, &[0, 1, 2])], "it came back");
     let taken = ProposalOutcome::Accepted(membership(3, &[0, 1, 2]));
     assert_eq!(leader.on(time_ms(1201), proposal_outcome(2, taken)), [high_watermark_action(9)]);
 }
@@ -317,7 +291,7 @@ fn nothing_commits_below_min_isr_and_a_stale_broker_epoch_does_not_count() {
     let mut leader = start_leader(&[0], 2, 8, 3);
     assert!(!leader.has_enough_replicas());
     connect_follower(&mut leader, 1, 1, 8);
-    assert_eq!(leader.on(time_ms(2), progress_input(1, 8)), [isr_proposal(1, 1, &[0, 1])]);
+    assert_eq!(leader.on(time_ms(2), progress(1, 8)), [isr_proposal(1, 1, &[0, 1])]);
     let taken = ProposalOutcome::Accepted(membership(2, &[0, 1]));
     assert_eq!(leader.on(time_ms(3), proposal_outcome(1, taken)), [high_watermark_action(8)]);
     // The broker has registered again, and has not fetched since.
@@ -326,7 +300,7 @@ fn nothing_commits_below_min_isr_and_a_stale_broker_epoch_does_not_count() {
     leader.on(time_ms(4), config_input(restarted, 2));
     leader.on(time_ms(5), LeaderInput::Appended { end: Offset(9) });
     leader.on(time_ms(5), LeaderInput::LocalDurable { end: Offset(9) });
-    assert_eq!(leader.on(time_ms(6), progress_input(1, 9)), [], "it says so in an earlier life");
+    assert_eq!(leader.on(time_ms(6), progress(1, 9)), [], "it says so in an earlier life");
 }
 
 /// The state of a follower in epoch 5 with `end` records.
@@ -600,7 +574,7 @@ proptest! {
             actions = match action {
                 FollowerAction::Follow { last_epoch, end, .. } => {
                     let known = last_epoch.and_then(|epoch| find_epoch_end(&ours, epoch.0)).map(|k| (k.epoch.0, k.end.0));
-                    let request = follow_input(1, last_epoch.map(|epoch| epoch.0), end.0, known);
+                    let request = follow(1, last_epoch.map(|epoch| epoch.0), end.0, known);
                     match leader.on(time_ms(1), request).first() {
                         Some(LeaderAction::Respond(FollowResponse::Accepted { from })) => {
                             follower.on(time_ms(0), accepted_input(from.0, 0))
@@ -658,11 +632,11 @@ proptest! {
                 3 | 4 if who > 0 && followed.contains(&who) => {
                     let reached = (durable[&who] + amount).min(end);
                     durable.insert(who, reached);
-                    progress_input(who, reached)
+                    progress(who, reached)
                 }
                 5 if who > 0 => {
                     followed.insert(who);
-                    follow_input(who, Some(4), durable[&who], Some((5, end))).clone()
+                    follow(who, Some(4), durable[&who], Some((5, end))).clone()
                 }
                 6 | 7 => match sent.pop() {
                     // The proposal reaches the controller, and its response may be lost.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use prost::Message;
 use quinn::crypto::rustls::QuicClientConfig;
-use quinn::{ClientConfig, Connection, VarInt};
+use quinn::{ClientConfig, Connection, ConnectionError, VarInt};
 use quire_protocol::rpc::PROTOCOL_VERSION;
 use quire_protocol::rpc::join::{Admission, JoinRequest, JoinResponse, join_response};
 use quire_protocol::stream::ALPN_JOIN;
@@ -229,18 +229,14 @@ struct PinnedVerifier {
 
 impl PinnedVerifier {
     /// Converts a failed handshake into a [`JoinError`].
-    fn to_join_error(&self, at: String, error: &quinn::ConnectionError) -> JoinError {
+    fn to_join_error(&self, at: String, error: &ConnectionError) -> JoinError {
         let found = *self.found.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((found, expected)) = found.zip(self.expected) {
             return JoinError::OtherCluster { at, found, expected };
         }
         match error {
-            quinn::ConnectionError::TransportError(error) => {
-                JoinError::NoCluster { at, why: error.reason.clone() }
-            }
-            quinn::ConnectionError::ConnectionClosed(closed) => {
-                JoinError::NoCluster { at, why: closed.to_string() }
-            }
+            ConnectionError::TransportError(error) => JoinError::NoCluster { at, why: error.reason.clone() },
+            ConnectionError::ConnectionClosed(closed) => JoinError::NoCluster { at, why: closed.to_string() },
             error => JoinError::Unreachable { at, why: error.to_string() },
         }
     }

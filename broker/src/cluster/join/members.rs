@@ -5,6 +5,7 @@
 //! Only the first member creates the cluster, and only if every other member reports an empty directory in
 //! the same round. An unresponsive member may hold the cluster, so the wait has no limit.
 
+use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -228,11 +229,7 @@ fn server_config() -> Result<ServerConfig, BootstrapError> {
     Ok(endpoint::server_config(tls))
 }
 
-async fn serve_while_waiting(
-    listening: &Endpoint,
-    server: &ServerConfig,
-    members: &Members,
-) -> std::convert::Infallible {
+async fn serve_while_waiting(listening: &Endpoint, server: &ServerConfig, members: &Members) -> Infallible {
     let mut answering = FuturesUnordered::new();
     loop {
         tokio::select! {

@@ -144,6 +144,11 @@ impl Cluster {
             sockets: Default::default(),
         }
     }
+
+    /// Returns options with a new token and new keys.
+    fn fresh_options(&self) -> JoinOptions {
+        self.join_options(&self.issue_token(), &new_public_keys())
+    }
 }
 
 fn new_public_keys() -> (PublicKey, PublicKey) {
@@ -171,9 +176,7 @@ async fn join_returns_a_complete_admission_and_is_idempotent() {
     assert_eq!((again.broker_id, again.seeds), (2, first.seeds));
     let no_controller = JoinOptions { is_controller: false, ..cluster.join_options(&token, &keys) };
     assert!(join_with_token(no_controller).await.expect("let in").seal_key.is_empty());
-    let other = join_with_token(cluster.join_options(&cluster.issue_token(), &new_public_keys()))
-        .await
-        .expect("let in");
+    let other = join_with_token(cluster.fresh_options()).await.expect("let in");
     assert_eq!(other.broker_id, 3);
 }
 
@@ -244,22 +247,12 @@ async fn unreachable_address_and_another_cluster_give_different_errors() {
     let cluster = Cluster::start_default();
     let free = std::net::UdpSocket::bind("127.0.0.1:0").expect("a port");
     let at = HostPort { host: "127.0.0.1".to_owned(), port: free.local_addr().expect("bound").port() };
-    let error = join_with_token(JoinOptions {
-        at,
-        ..cluster.join_options(&cluster.issue_token(), &new_public_keys())
-    })
-    .await
-    .expect_err("nobody");
+    let error = join_with_token(JoinOptions { at, ..cluster.fresh_options() }).await.expect_err("nobody");
     assert!(matches!(error, JoinError::Unreachable { .. }), "{error}");
 
     let dir = tempfile::tempdir().expect("a temporary folder");
     let alone = crate::Broker::builder().data_dir(dir.path()).shards(1).start().await.expect("started");
     let at = HostPort { host: "127.0.0.1".to_owned(), port: alone.address().port() };
-    let error = join_with_token(JoinOptions {
-        at,
-        ..cluster.join_options(&cluster.issue_token(), &new_public_keys())
-    })
-    .await
-    .expect_err("another");
+    let error = join_with_token(JoinOptions { at, ..cluster.fresh_options() }).await.expect_err("another");
     assert!(matches!(error, JoinError::OtherCluster { .. }), "{error}");
 }

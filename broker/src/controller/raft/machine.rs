@@ -129,12 +129,8 @@ impl RaftStateMachine<Types> for StateMachine {
         let stored = Snapshot { meta: captured.meta, snapshot };
         store_snapshot(&self.files, &self.newest, stored).await?;
         let mut driver = self.driver.lock().expect("the lock is not poisoned");
-        driver.install_snapshot(
-            meta.last_log_id,
-            meta.last_membership.clone(),
-            captured.position,
-            Arc::new(image),
-        );
+        let membership = meta.last_membership.clone();
+        driver.install_snapshot(meta.last_log_id, membership, captured.position, Arc::new(image));
         Ok(())
     }
 

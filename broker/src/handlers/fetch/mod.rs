@@ -14,7 +14,7 @@ use super::caller::Caller;
 use super::context::Context;
 use super::offsets;
 use super::reading::{FrameReader, Read, readable_end};
-use crate::error::RequestError;
+use crate::error::{RequestError, Result};
 use crate::shard::{PartitionHandle, Watermarks};
 use crate::shutdown::Stopping;
 
@@ -36,7 +36,7 @@ pub(crate) async fn open(
     caller: &Caller,
     id: TopicPartition,
     start: Start,
-) -> Result<Result<Reader<'_>, Diverging>, RequestError> {
+) -> Result<Result<Reader<'_>, Diverging>> {
     let context = &caller.context;
     let permission = StreamPermission::acquire(caller, Operation::Consume, id)?;
     // In-sync followers serve reads too, up to their high watermark.
@@ -77,7 +77,7 @@ impl<'a> Reader<'a> {
     /// Reads up to `bytes_max` of frames, or a single longer frame. Returns `None` at the readable end, and
     /// if `bytes_max` is 0. Fails if this broker no longer serves the partition, or retention has passed the
     /// position.
-    pub(crate) async fn next(&mut self, bytes_max: usize) -> Result<Option<Read<'a>>, RequestError> {
+    pub(crate) async fn next(&mut self, bytes_max: usize) -> Result<Option<Read<'a>>> {
         // Mark the change as seen before reading any state, so that `changed` misses nothing.
         if self.changes.borrow_and_update().is_closed || self.stopping.is_requested() {
             return Err(self.closed_error());
@@ -99,7 +99,7 @@ impl<'a> Reader<'a> {
 
     /// Waits until [`Reader::next`] may return a different result. Cancel-safe. Fails if the permission is
     /// revoked, the partition is closed, or the broker stops.
-    pub(crate) async fn wait_for_change(&mut self) -> Result<(), RequestError> {
+    pub(crate) async fn wait_for_change(&mut self) -> Result<()> {
         tokio::select! {
             error = self.permission.wait_until_revoked() => Err(error),
             Ok(()) = self.is_alive.changed() => Ok(()),
@@ -118,11 +118,7 @@ impl<'a> Reader<'a> {
 }
 
 /// Resolves a start position to an offset.
-async fn resolve_start(
-    caller: &Caller,
-    partition: &PartitionHandle,
-    start: Start,
-) -> Result<Offset, RequestError> {
+async fn resolve_start(caller: &Caller, partition: &PartitionHandle, start: Start) -> Result<Offset> {
     let reader = partition.reader();
     match start {
         Start::Beginning => Ok(reader.log_start()),

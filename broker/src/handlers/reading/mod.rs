@@ -14,7 +14,7 @@ use tokio::sync::{SemaphorePermit, watch};
 pub(crate) use self::ahead::ReadAheadState;
 use super::authorized::ReadablePartition;
 use crate::budget::Reservation;
-use crate::error::RequestError;
+use crate::error::{RequestError, Result};
 use crate::shard::{PartitionHandle, PartitionState, Watermarks, not_leader_error};
 
 /// Frames read for a consumer.
@@ -45,7 +45,7 @@ impl<'a> FrameReader<'a> {
     }
 
     /// Reads committed frames from `next`: up to `bytes_max`, or a single longer frame.
-    pub(crate) async fn read(&mut self, next: Offset, bytes_max: usize) -> Result<Read<'a>, RequestError> {
+    pub(crate) async fn read(&mut self, next: Offset, bytes_max: usize) -> Result<Read<'a>> {
         self.ahead.advance(
             &self.partition.caller.context.memory.read_aheads,
             self.partition.handle.reader(),
@@ -64,12 +64,7 @@ impl<'a> FrameReader<'a> {
     }
 
     /// Reads on a thread that may block on the disk.
-    async fn read_cold(
-        &mut self,
-        next: Offset,
-        bytes_max: usize,
-        end: Offset,
-    ) -> Result<Read<'a>, RequestError> {
+    async fn read_cold(&mut self, next: Offset, bytes_max: usize, end: Offset) -> Result<Read<'a>> {
         let message_bytes_max = self.partition.config().message_bytes_max;
         let reader = self.partition.handle.reader().clone();
         // One frame may exceed `bytes_max`.
@@ -137,7 +132,7 @@ impl ReadablePartition<'_> {
 
     /// Fails if consumers must use another broker. A follower whose heartbeats do not reach the controller may have left the ISR
     /// unawares, and its consumers would wait for records that others have long read.
-    pub(crate) fn check_readable(&self) -> Result<(), RequestError> {
+    pub(crate) fn check_readable(&self) -> Result<()> {
         let role = self.handle.role();
         if role.is_leading || (role.is_readable && *self.caller.context.is_alive.borrow()) {
             return Ok(());

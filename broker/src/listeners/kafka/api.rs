@@ -212,7 +212,7 @@ pub(super) async fn respond(
     client: &Client,
     mut request: Request,
 ) -> Result<EncodedResponse<'_>, CloseReason> {
-    let response = dispatch_request(client, &mut request).await?;
+    let response = dispatch(client, &mut request).await?;
     // Release the request's memory before acquiring the response's.
     let is_fetch = request.api.key == FETCH;
     drop(request);
@@ -231,10 +231,7 @@ pub(super) async fn respond(
     Ok(EncodedResponse { control: Some(memory), ..response })
 }
 
-async fn dispatch_request<'a>(
-    client: &'a Client,
-    request: &mut Request,
-) -> Result<EncodedResponse<'a>, CloseReason> {
+async fn dispatch<'a>(client: &'a Client, request: &mut Request) -> Result<EncodedResponse<'a>, CloseReason> {
     let head = RequestHeader::of(request);
     match head.api.key {
         API_VERSIONS => versions::respond(request),

@@ -119,15 +119,10 @@ pub(super) async fn sync_group(
     message: SyncGroupRequest,
     version: i16,
 ) -> SyncGroupResponse {
-    let assignments = message.assignments.iter();
+    let (assignments, instance) = (message.assignments.iter(), message.group_instance_id.as_ref());
     let request = SyncGroup {
         group: to_arc_str(&message.group_id),
-        sender: member_identity(
-            client,
-            &message.member_id,
-            message.generation_id,
-            message.group_instance_id.as_ref(),
-        ),
+        sender: member_identity(client, &message.member_id, message.generation_id, instance),
         protocol_type: message.protocol_type.as_ref().map(to_arc_str),
         protocol: message.protocol_name.as_ref().map(to_arc_str),
         assignments: assignments.map(|one| (to_arc_str(&one.member_id), one.assignment.clone())).collect(),
@@ -148,12 +143,8 @@ pub(super) async fn sync_group(
 }
 
 pub(super) async fn heartbeat(client: &Client, request: HeartbeatRequest) -> HeartbeatResponse {
-    let sender = member_identity(
-        client,
-        &request.member_id,
-        request.generation_id,
-        request.group_instance_id.as_ref(),
-    );
+    let instance = request.group_instance_id.as_ref();
+    let sender = member_identity(client, &request.member_id, request.generation_id, instance);
     let heartbeat = ClassicHeartbeat { group: to_arc_str(&request.group_id), sender };
     let response =
         send_classic_request(client, &request.group_id, ClassicRequest::Heartbeat(heartbeat)).await;

@@ -58,11 +58,8 @@ pub(super) async fn describe(client: &Client, request: MetadataRequest, version:
     let image = client.caller.image();
     if request.include_topic_authorized_operations {
         for topic in topics.iter_mut().filter(|topic| topic.error_code == errors::NONE) {
-            topic.topic_authorized_operations = operations::allowed_on_topic(
-                client,
-                &image,
-                topic.name.as_ref().map_or("", |name| name.as_str()),
-            );
+            let name = topic.name.as_ref().map_or("", |name| name.as_str());
+            topic.topic_authorized_operations = operations::allowed_on_topic(client, &image, name);
         }
     }
     let brokers = reachable_brokers(client, &image, false).map(|Endpoint { id, host, port, rack }| {

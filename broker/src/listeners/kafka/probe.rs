@@ -83,13 +83,8 @@ impl KafkaProbe {
                 log_in(&mut stream, user, password).await?;
             }
             // An empty list of topics.
-            let response = send_request(
-                &mut stream,
-                (api::METADATA, 2),
-                &[0; 4],
-                "the listener needs a user and a password",
-            )
-            .await?;
+            let closed = "the listener needs a user and a password";
+            let response = send_request(&mut stream, (api::METADATA, 2), &[0; 4], closed).await?;
             let view = parse_metadata(response, missing_root).ok_or(NOT_KAFKA_MESSAGE)?;
             match view.broker {
                 0.. => Ok(view),
@@ -137,13 +132,9 @@ fn explain_tls_error(error: &io::Error) -> String {
 }
 
 async fn log_in(stream: &mut Box<dyn Stream>, user: &str, password: &str) -> Result<(), String> {
-    let mut response = send_request(
-        stream,
-        (api::SASL_HANDSHAKE, 1),
-        b"\0\x0dSCRAM-SHA-512",
-        "the listener takes no password",
-    )
-    .await?;
+    let mechanism = b"\0\x0dSCRAM-SHA-512";
+    let mut response =
+        send_request(stream, (api::SASL_HANDSHAKE, 1), mechanism, "the listener takes no password").await?;
     if response.try_get_i16() != Ok(errors::NONE) {
         return Err("the listener takes no password".to_owned());
     }
@@ -159,13 +150,8 @@ async fn log_in(stream: &mut Box<dyn Stream>, user: &str, password: &str) -> Res
 
 /// Sends one SASL token, and returns the broker's.
 async fn exchange_sasl_token(stream: &mut Box<dyn Stream>, token: &str) -> Result<String, String> {
-    let mut response = send_request(
-        stream,
-        (api::SASL_AUTHENTICATE, 0),
-        &length_prefixed(token.as_bytes()),
-        "the login failed",
-    )
-    .await?;
+    let body = length_prefixed(token.as_bytes());
+    let mut response = send_request(stream, (api::SASL_AUTHENTICATE, 0), &body, "the login failed").await?;
     match (response.try_get_i16(), take_text(&mut response), response.try_get_i32()) {
         (Ok(errors::NONE), Some(_), Ok(_)) => Ok(String::from_utf8_lossy(&response).into_owned()),
         (Ok(_), Some(why), _) => Err(format!("the login failed: {why}")),

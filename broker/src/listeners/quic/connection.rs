@@ -23,7 +23,7 @@ use tokio::time::{Instant, timeout};
 use super::session::Session;
 use super::{consume, message, produce};
 use crate::budget::{Budget, Reservation};
-use crate::error::RequestError;
+use crate::error::{RequestError, Result};
 use crate::handlers::caller::Caller;
 use crate::handlers::context::Context;
 use crate::handlers::login::{Login, REVOKED_MESSAGE};
@@ -238,11 +238,7 @@ async fn wait_for_silence(connection: &Connection) {
 /// Reads a stream's prefix, and calls the handler for its kind.
 ///
 /// Handlers are boxed: thousands of consumers wait for records; each must cost no more than its own future.
-async fn dispatch_stream(
-    session: &Arc<Session>,
-    send: &mut SendStream,
-    recv: &mut RecvStream,
-) -> Result<(), RequestError> {
+async fn dispatch_stream(session: &Arc<Session>, send: &mut SendStream, recv: &mut RecvStream) -> Result<()> {
     let (kind, version) = match timeout(limits::MESSAGE_TIME_MAX, read_stream_kind(recv)).await {
         Ok(Ok(Some(prefix))) => prefix,
         Ok(Ok(None)) => return Ok(()),
@@ -279,7 +275,7 @@ async fn dispatch_stream(
 }
 
 /// `None` if the stream or its connection is gone.
-async fn read_stream_kind(recv: &mut RecvStream) -> Result<Option<(StreamKind, u8)>, RequestError> {
+async fn read_stream_kind(recv: &mut RecvStream) -> Result<Option<(StreamKind, u8)>> {
     let mut prefix = [0; PREFIX_LEN];
     if recv.read_exact(&mut prefix).await.is_err() {
         return Ok(None);
@@ -291,10 +287,7 @@ async fn read_stream_kind(recv: &mut RecvStream) -> Result<Option<(StreamKind, u
 }
 
 /// `None` if the stream or its connection is gone.
-async fn read_produce_header(
-    recv: &mut RecvStream,
-    version: u8,
-) -> Result<Option<ProduceHeader>, RequestError> {
+async fn read_produce_header(recv: &mut RecvStream, version: u8) -> Result<Option<ProduceHeader>> {
     let decoded = if version == PRODUCE_VERSION_NUMBERED {
         message::read_header(recv).await?.map(|header| ProduceHeader::decode_numbered(&header))
     } else {
@@ -304,10 +297,7 @@ async fn read_produce_header(
 }
 
 /// `None` if the stream or its connection is gone.
-async fn read_consume_header(
-    recv: &mut RecvStream,
-    version: u8,
-) -> Result<Option<ConsumeHeader>, RequestError> {
+async fn read_consume_header(recv: &mut RecvStream, version: u8) -> Result<Option<ConsumeHeader>> {
     let decoded = if version == CONSUME_VERSION_AFTER {
         message::read_header(recv).await?.map(|header| ConsumeHeader::decode_after(&header))
     } else {

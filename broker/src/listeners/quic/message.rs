@@ -8,7 +8,7 @@ use quire_protocol::stream::{Answer, StreamError};
 use tokio::time::timeout;
 
 use crate::budget::{Account, StallDetector, Stalled, UploadError};
-use crate::error::RequestError;
+use crate::error::{RequestError, Result};
 use crate::net::endpoint::close_code;
 
 /// Why a stream ends early.
@@ -60,9 +60,7 @@ pub(super) async fn write_or_evict(
 }
 
 /// Reads a stream's header; `None` if the client ended the stream or is gone.
-pub(crate) async fn read_header<const N: usize>(
-    recv: &mut RecvStream,
-) -> Result<Option<[u8; N]>, RequestError> {
+pub(crate) async fn read_header<const N: usize>(recv: &mut RecvStream) -> Result<Option<[u8; N]>> {
     let mut header = [0; N];
     match timeout(limits::MESSAGE_TIME_MAX, recv.read_exact(&mut header)).await {
         Ok(Ok(())) => Ok(Some(header)),

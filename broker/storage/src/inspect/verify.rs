@@ -132,7 +132,7 @@ pub fn verify_each_frame(
     let mut pieces = Vec::with_capacity(manifest.segments.len());
     for entry in &manifest.segments {
         let path = dir.join(entry.name.file(SegmentFile::Log));
-        pieces.push(segment_to_scan(disk, &path, *entry).map_err(io_error(&path))?);
+        pieces.push(open_segment(disk, &path, *entry).map_err(io_error(&path))?);
     }
     let mut scan = scan_from_start(&manifest, point.as_ref());
     let noted = synced_end::highest_marked(&disk.list(dir).map_err(io_error(dir))?);
@@ -183,11 +183,7 @@ fn find_open_blocker(log: &LogReport, partition: Option<TopicPartition>) -> Opti
     })
 }
 
-fn segment_to_scan<'a>(
-    disk: &'a dyn Disk,
-    path: &Path,
-    entry: SegmentEntry,
-) -> io::Result<ScannedSegment<'a>> {
+fn open_segment<'a>(disk: &'a dyn Disk, path: &Path, entry: SegmentEntry) -> io::Result<ScannedSegment<'a>> {
     let (len, is_missing) = match disk.open(path, OpenMode::Read) {
         Ok(file) => (file.len()?, false),
         Err(error) if error.kind() == io::ErrorKind::NotFound => (0, true),

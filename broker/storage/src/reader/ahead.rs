@@ -4,8 +4,7 @@ use quire_protocol::ids::Offset;
 use quire_protocol::limits;
 
 use super::source::SegmentView;
-use super::{LogReader, Residency};
-use crate::error::ReadError;
+use super::{LogReader, Residency, Result};
 
 /// How far read-ahead was requested for one reader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,7 +34,7 @@ impl LogReader {
     ///
     /// # Errors
     /// If `next` is outside the log, or a segment cannot be opened. A read reports the same error.
-    pub fn read_ahead(&self, next: Offset, requested: ReadAhead) -> Result<Option<ReadAhead>, ReadError> {
+    pub fn read_ahead(&self, next: Offset, requested: ReadAhead) -> Result<Option<ReadAhead>> {
         let half = limits::READ_AHEAD_BYTES / 2;
         let Some(again_from) = self.request_ahead(next, half, requested.until)? else {
             return Ok(None);
@@ -46,12 +45,7 @@ impl LogReader {
 
     /// Requests about `bytes` from `from` on, skipping offsets below `requested`. Returns where it got, or
     /// `None` if the data at `from` is recent or unwritten.
-    fn request_ahead(
-        &self,
-        mut from: Offset,
-        bytes: u64,
-        requested: Offset,
-    ) -> Result<Option<Offset>, ReadError> {
+    fn request_ahead(&self, mut from: Offset, bytes: u64, requested: Offset) -> Result<Option<Offset>> {
         let mut reached = None;
         let mut left = bytes;
         // At most two segments: more files would be opened and closed again before they are read.

@@ -26,6 +26,9 @@ pub use frames::Frames;
 pub use scrub::{Scrub, ScrubStepResult};
 use source::SegmentView;
 
+/// The result of a read.
+type Result<T, E = ReadError> = std::result::Result<T, E>;
+
 /// Whether a read may wait for the disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Residency {
@@ -100,13 +103,7 @@ impl LogReader {
     ///
     /// # Errors
     /// If `from` is outside the log, or the data is damaged, unreadable, or not in memory.
-    pub fn read(
-        &self,
-        from: Offset,
-        max_bytes: usize,
-        below: Offset,
-        residency: Residency,
-    ) -> Result<Slice, ReadError> {
+    pub fn read(&self, from: Offset, max_bytes: usize, below: Offset, residency: Residency) -> Result<Slice> {
         loop {
             let Some(segment) = self.find_segment(from, below)? else {
                 return Ok(Slice { frames: Vec::new(), bytes: 0, next_offset: from });
@@ -124,7 +121,7 @@ impl LogReader {
     ///
     /// # Errors
     /// As [`LogReader::read`].
-    pub fn chain_at(&self, end: Offset, residency: Residency) -> Result<Option<(Offset, Chain)>, ReadError> {
+    pub fn chain_at(&self, end: Offset, residency: Residency) -> Result<Option<(Offset, Chain)>> {
         if end <= self.log_start() {
             return Ok(None);
         }
@@ -149,11 +146,7 @@ impl LogReader {
     ///
     /// # Errors
     /// If the data is damaged or unreadable.
-    pub fn offset_at_time(
-        &self,
-        timestamp: Timestamp,
-        below: Offset,
-    ) -> Result<Option<(Offset, Timestamp)>, ReadError> {
+    pub fn offset_at_time(&self, timestamp: Timestamp, below: Offset) -> Result<Option<(Offset, Timestamp)>> {
         loop {
             let segments = self.shared.segments();
             let (place, found) = self.first_at_time(&segments, timestamp, below);
@@ -170,7 +163,7 @@ impl LogReader {
         segments: &[Arc<Segment>],
         timestamp: Timestamp,
         below: Offset,
-    ) -> (usize, Result<Option<(Offset, Timestamp)>, ReadError>) {
+    ) -> (usize, Result<Option<(Offset, Timestamp)>>) {
         let log_start = self.log_start();
         for (place, segment) in segments.iter().enumerate() {
             let may_hold = segment.timestamp_bound() >= timestamp && segment.end() > log_start;
@@ -193,13 +186,13 @@ impl LogReader {
     }
 
     /// Whether a read failed because compaction replaced the segment and deleted its file.
-    fn was_replaced<T>(&self, segment: &Arc<Segment>, read: &Result<T, ReadError>) -> bool {
+    fn was_replaced<T>(&self, segment: &Arc<Segment>, read: &Result<T>) -> bool {
         let is_listed = || self.shared.segments().iter().any(|other| Arc::ptr_eq(other, segment));
         matches!(read, Err(ReadError::Corrupt { .. } | ReadError::Io { .. })) && !is_listed()
     }
 
     /// The segment that holds `from`; `None` if there is nothing below `below` yet.
-    fn find_segment(&self, from: Offset, below: Offset) -> Result<Option<Arc<Segment>>, ReadError> {
+    fn find_segment(&self, from: Offset, below: Offset) -> Result<Option<Arc<Segment>>> {
         // Load the end first, so that the segment list reaches at least that far.
         let end = self.shared.end();
         let segments = self.shared.segments();

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use quire_protocol::frame::{self, FrameError, FrameHeader};
 use quire_protocol::ids::Offset;
 
-use super::{Residency, Slice};
+use super::{Residency, Result, Slice};
 use crate::disk::DiskFile;
 use crate::error::ReadError;
 use crate::frames::{self, FrameCursor, FrameSource, WalkError};
@@ -39,7 +39,7 @@ pub(super) struct SegmentView<'a> {
 impl FrameSource for SegmentView<'_> {
     type Error = ReadError;
 
-    fn bytes(&self, range: Range<u64>) -> Result<Bytes, ReadError> {
+    fn bytes(&self, range: Range<u64>) -> Result<Bytes> {
         let map = self.map.as_ref();
         if let Some(bytes) = map.and_then(|map| map.resident_slice(range.clone())) {
             return Ok(bytes);
@@ -60,7 +60,7 @@ impl<'a> SegmentView<'a> {
         shared: &'a SharedLog,
         segment: &'a Arc<Segment>,
         residency: Residency,
-    ) -> Result<SegmentView<'a>, ReadError> {
+    ) -> Result<SegmentView<'a>> {
         let end = segment.position();
         let recent_from = segment.recent_position(shared.recent_from());
         let mut source = SegmentView { shared, segment, residency, end, recent_from, map: None };
@@ -93,12 +93,7 @@ impl<'a> SegmentView<'a> {
     }
 
     /// Reads whole frames, starting with the one that holds `from`.
-    pub(super) fn read_from(
-        &self,
-        from: Offset,
-        max_bytes: usize,
-        below: Offset,
-    ) -> Result<Slice, ReadError> {
+    pub(super) fn read_from(&self, from: Offset, max_bytes: usize, below: Offset) -> Result<Slice> {
         // In the rare case that the index was released since it was loaded, search from the start.
         let start = self.segment.find_offset(from).unwrap_or(0);
         let found =
@@ -119,7 +114,7 @@ impl<'a> SegmentView<'a> {
     }
 
     /// Finds the first frame that reaches `from`, following unchecked headers.
-    fn find_frame(&self, start: u64, from: Offset) -> Result<(u64, FrameHeader), ReadError> {
+    fn find_frame(&self, start: u64, from: Offset) -> Result<(u64, FrameHeader)> {
         let mut walk = self.cursor_at(start);
         loop {
             match walk.next_header() {
@@ -135,7 +130,7 @@ impl<'a> SegmentView<'a> {
     }
 
     /// Finds the frame that holds `from`, or the one after a compaction gap, following only intact frames.
-    fn find_frame_checked(&self, start: u64, from: Offset) -> Result<u64, ReadError> {
+    fn find_frame_checked(&self, start: u64, from: Offset) -> Result<u64> {
         let mut walk = self.cursor_at(start);
         let mut damage = None;
         loop {
@@ -164,13 +159,7 @@ impl<'a> SegmentView<'a> {
     }
 
     /// Reads whole frames from `start`, the position of the frame that holds `from`.
-    fn read_frames(
-        &self,
-        start: u64,
-        from: Offset,
-        max_bytes: usize,
-        below: Offset,
-    ) -> Result<Slice, ReadError> {
+    fn read_frames(&self, start: u64, from: Offset, max_bytes: usize, below: Offset) -> Result<Slice> {
         let want = max_bytes.max(frame::HEADER_LEN + frame::BATCH_PREFIX_LEN) as u64;
         let mut bytes = self.bytes(start..(start + want).min(self.end))?;
         // Read more only if the first frame is incomplete. A complete one is checked once, with the others.
@@ -188,7 +177,7 @@ impl<'a> SegmentView<'a> {
 
     /// Starts reading a range into the page cache, without waiting. Skips it if both ends are cached: the
     /// rest most likely is too, and the kernel would only walk the pages.
-    pub(super) fn will_need(&self, range: Range<u64>) -> Result<(), ReadError> {
+    pub(super) fn will_need(&self, range: Range<u64>) -> Result<()> {
         let is_resident = |at: u64| self.map.as_ref().is_some_and(|map| map.is_resident(&(at..at + 1)));
         if is_resident(range.start) && is_resident(range.end.saturating_sub(1)) {
             return Ok(());
@@ -217,13 +206,7 @@ impl<'a> SegmentView<'a> {
     }
 
     /// Returns the length of the leading whole, intact frames below `below`, and the offset after them.
-    fn check_frames(
-        &self,
-        bytes: &[u8],
-        start: u64,
-        from: Offset,
-        below: Offset,
-    ) -> Result<(usize, Offset), ReadError> {
+    fn check_frames(&self, bytes: &[u8], start: u64, from: Offset, below: Offset) -> Result<(usize, Offset)> {
         let (mut taken, mut next) = (0, from);
         while taken < bytes.len() {
             let position = start + taken as u64;

@@ -367,13 +367,8 @@ impl OpenContext<'_> {
 
     fn segment(&self, name: SegmentName, extent: Extent, index: Option<SegmentIndex>) -> Segment {
         let LogOptions { segment_bytes, index_interval_bytes, .. } = *self.options;
-        Segment::for_existing_file(
-            name,
-            segment_bytes.max(extent.position),
-            index_interval_bytes,
-            extent,
-            index,
-        )
+        let size_limit = segment_bytes.max(extent.position);
+        Segment::for_existing_file(name, size_limit, index_interval_bytes, extent, index)
     }
 
     fn build_shared_log(

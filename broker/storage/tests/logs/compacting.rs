@@ -89,7 +89,7 @@ fn reader_retries_if_its_segment_is_replaced() {
         let (first, _) = keyed.first_segment();
         let disk = Arc::new(SwapsBeforeOpening { disk: keyed.disk.clone(), first, then: Mutex::default() });
         let opened =
-            Log::open(disk.clone(), Path::new(DIR), harness::test_partition(), harness::small_log_options());
+            Log::open(disk.clone(), Path::new(DIR), harness::test_partition(), harness::small_options());
         let mut log = opened.expect("intact").0;
         log.compact(keyed.now, &eager_compaction());
         let swap = next_job(&mut log, NO_SYNC, JobKind::Swap);

@@ -9,7 +9,7 @@ use quire_storage::disk::{CrashOptions, Fault, SimDisk, Survival};
 use quire_storage::{CompactionSettings, JobKind, JobOptions, MergeSettings};
 
 use crate::harness::{
-    Harness, NO_SYNC, SYNC, new_batch, open, proptest_cases, read_all, scaled_rounds, small_log_options,
+    Harness, NO_SYNC, SYNC, new_batch, open, proptest_cases, read_all, scaled_rounds, small_options,
 };
 use crate::merging::EAGER_MERGE;
 
@@ -134,7 +134,7 @@ proptest! {
 
     #[test]
     fn log_matches_its_model(seed in any::<u64>(), steps in any_steps()) {
-        let mut harness = Harness::new(SimDisk::new(seed), small_log_options());
+        let mut harness = Harness::new(SimDisk::new(seed), small_options());
         for (tag, step) in steps.iter().enumerate() {
             run_step(&mut harness, step, tag as u8);
         }
@@ -148,7 +148,7 @@ proptest! {
         operations in 0u64..300,
         is_kill in any::<bool>(),
     ) {
-        let mut harness = Harness::new(SimDisk::new(seed), small_log_options());
+        let mut harness = Harness::new(SimDisk::new(seed), small_options());
         harness.disk.inject(Fault::StopsAfter { operations });
         let _all = steps.iter().enumerate().all(|(tag, step)| run_step(&mut harness, step, tag as u8));
         kill_or_crash(&harness.disk, is_kill);
@@ -231,7 +231,7 @@ fn a_stop_at_every_operation_of_a_script_loses_nothing_durable() {
         let mut went_through = false;
         // A kill, and power losses.
         for variant in 0..=u64::from(scaled_rounds(7)) {
-            let mut harness = Harness::new(SimDisk::new(variant), small_log_options());
+            let mut harness = Harness::new(SimDisk::new(variant), small_options());
             harness.disk.inject(Fault::StopsAfter { operations });
             let steps = lifecycle_steps();
             went_through = steps.iter().zip(0..).all(|(step, tag)| run_step(&mut harness, step, tag));
@@ -253,7 +253,7 @@ fn a_stop_at_every_operation_of_a_script_loses_nothing_durable() {
 fn a_stop_within_a_roll_leaves_the_old_manifest_or_all_that_the_new_one_lists() {
     for seed in 0..100 {
         for operations in 0..12 {
-            let mut harness = Harness::new(SimDisk::new(seed), small_log_options());
+            let mut harness = Harness::new(SimDisk::new(seed), small_options());
             harness.commit_batch(new_batch(1, 3000, 1, Timestamp(5)));
             let refused = harness.try_append(vec![new_batch(1, 3000, 2, Timestamp(5))]);
             assert!(refused.is_err(), "it belongs into another segment");
@@ -268,7 +268,7 @@ fn a_stop_within_a_roll_leaves_the_old_manifest_or_all_that_the_new_one_lists() 
 
 #[test]
 fn a_synced_record_survives_a_power_loss_and_an_unsynced_one_may_not() {
-    let mut harness = Harness::new(SimDisk::new(1), small_log_options());
+    let mut harness = Harness::new(SimDisk::new(1), small_options());
     harness.append(vec![new_batch(2, 100, 1, Timestamp(5))]).expect("room");
     harness.run_all_jobs(SYNC);
     harness.append(vec![new_batch(2, 100, 2, Timestamp(6))]).expect("room");

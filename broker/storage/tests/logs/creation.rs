@@ -8,11 +8,11 @@ use quire_storage::disk::{CrashOptions, Disk, Fault, OpenMode, Operation, SimDis
 use quire_storage::inspect::{self, FileState, FindingKind, InspectError};
 use quire_storage::{Log, OpenError, RecoveryReport, remove_log, small_file};
 
-use crate::harness::{self, DIR, Harness, new_batch, open, read_all, small_log_options, test_partition};
+use crate::harness::{self, DIR, Harness, new_batch, open, read_all, small_options, test_partition};
 
 const MANIFEST: &str = "manifest";
 
-fn unwritten_marker_name() -> String {
+fn marker_name() -> String {
     format!("unwritten-{}", test_partition())
 }
 
@@ -30,14 +30,14 @@ fn remove_file(disk: &SimDisk, name: &str) {
 
 /// A log with one record, not closed.
 fn disk_with_one_record(seed: u64) -> SimDisk {
-    let mut harness = Harness::new(SimDisk::new(seed), small_log_options());
+    let mut harness = Harness::new(SimDisk::new(seed), small_options());
     harness.commit_batch(new_batch(1, 100, 1, Timestamp(5)));
     harness.disk.kill();
     harness.disk
 }
 
 fn open_existing(disk: &SimDisk) -> Result<(Log, RecoveryReport), OpenError> {
-    Log::open_existing(Arc::new(disk.clone()), Path::new(DIR), test_partition(), small_log_options())
+    Log::open_existing(Arc::new(disk.clone()), Path::new(DIR), test_partition(), small_options())
 }
 
 fn lose_power(disk: &SimDisk) {
@@ -51,7 +51,7 @@ fn vanished_log_is_not_recreated() {
     assert!(matches!(&error, OpenError::Missing { directory } if directory == Path::new(DIR)), "{error}");
     assert!(error.to_string().contains(DIR), "{error}");
     assert!(disk.list(Path::new(DIR)).is_err(), "looking for it creates nothing");
-    let mut harness = Harness::new(disk, small_log_options());
+    let mut harness = Harness::new(disk, small_options());
     harness.commit_batch(new_batch(1, 100, 1, Timestamp(5)));
     let Harness { disk, log, .. } = harness;
     log.close().expect("healthy");
@@ -63,19 +63,15 @@ fn vanished_log_is_not_recreated() {
 #[test]
 fn a_new_log_is_durable_before_anything_is_appended_to_it() {
     let disk = SimDisk::new(2);
-    open(&disk, &small_log_options()).expect("an empty disk");
+    open(&disk, &small_options()).expect("an empty disk");
     lose_power(&disk);
     for _ in 0..2 {
         let (log, report) = open_existing(&disk).expect("its creation survived");
         assert!(report.was_clean && report.removed.is_empty(), "{report:?}");
         log.close().expect("healthy");
     }
-    assert_eq!(
-        disk.list(Path::new(DIR)).expect("there"),
-        [unwritten_marker_name()],
-        "an idle log is one file"
-    );
-    let marker = disk.open(&Path::new(DIR).join(unwritten_marker_name()), OpenMode::Read).expect("there");
+    assert_eq!(disk.list(Path::new(DIR)).expect("there"), [marker_name()], "an idle log is one file");
+    let marker = disk.open(&Path::new(DIR).join(marker_name()), OpenMode::Read).expect("there");
     assert!(marker.is_empty().expect("open"), "and takes no block");
 }
 
@@ -85,12 +81,12 @@ fn a_creation_that_was_interrupted_is_made_durable_by_the_next_open() {
     for operations in 0.. {
         let disk = SimDisk::new(operations);
         disk.inject(Fault::StopsAfter { operations });
-        let opened = open(&disk, &small_log_options());
+        let opened = open(&disk, &small_options());
         let is_complete = !disk.is_stopped();
         drop(opened);
         disk.kill();
-        let (log, _) = open(&disk, &small_log_options()).expect("creation can be repeated");
-        let mut harness = Harness { log, disk, ..Harness::new(SimDisk::new(0), small_log_options()) };
+        let (log, _) = open(&disk, &small_options()).expect("creation can be repeated");
+        let mut harness = Harness { log, disk, ..Harness::new(SimDisk::new(0), small_options()) };
         harness.commit_batch(new_batch(1, 100, 1, Timestamp(5)));
         lose_power(&harness.disk);
         let (log, _) = open_existing(&harness.disk).unwrap_or_else(|error| panic!("{operations}: {error}"));
@@ -105,7 +101,7 @@ fn a_creation_that_was_interrupted_is_made_durable_by_the_next_open() {
 /// The program that placed the log, such as a restore, may not have synced the parent directories.
 #[test]
 fn recovery_makes_the_names_above_the_log_durable() {
-    let mut harness = Harness::new(SimDisk::new(3), small_log_options());
+    let mut harness = Harness::new(SimDisk::new(3), small_options());
     harness.commit_batch(new_batch(1, 100, 1, Timestamp(5)));
     harness.disk.take_trace();
     harness.restart(SimDisk::kill);
@@ -122,7 +118,7 @@ fn recovery_makes_the_names_above_the_log_durable() {
 fn log_opens_after_a_stop_during_its_first_roll() {
     for operations in 0.. {
         let disk = SimDisk::new(operations);
-        let mut harness = Harness::new(disk.clone(), small_log_options());
+        let mut harness = Harness::new(disk.clone(), small_options());
         disk.inject(Fault::StopsAfter { operations });
         let appended = harness.append(vec![new_batch(1, 100, 1, Timestamp(5))]);
         let is_complete = appended.is_ok() && {
@@ -136,17 +132,13 @@ fn log_opens_after_a_stop_during_its_first_roll() {
             let (log, report) = open_existing(&disk).unwrap_or_else(|error| panic!("{context}: {error}"));
             assert!(log.end_offset() >= harness.durable_end, "{context}: {report:?}");
             let has = |name: &str| file_names(&disk).iter().any(|other| other == name);
-            assert!(has(MANIFEST) != has(&unwritten_marker_name()), "{context}: now {:?}", file_names(&disk));
+            assert!(has(MANIFEST) != has(&marker_name()), "{context}: now {:?}", file_names(&disk));
             assert!(has(MANIFEST) || log.end_offset() == Offset::ZERO, "{context}");
-            let is_new = has(&unwritten_marker_name());
+            let is_new = has(&marker_name());
             drop(log);
             disk.kill();
             if is_new {
-                assert_eq!(
-                    file_names(&disk),
-                    [unwritten_marker_name()],
-                    "{context}: what was begun is removed"
-                );
+                assert_eq!(file_names(&disk), [marker_name()], "{context}: what was begun is removed");
                 continue;
             }
             lose_power(&disk);
@@ -169,12 +161,12 @@ fn log_opens_after_a_stop_during_its_first_roll() {
 fn next_process_repeats_an_interrupted_first_roll() {
     for operations in 0..20 {
         let disk = SimDisk::new(operations);
-        let mut harness = Harness::new(disk.clone(), small_log_options());
+        let mut harness = Harness::new(disk.clone(), small_options());
         disk.inject(Fault::StopsAfter { operations });
         let _ = harness.append(vec![new_batch(1, 100, 1, Timestamp(5))]);
         disk.kill();
         let (log, _) = open_existing(&disk).unwrap_or_else(|error| panic!("{operations}: {error}"));
-        let mut harness = Harness { log, disk, ..Harness::new(SimDisk::new(0), small_log_options()) };
+        let mut harness = Harness { log, disk, ..Harness::new(SimDisk::new(0), small_options()) };
         harness.durable_end = harness.log.durable_end();
         let before = harness.log.end_offset();
         harness.log.append(Vec::new(), harness.context()).expect("nothing to do");
@@ -189,7 +181,7 @@ fn next_process_repeats_an_interrupted_first_roll() {
         let (log, _) = open_existing(&harness.disk).unwrap_or_else(|error| panic!("{operations}: {error}"));
         assert_eq!(log.end_offset(), Offset(before.0 + 1), "{operations}");
         read_all(&log.reader(), Offset(0), log.end_offset()).expect("what was acknowledged");
-        assert!(!file_names(&harness.disk).contains(&unwritten_marker_name()), "{operations}");
+        assert!(!file_names(&harness.disk).contains(&marker_name()), "{operations}");
     }
 }
 
@@ -197,17 +189,17 @@ fn next_process_repeats_an_interrupted_first_roll() {
 fn unwritten_marker_does_not_hide_existing_records() {
     let disk = disk_with_one_record(4);
     remove_file(&disk, MANIFEST);
-    create_empty_file(&disk, &unwritten_marker_name());
+    create_empty_file(&disk, &marker_name());
     assert!(matches!(open_existing(&disk), Err(OpenError::ManifestMissing { .. })));
-    assert!(matches!(open(&disk, &small_log_options()), Err(OpenError::ManifestMissing { .. })));
+    assert!(matches!(open(&disk, &small_options()), Err(OpenError::ManifestMissing { .. })));
     assert_eq!(inspect::inspect(&disk, Path::new(DIR)).expect("readable").manifest, FileState::Missing);
     // The same without the segment: the checkpoint shows that the log was written.
     let disk = disk_with_one_record(5);
-    open(&disk, &small_log_options()).expect("recovered").0.close().expect("healthy");
+    open(&disk, &small_options()).expect("recovered").0.close().expect("healthy");
     for name in file_names(&disk).iter().filter(|name| *name != "checkpoint") {
         remove_file(&disk, name);
     }
-    create_empty_file(&disk, &unwritten_marker_name());
+    create_empty_file(&disk, &marker_name());
     assert!(matches!(open_existing(&disk), Err(OpenError::ManifestMissing { .. })));
 }
 
@@ -215,47 +207,47 @@ fn unwritten_marker_does_not_hide_existing_records() {
 #[test]
 fn a_stray_file_beside_the_marker_is_left_alone() {
     let disk = SimDisk::new(12);
-    open(&disk, &small_log_options()).expect("an empty disk");
+    open(&disk, &small_options()).expect("an empty disk");
     create_empty_file(&disk, ".nfs0001");
     let (log, report) = open_existing(&disk).expect("it was never written");
     assert!(report.was_clean && report.removed.is_empty(), "{report:?}");
     assert_eq!(log.end_offset(), Offset::ZERO);
-    assert_eq!(file_names(&disk), [".nfs0001".to_owned(), unwritten_marker_name()]);
+    assert_eq!(file_names(&disk), [".nfs0001".to_owned(), marker_name()]);
 }
 
 #[test]
 fn manifest_overrides_and_removes_the_unwritten_marker() {
     let disk = disk_with_one_record(6);
-    create_empty_file(&disk, &unwritten_marker_name());
+    create_empty_file(&disk, &marker_name());
     disk.sync_dir(Path::new(DIR)).expect("healthy");
     let (log, _) = open_existing(&disk).expect("it has its manifest");
     assert_eq!(log.end_offset(), Offset(1));
     drop(log);
     lose_power(&disk);
-    assert!(!file_names(&disk).contains(&unwritten_marker_name()), "durably");
+    assert!(!file_names(&disk).contains(&marker_name()), "durably");
 }
 
 /// Directories that were swapped, or restored to the wrong place.
 #[test]
 fn marker_of_another_partition_is_rejected() {
     let disk = SimDisk::new(7);
-    open(&disk, &small_log_options()).expect("an empty disk");
+    open(&disk, &small_options()).expect("an empty disk");
     let mut other = test_partition();
     other.partition.0 += 1;
     for open in [Log::open, Log::open_existing] {
-        let opened = open(Arc::new(disk.clone()), Path::new(DIR), other, small_log_options());
+        let opened = open(Arc::new(disk.clone()), Path::new(DIR), other, small_options());
         assert!(matches!(opened, Err(OpenError::WrongPartition { .. })));
     }
     let report = inspect::verify(&disk, Path::new(DIR), Some(other)).expect("readable");
     let finding = report.finding.expect("it is another's");
-    assert_eq!((finding.kind, finding.file_name), (FindingKind::Unusable, unwritten_marker_name()));
+    assert_eq!((finding.kind, finding.file_name), (FindingKind::Unusable, marker_name()));
 }
 
 /// Ten thousand idle logs are opened at each start.
 #[test]
 fn a_log_that_was_never_written_is_opened_without_touching_the_disk() {
     let disk = SimDisk::new(8);
-    open(&disk, &small_log_options()).expect("an empty disk");
+    open(&disk, &small_options()).expect("an empty disk");
     disk.take_trace();
     let (log, report) = open_existing(&disk).expect("there");
     assert!(report.was_clean);
@@ -276,7 +268,7 @@ fn empty_log_of_an_older_release_opens_and_accepts_records() {
     small_file::replace(&disk, Path::new(DIR), MANIFEST, format, &body).expect("room");
     let (log, report) = open_existing(&disk).expect("it was created");
     assert!(report.was_clean && file_names(&disk) == [MANIFEST]);
-    let mut harness = Harness { log, disk, ..Harness::new(SimDisk::new(0), small_log_options()) };
+    let mut harness = Harness { log, disk, ..Harness::new(SimDisk::new(0), small_options()) };
     harness.commit_batch(new_batch(1, 100, 1, Timestamp(5)));
     let report = harness.restart(SimDisk::kill);
     assert_eq!((report.corruption, harness.log.end_offset()), (None, Offset(1)));
@@ -285,12 +277,12 @@ fn empty_log_of_an_older_release_opens_and_accepts_records() {
 #[test]
 fn a_log_that_was_never_written_is_shown_as_such() {
     let disk = SimDisk::new(10);
-    open(&disk, &small_log_options()).expect("an empty disk");
+    open(&disk, &small_options()).expect("an empty disk");
     let report = inspect::inspect(&disk, Path::new(DIR)).expect("there is a log");
     assert!(report.is_unwritten && report.partition == Some(test_partition()), "{report:?}");
     let verified = inspect::verify(&disk, Path::new(DIR), Some(test_partition())).expect("there is a log");
     assert!(verified.is_intact() && verified.finding.is_none() && verified.frames == 0, "{verified:?}");
-    remove_file(&disk, &unwritten_marker_name());
+    remove_file(&disk, &marker_name());
     assert!(matches!(inspect::inspect(&disk, Path::new(DIR)), Err(InspectError::NoLog(_))));
     let written = inspect::inspect(&disk_with_one_record(11), Path::new(DIR)).expect("there is a log");
     assert!(!written.is_unwritten && written.manifest.is_intact());

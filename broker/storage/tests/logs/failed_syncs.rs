@@ -9,15 +9,15 @@ use quire_storage::disk::{CrashOptions, Fault, SimDisk, Survival};
 use quire_storage::{AppendErrorKind, Log, LogOptions, ResourceShortage};
 
 use crate::harness::{
-    DIR, Harness, NO_SYNC, SYNC, files_with_suffix, new_batch, open, read_all, scaled_rounds,
-    small_log_options, test_partition,
+    DIR, Harness, NO_SYNC, SYNC, files_with_suffix, new_batch, open, read_all, scaled_rounds, small_options,
+    test_partition,
 };
 
 const LOSE_UNSYNCED: CrashOptions = CrashOptions { data: Survival::Nothing, names: Survival::Nothing };
 
 /// Options with segments large enough to be allocated in several steps.
 fn large_segment_options() -> LogOptions {
-    LogOptions { segment_bytes: 1 << 20, checkpoint_interval_bytes: 200_000, ..small_log_options() }
+    LogOptions { segment_bytes: 1 << 20, checkpoint_interval_bytes: 200_000, ..small_options() }
 }
 
 /// A log with committed records, followed by some whose sync hit a full disk.

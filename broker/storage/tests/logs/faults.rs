@@ -16,12 +16,12 @@ use quire_storage::{
 
 use crate::harness::{
     DIR, Harness, ModelFrame, NO_SYNC, SYNC, append_to, context, files_with_suffix, new_batch, open,
-    proptest_cases, read_all, small_log_options, split_frames, test_partition,
+    proptest_cases, read_all, small_options, split_frames, test_partition,
 };
 
 /// A log of several segments, all of it committed.
 fn filled_log(seed: u64) -> Harness {
-    let mut harness = Harness::new(SimDisk::new(seed), small_log_options());
+    let mut harness = Harness::new(SimDisk::new(seed), small_options());
     for tag in 0..40 {
         if tag % 15 == 0 {
             harness.epoch = LeaderEpoch(harness.epoch.0 + 1);
@@ -62,7 +62,7 @@ fn after_a_failed_sync_nothing_more_is_appended_and_nothing_counts_as_durable() 
     assert_eq!(harness.disk.counters().syncs, syncs, "no sync is repeated");
     let reader = harness.log.reader();
     read_all(&reader, Offset::ZERO, durable).expect("what is durable is served still");
-    let (fresh, _) = open(&SimDisk::new(0), &small_log_options()).expect("empty");
+    let (fresh, _) = open(&SimDisk::new(0), &small_options()).expect("empty");
     let log = std::mem::replace(&mut harness.log, fresh);
     assert!(matches!(log.close(), Err(CloseError::Poisoned(_))));
     let report = harness.restart(|disk| disk.crash(&CrashOptions::default()));
@@ -88,8 +88,7 @@ fn recovery_repairs_an_unnoticed_write_back_failure() {
 
 #[test]
 fn a_lost_write_is_reported_to_the_log_and_not_to_the_job_that_fills_space() {
-    let mut harness =
-        Harness::new(SimDisk::new(4), LogOptions { segment_bytes: 1 << 20, ..small_log_options() });
+    let mut harness = Harness::new(SimDisk::new(4), LogOptions { segment_bytes: 1 << 20, ..small_options() });
     harness.append(vec![new_batch(1, 50_000, 1, Timestamp(5))]).expect("room");
     let grow = harness.log.next_job(NO_SYNC).expect("less than half of the step is left");
     assert_eq!(grow.kind(), JobKind::Grow);
@@ -145,7 +144,7 @@ fn error_names_a_missing_or_damaged_manifest() {
     let manifest = Path::new(DIR).join("manifest");
     let damaged = disk.fork(1);
     damaged.flip_bit(&manifest, 20, 3);
-    let error = open(&damaged, &small_log_options()).expect_err("damaged");
+    let error = open(&damaged, &small_options()).expect_err("damaged");
     assert!(
         matches!(&error, OpenError::ManifestDamaged { manifest: path, .. } if *path == manifest),
         "{error}"
@@ -153,7 +152,7 @@ fn error_names_a_missing_or_damaged_manifest() {
     let report = inspect::verify(&damaged, Path::new(DIR), None).expect("readable");
     assert_eq!(report.finding.map(|finding| finding.kind), Some(FindingKind::Unusable));
     disk.remove(&manifest).expect("there");
-    let error = open(&disk, &small_log_options()).expect_err("missing");
+    let error = open(&disk, &small_options()).expect_err("missing");
     assert!(
         matches!(&error, OpenError::ManifestMissing { manifest: path, .. } if *path == manifest),
         "{error}"
@@ -165,7 +164,7 @@ fn log_of_another_partition_is_rejected() {
     let (disk, ..) = close(filled_log(6));
     let mut other = test_partition();
     other.partition.0 += 1;
-    let opened = Log::open(std::sync::Arc::new(disk), Path::new(DIR), other, small_log_options());
+    let opened = Log::open(std::sync::Arc::new(disk), Path::new(DIR), other, small_options());
     assert!(matches!(opened, Err(OpenError::WrongPartition { .. })));
 }
 
@@ -185,7 +184,7 @@ fn derived_files_may_be_deleted_or_damaged() {
             } else {
                 disk.flip_bit(&path, last / 2, 1)
             }
-            let (log, report) = open(&disk, &small_log_options()).expect("derived files are never fatal");
+            let (log, report) = open(&disk, &small_options()).expect("derived files are never fatal");
             assert_eq!(report.corruption, None, "{}", path.display());
             assert_eq!((log.start_offset(), log.end_offset()), (Offset::ZERO, end));
             assert_eq!(read_all(&log.reader(), Offset::ZERO, end).expect("intact"), bytes);
@@ -197,7 +196,7 @@ fn derived_files_may_be_deleted_or_damaged() {
             check_time_lookups(&harness.log);
             harness.log.run_jobs(SYNC);
             harness.log.close().expect("healthy");
-            let (log, report) = open(&harness.disk, &small_log_options()).expect("closed cleanly");
+            let (log, report) = open(&harness.disk, &small_options()).expect("closed cleanly");
             assert!(report.was_clean && report.rebuilt.is_empty(), "{}: {report:?}", path.display());
             check_time_lookups(&log);
         }
@@ -224,7 +223,7 @@ fn check_time_lookups(log: &Log) {
 
 #[test]
 fn corruption_is_distinguished_from_a_torn_tail() {
-    let mut harness = Harness::new(SimDisk::new(8), small_log_options());
+    let mut harness = Harness::new(SimDisk::new(8), small_options());
     for tag in 0..6 {
         harness.commit_batch(new_batch(1, 300, tag, Timestamp(5)));
     }
@@ -234,7 +233,7 @@ fn corruption_is_distinguished_from_a_torn_tail() {
     let disk = harness.disk.fork(1);
     disk.flip_bit(&active, frame_len * 2 + 150, 0);
     for _ in 0..2 {
-        let (mut log, report) = open(&disk, &small_log_options()).expect("damage does not fail the open");
+        let (mut log, report) = open(&disk, &small_options()).expect("damage does not fail the open");
         let corruption = report.corruption.expect("damaged");
         assert_eq!((corruption.offset, corruption.intact_from), (Offset(2), Offset(3)));
         assert_eq!(corruption.position, frame_len * 2);
@@ -269,7 +268,7 @@ fn corruption_is_distinguished_from_a_torn_tail() {
         finding.meaning
     );
     assert!(finding.meaning.contains("may have been acknowledged"), "{}", finding.meaning);
-    let (log, report) = open(&disk, &small_log_options()).expect("a torn tail is cut");
+    let (log, report) = open(&disk, &small_options()).expect("a torn tail is cut");
     let torn = report.torn_tail.expect("torn");
     assert_eq!((torn.offset, torn.position), (Offset(5), frame_len * 5));
     assert_eq!((torn.synced_end, torn.suspicion.is_some()), (Offset(4), true));
@@ -279,9 +278,9 @@ fn corruption_is_distinguished_from_a_torn_tail() {
 
 #[test]
 fn frame_with_a_foreign_chain_is_truncated() {
-    let mut ours = Harness::new(SimDisk::new(14), small_log_options());
+    let mut ours = Harness::new(SimDisk::new(14), small_options());
     ours.commit_batch(new_batch(1, 100, 1, Timestamp(5)));
-    let mut theirs = Harness::new(SimDisk::new(14), small_log_options());
+    let mut theirs = Harness::new(SimDisk::new(14), small_options());
     theirs.append(vec![new_batch(1, 100, 2, Timestamp(5))]).expect("room");
     theirs.append(vec![new_batch(1, 100, 3, Timestamp(5))]).expect("room");
     let stray = &theirs.frames[1];
@@ -297,7 +296,7 @@ fn frame_with_a_foreign_chain_is_truncated() {
 
 #[test]
 fn retention_keeps_uncommitted_records() {
-    let mut harness = Harness::new(SimDisk::new(15), small_log_options());
+    let mut harness = Harness::new(SimDisk::new(15), small_options());
     for tag in 0..6 {
         harness.append(vec![new_batch(1, 3500, tag, Timestamp(5))]).expect("room");
         harness.run_all_jobs(SYNC);
@@ -314,7 +313,7 @@ fn retention_keeps_uncommitted_records() {
 #[test]
 fn a_checkpoint_covers_only_what_is_synced() {
     let mut harness =
-        Harness::new(SimDisk::new(16), LogOptions { segment_bytes: 1 << 20, ..small_log_options() });
+        Harness::new(SimDisk::new(16), LogOptions { segment_bytes: 1 << 20, ..small_options() });
     harness.append(vec![new_batch(1, 7000, 1, Timestamp(5))]).expect("room");
     let sync = harness.log.next_job(SYNC).expect("unsynced");
     let completed = harness.log.complete(sync.run());
@@ -331,7 +330,7 @@ fn a_checkpoint_covers_only_what_is_synced() {
 
 #[test]
 fn a_frame_that_claims_fewer_records_is_not_skipped() {
-    let mut harness = Harness::new(SimDisk::new(17), small_log_options());
+    let mut harness = Harness::new(SimDisk::new(17), small_options());
     for tag in 0..2 {
         harness.append(vec![new_batch(2, 50, tag, Timestamp(5))]).expect("room");
     }
@@ -351,7 +350,7 @@ fn a_missing_segment_is_corruption() {
     for path in files_with_suffix(&disk, ".log") {
         let disk = disk.fork(1);
         disk.remove(&path).expect("there");
-        let (log, report) = open(&disk, &small_log_options()).expect("damage does not fail the open");
+        let (log, report) = open(&disk, &small_options()).expect("damage does not fail the open");
         let damage = report.corruption.unwrap_or_else(|| panic!("{} is missing", path.display()));
         assert!(path.ends_with(&damage.segment));
         if damage.offset < log.end_offset() {
@@ -365,7 +364,7 @@ fn a_missing_segment_is_corruption() {
 
 #[test]
 fn a_log_that_acknowledges_before_it_syncs_is_suspect_after_an_unclean_stop() {
-    let interval = LogOptions { is_synced: false, ..small_log_options() };
+    let interval = LogOptions { is_synced: false, ..small_options() };
     let mut harness = Harness::new(SimDisk::new(10), interval);
     for tag in 0..30 {
         harness.append(vec![new_batch(1, 700, tag, Timestamp(5))]).expect("room");
@@ -376,11 +375,11 @@ fn a_log_that_acknowledges_before_it_syncs_is_suspect_after_an_unclean_stop() {
     });
     assert!(report.is_suspect && report.corruption.is_none(), "{report:?}");
     let (disk, ..) = close(harness);
-    let (mut log, report) = open(&disk, &small_log_options()).expect("closed cleanly");
+    let (mut log, report) = open(&disk, &small_options()).expect("closed cleanly");
     assert!(report.was_clean && report.suspicion.is_unclean, "an orderly stop takes nothing back");
     log.clear_suspicion();
     log.close().expect("no job is running");
-    let (_, report) = open(&disk, &small_log_options()).expect("closed cleanly");
+    let (_, report) = open(&disk, &small_options()).expect("closed cleanly");
     assert!(report.was_clean && !report.is_suspect, "it caught up");
 }
 
@@ -424,7 +423,7 @@ fn reset_after_a_failed_sync_uses_only_new_files() {
     let after = files_with_suffix(&harness.disk, ".log");
     assert!(!after.is_empty() && after.iter().all(|file| !before.contains(file)), "{before:?} {after:?}");
     harness.disk.crash(&CrashOptions::default());
-    let (mut log, report) = open(&harness.disk, &small_log_options()).expect("it is whole");
+    let (mut log, report) = open(&harness.disk, &small_options()).expect("it is whole");
     assert!(report.is_suspect && report.corruption.is_none(), "{report:?}");
     assert_eq!(log.end_offset(), Offset(9));
 
@@ -446,7 +445,7 @@ fn damage_that_a_reader_found_is_known_to_the_next_open() {
             let _ = harness.log.run_jobs(NO_SYNC);
             harness.disk.set_capacity(None);
         }
-        let (fresh, _) = open(&SimDisk::new(0), &small_log_options()).expect("empty");
+        let (fresh, _) = open(&SimDisk::new(0), &small_options()).expect("empty");
         if is_closed {
             let log = std::mem::replace(&mut harness.log, fresh);
             assert!(matches!(log.close(), Err(CloseError::Corrupt)));
@@ -454,7 +453,7 @@ fn damage_that_a_reader_found_is_known_to_the_next_open() {
             harness.run_all_jobs(SYNC);
             harness.disk.crash(&CrashOptions::default());
         }
-        let (mut log, report) = open(&harness.disk, &small_log_options()).expect("it is served");
+        let (mut log, report) = open(&harness.disk, &small_options()).expect("it is served");
         assert!(report.suspicion.is_damaged && report.corruption.is_none() && log.is_corrupt());
         log.clear_suspicion();
         assert!(log.next_job(NO_SYNC).is_none(), "trust does not clear damage");
@@ -463,12 +462,12 @@ fn damage_that_a_reader_found_is_known_to_the_next_open() {
         let lacks_records = |suspicion: Suspicion| suspicion.is_unclean && !suspicion.is_damaged;
         assert!(!log.is_corrupt() && lacks_records(log.suspicion()));
         harness.disk.crash(&CrashOptions::default());
-        let (mut log, report) = open(&harness.disk, &small_log_options()).expect("it was reset");
+        let (mut log, report) = open(&harness.disk, &small_options()).expect("it was reset");
         assert!(lacks_records(report.suspicion) && log.start_offset() == Offset(3), "it has not caught up");
         log.clear_suspicion();
         let _ = log.run_jobs(NO_SYNC);
         harness.disk.crash(&CrashOptions::default());
-        let (log, report) = open(&harness.disk, &small_log_options()).expect("it caught up");
+        let (log, report) = open(&harness.disk, &small_options()).expect("it caught up");
         assert!(!report.is_suspect && log.start_offset() == Offset(3));
     }
 }
@@ -513,7 +512,7 @@ fn scrub_covers_all_committed_frames_and_finds_any_flipped_bit() {
 
 #[test]
 fn empty_leader_epoch_survives_a_restart() {
-    let mut harness = Harness::new(SimDisk::new(13), small_log_options());
+    let mut harness = Harness::new(SimDisk::new(13), small_options());
     harness.log.start_epoch(LeaderEpoch(2));
     harness.run_all_jobs(SYNC);
     harness.epoch = LeaderEpoch(2);
@@ -523,10 +522,10 @@ fn empty_leader_epoch_survives_a_restart() {
     harness.restart(|disk| disk.crash(&CrashOptions::default()));
     assert_eq!(harness.log.leader_epoch(), LeaderEpoch(5));
     let (disk, ..) = close(harness);
-    let (mut log, _) = open(&disk, &small_log_options()).expect("closed cleanly");
+    let (mut log, _) = open(&disk, &small_options()).expect("closed cleanly");
     log.start_epoch(LeaderEpoch(7));
     log.close().expect("healthy");
-    let (log, report) = open(&disk, &small_log_options()).expect("closed cleanly");
+    let (log, report) = open(&disk, &small_options()).expect("closed cleanly");
     assert!(report.was_clean);
     assert_eq!(log.leader_epoch(), LeaderEpoch(7));
     let starts: Vec<_> =
@@ -537,11 +536,11 @@ fn empty_leader_epoch_survives_a_restart() {
 /// Readers saw the failed log's epochs until the next leader epoch started.
 #[test]
 fn readers_of_a_reopened_log_see_its_leader_epochs() {
-    let mut harness = Harness::new(SimDisk::new(13), small_log_options());
+    let mut harness = Harness::new(SimDisk::new(13), small_options());
     harness.commit_batch(new_batch(1, 100, 1, Timestamp(5)));
     let readers = harness.log.reader();
     let (disk, ..) = close(harness);
-    let (mut log, _) = open(&disk, &small_log_options()).expect("closed cleanly");
+    let (mut log, _) = open(&disk, &small_options()).expect("closed cleanly");
     log.start_epoch(LeaderEpoch(7));
     log.adopt_readers(&readers);
     assert_eq!(*readers.epochs(), *log.epochs());
@@ -549,7 +548,7 @@ fn readers_of_a_reopened_log_see_its_leader_epochs() {
 
 #[test]
 fn the_brokers_clock_stamps_records_and_never_goes_back() {
-    let mut harness = Harness::new(SimDisk::new(11), small_log_options());
+    let mut harness = Harness::new(SimDisk::new(11), small_options());
     let mut at = |now: i64| {
         let context = AppendContext {
             now: Timestamp(now),
@@ -568,7 +567,7 @@ fn the_brokers_clock_stamps_records_and_never_goes_back() {
 
 /// A log whose last frame is damaged, with no proof that it was ever synced.
 fn log_with_torn_tail(segments: usize) -> (Harness, Vec<u8>) {
-    let mut harness = Harness::new(SimDisk::new(16), small_log_options());
+    let mut harness = Harness::new(SimDisk::new(16), small_options());
     for tag in 0..segments as u8 {
         harness.append(vec![new_batch(1, 3500, tag, Timestamp(5))]).expect("room");
         harness.run_all_jobs(SYNC);
@@ -590,16 +589,16 @@ fn a_torn_tail_on_a_full_disk_is_cut_when_there_is_room() {
         harness.disk.set_capacity(Some(0));
         // The process dies again before there is room.
         for _ in 0..2 {
-            let (log, report) = open(&harness.disk, &small_log_options()).expect("what is there can be read");
+            let (log, report) = open(&harness.disk, &small_options()).expect("what is there can be read");
             assert!(report.torn_tail.is_some() && report.corruption.is_none(), "{report:?}");
             assert_eq!(log.end_offset(), end);
             assert_eq!(read_all(&log.reader(), Offset::ZERO, end).expect("intact"), kept);
             harness.log = log;
             harness.disk.kill();
         }
-        let closed = open(&harness.disk, &small_log_options()).expect("it can be opened").0.close();
+        let closed = open(&harness.disk, &small_options()).expect("it can be opened").0.close();
         assert!(closed.is_err(), "the cut could not be noted");
-        let (log, _) = open(&harness.disk, &small_log_options()).expect("it can be opened");
+        let (log, _) = open(&harness.disk, &small_options()).expect("it can be opened");
         harness.log = log;
         let refused = harness.append(vec![new_batch(1, 100, 9, Timestamp(6))]).expect_err("the disk is full");
         assert_eq!(refused, AppendErrorKind::DiskFull);
@@ -617,11 +616,11 @@ fn a_torn_tail_on_a_full_disk_is_cut_when_there_is_room() {
 fn log_truncated_on_a_full_disk_closes_cleanly_once_there_is_space() {
     let (mut harness, kept) = log_with_torn_tail(3);
     harness.disk.set_capacity(Some(0));
-    harness.log = open(&harness.disk, &small_log_options()).expect("it can be opened").0;
+    harness.log = open(&harness.disk, &small_options()).expect("it can be opened").0;
     harness.disk.set_capacity(None);
     let (disk, bytes, end) = close(harness);
     assert_eq!(bytes, kept);
-    let (log, report) = open(&disk, &small_log_options()).expect("closed cleanly");
+    let (log, report) = open(&disk, &small_options()).expect("closed cleanly");
     assert!(report.was_clean);
     assert_eq!(log.end_offset(), end);
     log.close().expect("healthy");
@@ -630,22 +629,22 @@ fn log_truncated_on_a_full_disk_closes_cleanly_once_there_is_space() {
 /// A power loss can lose acknowledged records while any is unsynced, even if the settings changed since.
 #[test]
 fn a_log_is_suspect_until_all_that_was_acknowledged_unsynced_is_synced() {
-    let interval = LogOptions { is_synced: false, ..small_log_options() };
+    let interval = LogOptions { is_synced: false, ..small_options() };
     let mut harness = Harness::new(SimDisk::new(17), interval);
     harness.append(vec![new_batch(1, 100, 1, Timestamp(5))]).expect("room");
     harness.run_all_jobs(NO_SYNC);
     let restarted = |disk: &SimDisk| {
         let disk = disk.fork(1);
         disk.crash(&CrashOptions { data: Survival::Nothing, names: Survival::Nothing });
-        open(&disk, &small_log_options()).expect("nothing is damaged").1.is_suspect
+        open(&disk, &small_options()).expect("nothing is damaged").1.is_suspect
     };
     assert!(restarted(&harness.disk), "before any checkpoint was due");
-    harness.log.set_options(small_log_options());
+    harness.log.set_options(small_options());
     harness.run_all_jobs(NO_SYNC);
     assert!(restarted(&harness.disk), "not synced yet");
     harness.run_all_jobs(SYNC);
     assert!(!restarted(&harness.disk), "synced");
-    harness.log.set_options(LogOptions { is_synced: false, ..small_log_options() });
+    harness.log.set_options(LogOptions { is_synced: false, ..small_options() });
     harness.run_all_jobs(NO_SYNC);
     assert!(restarted(&harness.disk), "and back");
 }
@@ -672,7 +671,7 @@ proptest! {
         disk.flip_bit(&path, position.index(file_len(&disk, &path) as usize) as u64, bit);
         let is_log = path.extension().is_some_and(|kind| kind == "log");
         let verified = inspect::verify(&disk, Path::new(DIR), None).expect("readable");
-        let Ok((log, report)) = open(&disk, &small_log_options()) else {
+        let Ok((log, report)) = open(&disk, &small_options()) else {
             prop_assert!(path.ends_with("manifest"), "only a damaged manifest is fatal");
             return Ok(());
         };
@@ -726,7 +725,7 @@ fn bytes_past_a_cleanly_closed_end_are_harmless() {
 #[test]
 fn lost_empty_segment_damages_no_record() {
     let disk = SimDisk::new(42);
-    let mut harness = Harness::new(disk, small_log_options());
+    let mut harness = Harness::new(disk, small_options());
     // Append until a roll leaves an empty last segment.
     let is_empty_last = |harness: &Harness| {
         let report = inspect::inspect(&harness.disk, Path::new(DIR)).expect("readable");
@@ -755,7 +754,7 @@ fn lost_empty_segment_damages_no_record() {
 
 /// Six committed frames in a log that is closed on a full disk; the segment, and a position in its last frame.
 fn log_closed_on_full_disk() -> (SimDisk, PathBuf, u64) {
-    let mut harness = Harness::new(SimDisk::new(8), small_log_options());
+    let mut harness = Harness::new(SimDisk::new(8), small_options());
     for tag in 0..6 {
         harness.commit_batch(new_batch(1, 300, tag, Timestamp(5)));
     }
@@ -775,7 +774,7 @@ fn damage_to_the_last_frame_is_corruption_after_a_close_without_room() {
     let (disk, active, position) = log_closed_on_full_disk();
     disk.flip_bit(&active, position, 0);
     for _ in 0..2 {
-        let (_, report) = open(&disk, &small_log_options()).expect("damage does not fail the open");
+        let (_, report) = open(&disk, &small_options()).expect("damage does not fail the open");
         assert_eq!(
             report.corruption.map(|damage| (damage.offset, damage.intact_from)),
             Some((Offset(5), Offset(6)))
@@ -790,10 +789,10 @@ fn damage_to_the_last_frame_is_corruption_after_a_close_without_room() {
 fn synced_end_note_stays_while_the_disk_is_full() {
     let (disk, active, position) = log_closed_on_full_disk();
     disk.set_capacity(Some(0));
-    drop(open(&disk, &small_log_options()).expect("it opens on a full disk"));
+    drop(open(&disk, &small_options()).expect("it opens on a full disk"));
     disk.crash(&CrashOptions { data: Survival::Nothing, names: Survival::Everything });
     disk.flip_bit(&active, position, 0);
-    let (_, report) = open(&disk, &small_log_options()).expect("damage does not fail the open");
+    let (_, report) = open(&disk, &small_options()).expect("damage does not fail the open");
     assert_eq!(report.corruption.map(|damage| damage.offset), Some(Offset(5)));
 }
 
@@ -801,7 +800,7 @@ fn synced_end_note_stays_while_the_disk_is_full() {
 fn clean_close_removes_the_synced_end_note() {
     let (disk, ..) = log_closed_on_full_disk();
     disk.set_capacity(Some(0));
-    let (log, _) = open(&disk, &small_log_options()).expect("it opens on a full disk");
+    let (log, _) = open(&disk, &small_options()).expect("it opens on a full disk");
     disk.set_capacity(None);
     log.close().expect("there is room");
     let notes = files_with_suffix(&disk, ".tmp")
@@ -817,7 +816,7 @@ fn recovery_or_reset_removes_the_synced_end_note() {
         if is_damaged {
             disk.flip_bit(&active, position, 0);
         }
-        let (mut log, report) = open(&disk, &small_log_options()).expect("it can be opened");
+        let (mut log, report) = open(&disk, &small_options()).expect("it can be opened");
         assert_eq!((report.is_suspect, log.end_offset()), (is_damaged, Offset(6)));
         if is_damaged {
             log.restart_at(Offset::ZERO);

@@ -7,12 +7,12 @@ use quire_protocol::ids::{LeaderEpoch, Offset, Timestamp};
 use quire_storage::disk::{Disk, OpenMode, SimDisk};
 use quire_storage::{LogOptions, OpenError};
 
-use crate::harness::{DIR, Harness, NO_SYNC, SYNC, new_batch, open, small_log_options};
+use crate::harness::{DIR, Harness, NO_SYNC, SYNC, new_batch, open, small_options};
 
 /// A log that acknowledges before it syncs, with one synced and five unsynced records, all committed.
 /// `between` runs after the first.
 fn with_unsynced_records(between: impl FnOnce(&mut Harness)) -> Harness {
-    let mut harness = Harness::new(SimDisk::new(23), LogOptions { is_synced: false, ..small_log_options() });
+    let mut harness = Harness::new(SimDisk::new(23), LogOptions { is_synced: false, ..small_options() });
     harness.append(vec![new_batch(1, 100, 0, Timestamp(5))]).expect("room");
     harness.run_all_jobs(SYNC);
     between(&mut harness);
@@ -60,14 +60,11 @@ fn a_log_that_ends_before_its_start_opens_empty_and_suspect() {
     let file = disk.open(&path, OpenMode::CreateNew).expect("room");
     file.write_at(0, &[IoSlice::new(&manifest)]).expect("room");
     disk.set_capacity(Some(0));
-    assert!(
-        matches!(open(&disk, &small_log_options()), Err(OpenError::Io { .. })),
-        "it is tried again later"
-    );
+    assert!(matches!(open(&disk, &small_options()), Err(OpenError::Io { .. })), "it is tried again later");
     disk.set_capacity(None);
     for _ in 0..2 {
         disk.kill();
-        let (log, report) = open(&disk, &small_log_options()).expect("it opens");
+        let (log, report) = open(&disk, &small_options()).expect("it opens");
         assert_eq!((log.start_offset(), log.end_offset(), report.is_suspect), (Offset(4), Offset(4), true));
         let names = disk.list(Path::new(DIR)).expect("it is there");
         assert!(!names.iter().any(|name| name.ends_with(".log")), "{names:?}");

@@ -10,11 +10,11 @@ use quire_storage::small_file::{self, Format};
 use quire_storage::{AppendErrorKind, Job, JobKind, LogOptions, ReadError, Residency};
 
 use crate::harness::{
-    DIR, Harness, NO_SYNC, SYNC, files_with_suffix, new_batch, next_job, open, small_log_options,
+    DIR, Harness, NO_SYNC, SYNC, files_with_suffix, new_batch, next_job, open, small_options,
 };
 
 fn filled_log() -> Harness {
-    let mut harness = Harness::new(SimDisk::new(1), small_log_options());
+    let mut harness = Harness::new(SimDisk::new(1), small_options());
     harness.commit_batch(new_batch(1, 3000, 1, Timestamp(5)));
     harness
 }
@@ -128,7 +128,7 @@ fn damage_below_a_requested_checkpoint_is_not_truncated() {
         let Harness { disk, .. } = harness;
         disk.kill();
         disk.flip_bit(&files_with_suffix(&disk, ".log")[0], 500, 2);
-        let (log, report) = open(&disk, &small_log_options()).expect("damage does not fail the open");
+        let (log, report) = open(&disk, &small_options()).expect("damage does not fail the open");
         assert_eq!((report.torn_tail, log.end_offset()), (None, Offset(1)));
         let read = log.reader().read(Offset(0), 1000, Offset(1), Residency::Any);
         assert!(matches!(read, Err(ReadError::Corrupt { offset: Offset(0), .. })), "{read:?}");
@@ -139,7 +139,7 @@ fn damage_below_a_requested_checkpoint_is_not_truncated() {
 #[test]
 fn retention_reaches_the_records_of_the_active_segment() {
     let mut harness =
-        Harness::new(SimDisk::new(1), LogOptions { segment_age_ms: 604_800_000, ..small_log_options() });
+        Harness::new(SimDisk::new(1), LogOptions { segment_age_ms: 604_800_000, ..small_options() });
     harness.commit_batch(new_batch(1, 300, 1, Timestamp(5)));
     let day = Duration::from_millis(86_400_000);
     harness.append(vec![new_batch(1, 300, 1, Timestamp(5))]).expect("room");
@@ -274,8 +274,7 @@ fn a_checkpoint_that_recovery_had_no_room_for_is_written_on_request() {
 /// A log under load always has a tail that is not durable. It asked for a snapshot after each append, and stored none of them.
 #[test]
 fn busy_log_takes_and_stores_one_producer_snapshot_per_checkpoint() {
-    let options =
-        LogOptions { segment_bytes: 1 << 20, checkpoint_interval_bytes: 10_000, ..small_log_options() };
+    let options = LogOptions { segment_bytes: 1 << 20, checkpoint_interval_bytes: 10_000, ..small_options() };
     let mut harness = Harness::new(SimDisk::new(1), options);
     let mut snapshots = 0;
     for _ in 0..100 {
@@ -299,7 +298,7 @@ const MIB: u64 = 1 << 20;
 
 /// A log with `sync = interval`: one synced record, then 24 unsynced ones of 1 MiB, nine to a segment.
 fn log_with_sync_backlog(seed: u64) -> Harness {
-    let options = LogOptions { segment_bytes: 10 * MIB, is_synced: false, ..small_log_options() };
+    let options = LogOptions { segment_bytes: 10 * MIB, is_synced: false, ..small_options() };
     let mut harness = Harness::new(SimDisk::new(seed), options);
     for tag in 0..25 {
         harness.append(vec![new_batch(1, MIB as usize, tag, Timestamp(5))]).expect("room");

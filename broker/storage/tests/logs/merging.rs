@@ -6,7 +6,7 @@ use quire_protocol::ids::{LeaderEpoch, Offset, Timestamp};
 use quire_storage::disk::{CrashOptions, Fault, SimDisk};
 use quire_storage::{JobKind, MergeSettings, RetentionClocks, Scrub};
 
-use crate::harness::{Harness, NO_SYNC, files_with_suffix, new_batch, small_log_options};
+use crate::harness::{Harness, NO_SYNC, files_with_suffix, new_batch, small_options};
 
 /// Merges up to four of these tests' segments as soon as it can.
 pub const EAGER_MERGE: MergeSettings =
@@ -14,7 +14,7 @@ pub const EAGER_MERGE: MergeSettings =
 
 /// A committed log with one record in each segment, appended 10 ms apart.
 fn filled_log(seed: u64, segments: u8) -> Harness {
-    let mut harness = Harness::new(SimDisk::new(seed), small_log_options());
+    let mut harness = Harness::new(SimDisk::new(seed), small_options());
     for tag in 0..segments {
         harness.now.0 += 10;
         harness.epoch = LeaderEpoch((tag / 3).into());
@@ -74,13 +74,8 @@ fn a_stop_at_every_operation_of_a_merge_loses_nothing_and_leaves_no_garbage() {
             harness
                 .restart(|disk| if seed == 0 { disk.kill() } else { disk.crash(&CrashOptions::default()) });
             harness.commit();
-            assert_eq!(
-                (
-                    merge_until_done(&mut harness, &EAGER_MERGE),
-                    files_with_suffix(&harness.disk, ".log").len()
-                ),
-                (4, 4)
-            );
+            assert_eq!(merge_until_done(&mut harness, &EAGER_MERGE), 4);
+            assert_eq!(files_with_suffix(&harness.disk, ".log").len(), 4);
             harness.check();
         }
         if !was_stopped {

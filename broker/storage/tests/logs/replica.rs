@@ -12,7 +12,7 @@ use quire_storage::{AppendErrorKind, AppendFramesErrorKind, JobKind, Log};
 
 /// Frames of a leader in epochs 0, 1, 2 …, one batch each; as many as there are lengths.
 pub fn leader_log(lens: &[usize]) -> Harness {
-    let mut leader = Harness::new(SimDisk::new(1), small_log_options());
+    let mut leader = Harness::new(SimDisk::new(1), small_options());
     for (number, len) in lens.iter().enumerate() {
         leader.epoch = LeaderEpoch(number as u32 / 3);
         leader.append(vec![new_batch(1 + number % 3, *len, number as u8, Timestamp(5))]).expect("room");
@@ -22,7 +22,7 @@ pub fn leader_log(lens: &[usize]) -> Harness {
 }
 
 fn empty_follower(seed: u64) -> Harness {
-    Harness::new(SimDisk::new(seed), small_log_options())
+    Harness::new(SimDisk::new(seed), small_options())
 }
 
 /// Appends frames unchanged, allocating space as needed.
@@ -75,7 +75,7 @@ fn a_follower_has_its_leaders_bytes() {
 #[test]
 fn frames_that_do_not_continue_the_log_are_rejected() {
     let leader = leader_log(&[100, 100, 100, 100]);
-    let mut other = Harness::new(SimDisk::new(3), small_log_options());
+    let mut other = Harness::new(SimDisk::new(3), small_options());
     for number in 0..4 {
         other.append(vec![new_batch(1 + number % 3, 100, 0x77, Timestamp(5))]).expect("room");
     }

@@ -6,7 +6,7 @@ use quire_protocol::ids::{Offset, Timestamp};
 use quire_storage::disk::SimDisk;
 use quire_storage::{DeletedRange, RetentionClocks, RetentionReason};
 
-use crate::harness::{Harness, SYNC, new_batch, small_log_options};
+use crate::harness::{Harness, SYNC, new_batch, small_options};
 use crate::maintenance::segment_count;
 
 const DAY_MS: u64 = 24 * 3600 * 1000;
@@ -26,7 +26,7 @@ fn run_retention(harness: &mut Harness, days_up: u64, bytes: Option<u64>) -> Opt
 
 #[test]
 fn deleted_range_is_reported_with_its_reason() {
-    let mut harness = Harness::new(SimDisk::new(1), small_log_options());
+    let mut harness = Harness::new(SimDisk::new(1), small_options());
     (0..3).for_each(|_| append_full_segment(&mut harness));
     let reported = |from, to, reason| Some(DeletedRange { from: Offset(from), to: Offset(to), reason });
     assert_eq!(run_retention(&mut harness, 0, None), None);
@@ -41,7 +41,7 @@ fn deleted_range_is_reported_with_its_reason() {
 /// All records of a topic without retention were deleted on request, and its active segment stayed on the disk.
 #[test]
 fn a_segment_before_the_log_start_is_deleted_without_any_limit() {
-    let mut harness = Harness::new(SimDisk::new(1), small_log_options());
+    let mut harness = Harness::new(SimDisk::new(1), small_options());
     (0..2).for_each(|_| append_full_segment(&mut harness));
     harness.log.delete_before(Offset(2));
     harness.log.run_jobs(SYNC);
@@ -61,7 +61,7 @@ fn a_segment_before_the_log_start_is_deleted_without_any_limit() {
 /// The clock was ten years ahead for one record, and nothing is written after it.
 #[test]
 fn a_record_from_the_future_is_kept_no_longer_than_others_from_when_it_was_found() {
-    let mut harness = Harness::new(SimDisk::new(1), small_log_options());
+    let mut harness = Harness::new(SimDisk::new(1), small_options());
     append_full_segment(&mut harness);
     let noon = harness.now;
     harness.now.0 += 3650 * DAY_MS as i64;
@@ -81,7 +81,7 @@ fn a_record_from_the_future_is_kept_no_longer_than_others_from_when_it_was_found
 /// A broker with a clock ten years behind accepted records, and deleted them once the clock was corrected.
 #[test]
 fn records_appended_while_the_clock_was_behind_are_no_older_than_they_are() {
-    let mut harness = Harness::new(SimDisk::new(1), small_log_options());
+    let mut harness = Harness::new(SimDisk::new(1), small_options());
     assert_eq!(run_retention(&mut harness, 0, None), None);
     append_full_segment(&mut harness);
     harness.now.0 += 3650 * DAY_MS as i64;
@@ -103,7 +103,7 @@ fn records_appended_while_the_clock_was_behind_are_no_older_than_they_are() {
 /// The first record of a segment came from ten years ahead, and the segment was never old enough to be sealed.
 #[test]
 fn a_segment_ends_where_append_times_are_set_back() {
-    let mut harness = Harness::new(SimDisk::new(1), small_log_options());
+    let mut harness = Harness::new(SimDisk::new(1), small_options());
     harness.may_set_back = true;
     let mut append = |ahead_ms: i64| {
         harness.now.0 += ahead_ms;
@@ -118,7 +118,7 @@ fn a_segment_ends_where_append_times_are_set_back() {
 /// A replica that was copied today kept records of last week for another week once it led.
 #[test]
 fn records_replicated_while_catching_up_age_by_append_time() {
-    let mut harness = Harness::new(SimDisk::new(1), small_log_options());
+    let mut harness = Harness::new(SimDisk::new(1), small_options());
     let clocks = |harness: &Harness, days_up: u64| {
         let uptime = Some(Duration::from_millis(days_up * DAY_MS));
         RetentionClocks { wall: harness.now, uptime }

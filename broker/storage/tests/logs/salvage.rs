@@ -67,7 +67,7 @@ fn check_salvage(disk: &SimDisk, mut log: Log, expected: &[&ModelFrame]) -> Vec<
     );
     assert!(!log.is_corrupt() && files_with_suffix(disk, ".aside").is_empty());
     disk.crash(&CrashOptions::default());
-    let (reopened, report) = open(disk, &small_log_options()).expect("intact");
+    let (reopened, report) = open(disk, &small_options()).expect("intact");
     assert_eq!((report.corruption, reopened.end_offset()), (None, log.end_offset()));
     assert!(inspect::verify(disk, Path::new(DIR), None).expect("readable").is_intact());
     gaps
@@ -155,7 +155,7 @@ fn deleted_and_truncated_records_do_not_come_back() {
 fn a_block_that_the_disk_cannot_read_costs_only_its_frames() {
     let mut harness = Harness::new(
         SimDisk::new(1),
-        quire_storage::LogOptions { segment_bytes: 1 << 20, ..small_log_options() },
+        quire_storage::LogOptions { segment_bytes: 1 << 20, ..small_options() },
     );
     for tag in 0..6 {
         harness.append(vec![new_batch(1, 20_000, tag, Timestamp(5))]).expect("room");
@@ -176,10 +176,10 @@ fn the_segments_of_a_log_without_a_manifest_are_kept_and_salvaged() {
     let Harness { disk, log, frames, .. } = filled_log();
     log.close().expect("room");
     disk.flip_bit(&Path::new(DIR).join("manifest"), 20, 1);
-    assert!(matches!(open(&disk, &small_log_options()), Err(OpenError::ManifestDamaged { .. })));
+    assert!(matches!(open(&disk, &small_options()), Err(OpenError::ManifestDamaged { .. })));
     assert_eq!(survey_contents(&disk, None).ranges(), offset_ranges(&frames));
     set_log_aside(&disk, Path::new(DIR)).expect("the disk works");
-    let (mut log, report) = open(&disk, &small_log_options()).expect("a new log");
+    let (mut log, report) = open(&disk, &small_options()).expect("a new log");
     log.run_jobs(SYNC);
     assert!(report.is_suspect && log.has_records_aside());
     check_salvage(&disk, log, &Vec::from_iter(&frames));
@@ -195,7 +195,7 @@ fn a_power_loss_at_any_step_of_a_salvage_loses_no_intact_frame() {
         harness.disk.inject(Fault::StopsAfter { operations });
         let is_done = harness.log.salvage().is_ok() && !harness.disk.is_stopped();
         harness.disk.crash(&CrashOptions::default());
-        let (log, _) = open(&harness.disk, &small_log_options()).expect("it opens");
+        let (log, _) = open(&harness.disk, &small_options()).expect("it opens");
         let expected = Vec::from_iter(harness.frames.iter().filter(|frame| **frame != harness.frames[9]));
         check_salvage(&harness.disk, log, &expected);
         if is_done {

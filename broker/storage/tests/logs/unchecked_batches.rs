@@ -9,8 +9,7 @@ use quire_storage::disk::{Disk, SimDisk};
 use quire_storage::{NewBatch, Scrub, inspect};
 
 use crate::harness::{
-    DIR, Harness, NO_SYNC, SYNC, files_with_suffix, new_batch, open, read_all, small_log_options,
-    test_partition,
+    DIR, Harness, NO_SYNC, SYNC, files_with_suffix, new_batch, open, read_all, small_options, test_partition,
 };
 use crate::keyed::eager_compaction;
 
@@ -39,7 +38,7 @@ fn batch_without_max_time(first: i64) -> NewBatch {
 }
 
 fn log_of(batches: impl IntoIterator<Item = NewBatch>) -> Harness {
-    let mut harness = Harness::new(SimDisk::new(1), small_log_options());
+    let mut harness = Harness::new(SimDisk::new(1), small_options());
     for batch in batches {
         harness.commit_batch(batch);
     }
@@ -117,7 +116,7 @@ fn a_frame_inside_a_record_does_not_turn_a_torn_tail_into_damage() {
     let active = files_with_suffix(&harness.disk, ".log").pop().expect("a segment");
     let disk = harness.disk.fork(1);
     disk.flip_bit(&active, harness.log.size_bytes() - 1, 0);
-    let (log, report) = open(&disk, &small_log_options()).expect("a torn tail is cut");
+    let (log, report) = open(&disk, &small_options()).expect("a torn tail is cut");
     assert_eq!((report.corruption, log.end_offset()), (None, Offset(1)));
     assert_eq!(read_all(&log.reader(), Offset(0), Offset(1)).expect("intact"), harness.frames[0].bytes);
 }

@@ -4,12 +4,11 @@ use quire_protocol::ids::Timestamp;
 use quire_storage::disk::{CrashOptions, Fault, SimDisk};
 use quire_storage::{AppendErrorKind, LogOptions};
 
-use crate::harness::{Harness, NO_SYNC, new_batch, small_log_options};
+use crate::harness::{Harness, NO_SYNC, new_batch, small_options};
 
 /// A log whose last append hit a full disk inside allocated space.
 fn log_on_full_disk() -> Harness {
-    let mut harness =
-        Harness::new(SimDisk::new(2), LogOptions { segment_bytes: 4 << 20, ..small_log_options() });
+    let mut harness = Harness::new(SimDisk::new(2), LogOptions { segment_bytes: 4 << 20, ..small_options() });
     harness.commit_batch(new_batch(1, 500, 1, Timestamp(5)));
     harness.log.request_allocation();
     let _ = harness.log.run_jobs(NO_SYNC);

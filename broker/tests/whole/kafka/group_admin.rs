@@ -12,15 +12,13 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::Decodable;
 use quire_protocol::rpc::control::{GroupHeartbeatRequest, request, response};
 
-use super::groups::{
-    GROUP, commit_request, fetch_committed, join_request, start_with_coordinator, test_group_id,
-};
+use super::groups::{GROUP, commit_request, fetch_committed, group_id, join_request, start_with_coordinator};
 use super::records::TOPIC;
 use super::{Client, str_bytes, topic_name, wait_until};
 use crate::support::RawClient;
 
 fn describe_request() -> DescribeGroupsRequest {
-    DescribeGroupsRequest::default().with_groups(vec![test_group_id()])
+    DescribeGroupsRequest::default().with_groups(vec![group_id()])
 }
 
 /// Returns the top-level error code, and those of partition 0 and of an unknown partition.
@@ -29,7 +27,7 @@ async fn delete_offsets(client: &mut Client) -> Result<(i16, Vec<i16>)> {
     let topic =
         OffsetDeleteRequestTopic::default().with_name(topic_name(TOPIC)).with_partitions(partitions.into());
     let response = client
-        .call(0, &OffsetDeleteRequest::default().with_group_id(test_group_id()).with_topics(vec![topic]))
+        .call(0, &OffsetDeleteRequest::default().with_group_id(group_id()).with_topics(vec![topic]))
         .await?;
     Ok((
         response.error_code,
@@ -46,8 +44,7 @@ async fn a_classic_group_is_described_listed_and_deleted() -> Result<()> {
     let tasks = SyncGroupRequestAssignment::default()
         .with_member_id(joined.member_id.clone())
         .with_assignment("tasks".into());
-    let sync =
-        SyncGroupRequest::default().with_group_id(test_group_id()).with_generation_id(joined.generation_id);
+    let sync = SyncGroupRequest::default().with_group_id(group_id()).with_generation_id(joined.generation_id);
     client.call(3, &sync.with_member_id(joined.member_id.clone()).with_assignments(vec![tasks])).await?;
     for version in 0..=6 {
         let shown = client.call(version, &describe_request()).await?.groups.remove(0);
@@ -71,14 +68,11 @@ async fn a_classic_group_is_described_listed_and_deleted() -> Result<()> {
             .with_types_filter(vec![str_bytes(kind)]);
         assert_eq!(client.call(5, &request).await?.groups.len(), count);
     }
-    let delete = DeleteGroupsRequest::default().with_groups_names(vec![test_group_id()]);
+    let delete = DeleteGroupsRequest::default().with_groups_names(vec![group_id()]);
     assert_eq!(client.call(2, &delete).await?.results[0].error_code, 68);
     assert_eq!(delete_offsets(&mut client).await?, (68, vec![]));
     client
-        .call(
-            0,
-            &LeaveGroupRequest::default().with_group_id(test_group_id()).with_member_id(joined.member_id),
-        )
+        .call(0, &LeaveGroupRequest::default().with_group_id(group_id()).with_member_id(joined.member_id))
         .await?;
     assert_eq!(delete_offsets(&mut client).await?, (0, vec![0, 3]));
     assert_eq!(fetch_committed(&mut client, 5, TOPIC).await?.1, -1);

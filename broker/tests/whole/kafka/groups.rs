@@ -3,6 +3,7 @@
 use anyhow::{Context, Result};
 use bytes::Bytes;
 use kafka_protocol::messages::join_group_request::JoinGroupRequestProtocol;
+use kafka_protocol::messages::leave_group_request::MemberIdentity;
 use kafka_protocol::messages::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
@@ -21,7 +22,7 @@ use crate::support::TestBroker;
 
 pub(super) const GROUP: &str = "billing";
 
-pub(super) fn test_group_id() -> GroupId {
+pub(super) fn group_id() -> GroupId {
     GroupId(str_bytes(GROUP))
 }
 
@@ -30,7 +31,7 @@ pub(super) async fn connect_to_coordinator(broker: &TestBroker) -> Result<Client
     let mut client = Client::connect(broker).await?;
     loop {
         let found = client.call(3, &FindCoordinatorRequest::default().with_key(str_bytes(GROUP))).await?;
-        let fetch = OffsetFetchRequest::default().with_group_id(test_group_id()).with_topics(None);
+        let fetch = OffsetFetchRequest::default().with_group_id(group_id()).with_topics(None);
         if found.error_code == 0 && client.call(5, &fetch).await?.error_code == 0 {
             return Ok(client);
         }
@@ -51,7 +52,7 @@ pub(super) fn join_request(member: &str) -> JoinGroupRequest {
         .with_name(str_bytes("range"))
         .with_metadata(Bytes::from_static(b"what it subscribes to"));
     JoinGroupRequest::default()
-        .with_group_id(test_group_id())
+        .with_group_id(group_id())
         .with_session_timeout_ms(10_000)
         .with_member_id(str_bytes(member))
         .with_protocol_type(str_bytes("consumer"))
@@ -86,7 +87,7 @@ async fn a_member_joins_commits_and_leaves_in_every_version() -> Result<()> {
             .with_member_id(member.clone())
             .with_assignment(Bytes::from_static(b"partition 0"));
         let sync = SyncGroupRequest::default()
-            .with_group_id(test_group_id())
+            .with_group_id(group_id())
             .with_generation_id(generation)
             .with_member_id(member.clone())
             .with_assignments(vec![assignment]);
@@ -96,17 +97,14 @@ async fn a_member_joins_commits_and_leaves_in_every_version() -> Result<()> {
             (0, &b"partition 0"[..]),
             "version {version}"
         );
-        let beat = HeartbeatRequest::default().with_group_id(test_group_id()).with_generation_id(generation);
+        let beat = HeartbeatRequest::default().with_group_id(group_id()).with_generation_id(generation);
         let beat = beat.with_member_id(member.clone());
         assert_eq!(client.call(version.min(4), &beat).await?.error_code, 0);
         assert_eq!(client.call(version.min(4), &beat.with_generation_id(99)).await?.error_code, 22);
-        let leave = LeaveGroupRequest::default().with_group_id(test_group_id());
+        let leave = LeaveGroupRequest::default().with_group_id(group_id());
         let leave = match version {
             0..=2 => leave.with_member_id(member),
-            _ => leave.with_members(vec![
-                kafka_protocol::messages::leave_group_request::MemberIdentity::default()
-                    .with_member_id(member),
-            ]),
+            _ => leave.with_members(vec![MemberIdentity::default().with_member_id(member)]),
         };
         let left = client.call(version.min(5), &leave).await?;
         assert_eq!((left.error_code, left.members.iter().all(|member| member.error_code == 0)), (0, true));
@@ -121,7 +119,7 @@ pub(super) fn commit_request(offset: i64) -> OffsetCommitRequest {
     let topic =
         OffsetCommitRequestTopic::default().with_name(topic_name(TOPIC)).with_partitions(vec![partition]);
     OffsetCommitRequest::default()
-        .with_group_id(test_group_id())
+        .with_group_id(group_id())
         .with_generation_id_or_member_epoch(-1)
         .with_topics(vec![topic])
 }
@@ -136,7 +134,7 @@ pub(super) async fn fetch_committed(
     if version < 8 {
         let topic =
             OffsetFetchRequestTopic::default().with_name(topic_name(topic)).with_partition_indexes(vec![0]);
-        let request = request.with_group_id(test_group_id()).with_topics(Some(vec![topic]));
+        let request = request.with_group_id(group_id()).with_topics(Some(vec![topic]));
         let response = client.call(version, &request).await?;
         let found = &response.topics[0].partitions[0];
         let metadata = found.metadata.as_ref().context("it is text, not null")?;
@@ -145,7 +143,7 @@ pub(super) async fn fetch_committed(
     let wanted =
         OffsetFetchRequestTopics::default().with_name(topic_name(topic)).with_partition_indexes(vec![0]);
     let of_group =
-        OffsetFetchRequestGroup::default().with_group_id(test_group_id()).with_topics(Some(vec![wanted]));
+        OffsetFetchRequestGroup::default().with_group_id(group_id()).with_topics(Some(vec![wanted]));
     let response = client.call(version, &request.with_groups(vec![of_group])).await?;
     let found = &response.groups[0].topics[0].partitions[0];
     let metadata = found.metadata.as_ref().context("it is text, not null")?;
@@ -218,7 +216,7 @@ async fn a_topic_that_is_created_again_has_another_id_and_no_offsets() -> Result
         request.topics[0].partitions[0].committed_leader_epoch = epoch;
         client.call(version, &request).await?;
         let all = client
-            .call(5, &OffsetFetchRequest::default().with_group_id(test_group_id()).with_topics(None))
+            .call(5, &OffsetFetchRequest::default().with_group_id(group_id()).with_topics(None))
             .await?;
         assert_eq!(all.topics[0].partitions[0].committed_leader_epoch, epoch);
     }
@@ -264,9 +262,8 @@ async fn a_leader_epoch_of_another_cluster_is_not_stored() -> Result<()> {
     let mut request = commit_request(5);
     request.topics[0].partitions[0].committed_leader_epoch = 40;
     client.call(6, &request).await?;
-    let all = client
-        .call(5, &OffsetFetchRequest::default().with_group_id(test_group_id()).with_topics(None))
-        .await?;
+    let all =
+        client.call(5, &OffsetFetchRequest::default().with_group_id(group_id()).with_topics(None)).await?;
     let found = &all.topics[0].partitions[0];
     assert_eq!((found.committed_offset, found.committed_leader_epoch), (5, -1));
     Ok(())

@@ -14,7 +14,7 @@ use kafka_protocol::protocol::{Encodable, Request};
 use tokio::io::AsyncWriteExt;
 use uuid::Uuid;
 
-use super::groups::{connect_to_coordinator, join_request, start_with_coordinator, test_group_id};
+use super::groups::{connect_to_coordinator, group_id, join_request, start_with_coordinator};
 use super::records::{TOPIC, batch, fetch_request, only_partition, record_values};
 use super::{
     Client, metadata_request, start, start_connected, start_with_topic, str_bytes, topic_name, wait_until,
@@ -91,10 +91,10 @@ async fn a_group_id_may_be_empty_or_have_control_characters() -> Result<()> {
 async fn a_commit_without_a_generation_may_name_any_member_while_the_group_has_none() -> Result<()> {
     let (_broker, mut client) = start_with_coordinator().await?;
     for _ in ["unknown group", "empty group"] {
-        assert_eq!(client.commit_as(&test_group_id(), "former").await?, 0);
+        assert_eq!(client.commit_as(&group_id(), "former").await?, 0);
     }
     client.call(0, &join_request("")).await?;
-    assert_eq!(client.commit_as(&test_group_id(), "former").await?, 25);
+    assert_eq!(client.commit_as(&group_id(), "former").await?, 25);
     Ok(())
 }
 

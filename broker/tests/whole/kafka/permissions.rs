@@ -12,7 +12,7 @@ use uuid::Uuid;
 
 use super::Client;
 use super::configs::{TOPIC_RESOURCE, alter_request, create_partitions_request, describe_request};
-use super::groups::test_group_id;
+use super::groups::group_id;
 use super::records::{TOPIC, batch, fetch_request};
 use crate::support::{RawClient, TIMEOUT, TestBroker};
 
@@ -44,14 +44,11 @@ async fn anonymous_clients_have_no_permissions_until_they_are_given() -> Result<
     ];
     assert_eq!(of_topic, [29; 9]);
     let of_group = [
-        client.call(5, &DescribeGroupsRequest::default().with_groups(vec![test_group_id()])).await?.groups[0]
+        client.call(5, &DescribeGroupsRequest::default().with_groups(vec![group_id()])).await?.groups[0]
             .error_code,
-        client
-            .call(2, &DeleteGroupsRequest::default().with_groups_names(vec![test_group_id()]))
-            .await?
-            .results[0]
+        client.call(2, &DeleteGroupsRequest::default().with_groups_names(vec![group_id()])).await?.results[0]
             .error_code,
-        client.call(0, &OffsetDeleteRequest::default().with_group_id(test_group_id())).await?.error_code,
+        client.call(0, &OffsetDeleteRequest::default().with_group_id(group_id())).await?.error_code,
     ];
     assert_eq!(of_group, [30; 3]);
     assert_eq!(client.call(4, &InitProducerIdRequest::default()).await?.error_code, 31);

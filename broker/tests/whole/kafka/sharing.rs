@@ -52,7 +52,7 @@ async fn read_metric(broker: &TestBroker, series: &str) -> Result<usize> {
     Ok(value.trim().parse::<f64>()? as usize)
 }
 
-async fn used_budget_bytes(broker: &TestBroker, budget: &str) -> Result<usize> {
+async fn budget_used(broker: &TestBroker, budget: &str) -> Result<usize> {
     read_metric(broker, &format!("quire_memory_used_bytes{{budget=\"{budget}\"}}")).await
 }
 
@@ -104,9 +104,8 @@ async fn announced_request_length_reserves_almost_no_memory() -> Result<()> {
         spawn_stalled_client(&broker, &mut tasks, PRODUCE, limits::KAFKA_PRODUCE_BYTES_MAX, 0).await?;
         spawn_stalled_client(&broker, &mut tasks, METADATA, limits::RPC_BYTES_MAX, 0).await?;
     }
-    wait_until("they are read", async || Ok(used_budget_bytes(&broker, "produce").await? >= 20 * 4096))
-        .await?;
-    assert!(used_budget_bytes(&broker, "produce").await? < MIB);
+    wait_until("they are read", async || Ok(budget_used(&broker, "produce").await? >= 20 * 4096)).await?;
+    assert!(budget_used(&broker, "produce").await? < MIB);
     assert_eq!(client.produce(batch(1, &["a"])).await?.error_code, 0);
     client.call(7, &large_metadata_request(MIB)).await?;
     Ok(())
@@ -123,10 +122,8 @@ async fn uploads_that_stall_before_their_end_lose_their_memory_to_waiting_client
     for _ in 0..16 {
         spawn_stalled_client(&broker, &mut tasks, METADATA, 4 * MIB, 4 * MIB - 100).await?;
     }
-    wait_until("they hold the user's share", async || {
-        Ok(used_budget_bytes(&broker, "produce").await? >= 16 * MIB)
-    })
-    .await?;
+    wait_until("they hold the user's share", async || Ok(budget_used(&broker, "produce").await? >= 16 * MIB))
+        .await?;
     assert_eq!(client.produce(batch(1, &[&"x".repeat(1_000_000)])).await?.error_code, 0);
     client.call(7, &large_metadata_request(MIB)).await?;
     Ok(())
@@ -147,17 +144,13 @@ async fn native_batches_and_requests_take_memory_as_they_arrive_and_lose_it_when
         send.write_all(&[&StreamKind::Rpc.prefix()[..], &(4 * MIB as u32).to_le_bytes()].concat()).await?;
         announced.push((producer, client, send, recv));
     }
-    assert!(
-        used_budget_bytes(&broker, "produce").await? < MIB
-            && used_budget_bytes(&broker, "control").await? < 9 * MIB
-    );
+    assert!(budget_used(&broker, "produce").await? < MIB && budget_used(&broker, "control").await? < 9 * MIB);
     let names = vec!["x".repeat(200); 1000];
     native.rpc(request::Body::DescribeTopics(DescribeTopicsRequest { names, with_log_state: false })).await?;
 
     let (stalled, ..) = &mut announced[0];
     stalled.send.write_all(&vec![0; 15 * MIB]).await?;
-    wait_until("it has its memory", async || Ok(used_budget_bytes(&broker, "produce").await? >= 16 * MIB))
-        .await?;
+    wait_until("it has its memory", async || Ok(budget_used(&broker, "produce").await? >= 16 * MIB)).await?;
     spawn_stalled_client(&broker, &mut tasks, PRODUCE, 12 * MIB, 12 * MIB - 100).await?;
     assert_eq!(stalled.read_failure().await?.code, ErrorCode::TimedOut);
     Ok(())
@@ -175,7 +168,7 @@ async fn a_request_behind_a_parked_join_takes_no_memory() -> Result<()> {
     second.send(9, &produce_request(9, Uuid::nil(), -1, batch(1, &[&"x".repeat(10_000)]))).await?;
     assert_eq!(first.produce(batch(1, &["first"])).await?.base_offset, 0);
     // The short batch may still be counted: the shard replies before it releases the memory.
-    assert!(used_budget_bytes(&broker, "produce").await? < 1000);
+    assert!(budget_used(&broker, "produce").await? < 1000);
     first.call(3, &joining.with_member_id(member)).await?;
     wait_until("it is served after the join", async || Ok(first.fetch(0).await?.high_watermark == 2)).await
 }
@@ -281,7 +274,7 @@ async fn every_listener_evicts_unused_connections_and_keeps_active_ones() -> Res
     wait_until("a Kafka client gets in", async || Ok(produces().await.is_ok())).await?;
     wait_until("a native client gets in", async || Ok(RawClient::connect(&broker.broker).await.is_ok()))
         .await?;
-    wait_until("a scraper gets in", async || Ok(used_budget_bytes(&broker, "produce").await.is_ok())).await?;
+    wait_until("a scraper gets in", async || Ok(budget_used(&broker, "produce").await.is_ok())).await?;
     ensure!(unused[0].0.is_closed().await);
     timeout(TIMEOUT, unused[0].1.connection.closed()).await?;
     ensure!(timeout(TIMEOUT, scrapers[0].read_u8()).await?.is_err());

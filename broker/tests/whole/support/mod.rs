@@ -111,6 +111,11 @@ impl RawClient {
         self.rpc_bytes(&message).await
     }
 
+    /// Sends a request that must fail, and returns the error code.
+    pub async fn rpc_error(&self, body: request::Body) -> Result<ErrorCode> {
+        error_code(self.rpc(body).await?)
+    }
+
     /// Sends arbitrary bytes on a stream, and reads a control response.
     pub async fn rpc_bytes(&self, bytes: &[u8]) -> Result<response::Body> {
         let (mut send, mut recv) = self.connection.open_bi().await?;

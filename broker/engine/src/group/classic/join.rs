@@ -11,6 +11,7 @@ use super::{GroupTransition, copy_bytes};
 use crate::Random;
 use crate::coordination::RequestId;
 use crate::group::CoordinatorError;
+use crate::group::error::Result;
 use crate::group::heartbeat::{check_text, too_many_error, whole_millis};
 use crate::group::records::{ClassicMember, ClassicProtocol, MemberProtocol, Phase};
 use crate::group::state::GroupKind;
@@ -32,7 +33,7 @@ impl GroupTransition<'_> {
         random: &mut dyn Random,
         id: RequestId,
         request: JoinGroup,
-    ) -> Result<Option<ClassicResponse>, CoordinatorError> {
+    ) -> Result<Option<ClassicResponse>> {
         validate_join(&request)?;
         self.check_group(&request)?;
         let JoiningMember { member, replaces } = self.resolve_member_id(random, &request)?;
@@ -79,7 +80,7 @@ impl GroupTransition<'_> {
         Ok(None)
     }
 
-    fn check_group(&self, request: &JoinGroup) -> Result<(), CoordinatorError> {
+    fn check_group(&self, request: &JoinGroup) -> Result<()> {
         let state = self.change.state();
         let group = &request.group;
         if let GroupKind::Native(_) = state.kind {
@@ -101,11 +102,7 @@ impl GroupTransition<'_> {
         Ok(())
     }
 
-    fn resolve_member_id(
-        &mut self,
-        random: &mut dyn Random,
-        request: &JoinGroup,
-    ) -> Result<JoiningMember, CoordinatorError> {
+    fn resolve_member_id(&mut self, random: &mut dyn Random, request: &JoinGroup) -> Result<JoiningMember> {
         let JoinGroup { member, instance, .. } = request;
         let holder =
             instance.as_ref().and_then(|instance| self.change.state().instances.get(instance)).cloned();
@@ -141,7 +138,7 @@ impl GroupTransition<'_> {
     }
 
     /// Checks that the member supports a protocol that all others support.
-    fn check_protocols(&self, member: &str, request: &JoinGroup) -> Result<(), CoordinatorError> {
+    fn check_protocols(&self, member: &str, request: &JoinGroup) -> Result<()> {
         let others =
             || self.members().iter().filter(|(other, _)| ***other != *member).map(|(_, other)| other);
         let is_common = |name: &str| others().all(|other| other.metadata(name).is_some());
@@ -154,11 +151,7 @@ impl GroupTransition<'_> {
         Err(CoordinatorError::OtherProtocol { group: request.group.clone(), have })
     }
 
-    fn check_member_fits(
-        &self,
-        before: Option<&ClassicMember>,
-        record: &ClassicMember,
-    ) -> Result<(), CoordinatorError> {
+    fn check_member_fits(&self, before: Option<&ClassicMember>, record: &ClassicMember) -> Result<()> {
         let (count, max) = (self.members().len(), self.change.groups.settings.members_max);
         if before.is_none() && count >= max {
             return Err(too_many_error("members", count + 1, max));
@@ -300,7 +293,7 @@ fn member_record(request: &JoinGroup) -> ClassicMember {
     }
 }
 
-fn validate_join(request: &JoinGroup) -> Result<(), CoordinatorError> {
+fn validate_join(request: &JoinGroup) -> Result<()> {
     if request.group.is_empty() {
         return Err(group_name::GroupNameError::Empty.into());
     }

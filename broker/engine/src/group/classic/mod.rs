@@ -36,6 +36,7 @@ use super::records::{ClassicMember, ClassicProtocol, Generation, GroupRecord, Ph
 use super::state::ClassicMembers;
 use super::{CoordinatorError, GroupUpdate, Groups, RemovalReason};
 use crate::coordination::{Now, RequestId};
+use crate::group::error::Result;
 use crate::mutant::{self, Mutant};
 use crate::{Random, Time};
 use request::{ClassicRequest, ClassicResponse};
@@ -46,7 +47,7 @@ pub(super) struct TransitionOutput {
     /// Records to commit, in this order. They are already applied.
     pub(super) records: Vec<Record>,
     /// Responses to send once the records are committed.
-    pub(super) responses: Vec<(RequestId, Result<ClassicResponse, CoordinatorError>)>,
+    pub(super) responses: Vec<(RequestId, Result<ClassicResponse>)>,
     /// Members that missed a deadline.
     pub(super) removed: Vec<(Arc<str>, RemovalReason)>,
 }
@@ -263,7 +264,7 @@ impl<'a> GroupTransition<'a> {
         }
     }
 
-    fn respond(&mut self, id: RequestId, response: Result<ClassicResponse, CoordinatorError>) {
+    fn respond(&mut self, id: RequestId, response: Result<ClassicResponse>) {
         self.outcome.responses.push((id, response));
     }
 
@@ -356,7 +357,7 @@ impl<'a> GroupTransition<'a> {
     }
 
     /// Checks that a request comes from a member, in its current generation.
-    fn check_sender(&mut self, sender: &MemberRef) -> Result<(), CoordinatorError> {
+    fn check_sender(&mut self, sender: &MemberRef) -> Result<()> {
         self.change.groups.check_classic_member(&self.change.id, sender)?;
         let (have, given) = (self.generation(), sender.epoch);
         if have != given && !mutant::is_on(Mutant::GenerationOnSync) {
@@ -374,11 +375,7 @@ fn copy_bytes(bytes: &Bytes) -> Bytes {
 }
 
 impl Groups {
-    pub(super) fn check_classic_member(
-        &self,
-        group: &Arc<str>,
-        sender: &MemberRef,
-    ) -> Result<(), CoordinatorError> {
+    pub(super) fn check_classic_member(&self, group: &Arc<str>, sender: &MemberRef) -> Result<()> {
         let state = self.groups.get(group);
         if let Some(instance) = &sender.instance
             && let Some(holder) = state.and_then(|state| state.instances.get(instance))

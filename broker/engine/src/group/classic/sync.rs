@@ -9,16 +9,13 @@ use quire_protocol::limits;
 use super::request::{ClassicHeartbeat, ClassicResponse, LeaveGroup, LeavingMember, SyncGroup, SyncResponse};
 use super::{GroupTransition, copy_bytes};
 use crate::coordination::RequestId;
+use crate::group::error::Result;
 use crate::group::records::{ClassicMember, ClassicProtocol, Phase};
 use crate::group::{CoordinatorError, heartbeat};
 
 impl GroupTransition<'_> {
     /// Handles a sync. Returns `None` if the response must wait for the leader's assignment.
-    pub(super) fn sync(
-        &mut self,
-        id: RequestId,
-        request: SyncGroup,
-    ) -> Result<Option<ClassicResponse>, CoordinatorError> {
+    pub(super) fn sync(&mut self, id: RequestId, request: SyncGroup) -> Result<Option<ClassicResponse>> {
         let member = &request.sender.member;
         self.check_sender(&request.sender)?;
         let protocol = self.protocol().ok_or_else(|| self.unknown_member_error(member))?.clone();
@@ -55,7 +52,7 @@ impl GroupTransition<'_> {
         &mut self,
         protocol: &ClassicProtocol,
         assignments: Vec<(Arc<str>, Bytes)>,
-    ) -> Result<(), CoordinatorError> {
+    ) -> Result<()> {
         let (what, max) = ("assignment of a member", limits::GROUP_METADATA_BYTES_MAX);
         if let Some(given) = assignments.iter().map(|(_, bytes)| bytes.len()).find(|given| *given > max) {
             return Err(CoordinatorError::TooLong { what, given, max });
@@ -97,10 +94,7 @@ impl GroupTransition<'_> {
         })
     }
 
-    pub(super) fn on_heartbeat(
-        &mut self,
-        request: &ClassicHeartbeat,
-    ) -> Result<ClassicResponse, CoordinatorError> {
+    pub(super) fn on_heartbeat(&mut self, request: &ClassicHeartbeat) -> Result<ClassicResponse> {
         self.check_sender(&request.sender)?;
         match self.phase() {
             Phase::Joining => Err(self.rebalancing_error()),
@@ -109,7 +103,7 @@ impl GroupTransition<'_> {
     }
 
     /// Removes members. Any principal that may join the group may do so, since operators do it too.
-    pub(super) fn leave(&mut self, request: &LeaveGroup) -> Result<ClassicResponse, CoordinatorError> {
+    pub(super) fn leave(&mut self, request: &LeaveGroup) -> Result<ClassicResponse> {
         if request.members.len() > limits::GROUP_MEMBERS_MAX {
             let (what, given) = ("members that leave", request.members.len());
             return Err(heartbeat::too_many_error(what, given, limits::GROUP_MEMBERS_MAX));
@@ -130,10 +124,7 @@ impl GroupTransition<'_> {
     }
 
     /// Resolves a leaving member to its id; `None` if it was issued an id but has not joined yet.
-    fn resolve_leaving_member(
-        &mut self,
-        leaver: &LeavingMember,
-    ) -> Result<Option<Arc<str>>, CoordinatorError> {
+    fn resolve_leaving_member(&mut self, leaver: &LeavingMember) -> Result<Option<Arc<str>>> {
         let LeavingMember { member, instance } = leaver;
         if let Some(instance) = instance {
             let holder = self.change.state().instances.get(instance);

@@ -72,7 +72,7 @@ fn follower_report_replaces_the_leader_only_in_the_same_leader_epoch() {
     cluster.fence(1);
     cluster.fence(2);
     cluster.unfence(2);
-    assert!(cluster.fmt_partition(id).ends_with(" 0 (2)"), "{}", cluster.fmt_partition(id));
+    cluster.assert_state_ends(id, " 0 (2)");
     let report = |cluster: &mut Cluster, leader_epoch: u32| {
         let (broker, epoch, leader_epoch) =
             (BrokerId(0), cluster.broker_epoch(0), Some(LeaderEpoch(leader_epoch)));
@@ -82,7 +82,7 @@ fn follower_report_replaces_the_leader_only_in_the_same_leader_epoch() {
     let late = report(&mut cluster, led - 1);
     assert!(matches!(late, Err(Refusal::LeaderEpoch { .. })), "{late:?}");
     report(&mut cluster, led).expect("it leads");
-    assert!(cluster.fmt_partition(id).ends_with(" 2 ()"), "{}", cluster.fmt_partition(id));
+    cluster.assert_state_ends(id, " 2 ()");
     let again = report(&mut cluster, led);
     assert!(matches!(again, Err(Refusal::NotLeader { .. })), "{again:?}");
 }
@@ -194,11 +194,8 @@ fn an_empty_replica_does_not_confirm_a_leader_that_may_be_an_older_copy() {
     for replicas in [[2, 3, 0], [2, 1, 0]] {
         cluster.request(Request::Reassign(Reassign { partition: id, replicas: Some(broker_ids(&replicas)) }));
         cluster.start_broker(2);
-        assert!(
-            is_isr_change_rejected(&mut cluster, id, &[2, 3]),
-            "broker 3 is new in {}",
-            cluster.fmt_partition(id)
-        );
+        let is_rejected = is_isr_change_rejected(&mut cluster, id, &[2, 3]);
+        assert!(is_rejected, "broker 3 is new in {}", cluster.fmt_partition(id));
     }
     cluster.start_broker(1);
     let needless = cluster.try_request(Request::ElectUnclean { partition: id });

@@ -121,7 +121,7 @@ fn election_plan_applies_only_in_the_leader_epoch_of_its_survey() {
 #[test]
 fn the_only_replica_is_elected_into_a_new_leader_epoch_each_time() {
     let (mut cluster, _) = Cluster::with_three_brokers("2");
-    let partition = cluster.create_topic(CreateTopic { replicas: Some(1), ..one_partition_topic("single") });
+    let partition = cluster.create_topic(CreateTopic { replicas: Some(1), ..small_topic("single") });
     for _ in 0..2 {
         let Partition { leader, leader_epoch, .. } = cluster.partition(partition);
         cluster.request(Request::ElectReplica { partition, leader: leader.expect("it leads"), leader_epoch });

@@ -22,7 +22,7 @@ fn parse_nodes(letters: &str) -> Vec<Node> {
 }
 
 /// Runs a check at each given second, and returns the voters that the last one requests.
-fn requested_voters(cluster: &Cluster, looks: &[(u64, &str)]) -> Vec<u64> {
+fn next_voters(cluster: &Cluster, looks: &[(u64, &str)]) -> Vec<u64> {
     let (mut voters, mut last) = (Voters::new(Duration::from_secs(10)), None);
     for (second, letters) in looks {
         last = voters.next_voter_set(
@@ -37,26 +37,23 @@ fn requested_voters(cluster: &Cluster, looks: &[(u64, &str)]) -> Vec<u64> {
 #[test]
 fn a_voter_that_stays_dead_or_drained_is_replaced_by_a_live_learner() {
     let mut cluster = Cluster::on_racks("aaaaa");
-    assert!(requested_voters(&cluster, &[(0, "LVvsS"), (9, "LVvsS")]).is_empty());
-    assert_eq!(requested_voters(&cluster, &[(0, "LVvsS"), (10, "LVvsS")]), [0, 1, 4]);
-    assert!(
-        requested_voters(&cluster, &[(0, "LVvsS"), (5, "LVVsS"), (10, "LVvsS")]).is_empty(),
-        "it was back"
-    );
-    assert!(requested_voters(&cluster, &[(0, "LVvss"), (99, "LVvss")]).is_empty(), "no learner is alive");
+    assert!(next_voters(&cluster, &[(0, "LVvsS"), (9, "LVvsS")]).is_empty());
+    assert_eq!(next_voters(&cluster, &[(0, "LVvsS"), (10, "LVvsS")]), [0, 1, 4]);
+    assert!(next_voters(&cluster, &[(0, "LVvsS"), (5, "LVVsS"), (10, "LVvsS")]).is_empty(), "it was back");
+    assert!(next_voters(&cluster, &[(0, "LVvss"), (99, "LVvss")]).is_empty(), "no learner is alive");
     cluster.drain(1);
     cluster.drain(3);
-    assert_eq!(requested_voters(&cluster, &[(0, "LVVSS"), (10, "LVVSS")]), [0, 2, 4]);
+    assert_eq!(next_voters(&cluster, &[(0, "LVVSS"), (10, "LVVSS")]), [0, 2, 4]);
 }
 
 #[test]
 fn only_live_learners_get_a_vote_and_voters_spread_over_racks() {
     let cluster = Cluster::on_racks("aabbc");
-    assert!(requested_voters(&cluster, &[(0, "Ls")]).is_empty(), "nothing could be committed any more");
-    assert_eq!(requested_voters(&cluster, &[(0, "LSS")]), [0, 2]);
-    assert_eq!(requested_voters(&cluster, &[(0, "LVVSS")]), [0, 2, 4]);
-    assert!(requested_voters(&cluster, &[(0, "LSVSV")]).is_empty());
-    assert!(requested_voters(&cluster, &[(0, "LVVSs")]).is_empty(), "two on another rack are no better");
+    assert!(next_voters(&cluster, &[(0, "Ls")]).is_empty(), "nothing could be committed any more");
+    assert_eq!(next_voters(&cluster, &[(0, "LSS")]), [0, 2]);
+    assert_eq!(next_voters(&cluster, &[(0, "LVVSS")]), [0, 2, 4]);
+    assert!(next_voters(&cluster, &[(0, "LSVSV")]).is_empty());
+    assert!(next_voters(&cluster, &[(0, "LVVSs")]).is_empty(), "two on another rack are no better");
 }
 
 #[test]
@@ -74,11 +71,8 @@ fn a_voter_leaves_only_if_the_others_keep_a_majority() {
 #[test]
 fn internal_topics_shrink_with_the_cluster() {
     let mut cluster = Cluster::on_racks("aaa");
-    let id = cluster.create_topic(CreateTopic {
-        partitions: 3,
-        replicas: None,
-        ..one_partition_topic(OFFSETS_TOPIC)
-    });
+    let id =
+        cluster.create_topic(CreateTopic { partitions: 3, replicas: None, ..small_topic(OFFSETS_TOPIC) });
     let remove = |broker| Request::RemoveBroker { broker: BrokerId(broker) };
     let stuck =
         |cluster: &Cluster| rebalance::plan(cluster.image(), &[BrokerId(2)].into(), &Usage::default()).stuck;

@@ -51,8 +51,7 @@ impl Cluster {
     fn with_three_brokers(min_in_sync: &str) -> (Cluster, TopicPartition) {
         let mut cluster = Cluster::with_brokers(3, 1);
         let config = BTreeMap::from([("min.insync.replicas".to_owned(), min_in_sync.to_owned())]);
-        let id =
-            cluster.create_topic(CreateTopic { replicas: Some(3), config, ..one_partition_topic("flights") });
+        let id = cluster.create_topic(CreateTopic { replicas: Some(3), config, ..small_topic("flights") });
         cluster
             .request(Request::Reassign(Reassign { partition: id, replicas: Some(broker_ids(&[0, 1, 2])) }));
         cluster.request(Request::ElectPreferred { partitions: vec![id] });
@@ -159,25 +158,23 @@ impl Cluster {
         self.request(Request::ChangeInSync(proposal));
     }
 
+    #[track_caller]
+    fn assert_state_ends(&self, id: TopicPartition, end: &str) {
+        let shown = self.fmt_partition(id);
+        assert!(shown.ends_with(end), "{shown}");
+    }
+
     /// Formats a partition as `leader@epoch ISR (eligible)`, plus any reassignment or recovery.
     fn fmt_partition(&self, id: TopicPartition) -> String {
         let partition = self.partition(id);
         let list =
             |brokers: &[BrokerId]| brokers.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
         let leader = partition.leader.map_or("-".to_owned(), |leader| leader.to_string());
-        let mut shown = format!(
-            "{leader}@{} {} ({})",
-            partition.leader_epoch,
-            list(&partition.in_sync),
-            list(&partition.eligible)
-        );
+        let (in_sync, eligible) = (list(&partition.in_sync), list(&partition.eligible));
+        let mut shown = format!("{leader}@{} {in_sync} ({eligible})", partition.leader_epoch);
         if partition.is_reassigning() {
-            shown += &format!(
-                " of {} +{} -{}",
-                list(&partition.replicas),
-                list(&partition.adding),
-                list(&partition.removing)
-            );
+            let (adding, removing) = (list(&partition.adding), list(&partition.removing));
+            shown += &format!(" of {} +{adding} -{removing}", list(&partition.replicas));
         }
         if partition.is_recovering {
             shown += " recovering";
@@ -186,7 +183,7 @@ impl Cluster {
     }
 }
 
-fn one_partition_topic(name: &str) -> CreateTopic {
+fn small_topic(name: &str) -> CreateTopic {
     CreateTopic { name: name.into(), partitions: 1, ..CreateTopic::default() }
 }
 
@@ -237,7 +234,7 @@ fn election_waits_for_the_last_in_sync_replica() {
     assert!(cluster.fmt_partition(id).starts_with("-@"), "{}", cluster.fmt_partition(id));
     cluster.start_broker(2);
     assert!(cluster.fmt_partition(id).starts_with("2@"), "{}", cluster.fmt_partition(id));
-    assert!(cluster.fmt_partition(id).ends_with(" 2 ()"), "{}", cluster.fmt_partition(id));
+    cluster.assert_state_ends(id, " 2 ()");
 }
 
 #[test]
@@ -249,20 +246,17 @@ fn suspect_replica_is_neither_in_sync_nor_eligible_until_it_catches_up() {
     let registration = RegisterBroker { suspects: vec![id], ..cluster.registration(1) };
     cluster.request(Request::RegisterBroker(registration));
     cluster.unfence(1);
-    assert!(cluster.fmt_partition(id).ends_with(" 2 ()"), "{}", cluster.fmt_partition(id));
+    cluster.assert_state_ends(id, " 2 ()");
     cluster.fence(2);
-    assert!(
-        cluster.fmt_partition(id).starts_with("-@"),
-        "a suspect does not lead: {}",
-        cluster.fmt_partition(id)
-    );
+    let shown = cluster.fmt_partition(id);
+    assert!(shown.starts_with("-@"), "a suspect does not lead: {shown}");
     cluster.unfence(2);
     cluster.change_in_sync(id, &[2, 1]);
 
     // With a new data directory its replica is suspect, even without a report.
     let registration = RegisterBroker { directory: [99; 16], ..cluster.registration(1) };
     cluster.request(Request::RegisterBroker(registration));
-    assert!(cluster.fmt_partition(id).ends_with(" 2 ()"), "{}", cluster.fmt_partition(id));
+    cluster.assert_state_ends(id, " 2 ()");
     cluster.unfence(1);
     cluster.change_in_sync(id, &[2, 1]);
 
@@ -270,13 +264,13 @@ fn suspect_replica_is_neither_in_sync_nor_eligible_until_it_catches_up() {
     let epoch = cluster.broker_epoch(2);
     cluster.request(Request::ReportSuspect { broker: BrokerId(2), epoch, partition: id, leader_epoch: None });
     assert!(cluster.fmt_partition(id).starts_with("1@"), "{}", cluster.fmt_partition(id));
-    assert!(cluster.fmt_partition(id).ends_with(" 1 ()"), "{}", cluster.fmt_partition(id));
+    cluster.assert_state_ends(id, " 1 ()");
 }
 
 #[test]
 fn sole_replica_leads_again_even_if_suspect() {
     let mut cluster = Cluster::with_brokers(1, 2);
-    let id = cluster.create_topic(one_partition_topic("flights"));
+    let id = cluster.create_topic(small_topic("flights"));
     let registration = RegisterBroker { suspects: vec![id], ..cluster.registration(0) };
     cluster.request(Request::RegisterBroker(registration));
     assert_eq!(cluster.fmt_partition(id), "-@2  (0)");
@@ -326,20 +320,17 @@ fn stale_or_invalid_isr_change_is_rejected() {
 #[test]
 fn drain_moves_the_leaderships_that_other_replicas_can_take() {
     let (mut cluster, id) = Cluster::with_three_brokers("2");
-    let single = cluster.create_topic(CreateTopic { replicas: Some(1), ..one_partition_topic("single") });
+    let single = cluster.create_topic(CreateTopic { replicas: Some(1), ..small_topic("single") });
     cluster.request(Request::Reassign(Reassign { partition: single, replicas: Some(broker_ids(&[0])) }));
     if cluster.partition(single).leader != Some(BrokerId(0)) {
         cluster.expand_isr_to_all(single);
     }
     assert_eq!(cluster.drain(0), Response::Draining { leaderships: 1 });
     assert!(cluster.fmt_partition(id).starts_with("1@"), "{}", cluster.fmt_partition(id));
-    assert!(
-        cluster.fmt_partition(id).ends_with(" 0,1,2 ()"),
-        "it stays in sync: {}",
-        cluster.fmt_partition(id)
-    );
+    let shown = cluster.fmt_partition(id);
+    assert!(shown.ends_with(" 0,1,2 ()"), "it stays in sync: {shown}");
     assert_eq!(cluster.partition(single).leader, Some(BrokerId(0)), "no other replica can lead");
-    let created = cluster.create_topic(CreateTopic { replicas: Some(2), ..one_partition_topic("later") });
+    let created = cluster.create_topic(CreateTopic { replicas: Some(2), ..small_topic("later") });
     assert!(!cluster.partition(created).replicas.contains(&BrokerId(0)), "others are left");
     cluster.unfence(0);
     assert_eq!(cluster.image().broker(BrokerId(0)).map(|b| b.state), Some(BrokerState::Unfenced));
@@ -362,20 +353,16 @@ fn reassignment_grows_then_shrinks_and_can_be_cancelled() {
         Request::Reassign(Reassign { partition: id, replicas: replicas.map(broker_ids) })
     };
     cluster.request(reassign(Some(&[3, 4, 0])));
-    assert!(
-        cluster.fmt_partition(id).ends_with(" 0,1,2 () of 3,4,0,1,2 +3,4 -1,2"),
-        "{}",
-        cluster.fmt_partition(id)
-    );
+    cluster.assert_state_ends(id, " 0,1,2 () of 3,4,0,1,2 +3,4 -1,2");
     cluster.change_in_sync(id, &[0, 1, 2, 3]);
     assert!(cluster.partition(id).is_reassigning(), "broker 4 is not there yet");
     cluster.request(reassign(None));
-    assert!(cluster.fmt_partition(id).ends_with(" 0,1,2 ()"), "{}", cluster.fmt_partition(id));
+    cluster.assert_state_ends(id, " 0,1,2 ()");
 
     cluster.request(reassign(Some(&[3, 4, 5])));
     cluster.change_in_sync(id, &[0, 1, 3, 4, 5]);
     assert_eq!(cluster.partition(id).replicas, broker_ids(&[3, 4, 5]), "broker 2 is not waited for: it goes");
-    assert!(cluster.fmt_partition(id).ends_with(" 3,4,5 ()"), "{}", cluster.fmt_partition(id));
+    cluster.assert_state_ends(id, " 3,4,5 ()");
     assert_eq!(cluster.partition(id).leader, Some(BrokerId(3)));
 
     let refused = |cluster: &mut Cluster, replicas: &[u32]| {
@@ -416,13 +403,10 @@ fn lowering_min_isr_clears_the_eligible_replicas() {
     let (mut cluster, id) = Cluster::with_three_brokers("2");
     cluster.fence(2);
     cluster.fence(1);
-    assert!(cluster.fmt_partition(id).ends_with(" 0 (1)"), "{}", cluster.fmt_partition(id));
+    cluster.assert_state_ends(id, " 0 (1)");
     cluster.set_topic_config("min.insync.replicas", "1");
-    assert!(
-        cluster.fmt_partition(id).ends_with(" 0 ()"),
-        "broker 0 commits alone from here on: {}",
-        cluster.fmt_partition(id)
-    );
+    let shown = cluster.fmt_partition(id);
+    assert!(shown.ends_with(" 0 ()"), "broker 0 commits alone from here on: {shown}");
 }
 
 #[test]
@@ -484,7 +468,7 @@ fn join_token_is_single_use_and_expires() {
 fn rebalance_evens_out_replicas_and_leaders_and_converges() {
     let mut cluster = Cluster::with_brokers(3, 6);
     for name in ["a", "b"] {
-        cluster.create_topic(CreateTopic { partitions: 9, replicas: Some(2), ..one_partition_topic(name) });
+        cluster.create_topic(CreateTopic { partitions: 9, replicas: Some(2), ..small_topic(name) });
     }
     assert_eq!(rebalance::plan(cluster.image(), &BTreeSet::new(), &Usage::default()).moves, []);
     cluster.start_broker(3);
@@ -652,7 +636,7 @@ impl RandomRun {
         let name = ["a", "b"][self.random.below(2) as usize];
         let replicas = Some(1 + self.random.below(4) as u32);
         let partitions = 1 + self.random.below(3) as u32;
-        Request::CreateTopic(CreateTopic { replicas, partitions, ..one_partition_topic(name) })
+        Request::CreateTopic(CreateTopic { replicas, partitions, ..small_topic(name) })
     }
 
     fn random_alter_topic(&mut self, name: String) -> Request {
@@ -852,7 +836,7 @@ fn frozen_image() -> Image {
     cluster.request(Request::Reassign(Reassign { partition: id, replicas: Some(broker_ids(&[3, 2])) }));
     let missing = BTreeSet::new();
     cluster.request(Request::HoldTopic { id: id.topic, broker: BrokerId(2), partitions: 1, missing });
-    cluster.create_topic(one_partition_topic("gone"));
+    cluster.create_topic(small_topic("gone"));
     cluster.request(Request::DeleteTopic { name: "gone".into() });
     cluster.start_broker(9);
     cluster.request(Request::RemoveBroker { broker: BrokerId(9) });
@@ -874,9 +858,7 @@ fn malformed_requests_fail_to_decode() {
     assert!(Request::decode(&[]).is_err());
     assert!(Request::decode(&[0xff; 20]).is_err());
     assert!(Response::decode(&[]).is_err());
-    let stray = Request::Reassign(Reassign {
-        partition: TopicPartition { topic: TopicId([1; 16]), partition: PartitionIndex(0) },
-        replicas: None,
-    });
+    let partition = TopicPartition { topic: TopicId([1; 16]), partition: PartitionIndex(0) };
+    let stray = Request::Reassign(Reassign { partition, replicas: None });
     assert_eq!(Request::decode(&stray.encode()), Ok(stray));
 }

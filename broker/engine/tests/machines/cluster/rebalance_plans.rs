@@ -26,11 +26,8 @@ impl Cluster {
     }
 
     fn add_topic(&mut self, name: &str, partitions: u32, replicas: u32) -> Vec<TopicPartition> {
-        let first = self.create_topic(CreateTopic {
-            partitions,
-            replicas: Some(replicas),
-            ..one_partition_topic(name)
-        });
+        let first =
+            self.create_topic(CreateTopic { partitions, replicas: Some(replicas), ..small_topic(name) });
         (0..partitions).map(|index| TopicPartition { partition: PartitionIndex(index), ..first }).collect()
     }
 

@@ -7,7 +7,7 @@ use quire_engine::controller::recovery::{Recovery, recover_from_survivor};
 use quire_engine::controller::{Controller, CreateTopic, Image, Reassign, Refusal, Request, Response};
 use quire_protocol::{BrokerId, PartitionIndex};
 
-use super::{Cluster, broker_ids, one_partition_topic};
+use super::{Cluster, broker_ids, small_topic};
 
 /// Recovers the cluster from broker 2, and restarts it.
 fn recover_and_restart(cluster: &Cluster) -> (Recovery, Cluster) {
@@ -60,14 +60,13 @@ fn survivor_leads_everything_with_higher_epochs() {
         Err(Refusal::BrokerRemoved { broker: BrokerId(3) })
     );
     after.start_broker(40);
-    after.request(Request::CreateTopic(CreateTopic { replicas: Some(2), ..one_partition_topic("later") }));
+    after.request(Request::CreateTopic(CreateTopic { replicas: Some(2), ..small_topic("later") }));
 }
 
 #[test]
 fn recovery_reports_lagging_and_lost_partitions() {
     let (mut cluster, id) = Cluster::with_three_brokers("1");
-    let elsewhere =
-        cluster.create_topic(CreateTopic { replicas: Some(1), ..one_partition_topic("elsewhere") });
+    let elsewhere = cluster.create_topic(CreateTopic { replicas: Some(1), ..small_topic("elsewhere") });
     cluster.request(Request::Reassign(Reassign { partition: elsewhere, replicas: Some(broker_ids(&[0])) }));
     if cluster.partition(elsewhere).replicas != broker_ids(&[0]) {
         cluster.expand_isr_to_all(elsewhere);

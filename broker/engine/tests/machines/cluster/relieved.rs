@@ -13,7 +13,7 @@ fn relieved_broker_gives_up_leadership_and_leaves_the_isr() {
     let (mut cluster, id) = Cluster::with_three_brokers("2");
     cluster.demote_broker(0);
     assert!(cluster.fmt_partition(id).starts_with("1@"), "{}", cluster.fmt_partition(id));
-    assert!(cluster.fmt_partition(id).ends_with(" 1,2 ()"), "{}", cluster.fmt_partition(id));
+    cluster.assert_state_ends(id, " 1,2 ()");
     let elect = || Request::ElectPreferred { partitions: vec![id] };
     assert_eq!(cluster.request(elect()), Response::Elected { partitions: 0 });
     cluster.change_in_sync(id, &[0, 1, 2]);
@@ -26,7 +26,7 @@ fn relieved_broker_stays_in_sync_if_min_isr_needs_it() {
     let (mut cluster, id) = Cluster::with_three_brokers("3");
     cluster.demote_broker(0);
     assert!(cluster.fmt_partition(id).starts_with("1@"), "{}", cluster.fmt_partition(id));
-    assert!(cluster.fmt_partition(id).ends_with(" 0,1,2 ()"), "{}", cluster.fmt_partition(id));
+    cluster.assert_state_ends(id, " 0,1,2 ()");
 }
 
 #[test]

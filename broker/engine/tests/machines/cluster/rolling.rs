@@ -14,8 +14,8 @@ impl Cluster {
     }
 
     fn create_topic_on(&mut self, name: &str, replicas: &[u32]) -> TopicPartition {
-        let partition = self
-            .create_topic(CreateTopic { replicas: Some(replicas.len() as u32), ..one_partition_topic(name) });
+        let partition =
+            self.create_topic(CreateTopic { replicas: Some(replicas.len() as u32), ..small_topic(name) });
         self.request(Request::Reassign(Reassign { partition, replicas: Some(broker_ids(replicas)) }));
         self.expand_isr_to_all(partition);
         partition
@@ -90,7 +90,7 @@ fn a_topic_without_a_spare_replica_is_a_warning_and_no_reason_to_wait() {
     cluster.create_topic_on("single", &[1]);
     cluster.create_topic_on("double", &[0, 1]);
     let config = BTreeMap::from([("min.insync.replicas".to_owned(), "3".to_owned())]);
-    cluster.create_topic(CreateTopic { replicas: Some(3), config, ..one_partition_topic("strict") });
+    cluster.create_topic(CreateTopic { replicas: Some(3), config, ..small_topic("strict") });
     assert_eq!(cluster.restart_blocker(), None);
     let warned = restart_warnings(cluster.image(), &voters(3));
     assert!(warned.len() == 1 && warned[0].ends_with("is down: single, strict"), "{warned:?}");
@@ -123,7 +123,7 @@ fn a_cluster_that_has_just_grown_waits_for_its_internal_topic_and_its_voters() {
     );
 
     let mut cluster = cluster_with_brokers(1);
-    cluster.request(Request::CreateTopic(one_partition_topic(OFFSETS_TOPIC)));
+    cluster.request(Request::CreateTopic(small_topic(OFFSETS_TOPIC)));
     assert_eq!(find_restart_blocker(cluster.image(), &voters(1)), None);
     (1..3).for_each(|broker| cluster.start_with_node_id(broker, u64::from(broker) + 10));
     assert_eq!(find_restart_blocker(cluster.image(), &voters(3)), Some(RestartBlocker::InternalTopic));

@@ -8,7 +8,7 @@ use quire_protocol::rpc::metadata::MetadataRecord;
 use super::*;
 use crate::fixtures::settings_map;
 
-fn set_defaults_request(pairs: &[(&str, &str)]) -> Request {
+fn set_defaults(pairs: &[(&str, &str)]) -> Request {
     Request::ChangeTopicDefaults { set: settings_map(pairs), unset: Vec::new() }
 }
 
@@ -28,16 +28,16 @@ impl Cluster {
 fn defaults_apply_only_to_new_topics() {
     let (mut cluster, _) = Cluster::with_three_brokers("2");
     cluster
-        .send_encoded(set_defaults_request(&[
+        .send_encoded(set_defaults(&[
             ("retention.ms", "1h"),
             ("replicas", "2"),
             ("min.insync.replicas", "2"),
         ]))
         .expect("valid");
-    cluster.create_topic(one_partition_topic("plain"));
-    cluster.create_topic(one_partition_topic(OFFSETS_TOPIC));
+    cluster.create_topic(small_topic("plain"));
+    cluster.create_topic(small_topic(OFFSETS_TOPIC));
     let config = settings_map(&[("retention.ms", "5")]);
-    cluster.create_topic(CreateTopic { replicas: Some(1), config, ..one_partition_topic("own") });
+    cluster.create_topic(CreateTopic { replicas: Some(1), config, ..small_topic("own") });
     let shown = |name| (cluster.topic_named(name).replicas, cluster.topic_named(name).overrides.clone());
     assert_eq!(
         shown("plain"),
@@ -54,17 +54,13 @@ fn defaults_apply_only_to_new_topics() {
     assert!(cluster.topic_named("own").notes.inherited.contains("retention.ms"));
     for wrong in [("partitions", "0"), ("replicas", "many"), ("min.insync.replicas", "3"), ("colour", "red")]
     {
-        assert_eq!(
-            cluster.send_encoded(set_defaults_request(&[wrong])),
-            Err(ErrorCode::InvalidConfig),
-            "{wrong:?}"
-        );
+        assert_eq!(cluster.send_encoded(set_defaults(&[wrong])), Err(ErrorCode::InvalidConfig), "{wrong:?}");
     }
 }
 
 impl Cluster {
     /// Changes the topic "flights", and returns its overrides and its notes.
-    fn alter_topic_config(&mut self, set: &[(&str, &str)], unset: &[&str]) -> String {
+    fn alter_config(&mut self, set: &[(&str, &str)], unset: &[&str]) -> String {
         let unset_config = unset.iter().map(|name| (*name).to_owned()).collect();
         let alter = AlterTopic {
             name: "flights".into(),
@@ -84,9 +80,9 @@ impl Cluster {
 fn a_requested_value_has_the_nearest_effect_until_the_setting_changes() {
     let (mut cluster, _) = Cluster::with_three_brokers("2");
     let requested = [("segment.ms.requested", "100")];
-    assert_eq!(cluster.alter_topic_config(&requested, &[]), "segment.ms=1000 segment.ms.requested=100");
-    assert_eq!(cluster.alter_topic_config(&[("segment.ms", "1000")], &[]), "segment.ms=1000");
-    cluster.alter_topic_config(&requested, &[]);
+    assert_eq!(cluster.alter_config(&requested, &[]), "segment.ms=1000 segment.ms.requested=100");
+    assert_eq!(cluster.alter_config(&[("segment.ms", "1000")], &[]), "segment.ms=1000");
+    cluster.alter_config(&requested, &[]);
 
     // A released controller changes the override alone.
     let (mut image, topic) = (cluster.image().clone(), cluster.topic_named("flights"));
@@ -96,9 +92,9 @@ fn a_requested_value_has_the_nearest_effect_until_the_setting_changes() {
         .expect("it fits");
     assert_eq!(image.topic(topic.id).expect("it exists").ineffective_settings().count(), 0);
 
-    assert_eq!(cluster.alter_topic_config(&[], &["segment.ms"]), "");
+    assert_eq!(cluster.alter_config(&[], &["segment.ms"]), "");
     assert_eq!(
-        cluster.alter_topic_config(&[("min.insync.replicas.requested", "5")], &[]),
+        cluster.alter_config(&[("min.insync.replicas.requested", "5")], &[]),
         "min.insync.replicas.requested=5"
     );
     assert_eq!(cluster.topic_named("flights").config.min_insync_replicas, 3);
@@ -108,21 +104,18 @@ fn a_requested_value_has_the_nearest_effect_until_the_setting_changes() {
 fn an_empty_cleanup_policy_turns_retention_off_while_it_is_set() {
     let (mut cluster, _) = Cluster::with_three_brokers("2");
     let kept = "cleanup.policy=delete retention.ms=-1 cleanup.policy.requested= retention.ms.requested=";
-    assert_eq!(
-        cluster.alter_topic_config(&[("cleanup.policy.requested", "")], &[]),
-        format!("{kept}604800000")
-    );
-    assert_eq!(cluster.alter_topic_config(&[("retention.ms", "5")], &[]), format!("{kept}5"));
-    cluster.alter_topic_config(&[("retention.bytes", "7")], &[]);
+    assert_eq!(cluster.alter_config(&[("cleanup.policy.requested", "")], &[]), format!("{kept}604800000"));
+    assert_eq!(cluster.alter_config(&[("retention.ms", "5")], &[]), format!("{kept}5"));
+    cluster.alter_config(&[("retention.bytes", "7")], &[]);
     let config = &cluster.topic_named("flights").config;
     assert_eq!((config.retention, config.retention_bytes), (None, None));
-    assert_eq!(cluster.alter_topic_config(&[], &["cleanup.policy"]), "retention.bytes=7 retention.ms=5");
+    assert_eq!(cluster.alter_config(&[], &["cleanup.policy"]), "retention.bytes=7 retention.ms=5");
 }
 
 #[test]
 fn manual_assignment_is_validated_and_keeps_its_order() {
     let (mut cluster, _) = Cluster::with_three_brokers("2");
-    let topic = CreateTopic { replicas: Some(2), ..one_partition_topic("chosen") };
+    let topic = CreateTopic { replicas: Some(2), ..small_topic("chosen") };
     cluster
         .send_encoded(Request::CreateTopicOn { topic, replicas: vec![broker_ids(&[2, 0])] })
         .expect("valid");
@@ -150,10 +143,10 @@ fn additions_are_stored_so_that_the_first_release_can_skip_them() {
         |epoch| Request::AdvertiseKafka { broker: BrokerId(1), epoch, addresses: addresses.clone() };
     assert_eq!(cluster.send_encoded(advertise(9)), Err(ErrorCode::FencedBrokerEpoch));
     cluster.send_encoded(advertise(1)).expect("its epoch");
-    cluster.request(set_defaults_request(&[("partitions", "6")]));
+    cluster.request(set_defaults(&[("partitions", "6")]));
     let create = |value| {
         let config = settings_map(&[("flush.ms", value)]);
-        Request::CreateTopic(CreateTopic { config, ..one_partition_topic("inert") })
+        Request::CreateTopic(CreateTopic { config, ..small_topic("inert") })
     };
     assert_eq!(cluster.send_encoded(create("soon")), Err(ErrorCode::InvalidConfig));
     cluster.send_encoded(create("5")).expect("valid");

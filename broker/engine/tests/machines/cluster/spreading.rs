@@ -12,7 +12,7 @@ const STOP_REQUESTS: [fn(&mut Cluster, u32); 4] = [
 ];
 
 fn topic_request(name: &str, partitions: u32, replicas: u32) -> CreateTopic {
-    CreateTopic { partitions, replicas: Some(replicas), ..one_partition_topic(name) }
+    CreateTopic { partitions, replicas: Some(replicas), ..small_topic(name) }
 }
 
 /// How many partitions of the topics with this prefix each broker leads.

@@ -11,14 +11,11 @@ fn unclean_election_needs_a_request_or_the_topic_setting() {
     cluster.unfence(0);
     assert!(cluster.fmt_partition(id).starts_with("-@"), "{}", cluster.fmt_partition(id));
     cluster.request(Request::ElectUnclean { partition: id });
-    assert!(cluster.fmt_partition(id).ends_with(" 0 () recovering"), "{}", cluster.fmt_partition(id));
+    cluster.assert_state_ends(id, " 0 () recovering");
     cluster.unfence(1);
     cluster.change_in_sync(id, &[0, 1]);
-    assert!(
-        cluster.fmt_partition(id).ends_with(" 0,1 ()"),
-        "a follower has caught up: {}",
-        cluster.fmt_partition(id)
-    );
+    let shown = cluster.fmt_partition(id);
+    assert!(shown.ends_with(" 0,1 ()"), "a follower has caught up: {shown}");
     let again = cluster.try_request(Request::ElectUnclean { partition: id });
     assert!(matches!(again, Err(Refusal::HasLeader { .. })), "{again:?}");
 
@@ -26,7 +23,7 @@ fn unclean_election_needs_a_request_or_the_topic_setting() {
     cluster.fence(1);
     cluster.unfence(2);
     cluster.set_topic_config("unclean.leader.election.enable", "true");
-    assert!(cluster.fmt_partition(id).ends_with(" 2 () recovering"), "{}", cluster.fmt_partition(id));
+    cluster.assert_state_ends(id, " 2 () recovering");
 }
 
 /// Regression: the controller forgot that a replica was damaged once it had left the ISR. It was elected as
@@ -52,22 +49,15 @@ fn unclean_election_prefers_intact_replicas_then_rotates_through_suspects() {
         cluster.unfence(broker);
     }
     elect(&mut cluster);
-    assert!(
-        cluster.fmt_partition(id).ends_with(" 2 () recovering"),
-        "nothing is held against it: {}",
-        cluster.fmt_partition(id)
-    );
+    let shown = cluster.fmt_partition(id);
+    assert!(shown.ends_with(" 2 () recovering"), "nothing is held against it: {shown}");
 
     cluster.fence(2);
     report(&mut cluster, 2);
     assert_eq!(cluster.partition(id).suspects, broker_ids(&[0, 1, 2]));
     for leader in [0, 1, 0] {
         elect(&mut cluster);
-        assert!(
-            cluster.fmt_partition(id).ends_with(&format!(" {leader} () recovering")),
-            "{}",
-            cluster.fmt_partition(id)
-        );
+        cluster.assert_state_ends(id, &format!(" {leader} () recovering"));
         report(&mut cluster, leader);
         assert!(cluster.fmt_partition(id).starts_with("-@"), "it is damaged: {}", cluster.fmt_partition(id));
     }

@@ -14,14 +14,13 @@ use quire_engine::{SplitMix64, Time};
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, Timestamp, limits};
 
 use crate::groups::rig::{
-    GROUP, Rig, commit, heartbeat_owning, heartbeat_request, join_request, offset, partition, partitions,
-    topics,
+    GROUP, Rig, commit, heartbeat_owning, heartbeat_request, offset, partition, partitions, topics,
 };
 
 #[test]
 fn responses_wait_for_commit() {
     let mut rig = Rig::with_one_member();
-    rig.join_group(join_request("m2", &["a"]));
+    rig.join("m2", &["a"]);
     rig.heartbeat(heartbeat_request("m1", 1)).expect("it must revoke");
     rig.holds_appends = true;
     let (given_up, at_once) = rig.send(Request::Heartbeat(heartbeat_owning("m1", 1, partitions("a", 0..1))));
@@ -65,7 +64,7 @@ fn out_of_order_commit_waits_for_earlier_appends() {
 fn queued_records_share_one_append() {
     let settings = GroupSettings { appends_max: 1, ..GroupSettings::default() };
     let mut rig = Rig::with_settings(settings, topics(&[("a", 2)]));
-    rig.join_group(join_request("m1", &["a"]));
+    rig.join("m1", &["a"]);
     rig.holds_appends = true;
     for at in 1..=10 {
         assert_eq!(rig.send(commit("m1", 1, vec![offset(partition("a", 0), at)])).1, []);
@@ -81,7 +80,7 @@ fn queued_records_share_one_append() {
 #[test]
 fn failed_append_discards_uncommitted_state() {
     let mut rig = Rig::with_one_member();
-    rig.commit_offsets("m1", 1, vec![offset(partition("a", 0), 5)]).expect("it owns the partition");
+    rig.commit("m1", 1, vec![offset(partition("a", 0), 5)]).expect("it owns the partition");
     rig.holds_appends = true;
     let (write, _) = rig.send(commit("m1", 1, vec![offset(partition("a", 0), 9)]));
     let (read, _) = rig.send(Request::List);
@@ -176,7 +175,7 @@ fn requests_are_rejected_while_isr_is_too_small() {
 fn rejected_append_fails_requests_as_not_appended() {
     let settings = GroupSettings { appends_max: 4, ..GroupSettings::default() };
     let mut rig = Rig::with_settings(settings, topics(&[("a", 2)]));
-    rig.join_group(join_request("m1", &["a"]));
+    rig.join("m1", &["a"]);
     rig.holds_appends = true;
     let puts = [5, 6, 7].map(|at| rig.send(commit("m1", 1, vec![offset(partition("a", 0), at)])).0);
     let (read, _) = rig.send(Request::List);
@@ -207,7 +206,7 @@ fn waiting_requests_are_limited() {
 #[test]
 fn new_coordinator_gives_every_member_a_full_session() {
     let mut rig = Rig::with_one_member();
-    rig.join_group(join_request("m2", &["a"]));
+    rig.join("m2", &["a"]);
     rig.heartbeat(heartbeat_request("m1", 1)).expect("it must revoke");
     rig.wait(limits::GROUP_SESSION_DEFAULT - Duration::from_secs(1));
     rig.become_leader();
@@ -224,7 +223,7 @@ fn new_coordinator_gives_every_member_a_full_session() {
 fn full_append_queue_rejects_requests_as_busy() {
     let settings = GroupSettings { appends_max: 1, ..GroupSettings::default() };
     let mut rig = Rig::with_settings(settings, topics(&[("a", 400)]));
-    rig.join_group(join_request("m1", &["a"]));
+    rig.join("m1", &["a"]);
     rig.holds_appends = true;
     let mut busy = 0;
     for round in 0..10 {
@@ -244,7 +243,7 @@ fn full_append_queue_rejects_requests_as_busy() {
     }
     assert_eq!(taken, 10 - busy);
     rig.holds_appends = false;
-    let outcomes = rig.commit_offsets("m1", 1, vec![offset(partition("a", 0), 99)]);
+    let outcomes = rig.commit("m1", 1, vec![offset(partition("a", 0), 99)]);
     assert_eq!(outcomes, Ok(vec![CommitOutcome::Accepted]), "the limit is no longer reached");
     let described = rig.request(Request::Describe { group: GROUP.into() });
     assert!(matches!(described, Ok(Response::Description(_))), "{described:?}");
@@ -259,7 +258,7 @@ fn a_hundred_members_share_a_thousand_partitions() {
     let mut has: BTreeMap<String, (Generation, Partitions)> = BTreeMap::new();
     for number in 0..100 {
         let id = format!("m{number:02}");
-        let (epoch, assignment) = rig.join_group(join_request(&id, &["a"]));
+        let (epoch, assignment) = rig.join(&id, &["a"]);
         has.insert(id, (Generation(epoch), assignment));
     }
     let joined = started.elapsed();

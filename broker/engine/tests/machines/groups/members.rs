@@ -37,16 +37,9 @@ fn first_member_gets_all_partitions_at_once() {
 #[test]
 fn second_member_gets_partitions_after_the_first_revokes_them() {
     let mut rig = Rig::with_topics(topics(&[("a", 4)]));
-    assert_eq!(rig.join_group(join_request("m1", &["a"])), (1, partitions("a", 0..4)));
-    assert_eq!(
-        rig.join_group(join_request("m2", &["a"])),
-        (2, partitions("a", [])),
-        "it waits for the revocation"
-    );
-    assert_eq!(
-        rig.commit_offsets("m1", 1, vec![offset(partition("a", 3), 7)]),
-        Ok(vec![CommitOutcome::Accepted])
-    );
+    assert_eq!(rig.join("m1", &["a"]), (1, partitions("a", 0..4)));
+    assert_eq!(rig.join("m2", &["a"]), (2, partitions("a", [])), "it waits for the revocation");
+    assert_eq!(rig.commit("m1", 1, vec![offset(partition("a", 3), 7)]), Ok(vec![CommitOutcome::Accepted]));
 
     let revoking = rig.expect_heartbeat(heartbeat_request("m1", 1));
     assert_eq!((revoking.epoch, revoking.assignment), (Generation(1), Some(partitions("a", 0..2))));
@@ -57,18 +50,14 @@ fn second_member_gets_partitions_after_the_first_revokes_them() {
     assert_eq!(kept.assignment, Some(partitions("a", 0..2)), "it has not given them up");
     assert_eq!(kept.revoke_within, Some(limits::GROUP_REBALANCE_DEFAULT - Duration::from_secs(1)));
     let last = vec![offset(partition("a", 3), 8)];
-    assert_eq!(
-        rig.commit_offsets("m1", 1, last),
-        Ok(vec![CommitOutcome::Accepted]),
-        "it commits what it gives up"
-    );
+    assert_eq!(rig.commit("m1", 1, last), Ok(vec![CommitOutcome::Accepted]), "it commits what it gives up");
 
     let given_up = rig.expect_heartbeat(heartbeat_owning("m1", 1, partitions("a", 0..2)));
     assert_eq!((given_up.epoch, given_up.revoke_within), (Generation(2), None));
     let taken = rig.expect_heartbeat(heartbeat_request("m2", 2));
     assert_eq!((taken.epoch, taken.assignment), (Generation(2), Some(partitions("a", 2..4))));
     let late = vec![offset(partition("a", 3), 9), offset(partition("a", 1), 9)];
-    let outcomes = rig.commit_offsets("m1", 2, late).expect("its epoch is current");
+    let outcomes = rig.commit("m1", 2, late).expect("its epoch is current");
     assert_eq!(outcomes, [CommitOutcome::NotOwned, CommitOutcome::Accepted]);
     assert!(rig.coordinator().groups().is_stable(GROUP));
 }
@@ -84,8 +73,8 @@ fn stale_heartbeat_does_not_acknowledge_a_revocation() {
     let taken = rig.expect_heartbeat(late.clone());
     assert_eq!(taken.assignment, Some(partitions("a", 1..2)));
     rig.leave_group("m1", Generation::LEAVE_EPOCH).expect("it leaves");
-    rig.join_group(join_request("m0", &["a"]));
-    rig.join_group(join_request("m3", &["a"]));
+    rig.join("m0", &["a"]);
+    rig.join("m3", &["a"]);
     // Two of the three members get one partition each. Make m2 revoke its own.
     let mut revoking = rig.expect_heartbeat(heartbeat_request("m2", 2));
     if revoking.revoke_within.is_none() {
@@ -109,15 +98,15 @@ fn stale_heartbeat_does_not_acknowledge_a_revocation() {
 #[test]
 fn leaving_member_frees_its_partitions_at_once() {
     let mut rig = Rig::with_one_member();
-    rig.join_group(join_request("m2", &["a"]));
+    rig.join("m2", &["a"]);
     assert_eq!(rig.leave_group("m1", Generation::LEAVE_EPOCH), Ok(Response::Left));
     let response = rig.expect_heartbeat(heartbeat_request("m2", 2));
     assert_eq!((response.epoch, response.assignment), (Generation(3), Some(partitions("a", 0..2))));
-    assert_eq!(error_code(rig.heartbeat(heartbeat_request("m1", 1))), ErrorCode::UnknownMember, "it left");
+    assert_eq!(rig.rejection(heartbeat_request("m1", 1)), ErrorCode::UnknownMember, "it left");
     assert_eq!(rig.leave_group("m2", Generation::LEAVE_EPOCH), Ok(Response::Left));
     let group = rig.describe();
     assert_eq!((group.summary.state, group.empty_since), (GroupState::Empty, Some(rig.now.wall)));
-    assert_eq!(rig.join_group(join_request("m3", &["a"])), (5, partitions("a", 0..2)), "generations go on");
+    assert_eq!(rig.join("m3", &["a"]), (5, partitions("a", 0..2)), "generations go on");
 }
 
 #[test]
@@ -127,14 +116,10 @@ fn member_with_wrong_epoch_is_fenced_and_rejoins() {
         let fenced = rig.heartbeat(heartbeat_request("m1", epoch)).expect_err("that is not its epoch");
         assert_eq!(fenced.code(), ErrorCode::FencedMemberEpoch);
     }
-    rig.join_group(join_request("m2", &["a"]));
+    rig.join("m2", &["a"]);
     rig.heartbeat(heartbeat_request("m1", 1)).expect("it must revoke");
     rig.heartbeat(heartbeat_owning("m1", 1, partitions("a", 0..1))).expect("it gives one up");
-    assert_eq!(
-        error_code(rig.heartbeat(heartbeat_request("m1", 1))),
-        ErrorCode::FencedMemberEpoch,
-        "that was its epoch"
-    );
+    assert_eq!(rig.rejection(heartbeat_request("m1", 1)), ErrorCode::FencedMemberEpoch, "that was its epoch");
     let unanswered =
         rig.heartbeat(heartbeat_owning("m1", 1, partitions("a", 0..1))).expect("its response was lost");
     assert_eq!((unanswered.epoch, unanswered.assignment), (Generation(2), Some(partitions("a", 0..1))));
@@ -142,11 +127,7 @@ fn member_with_wrong_epoch_is_fenced_and_rejoins() {
         .heartbeat(heartbeat_owning("m1", 1, partitions("a", 0..2)))
         .expect_err("it owns a revoked partition");
     assert_eq!(fenced.code(), ErrorCode::FencedMemberEpoch);
-    assert_eq!(
-        rig.join_group(join_request("m1", &["a"])),
-        (2, partitions("a", 0..1)),
-        "it has its place still"
-    );
+    assert_eq!(rig.join("m1", &["a"]), (2, partitions("a", 0..1)), "it has its place still");
 }
 
 #[test]
@@ -163,18 +144,14 @@ fn static_member_gets_its_partitions_back() {
     assert_eq!(rig.leave_group("m1", Generation::STATIC_LEAVE_EPOCH), Ok(Response::Left));
     let response = rig.expect_heartbeat(heartbeat_request("m2", 2));
     assert_eq!((response.epoch, response.assignment), (Generation(2), None), "no rebalance starts");
-    let stale = rig.commit_offsets("m1", 2, vec![offset(partition("a", 0), 1)]).expect_err("it is away");
+    let stale = rig.commit("m1", 2, vec![offset(partition("a", 0), 1)]).expect_err("it is away");
     assert_eq!(stale.code(), ErrorCode::StaleMemberEpoch);
     assert_eq!(
         rig.join_group(static_join_request("i1", "m3", &["a"])),
         (2, partitions("a", 0..2)),
         "no new generation"
     );
-    assert_eq!(
-        error_code(rig.heartbeat(heartbeat_request("m1", 2))),
-        ErrorCode::UnknownMember,
-        "it was replaced"
-    );
+    assert_eq!(rig.rejection(heartbeat_request("m1", 2)), ErrorCode::UnknownMember, "it was replaced");
 
     assert_eq!(rig.leave_group("m3", Generation::STATIC_LEAVE_EPOCH), Ok(Response::Left));
     rig.wait(limits::GROUP_SESSION_DEFAULT / 2);
@@ -183,7 +160,7 @@ fn static_member_gets_its_partitions_back() {
     assert_eq!(rig.removed, ["m3 Silent"], "its session still ends");
     let response = rig.expect_heartbeat(heartbeat_request("m2", 2));
     assert_eq!((response.epoch, response.assignment), (Generation(3), Some(partitions("a", 0..4))));
-    rig.join_group(join_request("m4", &["a"]));
+    rig.join("m4", &["a"]);
     let dynamic = rig.leave_group("m4", Generation::STATIC_LEAVE_EPOCH).expect_err("it has no instance id");
     assert_eq!(dynamic.code(), ErrorCode::InvalidRequest);
 }
@@ -192,7 +169,7 @@ fn static_member_gets_its_partitions_back() {
 fn a_silent_member_is_removed_after_its_session() {
     let mut rig = Rig::with_topics(topics(&[("a", 2)]));
     rig.join_group(Heartbeat { session: Some(Duration::from_secs(4)), ..join_request("m1", &["a"]) });
-    rig.join_group(join_request("m2", &["a"]));
+    rig.join("m2", &["a"]);
     assert_eq!(rig.coordinator().deadline(), Some(rig.now.time + Duration::from_secs(4)));
     rig.wait(Duration::from_millis(3999));
     assert_eq!(rig.removed.len(), 0);
@@ -200,7 +177,7 @@ fn a_silent_member_is_removed_after_its_session() {
     assert_eq!(rig.removed, ["m1 Silent"]);
     let response = rig.expect_heartbeat(heartbeat_request("m2", 2));
     assert_eq!((response.epoch, response.assignment), (Generation(3), Some(partitions("a", 0..2))));
-    let gone = rig.commit_offsets("m1", 1, vec![offset(partition("a", 0), 1)]).expect_err("it is removed");
+    let gone = rig.commit("m1", 1, vec![offset(partition("a", 0), 1)]).expect_err("it is removed");
     assert_eq!(gone.code(), ErrorCode::UnknownMember);
 }
 
@@ -210,7 +187,7 @@ fn members_that_time_out_together_are_removed_in_one_generation() {
     let mut rig = Rig::with_topics(topics(&[("a", 4)]));
     rig.join_group(Heartbeat { session: Some(Duration::from_secs(60)), ..join_request("m1", &["a"]) });
     for member in ["m2", "m3", "m4"] {
-        rig.join_group(join_request(member, &["a"]));
+        rig.join(member, &["a"]);
     }
     let before = rig.log.len();
     rig.wait(limits::GROUP_SESSION_DEFAULT);
@@ -223,7 +200,7 @@ fn members_that_time_out_together_are_removed_in_one_generation() {
 fn member_that_does_not_revoke_is_removed_after_rebalance_timeout() {
     let mut rig = Rig::with_topics(topics(&[("a", 2)]));
     rig.join_group(Heartbeat { rebalance: Some(Duration::from_secs(15)), ..join_request("m1", &["a"]) });
-    rig.join_group(join_request("m2", &["a"]));
+    rig.join("m2", &["a"]);
     rig.heartbeat(heartbeat_request("m1", 1)).expect("it must revoke");
     for second in 1..15u64 {
         rig.wait(Duration::from_secs(1));
@@ -239,8 +216,8 @@ fn member_that_does_not_revoke_is_removed_after_rebalance_timeout() {
 #[test]
 fn created_grown_and_deleted_topics_start_generations() {
     let mut rig = Rig::with_topics(topics(&[("a", 1)]));
-    rig.join_group(join_request("m1", &["a", "b"]));
-    rig.commit_offsets("m1", 1, vec![offset(partition("a", 0), 5)]).expect("it owns the partition");
+    rig.join("m1", &["a", "b"]);
+    rig.commit("m1", 1, vec![offset(partition("a", 0), 5)]).expect("it owns the partition");
     rig.handle(Input::Topics(topics(&[("a", 2), ("c", 1)])));
     let response = rig.expect_heartbeat(heartbeat_request("m1", 1));
     assert_eq!((response.epoch, response.assignment), (Generation(2), Some(partitions("a", 0..2))));
@@ -265,7 +242,7 @@ fn created_grown_and_deleted_topics_start_generations() {
 #[test]
 fn subscription_change_triggers_reassignment() {
     let mut rig = Rig::with_topics(topics(&[("a", 2), ("b", 2)]));
-    rig.join_group(join_request("m1", &["a"]));
+    rig.join("m1", &["a"]);
     let other = Heartbeat { topics: Some(vec!["b".into()]), ..heartbeat_request("m1", 1) };
     let revoking = rig.expect_heartbeat(other.clone());
     assert_eq!((revoking.epoch, revoking.assignment), (Generation(1), Some(partitions("a", []))));
@@ -280,7 +257,7 @@ fn subscription_change_triggers_reassignment() {
 #[test]
 fn description_shows_waiting_and_revoking_members() {
     let mut rig = Rig::with_one_member();
-    rig.join_group(join_request("m2", &["a"]));
+    rig.join("m2", &["a"]);
     rig.wait(Duration::from_secs(2));
     let group = rig.describe();
     assert_eq!(group.members[0].state, MemberState::Behind);
@@ -400,18 +377,14 @@ fn memory_of_all_groups_is_limited() {
 fn heartbeats_beyond_limits_are_rejected() {
     let settings = GroupSettings { members_max: 2, ..GroupSettings::default() };
     let mut rig = Rig::with_settings(settings, topics(&[("a", 2)]));
-    rig.join_group(join_request("m1", &["a"]));
-    rig.join_group(join_request("m2", &["a"]));
+    rig.join("m1", &["a"]);
+    rig.join("m2", &["a"]);
     let full = rig.heartbeat(join_request("m3", &["a"])).expect_err("there are two");
     assert_eq!(full, CoordinatorError::TooMany { what: "members", given: 3, max: 2 });
-    rig.join_group(join_request("m2", &["a"]));
+    rig.join("m2", &["a"]);
     let names: Vec<String> = (0..=limits::GROUP_TOPICS_MAX).map(|number| format!("t{number}")).collect();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
-    assert_eq!(
-        error_code(rig.heartbeat(join_request("m1", &names))),
-        ErrorCode::LimitExceeded,
-        "too many topics"
-    );
+    assert_eq!(rig.rejection(join_request("m1", &names)), ErrorCode::LimitExceeded, "too many topics");
     let long =
         Heartbeat { group: "g".repeat(limits::GROUP_ID_BYTES_MAX + 1).into(), ..join_request("m1", &["a"]) };
     assert_eq!(rig.heartbeat(long).expect_err("too long").code(), ErrorCode::InvalidRequest);
@@ -426,7 +399,7 @@ fn heartbeats_beyond_limits_are_rejected() {
     );
     let nothing = Heartbeat { topics: None, ..join_request("m1", &[]) };
     assert_eq!(rig.heartbeat(nothing).expect_err("no topics").code(), ErrorCode::InvalidRequest);
-    assert_eq!(error_code(rig.heartbeat(join_request("m1", &[]))), ErrorCode::InvalidRequest, "no topics");
+    assert_eq!(rig.rejection(join_request("m1", &[])), ErrorCode::InvalidRequest, "no topics");
     let (_, responses) = rig.send(commit("m9", 1, Vec::new()));
     assert!(matches!(responses[..], [(_, Err(CoordinatorError::UnknownMember { .. }))]), "{responses:?}");
     let drawn =
@@ -484,7 +457,7 @@ fn partitions_beyond_read_limits_stay_unassigned_until_a_member_joins() {
     let group = rig.describe();
     assert_eq!(group.unassigned.len(), 6);
     // A member that sends no limit has the default one.
-    let (_, rest) = rig.join_group(join_request("m2", &["a"]));
+    let (_, rest) = rig.join("m2", &["a"]);
     assert_eq!(rest.len(), 6);
 }
 

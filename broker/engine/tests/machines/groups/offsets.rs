@@ -9,16 +9,16 @@ use quire_engine::group::request::{
 use quire_engine::group::{Generation, GroupSettings, Heartbeat, Request, Response};
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, limits};
 
-use crate::groups::rig::{
-    GROUP, Rig, commit_request, compact_log, error_code, heartbeat_request, join_request, offset, partition,
-    replay_groups, reset_request, topics,
+use crate::groups::rig::{join_request, 
+    GROUP, Rig, commit_request, compact_log, error_code, heartbeat_request, offset, partition, replay_groups,
+    reset_request, topics,
 };
 
 fn non_member_commit(offsets: Vec<OffsetToCommit>) -> Request {
     Request::Commit(commit_request(GROUP, None, offsets))
 }
 
-fn reset_offsets_request(offsets: Vec<OffsetToCommit>) -> Request {
+fn reset_offsets(offsets: Vec<OffsetToCommit>) -> Request {
     Request::ResetOffsets(reset_request(GROUP, offsets))
 }
 
@@ -26,25 +26,23 @@ fn reset_offsets_request(offsets: Vec<OffsetToCommit>) -> Request {
 fn offsets_go_forwards_only() {
     let mut rig = Rig::with_one_member();
     let [zero, one] = [partition("a", 0), partition("a", 1)];
-    let taken =
-        rig.commit_offsets("m1", 1, vec![offset(zero, 10), offset(one, 4), offset(partition("a", 2), 1)]);
+    let taken = rig.commit("m1", 1, vec![offset(zero, 10), offset(one, 4), offset(partition("a", 2), 1)]);
     assert_eq!(
         taken,
         Ok(vec![CommitOutcome::Accepted, CommitOutcome::Accepted, CommitOutcome::UnknownPartition])
     );
-    let back =
-        rig.commit_offsets("m1", 1, vec![offset(zero, 9), offset(one, 4), offset(one, 5), offset(one, 4)]);
+    let back = rig.commit("m1", 1, vec![offset(zero, 9), offset(one, 4), offset(one, 5), offset(one, 4)]);
     let (behind, taken) = (|at| CommitOutcome::Behind { committed: Offset(at) }, CommitOutcome::Accepted);
     assert_eq!(back, Ok(vec![behind(10), taken, taken, behind(5)]));
     assert_eq!(behind(5).code(), Some(ErrorCode::OffsetGoesBack));
     assert_eq!(rig.offsets(), [(zero, 10), (one, 5)].into());
     assert_eq!(
-        error_code(rig.request(reset_offsets_request(vec![offset(zero, 3)]))),
+        error_code(rig.request(reset_offsets(vec![offset(zero, 3)]))),
         ErrorCode::GroupNotEmpty,
         "it has a member"
     );
     rig.leave_group("m1", Generation::LEAVE_EPOCH).expect("it leaves");
-    assert_eq!(rig.request(reset_offsets_request(vec![offset(zero, 3)])), Ok(Response::Done));
+    assert_eq!(rig.request(reset_offsets(vec![offset(zero, 3)])), Ok(Response::Done));
     assert_eq!(rig.offsets(), [(zero, 3), (one, 5)].into());
 }
 
@@ -53,7 +51,7 @@ fn offsets_go_forwards_only() {
 #[test]
 fn lower_offset_with_later_leader_epoch_is_accepted() {
     let mut rig = Rig::with_topics(topics(&[("a", 1)]));
-    rig.join_group(join_request("m1", &["a"]));
+    rig.join("m1", &["a"]);
     let zero = partition("a", 0);
     let of = |epoch: Option<u32>, at| {
         let leader_epoch = epoch.map(LeaderEpoch);
@@ -73,7 +71,7 @@ fn lower_offset_with_later_leader_epoch_is_accepted() {
     ];
     for (offsets, outcome) in steps {
         let sent = format!("{offsets:?}");
-        assert_eq!(rig.commit_offsets("m1", 1, offsets), Ok(vec![outcome]), "{sent}");
+        assert_eq!(rig.commit("m1", 1, offsets), Ok(vec![outcome]), "{sent}");
     }
     assert_eq!(rig.offsets(), [(zero, 702)].into());
 }
@@ -92,9 +90,9 @@ fn the_first_commit_of_a_member_replaces_the_offset_of_a_kafka_client() {
     rig.request(kafka_client_commit(copied)).expect("it has no members");
     let late = rig.request(non_member_commit(vec![offset(zero, 2)]));
     assert_eq!(late, Ok(Response::Commit(vec![(zero, CommitOutcome::Behind { committed: Offset(100) })])));
-    rig.join_group(join_request("m1", &["a"]));
+    rig.join("m1", &["a"]);
     rig.become_leader();
-    let outcomes = rig.commit_offsets("m1", 1, vec![offset(zero, 2), offset(zero, 1)]);
+    let outcomes = rig.commit("m1", 1, vec![offset(zero, 2), offset(zero, 1)]);
     let expected =
         [CommitOutcome::Rewound { from: Offset(100) }, CommitOutcome::Behind { committed: Offset(2) }];
     assert_eq!(outcomes, Ok(expected.into()));
@@ -104,19 +102,16 @@ fn the_first_commit_of_a_member_replaces_the_offset_of_a_kafka_client() {
 fn conditional_rewind_applies_once() {
     let mut rig = Rig::with_topics(topics(&[("a", 1)]));
     let zero = partition("a", 0);
-    rig.request(reset_offsets_request(vec![offset(zero, 100)])).expect("it has no members");
+    rig.request(reset_offsets(vec![offset(zero, 100)])).expect("it has no members");
     let change = OffsetChange::Replace { offset: Offset(100), committed_at: rig.now.wall };
     let back = || vec![OffsetToCommit { change, ..offset(zero, 2) }];
-    rig.join_group(join_request("m1", &["a"]));
-    assert_eq!(rig.commit_offsets("m1", 1, back()), Ok(vec![CommitOutcome::Rewound { from: Offset(100) }]));
+    rig.join("m1", &["a"]);
+    assert_eq!(rig.commit("m1", 1, back()), Ok(vec![CommitOutcome::Rewound { from: Offset(100) }]));
     // A duplicate arrives late, also when the member has reached the same offset again.
     for at in [50, 100] {
         rig.wait(Duration::from_secs(1));
-        rig.commit_offsets("m1", 1, vec![offset(zero, at)]).expect("it owns the partition");
-        assert_eq!(
-            rig.commit_offsets("m1", 1, back()),
-            Ok(vec![CommitOutcome::Behind { committed: Offset(at) }])
-        );
+        rig.commit("m1", 1, vec![offset(zero, at)]).expect("it owns the partition");
+        assert_eq!(rig.commit("m1", 1, back()), Ok(vec![CommitOutcome::Behind { committed: Offset(at) }]));
     }
 }
 
@@ -129,11 +124,11 @@ fn commit_needs_current_epoch_or_empty_group() {
         Ok(Response::Commit(vec![(zero, CommitOutcome::Accepted)]))
     );
     assert_eq!(rig.offsets(), [(zero, 1)].into(), "the group was created");
-    rig.join_group(join_request("m1", &["a"]));
+    rig.join("m1", &["a"]);
     let refused = rig.request(non_member_commit(vec![offset(zero, 2)])).expect_err("it has a member");
     assert_eq!(refused.code(), ErrorCode::GroupNotEmpty);
     for epoch in [0, 2, -1] {
-        let stale = rig.commit_offsets("m1", epoch, vec![offset(zero, 2)]).expect_err("not its epoch");
+        let stale = rig.commit("m1", epoch, vec![offset(zero, 2)]).expect_err("not its epoch");
         assert_eq!(stale.code(), ErrorCode::StaleMemberEpoch);
     }
     let nowhere = FetchOffsets { group: "other".into(), partitions: Some(vec![zero]) };
@@ -151,8 +146,7 @@ fn offset_above_maximum_is_rejected() {
             rig.request(non_member_commit(vec![offset(zero, beyond)])),
             Ok(Response::Commit(outcomes))
         );
-        let refused =
-            rig.request(reset_offsets_request(vec![offset(zero, beyond)])).expect_err("no record is there");
+        let refused = rig.request(reset_offsets(vec![offset(zero, beyond)])).expect_err("no record is there");
         assert_eq!(refused.code(), ErrorCode::InvalidRequest);
     }
     let largest = rig.request(non_member_commit(vec![offset(zero, Offset::MAX.0)]));
@@ -178,9 +172,9 @@ fn offset_metadata_length_is_limited() {
 #[test]
 fn only_empty_groups_and_their_offsets_can_be_deleted() {
     let mut rig = Rig::with_topics(topics(&[("a", 1), ("b", 1)]));
-    rig.join_group(join_request("m1", &["a", "b"]));
+    rig.join("m1", &["a", "b"]);
     let [a, b] = [partition("a", 0), partition("b", 0)];
-    rig.commit_offsets("m1", 1, vec![offset(a, 1), offset(b, 1)]).expect("they are its own");
+    rig.commit("m1", 1, vec![offset(a, 1), offset(b, 1)]).expect("they are its own");
     let forget = |forget| Request::ResetOffsets(ResetOffsets { forget, ..reset_request(GROUP, Vec::new()) });
     assert_eq!(error_code(rig.request(forget(vec![a]))), ErrorCode::GroupNotEmpty, "it has a member");
     let refused = rig.request(Request::DeleteGroup { group: GROUP.into() }).expect_err("it has a member");
@@ -192,7 +186,7 @@ fn only_empty_groups_and_their_offsets_can_be_deleted() {
     let refused = rig.request(Request::DeleteGroup { group: GROUP.into() }).expect_err("it was removed");
     assert_eq!(refused.code(), ErrorCode::UnknownGroup);
     assert_eq!(rig.request(Request::List), Ok(Response::Groups(Vec::new())));
-    assert_eq!(rig.request(reset_offsets_request(vec![offset(a, 3)])), Ok(Response::Done));
+    assert_eq!(rig.request(reset_offsets(vec![offset(a, 3)])), Ok(Response::Done));
     assert_eq!(rig.offsets(), [(a, 3)].into());
     let all = topics(&[("a", 1), ("b", 1)]);
     assert_eq!(rig.replay_log(all.clone()), replay_groups(&compact_log(&rig.log), all));
@@ -203,8 +197,8 @@ fn offsets_expire_when_a_group_was_empty_for_long() {
     let settings =
         GroupSettings { offsets_retention: Some(Duration::from_secs(3600)), ..GroupSettings::default() };
     let mut rig = Rig::with_settings(settings, topics(&[("a", 2)]));
-    rig.join_group(join_request("m1", &["a"]));
-    rig.commit_offsets("m1", 1, vec![offset(partition("a", 0), 1)]).expect("it owns the partition");
+    rig.join("m1", &["a"]);
+    rig.commit("m1", 1, vec![offset(partition("a", 0), 1)]).expect("it owns the partition");
     for _ in 0..2000 {
         rig.wait(Duration::from_secs(4));
         rig.expect_heartbeat(heartbeat_request("m1", 1));
@@ -242,14 +236,10 @@ fn reset_checks_offset_limit_against_its_result() {
     let count = limits::GROUP_OFFSETS_MAX as u32;
     let mut rig = Rig::with_topics(topics(&[("a", count), ("b", 1)]));
     let all = || (0..count).map(|index| offset(partition("a", index), 1)).collect::<Vec<_>>();
-    assert_eq!(rig.request(reset_offsets_request(all())), Ok(Response::Done));
-    assert_eq!(rig.request(reset_offsets_request(all())), Ok(Response::Done), "the same again is no more");
+    assert_eq!(rig.request(reset_offsets(all())), Ok(Response::Done));
+    assert_eq!(rig.request(reset_offsets(all())), Ok(Response::Done), "the same again is no more");
     let other = vec![offset(partition("b", 0), 1)];
-    assert_eq!(
-        error_code(rig.request(reset_offsets_request(other.clone()))),
-        ErrorCode::LimitExceeded,
-        "one more"
-    );
+    assert_eq!(error_code(rig.request(reset_offsets(other.clone()))), ErrorCode::LimitExceeded, "one more");
     let forget = vec![partition("a", 7)];
     let swap = ResetOffsets { group: GROUP.into(), offsets: other, forget, principal: "".into() };
     assert_eq!(rig.request(Request::ResetOffsets(swap)), Ok(Response::Done), "one for another");
@@ -340,7 +330,7 @@ fn empty_groups_are_evicted_for_the_byte_quota() {
 fn partitions_that_are_added_are_read_from_their_beginning() {
     let mut rig = Rig::with_topics(topics(&[("a", 2)]));
     let (late, a) = (partition("late", 0), |index| partition("a", index));
-    rig.join_group(join_request("m1", &["a", "late"]));
+    rig.join("m1", &["a", "late"]);
     assert_eq!(rig.offsets(), [].into(), "where it begins in these is its own choice");
     rig.handle(Input::Topics(topics(&[("a", 3)])));
     assert_eq!(rig.offsets(), [(a(2), 0)].into());
@@ -351,7 +341,7 @@ fn partitions_that_are_added_are_read_from_their_beginning() {
         "it had asked for the topic before there was one"
     );
     let epoch = rig.expect_heartbeat(heartbeat_request("m1", 1)).epoch.0;
-    rig.commit_offsets("m1", epoch, vec![offset(a(2), 8)]).expect("it owns the partition");
+    rig.commit("m1", epoch, vec![offset(a(2), 8)]).expect("it owns the partition");
     rig.leave_group("m1", Generation::LEAVE_EPOCH).expect("it leaves");
     rig.wait(Duration::from_secs(60));
     // Also while the group is empty, but only for topics that it reads.

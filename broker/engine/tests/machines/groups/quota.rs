@@ -14,10 +14,8 @@ use super::rig::{Rig, compact_log, join_request, offset, partition, topics};
 const USER_QUOTA_BYTES: usize = 64 * 1024;
 
 fn rig_with_quota() -> Rig {
-    Rig::with_settings(
-        GroupSettings { bytes_max: USER_QUOTA_BYTES, ..GroupSettings::default() },
-        topics(&[("a", 64)]),
-    )
+    let settings = GroupSettings { bytes_max: USER_QUOTA_BYTES, ..GroupSettings::default() };
+    Rig::with_settings(settings, topics(&[("a", 64)]))
 }
 
 /// Commits an offset with `text_len` bytes of metadata, a second after the last request.

@@ -14,8 +14,8 @@ use quire_engine::group::{Assignor, Generation, Heartbeat, Partitions, Record, R
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, Timestamp};
 
 use crate::groups::rig::{
-    GROUP, Rig, apply_records, compact_log, error_code, heartbeat_owning, heartbeat_request, join_request,
-    offset, partition, replay_groups, topics,
+    GROUP, Rig, apply_records, compact_log, heartbeat_owning, heartbeat_request, join_request, offset,
+    partition, replay_groups, topics,
 };
 
 const TOPIC_NAMES: [&str; 3] = ["a", "b", "c"];
@@ -346,10 +346,10 @@ proptest! {
 fn members_with_missed_tombstones_are_dropped() {
     let all = topics(&[("a", 2)]);
     let mut rig = Rig::with_topics(all.clone());
-    rig.join_group(join_request("m1", &["a"]));
+    rig.join("m1", &["a"]);
     let missed_from = rig.log.len();
     rig.leave_group("m1", Generation::LEAVE_EPOCH).expect("it leaves");
-    let (epoch, _) = rig.join_group(join_request("m2", &["a"]));
+    let (epoch, _) = rig.join("m2", &["a"]);
     let is_tombstone = |record: &KeyValue| record.1.is_none();
     let later = rig.log.split_off(missed_from);
     rig.log.extend(later.into_iter().filter(|record| !is_tombstone(record)));
@@ -370,23 +370,19 @@ fn member_of_a_deleted_group_with_same_id_is_dropped() {
     let all = topics(&[("a", 2)]);
     let mut rig = Rig::with_topics(all.clone());
     for _ in 0..5 {
-        rig.join_group(join_request("m1", &["a"]));
+        rig.join("m1", &["a"]);
         rig.leave_group("m1", Generation::LEAVE_EPOCH).expect("it leaves");
     }
-    let (epoch, _) = rig.join_group(join_request("m1", &["a"]));
+    let (epoch, _) = rig.join("m1", &["a"]);
     let old: Vec<KeyValue> = rig.log.clone();
     rig.leave_group("m1", Generation::LEAVE_EPOCH).expect("it leaves");
     rig.request(Request::DeleteGroup { group: GROUP.into() }).expect("it has no members");
     let begins = rig.log.len();
-    rig.join_group(join_request("m2", &["b"]));
+    rig.join("m2", &["b"]);
     assert!(epoch > 1, "the member is ahead of the group that follows");
     rig.log = [old, rig.log[begins..].to_vec()].concat();
     rig.become_leader();
-    assert_eq!(
-        error_code(rig.heartbeat(heartbeat_request("m1", epoch))),
-        ErrorCode::UnknownMember,
-        "it was removed"
-    );
+    assert_eq!(rig.rejection(heartbeat_request("m1", epoch)), ErrorCode::UnknownMember, "it was removed");
     assert_eq!(rig.replay_log(all), *rig.coordinator().groups());
 }
 
@@ -422,7 +418,7 @@ fn run_steps(steps: &[(u32, u8)]) -> Rig {
             }
             5 => {
                 let own = has.iter().map(|partition| offset(*partition, rig.log.len() as u64)).collect();
-                let _ = rig.commit_offsets(&id, epoch, own);
+                let _ = rig.commit(&id, epoch, own);
                 continue;
             }
             6 => {

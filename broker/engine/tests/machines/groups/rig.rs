@@ -136,7 +136,7 @@ impl Rig {
     /// Creates a coordinator whose member "m1" owns both partitions of topic "a".
     pub fn with_one_member() -> Rig {
         let mut rig = Rig::with_topics(topics(&[("a", 2)]));
-        rig.join_group(join_request("m1", &["a"]));
+        rig.join("m1", &["a"]);
         rig
     }
 
@@ -253,6 +253,12 @@ impl Rig {
         self.heartbeat(heartbeat).expect("the member exists")
     }
 
+    /// Sends a heartbeat that must be rejected, and returns the error code.
+    #[track_caller]
+    pub fn rejection(&mut self, heartbeat: Heartbeat) -> ErrorCode {
+        error_code(self.heartbeat(heartbeat))
+    }
+
     /// Sends a heartbeat; `None` if the member left or was rejected.
     pub fn try_heartbeat(&mut self, heartbeat: Heartbeat) -> Option<HeartbeatResponse> {
         match self.request(Request::Heartbeat(heartbeat)) {
@@ -265,13 +271,18 @@ impl Rig {
         self.request(Request::Heartbeat(heartbeat_request(member, epoch.0)))
     }
 
+    /// Joins as a dynamic member with the default settings.
+    pub fn join(&mut self, member: &str, topics: &[&str]) -> (i32, Partitions) {
+        self.join_group(join_request(member, topics))
+    }
+
     /// Joins, and returns epoch and assignment.
     pub fn join_group(&mut self, heartbeat: Heartbeat) -> (i32, Partitions) {
         let response = self.heartbeat(heartbeat).expect("it joins");
         (response.epoch.0, response.assignment.expect("a join returns the assignment"))
     }
 
-    pub fn commit_offsets(
+    pub fn commit(
         &mut self,
         member: &str,
         epoch: i32,

@@ -79,11 +79,8 @@ async fn forcing_a_quorum_survives_an_interruption_at_any_point() {
     let cluster = killed_cluster(22).await;
     let host = &cluster.hosts[2];
     let read = |disk: &SimDisk| {
-        LoadedState::read(
-            Files::new(Arc::new(disk.clone()), metadata_dir()),
-            Arc::new(SystemClock::new()),
-            SURVIVOR,
-        )
+        let files = Files::new(Arc::new(disk.clone()), metadata_dir());
+        LoadedState::read(files, Arc::new(SystemClock::new()), SURVIVOR)
     };
     let (mut unfinished, mut operations) = (0, 0);
     loop {

@@ -20,7 +20,7 @@ fn voters(node: &RaftMetadata) -> Vec<u64> {
 }
 
 /// Retries a proposal until its outcome is certain.
-async fn propose_with_retries(node: &RaftMetadata, request: Request) -> Result<(), String> {
+async fn propose_retrying(node: &RaftMetadata, request: Request) -> Result<(), String> {
     for _ in 0..10 {
         match node.propose(request.clone()).await {
             Ok(_) => return Ok(()),
@@ -41,7 +41,7 @@ async fn five_node_cluster(seed: u64) -> Cluster {
         let host = Host::new(broker);
         let node = host.open(&cluster.mesh, test_timing()).await.expect("a formatted directory");
         node.join(&[cluster.hosts[0].member()], Duration::from_secs(20)).await.expect("there is a leader");
-        propose_with_retries(&node, register_request(broker)).await.expect("it is new");
+        propose_retrying(&node, register_request(broker)).await.expect("it is new");
         cluster.hosts.push(host);
         cluster.nodes.push(node);
     }
@@ -57,14 +57,12 @@ async fn the_controller_is_removed_until_one_broker_is_left() {
     while left.len() > 1 {
         let active = cluster.wait_for_controller(&left).await;
         left.retain(|position| *position != active);
-        propose_with_retries(&cluster.nodes[left[0]], remove_request(active))
-            .await
-            .expect("it holds nothing");
+        propose_retrying(&cluster.nodes[left[0]], remove_request(active)).await.expect("it holds nothing");
         cluster.hosts[active].kill(&cluster.mesh).await;
         cluster.wait_until("it has no vote", || voters(&cluster.nodes[left[0]]).len() == left.len()).await;
     }
     assert!(
-        propose_with_retries(&cluster.nodes[left[0]], remove_request(left[0])).await.is_err(),
+        propose_retrying(&cluster.nodes[left[0]], remove_request(left[0])).await.is_err(),
         "it is the last one"
     );
     create_with_retries(&cluster.nodes[left[0]], "flights").await;
@@ -75,12 +73,12 @@ async fn a_voter_that_the_quorum_needs_is_not_removed() {
     let cluster = Cluster::start(21, test_timing()).await;
     cluster.hosts[2].kill(&cluster.mesh).await;
     tokio::time::sleep(test_timing().election_max).await;
-    let refusal = propose_with_retries(&cluster.nodes[0], remove_request(1))
+    let refusal = propose_retrying(&cluster.nodes[0], remove_request(1))
         .await
         .expect_err("one of two voters would be dead");
     assert!(refusal.contains("first start or remove the brokers that are down"), "{refusal}");
     for position in [2, 1] {
-        propose_with_retries(&cluster.nodes[0], remove_request(position))
+        propose_retrying(&cluster.nodes[0], remove_request(position))
             .await
             .expect("in this order a majority stays");
     }

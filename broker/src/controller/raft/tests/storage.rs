@@ -44,11 +44,8 @@ async fn openraft_storage_suite_passes() {
 }
 
 fn open(disk: &SimDisk) -> Result<LoadedState, RaftOpenError> {
-    LoadedState::read(
-        Files::new(Arc::new(disk.clone()), metadata_dir()),
-        Arc::new(SystemClock::new()),
-        BrokerId(1),
-    )
+    let files = Files::new(Arc::new(disk.clone()), metadata_dir());
+    LoadedState::read(files, Arc::new(SystemClock::new()), BrokerId(1))
 }
 
 /// Returns a killed node that founded a cluster and created a few topics.

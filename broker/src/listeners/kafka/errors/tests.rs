@@ -4,7 +4,7 @@ use super::*;
 
 /// How clients treat the codes in one kind of response. The lists are read from the sources of Java's client 4.1, librdkafka 2.16,
 /// franz-go 1.17, sarama 1.43 and 1.62, and KafkaJS 2.2.
-struct ClientRetryRules {
+struct RetryRules {
     kind: RequestKind,
     /// A temporary condition gets one of these: every client that retries the request at all retries after them.
     retry: &'static [i16],
@@ -16,25 +16,21 @@ struct ClientRetryRules {
 const RETRIABLE: &[i16] =
     &[2, 3, 5, 6, 7, 9, 13, 14, 15, 16, 19, 20, 41, 51, 56, 70, 71, 72, 74, 75, 78, 80, 83, 84, 88, 89, 100];
 
-const CLIENT_RETRY_RULES: [ClientRetryRules; 9] = [
-    ClientRetryRules { kind: RequestKind::Produce, retry: &[3, 5, 6, 7, 19, 20, 56], some_retry: RETRIABLE },
+const CLIENT_RETRY_RULES: [RetryRules; 9] = [
+    RetryRules { kind: RequestKind::Produce, retry: &[3, 5, 6, 7, 19, 20, 56], some_retry: RETRIABLE },
     // Java's consumer throws IllegalStateException after 5, 7 and 19.
-    ClientRetryRules {
-        kind: RequestKind::Fetch,
-        retry: &[3, 6, 9, 56, 74, 75, 78, 100],
-        some_retry: RETRIABLE,
-    },
-    ClientRetryRules { kind: RequestKind::Offsets, retry: &[5, 6, 9, 56, 74, 75, 78], some_retry: RETRIABLE },
-    ClientRetryRules { kind: RequestKind::DeleteRecords, retry: &[5, 6, 7, 56], some_retry: RETRIABLE },
+    RetryRules { kind: RequestKind::Fetch, retry: &[3, 6, 9, 56, 74, 75, 78, 100], some_retry: RETRIABLE },
+    RetryRules { kind: RequestKind::Offsets, retry: &[5, 6, 9, 56, 74, 75, 78], some_retry: RETRIABLE },
+    RetryRules { kind: RequestKind::DeleteRecords, retry: &[5, 6, 7, 56], some_retry: RETRIABLE },
     // Admin clients retry nothing else. Kafka Streams terminates after 5 and 56.
-    ClientRetryRules { kind: RequestKind::Topic, retry: &[41], some_retry: &[41] },
+    RetryRules { kind: RequestKind::Topic, retry: &[41], some_retry: &[41] },
     // sarama retries nothing else, and KafkaJS only 5.
-    ClientRetryRules { kind: RequestKind::Metadata, retry: &[3, 5], some_retry: RETRIABLE },
+    RetryRules { kind: RequestKind::Metadata, retry: &[3, 5], some_retry: RETRIABLE },
     // sarama and KafkaJS retry nothing else.
-    ClientRetryRules { kind: RequestKind::Coordinator, retry: &[15], some_retry: RETRIABLE },
-    ClientRetryRules { kind: RequestKind::Group, retry: &[14, 15, 16], some_retry: RETRIABLE },
+    RetryRules { kind: RequestKind::Coordinator, retry: &[15], some_retry: RETRIABLE },
+    RetryRules { kind: RequestKind::Group, retry: &[14, 15, 16], some_retry: RETRIABLE },
     // After 15 and 16, Java's idempotent producer looks for a transaction coordinator, and fails.
-    ClientRetryRules { kind: RequestKind::ProducerId, retry: &[14], some_retry: RETRIABLE },
+    RetryRules { kind: RequestKind::ProducerId, retry: &[14], some_retry: RETRIABLE },
 ];
 
 /// Conditions that clear without a change to the request.
@@ -62,7 +58,7 @@ const MAYBE_PERMANENT_ERRORS: [ErrorCode; 4] =
 
 #[test]
 fn clients_retry_after_a_temporary_condition() {
-    for ClientRetryRules { kind, retry, .. } in CLIENT_RETRY_RULES {
+    for RetryRules { kind, retry, .. } in CLIENT_RETRY_RULES {
         for code in TEMPORARY_ERRORS {
             let error_code = error_code(code, kind);
             // A second attempt could fail because the first one took effect. Kafka leaves that to the application too.
@@ -78,7 +74,7 @@ fn clients_give_up_after_a_permanent_condition() {
         .iter()
         .filter(|code| !TEMPORARY_ERRORS.contains(code) && !MAYBE_PERMANENT_ERRORS.contains(code));
     for code in permanent {
-        for ClientRetryRules { kind, some_retry, .. } in CLIENT_RETRY_RULES {
+        for RetryRules { kind, some_retry, .. } in CLIENT_RETRY_RULES {
             let error_code = error_code(*code, kind);
             assert!(error_code != NONE, "{code} about {kind:?}");
             assert_eq!(

@@ -40,11 +40,8 @@ pub(super) async fn respond<'a>(
     }
     if request.replica_id.0 >= 0 || request.replica_state.replica_id.0 >= 0 {
         let parts = requested_partitions(&request, |_| Err(errors::INVALID_REQUEST));
-        return FetchEncoder::new(head, errors::INVALID_REQUEST).encode_response(
-            &request.topics,
-            parts,
-            None,
-        );
+        let encoder = FetchEncoder::new(head, errors::INVALID_REQUEST);
+        return encoder.encode_response(&request.topics, parts, None);
     }
     // Subscribe before authorizing: a poll ends when permissions change, and the next is authorized again.
     let access = client.caller.permission_changes();

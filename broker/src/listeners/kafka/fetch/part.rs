@@ -226,9 +226,7 @@ mod tests {
         assert!(should_send_batch(&batch, Offset(1), Offset(2)));
         // The header ends with the record count.
         batch[HEADER_LEN - 1] = 0;
-        assert!(
-            !should_send_batch(&batch, Offset(1), Offset(2))
-                && should_send_batch(&batch, Offset(2), Offset(2))
-        );
+        assert!(!should_send_batch(&batch, Offset(1), Offset(2)));
+        assert!(should_send_batch(&batch, Offset(2), Offset(2)));
     }
 }

@@ -129,12 +129,8 @@ async fn validate_batches<'a>(
     topics: &mut [(ProduceTarget, Vec<PartitionWrite>)],
 ) -> Result<Vec<(Appender<'a>, Batch)>, CloseReason> {
     let (appenders, batches): (Vec<_>, Vec<_>) = batches.into_iter().unzip();
-    let results = client
-        .caller
-        .validator
-        .validate(batches)
-        .await
-        .map_err(|error| CloseReason::rejected(error.message))?;
+    let results = client.caller.validator.validate(batches).await;
+    let results = results.map_err(|error| CloseReason::rejected(error.message))?;
     let sent = topics.iter_mut().flat_map(|(_, sent)| sent).filter(|sent| sent.rejection.is_none());
     let (mut passed, mut record_errors_left) = (Vec::with_capacity(results.len()), limits::RECORD_ERRORS_MAX);
     for ((sent, appender), result) in sent.zip(appenders).zip(results) {

@@ -6,14 +6,11 @@ use quire_protocol::rpc::control::{
     self, AclOperation, ChangeAclRequest, ChangeAclResponse, ListAclsResponse,
 };
 
-use crate::error::RequestError;
+use crate::error::{RequestError, Result};
 use crate::handlers::acl;
 use crate::handlers::caller::Caller;
 
-pub(super) async fn change(
-    caller: &Caller,
-    request: ChangeAclRequest,
-) -> Result<ChangeAclResponse, RequestError> {
+pub(super) async fn change(caller: &Caller, request: ChangeAclRequest) -> Result<ChangeAclResponse> {
     let permission = decode_acl(request.acl)?;
     match request.remove {
         true => acl::remove(caller, permission).await?,
@@ -22,11 +19,11 @@ pub(super) async fn change(
     Ok(ChangeAclResponse {})
 }
 
-pub(super) fn list(caller: &Caller) -> Result<ListAclsResponse, RequestError> {
+pub(super) fn list(caller: &Caller) -> Result<ListAclsResponse> {
     Ok(ListAclsResponse { acls: acl::list(caller)?.iter().map(encode_acl).collect() })
 }
 
-fn decode_acl(acl: Option<control::Acl>) -> Result<Acl, RequestError> {
+fn decode_acl(acl: Option<control::Acl>) -> Result<Acl> {
     let missing = |what| RequestError::new(ErrorCode::InvalidRequest, format!("the permission lacks {what}"));
     let acl = acl.ok_or_else(|| missing("everything"))?;
     let operation = match acl.operation() {

@@ -15,7 +15,7 @@ use quire_protocol::{BrokerId, PartitionIndex};
 
 use super::values::{broker_ids, encode_partition};
 use crate::clock::Clock;
-use crate::error::RequestError;
+use crate::error::Result;
 use crate::findings::Finding;
 use crate::handlers::caller::Caller;
 use crate::handlers::context::Context;
@@ -36,7 +36,7 @@ pub(super) fn describe(context: &Context) -> DescribeClusterResponse {
     }
 }
 
-pub(super) async fn status(caller: &Caller) -> Result<ClusterStatusResponse, RequestError> {
+pub(super) async fn status(caller: &Caller) -> Result<ClusterStatusResponse> {
     let Status { image, quorum, counts, suspects, cannot_write, clock_ahead_ms, disk, findings } =
         status::status(caller).await?;
     let brokers_of = |nodes: &BTreeMap<u64, BrokerId>| {
@@ -82,7 +82,7 @@ pub(super) async fn status(caller: &Caller) -> Result<ClusterStatusResponse, Req
     })
 }
 
-pub(super) async fn check_in_sync(caller: &Caller) -> Result<control::CheckInSyncResponse, RequestError> {
+pub(super) async fn check_in_sync(caller: &Caller) -> Result<control::CheckInSyncResponse> {
     let (waiting_for, warnings) = status::check_safe_to_stop(caller).await?;
     Ok(control::CheckInSyncResponse { waiting_for, warnings })
 }
@@ -90,7 +90,7 @@ pub(super) async fn check_in_sync(caller: &Caller) -> Result<control::CheckInSyn
 pub(super) async fn create_join_token(
     caller: &Caller,
     request: CreateJoinTokenRequest,
-) -> Result<CreateJoinTokenResponse, RequestError> {
+) -> Result<CreateJoinTokenResponse> {
     let token = join::create_token(caller, Duration::from_millis(request.age_ms)).await?;
     Ok(CreateJoinTokenResponse { token: token.to_string() })
 }
@@ -98,7 +98,7 @@ pub(super) async fn create_join_token(
 pub(super) async fn drain_broker(
     caller: &Caller,
     request: DrainBrokerRequest,
-) -> Result<DrainBrokerResponse, RequestError> {
+) -> Result<DrainBrokerResponse> {
     let broker = BrokerId(request.broker_id);
     let leaderships = match request.undo {
         true => cluster::undrain(caller, broker).await.map(|()| 0)?,
@@ -110,14 +110,14 @@ pub(super) async fn drain_broker(
 pub(super) async fn remove_broker(
     caller: &Caller,
     request: RemoveBrokerRequest,
-) -> Result<RemoveBrokerResponse, RequestError> {
+) -> Result<RemoveBrokerResponse> {
     cluster::remove_broker(caller, BrokerId(request.broker_id)).await.map(|()| RemoveBrokerResponse {})
 }
 
 pub(super) async fn plan_rebalance(
     caller: &Caller,
     request: &PlanRebalanceRequest,
-) -> Result<PlanRebalanceResponse, RequestError> {
+) -> Result<PlanRebalanceResponse> {
     let planned =
         cluster::plan_rebalance(caller, request.without.iter().copied().map(BrokerId).collect()).await?;
     let image = caller.image();
@@ -141,10 +141,7 @@ pub(super) async fn plan_rebalance(
     Ok(PlanRebalanceResponse { moves: moves.collect(), loads: loads.collect() })
 }
 
-pub(super) async fn reassign(
-    caller: &Caller,
-    request: ReassignRequest,
-) -> Result<ReassignResponse, RequestError> {
+pub(super) async fn reassign(caller: &Caller, request: ReassignRequest) -> Result<ReassignResponse> {
     let replicas = (!request.give_up).then(|| request.replicas.into_iter().map(BrokerId).collect());
     let state =
         cluster::reassign(caller, &request.topic, PartitionIndex(request.partition), replicas).await?;

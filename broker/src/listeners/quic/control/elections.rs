@@ -9,14 +9,11 @@ use quire_protocol::rpc::control::{
 use quire_protocol::{BrokerId, ErrorCode, Offset, PartitionIndex};
 
 use crate::cluster::elections::ReplicaSurvey;
-use crate::error::RequestError;
+use crate::error::{RequestError, Result};
 use crate::handlers::caller::Caller;
 use crate::handlers::elections;
 
-pub(super) async fn elect(
-    caller: &Caller,
-    request: ElectLeadersRequest,
-) -> Result<ElectLeadersResponse, RequestError> {
+pub(super) async fn elect(caller: &Caller, request: ElectLeadersRequest) -> Result<ElectLeadersResponse> {
     let topic = Some(request.topic.as_str()).filter(|name| !name.is_empty());
     let elected = match (topic, request.unclean_partition) {
         (topic, None) => elections::elect_preferred(caller, topic).await?,
@@ -40,7 +37,7 @@ pub(super) async fn elect(
 pub(super) async fn plan_unclean_election(
     caller: &Caller,
     request: PlanElectionRequest,
-) -> Result<PlanElectionResponse, RequestError> {
+) -> Result<PlanElectionResponse> {
     let Some(survey) =
         elections::plan_unclean(caller, &request.topic, PartitionIndex(request.partition)).await?
     else {

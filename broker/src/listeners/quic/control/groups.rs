@@ -19,7 +19,7 @@ use quire_protocol::{
 
 use super::values::decode_topic_id;
 use crate::coordinator::{MemberTimeout, OffsetRewind};
-use crate::error::RequestError;
+use crate::error::{RequestError, Result};
 use crate::handlers::caller::Caller;
 use crate::handlers::context::Context;
 use crate::handlers::groups;
@@ -27,7 +27,7 @@ use crate::handlers::groups;
 pub(super) async fn find_coordinator(
     caller: &Caller,
     request: control::FindCoordinatorRequest,
-) -> Result<control::FindCoordinatorResponse, RequestError> {
+) -> Result<control::FindCoordinatorResponse> {
     let place = groups::coordinator_of(caller, &request.group).await?;
     Ok(control::FindCoordinatorResponse {
         broker_id: place.leader.0,
@@ -39,7 +39,7 @@ pub(super) async fn find_coordinator(
 pub(super) async fn heartbeat(
     caller: &Caller,
     request: control::GroupHeartbeatRequest,
-) -> Result<control::GroupHeartbeatResponse, RequestError> {
+) -> Result<control::GroupHeartbeatResponse> {
     let member_epoch = request.member_epoch;
     let image = caller.image();
     let Some(reply) = groups::heartbeat(caller, decode_heartbeat(caller, request)?).await? else {
@@ -63,7 +63,7 @@ pub(super) async fn heartbeat(
 pub(super) async fn commit(
     caller: &Caller,
     request: control::CommitOffsetsRequest,
-) -> Result<control::CommitOffsetsResponse, RequestError> {
+) -> Result<control::CommitOffsetsResponse> {
     let offsets = decode_offsets(&request.offsets)?;
     let sender = (!request.member.is_empty()).then(|| MemberRef {
         member: request.member.as_str().into(),
@@ -92,7 +92,7 @@ pub(super) async fn commit(
 pub(super) async fn fetch_offsets(
     caller: &Caller,
     request: control::FetchOffsetsRequest,
-) -> Result<control::FetchOffsetsResponse, RequestError> {
+) -> Result<control::FetchOffsetsResponse> {
     let wanted = decode_partitions(&request.partitions)?;
     let partitions = (!wanted.is_empty()).then(|| wanted.into_iter().collect());
     let offsets = groups::fetch(caller, FetchOffsets { group: request.group.into(), partitions }).await?;
@@ -113,7 +113,7 @@ pub(super) async fn list(caller: &Caller) -> control::ListGroupsResponse {
 pub(super) async fn describe(
     caller: &Caller,
     request: control::DescribeGroupRequest,
-) -> Result<control::DescribeGroupResponse, RequestError> {
+) -> Result<control::DescribeGroupResponse> {
     let (group, description) = groups::describe(caller, &request.group).await?;
     Ok(encode_description(&caller.context, &caller.image(), &description, group.recent_events()))
 }
@@ -121,7 +121,7 @@ pub(super) async fn describe(
 pub(super) async fn reset_offsets(
     caller: &Caller,
     request: control::ResetOffsetsRequest,
-) -> Result<control::ResetOffsetsResponse, RequestError> {
+) -> Result<control::ResetOffsetsResponse> {
     let offsets = decode_offsets(&request.offsets)?;
     let forget = decode_partitions(&request.forget)?.into_iter().collect();
     let principal = caller.principal.as_str().into();
@@ -132,14 +132,11 @@ pub(super) async fn reset_offsets(
 pub(super) async fn delete(
     caller: &Caller,
     request: control::DeleteGroupRequest,
-) -> Result<control::DeleteGroupResponse, RequestError> {
+) -> Result<control::DeleteGroupResponse> {
     groups::delete(caller, &request.group).await.map(|()| control::DeleteGroupResponse {})
 }
 
-fn decode_heartbeat(
-    caller: &Caller,
-    request: control::GroupHeartbeatRequest,
-) -> Result<Heartbeat, RequestError> {
+fn decode_heartbeat(caller: &Caller, request: control::GroupHeartbeatRequest) -> Result<Heartbeat> {
     let text = |text: String| Some(text).filter(|text| !text.is_empty()).map(Arc::from);
     let time = |ms: u32| (ms > 0).then(|| Duration::from_millis(ms.into()));
     let assignor = match request.assignor.as_str() {
@@ -170,7 +167,7 @@ fn decode_heartbeat(
     })
 }
 
-fn decode_partitions(entry: &[control::TopicPartitions]) -> Result<Partitions, RequestError> {
+fn decode_partitions(entry: &[control::TopicPartitions]) -> Result<Partitions> {
     let count = entry.iter().map(|entry| entry.partitions.len()).sum::<usize>();
     let max = limits::GROUP_PARTITIONS_MAX;
     if count > max {
@@ -186,7 +183,7 @@ fn decode_partitions(entry: &[control::TopicPartitions]) -> Result<Partitions, R
     Ok(partitions)
 }
 
-fn decode_offsets(entry: &[control::CommittedOffset]) -> Result<Vec<OffsetToCommit>, RequestError> {
+fn decode_offsets(entry: &[control::CommittedOffset]) -> Result<Vec<OffsetToCommit>> {
     let read = |entry: &control::CommittedOffset| {
         if Offset(entry.offset) > Offset::MAX {
             return Err(RequestError::invalid(format!(

@@ -8,16 +8,13 @@ use quire_protocol::rpc::control::{
 use quire_protocol::{Offset, PartitionIndex, Timestamp};
 
 use super::values::decode_topic_id;
-use crate::error::RequestError;
+use crate::error::{RequestError, Result};
 use crate::handlers::caller::Caller;
 use crate::handlers::offsets::{ListedOffset, OffsetFinder, OffsetSpec};
 use crate::handlers::trim::{self, TrimRequest};
 
 /// A partition that fails does not fail the others.
-pub(super) async fn list(
-    caller: &Caller,
-    request: ListOffsetsRequest,
-) -> Result<ListOffsetsResponse, RequestError> {
+pub(super) async fn list(caller: &Caller, request: ListOffsetsRequest) -> Result<ListOffsetsResponse> {
     let finder = OffsetFinder::open(caller, decode_topic_id(&request.topic_id)?)?;
     let mut partitions = Vec::with_capacity(request.partitions.len());
     for wanted in request.partitions {
@@ -47,10 +44,7 @@ pub(super) async fn list(
     Ok(ListOffsetsResponse { partitions })
 }
 
-pub(super) async fn trim_topic(
-    caller: &Caller,
-    request: TrimTopicRequest,
-) -> Result<TrimTopicResponse, RequestError> {
+pub(super) async fn trim_topic(caller: &Caller, request: TrimTopicRequest) -> Result<TrimTopicResponse> {
     let before = request
         .partitions
         .iter()
@@ -79,7 +73,7 @@ fn decode_position(at: At) -> OffsetSpec {
     }
 }
 
-fn encode_trim_result(partition: u32, start: Result<Offset, RequestError>) -> TrimmedPartition {
+fn encode_trim_result(partition: u32, start: Result<Offset>) -> TrimmedPartition {
     match start {
         Ok(start) => TrimmedPartition { partition, log_start_offset: start.0, error: None },
         Err(error) => TrimmedPartition { partition, log_start_offset: 0, error: Some(error.into()) },

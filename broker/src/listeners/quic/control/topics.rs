@@ -9,7 +9,7 @@ use quire_protocol::rpc::control::{
 };
 
 use super::values::encode_partition;
-use crate::error::RequestError;
+use crate::error::Result;
 use crate::handlers::caller::Caller;
 use crate::handlers::context::Context;
 use crate::handlers::describe::{self, TopicLookupError};
@@ -21,10 +21,7 @@ pub(super) fn list(caller: &Caller) -> ListTopicsResponse {
     }
 }
 
-pub(super) fn describe(
-    caller: &Caller,
-    request: DescribeTopicsRequest,
-) -> Result<DescribeTopicsResponse, RequestError> {
+pub(super) fn describe(caller: &Caller, request: DescribeTopicsRequest) -> Result<DescribeTopicsResponse> {
     let logs = request.with_log_state.then_some(&*caller.context);
     let found = describe::find_topics(caller, &request.names)?;
     let topics = found.into_iter().zip(request.names).map(|(found, name)| match found {
@@ -39,10 +36,7 @@ pub(super) fn describe(
     Ok(DescribeTopicsResponse { topics: topics.collect() })
 }
 
-pub(super) async fn create(
-    caller: &Caller,
-    request: CreateTopicRequest,
-) -> Result<CreateTopicResponse, RequestError> {
+pub(super) async fn create(caller: &Caller, request: CreateTopicRequest) -> Result<CreateTopicResponse> {
     let logs = (!request.validate_only).then_some(&*caller.context);
     let wanted = CreateTopic {
         name: request.name,
@@ -55,10 +49,7 @@ pub(super) async fn create(
     Ok(CreateTopicResponse { topic: Some(encode_topic(&topic, logs)) })
 }
 
-pub(super) async fn alter(
-    caller: &Caller,
-    request: AlterTopicRequest,
-) -> Result<AlterTopicResponse, RequestError> {
+pub(super) async fn alter(caller: &Caller, request: AlterTopicRequest) -> Result<AlterTopicResponse> {
     let wanted = AlterTopic {
         name: request.name,
         partitions: Some(request.partitions).filter(|partitions| *partitions != 0),
@@ -72,7 +63,7 @@ pub(super) async fn alter(
 pub(super) async fn handle_topic_defaults(
     caller: &Caller,
     request: TopicDefaultsRequest,
-) -> Result<TopicDefaultsResponse, RequestError> {
+) -> Result<TopicDefaultsResponse> {
     if !request.set.is_empty() || !request.unset.is_empty() {
         defaults::alter_topic_defaults(caller, request.set, request.unset).await?;
     }
@@ -83,10 +74,7 @@ pub(super) async fn handle_topic_defaults(
     })
 }
 
-pub(super) async fn delete(
-    caller: &Caller,
-    request: DeleteTopicRequest,
-) -> Result<DeleteTopicResponse, RequestError> {
+pub(super) async fn delete(caller: &Caller, request: DeleteTopicRequest) -> Result<DeleteTopicResponse> {
     topics::delete(caller, &request.name).await.map(|()| DeleteTopicResponse {})
 }
 

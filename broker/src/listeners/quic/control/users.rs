@@ -7,15 +7,12 @@ use quire_protocol::rpc::control::{
 };
 
 use crate::cluster::certificates::SignedCert;
-use crate::error::RequestError;
+use crate::error::{RequestError, Result};
 use crate::handlers::caller::Caller;
 use crate::handlers::{authority, users};
 use crate::tls::renewal::Step;
 
-pub(super) async fn issue_certificate(
-    caller: &Caller,
-    request: CertifyUserRequest,
-) -> Result<Certificate, RequestError> {
+pub(super) async fn issue_certificate(caller: &Caller, request: CertifyUserRequest) -> Result<Certificate> {
     let signed = match request.is_new {
         true => users::create(caller, &request.name, &request.public_key).await?,
         false => users::certify_key(caller, &request.name, &request.public_key).await?,
@@ -23,10 +20,7 @@ pub(super) async fn issue_certificate(
     Ok(signed.into())
 }
 
-pub(super) async fn change(
-    caller: &Caller,
-    request: ChangeUserRequest,
-) -> Result<ChangeUserResponse, RequestError> {
+pub(super) async fn change(caller: &Caller, request: ChangeUserRequest) -> Result<ChangeUserResponse> {
     match request.change {
         Some(Change::Password(password)) => users::set_password(caller, &request.name, password).await?,
         Some(Change::Revoke(true)) => users::revoke(caller, &request.name).await?,
@@ -36,7 +30,7 @@ pub(super) async fn change(
     Ok(ChangeUserResponse {})
 }
 
-pub(super) fn list(caller: &Caller) -> Result<ListUsersResponse, RequestError> {
+pub(super) fn list(caller: &Caller) -> Result<ListUsersResponse> {
     let users = users::list(caller)?.into_iter().map(|user| control::User {
         name: user.name.to_string(),
         expires_at: user.expires_at.map(|at| at.0),
@@ -49,7 +43,7 @@ pub(super) fn list(caller: &Caller) -> Result<ListUsersResponse, RequestError> {
 pub(super) async fn manage_authority(
     caller: &Caller,
     request: AuthorityRequest,
-) -> Result<AuthorityResponse, RequestError> {
+) -> Result<AuthorityResponse> {
     match request.step() {
         RotationStep::None => {}
         RotationStep::Begin => authority::rotate(caller, Step::Begin).await?,

@@ -42,7 +42,7 @@ pub fn proptest_cases(default: u32) -> ProptestConfig {
 }
 
 /// Small, so that a few records fill segments and need checkpoints.
-pub fn small_log_options() -> LogOptions {
+pub fn small_options() -> LogOptions {
     LogOptions {
         segment_bytes: 4096,
         index_interval_bytes: 512,

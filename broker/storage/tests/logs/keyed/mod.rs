@@ -17,7 +17,7 @@ use quire_storage::{
 };
 
 use crate::harness::{
-    DIR, Harness, NO_SYNC, SYNC, context, files_with_suffix, open, small_log_options, test_partition,
+    DIR, Harness, NO_SYNC, SYNC, context, files_with_suffix, open, small_options, test_partition,
 };
 
 /// Settings that compact at any dirty ratio.
@@ -69,7 +69,7 @@ pub struct KeyedLog {
 
 impl KeyedLog {
     pub fn new(seed: u64) -> KeyedLog {
-        let Harness { disk, log, .. } = Harness::new(SimDisk::new(seed), small_log_options());
+        let Harness { disk, log, .. } = Harness::new(SimDisk::new(seed), small_options());
         KeyedLog::from_log(disk, log)
     }
 
@@ -93,7 +93,7 @@ impl KeyedLog {
 
     pub fn fork(&mut self) -> KeyedLog {
         let disk = self.disk.fork(1);
-        let (log, _) = open(&disk, &small_log_options()).expect("intact");
+        let (log, _) = open(&disk, &small_options()).expect("intact");
         KeyedLog::from_log(disk, log)
     }
 
@@ -232,12 +232,12 @@ impl KeyedLog {
 
     pub fn close(&mut self) {
         self.run_deferred_jobs();
-        let (fresh, _) = open(&SimDisk::new(0), &small_log_options()).expect("an empty disk");
+        let (fresh, _) = open(&SimDisk::new(0), &small_options()).expect("an empty disk");
         let end = self.log.end_offset();
         if std::mem::replace(&mut self.log, fresh).close().is_ok() {
             self.durable_end = end;
         }
-        match open(&self.disk, &small_log_options()) {
+        match open(&self.disk, &small_options()) {
             Err(_) if self.disk.is_stopped() => {}
             opened => self.check_reopened(opened.expect("nothing is damaged").0),
         }
@@ -245,7 +245,7 @@ impl KeyedLog {
 
     pub fn restart(&mut self, stop: impl FnOnce(&SimDisk)) {
         stop(&self.disk);
-        let (log, report) = open(&self.disk, &small_log_options()).expect("nothing is damaged");
+        let (log, report) = open(&self.disk, &small_options()).expect("nothing is damaged");
         assert_eq!(report.corruption, None, "{report:?}");
         self.check_reopened(log);
     }

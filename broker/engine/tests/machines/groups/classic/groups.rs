@@ -27,7 +27,7 @@ fn a_group_has_members_of_one_protocol_and_keeps_its_offsets() {
         classic.rig.heartbeat(join_request("m1", &["a"])).expect_err("the group has a classic member");
     assert_eq!(native.code(), ErrorCode::NotPossible);
     classic.leave(vec![leaving_member(&members[0])]);
-    let (epoch, has) = classic.rig.join_group(join_request("m1", &["a"]));
+    let (epoch, has) = classic.rig.join("m1", &["a"]);
     assert_eq!((epoch, has), (generation + 1, partitions("a", 0..2)), "generations go on");
     let refused = classic
         .request(ClassicRequest::Join(consumer_join("c1")))
@@ -99,10 +99,8 @@ fn malformed_subscriptions_decode_to_none() {
         assert_eq!(subscription::decode_partitions(&whole[..end], &known), None);
     }
     let endless = [&[0, 1][..], &[0x7f; 4]].concat();
-    assert_eq!(
-        (subscription::decode_topics(&endless), subscription::decode_partitions(&endless, &known)),
-        (None, None)
-    );
+    assert_eq!(subscription::decode_topics(&endless), None);
+    assert_eq!(subscription::decode_partitions(&endless, &known), None);
 }
 
 #[test]

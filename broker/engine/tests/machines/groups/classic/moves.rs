@@ -11,7 +11,7 @@ use super::rig::{
     ClassicRig, REBALANCE_TIMEOUT, SESSION_TIMEOUT, consumer_join, leaving_member, rebalancing_error, rejoin,
     stable_group, static_join,
 };
-use crate::groups::rig::{apply_records, compact_log, join_request, topics};
+use crate::groups::rig::{apply_records, compact_log, topics};
 
 #[test]
 fn stable_group_survives_failover() {
@@ -116,7 +116,7 @@ fn classic_group_replays_from_compacted_and_full_log() {
 #[test]
 fn members_of_the_other_protocol_with_missed_tombstones_are_dropped() {
     let mut classic = ClassicRig::with_topics(topics(&[("a", 2)]));
-    classic.rig.join_group(join_request("m1", &["a"]));
+    classic.rig.join("m1", &["a"]);
     classic.rig.leave_group("m1", Generation::LEAVE_EPOCH).expect("it leaves");
     let (members, _) = classic.form_stable_group(1);
     let reload = |classic: &mut ClassicRig| {
@@ -126,6 +126,6 @@ fn members_of_the_other_protocol_with_missed_tombstones_are_dropped() {
     };
     assert_eq!(reload(&mut classic), members);
     classic.leave(vec![leaving_member(&members[0])]);
-    classic.rig.join_group(join_request("m1", &["a"]));
+    classic.rig.join("m1", &["a"]);
     assert_eq!(reload(&mut classic), ["m1".into()]);
 }

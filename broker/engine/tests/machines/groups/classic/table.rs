@@ -263,12 +263,8 @@ fn a_silent_member_is_removed_and_the_others_rejoin() {
     assert_eq!(classic.heartbeat(&members[0], generation), rebalancing_error());
     let joins = [&members[0], &members[1]].map(|member| classic.join(rejoin(member)));
     assert_eq!(classic.take_join_response(joins[0]).members.len(), 2);
-    assert_eq!(
-        classic
-            .leave(vec![leaving_member(&members[1]), leaving_member("nobody"), leaving_member(&members[0])])
-            .len(),
-        3
-    );
+    let leaving = vec![leaving_member(&members[1]), leaving_member("nobody"), leaving_member(&members[0])];
+    assert_eq!(classic.leave(leaving).len(), 3);
     let group = classic.rig.describe();
     assert_eq!((group.members.len(), group.empty_since), (0, Some(classic.rig.now.wall)));
     assert_eq!(classic.join_now(consumer_join("c9")).generation.0, generation + 2, "generations go on");

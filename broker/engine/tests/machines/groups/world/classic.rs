@@ -363,7 +363,7 @@ impl World {
     }
 
     fn apply_response(&mut self, number: usize, response: ClassicResponse) -> Result<(), String> {
-        let is_slow = !self.have_faults_ended() && self.chance(30);
+        let is_slow = self.is_fault(30);
         let consumer = &mut self.consumers.all[number];
         match response {
             ClassicResponse::Joined(joined) => {

@@ -182,6 +182,11 @@ impl World {
         self.random.below(100) < percent
     }
 
+    /// Decides whether to inject a fault: with this chance, until the faults end.
+    fn is_fault(&mut self, percent: u64) -> bool {
+        !self.have_faults_ended() && self.chance(percent)
+    }
+
     fn random_millis(&mut self, from: u64, to: u64) -> Duration {
         Duration::from_millis(from + self.random.below(to - from))
     }
@@ -299,11 +304,7 @@ impl World {
         serial: AppendSerial,
         records: Vec<KeyValue>,
     ) {
-        let delay = if !self.have_faults_ended() && self.chance(5) {
-            self.random_millis(200, 3000)
-        } else {
-            self.random_millis(1, 20)
-        };
+        let delay = if self.is_fault(5) { self.random_millis(200, 3000) } else { self.random_millis(1, 20) };
         self.numbers += 1;
         let number = self.numbers;
         let at = self.nodes[node].log_at.max(self.now + delay);
@@ -328,8 +329,8 @@ impl World {
             self.deliver(node, delay, refused);
             return Ok(());
         }
-        let is_lost = !self.have_faults_ended() && self.chance(4);
-        let is_unknown = !self.have_faults_ended() && self.chance(3);
+        let is_lost = self.is_fault(4);
+        let is_unknown = self.is_fault(3);
         let is_taken = self.log.is_led_by(node, pending.leader_epoch) && !is_lost;
         if is_taken {
             self.append_to_log(&pending)?;
@@ -622,14 +623,10 @@ impl World {
 
     /// Delivers a request, unless the network loses it.
     fn transmit(&mut self, id: u64, node: usize) {
-        if !self.have_faults_ended() && self.chance(3) {
+        if self.is_fault(3) {
             return;
         }
-        let delay = if !self.have_faults_ended() && self.chance(15) {
-            self.random_millis(500, 7000)
-        } else {
-            self.random_millis(1, 10)
-        };
+        let delay = if self.is_fault(15) { self.random_millis(500, 7000) } else { self.random_millis(1, 10) };
         self.schedule_after(delay, Event::Arrives { id, node });
     }
 
@@ -647,14 +644,10 @@ impl World {
     }
 
     fn respond(&mut self, id: u64, result: Result<Response, CoordinatorError>) {
-        if !self.have_faults_ended() && self.chance(3) {
+        if self.is_fault(3) {
             return;
         }
-        let delay = if !self.have_faults_ended() && self.chance(4) {
-            self.random_millis(100, 5000)
-        } else {
-            self.random_millis(1, 10)
-        };
+        let delay = if self.is_fault(4) { self.random_millis(100, 5000) } else { self.random_millis(1, 10) };
         self.schedule_after(delay, Event::Responded { id, result });
     }
 
