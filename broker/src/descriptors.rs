@@ -60,10 +60,8 @@ mod tests {
 
     #[test]
     fn all_listeners_together_leave_half_of_the_descriptors() {
-        assert_eq!(
-            [listener_share(4096, 1), listener_share(4096, 2), listener_share(100, 1)],
-            [1952, 960, 32]
-        );
+        let shares = [listener_share(4096, 1), listener_share(4096, 2), listener_share(100, 1)];
+        assert_eq!(shares, [1952, 960, 32]);
     }
 
     #[test]

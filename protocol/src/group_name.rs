@@ -62,9 +62,7 @@ mod tests {
             let error = check(&format!("bill{control}ing")).expect_err("it breaks lines or terminals");
             assert_eq!(error, GroupNameError::ControlCharacter(control));
         }
-        assert_eq!(
-            GroupNameError::ControlCharacter('\n').to_string(),
-            "a group's name has '\\n'; all characters are allowed but control characters"
-        );
+        let message = GroupNameError::ControlCharacter('\n').to_string();
+        assert_eq!(message, "a group's name has '\\n'; all characters are allowed but control characters");
     }
 }

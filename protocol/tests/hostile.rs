@@ -191,11 +191,8 @@ fn fuzz_target(name: &str, target: fn(&[u8]), budget: MemoryBudget, corpus: &[(S
         run_within_budget(&format!("{name}: {file}"), target, budget, input);
     }
     let start = Instant::now();
-    let mutations = if std::env::var_os("QUIRE_CHAOS").is_some() {
-        MUTATIONS_PER_TARGET
-    } else {
-        MUTATIONS_PER_TARGET / 10
-    };
+    let is_full_run = std::env::var_os("QUIRE_CHAOS").is_some();
+    let mutations = if is_full_run { MUTATIONS_PER_TARGET } else { MUTATIONS_PER_TARGET / 10 };
     for seed in 0..mutations {
         let mut random = Random(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) + 1);
         let input = mutate(&mut random, corpus);

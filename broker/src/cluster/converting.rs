@@ -105,11 +105,8 @@ mod tests {
             let data = tempfile::tempdir().expect("a temporary folder");
             let dir = data.path();
             let original = SimDisk::new(1);
-            copy_fixture(
-                &Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/fixtures").join(fixture),
-                &original,
-                dir,
-            );
+            let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/fixtures");
+            copy_fixture(&fixtures.join(fixture), &original, dir);
             let parents: Vec<_> = dir.ancestors().skip(1).collect();
             parents.iter().for_each(|parent| original.sync_dir(parent).expect("it syncs"));
             let before = BrokerIdentity::peek(&original, dir).expect("it has one");

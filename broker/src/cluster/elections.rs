@@ -273,9 +273,8 @@ mod tests {
         let down = (BrokerId(3), ReplicaSurvey::Unknown("the broker is down".to_owned()));
         assert!(may_elect(&[empty.clone(), lost.clone()], Duration::ZERO));
         let one_down = [empty, down.clone()];
-        assert!(
-            !may_elect(&one_down, OFFLINE_REPLICA_WAIT / 2) && may_elect(&one_down, OFFLINE_REPLICA_WAIT)
-        );
+        assert!(!may_elect(&one_down, OFFLINE_REPLICA_WAIT / 2));
+        assert!(may_elect(&one_down, OFFLINE_REPLICA_WAIT));
         assert!(!may_elect(&[lost, down], OFFLINE_REPLICA_WAIT));
     }
 }

@@ -112,10 +112,7 @@ mod tests {
             assert_eq!(not_ready_reason(&PeerStatus::Reported(status), 7, 1000), expected);
         }
         assert_eq!(not_ready_reason(&PeerStatus::Silent, 7, 1000), Some("does not answer"));
-        assert_eq!(
-            not_ready_reason(&PeerStatus::Older, 7, 1000),
-            None,
-            "an upgrade begins beside older brokers"
-        );
+        let reason = not_ready_reason(&PeerStatus::Older, 7, 1000);
+        assert_eq!(reason, None, "an upgrade begins beside older brokers");
     }
 }

@@ -298,10 +298,8 @@ mod tests {
             parse_error(text, &[]),
             "quire.toml, line 4: no option \"network.lissten\"; did you mean \"network.listen\"?"
         );
-        assert_eq!(
-            parse_error("\n[netwrok]\n", &[]),
-            "quire.toml, line 2: no option \"netwrok\"; did you mean \"network\"?"
-        );
+        let message = parse_error("\n[netwrok]\n", &[]);
+        assert_eq!(message, "quire.toml, line 2: no option \"netwrok\"; did you mean \"network\"?");
         assert_eq!(parse_error("[tls]\ncolour = 1\n", &[]), "quire.toml, line 2: no option \"tls.colour\"");
     }
 
@@ -310,10 +308,8 @@ mod tests {
         assert!(
             parse_error("[broker]\nshards = \"two\"\n", &[]).starts_with("quire.toml, line 2: invalid type")
         );
-        assert_eq!(
-            parse_error("[broker]\nshards = 1000\n", &[]),
-            "broker.shards = \"1000\": expected 0 to 256"
-        );
+        let message = parse_error("[broker]\nshards = 1000\n", &[]);
+        assert_eq!(message, "broker.shards = \"1000\": expected 0 to 256");
         assert!(parse_error("[network]\nadvertise = \"host\"\n", &[]).contains("HOST:PORT"));
         assert!(parse_error("[memory]\nproduce_bytes = 5\n", &[]).contains("memory.produce_bytes"));
     }
@@ -418,10 +414,8 @@ mod tests {
             parse_error("", &[("QUIRE_NETWORK_LISTN", "x")]),
             "environment: no option \"QUIRE_NETWORK_LISTN\"; did you mean \"QUIRE_NETWORK_LISTEN\"?"
         );
-        assert_eq!(
-            parse_error("", &[("QUIRE_BROKER_SHARDS", "x")]),
-            "environment variable QUIRE_BROKER_SHARDS: expected a whole number"
-        );
+        let message = parse_error("", &[("QUIRE_BROKER_SHARDS", "x")]);
+        assert_eq!(message, "environment variable QUIRE_BROKER_SHARDS: expected a whole number");
     }
 
     #[test]

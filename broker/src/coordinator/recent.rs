@@ -67,11 +67,7 @@ mod tests {
         departures.add("other".into(), departure("b"));
         departures.add("billing".into(), departure("c"));
         let members = |departures: &RecentEvents<MemberTimeout>| {
-            departures
-                .of_group("billing")
-                .iter()
-                .map(|departure| departure.member.to_string())
-                .collect::<Vec<_>>()
+            departures.of_group("billing").iter().map(|it| it.member.to_string()).collect::<Vec<_>>()
         };
         assert_eq!(members(&departures), ["a", "c"]);
         (0..EVENTS_MAX - 2).for_each(|_| departures.add("other".into(), departure("b")));

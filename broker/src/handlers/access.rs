@@ -190,14 +190,10 @@ mod tests {
         let message_of = |operation, name: &str| {
             check_topic(&Image::default(), "ops", operation, name).expect_err("no permission").message
         };
-        assert_eq!(
-            message_of(Operation::Administer, ""),
-            "\"ops\" may not administer the cluster; that takes an administrator"
-        );
-        assert_eq!(
-            message_of(Operation::Consume, "\n"),
-            "\"ops\" may not consume topic \"\\n\"; no such name exists"
-        );
+        let message = message_of(Operation::Administer, "");
+        assert_eq!(message, "\"ops\" may not administer the cluster; that takes an administrator");
+        let message = message_of(Operation::Consume, "\n");
+        assert_eq!(message, "\"ops\" may not consume topic \"\\n\"; no such name exists");
     }
 
     /// Regression: permission to consume all topics allowed reading every group's offsets.

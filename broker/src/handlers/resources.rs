@@ -142,9 +142,8 @@ mod tests {
         assert_eq!([11, 9].map(is_reported), [false, true]);
         assert_eq!(segments_finding("orders-0", 49_151), None);
         let finding = segments_finding("orders-0", 49_152).expect("three quarters");
-        assert!(
-            finding.needs_action && finding.detail.starts_with("it has 49152 and takes no records at 65536")
-        );
+        assert!(finding.needs_action);
+        assert!(finding.detail.starts_with("it has 49152 and takes no records at 65536"));
     }
 
     #[test]

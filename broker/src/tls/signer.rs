@@ -75,12 +75,8 @@ impl SealedAuthority {
         let pem = seal::certificate(bytes).ok_or(UnsealError::Damaged("it is cut short"))?;
         let parsed = CertificateInfo::from_pem(pem).ok_or(UnsealError::Damaged("it has no certificate"))?;
         let name = parsed.common_name.unwrap_or_default();
-        Ok(SealedAuthority {
-            bytes: Arc::clone(bytes),
-            pem: pem.to_owned(),
-            name,
-            expires_at: parsed.expires_at,
-        })
+        let expires_at = parsed.expires_at;
+        Ok(SealedAuthority { bytes: Arc::clone(bytes), pem: pem.to_owned(), name, expires_at })
     }
 }
 

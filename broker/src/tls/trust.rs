@@ -60,11 +60,8 @@ impl Trust {
         let is_renewable = now.as_secs() <= (end + RENEWAL_GRACE).as_secs();
         let at = if is_renewable { now.min(UnixTime::since_unix_epoch(end)) } else { now };
         let Err(refused) = self.of_clients.load().verifier.verify_client_cert(leaf, &[], at) else {
-            return Ok(VerifiedClient {
-                principal: certificate.common_name.clone(),
-                certificate,
-                is_external: false,
-            });
+            let principal = certificate.common_name.clone();
+            return Ok(VerifiedClient { principal, certificate, is_external: false });
         };
         let external = self.external.load();
         external.client_issuers.as_ref().ok_or(refused)?.verifier.verify_client_cert(leaf, rest, now)?;

@@ -78,12 +78,8 @@ impl Tracer {
         findings: Findings,
     ) -> Option<(Tracer, Exporter)> {
         let (exported, dropped) = (metrics.spans_exported.clone(), metrics.spans_dropped.clone());
-        let reports = ExportReporter {
-            findings,
-            who: format!("broker {}", identity.broker),
-            exported,
-            dropped: dropped.clone(),
-        };
+        let who = format!("broker {}", identity.broker);
+        let reports = ExportReporter { findings, who, exported, dropped: dropped.clone() };
         let instance = format!("{}-{}", identity.cluster_id, identity.broker);
         let exporter = Exporter::start(
             &[("service.name", "quire"), ("service.instance.id", &instance)],

@@ -196,10 +196,8 @@ mod tests {
                     respond(listener.accept().await.expect("a client").0, text).await;
                 }
             });
-            assert_eq!(
-                export_three_spans(&variables).await.err(),
-                expected.map(|(spans, why)| DroppedSpans { spans, why: why.into() })
-            );
+            let dropped = export_three_spans(&variables).await.err();
+            assert_eq!(dropped, expected.map(|(spans, why)| DroppedSpans { spans, why: why.into() }));
         }
     }
 

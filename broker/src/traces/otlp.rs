@@ -125,13 +125,8 @@ impl Span {
             Attribute::text("messaging.operation.name", operation),
             Attribute::text("messaging.destination.name", topic),
         ];
-        Span {
-            name: format!("{operation} {topic}"),
-            kind,
-            start_time_unix_nano: now(),
-            attributes,
-            ..Span::default()
-        }
+        let name = format!("{operation} {topic}");
+        Span { name, kind, start_time_unix_nano: now(), attributes, ..Span::default() }
     }
 
     /// Sets the trace id, span id and parent span id.

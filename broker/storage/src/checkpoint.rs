@@ -210,14 +210,10 @@ mod tests {
         let checkpoint = Checkpoint::decode(&[0; BODY_LEN]).expect("all zeros is the start of a log");
         let disk = SimDisk::new(0);
         checkpoint.write_clean_marker(&disk, sim_disk_root()).expect("room");
-        assert_eq!(
-            Checkpoint::read_clean_marker(&disk, sim_disk_root()).expect("readable"),
-            Some(checkpoint)
-        );
-        assert_eq!(
-            Checkpoint::take_clean_marker(&disk, sim_disk_root()).expect("readable"),
-            Some(checkpoint)
-        );
+        let marker = Checkpoint::read_clean_marker(&disk, sim_disk_root()).expect("readable");
+        assert_eq!(marker, Some(checkpoint));
+        let marker = Checkpoint::take_clean_marker(&disk, sim_disk_root()).expect("readable");
+        assert_eq!(marker, Some(checkpoint));
         disk.crash(&CrashOptions::default());
         assert_eq!(Checkpoint::take_clean_marker(&disk, sim_disk_root()).expect("none"), None);
     }

@@ -486,9 +486,7 @@ mod tests {
         let far = frame_header(Offset(SEGMENT_NAME.base_offset.0 + (1 << 32)), 0, 1);
         index.add_frame(&frame_header(SEGMENT_NAME.base_offset, 0, 1), 0, 1);
         index.add_frame(&far, 500, 1);
-        assert_eq!(
-            index.find_offset(far.base_offset),
-            IndexPoint { offset: SEGMENT_NAME.base_offset, position: 0 }
-        );
+        let found = index.find_offset(far.base_offset);
+        assert_eq!(found, IndexPoint { offset: SEGMENT_NAME.base_offset, position: 0 });
     }
 }

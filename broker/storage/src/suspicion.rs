@@ -205,10 +205,8 @@ mod tests {
                 scope.spawn(|| note(Suspicion::UNCLEAN));
                 note(Suspicion::LOST_WRITES);
             });
-            assert_eq!(
-                Suspicion::load(&OsDisk, dir.path()).expect("readable"),
-                Suspicion::UNCLEAN.union(Suspicion::LOST_WRITES)
-            );
+            let loaded = Suspicion::load(&OsDisk, dir.path()).expect("readable");
+            assert_eq!(loaded, Suspicion::UNCLEAN.union(Suspicion::LOST_WRITES));
         }
     }
 

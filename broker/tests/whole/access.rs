@@ -84,11 +84,8 @@ async fn every_request_is_rejected_without_permission() -> Result<()> {
     let (_stream, rejected) = anonymous.consume(flights, Start::Beginning, 1024).await?;
     assert_eq!(expect_failure(rejected)?.code, ErrorCode::NotAuthorized);
 
-    assert_eq!(
-        list_topic_names(&anonymous).await?,
-        Vec::<String>::new(),
-        "topics without a permission are hidden"
-    );
+    let visible = list_topic_names(&anonymous).await?;
+    assert_eq!(visible, Vec::<String>::new(), "topics without a permission are hidden");
     let request =
         DescribeTopicsRequest { names: vec!["flights".into(), "flight".into()], with_log_state: true };
     let response::Body::DescribeTopics(described) =
@@ -129,9 +126,7 @@ async fn permission_covers_its_operation_and_prefix_until_revoked() -> Result<()
     admin.rpc(change_acl_request(AclOperation::Consume, "fl", true)).await?;
     let (_stream, rejected) = anonymous.consume(flights, Start::Beginning, 1024).await?;
     assert_eq!(expect_failure(rejected)?.code, ErrorCode::NotAuthorized);
-    assert_eq!(
-        admin.rpc_error(change_acl_request(AclOperation::Consume, "fl", true)).await?,
-        ErrorCode::InvalidRequest
-    );
+    let code = admin.rpc_error(change_acl_request(AclOperation::Consume, "fl", true)).await?;
+    assert_eq!(code, ErrorCode::InvalidRequest);
     Ok(())
 }

@@ -185,19 +185,12 @@ async fn unknown_topic_partition_and_leader_epoch_have_distinct_errors() -> Resu
     assert_eq!(expect_failure(answer)?.code, ErrorCode::UnknownPartition);
 
     let mut bytes = StreamKind::Produce.prefix().to_vec();
-    let header = ProduceHeader {
-        partition,
-        leader_epoch: LeaderEpoch(i32::MAX as u32),
-        acks: Acks::All,
-        producer: None,
-    };
+    let leader_epoch = LeaderEpoch(i32::MAX as u32);
+    let header = ProduceHeader { partition, leader_epoch, acks: Acks::All, producer: None };
     header.encode(&mut bytes);
     let (_, answer) = client.open(&bytes).await?;
-    assert_eq!(
-        expect_failure(answer)?.code,
-        ErrorCode::NotLeader,
-        "the leader epoch is newer than the broker's"
-    );
+    let code = expect_failure(answer)?.code;
+    assert_eq!(code, ErrorCode::NotLeader, "the leader epoch is newer than the broker's");
     Ok(())
 }
 

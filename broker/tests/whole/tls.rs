@@ -30,16 +30,10 @@ async fn only_certificates_of_the_cluster_authority_are_accepted() -> Result<()>
     assert_eq!(principal_of(&ours.broker, &own.authority_pem, identity).await.as_deref(), Some("admin"));
     assert_eq!(principal_of(&ours.broker, &own.authority_pem, None).await, None, "no certificate");
     let stranger = Some((foreign.certificate_pem.as_str(), foreign.key_pem.as_str()));
-    assert_eq!(
-        principal_of(&ours.broker, &own.authority_pem, stranger).await,
-        None,
-        "another authority's client"
-    );
-    assert_eq!(
-        principal_of(&ours.broker, &foreign.authority_pem, identity).await,
-        None,
-        "another authority's broker"
-    );
+    let principal = principal_of(&ours.broker, &own.authority_pem, stranger).await;
+    assert_eq!(principal, None, "another authority's client");
+    let principal = principal_of(&ours.broker, &foreign.authority_pem, identity).await;
+    assert_eq!(principal, None, "another authority's broker");
     Ok(())
 }
 

@@ -197,11 +197,8 @@ async fn blocked_burst_is_sent_when_the_socket_is_writable() {
     let link = TestConnection::new(1400).await;
     link.senders_end.is_tight.store(true, Ordering::Relaxed);
     for datagrams in 1..=90 {
-        assert_eq!(
-            link.transfer_chunks(vec![payload(datagrams * 1350)]).await,
-            Duration::ZERO,
-            "{datagrams} datagrams"
-        );
+        let pause = link.transfer_chunks(vec![payload(datagrams * 1350)]).await;
+        assert_eq!(pause, Duration::ZERO, "{datagrams} datagrams");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     assert!(link.take_send_calls().contains(&40));

@@ -112,10 +112,8 @@ mod tests {
             [(-2, 0, 0), (0, -1, 0), (0, 0, -1), (i64::MIN, 0, 0)]
         {
             let header = BatchHeader { producer_id, producer_epoch, base_sequence, ..header };
-            assert_eq!(
-                header.numbering(),
-                Err(BatchError::Producer { producer_id, producer_epoch, base_sequence })
-            );
+            let numbering = header.numbering();
+            assert_eq!(numbering, Err(BatchError::Producer { producer_id, producer_epoch, base_sequence }));
         }
     }
 }

@@ -160,18 +160,13 @@ fn unusual_compressed_streams_are_read() {
     ] {
         let body =
             [&compressed(compression, front), between, &compressed(compression, back), behind].concat();
-        assert_eq!(
-            validate_body(&body, compression, 2).expect("Kafka accepts it").len(),
-            2,
-            "{compression:?}"
-        );
+        let count = validate_body(&body, compression, 2).expect("Kafka accepts it").len();
+        assert_eq!(count, 2, "{compression:?}");
     }
     let body =
         [compressed(Compression::Lz4, &records), compressed(Compression::Lz4, &valid_record(2))].concat();
-    assert!(
-        validate_body(&body, Compression::Lz4, 2).is_ok()
-            && validate_body(&body, Compression::Lz4, 3).is_err()
-    );
+    assert!(validate_body(&body, Compression::Lz4, 2).is_ok());
+    assert!(validate_body(&body, Compression::Lz4, 3).is_err());
 }
 
 #[test]

@@ -133,9 +133,7 @@ impl<'a> DraftPlan<'a> {
                     });
                 }
             }
-            let replicas = BrokerCounts::count(
-                topic.partitions.iter().flat_map(|partition| partition.target_replicas()),
-            );
+            let replicas = BrokerCounts::count(topic.partitions.iter().flat_map(|it| it.target_replicas()));
             topics.push(TopicDraft {
                 name: Arc::clone(&topic.name),
                 partitions: first..partitions.len(),

@@ -142,11 +142,8 @@ pub fn check_name(name: &str) -> Result<()> {
         return refuse("it is empty".to_owned());
     }
     if name.len() > limits::TOPIC_NAME_BYTES_MAX {
-        return refuse(format!(
-            "it has {} bytes, at most {} are allowed",
-            name.len(),
-            limits::TOPIC_NAME_BYTES_MAX
-        ));
+        let max = limits::TOPIC_NAME_BYTES_MAX;
+        return refuse(format!("it has {} bytes, at most {max} are allowed", name.len()));
     }
     if name == "." || name == ".." {
         return refuse("\".\" and \"..\" are directories".to_owned());

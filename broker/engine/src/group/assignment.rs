@@ -65,10 +65,9 @@ pub fn assign(
     let mut members: Vec<(&Arc<str>, &Subscriber)> = subscribers.iter().collect();
     members.sort_by_key(|(id, subscriber)| (&subscriber.order, *id));
     let may_exceed_limits = capacity::may_exceed_read_limits(&members, topics);
-    let excess = if may_exceed_limits {
-        capacity::excess_partitions(&members, topics, previous)
-    } else {
-        Partitions::new()
+    let excess = match may_exceed_limits {
+        true => capacity::excess_partitions(&members, topics, previous),
+        false => Partitions::new(),
     };
     let assignable = AssignablePartitions { topics, excess: &excess };
     let mut assigned = match assignor {

@@ -64,11 +64,8 @@ fn statuses(ahead_ms: &[i64]) -> Vec<ClockStatus> {
 fn only_the_clock_that_differs_from_the_majority_is_wrong() {
     use ClockStatus::{Right, Wrong};
     assert_eq!(statuses(&[0, 29_000, 10 * DAY_MS]), [Right, Right, Wrong { ahead_ms: 10 * DAY_MS - 29_000 }]);
-    assert_eq!(
-        statuses(&[-DAY_MS, 0, 0]),
-        [Wrong { ahead_ms: -DAY_MS }, Right, Right],
-        "the controller's own"
-    );
+    let found = statuses(&[-DAY_MS, 0, 0]);
+    assert_eq!(found, [Wrong { ahead_ms: -DAY_MS }, Right, Right], "the controller's own");
     assert_eq!(statuses(&[0, 0, 0, 0, 31_000]), [Right, Right, Right, Right, Wrong { ahead_ms: 31_000 }]);
 }
 

@@ -217,19 +217,16 @@ fn logs_on_disk_are_tracked_per_broker_and_partition() {
     let hold = |partitions| hold_but(partitions, &[]);
     controller.commit(hold_but(2, &[1]));
     let most = controller.image().topic(topic.id).expect("it exists").clone();
-    assert!(
-        most.expects_log_on_disk(PartitionIndex(0), BrokerId(0))
-            && !most.expects_log_on_disk(PartitionIndex(1), BrokerId(0))
-    );
+    assert!(most.expects_log_on_disk(PartitionIndex(0), BrokerId(0)));
+    assert!(!most.expects_log_on_disk(PartitionIndex(1), BrokerId(0)));
     assert!(!most.has_all_logs(BrokerId(0)));
     let again = controller.decide(hold_but(2, &[1])).expect("never refused");
     assert_eq!(again.records, [], "it is known");
     for partitions in [2, 1] {
         controller.commit(hold(partitions));
         let topic = controller.image().topic(topic.id).expect("it exists");
-        assert!(
-            topic.has_all_logs(BrokerId(0)) && !topic.expects_log_on_disk(PartitionIndex(0), BrokerId(1))
-        );
+        assert!(topic.has_all_logs(BrokerId(0)));
+        assert!(!topic.expects_log_on_disk(PartitionIndex(0), BrokerId(1)));
     }
     let again = controller.decide(hold(2)).expect("never refused");
     assert_eq!(again.records, [], "it is known");

@@ -58,11 +58,7 @@ impl Cluster {
 
     fn replicas(&self, name: &str) -> Vec<Vec<u32>> {
         let topic = self.controller.image().topic_named(name).expect("it exists");
-        topic
-            .partitions
-            .iter()
-            .map(|partition| partition.target_replicas().map(|id| id.0).collect())
-            .collect()
+        topic.partitions.iter().map(|it| it.target_replicas().map(|id| id.0).collect()).collect()
     }
 }
 
@@ -103,10 +99,8 @@ fn a_capped_minimum_of_in_sync_replicas_rises_with_the_replicas() {
     assert_eq!(topic(&cluster).config.min_insync_replicas, 1, "the second replica is still copied");
     cluster.controller.fill_isr("capped");
     cluster.commit_all_proposals();
-    assert_eq!(
-        (topic(&cluster).config.min_insync_replicas, topic(&cluster).ineffective_settings().count()),
-        (2, 0)
-    );
+    assert_eq!(topic(&cluster).config.min_insync_replicas, 2);
+    assert_eq!(topic(&cluster).ineffective_settings().count(), 0);
 }
 
 #[test]

@@ -84,10 +84,8 @@ fn nothing_is_committed_before_the_sync_that_covers_it() {
 #[test]
 fn appended_records_commit_at_once_with_interval_sync() {
     let (mut leader, _) = start_leader(Sync::Interval, 1, 0, 0);
-    assert_eq!(
-        handle(&mut leader, &[appended_input(3), durable_input(3), appended_input(4)]),
-        [high_watermark_action(3), high_watermark_action(4)]
-    );
+    let actions = handle(&mut leader, &[appended_input(3), durable_input(3), appended_input(4)]);
+    assert_eq!(actions, [high_watermark_action(3), high_watermark_action(4)]);
     assert_eq!(leader.replicas_on_disk(Offset(3)), 1);
     assert_eq!(leader.replicas_on_disk(Offset(4)), 0);
 }
@@ -106,11 +104,8 @@ fn failed_sync_resigns_once_and_permanently() {
     let (mut leader, _) = start_leader(Sync::Always, 1, 0, 0);
     let resign = Action::Resign { why: ResignReason::SyncFailed };
     assert_eq!(handle(&mut leader, &[appended_input(3), Input::SyncFailed, Input::SyncFailed]), [resign]);
-    assert_eq!(
-        handle(&mut leader, &[durable_input(3)]),
-        [],
-        "a sync that failed once proves nothing any more"
-    );
+    let actions = handle(&mut leader, &[durable_input(3)]);
+    assert_eq!(actions, [], "a sync that failed once proves nothing any more");
 }
 
 #[test]

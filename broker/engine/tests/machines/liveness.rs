@@ -112,11 +112,8 @@ fn heartbeat_unfences_once_and_session_expiry_fences_once() {
     assert_eq!(harness.handle(seconds(9), Input::TimePassed), [], "it is already proposed");
     assert_eq!(harness.commit(seconds(9), fence), []);
     assert_eq!(harness.deadline(), Some(seconds(13)));
-    assert_eq!(
-        harness.send_heartbeat(seconds(10), BROKER_2),
-        [harness.unfence_request(BROKER_2)],
-        "it is back"
-    );
+    let actions = harness.send_heartbeat(seconds(10), BROKER_2);
+    assert_eq!(actions, [harness.unfence_request(BROKER_2)], "it is back");
 }
 
 #[test]
@@ -145,11 +142,8 @@ fn previous_controllers_session_runs_from_its_last_message() {
 
     harness.liveness = Liveness::new(now, SESSION_TIMEOUT, image, last_contact(seconds(95)));
     assert_eq!(harness.send_heartbeat(seconds(101), BROKER_2), []);
-    assert_eq!(
-        harness.handle(seconds(108), Input::TimePassed),
-        [harness.fence_request(BROKER_1)],
-        "it only handed over"
-    );
+    let actions = harness.handle(seconds(108), Input::TimePassed);
+    assert_eq!(actions, [harness.fence_request(BROKER_1)], "it only handed over");
 }
 
 #[test]
@@ -223,11 +217,8 @@ fn a_broker_that_cannot_write_is_relieved_until_it_can() {
     harness.commit(seconds(2), registration(BROKER_2, 2));
     assert_eq!(harness.handle(seconds(2), Input::Heartbeat(full)), again);
     let unfence = harness.unfence_request(BROKER_1);
-    assert_eq!(
-        harness.send_heartbeat(seconds(3), BROKER_1),
-        slice::from_ref(&unfence),
-        "there is space again"
-    );
+    let actions = harness.send_heartbeat(seconds(3), BROKER_1);
+    assert_eq!(actions, slice::from_ref(&unfence), "there is space again");
     harness.commit(seconds(3), unfence);
     assert_eq!(harness.send_heartbeat(seconds(4), BROKER_1), []);
 
@@ -280,11 +271,8 @@ fn a_broker_with_a_wrong_clock_is_relieved_until_the_clock_is_right() {
     let relieve = Request::RelieveBroker { broker: BROKER_1, epoch: harness.broker_epoch(BROKER_1) };
     assert_eq!(harness.handle(seconds(1), wrong), slice::from_ref(&relieve));
     harness.commit(seconds(1), relieve.clone());
-    assert_eq!(
-        harness.handle(seconds(2), unjudged),
-        [relieve],
-        "a new controller has not compared clocks yet"
-    );
+    let actions = harness.handle(seconds(2), unjudged);
+    assert_eq!(actions, [relieve], "a new controller has not compared clocks yet");
     let unfence = harness.unfence_request(BROKER_1);
     assert_eq!(harness.send_heartbeat(seconds(3), BROKER_1), [unfence]);
 }

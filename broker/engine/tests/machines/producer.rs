@@ -111,11 +111,8 @@ fn duplicate_batch_gets_its_original_offset() {
     for (index, (base, count)) in [(0, 5), (5, 1), (6, 10)].into_iter().enumerate() {
         assert_eq!(partition.produce(batch(1, 0, base, count)), partition.duplicate_of(index));
     }
-    assert_eq!(
-        partition.produce(batch(1, 0, 6, 9)),
-        forgotten_error(1, 16, 6),
-        "another batch under an old number"
-    );
+    let outcome = partition.produce(batch(1, 0, 6, 9));
+    assert_eq!(outcome, forgotten_error(1, 16, 6), "another batch under an old number");
     assert_eq!(partition.log.len(), 3);
 }
 
@@ -175,11 +172,8 @@ fn pending_batches_count_and_roll_back_together() {
     let admit = |states: &mut ProducerStates, batch| states.admit(&batch, UnknownProducerPolicy::Reject);
     assert_eq!(admit(&mut states, batch(1, 0, 0, 5)), APPENDED);
     assert_eq!(admit(&mut states, batch(1, 0, 5, 1)), APPENDED);
-    assert_eq!(
-        admit(&mut states, batch(1, 0, 0, 5)),
-        Ok(SequenceCheck::Undecided),
-        "where it will be is not known"
-    );
+    let outcome = admit(&mut states, batch(1, 0, 0, 5));
+    assert_eq!(outcome, Ok(SequenceCheck::Undecided), "where it will be is not known");
     assert_eq!(admit(&mut states, batch(1, 0, 9, 1)), Ok(SequenceCheck::Undecided));
     assert_eq!(admit(&mut states, batch(2, 0, 0, 1)), APPENDED, "others do not depend on it");
     states.clear_admitted();
@@ -246,11 +240,8 @@ fn producers_age_by_time_and_not_by_retention() {
     partition.states.expire(Timestamp(99));
     assert_eq!(partition.produce(batch(1, 0, 0, 1)), partition.duplicate_of(0));
     partition.states.expire(Timestamp(100));
-    assert_eq!(
-        partition.produce(batch(1, 0, 1, 1)),
-        forgotten_error(1, 3, 1),
-        "it resends nothing after so long"
-    );
+    let outcome = partition.produce(batch(1, 0, 1, 1));
+    assert_eq!(outcome, forgotten_error(1, 3, 1), "it resends nothing after so long");
     assert_eq!(partition.produce(batch(1, 0, 2, 1)), partition.duplicate_of(2), "the last one stays");
     partition.states.expire(Timestamp(999));
     assert_eq!(partition.states.len(), 1);
@@ -302,10 +293,8 @@ fn batches_after_a_rejected_one_are_postponed() {
         for base in [begins, begins + 5, begins + 10] {
             assert_eq!(partition.produce(batch(1, 0, base, 5)), APPENDED);
         }
-        assert_eq!(
-            partition.produce(batch(1, 0, begins + 16, 1)),
-            out_of_order_error(1, begins + 15, begins + 16)
-        );
+        let outcome = partition.produce(batch(1, 0, begins + 16, 1));
+        assert_eq!(outcome, out_of_order_error(1, begins + 15, begins + 16));
     }
     let mut partition = Partition { unknown: UnknownProducerPolicy::Append, ..Partition::new() };
     partition.states.postpone(&batch(1, 0, 0, 5), why);

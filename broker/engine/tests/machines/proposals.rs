@@ -100,11 +100,8 @@ fn leader_decides_only_after_applying_an_entry_of_its_own_term() {
 fn requests_see_pending_records_and_respond_after_their_commit() {
     let mut single = SingleNode::active();
     let flights = single.append(topic_request("flights"));
-    assert_eq!(
-        single.propose(topic_request("flights")),
-        [],
-        "the refusal rests on a change that is not made yet"
-    );
+    let actions = single.propose(topic_request("flights"));
+    assert_eq!(actions, [], "the refusal rests on a change that is not made yet");
     let orders = single.append(topic_request("orders"));
     assert_eq!((orders.after, orders.serial), (flights.serial, flights.serial + 1));
     let answered = responses(single.commit(1, Some(flights)));
@@ -126,11 +123,8 @@ fn decisions_of_an_ended_term_either_commit_or_fail_definitely() {
     assert_eq!(single.handle_input(Input::Follows), [], "the outcome is not known yet");
     assert_eq!(single.propose(topic_request("late")), [failure_action(4, ProposalError::NotActive)]);
     assert!(matches!(responses(single.commit(1, Some(flights)))[..], [(2, Ok(_))]), "the log had it");
-    assert_eq!(
-        single.commit(2, None),
-        [failure_action(3, ProposalError::NotApplied)],
-        "the log went on without it"
-    );
+    let actions = single.commit(2, None);
+    assert_eq!(actions, [failure_action(3, ProposalError::NotApplied)], "the log went on without it");
     assert_eq!(single.commit(2, Some(orders)), [], "a late entry is ignored");
     assert_eq!(single.topic_names(), ["flights"]);
 }
@@ -158,11 +152,8 @@ fn rejected_append_fails_later_entries_but_not_earlier_ones() {
         single.handle_input(refused),
         [failure_action(3, ProposalError::NotApplied), failure_action(4, ProposalError::NotApplied)]
     );
-    assert_eq!(
-        single.propose(topic_request("d")),
-        [failure_action(5, ProposalError::NotActive)],
-        "a is forgotten and may come"
-    );
+    let actions = single.propose(topic_request("d"));
+    assert_eq!(actions, [failure_action(5, ProposalError::NotActive)], "a is forgotten and may come");
     single.commit(1, Some(entries[0].clone()));
     assert_eq!(single.commit(1, Some(entries[2].clone())), [], "it rests on one that never came");
     let next = single.append(topic_request("b"));

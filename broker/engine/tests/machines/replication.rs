@@ -148,11 +148,8 @@ fn leader_responds_with_the_diverging_epoch_and_offset() {
     assert_eq!(answer(&mut leader, follow(1, Some(3), 12, Some((3, 12)))), accepted(12));
     assert_eq!(answer(&mut leader, follow(1, None, 0, None)), accepted(0), "it has nothing");
     leader.on(time_ms(2), LeaderInput::Trimmed { start: Offset(3) });
-    assert_eq!(
-        answer(&mut leader, follow(1, Some(1), 2, None)),
-        accepted(3),
-        "behind the log start: it resets"
-    );
+    let response = answer(&mut leader, follow(1, Some(1), 2, None));
+    assert_eq!(response, accepted(3), "behind the log start: it resets");
     assert_eq!(answer(&mut leader, follow(1, None, 0, None)), accepted(3));
 }
 
@@ -227,11 +224,8 @@ fn proposed_replica_holds_back_commits_until_the_isr_change_is_settled() {
     connect_follower(&mut leader, 1, 1, 8);
     assert_eq!(leader.on(time_ms(2), progress(1, 8)), [isr_proposal(1, 1, &[0, 1])]);
     assert_eq!(leader.on(time_ms(3), LeaderInput::Appended { end: Offset(10) }), []);
-    assert_eq!(
-        leader.on(time_ms(3), LeaderInput::LocalDurable { end: Offset(10) }),
-        [],
-        "maybe it is in sync"
-    );
+    let actions = leader.on(time_ms(3), LeaderInput::LocalDurable { end: Offset(10) });
+    assert_eq!(actions, [], "maybe it is in sync");
     // The outcome is unknown, so the replica still counts and is proposed again.
     assert_eq!(leader.on(time_ms(4), proposal_outcome(1, ProposalOutcome::Unknown)), []);
     let retry = 4 + limits::IN_SYNC_RETRY_INTERVAL.as_millis() as u64;
@@ -363,10 +357,8 @@ fn follower_truncates_before_it_advances_its_high_watermark() {
     );
     let appended = FollowerInput::Appended { end: Offset(8), last_epoch: LeaderEpoch(5) };
     assert_eq!(follower.on(time_ms(0), appended), [], "nothing is on disk yet");
-    assert_eq!(
-        follower.on(time_ms(0), FollowerInput::LocalDurable { end: Offset(8) }),
-        [Report(log_progress(8, 8))]
-    );
+    let actions = follower.on(time_ms(0), FollowerInput::LocalDurable { end: Offset(8) });
+    assert_eq!(actions, [Report(log_progress(8, 8))]);
 }
 
 /// Regression: a follower that reconnected within a leader epoch sent the epoch that its log had ended in
@@ -445,11 +437,8 @@ fn leader_that_lacks_committed_records_is_reported_and_not_followed() {
     assert_eq!(follower.on(time_ms(0), accepted_input(2, 2)), lacks(2));
     follower.on(time_ms(0), reconfigured(4));
     assert_eq!(follower.on(time_ms(2000), FollowerInput::TimePassed), [follow_request(Some(4), 10)]);
-    assert_eq!(
-        follower.on(time_ms(0), diverging(7)),
-        lacks(7),
-        "its commits are from that epoch or a later one"
-    );
+    let actions = follower.on(time_ms(0), diverging(7));
+    assert_eq!(actions, lacks(7), "its commits are from that epoch or a later one");
     follower.on(time_ms(0), reconfigured(5));
     assert_eq!(follower.on(time_ms(4000), FollowerInput::TimePassed), [follow_request(Some(4), 10)]);
     let cut = FollowerAction::Truncate { to: Offset(7), is_committed: true };
@@ -480,10 +469,8 @@ fn failed_truncation_resets_the_log() {
     let truncate = FollowerAction::Truncate { to: Offset(5), is_committed: false };
     assert_eq!(follower.on(time_ms(0), parts), [truncate]);
     assert_eq!(follower.on(time_ms(0), FollowerInput::Damaged), [], "the cut is under way");
-    assert_eq!(
-        follower.on(time_ms(0), FollowerInput::TruncationFailed),
-        [Unfollow, ReportSuspect, follow_request(None, 0)]
-    );
+    let actions = follower.on(time_ms(0), FollowerInput::TruncationFailed);
+    assert_eq!(actions, [Unfollow, ReportSuspect, follow_request(None, 0)]);
     follower.on(time_ms(0), follower_reconfigured(false, 0));
     let restart = FollowerAction::Reset { at: Offset(2), is_committed: true };
     assert_eq!(follower.on(time_ms(0), accepted_input(2, 5)), [restart]);
@@ -506,11 +493,8 @@ fn damaged_follower_resets_only_if_the_leader_has_its_committed_records() {
     assert_eq!(damaged().on(time_ms(0), diverging(4, 7)), [Unfollow, lacks]);
 
     let mut follower = damaged();
-    assert_eq!(
-        follower.on(time_ms(0), diverging(3, 9)),
-        [follow_request(Some(3), 9)],
-        "it compares, and truncates nothing"
-    );
+    let actions = follower.on(time_ms(0), diverging(3, 9));
+    assert_eq!(actions, [follow_request(Some(3), 9)], "it compares, and truncates nothing");
     assert_eq!(follower.on(time_ms(0), accepted_input(9, 8)), [follow_request(None, 0)]);
     let restart = FollowerAction::Reset { at: Offset::ZERO, is_committed: true };
     assert_eq!(follower.on(time_ms(0), accepted_input(0, 8)), [restart]);

@@ -253,11 +253,8 @@ fn can_reach_seeds(seeds: &[Seed], from: IpAddr) -> bool {
 /// Rejects names that are not valid in a certificate.
 pub(crate) fn check_host_names(names: &[String]) -> Result<(), String> {
     if names.len() > limits::CERTIFICATE_NAMES_MAX {
-        return Err(format!(
-            "{} names; at most {} are certified",
-            names.len(),
-            limits::CERTIFICATE_NAMES_MAX
-        ));
+        let max = limits::CERTIFICATE_NAMES_MAX;
+        return Err(format!("{} names; at most {max} are certified", names.len()));
     }
     let is_certifiable =
         |name: &String| ServerName::try_from(name.strip_prefix("*.").unwrap_or(name)).is_ok();
@@ -329,9 +326,8 @@ mod tests {
         let seed = |host: &str| Seed { broker_id: 1, host: host.to_owned(), port: 9441 };
         let from = |address: &str| address.parse::<IpAddr>().expect("an address");
         let (here, there) = ([seed("127.0.0.1")], [seed("127.0.0.1"), seed("log.example")]);
-        assert!(
-            can_reach_seeds(&here, from("127.0.0.1")) && can_reach_seeds(&here, from("::ffff:127.0.0.1"))
-        );
+        assert!(can_reach_seeds(&here, from("127.0.0.1")));
+        assert!(can_reach_seeds(&here, from("::ffff:127.0.0.1")));
         assert!(!can_reach_seeds(&here, from("10.0.0.2")) && can_reach_seeds(&there, from("10.0.0.2")));
     }
 

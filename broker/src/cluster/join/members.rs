@@ -305,10 +305,8 @@ mod tests {
             found_or_join(&test_members(false, 's'), &led_by_b)
                 .is_err_and(|why| why.contains("first member, b:1,"))
         );
-        assert_eq!(
-            found_or_join(&test_members(true, 's'), &both[..1]),
-            Err("c:1 has not answered".to_owned())
-        );
+        let found = found_or_join(&test_members(true, 's'), &both[..1]);
+        assert_eq!(found, Err("c:1 has not answered".to_owned()));
         for (reply, why) in [
             (MemberResponse::Failed("silent".to_owned()), "silent"),
             (empty("b:1"), "b:1 answers in place of c:1"),

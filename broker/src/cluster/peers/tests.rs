@@ -126,10 +126,8 @@ async fn expect_refusal(caller: &Peers) -> String {
 async fn a_broker_is_known_by_its_certificate_and_reached_in_both_lanes() {
     let (called, caller, _) = Cluster::new().server_and_caller();
     assert_eq!(id_seen_by_server(&caller).await, Ok(2));
-    assert_eq!(
-        caller.call(BrokerId(9), heartbeat_request(), TIMEOUT).await,
-        Err(PeerError::Unknown(BrokerId(9)))
-    );
+    let outcome = caller.call(BrokerId(9), heartbeat_request(), TIMEOUT).await;
+    assert_eq!(outcome, Err(PeerError::Unknown(BrokerId(9))));
     let (mut send, mut recv) =
         caller.open_stream(BrokerId(1), StreamKind::Replicate, 3).await.expect("opened");
     send.write_all(b"frames").await.expect("written");

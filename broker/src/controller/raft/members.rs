@@ -108,12 +108,8 @@ impl Node {
                 true => Role::Voter,
                 false => Role::Learner,
             };
-            voters::Node {
-                id: *id,
-                broker: member.broker,
-                role,
-                is_alive: *id == self.id || is_alive(id) == Some(true),
-            }
+            let is_alive = *id == self.id || is_alive(id) == Some(true);
+            voters::Node { id: *id, broker: member.broker, role, is_alive }
         });
         nodes.collect()
     }

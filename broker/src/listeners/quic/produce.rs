@@ -287,16 +287,12 @@ mod tests {
         assert!(check_stream_batch(&intact, None).is_ok());
         let mut damaged = intact.clone();
         *damaged.last_mut().expect("not empty") ^= 1;
-        assert_eq!(
-            check_stream_batch(&damaged, None).map_err(|error| error.code),
-            Err(ErrorCode::CorruptBatch)
-        );
+        let outcome = check_stream_batch(&damaged, None).map_err(|error| error.code);
+        assert_eq!(outcome, Err(ErrorCode::CorruptBatch));
         let mut other_format = intact;
         other_format[16] = 1;
-        assert_eq!(
-            check_stream_batch(&other_format, None).map_err(|error| error.code),
-            Err(ErrorCode::InvalidBatch)
-        );
+        let outcome = check_stream_batch(&other_format, None).map_err(|error| error.code);
+        assert_eq!(outcome, Err(ErrorCode::InvalidBatch));
     }
 
     #[test]

@@ -125,11 +125,8 @@ impl JobContext {
             file.sync_data().map_err(fatal_failure("syncing what is left of the log"))?;
         }
         let Some(kept) = self.find_last_kept(work, to)? else {
-            let start = work
-                .manifest
-                .segments
-                .first()
-                .map_or(work.manifest.log_start, |first| first.name.base_offset);
+            let first = work.manifest.segments.first();
+            let start = first.map_or(work.manifest.log_start, |first| first.name.base_offset);
             return match start < work.manifest.log_start {
                 true => Ok(None),
                 false => self.start_empty_log(work, start).map(Some),

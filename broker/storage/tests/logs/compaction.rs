@@ -404,11 +404,8 @@ fn retention_by_time_deletes_old_records_of_a_compacted_log() {
             log.now.0 += 9500;
         }
         assert_eq!(log.frames().len(), 11, "one of each day, and the start of the leader epoch");
-        assert_eq!(
-            log.segment_count(),
-            if span_ms_max.is_some() { 11 } else { 2 },
-            "nor more than are needed"
-        );
+        let count = log.segment_count();
+        assert_eq!(count, if span_ms_max.is_some() { 11 } else { 2 }, "nor more than are needed");
         log.log.retain(log.now, Some(Duration::from_secs(55)), None);
         log.run_all_jobs(NO_SYNC);
         let days = log.read().expect("intact").iter().filter(|record| record.key != Some(100)).count();
@@ -665,9 +662,8 @@ fn every_flipped_bit_of_a_compacted_segment_is_found() {
         for from in 0..damaged.log.end_offset().0 {
             let expected: Vec<_> = good.iter().filter(|record| record.offset.0 >= from).collect();
             let (found, is_whole) = damaged.read_until_damage(Offset(from));
-            assert!(
-                found.len() <= expected.len() && found.iter().eq(expected[..found.len()].iter().copied())
-            );
+            assert!(found.len() <= expected.len());
+            assert!(found.iter().eq(expected[..found.len()].iter().copied()));
             assert!(
                 !is_whole || found.len() == expected.len(),
                 "bit {bit}, from {from}: records are missing"

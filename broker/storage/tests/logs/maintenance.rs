@@ -153,11 +153,8 @@ fn retention_reaches_the_records_of_the_active_segment() {
         harness.run_all_jobs(SYNC);
     }
     assert_eq!((harness.log.start_offset(), harness.log.size_bytes()), (Offset(2), 0));
-    assert_eq!(
-        files_with_suffix(&harness.disk, ".log").len(),
-        1,
-        "an empty segment stays, and is not sealed for its age"
-    );
+    let logs = files_with_suffix(&harness.disk, ".log").len();
+    assert_eq!(logs, 1, "an empty segment stays, and is not sealed for its age");
     harness.commit_batch(new_batch(1, 300, 1, Timestamp(5)));
     harness.check();
     harness.restart(|disk| disk.crash(&CrashOptions::default()));

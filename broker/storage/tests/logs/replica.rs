@@ -97,11 +97,8 @@ fn frames_that_do_not_continue_the_log_are_rejected() {
     let mut damaged = leader.frames[1].clone();
     *damaged.bytes.last_mut().expect("not empty") ^= 1;
     assert!(matches!(refusal(&mut follower.log, &[damaged]), AppendFramesErrorKind::Frame(_)));
-    assert_eq!(
-        follower.log.end_offset(),
-        leader.frames[0].header.next_offset(),
-        "nothing of it was appended"
-    );
+    let end = follower.log.end_offset();
+    assert_eq!(end, leader.frames[0].header.next_offset(), "nothing of it was appended");
     replicate_frames(&mut follower, &leader.frames[1..]);
 }
 

@@ -94,10 +94,8 @@ fn records_appended_while_the_clock_was_behind_are_no_older_than_they_are() {
     assert_eq!(run_retention(&mut harness, 0, None), None);
     harness.now.0 += 2 * DAY_MS as i64;
     let reason = RetentionReason::Time;
-    assert_eq!(
-        run_retention(&mut harness, 2, None),
-        Some(DeletedRange { from: Offset(0), to: Offset(1), reason })
-    );
+    let deleted = run_retention(&mut harness, 2, None);
+    assert_eq!(deleted, Some(DeletedRange { from: Offset(0), to: Offset(1), reason }));
 }
 
 /// The first record of a segment came from ten years ahead, and the segment was never old enough to be sealed.

@@ -165,10 +165,8 @@ fn a_block_that_the_disk_cannot_read_costs_only_its_frames() {
     harness.disk.drop_caches();
     harness.disk.inject(Fault::ReadFails { path, range: position + 9000..position + 9001 });
     let contents = survey_contents(&harness.disk, Some(harness.end()));
-    assert_eq!(
-        (contents.ranges(), contents.is_damaged),
-        (vec![Offset(0)..Offset(2), Offset(3)..Offset(6)], true)
-    );
+    assert_eq!(contents.ranges(), vec![Offset(0)..Offset(2), Offset(3)..Offset(6)]);
+    assert!(contents.is_damaged);
 }
 
 #[test]

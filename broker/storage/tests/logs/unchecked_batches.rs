@@ -146,9 +146,6 @@ fn the_max_timestamp_of_a_log_covers_batches_without_one() {
     let harness = log_of([batch_without_max_time(500)]);
     assert!(harness.log.reader().max_timestamp() >= Some(Timestamp(502)));
     assert_eq!(lookup_by_time(&harness, 503), None);
-    assert_eq!(
-        harness.log.reader().max_timestamp(),
-        Some(Timestamp(502)),
-        "the search has seen every record"
-    );
+    let latest = harness.log.reader().max_timestamp();
+    assert_eq!(latest, Some(Timestamp(502)), "the search has seen every record");
 }

@@ -102,11 +102,8 @@ async fn every_broker_directs_clients_to_leaders_and_coordinators() -> Result<()
 
     clients[0].alter_configs(&["min.insync.replicas=3".to_owned()]).await?;
     clients[0].alter_configs(&[]).await?;
-    assert_eq!(
-        clients[0].describe_settings(TOPIC_RESOURCE, 1).await?,
-        ["min.insync.replicas=2"],
-        "a reset does not weaken acks=all"
-    );
+    let settings = clients[0].describe_settings(TOPIC_RESOURCE, 1).await?;
+    assert_eq!(settings, ["min.insync.replicas=2"], "a reset does not weaken acks=all");
 
     let found = clients[0].call(3, &FindCoordinatorRequest::default().with_key(str_bytes(GROUP))).await?;
     let at = found.node_id.0 as usize - 1;
@@ -195,10 +192,8 @@ async fn clients_follow_a_change_of_leader() -> Result<()> {
     })
     .await?;
     let response = client.call(12, &metadata_request(TOPIC, false)).await?;
-    assert_eq!(
-        (response.brokers.len(), &response.topics[0].partitions[0].offline_replicas[..]),
-        (2, &[BrokerId(3)][..])
-    );
+    assert_eq!(response.brokers.len(), 2);
+    assert_eq!(&response.topics[0].partitions[0].offline_replicas[..], &[BrokerId(3)][..]);
     let response = client.call(9, &produce_request(9, id, 1, batch(9000, &["early"]))).await?;
     assert_eq!(response.responses[0].partition_responses[0].base_offset, 2);
     assert_eq!((client.list_offset(7, -1).await?.1, client.list_offset(7, -3).await?), (2, (0, 0, 1, 1)));

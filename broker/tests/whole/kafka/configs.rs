@@ -80,22 +80,14 @@ impl Client {
 async fn topic_overrides_are_exactly_the_settings_that_were_set() -> Result<()> {
     let (_broker, mut client) =
         start_with_topic(&[("flush.ms", "1000"), ("retention.ms", "604800000")]).await?;
-    assert_eq!(
-        client.describe_settings(TOPIC_RESOURCE, 1).await?,
-        ["flush.ms=1000", "retention.ms=604800000"],
-        "a default value too"
-    );
+    let settings = client.describe_settings(TOPIC_RESOURCE, 1).await?;
+    assert_eq!(settings, ["flush.ms=1000", "retention.ms=604800000"], "a default value too");
     let others = client.describe_settings(TOPIC_RESOURCE, 5).await?;
-    assert!(
-        others.contains(&"sync=always".to_owned())
-            && others.contains(&"compression.type=producer".to_owned())
-    );
+    assert!(others.contains(&"sync=always".to_owned()));
+    assert!(others.contains(&"compression.type=producer".to_owned()));
     client.alter_configs(&others).await?;
-    assert_eq!(
-        client.describe_settings(TOPIC_RESOURCE, 1).await?,
-        others,
-        "all can be sent back, and what is not named is reset"
-    );
+    let settings = client.describe_settings(TOPIC_RESOURCE, 1).await?;
+    assert_eq!(settings, others, "all can be sent back, and what is not named is reset");
     // Kafka's way to say "never".
     let never = ["delete.retention.ms", "max.compaction.lag.ms", "retention.ms", "segment.ms"]
         .map(|key| format!("{key}={}", i64::MAX));
@@ -193,11 +185,8 @@ async fn broker_settings_are_readable_but_not_alterable() -> Result<()> {
         assert_eq!(client.describe_settings(of, 3).await?, ["log.retention.ms=3600000", "num.partitions=3"]);
     }
     assert_eq!(client.call(9, &metadata_request(TOPIC, true)).await?.topics[0].partitions.len(), 3);
-    assert_eq!(
-        client.describe_settings(TOPIC_RESOURCE, 3).await?,
-        ["retention.ms=3600000"],
-        "MirrorMaker 2 copies it"
-    );
+    let settings = client.describe_settings(TOPIC_RESOURCE, 3).await?;
+    assert_eq!(settings, ["retention.ms=3600000"], "MirrorMaker 2 copies it");
     for (key, hint) in [
         ("auto.create.topics.enable", "kafka.auto_create_topics in quire.toml"),
         ("log.retention.ms", "quire cluster defaults --set retention.ms="),
@@ -224,15 +213,11 @@ async fn partitions_are_added_and_shown_with_their_sizes() -> Result<()> {
     }
     client.produce(batch(1, &["a"])).await?;
     for version in 1..=4 {
-        let dir = client
-            .call(version, &DescribeLogDirsRequest::default().with_topics(None))
-            .await?
-            .results
-            .remove(0);
-        assert_eq!(
-            dir.topics[0].partitions.iter().map(|one| one.partition_size > 0).collect::<Vec<_>>(),
-            [true, false]
-        );
+        let all = DescribeLogDirsRequest::default().with_topics(None);
+        let dir = client.call(version, &all).await?.results.remove(0);
+        let has_records =
+            dir.topics[0].partitions.iter().map(|one| one.partition_size > 0).collect::<Vec<_>>();
+        assert_eq!(has_records, [true, false]);
         assert!(version < 4 || (0 < dir.usable_bytes && dir.usable_bytes < dir.total_bytes), "{dir:?}");
     }
     Ok(())

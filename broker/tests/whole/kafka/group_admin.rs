@@ -71,9 +71,8 @@ async fn a_classic_group_is_described_listed_and_deleted() -> Result<()> {
     let delete = DeleteGroupsRequest::default().with_groups_names(vec![group_id()]);
     assert_eq!(client.call(2, &delete).await?.results[0].error_code, 68);
     assert_eq!(delete_offsets(&mut client).await?, (68, vec![]));
-    client
-        .call(0, &LeaveGroupRequest::default().with_group_id(group_id()).with_member_id(joined.member_id))
-        .await?;
+    let leave = LeaveGroupRequest::default().with_group_id(group_id()).with_member_id(joined.member_id);
+    client.call(0, &leave).await?;
     assert_eq!(delete_offsets(&mut client).await?, (0, vec![0, 3]));
     assert_eq!(fetch_committed(&mut client, 5, TOPIC).await?.1, -1);
     for expected in [0, 69] {

@@ -154,11 +154,8 @@ pub(super) async fn fetch_committed(
 async fn offsets_are_committed_and_fetched_in_every_version() -> Result<()> {
     let (_broker, mut client) = start_with_coordinator().await?;
     for version in 1..=9 {
-        assert_eq!(
-            fetch_committed(&mut client, version, TOPIC).await?,
-            (0, -1, String::new()),
-            "version {version}"
-        );
+        let committed = fetch_committed(&mut client, version, TOPIC).await?;
+        assert_eq!(committed, (0, -1, String::new()), "version {version}");
     }
     for version in 2..=9 {
         // Offsets may move back: a consumer that seeks wants to resume there.
@@ -170,11 +167,8 @@ async fn offsets_are_committed_and_fetched_in_every_version() -> Result<()> {
     }
     // Kafka Streams terminates if this is an error.
     for version in 1..=9 {
-        assert_eq!(
-            fetch_committed(&mut client, version, "gone").await?,
-            (0, -1, String::new()),
-            "version {version}"
-        );
+        let committed = fetch_committed(&mut client, version, "gone").await?;
+        assert_eq!(committed, (0, -1, String::new()), "version {version}");
     }
     Ok(())
 }

@@ -181,10 +181,8 @@ async fn isolated_broker_redirects_clients_until_it_reconnects() -> Result<()> {
     let response = connect().await?.call(13, &produce_request(13, shared, 1, batch(1, &["lost"]))).await?;
     let rejected = &response.responses[0].partition_responses[0];
     assert_eq!((rejected.error_code, rejected.current_leader.leader_id.0), (NOT_LEADER, -1));
-    assert_eq!(
-        only_partition(connect().await?.call(16, &fetch_request(16, shared, 1)).await?)?.error_code,
-        NOT_LEADER
-    );
+    let code = only_partition(connect().await?.call(16, &fetch_request(16, shared, 1)).await?)?.error_code;
+    assert_eq!(code, NOT_LEADER);
     assert_eq!(connect().await?.list_offset(7, -1).await?.0, NOT_LEADER);
     assert_eq!(connect().await?.delete_records(TOPIC, &[(0, -1)]).await?, [(NOT_LEADER, -1)]);
     assert_eq!(fetch_committed(&mut connect().await?, 1, TOPIC).await?.0, NOT_COORDINATOR);

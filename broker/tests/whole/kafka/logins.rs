@@ -120,13 +120,8 @@ impl Client {
         let (_, challenge) = self.exchange_token(version, &format!("n,,{first}")).await?;
         let fields: Vec<_> = challenge.split(',').map(|field| &field[2..]).collect();
         let mut salted = vec![0; bits as usize / 8];
-        pbkdf2::derive(
-            stretch,
-            fields[2].parse()?,
-            &BASE64.decode(fields[1])?,
-            password.as_bytes(),
-            &mut salted,
-        );
+        let (iterations, salt) = (fields[2].parse()?, BASE64.decode(fields[1])?);
+        pbkdf2::derive(stretch, iterations, &salt, password.as_bytes(), &mut salted);
         let (key, last) = (sign(&salted, "Client Key"), format!("c=biws,r={before}{}", fields[0]));
         let auth_message = format!("{first},{challenge},{last}");
         let signature = sign(digest::digest(mac.digest_algorithm(), &key).as_ref(), &auth_message);

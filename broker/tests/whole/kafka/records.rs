@@ -360,11 +360,8 @@ async fn a_batch_that_compaction_emptied_is_left_out_while_records_follow() -> R
             Record { key: Some("key".into()), value: Some(vec![b'v'; 40_000].into()), ..Record::default() };
         builder.push(&record, Timestamp(1))?;
         let mut batch = builder.finish()?.to_vec();
-        number(
-            &mut batch,
-            ProducerIdentity { id: ProducerId(producer), epoch: ProducerEpoch(0) },
-            Sequence::ZERO,
-        );
+        let identity = ProducerIdentity { id: ProducerId(producer), epoch: ProducerEpoch(0) };
+        number(&mut batch, identity, Sequence::ZERO);
         client.produce(batch).await?;
     }
     wait_until("it is compacted", async || Ok(record_values(&client.fetch(0).await?)?.len() < 4)).await?;

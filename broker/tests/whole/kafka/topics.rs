@@ -56,11 +56,8 @@ async fn topics_are_described_in_every_version() -> Result<()> {
         let none = MetadataRequest::default().with_topics(Some(Vec::new()));
         let all = if version == 0 { none.clone() } else { none.clone().with_topics(None) };
         let response = client.call(version, &all).await?;
-        assert_eq!(
-            response.topics.len(),
-            1,
-            "version {version}: an empty list is all in version 0, null from 1 on"
-        );
+        let count = response.topics.len();
+        assert_eq!(count, 1, "version {version}: an empty list is all in version 0, null from 1 on");
         let (topic, reported) = (&response.topics[0], &response.brokers[0]);
         assert_eq!(topic.name.as_ref().map(|name| name.to_string()).as_deref(), Some("flights"));
         assert_eq!((Some(reported.port), &*reported.host), (port, "127.0.0.1"), "where the client came in");

@@ -68,14 +68,10 @@ fn acl_prefix_that_can_match_no_name_is_rejected() {
     assert_eq!(why(acl("billing", Operation::Consume, &long)), "no topic's name is as long as this prefix");
     let long = format!("{group}g");
     assert_eq!(why(acl("billing", Operation::Join, &long)), "no group's name is as long as this prefix");
-    assert_eq!(
-        why(acl("billing", Operation::Join, "two\nlines")),
-        "no group's name has control characters, as this prefix does"
-    );
-    assert_eq!(
-        why(acl("billing", Operation::Consume, "__consumer_offsets")),
-        "this topic is the brokers' own, for administrators alone"
-    );
+    let message = why(acl("billing", Operation::Join, "two\nlines"));
+    assert_eq!(message, "no group's name has control characters, as this prefix does");
+    let message = why(acl("billing", Operation::Consume, "__consumer_offsets"));
+    assert_eq!(message, "this topic is the brokers' own, for administrators alone");
 }
 
 /// Group ACLs were added after topic ACLs, whose encoding must not change.

@@ -44,10 +44,8 @@ fn the_replica_with_the_most_intact_records_leads() {
 
 #[test]
 fn an_intact_replica_wins_a_tie() {
-    assert_eq!(
-        plan_election(None, [mark_damaged(epoch_log(9, &[(1, 0, 9)])), epoch_log(9, &[(1, 0, 9)])]),
-        Some((1, vec![]))
-    );
+    let plan = plan_election(None, [mark_damaged(epoch_log(9, &[(1, 0, 9)])), epoch_log(9, &[(1, 0, 9)])]);
+    assert_eq!(plan, Some((1, vec![])));
 }
 
 #[test]
@@ -71,10 +69,8 @@ fn records_that_retention_deleted_elsewhere_do_not_count() {
 
 #[test]
 fn a_partition_without_an_intact_record_can_continue_empty() {
-    assert_eq!(
-        plan_election(None, [mark_damaged(epoch_log(3, &[])), mark_damaged(epoch_log(0, &[]))]),
-        Some((0, vec![(0, 3)]))
-    );
+    let plan = plan_election(None, [mark_damaged(epoch_log(3, &[])), mark_damaged(epoch_log(0, &[]))]);
+    assert_eq!(plan, Some((0, vec![(0, 3)])));
     assert_eq!(plan_election(None, []), None);
 }
 
@@ -94,10 +90,8 @@ fn all_suspect_cluster(allows_unclean: bool) -> (Cluster, TopicPartition) {
 #[test]
 fn a_topic_that_allows_unclean_elections_waits_until_suspect_logs_are_read() {
     let (cluster, id) = all_suspect_cluster(true);
-    assert_eq!(
-        (cluster.partition(id).leader, election::partitions_to_elect(cluster.image())),
-        (None, vec![id])
-    );
+    assert_eq!(cluster.partition(id).leader, None);
+    assert_eq!(election::partitions_to_elect(cluster.image()), vec![id]);
     assert_eq!(election::partitions_to_elect(all_suspect_cluster(false).0.image()), []);
 }
 

@@ -79,16 +79,12 @@ fn internal_topics_shrink_with_the_cluster() {
     assert!(stuck(&cluster).is_empty());
     cluster.fence(1);
     assert_eq!(stuck(&cluster), [OFFSETS_TOPIC.into()]);
-    assert_eq!(
-        cluster.try_request(remove(2)),
-        Err(Refusal::BrokerInUse { broker: BrokerId(2), replicas: 3 })
-    );
+    let refused = cluster.try_request(remove(2));
+    assert_eq!(refused, Err(Refusal::BrokerInUse { broker: BrokerId(2), replicas: 3 }));
     cluster.request(remove(1));
     cluster.request(remove(2));
     let topic = cluster.image().topic(id.topic).expect("it stays");
     assert_eq!((topic.replicas, topic.config.min_insync_replicas), (1, 1));
-    assert!(
-        topic.partitions.iter().all(|it| it.replicas == broker_ids(&[0]) && it.leader == Some(BrokerId(0)))
-    );
+    assert!(topic.partitions.iter().all(|it| it.replicas == [BrokerId(0)] && it.leader == Some(BrokerId(0))));
     assert!(cluster.try_request(remove(0)).is_err(), "it has the last copy");
 }

@@ -167,10 +167,8 @@ fn a_rebuild_names_its_obstacles_and_survives_the_loss_of_its_target() {
     cluster.add_broker('a');
     start_rebuild(&mut cluster, &[2, 3], &disk_usage(&orders, 50));
     orders.iter().for_each(|id| cluster.catch_up(*id));
-    assert_eq!(
-        (cluster.replica_counts(&orders), cluster.replica_counts(&single)),
-        (vec![3, 3, 0, 0, 3], vec![1, 1, 1, 0, 0])
-    );
+    assert_eq!(cluster.replica_counts(&orders), vec![3, 3, 0, 0, 3]);
+    assert_eq!(cluster.replica_counts(&single), vec![1, 1, 1, 0, 0]);
 }
 
 #[test]

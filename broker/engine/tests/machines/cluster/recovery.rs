@@ -55,10 +55,8 @@ fn survivor_leads_everything_with_higher_epochs() {
     assert_eq!(refused, Err(Refusal::BrokerRemoved { broker: BrokerId(1) }));
     // A broker that joined without the survivor's knowledge counts as removed too.
     let unheard_of = after.registration(3);
-    assert_eq!(
-        after.try_request(Request::RegisterBroker(unheard_of)),
-        Err(Refusal::BrokerRemoved { broker: BrokerId(3) })
-    );
+    let refused = after.try_request(Request::RegisterBroker(unheard_of));
+    assert_eq!(refused, Err(Refusal::BrokerRemoved { broker: BrokerId(3) }));
     after.start_broker(40);
     after.request(Request::CreateTopic(CreateTopic { replicas: Some(2), ..small_topic("later") }));
 }

@@ -41,10 +41,8 @@ fn voters(count: u32) -> Voters {
 fn a_restart_is_over_once_the_broker_is_in_sync_again() {
     let mut cluster = cluster_with_brokers(3);
     let id = cluster.create_topic_on("flights", &[0, 1, 2]);
-    assert_eq!(
-        (cluster.restart_blocker(), restart_warnings(cluster.image(), &voters(3))),
-        (None, Vec::new())
-    );
+    assert_eq!(cluster.restart_blocker(), None);
+    assert_eq!(restart_warnings(cluster.image(), &voters(3)), Vec::<String>::new());
     cluster.fence(2);
     assert_eq!(cluster.restart_blocker().as_deref(), Some("broker 2 is down, cut off or still starting"));
     cluster.start_with_node_id(2, 12);
@@ -116,11 +114,8 @@ fn a_cluster_that_has_just_grown_waits_for_its_internal_topic_and_its_voters() {
     let mut cluster = cluster_with_brokers(3);
     assert_eq!(find_restart_blocker(cluster.image(), &voters(2)), Some(RestartBlocker::Learner(BrokerId(2))));
     cluster.start_with_node_id(1, 99);
-    assert_eq!(
-        find_restart_blocker(cluster.image(), &voters(3)),
-        Some(RestartBlocker::Learner(BrokerId(1))),
-        "a new node"
-    );
+    let blocker = find_restart_blocker(cluster.image(), &voters(3));
+    assert_eq!(blocker, Some(RestartBlocker::Learner(BrokerId(1))), "a new node");
 
     let mut cluster = cluster_with_brokers(1);
     cluster.request(Request::CreateTopic(small_topic(OFFSETS_TOPIC)));

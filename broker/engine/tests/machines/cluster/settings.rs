@@ -62,12 +62,8 @@ impl Cluster {
     /// Changes the topic "flights", and returns its overrides and its notes.
     fn alter_config(&mut self, set: &[(&str, &str)], unset: &[&str]) -> String {
         let unset_config = unset.iter().map(|name| (*name).to_owned()).collect();
-        let alter = AlterTopic {
-            name: "flights".into(),
-            set_config: settings_map(set),
-            unset_config,
-            partitions: None,
-        };
+        let set_config = settings_map(set);
+        let alter = AlterTopic { name: "flights".into(), set_config, unset_config, partitions: None };
         self.send_encoded(Request::AlterTopic(alter)).expect("valid");
         let topic = self.topic_named("flights");
         let all = topic.overrides.clone().into_iter().chain(topic.ineffective_settings());
@@ -93,10 +89,8 @@ fn a_requested_value_has_the_nearest_effect_until_the_setting_changes() {
     assert_eq!(image.topic(topic.id).expect("it exists").ineffective_settings().count(), 0);
 
     assert_eq!(cluster.alter_config(&[], &["segment.ms"]), "");
-    assert_eq!(
-        cluster.alter_config(&[("min.insync.replicas.requested", "5")], &[]),
-        "min.insync.replicas.requested=5"
-    );
+    let settings = cluster.alter_config(&[("min.insync.replicas.requested", "5")], &[]);
+    assert_eq!(settings, "min.insync.replicas.requested=5");
     assert_eq!(cluster.topic_named("flights").config.min_insync_replicas, 3);
 }
 

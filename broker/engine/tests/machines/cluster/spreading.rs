@@ -36,10 +36,8 @@ fn leaderships_of_a_stopped_broker_spread_evenly() {
         }
         cluster.request(Request::ElectPreferred { partitions: Vec::new() });
         stop(&mut cluster, 2);
-        assert_eq!(
-            (leader_counts(&cluster, "busy"), leader_counts(&cluster, "idle")),
-            (vec![24, 24, 0], vec![6, 6, 0])
-        );
+        assert_eq!(leader_counts(&cluster, "busy"), vec![24, 24, 0]);
+        assert_eq!(leader_counts(&cluster, "idle"), vec![6, 6, 0]);
         let small = leader_counts(&cluster, "small");
         assert!(small[0].abs_diff(small[1]) <= 2 && small[2] == 0, "{small:?}");
     }

@@ -53,10 +53,8 @@ fn rotation_waits_for_fenced_brokers() {
     for (step, other) in [(LoginRequest::SwitchAuthority, Some(1)), (LoginRequest::EndRotation, None)] {
         assert_eq!(submit(&mut cluster, LoginRequest::BeginRotation([3].into())), Err(Refusal::Rotating));
         cluster.fence(2);
-        assert_eq!(
-            submit(&mut cluster, step.clone()),
-            Err(Refusal::RotationNeedsBroker { broker: BrokerId(2) })
-        );
+        let refused = submit(&mut cluster, step.clone());
+        assert_eq!(refused, Err(Refusal::RotationNeedsBroker { broker: BrokerId(2) }));
         cluster.unfence(2);
         assert_eq!(submit(&mut cluster, step), Ok(()));
         assert_eq!(cluster.image().authority(), Some(&[2].into()));

@@ -146,11 +146,8 @@ fn static_member_gets_its_partitions_back() {
     assert_eq!((response.epoch, response.assignment), (Generation(2), None), "no rebalance starts");
     let stale = rig.commit("m1", 2, vec![offset(partition("a", 0), 1)]).expect_err("it is away");
     assert_eq!(stale.code(), ErrorCode::StaleMemberEpoch);
-    assert_eq!(
-        rig.join_group(static_join_request("i1", "m3", &["a"])),
-        (2, partitions("a", 0..2)),
-        "no new generation"
-    );
+    let joined = rig.join_group(static_join_request("i1", "m3", &["a"]));
+    assert_eq!(joined, (2, partitions("a", 0..2)), "no new generation");
     assert_eq!(rig.rejection(heartbeat_request("m1", 2)), ErrorCode::UnknownMember, "it was replaced");
 
     assert_eq!(rig.leave_group("m3", Generation::STATIC_LEAVE_EPOCH), Ok(Response::Left));
@@ -227,10 +224,8 @@ fn created_grown_and_deleted_topics_start_generations() {
     assert_eq!((response.epoch, response.assignment), (Generation(3), Some(both)));
     // A topic that the metadata lacks may still exist.
     rig.handle(Input::Topics(topics(&[("b", 1)])));
-    assert_eq!(
-        rig.offsets(),
-        [(partition("a", 0), 5), (partition("a", 1), 0), (partition("b", 0), 0)].into()
-    );
+    let offsets = rig.offsets();
+    assert_eq!(offsets, [(partition("a", 0), 5), (partition("a", 1), 0), (partition("b", 0), 0)].into());
     rig.handle(Input::Topics(topics(&[("a", 0), ("b", 1)])));
     assert_eq!(rig.offsets(), [(partition("b", 0), 0)].into(), "topic a is deleted");
     let response = rig.expect_heartbeat(heartbeat_request("m1", 3));
@@ -306,10 +301,8 @@ fn requests_from_another_principal_are_rejected() {
     let refused =
         rig.heartbeat(by("bob", static_join_request("i1", "m2", &["a"]))).expect_err("its place is kept");
     assert_eq!(refused.code(), ErrorCode::InstanceInUse);
-    assert_eq!(
-        rig.join_group(by("ann", static_join_request("i1", "m3", &["a"]))),
-        (1, partitions("a", 0..2))
-    );
+    let joined = rig.join_group(by("ann", static_join_request("i1", "m3", &["a"])));
+    assert_eq!(joined, (1, partitions("a", 0..2)));
 }
 
 /// Older releases stored members without a principal.
@@ -360,17 +353,11 @@ fn memory_of_all_groups_is_limited() {
     assert_eq!(rig.request(commit("")), outcome(CommitOutcome::Accepted), "the limit is no longer reached");
     assert_eq!(rig.request(commit("")), outcome(CommitOutcome::Accepted), "and it takes no more");
     rig.become_leader();
-    assert_eq!(
-        rig.request(commit(&"x".repeat(500))),
-        outcome(CommitOutcome::TooMany),
-        "usage is recounted on load"
-    );
+    let response = rig.request(commit(&"x".repeat(500)));
+    assert_eq!(response, outcome(CommitOutcome::TooMany), "usage is recounted on load");
     assert_eq!(rig.request(commit(&"x".repeat(400))), outcome(CommitOutcome::Accepted));
-    assert_eq!(
-        rig.evicted.iter().map(|group| &**group).collect::<Vec<_>>(),
-        ["g1"],
-        "the empty group is evicted"
-    );
+    let evicted = rig.evicted.iter().map(|group| &**group).collect::<Vec<_>>();
+    assert_eq!(evicted, ["g1"], "the empty group is evicted");
 }
 
 #[test]
@@ -389,14 +376,10 @@ fn heartbeats_beyond_limits_are_rejected() {
         Heartbeat { group: "g".repeat(limits::GROUP_ID_BYTES_MAX + 1).into(), ..join_request("m1", &["a"]) };
     assert_eq!(rig.heartbeat(long).expect_err("too long").code(), ErrorCode::InvalidRequest);
     let long = "m".repeat(limits::GROUP_MEMBER_ID_BYTES_MAX + 1);
-    assert_eq!(
-        rig.heartbeat(join_request(&long, &["a"])).expect_err("too long").code(),
-        ErrorCode::InvalidRequest
-    );
-    assert_eq!(
-        rig.heartbeat(heartbeat_request("m1", -3)).expect_err("no epoch").code(),
-        ErrorCode::InvalidRequest
-    );
+    let code = rig.heartbeat(join_request(&long, &["a"])).expect_err("too long").code();
+    assert_eq!(code, ErrorCode::InvalidRequest);
+    let code = rig.heartbeat(heartbeat_request("m1", -3)).expect_err("no epoch").code();
+    assert_eq!(code, ErrorCode::InvalidRequest);
     let nothing = Heartbeat { topics: None, ..join_request("m1", &[]) };
     assert_eq!(rig.heartbeat(nothing).expect_err("no topics").code(), ErrorCode::InvalidRequest);
     assert_eq!(rig.rejection(join_request("m1", &[])), ErrorCode::InvalidRequest, "no topics");

@@ -9,9 +9,9 @@ use quire_engine::group::request::{
 use quire_engine::group::{Generation, GroupSettings, Heartbeat, Request, Response};
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, limits};
 
-use crate::groups::rig::{join_request, 
-    GROUP, Rig, commit_request, compact_log, error_code, heartbeat_request, offset, partition, replay_groups,
-    reset_request, topics,
+use crate::groups::rig::{
+    GROUP, Rig, commit_request, compact_log, error_code, heartbeat_request, join_request, offset, partition,
+    replay_groups, reset_request, topics,
 };
 
 fn non_member_commit(offsets: Vec<OffsetToCommit>) -> Request {
@@ -36,11 +36,8 @@ fn offsets_go_forwards_only() {
     assert_eq!(back, Ok(vec![behind(10), taken, taken, behind(5)]));
     assert_eq!(behind(5).code(), Some(ErrorCode::OffsetGoesBack));
     assert_eq!(rig.offsets(), [(zero, 10), (one, 5)].into());
-    assert_eq!(
-        error_code(rig.request(reset_offsets(vec![offset(zero, 3)]))),
-        ErrorCode::GroupNotEmpty,
-        "it has a member"
-    );
+    let code = error_code(rig.request(reset_offsets(vec![offset(zero, 3)])));
+    assert_eq!(code, ErrorCode::GroupNotEmpty, "it has a member");
     rig.leave_group("m1", Generation::LEAVE_EPOCH).expect("it leaves");
     assert_eq!(rig.request(reset_offsets(vec![offset(zero, 3)])), Ok(Response::Done));
     assert_eq!(rig.offsets(), [(zero, 3), (one, 5)].into());
@@ -119,10 +116,8 @@ fn conditional_rewind_applies_once() {
 fn commit_needs_current_epoch_or_empty_group() {
     let mut rig = Rig::with_topics(topics(&[("a", 2)]));
     let zero = partition("a", 0);
-    assert_eq!(
-        rig.request(non_member_commit(vec![offset(zero, 1)])),
-        Ok(Response::Commit(vec![(zero, CommitOutcome::Accepted)]))
-    );
+    let response = rig.request(non_member_commit(vec![offset(zero, 1)]));
+    assert_eq!(response, Ok(Response::Commit(vec![(zero, CommitOutcome::Accepted)])));
     assert_eq!(rig.offsets(), [(zero, 1)].into(), "the group was created");
     rig.join("m1", &["a"]);
     let refused = rig.request(non_member_commit(vec![offset(zero, 2)])).expect_err("it has a member");
@@ -142,10 +137,8 @@ fn offset_above_maximum_is_rejected() {
     let zero = partition("a", 0);
     for beyond in [Offset::MAX.0 + 1, u64::MAX] {
         let outcomes = vec![(zero, CommitOutcome::OffsetTooLarge)];
-        assert_eq!(
-            rig.request(non_member_commit(vec![offset(zero, beyond)])),
-            Ok(Response::Commit(outcomes))
-        );
+        let response = rig.request(non_member_commit(vec![offset(zero, beyond)]));
+        assert_eq!(response, Ok(Response::Commit(outcomes)));
         let refused = rig.request(reset_offsets(vec![offset(zero, beyond)])).expect_err("no record is there");
         assert_eq!(refused.code(), ErrorCode::InvalidRequest);
     }
@@ -335,11 +328,8 @@ fn partitions_that_are_added_are_read_from_their_beginning() {
     rig.handle(Input::Topics(topics(&[("a", 3)])));
     assert_eq!(rig.offsets(), [(a(2), 0)].into());
     rig.handle(Input::Topics(topics(&[("a", 3), ("late", 1), ("other", 1)])));
-    assert_eq!(
-        rig.offsets(),
-        [(a(2), 0), (late, 0)].into(),
-        "it had asked for the topic before there was one"
-    );
+    let offsets = rig.offsets();
+    assert_eq!(offsets, [(a(2), 0), (late, 0)].into(), "it had asked for the topic before there was one");
     let epoch = rig.expect_heartbeat(heartbeat_request("m1", 1)).epoch.0;
     rig.commit("m1", epoch, vec![offset(a(2), 8)]).expect("it owns the partition");
     rig.leave_group("m1", Generation::LEAVE_EPOCH).expect("it leaves");

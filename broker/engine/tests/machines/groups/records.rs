@@ -357,10 +357,8 @@ fn members_with_missed_tombstones_are_dropped() {
     let response = rig.heartbeat(heartbeat_request("m2", epoch)).expect("the member survives the repair");
     let all_of_it = [partition("a", 0), partition("a", 1)].into();
     assert_eq!(response.assignment, Some(all_of_it), "it has what it had, in a generation of its own");
-    assert_eq!(
-        rig.heartbeat(heartbeat_request("m1", 1)).expect_err("it was removed").code(),
-        ErrorCode::UnknownMember
-    );
+    let code = rig.heartbeat(heartbeat_request("m1", 1)).expect_err("it was removed").code();
+    assert_eq!(code, ErrorCode::UnknownMember);
     assert_eq!(rig.replay_log(all.clone()), *rig.coordinator().groups(), "its tombstones are in the log now");
     assert_eq!(replay_groups(&compact_log(&rig.log), all), *rig.coordinator().groups());
 }

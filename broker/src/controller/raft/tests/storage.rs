@@ -146,9 +146,8 @@ fn gap_between_snapshot_and_log_is_detected() {
     use crate::controller::raft::machine::has_gap_before_log;
     let id = |index| log_id(1, index);
     assert!(!has_gap_before_log(None, None) && !has_gap_before_log(Some(&id(4)), None));
-    assert!(
-        !has_gap_before_log(Some(&id(4)), Some(&id(4))) && !has_gap_before_log(Some(&id(5)), Some(&id(4)))
-    );
+    assert!(!has_gap_before_log(Some(&id(4)), Some(&id(4))));
+    assert!(!has_gap_before_log(Some(&id(5)), Some(&id(4))));
     assert!(has_gap_before_log(None, Some(&id(4))) && has_gap_before_log(Some(&id(3)), Some(&id(4))));
 }
 

@@ -49,11 +49,7 @@ pub(super) async fn heartbeat(
         member_epoch: reply.epoch.0,
         heartbeat_interval_ms: to_millis(reply.interval),
         has_assignment: reply.assignment.is_some(),
-        assignment: reply
-            .assignment
-            .iter()
-            .flat_map(|assigned| encode_partitions(&image, assigned))
-            .collect(),
+        assignment: reply.assignment.iter().flat_map(|it| encode_partitions(&image, it)).collect(),
         revision: reply.revision,
         revoke_within_ms: reply.revoke_within.map(to_millis),
         session_timeout_ms: to_millis(reply.session),

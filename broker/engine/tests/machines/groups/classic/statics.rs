@@ -37,11 +37,8 @@ fn static_member_returns_without_rebalance() {
     assert_eq!((back.generation.0, &back.leader, back.skip_assignment), (generation, &leader, false));
     assert_eq!(classic.sync_now(&back.member, generation, &[]), "a1", "it goes on with what it had");
     assert!(classic.heartbeat(&leader, generation).is_ok());
-    assert_eq!(
-        error_code(classic.heartbeat(&member, generation)),
-        ErrorCode::UnknownMember,
-        "it was replaced"
-    );
+    let code = error_code(classic.heartbeat(&member, generation));
+    assert_eq!(code, ErrorCode::UnknownMember, "it was replaced");
     let mut with_instance = member_ref(&member, generation);
     with_instance.instance = Some("i1".into());
     let fenced = classic.commit(Some(with_instance), vec![offset(partition("a", 0), 1)]);
@@ -76,10 +73,8 @@ fn a_static_member_that_comes_back_has_its_new_timeouts() {
     }
     let group = classic.rig.describe();
     let described = group.members.iter().find(|member| member.member == back).expect("the member exists");
-    assert_eq!(
-        (described.record.session, described.silent_for),
-        (3 * SESSION_TIMEOUT, Some(5 * (SESSION_TIMEOUT / 2)))
-    );
+    assert_eq!(described.record.session, 3 * SESSION_TIMEOUT);
+    assert_eq!(described.silent_for, Some(5 * (SESSION_TIMEOUT / 2)));
     classic.wait(SESSION_TIMEOUT / 2);
     assert_eq!(classic.rig.removed, [format!("{back} Silent")]);
 }
@@ -136,11 +131,8 @@ fn a_static_member_is_removed_by_its_instance_id() {
     let codes: Vec<_> =
         outcomes.iter().map(|outcome| outcome.as_ref().err().map(CoordinatorError::code)).collect();
     assert_eq!(codes, [Some(ErrorCode::UnknownMember), Some(ErrorCode::InstanceInUse), None]);
-    assert_eq!(
-        error_code(classic.heartbeat(&member, generation)),
-        ErrorCode::UnknownMember,
-        "it was removed"
-    );
+    let code = error_code(classic.heartbeat(&member, generation));
+    assert_eq!(code, ErrorCode::UnknownMember, "it was removed");
     assert_eq!(classic.heartbeat(&leader, generation), rebalancing_error());
 }
 
@@ -201,10 +193,8 @@ fn heartbeats_of_an_old_generation_do_not_extend_a_session() {
     let (mut classic, [absent, leader]) = with_absent_member();
     for _ in 0..4 {
         classic.heartbeat(&leader, 2).expect("no member is removed");
-        assert_eq!(
-            classic.heartbeat(&absent, 1).expect_err("it is over").code(),
-            ErrorCode::StaleMemberEpoch
-        );
+        let code = classic.heartbeat(&absent, 1).expect_err("it is over").code();
+        assert_eq!(code, ErrorCode::StaleMemberEpoch);
         classic.wait(REBALANCE_TIMEOUT);
     }
     assert_eq!(classic.rig.removed, [format!("{absent} Silent")]);

@@ -69,11 +69,8 @@ fn members_join_a_generation_together_and_get_the_leaders_assignment() {
     let leader = &members[0];
     let joins = classic.join(consumer_join("c1"));
     assert!(classic.take_response(joins).is_none(), "it waits for the other member");
-    assert_eq!(
-        classic.heartbeat(leader, generation),
-        rebalancing_error(),
-        "which learns of it by its heartbeat"
-    );
+    let response = classic.heartbeat(leader, generation);
+    assert_eq!(response, rebalancing_error(), "which learns of it by its heartbeat");
     let rejoins = classic.join(rejoin(leader));
     let (first, second) = (classic.take_join_response(rejoins), classic.take_join_response(joins));
     assert_eq!((first.generation.0, &first.leader), (generation + 1, leader), "the leader stays the same");
@@ -130,11 +127,8 @@ fn a_member_that_does_not_rejoin_in_time_is_removed() {
     let joins = classic.join(rejoin(&members[0]));
     for _ in 0..REBALANCE_TIMEOUT.as_secs() / 5 - 1 {
         classic.wait(Duration::from_secs(5));
-        assert_eq!(
-            classic.heartbeat(&members[1], generation),
-            rebalancing_error(),
-            "it is alive, and does not rejoin"
-        );
+        let response = classic.heartbeat(&members[1], generation);
+        assert_eq!(response, rebalancing_error(), "it is alive, and does not rejoin");
     }
     classic.wait(Duration::from_secs(5) - A_MOMENT);
     assert!(classic.take_response(joins).is_none());
@@ -180,18 +174,12 @@ fn repeated_join_while_syncing_gets_same_generation() {
     assert_eq!(classic.join_now(same).members.len(), 2, "the leader's response was lost");
     assert!(classic.take_response(waits).is_none(), "no rebalance starts");
     let third = classic.join(consumer_join("c2"));
-    assert_eq!(
-        classic.take_response(waits),
-        Some(rebalancing_error()),
-        "but a new member starts a rebalance"
-    );
+    let response = classic.take_response(waits);
+    assert_eq!(response, Some(rebalancing_error()), "but a new member starts a rebalance");
     assert!(classic.take_response(third).is_none());
     let late = classic.sync(&members[0], generation + 1, &[(&members[0], "all")]);
-    assert_eq!(
-        classic.take_response(late),
-        Some(rebalancing_error()),
-        "an assignment without the new member is not taken"
-    );
+    let response = classic.take_response(late);
+    assert_eq!(response, Some(rebalancing_error()), "an assignment without the new member is not taken");
 }
 
 #[test]
@@ -295,11 +283,8 @@ fn members_that_wait_for_others_do_not_time_out() {
     }
     assert_eq!(classic.rig.removed.len(), 0);
     let waiting = classic.rig.describe().members.into_iter().find(|member| member.member == members[0]);
-    assert_eq!(
-        waiting.and_then(|member| member.silent_for),
-        Some(Duration::ZERO),
-        "nor is it shown as silent"
-    );
+    let silent_for = waiting.and_then(|member| member.silent_for);
+    assert_eq!(silent_for, Some(Duration::ZERO), "nor is it shown as silent");
     let rejoins = classic.join(rejoin(&members[1]));
     classic.take_join_response(joins);
     classic.take_join_response(rejoins);

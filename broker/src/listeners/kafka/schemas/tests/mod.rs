@@ -331,10 +331,8 @@ fn many_small_elements_are_rejected() {
     let mut bytes = names.to_be_bytes().to_vec();
     bytes.resize(4 + 2 * names as usize, 0);
     let rejected = check_body(api, 1, &bytes).expect_err("it would take too much memory");
-    assert_eq!(
-        rejected.to_string(),
-        "topics: decoding would take far more memory than the request has bytes"
-    );
+    let message = rejected.to_string();
+    assert_eq!(message, "topics: decoding would take far more memory than the request has bytes");
     let names = 70_000_u32;
     let mut bytes = names.to_be_bytes().to_vec();
     (0..names).for_each(|_| bytes.extend_from_slice(b"\0\x1da name of thirty characters.."));
