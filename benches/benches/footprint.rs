@@ -26,7 +26,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 const STARTUP_RUNS: usize = 5;
 /// How long a process idles before its memory and CPU are measured.
 const SETTLE_TIME: Duration = Duration::from_secs(12);
-/// How long its CPU usage is measured.
+/// How long the broker's CPU usage is measured.
 const CPU_SAMPLE_TIME: Duration = Duration::from_secs(10);
 
 const PARTITIONS: u32 = 10_000;
@@ -197,7 +197,7 @@ impl Process {
         Ok((self.cpu_time()? - before).as_secs_f64() / started.elapsed().as_secs_f64() * 100.0)
     }
 
-    /// Returns the CPU time of its threads so far.
+    /// Returns the CPU time of the broker's threads so far.
     fn cpu_time(&self) -> Result<Duration> {
         let mut used = Duration::ZERO;
         for thread in fs::read_dir(format!("/proc/{}/task", self.child.id()))? {

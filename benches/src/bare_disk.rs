@@ -14,7 +14,7 @@ use bytes::Bytes;
 /// When written data is synced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SyncPolicy {
-    /// Never; the kernel writes it back.
+    /// Data is never synced; the kernel writes it back on its own.
     No,
     /// With `fdatasync` after each write.
     Each,
@@ -101,7 +101,7 @@ fn sync_periodically(ended: &AtomicBool, files: &[File]) -> io::Result<()> {
     }
 }
 
-/// Writes with one vectored write, and then any remainder.
+/// Writes all of `payload`, starting with one vectored write, and returns once every byte is written.
 fn append(file: &mut impl Write, payload: &[u8]) -> io::Result<()> {
     let written = file.write_vectored(&[IoSlice::new(payload)])?;
     file.write_all(&payload[written..])

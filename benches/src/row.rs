@@ -16,7 +16,7 @@ pub enum Goal {
     AtMostAboveBare(f64),
     /// The median is at least this, regardless of the baseline.
     AtLeast(f64),
-    /// The median is below this, regardless of the baseline.
+    /// Quire's median result must be below this value, regardless of the baseline.
     Below(f64),
 }
 
@@ -54,9 +54,9 @@ pub struct ResultRow {
     pub bare: String,
     /// The unit of every figure.
     pub unit: Unit,
-    /// The measurements.
+    /// The paired measurements of Quire and of the baseline.
     pub pairs: Pairs,
-    /// The goal.
+    /// The performance goal that the benchmark must reach.
     pub bar: Goal,
     /// Further observations, one line each.
     pub notes: Vec<String>,

@@ -66,7 +66,7 @@ impl Settings {
 
 /// A benchmark that yields one or more result rows.
 pub struct Measurement {
-    /// The names of its rows.
+    /// The names of the benchmark's rows.
     pub names: Vec<String>,
     run: Box<Measure>,
 }

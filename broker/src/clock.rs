@@ -106,7 +106,7 @@ impl SystemClock {
         self.publish_trust(&wall, shown.time);
     }
 
-    /// Waits until this clock may timestamp records: see [`Now::awaits_verdict`].
+    /// Waits until the wall clock has been compared with other brokers' and may timestamp records.
     pub(crate) async fn wait_for_skew_check(&self) {
         while self.now().awaits_verdict {
             tokio::time::sleep(limits::CLOCK_VERDICT_POLL_INTERVAL).await;

@@ -20,7 +20,7 @@ pub(crate) struct Finding {
     pub(crate) needs_action: bool,
 }
 
-/// The check that reported a finding.
+/// The health check that reported a condition to operators.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum HealthCheck {
     Links,

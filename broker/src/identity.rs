@@ -24,7 +24,7 @@ const FORMAT_1: Format = Format { version: 1, body_len_max: 4 + CLUSTER_ID_LEN, 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct BrokerIdentity {
     pub(crate) broker: BrokerId,
-    /// 32 hexadecimal digits.
+    /// The cluster id, as 32 hexadecimal digits.
     pub(crate) cluster_id: String,
     /// Generated with the directory. A broker that returns with another directory id has lost its data.
     pub(crate) directory: DirectoryId,
@@ -51,18 +51,18 @@ const LOCK_TRY_INTERVAL: Duration = Duration::from_millis(20);
 /// The data directory cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum DataDirectoryError {
-    /// Another broker holds its lock.
+    /// Another broker holds the data directory's lock.
     #[error("the data directory {} is in use by another broker; stop it, or choose another directory", path.display())]
     InUse {
         /// The directory.
         path: PathBuf,
     },
-    /// It could not be created or locked.
+    /// The data directory could not be created or locked.
     #[error("cannot use the data directory {}: {source}", path.display())]
     Io {
         /// The directory.
         path: PathBuf,
-        /// The cause.
+        /// The I/O error that caused the failure.
         source: io::Error,
     },
     /// The broker's identity file cannot be used.
@@ -70,7 +70,7 @@ pub enum DataDirectoryError {
     Identity {
         /// The file.
         path: PathBuf,
-        /// The defect.
+        /// What is wrong with the identity file.
         what: String,
     },
 }
@@ -83,7 +83,7 @@ pub(crate) struct DataDirectory {
 
 /// A locked data directory that may have no identity yet.
 pub(crate) struct LockedDirectory {
-    /// `None` at the first start.
+    /// The identity stored in the data directory; `None` at the first start.
     pub(crate) identity: Option<BrokerIdentity>,
     lock: Box<dyn Send + Sync>,
 }

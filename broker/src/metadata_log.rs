@@ -92,7 +92,7 @@ impl Quorum {
 /// Why a proposal failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// The controller rejected it.
+    /// The controller rejected the proposal.
     #[error(transparent)]
     Refused(#[from] Refusal),
     /// The metadata log's disk is full. Retriable.
@@ -101,13 +101,13 @@ pub enum ProposeError {
     /// Another resource, or the controller, is unavailable. Retriable.
     #[error("the cluster's metadata cannot change for now: {what}")]
     Unavailable {
-        /// The reason.
+        /// Which resource is unavailable, and why.
         what: String,
     },
     /// The metadata log failed. Only a restart shows whether the change was stored.
     #[error("the metadata log failed: {what}")]
     Failed {
-        /// The reason.
+        /// Why the proposal failed.
         what: String,
     },
     /// The change may have been committed, or may still be. Check the image before retrying.

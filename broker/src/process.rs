@@ -16,13 +16,13 @@ pub(crate) fn cpu_seconds() -> f64 {
 /// The resident memory of the process (bytes).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Memory {
-    /// Including mapped files.
+    /// Resident memory, including mapped files.
     pub(crate) resident: u64,
-    /// Excluding mapped files.
+    /// Resident memory, excluding mapped files.
     pub(crate) anonymous: u64,
 }
 
-/// Returns `None` on systems without `/proc`.
+/// Returns this process's resident memory; `None` on systems without `/proc`.
 pub(crate) fn memory() -> Option<Memory> {
     parse_memory(&std::fs::read_to_string("/proc/self/status").ok()?)
 }

@@ -18,9 +18,9 @@ pub enum StartPhase {
     OpeningMetadata,
     /// It opens the logs of its partitions, and recovers those that were not closed cleanly.
     OpeningLogs,
-    /// It waits for a controller to register it.
+    /// The broker waits to be registered by a controller.
     Registering,
-    /// It serves clients.
+    /// The broker serves clients.
     Serving,
 }
 

@@ -29,15 +29,15 @@ pub enum RecoveryError {
     /// The directory is in use.
     #[error(transparent)]
     DataDirectory(#[from] DataDirectoryError),
-    /// Its metadata cannot be read.
+    /// The broker's metadata cannot be read.
     #[error("the metadata in {} cannot be read: {what}", path.display())]
     Metadata {
         /// The metadata directory.
         path: PathBuf,
-        /// The cause.
+        /// The underlying error that caused the failure.
         what: String,
     },
-    /// It is the only broker of its cluster.
+    /// The broker is already the only broker of its cluster.
     #[error("broker {0} is the only broker of its cluster: there is nothing to recover")]
     Complete(BrokerId),
     /// The new metadata cannot be written.
@@ -45,7 +45,7 @@ pub enum RecoveryError {
     Write {
         /// The metadata directory.
         path: PathBuf,
-        /// The cause.
+        /// The underlying error that caused the failure.
         what: String,
     },
 }
@@ -54,11 +54,11 @@ pub enum RecoveryError {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LostBroker {
-    /// Its id.
+    /// The broker's id.
     pub id: BrokerId,
-    /// Its advertised host.
+    /// The broker's advertised host.
     pub host: String,
-    /// Its advertised port.
+    /// The broker's advertised port.
     pub port: u16,
 }
 

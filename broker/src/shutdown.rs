@@ -9,13 +9,13 @@ use tokio::time::Instant;
 /// The outcome of a shutdown.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ShutdownReport {
-    /// Connections that were open when it started.
+    /// Connections that were open when the shutdown started.
     pub connections: usize,
     /// Partitions that were closed.
     pub partitions: usize,
     /// Whether every log was closed with everything on disk, so that the next start has nothing to recover.
     pub clean: bool,
-    /// How long it took.
+    /// How long the shutdown took.
     pub took: Duration,
 }
 
@@ -80,7 +80,7 @@ impl Stopping {
         *self.0.borrow() || self.0.has_changed().is_err()
     }
 
-    /// Returns once the stop is requested. Cancel-safe.
+    /// Waits until the broker's shutdown is requested. Cancel-safe.
     pub(crate) async fn wait_for_stop(&mut self) {
         let _ = self.0.wait_for(|stop| *stop).await;
     }

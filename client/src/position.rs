@@ -12,7 +12,7 @@ pub enum Position {
     Beginning,
     /// The high watermark: after the newest committed record.
     End,
-    /// This offset.
+    /// The record at this offset.
     Offset(Offset),
     /// This many records before the end, but not before the beginning.
     BeforeEnd(u64),

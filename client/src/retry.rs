@@ -15,7 +15,7 @@ pub struct Backoff {
 }
 
 impl Default for Backoff {
-    /// 50 ms, doubling up to 2 s.
+    /// Returns a backoff that starts at 50 ms and doubles up to 2 s.
     fn default() -> Backoff {
         Backoff { first: Duration::from_millis(50), longest: Duration::from_secs(2) }
     }

@@ -27,7 +27,7 @@ impl Sockets {
         self.0.is_some()
     }
 
-    /// Returns `None` if the operating system's sockets are used.
+    /// Binds a socket with the custom binder; `None` if the operating system's sockets are used.
     pub(crate) fn bind(&self, address: SocketAddr) -> Option<io::Result<Arc<dyn AsyncUdpSocket>>> {
         self.0.as_ref().map(|bind| bind(address))
     }

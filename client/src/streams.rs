@@ -27,7 +27,7 @@ pub(crate) struct StreamPool {
     consume_max: usize,
     /// Callers that wait for a stream.
     waiting: AtomicUsize,
-    /// Streams that are being released for them.
+    /// How many streams are being released for callers that wait for one.
     promised: AtomicUsize,
     /// Notified when a caller starts to wait; wakes the longest-idle stream first.
     wanted: Notify,
@@ -72,7 +72,7 @@ impl StreamPool {
         Ok(StreamPermit { _all: self.acquire().await, _consume: Some(consume) })
     }
 
-    /// Resolves when the caller should release its stream. Cancel-safe.
+    /// Waits until the caller should release its stream for another partition. Cancel-safe.
     pub(crate) async fn release_requested(self: &Arc<Self>) -> PendingRelease {
         loop {
             let wanted = self.wanted.notified();
@@ -93,7 +93,7 @@ impl StreamPool {
         Arc::clone(&self.all).acquire_owned().await.expect("the semaphore is never closed")
     }
 
-    /// Commits at most one stream per waiting caller.
+    /// Promises to release a stream, unless every waiting caller has been promised one already.
     fn promise_release(self: &Arc<Self>) -> Option<PendingRelease> {
         let waiting = self.waiting.load(Ordering::Acquire);
         let one_more = |promised| (promised < waiting).then_some(promised + 1);

@@ -23,7 +23,7 @@ use crate::sockets::Sockets;
 /// One UDP socket for each family, made when it is first needed, and the settings for every connection.
 #[derive(Debug)]
 pub(crate) struct Transport {
-    /// Both are replaced when the certificate is renewed.
+    /// The profile and the QUIC configuration, both replaced when the certificate is renewed.
     settings: ArcSwap<(Profile, quinn::ClientConfig)>,
     idle_timeout: Duration,
     server_name: Option<String>,
@@ -216,7 +216,7 @@ fn tls_config(profile: &Profile, cipher: Option<Cipher>) -> Result<rustls::Clien
         .map_err(|e| Error::System { what: "setting up TLS", why: e.to_string() })?
         .with_root_certificates(roots);
     let mut config = match profile.identity()? {
-        // A broker that allows anonymous clients accepts this.
+        // A broker that allows anonymous clients accepts a connection without a certificate.
         None => builder.with_no_client_auth(),
         Some(identity) => builder
             .with_client_auth_cert(identity.chain, identity.key)

@@ -12,7 +12,7 @@ pub struct LogContents {
     pub start: Offset,
     /// The replica's high watermark: records before it were committed.
     pub high_watermark: Offset,
-    /// In offset order; at most the latest [`limits::LOG_RUNS_MAX`].
+    /// The runs of intact records in offset order; at most the latest [`limits::LOG_RUNS_MAX`].
     pub runs: Vec<Run>,
     /// Whether the log is damaged or cannot be opened.
     pub is_damaged: bool,
@@ -21,9 +21,9 @@ pub struct LogContents {
 /// Consecutive intact offsets of one leader epoch. Offsets that compaction removed count as intact.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Run {
-    /// The leader epoch in which they were appended.
+    /// The leader epoch in which the run's records were appended.
     pub leader_epoch: LeaderEpoch,
-    /// Never empty.
+    /// The offsets of the run's records; never empty.
     pub offsets: Range<Offset>,
 }
 

@@ -37,7 +37,7 @@ const CRC_AT: usize = 84;
 pub struct Chain(pub [u8; 32]);
 
 impl Chain {
-    /// The chain before the first frame.
+    /// The hash of an empty history: the value before a partition's first frame.
     pub const START: Chain = Chain([0; 32]);
 }
 
@@ -56,10 +56,10 @@ impl std::fmt::Debug for Chain {
 /// The digest of a batch that goes into the chain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Digest {
-    /// Its CRC-32C: detects divergence.
+    /// The batch's CRC-32C, which detects diverging replicas.
     #[default]
     Crc32c,
-    /// BLAKE3 of its bytes as stored: also detects tampering.
+    /// BLAKE3 of the batch's bytes as stored, which also detects tampering.
     Blake3,
 }
 
@@ -80,7 +80,7 @@ impl FrameSeed {
 /// A frame's header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FrameHeader {
-    /// The kind of batch digest in the chain.
+    /// The kind of batch digest that goes into the hash of the partition's history.
     pub digest: Digest,
     /// Whether compaction removed records from the batch, or frames before it. Its chain value still covers
     /// the original history and cannot be recomputed, and a gap in offsets may precede it.
@@ -91,7 +91,7 @@ pub struct FrameHeader {
     pub base_offset: Offset,
     /// Offset of the last record, less the base offset.
     pub last_offset_delta: u32,
-    /// The leader epoch in which it was appended.
+    /// The leader epoch in which the batch was appended.
     pub leader_epoch: LeaderEpoch,
     /// The leader's clock at append; never decreasing along a log.
     pub append_time: Timestamp,
@@ -99,7 +99,7 @@ pub struct FrameHeader {
     pub max_timestamp: Timestamp,
     /// The high watermark when the frame was appended. All records below it were on disk then.
     pub durable_floor: Offset,
-    /// The chain up to and including this frame.
+    /// The hash of the partition's whole history up to and including this frame.
     pub chain: Chain,
     /// The CRC over the header and the batch's prefix.
     pub crc: u32,
@@ -116,7 +116,7 @@ pub struct Placement {
     pub append_time: Timestamp,
     /// The high watermark.
     pub durable_floor: Offset,
-    /// The kind of batch digest for the chain.
+    /// The kind of batch digest that goes into the hash of the partition's history.
     pub digest: Digest,
 }
 
@@ -151,9 +151,9 @@ pub enum FrameError {
     /// The header, or the batch's prefix, is damaged or belongs to another partition.
     #[error("frame header is damaged or misplaced: CRC is {found:#010x}, expected {expected:#010x}")]
     Crc {
-        /// Computed over the bytes.
+        /// The CRC computed over the bytes.
         found: u32,
-        /// Stored in the header.
+        /// The CRC stored in the header.
         expected: u32,
     },
     /// The batch is damaged.

@@ -5,13 +5,13 @@ use crate::limits;
 /// Why a group name is invalid. The messages are for users.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum GroupNameError {
-    /// It is empty.
+    /// The group id is empty.
     #[error("a group's name is empty; it has 1 to {max} bytes", max = limits::GROUP_ID_BYTES_MAX)]
     Empty,
-    /// It is too long; holds its length in bytes.
+    /// The group id is too long; holds its length in bytes.
     #[error("a group's name of {0} bytes; at most {max} are allowed", max = limits::GROUP_ID_BYTES_MAX)]
     TooLong(usize),
-    /// It contains this control character.
+    /// The group id contains this control character.
     #[error("a group's name has {0:?}; all characters are allowed but control characters")]
     ControlCharacter(char),
 }

@@ -105,7 +105,7 @@ pub const STALL_TIME_MAX: Duration = Duration::from_secs(2);
 pub const STALL_STEPS: usize = 16;
 /// How often the broker checks whether a slow client keeps others waiting.
 pub const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// Largest credit one consume stream may hold (bytes).
+/// The most bytes that a consumer may allow the broker to send ahead on one stream.
 pub const CONSUME_CREDIT_BYTES_MAX: u64 = 64 * 1024 * 1024;
 /// Most bytes read from a log at once for one consumer (one frame may exceed it).
 pub const READ_BYTES_MAX: usize = 1024 * 1024;
@@ -324,7 +324,7 @@ pub const CLOCK_JUMP_SETTLE_TIME: Duration = Duration::from_secs(3600);
 pub const LEADER_RETURN_DEFAULT: Duration = Duration::from_secs(60);
 /// Partitions that move back to their preferred leaders at once.
 pub const LEADER_RETURN_PARTITIONS: usize = 32;
-/// The pause between two such rounds of leader moves.
+/// The pause between two rounds of moving partitions back to their preferred leaders.
 pub const LEADER_RETURN_INTERVAL: Duration = Duration::from_secs(1);
 /// A partition of an internal topic gets more replicas at most this often.
 pub const INTERNAL_TOPICS_INTERVAL: Duration = Duration::from_millis(200);
@@ -510,7 +510,7 @@ pub const INPUT_RECORDS_AHEAD: usize = 1024;
 pub const INPUT_BYTES_AHEAD: usize = INPUT_LINE_BYTES_MAX;
 /// Most unacknowledged records of `quire produce`.
 pub const PRODUCE_OUTSTANDING_RECORDS: usize = 65_536;
-/// Smallest credit a consumer grants one partition (bytes).
+/// The fewest bytes that a consumer allows the broker to send ahead for one partition.
 pub const CONSUMER_CREDIT_BYTES_MIN: u64 = 4 * 1024;
 
 /// Most requests queued for one group coordinator, and most that wait for its log. It accepts no more

@@ -18,11 +18,11 @@ use crate::stream::{FieldReader, Frames, StreamError, encode_optional_epoch, enc
 /// A follower's message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum FollowerMessage {
-    /// Tag 1.
+    /// Tag 1: asks the leader to start sending a partition.
     Follow(Follow),
-    /// Tag 2: stops replicating this slot.
+    /// Tag 2: asks the leader to stop sending a partition.
     Unfollow {
-        /// The slot.
+        /// The number that identifies the partition on this stream.
         slot: u32,
     },
     /// Tag 3: the progress of some slots; one vector per flush round.
@@ -42,18 +42,18 @@ pub struct Follow {
     pub broker_epoch: u64,
     /// The last leader epoch in its log; `None` if the log is empty or must be reset.
     pub last_epoch: Option<LeaderEpoch>,
-    /// Its log end offset.
+    /// The follower's log end offset.
     pub end: Offset,
-    /// The initial flow-control credit (bytes of frames).
+    /// How many bytes of frames the leader may send before the follower allows more.
     pub credit: u32,
 }
 
 /// A follower's position in one slot, and more credit for it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Progress {
-    /// The slot.
+    /// The number that identifies the partition on this stream.
     pub slot: u32,
-    /// Additional flow-control credit (bytes of frames).
+    /// How many more bytes of frames the leader may send for this partition.
     pub credit: u32,
     /// The follower's log end offset.
     pub log_end: Offset,
@@ -71,7 +71,7 @@ impl Progress {
 pub enum LeaderMessage {
     /// Tag 1: the request is accepted, and frames start at `from`.
     Accepted {
-        /// The slot.
+        /// The number that identifies the partition on this stream.
         slot: u32,
         /// The follower's log end offset, or the leader's log start offset if the follower must reset its
         /// log.
@@ -83,7 +83,7 @@ pub enum LeaderMessage {
     },
     /// Tag 2: the logs diverge. The follower truncates and sends a new request.
     Diverging {
-        /// The slot.
+        /// The number that identifies the partition on this stream.
         slot: u32,
         /// The leader's latest epoch that is not after the follower's last.
         epoch: LeaderEpoch,
@@ -92,7 +92,7 @@ pub enum LeaderMessage {
     },
     /// Tag 3: announces whole frames, which follow immediately.
     Frames {
-        /// The slot.
+        /// The number that identifies the partition on this stream.
         slot: u32,
         /// How many bytes follow: 1 to [`Frames::LENGTH_MAX`].
         length: u32,
@@ -103,7 +103,7 @@ pub enum LeaderMessage {
     },
     /// Tag 4: the high watermark or the log start moved.
     Watermarks {
-        /// The slot.
+        /// The number that identifies the partition on this stream.
         slot: u32,
         /// The high watermark.
         high_watermark: Offset,
@@ -112,24 +112,24 @@ pub enum LeaderMessage {
     },
     /// Tag 5: the request is rejected, or the leader has stopped sending the partition.
     Refused {
-        /// The slot.
+        /// The number that identifies the partition on this stream.
         slot: u32,
-        /// The reason.
+        /// Why the leader rejected the request or stopped sending.
         code: ErrorCode,
     },
     /// Tag 6: the leader's hash chain at a committed offset that was already sent. Sent periodically, so that
     /// a follower detects a different history.
     Chain {
-        /// The slot.
+        /// The number that identifies the partition on this stream.
         slot: u32,
         /// The offset after a frame.
         end: Offset,
-        /// The chain value at `end`.
+        /// The hash of the leader's log from its beginning up to `end`.
         chain: Chain,
     },
     /// Tag 7: how far the follower may drop tombstones. Only on streams with [`FollowerMessage::READS_TOMBSTONES`].
     Tombstones {
-        /// The slot.
+        /// The number that identifies the partition on this stream.
         slot: u32,
         /// The leader has dropped tombstones up to this offset, and every replica has all earlier records on
         /// disk.
@@ -382,7 +382,7 @@ impl LeaderMessage {
         }
     }
 
-    /// Returns the slot that the message refers to.
+    /// Returns the number that identifies the message's partition on this stream.
     pub fn slot(&self) -> u32 {
         match self {
             LeaderMessage::Accepted { slot, .. }

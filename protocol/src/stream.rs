@@ -19,7 +19,7 @@ pub const ALPN_PEER: &[u8] = b"quire-peer/1";
 /// ALPN of a joining broker's connection to the client port.
 pub const ALPN_JOIN: &[u8] = b"quire-join/1";
 
-/// The version of all streams except the two below.
+/// The version of all streams, except the produce and consume variants with their own constants.
 pub const VERSION: u8 = 1;
 /// Version of a produce stream whose header names an idempotent producer. Version 1, without one, is
 /// supported too.
@@ -39,7 +39,7 @@ pub enum StreamKind {
     Rpc = 1,
     /// Batches one way, acknowledgements the other.
     Produce = 2,
-    /// Credits one way, frames the other.
+    /// The client grants bytes to send (flow control), and the broker sends frames of records.
     Consume = 3,
     /// Between brokers: [`crate::replicate`].
     Replicate = 4,
@@ -114,11 +114,11 @@ impl StreamKind {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[repr(u8)]
 pub enum Acks {
-    /// Never.
+    /// The broker never acknowledges the batch.
     None = 0,
-    /// Once the leader has stored it.
+    /// Once the leader has stored the batch.
     Leader = 1,
-    /// Once the high watermark has passed it.
+    /// Once the high watermark has passed the batch.
     #[default]
     All = 2,
 }
@@ -140,7 +140,7 @@ pub struct ProduceHeader {
 impl ProduceHeader {
     /// Encoded length without a producer: version 1 (bytes).
     pub const LEN: usize = 25;
-    /// Encoded length with one: version 2 (bytes).
+    /// Encoded length with an idempotent producer: version 2 (bytes).
     pub const NUMBERED_LEN: usize = 35;
 
     /// The first bytes of a stream with this header.
@@ -224,7 +224,7 @@ pub enum Start {
 pub struct ConsumeHeader {
     /// The partition to read.
     pub partition: TopicPartition,
-    /// Where it starts.
+    /// Where in the partition the stream starts.
     pub start: Start,
     /// The initial flow-control credit (bytes of frames). The broker exceeds it by at most one frame.
     pub credit: u64,
@@ -315,15 +315,15 @@ pub struct Opened {
 pub struct Ack {
     /// Offset of the batch's first record.
     pub base_offset: Offset,
-    /// When it was appended, by the leader's clock.
+    /// When the batch was appended, by the leader's clock.
     pub append_time: Timestamp,
-    /// The leader epoch in which it was appended.
+    /// The leader epoch in which the batch was appended.
     pub leader_epoch: LeaderEpoch,
-    /// The log start offset at that time.
+    /// The log start offset when the batch was appended.
     pub log_start: Offset,
     /// Replicas that have it on disk; 0 under `sync = interval`.
     pub replicas_on_disk: u32,
-    /// The chain up to and including the batch.
+    /// The hash of the partition's whole history up to and including the batch.
     pub chain: Chain,
 }
 
@@ -382,15 +382,15 @@ impl Frames {
 /// tag.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Answer {
-    /// Tag 1.
+    /// Tag 1: the broker accepted the stream.
     Opened(Opened),
-    /// Tag 2; produce only.
+    /// Tag 2: acknowledges a batch, on produce streams only.
     Ack(Ack),
-    /// Tag 3; consume only.
+    /// Tag 3: announces frames of records, on consume streams only.
     Frames(Frames),
-    /// Tag 4; the last one.
+    /// Tag 4: an error, which is the last message of the stream.
     Failure(Failure),
-    /// Tag 5; consume only, and the stream's only message.
+    /// Tag 5: the consumer's position diverges from the log; the consume stream's only message.
     Diverging(Diverging),
 }
 

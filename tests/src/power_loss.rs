@@ -28,7 +28,7 @@ const NO_LOG_FLUSH: u32 = 2;
 /// An ext4 file system whose power can be cut.
 #[derive(Debug)]
 pub struct LossyDisk {
-    /// Where it is mounted; dropped first.
+    /// Where the file system is mounted; dropped first.
     mount: Option<Mount>,
     point: PathBuf,
     image: PathBuf,

@@ -91,7 +91,7 @@ impl Drop for FailingSyncs {
 #[derive(Debug)]
 pub struct FakeClock {
     library: PathBuf,
-    /// The file that holds the offset.
+    /// The file that holds the offset of the faked clock.
     file: PathBuf,
 }
 
@@ -114,7 +114,7 @@ impl FakeClock {
         let settings = [
             format!("LD_PRELOAD={}", self.library.display()),
             format!("FAKETIME_TIMESTAMP_FILE={}", self.file.display()),
-            // Read again each second.
+            // Make libfaketime read the clock offset again each second.
             "FAKETIME_CACHE_DURATION=1".to_owned(),
             "FAKETIME_DONT_FAKE_MONOTONIC=1".to_owned(),
             "NO_FAKE_STAT=1".to_owned(),

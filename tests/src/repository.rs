@@ -9,7 +9,7 @@ use std::process::Command;
 pub struct SourceFile {
     /// Its path from the repository's root, with `/` between folders.
     pub path: String,
-    /// Its contents.
+    /// The file's contents.
     pub text: String,
 }
 
@@ -24,7 +24,7 @@ impl SourceFile {
         lines.into_iter().take(end).enumerate().map(|(index, line)| (index + 1, line))
     }
 
-    /// Its lines of code: neither comments nor unit tests.
+    /// The file's lines of code: neither comments nor unit tests.
     pub fn code_lines(&self) -> impl Iterator<Item = (usize, &str)> {
         self.lines_outside_tests().filter(|(_, line)| !line.trim_start().starts_with("//"))
     }

@@ -105,7 +105,7 @@ pub struct ExpectedTotals {
     pub delay_min: i64,
 }
 
-/// `config/samples/flights.ndjson.gz`
+/// The expected totals of the sample `config/samples/flights.ndjson.gz`.
 pub const SAMPLE: ExpectedTotals = ExpectedTotals { departures: 11_045, delay_min: 72_532 };
 /// Departures of the sample on [`ONE_DAY`].
 pub const ONE_DAY_DEPARTURES: u64 = 908;

@@ -150,7 +150,7 @@ fn paragraphs(text: &str) -> Vec<String> {
 
 /// One line of text for roff. Hyphens and quotes stay ASCII, so that a shell accepts a copied example.
 fn escaped(line: &str) -> String {
-    // A leading dot would start a request.
+    // In roff, a line that starts with a dot would be read as a command.
     let mut roff = String::from(if line.starts_with('.') { "\\&" } else { "" });
     for character in line.chars() {
         match character {

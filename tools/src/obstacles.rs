@@ -20,7 +20,7 @@ pub async fn watch(producer: &Producer, report: impl Fn(&str)) -> Infallible {
     }
 }
 
-/// The key by which obstacles are grouped.
+/// The key by which errors that delay records are grouped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Cause {
     Rejected(ErrorCode),

@@ -170,7 +170,7 @@ impl Template {
     }
 }
 
-/// `name=value,name=value`
+/// Writes a record's headers as `name=value,name=value`.
 fn write_headers<W: Write>(
     headers: &[Header],
     out: &mut W,

@@ -83,7 +83,7 @@ impl Write for StdoutBuffer {
         Ok(bytes.len())
     }
 
-    /// Does nothing; use [`StdoutBuffer::drain`].
+    /// Does nothing; [`StdoutBuffer::drain`] writes the buffered records to standard output.
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }

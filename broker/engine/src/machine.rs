@@ -6,9 +6,9 @@ use crate::{Random, Time};
 
 /// A state machine that turns each input into actions, which its owner executes in order.
 pub trait EventMachine {
-    /// The events that it handles.
+    /// The events that the state machine handles.
     type Input;
-    /// The effects that it requests.
+    /// The effects that the state machine requests.
     type Action;
 
     /// Handles one input, and appends the resulting actions.
@@ -33,13 +33,13 @@ pub struct Decision<Record, Response> {
 /// two requests in flight cannot contradict each other. A replica that loses leadership calls
 /// [`ReplicatedMachine::discard_pending`] before it applies another leader's records.
 pub trait ReplicatedMachine {
-    /// Its requests.
+    /// The state machine's requests.
     type Request;
-    /// Its responses.
+    /// The state machine's responses.
     type Response;
-    /// The entries of its log.
+    /// The entries of the state machine's log.
     type Record;
-    /// Why it rejects a request.
+    /// Why the state machine rejects a request.
     type Refusal;
     /// Why a committed record contradicts its state: a bug, or another version's log.
     type Conflict;

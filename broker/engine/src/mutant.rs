@@ -42,7 +42,7 @@ pub enum Mutant {
     RememberedEpoch,
     /// A second process of a broker is rejected while the first is alive.
     OneProcess,
-    /// A registration replaces only the one that it names.
+    /// A broker registration replaces only the earlier registration that the request names.
     RegistrationCompared,
     /// A follower does not truncate records that it knows to be committed, even if the leader lacks them.
     KeepCommitted,

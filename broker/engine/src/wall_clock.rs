@@ -44,7 +44,7 @@ pub struct WallClock {
     was_trusted: bool,
     /// When a jump was detected, unless a later verdict confirmed the clock.
     jumped_at: Option<Time>,
-    /// Whether appends wait for the first verdict.
+    /// Whether appends wait for the controller's first comparison of this clock with the other brokers'.
     awaits_verdict: bool,
 }
 
@@ -125,7 +125,7 @@ impl WallClock {
         self.awaits_verdict && !mutant::is_on(Mutant::VerdictBeforeAppend)
     }
 
-    /// The last verdict.
+    /// Returns the controller's last result of comparing this clock with the other brokers' clocks.
     pub fn status(&self) -> ClockStatus {
         self.verdict
     }

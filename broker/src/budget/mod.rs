@@ -33,7 +33,7 @@ pub(crate) struct Budget {
     state: Mutex<State>,
 }
 
-/// One connection's access to a budget.
+/// One connection's handle for reserving from a limited resource that connections share.
 #[derive(Debug, Clone)]
 pub(crate) struct Account(Arc<Balance>);
 
@@ -59,7 +59,7 @@ struct Balance {
 #[derive(Debug, Default)]
 struct State {
     used: usize,
-    /// The part of `used` that belongs to uploads.
+    /// The part of `used` that is reserved for messages that are still arriving.
     uploading: usize,
     users: HashMap<String, Arc<AtomicUsize>>,
     queue: VecDeque<Waiter>,
@@ -81,7 +81,7 @@ struct ReservationRequest {
     /// The amount already reserved.
     held: usize,
     rest: usize,
-    /// The part of `rest` that an upload needs next.
+    /// The part of `rest` that a message that is still arriving needs next.
     step: Option<usize>,
 }
 
@@ -125,7 +125,7 @@ impl Account {
         held
     }
 
-    /// Like [`Account::reserve`], but returns `None` instead of waiting.
+    /// Reserves `amount` if that is possible without waiting, and returns `None` otherwise.
     pub(crate) fn try_reserve(&self, amount: usize) -> Option<Reservation> {
         futures_util::FutureExt::now_or_never(self.reserve(amount))
     }
@@ -174,7 +174,7 @@ impl Reservation {
         }
     }
 
-    /// Stops counting the reservation as an upload.
+    /// Stops counting the reservation as memory for a message that is still arriving.
     fn end_upload(&mut self) {
         if std::mem::take(&mut self.is_upload) {
             let mut state = self.account.0.budget.lock_state();

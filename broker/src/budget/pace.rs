@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::Account;
 
-/// The progress of one transfer.
+/// Tracks the progress of one network transfer, to detect a stall.
 #[derive(Debug)]
 pub(crate) struct StallDetector {
     /// How many bytes count as progress.

@@ -44,7 +44,7 @@ pub(crate) enum UploadError {
 }
 
 impl Upload {
-    /// `wait_max` limits each wait for memory.
+    /// Prepares to receive a message of `len` bytes; `wait_max` limits each wait for memory.
     pub(crate) fn new(account: &Account, len: usize, wait_max: Option<Duration>) -> Upload {
         Upload {
             len,

@@ -88,7 +88,7 @@ pub(crate) async fn open_data_directory(
                 JoinDecision::Join(admission) => store_admission(disk.clone(), &dir, admission).await?,
                 JoinDecision::Found => {
                     tracing::info!("no member has a cluster: this broker founds it");
-                    // An interrupted join may have left seeds.
+                    // An interrupted join may have left a file with other brokers' addresses.
                     delete_seeds(&*disk, &dir)?;
                     found_cluster(disk.clone(), &dir, names, None).await?
                 }
@@ -146,7 +146,7 @@ pub(crate) fn renew_authority(
     Ok(())
 }
 
-/// Whether the stored metadata names no other broker. Blocking.
+/// Reads the stored metadata from disk, and returns whether it names no other broker.
 fn is_only_broker(disk: &dyn Disk, dir: &Path, broker: BrokerId) -> bool {
     let metadata = offline::read(disk, &dir.join("metadata"));
     metadata.is_ok_and(|node| node.is_only_voter() && node.image.brokers().all(|known| known.id == broker))

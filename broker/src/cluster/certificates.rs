@@ -43,7 +43,7 @@ pub(crate) struct Certificates {
 pub(crate) struct SignedCert {
     pub(crate) certificate_pem: String,
     pub(crate) certificate: CertificateInfo,
-    /// The authorities that its holder must trust.
+    /// The certificate authorities that the client must trust, as PEM.
     pub(crate) authority_pem: String,
 }
 

@@ -97,7 +97,7 @@ pub enum ClusterError {
          broker", dir.display()
     )]
     Alone {
-        /// The directory.
+        /// The broker's data directory.
         dir: PathBuf,
     },
     /// The configuration is for a cluster member, but the data directory is empty and neither `--init` nor
@@ -108,7 +108,7 @@ pub enum ClusterError {
         dir.display()
     )]
     NoIdentity {
-        /// The directory.
+        /// The broker's data directory.
         dir: PathBuf,
     },
     /// Joining the cluster failed.
@@ -122,7 +122,7 @@ pub enum ClusterError {
     File {
         /// The file.
         path: PathBuf,
-        /// The cause.
+        /// The I/O error that caused the failure.
         source: io::Error,
     },
     /// The metadata directory cannot be created.
@@ -566,7 +566,7 @@ pub(crate) async fn issue_token(metadata: &dyn Metadata, age: Duration) -> Resul
 /// Rate-limits the log messages of a startup step that is being retried.
 struct WaitLogger {
     what: &'static str,
-    /// Follows `what` when the wait becomes an error.
+    /// Advice that is logged after `what` once the wait is reported as an error.
     advice: &'static str,
     last_logged: Option<Instant>,
     /// When the wait becomes an error; `None` once that is logged.

@@ -18,7 +18,7 @@ const PORT_LEN: usize = 2;
 const FORMAT: Format = Format { magic: *b"QPRT", version: 1, body_len_max: PORT_LEN };
 const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
-/// The file that stores the port.
+/// The file that stores the UDP port on which other brokers reach this broker.
 #[derive(Debug, Clone)]
 pub(super) struct PeerPort {
     pub(super) disk: Arc<dyn Disk>,
@@ -26,7 +26,7 @@ pub(super) struct PeerPort {
 }
 
 impl PeerPort {
-    /// Returns the address to listen on. Blocking.
+    /// Returns the address on which to listen for other brokers; blocks on file I/O for the stored port.
     pub(super) fn address(&self, network: &NetworkSettings) -> io::Result<SocketAddr> {
         if network.has_explicit_peer_listen() {
             small_file::remove(&*self.disk, &self.dir, PEER_PORT_FILE)?;

@@ -12,7 +12,7 @@ use crate::controller::raft::RaftMetadata;
 use crate::metadata_log::Metadata;
 use crate::tls::peers::RevokedSerials;
 
-/// Runs until the metadata is closed.
+/// Keeps the connections to other brokers in line with the metadata, until the metadata is closed.
 pub(super) async fn sync_with_metadata(metadata: RaftMetadata, peers: Peers, revoked: Arc<RevokedSerials>) {
     let mut images = metadata.changes();
     let mut known = BTreeSet::new();

@@ -25,7 +25,7 @@ const BUSY_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// A copy has stalled once it makes no progress for the rebuild delay, clamped to these bounds.
 const STALL_TIME_MIN: Duration = Duration::from_secs(5);
 const STALL_TIME_MAX: Duration = Duration::from_secs(60);
-/// Most stalled copies that a finding names.
+/// The most stalled replica copies that one health warning names.
 const REPORTED_COPIES_MAX: usize = 5;
 
 /// A partition, and the broker that it is copied to.
@@ -82,7 +82,7 @@ async fn start_due_rebuilds(
     let mut has_started = false;
     for reassign in plan.start {
         let (id, replicas) = (reassign.partition, reassign.replicas.clone().unwrap_or_default());
-        // An operator may have reassigned it meanwhile.
+        // An operator may have reassigned the partition meanwhile.
         if cluster.metadata.image().partition(id) != image.partition(id) {
             continue;
         }

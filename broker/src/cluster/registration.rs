@@ -26,7 +26,7 @@ use crate::threads::blocking;
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// The initial backoff after repeated loss of the registration, as when two processes share a broker id.
 const BACKOFF_MIN: Duration = Duration::from_millis(200);
-/// The backoff doubles up to this.
+/// The longest pause between registration attempts; the backoff doubles up to this value.
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
 
 /// Returns how long a starting process waits for another one with its broker id to die. It exceeds the time

@@ -27,7 +27,7 @@ use crate::tls::renewal;
 
 /// The interval between checks of the files and expiry dates.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// How long another broker may take to sign.
+/// How long another broker may take to sign this broker's new certificate.
 const SIGN_TIME_MAX: Duration = Duration::from_secs(3);
 
 type Failure = Box<dyn Error + Send + Sync>;
@@ -46,7 +46,7 @@ pub(super) struct CertificateRenewal {
 }
 
 impl CertificateRenewal {
-    /// Runs until the metadata is closed.
+    /// Renews this broker's certificates when they are due, until the metadata is closed.
     pub(super) async fn run(mut self) {
         let (mut images, mut jumps) =
             (self.certificates.metadata.changes(), self.certificates.clock.watch_jumps());
@@ -193,7 +193,7 @@ impl CertificateRenewal {
     }
 }
 
-/// Asks each broker in turn until one signs.
+/// Asks each broker in turn to sign a new certificate, until one succeeds.
 async fn renew_at_any_broker(
     peers: &Peers,
     brokers: impl IntoIterator<Item = BrokerId>,

@@ -37,7 +37,7 @@ impl StoredEpoch {
         }
     }
 
-    /// Stores the epoch durably. Blocking.
+    /// Writes the broker epoch to disk, and blocks until it is durable.
     pub(super) fn store(&self, epoch: u64) -> io::Result<()> {
         small_file::replace(&*self.disk, &self.dir, EPOCH_FILE, FORMAT, &epoch.to_le_bytes())
     }

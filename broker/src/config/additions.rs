@@ -66,7 +66,7 @@ pub struct KafkaListen {
     pub address: SocketAddr,
     /// The advertised address; `None` advertises the address that the client connected to.
     pub advertise: Option<HostPort>,
-    /// Its encryption and authentication.
+    /// The listener's encryption and authentication.
     pub security: KafkaSecurity,
     /// The principal of clients that present no certificate or password.
     pub principal: String,

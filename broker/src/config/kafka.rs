@@ -155,7 +155,7 @@ impl Kafka {
     }
 }
 
-/// Splits `name=value`. A value alone gets the default name.
+/// Splits `name=value`; a value without a name gets the default listener name.
 fn split_listener_name(given: &str) -> (&str, &str) {
     given
         .split_once('=')

@@ -21,7 +21,7 @@ pub enum ConfigError {
     Read {
         /// The file.
         file: PathBuf,
-        /// The cause.
+        /// The I/O error that caused the failure.
         source: io::Error,
     },
     /// The text is not TOML, or a value has the wrong type.
@@ -41,13 +41,13 @@ pub enum ConfigError {
         place: String,
         /// The unknown name.
         name: String,
-        /// The known option closest to it.
+        /// The known option whose name is closest to the unknown name.
         nearest: Option<String>,
     },
     /// An environment variable's value does not fit its option.
     #[error("environment variable {variable}: expected {expected}")]
     Variable {
-        /// Its name.
+        /// The environment variable's name.
         variable: String,
         /// The expected type.
         expected: &'static str,
@@ -55,7 +55,7 @@ pub enum ConfigError {
     /// An environment variable's value is not text.
     #[error("environment variable {variable}: its value is not UTF-8")]
     NotText {
-        /// Its name.
+        /// The environment variable's name.
         variable: String,
     },
     /// A value out of its option's range.

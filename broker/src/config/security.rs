@@ -6,7 +6,7 @@ use std::str::FromStr;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum KafkaSecurity {
-    /// Neither.
+    /// No encryption and no authentication.
     Plaintext,
     /// Encrypted; clients are anonymous.
     Tls,
@@ -34,7 +34,7 @@ impl FromStr for KafkaSecurity {
     /// The list of valid names.
     type Err = &'static str;
 
-    /// Also accepts Kafka's names.
+    /// Parses the name of a security protocol, in Quire's or in Kafka's spelling.
     fn from_str(name: &str) -> Result<KafkaSecurity, &'static str> {
         match name.to_ascii_lowercase().as_str() {
             "plaintext" => Ok(Self::Plaintext),

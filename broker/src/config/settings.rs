@@ -13,7 +13,7 @@ use super::{
 };
 use crate::net::sockets::Sockets;
 
-/// Built once from a [`Config`], when the broker starts.
+/// The broker's effective settings, built once from a [`Config`] when the broker starts.
 #[derive(Debug)]
 pub(crate) struct Settings {
     pub(crate) broker: BrokerSettings,
@@ -55,7 +55,7 @@ pub(crate) struct TlsSettings {
     pub(crate) anonymous: bool,
     pub(crate) external: ExternalTls,
     pub(crate) passphrase: Option<Passphrase>,
-    /// See [`Config::is_nameless`].
+    /// Whether the broker listens on every address, but its certificate has no name usable remotely.
     pub(crate) is_nameless: bool,
 }
 

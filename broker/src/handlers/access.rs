@@ -42,7 +42,7 @@ impl<'a> StreamPermission<'a> {
         Ok(())
     }
 
-    /// Waits until the permission is revoked. Cancel-safe.
+    /// Waits until the permission is revoked, and returns the error to send. Cancel-safe.
     pub(crate) async fn wait_until_revoked(&mut self) -> RequestError {
         while self.changes.changed().await.is_ok() {
             if let Err(error) = check_partition(self.caller, self.operation, self.partition) {

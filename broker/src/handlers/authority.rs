@@ -15,7 +15,7 @@ use crate::tls::renewal::Step;
 pub(crate) struct AuthorityStatus {
     pub(crate) name: String,
     pub(crate) expires_at: Timestamp,
-    /// The certificate authority that will replace it.
+    /// The name of the certificate authority that will replace the current one.
     pub(crate) next_name: Option<String>,
     /// Users that have no certificate from the next certificate authority yet.
     pub(crate) users_behind: Vec<Arc<str>>,

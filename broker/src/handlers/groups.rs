@@ -34,7 +34,7 @@ impl<'a> AuthorizedGroup<'a> {
         access::check_group(caller, action, name).map(|()| AuthorizedGroup { caller, name })
     }
 
-    /// As [`AuthorizedGroup::authorize`], after checking the length of the name.
+    /// Validates the group's name, and returns the group if the caller may join it.
     fn open(caller: &'a Caller, action: &str, name: &'a str) -> Result<Self> {
         check_group_name(name)?;
         AuthorizedGroup::authorize(caller, action, name)

@@ -14,7 +14,7 @@ use crate::findings::{Finding, HealthCheck, RoundedDuration};
 use crate::process;
 use crate::threads::blocking;
 
-/// The maximum number of users that a finding names.
+/// The maximum number of users that one health warning names.
 const REPORTED_USERS_MAX: usize = 5;
 
 /// Returns the space on the data directory's file system.

@@ -22,7 +22,7 @@ const BATCH_COST_BYTES_MIN: usize = 64 * 1024;
 
 /// The broker's budgets for checking records.
 pub(crate) struct ValidationPool {
-    /// Threads for ordinary turns.
+    /// The threads that validate batches of ordinary size.
     threads: Arc<Budget>,
     /// Memory for large batches (bytes).
     large: Arc<Budget>,
@@ -123,7 +123,7 @@ impl ValidationQueue {
             }
             used += match validated {
                 Ok(len) if !is_large => len.max(next.batch.bytes.len()).max(BATCH_COST_BYTES_MIN),
-                // A rejected batch may have used a whole turn.
+                // Charge the maximum, because a rejected batch may have used all the work allowed per turn.
                 _ => bytes_max,
             };
             self.done.push(validated.map(|_| next.batch));

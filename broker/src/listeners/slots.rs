@@ -21,7 +21,7 @@ use tokio::time::Instant;
 /// The reason given for closing an evicted connection.
 pub(super) const EVICTED_REASON: &str = "the listener is full, and this connection made room for a new one";
 
-/// One listener's connections.
+/// Tracks one listener's connections against its connection limit.
 pub(super) struct Slots {
     /// The maximum number of authenticated connections.
     max: usize,
@@ -30,7 +30,7 @@ pub(super) struct Slots {
     table: Mutex<SlotTable>,
 }
 
-/// One connection's slot, released on drop.
+/// One connection's place within the listener's connection limit, released on drop.
 pub(super) struct Slot {
     slots: Arc<Slots>,
     id: u64,
@@ -60,7 +60,7 @@ struct ConnectionActivity {
     evicted: Notify,
 }
 
-/// Ordered from the least active to the most active.
+/// A connection's rank for eviction, ordered from the least active to the most active.
 #[derive(Default, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct ActivityRank {
     in_progress: usize,

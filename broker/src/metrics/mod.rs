@@ -185,9 +185,9 @@ pub(crate) struct Metrics {
     pub(crate) topic_produce_bytes: KeyedCounters<TopicId>,
     pub(crate) topic_consume_bytes: KeyedCounters<TopicId>,
     pub(crate) principal_produce_bytes: KeyedCounters<String>,
-    /// By request type and error code.
+    /// Counts responses by request type and error code.
     pub(crate) responses: KeyedCounters<(&'static str, &'static str)>,
-    /// By error code.
+    /// Counts produce errors by error code.
     pub(crate) produce_errors: KeyedCounters<&'static str>,
     /// By Kafka API and error code; `None` if the request closed its connection.
     pub(crate) kafka_responses: KeyedCounters<(&'static str, Option<i16>)>,

@@ -18,7 +18,7 @@ use crate::shard::{Downlink, Event, ForFollower, PartitionHandle, SlotMessage, S
 /// Maximum concurrent disk reads for one stream.
 const COLD_READS_MAX: usize = 4;
 
-/// The partitions of a stream, and their slots.
+/// The partitions of a replication stream, and the numbers (slots) that identify them on it.
 #[derive(Debug, Default)]
 struct PartitionSlots {
     partitions: HashMap<u32, TopicPartition>,
@@ -48,7 +48,7 @@ impl PartitionSlots {
 #[error("it follows more partitions than a broker can hold")]
 pub struct TooManyPartitions;
 
-/// The receiving half of the stream.
+/// The half of a replication stream that receives the follower's requests.
 #[derive(Debug)]
 pub struct Requests {
     link: Arc<Downlink>,
@@ -128,18 +128,18 @@ impl Requests {
 pub enum Next {
     /// Send a message, and the frames that belong to it.
     Send {
-        /// The message.
+        /// The message to send to the follower.
         message: LeaderMessage,
-        /// The frames that follow it.
+        /// The frames that follow the message.
         frames: Vec<Bytes>,
     },
     /// Run a disk read, and pass the result to [`Feed::on_read`].
     Read(ColdRead),
     /// A log cannot be read. Report that to its shard, then call [`Feed::refuse`].
     Failed {
-        /// The slot.
+        /// The number that identifies the partition on this replication stream.
         slot: u32,
-        /// The partition.
+        /// The partition whose log cannot be read.
         handle: PartitionHandle,
         /// The read error.
         error: ReadError,
@@ -149,7 +149,7 @@ pub enum Next {
 /// A read that may block on the disk.
 #[derive(Debug)]
 pub struct ColdRead {
-    /// The slot that it is for.
+    /// The number that identifies the partition on this replication stream.
     pub slot: u32,
     reader: LogReader,
     from: Offset,
@@ -170,7 +170,7 @@ impl ColdRead {
 /// A lookup of a chain hash, which may block on the disk.
 #[derive(Debug)]
 pub struct ChainLookup {
-    /// The slot that it is for.
+    /// The number that identifies the partition on this replication stream.
     pub slot: u32,
     reader: LogReader,
     end: Offset,
@@ -200,22 +200,22 @@ struct Cursor {
     is_reading: bool,
 }
 
-/// The sending half of the stream.
+/// The half of a replication stream that sends records to the follower.
 #[derive(Debug)]
 pub struct Feed {
     link: Arc<Downlink>,
     cursors: HashMap<u32, Cursor>,
     slots: PartitionSlots,
-    /// Credit of slots that are not accepted yet.
+    /// Flow-control bytes granted for follow requests that are not accepted yet, by request number.
     early_credit: HashMap<u32, u64>,
     /// Responses, which are sent before anything else.
     answers: VecDeque<LeaderMessage>,
-    /// Slots to serve, round-robin.
+    /// The stream's numbers for the partitions that are served next, round-robin.
     queue: VecDeque<u32>,
     cold_reads: usize,
     /// Slots that wait for their turn to read from the disk.
     cold_queue: VecDeque<u32>,
-    /// The slot whose chain hash was sent last.
+    /// The stream's number for the partition whose log hash was last sent to the follower.
     last_chain_slot: u32,
 }
 
@@ -235,7 +235,7 @@ impl Feed {
         }
     }
 
-    /// Empties the mailbox. `find` looks up open partitions.
+    /// Takes the pending messages for this stream; `find` looks up open partitions.
     pub fn take(&mut self, find: impl Fn(TopicPartition) -> Option<PartitionHandle>) {
         let ForFollower { answers, moved, credit, forgotten } = self.link.take();
         for slot in forgotten {
@@ -276,7 +276,7 @@ impl Feed {
     /// Handles a completed disk read.
     pub fn on_read(&mut self, slot: u32, read: Result<Slice, ReadError>) -> Option<Next> {
         self.cold_reads -= 1;
-        // Skip slots that were cancelled.
+        // Skip partitions whose follow requests were cancelled.
         while let Some(next) = self.cold_queue.pop_front() {
             if self.cursors.contains_key(&next) {
                 self.enqueue(next);
@@ -286,7 +286,7 @@ impl Feed {
         self.take_read(slot, read)
     }
 
-    /// Stops sending a slot, and sends the follower `code`.
+    /// Stops sending the partition numbered `slot` on this stream, and sends the follower `code`.
     pub fn refuse(&mut self, slot: u32, code: ErrorCode) {
         if let Some(cursor) = self.cursors.get(&slot) {
             let (partition, follower) = (cursor.handle.id(), self.link.follower());

@@ -94,7 +94,7 @@ async fn run_stream(
     end
 }
 
-/// The partitions requested on this stream, by slot.
+/// The partitions requested on this stream, by the number that identifies each on the stream.
 #[derive(Default)]
 struct RequestedSlots(Mutex<HashMap<u32, (TopicPartition, FrameSeed)>>);
 

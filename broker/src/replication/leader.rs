@@ -29,7 +29,7 @@ const WRITE_BUFFER_BYTES: usize = 1024 * 1024;
 
 #[derive(Debug, thiserror::Error)]
 enum StreamEnd {
-    /// The follower closed it, or is gone.
+    /// The follower closed the stream, or is gone.
     #[error("the follower is gone")]
     Gone,
     #[error(transparent)]
@@ -90,9 +90,9 @@ struct StreamSender<'a> {
     send: &'a mut SendStream,
     feed: Feed,
     cold: JoinSet<(u32, Result<Slice, ReadError>)>,
-    /// The running chain lookup, at most one.
+    /// The running lookup of a log's history hash, which followers compare with theirs; at most one.
     chain: JoinSet<(u32, Option<(Offset, Chain)>)>,
-    /// When the next lookup is due.
+    /// When the next lookup of a log's history hash is due.
     chain_due: Instant,
     /// The data for the next write.
     chunks: Vec<Bytes>,

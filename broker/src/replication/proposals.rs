@@ -1,4 +1,4 @@
-//! Requests to the controller: ISR changes and suspect reports.
+//! Requests to the controller: ISR changes, and reports of replicas that may lack committed records.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use quire_protocol::{BrokerId, LeaderEpoch, TopicPartition};
 use crate::metadata_log::{Metadata, ProposeError};
 use crate::shard::{Assignment, Event, Outcome, Router};
 
-/// Minimum time between suspect reports for one replica.
+/// Minimum time between two reports that one replica may lack committed records.
 const SUSPECT_REPORT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Requests an ISR change, and sends the outcome to the shard.
@@ -88,7 +88,7 @@ pub(super) async fn report_suspect_leader(
     }
 }
 
-/// Sends one suspect report. Returns whether to retry.
+/// Reports to the controller that a replica may lack committed records. Returns whether to retry.
 async fn send_suspect_report(metadata: &dyn Metadata, broker: BrokerId, partition: TopicPartition) -> bool {
     let image = metadata.image();
     let is_counted = image.partition(partition).is_some_and(|known| known.relies_on_replica(broker));

@@ -29,7 +29,7 @@ pub enum StartError {
     Listen {
         /// The address.
         address: SocketAddr,
-        /// The cause.
+        /// The I/O error that caused the failure.
         source: io::Error,
     },
     /// The metadata of an earlier version cannot be read.

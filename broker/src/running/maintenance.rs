@@ -9,7 +9,7 @@ use crate::handlers::resources;
 
 const INTERVAL: Duration = Duration::from_secs(5);
 
-/// Prunes metrics and refreshes findings until the broker stops.
+/// Prunes metrics and refreshes health warnings until the broker stops.
 pub(super) async fn run(context: Arc<Context>) {
     let mut stopping = context.stopping.clone();
     let mut outages = Outages::default();

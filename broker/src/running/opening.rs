@@ -34,7 +34,7 @@ pub(super) struct Logs {
 pub(super) struct ClosedLogs {
     pub(super) partitions: usize,
     pub(super) is_clean: bool,
-    /// See [`Cluster::close`].
+    /// Tracks whether the socket for connections between brokers is still open.
     pub(super) socket_for_brokers: Option<HeldSocket>,
     /// Keeps the directory locked until it is dropped.
     pub(super) directory: DataDirectory,

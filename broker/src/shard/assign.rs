@@ -42,7 +42,7 @@ pub(super) struct Assigner {
     pub(super) deletion_grace: Duration,
     /// The pause after a removal or a proposal failed.
     pub(super) retry_interval: Duration,
-    /// See [`super::ShardsOptions::registration`].
+    /// The broker epoch, once the broker has registered.
     pub(super) registration: watch::Receiver<Option<u64>>,
     /// Limits concurrent reports of opened and removed topics.
     pub(super) reports: ProposalThrottle,
@@ -66,11 +66,11 @@ impl AppliedImage {
 struct MovedReplicas {
     /// Directories that were found at startup, or could not be removed.
     found: HashSet<TopicPartition>,
-    /// In their grace period.
+    /// Replicas that moved away and whose files are kept for the deletion grace period.
     waiting: HashSet<TopicPartition>,
-    /// Being closed and removed.
+    /// Replicas that moved away and are being closed and removed.
     removing: HashSet<TopicPartition>,
-    /// Their last removal failed, and the failure was logged.
+    /// Replicas whose last removal failed; the failure was logged.
     failed: HashSet<TopicPartition>,
 }
 

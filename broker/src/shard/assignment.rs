@@ -33,13 +33,13 @@ pub struct Assignment {
 /// How a partition's leader was elected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Election {
-    /// It had every committed record.
+    /// The leader had every committed record.
     Clean,
     /// An earlier leader epoch started with an unclean election, and no replica has followed since.
     Recovering,
     /// Uncleanly, in this leader epoch, without comparing logs, because a broker runs an older release.
     Blind,
-    /// Uncleanly, in this leader epoch.
+    /// The leader was elected uncleanly, in this leader epoch.
     Unclean,
 }
 

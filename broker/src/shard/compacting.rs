@@ -10,7 +10,7 @@ use quire_protocol::TopicPartition;
 use super::{Shard, Slot};
 use crate::clock::Now;
 
-/// A shard's progress through a pass.
+/// A shard's progress through one compaction pass over its logs.
 #[derive(Debug, Default)]
 pub(super) struct CompactionPass {
     /// The log that is being compacted.

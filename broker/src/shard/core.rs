@@ -88,9 +88,9 @@ pub(super) enum Outbound {
     Unfollow { leader: BrokerId, slot: u32 },
     /// Asks the controller to change the ISR.
     Propose(IsrProposal),
-    /// Reports this replica to the controller as suspect.
+    /// Reports to the controller that this replica may lack committed records.
     ReportSuspect,
-    /// Reports the leader's replica to the controller as suspect.
+    /// Reports to the controller that the leader's replica may lack committed records.
     ReportSuspectLeader { leader: BrokerId, leader_epoch: LeaderEpoch },
 }
 
@@ -248,7 +248,7 @@ impl PartitionCore {
 
     /// Marks the log as damaged. Returns whether the role must react.
     pub(super) fn on_damage(&mut self, what: String) -> bool {
-        // Every reader that hits the damage reports it.
+        // Every reader that hits the damage reports it, so the log may be marked already.
         if self.log.is_corrupt() {
             return false;
         }

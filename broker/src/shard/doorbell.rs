@@ -25,7 +25,7 @@ pub(super) fn doorbell() -> (Doorbell, DoorbellListener) {
     (Doorbell { waker, busy_rounds: Arc::clone(&busy_rounds) }, DoorbellListener { rings, busy_rounds })
 }
 
-/// The shard's end.
+/// The shard thread's end of the signal that wakes it when requests are queued.
 pub(super) struct Doorbell {
     /// The waker for polling the request queue.
     pub(super) waker: Waker,
@@ -33,7 +33,7 @@ pub(super) struct Doorbell {
     busy_rounds: Arc<AtomicU8>,
 }
 
-/// Statistics of one shard round.
+/// Statistics of one iteration of a shard's event loop.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct RoundStats {
     /// Requests handled.
@@ -59,12 +59,12 @@ struct DoorbellWaker(mpsc::Sender<()>);
 
 impl Wake for DoorbellWaker {
     fn wake(self: Arc<Self>) {
-        // A pending ring covers this one too.
+        // If a wake-up is already pending, that wake-up covers this request too.
         let _ = self.0.try_send(());
     }
 }
 
-/// The runtime's end.
+/// The network runtime's end of the signal that wakes a shard thread when requests are queued.
 pub(super) struct DoorbellListener {
     rings: mpsc::Receiver<()>,
     busy_rounds: Arc<AtomicU8>,

@@ -34,7 +34,7 @@ pub enum Event {
         /// A description of the damage.
         what: String,
     },
-    /// A scrub step finished.
+    /// A step of the background check of a log for damage has finished.
     Scrubbed(ScrubDone),
     /// Take ownership of a partition and open its log.
     Open(Arc<SharedPartition>),
@@ -49,25 +49,25 @@ pub enum Event {
     },
     /// Another broker asks to follow a partition.
     Follow {
-        /// The stream.
+        /// The replication stream to the follower.
         link: Arc<Downlink>,
-        /// The request.
+        /// The follower's request to replicate the partition.
         follow: Follow,
     },
     /// A follower cancels a follow request.
     Unfollow {
-        /// The stream.
+        /// The replication stream to the follower.
         link: Arc<Downlink>,
-        /// The slot's partition.
+        /// The partition that the follower stops replicating.
         partition: TopicPartition,
-        /// The slot.
+        /// The number that identifies the partition on the replication stream.
         slot: u32,
     },
     /// A follower reports its progress on partitions of this shard.
     Progress {
-        /// The stream.
+        /// The replication stream to the follower.
         link: Arc<Downlink>,
-        /// The progress of each slot.
+        /// The follower's progress in each partition that it reports on.
         entries: Vec<SlotProgress>,
     },
     /// The stream to a leader is open.
@@ -86,9 +86,9 @@ pub enum Event {
     FromLeader {
         /// The leader.
         leader: BrokerId,
-        /// The message.
+        /// The leader's message.
         message: LeaderMessage,
-        /// The frames that came with it.
+        /// The frames that came with the message.
         frames: FetchedFrames,
     },
     /// A request to change the ISR finished or timed out.
@@ -99,17 +99,17 @@ pub enum Event {
         leader_epoch: LeaderEpoch,
         /// The proposal's number.
         number: u64,
-        /// Its outcome.
+        /// The proposal's outcome.
         outcome: Outcome,
     },
     /// Release a partition that was deleted or moved away.
     Remove {
         /// The partition.
         partition: TopicPartition,
-        /// Notified once none of its files is in use.
+        /// Notified once none of the partition's files is in use.
         done: oneshot::Sender<()>,
     },
-    /// A flusher finished a task.
+    /// A disk I/O thread finished a task for this partition.
     Done(TopicPartition, TaskDone),
     /// Close every log and stop.
     Close {
@@ -128,12 +128,12 @@ impl From<Request> for Event {
     }
 }
 
-/// A follower's progress on one slot.
+/// A follower's progress in one partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SlotProgress {
-    /// The slot's partition.
+    /// The partition that the follower reports on.
     pub partition: TopicPartition,
-    /// The slot.
+    /// The number that identifies the partition on the replication stream.
     pub slot: u32,
     /// The follower's log end and durable end.
     pub ends: Progress,
@@ -146,11 +146,11 @@ pub struct FetchedFrames(pub Vec<Bytes>);
 /// The outcome of a request to change the ISR.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
-    /// It was accepted. Holds the resulting membership.
+    /// The controller accepted the ISR change. Holds the resulting replicas and ISR.
     Accepted(Membership),
-    /// It was rejected, and will never be applied.
+    /// The ISR change was rejected, and will never be applied.
     Refused,
-    /// It may have been applied, or may still be.
+    /// The ISR change may have been applied, or may still be.
     Unknown,
 }
 
@@ -168,7 +168,7 @@ pub enum Outgoing {
         /// The requested change.
         proposal: IsrProposal,
     },
-    /// Report this broker's replica to the controller as suspect.
+    /// Report to the controller that this broker's replica may lack committed records.
     ReportSuspect {
         /// The partition.
         partition: TopicPartition,
@@ -177,7 +177,7 @@ pub enum Outgoing {
     ReportSuspectLeader {
         /// The partition.
         partition: TopicPartition,
-        /// Its leader.
+        /// The partition's leader.
         leader: BrokerId,
         /// The leader epoch.
         leader_epoch: LeaderEpoch,

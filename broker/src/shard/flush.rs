@@ -27,7 +27,7 @@ struct SubmittedTask {
     span: Span,
 }
 
-/// Submits work to the pool.
+/// Submits blocking disk work to the pool of I/O threads.
 #[derive(Debug, Clone)]
 pub(super) struct FlusherQueue {
     jobs: Sender<SubmittedTask>,
@@ -35,7 +35,7 @@ pub(super) struct FlusherQueue {
     openings: Sender<SubmittedTask>,
     /// Compaction steps, of at most one log per shard.
     compactions: Sender<SubmittedTask>,
-    /// Scrub steps, at most one per shard.
+    /// Steps of the background check of logs for damage, at most one per shard.
     scrubs: Sender<(ScrubStep, DirectSender)>,
 }
 

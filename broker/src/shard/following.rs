@@ -33,7 +33,7 @@ pub(super) struct FollowerRole {
     follower: Follower,
     /// The state machine's pending actions; empty between events.
     actions: Vec<FollowerAction>,
-    /// The slot of the current follow request.
+    /// The number that identifies the current follow request on the replication stream.
     slot: Option<u32>,
     /// Flow control window: maximum bytes that the leader has sent and that are not appended yet.
     credit: u32,
@@ -54,7 +54,7 @@ pub(super) struct FollowerRole {
     report: Option<quire_engine::replication::Progress>,
     /// The new start offset, while the log is being reset.
     resets_at: Option<Offset>,
-    /// It was logged that the leader lacks committed records.
+    /// Whether a log message has reported that the leader lacks committed records.
     has_logged_lack: bool,
     /// It was logged that the replica waits for witnesses that are down.
     has_logged_wait: bool,

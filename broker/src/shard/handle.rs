@@ -28,9 +28,9 @@ const TRIM_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 pub enum PartitionState {
     /// Its log is being opened, and recovered if the broker did not stop cleanly.
     Opening,
-    /// It is readable and writable.
+    /// The replica is readable and writable.
     Online,
-    /// It is readable. Writes resume once there is space.
+    /// The replica is readable. Writes resume once there is space.
     DiskFull,
     /// It is readable. Writes resume once the process has file descriptors and memory.
     Exhausted {
@@ -58,7 +58,7 @@ pub enum PartitionState {
         /// A description with both epochs.
         what: String,
     },
-    /// It was deleted, or the broker is shutting down.
+    /// The partition was deleted, or the broker is shutting down.
     Closed,
 }
 
@@ -136,7 +136,7 @@ pub struct SharedPartition {
     state: ArcSwap<PartitionState>,
     /// The log may lack acknowledged records. Mirrors the replica's `Trust`, and outlives a reopening.
     is_suspect: AtomicBool,
-    /// See [`SharedPartition::was_missing`].
+    /// Whether the partition's log was found to be missing.
     is_missing: AtomicBool,
     /// The last leader epoch in which this process found its replica elected.
     elected_in: AtomicU32,
@@ -360,7 +360,7 @@ impl SharedPartition {
         self.state.load_full()
     }
 
-    /// See [`PartitionHandle::changes`].
+    /// Subscribes to changes of the high watermark, the log start offset, the role and the state.
     pub(super) fn changes(&self) -> watch::Receiver<Watermarks> {
         self.watermarks.subscribe()
     }

@@ -56,7 +56,7 @@ impl fmt::Display for WriteBlocker {
 /// Distinguishes a hung disk from a busy one by the duration of a single call. Does no I/O.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct SlowDisk {
-    /// The disk counts as slow until then.
+    /// The time until which the disk counts as slow.
     until: Time,
 }
 

@@ -609,9 +609,9 @@ impl LeaderRole {
 enum NotAppended {
     /// Its stream was already sent an error, so no reply is expected.
     Dropped,
-    /// It is rejected with this error.
+    /// The batch is rejected with this error.
     Refused(RequestError),
-    /// It is already in the log.
+    /// The batch is already in the log.
     Duplicate(AppendedBatch),
 }
 

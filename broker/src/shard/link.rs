@@ -27,20 +27,20 @@ pub struct SlotMessage {
     pub partition: TopicPartition,
     /// The leader epoch of the response. Only frames of a leader in this epoch may be sent for the request.
     pub leader_epoch: LeaderEpoch,
-    /// The message.
+    /// The message to send to the follower.
     pub message: LeaderMessage,
 }
 
-/// The contents of a [`Downlink`]'s mailbox.
+/// The messages and requests that wait for the task that sends to one follower.
 #[derive(Debug, Default)]
 pub struct ForFollower {
     /// Responses to follow requests, and tombstone limits, in order.
     pub answers: Vec<SlotMessage>,
     /// Slots whose log end, log start or high watermark changed.
     pub moved: BTreeSet<u32>,
-    /// Additional credit for each slot, in bytes.
+    /// Additional bytes that the follower allows to be sent, by the partition's number on the stream.
     pub credit: BTreeMap<u32, u64>,
-    /// Cancelled slots.
+    /// The stream's numbers for the partitions whose follow requests were cancelled.
     pub forgotten: Vec<u32>,
 }
 
@@ -103,7 +103,7 @@ impl Downlink {
         self.wake.notify_one();
     }
 
-    /// Adds credit to slots.
+    /// Adds to the bytes that may be sent to the follower for each given partition.
     pub fn grant(&self, credits: impl Iterator<Item = (u32, u32)>) {
         let mut mailbox = self.lock();
         for (slot, credit) in credits.filter(|(_, credit)| *credit > 0) {
@@ -114,7 +114,7 @@ impl Downlink {
         self.wake.notify_one();
     }
 
-    /// Cancels a slot.
+    /// Cancels the follow request that has the number `slot` on this stream.
     pub fn forget(&self, slot: u32) {
         let mut mailbox = self.lock();
         mailbox.answers.retain(|answer| answer.message.slot() != slot);
@@ -125,12 +125,12 @@ impl Downlink {
         self.wake.notify_one();
     }
 
-    /// Empties the mailbox.
+    /// Takes everything that waits to be handled for this follower.
     pub fn take(&self) -> ForFollower {
         std::mem::take(&mut *self.lock())
     }
 
-    /// Waits until there may be something to take.
+    /// Waits until new messages for the follower may be available.
     pub async fn changed(&self) {
         self.wake.notified().await;
     }

@@ -86,7 +86,7 @@ pub use task::{OpenedLog, ScrubDone, ScrubStep, Task, TaskDone};
 pub struct Store {
     /// The file system.
     pub disk: Arc<dyn Disk>,
-    /// `<data>/topics`
+    /// The directory that holds the logs: `<data>/topics`.
     pub dir: PathBuf,
 }
 
@@ -132,11 +132,11 @@ enum Slot {
         partition: Box<Partition>,
         end: Option<CloseReason>,
     },
-    /// A flusher is closing its log.
+    /// A disk I/O thread is closing the partition's log.
     Closing {
         shared: Arc<handle::SharedPartition>,
     },
-    /// Its log could not be opened.
+    /// The partition's log could not be opened.
     Failed {
         shared: Arc<handle::SharedPartition>,
         recovery: OpenRecovery,

@@ -9,7 +9,7 @@ const NANOS_PER_SECOND: u128 = 1_000_000_000;
 /// Roughly how often per second the leader is granted credit.
 const STEPS_PER_SECOND: u64 = 10;
 
-/// Credit for a leader, in bytes, earned over time.
+/// Limits the rate at which a follower allows its leader to send bytes.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct TokenBucket {
     bytes_per_second: u64,
@@ -38,7 +38,7 @@ impl TokenBucket {
         }
     }
 
-    /// Returns the smallest part of `bytes` that is worth a credit message.
+    /// Returns the fewest bytes, at most `bytes`, that justify a flow-control message to the leader.
     pub(super) fn credit_step(&self, bytes: u32) -> u32 {
         bytes.min(u32::try_from(self.bytes_per_second / STEPS_PER_SECOND).unwrap_or(u32::MAX).max(1))
     }
@@ -47,14 +47,14 @@ impl TokenBucket {
         self.earned >= u64::from(bytes)
     }
 
-    /// Returns when `bytes` will have been earned.
+    /// Returns when the token bucket will hold `bytes`.
     pub(super) fn affords_at(&self, bytes: u32) -> Time {
         let lacking = u128::from(u64::from(bytes).saturating_sub(self.earned));
         let nanos = (lacking * NANOS_PER_SECOND).div_ceil(u128::from(self.bytes_per_second));
         self.at + Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
     }
 
-    /// Spends up to `bytes`, and returns the amount spent.
+    /// Takes up to `bytes` from the token bucket, and returns the amount taken.
     pub(super) fn spend(&mut self, bytes: u32) -> u32 {
         let spent = u64::from(bytes).min(self.earned);
         self.earned -= spent;

@@ -33,7 +33,7 @@ pub struct ShardsOptions {
     pub broker: BrokerId,
     /// The file system.
     pub disk: Arc<dyn Disk>,
-    /// `<data>/topics`
+    /// The directory that holds the logs: `<data>/topics`.
     pub dir: PathBuf,
     /// The number of shards, at least 1. More than the number of cores gains nothing.
     pub shards: usize,
@@ -47,7 +47,7 @@ pub struct ShardsOptions {
     pub replica_lag: Duration,
     /// Maximum bytes that leaders have sent and that are not appended yet, over all shards.
     pub fetch_bytes: usize,
-    /// Scrubbing settings. The rate is for all shards together.
+    /// Settings of the background check of logs for damage. The rate is for all shards together.
     pub scrub: ScrubOptions,
     /// The broker epoch, once the broker has registered. Until then it neither leads nor follows.
     pub registration: watch::Receiver<Option<u64>>,

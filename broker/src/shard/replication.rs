@@ -58,7 +58,7 @@ impl FollowedLeaders {
         }
     }
 
-    /// Reports the local replica to the controller as suspect.
+    /// Reports to the controller that the local replica may lack committed records.
     pub(super) fn report_suspect(&mut self, id: TopicPartition) {
         self.outgoing.push(Outgoing::ReportSuspect { partition: id });
     }

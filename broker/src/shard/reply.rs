@@ -101,7 +101,7 @@ impl Drop for OnceReply {
 pub struct ReplyCollector(Arc<Replies>);
 
 impl ReplyCollector {
-    /// Creates a collector and its `count` slots.
+    /// Creates a collector, and one reply sender for each of `count` batches.
     pub fn new(count: usize) -> (ReplyCollector, Vec<OnceReply>) {
         let replies = Arc::new(Replies {
             given: Mutex::new(vec![None; count]),
@@ -112,7 +112,7 @@ impl ReplyCollector {
         (ReplyCollector(Arc::clone(&replies)), (0..count).map(slot).collect())
     }
 
-    /// Waits until every slot is filled or dropped. Cancel-safe.
+    /// Waits until every batch's reply is sent or its sender is dropped. Cancel-safe.
     pub async fn wait_for_all(&self) {
         while self.0.left.load(Ordering::Acquire) > 0 {
             self.0.complete.notified().await;

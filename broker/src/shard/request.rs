@@ -28,7 +28,7 @@ pub struct ProduceRequest {
     pub header: BatchHeader,
     /// The whole batch.
     pub batch: BytesMut,
-    /// The leader epoch in which its stream was opened.
+    /// The leader epoch in which the batch's stream was opened.
     pub leader_epoch: LeaderEpoch,
     /// When it is acknowledged. The same for all requests of one stream.
     pub acks: Acks,

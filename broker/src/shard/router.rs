@@ -13,9 +13,9 @@ use super::request::Request;
 /// The two queues of one shard.
 #[derive(Debug, Clone)]
 pub(super) struct ShardSender {
-    /// For handlers. Bounded, so senders wait.
+    /// The queue for request handlers. It is bounded, so senders wait.
     pub(super) requests: mpsc::Sender<Request>,
-    /// For control events. Never blocks.
+    /// The queue for control events. Sending to it never blocks.
     pub(super) direct: DirectSender,
 }
 

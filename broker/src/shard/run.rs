@@ -21,7 +21,7 @@ use crate::clock::{Clock, Now};
 /// A shard's two queues. Handlers wait for room in `requests`; `direct` never blocks.
 pub(super) struct Inbox {
     pub(super) requests: mpsc::Receiver<Request>,
-    /// Rung when a request arrives in the empty queue.
+    /// Signals the shard's thread when a request arrives in the empty queue.
     pub(super) doorbell: Doorbell,
     pub(super) direct: Receiver<Event>,
 }
@@ -128,9 +128,9 @@ pub(super) fn run(mut shard: Shard, mut inbox: Inbox, outputs: &Outputs<'_>, clo
 pub(super) struct InlineSyncs {
     /// Tasks whose result is outstanding.
     pub(super) under_way: usize,
-    /// No sync runs inline before this time.
+    /// No sync runs on the shard's own thread before this time.
     not_before: Time,
-    /// The last inline sync was slow.
+    /// Whether the last sync on the shard's own thread was slow.
     was_slow: bool,
 }
 

@@ -21,7 +21,7 @@ const LOWEST_PARTITION: TopicPartition =
 /// Minimum time between steps, because even a step that reads little has a cost.
 const STEP_PAUSE_MIN: Duration = Duration::from_millis(5);
 
-/// Scrubbing settings.
+/// Settings of the background check of logs for damage (scrubbing).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ScrubOptions {
     /// The read rate; 0 disables scrubbing.
@@ -57,7 +57,7 @@ impl ScrubSchedule {
         let nanos = u128::from(bytes) * 1_000_000_000 / u128::from(self.options.bytes_per_second);
         let pause = Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX)).max(STEP_PAUSE_MIN);
         self.due = Some(now + pause);
-        // Without a rest, continue with the next partition.
+        // If nothing of this log is left to check, continue with the next partition.
         self.at = Some(rest.map_or((next_partition_id(partition), Scrub::new()), |rest| (partition, rest)));
     }
 
@@ -88,7 +88,7 @@ impl Shard {
         self.scrubbing = ScrubSchedule::start(now.time, options);
     }
 
-    /// Takes the next scrub step, if one is due.
+    /// Returns the next piece of a log to check for damage, if a check is due.
     pub fn take_scrub(&mut self, now: Now) -> Option<ScrubStep> {
         let scrubbing = self.scrubbing.as_mut()?;
         scrubbing.due.filter(|due| *due <= now.time)?;
@@ -110,7 +110,7 @@ impl Shard {
         Some(ScrubStep { partition, reader, scrub: begun.unwrap_or_else(Scrub::new) })
     }
 
-    /// Handles the result of a step.
+    /// Handles the result of checking one piece of a log for damage.
     pub(super) fn on_scrubbed(&mut self, now: Now, done: ScrubDone) {
         let ScrubDone { partition: id, result } = done;
         let (bytes, rest) = match &result {

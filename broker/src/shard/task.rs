@@ -46,7 +46,7 @@ pub enum Task {
         partition: TopicPartition,
         /// The log's options.
         options: LogOptions,
-        /// As in [`Task::Open`].
+        /// The reader from before a failed write or sync, which is switched to the new log.
         readers: Option<LogReader>,
         /// Whether the new log is filled with the intact records of those segments.
         salvages: bool,
@@ -69,7 +69,7 @@ pub enum Task {
 pub struct OpenedLog {
     /// The log.
     pub log: Log,
-    /// The findings of recovery.
+    /// What the recovery of the log found and did.
     pub report: RecoveryReport,
     /// The producer state, loaded from the log.
     pub producers: ProducerStates,
@@ -80,11 +80,11 @@ pub struct OpenedLog {
 /// A task's result.
 #[derive(Debug)]
 pub enum TaskDone {
-    /// See [`Task::Open`].
+    /// The result of opening a log.
     Opened(Box<Result<OpenedLog, OpenError>>),
-    /// See [`Task::Job`].
+    /// The result of a log's file job.
     Job(JobDone),
-    /// See [`Task::Close`].
+    /// The result of syncing and closing a log.
     Closed(Result<(), CloseError>),
 }
 
@@ -101,7 +101,7 @@ impl Task {
         done
     }
 
-    /// Runs the task. Blocks on the disk.
+    /// Runs the task on the calling thread, which blocks on disk I/O, and returns its result.
     pub fn run(self) -> TaskDone {
         match self {
             Task::Open { disk, dir, partition, is_held, options, readers } => {
@@ -155,7 +155,7 @@ fn opened_log(
     })))
 }
 
-/// One piece of a log to scrub.
+/// One piece of a log to check for damage in the background.
 #[derive(Debug)]
 pub struct ScrubStep {
     pub(super) partition: TopicPartition,
@@ -163,7 +163,7 @@ pub struct ScrubStep {
     pub(super) scrub: Scrub,
 }
 
-/// The result of a scrub step.
+/// The result of checking one piece of a log for damage.
 #[derive(Debug)]
 pub struct ScrubDone {
     pub(super) partition: TopicPartition,
@@ -171,7 +171,7 @@ pub struct ScrubDone {
 }
 
 impl ScrubStep {
-    /// Runs the step. Blocks on the disk.
+    /// Reads and checks the piece of the log, blocking on disk I/O, and returns the result.
     pub fn run(self) -> ScrubDone {
         let result = self.reader.scrub(self.scrub, SCRUB_STEP_BYTES);
         ScrubDone { partition: self.partition, result }

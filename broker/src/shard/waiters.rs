@@ -46,16 +46,16 @@ impl Waiter {
 
 #[derive(Debug)]
 enum AppendResult {
-    /// Sent once everything before `end` is safe.
+    /// An acknowledgement that is sent once all records before `end` meet the producer's `acks`.
     Appended { end: Offset, ack: Ack },
-    /// Sent when it reaches the front of the queue.
+    /// An error that is sent once all earlier replies have been sent.
     Refused(RequestError),
 }
 
 /// The offsets that decide which replies are due.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct SafeOffsets {
-    /// For `acks = all`.
+    /// The high watermark, up to which batches with `acks = all` are acknowledged.
     pub(super) high_watermark: Offset,
     /// The end of what is safe on the leader, for `acks = leader`.
     pub(super) leader: Offset,

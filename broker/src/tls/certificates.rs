@@ -33,15 +33,15 @@ pub enum CertificatesError {
     File {
         /// The file.
         path: PathBuf,
-        /// The cause.
+        /// The I/O error that caused the failure.
         source: io::Error,
     },
     /// The authority's files are there, but cannot be used.
     #[error("the authority {} {what}; restore it, or remove the folder to make a new authority, which every client then needs", path.display())]
     Authority {
-        /// The path of its certificate.
+        /// The path of the certificate authority's certificate.
         path: PathBuf,
-        /// The defect.
+        /// What is wrong with the certificate authority's files.
         what: String,
     },
     /// A required file is missing.

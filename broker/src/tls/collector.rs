@@ -43,7 +43,7 @@ fn read(path: &str) -> Result<Vec<u8>, String> {
         .map_err(|error| format!("cannot read {path}: {error}"))
 }
 
-/// Quotes nothing, because the file may hold a key.
+/// Returns an error text that quotes nothing from the file, because the file may hold a key.
 fn not_pem_error(path: &str) -> String {
     format!("{path} is not the expected PEM file")
 }

@@ -41,7 +41,7 @@ pub enum PrincipalRule {
     CommonName,
     /// The first host among the subject alternative names.
     Dns,
-    /// The first email address among them.
+    /// The first email address among the subject alternative names.
     Email,
     /// The first URI among them, such as a SPIFFE id.
     Uri,
@@ -102,7 +102,7 @@ impl External {
         }
     }
 
-    /// Returns whether both present the same chain to clients.
+    /// Returns whether `self` and `other` present the same certificate chain to clients.
     pub(crate) fn has_same_chain(&self, other: &External) -> bool {
         self.identity.as_ref().map(|it| &it.cert) == other.identity.as_ref().map(|it| &it.cert)
     }

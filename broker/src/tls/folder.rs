@@ -48,7 +48,7 @@ impl<'a> Folder<'a> {
         self.path.join(name)
     }
 
-    /// Returns `None` if the file does not exist.
+    /// Reads a file of the directory as text; `None` if the file does not exist.
     pub(super) fn read(&self, name: &str) -> Result<Option<String>, CertificatesError> {
         match fs::read_to_string(self.path(name)) {
             Ok(text) => Ok(Some(text)),

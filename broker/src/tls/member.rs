@@ -102,7 +102,7 @@ pub(crate) struct IssuedCertificates<'a> {
     pub(crate) authority_pem: &'a str,
     pub(crate) broker_certificate_pem: &'a str,
     pub(crate) client_certificate_pem: &'a str,
-    /// Empty if the cluster sent none.
+    /// The key that decrypts the certificate authority in the metadata; empty if the cluster sent none.
     pub(crate) seal_key: &'a [u8],
 }
 

@@ -64,7 +64,7 @@ impl CertificateInfo {
         end.map(|end| Series(u64::from_be_bytes(*end))).unwrap_or_default()
     }
 
-    /// Also true if it has already expired.
+    /// Returns whether the certificate expires within `time` of `now`, or has already expired.
     pub(crate) fn expires_within(&self, time: Duration, now: Timestamp) -> bool {
         self.expires_at.0.saturating_sub(now.0) < time.as_millis() as i64
     }

@@ -26,7 +26,7 @@ pub(crate) fn step_due(expires_at: Timestamp, rotation: Option<&Rotation>, now: 
     let ms = |time: Duration| time.as_millis() as i64;
     let (step, due_at) = match rotation {
         None => (Step::Begin, expires_at.0 - ms(AUTHORITY_LIFETIME / 2)),
-        // The clock was ahead at the switch.
+        // The clock was ahead when the cluster switched to the new certificate authority.
         Some(rotation) if rotation.is_switched && rotation.since.0 > now.0 + ms(OLD_AUTHORITY_GRACE) => {
             (Step::End, now.0)
         }
@@ -42,7 +42,7 @@ pub(crate) fn is_due(identity: &Identity, subject: &Subject, authority: &str) ->
     why.inspect(|why| tracing::debug!(principal = subject.principal, why, "a certificate is due")).is_some()
 }
 
-/// Creates a key and signs its certificate. Blocking.
+/// Creates a key and returns it with its signed certificate; blocks the calling thread.
 pub(crate) fn new_identity(
     signer: &Signer,
     by: &SealedAuthority,

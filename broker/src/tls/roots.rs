@@ -47,7 +47,7 @@ impl Bundle {
         Bundle(certificates.iter().filter_map(|der| ParsedCert::read(der)).collect())
     }
 
-    /// Loads the system's trusted roots. Blocking.
+    /// Loads the system's trusted root certificates, blocking on file I/O.
     pub(crate) fn of_system() -> Bundle {
         Bundle::from_der(&system_roots())
     }
@@ -57,7 +57,7 @@ impl Bundle {
         self.follow_to_root(self.0.first()?, trusted).err()
     }
 
-    /// As [`Bundle::missing_root`], for any of these trusted certificates.
+    /// Returns a missing issuer if any of these trusted certificates leads to no root in the bundle.
     pub(crate) fn any_missing_root(&self) -> Option<String> {
         self.0.iter().find_map(|entry| self.follow_to_root(entry, self).err())
     }

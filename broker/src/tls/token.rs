@@ -30,10 +30,10 @@ pub struct JoinToken {
 /// The text is not a join token.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidToken {
-    /// It lacks the prefix.
+    /// The text lacks the prefix.
     #[error("a join token begins with {PREFIX}")]
     Other,
-    /// It is truncated or mistyped.
+    /// The token is truncated or mistyped.
     #[error("the join token is incomplete or mistyped: two groups of 32 hexadecimal digits follow {PREFIX}")]
     Incomplete,
 }
@@ -45,7 +45,7 @@ impl Fingerprint {
         Fingerprint(bytes)
     }
 
-    /// Returns `None` if the text is not a certificate.
+    /// Returns the fingerprint of a PEM certificate; `None` if the text is not a certificate.
     pub(crate) fn of_pem(authority_pem: &str) -> Option<Fingerprint> {
         CertificateDer::from_pem_slice(authority_pem.as_bytes()).ok().map(|der| Fingerprint::of(&der))
     }

@@ -25,10 +25,10 @@ pub struct Exporter {
     task: JoinHandle<()>,
 }
 
-/// The findings and counters that an exporter reports to.
+/// The health warnings and counters that a span exporter reports to.
 pub(super) struct ExportReporter {
     pub(super) findings: Findings,
-    /// Names the process in a finding.
+    /// The name of this process in a health warning.
     pub(super) who: String,
     pub(super) exported: Counter,
     pub(super) dropped: Counter,

@@ -14,7 +14,7 @@ pub(super) struct ExportSettings {
     pub(super) collector: Collector,
     /// The resource attributes, which describe the process.
     pub(super) resource: BTreeMap<String, String>,
-    /// For one export, with its retries.
+    /// The timeout for one export of spans, including its retries.
     pub(super) timeout: Duration,
     /// How long a span waits to be batched with others.
     pub(super) delay: Duration,
@@ -25,7 +25,7 @@ pub(super) struct ExportSettings {
 struct Variables<'a>(&'a dyn Fn(&str) -> Option<String>);
 
 impl ExportSettings {
-    /// Returns `None` if tracing is off. Reads certificate files.
+    /// Reads the tracing settings and their certificate files; `None` if tracing is off.
     pub(super) fn read(variable: &dyn Fn(&str) -> Option<String>) -> Result<Option<ExportSettings>, String> {
         let all = Variables(variable);
         let name = all.exporter_variable("ENDPOINT");

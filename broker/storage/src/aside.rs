@@ -34,7 +34,7 @@ pub(crate) struct SetAsideFile {
 
 #[derive(Debug, Default)]
 pub(crate) struct SetAsideFiles {
-    /// Sorted by their ends.
+    /// The segment files that a log reset kept under another name, sorted by end offset.
     files: Vec<SetAsideFile>,
     /// Once the log is durable up to here it holds every committed record, and no file is needed.
     complete_at: Option<Offset>,

@@ -34,7 +34,7 @@ pub struct Checkpoint {
     pub position: u64,
     /// The offset that the frame at the point has or will have.
     pub next_offset: Offset,
-    /// The chain up to the point.
+    /// The hash of the log's whole history up to this checkpoint.
     pub chain: Chain,
     /// The append time of the last frame before the point.
     pub last_append_time: Timestamp,

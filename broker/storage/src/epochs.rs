@@ -26,7 +26,7 @@ const FORMAT: Format =
 pub struct EpochStart {
     /// The leader epoch.
     pub epoch: LeaderEpoch,
-    /// The first offset it wrote or would have written.
+    /// The first offset that was, or would have been, written in this leader epoch.
     pub start_offset: Offset,
 }
 

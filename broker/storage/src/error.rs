@@ -36,7 +36,7 @@ pub enum OpenError {
     ManifestDamaged {
         /// The damaged file.
         manifest: PathBuf,
-        /// What is wrong with it.
+        /// What is wrong with the manifest.
         what: String,
     },
     /// The directory holds another partition's log.
@@ -75,7 +75,7 @@ impl OpenError {
 #[derive(Debug, thiserror::Error)]
 #[error("{kind}")]
 pub struct AppendError {
-    /// The reason.
+    /// Why the batches were not appended.
     pub kind: AppendErrorKind,
     /// The batches, returned for a retry.
     pub batches: Vec<NewBatch>,
@@ -114,7 +114,7 @@ pub enum AppendErrorKind {
 #[derive(Debug, thiserror::Error)]
 #[error("{kind}")]
 pub struct AppendFramesError {
-    /// The reason.
+    /// Why the frames were not appended.
     pub kind: AppendFramesErrorKind,
     /// The frames, returned for a retry.
     pub frames: Vec<Bytes>,
@@ -134,7 +134,7 @@ pub enum AppendFramesErrorKind {
     Unfitting {
         /// The frame's base offset.
         offset: Offset,
-        /// The mismatch.
+        /// How the frame fails to continue the log.
         what: &'static str,
     },
 }
@@ -173,7 +173,7 @@ pub enum ReadError {
         offset: Offset,
         /// File name of the segment.
         segment: String,
-        /// Where the damaged frame starts in it (bytes).
+        /// Where the damaged frame starts in the segment (bytes).
         position: u64,
         /// What is wrong.
         what: String,

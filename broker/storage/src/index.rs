@@ -29,7 +29,7 @@ const TIME_FORMAT: Format =
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct IndexPoint {
     pub offset: Offset,
-    /// Where it begins in the segment's file (bytes).
+    /// Where the frame begins in the segment's file (bytes).
     pub position: u64,
 }
 

@@ -69,13 +69,13 @@ pub struct SegmentEntry {
 /// The bounds of a sealed segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SealedBounds {
-    /// The offset after its last record.
+    /// The offset after the segment's last record.
     pub end_offset: Offset,
     /// The valid length of the file (bytes). Later bytes are ignored.
     pub len: u64,
     /// The append time of its last frame, which retention uses.
     pub last_append_time: Timestamp,
-    /// The largest record timestamp in it.
+    /// The largest record timestamp in the segment.
     pub max_timestamp: Timestamp,
 }
 

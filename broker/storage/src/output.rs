@@ -49,14 +49,14 @@ struct OutputSegment {
     /// Bytes that are in the file.
     written: u64,
     unsynced: u64,
-    /// Buffered bytes that follow them.
+    /// Buffered bytes that are not written to the file yet.
     waiting: Vec<Bytes>,
     waiting_bytes: u64,
     index: SegmentIndex,
-    /// `None` before the first frame.
+    /// The append time of the segment's first frame; `None` before the first frame.
     first_append_time: Option<Timestamp>,
     last_append_time: Timestamp,
-    /// Whether the offset map covered all its records.
+    /// Whether the offset map covered all the segment's records.
     is_compacted: bool,
 }
 

@@ -22,7 +22,7 @@ const FORMAT: Format =
 /// A partition's producer state at one offset of its log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProducerSnapshot {
-    /// The offset after the last record that it includes.
+    /// The offset after the last record that the snapshot includes.
     pub covers: Offset,
     /// The encoded state.
     pub bytes: Bytes,

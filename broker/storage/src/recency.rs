@@ -17,7 +17,7 @@ static BYTES_WRITTEN_TOTAL: AtomicU64 = AtomicU64::new(0);
 /// How recent the bytes are that were written to one log since it was opened.
 #[derive(Debug, Default)]
 pub(crate) struct WriteRecency {
-    /// Oldest first.
+    /// Marks that record how recent the log's written bytes are, oldest first.
     marks: Mutex<VecDeque<WriteMark>>,
     /// The total of written bytes at which the next mark is due.
     due_at: AtomicU64,

@@ -45,20 +45,20 @@ pub struct DeletedRange {
     pub from: Offset,
     /// The new log start.
     pub to: Offset,
-    /// Why they were deleted.
+    /// Why the records were deleted.
     pub reason: RetentionReason,
 }
 
 /// Why records are deleted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RetentionReason {
-    /// They were older than the topic's retention time.
+    /// The records were older than the topic's retention time.
     Time,
     /// The log was larger than the topic allows.
     Size,
     /// Some were too old, and others exceeded the size limit.
     TimeAndSize,
-    /// The follower's leader has deleted them.
+    /// The partition's leader has deleted the records, so this follower does too.
     LogStart,
     /// A client requested the deletion.
     Request,

@@ -323,7 +323,7 @@ impl Generation<'_> {
 
     fn push(&mut self, header: FrameHeader, bytes: Bytes) {
         if header.next_offset() <= self.end {
-            // It lies before the log start.
+            // The frame lies before the log start.
             self.has_skipped = false;
             return;
         }

@@ -25,7 +25,7 @@ pub(crate) struct SharedLog {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) dir: PathBuf,
     pub(crate) seed: FrameSeed,
-    /// In offset order. All but the last are sealed.
+    /// The log's segments in offset order. All but the last are sealed.
     segments: ArcSwap<Vec<Arc<Segment>>>,
     log_start: AtomicU64,
     high_watermark: AtomicU64,

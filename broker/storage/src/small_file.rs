@@ -47,7 +47,7 @@ pub enum LoadError {
         /// The version that this code reads.
         known: u16,
     },
-    /// It could not be read.
+    /// The file could not be read.
     #[error(transparent)]
     Io(io::Error),
 }
@@ -56,7 +56,7 @@ pub enum LoadError {
 #[derive(Debug, thiserror::Error)]
 #[error("{error}")]
 pub struct ReplaceError {
-    /// The cause.
+    /// The I/O error that caused the failure.
     pub error: io::Error,
     /// Whether the old file is certainly still in place. If not, a crash may leave either version.
     pub is_unchanged: bool,

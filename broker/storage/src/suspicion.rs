@@ -46,7 +46,7 @@ impl Suspicion {
     pub(crate) const DAMAGED: Suspicion =
         Suspicion { is_unclean: false, has_lost_writes: false, is_damaged: true };
 
-    /// Whether any reason is set.
+    /// Returns whether any reason is set why the replica may lack committed records.
     pub fn is_suspect(self) -> bool {
         self != Suspicion::default()
     }

@@ -44,7 +44,7 @@ pub struct ClusterStatus {
     pub unbalanced: u32,
     /// The number of replicas that may lack acknowledged records, on the brokers that responded.
     pub suspect_count: u32,
-    /// The first suspect replicas of each broker.
+    /// The first few replicas of each broker that may lack committed records.
     pub suspects: Vec<SuspectReplica>,
     /// The brokers that were not queried for their replicas, or did not respond.
     pub unasked: Vec<BrokerId>,
@@ -54,7 +54,7 @@ pub struct ClusterStatus {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ClusterReport {
-    /// The status.
+    /// The status of the cluster's brokers and partitions.
     pub status: ClusterStatus,
     /// The brokers that cannot write records at the moment.
     pub unwritable: Vec<UnwritableBroker>,
@@ -81,7 +81,7 @@ impl From<ClusterStatus> for ClusterReport {
 pub struct UnwritableBroker {
     /// The broker's id.
     pub broker: BrokerId,
-    /// Why, and on which disk.
+    /// Why the broker cannot write records, and on which disk.
     pub why: String,
 }
 
@@ -106,32 +106,32 @@ impl WrongClock {
 /// A replica that may lack acknowledged records. It cannot lead until it has caught up.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SuspectReplica {
-    /// The broker that holds it.
+    /// The broker that holds the replica.
     pub broker: BrokerId,
     /// The topic's name.
     pub topic: String,
     /// The partition.
     pub partition: PartitionIndex,
-    /// Why the replica is suspect.
+    /// Why the replica may lack committed records.
     pub why: String,
 }
 
 /// The status of a broker.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BrokerStatus {
-    /// Its id and address.
+    /// The broker's id and address.
     pub broker: Broker,
     /// The broker epoch, which grows with each start.
     pub epoch: u64,
-    /// Whether it is unfenced, draining or fenced.
+    /// Whether the broker is unfenced, draining or fenced.
     pub state: BrokerState,
-    /// How many partitions it leads.
+    /// How many partitions the broker leads.
     pub leads: u32,
-    /// How many partitions have it as preferred leader.
+    /// How many partitions have the broker as preferred leader.
     pub preferred: u32,
-    /// How many replicas it holds.
+    /// How many replicas the broker holds.
     pub replicas: u32,
-    /// How many of them are in sync.
+    /// How many of the broker's replicas are in sync.
     pub in_sync: u32,
 }
 
@@ -238,13 +238,13 @@ impl Admin {
         Ok(report)
     }
 
-    /// Returns `None` if the broker does not respond.
+    /// Requests the cluster status from one broker; `None` if that broker does not respond.
     async fn fetch_status_from(&self, broker: BrokerId) -> Option<TimedStatus> {
         let answer = async {
             let connection = self.client.metadata().broker(broker).await.ok()?;
             let body = request::Body::ClusterStatus(control::ClusterStatusRequest {});
             match connection.rpc("cluster status", body).await.ok()? {
-                // Another broker may have taken its address.
+                // Another broker may have taken over the address of the requested broker.
                 response::Body::ClusterStatus(answer) if answer.answered_by == broker.0 => {
                     Some((answer, SystemTime::now()))
                 }
@@ -460,7 +460,7 @@ impl ClusterReport {
     }
 }
 
-/// A broker's response, and when it arrived.
+/// A broker's response, and when the response arrived.
 type TimedStatus = (control::ClusterStatusResponse, SystemTime);
 
 /// Returns the response with the most recent metadata; the first of equals.

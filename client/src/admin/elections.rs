@@ -25,7 +25,7 @@ pub struct ElectionPlan {
     pub leader: BrokerId,
     /// Offsets that it lacks, and that another replica holds or knows to be committed. Replicas that were not read may hold more.
     pub lost: Vec<Range<Offset>>,
-    /// Every replica.
+    /// The intact records of every replica of the partition.
     pub replicas: Vec<ElectionCandidate>,
 }
 
@@ -33,11 +33,11 @@ pub struct ElectionPlan {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ElectionCandidate {
-    /// Its broker.
+    /// The replica's broker.
     pub broker: BrokerId,
     /// The offsets whose records are intact.
     pub intact: Vec<Range<Offset>>,
-    /// Whether its log is damaged or missing.
+    /// Whether the replica's log is damaged or missing.
     pub is_damaged: bool,
     /// Why its log could not be read, if it could not.
     pub error: Option<String>,

@@ -26,7 +26,7 @@ const COORDINATOR_RETRY_TIME: Duration = Duration::from_secs(10);
 /// The state of a consumer group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum GroupState {
-    /// It has no members.
+    /// The group has no members.
     Empty,
     /// Partitions are being reassigned between members.
     Reconciling,
@@ -37,13 +37,13 @@ pub enum GroupState {
 /// One group in a list.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupSummary {
-    /// Its name.
+    /// The group's name.
     pub name: String,
-    /// Its state.
+    /// The group's state.
     pub state: GroupState,
     /// The group epoch, which grows when members or partitions change.
     pub generation: u32,
-    /// How many members it has.
+    /// How many members the group has.
     pub members: u32,
     /// The topics that its members subscribe to, or else that it has committed offsets of.
     pub topics: Vec<String>,
@@ -61,19 +61,19 @@ pub struct Groups {
 /// A consumer group with its members and committed offsets.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupDescription {
-    /// Its name, state and topics.
+    /// The group's name, state and topics.
     pub summary: GroupSummary,
-    /// The broker that coordinates it.
+    /// The broker that coordinates the group.
     pub coordinator: BrokerId,
-    /// The name of its partition assignor.
+    /// The name of the group's partition assignor.
     pub assignor: String,
-    /// The protocol its members speak.
+    /// The protocol the group's members speak.
     pub protocol: String,
-    /// Its members, by id.
+    /// The group's members, by id.
     pub members: Vec<GroupMember>,
-    /// Its committed offsets, by topic and partition.
+    /// The group's committed offsets, by topic and partition.
     pub offsets: Vec<GroupOffset>,
-    /// How long it has been reconciling or empty.
+    /// How long the group has been reconciling or empty.
     pub since: Option<Duration>,
 }
 
@@ -81,7 +81,7 @@ pub struct GroupDescription {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct GroupReport {
-    /// The description.
+    /// The group's description, with its members and committed offsets.
     pub description: GroupDescription,
     /// Partitions that its members subscribe to and that are unassigned, because no member can read more.
     pub unassigned: Vec<MemberPartition>,
@@ -102,18 +102,18 @@ pub struct RewoundOffset {
     pub partition: PartitionIndex,
     /// The offset that was committed before.
     pub from: Offset,
-    /// The offset that replaced it.
+    /// The lower offset that replaced the earlier commit.
     pub to: Offset,
-    /// How long ago.
+    /// How long ago the committed offset was moved back.
     pub ago: Duration,
 }
 
 /// A member that was removed from its group because it missed a deadline.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RemovedMember {
-    /// Its id.
+    /// The id of the removed member.
     pub id: String,
-    /// How long ago.
+    /// How long ago the member was removed.
     pub ago: Duration,
     /// Whether it did not give up partitions in time. Otherwise no heartbeat arrived for its whole session.
     pub kept_partitions: bool,
@@ -122,27 +122,27 @@ pub struct RemovedMember {
 /// A member of a group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupMember {
-    /// Its id.
+    /// The member's id.
     pub id: String,
-    /// Its instance id, if it is a static member.
+    /// The member's instance id, if it is a static member.
     pub instance_id: Option<String>,
-    /// Its rack, if it reported one.
+    /// The member's rack, if it reported one.
     pub rack: Option<String>,
-    /// The client name that it reported.
+    /// The client name that the member reported.
     pub client_name: String,
-    /// Where it connects from.
+    /// Where the member connects from.
     pub host: String,
-    /// Its member epoch.
+    /// The member epoch: the group generation that the member has reached.
     pub epoch: i32,
-    /// Its subscribed topics.
+    /// The member's subscribed topics.
     pub topics: Vec<String>,
-    /// Its current assignment, including partitions that it must revoke.
+    /// The member's current assignment, including partitions that it must revoke.
     pub assigned: Vec<MemberPartition>,
-    /// Its target assignment.
+    /// The member's target assignment.
     pub target: Vec<MemberPartition>,
     /// Target partitions that other members have not revoked yet, with their owners.
     pub awaited: Vec<(MemberPartition, String)>,
-    /// Partitions that it must revoke and still owns.
+    /// Partitions that the member must revoke and still owns.
     pub revoking: Vec<MemberPartition>,
     /// How long the revocation has been pending.
     pub revoking_for: Option<Duration>,
@@ -150,9 +150,9 @@ pub struct GroupMember {
     pub silent_for: Option<Duration>,
     /// Whether it is a static member that left and may come back within its session.
     pub is_away: bool,
-    /// How long it may go without a heartbeat.
+    /// How long the member may go without a heartbeat.
     pub session_timeout: Duration,
-    /// How long it may take to give up partitions.
+    /// How long the member may take to give up partitions.
     pub rebalance_timeout: Duration,
 }
 
@@ -174,7 +174,7 @@ pub struct GroupOffset {
     pub id: TopicPartition,
     /// The next record to be processed.
     pub offset: Offset,
-    /// When that was committed.
+    /// When the offset was committed.
     pub committed_at: Timestamp,
 }
 
@@ -189,7 +189,7 @@ pub struct GroupProgress {
     pub member: Option<usize>,
     /// The next record to be processed; `None` if nothing was committed.
     pub committed: Option<Offset>,
-    /// When that was committed.
+    /// When the offset was committed.
     pub committed_at: Option<Timestamp>,
     /// The log's offsets and the lag; `Err` if the leader did not return them.
     pub log: Result<ProgressLog, Error>,

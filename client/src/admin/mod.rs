@@ -139,26 +139,26 @@ impl TopicAlteration {
 /// A topic in a list.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TopicSummary {
-    /// Its name.
+    /// The topic's name.
     pub name: String,
     /// Its id; a topic created again under the same name has another.
     pub id: TopicId,
-    /// How many partitions.
+    /// The number of partitions of the topic.
     pub partitions: u32,
-    /// How many replicas each has.
+    /// How many replicas each partition has.
     pub replicas: u32,
 }
 
 /// A topic with its configuration and the state of its partitions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TopicDescription {
-    /// Its name.
+    /// The topic's name.
     pub name: String,
     /// Its id; a topic created again under the same name has another.
     pub id: TopicId,
     /// How many replicas each partition has.
     pub replicas: u32,
-    /// Its partitions, in the order of their numbers.
+    /// The topic's partitions, in the order of their numbers.
     pub partitions: Vec<PartitionDescription>,
     /// The configuration keys that were set.
     pub overrides: BTreeMap<String, String>,
@@ -170,19 +170,19 @@ pub struct TopicDescription {
 /// A partition's leadership and the state of its log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PartitionDescription {
-    /// Its number.
+    /// The partition's number.
     pub partition: PartitionIndex,
-    /// The broker that leads it, if one does.
+    /// The broker that leads the partition, if one does.
     pub leader: Option<BrokerId>,
-    /// Its leader epoch.
+    /// The partition's leader epoch.
     pub leader_epoch: LeaderEpoch,
-    /// The brokers that hold it.
+    /// The brokers that hold the partition.
     pub replicas: Vec<BrokerId>,
     /// The in-sync replicas (ISR).
     pub in_sync_replicas: Vec<BrokerId>,
     /// Replicas outside the ISR that may still be elected.
     pub eligible_leader_replicas: Vec<BrokerId>,
-    /// Counts every change of its leader and replicas.
+    /// Counts every change of the partition's leader and replicas.
     pub partition_epoch: u32,
     /// Replicas that a reassignment adds.
     pub adding_replicas: Vec<BrokerId>,
@@ -196,7 +196,7 @@ pub struct PartitionDescription {
     pub high_watermark: Offset,
     /// The next offset to be written.
     pub log_end: Offset,
-    /// Its size on the leader's disk (bytes).
+    /// The partition's size on the leader's disk (bytes).
     pub size_bytes: u64,
     /// The error that keeps the partition from being fully available, if any.
     pub error: Option<Error>,
@@ -207,7 +207,7 @@ pub struct PartitionDescription {
 /// The log state of one replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReplicaLog {
-    /// The broker that holds it.
+    /// The broker that holds the replica.
     pub broker: BrokerId,
     /// The log start offset.
     pub log_start: Offset,
@@ -215,7 +215,7 @@ pub struct ReplicaLog {
     pub high_watermark: Offset,
     /// The next offset to be written.
     pub log_end: Offset,
-    /// Its size on disk (bytes).
+    /// The replica's size on disk (bytes).
     pub size_bytes: u64,
     /// The error that keeps the replica from being fully available, if any.
     pub error: Option<Error>,
@@ -232,24 +232,24 @@ impl PartitionDescription {
 /// A broker of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Broker {
-    /// Its id.
+    /// The broker's id.
     pub id: BrokerId,
-    /// The host that clients reach it at.
+    /// The host that clients reach the broker at.
     pub host: String,
-    /// The UDP port that clients reach it at.
+    /// The UDP port that clients reach the broker at.
     pub port: u16,
-    /// Its rack, if one is configured.
+    /// The broker's rack, if one is configured.
     pub rack: Option<String>,
 }
 
 /// The cluster's id and brokers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClusterDescription {
-    /// Its id.
+    /// The cluster's id.
     pub cluster_id: String,
     /// The active controller; `None` if there is none, or the responding broker does not know it.
     pub controller: Option<BrokerId>,
-    /// Its brokers.
+    /// The cluster's brokers.
     pub brokers: Vec<Broker>,
 }
 

@@ -11,17 +11,17 @@ use super::PartitionMove;
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct BrokerDetails {
-    /// Which broker.
+    /// The id of the broker that these figures describe.
     pub broker: BrokerId,
-    /// The version of its software.
+    /// The version of the broker's software.
     pub version: String,
     /// The size of its data directory's file system; 0 if the system does not report it.
     pub disk_size_bytes: u64,
-    /// How much it can still write there.
+    /// How many more bytes the broker can write to its disk.
     pub disk_free_bytes: u64,
     /// How far its wall clock is ahead of this machine's, less the time that its response took.
     pub clock_offset_ms: i64,
-    /// When its certificate expires.
+    /// When the broker's certificate expires.
     pub certificate_expires_at: Timestamp,
     /// When the cluster's certificate authority expires.
     pub authority_expires_at: Timestamp,
@@ -31,7 +31,7 @@ pub struct BrokerDetails {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct FeatureLevel {
-    /// The highest level that every broker has.
+    /// The highest feature level that every broker supports.
     pub supported: u32,
     /// The level that a broker needs to read the current metadata.
     pub required: u32,
@@ -51,7 +51,7 @@ impl FeatureLevel {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Finding {
-    /// The broker that reports it.
+    /// The broker that reports the condition.
     pub reported_by: BrokerId,
     /// The condition in a short sentence.
     pub summary: String,
@@ -75,7 +75,7 @@ pub struct InSyncCheck {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RebalancePlan {
-    /// The moves.
+    /// The partition reassignments of the plan.
     pub moves: Vec<PartitionMove>,
     /// By broker; empty if an older version made the plan.
     pub loads: Vec<BrokerLoad>,
@@ -85,15 +85,15 @@ pub struct RebalancePlan {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct BrokerLoad {
-    /// Which broker.
+    /// The id of the broker that these figures describe.
     pub broker: BrokerId,
-    /// How many it holds now.
+    /// How many replicas the broker holds now.
     pub replicas_before: u32,
-    /// How many it holds afterwards.
+    /// How many replicas the broker holds after the moves.
     pub replicas_after: u32,
-    /// Their size now.
+    /// The total size of the broker's replicas now.
     pub bytes_before: u64,
-    /// Their size afterwards.
+    /// The total size of the broker's replicas after the moves.
     pub bytes_after: u64,
 }
 

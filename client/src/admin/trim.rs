@@ -19,7 +19,7 @@ pub(super) const UNKNOWN_REQUEST_TEXT: &str = "asks for nothing this broker know
 
 /// How long to wait for in-sync followers to delete the records too.
 const FOLLOWER_TRIM_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often the followers' logs are polled meanwhile.
+/// How often the followers' logs are polled while a trim waits for them.
 const FOLLOWER_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 type TrimResult = Result<Offset, Error>;
@@ -27,7 +27,7 @@ type TrimResult = Result<Offset, Error>;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum TrimMode {
     Delete,
-    /// Nothing is deleted.
+    /// Only plan the trim; nothing is deleted.
     Plan,
 }
 

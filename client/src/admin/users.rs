@@ -17,7 +17,7 @@ pub struct User {
     pub name: String,
     /// When its newest certificate expires; `None` if all are revoked.
     pub expires_at: Option<Timestamp>,
-    /// When it was last connected, to within an hour.
+    /// When the user was last connected, to within an hour.
     pub seen_at: Option<Timestamp>,
     /// Whether Kafka's clients can log in as it with SASL.
     pub has_password: bool,
@@ -27,11 +27,11 @@ pub struct User {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Authority {
-    /// The common name of its certificate.
+    /// The common name of the certificate authority's certificate.
     pub name: String,
-    /// When that expires.
+    /// When the certificate authority's certificate expires.
     pub expires_at: Timestamp,
-    /// The authority that replaces it, during a rotation.
+    /// The name of the certificate authority that replaces this one, during a rotation.
     pub next_name: Option<String>,
     /// Users without a certificate from the next authority.
     pub users_behind: Vec<String>,

@@ -37,7 +37,7 @@ pub(crate) struct Connection {
     address: Arc<str>,
     config: Arc<ClientConfig>,
     pub(crate) greeting: HelloResponse,
-    /// The streams that its partitions share.
+    /// The pool of streams that all partitions on this connection share.
     pub(crate) streams: Arc<StreamPool>,
     /// Whether the broker is too old to check a consumer's leader epoch for divergence.
     pub(crate) lacks_epoch_check: AtomicBool,
@@ -148,7 +148,7 @@ impl BrokerLink {
                 circuit.retry.succeeded();
                 let connection = Arc::new(connection);
                 *lock(&self.current) = Some(Arc::clone(&connection));
-                // A program's callback may use this link.
+                // Release the lock first, because an application's callback may use this link.
                 drop(circuit);
                 renewal::start_renewal(&connection, &self.transport).await;
                 Ok(connection)
@@ -217,7 +217,7 @@ impl BrokerLink {
 /// Which brokers get a request that any broker can serve.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum BrokerChoice<'a> {
-    /// Any broker; these only if no other responds soon.
+    /// Any broker; the listed brokers only if no other responds soon.
     OthersFirst(&'a [BrokerId]),
     /// Any broker but this one.
     Others(BrokerId),
@@ -306,7 +306,7 @@ impl Brokers {
         self.request_among(BrokerChoice::OthersFirst(&[]), what, body).await
     }
 
-    /// As [`Brokers::request_any`], for a choice of brokers.
+    /// Sends a request to any one of the brokers that `target` allows, and returns the response.
     pub(crate) async fn request_among(
         &self,
         target: BrokerChoice<'_>,
@@ -332,7 +332,7 @@ impl Brokers {
             link.is_to_broker(*id) || addresses.get(id) == Some(&link.address)
         };
         match target {
-            // The sort is stable.
+            // The sort is stable, so brokers that rank equally keep their order.
             BrokerChoice::OthersFirst(last) => {
                 candidates.sort_by_key(|link| last.iter().any(|id| is(link, id)))
             }
@@ -353,7 +353,7 @@ impl Brokers {
             seen.push(Arc::as_ptr(link));
             is_new
         });
-        // The sort is stable.
+        // The sort is stable, so brokers that rank equally keep their order.
         candidates.sort_by_cached_key(|link| {
             let has_lost_controller = link.open_connection().map(|it| it.greeting.has_lost_controller);
             (has_lost_controller.is_none(), has_lost_controller)

@@ -34,7 +34,7 @@ pub(crate) struct AssignedPartitions {
     consumer: Consumer,
     partitions: BTreeMap<TopicPartition, PartitionSlot>,
     by_slot: BTreeMap<usize, TopicPartition>,
-    /// Unused slot indexes.
+    /// Indexes of per-partition buffers that no partition uses at present.
     free: Vec<usize>,
 }
 
@@ -43,7 +43,7 @@ struct PartitionSlot {
     index: usize,
     topic: Arc<TopicMetadata>,
     fetcher: AbortHandle,
-    /// Most bytes that its fetcher may hold.
+    /// The most bytes that the partition's fetcher may hold.
     share: u64,
     is_paused: bool,
     /// The position that [`AssignedPartitions::take_advanced_positions`] reported last, or where reading started.
@@ -53,7 +53,7 @@ struct PartitionSlot {
 }
 
 impl PartitionSlot {
-    /// Returns where its fetcher continues.
+    /// Returns where the partition's fetcher continues.
     fn start(&self, reached: ReadPosition) -> Start {
         match reached.last_epoch {
             None if self.chosen == Some(reached.offset) => Start::Offset(reached.offset),
@@ -67,10 +67,10 @@ impl PartitionSlot {
 pub(crate) struct PartitionToRead {
     pub topic: Arc<TopicMetadata>,
     pub partition: PartitionIndex,
-    /// The position up to which it was read.
+    /// The position up to which the partition was read.
     pub reached: ReadPosition,
     pub high_watermark: Offset,
-    /// Whether the group has no committed offset of it.
+    /// Whether the group has no committed offset for the partition.
     pub is_new: bool,
 }
 
@@ -309,7 +309,7 @@ impl AssignedPartitions {
                 }
                 Poll::Ready(Err(error))
             }
-            // The first slice of the next partition wakes it.
+            // The task is woken when the first records of a newly added partition arrive.
             Poll::Ready(None) | Poll::Pending => Poll::Pending,
         }
     }
@@ -343,7 +343,7 @@ impl AssignedPartitions {
 }
 
 impl Consumer {
-    /// Ends this partition's turn.
+    /// Ends this partition's turn to return records, so that another partition is next.
     fn end_turn(&mut self, slot: usize) {
         if let PartitionOrder::Turns(current) = &mut self.order {
             *current = current.filter(|current| *current != slot);

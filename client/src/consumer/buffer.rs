@@ -22,7 +22,7 @@ pub(super) type Generation = u64;
 #[derive(Debug)]
 pub(super) struct FetchBuffers {
     state: Mutex<State>,
-    /// Only ever grows.
+    /// The current instruction for each partition's fetcher. The list only ever grows.
     requests: RwLock<Vec<Arc<RequestMailbox>>>,
 }
 
@@ -40,15 +40,15 @@ struct FetchBuffer {
     slices: VecDeque<Slice>,
     status: FetchStatus,
     high_watermark: Offset,
-    /// The broker that it is read from.
+    /// The broker that the partition is read from.
     source: Option<BrokerId>,
     is_listed: bool,
 }
 
-/// The state of a partition after its buffered slices.
+/// The state of a partition's fetch, which applies once its buffered records are consumed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum FetchStatus {
-    /// More slices will follow.
+    /// More records will follow.
     Reading,
     /// Everything up to the high watermark was fetched.
     CaughtUp,
@@ -76,7 +76,7 @@ pub(super) struct FetchCommand {
     pub generation: Generation,
     /// Where to read from; `None` stops reading.
     pub start: Option<Start>,
-    /// Consumed bytes of this generation's slices.
+    /// How many bytes the consumer has consumed since this instruction started the fetch.
     pub released: u64,
 }
 
@@ -112,7 +112,7 @@ impl FetchBuffers {
         Arc::clone(&self.requests.read().unwrap_or_else(PoisonError::into_inner)[slot])
     }
 
-    // The fetchers' side.
+    // Methods that the fetchers call.
 
     pub(super) fn request(&self, slot: usize) -> FetchCommand {
         *lock(&self.mailbox(slot).request)
@@ -123,12 +123,12 @@ impl FetchBuffers {
         self.mailbox(slot).changed.notified().await;
     }
 
-    /// Buffers a slice; `false` if its generation is stale.
+    /// Buffers fetched records; `false` if the consumer has restarted the fetch since `generation`.
     pub(super) fn put(&self, slot: usize, generation: Generation, slice: Slice) -> bool {
         self.update(slot, generation, |buffer| buffer.slices.push_back(slice))
     }
 
-    /// Sets the status; `false` if the generation is stale.
+    /// Sets the status; `false` if the consumer has restarted the fetch since `generation`.
     pub(super) fn set_status(&self, slot: usize, generation: Generation, status: FetchStatus) -> bool {
         self.update(slot, generation, |buffer| buffer.status = status)
     }
@@ -162,7 +162,7 @@ impl FetchBuffers {
         true
     }
 
-    // The consumer's side.
+    // Methods that the consumer calls.
 
     /// Returns the next changed buffer, or registers `waker`.
     pub(super) fn next_changed(&self, waker: &Waker) -> Option<usize> {
@@ -196,7 +196,7 @@ impl FetchBuffers {
         }
     }
 
-    /// Returns the memory of a slice.
+    /// Reports `bytes` of a partition's records as consumed, so that its fetcher may fetch more.
     pub(super) fn release(&self, slot: usize, generation: Generation, bytes: usize) {
         let request = self.mailbox(slot);
         let mut current = lock(&request.request);

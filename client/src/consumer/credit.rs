@@ -1,11 +1,11 @@
 //! Flow control: a broker may send as much as the partition's share of memory has room for.
 
-/// The credit of one partition's stream (bytes).
+/// Flow control for one partition's stream: how many bytes the broker may still send.
 #[derive(Debug)]
 pub(super) struct Credit {
     /// The partition's share of the consumer's memory.
     share: i64,
-    /// Received and not yet consumed.
+    /// Bytes that were received and not yet consumed.
     held: i64,
     /// The credit left at the broker; negative if its last frame overdrew it.
     at_broker: i64,
@@ -16,7 +16,7 @@ impl Credit {
         Credit { share: i64::try_from(share).unwrap_or(i64::MAX), held: 0, at_broker: 0 }
     }
 
-    /// Returns the initial credit of a new stream.
+    /// Returns how many bytes the broker may send at first on a new stream.
     pub(super) fn initial_credit(&mut self) -> u64 {
         self.at_broker = (self.share - self.held).max(0);
         self.at_broker as u64

@@ -16,7 +16,7 @@ use super::{ConsumeError, ConsumedRecord, PartitionChain};
 /// Where to stop in a partition.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct StopBound {
-    /// Before this offset.
+    /// Reading stops before this offset.
     pub end: Option<Offset>,
     /// Before the first record with this timestamp or a later one.
     pub time: Option<Timestamp>,
@@ -44,11 +44,11 @@ pub(super) struct Cursor {
     is_finished: bool,
     /// Frames that are not opened yet.
     frames: Bytes,
-    /// Length of the slice in use (bytes).
+    /// The length of the chunk of fetched frames that is being read (bytes).
     slice_len: usize,
     /// The opened frame's records, and its offsets.
     records: Option<(Records, Range<Offset>)>,
-    /// The chain of the slices loaded so far.
+    /// The hash of the partition's history up to the last frame loaded.
     chain: PartitionChain,
 }
 
@@ -114,27 +114,27 @@ impl Cursor {
         self.is_finished
     }
 
-    /// Its end, if that is known as an offset.
+    /// Returns the offset at which reading stops, if the end is known as an offset.
     pub(super) fn end(&self) -> Option<Offset> {
         self.bound.end
     }
 
-    /// Whether this offset is at or after its end.
+    /// Returns whether this offset is at or after the offset at which reading stops.
     pub(super) fn is_at_or_past_end(&self, offset: Offset) -> bool {
         self.bound.end.is_some_and(|end| offset >= end)
     }
 
-    /// Returns the chain up to the last slice.
+    /// Returns the hash of the partition's history up to the last frame loaded.
     pub(super) fn chain(&self) -> PartitionChain {
         self.chain
     }
 
-    /// Memory of the slice in use.
+    /// Returns the size of the chunk of fetched frames that is being read (bytes).
     pub(super) fn held_bytes(&self) -> usize {
         self.slice_len
     }
 
-    /// Marks the cursor as finished, and drops its slice.
+    /// Marks the cursor as finished, and drops the frames that it holds.
     pub(super) fn finish(&mut self, generation: Generation) {
         let chain = self.chain;
         self.restart(self.reached(), generation);
@@ -154,7 +154,7 @@ impl Cursor {
         self.chain = PartitionChain { next_offset: position, chain: None, ..self.chain };
     }
 
-    /// Loads the next slice.
+    /// Loads the next chunk of fetched frames.
     pub(super) fn load_slice(&mut self, slice: Slice) {
         self.slice_len = slice.frames.len();
         self.chain.next_offset = slice.next_offset;

@@ -38,7 +38,7 @@ pub enum ConsumeError {
         topic: Arc<str>,
         /// The partition.
         partition: PartitionIndex,
-        /// The position up to which it was read.
+        /// The position up to which the partition was read.
         offset: Offset,
         /// From this offset on the log may differ. No record before it does.
         end: Offset,
@@ -52,7 +52,7 @@ pub enum ConsumeError {
         topic: Arc<str>,
         /// The requested partition.
         partition: PartitionIndex,
-        /// How many partitions it has.
+        /// How many partitions the topic has.
         partitions: u32,
     },
     /// The broker sent a corrupt frame, or one that does not follow the previous record. None of its records

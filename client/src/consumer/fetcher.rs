@@ -49,7 +49,7 @@ pub(super) struct Fetcher {
     pub buffers: Arc<FetchBuffers>,
     /// Where to stop, exclusive.
     pub end: Option<Offset>,
-    /// Most bytes that it may hold.
+    /// The most bytes of fetched records that the fetcher may hold.
     pub share: u64,
     pub retry_timeout: Duration,
     /// Set if replicas in the same rack are preferred.
@@ -67,7 +67,7 @@ struct FetchProgress {
     start: Start,
     reader: Option<FrameReader>,
     credit: Credit,
-    /// Released bytes that are already counted in the credit.
+    /// Consumed bytes that are already added to what the broker may send.
     released: u64,
     high_watermark: Offset,
     /// The status last reported to the consumer.
@@ -80,7 +80,7 @@ struct FetchProgress {
 
 /// Why reading stopped.
 enum StopReason {
-    /// Another request arrived.
+    /// The consumer sent a new fetch instruction, for example after a seek.
     Superseded,
     /// Everything up to the end was read.
     Ended,
@@ -102,13 +102,13 @@ struct ConsumeStream {
     connection: Arc<Connection>,
     send: SendStream,
     answers: ResponseStream,
-    /// Credit messages that wait to be written.
+    /// Flow-control messages to the broker that wait to be written.
     outgoing: Vec<u8>,
     _permit: StreamPermit,
 }
 
 impl Fetcher {
-    /// Runs until its consumer is dropped.
+    /// Fetches the partition's records until the consumer is dropped.
     pub(super) async fn run(mut self) {
         loop {
             let request = self.buffers.request(self.slot);
@@ -214,7 +214,7 @@ impl Fetcher {
         }
     }
 
-    /// Waits. Returns whether the request is still current.
+    /// Waits for the backoff to end, and returns whether the fetch instruction is still current.
     async fn back_off_until(&self, until: Instant, generation: Generation) -> bool {
         let superseded = async {
             while self.buffers.request(self.slot).generation == generation {
@@ -645,7 +645,7 @@ async fn refresh_topic(
 enum WakeReason {
     /// Something was received.
     Received,
-    /// Something was written, or the request changed.
+    /// Data was written to the stream, or the consumer changed its fetch instruction.
     Otherwise,
 }
 

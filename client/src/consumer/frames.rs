@@ -22,7 +22,7 @@ pub(super) struct Slice {
     pub frames: Bytes,
     /// The offset after the last record.
     pub next_offset: Offset,
-    /// The chain up to and including the last frame.
+    /// The hash of the partition's history up to and including the last frame.
     pub chain: Chain,
     /// Frames whose chain to the previous one was recomputed and is correct.
     pub links: u64,
@@ -71,12 +71,12 @@ impl FrameReader {
         FrameReader { history: EpochHistory::of(reached), ..FrameReader::new(seed, reached.offset) }
     }
 
-    /// Returns the position up to which it has read.
+    /// Returns the position up to which the reader has read.
     pub(super) fn reached(&self) -> ReadPosition {
         self.history.position_at(self.next_offset)
     }
 
-    /// As [`EpochHistory::is_ahead_of`].
+    /// Returns whether the broker may be a stale leader: the reader saw a later epoch, or knows none.
     pub(super) fn is_ahead_of(&self, diverging: &Diverging) -> bool {
         self.history.is_ahead_of(diverging)
     }

@@ -24,7 +24,7 @@ impl ReadPosition {
 }
 
 impl From<Offset> for ReadPosition {
-    /// The record before this offset is not known.
+    /// Creates a position at `offset`, with nothing known about the record before it.
     fn from(offset: Offset) -> ReadPosition {
         ReadPosition { offset, last_epoch: None }
     }
@@ -35,7 +35,7 @@ impl From<Offset> for ReadPosition {
 pub(super) struct EpochHistory(Vec<(LeaderEpoch, Offset)>);
 
 impl EpochHistory {
-    /// For a reader that continues at this position.
+    /// Creates the leader epoch history for a reader that continues at this position.
     pub(super) fn of(reached: ReadPosition) -> EpochHistory {
         let before = reached.offset.0.checked_sub(1).map(Offset);
         EpochHistory(reached.last_epoch.zip(before).into_iter().collect())

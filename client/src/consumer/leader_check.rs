@@ -16,7 +16,7 @@ use super::near;
 const IDLE_TIME_MAX: Duration = Duration::from_secs(1);
 /// The partition may just be idle, so the interval doubles up to this.
 const IDLE_CHECK_INTERVAL_MAX: Duration = Duration::from_secs(10);
-/// The timeout of one check.
+/// The timeout of one check of which broker leads the partition.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The metadata that a check returned.
@@ -29,7 +29,7 @@ pub(super) struct CheckResult {
 
 #[derive(Debug)]
 pub(super) enum CheckEvent {
-    /// A check is due.
+    /// A check of which broker leads the partition is due.
     Due,
     /// A check has ended; `None` if it failed.
     Done(Option<CheckResult>),
@@ -37,7 +37,7 @@ pub(super) enum CheckEvent {
 
 type CheckFuture = Pin<Box<dyn Future<Output = Option<CheckResult>> + Send>>;
 
-/// The leader checks of one stream.
+/// Checks from time to time whether a stream's broker still leads the partition.
 pub(super) struct LeaderCheck {
     schedule: CheckSchedule,
     running: Option<CheckFuture>,
@@ -53,7 +53,7 @@ impl LeaderCheck {
         self.schedule.has_received = true;
     }
 
-    /// Waits for the next event. Cancel-safe.
+    /// Waits until a leader check is due or has ended, and returns which. Cancel-safe.
     pub(super) async fn next(&mut self) -> CheckEvent {
         match (&mut self.running, self.schedule.due) {
             (Some(running), _) => {
@@ -88,9 +88,9 @@ impl LeaderCheck {
 /// When a stream's leader is checked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum CheckPolicy {
-    /// The partition has no other replica.
+    /// The leader is never checked, because the partition has no other replica.
     Never,
-    /// While no data arrives.
+    /// The leader is checked while no data arrives.
     WhenIdle,
     /// Periodically, because a replica in the consumer's rack may become available.
     Always,

@@ -11,9 +11,9 @@ use quire_protocol::Timestamp;
 /// The state of a partition's next record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum NextRecordState {
-    /// Not fetched yet; blocks the merge.
+    /// The next record is not fetched yet, which blocks the merge by time.
     Awaited,
-    /// Ready, with this timestamp.
+    /// The next record is ready, and has this timestamp.
     Record(Timestamp),
     /// The partition is idle or has ended.
     None,

@@ -62,15 +62,15 @@ pub struct ConsumedRecord {
     pub topic: Arc<str>,
     /// The partition.
     pub partition: PartitionIndex,
-    /// Its position in the partition.
+    /// The record's position in the partition.
     pub offset: Offset,
     /// Its create time, or its append time if the topic is configured so.
     pub timestamp: Timestamp,
-    /// Its key, if it has one.
+    /// The record's key, if it has one.
     pub key: Option<Bytes>,
-    /// Its payload; `None` is a tombstone.
+    /// The record's payload; `None` is a tombstone.
     pub value: Option<Bytes>,
-    /// Its headers.
+    /// The record's headers.
     pub headers: Vec<Header>,
 }
 
@@ -95,7 +95,7 @@ pub struct PartitionLag {
     pub position: Offset,
     /// The last high watermark received.
     pub high_watermark: Offset,
-    /// Records between both.
+    /// The number of records between the position and the high watermark.
     pub records: u64,
 }
 

@@ -46,7 +46,7 @@ impl ReplicaSelector {
             return None;
         }
         let near: Vec<_> = replicas.in_sync.iter().copied().filter(is_near).collect();
-        // Partitions share the replicas of a rack.
+        // Spread the partitions over the in-sync replicas in the consumer's rack.
         near.get(replicas.partition.0 as usize % near.len().max(1)).copied()
     }
 

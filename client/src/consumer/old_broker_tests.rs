@@ -21,7 +21,7 @@ async fn old_broker_is_read_without_epoch_check() {
     assigned.add(&[PartitionToRead { topic, partition, reached, high_watermark, is_new: false }]);
     assert_eq!(brokers.next_consume_start().await, reached.start());
     assert_eq!(brokers.next_consume_start().await, Start::Offset(Offset(5)));
-    // The connection remembers it.
+    // The connection remembers that the broker is an older version.
     assert!(assigned.pause(id) && assigned.resume(id));
     assert_eq!(brokers.next_consume_start().await, Start::Offset(Offset(5)));
     assert!(assigned.poll_next(&mut Context::from_waker(Waker::noop())).is_pending(), "nothing failed");

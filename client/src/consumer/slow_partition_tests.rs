@@ -13,7 +13,7 @@ use crate::fixtures::seal_frame;
 
 const PARTITIONS: u32 = 100;
 const VALUE_BYTES: usize = 700;
-/// One frame of one record is no larger.
+/// An upper bound on the size of a frame with one record.
 const FRAME_BYTES_MAX: usize = VALUE_BYTES + 200;
 
 /// Returns a frame of one record.
@@ -32,7 +32,7 @@ struct MockFetcher {
     frames: VecDeque<Slice>,
     rounds_a_frame: u64,
     credit: Credit,
-    /// Bytes it may send.
+    /// Bytes the broker may send.
     at_broker: i64,
     released: u64,
 }

@@ -22,29 +22,29 @@ pub enum Error {
     Address {
         /// The invalid address.
         given: String,
-        /// Why it is invalid.
+        /// Why the address is invalid.
         why: &'static str,
     },
     /// No broker responds at the address.
     #[error("no broker answers at {address}: {why}")]
     Unreachable {
-        /// Host and port.
+        /// The broker's host and port.
         address: String,
-        /// The cause.
+        /// The underlying error that caused the failure.
         why: String,
     },
     /// The connection ended while it was in use; whether the request took effect is unknown.
     #[error("the connection to {address} was lost: {why}")]
     ConnectionLost {
-        /// Host and port.
+        /// The broker's host and port.
         address: String,
-        /// The cause.
+        /// The underlying error that caused the failure.
         why: String,
     },
     /// The client or the broker rejected the other's certificate.
     #[error("{address}: {why}")]
     CertificateRefused {
-        /// Host and port.
+        /// The broker's host and port.
         address: String,
         /// Which side rejected the certificate, and why.
         why: String,
@@ -52,7 +52,7 @@ pub enum Error {
     /// The broker's certificate is trusted, but not valid for the expected host name.
     #[error("{address}: the broker's certificate is not for the name {why}")]
     CertificateName {
-        /// Host and port.
+        /// The broker's host and port.
         address: String,
         /// The name that was expected, and those that it has.
         why: String,
@@ -74,15 +74,15 @@ pub enum Error {
         topic: String,
         /// The partition.
         partition: PartitionIndex,
-        /// Its leader, if the metadata names one.
+        /// The partition's leader, if the metadata names one.
         leader: Option<BrokerId>,
     },
     /// No response in time; whether the request took effect is unknown.
     #[error("{address} did not answer {what} within {after:?}")]
     TimedOut {
-        /// Host and port.
+        /// The broker's host and port.
         address: String,
-        /// The request.
+        /// The name of the request that timed out.
         what: &'static str,
         /// The timeout.
         after: Duration,
@@ -90,9 +90,9 @@ pub enum Error {
     /// The response violates the protocol.
     #[error("{address} does not speak this client's protocol: {why}")]
     Protocol {
-        /// Host and port.
+        /// The broker's host and port.
         address: String,
-        /// The violation.
+        /// How the response violates the protocol.
         why: String,
     },
     /// The client already consumes as many partitions of this broker as one connection allows.
@@ -100,7 +100,7 @@ pub enum Error {
         "this client consumes {limit} partitions of {address} already, and no more are possible over one connection"
     )]
     TooManyPartitions {
-        /// Host and port.
+        /// The broker's host and port.
         address: String,
         /// The limit.
         limit: usize,

@@ -9,13 +9,13 @@ pub enum ProfileError {
     /// No profile was named and none is the default.
     #[error("no profile is set up on this machine (looked for {})", .looked_for.display())]
     NoDefault {
-        /// The file that would name it.
+        /// The file that would name the default profile.
         looked_for: PathBuf,
     },
     /// No profile of this name.
     #[error("there is no profile \"{name}\" ({})", .path.display())]
     Missing {
-        /// The name.
+        /// The name of the requested profile.
         name: String,
         /// The expected path.
         path: PathBuf,

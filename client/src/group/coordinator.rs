@@ -12,7 +12,7 @@ use crate::connection::lock;
 use crate::error::Error;
 use crate::retry::{Jitter, Retry};
 
-/// The coordinator of one group.
+/// The client's handle for sending requests to one group's coordinator.
 #[derive(Debug)]
 pub(crate) struct Coordinator {
     client: Client,

@@ -65,7 +65,7 @@ pub struct GroupLag {
     pub high_watermark: Offset,
     /// The high watermark minus the position.
     pub records: u64,
-    /// Whether it is paused.
+    /// Whether the partition is paused.
     pub is_paused: bool,
 }
 
@@ -101,7 +101,7 @@ pub struct GroupConsumer {
     coordinator: Arc<Coordinator>,
     assigned: AssignedPartitions,
     events: mpsc::UnboundedReceiver<Event>,
-    /// `None` once it has left.
+    /// Sends commands to the group's background task; `None` once the consumer has left the group.
     commands: Option<mpsc::UnboundedSender<Command>>,
     polls: Arc<PollTracker>,
     /// Wakes an application that waits for a record, so that it keeps polling and does not count as idle.
@@ -167,7 +167,7 @@ impl GroupConsumer {
         self.assigned.ids().filter_map(of).collect()
     }
 
-    /// Returns the lag of each of its partitions.
+    /// Returns the lag of each of the member's partitions.
     pub fn lag(&self) -> Vec<GroupLag> {
         let partition_progress = self.assigned.partition_progress().into_iter();
         partition_progress

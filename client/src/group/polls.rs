@@ -10,7 +10,7 @@ use tokio::sync::Notify;
 #[derive(Debug)]
 pub(super) struct PollTracker {
     origin: Instant,
-    /// Milliseconds since the origin.
+    /// When the application last polled, in milliseconds since `origin`.
     polled_at: AtomicU64,
     polled: Notify,
     /// Set while the task waits for the next poll.
@@ -37,7 +37,7 @@ impl PollTracker {
         self.origin + Duration::from_millis(self.polled_at.load(Ordering::SeqCst))
     }
 
-    /// Waits for a poll after `last`. Cancel-safe.
+    /// Waits until the application polls the consumer at a time after `last`. Cancel-safe.
     pub(super) async fn wait_for_poll_after(&self, last: Instant) {
         self.is_awaited.store(true, Ordering::SeqCst);
         while self.polled_at() <= last {

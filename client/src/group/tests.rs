@@ -61,7 +61,7 @@ async fn offsets_without_a_record_are_committed() {
     assert_eq!(consumer.drain(), [0, 3]);
     assert_eq!(consumer.take_auto_commit(), test_offsets(&[(0, 6)]));
     assert_eq!(consumer.take_auto_commit(), Offsets::new(), "once");
-    // Also if the group receives no record at all.
+    // This must also hold if the group receives no record at all.
     consumer.assigned.receive(test_partition(0), 6, 1, |_| false);
     consumer.assigned.receive(test_partition(1), 0, 3, |_| false);
     assert_eq!(consumer.drain(), Vec::<u64>::new());

@@ -22,7 +22,7 @@ pub(crate) const FENCED_BROKER_WAIT: Duration = Duration::from_millis(400);
 pub(crate) struct TopicMetadata {
     pub name: Arc<str>,
     pub id: TopicId,
-    /// Indexed by partition.
+    /// The leader of each partition, by partition index.
     pub leaders: Vec<Leadership>,
     /// How many replicas each partition has.
     replicas: Vec<usize>,
@@ -233,7 +233,7 @@ impl Metadata {
         self.try_broker(id).await?.ok_or_else(unknown)
     }
 
-    /// `None` if the cluster has no such broker.
+    /// Returns a connection to the broker; `None` if the cluster has no such broker.
     async fn try_broker(&self, id: BrokerId) -> Result<Option<Arc<Connection>>, Error> {
         match self.connect(id).await {
             Some(Err(error)) if error.is_unreachable() => {

@@ -125,7 +125,7 @@ impl MockBroker {
                         continue;
                     }
                     let request = receive.read_to_end(limits::RPC_BYTES_MAX).await.expect("a request");
-                    // After the length.
+                    // The request starts after the length prefix.
                     let request = control::Request::decode(&request[4..]).expect("a request");
                     let Some(answer) = broker.respond(request.body.expect("a request")) else {
                         unanswered.push((send, receive));

@@ -32,9 +32,9 @@ pub(super) struct BatchPolicy {
 pub(super) struct SealedBatch {
     pub builder: BatchBuilder,
     pub completer: Completer,
-    /// The producer memory that its records hold (bytes).
+    /// The producer memory that the batch's records hold (bytes).
     pub memory: usize,
-    /// When its first record was accepted.
+    /// When the batch's first record was accepted.
     pub created_at: Instant,
 }
 

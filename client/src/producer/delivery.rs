@@ -27,9 +27,9 @@ pub struct RecordMetadata {
     pub offset: Offset,
     /// The record's timestamp as consumers will see it.
     pub timestamp: Timestamp,
-    /// When it was appended, by the leader's clock.
+    /// When the record was appended, by the leader's clock.
     pub append_time: Timestamp,
-    /// The leader epoch in which it was appended.
+    /// The leader epoch in which the record was appended.
     pub leader_epoch: LeaderEpoch,
     /// The partition's chain up to and including the record's batch.
     pub chain: Chain,
@@ -147,7 +147,7 @@ impl BatchCompletion {
         std::future::poll_fn(|context| self.poll(context, &mut waker).map(|_| ())).await;
     }
 
-    /// `slot` is where this caller's waker is kept.
+    /// Polls for the batch's outcome; `slot` identifies this caller's entry in the list of wakers.
     fn poll(&self, context: &mut Context<'_>, slot: &mut Option<usize>) -> Poll<BatchOutcome> {
         match &mut *lock(&self.state) {
             State::Done(outcome) => Poll::Ready(outcome.clone()),

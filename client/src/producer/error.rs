@@ -11,10 +11,10 @@ use crate::error::Error;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SendError {
-    /// Larger than its topic accepts. It was not sent.
+    /// The record is larger than its topic accepts, and was not sent.
     #[error("the record takes {bytes} bytes, the topic's limit is {limit}")]
     RecordTooLarge {
-        /// Its size, including the batch header.
+        /// The record's size, including the batch header.
         bytes: usize,
         /// The topic's `max.message.bytes`, or this producer's memory if that is less.
         limit: usize,
@@ -22,9 +22,9 @@ pub enum SendError {
     /// More headers than a record may have. It was not sent.
     #[error("the record has {headers} headers, at most {limit} are allowed")]
     TooManyHeaders {
-        /// Its headers.
+        /// The number of headers in the record.
         headers: usize,
-        /// The limit.
+        /// The most headers that a record may have.
         limit: usize,
     },
     /// The topic has no such partition. It was not sent.
@@ -34,13 +34,13 @@ pub enum SendError {
         topic: String,
         /// The requested partition.
         partition: PartitionIndex,
-        /// How many it has.
+        /// How many partitions the topic has.
         partitions: u32,
     },
     /// The producer's memory stayed full for the whole delivery timeout. It was not sent.
     #[error("the producer's {memory_bytes} bytes of memory stayed full for {after:?}")]
     BufferFull {
-        /// The memory.
+        /// The size of the producer's memory for unacknowledged records (bytes).
         memory_bytes: usize,
         /// How long the producer waited for memory.
         after: Duration,
@@ -56,7 +56,7 @@ pub enum SendError {
     /// The producer was closed or dropped before it was acknowledged.
     #[error("the producer was closed before the record was acknowledged")]
     Closed,
-    /// The compressor failed. It was not sent.
+    /// The compressor failed. The record was not sent.
     #[error("the batch could not be compressed: {0}")]
     Compression(String),
     /// A broker rejected the record, or the topic lookup failed. It may still have been appended if

@@ -49,7 +49,7 @@ impl PartitionLoad {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum SendDelay {
     Immediate,
-    /// This many batches are ahead of it.
+    /// This many batches would be sent before a new batch.
     Waits(usize),
     /// The partition accepts no records at the moment, and this many batches wait already.
     Refused(u32),

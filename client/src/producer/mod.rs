@@ -510,7 +510,7 @@ impl ProducerInner {
         queue
     }
 
-    /// `permit` is the record's memory.
+    /// Appends a record to a partition's queue; `permit` holds the producer memory for the record.
     fn append(
         self: &Arc<Self>,
         topic: &Arc<TopicQueues>,
@@ -528,7 +528,7 @@ impl ProducerInner {
         let appended = accumulator.append(record, memory, crate::clock::now(), Instant::now)?;
         drop(accumulator);
         permit.forget();
-        // Once a batch, and not for each record.
+        // Wake the partition's worker once per batch, not for each record.
         if appended.wake {
             queue.changed.notify_one();
             self.refresh_if_old(topic);

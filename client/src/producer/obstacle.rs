@@ -23,7 +23,7 @@ pub struct Obstacle {
 }
 
 impl Obstacle {
-    /// Creates an obstacle, for testing code that reports them.
+    /// Creates an error that delays a partition's records, for testing code that reports such errors.
     pub fn new(topic: &str, partition: PartitionIndex, error: Error, since: Instant) -> Obstacle {
         Obstacle { topic: topic.into(), partition, error, since }
     }

@@ -36,16 +36,16 @@ impl fmt::Debug for Partitioner {
 /// Where a record may go.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum PartitionChoice {
-    /// To this partition.
+    /// The record must go to this partition.
     Partition(u32),
     /// To the partition whose batch is being filled, or to the next one if that batch is full or was sent.
     Sticky,
-    /// To the partition after the one before.
+    /// The record goes to the next partition in round-robin order.
     Next,
 }
 
 impl Partitioner {
-    /// `partitions` is not 0.
+    /// Chooses where a record may go among `partitions` partitions, which must be at least 1.
     pub(super) fn choose(&self, record: &Record, partitions: u32) -> PartitionChoice {
         match (self, &record.key) {
             (Partitioner::KeyHash, Some(key)) => {

@@ -128,7 +128,7 @@ impl ProducerSequence {
         self.must_renumber = true;
     }
 
-    /// As [`ProducerSequence::bump_epoch`], with a new producer id.
+    /// Restarts the sequence at 0, and gives up the producer id so that a new one is requested.
     pub(super) fn reset_producer_id(&mut self) {
         self.bump_epoch();
         self.retire_id();

@@ -43,9 +43,9 @@ pub(super) struct PartitionQueue {
     /// Notified when the accumulator has something new, or the queue is aborted.
     pub changed: Notify,
     pub is_aborted: AtomicBool,
-    /// The error that delays its records, if any.
+    /// The error that delays the partition's records, if any.
     pub obstacle: Mutex<Option<Obstacle>>,
-    /// Read by the sticky partitioner.
+    /// How backed up the partition is, which the sticky partitioner reads.
     pub load: PartitionLoad,
 }
 
@@ -102,7 +102,7 @@ pub(super) struct Worker {
     pub delivered: Arc<DeliveryState>,
     pub ids: Arc<ProducerIds>,
     pub pipeline: Pipeline,
-    /// Whether the queue has an obstacle.
+    /// Whether an error that delays records is published for the partition's queue.
     pub is_obstructed: bool,
     /// Decides whether the sticky partitioner should avoid this partition.
     pub health: HealthCheck,
@@ -463,7 +463,7 @@ impl ProduceStream {
         });
     }
 
-    /// Writes pending batches and reads responses. Cancel-safe.
+    /// Writes pending batches and reads responses, until there is an event to return. Cancel-safe.
     async fn write_and_read(&mut self) -> Event {
         let ProduceStream { connection, send, answers, outgoing, .. } = self;
         let write = async {
@@ -501,7 +501,7 @@ impl ProduceStream {
 struct StreamRequest {
     partition: PartitionIndex,
     acks: Acks,
-    /// `None` without idempotence.
+    /// The producer id and epoch to open the stream with; `None` without idempotence.
     claim: Option<ProducerClaim>,
 }
 

@@ -330,7 +330,7 @@ impl Profile {
         pem::parse_certificates(&self.authority).map_err(|cause| self.field_error("authority", cause))
     }
 
-    /// `None` for an anonymous client.
+    /// Returns the client's certificate and key; `None` for an anonymous client.
     pub(crate) fn identity(&self) -> Result<Option<Identity>, ProfileError> {
         const INCOMPLETE_IDENTITY: &str = "is missing: certificate and key come together or not at all";
         match (self.has_identity(), !self.key.trim().is_empty()) {
@@ -352,7 +352,7 @@ impl Profile {
     }
 }
 
-/// Shows everything but the key.
+/// Shows every field of the profile except the private key.
 impl fmt::Debug for Profile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Profile")

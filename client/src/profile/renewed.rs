@@ -53,7 +53,7 @@ impl Profile {
         Profile { key, origin: Origin::default(), ..self.with_certificate(signed) }
     }
 
-    /// Stores a renewed profile where it came from. Blocking.
+    /// Stores a renewed profile where it was loaded from, blocking on file I/O.
     pub(crate) fn store_renewal(&self, signed: &Certificate) {
         let rewritten = self.file().map(|path| {
             self.rewrite(path, signed)

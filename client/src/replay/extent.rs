@@ -31,13 +31,13 @@ pub struct Extent {
 /// The result of a dry run: the records that a replay would return, and its duration without stalls.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Rehearsal {
-    /// Records returned, exactly.
+    /// The exact number of records that the replay returns.
     pub records: u64,
     /// The timestamp of the first of them; `None` if there is none.
     pub first: Option<Timestamp>,
-    /// The latest of their timestamps.
+    /// The latest timestamp among the replayed records.
     pub last: Option<Timestamp>,
-    /// From the first record to the last.
+    /// How long the replay takes from the first record to the last.
     pub takes: Duration,
 }
 

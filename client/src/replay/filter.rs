@@ -4,12 +4,12 @@ use bytes::Bytes;
 
 use crate::consumer::ConsumedRecord;
 
-/// Matches every record by default.
+/// Selects records by key and headers. The default matches every record.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Filter {
     /// A record must have one of these keys, unless this is empty.
     pub keys: Vec<Bytes>,
-    /// Each of these headers with its value.
+    /// A record must have each of these headers, with the given value.
     pub headers: Vec<(String, Bytes)>,
 }
 

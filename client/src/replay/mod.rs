@@ -105,7 +105,7 @@ impl ReplayBuilder {
         self
     }
 
-    /// How fast. Default [`Speed::Recorded`].
+    /// Sets how fast records are replayed. Default [`Speed::Recorded`].
     #[must_use]
     pub fn speed(mut self, speed: Speed) -> ReplayBuilder {
         self.speed = speed;

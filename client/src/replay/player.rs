@@ -63,9 +63,9 @@ pub struct ReplayPosition {
     pub handed_out: u64,
     /// Records read: those returned, those filtered out, and the pending one.
     pub read: u64,
-    /// How fast it plays.
+    /// How fast the replay plays.
     pub speed: Speed,
-    /// Whether it is paused.
+    /// Whether the replay is paused.
     pub is_paused: bool,
 }
 

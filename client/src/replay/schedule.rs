@@ -19,11 +19,11 @@ const WAIT_MAX: Duration = Duration::from_secs(100 * 365 * 86_400);
 /// How fast a recording is replayed.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Speed {
-    /// As it was recorded.
+    /// Records are replayed with the same time gaps as they were recorded with.
     Recorded,
     /// This many times as fast: 10.0 plays an hour in six minutes, 0.5 in two hours. Finite and above 0.
     Times(f64),
-    /// As fast as records are fetched and polled.
+    /// Records are replayed as fast as they are fetched and polled.
     FlatOut,
 }
 

@@ -135,7 +135,7 @@ async fn records_before_an_offset_are_deleted_on_request() {
     let mut consumer = rig.client.consumer().topic("t").build().await.expect("it is there");
     let first = consumer.try_next().await.expect("no error").expect("a record");
     assert_eq!((first.partition, first.offset), (partition(0), Offset(3)));
-    // Again, and everything.
+    // Trim again, and then trim everything.
     let again = admin.trim_topic("t", [(partition(0), Offset(1))]).await.expect("nothing to do");
     assert_eq!(again[&partition(0)], Offset(3));
     assert_eq!(

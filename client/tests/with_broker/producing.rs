@@ -209,7 +209,7 @@ async fn each_full_batch_moves_on_to_the_next_partition() {
         counts[delivery.partition().0 as usize] += 1;
     }
     producer.flush().await.expect("all acknowledged");
-    // A batch has some 37 of them.
+    // A batch holds about 37 of these records.
     let (fewest, most) = (counts.iter().min(), counts.iter().max());
     assert!(most.zip(fewest).is_some_and(|(most, fewest)| most - fewest <= 40), "{counts:?}");
 }

@@ -99,7 +99,7 @@ struct Driver {
     task: Pin<Box<dyn Future<Output = ()> + Send>>,
     /// Between polls it holds only datagrams that found the socket's buffer full.
     buffer: PollBuffer,
-    /// Wakes the task when that buffer has room.
+    /// Wakes the task when the socket's send buffer has room.
     writable: Option<Pin<Box<dyn UdpPoller>>>,
 }
 

@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use quire_protocol::limits;
 
-/// Longest piece (bytes).
+/// The most bytes passed to quinn in one stream write.
 const PIECE_BYTES: usize = limits::SEND_WINDOW_BYTES_MIN as usize / 32;
 
 /// Splits the bytes, without copying, into pieces much smaller than any send window.

@@ -15,9 +15,9 @@ pub enum EncodeError {
     /// The record alone exceeds the size limit of a batch.
     #[error("record of {bytes} bytes exceeds the limit of {limit}")]
     TooLarge {
-        /// Its encoded length.
+        /// The record's encoded length.
         bytes: usize,
-        /// The limit it exceeds.
+        /// The size limit that the record exceeds.
         limit: usize,
     },
     /// More headers than a record may have.
@@ -54,7 +54,7 @@ impl BatchBuilder {
         BatchBuilder { compression, bytes, base_timestamp: 0, max_timestamp: i64::MIN, count: 0 }
     }
 
-    /// Whether it holds no record.
+    /// Whether the batch holds no record.
     pub fn is_empty(&self) -> bool {
         self.count == 0
     }

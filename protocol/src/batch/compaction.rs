@@ -31,9 +31,9 @@ pub struct Compactable<'a> {
 /// The fields of a record that compaction uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RecordKey<'a> {
-    /// Its offset, less the batch's base offset.
+    /// The record's offset, less the batch's base offset.
     pub offset_delta: u32,
-    /// Its key, if it has one.
+    /// The record's key, if it has one.
     pub key: Option<&'a [u8]>,
     /// Whether it has no value, which marks its key as deleted.
     pub is_tombstone: bool,

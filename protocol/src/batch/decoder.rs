@@ -31,7 +31,7 @@ const LZ4_CONTENT_SIZE: u8 = 0x08;
 /// to 12 MiB, zstd up to 128 MiB of address space, touched only as needed.
 pub(super) struct Decoder<B: AsRef<[u8]>> {
     compression: Compression,
-    /// `None` after the end.
+    /// The decompressor; `None` after the end of the compressed data.
     codec: Option<Box<Codec<B>>>,
     /// Bytes decompressed so far.
     len: usize,

@@ -51,15 +51,15 @@ pub struct BatchHeader {
     pub len: usize,
     /// The leader epoch in which it was appended. The value that a producer sends is ignored.
     pub leader_epoch: LeaderEpoch,
-    /// CRC-32C of everything after it, as stored.
+    /// The stored CRC-32C of all bytes of the batch after this field.
     pub crc: u32,
     /// How the records are compressed.
     pub compression: Compression,
     /// The source of the timestamps.
     pub timestamp_type: TimestampType,
-    /// Whether it belongs to a transaction.
+    /// Whether the batch belongs to a transaction.
     pub is_transactional: bool,
-    /// Whether it holds transaction markers in place of records.
+    /// Whether the batch holds transaction markers in place of records.
     pub is_control: bool,
     /// Offset of the last record, less the base offset.
     pub last_offset_delta: u32,
@@ -131,9 +131,9 @@ pub enum BatchError {
     /// The CRC does not match.
     #[error("batch is damaged: CRC-32C is {found:#010x}, its header says {expected:#010x}")]
     Crc {
-        /// Computed over the bytes.
+        /// The CRC computed over the bytes.
         found: u32,
-        /// Stored in the header.
+        /// The CRC stored in the header.
         expected: u32,
     },
 }

@@ -10,9 +10,9 @@ pub(super) const PRODUCER_ID_AT: usize = 43;
 /// A producer id and epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ProducerIdentity {
-    /// Its id.
+    /// The producer's id.
     pub id: ProducerId,
-    /// Its epoch.
+    /// The producer's epoch.
     pub epoch: ProducerEpoch,
 }
 

@@ -45,13 +45,13 @@ impl Record {
 /// A record as it was read, sharing its batch's memory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RecordView {
-    /// Its position in the partition.
+    /// The record's position in the partition.
     pub offset: Offset,
     /// The event time, or the append time if the topic is configured so.
     pub timestamp: Timestamp,
-    /// Its key, if it has one.
+    /// The record's key, if it has one.
     pub key: Option<Bytes>,
-    /// Its payload; `None` is a tombstone.
+    /// The record's payload; `None` is a tombstone.
     pub value: Option<Bytes>,
     /// The record's headers.
     pub headers: Vec<Header>,

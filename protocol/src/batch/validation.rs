@@ -26,7 +26,7 @@ pub struct RecordRules {
 /// Why a produced batch's records are rejected.
 #[derive(Debug, thiserror::Error)]
 pub enum ValidationError {
-    /// They cannot be read.
+    /// The batch's records cannot be read.
     #[error(transparent)]
     Records(#[from] RecordsError),
     /// They are compressed, and their offset deltas are not 0, 1, 2 and so on.

@@ -14,11 +14,11 @@ pub const INTERNAL_SEGMENT_BYTES: &str = "internal.segment.bytes";
 /// A topic setting without effect.
 #[derive(Debug, Clone, Copy)]
 pub struct InertKey {
-    /// Its name.
+    /// The setting's name.
     pub name: &'static str,
-    /// Its default in Kafka.
+    /// The setting's default in Kafka.
     pub default: &'static str,
-    /// The values that it takes.
+    /// The values that the setting takes.
     pub values: Values,
 }
 

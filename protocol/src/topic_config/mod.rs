@@ -46,7 +46,7 @@ pub enum CleanupPolicy {
     Delete,
     /// Compaction keeps the last record of each key.
     Compact,
-    /// Both.
+    /// Both compaction and retention remove records.
     CompactAndDelete,
 }
 
@@ -178,9 +178,9 @@ pub enum TopicConfigError {
 /// One key a topic can be configured with.
 #[derive(Debug, Clone, Copy)]
 pub struct Key {
-    /// Its name.
+    /// The setting's name.
     pub name: &'static str,
-    /// Its effect and its cost, for users.
+    /// The setting's effect and its cost, for users.
     pub doc: &'static str,
     set: fn(&mut TopicConfig, &str) -> Result<(), String>,
     show: fn(&TopicConfig) -> String,

@@ -16,7 +16,7 @@ use quire_tests::sim::world::{Coverage, Options, World, try_seed, years};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// A mutant must be detected within this many seeds.
+/// A deliberately disabled safety rule (a mutant) must be detected within this many seeds.
 const SEEDS_TO_KILL_MAX: u64 = 500;
 
 fn main() -> ExitCode {

@@ -77,7 +77,7 @@ async fn partitions_of(client: &Client, topic: &str) -> Result<Vec<PartitionDesc
     Ok(topic.partitions)
 }
 
-/// A cluster under load.
+/// One chaos test run: a cluster under load, into which faults are injected.
 #[derive(Debug)]
 pub struct Trial {
     /// The name in messages.

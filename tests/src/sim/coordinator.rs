@@ -27,13 +27,13 @@ pub type GroupResult = Result<Response, CoordinatorError>;
 pub enum Output {
     Append(ProduceRequest),
     Respond(RequestId, GroupResult),
-    /// Its log is damaged.
+    /// The coordinator's log is damaged.
     Damaged(String),
-    /// It removed a member.
+    /// The coordinator removed a member.
     Removed,
-    /// It finished loading and is active.
+    /// The coordinator finished loading and is active.
     Loaded(LeaderEpoch),
-    /// Its loaded state differs from its log.
+    /// The coordinator's loaded state differs from its log.
     Differs,
 }
 
@@ -86,7 +86,7 @@ impl SimCoordinator {
         self.requests.push((id, request));
     }
 
-    /// Whether it has pending input.
+    /// Whether the coordinator has pending input.
     pub fn has_input(&self, leadership: Option<Leadership>) -> bool {
         let has_replies = self.appending.as_ref().is_some_and(|appending| !appending.replies.is_empty());
         has_replies || !self.requests.is_empty() || self.loading.is_some() || self.leadership != leadership

@@ -37,7 +37,7 @@ struct GroupState {
     kept_in: Option<TopicPartition>,
     members: BTreeMap<Arc<str>, CurrentAssignment>,
     generation: Generation,
-    /// Whether its members may commit lower offsets.
+    /// Whether the group's members may commit lower offsets.
     is_classic: bool,
     offsets: Offsets,
     /// The offsets that a coordinator reported as committed.
@@ -92,7 +92,7 @@ impl GroupLog {
                         return Err(format!("the offset of {partition} goes back in the log"));
                     }
                 }
-                // Its topic is deleted.
+                // The offset was removed because its topic was deleted.
                 Record::Offset { partition, value: None, .. } => {
                     state.offsets.remove(&partition);
                     state.reported.remove(&partition);

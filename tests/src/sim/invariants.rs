@@ -101,14 +101,14 @@ impl fmt::Display for Violation {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum WriteState {
-    /// Not sent yet.
+    /// The value has not been sent yet.
     Held,
-    /// Sent at least once.
+    /// The value was sent at least once.
     Sent,
     Acknowledged(TopicPartition, Offset),
-    /// Failed before it was sent.
+    /// The write failed before the value was sent.
     Failed,
-    /// Failed, but may have been appended.
+    /// The write failed, but the value may have been appended.
     Unknown,
 }
 
@@ -116,11 +116,11 @@ enum WriteState {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Frame {
     base: Offset,
-    /// The first offset after it.
+    /// The first offset after the frame.
     pub end: Offset,
     leader_epoch: LeaderEpoch,
     chain: Chain,
-    /// The committed offset when it was appended.
+    /// The committed offset when the frame was appended.
     committed: Offset,
 }
 
@@ -151,7 +151,7 @@ struct ObservedLog {
 struct History {
     /// Whether records are synced before they are acknowledged.
     is_synced: bool,
-    /// Whether it belongs to the offsets topic.
+    /// Whether the partition belongs to the offsets topic.
     is_internal: bool,
     /// Whether some log was unreadable, so that the history is incomplete.
     is_damaged: bool,

@@ -40,14 +40,14 @@ pub struct Member {
 pub struct Membership {
     pub epoch: Generation,
     pub revision: u32,
-    /// The last assignment that it received.
+    /// The last assignment that the member received.
     pub assigned: Partitions,
     /// The assignment, plus the partitions that it has not revoked yet.
     pub owned: Partitions,
-    /// By its own clock.
+    /// When the member's session ends, by the member's own clock.
     session_ends: Time,
     revoke_by: Option<Time>,
-    /// When it finishes revoking.
+    /// When the member finishes revoking.
     revokes_at: Option<Time>,
 }
 

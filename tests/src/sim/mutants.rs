@@ -4,7 +4,7 @@ use quire_engine::mutant::{self, Mutant};
 
 use super::world::{Options, try_seed};
 
-/// A detected mutant.
+/// A deliberately disabled safety rule (a mutant) that the simulation detected.
 #[derive(Debug)]
 pub struct KilledMutant {
     /// The number of seeds that ran.

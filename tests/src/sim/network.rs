@@ -49,7 +49,7 @@ pub struct LinkConditions {
     pub resend: Duration,
     /// Calls with a very long delay, per thousand.
     pub stray_per_mille: u64,
-    /// The longest delay of such a call.
+    /// The longest delay of a call that is delayed far beyond the usual.
     pub stray_delay_max: Duration,
 }
 
@@ -87,7 +87,7 @@ struct Stream<M> {
 #[derive(Debug)]
 struct Channel<M> {
     queue: VecDeque<(Time, M)>,
-    /// The latest arrival: nothing overtakes it.
+    /// The arrival time of the latest message, which no later message may overtake.
     latest: Time,
     is_ended: bool,
 }

@@ -19,7 +19,7 @@ pub type Index = usize;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry<T> {
     pub term: Term,
-    /// `None` in a leader's first entry.
+    /// The entry's content; `None` in a leader's first entry.
     pub payload: Option<T>,
 }
 

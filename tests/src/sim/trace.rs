@@ -5,7 +5,7 @@ use std::fmt;
 
 use quire_engine::Time;
 
-/// The digest covers older lines too.
+/// How many lines of the trace are kept; the trace's hash covers older lines too.
 const LINES_KEPT: usize = 20_000;
 
 #[derive(Debug)]

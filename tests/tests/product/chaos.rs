@@ -327,7 +327,7 @@ async fn zombie_leader() -> Result<()> {
         trial.wait_for_writes().await?;
         trial.wait_in_sync().await?;
 
-        // Only its outgoing packets to other brokers are dropped.
+        // Only the leader's outgoing packets to other brokers are dropped.
         let leader = trial.leader(0).await?;
         trial.start_fault(&format!("broker {leader} cannot send to the others"));
         set_outbound(&trial, leader, Conditions::CUT);
@@ -336,7 +336,7 @@ async fn zombie_leader() -> Result<()> {
         set_outbound(&trial, leader, Conditions::default());
         trial.wait_in_sync().await?;
 
-        // Only its incoming packets from other brokers are dropped.
+        // Only the leader's incoming packets from other brokers are dropped.
         let leader = trial.leader(0).await?;
         trial.start_fault(&format!("broker {leader} cannot receive from the others"));
         set_inbound(&trial, leader, Conditions::CUT);

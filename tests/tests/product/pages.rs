@@ -282,7 +282,7 @@ fn ci_runs_the_first_readme_commands() -> Result<()> {
     };
     assert_eq!(script, "cargo run -- demo\ncargo test --workspace");
     let gate = fs::read_to_string(repo_root().join(".ci/run"))?;
-    // The gate builds the same program from its packages.
+    // The CI checks build the same program from the workspace's packages.
     for command in ["quire\" demo", "cargo test --workspace --locked"] {
         assert!(gate.contains(command), ".ci/run lacks {command}");
     }

@@ -102,7 +102,7 @@ enum OwnedBrokers {
 #[derive(Debug)]
 struct RunningChild {
     process: Child,
-    /// The child exits when this is closed.
+    /// The child process exits when this pipe to its standard input is closed.
     _stdin: ChildStdin,
 }
 

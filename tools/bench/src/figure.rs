@@ -11,9 +11,9 @@ pub const REPETITIONS_MIN: usize = 3;
 /// The direction in which a figure improves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Better {
-    /// Throughput.
+    /// A higher value is better, as for throughput.
     Higher,
-    /// Latency and cost.
+    /// A lower value is better, as for latency and cost.
     Lower,
 }
 
@@ -74,15 +74,15 @@ impl Unit {
 /// The definition of a reported metric, such as throughput or a latency percentile.
 #[derive(Debug)]
 pub struct Figure {
-    /// Its name in `--json`.
+    /// The figure's name in `--json`.
     pub key: &'static str,
-    /// Its display name.
+    /// The figure's display name.
     pub label: &'static str,
-    /// Its unit.
+    /// The figure's unit.
     pub unit: Unit,
-    /// The direction in which it improves.
+    /// The direction in which the figure improves.
     pub better: Better,
-    /// Extracts its value from a repetition.
+    /// Extracts the figure's value from a repetition.
     pub of_run: fn(&Run) -> Option<f64>,
 }
 
@@ -115,7 +115,7 @@ impl Figure {
 pub struct FigureValues {
     /// One value per repetition, in order.
     pub values: Vec<f64>,
-    /// Their median and range.
+    /// The median and range of the values.
     pub spread: Spread,
 }
 

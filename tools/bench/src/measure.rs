@@ -49,9 +49,9 @@ pub fn new_histogram() -> Histogram<u64> {
 pub struct Tally {
     /// The number of records.
     pub records: u64,
-    /// Bytes of their keys and values.
+    /// The total bytes of the records' keys and values.
     pub bytes: u64,
-    /// Their latencies (nanoseconds), if they were timed.
+    /// The records' latencies (nanoseconds), if they were timed.
     pub latencies: Histogram<u64>,
 }
 

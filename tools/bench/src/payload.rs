@@ -15,7 +15,7 @@ use quire_command::random::{hash, incompressible};
 
 use super::size::RecordSize;
 
-/// Length of the stamp (bytes). Shorter values have none.
+/// Length of the prefix that identifies a value's producer and sequence. Shorter values have none.
 pub const STAMP_LEN: usize = 24;
 /// Total size of the slots without compression: small enough to stay in the CPU cache.
 const SLOTS_BYTES: usize = 256 * 1024;
@@ -39,11 +39,11 @@ pub enum Phase {
 /// The header at the start of a record's value, which identifies and timestamps it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RecordStamp {
-    /// The index of its producer.
+    /// The index of the record's producer.
     pub producer: u32,
-    /// The phase in which it was sent.
+    /// The phase in which the record was sent.
     pub phase: Phase,
-    /// Its sequence number within its producer, from 0.
+    /// The record's sequence number within its producer, from 0.
     pub sequence: u64,
     /// Its scheduled send time, or its enqueue time without a schedule (nanoseconds on the load's clock).
     pub time_ns: u64,
@@ -104,7 +104,7 @@ pub struct RecordContents {
 }
 
 impl RecordContents {
-    /// Generates the keys and slots.
+    /// Generates the keys, and the blocks of random bytes that fill the values.
     pub fn new(settings: &ContentSettings) -> RecordContents {
         let slot_bytes = settings.size.max();
         let wanted = match settings.compression {
@@ -154,7 +154,7 @@ impl RecordContents {
             && value[STAMP_LEN..] == self.slot(self.slot_of(producer, sequence))[STAMP_LEN..value.len()]
     }
 
-    /// Producers start at different slots.
+    /// Returns which block of random bytes fills a record; producers start at different blocks.
     fn slot_of(&self, producer: u32, sequence: u64) -> usize {
         (sequence.wrapping_add(u64::from(producer).wrapping_mul(7)) % self.slot_count) as usize
     }

@@ -95,7 +95,7 @@ impl Probe {
 pub struct BrokerProbe {
     /// Its process id, if it runs on this machine and the id is known.
     pub process: Option<u32>,
-    /// Its admin server.
+    /// The broker's admin server.
     pub admin: Option<AdminUrl>,
 }
 

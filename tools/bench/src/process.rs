@@ -14,7 +14,7 @@ pub struct Usage {
 }
 
 impl Usage {
-    /// Returns the sum of both.
+    /// Returns the sum of this usage and `other`.
     pub fn plus(self, other: Usage) -> Usage {
         Usage {
             cpu_seconds: self.cpu_seconds + other.cpu_seconds,

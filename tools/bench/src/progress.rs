@@ -86,7 +86,7 @@ fn style() -> ProgressStyle {
     style.expect("the template is a constant that the tests build").progress_chars("━╸━")
 }
 
-/// `412,033/s   p99 8.1 ms   ▂▃▅▇▆▇▇   3.2 / 5 s`
+/// Formats the progress line: `412,033/s   p99 8.1 ms   ▂▃▅▇▆▇▇   3.2 / 5 s`.
 fn message(recent: &[Tick], goal: RunLength) -> String {
     let Some(now) = recent.last() else { return String::new() };
     let last = &recent[recent.len().saturating_sub(RATE_TICKS)..];

@@ -13,7 +13,7 @@ pub const FORMAT_VERSION: u32 = 1;
 /// One benchmark: the same settings, run one or more times.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Report {
-    /// [`FORMAT_VERSION`] of the version that wrote it.
+    /// The [`FORMAT_VERSION`] of the Quire release that wrote the report.
     pub format: u32,
     /// Quire's version.
     pub version: String,
@@ -23,7 +23,7 @@ pub struct Report {
     pub title: String,
     /// The requested settings.
     pub settings: Settings,
-    /// The machine that it ran on.
+    /// The machine that the benchmark ran on.
     pub machine: Machine,
     /// Every repetition, in order.
     pub runs: Vec<Run>,
@@ -155,7 +155,7 @@ pub struct Run {
 pub struct Throughput {
     /// The number of records.
     pub records: u64,
-    /// Bytes of their keys and values.
+    /// The total bytes of the records' keys and values.
     pub bytes: u64,
     /// Records per second.
     pub records_per_second: f64,

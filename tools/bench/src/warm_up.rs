@@ -50,7 +50,7 @@ pub struct HoldArgs {
 #[derive(Debug)]
 #[must_use = "the memory is given back to the host soon after this is dropped"]
 pub struct WarmMemory {
-    /// Killed when dropped.
+    /// The child process that holds the memory; it is killed when dropped.
     _process: Child,
     /// The helper exits when this closes, which happens however this process exits.
     _stdin: ChildStdin,

@@ -21,7 +21,7 @@ const LOOKUP_TIME_MAX: Duration = Duration::from_secs(2);
 pub struct FaultOutcome {
     /// When it started, relative to the start of the drill.
     pub at: Duration,
-    /// Its description.
+    /// The fault's description.
     pub what: String,
     /// How long writes were unavailable.
     pub unavailable: Duration,

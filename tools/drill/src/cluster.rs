@@ -52,9 +52,9 @@ pub enum ClusterError {
     Ended {
         /// The broker.
         broker: BrokerId,
-        /// Its exit status.
+        /// The broker's exit status.
         status: ExitStatus,
-        /// The end of its log.
+        /// The end of the broker's log.
         log: String,
     },
     /// The broker did not become ready, or did not exit, in time.
@@ -66,7 +66,7 @@ pub enum ClusterError {
         what: &'static str,
         /// The timeout.
         after: Duration,
-        /// The end of its log.
+        /// The end of the broker's log.
         log: String,
     },
     /// A client operation failed, such as creating a join token.
@@ -92,7 +92,7 @@ pub struct NodeSetup {
     pub peer_relay: Option<u64>,
     /// A data directory outside `folder`. It need not exist.
     pub data: Option<PathBuf>,
-    /// How it enters a cluster on its first start.
+    /// How the broker enters a cluster on its first start.
     pub first_start: FirstStart,
     /// A command to run the binary under, such as `strace …`.
     pub wrapper: Vec<String>,
@@ -101,11 +101,11 @@ pub struct NodeSetup {
 /// How a broker enters a cluster on its first start.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum FirstStart {
-    /// It runs standalone.
+    /// The broker runs standalone.
     Standalone,
-    /// It bootstraps a new cluster.
+    /// The broker bootstraps a new cluster.
     Bootstrap,
-    /// It joins an existing cluster.
+    /// The broker joins an existing cluster.
     Join {
         /// The client address of a member.
         at: SocketAddr,
@@ -426,7 +426,7 @@ impl Node {
         ClusterError::TimedOut { broker: self.setup.id, what, after, log: self.log_tail() }
     }
 
-    /// Returns the end of its log file.
+    /// Returns the end of the broker's log file.
     pub fn log_tail(&self) -> String {
         let log = fs::read(self.log()).unwrap_or_default();
         String::from_utf8_lossy(&log[log.len().saturating_sub(LOG_TAIL_BYTES)..]).trim_end().to_owned()

@@ -24,9 +24,9 @@ pub struct Process(pub u32);
 /// The identity of a record. Every record that is sent has a different one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Value {
-    /// The producer that sent it.
+    /// The producer that sent the record.
     pub producer: u32,
-    /// How many records that producer sent before it.
+    /// How many records the same producer sent before this record.
     pub counter: u64,
 }
 
@@ -42,9 +42,9 @@ impl Value {
 pub enum Kind {
     /// The request was issued.
     Invoke,
-    /// It definitely took effect.
+    /// The operation definitely took effect.
     Ok,
-    /// It definitely did not take effect.
+    /// The operation definitely did not take effect.
     Fail,
     /// Its outcome is unknown, or it is not a client request.
     Info,
@@ -62,9 +62,9 @@ pub enum Phase {
 /// One record as it was read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Read {
-    /// Its offset.
+    /// The record's offset.
     pub offset: Offset,
-    /// Its value.
+    /// The record's value.
     pub value: Value,
 }
 
@@ -86,7 +86,7 @@ pub enum Action {
     Seek {
         /// The partition.
         partition: TopicPartition,
-        /// The next offset that it should receive.
+        /// The next offset that the consumer should receive.
         offset: Offset,
     },
     /// Records that a process received, in order, from a partition assigned only to it. Without an earlier
@@ -114,11 +114,11 @@ pub enum Action {
         partition: TopicPartition,
         /// The replica's broker.
         broker: BrokerId,
-        /// Its base offset.
+        /// The frame's base offset.
         offset: Offset,
-        /// The leader epoch in which it was appended.
+        /// The leader epoch in which the frame was appended.
         epoch: LeaderEpoch,
-        /// The hash chain up to and including this frame.
+        /// The hash of the partition's history up to and including this frame.
         chain: Chain,
     },
     /// Ends a pass over a replica: all of its records from `from` to `to` have been reported.
@@ -127,9 +127,9 @@ pub enum Action {
         partition: TopicPartition,
         /// The replica's broker.
         broker: BrokerId,
-        /// Its log start offset.
+        /// The replica's log start offset.
         from: Offset,
-        /// Its high watermark.
+        /// The replica's high watermark.
         to: Offset,
     },
     /// Records below this offset are deleted, and no later read may return them.
@@ -146,15 +146,15 @@ pub enum Action {
 /// One entry of a history.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Operation {
-    /// Its position in the history, from 0.
+    /// The operation's position in the history, from 0.
     pub index: u64,
     /// Time since the history started.
     pub time: Duration,
-    /// The process that performed it.
+    /// The process that performed the operation.
     pub process: Process,
-    /// Whether it is a request or an outcome.
+    /// Whether the operation is a request or an outcome.
     pub kind: Kind,
-    /// Its content.
+    /// The operation's content.
     pub action: Action,
 }
 

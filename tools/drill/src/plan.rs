@@ -72,7 +72,7 @@ pub enum Fault {
 /// A scheduled fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Step {
-    /// Its time since the start of the drill.
+    /// When the fault is injected, counted from the start of the drill.
     pub at: Duration,
     /// The fault.
     pub fault: Fault,

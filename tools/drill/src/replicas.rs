@@ -37,7 +37,7 @@ pub enum ReplicaError {
         partition: PartitionIndex,
         /// The broker.
         broker: BrokerId,
-        /// The cause.
+        /// The underlying error that caused the failure.
         source: InspectError,
     },
     /// The broker did not shut down cleanly.

@@ -40,11 +40,11 @@ const FINAL_READER_PROCESS: Process = Process(200);
 pub struct WorkloadConfig {
     /// The topic's name.
     pub topic: String,
-    /// Its partition count.
+    /// The topic's partition count.
     pub partitions: u32,
-    /// Its replication factor.
+    /// The topic's replication factor.
     pub replicas: u32,
-    /// Its `min.insync.replicas`.
+    /// The topic's `min.insync.replicas`.
     pub in_sync_min: u32,
     /// The number of producers.
     pub producers: u32,
@@ -307,7 +307,7 @@ impl ConsumerTask {
     async fn run(mut self) {
         while !self.positions.is_empty() {
             if let Err(error) = self.read().await {
-                // Retention deleted the records at its position.
+                // Retention deleted the records at the consumer's position.
                 if let ConsumeError::OffsetOutOfRange { partition, log_start, .. } = &error {
                     let position = self.positions.entry(*partition).or_default();
                     *position = (*position).max(*log_start);

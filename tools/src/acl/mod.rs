@@ -246,9 +246,9 @@ pub(crate) fn describe_acl(acl: &Acl) -> String {
 struct AclJson<'a> {
     principal: &'a str,
     operation: &'static str,
-    /// Null for `join`.
+    /// The topic name prefix that the permission covers; null for `join`.
     topic_prefix: Option<&'a str>,
-    /// Null except for `join`.
+    /// The group name prefix that the permission covers; null except for `join`.
     group_prefix: Option<&'a str>,
 }
 

@@ -121,7 +121,7 @@ fn format_partitions(partitions: &[GroupPartition]) -> String {
 struct LastCommit {
     /// The time of the last commit, or of the start.
     at: Instant,
-    /// The number of records read by then.
+    /// The number of records that had been read at that point.
     records: u64,
 }
 

@@ -17,7 +17,7 @@ use tokio::time::{sleep, timeout};
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
 /// Brokers that do not respond in this time are reported as unreachable.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// One year, so in effect forever.
+/// The retry timeout: one year, so in effect forever.
 pub(super) const RETRY_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// One consumer, and one more for each time that partitions were added.
@@ -120,7 +120,7 @@ impl TopicWatch {
                 let added = counted((count - partitions).into(), "partition");
                 output::note(&format!("{added} added to {}: read from the beginning", self.topic));
                 partitions = count;
-                // `Sources::poll` receives it right after polling this future.
+                // `Sources::poll` receives the new consumer right after polling this future.
                 let _ = adding.send(consumer).await;
             }
         }

@@ -157,7 +157,7 @@ fn is_free_tcp(address: SocketAddr) -> io::Result<()> {
     TcpListener::bind(address).map(drop)
 }
 
-/// `None` while the file is missing or empty.
+/// Reads an address from a file; `None` while the file is missing or empty.
 fn read_address(file: &Path) -> Result<Option<HostPort>, Failure> {
     match quire_broker::whole_file::read_text(file, quire_protocol::limits::CONFIG_FILE_BYTES_MAX) {
         Ok(text) if text.trim().is_empty() => Ok(None),

@@ -37,7 +37,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(25);
 /// Running brokers with their data directories. Never empty; the founding broker is first.
 pub(super) struct Cluster {
     members: Vec<(Broker, PathBuf)>,
-    /// In the order of `members`.
+    /// The addresses of each broker, in the order of `members`.
     addresses: Vec<Addresses>,
     /// How many brokers this start added to existing data.
     added: usize,

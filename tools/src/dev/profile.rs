@@ -104,7 +104,7 @@ fn profile_target(name: &str, ours: SocketAddr) -> ProfileTarget {
     classify_addresses(profile.address(), ours, |place| is_free_udp(place).is_ok())
 }
 
-/// `addresses` is a profile's comma-separated bootstrap list.
+/// Determines which broker a profile's comma-separated bootstrap list points to.
 fn classify_addresses(
     addresses: &str,
     ours: SocketAddr,

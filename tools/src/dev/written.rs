@@ -58,7 +58,7 @@ impl WrittenProfile {
         Ok(written)
     }
 
-    /// Whether commands use it without `--profile`.
+    /// Whether commands use the profile without `--profile`.
     pub(super) fn is_in_use(&self) -> bool {
         self.is_default || choice::profile_from_env().is_some_and(|name| name == self.name)
     }

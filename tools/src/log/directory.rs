@@ -36,13 +36,13 @@ pub(super) struct FoundLog {
     /// The path relative to the data directory, or as given.
     pub(super) name: String,
     pub(super) path: PathBuf,
-    /// The partition that its path implies.
+    /// The partition that the log's path implies.
     pub(super) partition: Option<TopicPartition>,
     /// The topic's name, if the metadata has it.
     pub(super) topic: Option<String>,
     /// Whether the metadata requires this log to exist.
     pub(super) is_held: bool,
-    /// Whether its topic is missing from the metadata.
+    /// Whether the log's topic is missing from the metadata.
     pub(super) is_orphan: bool,
 }
 

@@ -403,7 +403,7 @@ impl<'a> ProduceRun<'a> {
         format!("interrupted{unknown}{}", resume.unwrap_or_default())
     }
 
-    /// Waits for all in-flight records. Cancel safe.
+    /// Waits until every in-flight record is acknowledged or has failed. Cancel safe.
     async fn drain(&mut self) {
         while !self.outstanding.is_empty() {
             let (line, arrived) = next_delivery(&mut self.outstanding).await;

@@ -28,7 +28,7 @@ struct Line {
     #[serde(default)]
     headers: Vec<Option<ByteString>>,
     key: Option<ByteString>,
-    /// Required, although it may be null.
+    /// The record's value. The field is required, although it may be null.
     #[serde(deserialize_with = "Option::deserialize")]
     payload: Option<ByteString>,
 }

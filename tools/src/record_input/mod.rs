@@ -26,7 +26,7 @@ pub enum LineFormat {
         /// The text between key and value.
         key_separator: Option<String>,
     },
-    /// `{"key","value","timestamp","headers"}`
+    /// Each line is a JSON object: `{"key","value","timestamp","headers"}`.
     Ndjson,
 }
 
@@ -270,7 +270,7 @@ fn strip_bom(text: &[u8], line: u64) -> &[u8] {
     text.strip_prefix(BYTE_ORDER_MARK).filter(|_| line == 1).unwrap_or(text)
 }
 
-/// `None` for a blank line.
+/// Parses one line of JSON into a record; `None` for a blank line.
 fn parse_ndjson_line(line: &[u8]) -> Result<Option<Record>, LineError> {
     if line.iter().all(u8::is_ascii_whitespace) {
         return Ok(None);

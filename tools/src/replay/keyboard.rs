@@ -153,9 +153,9 @@ pub fn is_piped() -> bool {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Decoder {
     Plain,
-    /// After Escape.
+    /// The Escape byte has been read.
     Escaped,
-    /// After Escape and a bracket.
+    /// Escape and a bracket have been read, so a control sequence is in progress.
     Sequence,
 }
 

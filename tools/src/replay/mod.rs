@@ -343,7 +343,7 @@ impl<'a> ReplayRun<'a> {
         }
     }
 
-    /// Waits for the next event. Cancel safe.
+    /// Waits for an interrupt, a key, an acknowledgement or the redraw timer, and returns it. Cancel safe.
     async fn next_event(&mut self) -> Event {
         let ReplayRun { keyboard, stop, sink, .. } = self;
         let key = async {
@@ -483,7 +483,7 @@ impl<'a> ReplayRun<'a> {
         Err(failure.hint(format!("before it, {summary}")))
     }
 
-    /// `; 23 h 55 min in 24 s`
+    /// Formats the recorded time span and how long its replay took: `; 23 h 55 min in 24 s`.
     fn format_pace(&self, took: Duration) -> String {
         match self.first.zip(self.last) {
             Some((first, last)) => {

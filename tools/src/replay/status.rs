@@ -151,7 +151,7 @@ fn status_line(position: &ReplayPosition, bounds: &ReplayBounds) -> String {
     text
 }
 
-/// `at 2013-06-13T14:32:10Z: 412 of at most 908 records`
+/// Formats a progress line: `at 2013-06-13T14:32:10Z: 412 of at most 908 records`.
 fn log_line(position: &ReplayPosition, bounds: &ReplayBounds) -> String {
     let records = counted(bounds.records_max, "record");
     format!("at {}: {} of at most {records}", format_record_time(position), thousands(position.handed_out))
@@ -163,7 +163,7 @@ fn format_record_time(position: &ReplayPosition) -> String {
     position.timestamp.map_or("the beginning".to_owned(), |timestamp| time::show(in_seconds(timestamp)))
 }
 
-/// `3,600×`, `0.5×`, `flat out`
+/// Formats a replay speed: `3,600×`, `0.5×`, `flat out`.
 pub fn show_speed(speed: Speed) -> String {
     match speed {
         Speed::Recorded => "1×".to_owned(),

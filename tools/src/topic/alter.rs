@@ -228,7 +228,7 @@ mod tests {
         let brokers = [broker(1, "a", 1), broker(2, "a", 0), broker(3, "b", 5), broker(4, "b", 4)];
         let mut placement = Placement::new(&brokers);
         assert_eq!(chosen_replicas(&mut placement, &partition_on(&[1], 1), 3), [1, 4, 2]);
-        // Broker 4 has as many as broker 3 now.
+        // Broker 4 now has as many replicas as broker 3.
         assert_eq!(chosen_replicas(&mut placement, &partition_on(&[1], 1), 2), [1, 3]);
         let fenced = BrokerStatus { state: BrokerState::Fenced, ..broker(2, "b", 0) };
         let down = [broker(1, "a", 1), fenced, broker(3, "a", 9)];

@@ -97,7 +97,7 @@ fn year_round_trips_in_order() {
 struct Day {
     date: &'static str,
     next_date: &'static str,
-    /// Its start (ms since 1970).
+    /// The day's start (ms since 1970).
     midnight: i64,
     departures: usize,
 }

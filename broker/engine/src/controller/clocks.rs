@@ -47,7 +47,7 @@ pub struct Clocks {
 struct BrokerClock {
     /// The offset from this controller's monotonic clock (ms).
     offset_ms: i64,
-    /// When the first sample arrived.
+    /// When the first sample of this broker's clock arrived.
     since: Time,
     /// When the clock starts to count as wrong, if it keeps differing from the others.
     wrong_from: Option<Time>,

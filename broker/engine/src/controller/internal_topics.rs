@@ -21,11 +21,11 @@ use crate::machine::EventMachine;
 /// An event for [`InternalTopics`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Input {
-    /// The image has changed. Cheap to repeat.
+    /// The cluster metadata has changed. Sending the same image again is cheap.
     Image(Arc<Image>),
     /// The last proposal succeeded or failed.
     Completed,
-    /// The deadline has passed.
+    /// The deadline that this state machine asked for has passed.
     TimePassed,
 }
 

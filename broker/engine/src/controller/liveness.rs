@@ -20,13 +20,13 @@ use crate::mutant::{self, Mutant};
 /// A broker's heartbeat, as evaluated by the controller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Heartbeat {
-    /// The broker.
+    /// The broker that sent the heartbeat.
     pub broker: BrokerId,
-    /// Its broker epoch.
+    /// The broker epoch in the heartbeat.
     pub epoch: u64,
     /// Whether the broker has applied the metadata log up to its own registration.
     pub is_caught_up: bool,
-    /// Whether it requests a controlled shutdown.
+    /// Whether the broker requests a controlled shutdown.
     pub wants_drain: bool,
     /// Whether it cannot write records, for example because its disk is full.
     pub cannot_write: bool,
@@ -41,14 +41,14 @@ pub struct Heartbeat {
 pub enum Input {
     /// A heartbeat arrived.
     Heartbeat(Heartbeat),
-    /// The image has changed. Cheap to repeat.
+    /// The cluster metadata has changed. Sending the same image again is cheap.
     Image(std::sync::Arc<Image>),
     /// A proposal was rejected, or its outcome is unknown. It may need a retry.
     Failed {
-        /// The broker that it was about.
+        /// The broker that the proposal was about.
         broker: BrokerId,
     },
-    /// The deadline has passed.
+    /// The deadline that this state machine asked for has passed.
     TimePassed,
 }
 
@@ -57,9 +57,9 @@ pub enum Input {
 pub enum Action {
     /// Propose this request. Success shows in the image; report a failure as [`Input::Failed`].
     Propose {
-        /// The broker that it is about.
+        /// The broker that the proposal is about.
         broker: BrokerId,
-        /// The request.
+        /// The request to propose to the controller.
         request: Request,
     },
 }

@@ -44,7 +44,7 @@ pub struct Position {
 /// One decision, as an entry of the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
-    /// The term in which it was decided.
+    /// The term in which the decision was decided.
     pub leadership: RaftTerm,
     /// Numbers the decisions of a term, from 1. Never reused.
     pub serial: u64,
@@ -72,25 +72,25 @@ pub enum Input {
     },
     /// Raft rejected an entry without appending it: it is in no log and never will be.
     AppendRejected {
-        /// The term in which it was decided.
+        /// The term in which the decision was decided.
         leadership: RaftTerm,
-        /// Its serial.
+        /// The serial number of the decision.
         serial: u64,
     },
     /// The outcome of an append is unknown. No later entry of that term may depend on it.
     Lost(RaftTerm),
     /// The next entry of the log is committed.
     Committed {
-        /// The term in which Raft appended it.
+        /// The term in which Raft appended the entry.
         leadership: RaftTerm,
-        /// The decision in it; `None` for Raft's own entries.
+        /// The decision in the entry; `None` for Raft's own entries.
         entry: Option<Entry>,
     },
     /// A snapshot replaces all entries up to its position.
     Installed {
-        /// The position it was taken at.
+        /// The position the snapshot was taken at.
         position: Position,
-        /// The image in it.
+        /// The image in the snapshot.
         image: Arc<Image>,
     },
 }
@@ -106,7 +106,7 @@ pub enum Action {
     Respond {
         /// The request's id.
         proposal: ProposalId,
-        /// The outcome.
+        /// The controller's response, or why the proposal failed.
         result: Result<Response, ProposalError>,
     },
 }
@@ -146,7 +146,7 @@ pub struct Proposals {
 struct LeaderState {
     leadership: RaftTerm,
     last_serial: u64,
-    /// The serial that the next decision depends on.
+    /// The serial number of the decision that the next decision depends on.
     latest: u64,
     /// Decisions pause until this serial is applied: discarded entries up to here may still commit.
     decide_from: u64,

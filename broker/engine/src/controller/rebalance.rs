@@ -38,20 +38,20 @@ pub struct Plan {
 /// One partition's move.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Move {
-    /// The partition.
+    /// The partition to reassign.
     pub partition: TopicPartition,
-    /// Its replicas now, the preferred leader first.
+    /// The partition's replicas now, the preferred leader first.
     pub from: Vec<BrokerId>,
-    /// Its replicas afterwards.
+    /// The partition's replicas afterwards.
     pub to: Vec<BrokerId>,
 }
 
 /// The replicas on one broker.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct BrokerLoad {
-    /// How many there are.
+    /// The number of replicas on the broker.
     pub replicas: u32,
-    /// Their size.
+    /// The total size of the broker's replicas.
     pub bytes: u64,
 }
 
@@ -85,7 +85,7 @@ struct DraftPlan<'a> {
 
 struct PartitionDraft {
     id: TopicPartition,
-    /// Its position in `DraftPlan::topics`.
+    /// The position of the partition's topic in `DraftPlan::topics`.
     topic: usize,
     replicas: Vec<BrokerId>,
     bytes: u64,
@@ -93,7 +93,7 @@ struct PartitionDraft {
 
 struct TopicDraft {
     name: Arc<str>,
-    /// Its positions in `DraftPlan::partitions`.
+    /// The positions of the topic's partitions in `DraftPlan::partitions`.
     partitions: Range<usize>,
     replicas: BrokerCounts,
 }

@@ -44,7 +44,7 @@ pub enum Obstacle {
 
 struct CandidateBroker {
     replicas: u32,
-    /// `None` if it did not report its disk.
+    /// The disk space that the broker can spare; `None` if the broker did not report its disk.
     spare_bytes: Option<u64>,
 }
 

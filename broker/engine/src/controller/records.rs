@@ -18,16 +18,16 @@ use super::{ConfigNotes, Level, TopicDefaults};
 pub enum Record {
     /// The cluster got its id. The first record of every log.
     ClusterCreated {
-        /// The id.
+        /// The id of the new cluster.
         cluster_id: Arc<str>,
     },
     /// A broker started. If unfenced, it is its own controller, and its leaderships get a new leader epoch.
     BrokerRegistered(Broker),
-    /// A broker is fenced, unfenced, relieved, or drains.
+    /// A broker's state changed, for example to fenced, unfenced or draining.
     BrokerStateChanged {
         /// The broker.
         broker: BrokerId,
-        /// Its broker epoch.
+        /// The epoch of the broker's registration.
         epoch: u64,
         /// The new state.
         state: BrokerState,
@@ -43,9 +43,9 @@ pub enum Record {
         cluster_id: Arc<str>,
         /// The broker.
         broker: BrokerId,
-        /// Its broker epoch.
+        /// The epoch of the broker's registration.
         epoch: u64,
-        /// One for each of its listeners.
+        /// One advertised address for each of the broker's Kafka listeners.
         addresses: Vec<KafkaAddress>,
     },
     /// The highest feature level that a broker can read.
@@ -54,32 +54,32 @@ pub enum Record {
         cluster_id: Arc<str>,
         /// The broker.
         broker: BrokerId,
-        /// Its broker epoch.
+        /// The epoch of the broker's registration.
         epoch: u64,
-        /// Its level.
+        /// The highest feature level that the broker supports.
         level: Level,
     },
     /// The cluster may use features of this level from here on.
     LevelRaised {
-        /// The level.
+        /// The cluster's new feature level.
         level: Level,
     },
     /// The defaults for new topics from here on.
     TopicDefaultsChanged {
         /// The cluster's id.
         cluster_id: Arc<str>,
-        /// All that are set.
+        /// Every topic default that is set after the change.
         defaults: TopicDefaults,
     },
     /// A topic was created.
     TopicCreated {
-        /// Its id.
+        /// The topic's id.
         id: TopicId,
-        /// Its name.
+        /// The topic's name.
         name: Arc<str>,
         /// Replicas of each partition.
         replicas: u32,
-        /// Its partitions, numbered from 0.
+        /// The topic's partitions, numbered from 0.
         partitions: Vec<Partition>,
         /// The settings that were set explicitly.
         config: BTreeMap<String, String>,
@@ -133,7 +133,7 @@ pub enum Record {
         broker: BrokerId,
         /// Covers the broker's replicas among the partitions below this index.
         partitions: u32,
-        /// The exceptions, unless an earlier record covered them.
+        /// Partitions whose logs the broker lacks, unless an earlier record reported those logs.
         missing: BTreeSet<PartitionIndex>,
     },
     /// A broker was allocated the producer ids from the previous `next` up to this one.
@@ -149,23 +149,23 @@ pub enum Record {
     AclRemoved(Acl),
     /// A join token was issued.
     TokenIssued {
-        /// The hash of its secret.
+        /// The hash of the token's secret.
         hash: [u8; 32],
-        /// When it expires.
+        /// When the token expires.
         expires_at: Timestamp,
     },
     /// A join token was redeemed.
     TokenRedeemed {
-        /// The hash of its secret.
+        /// The hash of the token's secret.
         hash: [u8; 32],
-        /// Identifies the joiner.
+        /// Identifies the joining broker that redeemed the token.
         redeemer: [u8; 32],
-        /// The broker id assigned to it.
+        /// The broker id assigned to the joining broker.
         broker: BrokerId,
     },
     /// An expired token was removed.
     TokenRemoved {
-        /// The hash of its secret.
+        /// The hash of the token's secret.
         hash: [u8; 32],
     },
     /// The cluster's certificate authority was set.
@@ -177,7 +177,7 @@ pub enum Record {
     Login(LoginRecord),
     /// A certificate was revoked.
     CertificateRevoked {
-        /// Its serial number.
+        /// The certificate's serial number.
         serial: Arc<[u8]>,
     },
 }

@@ -31,15 +31,15 @@ pub struct Recovery {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RecoveredTopic {
-    /// Its name.
+    /// The topic's name.
     pub name: Arc<str>,
-    /// How many partitions it has.
+    /// How many partitions the topic has.
     pub partitions: u32,
     /// Partitions whose replica here was not in sync: acknowledged records may be lost.
     pub behind: Vec<PartitionIndex>,
     /// Partitions without a replica here: they start again, empty.
     pub lost: Vec<PartitionIndex>,
-    /// How many replicas it had.
+    /// How many replicas the topic had.
     pub replicas: u32,
     /// Its previous `min.insync.replicas`, if that had to be lowered to 1.
     pub min_in_sync: Option<u32>,
@@ -52,7 +52,7 @@ pub fn recover_from_survivor(image: &Image, survivor: BrokerId) -> Option<Recove
     let removed: Vec<Broker> = image.brokers().filter(|broker| broker.id != survivor).cloned().collect();
     let broker = Broker {
         epoch: known.epoch + u64::from(EPOCHS_SKIPPED),
-        // It registers when it starts.
+        // The broker registers when it starts.
         state: BrokerState::Unfenced,
         ..known.clone()
     };

@@ -13,10 +13,10 @@ pub(super) type Result<T, E = Refusal> = std::result::Result<T, E>;
 /// Why the controller rejected a request. The metadata is unchanged.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// The name is taken.
+    /// A topic with this name already exists.
     #[error("topic \"{name}\" exists already")]
     TopicExists {
-        /// The name.
+        /// The requested topic name.
         name: String,
     },
     /// No topic of this name.
@@ -24,15 +24,15 @@ pub enum Refusal {
     UnknownTopic {
         /// The requested name.
         name: String,
-        /// An existing name close to it.
+        /// An existing topic name that is similar to the requested name.
         nearest: Option<Arc<str>>,
     },
     /// A name that no topic can have.
     #[error("\"{name}\" is not a topic name: {why}")]
     InvalidTopicName {
-        /// The name.
+        /// The requested topic name.
         name: String,
-        /// Which rule it breaks.
+        /// Which rule the name breaks.
         why: String,
     },
     /// A partition count out of range.
@@ -40,9 +40,9 @@ pub enum Refusal {
     PartitionCount {
         /// The requested count.
         given: u32,
-        /// The least possible.
+        /// The smallest partition count allowed.
         min: u32,
-        /// The most possible.
+        /// The largest partition count allowed.
         max: u32,
     },
     /// A broker would exceed its partition limit.
@@ -50,7 +50,7 @@ pub enum Refusal {
     BrokerPartitions {
         /// The partition count of the fullest broker.
         given: u32,
-        /// The limit.
+        /// The most partitions that one broker may hold.
         max: u32,
     },
     /// A replica count that the brokers do not allow.
@@ -74,7 +74,7 @@ pub enum Refusal {
     TooManySettings {
         /// How many were given.
         given: usize,
-        /// The limit.
+        /// The most settings that one request may carry.
         max: usize,
     },
     /// A setting that does not exist, or a value out of range.
@@ -112,7 +112,7 @@ pub enum Refusal {
         "this needs feature level {level} on every broker, and broker {broker} runs an older version: upgrade or remove it"
     )]
     OlderBroker {
-        /// The first such broker.
+        /// The first broker that does not support the feature.
         broker: BrokerId,
         /// The feature's level.
         level: Level,
@@ -131,13 +131,13 @@ pub enum Refusal {
     ServedElsewhere {
         /// The broker.
         broker: BrokerId,
-        /// The client address of that process.
+        /// The client address of the broker process that is already running.
         address: String,
     },
     /// No broker of this id.
     #[error("no broker {broker} in this cluster")]
     UnknownBroker {
-        /// The id.
+        /// The broker id that is not registered.
         broker: BrokerId,
     },
     /// A request with an outdated broker epoch.
@@ -167,7 +167,7 @@ pub enum Refusal {
     BrokerInUse {
         /// The broker.
         broker: BrokerId,
-        /// How many it holds.
+        /// How many replicas the broker still holds.
         replicas: u32,
     },
     /// No topic of this id.
@@ -178,7 +178,7 @@ pub enum Refusal {
     UnknownPartition {
         /// The topic.
         topic: Arc<str>,
-        /// Its last partition.
+        /// The index of the topic's last partition.
         last: u32,
         /// The requested partition.
         given: PartitionIndex,
@@ -220,7 +220,7 @@ pub enum Refusal {
         partition: TopicPartition,
         /// The broker.
         broker: BrokerId,
-        /// Why not.
+        /// Why the broker may not join the ISR.
         why: &'static str,
     },
     /// An unclean election of a partition that has a leader.
@@ -228,7 +228,7 @@ pub enum Refusal {
     HasLeader {
         /// The partition's name.
         partition: String,
-        /// Its leader.
+        /// The partition's leader.
         leader: BrokerId,
     },
     /// A change that would leave a partition without a leader.
@@ -262,7 +262,7 @@ pub enum Refusal {
     /// An invalid ACL.
     #[error("{why}")]
     InvalidAcl {
-        /// The reason.
+        /// Why the ACL is invalid.
         why: &'static str,
     },
     /// The ACL does not exist.
@@ -271,9 +271,9 @@ pub enum Refusal {
     /// A limit on the number of ACLs, tokens, users or revoked certificates is reached.
     #[error("the cluster keeps at most {max} {what}")]
     TooMany {
-        /// The kind of item.
+        /// The kind of item whose count exceeds the limit.
         what: &'static str,
-        /// The limit.
+        /// The most items of that kind that are allowed.
         max: usize,
     },
     /// A token's expiry is in the past, or too far ahead.
@@ -285,7 +285,7 @@ pub enum Refusal {
     /// The encrypted certificate authority is empty or too large.
     #[error("an authority of {given} bytes cannot be kept")]
     AuthorityLength {
-        /// Its size in bytes.
+        /// The size of the encrypted certificate authority in bytes.
         given: usize,
     },
     /// A certificate serial number of invalid length.
@@ -297,7 +297,7 @@ pub enum Refusal {
         /// The requested name.
         name: String,
     },
-    /// The name is taken.
+    /// A user with this name already exists.
     #[error("the user {name:?} exists; for another profile: quire user renew {name}")]
     UserExists {
         /// The requested name.
@@ -306,7 +306,7 @@ pub enum Refusal {
     /// An invalid user name, or a change that the user does not allow.
     #[error("{why}")]
     InvalidUser {
-        /// The reason.
+        /// Why the request was rejected.
         why: &'static str,
     },
     /// A rotation of the certificate authority is already in progress.

@@ -20,21 +20,21 @@ pub enum Request {
     FenceBroker {
         /// The broker.
         broker: BrokerId,
-        /// Its broker epoch.
+        /// The epoch of the broker's registration.
         epoch: u64,
     },
     /// Unfences a live broker that has caught up with the metadata. Also ends draining or relief.
     UnfenceBroker {
         /// The broker.
         broker: BrokerId,
-        /// Its broker epoch.
+        /// The epoch of the broker's registration.
         epoch: u64,
     },
     /// Moves a stopping broker's leaderships to other in-sync replicas. Repeated while any remain.
     DrainBroker {
         /// The broker.
         broker: BrokerId,
-        /// Its broker epoch.
+        /// The epoch of the broker's registration.
         epoch: u64,
     },
     /// Moves leaderships off a broker that cannot write records, until it is unfenced. Repeated while that
@@ -42,7 +42,7 @@ pub enum Request {
     RelieveBroker {
         /// The broker.
         broker: BrokerId,
-        /// Its broker epoch.
+        /// The epoch of the broker's registration.
         epoch: u64,
     },
     /// Permanently removes a broker that holds no replicas.
@@ -54,9 +54,9 @@ pub enum Request {
     ChangeInSync(ChangeInSync),
     /// Marks a replica as suspect: a disk sync failed, it is damaged, or it leads but lacks committed data.
     ReportSuspect {
-        /// The broker that holds it.
+        /// The broker that holds the replica.
         broker: BrokerId,
-        /// Its broker epoch.
+        /// The epoch of the broker's registration.
         epoch: u64,
         /// The partition.
         partition: TopicPartition,
@@ -67,7 +67,7 @@ pub enum Request {
     AllocateProducerIds {
         /// The broker.
         broker: BrokerId,
-        /// Its broker epoch.
+        /// The epoch of the broker's registration.
         epoch: u64,
     },
     /// Reassigns a partition's replicas.
@@ -106,7 +106,7 @@ pub enum Request {
     AddPartitionsOn {
         /// The topic's name.
         name: String,
-        /// How many partitions it has afterwards.
+        /// How many partitions the topic has afterwards.
         partitions: u32,
         /// The replicas of each new partition, the preferred leader first.
         replicas: Vec<Vec<BrokerId>>,
@@ -122,28 +122,28 @@ pub enum Request {
     AdvertiseKafka {
         /// The broker.
         broker: BrokerId,
-        /// Its broker epoch.
+        /// The epoch of the broker's registration.
         epoch: u64,
-        /// One for each of its listeners.
+        /// One advertised address for each of the broker's Kafka listeners.
         addresses: Vec<KafkaAddress>,
     },
     /// Records a broker's feature level, which older brokers omit or drop from the registration.
     AnnounceLevel {
         /// The broker.
         broker: BrokerId,
-        /// Its broker epoch.
+        /// The epoch of the broker's registration.
         epoch: u64,
-        /// The highest level that it can read.
+        /// The highest level that the broker can read.
         level: Level,
     },
     /// Raise the cluster's feature level, unless it is that high already.
     RaiseLevel {
-        /// Every registered broker must have it.
+        /// The new feature level, which every registered broker must support.
         level: Level,
     },
     /// Delete a topic and all its records.
     DeleteTopic {
-        /// Its name.
+        /// The topic's name.
         name: String,
     },
     /// Confirms that a broker has removed its logs of a deleted topic.
@@ -161,7 +161,7 @@ pub enum Request {
         broker: BrokerId,
         /// Covers the broker's replicas among the partitions below this index.
         partitions: u32,
-        /// The exceptions: logs that cannot be opened at present.
+        /// Partitions below `partitions` whose logs the broker cannot open at present.
         missing: BTreeSet<PartitionIndex>,
     },
     /// Grant a permission.
@@ -170,16 +170,16 @@ pub enum Request {
     RemoveAcl(Acl),
     /// Store a token with which one broker can join.
     IssueToken {
-        /// The hash of its secret.
+        /// The hash of the token's secret.
         hash: [u8; 32],
-        /// When it expires.
+        /// When the token expires.
         expires_at: Timestamp,
     },
     /// Redeem a join token. A retry by the same redeemer gets the same response.
     RedeemToken {
         /// The hash of the presented secret.
         hash: [u8; 32],
-        /// Identifies the joiner.
+        /// Identifies the joining broker that redeems the token.
         redeemer: [u8; 32],
     },
     /// Store or replace the cluster's certificate authority.
@@ -191,7 +191,7 @@ pub enum Request {
     Login(LoginRequest),
     /// Revoke a certificate.
     RevokeCertificate {
-        /// Its serial number.
+        /// The certificate's serial number.
         serial: Arc<[u8]>,
     },
 }
@@ -215,7 +215,7 @@ pub struct RegisterBroker {
     pub peer_host: String,
     /// The port advertised to other brokers.
     pub peer_port: u16,
-    /// Its failure domain; empty if none is configured.
+    /// The broker's failure domain; empty if none is configured.
     pub rack: String,
     /// Its Raft node id in the metadata quorum; 0 if it has none.
     pub node: u64,
@@ -229,9 +229,9 @@ pub struct RegisterBroker {
     /// The epoch of the registration that this one replaces; `None` replaces any. A request that arrives after its process has ended
     /// would otherwise replace its successor's, and look like one from an older copy of the data directory.
     pub replaces: Option<u64>,
-    /// The advertised addresses of its Kafka listeners.
+    /// The advertised addresses of the broker's Kafka listeners.
     pub kafka: Vec<KafkaAddress>,
-    /// The highest feature level that it can read.
+    /// The highest feature level that the broker can read.
     pub level: Level,
 }
 
@@ -242,7 +242,7 @@ pub struct ChangeInSync {
     pub partition: TopicPartition,
     /// The leader that sends the request.
     pub leader: BrokerId,
-    /// Its leader epoch.
+    /// The leader epoch in which the leader sends the request.
     pub leader_epoch: LeaderEpoch,
     /// The partition epoch that the leader knows. The request is rejected if it is stale.
     pub partition_epoch: u32,
@@ -262,9 +262,9 @@ pub struct Reassign {
 /// A request to create a topic.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct CreateTopic {
-    /// Its name.
+    /// The topic's name.
     pub name: String,
-    /// How many partitions.
+    /// The number of partitions to create.
     pub partitions: u32,
     /// Replicas of each; `None` is the cluster's default, or as many as there are brokers if that is less.
     pub replicas: Option<u32>,
@@ -277,7 +277,7 @@ pub struct CreateTopic {
 /// Changes to a topic.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct AlterTopic {
-    /// Its name.
+    /// The topic's name.
     pub name: String,
     /// The new partition count; `None` keeps it.
     pub partitions: Option<u32>,
@@ -294,7 +294,7 @@ pub enum Response {
     Done,
     /// The broker is registered.
     BrokerRegistered {
-        /// Its broker epoch from now on.
+        /// The broker's epoch from now on.
         epoch: u64,
     },
     /// The broker is draining.
@@ -309,7 +309,7 @@ pub enum Response {
     Partition {
         /// The partition's id.
         id: TopicPartition,
-        /// Its state.
+        /// The partition's state.
         state: Arc<Partition>,
     },
     /// How many leaders changed.
@@ -319,9 +319,9 @@ pub enum Response {
     },
     /// A block of producer ids, allocated exclusively to the broker.
     ProducerIds {
-        /// The first of them.
+        /// The first producer id of the block.
         first: u64,
-        /// How many.
+        /// The number of producer ids in the block.
         count: u64,
     },
     /// The token is redeemed.
@@ -333,10 +333,10 @@ pub enum Response {
     Topic(Arc<Topic>),
     /// The topic is deleted.
     TopicDeleted {
-        /// The id it had.
+        /// The id the topic had.
         id: TopicId,
     },
-    /// The confirmation is recorded.
+    /// The broker's confirmation that it removed a deleted topic's logs is recorded.
     DeletionConfirmed,
     /// The broker's logs are recorded, unless the topic was deleted.
     TopicHeld,

@@ -25,17 +25,17 @@ pub enum RestartBlocker {
     /// Partitions have no leader.
     #[error("{} no leader", format_partitions(first, *more))]
     Offline {
-        /// The name of one.
+        /// The name of one partition without a leader.
         first: String,
-        /// How many others.
+        /// How many more partitions have no leader.
         more: usize,
     },
     /// Partitions lack in-sync replicas.
     #[error("{} replicas that are not in sync", format_partitions(first, *more))]
     Behind {
-        /// The name of one.
+        /// The name of one partition that lacks in-sync replicas.
         first: String,
-        /// How many others.
+        /// How many more partitions lack in-sync replicas.
         more: usize,
     },
     /// The controller is about to add replicas to an internal topic.

@@ -16,7 +16,7 @@ pub struct Usage {
 /// A file system's space.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct DiskSpace {
-    /// Its size.
+    /// The file system's size.
     pub size_bytes: u64,
     /// How much the broker can still write.
     pub free_bytes: u64,

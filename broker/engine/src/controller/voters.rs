@@ -17,9 +17,9 @@ use crate::Time;
 pub struct Node {
     /// The Raft node id.
     pub id: u64,
-    /// Its broker.
+    /// The node's broker.
     pub broker: BrokerId,
-    /// Whether it leads, votes or only follows.
+    /// Whether the node leads, votes or only follows.
     pub role: Role,
     /// It responds to the leader, and has nearly all of the log.
     pub is_alive: bool,
@@ -30,9 +30,9 @@ pub struct Node {
 pub enum Role {
     /// The voter that is the active controller.
     Leader,
-    /// Any other voter.
+    /// A voter that is not the Raft leader.
     Voter,
-    /// It follows the log without a vote.
+    /// The node follows the log without a vote.
     Learner,
 }
 

@@ -112,7 +112,7 @@ impl<M: StateMachine> Coordinator<M> {
                 self.has_topics = true;
                 self.activate(now);
             }
-            // These belong to an earlier leadership or load.
+            // These inputs belong to an earlier leadership or to an earlier load of the log.
             Input::BecameLeader(_) | Input::Loaded { .. } | Input::Unreadable { .. } | Input::LoadEnd(_) => {}
             Input::TimePassed => {}
         }

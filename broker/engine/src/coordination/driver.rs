@@ -41,7 +41,7 @@ pub enum Command<M: StateMachine> {
         leader_epoch: LeaderEpoch,
         /// Identifies the append.
         serial: AppendSerial,
-        /// Never empty.
+        /// The records to append; never empty.
         records: Vec<KeyValue>,
     },
     /// Stop reading, close the produce stream, and wait until none of its batches can enter the log any more.

@@ -130,14 +130,14 @@ pub enum Input<Request, Topics> {
     BecameLeader(LeaderEpoch),
     /// The next records of the log, after [`Action::Load`].
     Loaded {
-        /// The load that read them.
+        /// Identifies the load attempt that read these records from the log.
         load: LoadId,
         /// The records, in log order.
         records: Vec<KeyValue>,
     },
     /// A load found a batch whose records cannot be parsed.
     Unreadable {
-        /// The load that found it.
+        /// Identifies the load attempt that found the batch in the log.
         load: LoadId,
         /// The offset of the batch.
         at: Offset,
@@ -159,7 +159,7 @@ pub enum Input<Request, Topics> {
     Failed(AppendSerial),
     /// The partition rejected an append: none of its records is in the log, or ever will be.
     Rejected {
-        /// The append.
+        /// Identifies the append that failed.
         serial: AppendSerial,
         /// The partition's error.
         code: ErrorCode,
@@ -169,7 +169,7 @@ pub enum Input<Request, Topics> {
         /// Whether enough replicas are in sync for a commit.
         are_enough: bool,
     },
-    /// The topics of the cluster. Cheap to repeat.
+    /// The topics of the cluster. Sending the same topics again is cheap.
     Topics(Topics),
     /// The coordinator's deadline has passed.
     TimePassed,
@@ -182,11 +182,11 @@ pub enum Action<Response, Notice> {
     Load(LoadId),
     /// Append these records to the partition, in one batch.
     Append {
-        /// The leader epoch in which they were decided.
+        /// The leader epoch in which the coordinator decided on these records.
         leader_epoch: LeaderEpoch,
         /// Identifies the append.
         serial: AppendSerial,
-        /// Never empty.
+        /// The records to append; never empty.
         records: Vec<KeyValue>,
     },
     /// Confirm that this broker still leads. The result is [`Input::Committed`] or [`Input::Failed`].
@@ -198,7 +198,7 @@ pub enum Action<Response, Notice> {
     },
     /// Send the response to a request.
     Respond {
-        /// The request.
+        /// Identifies the request that this response answers.
         id: RequestId,
         /// The response or error.
         result: Response,

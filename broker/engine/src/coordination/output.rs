@@ -22,7 +22,7 @@ pub struct Output<M: StateMachine> {
 #[derive(Debug)]
 pub(super) struct QueuedAppend {
     serial: AppendSerial,
-    /// Empty if the leadership only has to be confirmed.
+    /// The records to append; empty if the leadership only has to be confirmed.
     records: Vec<KeyValue>,
     bytes: usize,
 }

@@ -24,9 +24,9 @@ use super::topics::{Partitions, Topics};
 /// How partitions are assigned to members.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub enum Assignor {
-    /// Ranges of each topic.
+    /// Each member gets a contiguous range of each topic's partitions.
     Range,
-    /// All partitions in turn.
+    /// The partitions of all topics are assigned to the members in turn.
     RoundRobin,
     /// Balanced, with as few moves as possible.
     #[default]

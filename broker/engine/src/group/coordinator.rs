@@ -38,7 +38,7 @@ pub enum Notice {
         group: Arc<str>,
         /// The member id.
         member: Arc<str>,
-        /// The deadline that it missed.
+        /// The deadline that the member missed.
         why: RemovalReason,
     },
     /// Partitions stay unassigned, because all members are at their read limit.

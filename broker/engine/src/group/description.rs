@@ -19,7 +19,7 @@ use super::topics::{Partitions, Topics};
 /// The state of a group's assignment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum GroupState {
-    /// It has no members.
+    /// The group has no members.
     Empty,
     /// At least one member has not reached its target.
     Rebalancing,
@@ -32,15 +32,15 @@ pub enum GroupState {
 pub struct GroupSummary {
     /// The group id.
     pub group: Arc<str>,
-    /// The state of its assignment.
+    /// The state of the group's assignment.
     pub state: GroupState,
-    /// Its generation.
+    /// The group's generation.
     pub generation: Generation,
-    /// The protocol of its members.
+    /// The protocol of the group's members.
     pub protocol: Protocol,
-    /// How many members it has.
+    /// How many members the group has.
     pub members: usize,
-    /// Names of the topics that they subscribe to.
+    /// The names of the topics that the group's members subscribe to.
     pub topics: BTreeSet<Arc<str>>,
 }
 
@@ -49,9 +49,9 @@ pub struct GroupSummary {
 pub struct GroupOffsets {
     /// The group id.
     pub group: Arc<str>,
-    /// How many members it has.
+    /// How many members the group has.
     pub members: usize,
-    /// Its committed offsets.
+    /// The group's committed offsets.
     pub offsets: Vec<(TopicPartition, Offset)>,
 }
 
@@ -62,13 +62,13 @@ pub struct GroupDescription {
     pub summary: GroupSummary,
     /// How partitions are assigned to members.
     pub assignor: Assignor,
-    /// When it was created.
+    /// When the group was created.
     pub created_at: Timestamp,
     /// When its last member left; `None` if it has members.
     pub empty_since: Option<Timestamp>,
-    /// How long this coordinator has seen it rebalancing.
+    /// How long this coordinator has seen the group rebalancing.
     pub rebalancing_for: Option<Duration>,
-    /// Its members, sorted by id.
+    /// The group's members, sorted by id.
     pub members: Vec<MemberDescription>,
     /// How long offsets are kept without members and commits; `None`: as long as their topics.
     pub offsets_retention: Option<Duration>,
@@ -83,15 +83,15 @@ pub struct GroupDescription {
 pub struct MemberDescription {
     /// The member id.
     pub member: Arc<str>,
-    /// Its metadata and subscription.
+    /// The member's metadata and subscription.
     pub record: MemberRecord,
-    /// The member epoch: the generation that it has reached.
+    /// The member epoch: the generation that the member has reached.
     pub epoch: Generation,
-    /// Its current assignment.
+    /// The member's current assignment.
     pub assigned: Partitions,
-    /// Its target assignment.
+    /// The member's target assignment.
     pub target: Partitions,
-    /// Its progress towards the target.
+    /// The member's progress towards the target.
     pub state: MemberState,
     /// The time since its last heartbeat, or since this coordinator loaded the group.
     pub silent_for: Option<Duration>,
@@ -104,22 +104,22 @@ pub struct MemberDescription {
 pub struct ClassicDescription {
     /// The member's metadata for the selected protocol.
     pub metadata: Bytes,
-    /// Its assignment.
+    /// The member's assignment.
     pub assignment: Bytes,
 }
 
 /// A member's progress towards its target assignment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MemberState {
-    /// It has reached its target.
+    /// The member has reached its target.
     Stable,
     /// Its target has changed since its last heartbeat. It receives the change with the next one.
     Behind,
     /// It must revoke partitions, and has not acknowledged that yet.
     Revoking {
-        /// The partitions.
+        /// The partitions that the member still has to revoke.
         partitions: Partitions,
-        /// How long this coordinator has seen it revoking.
+        /// How long this coordinator has seen the member revoking.
         revoking_for: Option<Duration>,
     },
     /// Other members have not yet revoked partitions of its target.
@@ -127,7 +127,7 @@ pub enum MemberState {
         /// The partitions, with their current owners.
         partitions: Vec<(TopicPartition, Arc<str>)>,
     },
-    /// It is a static member that has left temporarily.
+    /// This static member has left temporarily.
     Away,
 }
 

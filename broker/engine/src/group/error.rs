@@ -75,7 +75,7 @@ pub enum CoordinatorError {
         member: Arc<str>,
         /// The current epoch or generation.
         have: Generation,
-        /// The one in the request.
+        /// The member epoch or generation in the request.
         given: Generation,
     },
     /// A classic member must repeat its join with this id.
@@ -114,7 +114,7 @@ pub enum CoordinatorError {
     InstanceInUse {
         /// The instance id.
         instance: Arc<str>,
-        /// The member that has it.
+        /// The member that already uses the instance id.
         member: Arc<str>,
     },
     /// The request is not valid.
@@ -128,7 +128,7 @@ pub enum CoordinatorError {
     ControlCharacter {
         /// The name of the field.
         what: &'static str,
-        /// The character.
+        /// The control character that the field contains.
         control: char,
     },
     /// A field is too long.
@@ -136,9 +136,9 @@ pub enum CoordinatorError {
     TooLong {
         /// The name of the field.
         what: &'static str,
-        /// Its length in bytes.
+        /// The field's length in bytes.
         given: usize,
-        /// The limit.
+        /// The maximum length of the field in bytes.
         max: usize,
     },
     /// A count exceeds its limit.
@@ -148,7 +148,7 @@ pub enum CoordinatorError {
         what: &'static str,
         /// The count that the request would lead to.
         given: usize,
-        /// The limit.
+        /// The highest count that is allowed.
         max: usize,
     },
 }

@@ -90,9 +90,9 @@ impl Default for GroupSettings {
 /// Why a member was removed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RemovalReason {
-    /// Its session timed out.
+    /// The member's session timed out.
     Silent,
-    /// It did not revoke partitions within its rebalance timeout.
+    /// The member did not revoke partitions within its rebalance timeout.
     Revoking,
     /// A classic member did not rejoin in time, or did not fetch its assignment.
     Late,

@@ -26,11 +26,11 @@ static NO_USAGE: Usage = Usage { groups: 0, bytes: 0, unused: BTreeSet::new(), u
 pub struct EvictedGroup {
     /// The group id.
     pub group: Arc<str>,
-    /// The user that owned it.
+    /// The user that owned the group.
     pub owner: Arc<str>,
-    /// When it was last used.
+    /// When the group was last used.
     pub unused_since: Timestamp,
-    /// How many committed offsets it had.
+    /// How many committed offsets the group had.
     pub offsets: usize,
 }
 

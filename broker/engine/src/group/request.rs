@@ -126,17 +126,17 @@ pub struct OffsetToCommit {
 /// The change that a commit makes to a partition's committed offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OffsetChange {
-    /// Sets it.
+    /// Sets the committed offset.
     Set,
     /// Sets it, even to a lower offset, if exactly this one is still committed. A member sends it when the
     /// committed position is no longer in the log.
     Replace {
         /// The committed offset.
         offset: Offset,
-        /// When it was committed.
+        /// When the offset was committed.
         committed_at: Timestamp,
     },
-    /// Removes it: a Kafka client committed a negative offset.
+    /// Removes the committed offset, because a Kafka client committed a negative offset.
     Remove,
 }
 
@@ -219,7 +219,7 @@ pub struct HeartbeatResponse {
 /// The outcome of an offset in a commit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum CommitOutcome {
-    /// It is committed.
+    /// The offset is committed.
     #[error("it is committed")]
     Accepted,
     /// It replaced a higher offset, which a native member found not to be in the log.
@@ -240,10 +240,10 @@ pub enum CommitOutcome {
     /// The partition does not exist.
     #[error("there is no such partition")]
     UnknownPartition,
-    /// It is above [`Offset::MAX`].
+    /// The offset is above [`Offset::MAX`].
     #[error("an offset is at most 9223372036854775807")]
     OffsetTooLarge,
-    /// Its metadata string is too long.
+    /// The offset's metadata string is too long.
     #[error("the text beside it is longer than 4096 bytes")]
     MetadataTooLong,
     /// The group has too many offsets, or its owner's quota is exhausted.

@@ -431,7 +431,7 @@ impl Group {
 }
 
 impl MemberRecord {
-    /// Returns the estimated memory.
+    /// Returns an estimate of the memory that this value uses, in bytes.
     pub(super) fn stored_bytes(&self) -> usize {
         let texts = [&self.instance, &self.rack, &self.principal].into_iter().flatten();
         let texts = texts.chain([&self.client, &self.host]).map(|text| text.len()).sum::<usize>();
@@ -441,7 +441,7 @@ impl MemberRecord {
 }
 
 impl ClassicMember {
-    /// Returns the estimated memory.
+    /// Returns an estimate of the memory that this value uses, in bytes.
     pub(super) fn stored_bytes(&self) -> usize {
         let texts = self.instance.iter().chain([&self.client, &self.host, &self.principal]);
         let protocols = self
@@ -457,7 +457,7 @@ impl ClassicMember {
 }
 
 impl CommittedOffset {
-    /// Returns the estimated memory.
+    /// Returns an estimate of the memory that this value uses, in bytes.
     pub(super) fn stored_bytes(&self) -> usize {
         RECORD_OVERHEAD_BYTES + self.metadata.len()
     }

@@ -10,7 +10,7 @@ use quire_protocol::TopicId;
 pub struct Subscriber {
     /// The sort key: the instance id if there is one, so that a restarted static member keeps its position.
     pub order: Arc<str>,
-    /// Its rack, if it has one.
+    /// The member's rack, if it has one.
     pub rack: Option<Arc<str>>,
     /// The topics that it subscribes to. Topics that do not exist have no partitions.
     pub topics: BTreeSet<TopicId>,

@@ -14,11 +14,11 @@ pub type Partitions = BTreeSet<TopicPartition>;
 /// One topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Topic {
-    /// Its id.
+    /// The topic's id.
     pub id: TopicId,
-    /// Its name.
+    /// The topic's name.
     pub name: Arc<str>,
-    /// How many partitions it has.
+    /// How many partitions the topic has.
     pub partitions: u32,
     /// The racks of each partition's replicas, by partition index; empty if no broker has a rack.
     pub racks: Vec<BTreeSet<Arc<str>>>,
@@ -34,7 +34,7 @@ pub type AddedPartitions = BTreeMap<TopicId, TopicGrowth>;
 pub struct TopicGrowth {
     /// The partition indexes.
     pub partitions: Range<u32>,
-    /// When this broker received the metadata that contains them.
+    /// When this broker received the metadata that contains these partitions.
     pub at: Timestamp,
 }
 
@@ -130,7 +130,7 @@ impl Topics {
 }
 
 impl Topic {
-    /// Returns all its partitions.
+    /// Returns all the topic's partitions.
     pub fn partitions(&self) -> impl Iterator<Item = TopicPartition> + use<> {
         let topic = self.id;
         (0..self.partitions).map(move |index| TopicPartition { topic, partition: PartitionIndex(index) })

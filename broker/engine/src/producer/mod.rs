@@ -42,9 +42,9 @@ pub use snapshot::SnapshotError;
 pub struct ProducerLimits {
     /// Batches kept per producer: as many as a client may have in flight.
     pub window: usize,
-    /// Producers kept.
+    /// The most producers whose state is kept.
     pub producers: usize,
-    /// Batches kept over all producers.
+    /// The most batches that are remembered, over all producers.
     pub batches: usize,
     /// A producer that is idle this long (ms) keeps only its last batch.
     pub idle_ms: i64,
@@ -67,17 +67,17 @@ impl Default for ProducerLimits {
 /// A batch that is in the log, with the values of its acknowledgement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AppendedBatch {
-    /// The sequence number of its first record.
+    /// The sequence number of the batch's first record.
     pub base_sequence: Sequence,
-    /// Its number of records.
+    /// The number of records in the batch.
     pub count: u32,
-    /// The offset of its first record.
+    /// The offset of the batch's first record.
     pub base_offset: Offset,
-    /// When it was appended, by the leader's clock.
+    /// When the batch was appended, by the leader's clock.
     pub append_time: Timestamp,
-    /// The leader epoch in which it was appended.
+    /// The leader epoch in which the batch was appended.
     pub leader_epoch: LeaderEpoch,
-    /// The chain hash up to and including it.
+    /// The hash of the log's history up to and including this batch.
     pub chain: Chain,
 }
 
@@ -93,14 +93,14 @@ impl AppendedBatch {
 pub enum UnknownProducerPolicy {
     /// Reject it, because it may already be in the log. Used for native producers.
     Reject,
-    /// Append it. Used for Kafka's producers.
+    /// Append the batch. Used for Kafka's producers.
     Append,
 }
 
 /// The result of checking a batch's sequence numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SequenceCheck {
-    /// Append it.
+    /// The batch has the expected sequence numbers and must be appended.
     Append,
     /// It is already in the log. Repeat its acknowledgement once it is committed.
     Duplicate(AppendedBatch),
@@ -111,7 +111,7 @@ pub enum SequenceCheck {
 /// Why a batch is rejected. In every case this request did not append it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SequenceError {
-    /// Its producer has a later epoch.
+    /// The batch's producer has a later epoch.
     #[error("producer {producer} is in epoch {current} now, the batch is of epoch {found}")]
     Fenced {
         /// The producer.
@@ -136,14 +136,14 @@ pub enum SequenceError {
     Postponed {
         /// The producer.
         producer: ProducerId,
-        /// The first sequence number of that earlier batch.
+        /// The first sequence number of the earlier batch that failed.
         expected: Sequence,
         /// This batch's first sequence number.
         found: Sequence,
         /// The earlier batch's error.
         why: ErrorCode,
     },
-    /// Batches before it are missing.
+    /// Batches before the batch are missing.
     #[error("producer {producer} sent sequence {found} where {expected} comes next")]
     OutOfOrder {
         /// The producer.
@@ -171,7 +171,7 @@ pub enum SequenceError {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[must_use]
 pub enum TruncationOutcome {
-    /// It matches the remaining log.
+    /// The producer state matches the remaining log.
     Exact,
     /// The truncation went beyond a producer's remembered batches. The state must be rebuilt from the log.
     Rebuild,
@@ -182,9 +182,9 @@ pub enum TruncationOutcome {
 struct Producer {
     epoch: ProducerEpoch,
     next: Sequence,
-    /// Oldest first, with consecutive sequence numbers up to `next`.
+    /// The producer's recent batches, oldest first, with consecutive sequence numbers up to `next`.
     batches: VecDeque<AppendedBatch>,
-    /// When its last batch was appended.
+    /// When the producer's last batch was appended.
     appended_at: Timestamp,
 }
 

@@ -33,10 +33,10 @@ const _: () = assert!(
 /// Why a snapshot cannot be decoded. The state is then rebuilt from the log.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SnapshotError {
-    /// It is too short or too long.
+    /// The snapshot is too short or too long.
     #[error("the producers' snapshot has another length than it says")]
     Length,
-    /// It has an unknown version.
+    /// The snapshot has an unknown version.
     #[error("the producers' snapshot has version {0}, expected {VERSION}")]
     Version(u8),
     /// A field has an invalid value.

@@ -21,7 +21,7 @@ pub enum LeaderAction {
     Propose(IsrProposal),
     /// Append and acknowledge nothing more in this leader epoch.
     Resign {
-        /// The reason.
+        /// Why the leader resigns.
         why: ResignReason,
     },
 }
@@ -72,11 +72,11 @@ impl FollowRejection {
 /// A leader's request to change the ISR: a compare-and-set on the partition epoch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IsrProposal {
-    /// Distinguishes it from the leader's other proposals.
+    /// Distinguishes the proposal from the leader's other proposals.
     pub number: u64,
     /// The leader epoch.
     pub leader_epoch: LeaderEpoch,
-    /// The partition epoch that it expects.
+    /// The partition epoch that the proposal expects.
     pub partition_epoch: u32,
     /// The new ISR, sorted by id, each with the broker epoch in which it caught up.
     pub in_sync: Vec<(BrokerId, u64)>,
@@ -85,9 +85,9 @@ pub struct IsrProposal {
 /// Why a leader resigns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ResignReason {
-    /// A write or sync of its log failed.
+    /// A write or sync of the leader's log failed.
     SyncFailed,
-    /// Records of its own log are damaged.
+    /// Records of the leader's own log are damaged.
     Damaged,
 }
 
@@ -138,11 +138,11 @@ pub enum FollowerAction {
     },
     /// Report progress to the leader.
     Report(Progress),
-    /// Report this replica to the controller as suspect.
+    /// Report to the controller that this replica may lack committed records.
     ReportSuspect,
     /// Report the leader to the controller as suspect, because it lacks committed records.
     LeaderLacks {
-        /// The end of its common prefix with this replica.
+        /// The offset up to which the leader's log and this replica's log agree.
         from: Offset,
     },
     /// Cancel the follow request.

@@ -10,13 +10,13 @@ use quire_protocol::{BrokerId, LeaderEpoch, Offset};
 pub struct FollowRequest {
     /// The follower's id.
     pub follower: BrokerId,
-    /// Its broker epoch.
+    /// The follower's broker epoch.
     pub broker_epoch: u64,
-    /// The leader epoch in its metadata.
+    /// The leader epoch in the follower's metadata.
     pub leader_epoch: LeaderEpoch,
     /// The last leader epoch in its log; `None` if the log is empty.
     pub last_epoch: Option<LeaderEpoch>,
-    /// Its log end offset.
+    /// The follower's log end offset.
     pub end: Offset,
     /// The leader's largest epoch that is not after `last_epoch`, and its end offset.
     pub known: Option<EpochEnd>,
@@ -27,15 +27,15 @@ pub struct FollowRequest {
 pub struct EpochEnd {
     /// The leader epoch.
     pub epoch: LeaderEpoch,
-    /// The offset after its last record.
+    /// The offset after the leader epoch's last record.
     pub end: Offset,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum LogComparison {
-    /// It is a prefix of the leader's.
+    /// The follower's log is a prefix of the leader's log.
     Prefix,
-    /// They diverge, at this offset at the latest.
+    /// The follower's and the leader's logs diverge, at this offset at the latest.
     Diverging(EpochEnd),
     /// They cannot be compared. The follower must reset its log to the leader's log start.
     Unrelated,

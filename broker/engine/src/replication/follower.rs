@@ -31,7 +31,7 @@ pub struct FollowerStart {
     pub leader_epoch: LeaderEpoch,
     /// The last leader epoch in the log.
     pub last_epoch: Option<LeaderEpoch>,
-    /// When a batch counts as safe.
+    /// The topic's sync policy, which decides whether a batch must be on disk to count as replicated.
     pub sync: Sync,
     /// The log start offset.
     pub log_start: Offset,
@@ -61,7 +61,7 @@ pub struct Follower {
     ends: Progress,
     is_counted: bool,
     reset: ResetState,
-    /// The replica was reported to the controller as suspect.
+    /// Whether the controller was sent a report that this replica may lack committed records.
     is_reported: bool,
     phase: Phase,
     is_linked: bool,

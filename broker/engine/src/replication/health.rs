@@ -33,7 +33,7 @@ pub struct Health<E, S> {
 /// guide: a divergent tail puts it too far, and a loss not far enough.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Completeness {
-    /// It has them all.
+    /// The replica has every committed record.
     Trusted,
     /// It may be incomplete, and the metadata does not show that yet. Registration reports only the partitions that the broker knows of,
     /// and its metadata may be older than its logs. It must not lead.
@@ -49,7 +49,7 @@ pub enum Completeness {
 /// Whether a replica accepts writes, and if not, the error that rejects them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum WriteStatus<E> {
-    /// It accepts them.
+    /// The replica accepts writes.
     Accepted,
     /// The log has a later leader epoch than the metadata.
     Outdated(E),
@@ -68,7 +68,7 @@ pub enum ElectionKind {
     Clean,
     /// Also recover records that a reset set aside: a salvage was interrupted, or the other replicas were given up during a refetch.
     OnlyCopy,
-    /// Also give up records that are missing or damaged.
+    /// Lead even though missing or damaged records are lost.
     Unclean,
 }
 

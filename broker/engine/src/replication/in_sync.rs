@@ -13,7 +13,7 @@ pub(super) struct FollowerState {
     pub(super) progress: Progress,
     /// The broker epoch of its follow request in this leader epoch; `None` if it has not followed.
     pub(super) followed_as: Option<u64>,
-    /// It has reported progress since its last follow request.
+    /// Whether the follower has reported progress since its last follow request.
     pub(super) has_reported: bool,
     lag: Lag,
 }

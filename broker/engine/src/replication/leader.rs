@@ -56,7 +56,7 @@ pub struct Leader {
     /// The other replicas.
     peers: BTreeMap<BrokerId, FollowerState>,
     membership: Membership,
-    /// The proposal in flight.
+    /// The ISR change that was sent to the controller and has no response yet.
     proposal: Option<IsrProposal>,
     /// Members of proposals with an unknown outcome. They may be in the ISR until the partition epoch ends.
     unresolved: BTreeSet<BrokerId>,

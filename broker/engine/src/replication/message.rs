@@ -17,7 +17,7 @@ pub enum LeaderInput {
     },
     /// A sync of the leader's log succeeded.
     LocalDurable {
-        /// The end of what the sync covered.
+        /// The offset up to which the log is now on disk.
         end: Offset,
     },
     /// A write or sync of the leader's log failed, so its contents on disk are unknown.
@@ -37,37 +37,37 @@ pub enum LeaderInput {
         follower: BrokerId,
         /// The broker epoch of its follow request.
         broker_epoch: u64,
-        /// Its log end and durable end.
+        /// The follower's log end and durable end.
         ends: Progress,
     },
-    /// A proposal finished or timed out.
+    /// An ISR change that was proposed to the controller finished or timed out.
     ProposalAnswered {
         /// The proposal's number.
         number: u64,
-        /// Its outcome.
+        /// The proposal's outcome.
         outcome: ProposalOutcome,
     },
     /// The metadata or the topic's settings changed.
     Reconfigured {
         /// The replicas and the ISR. Ignored if its partition epoch is older than the known one.
         membership: Membership,
-        /// When a batch counts as safe.
+        /// The topic's sync policy, which decides if a batch must be on disk to count as replicated.
         sync: Sync,
         /// The minimum ISR size for committing.
         min_insync_replicas: u32,
     },
-    /// The deadline has passed.
+    /// The deadline that this state machine asked for has passed.
     TimePassed,
 }
 
 /// The outcome of a request to change the ISR.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ProposalOutcome {
-    /// It was accepted. Holds the resulting membership.
+    /// The controller accepted the ISR change. Holds the resulting replicas and ISR.
     Accepted(Membership),
-    /// It was rejected, and will never be applied.
+    /// The ISR change was rejected, and will never be applied.
     Refused,
-    /// It may have been applied, or may still be.
+    /// The ISR change may have been applied, or may still be.
     Unknown,
 }
 
@@ -115,7 +115,7 @@ pub enum FollowerInput {
     FramesMismatch,
     /// A sync succeeded.
     LocalDurable {
-        /// The end of what the sync covered.
+        /// The offset up to which the log is now on disk.
         end: Offset,
     },
     /// The requested truncation is done.
@@ -143,13 +143,13 @@ pub enum FollowerInput {
     Damaged,
     /// The metadata or the topic's settings changed.
     Reconfigured {
-        /// When a batch counts as safe.
+        /// The topic's sync policy, which decides if a batch must be on disk to count as replicated.
         sync: Sync,
         /// Whether the controller counts on this replica: it is in sync, eligible to lead, or a witness.
         is_counted: bool,
-        /// See [`super::FollowerStart::discardable_before`].
+        /// Committed records before this epoch may be dropped if the uncleanly elected leader lacks them.
         discardable_before: LeaderEpoch,
     },
-    /// The deadline has passed.
+    /// The deadline that this state machine asked for has passed.
     TimePassed,
 }

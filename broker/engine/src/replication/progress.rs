@@ -10,7 +10,7 @@ use crate::mutant::{self, Mutant};
 pub struct Progress {
     /// The log end offset: the next offset to be written.
     pub log_end: Offset,
-    /// The end of what a successful sync covered.
+    /// The offset up to which the log is synced to disk.
     pub durable_end: Offset,
 }
 
@@ -28,7 +28,7 @@ impl Progress {
 /// The rule by which offsets are committed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CommitRule {
-    /// When a batch counts as safe on a replica.
+    /// The topic's sync policy, which decides whether a batch must be on disk to count as replicated.
     pub sync: Sync,
     /// The minimum ISR size for committing.
     pub min_insync_replicas: u32,

@@ -204,7 +204,7 @@ enum AppendFailure {
 
 struct Node {
     machine: Proposals,
-    /// How many committed entries it has applied.
+    /// How many committed entries the node has applied.
     next: usize,
     random: SplitMix64,
     /// Undelivered leadership changes, which arrive in order. Append failures arrive in any order.

@@ -41,9 +41,9 @@ pub enum JoinError {
          and check that firewalls allow UDP to that port"
     )]
     Unreachable {
-        /// The address.
+        /// The address of the broker that was contacted.
         at: String,
-        /// The cause.
+        /// A description of the underlying error.
         why: String,
     },
     /// The address belongs to another cluster. The secret was not sent.
@@ -52,7 +52,7 @@ pub enum JoinError {
          {expected}; check the address, or make a token there with 'quire cluster token'"
     )]
     OtherCluster {
-        /// The address.
+        /// The address of the broker that was contacted.
         at: String,
         /// The fingerprint of that cluster's certificate authority.
         found: Fingerprint,
@@ -62,9 +62,9 @@ pub enum JoinError {
     /// The server did not present a broker certificate. The secret was not sent.
     #[error("the broker at {at} cannot be joined: {why}")]
     NoCluster {
-        /// The address.
+        /// The address of the broker that was contacted.
         at: String,
-        /// The cause.
+        /// A description of the underlying error.
         why: String,
     },
     /// The cluster rejected the request.
@@ -221,7 +221,7 @@ fn client_config(pinned: &Arc<PinnedVerifier>, address: SocketAddr) -> Result<Cl
 /// Accepts only broker certificates signed by the certificate authority with this fingerprint.
 #[derive(Debug)]
 struct PinnedVerifier {
-    /// `None` accepts every certificate: see [`send_join_request`].
+    /// The fingerprint of the expected certificate authority; `None` accepts every certificate.
     expected: Option<Fingerprint>,
     /// The authority that the server presented instead of the expected one.
     found: Mutex<Option<Fingerprint>>,

@@ -24,7 +24,7 @@ pub(crate) enum Lane {
     Data = 1,
 }
 
-/// QUIC's maximum. All but the first byte are random.
+/// The length of a connection id: QUIC's maximum. All but the first byte are random.
 const CONNECTION_ID_LEN: usize = 20;
 
 impl Lane {

@@ -34,7 +34,7 @@ enum LinkState {
         failures: u32,
     },
     Connecting,
-    /// Usable, unless it was closed since.
+    /// A connection was established; it may have been closed since.
     Connected(Connection),
     BackingOff {
         failures: u32,

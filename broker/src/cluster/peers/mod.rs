@@ -90,7 +90,7 @@ pub enum PeersOpenError {
     Listen {
         /// The address.
         address: SocketAddr,
-        /// The cause.
+        /// The I/O error that caused the failure.
         source: io::Error,
     },
     /// The certificates cannot be used.

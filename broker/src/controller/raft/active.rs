@@ -27,11 +27,11 @@ use super::{Attempt, Node, RaftMetadata};
 pub struct Heartbeat {
     /// The sender, according to its certificate.
     pub broker: BrokerId,
-    /// Its broker epoch.
+    /// The sender's broker epoch.
     pub epoch: u64,
-    /// Entries of the metadata log that it has applied.
+    /// Entries of the metadata log that the sender has applied.
     pub applied: u64,
-    /// It requests a controlled shutdown.
+    /// The sender requests a controlled shutdown.
     pub wants_drain: bool,
     /// It cannot write records: its leaderships must move away until it can.
     pub cannot_write: bool,
@@ -39,7 +39,7 @@ pub struct Heartbeat {
     pub wall: Option<Timestamp>,
 }
 
-/// A heartbeat and the verdict on its wall clock.
+/// A heartbeat, and whether the sender's wall clock agrees with the other brokers' clocks.
 pub(super) type CheckedHeartbeat = (Heartbeat, ClockStatus);
 
 /// The controller's response to a heartbeat.
@@ -51,7 +51,7 @@ pub enum HeartbeatOutcome {
         is_fenced: bool,
         /// The broker has handed over every leadership that can move, and may stop.
         may_stop: bool,
-        /// The verdict on its wall clock.
+        /// Whether the broker's wall clock agrees with the other brokers' clocks.
         clock: ClockStatus,
     },
     /// The broker epoch is stale, so the broker must register again.

@@ -192,7 +192,7 @@ impl Driver {
                     serial: refused.serial,
                 });
             }
-            // `publish` reads the newest one.
+            // Nothing to do here: `publish` reads the newest metadata image itself.
             Action::Publish(_) => {}
             Action::Respond { proposal, result } => {
                 let applied = self.last_applied.map_or(0, |last| last.index + 1);

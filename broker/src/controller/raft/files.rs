@@ -67,7 +67,7 @@ pub(super) struct Files {
 pub struct FileError {
     /// The file.
     pub path: PathBuf,
-    /// The cause.
+    /// The underlying error that caused the failure.
     pub source: LoadError,
 }
 
@@ -92,7 +92,7 @@ impl Files {
         FileReader { disk: &*self.disk, dir: &self.dir }
     }
 
-    /// See [`FileReader::load_node_id`].
+    /// Loads this node's Raft node id from its file, if there is one.
     pub(super) fn load_node_id(&self) -> Result<Option<u64>, FileError> {
         self.reader().load_node_id()
     }
@@ -102,7 +102,7 @@ impl Files {
         small_file::replace(&*self.disk, &self.dir, NODE_FILE, NODE_FORMAT, &body)
     }
 
-    /// See [`FileReader::load_vote`].
+    /// Loads this node's Raft vote from its file, if there is one.
     pub(super) fn load_vote(&self) -> Result<Option<Vote>, FileError> {
         self.reader().load_vote()
     }
@@ -113,7 +113,7 @@ impl Files {
         small_file::replace(&*self.disk, &self.dir, VOTE_FILE, VOTE_FORMAT, &body)
     }
 
-    /// See [`FileReader::load_snapshot`].
+    /// Loads the latest metadata snapshot, if there is one.
     pub(super) fn load_snapshot(&self) -> Result<Option<Bytes>, FileError> {
         self.reader().load_snapshot()
     }

@@ -46,7 +46,7 @@ pub(super) fn interrupted_node_id(
 }
 
 impl OfflineNode {
-    /// See [`interrupted_node_id`].
+    /// Returns the new node id if forcing a one-node quorum was interrupted after its snapshot.
     pub(crate) fn interrupted_node_id(&self, broker: BrokerId) -> Option<u64> {
         interrupted_node_id(&self.membership, self.node, broker)
     }
@@ -95,7 +95,7 @@ impl OfflineNode {
     }
 }
 
-/// Performs the steps after the snapshot.
+/// Performs the steps of forcing a one-node quorum that follow the writing of the snapshot.
 fn finish(files: &Files, is_whole: bool, term: u64, node: u64) -> Result<(), ForceQuorumError> {
     if !is_whole {
         // The snapshot holds every entry that could be read.

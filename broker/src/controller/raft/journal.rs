@@ -52,10 +52,10 @@ pub(super) struct ReplayedLog {
 /// The journal cannot be read, so this node must stay out of the quorum.
 #[derive(Debug, thiserror::Error)]
 pub enum JournalError {
-    /// It cannot be opened.
+    /// The journal, which stores the Raft log, cannot be opened.
     #[error("the metadata log cannot be opened: {0}")]
     Open(#[from] OpenError),
-    /// It is damaged.
+    /// The journal, which stores the Raft log, is damaged.
     #[error("the metadata log is damaged: {0}")]
     Damaged(String),
     /// The journal's thread cannot be started.

@@ -144,7 +144,7 @@ impl MembershipTimers {
             return Some(Change::Move(node, member));
         }
         let next = self.voters.next_voter_set(now, image, &leader.registered_nodes(metrics, image));
-        // A founder leads before its broker is registered.
+        // The broker that founds a cluster leads the Raft quorum before it is registered.
         next.filter(|voters| voters.contains(&leader.id)).map(Change::Voters)
     }
 }
@@ -160,11 +160,11 @@ fn changed_address(node: u64, member: &Member, image: &Image) -> Option<Member> 
 /// How a node relates to its broker's registration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum RegistrationStatus {
-    /// It is the node that its broker registered with.
+    /// The node is the Raft node that its broker registered with.
     Registered,
     /// Its broker has registered with another node, or not yet. It may be about to join.
     Another,
-    /// Its broker was removed.
+    /// The node's broker was removed.
     Removed,
 }
 

@@ -146,13 +146,13 @@ pub enum FormatError {
     /// The directory already belongs to a node.
     #[error("{} is the metadata directory of a node already", dir.display())]
     Formatted {
-        /// The directory.
+        /// The metadata directory.
         dir: PathBuf,
     },
-    /// One of its files cannot be read.
+    /// One of the directory's files cannot be read.
     #[error(transparent)]
     File(#[from] FileError),
-    /// Its log cannot be created.
+    /// The directory's log cannot be created.
     #[error(transparent)]
     Journal(#[from] JournalError),
     /// A disk operation failed.
@@ -170,7 +170,7 @@ pub enum RaftOpenError {
          one it was; remove the broker's whole data directory and have it join again", dir.display()
     )]
     NotFormatted {
-        /// The directory.
+        /// The metadata directory.
         dir: PathBuf,
     },
     /// The node, vote or snapshot file is missing or damaged.
@@ -191,7 +191,7 @@ pub enum RaftOpenError {
     /// There is a gap between the end of the snapshot and the start of the log.
     #[error("the metadata log begins behind its snapshot: the snapshot in {} is gone or old", dir.display())]
     Hole {
-        /// The directory.
+        /// The metadata directory.
         dir: PathBuf,
     },
     /// `quire cluster recover` was interrupted before it finished.
@@ -586,9 +586,9 @@ impl Node {
 enum Attempt {
     /// It succeeded, and shows in every image with this many entries applied.
     Committed(Response, u64),
-    /// It certainly had no effect, and can be retried.
+    /// The proposal certainly had no effect, and can be retried.
     Retry(String),
-    /// It failed, and must not be retried.
+    /// The proposal failed, and must not be retried.
     Failed(ProposeError),
 }
 

@@ -37,10 +37,10 @@ pub trait Transport: Debug + Send + Sync + 'static {
 /// A request got no response.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TransportError {
-    /// It certainly was not delivered.
+    /// The request certainly was not delivered.
     #[error("it cannot be reached: {0}")]
     Unreachable(String),
-    /// It may have been delivered and processed.
+    /// The request may have been delivered and processed.
     #[error("no answer came: {0}")]
     Unanswered(String),
 }

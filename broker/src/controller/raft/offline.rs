@@ -27,7 +27,7 @@ const METADATA_PARTITION: TopicPartition =
 pub(crate) struct OfflineNode {
     pub(super) node: Option<u64>,
     pub(super) vote: Option<Vote>,
-    /// The last entry of its log.
+    /// The last entry of the node's log.
     pub(super) last: Option<LogId>,
     /// The nodes of the quorum, from the last entry that names them.
     pub(super) membership: Membership,

@@ -9,12 +9,12 @@ use std::sync::Arc;
 use quire_storage::disk::{Disk, OpenMode};
 
 const RESERVE_FILE: &str = "reserve";
-/// Enough for a start and a few changes (bytes).
+/// The disk space kept for the metadata log: enough for a start and a few changes (bytes).
 const RESERVE_BYTES: usize = 256 * 1024;
 /// The file is created only if the disk has this much free space (bytes).
 const FREE_BYTES_MIN: u64 = 64 * 1024 * 1024;
 
-/// The reserve file in a node's directory.
+/// A file that reserves disk space, so that the metadata log can be written when the disk is full.
 #[derive(Debug)]
 pub(super) struct DiskReserve {
     disk: Arc<dyn Disk>,

@@ -32,7 +32,7 @@ const METADATA_PARTITION: TopicPartition =
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConversionError {
-    /// Its log is damaged.
+    /// The standalone broker's metadata log is damaged.
     #[error("the metadata log in {} is damaged: {what}; restore the directory from a backup", dir.display())]
     Damaged {
         /// The metadata directory.
@@ -40,7 +40,7 @@ pub enum ConversionError {
         /// A description of the damage.
         what: String,
     },
-    /// Its log is gone, but there are topics.
+    /// The standalone broker's metadata log is gone, but there are topics.
     #[error(
         "the metadata log in {} is empty or gone, but {} holds topics, which would be forgotten; restore the directory from a \
          backup", dir.display(), topics_dir.display()
@@ -59,16 +59,16 @@ pub enum ConversionError {
     Io {
         /// The metadata directory.
         dir: PathBuf,
-        /// The cause.
+        /// The I/O error that caused the failure.
         source: io::Error,
     },
 }
 
 #[derive(Debug)]
 pub(crate) struct OldLog {
-    /// The metadata after all of its records.
+    /// The metadata after all records of the old log are applied.
     pub(crate) image: Image,
-    /// When it last changed.
+    /// When the metadata last changed.
     pub(crate) changed_at: Option<Timestamp>,
 }
 

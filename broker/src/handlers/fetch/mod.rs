@@ -65,7 +65,7 @@ impl<'a> Reader<'a> {
         self.next
     }
 
-    /// Returns the log start and the readable end.
+    /// Returns the log start offset and the offset up to which consumers may read.
     pub(crate) fn readable_range(&self) -> (Offset, Offset) {
         self.reading.partition.readable_range()
     }

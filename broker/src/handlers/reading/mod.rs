@@ -20,7 +20,7 @@ use crate::shard::{PartitionHandle, PartitionState, Watermarks, not_leader_error
 /// Frames read for a consumer.
 pub(crate) struct Read<'a> {
     pub(crate) slice: Slice,
-    /// Held until the frames are sent.
+    /// The memory reserved for a disk read, held until the frames are sent.
     pub(crate) memory: Option<ColdRead<'a>>,
 }
 
@@ -33,7 +33,7 @@ pub(crate) struct ColdRead<'a> {
 /// Reads frames of one partition for one consumer.
 pub(crate) struct FrameReader<'a> {
     pub(super) partition: ReadablePartition<'a>,
-    /// Kafka's listener keeps this between Fetch requests.
+    /// The read-ahead state, which the Kafka listener keeps between Fetch requests.
     pub(crate) ahead: ReadAheadState,
     topic_bytes: Counter,
 }
@@ -107,7 +107,7 @@ impl ReadablePartition<'_> {
         readable_end(&self.handle)
     }
 
-    /// Returns the log start and the readable end.
+    /// Returns the log start offset and the offset up to which consumers may read.
     pub(crate) fn readable_range(&self) -> (Offset, Offset) {
         // Read in this order: both only grow, so the range is never inverted.
         let log_start = self.log_start();

@@ -25,7 +25,7 @@ pub(super) struct LimitedListener {
 /// A connection that fails once it is evicted.
 pub(super) struct Connection {
     stream: TcpStream,
-    /// Holds the slot; `None` after the eviction.
+    /// Keeps the connection counted against the listener's limit; `None` after the eviction.
     evicted: Option<BoxFuture<'static, ()>>,
 }
 

@@ -148,7 +148,7 @@ async fn metrics(State(admin): State<AdminState>) -> Response {
     ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], page.finish()).into_response()
 }
 
-/// Fails only if a restart would help.
+/// Handles the liveness probe, which fails only if a restart of the broker would help.
 async fn healthz(State(admin): State<AdminState>) -> Result<&'static str, Unavailable> {
     admin.check_health().map(|()| "ok\n")
 }

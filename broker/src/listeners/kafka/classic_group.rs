@@ -25,7 +25,7 @@ use super::errors;
 use super::metadata::str_bytes;
 use crate::handlers::groups::AuthorizedGroup;
 
-/// The first JoinGroup versions with these features.
+/// The first JoinGroup version that has each of the features named below.
 const REBALANCE_TIMEOUT_VERSION: i16 = 1;
 const MEMBER_ID_REQUIRED_VERSION: i16 = 4;
 const PROTOCOL_TYPE_VERSION: i16 = 7;
@@ -152,7 +152,7 @@ pub(super) async fn heartbeat(client: &Client, request: HeartbeatRequest) -> Hea
         .with_error_code(response.map_or_else(GroupError::error_code_for_member, |_| errors::NONE))
 }
 
-/// Returns one result for each member.
+/// Handles LeaveGroup, with one result for each member.
 pub(super) async fn leave(client: &Client, message: LeaveGroupRequest, version: i16) -> LeaveGroupResponse {
     let leaver = |member: &StrBytes, instance: Option<&StrBytes>| LeavingMember {
         member: to_arc_str(member),

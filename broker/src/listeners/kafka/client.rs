@@ -34,7 +34,7 @@ pub(super) struct ListenerState {
     pub(super) waiting_responses: Arc<Budget>,
     /// Keeps rejected connections from flooding the log.
     pub(super) rejections: LogThrottle,
-    /// By API key.
+    /// The request metrics of each Kafka API, by API key.
     pub(super) metrics: BTreeMap<i16, KafkaApiMetrics>,
     /// The file system of the data directory.
     pub(super) disk: Arc<dyn Disk>,

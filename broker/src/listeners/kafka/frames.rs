@@ -72,11 +72,11 @@ impl CloseReason {
 pub(super) struct RequestMemory<'a> {
     /// A client that may not produce gets none of the memory that producers share.
     pub(super) may_produce: &'a (dyn Fn() -> bool + Sync),
-    /// For Produce requests.
+    /// The memory budget for Produce requests.
     pub(super) records: &'a Account,
     /// The maximum length of a Produce request (bytes).
     pub(super) records_bytes_max: usize,
-    /// For all other requests.
+    /// The memory budget for all requests other than Produce.
     pub(super) control: &'a Account,
 }
 

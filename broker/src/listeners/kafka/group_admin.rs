@@ -59,7 +59,7 @@ pub(super) async fn list(client: &Client, request: &ListGroupsRequest) -> ListGr
     ListGroupsResponse::default().with_error_code(error).with_groups(listed.collect())
 }
 
-/// Returns one result for each distinct group.
+/// Handles DescribeGroups, with one result for each distinct group.
 pub(super) async fn describe(
     client: &Client,
     mut request: DescribeGroupsRequest,
@@ -147,7 +147,7 @@ fn protocol_type(group: &GroupSummary) -> &str {
     }
 }
 
-/// Returns one result for each distinct group.
+/// Handles DeleteGroups, with one result for each distinct group.
 pub(super) async fn delete(client: &Client, request: DeleteGroupsRequest) -> DeleteGroupsResponse {
     let groups = Vec::from_iter(BTreeSet::from_iter(request.groups_names));
     let results = concurrently(groups, |group| async move {

@@ -77,7 +77,7 @@ async fn partition_response(
     }
 }
 
-/// Returns `None` if no record matches.
+/// Looks up the offset for a ListOffsets timestamp; `None` if no record matches.
 async fn find_offset(partition: &ReadablePartition<'_>, time: i64) -> Result<Option<FoundOffset>, i16> {
     let at = |offset: Offset| Ok(Some(FoundOffset { offset, timestamp: Timestamp::NONE }));
     let error_code = |error: RequestError| errors::error_code(error.code, RequestKind::Offsets);

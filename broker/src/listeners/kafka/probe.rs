@@ -49,7 +49,7 @@ pub struct KafkaView {
 }
 
 impl std::fmt::Debug for KafkaProbe {
-    /// Omits the secrets.
+    /// Formats the probe without its key and password.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("KafkaProbe").finish_non_exhaustive()
     }
@@ -96,7 +96,7 @@ impl KafkaProbe {
             .unwrap_or_else(|_| Err("no answer in time: check the address and the firewall".to_owned()))
     }
 
-    /// Also returns [`KafkaView::missing_root`].
+    /// Connects, and also returns the missing issuer if the broker's certificates lead to no trusted root.
     async fn connect(&self, at: &HostPort) -> Result<(Box<dyn Stream>, Option<String>), String> {
         let socket = TcpStream::connect((at.host.as_str(), at.port))
             .await

@@ -41,7 +41,7 @@ pub(super) struct Field {
     pub(super) since: i16,
     /// The last version with this field.
     pub(super) until: i16,
-    /// The first version in which it may be null.
+    /// The first version in which the field may be null.
     pub(super) nullable_from: i16,
     /// The tag number, if it is a tagged field.
     pub(super) tag: Option<u32>,
@@ -50,7 +50,7 @@ pub(super) struct Field {
 /// A field's wire type.
 #[derive(Debug)]
 pub(super) enum Kind {
-    /// This many bytes.
+    /// A field with a fixed length of this many bytes.
     Fixed(usize),
     /// A length and text.
     Text,
@@ -204,7 +204,7 @@ struct SchemaWalker<'a> {
     rest: &'a [u8],
     version: i16,
     is_flexible: bool,
-    /// In the order of their ranges.
+    /// The replacements to make in the request body, in the order of their byte ranges.
     rewrites: Vec<BodyPatch>,
     /// Memory that the remaining fields may still use (bytes).
     cost_left: usize,

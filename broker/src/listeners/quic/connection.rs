@@ -274,7 +274,7 @@ async fn dispatch_stream(session: &Arc<Session>, send: &mut SendStream, recv: &m
     }
 }
 
-/// `None` if the stream or its connection is gone.
+/// Reads the kind of a new stream; `None` if the stream or its connection is gone.
 async fn read_stream_kind(recv: &mut RecvStream) -> Result<Option<(StreamKind, u8)>> {
     let mut prefix = [0; PREFIX_LEN];
     if recv.read_exact(&mut prefix).await.is_err() {
@@ -286,7 +286,7 @@ async fn read_stream_kind(recv: &mut RecvStream) -> Result<Option<(StreamKind, u
     }
 }
 
-/// `None` if the stream or its connection is gone.
+/// Reads the header of a produce stream; `None` if the stream or its connection is gone.
 async fn read_produce_header(recv: &mut RecvStream, version: u8) -> Result<Option<ProduceHeader>> {
     let decoded = if version == PRODUCE_VERSION_NUMBERED {
         message::read_header(recv).await?.map(|header| ProduceHeader::decode_numbered(&header))
@@ -296,7 +296,7 @@ async fn read_produce_header(recv: &mut RecvStream, version: u8) -> Result<Optio
     decoded.transpose().map_err(|error| message::malformed_error(&error))
 }
 
-/// `None` if the stream or its connection is gone.
+/// Reads the header of a consume stream; `None` if the stream or its connection is gone.
 async fn read_consume_header(recv: &mut RecvStream, version: u8) -> Result<Option<ConsumeHeader>> {
     let decoded = if version == CONSUME_VERSION_AFTER {
         message::read_header(recv).await?.map(|header| ConsumeHeader::decode_after(&header))

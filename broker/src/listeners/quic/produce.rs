@@ -111,7 +111,7 @@ impl Default for InFlightBatches {
 }
 
 impl InFlightBatches {
-    /// Waits for room in the window.
+    /// Waits until the stream's limit of unacknowledged batches allows another batch.
     async fn wait_for_room(&self) {
         if let Ok(slot) = self.window.acquire().await {
             slot.forget();
@@ -133,7 +133,7 @@ impl InFlightBatches {
     }
 }
 
-/// The receiving half.
+/// The half of a produce stream that receives the client's batches.
 struct BatchReceiver<'a> {
     context: &'a Context,
     validator: &'a Validator,

@@ -95,7 +95,7 @@ async fn a_log_found_damaged_at_the_start_is_fetched_again_and_trusted() {
     cluster.start_broker(broker).await;
     assert!(cluster.registered_suspects[&broker].contains(&id), "it was registered as suspect");
     cluster.wait_for_refetch(broker, id).await;
-    // The suspicion does not return after a restart.
+    // After a restart, the replica is not marked as possibly incomplete again.
     cluster.restart_broker(broker).await;
     assert_eq!(cluster.brokers[&broker].shards.partitions().suspects(), []);
 }

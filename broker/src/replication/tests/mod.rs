@@ -173,7 +173,7 @@ struct Broker {
 
 impl Cluster {
     async fn start() -> Cluster {
-        // Long enough not to happen during a test.
+        // The interval of background log checks is so long that none happens during a test.
         Cluster::start_with_scrubbing(Duration::from_secs(3600)).await
     }
 
@@ -191,7 +191,7 @@ impl Cluster {
             deletion_grace: Duration::ZERO,
             scrub_interval,
             retention_interval,
-            // Long enough for a busy machine.
+            // The allowed replica lag is long enough for a busy machine.
             replica_lag: TIMEOUT,
             registered_suspects: BTreeMap::new(),
         };

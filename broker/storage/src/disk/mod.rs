@@ -73,7 +73,7 @@ pub trait DiskFile: Debug + Send + Sync {
     /// Length (bytes), allocated space included.
     fn len(&self) -> io::Result<u64>;
 
-    /// Whether it has no bytes.
+    /// Whether the file has no bytes.
     fn is_empty(&self) -> io::Result<bool> {
         Ok(self.len()? == 0)
     }

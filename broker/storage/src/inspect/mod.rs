@@ -80,7 +80,7 @@ pub struct LogReport {
     pub epochs_file: FileState,
     /// The start of each leader epoch, oldest first.
     pub epochs: Vec<EpochStart>,
-    /// In offset order; all but the last are sealed.
+    /// The log's segments in offset order; all but the last are sealed.
     pub segments: Vec<SegmentReport>,
     /// Files of segments that the manifest does not list: the next recovery removes them.
     pub unlisted: Vec<String>,
@@ -91,36 +91,36 @@ pub struct LogReport {
 pub struct SyncedPoint {
     /// The offset after the last record before the point.
     pub next_offset: Offset,
-    /// The serial of the segment that it lies in.
+    /// The serial of the segment that the recovery point lies in.
     pub segment_serial: u32,
-    /// Its position in that segment (bytes).
+    /// The recovery point's position in its segment (bytes).
     pub position: u64,
-    /// The chain up to the point.
+    /// The hash of the log's whole history up to the recovery point.
     pub chain: Chain,
     /// The high watermark when the point was written.
     pub high_watermark: Offset,
-    /// The latest leader epoch at that time.
+    /// The latest leader epoch when the recovery point was written.
     pub leader_epoch: LeaderEpoch,
 }
 
 /// One segment, as described by the manifest and its files.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SegmentReport {
-    /// Name of the file with its frames.
+    /// Name of the file with the segment's frames.
     pub file_name: String,
-    /// The offset of its first record.
+    /// The offset of the segment's first record.
     pub base_offset: Offset,
     /// The offset after its last record; `None` for the active segment of a log that was not closed cleanly.
     pub end_offset: Option<Offset>,
-    /// Bytes of frames; `None` as above.
+    /// The size of the segment's frames; `None` for the active segment after an unclean close.
     pub log_bytes: Option<u64>,
     /// Length of the file, space allocated ahead included (bytes); `None` if it is missing.
     pub file_bytes: Option<u64>,
-    /// Whether it is sealed.
+    /// Whether the segment is sealed.
     pub is_sealed: bool,
     /// The append time of its last frame; `None` as above, or if it has no frame.
     pub last_append_time: Option<Timestamp>,
-    /// The largest record timestamp, once it is sealed.
+    /// The largest record timestamp, once the segment is sealed.
     pub max_timestamp: Option<Timestamp>,
     /// Its index files. Missing or damaged ones are rebuilt when they are needed.
     pub indexes: FileState,

@@ -19,15 +19,15 @@ use crate::{synced_end, unwritten};
 /// The result of verifying a whole log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VerifyReport {
-    /// The contents of its small files.
+    /// The contents of the log's small files.
     pub log: LogReport,
     /// Each segment that was read.
     pub segments: Vec<SegmentCheck>,
     /// Intact frames.
     pub frames: u64,
-    /// Records in them.
+    /// The number of records in the intact frames.
     pub records: u64,
-    /// Their total size.
+    /// The total size of the intact frames.
     pub bytes: u64,
     /// Frames whose chain was verified against the previous frame. That excludes the first frame after a
     /// deleted start or after damage.
@@ -52,15 +52,15 @@ impl VerifyReport {
 /// One segment that was read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SegmentCheck {
-    /// Name of the file with its frames.
+    /// Name of the file with the segment's frames.
     pub file_name: String,
-    /// The offset of its first record.
+    /// The offset of the segment's first record.
     pub base_offset: Offset,
-    /// The offset after its last intact record.
+    /// The offset after the segment's last intact record.
     pub end_offset: Offset,
     /// Intact frames.
     pub frames: u64,
-    /// The position up to which it was read (bytes).
+    /// The position up to which the segment was read (bytes).
     pub bytes: u64,
 }
 

@@ -50,7 +50,7 @@ pub(crate) struct TruncateWork {
     pub(crate) index_interval: u64,
     /// The log syncs before it acknowledges.
     pub(crate) is_synced: bool,
-    /// The log has only its `unwritten` marker.
+    /// Whether the log never had a segment, and has only the marker file that says so.
     pub(crate) is_new: bool,
 }
 
@@ -70,11 +70,11 @@ pub(crate) struct TruncateDone {
     pub(crate) epochs: EpochCache,
     /// The log's end. All before it is durable.
     pub(crate) point: Checkpoint,
-    /// Whether the chain at the end is known.
+    /// Whether the hash of the log's history up to its end is known.
     pub(crate) is_chain_known: bool,
-    /// The log still has only its `unwritten` marker.
+    /// Whether the log still has no segment, but only the marker file that says so.
     pub(crate) is_new: bool,
-    /// After a reset, all files that are set aside.
+    /// After a reset, the old segment files, which are kept under other names for recovery.
     pub(crate) aside: Option<SetAsideFiles>,
 }
 

@@ -57,7 +57,7 @@ pub enum JobKind {
     Checkpoint,
     /// Truncates or resets the log.
     Cut,
-    /// Stores or clears the replica's suspicion.
+    /// Stores or clears the mark that the replica may lack committed records.
     UpdateSuspicion,
     /// Runs one step of a compaction. It may be slow, so the owner must not queue syncs behind it.
     Compact,
@@ -104,7 +104,7 @@ pub(crate) struct JobContext {
 #[derive(Debug)]
 pub(crate) struct SyncWork {
     pub(crate) shared: Arc<SharedLog>,
-    /// In the order in which they were written.
+    /// The files to sync, in the order in which they were written.
     pub(crate) files: Vec<Arc<dyn DiskFile>>,
     /// The durable point once all files are synced.
     pub(crate) point: Checkpoint,
@@ -121,7 +121,7 @@ pub(crate) enum MaintenanceWork {
     Cut(TruncateWork),
     /// A truncation with nothing to remove.
     CutNothing,
-    /// Deletes set-aside segments that the log has replaced.
+    /// Deletes old segment files that a reset kept, once the log has their records again.
     DeleteAside(Vec<SetAsideFile>),
     UpdateSuspicion(SuspicionUpdate),
     Swap(SwapWork),
@@ -179,7 +179,7 @@ pub(crate) struct CheckpointWork {
     pub(crate) checkpoint: Checkpoint,
     pub(crate) epochs: EpochCache,
     pub(crate) indexes: Vec<IndexToStore>,
-    /// Covers only durable records.
+    /// The snapshot of the producer state to store; it covers only durable records.
     pub(crate) producers: Option<ProducerSnapshot>,
 }
 
@@ -272,7 +272,7 @@ impl Job {
         }
     }
 
-    /// Whether it resets the whole log.
+    /// Whether the job resets the whole log.
     pub fn is_reset(&self) -> bool {
         matches!(
             &self.task,
@@ -304,7 +304,7 @@ impl Job {
         }
     }
 
-    /// Runs the job. Blocks on the disk.
+    /// Runs the job on the calling thread, which blocks on disk I/O, and returns its result.
     pub fn run(self) -> JobDone {
         let outcome = match self.task {
             Task::Sync(work) => {

@@ -92,7 +92,7 @@ enum RewriteKind {
 /// The leading sealed segments that may be compacted.
 struct EligibleSegments {
     count: usize,
-    /// How many of them were compacted before.
+    /// How many of the eligible segments were compacted before.
     compacted: usize,
     compacted_bytes: u64,
     dirty_bytes: u64,

@@ -83,7 +83,7 @@ impl Default for LogOptions {
 /// A validated batch to append.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NewBatch {
-    /// Parsed from `bytes`.
+    /// The batch's header, parsed from `bytes`.
     pub header: BatchHeader,
     /// The whole batch.
     pub bytes: BytesMut,
@@ -144,7 +144,7 @@ pub struct Log {
 #[derive(Debug)]
 pub(crate) struct ActiveSegment {
     pub(crate) segment: Arc<Segment>,
-    /// `None` while the log is idle.
+    /// The active segment's open file; `None` while the log is idle.
     pub(crate) file: Option<Arc<dyn DiskFile>>,
     /// The end of the allocated space in the file (bytes).
     pub(crate) writable: u64,
@@ -343,7 +343,7 @@ impl Log {
         self.tail.leader_epoch
     }
 
-    /// The hash chain at the log end.
+    /// Returns the hash of the log's whole history up to the log end.
     pub fn chain(&self) -> Chain {
         self.tail.chain
     }

@@ -43,7 +43,7 @@ pub enum Residency {
 pub struct Slice {
     /// Whole frames, in order, one after another; empty if there was nothing to read yet.
     pub frames: Vec<Bytes>,
-    /// Their total length.
+    /// The total length of the frames.
     pub bytes: usize,
     /// The offset after the last of them; where the next read starts.
     pub next_offset: Offset,
@@ -176,7 +176,7 @@ impl LogReader {
             let found = SegmentView::new(&self.shared, segment, Residency::Any)
                 .and_then(|source| source.first_at_time(timestamp, log_start, below));
             match found {
-                // Deleted since the log start was read.
+                // The segment was deleted after the log start offset was read.
                 Err(ReadError::OutOfRange { .. }) => {}
                 Ok(None) => {}
                 found => return (place, found),
@@ -206,7 +206,7 @@ impl LogReader {
         let after = segments.partition_point(|segment| segment.base_offset() <= from);
         match after.checked_sub(1) {
             Some(at) => Ok(Some(Arc::clone(&segments[at]))),
-            // Deleted since the log start was read.
+            // The segment was deleted after the log start offset was read.
             None => Err(ReadError::OutOfRange { log_start: self.shared.log_start(), end }),
         }
     }

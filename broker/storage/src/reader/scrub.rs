@@ -19,14 +19,14 @@ use crate::segment::Segment;
 /// Bytes read at once.
 const READ_CHUNK_BYTES: u64 = 256 * 1024;
 
-/// The progress of one scrub pass.
+/// The progress of one background pass that checks a log for damage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Scrub {
     /// The offset after the last frame checked.
     next: Offset,
-    /// In which segment that frame ends, and where (bytes).
+    /// The segment and the byte position at which the last checked frame ends.
     place: Option<(SegmentName, u64)>,
-    /// The chain there, if it is known.
+    /// The hash of the log's history up to the last checked frame, if it is known.
     chain: Option<Chain>,
 }
 

@@ -55,7 +55,7 @@ pub struct RecoveryReport {
     pub was_clean: bool,
     /// Whether the replica must catch up with a leader before it may lead, because it is suspect or corrupt.
     pub is_suspect: bool,
-    /// Why it is suspect, including reasons stored earlier.
+    /// Why the replica may lack committed records, including reasons stored earlier.
     pub suspicion: Suspicion,
     /// Frames checked.
     pub frames_scanned: u64,
@@ -101,7 +101,7 @@ pub struct Corruption {
     pub intact_from: Offset,
     /// File name of the segment in which the damage starts.
     pub segment: String,
-    /// Its position in that file (bytes).
+    /// The position of the damage in the segment's file (bytes).
     pub position: u64,
     /// The defect of the first bad frame.
     pub why: String,

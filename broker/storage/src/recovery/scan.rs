@@ -59,7 +59,7 @@ pub(crate) struct Scan {
     pub(crate) floor: Offset,
     pub(crate) epoch_starts: Vec<EpochStart>,
     pub(crate) totals: ScanTotals,
-    /// Durable floors prove nothing about this disk: see [`crate::checkpoint::Checkpoint::is_behind`].
+    /// Whether the high watermark stored in a frame may exceed what this replica had synced.
     pub(crate) is_behind: bool,
     /// Whether good frames are rewritten in place and synced.
     pub(crate) is_rewriting: bool,
@@ -75,7 +75,7 @@ pub(crate) struct ScanTotals {
 }
 
 pub(crate) struct TruncationPoint {
-    /// The index of its segment. Later segments are dropped.
+    /// The index of the segment that is truncated. Later segments are dropped.
     pub(crate) piece: usize,
     /// A later frame shows that the truncated records were committed, at least on other replicas.
     pub(crate) is_loss_possible: bool,

@@ -35,7 +35,7 @@ pub(super) struct RecoveryStart {
     /// The point to continue from: inside that segment, or just before it.
     pub(super) point: Checkpoint,
     position: u64,
-    /// `None` if the previous frame is unknown.
+    /// The hash of the log's history up to the previous frame; `None` if that frame is unknown.
     chain: Option<Chain>,
 }
 
@@ -506,7 +506,7 @@ impl ScannedLog<'_> {
         Ok(cache)
     }
 
-    /// Removes garbage; returns its names.
+    /// Removes the files that the manifest does not list, and returns their names.
     fn remove_unlisted(&self, manifest: &Manifest) -> Vec<String> {
         self.opening.remove_garbage(|name| {
             (small_file::is_temporary(name) && !synced_end::is_marker(name))

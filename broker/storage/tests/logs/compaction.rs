@@ -552,7 +552,7 @@ fn cancelled_or_closed_compaction_leaves_no_files() {
             for _ in 0..steps {
                 log.defer_next_job(NO_SYNC);
                 if log.out.iter().any(|job| job.kind() == JobKind::Swap) {
-                    // From here on it cannot be cancelled.
+                    // From here on the compaction cannot be cancelled.
                     break 'cases;
                 }
                 log.run_deferred_jobs();

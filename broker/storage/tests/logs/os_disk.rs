@@ -311,7 +311,7 @@ impl UncachedLog {
     fn with_first_segment_opened() -> (UncachedLog, [Offset; 3]) {
         for _ in 0..20 {
             let cold = UncachedLog::new();
-            // This may cache more than it reads.
+            // This read may bring more into the page cache than it returns.
             cold.read(Offset(0), Residency::Any).expect("intact");
             cold.evict_page_cache();
             let offsets = [Offset(cold.second.0 / 2), Offset(cold.second.0 - 1), cold.second];

@@ -56,7 +56,7 @@ pub(super) struct CommitQueue {
 
 #[derive(Debug)]
 struct InFlightCommit {
-    /// The member's incarnation when the commit was sent.
+    /// Identifies the member's session in the group when the commit was sent.
     incarnation: Incarnation,
     offsets: Offsets,
     rewinds: Offsets,

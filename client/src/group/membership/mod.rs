@@ -104,13 +104,13 @@ pub(super) struct Membership {
 enum State {
     Joining,
     Member(Session),
-    /// It has left, and rejoins only after [`Input::Polled`].
+    /// The member has left, and rejoins only after [`Input::Polled`].
     Away,
     /// It sends no more heartbeats. After a malformed assignment it keeps its session, so that it can still commit.
     Failed(Option<Session>),
 }
 
-/// The schedule of heartbeats. It outlasts sessions.
+/// The schedule of heartbeats, which is kept when the member rejoins.
 #[derive(Debug)]
 struct HeartbeatSchedule {
     interval: Duration,
@@ -246,7 +246,7 @@ impl Membership {
         })
     }
 
-    /// Returns whether it may commit offsets of this partition.
+    /// Returns whether the member may commit offsets of this partition.
     pub(super) fn owns(&self, id: TopicPartition) -> bool {
         self.state.session().is_some_and(|session| session.owned.contains_key(&id))
     }

@@ -33,7 +33,7 @@ pub(super) const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause before a failed lookup of start offsets is retried.
 const LOOKUP_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// From the consumer to the task.
+/// A message from the consumer to the background task that keeps its group membership.
 #[derive(Debug)]
 pub(super) enum Command {
     /// These partitions are no longer read. Commit their offsets.
@@ -48,7 +48,7 @@ pub(super) enum Command {
     Leave(Offsets, oneshot::Sender<Result<(), Error>>),
 }
 
-/// From the task to the consumer.
+/// A message from the background task that keeps the group membership to the consumer.
 #[derive(Debug)]
 pub(super) enum Event {
     /// Stop reading these partitions, and confirm it.

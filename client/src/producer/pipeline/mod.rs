@@ -45,7 +45,7 @@ pub(super) struct ReadyBatch {
     pub records: u32,
     /// `None` until the pipeline receives the batch, and always without idempotence.
     pub numbered: Option<SequenceRange>,
-    /// On how many streams it was written.
+    /// On how many streams the batch was written.
     pub times_sent: u32,
 }
 
@@ -126,9 +126,9 @@ pub(super) struct Pipeline {
     policy: DeliveryPolicy,
     retry: Retry,
     stream: StreamState,
-    /// On the current stream, oldest first.
+    /// The unacknowledged batches on the current stream, oldest first.
     in_flight: VecDeque<ReadyBatch>,
-    /// To be sent before anything new.
+    /// Batches that must be sent before any new batch.
     unsent: VecDeque<ReadyBatch>,
     last_failure: Option<Error>,
     sequences: Option<ProducerSequence>,
@@ -387,7 +387,7 @@ impl Pipeline {
         }
     }
 
-    /// Records that a numbered batch was abandoned.
+    /// Records that the producer gave up a batch that already had sequence numbers.
     fn on_abandoned(&mut self) {
         let is_last = self.is_empty();
         if let Some(sequences) = &mut self.sequences {

@@ -61,13 +61,13 @@ pub enum Message {
     ToFollower(LeaderMessage, Bytes),
     /// Client to leader: opens a produce stream.
     OpenProduce(ProduceHeader),
-    /// Client to leader.
+    /// Client to leader: a batch of records.
     Batch(Bytes),
     /// Client to leader: no more batches.
     Finish,
-    /// Leader to client.
+    /// Leader to client: the produce stream is accepted.
     Opened(Opened),
-    /// Leader to client.
+    /// Leader to client: a batch is acknowledged.
     Acked(Ack),
     /// Leader to client: the stream failed.
     Failed(ErrorCode),
@@ -84,13 +84,13 @@ pub enum Effect {
     Send(StreamId, StreamEnd, Message),
     /// Run a disk task.
     Run(TopicPartition, Task),
-    /// Scrub a part of a log.
+    /// Check a part of a log for damage.
     Scrub(ScrubStep),
     /// Send a request to the controller.
     Call(CallPurpose, Request),
     /// The leader responded that this replica's log diverges.
     Diverges(TopicPartition),
-    /// The shard reports its own replica as suspect.
+    /// The shard reports that its own replica may lack committed records.
     ReportsItself(TopicPartition),
     /// Schedule a shard round for the pending events.
     Round,
@@ -114,7 +114,7 @@ pub enum CallPurpose {
     Register,
     /// An ISR change: partition, leader epoch and proposal number.
     Propose(TopicPartition, LeaderEpoch, u64),
-    /// Reports the broker's own replica as suspect.
+    /// Reports that the broker's own replica may lack committed records.
     ReportSuspect(TopicPartition),
     /// Reports that the leader lacks committed records.
     ReportSuspectLeader(TopicPartition),
@@ -158,15 +158,15 @@ pub struct Broker {
     pub closed: BTreeMap<TopicPartition, Offset>,
     /// Whether its disk was replaced or rolled back, or failed a write or sync.
     has_lost_data: bool,
-    /// Whether it ever shut down uncleanly.
+    /// Whether the broker ever shut down uncleanly.
     pub has_crashed: bool,
-    /// The end of the metadata log on its disk.
+    /// The end of the metadata log on the broker's disk.
     pub stored: Index,
-    /// The broker epoch stored on its disk.
+    /// The broker epoch stored on the broker's disk.
     pub stored_epoch: u64,
     /// Logs that lost committed records in a disk rollback that only other replicas can detect.
     pub unnoticed: BTreeMap<TopicPartition, RollbackEvidence>,
-    /// See [`quire_engine::group::GroupSettings`].
+    /// How long the group coordinator keeps committed offsets; `None`: as long as their topic.
     pub offsets_retention: Option<Duration>,
 }
 
@@ -175,7 +175,7 @@ pub struct Broker {
 pub struct RollbackEvidence {
     /// The other replicas, as long as their logs are intact.
     pub replicas: Vec<BrokerId>,
-    /// The committed offset that all of their disks record.
+    /// The committed offset that the disks of all other replicas record.
     pub committed: Offset,
 }
 
@@ -491,7 +491,7 @@ impl RunningBroker {
         self.held.contains_key(&id)
     }
 
-    /// Whether its replica of a partition is suspect.
+    /// Returns whether the broker's replica of a partition may lack committed records.
     pub fn is_suspect(&self, id: TopicPartition) -> bool {
         self.held.get(&id).is_some_and(|held| held.shared.is_suspect())
     }
@@ -513,7 +513,7 @@ impl RunningBroker {
         self.shard.write_blocker().is_none()
     }
 
-    /// Whether it reports a slow or full disk.
+    /// Whether the broker reports a slow or full disk.
     pub fn cannot_write(&mut self, now: Time) -> bool {
         self.waits.retain(|(_, until)| *until > now);
         let longest = self.waits.iter().map(|(since, _)| now.since(*since)).max().unwrap_or_default();

@@ -93,7 +93,7 @@ impl World {
         let topic = self.rng.below(self.operator.topics_max() as u64) as usize;
         if let Some((_, partitions)) = World::partitions_of(self.metadata.0.image(), topic) {
             let target = (topic, self.rng.below(partitions.into()) as u32);
-            // Some are large, so that segments fill.
+            // Some records are large, so that segments fill.
             let padding = if self.rng.chance(60) { self.rng.below(20_000) } else { self.rng.below(60) };
             self.write_record(client, target, padding + self.extra_padding())?;
         }

@@ -150,7 +150,7 @@ impl World {
         Ok(false)
     }
 
-    /// Delivers the controller's verdict on a broker's clock.
+    /// Delivers the controller's result of comparing a broker's clock with the other brokers' clocks.
     pub(super) fn on_clock_status(&mut self, process: Process, looked_at: Time, verdict: ClockStatus) {
         let known = self.running_broker(process.0).map(|running| running.wall.status());
         if matches!(verdict, ClockStatus::Alone | ClockStatus::Uncompared) {

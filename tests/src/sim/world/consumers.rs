@@ -31,7 +31,7 @@ const REBALANCE_TIMEOUT: Duration = Duration::from_millis(2000);
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum NextRequest {
     Joins,
-    /// With all assignments, if it is the leader.
+    /// A SyncGroup request, with all assignments if the member is the group leader.
     Syncs(Vec<(Arc<str>, Bytes)>),
     Reads,
 }
@@ -51,7 +51,7 @@ struct ClassicMember {
     pending: Option<(u64, Time)>,
     acts_at: Time,
     owned: Vec<TopicPartition>,
-    /// The partitions that existed when it computed the assignment.
+    /// The partitions that existed when the member computed the assignment.
     assigned_of: Vec<TopicPartition>,
     position: u64,
 }
@@ -76,7 +76,7 @@ pub(super) struct Consumers {
 }
 
 impl Consumers {
-    /// Some runs have no members.
+    /// Creates the classic group's members from a seed; some runs have none.
     pub(super) fn new(seed: u64) -> Consumers {
         let mut rng = Rng::new(seed ^ 0x6b61_666b);
         let count = if rng.chance(300) { rng.between(2, 3) as usize } else { 0 };
@@ -259,7 +259,7 @@ impl World {
         id
     }
 
-    /// `None` if the message is lost.
+    /// Returns a random network delay for a member's message; `None` if the message is lost.
     fn delay_for_consumer(&mut self) -> Option<Duration> {
         let rng = &mut self.consumers.rng;
         let is_bad = !self.is_healing;

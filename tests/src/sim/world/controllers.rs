@@ -52,7 +52,7 @@ pub(super) struct Controller {
     applied: Index,
     asked: BTreeMap<ProposalId, Requester>,
     next: u64,
-    /// Present while it is the active controller.
+    /// The state of the active controller; present only while this node is active.
     active: Option<ActiveController>,
     /// Each broker's epoch, and the log index that includes its registration.
     registered: BTreeMap<BrokerId, (u64, Index)>,
@@ -384,7 +384,7 @@ impl World {
     pub(super) fn commit_metadata(&mut self) -> Result<(), Violation> {
         self.is_commit_due = false;
         if self.quorum.leader().is_some_and(|leader| !self.electable_controllers().contains(&leader)) {
-            // It has no majority.
+            // The Raft leader has no majority.
             self.commits_from = self.schedule.now() + limits::RAFT_HEARTBEAT_INTERVAL;
         }
         if self.schedule.now() >= self.commits_from && self.quorum.commit() {

@@ -20,7 +20,7 @@ const HANDOVER_TIME_MAX: Duration = Duration::from_secs(4);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum DiskFault {
     Full,
-    /// Full, but only syncs fail.
+    /// The disk is full, but only syncs fail.
     FullWhenSynced,
     Hangs,
 }

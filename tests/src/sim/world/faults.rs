@@ -35,7 +35,7 @@ impl World {
             0 | 1 => self.crash(id, Crash::Kill),
             2 | 3 => self.crash(id, Crash::PowerLoss),
             4 => {
-                // All at once.
+                // Sometimes all brokers lose power at once.
                 if self.rng.chance(300) {
                     ids.iter().for_each(|id| self.crash(*id, Crash::PowerLoss));
                 }

@@ -37,7 +37,7 @@ pub(super) struct HostedQuorum {
 }
 
 impl HostedQuorum {
-    /// The founder is the only voter.
+    /// Creates a quorum whose only voter is the broker that founds the cluster.
     pub(super) fn new(founder: BrokerId) -> HostedQuorum {
         HostedQuorum {
             voters: [founder].into(),
@@ -64,7 +64,7 @@ impl World {
         self.quorum.leader().map(|node| BrokerId(node.0 - FIRST_CONTROLLER_NODE))
     }
 
-    /// Brokers close their connections to a removed one.
+    /// Returns whether a broker can be reached; brokers close their connections to a removed broker.
     fn is_reachable(&self, id: BrokerId) -> bool {
         self.running_broker(id).is_some() && !self.metadata.0.image().is_broker_removed(id)
     }

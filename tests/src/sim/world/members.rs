@@ -30,7 +30,7 @@ pub(super) struct SentRequest {
     incarnation: u32,
     sent: Time,
     request: Request,
-    /// The offsets reported as committed before it was sent.
+    /// The offsets reported as committed before the request was sent.
     reported: Offsets,
     /// Whether the log had another epoch for the sender when it arrived.
     was_stale: bool,

@@ -65,7 +65,7 @@ impl World {
             self.remove_broker(broker)?;
             self.wait_for_voters(left)?;
         }
-        // The quorum of one decides.
+        // The metadata quorum has one voter, which decides alone.
         self.create_topic(1, 1, 1)?;
         self.submit_until(&Request::DeleteTopic { name: "topic-1".into() }, |image| {
             image.topic_named("topic-1").is_none()
@@ -116,7 +116,7 @@ impl World {
         self.schedule.after(Duration::ZERO, SimEvent::Produce { client: 0 });
     }
 
-    /// `quire cluster rebalance`.
+    /// Moves replicas between brokers as `quire cluster rebalance` does.
     fn rebalance(&mut self, without: Option<BrokerId>) -> Result<(), Violation> {
         let plan = rebalance::plan(self.image(), &BTreeSet::from_iter(without), &self.disk_usage());
         for rebalance::Move { partition, to, .. } in plan.moves {

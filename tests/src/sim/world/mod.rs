@@ -352,7 +352,7 @@ enum SimEvent {
     ClockJumps(BrokerId),
     /// A broker fetches metadata entries.
     CatchUp(Process),
-    /// A leader sends chain checksums to its followers.
+    /// A leader sends its followers the hashes of its logs, for comparison with theirs.
     SendChains(Process),
     Commit,
     /// The controllers apply committed entries and check sessions.
@@ -513,7 +513,7 @@ pub struct World {
     steps_max: u64,
     /// Only in scripted runs. In the others, controllers fail independently of brokers.
     hosting: Option<hosting::HostedQuorum>,
-    /// The setting of brokers that are added.
+    /// The offsets retention that newly added brokers are configured with.
     offsets_retention: Option<Duration>,
 }
 
@@ -804,7 +804,7 @@ impl World {
         Ok(())
     }
 
-    /// The same for one partition.
+    /// Checks the replicas of one partition against the history of committed records.
     fn check_replicas(&self, partition: TopicPartition) -> Result<(), Violation> {
         let image = self.metadata.0.image();
         let Some(known) = image.partition(partition) else { return Ok(()) };
@@ -818,7 +818,7 @@ impl World {
             };
             let Some(ends) = ends else { continue };
             let end = if is_synced { ends.durable_end } else { ends.log_end };
-            // A process reports its suspect logs when it registers.
+            // A process reports logs that may lack committed records when it registers.
             let is_trusted = |running: &RunningBroker| {
                 image.broker(*id).is_some_and(|known| running.registration == Some(known.epoch))
                     && !running.is_suspect(partition)

@@ -147,7 +147,7 @@ impl World {
         self.controllers.remove(&controller_of(id));
     }
 
-    /// `quire cluster remove`.
+    /// Removes a broker as `quire cluster remove` does.
     pub(super) fn remove_broker(&mut self, broker: BrokerId) -> Result<(), Violation> {
         self.submit_until(&Request::RemoveBroker { broker }, |image| image.is_broker_removed(broker))?;
         if self.brokers.contains_key(&broker) {

@@ -38,9 +38,9 @@ const JOB_MEMBER: usize = 1;
 /// The measurements of a run, each with its day.
 #[derive(Debug, Default)]
 pub struct Measurements {
-    /// One a week.
+    /// The brokers' resource usage, measured once a week.
     pub footprint: Vec<(usize, Footprint)>,
-    /// One in four weeks.
+    /// The cost of a failover, measured every four weeks.
     pub failovers: Vec<(usize, FailoverCost)>,
     /// Brokers that were lost and replaced.
     pub replaced: u64,
@@ -61,7 +61,7 @@ pub struct FailoverCost {
     pub bytes_written: u64,
     /// The records that the new coordinators read.
     pub records_loaded: u64,
-    /// The size of their logs.
+    /// The size of the logs that the new coordinators read.
     pub bytes_loaded: u64,
 }
 

@@ -12,7 +12,7 @@ const VALUE_WIDTH: f64 = 152.0;
 /// One bar.
 #[derive(Debug)]
 pub struct Bar<'a> {
-    /// The CSS class that sets its colour.
+    /// The CSS class that sets the bar's colour.
     pub class: String,
     /// The report's label.
     pub label: String,

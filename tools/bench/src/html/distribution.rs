@@ -14,7 +14,7 @@ const BUCKET_FACTOR_MAX: f64 = 1.26;
 /// The latencies of one report.
 #[derive(Debug)]
 pub struct Distribution<'a> {
-    /// The CSS class that sets its colour.
+    /// The CSS class that sets the distribution's colour.
     pub class: String,
     /// The label at the end of its line, if there are several reports.
     pub name: Option<String>,
@@ -29,11 +29,11 @@ pub struct Distribution<'a> {
 /// A highlighted percentile.
 #[derive(Debug, Clone)]
 pub struct PercentilePoint {
-    /// Its name: `p99`.
+    /// The percentile's name: `p99`.
     pub name: &'static str,
     /// The percentile as a fraction: 0.99.
     pub share: f64,
-    /// Its spread over the repetitions (microseconds).
+    /// The percentile's spread over the repetitions (microseconds).
     pub spread: Spread,
 }
 

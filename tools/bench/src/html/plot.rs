@@ -45,9 +45,9 @@ impl Size {
 /// A label at the end of a line.
 #[derive(Debug, Clone)]
 pub struct EndLabel {
-    /// The CSS class that sets its colour.
+    /// The CSS class that sets the label's colour.
     pub class: String,
-    /// Its preferred position, as a y value.
+    /// The label's preferred position, as a y value.
     pub value: f64,
     pub text: String,
 }

@@ -10,13 +10,13 @@ pub enum Scale {
         step: f64,
     },
     Log {
-        /// Above zero.
+        /// The lower end of the logarithmic axis, which must be above zero.
         low: f64,
         high: f64,
     },
     /// Percentiles: 90 %, 99 % and 99.9 % are equally spaced, and 100 % is at infinity.
     Nines {
-        /// How many nines the axis has.
+        /// How far the percentile axis reaches, in nines: 3 is 99.9 %.
         nines: f64,
     },
 }

@@ -27,7 +27,7 @@ pub struct Interval {
 /// One series of a chart.
 #[derive(Debug, Clone)]
 pub struct Line {
-    /// The CSS class that sets its colour and weight.
+    /// The CSS class that sets the line's colour and weight.
     pub class: String,
     /// The label at its end and on hover; `None` for background lines.
     pub name: Option<String>,
@@ -51,7 +51,7 @@ pub enum Kind {
 #[derive(Debug, Clone, Copy)]
 pub struct SecondAxis {
     pub name: &'static str,
-    /// Its values divided by those of the left axis.
+    /// The ratio of the right axis's values to those of the left axis.
     pub factor: f64,
     /// Formats a tick label.
     pub show: fn(f64) -> String,

@@ -74,11 +74,11 @@ impl ArrivalCounter {
 /// A consumer with its own connection.
 #[derive(Debug, Clone)]
 pub struct LoadConsumer {
-    /// Its connection.
+    /// The consumer's connection.
     pub client: Client,
     /// The topic to read.
     pub topic: Arc<str>,
-    /// Its partitions, which no other consumer reads.
+    /// The consumer's partitions, which no other consumer reads.
     pub partitions: Vec<PartitionIndex>,
     /// The clock for latencies.
     pub clock: Clock,

@@ -16,13 +16,13 @@ use crate::measure::{Clock, Meter};
 /// A record that the producer has enqueued.
 #[derive(Debug)]
 pub struct Sent {
-    /// Resolves to its acknowledgement or error.
+    /// Resolves to the record's acknowledgement or error.
     pub delivery: Delivery,
-    /// Its sequence number within its producer.
+    /// The record's sequence number within its producer.
     pub sequence: u64,
-    /// Bytes of its key and value.
+    /// Bytes of the record's key and value.
     pub bytes: u64,
-    /// When its latency starts (nanoseconds on the [`Clock`]).
+    /// When the record's latency starts (nanoseconds on the [`Clock`]).
     pub since_ns: u64,
 }
 

@@ -18,7 +18,7 @@ const BYTES_PER_WORK: u64 = 4096;
 /// When a producer sends its records.
 #[derive(Debug, Clone)]
 pub enum Pace {
-    /// As soon as the client accepts them.
+    /// Records are sent as soon as the client accepts them.
     FlatOut,
     /// Each record at its scheduled time, or at once if that has passed.
     Scheduled {
@@ -34,16 +34,16 @@ pub enum Pace {
 /// The end of a load phase.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PhaseLimit {
-    /// After this many records.
+    /// The phase ends after this many records.
     Records(u64),
-    /// At this time (nanoseconds on the [`Clock`]).
+    /// The phase ends at this time (nanoseconds on the [`Clock`]).
     Until(u64),
 }
 
 /// One producer's instructions for a phase of the load.
 #[derive(Debug, Clone)]
 pub struct PhasePlan {
-    /// The phase that its records are stamped with.
+    /// The phase that the producer's records are stamped with.
     pub phase: Phase,
     /// When records are sent.
     pub pace: Pace,
@@ -72,21 +72,21 @@ pub struct LoadProducer {
 /// The arguments of [`LoadProducer::new`].
 #[derive(Debug)]
 pub struct LoadProducerParts {
-    /// Its index among the producers.
+    /// The producer's index among the producers.
     pub number: u32,
-    /// Its connection.
+    /// The producer's connection.
     pub client: Client,
     /// The client's producer.
     pub producer: Producer,
     /// The topic to write to.
     pub topic: Arc<str>,
-    /// Generates its records.
+    /// Generates the producer's records.
     pub generator: RecordGenerator,
     /// Limit on unacknowledged records.
     pub in_flight_max: usize,
     /// The clock for schedules and latencies.
     pub clock: Clock,
-    /// Its counters.
+    /// The producer's counters.
     pub meter: Arc<Meter>,
 }
 
@@ -111,7 +111,7 @@ impl LoadProducer {
         }
     }
 
-    /// Returns its counters.
+    /// Returns the producer's counters.
     pub fn meter(&self) -> &Arc<Meter> {
         &self.meter
     }
@@ -121,7 +121,7 @@ impl LoadProducer {
         self.next_sequence
     }
 
-    /// Returns the outcomes of its records.
+    /// Returns the outcomes of the producer's records.
     pub fn outcomes(&self) -> &Outcomes {
         &self.outcomes
     }

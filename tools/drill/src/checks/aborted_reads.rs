@@ -8,7 +8,7 @@ pub(super) struct AbortedReads;
 impl Check for AbortedReads {
     fn observe(&mut self, context: &EventContext, event: &Event, state: &HistoryState, found: &mut Findings) {
         let (value, is_aborted) = match *event {
-            // Report it only on the first read.
+            // Report the violation only on the first read of the value.
             Event::Read { read, .. } => {
                 let sent = state.sent(read.value).filter(|sent| sent.read_at.is_none());
                 (read.value, sent.is_some_and(|sent| sent.outcome == SendOutcome::Refused))

@@ -99,7 +99,7 @@ impl Property {
         Property::ReplicaDivergence,
     ];
 
-    /// Returns its name in reports.
+    /// Returns the property's name in reports.
     pub fn name(self) -> &'static str {
         match self {
             Property::InconsistentOffsets => "inconsistent offsets",

@@ -12,7 +12,7 @@ impl Check for Phantoms {
             Event::Acknowledged { partition, value, offset, .. } => (partition, offset, value),
             _ => return,
         };
-        // Report it only on the first read.
+        // Report the violation only on the first read of the value.
         let is_known = state.slot(partition, offset).read == Some(value);
         if !is_known && state.sent(value).is_none_or(|sent| sent.partition != partition) {
             let index = context.index;

@@ -22,12 +22,12 @@ pub(super) struct HistoryState {
 pub(super) struct SentValue {
     pub process: Process,
     pub partition: TopicPartition,
-    /// The index of its invocation in the history.
+    /// The index in the history at which the value's write was issued.
     pub invoked: u64,
     /// The highest offset of its partition that was acknowledged when it was sent.
     pub acknowledged_before: Option<Offset>,
     pub outcome: SendOutcome,
-    /// The offset at which it was first read.
+    /// The offset at which the value was first read.
     pub read_at: Option<Offset>,
     pub is_read_finally: bool,
 }

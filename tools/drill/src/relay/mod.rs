@@ -29,7 +29,7 @@ pub const QUEUED_MAX: usize = 2048;
 pub enum Direction {
     /// From a sender to the process behind the relay.
     ToTarget,
-    /// From that process back to the sender.
+    /// From the process behind the relay back to the sender.
     FromTarget,
 }
 
@@ -42,13 +42,13 @@ pub struct Conditions {
     pub delay: Duration,
     /// The maximum random extra delay of each datagram, which can reorder datagrams.
     pub jitter: Duration,
-    /// The fraction that is lost, from 0 to 1.
+    /// The fraction of datagrams that is lost, from 0 to 1.
     pub loss: f64,
-    /// The fraction that arrives twice.
+    /// The fraction of datagrams that arrives twice.
     pub duplication: f64,
     /// The fraction that is delayed by another [`FaultInjector::HELD_BACK`], so that others overtake it.
     pub reordering: f64,
-    /// The fraction that arrives with one bit flipped.
+    /// The fraction of datagrams that arrives with one bit flipped.
     pub corruption: f64,
 }
 
@@ -68,7 +68,7 @@ impl Conditions {
 /// One copy of a datagram to deliver.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Arrival {
-    /// Its delay.
+    /// The copy's delay.
     pub after: Duration,
     /// The index of a bit to flip, modulo the datagram's length in bits.
     pub flipped_bit: Option<u64>,
@@ -124,7 +124,7 @@ struct Rules {
     general: BTreeMap<Direction, Conditions>,
     /// Conditions by IP address. They override `general`.
     of_hosts: BTreeMap<(IpAddr, Direction), Conditions>,
-    /// Conditions by socket address. They override both.
+    /// Conditions by socket address. They override `general` and `of_hosts`.
     particular: BTreeMap<(SocketAddr, Direction), Conditions>,
 }
 

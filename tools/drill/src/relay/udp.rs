@@ -47,7 +47,7 @@ impl UdpRelay {
         self.address
     }
 
-    /// Returns the handle to its network conditions.
+    /// Returns the handle to the relay's network conditions.
     pub fn link(&self) -> &LinkControl {
         &self.link
     }
@@ -73,7 +73,7 @@ struct RelayTask {
 struct Sender {
     to_target: OneWayLink,
     last_active: Instant,
-    /// Aborted when the sender is dropped.
+    /// The tasks that relay this sender's datagrams; aborted when the sender is dropped.
     _tasks: JoinSet<()>,
 }
 

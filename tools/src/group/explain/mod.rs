@@ -45,7 +45,7 @@ impl Severity {
 /// A diagnosed problem and its remedy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Finding {
-    /// How serious it is.
+    /// How serious the problem is.
     pub weight: Severity,
     /// The problem.
     pub what: String,
@@ -66,7 +66,7 @@ pub struct Snapshot {
     pub removed: Vec<RemovedMember>,
     /// Committed offsets that members recently moved back.
     pub rewound: Vec<RewoundOffset>,
-    /// The progress of its partitions.
+    /// The progress of the group's partitions.
     pub progress: Vec<GroupProgress>,
     /// When the snapshot was taken.
     pub at: Timestamp,

@@ -55,9 +55,9 @@ pub struct Broker {
     pub peer_host: String,
     /// The port advertised to other brokers.
     pub peer_port: u16,
-    /// Its failure domain; empty if none is configured.
+    /// The broker's failure domain; empty if none is configured.
     pub rack: String,
-    /// Whether it can lead and be in sync.
+    /// Whether the broker can lead and be in sync.
     pub state: BrokerState,
     /// Its Raft node id in the metadata quorum; 0 if it has none.
     pub node: u64,
@@ -65,7 +65,7 @@ pub struct Broker {
     pub is_remembered: bool,
     /// The last epoch that the broker stored on disk and was unfenced in; 0 if there is none.
     pub served_epoch: u64,
-    /// The advertised addresses of its Kafka listeners.
+    /// The advertised addresses of the broker's Kafka listeners.
     pub kafka: Vec<KafkaAddress>,
     /// The highest feature level that it can read; 0 if it sends none, or an older broker dropped it.
     pub level: Level,
@@ -100,11 +100,11 @@ pub enum BrokerState {
 pub struct Topic {
     /// The random topic id.
     pub id: TopicId,
-    /// Its name.
+    /// The topic's name.
     pub name: Arc<str>,
     /// The replication factor, once ongoing reassignments are complete.
     pub replicas: u32,
-    /// Its partitions; each one's index is its position.
+    /// The topic's partitions; each one's index is its position.
     pub partitions: Vec<Arc<Partition>>,
     /// The settings that were set explicitly.
     pub overrides: BTreeMap<String, String>,
@@ -112,7 +112,7 @@ pub struct Topic {
     pub notes: ConfigNotes,
     /// The effective value of every setting.
     pub config: Arc<TopicConfig>,
-    /// When it was created.
+    /// When the topic was created.
     pub created_at: Timestamp,
     /// The partition logs that each broker has reported on its disk.
     pub held: BTreeMap<BrokerId, LogsOnDisk>,
@@ -123,7 +123,7 @@ pub struct Topic {
 pub struct LogsOnDisk {
     /// Covers the broker's replicas among the partitions below this index.
     pub partitions: u32,
-    /// The exceptions: partitions whose logs were never reported.
+    /// Partitions below `partitions` whose logs the broker has never reported.
     pub missing: BTreeSet<PartitionIndex>,
 }
 
@@ -166,13 +166,13 @@ pub struct Partition {
 /// A topic that was deleted and that some broker may still hold.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DeletedTopic {
-    /// Its id.
+    /// The deleted topic's id.
     pub id: TopicId,
-    /// The name it had.
+    /// The name the deleted topic had.
     pub name: Arc<str>,
-    /// When it was deleted.
+    /// When the topic was deleted.
     pub deleted_at: Timestamp,
-    /// How many partitions it had.
+    /// How many partitions the deleted topic had.
     pub partitions: u32,
     /// The brokers that have not yet confirmed that they removed it.
     pub unconfirmed: BTreeSet<BrokerId>,
@@ -207,7 +207,7 @@ pub enum Operation {
 /// A single-use token with which a broker joins the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Token {
-    /// When it expires.
+    /// When the join token expires.
     pub expires_at: Timestamp,
     /// The joiner that redeemed it and the broker id assigned, so that a retry gets the same response.
     pub redeemed: Option<([u8; 32], BrokerId)>,
@@ -216,7 +216,7 @@ pub struct Token {
 /// A committed record that contradicts the image. It indicates a bug, or the log of another cluster.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Conflict {
-    /// A second cluster id.
+    /// A record names a different cluster id than the metadata image has.
     #[error("the cluster is {have} and cannot become {given}")]
     Cluster {
         /// The id in the image.
@@ -335,7 +335,7 @@ impl Partition {
 }
 
 impl Topic {
-    /// One of its partitions.
+    /// One of the topic's partitions.
     pub fn partition(&self, index: PartitionIndex) -> Option<&Arc<Partition>> {
         self.partitions.get(usize::try_from(index.0).ok()?)
     }

@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 use quire_protocol::{Timestamp, limits};
 
-/// The users, and the rotation under way.
+/// The cluster's users, and any rotation of the certificate authority that is under way.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Logins {
     pub(super) users: BTreeMap<Arc<str>, Arc<User>>,
@@ -30,7 +30,7 @@ pub struct Logins {
 pub struct User {
     /// The principal.
     pub name: Arc<str>,
-    /// The series that the user's valid certificates carry.
+    /// The random tag that the user's valid certificates carry; each revocation replaces the tag.
     pub series: Series,
     /// When the newest certificate expires; `None` if all are revoked.
     pub expires_at: Option<Timestamp>,
@@ -54,18 +54,18 @@ pub struct Password {
     pub salt: Vec<u8>,
     /// The PBKDF2 iteration count.
     pub iterations: NonZeroU32,
-    /// For SCRAM-SHA-256.
+    /// The stored keys for SCRAM-SHA-256.
     pub sha256: ScramKeys,
-    /// For SCRAM-SHA-512.
+    /// The stored keys for SCRAM-SHA-512.
     pub sha512: ScramKeys,
 }
 
 /// The keys of one hash function.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ScramKeys {
-    /// Checks the client's proof.
+    /// SCRAM's StoredKey, with which the broker checks the client's proof.
     pub stored: Vec<u8>,
-    /// Signs the broker's response.
+    /// SCRAM's ServerKey, with which the broker signs its response.
     pub server: Vec<u8>,
 }
 
@@ -74,31 +74,31 @@ pub struct ScramKeys {
 pub struct Rotation {
     /// The next authority, or after the switch the previous one, encrypted.
     pub other: Arc<[u8]>,
-    /// Whether the next authority has become the cluster's.
+    /// Whether the new certificate authority has replaced the old one as the cluster's authority.
     pub is_switched: bool,
-    /// When the last step was taken.
+    /// When the last step of the certificate authority's rotation was taken.
     pub since: Timestamp,
 }
 
 /// A certificate that a broker has signed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct IssuedCertificate {
-    /// The series in the certificate.
+    /// The user's revocation tag that the certificate carries.
     pub series: Series,
-    /// When it expires.
+    /// When the certificate expires.
     pub expires_at: Timestamp,
 }
 
-/// A request to change a user or the rotation.
+/// A request to change a user, or to advance the rotation of the certificate authority.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LoginRequest {
     /// Changes the user with this name.
     User(String, UserChange),
     /// Starts a rotation to this encrypted authority.
     BeginRotation(Arc<[u8]>),
-    /// The next authority becomes the cluster's.
+    /// Makes the new certificate authority the cluster's authority.
     SwitchAuthority,
-    /// The previous authority is forgotten.
+    /// Ends the rotation, and drops the previous certificate authority.
     EndRotation,
 }
 
@@ -126,7 +126,7 @@ pub enum LoginRecord {
     UserSet(Arc<User>),
     /// The user with this name was deleted.
     UserRemoved(Arc<str>),
-    /// The new state of the rotation.
+    /// The new state of the certificate authority's rotation.
     RotationSet(Option<Rotation>),
 }
 
@@ -146,7 +146,7 @@ impl Logins {
         self.user(principal).map(|user| user.series).unwrap_or_default()
     }
 
-    /// The rotation under way.
+    /// Returns the rotation of the certificate authority that is under way, if any.
     pub fn rotation(&self) -> Option<&Rotation> {
         self.rotation.as_ref()
     }

@@ -66,7 +66,7 @@ pub(super) struct ClassicTimers {
 struct PendingMemberIds {
     /// The sequence number of each id, and when it expires.
     ids: BTreeMap<Arc<str>, (u64, Time)>,
-    /// The ids, oldest first.
+    /// The ids, in the order in which they were added.
     by_number: BTreeMap<u64, Arc<str>>,
 }
 

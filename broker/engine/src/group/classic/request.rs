@@ -91,7 +91,7 @@ pub struct LeaveGroup {
 pub struct LeavingMember {
     /// Its id; empty if only the instance id is known.
     pub member: Arc<str>,
-    /// Its instance id, if it has one.
+    /// The member's instance id, if it has one.
     pub instance: Option<Arc<str>>,
 }
 
@@ -130,11 +130,11 @@ pub struct JoinResponse {
 /// A member, as the leader sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JoinedMember {
-    /// Its id.
+    /// The member's id.
     pub member: Arc<str>,
-    /// Its instance id, if it has one.
+    /// The member's instance id, if it has one.
     pub instance: Option<Arc<str>>,
-    /// Its metadata for the selected protocol.
+    /// The member's metadata for the selected protocol.
     pub metadata: Bytes,
 }
 

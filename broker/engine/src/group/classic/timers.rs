@@ -63,7 +63,7 @@ pub(super) struct GroupTimers {
 }
 
 impl GroupTimers {
-    /// Starts a full session for each member.
+    /// Creates a group's timers, with a full session timeout for each member.
     pub(super) fn of<'a>(
         now: Time,
         members: impl Iterator<Item = &'a Arc<str>>,

@@ -47,24 +47,24 @@ pub struct ClassicMember {
     pub instance: Option<Arc<str>>,
     /// The client id.
     pub client: Arc<str>,
-    /// Its address.
+    /// The member's address.
     pub host: Arc<str>,
-    /// The principal that it joined as.
+    /// The principal that the member joined as.
     pub principal: Arc<str>,
     /// The session timeout, in whole milliseconds.
     pub session: Duration,
     /// The rebalance timeout, in whole milliseconds.
     pub rebalance: Duration,
-    /// The protocols that it supports, the preferred one first.
+    /// The protocols that the member supports, the preferred one first.
     pub protocols: Vec<MemberProtocol>,
-    /// Its last assignment; `None` before the first.
+    /// The member's last assignment; `None` before the first.
     pub assignment: Option<Bytes>,
 }
 
 /// A protocol that a member supports.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberProtocol {
-    /// Its name.
+    /// The protocol's name.
     pub name: Arc<str>,
     /// The member's metadata for this protocol, which the group leader receives.
     pub metadata: Bytes,

@@ -90,13 +90,13 @@ impl Protocol {
 /// A group's metadata.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupRecord {
-    /// Its generation.
+    /// The group's generation.
     pub generation: Generation,
-    /// The protocol of its members.
+    /// The protocol of the group's members.
     pub protocol: Protocol,
     /// The assignor of this generation.
     pub assignor: Assignor,
-    /// When it was created.
+    /// When the group was created.
     pub created_at: Timestamp,
     /// When its last member left; `None` if it has members.
     pub empty_since: Option<Timestamp>,
@@ -109,7 +109,7 @@ pub struct GroupRecord {
 pub struct MemberRecord {
     /// The instance id of a static member.
     pub instance: Option<Arc<str>>,
-    /// Its rack.
+    /// The member's rack.
     pub rack: Option<Arc<str>>,
     /// The client's name, for descriptions of the group.
     pub client: Arc<str>,
@@ -117,7 +117,7 @@ pub struct MemberRecord {
     pub host: Arc<str>,
     /// Names of the topics that it subscribes to, existing or not.
     pub topics: BTreeSet<Arc<str>>,
-    /// Its preferred assignor.
+    /// The member's preferred assignor.
     pub assignor: Option<Assignor>,
     /// The session timeout, in whole milliseconds.
     pub session: Duration,
@@ -164,7 +164,7 @@ pub enum Record {
     Group {
         /// The group id.
         group: Arc<str>,
-        /// The metadata.
+        /// The group's metadata; `None` deletes it.
         value: Option<GroupRecord>,
     },
     /// A native member's metadata.
@@ -173,7 +173,7 @@ pub enum Record {
         group: Arc<str>,
         /// The member id.
         member: Arc<str>,
-        /// The metadata.
+        /// The member's metadata; `None` deletes it.
         value: Option<MemberRecord>,
     },
     /// A native member's target assignment in the group's generation.
@@ -182,7 +182,7 @@ pub enum Record {
         group: Arc<str>,
         /// The member id.
         member: Arc<str>,
-        /// The whole target.
+        /// The member's whole target assignment; `None` deletes it.
         value: Option<Partitions>,
     },
     /// A native member's current assignment.
@@ -200,7 +200,7 @@ pub enum Record {
         group: Arc<str>,
         /// The member id.
         member: Arc<str>,
-        /// Its metadata and assignment.
+        /// The member's metadata and assignment.
         value: Option<ClassicMember>,
     },
     /// A committed offset.
@@ -209,7 +209,7 @@ pub enum Record {
         group: Arc<str>,
         /// The partition.
         partition: TopicPartition,
-        /// The offset.
+        /// The committed offset; `None` deletes it.
         value: Option<CommittedOffset>,
     },
 }
@@ -225,9 +225,9 @@ pub enum DecodeError {
         "a group record's {what} has version {version}, at most {known} is known; a newer broker wrote it"
     )]
     Version {
-        /// Key or value.
+        /// The part of the record with the unknown version: the key or the value.
         what: &'static str,
-        /// Its version.
+        /// The version found in the record.
         version: u8,
         /// The highest version that this release knows.
         known: u8,

@@ -80,7 +80,7 @@ fn a_requested_value_has_the_nearest_effect_until_the_setting_changes() {
     assert_eq!(cluster.alter_config(&[("segment.ms", "1000")], &[]), "segment.ms=1000");
     cluster.alter_config(&requested, &[]);
 
-    // A released controller changes the override alone.
+    // A controller of an earlier release changes only the override.
     let (mut image, topic) = (cluster.image().clone(), cluster.topic_named("flights"));
     let config = settings_map(&[("segment.ms", "5000")]);
     image
@@ -155,7 +155,7 @@ fn additions_are_stored_so_that_the_first_release_can_skip_them() {
         skipping.apply(&known.expect("a known kind")).expect("it fits");
     }
     assert_eq!(skipping.topic_defaults().partitions(), None);
-    // That broker is upgraded, and registers.
+    // The older broker is upgraded, and registers.
     let registration = RegisterBroker { kafka: addresses.clone(), ..cluster.registration(2) };
     cluster.send_encoded(Request::RegisterBroker(registration)).expect("it restarted");
     cluster.request(advertise(1));

@@ -281,7 +281,7 @@ proptest! {
         }
     }
 
-    /// Otherwise a group would rebalance forever.
+    /// If the assignment were not stable, a group would rebalance forever.
     #[test]
     fn assignment_at_read_limits_is_stable(
         counts in any_partition_counts(), count in 1..8usize, reads in proptest::collection::vec(1..20usize, 8)

@@ -23,7 +23,7 @@ pub struct Membership {
     /// The end of the session, by the member's own clock.
     pub session_ends: Time,
     pub revoke_by: Option<Time>,
-    /// When it will have finished revoking.
+    /// When the member will have finished revoking.
     pub revokes_at: Option<Time>,
 }
 
@@ -38,7 +38,7 @@ pub struct Client {
     pub starts_at: Time,
     pub paused_until: Time,
     pub membership: Option<Membership>,
-    /// The heartbeat in flight, and when it was sent.
+    /// The heartbeat in flight, and when the member was sent.
     pub beating: Option<(u64, Time)>,
     pub beats_at: Time,
     /// Whether the next heartbeat carries the full state.
@@ -81,7 +81,7 @@ impl Client {
         (self.is_alive && is_in_time).then_some(&member.owned)
     }
 
-    /// Fires its timers: session, revocation and request timeout.
+    /// Fires the member's timers: session, revocation and request timeout.
     pub fn fire_timers(&mut self, now: Time) {
         if self.membership.is_some() && self.owned_partitions(now).is_none() {
             self.drop_membership();

@@ -311,7 +311,7 @@ async fn isolated_leader_rejects_heartbeats() {
         };
         tokio::time::timeout(Duration::from_secs(20), accepted).await.expect("there is a quorum");
     };
-    // The founder, unless the machine was busy.
+    // The controller is the broker that founded the cluster, unless the machine was busy.
     let cut = cluster.wait_for_controller(&[0, 1, 2]).await;
     until_accepted(cut).await;
     cluster.mesh.isolate(cut as u32 + 1);

@@ -64,7 +64,7 @@ async fn forced_quorum_works_and_ignores_the_old_nodes() {
     assert_eq!(cluster.topic_names(2), ["a", "after", "b", "c", "later"]);
     assert_eq!(cluster.nodes[2].quorum().voters.into_keys().collect::<Vec<_>>(), [NEW_NODE_ID]);
 
-    // New nodes can join it and catch up.
+    // New nodes can join the recovered node and catch up.
     let new = Host::with_node(20, 120);
     let node = new.open(&cluster.mesh, test_timing()).await.expect("a formatted directory");
     node.join(&[cluster.hosts[2].member()], Duration::from_secs(10)).await.expect("it decides");

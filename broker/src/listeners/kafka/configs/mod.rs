@@ -20,7 +20,7 @@ pub(super) use alter::{alter_configs, alter_incrementally};
 pub(super) use entry::topic_entries;
 use entry::{BROKER, ConfigEntry, SOURCE_DEFAULT, TOPIC};
 
-/// Returns one result for each distinct resource.
+/// Handles DescribeConfigs, with one result for each distinct resource.
 pub(super) fn describe(client: &Client, request: DescribeConfigsRequest) -> DescribeConfigsResponse {
     let mut seen = BTreeSet::new();
     let resources =

@@ -18,15 +18,15 @@ const RETRIABLE: &[i16] =
 
 const CLIENT_RETRY_RULES: [RetryRules; 9] = [
     RetryRules { kind: RequestKind::Produce, retry: &[3, 5, 6, 7, 19, 20, 56], some_retry: RETRIABLE },
-    // Java's consumer throws IllegalStateException after 5, 7 and 19.
+    // Java's consumer throws IllegalStateException after error codes 5, 7 and 19.
     RetryRules { kind: RequestKind::Fetch, retry: &[3, 6, 9, 56, 74, 75, 78, 100], some_retry: RETRIABLE },
     RetryRules { kind: RequestKind::Offsets, retry: &[5, 6, 9, 56, 74, 75, 78], some_retry: RETRIABLE },
     RetryRules { kind: RequestKind::DeleteRecords, retry: &[5, 6, 7, 56], some_retry: RETRIABLE },
     // Admin clients retry nothing else. Kafka Streams terminates after 5 and 56.
     RetryRules { kind: RequestKind::Topic, retry: &[41], some_retry: &[41] },
-    // sarama retries nothing else, and KafkaJS only 5.
+    // sarama retries no other error codes, and KafkaJS only code 5.
     RetryRules { kind: RequestKind::Metadata, retry: &[3, 5], some_retry: RETRIABLE },
-    // sarama and KafkaJS retry nothing else.
+    // sarama and KafkaJS retry no other error codes.
     RetryRules { kind: RequestKind::Coordinator, retry: &[15], some_retry: RETRIABLE },
     RetryRules { kind: RequestKind::Group, retry: &[14, 15, 16], some_retry: RETRIABLE },
     // After 15 and 16, Java's idempotent producer looks for a transaction coordinator, and fails.

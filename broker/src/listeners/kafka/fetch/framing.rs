@@ -19,7 +19,7 @@ const ZERO_COPY_BYTES_MIN: usize = 2048;
 const COPIED_BYTES_MAX: usize = 256 * 1024;
 /// Clients of earlier versions treat KAFKA_STORAGE_ERROR as fatal.
 const STORAGE_ERROR_VERSION: i16 = 6;
-/// The first versions whose responses have these fields.
+/// The first Fetch version whose response has each of the fields named below.
 const TOP_LEVEL_ERROR_VERSION: i16 = 7;
 const PREFERRED_REPLICA_VERSION: i16 = 11;
 const TOPIC_ID_VERSION: i16 = 13;
@@ -32,7 +32,7 @@ pub(super) struct FetchEncoder {
     version: i16,
     is_flexible: bool,
     pieces: Vec<Bytes>,
-    /// The bytes after the last piece.
+    /// The encoded bytes that follow the last buffer in `pieces`.
     bytes: BytesMut,
     /// The total length of `pieces`.
     len: usize,
@@ -51,7 +51,7 @@ impl FetchEncoder {
         bytes.put_i32(0);
         if head.version >= TOP_LEVEL_ERROR_VERSION {
             bytes.put_i16(error);
-            // No session.
+            // Session id 0: no fetch session was created.
             bytes.put_i32(0);
         }
         let (version, is_flexible) = (head.version, head.is_flexible());
@@ -107,7 +107,7 @@ impl FetchEncoder {
         self.bytes.put_i16(error);
         self.errors.add(error);
         self.bytes.put_i64(part.readable_end);
-        // The last stable offset: the same readable end.
+        // The last stable offset, which equals the high watermark field.
         self.bytes.put_i64(part.readable_end);
         if self.version >= 5 {
             self.bytes.put_i64(part.log_start);

@@ -100,7 +100,7 @@ async fn long_poll<'a>(
             changed = fetch.state.wait_for_changes() => changed,
             () = sleep_until(due) => return,
             () = fetch.client.fetch_interrupt.requested() => return,
-            // Other requests are waiting for this one's memory.
+            // Other requests are waiting for the memory that this request holds.
             () = pace.wait_for_stall(&memory), if memory[0].held() > 0 => return,
             () = stopping.wait_for_stop() => return,
             _ = access.changed() => return,

@@ -33,7 +33,7 @@ pub(super) struct FetchContext<'a, 'b> {
 /// One partition of a Fetch response.
 pub(super) struct PartitionRead<'a> {
     pub(super) index: i32,
-    /// `None` once the partition has an error.
+    /// The topic that the client may read; `None` once the partition has an error.
     topic: Option<AuthorizedTopic<'a, ToConsume>>,
     known_epoch: i32,
     /// Where the next read starts.

@@ -13,7 +13,7 @@ const CORRUPT_MESSAGE: i16 = 2;
 pub(super) struct Rejection {
     pub(super) error_code: i16,
     pub(super) message: Option<String>,
-    /// Kafka reports it if the batch's content is invalid.
+    /// The log start offset, which Kafka reports if the batch's content is invalid.
     pub(super) log_start: Option<Offset>,
     /// The indexes of the invalid records, if the others are valid.
     pub(super) records: Vec<u32>,

@@ -10,20 +10,20 @@ use super::super::schema::{
     Field, Kind, Schema, bytes, int8, int16, int32, int32_list, list, text, text_list, uuid,
 };
 
-/// Versions 0-4.
+/// The fields of Kafka's ApiVersions request, versions 0-4.
 pub(crate) static API_VERSIONS: Schema = Schema {
     flexible_from: 3,
     fields: &[text("client_software_name").since(3), text("client_software_version").since(3)],
 };
 
-/// Versions 0-1.
+/// The fields of Kafka's SaslHandshake request, versions 0-1.
 pub(crate) static SASL_HANDSHAKE: Schema = Schema { flexible_from: i16::MAX, fields: &[text("mechanism")] };
 
-/// Versions 0-2.
+/// The fields of Kafka's SaslAuthenticate request, versions 0-2.
 pub(crate) static SASL_AUTHENTICATE: Schema = Schema { flexible_from: 2, fields: &[bytes("auth_bytes")] };
 
 static METADATA_REQUEST_TOPIC: &[Field] = &[uuid("topic_id").since(10), text("name").nullable_from(10)];
-/// Versions 0-13.
+/// The fields of Kafka's Metadata request, versions 0-13.
 pub(crate) static METADATA: Schema = Schema {
     flexible_from: 9,
     fields: &[
@@ -34,7 +34,7 @@ pub(crate) static METADATA: Schema = Schema {
     ],
 };
 
-/// Versions 0-2.
+/// The fields of Kafka's DescribeCluster request, versions 0-2.
 pub(crate) static DESCRIBE_CLUSTER: Schema = Schema {
     flexible_from: 0,
     fields: &[
@@ -53,7 +53,7 @@ static CREATABLE_TOPIC: &[Field] = &[
     list::<CreatableReplicaAssignment>("assignments", &Kind::Struct(CREATABLE_REPLICA_ASSIGNMENT)),
     list::<CreatableTopicConfig>("configs", &Kind::Struct(CREATABLE_TOPIC_CONFIG)),
 ];
-/// Versions 2-7.
+/// The fields of Kafka's CreateTopics request, versions 2-7.
 pub(crate) static CREATE_TOPICS: Schema = Schema {
     flexible_from: 5,
     fields: &[
@@ -64,7 +64,7 @@ pub(crate) static CREATE_TOPICS: Schema = Schema {
 };
 
 static DELETE_TOPIC_STATE: &[Field] = &[text("name").since(6).nullable_from(6), uuid("topic_id").since(6)];
-/// Versions 1-6.
+/// The fields of Kafka's DeleteTopics request, versions 1-6.
 pub(crate) static DELETE_TOPICS: Schema = Schema {
     flexible_from: 4,
     fields: &[

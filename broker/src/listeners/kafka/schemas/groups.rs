@@ -12,14 +12,14 @@ use super::super::schema::{
     Field, Kind, Schema, bytes, int8, int32, int32_list, int64, list, text, text_list, uuid,
 };
 
-/// Versions 0-6.
+/// The fields of Kafka's FindCoordinator request, versions 0-6.
 pub(crate) static FIND_COORDINATOR: Schema = Schema {
     flexible_from: 3,
     fields: &[text("key").until(3), int8("key_type").since(1), text_list("coordinator_keys").since(4)],
 };
 
 static JOIN_GROUP_REQUEST_PROTOCOL: &[Field] = &[text("name"), bytes("metadata")];
-/// Versions 0-9.
+/// The fields of Kafka's JoinGroup request, versions 0-9.
 pub(crate) static JOIN_GROUP: Schema = Schema {
     flexible_from: 6,
     fields: &[
@@ -35,7 +35,7 @@ pub(crate) static JOIN_GROUP: Schema = Schema {
 };
 
 static SYNC_GROUP_REQUEST_ASSIGNMENT: &[Field] = &[text("member_id"), bytes("assignment")];
-/// Versions 0-5.
+/// The fields of Kafka's SyncGroup request, versions 0-5.
 pub(crate) static SYNC_GROUP: Schema = Schema {
     flexible_from: 4,
     fields: &[
@@ -49,7 +49,7 @@ pub(crate) static SYNC_GROUP: Schema = Schema {
     ],
 };
 
-/// Versions 0-4.
+/// The fields of Kafka's Heartbeat request, versions 0-4.
 pub(crate) static HEARTBEAT: Schema = Schema {
     flexible_from: 4,
     fields: &[
@@ -65,7 +65,7 @@ static MEMBER_IDENTITY: &[Field] = &[
     text("group_instance_id").since(3).nullable_from(3),
     text("reason").since(5).nullable_from(5),
 ];
-/// Versions 0-5.
+/// The fields of Kafka's LeaveGroup request, versions 0-5.
 pub(crate) static LEAVE_GROUP: Schema = Schema {
     flexible_from: 4,
     fields: &[
@@ -87,7 +87,7 @@ static OFFSET_COMMIT_REQUEST_TOPIC: &[Field] = &[
     uuid("topic_id").since(10),
     list::<OffsetCommitRequestPartition>("partitions", &Kind::Struct(OFFSET_COMMIT_REQUEST_PARTITION)),
 ];
-/// Versions 1-10.
+/// The fields of Kafka's OffsetCommit request, versions 1-10.
 pub(crate) static OFFSET_COMMIT: Schema = Schema {
     flexible_from: 8,
     fields: &[
@@ -112,7 +112,7 @@ static OFFSET_FETCH_REQUEST_GROUP: &[Field] = &[
         .since(8)
         .nullable_from(8),
 ];
-/// Versions 1-10.
+/// The fields of Kafka's OffsetFetch request, versions 1-10.
 pub(crate) static OFFSET_FETCH: Schema = Schema {
     flexible_from: 6,
     fields: &[

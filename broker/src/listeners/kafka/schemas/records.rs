@@ -18,7 +18,7 @@ static TOPIC_PRODUCE_DATA: &[Field] = &[
     uuid("topic_id").since(13),
     list::<PartitionProduceData>("partition_data", &Kind::Struct(PARTITION_PRODUCE_DATA)),
 ];
-/// Versions 3-13.
+/// The fields of Kafka's Produce request, versions 3-13.
 pub(crate) static PRODUCE: Schema = Schema {
     flexible_from: 9,
     fields: &[
@@ -47,7 +47,7 @@ static FETCH_TOPIC: &[Field] = &[
 ];
 static FORGOTTEN_TOPIC: &[Field] =
     &[text("topic").since(7).until(12), uuid("topic_id").since(13), int32_list("partitions").since(7)];
-/// Versions 4-18.
+/// The fields of Kafka's Fetch request, versions 4-18.
 pub(crate) static FETCH: Schema = Schema {
     flexible_from: 12,
     fields: &[
@@ -70,7 +70,7 @@ static LIST_OFFSETS_PARTITION: &[Field] =
     &[int32("partition_index"), int32("current_leader_epoch").since(4), int64("timestamp")];
 static LIST_OFFSETS_TOPIC: &[Field] =
     &[text("name"), list::<ListOffsetsPartition>("partitions", &Kind::Struct(LIST_OFFSETS_PARTITION))];
-/// Versions 1-10.
+/// The fields of Kafka's ListOffsets request, versions 1-10.
 pub(crate) static LIST_OFFSETS: Schema = Schema {
     flexible_from: 6,
     fields: &[
@@ -84,13 +84,13 @@ pub(crate) static LIST_OFFSETS: Schema = Schema {
 static DELETE_RECORDS_PARTITION: &[Field] = &[int32("partition_index"), int64("offset")];
 static DELETE_RECORDS_TOPIC: &[Field] =
     &[text("name"), list::<DeleteRecordsPartition>("partitions", &Kind::Struct(DELETE_RECORDS_PARTITION))];
-/// Versions 0-2.
+/// The fields of Kafka's DeleteRecords request, versions 0-2.
 pub(crate) static DELETE_RECORDS: Schema = Schema {
     flexible_from: 2,
     fields: &[list::<DeleteRecordsTopic>("topics", &Kind::Struct(DELETE_RECORDS_TOPIC)), int32("timeout_ms")],
 };
 
-/// Versions 0-6.
+/// The fields of Kafka's InitProducerId request, versions 0-6.
 pub(crate) static INIT_PRODUCER_ID: Schema = Schema {
     flexible_from: 2,
     fields: &[
@@ -107,7 +107,7 @@ static EPOCH_PARTITION: &[Field] =
     &[int32("partition"), int32("current_leader_epoch"), int32("leader_epoch")];
 static EPOCH_TOPIC: &[Field] =
     &[text("topic"), list::<OffsetForLeaderPartition>("partitions", &Kind::Struct(EPOCH_PARTITION))];
-/// Versions 2-4.
+/// The fields of Kafka's OffsetForLeaderEpoch request, versions 2-4.
 pub(crate) static OFFSET_FOR_LEADER_EPOCH: Schema = Schema {
     flexible_from: 4,
     fields: &[

@@ -12,19 +12,19 @@ use kafka_protocol::messages::{
 
 use super::super::schema::{Field, Kind, Schema, int8, int32, int32_list, list, text, text_list};
 
-/// Versions 0-6.
+/// The fields of Kafka's DescribeGroups request, versions 0-6.
 pub(crate) static DESCRIBE_GROUPS: Schema = Schema {
     flexible_from: 5,
     fields: &[text_list("groups"), int8("include_authorized_operations").since(3)],
 };
 
-/// Versions 0-5.
+/// The fields of Kafka's ListGroups request, versions 0-5.
 pub(crate) static LIST_GROUPS: Schema = Schema {
     flexible_from: 3,
     fields: &[text_list("states_filter").since(4), text_list("types_filter").since(5)],
 };
 
-/// Versions 0-2.
+/// The fields of Kafka's DeleteGroups request, versions 0-2.
 pub(crate) static DELETE_GROUPS: Schema = Schema { flexible_from: 2, fields: &[text_list("groups_names")] };
 
 static OFFSET_DELETE_PARTITION: &[Field] = &[int32("partition_index")];
@@ -32,7 +32,7 @@ static OFFSET_DELETE_TOPIC: &[Field] = &[
     text("name"),
     list::<OffsetDeleteRequestPartition>("partitions", &Kind::Struct(OFFSET_DELETE_PARTITION)),
 ];
-/// Version 0.
+/// The fields of Kafka's OffsetDelete request, version 0.
 pub(crate) static OFFSET_DELETE: Schema = Schema {
     flexible_from: i16::MAX,
     fields: &[
@@ -47,7 +47,7 @@ static CREATE_PARTITIONS_TOPIC: &[Field] = &[
     int32("count"),
     list::<CreatePartitionsAssignment>("assignments", &Kind::Struct(NEW_ASSIGNMENT)).nullable_from(0),
 ];
-/// Versions 0-3.
+/// The fields of Kafka's CreatePartitions request, versions 0-3.
 pub(crate) static CREATE_PARTITIONS: Schema = Schema {
     flexible_from: 2,
     fields: &[
@@ -59,7 +59,7 @@ pub(crate) static CREATE_PARTITIONS: Schema = Schema {
 
 static DESCRIBED_RESOURCE: &[Field] =
     &[int8("resource_type"), text("resource_name"), text_list("configuration_keys").nullable_from(0)];
-/// Versions 1-4.
+/// The fields of Kafka's DescribeConfigs request, versions 1-4.
 pub(crate) static DESCRIBE_CONFIGS: Schema = Schema {
     flexible_from: 4,
     fields: &[
@@ -75,7 +75,7 @@ static ALTER_CONFIGS_RESOURCE: &[Field] = &[
     text("resource_name"),
     list::<whole::AlterableConfig>("configs", &Kind::Struct(ALTER_CONFIGS_ENTRY)),
 ];
-/// Versions 0-2.
+/// The fields of Kafka's AlterConfigs request, versions 0-2.
 pub(crate) static ALTER_CONFIGS: Schema = Schema {
     flexible_from: 2,
     fields: &[
@@ -91,7 +91,7 @@ static INCREMENTAL_RESOURCE: &[Field] = &[
     text("resource_name"),
     list::<incremental::AlterableConfig>("configs", &Kind::Struct(INCREMENTAL_CONFIG)),
 ];
-/// Versions 0-1.
+/// The fields of Kafka's IncrementalAlterConfigs request, versions 0-1.
 pub(crate) static INCREMENTAL_ALTER_CONFIGS: Schema = Schema {
     flexible_from: 1,
     fields: &[
@@ -101,14 +101,14 @@ pub(crate) static INCREMENTAL_ALTER_CONFIGS: Schema = Schema {
 };
 
 static LOG_DIR_TOPIC: &[Field] = &[text("topic"), int32_list("partitions")];
-/// Versions 1-4.
+/// The fields of Kafka's DescribeLogDirs request, versions 1-4.
 pub(crate) static DESCRIBE_LOG_DIRS: Schema = Schema {
     flexible_from: 2,
     fields: &[list::<DescribableLogDirTopic>("topics", &Kind::Struct(LOG_DIR_TOPIC)).nullable_from(0)],
 };
 
 static REASSIGNED_TOPIC: &[Field] = &[text("name"), int32_list("partition_indexes")];
-/// Version 0.
+/// The fields of Kafka's ListPartitionReassignments request, version 0.
 pub(crate) static LIST_PARTITION_REASSIGNMENTS: Schema = Schema {
     flexible_from: 0,
     fields: &[

@@ -13,7 +13,7 @@ use crate::handlers::caller::Caller;
 use crate::handlers::offsets::{ListedOffset, OffsetFinder, OffsetSpec};
 use crate::handlers::trim::{self, TrimRequest};
 
-/// A partition that fails does not fail the others.
+/// Looks up offsets in several partitions; a partition that fails does not fail the others.
 pub(super) async fn list(caller: &Caller, request: ListOffsetsRequest) -> Result<ListOffsetsResponse> {
     let finder = OffsetFinder::open(caller, decode_topic_id(&request.topic_id)?)?;
     let mut partitions = Vec::with_capacity(request.partitions.len());

@@ -31,7 +31,7 @@ pub enum Fault {
     /// The n-th file sync from now fails with EIO, and part of its data is lost. Every other open handle of
     /// the file gets EIO at its next sync. Later syncs succeed.
     SyncFails {
-        /// 1 is the next sync.
+        /// Which upcoming sync fails; 1 is the next sync.
         nth: u64,
     },
     /// A background write-back of this file fails now, and part of its unsynced data is lost. Every open
@@ -42,18 +42,18 @@ pub enum Fault {
     },
     /// The n-th directory sync from now fails with EIO.
     SyncDirFails {
-        /// 1 is the next directory sync.
+        /// Which upcoming directory sync fails; 1 is the next one.
         nth: u64,
     },
     /// The n-th write from now fails with EIO after a partial write.
     WriteFails {
-        /// 1 is the next write.
+        /// Which upcoming write is affected; 1 is the next write.
         nth: u64,
     },
     /// The n-th write from now fails with ENOSPC after a partial write, although its space was allocated, as
     /// on a copy-on-write file system.
     WriteFindsNoSpace {
-        /// 1 is the next write.
+        /// Which upcoming write is affected; 1 is the next write.
         nth: u64,
     },
     /// Limits the number of open files. Listing or syncing a directory needs one descriptor too. Operations
@@ -66,14 +66,14 @@ pub enum Fault {
     ReadFails {
         /// The file.
         path: PathBuf,
-        /// The bytes.
+        /// The range of bytes in the file that the fault affects.
         range: Range<u64>,
     },
     /// The process stops after this many more operations. The next one is done partly or not at all. It and
     /// all later ones return [`ProcessStopped`], until [`SimDisk::crash`](super::SimDisk::crash) or
     /// [`SimDisk::kill`](super::SimDisk::kill).
     StopsAfter {
-        /// How many succeed.
+        /// How many more operations succeed before the process stops.
         operations: u64,
     },
 }
@@ -85,7 +85,7 @@ pub enum Fault {
 pub struct ProcessStopped;
 
 impl ProcessStopped {
-    /// Whether this is why an operation failed.
+    /// Returns whether this injected fault caused `error`.
     pub fn is_cause_of(error: &io::Error) -> bool {
         error.get_ref().is_some_and(|inner| inner.is::<ProcessStopped>())
     }

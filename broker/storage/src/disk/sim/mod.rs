@@ -327,7 +327,7 @@ impl Disk for SimDisk {
 /// Whether an operation runs to completion.
 enum OperationFate {
     Whole,
-    /// The process stops in the middle of it.
+    /// The process stops in the middle of the operation.
     Interrupted,
 }
 

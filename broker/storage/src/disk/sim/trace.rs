@@ -33,7 +33,7 @@ pub enum Operation {
 pub struct Event {
     /// The operation.
     pub operation: Operation,
-    /// Whether it succeeded.
+    /// Whether the operation succeeded.
     pub succeeded: bool,
 }
 
@@ -42,7 +42,7 @@ pub struct Event {
 pub struct Counters {
     /// Operations of every kind in [`Operation`].
     pub operations: u64,
-    /// Writes.
+    /// The number of writes.
     pub writes: u64,
     /// Bytes passed to writes, including failed ones.
     pub bytes_written: u64,

@@ -55,7 +55,7 @@ pub(crate) struct Plan {
     pub(crate) is_merge: bool,
     /// For a compaction, the log's first segments, the last not empty. For a merge, any adjacent ones.
     pub(crate) sources: Vec<SourceSegment>,
-    /// How many of them were compacted before.
+    /// How many of the source segments were compacted before.
     pub(crate) compacted: usize,
     pub(crate) log_start: Offset,
     /// Tombstones below this offset may be removed.
@@ -101,7 +101,7 @@ struct Cursor {
     position: u64,
     /// The offset after the previous frame.
     next: Offset,
-    /// The chain there, if it is known.
+    /// The hash of the log's history up to this position, if it is known.
     chain: Option<Chain>,
     /// The leader epoch of the previous frame, unless it is before the log start.
     leader_epoch: Option<LeaderEpoch>,
@@ -186,7 +186,7 @@ impl Compaction {
         STEP_BYTES
     }
 
-    /// Runs one step. Blocks on the disk.
+    /// Runs one step of the compaction, blocking on disk I/O, and returns its outcome.
     pub(crate) fn step(mut self: Box<Self>) -> Result<StepOutcome, StepError> {
         let done = match self.covered {
             None => self.build_offset_map().map(|()| false),

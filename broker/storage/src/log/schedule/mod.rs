@@ -87,7 +87,7 @@ pub(super) struct FlushState {
 #[derive(Debug)]
 pub(super) struct UnsyncedSegment {
     pub(super) file: Arc<dyn DiskFile>,
-    /// The point after its last frame.
+    /// The point after the segment's last frame.
     end: Checkpoint,
 }
 

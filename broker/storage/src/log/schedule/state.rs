@@ -53,7 +53,7 @@ pub(crate) struct DueJobs {
 pub(crate) enum DueJob {
     /// An append waits for a manifest that allows compacted frames.
     MarkCompacted,
-    /// An append waits for a checkpoint with `is_behind` set.
+    /// An append waits for a checkpoint that marks this follower's disk as behind the high watermark.
     MarkBehind,
     Seal,
     Checkpoint,
@@ -120,7 +120,7 @@ pub(crate) enum AllocationStatus {
 
 #[derive(Debug, Default)]
 pub(crate) struct StoredCheckpoint {
-    /// Everything below was synced when it was written.
+    /// All records below this offset were synced when the checkpoint was written.
     pub(crate) offset: Offset,
     /// Every recovery finds at least this high watermark.
     pub(crate) high_watermark: Offset,

@@ -44,7 +44,7 @@ pub struct ModelRecord {
     pub offset: Offset,
     pub timestamp: Timestamp,
     pub key: Option<u8>,
-    /// Values are unique.
+    /// The record's value, which is unique within the test.
     pub value: Option<Bytes>,
 }
 

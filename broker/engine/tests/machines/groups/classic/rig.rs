@@ -95,7 +95,7 @@ pub struct ClassicRig {
 }
 
 impl ClassicRig {
-    /// Without a delay for the first rebalance.
+    /// Creates a test coordinator with these topics and no delay for the first rebalance.
     pub fn with_topics(topics: Arc<Topics>) -> ClassicRig {
         let settings = GroupSettings { first_rebalance_delay: Duration::ZERO, ..GroupSettings::default() };
         ClassicRig::with_settings(settings, topics)

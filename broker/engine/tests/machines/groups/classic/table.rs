@@ -199,7 +199,7 @@ fn a_leader_that_does_not_assign_in_time_is_removed() {
     assert_eq!(classic.join_now(rejoin(&members[1])).leader, members[1]);
 }
 
-/// Otherwise its partitions would stay unread.
+/// If such a member stayed in the group, its partitions would stay unread.
 #[test]
 fn a_member_that_never_fetches_its_assignment_is_removed() {
     let (mut classic, members, generation) = stable_group(2);

@@ -48,7 +48,7 @@ struct Consumer {
     stage: NextRequest,
     /// The request in flight, and when it times out.
     pending: Option<(u64, Time)>,
-    /// The same for a commit.
+    /// The offset commit in flight, and when it times out.
     committing: Option<(u64, Time)>,
     acts_at: Time,
     owned: Partitions,
