@@ -18,7 +18,6 @@ fn main() {
     }
 }
 
-/// Returns the commit that `cargo package` recorded.
 fn packaged_commit() -> Option<String> {
     let info = std::fs::read_to_string(".cargo_vcs_info.json").ok()?;
     let (_, hash) = info.split_once("\"sha1\": \"")?;

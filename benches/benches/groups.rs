@@ -74,7 +74,6 @@ fn join_group(client: &Client, number: usize, seen: &Arc<Mutex<SeenAssignments>>
     Ok(Member { stop, task })
 }
 
-/// Waits until the group is stable with `members` members, and every partition has an owner.
 async fn wait_until_stable(client: &Client, members: usize, seen: &Mutex<SeenAssignments>) -> Result<()> {
     let wait = async {
         loop {

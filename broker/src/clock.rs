@@ -58,8 +58,7 @@ struct ClockState {
     awaits_verdict: AtomicBool,
     /// The [`TimestampFloor`] for new records.
     lead_ms: AtomicI64,
-    /// When to sample again even without a jump (ms since the origin), because a stable clock becomes trusted
-    /// over time.
+    /// When to sample again even without a jump (ms since the origin), since a stable clock gains trust.
     next_sample_ms: AtomicI64,
     /// Whether every broker can read logs whose append times decrease.
     allows_set_back: AtomicBool,

@@ -9,7 +9,6 @@ use quire_storage::{AppendErrorKind, ReadError};
 
 use crate::metadata_log::ProposeError;
 
-/// The result of a request.
 pub(crate) type Result<T, E = RequestError> = std::result::Result<T, E>;
 
 /// A failed request, as the client will see it.

@@ -31,7 +31,6 @@ pub(crate) struct BrokerIdentity {
     pub(crate) membership: Membership,
 }
 
-/// The random id of a data directory.
 pub(crate) type DirectoryId = [u8; DIRECTORY_ID_LEN];
 
 /// Whether a broker belongs to a cluster.
@@ -126,8 +125,7 @@ impl LockedDirectory {
         Ok(LockedDirectory { identity, lock })
     }
 
-    /// Stores `identity` unless the directory has it already. All files that the identity depends on must be
-    /// durable first. Blocking.
+    /// Stores `identity` unless it is there. All files that it depends on must be durable first. Blocking.
     pub(crate) fn store_identity(
         self,
         disk: &dyn Disk,
@@ -188,7 +186,6 @@ impl BrokerIdentity {
         BrokerIdentity::decode(&small_file::load(disk, dir, IDENTITY_FILE, FORMAT).ok()?)
     }
 
-    /// The id of the broker that founds a cluster.
     pub(crate) const FIRST_BROKER_ID: BrokerId = BrokerId(1);
 
     /// Generates the identity of a new cluster's first broker.

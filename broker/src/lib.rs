@@ -118,8 +118,7 @@ pub use tls::token::{Fingerprint, InvalidToken, JoinToken};
 /// A running broker.
 ///
 /// [`Broker::shutdown`] stops it gracefully. Dropping it disconnects clients and closes the logs in the
-/// background. If the process exits before that ends, the next start has more to recover, but loses no
-/// acknowledged record.
+/// background. If the process exits first, the next start recovers more, but loses no acknowledged record.
 #[derive(Debug)]
 pub struct Broker {
     running: Running,
@@ -138,8 +137,7 @@ impl ClientAddresses {
         image.brokers().map(|broker| HostPort { host: broker.host.clone(), port: broker.port }).collect()
     }
 
-    /// Waits until the addresses differ from `known`, and returns them. Waits forever once the broker has
-    /// stopped. Cancel-safe.
+    /// Returns the addresses once they differ from `known`; never after the broker has stopped. Cancel-safe.
     pub async fn others_than(&mut self, known: &[HostPort]) -> Vec<HostPort> {
         loop {
             self.changes.mark_unchanged();
@@ -199,8 +197,7 @@ impl Broker {
         Broker::start(config, Arc::new(OsDisk), progress).await
     }
 
-    /// Boxes the future, so that the broker is compiled with this crate, and not again with each program that
-    /// starts one.
+    /// Boxes the future, so that the broker is compiled once with this crate, not with each program using it.
     fn start(
         config: Config,
         disk: Arc<dyn Disk>,
@@ -270,8 +267,7 @@ impl Broker {
         self.running.wait_for_failure().await
     }
 
-    /// Shuts down gracefully: rejects new requests, finishes accepted ones, notifies clients, and closes
-    /// every log.
+    /// Rejects new requests, finishes accepted ones, notifies clients, and closes all logs.
     pub async fn shutdown(self) -> ShutdownReport {
         let stopped: BoxFuture<'static, ShutdownReport> =
             Box::pin(self.running.shutdown(Handover::Leaderships));
@@ -330,9 +326,8 @@ impl Builder {
         self
     }
 
-    /// Adds a Kafka listener, or replaces the one with this name. It has no encryption, and every client is
-    /// an administrator. Its clients are directed to `advertise`, and to the listeners of the same name on
-    /// other brokers.
+    /// Adds or replaces the Kafka listener with this name. It has no encryption, and every client is an
+    /// administrator. Clients are directed to `advertise`, and to listeners of that name on other brokers.
     pub fn kafka_listener(mut self, name: &str, address: SocketAddr, advertise: Option<HostPort>) -> Builder {
         self.kafka.retain(|listener| listener.name != name);
         self.kafka.push(KafkaListen { advertise, ..KafkaListen::new(name, address, Acl::ADMINISTRATOR) });
@@ -351,8 +346,7 @@ impl Builder {
         self
     }
 
-    /// Accepts clients without a certificate. They get the permissions granted to the principal `anonymous`
-    /// or to all users.
+    /// Accepts clients without a certificate. They get the permissions of `anonymous` and of all users.
     pub fn anonymous(mut self, anonymous: bool) -> Builder {
         self.anonymous = anonymous;
         self

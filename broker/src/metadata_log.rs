@@ -12,9 +12,8 @@ use tokio::time::timeout;
 
 /// The cluster's metadata.
 pub trait Metadata: std::fmt::Debug + Send + Sync + 'static {
-    /// Proposes a change to the active controller. Resolves once the change is committed and visible in this
-    /// node's [`Metadata::image`]. After an error the change is not in the image, except after
-    /// [`ProposeError::Unknown`].
+    /// Proposes a change to the active controller. Resolves once it is committed and visible in this node's
+    /// [`Metadata::image`]. After an error it is not in the image, except after [`ProposeError::Unknown`].
     fn propose(&self, request: Request) -> BoxFuture<'static, Result<Response, ProposeError>>;
 
     /// Returns the image of all committed metadata. Cheap.
@@ -32,8 +31,7 @@ pub trait Metadata: std::fmt::Debug + Send + Sync + 'static {
     }
 }
 
-/// Limits concurrent proposals of one kind, so that thousands of topic changes leave room for heartbeats and
-/// elections.
+/// Limits concurrent proposals of one kind, so that topic changes leave room for heartbeats and elections.
 #[derive(Debug)]
 pub(crate) struct ProposalThrottle {
     permits: Semaphore,
@@ -168,8 +166,7 @@ mod tests {
         }
     }
 
-    /// Regression: without a controller, Metadata requests that create topics queued up and blocked their
-    /// connections indefinitely.
+    /// Regression: without a controller, topic-creating Metadata requests blocked their connections forever.
     #[tokio::test(start_paused = true)]
     async fn proposal_without_a_permit_fails_as_unavailable() {
         let metadata = StalledMetadata(Quorum::default(), AtomicUsize::new(0));

@@ -35,17 +35,14 @@ impl StopBudget {
         StopBudget { started: Instant::now(), whole }
     }
 
-    /// Returns the time left to hand over leaderships.
     pub(crate) fn handover_time_left(self) -> Duration {
         self.time_until(self.whole / 2)
     }
 
-    /// Returns the time left for clients to receive their responses.
     pub(crate) fn response_time_left(self) -> Duration {
         self.time_until(self.whole / 4 * 3)
     }
 
-    /// Returns the time for one closing message and its response.
     pub(crate) fn closing_message_timeout(self) -> Duration {
         (self.time_until(self.whole) / 3)
             .clamp(StopBudget::CLOSING_MESSAGE_MIN, StopBudget::CLOSING_MESSAGE_MAX)

@@ -1,5 +1,4 @@
-//! Replays a topic a hundred times as fast as it was recorded, with silences cut to two seconds. Enter pauses it and
-//! lets it go on.
+//! Replays a topic at 100 times its recorded speed, with gaps cut to two seconds. Enter pauses and resumes.
 //!
 //! With a broker running (`quire dev`): `cargo run -p quire-client --example replay -- flights 2013-01-08`
 

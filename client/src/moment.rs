@@ -58,9 +58,8 @@ pub fn since_epoch(number: u64) -> Option<Timestamp> {
     Some(Timestamp(millis))
 }
 
-/// Returns the time that a user may have meant by a number given as an offset or as milliseconds:
-/// `1371081600`, `1371081600000`, `20130613` or `20130613080000`. `None` for implausible times and for powers
-/// of ten.
+/// Returns the time that a user may have meant by an offset or a number of milliseconds: `1371081600`,
+/// `1371081600000`, `20130613` or `20130613080000`. `None` for implausible times and for powers of ten.
 pub fn meant_by(number: u64) -> Option<Timestamp> {
     let digits = number.to_string();
     if digits.trim_end_matches('0') == "1" {

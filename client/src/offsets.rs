@@ -33,7 +33,6 @@ pub struct PartitionOffset {
     pub high_watermark: Offset,
 }
 
-/// Most partitions in one request.
 const PARTITIONS_PER_REQUEST: usize = 2048;
 
 /// Why a position has no offset.
@@ -182,7 +181,6 @@ async fn list_with_retries(
     }
 }
 
-/// Returns the indexes of the positions that are still unresolved.
 fn unresolved_indexes(listed: Option<&ListedOffsets>, count: usize) -> Vec<usize> {
     let is_open = |index: &usize| listed.is_none_or(|(_, answers)| answers[*index].is_err());
     (0..count).filter(is_open).collect()

@@ -10,7 +10,6 @@ use crate::error::Error;
 /// The delay before the first warning, and between warnings.
 const WARNING_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The error of the latest attempt.
 #[derive(Debug, Default)]
 pub(crate) struct LastError(Mutex<Option<Error>>);
 
@@ -63,7 +62,6 @@ mod tests {
 
     use super::*;
 
-    /// Collects every warning.
     #[derive(Default)]
     struct WarningLog {
         lines: Mutex<Vec<String>>,

@@ -15,8 +15,7 @@ type Bind = dyn Fn(SocketAddr) -> io::Result<Arc<dyn AsyncUdpSocket>> + Send + S
 pub struct Sockets(Option<Arc<Bind>>);
 
 impl Sockets {
-    /// Uses `bind` instead of the operating system. Port 0 means any free port; an unspecified address, the
-    /// host's own.
+    /// Uses `bind` instead of the OS. Port 0 is any free port, an unspecified address the host's.
     pub fn new(
         bind: impl Fn(SocketAddr) -> io::Result<Arc<dyn AsyncUdpSocket>> + Send + Sync + 'static,
     ) -> Sockets {

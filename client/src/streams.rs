@@ -58,7 +58,6 @@ impl StreamPool {
         })
     }
 
-    /// Waits for a stream to produce on.
     pub(crate) async fn acquire_for_produce(&self) -> StreamPermit {
         StreamPermit { _all: self.acquire().await, _consume: None }
     }

@@ -1,5 +1,4 @@
-//! QUIC and TLS setup: TLS 1.3 only, the profile's certificate authority only, no early data, and the
-//! broker's window and datagram sizes.
+//! QUIC setup: only TLS 1.3 and the profile's CA, no early data, and the broker's window and datagram sizes.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -74,8 +73,7 @@ impl Transport {
         }
     }
 
-    /// Closes every connection. The close packets leave at once, so QUIC's drain period, which can take
-    /// seconds, is cut short.
+    /// Closes all connections. Close packets leave at once, so QUIC's drain period (seconds) is cut short.
     pub(crate) async fn close(&self) {
         let take =
             |family: &Mutex<Option<Endpoint>>| family.lock().unwrap_or_else(PoisonError::into_inner).take();

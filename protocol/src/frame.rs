@@ -202,9 +202,8 @@ impl FrameHeader {
         frame
     }
 
-    /// Returns the frame header for a batch after compaction, which may have left it unchanged. Keeps
-    /// offsets, epoch, append time and chain value, and sets the compacted flag. Write
-    /// [`FrameHeader::encode`] and then the batch.
+    /// Returns the header for a batch after compaction, even an unchanged one. Keeps offsets, epoch, append
+    /// time and chain value, and sets the compacted flag. Write [`FrameHeader::encode`] and then the batch.
     ///
     /// # Panics
     /// If `header` was not parsed from `batch`, or is another batch's.
@@ -236,8 +235,7 @@ impl FrameHeader {
         Offset(self.last_offset().0 + 1)
     }
 
-    /// Returns whether this frame may follow one that ends at `next`: directly, or after a gap that
-    /// compaction left.
+    /// Whether this frame may follow one that ends at `next`: directly, or after a gap that compaction left.
     pub fn follows(&self, next: Offset) -> bool {
         self.base_offset == next || (self.is_compacted && self.base_offset > next)
     }

@@ -107,13 +107,11 @@ number! {
     ProducerId(u64)
 }
 number! {
-    /// A producer's epoch. A later epoch fences the earlier ones of the same id. At most
-    /// [`ProducerEpoch::MAX`].
+    /// A producer's epoch. It fences the earlier epochs of the same id. At most [`ProducerEpoch::MAX`].
     ProducerEpoch(u16)
 }
 number! {
-    /// A record's sequence number for one producer epoch and partition. It starts at 0, and wraps after
-    /// [`Sequence::MAX`].
+    /// A record's number per producer epoch and partition. It runs from 0 and wraps after [`Sequence::MAX`].
     Sequence(u32)
 }
 number! {

@@ -20,14 +20,11 @@ pub const DECOMPRESSION_BUFFER_BYTES_MAX: usize = 64 * 1024 * 1024;
 pub const RECORD_HEADERS_MAX: usize = 1_000_000;
 /// Most rejected records that one response to a Kafka client lists.
 pub const RECORD_ERRORS_MAX: usize = 1024;
-/// Uncompressed batches up to this total length are validated on the network thread that received them
-/// (bytes).
+/// Uncompressed batches up to this total length are validated on the receiving network thread (bytes).
 pub const VALIDATION_INLINE_BYTES_MAX: usize = 2 * 1024 * 1024;
-/// Bytes of records that a thread validates for one connection before it serves the next. A batch with more
-/// is *large*.
+/// Bytes of records that a thread validates in one connection's turn. A batch with more is *large*.
 pub const VALIDATION_TURN_BYTES: usize = 16 * 1024 * 1024;
-/// Fewest threads that validate ordinary batches, so that one user cannot occupy all. Otherwise there is one
-/// per core.
+/// Fewest threads that validate ordinary batches, so that one user cannot occupy all. Otherwise one per core.
 pub const VALIDATION_THREADS_MIN: usize = 4;
 /// Most threads that validate ordinary batches.
 pub const VALIDATION_THREADS_MAX: usize = 16;
@@ -54,8 +51,7 @@ pub const ERROR_TEXT_BYTES_MAX: usize = 1024;
 pub const KAFKA_PRODUCE_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Most bytes of batches in one Kafka Fetch response, whatever the client requests.
 pub const KAFKA_FETCH_BYTES_MAX: usize = 8 * 1024 * 1024;
-/// Most array elements in one Kafka request. The response has about as many, and each takes more memory
-/// there.
+/// Most array elements in one Kafka request. The response has about as many, each taking more memory.
 pub const KAFKA_REQUEST_ITEMS_MAX: usize = 64 * 1024;
 /// Topics or groups of one Kafka request that a broker processes concurrently.
 pub const KAFKA_ITEMS_AT_ONCE: usize = 192;
@@ -89,17 +85,14 @@ pub const PRODUCERS_PER_PARTITION: usize = 16 * 1024;
 pub const PRODUCER_IDLE_TIME: Duration = Duration::from_secs(600);
 /// The state of a producer that is idle this long expires.
 pub const PRODUCER_EXPIRY: Duration = Duration::from_secs(24 * 60 * 60);
-/// Default broker-wide memory for batches that are being received or are not yet on this broker's disk
-/// (bytes).
+/// Default broker-wide memory for batches being received or not yet on this broker's disk (bytes).
 pub const PRODUCE_MEMORY_BYTES_DEFAULT: usize = 256 * 1024 * 1024;
-/// One connection may hold at most the produce memory divided by this. A producer with the default buffer
-/// fits.
+/// One connection holds at most the produce memory divided by this. A producer with the default buffer fits.
 pub const PRODUCE_MEMORY_SHARES: usize = 4;
 /// Batches of one partition that release their produce memory while they wait for other replicas. Further
 /// ones keep theirs, which bounds the pending responses.
 pub const REPLICATING_BATCHES_MAX: usize = 64 * 1024;
-/// While other clients wait for memory, a client that holds some must transfer one step of it within this
-/// time.
+/// While other clients wait for memory, one that holds some must transfer one step of it within this time.
 pub const STALL_TIME_MAX: Duration = Duration::from_secs(2);
 /// The steps of one transfer: about the rate that [`MESSAGE_TIME_MAX`] requires anyway.
 pub const STALL_STEPS: usize = 16;
@@ -109,8 +102,7 @@ pub const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 pub const CONSUME_CREDIT_BYTES_MAX: u64 = 64 * 1024 * 1024;
 /// Most bytes read from a log at once for one consumer (one frame may exceed it).
 pub const READ_BYTES_MAX: usize = 1024 * 1024;
-/// Read-ahead for a consumer that reads old data sequentially (bytes). It goes into the page cache, which the
-/// kernel can reclaim.
+/// Read-ahead for sequential reads of old data (bytes). It uses page cache, which the kernel can reclaim.
 pub const READ_AHEAD_BYTES: u64 = 8 * 1024 * 1024;
 /// Concurrent read-ahead calls, broker-wide.
 pub const READ_AHEADS: usize = 16;
@@ -214,13 +206,11 @@ pub const FOLLOW_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 pub const LACKING_LEADER_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// Largest message between brokers, apart from replicated frames (bytes).
 pub const PEER_MESSAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// Memory for the requests being read on one broker's connection (bytes), so that a stalled broker blocks
-/// only itself.
+/// Memory for requests being read on one peer connection (bytes), so that a stalled peer blocks only itself.
 pub const PEER_CONNECTION_BYTES: usize = 4 * PEER_MESSAGE_BYTES_MAX;
 /// Timeout from the first byte of a message between brokers to its last.
 pub const PEER_MESSAGE_TIME_MAX: Duration = Duration::from_secs(5);
-/// Most runs of intact offsets that a replica reports for an unclean election. Each leader epoch and each gap
-/// starts one.
+/// Most intact offset runs that a replica reports for an unclean election. Each epoch or gap starts one.
 pub const LOG_RUNS_MAX: usize = 4096;
 /// Timeout from the first packet to another broker to the end of the hello exchange.
 pub const PEER_CONNECT_TIME_MAX: Duration = Duration::from_secs(1);
@@ -275,8 +265,7 @@ pub const METADATA_QUEUE_REQUESTS: usize = 256;
 /// Concurrent topic changes that the active controller's broker proposes for its clients; also the limit for
 /// reports of opened or removed topics. Further ones wait in order.
 pub const TOPIC_PROPOSALS_AT_ONCE: usize = 64;
-/// On other brokers each such proposal counts this many times, because it also uses a stream to the
-/// controller.
+/// On other brokers each such proposal counts this many times, as it also uses a stream to the controller.
 pub const FORWARDED_PROPOSAL_WEIGHT: u32 = 3;
 /// Largest metadata snapshot that is read (bytes). A partition takes about 50.
 pub const METADATA_SNAPSHOT_BYTES_MAX: usize = 256 * 1024 * 1024;
@@ -341,8 +330,7 @@ pub const VOTER_ABSENCE_SESSIONS: u32 = 10;
 pub const REBUILD_AFTER_DEFAULT: Duration = Duration::from_secs(30 * 60);
 /// A rebuild starts no further copy while this many partitions are being copied.
 pub const REBUILD_COPIES_MAX: usize = 4;
-/// The longest round trip between brokers that the following Raft timeouts allow. They grow with
-/// `cluster.round_trip_ms_max`.
+/// Longest broker round trip that the Raft timeouts below allow. They grow with `cluster.round_trip_ms_max`.
 pub const ROUND_TRIP_MAX_DEFAULT: Duration = Duration::from_millis(75);
 /// Interval between the Raft leader's heartbeats.
 pub const RAFT_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
@@ -357,8 +345,7 @@ pub const RAFT_SNAPSHOT_ENTRIES: u64 = 4096;
 pub const RAFT_APPEND_BYTES: usize = 1024 * 1024;
 /// Size of one chunk of a snapshot that is sent to another node (bytes).
 pub const RAFT_SNAPSHOT_PIECE_BYTES: usize = 1024 * 1024;
-/// Timeout for the response to one snapshot chunk. The last response waits until the whole snapshot is on
-/// disk.
+/// Timeout for a snapshot chunk's response. The last response waits until the whole snapshot is on disk.
 pub const RAFT_SNAPSHOT_TIME_MAX: Duration = Duration::from_secs(10);
 /// How long a node that joins the metadata quorum waits for each response.
 pub const RAFT_JOIN_TIME_MAX: Duration = Duration::from_secs(3);
@@ -385,12 +372,10 @@ pub const GROUP_ID_BYTES_MAX: usize = 255;
 pub const GROUP_MEMBER_ID_BYTES_MAX: usize = 128;
 /// Longest instance id, rack, client name or host of a member (bytes).
 pub const GROUP_TEXT_BYTES_MAX: usize = 255;
-/// Most groups of one user on one partition of the offsets topic. A further one evicts that user's least
-/// recently used group.
+/// Most groups per user and offsets topic partition. One more evicts that user's least recently used group.
 pub const GROUPS_MAX: usize = 16 * 1024;
-/// Memory for one user's groups on one partition of the offsets topic (bytes): about half a million offsets.
-/// Beyond it, that user's least recently used groups are evicted. If all of them have members, the user can
-/// add no member and no offset.
+/// Memory for one user's groups per offsets topic partition (bytes): about 500,000 offsets. Beyond it, the
+/// user's least recently used groups are evicted. If all have members, the user can add no member or offset.
 pub const GROUPS_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// All users together get this many users' quotas for groups. One more quota is reserved for small users.
 pub const GROUP_SHARED_USER_QUOTAS: usize = 2;
@@ -403,8 +388,7 @@ pub const GROUP_MEMBERS_MAX: usize = 1000;
 pub const GROUP_MEMBER_READS_DEFAULT: usize = 3392;
 /// Most topics that one member subscribes to.
 pub const GROUP_TOPICS_MAX: usize = 256;
-/// Most partitions in all topics that a group's members subscribe to, checked when a member joins or
-/// subscribes.
+/// Most partitions in all topics that a group's members subscribe to, checked at each join or subscription.
 pub const GROUP_PARTITIONS_MAX: usize = 32 * 1024;
 /// Most partitions for which one group has committed offsets.
 pub const GROUP_OFFSETS_MAX: usize = 32 * 1024;
@@ -412,8 +396,7 @@ pub const GROUP_OFFSETS_MAX: usize = 32 * 1024;
 pub const GROUP_PROTOCOLS_MAX: usize = 32;
 /// Most bytes of a classic member's metadata for all its protocols, and most bytes of one assignment.
 pub const GROUP_METADATA_BYTES_MAX: usize = 1024 * 1024;
-/// Default initial rebalance delay: how long an empty group waits for more members after its first classic
-/// one joins.
+/// Default time that an empty group waits for more members after its first classic member joins.
 pub const GROUP_FIRST_REBALANCE_DELAY_DEFAULT: Duration = Duration::from_millis(500);
 /// A new classic member whose join does not complete within this time is removed.
 pub const GROUP_NEW_MEMBER_TIME_MAX: Duration = Duration::from_secs(5 * 60);
@@ -435,19 +418,15 @@ pub const GROUP_REBALANCE_MAX: Duration = Duration::from_secs(60 * 60);
 pub const GROUP_HEARTBEAT_INTERVAL: Duration = Duration::from_secs(3);
 /// The heartbeat interval during a rebalance, so that partitions are not without an owner for long.
 pub const GROUP_HEARTBEAT_INTERVAL_MIN: Duration = Duration::from_millis(250);
-/// A group without members and offsets is removed after this time, as are the offsets of a topic that the
-/// metadata lacks.
+/// After this time, a group without members and offsets is removed, as are the offsets of an unknown topic.
 pub const GROUP_EMPTY_RETENTION: Duration = Duration::from_secs(7 * 24 * 60 * 60);
-/// A coordinator that takes over treats partitions added within this time as new, because its predecessor may
-/// have missed them.
+/// A new coordinator treats partitions added within this time as new: its predecessor may have missed them.
 pub const GROUP_TAKEOVER_WINDOW: Duration = Duration::from_secs(10 * 60);
 /// Interval between checks for expired committed offsets.
 pub const OFFSETS_EXPIRY_INTERVAL: Duration = Duration::from_secs(10 * 60);
-/// Concurrent appends of a group coordinator to its partition. Records that arise meanwhile go into the next
-/// append.
+/// Concurrent appends of a group coordinator to its partition. Further records go into the next append.
 pub const GROUP_APPENDS_MAX: usize = 4;
-/// A group coordinator adds no more records to an append of this size (bytes). One request's records may
-/// exceed it.
+/// A group coordinator stops filling an append of this size (bytes). One request's records may exceed it.
 pub const GROUP_APPEND_BYTES: usize = 1024 * 1024;
 /// Most queued appends of a group coordinator. While the queue is full, it accepts no request.
 pub const GROUP_QUEUED_APPENDS_MAX: usize = 4;
@@ -482,8 +461,7 @@ pub const COMPACTION_KEYS_MAX: usize = (1 << 20) / 8 * 7;
 pub const COMPACTION_BYTES_PER_SECOND: u64 = 64 * 1024 * 1024;
 /// An active segment smaller than this (bytes) is not rolled just for compaction.
 pub const COMPACTION_SEAL_BYTES_MIN: u64 = 1024 * 1024;
-/// Compaction starts only if the disk has room for all its input plus this much (bytes), because appends
-/// continue meanwhile.
+/// Compaction needs disk space for all its input plus this much (bytes), because appends continue meanwhile.
 pub const COMPACTION_DISK_RESERVE_BYTES: u64 = 64 * 1024 * 1024;
 /// The delay before retrying a compaction that lacked disk space or file descriptors.
 pub const COMPACTION_RETRY_INTERVAL: Duration = Duration::from_secs(600);
@@ -513,19 +491,16 @@ pub const PRODUCE_OUTSTANDING_RECORDS: usize = 65_536;
 /// The fewest bytes that a consumer allows the broker to send ahead for one partition.
 pub const CONSUMER_CREDIT_BYTES_MIN: u64 = 4 * 1024;
 
-/// Most requests queued for one group coordinator, and most that wait for its log. It accepts no more
-/// meanwhile.
+/// Most requests queued for one group coordinator, and most that wait for its log. It then accepts no more.
 pub const GROUP_REQUESTS_MAX: usize = 1024;
 /// Timeout for a coordinator's response, after which the outcome is unknown. Longer than a dead follower
 /// takes to leave the ISR.
 pub const GROUP_RESPONSE_TIME_MAX: Duration = Duration::from_secs(10);
 /// How long listing groups waits for a coordinator before it reports it as unresponsive.
 pub const GROUP_LIST_TIME_MAX: Duration = Duration::from_secs(1);
-/// Partitions of the offsets topic, and so the number of group coordinators. A group's name always maps to
-/// the same one.
+/// Partitions of the offsets topic, each with one group coordinator. A group id always maps to the same one.
 pub const OFFSETS_PARTITIONS: u32 = 16;
-/// Segment size of the offsets topic (bytes). Small, because only sealed segments are compacted, and a new
-/// coordinator reads the whole log.
+/// Small, because only sealed segments are compacted, and a new coordinator reads the whole log.
 pub const OFFSETS_SEGMENT_BYTES: u64 = 16 * 1024 * 1024;
 
 const _: () = {

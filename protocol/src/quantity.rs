@@ -42,8 +42,7 @@ impl Unit {
         })
     }
 
-    /// Guesses the unit from the last part of a mistyped name: milliseconds for `retention.hours`, bytes for
-    /// `retention.gb`.
+    /// Guesses the unit from a mistyped suffix: milliseconds for `retention.hours`, bytes for `retention.gb`.
     pub fn meant_by(setting: &str) -> Option<Unit> {
         let (_, unit) = setting.rsplit_once(NAME_SEPARATORS).filter(|(_, unit)| !unit.is_empty())?;
         let one = format!("1{unit}");
@@ -81,8 +80,7 @@ pub fn in_known_unit<'a>(
     })
 }
 
-/// Parses a non-negative number: `10`, `0.5`, `0,5`, `3,600` (thousands, since three digits follow) or
-/// `3_600`.
+/// Parses a non-negative number: `10`, `0.5`, `0,5`, `3,600` (thousands, as three digits follow) or `3_600`.
 pub fn number(text: &str) -> Option<f64> {
     normalize_number(text.trim())?.parse().ok()
 }
@@ -139,7 +137,6 @@ fn unit_bytes(unit: &str) -> Option<u128> {
     Some(base.pow(power as u32 + 1))
 }
 
-/// Splits a text after its leading number.
 fn split_number(text: &str) -> (&str, &str) {
     let end = text.find(|c: char| !c.is_ascii_digit() && !matches!(c, '.' | ',' | '_')).unwrap_or(text.len());
     let (number, after) = text.split_at(end);
@@ -170,8 +167,7 @@ impl Decimal {
     }
 }
 
-/// Normalizes a number to digits and at most one decimal point. A comma is a decimal point unless it
-/// separates thousands.
+/// Returns digits and at most one decimal point. A comma is a decimal point unless it separates thousands.
 fn normalize_number(text: &str) -> Option<String> {
     let text = text.replace('_', "");
     let plain = match text.rsplit_once(',') {

@@ -1,10 +1,8 @@
-//! The messages of a replicate stream: a follower's shard requests partitions and reports its progress, and
-//! the leader sends frames.
+//! On a replicate stream, a follower shard requests partitions and reports progress; the leader sends frames.
 //!
 //! There is one stream per follower shard and leader. A partition is identified by a `slot`, which is new for
-//! each [`Follow`], so that a late response cannot be mistaken for the current one. A message is a tag byte
-//! and a fixed-length body; only [`Progress`] has entries after it. Integers are little-endian. See
-//! `FORMAT.md`.
+//! each [`Follow`], so a late response cannot pass for the current one. A message is a tag byte and a
+//! fixed-length body; only [`Progress`] has more entries. Integers are little-endian. See `FORMAT.md`.
 //!
 //! The leader exceeds a slot's credit by at most one frame, and the receiver always drains the stream. So a
 //! slow partition never blocks the others.
@@ -73,8 +71,7 @@ pub enum LeaderMessage {
     Accepted {
         /// The number that identifies the partition on this stream.
         slot: u32,
-        /// The follower's log end offset, or the leader's log start offset if the follower must reset its
-        /// log.
+        /// The follower's log end, or the leader's log start offset if the follower's log must reset.
         from: Offset,
         /// The high watermark.
         high_watermark: Offset,
@@ -131,8 +128,7 @@ pub enum LeaderMessage {
     Tombstones {
         /// The number that identifies the partition on this stream.
         slot: u32,
-        /// The leader has dropped tombstones up to this offset, and every replica has all earlier records on
-        /// disk.
+        /// The leader dropped tombstones up to this offset. Every replica has all earlier records on disk.
         end: Offset,
     },
 }
@@ -158,8 +154,7 @@ impl FollowerMessage {
     const UNFOLLOW_LEN: usize = 4;
     const COUNT_LEN: usize = 4;
 
-    /// Returns the length of the body after this tag. A progress vector's body is the count of the entries
-    /// that follow it.
+    /// Returns the body length for this tag. A progress vector's body is the count of the entries after it.
     ///
     /// # Errors
     /// If the tag is unknown.

@@ -1,8 +1,7 @@
 //! The header that opens each QUIC stream, and the messages on produce and consume streams.
 //!
-//! A stream opens with one byte of kind and one of version. Integers are little-endian. See `FORMAT.md`.
-//! Encoders append to a buffer. Decoders take a complete message of a fixed length, so that a reader never
-//! allocates for an untrusted length.
+//! A stream opens with a kind byte and a version byte. Integers are little-endian (`FORMAT.md`). Encoders
+//! append to a buffer. Decoders take a whole fixed-length message, so no untrusted length is allocated.
 
 use crate::batch::ProducerIdentity;
 use crate::error_code::ErrorCode;
@@ -21,8 +20,7 @@ pub const ALPN_JOIN: &[u8] = b"quire-join/1";
 
 /// The version of all streams, except the produce and consume variants with their own constants.
 pub const VERSION: u8 = 1;
-/// Version of a produce stream whose header names an idempotent producer. Version 1, without one, is
-/// supported too.
+/// Version of a produce stream whose header names an idempotent producer. Version 1 names none and works too.
 pub const PRODUCE_VERSION_NUMBERED: u8 = 2;
 /// Version of a consume stream that resumes with [`Start::After`]. Every other start uses version 1.
 pub const CONSUME_VERSION_AFTER: u8 = 2;
@@ -378,8 +376,7 @@ impl Frames {
         if frame::LEN_MAX > limits::READ_BYTES_MAX { frame::LEN_MAX } else { limits::READ_BYTES_MAX };
 }
 
-/// A broker's message on a produce or consume stream: a tag byte, then a body whose length depends on the
-/// tag.
+/// A broker's message on a produce or consume stream: a tag byte, then a body whose length the tag sets.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Answer {
     /// Tag 1: the broker accepted the stream.
@@ -409,8 +406,7 @@ impl Answer {
     const FAILURE_LEN: usize = 20;
     const DIVERGING_LEN: usize = 40;
 
-    /// Returns the length of the body after this tag. A failure's body ends with the length of the text that
-    /// follows it.
+    /// Returns the body length for this tag. A failure's body ends with the length of the text after it.
     ///
     /// # Errors
     /// If the tag is unknown.
@@ -555,7 +551,6 @@ pub(crate) fn encode_partition(partition: TopicPartition, out: &mut Vec<u8>) {
     out.extend_from_slice(&partition.partition.0.to_le_bytes());
 }
 
-/// Encodes a leader epoch that may be unknown.
 pub(crate) fn encode_optional_epoch(epoch: Option<LeaderEpoch>) -> u32 {
     epoch.map_or(NO_EPOCH, |epoch| epoch.0)
 }

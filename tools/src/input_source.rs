@@ -172,12 +172,10 @@ impl Compression {
     }
 }
 
-/// Returns whether the input starts with a zstd skippable frame.
 fn is_zstd_skippable_frame(head: &[u8]) -> bool {
     head.first().is_some_and(|first| first & 0xf0 == 0x50) && head.get(1..4) == Some(&[0x2a, 0x4d, 0x18])
 }
 
-/// A reader that counts the bytes read.
 struct CountingReader<R> {
     inner: R,
     bytes: Arc<AtomicU64>,

@@ -3,8 +3,7 @@
 
 use std::process::ExitCode;
 
-/// The system allocator returns large batch buffers to the kernel and faults them in again, which costs a
-/// sixth of streaming time.
+/// The system allocator unmaps large buffers and faults them in again, costing a sixth of streaming time.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

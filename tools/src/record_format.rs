@@ -223,8 +223,7 @@ pub fn write_json(record: &RecordView<'_>, parse_json: bool, out: &mut impl Writ
     out.write_all(b"\n")
 }
 
-/// Returns whether this JSON round-trips through `quire produce`, which reads `null` as a tombstone and
-/// unquotes strings.
+/// Whether this JSON survives `quire produce`, which reads `null` as a tombstone and unquotes strings.
 fn round_trips(json: &str) -> bool {
     json != "null" && !json.starts_with('"')
 }

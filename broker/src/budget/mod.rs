@@ -201,7 +201,6 @@ impl Drop for Reservation {
 }
 
 impl State {
-    /// Returns how much to grant next.
     fn next_grant(&self, balance: &Balance, want: ReservationRequest) -> usize {
         let size = balance.budget.size;
         let is_announced = want.held == 0 && self.uploading + want.rest <= size / WHOLE_UPLOADS_DIVISOR;

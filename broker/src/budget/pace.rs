@@ -49,8 +49,7 @@ impl StallDetector {
         }
     }
 
-    /// Returns once there was no progress for too long, and other clients wait for a budget in which one of
-    /// the accounts holds a part.
+    /// Returns once progress has stopped for too long while others wait for a budget that `accounts` use.
     pub(crate) async fn wait_for_stall(&self, accounts: &[&Account]) {
         if accounts.is_empty() {
             return pending().await;

@@ -12,12 +12,9 @@ use tokio::time::{Instant, timeout_at};
 
 use super::{Account, Reservation, StallDetector, Stalled};
 
-/// The first buffer of an upload that grows (bytes).
 const FIRST_BUFFER_BYTES: usize = 4096;
-/// The factor by which the buffer grows.
 const GROWTH_FACTOR: usize = 4;
 
-/// A message that is arriving.
 #[derive(Debug)]
 pub(crate) struct Upload {
     len: usize,
@@ -57,8 +54,7 @@ impl Upload {
         }
     }
 
-    /// Reads until the message is complete. Cancel-safe. Fails if the client disconnects or is too slow, or
-    /// no memory became free.
+    /// Reads the message. Cancel-safe. Fails if the client disconnects or is too slow, or memory stays full.
     pub(crate) async fn receive(&mut self, from: &mut (impl AsyncRead + Unpin)) -> Result<(), UploadError> {
         while self.bytes.len() < self.len {
             if self.bytes.len() == self.memory.amount {
@@ -75,7 +71,6 @@ impl Upload {
         Ok(())
     }
 
-    /// Returns the received message, and its reservation.
     pub(crate) fn finish(mut self) -> (BytesMut, Reservation) {
         self.memory.end_upload();
         (self.bytes, self.memory)

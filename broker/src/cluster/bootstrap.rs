@@ -1,5 +1,4 @@
-//! A broker's first start: creates a cluster or joins one. Everything that the broker needs is durable before
-//! its identity file is.
+//! A new broker creates or joins a cluster. All that it needs is durable before its identity file is.
 
 use std::net::SocketAddr;
 use std::path::Path;

@@ -39,7 +39,6 @@ pub(crate) struct Certificates {
     pub(super) clock: SystemClock,
 }
 
-/// A client's new certificate.
 pub(crate) struct SignedCert {
     pub(crate) certificate_pem: String,
     pub(crate) certificate: CertificateInfo,
@@ -47,7 +46,6 @@ pub(crate) struct SignedCert {
     pub(crate) authority_pem: String,
 }
 
-/// When certificates expire.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Expiry {
     /// The earliest expiry among the certificates that this broker presents.
@@ -116,7 +114,6 @@ impl Certificates {
         Ok(())
     }
 
-    /// Performs one step of the certificate authority's rotation.
     pub(crate) async fn rotate_authority(&self, step: Step) -> Result<(), RequestError> {
         let (request, done) = match step {
             Step::Begin => {

@@ -51,8 +51,7 @@ pub(crate) struct Survey {
 
 type LocalSurvey = Shared<BoxFuture<'static, Result<LogContents, RequestError>>>;
 
-/// This broker's surveys of its own logs. Each is cached while requests for it arrive, because reading a log
-/// takes longer than one request.
+/// Surveys of local logs. Each is cached while it is requested, because reading a log outlasts one request.
 pub(super) struct LocalSurveys {
     surveys: Mutex<HashMap<(TopicPartition, LeaderEpoch), (LocalSurvey, Instant)>>,
     readers: Arc<Semaphore>,
@@ -248,8 +247,7 @@ async fn elect_unclean(cluster: &ClusterView, image: &Image, id: TopicPartition,
 mod tests {
     use super::*;
 
-    /// Regression: a dry run's survey decided an election days later, when the chosen replica had lost more
-    /// records.
+    /// Regression: a dry-run survey decided an election days later, after the chosen replica lost more data.
     #[test]
     fn a_finished_survey_expires_and_a_running_one_does_not() {
         let (read, failed) = (Ok(LogContents::default()), Err(RequestError::unavailable("opening")));

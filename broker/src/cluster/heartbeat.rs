@@ -18,7 +18,6 @@ use crate::findings::RESOLVED_TARGET;
 use crate::metadata_log::Metadata;
 use crate::shard::{DiskHealth, WriteBlocker};
 
-/// The dependencies of the heartbeat task.
 pub(super) struct Heartbeats {
     pub(super) metadata: RaftMetadata,
     pub(super) peers: Peers,
@@ -109,7 +108,6 @@ impl HeartbeatHandle {
         }
     }
 
-    /// Waits until the controller reports that the broker is unfenced.
     pub(super) async fn wait_until_unfenced(&self) {
         let _ = self.shared.status.subscribe().wait_for(|status| !status.is_fenced).await;
     }

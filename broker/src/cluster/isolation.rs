@@ -1,5 +1,4 @@
-//! Determines whether a broker without a controller is cut off from a working cluster, or the whole cluster
-//! has lost its quorum.
+//! Detects whether a broker without a controller is cut off from a working cluster, or the quorum is lost.
 //!
 //! Without a quorum no leader changes, so the broker's metadata stays valid. With one, other brokers may have
 //! become leaders. The broker collects the brokers that certainly have no controller: itself, those that

@@ -1,5 +1,4 @@
-//! A broker's membership in a cluster: bootstrap, registration, heartbeats and shutdown. A standalone broker
-//! is a cluster of one.
+//! A broker's bootstrap, registration, heartbeats and shutdown. A standalone broker is a cluster of one.
 //!
 //! `service` handles requests from other brokers, `registration` registers with the controller, and
 //! `heartbeat` keeps the session alive (its state machine is `session`). The controller's side is
@@ -100,8 +99,7 @@ pub enum ClusterError {
         /// The broker's data directory.
         dir: PathBuf,
     },
-    /// The configuration is for a cluster member, but the data directory is empty and neither `--init` nor
-    /// `--join` was given.
+    /// A cluster member's data directory is empty, and neither `--init` nor `--join` was given.
     #[error(
         "{} holds no broker yet, and the configuration names an address for others of a cluster: found one with --init, or \
          enter one with --join and --token; if this broker had data here, its disk is not in place",
@@ -142,7 +140,6 @@ pub enum ClusterError {
     Threads(io::Error),
 }
 
-/// The arguments of [`Cluster::start`].
 pub(crate) struct ClusterOptions<'a> {
     pub(crate) settings: &'a Settings,
     pub(crate) disk: Arc<dyn Disk>,
@@ -338,7 +335,6 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Whether this broker is the whole cluster.
     pub(crate) fn is_only_broker(&self, broker: BrokerId) -> bool {
         let (image, quorum) = (self.metadata.image(), self.metadata.quorum());
         // A founder that returns as a new node replays the entries from when its old node was the only voter.
@@ -549,7 +545,6 @@ async fn open_peers(
     }
 }
 
-/// Issues a join token that is valid for `age`.
 pub(crate) async fn issue_token(metadata: &dyn Metadata, age: Duration) -> Result<JoinToken, ProposeError> {
     let fingerprint =
         metadata.image().authority().and_then(|sealed| Fingerprint::of_pem(seal::certificate(sealed)?));
@@ -604,7 +599,6 @@ fn peer_address(settings: &Settings, bound: SocketAddr) -> HostPort {
     HostPort { host, port: bound.port() }
 }
 
-/// Returns the directory with the certificates.
 pub(crate) fn tls_dir(data_dir: &Path) -> PathBuf {
     data_dir.join("tls")
 }

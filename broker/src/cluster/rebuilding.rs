@@ -31,7 +31,6 @@ const REPORTED_COPIES_MAX: usize = 5;
 /// A partition, and the broker that it is copied to.
 type Replica = (TopicPartition, BrokerId);
 
-/// Rebuilds the replicas of brokers that are fenced for `delay`.
 pub(super) async fn rebuild_lost_replicas(cluster: ClusterView, delay: Duration) {
     let (origin, mut absences) = (Instant::now(), FencedSince::default());
     let mut stalls = StallTracker::new(delay.clamp(STALL_TIME_MIN, STALL_TIME_MAX));

@@ -284,8 +284,7 @@ mod tests {
         assert_eq!((serve(&copy, 6).await, suspects()), (7, vec![test_broker(0, 0).broker]));
     }
 
-    /// Regression: the request of a dead process arrived after its successor had served, and made intact
-    /// replicas suspect.
+    /// Regression: a dead process's request came after its successor served; intact replicas became suspect.
     #[tokio::test]
     async fn late_registration_request_is_rejected() {
         let (metadata, disk) = (SharedMetadata::new(), SimDisk::new(1));

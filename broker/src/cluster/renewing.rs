@@ -134,8 +134,7 @@ impl CertificateRenewal {
         self.certificates.member.store(Arc::new(member));
     }
 
-    /// Writes renewed certificates to disk. It is a separate step, so that a full disk does not stop a broker
-    /// from following a rotation.
+    /// Storing certificates is a separate step, so that a broker with a full disk still follows a rotation.
     async fn store(&mut self) -> Result<(), Failure> {
         let (dir, before, now) =
             (self.dir.clone(), Arc::clone(&self.stored), self.certificates.member.load_full());
@@ -174,8 +173,7 @@ impl CertificateRenewal {
         Ok(())
     }
 
-    /// Advances the rotation if a step is due. Needs a trusted clock: a switch that comes years early locks
-    /// clients out.
+    /// Runs a due rotation step. Needs a trusted clock: a switch that comes years early locks clients out.
     async fn rotate_if_due(&self) {
         let (metadata, now) = (&self.certificates.metadata, self.certificates.clock.now());
         if now.is_trusted

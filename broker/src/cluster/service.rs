@@ -265,8 +265,7 @@ impl JoinStore for MetadataJoinStore {
     }
 }
 
-/// Explains why a token is invalid. The caller has proven that it knows this token's secret, and learns
-/// nothing about other tokens.
+/// The caller has proven that it knows this token's secret, and learns nothing about other tokens.
 fn invalid_token_reason(metadata: &RaftMetadata, hash: [u8; 32], now: Timestamp) -> RedeemError {
     let image = metadata.image();
     let known = image.tokens().find(|(known, _)| **known == hash).map(|(_, token)| token);

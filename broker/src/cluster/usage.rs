@@ -19,7 +19,6 @@ const RESPONSE_TIME_MAX: Duration = Duration::from_secs(2);
 /// An upper bound on a log's size, so that sums of reported sizes cannot overflow.
 const LOG_BYTES_MAX: u64 = limits::SEGMENT_BYTES_MAX * limits::SEGMENTS_MAX as u64;
 
-/// The size of each replica (bytes).
 pub(super) type ReplicaSizes = BTreeMap<(TopicPartition, BrokerId), u64>;
 
 /// Queries all unfenced brokers. Omits those that do not respond or run an older version.
@@ -46,7 +45,6 @@ pub(super) async fn collect_disk_usage(peers: &Peers, image: &Image) -> (Usage, 
     (usage, sizes)
 }
 
-/// Returns this broker's disk usage.
 pub(super) async fn local_disk_usage(data_dir: PathBuf, partitions: Option<Partitions>) -> UsageResponse {
     blocking(move || {
         let disk = process::disk_space(&data_dir).unwrap_or_default();

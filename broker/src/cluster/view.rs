@@ -84,7 +84,6 @@ impl ClusterView {
         usage::collect_disk_usage(&self.peers, &self.metadata.image()).await.0
     }
 
-    /// Returns the round-trip time to each connected broker.
     pub(crate) fn round_trips(&self) -> BTreeMap<BrokerId, Duration> {
         self.peers.round_trips()
     }

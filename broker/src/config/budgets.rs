@@ -1,8 +1,7 @@
 //! Sizes a broker's buffers and threads by its memory limit.
 //!
-//! At [`AMPLE_MEMORY_BYTES`] or more, every budget has its full size. Below that all shrink in proportion, each to a
-//! floor. Most of the limit stays free, because the page cache, the sockets and the partitions count against
-//! it too.
+//! At [`AMPLE_MEMORY_BYTES`] or more, budgets have full size. Below that all shrink in proportion, each to a
+//! floor. Most of the limit stays free, as the page cache, sockets and partitions count against it too.
 
 use std::num::NonZero;
 

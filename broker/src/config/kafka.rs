@@ -1,5 +1,4 @@
-//! The `[kafka]` section. Each listener has a name, which links its address, advertised address and security
-//! protocol.
+//! The `[kafka]` section. A listener's name links its address, advertised address and security protocol.
 
 use std::net::SocketAddr;
 use std::time::Duration;

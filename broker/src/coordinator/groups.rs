@@ -13,8 +13,7 @@ use quire_protocol::{OFFSETS_TOPIC, limits};
 use super::hosted::HostedCoordinator;
 use super::recent::{MemberTimeout, RecentEvents};
 
-/// A commit takes one more queue slot for each this many bytes, so that all slots together match the size of
-/// the append queue.
+/// Bytes of a commit per extra queue slot, so that all slots together match the size of the append queue.
 const QUEUE_SLOT_BYTES: usize =
     limits::GROUP_QUEUED_APPENDS_MAX * limits::GROUP_APPEND_BYTES / limits::GROUP_REQUESTS_MAX;
 /// The estimated size of an offset record without its strings.

@@ -35,7 +35,6 @@ pub(super) trait HostedCoordinator:
     /// Settings and state that the machines of all partitions share.
     type Context: Clone + Send + Sync;
 
-    /// The name of the internal topic.
     const TOPIC: &'static str;
     /// The noun for the coordinated thing in log and error messages, such as "group".
     const ENTITY_NAME: &'static str;
@@ -107,8 +106,7 @@ impl<M: HostedCoordinator> Runners<M> {
         self.running.lock().expect("the lock is not poisoned")
     }
 
-    /// Keeps a runner for every local replica of the internal topic until shutdown. Each runner detects when
-    /// this broker leads.
+    /// Until shutdown, each local replica of the internal topic has a runner that detects its leadership.
     pub(super) async fn supervise(
         self: Arc<Self>,
         clock: SystemClock,

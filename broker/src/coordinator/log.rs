@@ -15,7 +15,6 @@ use tokio::sync::{Semaphore, mpsc};
 use crate::error::RequestError;
 use crate::shard::{PartitionHandle, ProduceReply, ProduceRequest};
 
-/// Bytes read at a time.
 const READ_CHUNK_BYTES: usize = 1024 * 1024;
 
 /// Why the log cannot be loaded.

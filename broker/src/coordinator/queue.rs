@@ -11,7 +11,6 @@ use tokio::time::timeout;
 use super::hosted::HostedCoordinator;
 use crate::budget::{Budget, Reservation};
 
-/// A message to a coordinator.
 pub(super) enum Message<M: HostedCoordinator> {
     Request {
         request: M::Request,
@@ -29,7 +28,6 @@ pub(super) struct Responder<M: HostedCoordinator> {
     _slots: Option<Reservation>,
 }
 
-/// The sending side of the queue.
 pub(super) struct Queue<M: HostedCoordinator> {
     pub(super) messages: mpsc::Sender<Message<M>>,
     slots: Arc<Budget>,

@@ -10,7 +10,6 @@ use quire_protocol::{Offset, TopicPartition};
 /// The number of events of one kind that are kept, over all groups.
 const EVENTS_MAX: usize = 1000;
 
-/// A member that missed a deadline.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct MemberTimeout {
     pub(crate) member: Arc<str>,

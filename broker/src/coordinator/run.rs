@@ -22,7 +22,6 @@ use crate::error::RequestError;
 use crate::metadata_log::Metadata;
 use crate::shard::{PartitionHandle, Partitions, ProduceReply, Watermarks};
 
-/// The number of chunks that a load reads ahead.
 const READ_AHEAD_CHUNKS: usize = 4;
 /// The pause before a failed open or read of the log is retried.
 const READ_RETRY_INTERVAL: Duration = Duration::from_millis(200);

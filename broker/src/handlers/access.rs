@@ -151,7 +151,6 @@ fn denied_error(principal: &str, what: &str, operation: Operation, name: &str) -
     RequestError::new(ErrorCode::NotAuthorized, format!("{principal:?} may not {what}; {advice}"))
 }
 
-/// Quotes text for a shell.
 fn shell_quote(text: &str) -> Cow<'_, str> {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./:,@%+=".contains(c);
     match !text.is_empty() && text.chars().all(is_plain) {

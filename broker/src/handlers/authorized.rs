@@ -18,7 +18,6 @@ use super::caller::Caller;
 use crate::error::Result;
 use crate::shard::PartitionHandle;
 
-/// The operation that a handle is authorized for.
 pub(crate) trait AuthorizedOperation: Copy {
     const OPERATION: Operation;
 }
@@ -37,7 +36,6 @@ impl AuthorizedOperation for ToConsume {
     const OPERATION: Operation = Operation::Consume;
 }
 
-/// A topic as a request names it.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum TopicRef<'a> {
     Name(&'a str),

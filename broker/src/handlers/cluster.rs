@@ -54,8 +54,7 @@ pub(crate) async fn remove_broker(caller: &Caller, broker: BrokerId) -> Result<(
     if matches!(removed, Err(ProposeError::Refused(_)))
         && matches!(removal::check_removable(&metadata.image(), broker), Err(Refusal::BrokerInUse { .. }))
     {
-        // The rejection recommends a rebalance. If that is impossible, return the plan's error, which lists
-        // the alternatives.
+        // The rejection recommends a rebalance. If none is possible, the plan's error lists the alternatives.
         plan_rebalance(caller, [broker].into()).await?;
     }
     removed?;
@@ -63,8 +62,7 @@ pub(crate) async fn remove_broker(caller: &Caller, broker: BrokerId) -> Result<(
     Ok(())
 }
 
-/// Plans a rebalance that empties the brokers in `without`; changes nothing. Fails if the other brokers
-/// cannot take their replicas.
+/// Returns a plan that empties the brokers in `without`. Fails if the others cannot take their replicas.
 pub(crate) async fn plan_rebalance(caller: &Caller, without: BTreeSet<BrokerId>) -> Result<rebalance::Plan> {
     access::authorize(caller, Operation::Administer, "")?;
     let image = caller.image();

@@ -27,7 +27,6 @@ pub(crate) struct Context {
     pub(crate) settings: Settings,
     pub(crate) identity: BrokerIdentity,
     pub(crate) metadata: Arc<dyn Metadata>,
-    /// Throttles the topic changes that clients request.
     pub(crate) topic_changes: ProposalThrottle,
     pub(crate) cluster: ClusterView,
     pub(crate) partitions: Partitions,
@@ -60,8 +59,7 @@ pub(crate) struct MemoryBudgets {
     pub(crate) budgets: Budgets,
     /// Batches that are being received, or are not on this broker's disk yet.
     pub(crate) produce: Arc<Budget>,
-    /// Data read from disk and not yet sent to a client: pages that must stay in the page cache, or heap
-    /// where files are not mapped.
+    /// Unsent data read from disk: pages that must stay in the page cache, or heap if files are not mapped.
     pub(crate) cold_read: Arc<Budget>,
     /// One permit for each read-ahead call in progress.
     pub(crate) read_aheads: Arc<Semaphore>,

@@ -24,8 +24,7 @@ pub(crate) fn topic_defaults(image: &Image) -> BTreeMap<String, String> {
     all.map(|(name, value)| (name.to_owned(), value)).collect()
 }
 
-/// Fails if the caller is not an administrator, an older broker could ignore the defaults, or the controller
-/// rejects the change.
+/// Fails if the caller is not an admin, an older broker could ignore the defaults, or the controller refuses.
 pub(crate) async fn alter_topic_defaults(
     caller: &Caller,
     set: BTreeMap<String, String>,

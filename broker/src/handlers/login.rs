@@ -25,7 +25,6 @@ pub(super) const PROPAGATION_TIME: Duration = Duration::from_secs(1);
 
 pub(crate) const REVOKED_MESSAGE: &str = "the certificate is revoked; an administrator makes a new profile with 'quire user renew', and gets its own with 'quire cluster profile --data DIR'";
 
-/// An authenticated client.
 #[derive(Debug, Clone)]
 pub(crate) struct Login {
     pub(crate) principal: String,
@@ -128,8 +127,7 @@ impl Login {
         }
     }
 
-    /// Signs a new certificate for the same key if the client's is past half its lifetime, or the certificate
-    /// authority is being rotated.
+    /// Signs the client's key again if its certificate is past half its lifetime, or the CA is being rotated.
     pub(crate) async fn renew_certificate(&mut self, context: &Context) -> Result<Option<SignedCert>> {
         let Credential::Cluster(certificate) = &self.proof else { return Ok(None) };
         let Some(key) = PublicKey::from_bytes(&certificate.public_key) else { return Ok(None) };
@@ -172,11 +170,9 @@ impl Login {
         }
     }
 
-    /// Proposes a change of the user in the background. It only informs operators, and a login must not
-    /// depend on a quorum.
+    /// Proposes the change in the background: it only informs operators, and a login must not need a quorum.
     fn update_user(&self, context: &Context, change: UserChange) {
-        // One proposal of each kind at a time, so that a thousand connections of one user do not fill the
-        // controller's queue.
+        // One proposal per kind at a time, so one user's connections cannot fill the controller's queue.
         let key = (self.principal.clone(), change == UserChange::Seen);
         let recording = Arc::clone(&context.recording);
         if recording.lock().expect("the lock is not poisoned").insert(key.clone()) {

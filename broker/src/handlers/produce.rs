@@ -1,5 +1,4 @@
-//! Appends batches to a partition. Permission and leadership are checked once; then batches go to the shard
-//! in order.
+//! Checks permission and leadership once, then sends a partition's batches to its shard in order.
 
 use bytes::BytesMut;
 use metrics::Counter;

@@ -1,5 +1,4 @@
-//! Health checks for disk space, segment counts, certificate expiry, the quorum, and Kafka listeners that
-//! some brokers lack.
+//! Checks disk space, segment counts, certificate expiry, quorum, and Kafka listeners missing on a broker.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

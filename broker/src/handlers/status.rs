@@ -30,7 +30,6 @@ pub(crate) struct Status {
     pub(crate) findings: Vec<Finding>,
 }
 
-/// Partition counts by state.
 #[derive(Debug, Default)]
 pub(crate) struct PartitionCounts {
     pub(crate) partitions: u32,
@@ -84,8 +83,7 @@ pub(crate) fn data_dir(caller: &Caller) -> Result<PathBuf> {
         .map(|()| caller.context.settings.broker.data_dir.clone())
 }
 
-/// Returns why the next broker of a rolling restart may not stop yet, if so, and warnings about what any stop
-/// would interrupt.
+/// Returns any reason why a rolling restart must wait, and warnings about what any stop would interrupt.
 pub(crate) async fn check_safe_to_stop(caller: &Caller) -> Result<(Option<String>, Vec<String>)> {
     access::authorize(caller, Operation::Administer, "")?;
     let Context { cluster, metadata, .. } = &*caller.context;

@@ -1,5 +1,4 @@
-//! Creates, alters and deletes topics. Each call proposes the change to the controller and returns once this
-//! broker has applied it.
+//! Creates, alters and deletes topics via the controller. Calls return once this broker applied the change.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -141,8 +140,7 @@ pub(crate) fn reject_internal(name: &str, why: &str) -> Result<(), RequestError>
     Err(RequestError::new(ErrorCode::NotPossible, message))
 }
 
-/// Runs a request against a copy of the metadata, as a dry run. An older controller would ignore a dry-run
-/// flag and make the change.
+/// Runs a request on a copy of the metadata: an older controller would ignore a dry-run flag and apply it.
 fn dry_run(context: &Context, request: Request) -> Result<Arc<Topic>, RequestError> {
     let decided = Controller::with_image(context.metadata.image()).decide(
         Timestamp::NONE,

@@ -1,5 +1,4 @@
-//! Deletes a topic's records before an offset, on request. The log start moves on the leader and then on its
-//! followers, as with retention.
+//! Deletes records before an offset. As with retention, the log start moves on the leader, then on followers.
 
 use std::collections::BTreeSet;
 
@@ -27,9 +26,8 @@ pub(crate) enum TrimPoint {
     HighWatermark,
 }
 
-/// Returns each partition's new log start once its records are deleted on this broker; one failure does not
-/// fail the others. With `validate_only` nothing is deleted. Fails if the topic is unknown or internal, or
-/// the caller may not manage it.
+/// Returns the new log starts after the local deletion; partitions fail independently. With `validate_only`
+/// nothing is deleted. Fails if the topic is unknown or internal, or the caller may not manage it.
 pub(crate) async fn trim(caller: &Caller, request: TrimRequest) -> Result<Vec<Result<Offset, RequestError>>> {
     let topic = request.topic;
     let image = caller.image();
@@ -68,7 +66,6 @@ fn reject_duplicates(partitions: &[(PartitionIndex, TrimPoint)]) -> Result<()> {
     }
 }
 
-/// Returns the partition and its new log start.
 async fn find_new_log_start(
     caller: &Caller,
     id: TopicPartition,
@@ -100,8 +97,7 @@ async fn delete_before(partition: &PartitionHandle, to: Offset) -> Result<Offset
     })
 }
 
-/// Returns the base offset of the batch that holds `offset`. A log must start with a whole batch, or a new
-/// replica could not copy it.
+/// Returns the base offset of `offset`'s batch. A new replica cannot copy a log that starts inside a batch.
 async fn batch_start(caller: &Caller, partition: &PartitionHandle, offset: Offset) -> Result<Offset> {
     let reader = partition.reader();
     let (log_start, high_watermark) = (reader.log_start(), reader.high_watermark());

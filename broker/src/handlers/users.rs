@@ -15,7 +15,6 @@ use crate::threads::blocking;
 use crate::tls::authority::{PublicKey, Subject};
 use crate::tls::password;
 
-/// Creates a user, and signs a certificate for its first key.
 pub(crate) async fn create(caller: &Caller, name: &str, key: &[u8]) -> Result<SignedCert> {
     let (signed, issued) = sign_certificate(caller, name, new_certificate_series(), key).await?;
     update_user(caller, name, UserChange::Create(issued), "user created").await.map(|()| signed)

@@ -3,9 +3,8 @@
 //! A few uncompressed batches are validated inline, on the network thread. All others take turns on blocking
 //! threads: one turn at a time for each connection, within its user's share of a [`Budget`].
 //!
-//! A turn ends after [`limits::VALIDATION_TURN_BYTES`] of records. A batch that decompresses to more restarts
-//! under a separate budget, so ordinary batches never wait for it. The caller awaits the result, which keeps
-//! its batches in order.
+//! A turn ends after [`limits::VALIDATION_TURN_BYTES`] of records. A larger batch (decompressed) restarts
+//! under a separate budget, so ordinary batches never wait for it. The caller waits, which keeps batch order.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

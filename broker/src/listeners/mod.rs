@@ -1,5 +1,4 @@
-//! Client-facing protocols, one folder each. Listeners translate messages, and [`crate::handlers`] authorize
-//! and serve them.
+//! One folder per protocol. Listeners translate messages; [`crate::handlers`] authorize and serve them.
 
 pub(crate) mod http;
 pub(crate) mod kafka;

@@ -18,7 +18,6 @@ use quire_protocol::limits;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-/// The reason given for closing an evicted connection.
 pub(super) const EVICTED_REASON: &str = "the listener is full, and this connection made room for a new one";
 
 /// Tracks one listener's connections against its connection limit.

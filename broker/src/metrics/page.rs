@@ -1,5 +1,4 @@
-//! Writes the metrics that are computed for each scrape, in Prometheus's text format. Their series disappear
-//! with their topics and groups.
+//! Writes the per-scrape metrics as Prometheus text. Their series vanish with their topics and groups.
 
 use std::fmt::{Display, Write};
 
@@ -22,7 +21,6 @@ pub(crate) struct Family<'a> {
 }
 
 impl Page {
-    /// Creates a page that appends to `text`.
     pub(crate) fn appending_to(text: String) -> Page {
         Page { text, dropped: 0 }
     }

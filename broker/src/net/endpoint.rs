@@ -28,7 +28,6 @@ pub(crate) fn open(
     open_on_socket(bind(listen, sockets)?, Some(server), reset_key)
 }
 
-/// Opens a client-only endpoint on a free port of `from`.
 pub(crate) fn open_client(from: IpAddr, reset_key: ResetKey, sockets: &Sockets) -> io::Result<Endpoint> {
     let socket = bind(SocketAddr::new(from, 0), sockets)?;
     open_on_socket(socket, None, reset_key).map(|(endpoint, _)| endpoint)
@@ -136,7 +135,6 @@ fn buffer_warning(send: usize, receive: usize, has_warned: &AtomicBool) -> Optio
     })
 }
 
-/// Returns the transport configuration for client connections.
 pub(crate) fn transport_config(peer: SocketAddr) -> TransportConfig {
     let mut transport = quire_quic::transport(peer.ip());
     transport.max_concurrent_bidi_streams(VarInt::from_u32(limits::STREAMS_BEFORE_HELLO));
@@ -195,8 +193,7 @@ mod tests {
         member::open(dir, None).expect("it is there")
     }
 
-    /// Regression: each loopback connection started with eleven MTU probes of 30 kB, and Ethernet connections
-    /// lost oversized probes.
+    /// Regression: loopback connections sent eleven 30 kB MTU probes, and Ethernet lost oversized probes.
     #[tokio::test]
     #[cfg_attr(not(target_os = "linux"), ignore = "needs the MTU of Linux's loopback")]
     async fn the_largest_datagram_is_found_with_few_probes() {

@@ -24,7 +24,6 @@ use crate::shard::{Downlink, Partitions};
 
 use super::feed::{Feed, Next, Requests, TooManyPartitions};
 
-/// Bytes gathered for one write.
 const WRITE_BUFFER_BYTES: usize = 1024 * 1024;
 
 #[derive(Debug, thiserror::Error)]

@@ -25,7 +25,6 @@ use crate::shard::{Outgoing, Router};
 
 pub use follower::split;
 
-/// Opens replicate streams.
 pub(crate) trait StreamDialer: Send + Sync + 'static {
     /// Opens a stream to `leader` and sends its prefix. `spread` selects one of the connections.
     fn dial(

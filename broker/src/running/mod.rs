@@ -51,7 +51,6 @@ pub use error::{StartError, TokenError};
 /// How long a closed socket may take to be released.
 const CLOSE_TIME_MAX: Duration = Duration::from_secs(1);
 
-/// A started broker.
 pub(crate) struct Running {
     parts: Option<Components>,
     address: SocketAddr,

@@ -89,8 +89,7 @@ impl LogOpener<'_> {
         let (broker, partitions) = (self.directory.identity.broker, shards.partitions());
         cluster.start_replication(broker, &partitions, wanted);
         // The registration reports replicas that may lack records, so their logs are opened first. A
-        // cluster's only broker has no other replicas to compare with, and serves each partition as soon as
-        // its log is open.
+        // cluster's only broker has none to compare with, and serves each partition once its log is open.
         if !cluster.is_only_broker(broker) {
             partitions.wait_all_open().await;
         }

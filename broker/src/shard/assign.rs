@@ -1,8 +1,7 @@
 //! Applies the metadata to the shards: opens assigned partitions, forwards changes, and removes deleted ones.
 //!
-//! Files are removed only after a grace period, and only because of a committed record: the deletion of the
-//! topic's id, or a replica list without this broker. A directory or partition that the metadata does not
-//! mention is left alone.
+//! Files are removed only after a grace period, and only for a committed record: the topic id's deletion, or
+//! a replica list without this broker. A directory or partition unknown to the metadata is left alone.
 
 use std::collections::{BTreeSet, HashSet};
 use std::io;
@@ -74,7 +73,6 @@ struct MovedReplicas {
     failed: HashSet<TopicPartition>,
 }
 
-/// The result of a spawned task.
 enum TaskResult {
     /// Directories of replicas that have moved away.
     Found(Vec<TopicPartition>),
@@ -161,9 +159,8 @@ impl Assigner {
         }
     }
 
-    /// Opens and reconfigures partitions without waiting, and returns the newly opened ones. Skips topics
-    /// that are unchanged since `before`, if the brokers are unchanged too. A partition that is being removed
-    /// is opened after the removal.
+    /// Opens and reconfigures partitions without waiting, and returns the newly opened ones. Skips a topic if
+    /// it and the brokers are unchanged since `before`. Opening waits for a partition's pending removal.
     fn assign(
         &self,
         now: &AppliedImage,
@@ -401,7 +398,6 @@ impl Assigner {
         TaskResult::Waited(id)
     }
 
-    /// Closes a replica that has moved away, and removes its files.
     async fn remove_moved_replica(self: Arc<Self>, id: TopicPartition, has_failed: bool) -> TaskResult {
         let (done, is_done) = oneshot::channel();
         self.shard_sender(id).direct.send(Event::Remove { partition: id, done });
@@ -458,9 +454,8 @@ async fn next_outcome(tasks: &mut tokio::task::JoinSet<TaskResult>) -> Option<Ta
     }
 }
 
-/// Returns whether this broker's replica may be removed. The metadata must show the broker's current
-/// registration as active, which proves that it is recent, and must list only other replicas, with a leader
-/// that lost no records.
+/// For this broker's replica to be removed, the metadata must show the broker's current registration as
+/// active, which proves it recent, and list only other replicas, with a leader that lost no records.
 pub fn may_remove_replica(
     broker: BrokerId,
     image: &Image,

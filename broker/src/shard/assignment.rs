@@ -70,8 +70,7 @@ impl Assignment {
         }
     }
 
-    /// Reads the assignment from the image. A restarted broker neither leads nor follows until the image has
-    /// its new `registration`.
+    /// A restarted broker neither leads nor follows until the image has its new `registration`.
     pub fn of(
         image: &Image,
         partition: &Partition,

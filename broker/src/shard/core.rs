@@ -153,12 +153,10 @@ impl PartitionCore {
         }
     }
 
-    /// Returns the log end and the durable end.
     pub(super) fn end_offsets(&self) -> Progress {
         Progress { log_end: self.log.end_offset(), durable_end: self.log.durable_end() }
     }
 
-    /// Returns whether the replica may lead in the assignment's leader epoch.
     pub(super) fn may_lead(&self, assignment: &Assignment) -> bool {
         let is_alone = assignment.membership.replicas.len() == 1;
         self.health.may_lead(is_alone) && (is_alone || assignment.leader_epoch >= self.log.leader_epoch())
@@ -312,7 +310,6 @@ impl PartitionCore {
         error
     }
 
-    /// Rejects all further writes.
     pub(super) fn reject_writes(&mut self, refusal: RequestError) {
         // Unsynced records are synced when the log is closed, or never.
         self.sync_due = None;
@@ -368,8 +365,7 @@ impl PartitionCore {
         }
     }
 
-    /// Rolls the active segment once it is old, because only sealed segments are compacted or deleted below
-    /// the leader's log start.
+    /// Old segments must roll: only sealed segments are compacted or deleted below the leader's log start.
     pub(super) fn roll_if_old(&mut self, now: Now) {
         // An in-sync replica receives fresh records. One that is catching up may receive old ones.
         let is_in_sync = self.shared.is_in_sync(self.broker);
@@ -402,7 +398,6 @@ impl PartitionCore {
         }
     }
 
-    /// Handles a successful append.
     pub(super) fn on_appended(&mut self, now: Now) {
         self.publish_writable();
         self.is_used = true;

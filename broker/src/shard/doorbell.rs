@@ -4,10 +4,9 @@
 //! a request only rings the doorbell. The shard is woken after the ringing thread has run its ready tasks, or
 //! a few dozen if more keep coming.
 //!
-//! While a shard handles several requests per round, the next ones are only microseconds away. The network
-//! thread then polls briefly before it sleeps, yielding to other threads. At lower loads that would waste
-//! processor time. While several flushers work it would delay acknowledgements, because a thread that yields
-//! waits for all of them.
+//! While a shard handles several requests per round, the next are microseconds away. The network thread then
+//! polls briefly before it sleeps, yielding to other threads. At lower loads that would waste CPU time. While
+//! several flushers work it would delay acknowledgements, because a yielding thread waits for them all.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};

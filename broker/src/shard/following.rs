@@ -286,7 +286,6 @@ impl FollowerRole {
         self.handle_input(core, now, FollowerInput::Damaged);
     }
 
-    /// Handles a completed log job.
     pub(super) fn on_job_done(&mut self, core: &mut PartitionCore, now: Now, completed: JobEffects) {
         if completed.space {
             self.awaits_space = false;
@@ -412,7 +411,6 @@ impl FollowerRole {
         }
     }
 
-    /// Cancels the current follow request.
     fn cancel_follow(&mut self, core: &mut PartitionCore) {
         if let Some(slot) = self.slot {
             core.outbound.push(Outbound::Unfollow { leader: self.leader, slot });

@@ -198,8 +198,7 @@ impl PartitionHandle {
         self.0.changes()
     }
 
-    /// Sends a batch to the shard, waiting while its queue is full. The result arrives through
-    /// [`ProduceRequest::reply`].
+    /// Queues a batch at the shard, waiting for room. The result arrives through [`ProduceRequest::reply`].
     ///
     /// # Errors
     /// If the shard has stopped because the broker is shutting down.
@@ -208,8 +207,7 @@ impl PartitionHandle {
         self.0.queue.send(request).await.map_err(|_| ProduceRefused(RequestError::shutting_down()))
     }
 
-    /// Deletes committed records before `to`, which must be a batch boundary. Returns the new log start
-    /// offset.
+    /// Deletes committed records before `to`, which must be a batch boundary. Returns the new log start.
     ///
     /// # Errors
     /// If this broker no longer leads the partition, or is shutting down.
@@ -297,7 +295,6 @@ impl SharedPartition {
         }
     }
 
-    /// Sets the topic's name.
     pub(super) fn with_topic_name(self, name: &Arc<str>) -> SharedPartition {
         SharedPartition { topic: Some(Arc::clone(name)), ..self }
     }
@@ -447,8 +444,7 @@ pub(super) fn damaged_replica_error() -> RequestError {
     RequestError::new(ErrorCode::NotLeader, "the replica here is damaged, and another takes its place")
 }
 
-/// Returns whether a read error means that data is lost. An I/O error may be temporary, so it never condemns
-/// the only replica.
+/// Whether the error means data loss. An I/O error may be temporary, so it never counts for the only replica.
 pub(super) fn is_damage(error: &ReadError, is_replicated: bool) -> bool {
     match error {
         ReadError::Corrupt { .. } => true,

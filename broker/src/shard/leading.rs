@@ -38,11 +38,9 @@ use super::waiters::{PendingReply, SafeOffsets, Waiters};
 use crate::clock::Now;
 use crate::error::RequestError;
 
-/// A partition that this broker leads.
 #[derive(Debug)]
 pub(super) struct LeaderRole {
     leader: Leader,
-    /// The broker epoch in which this broker leads.
     broker_epoch: u64,
     /// The state machine's pending actions; empty between events.
     actions: Vec<LeaderAction>,
@@ -299,7 +297,6 @@ impl LeaderRole {
         }
     }
 
-    /// Handles a completed log job.
     pub(super) fn on_job_done(&mut self, core: &mut PartitionCore, now: Now, completed: JobEffects) {
         if completed.space {
             self.awaits_space = false;
@@ -360,7 +357,6 @@ impl LeaderRole {
         }
     }
 
-    /// Sends the replies that are due.
     pub(super) fn send_replies(&mut self, core: &PartitionCore) {
         if self.waiters.is_empty() {
             return;
@@ -398,7 +394,6 @@ impl LeaderRole {
         self.awaits_space = false;
     }
 
-    /// Fails every pending reply.
     pub(super) fn fail_pending(&mut self, error: &RequestError) {
         self.waiters.fail(error);
     }
@@ -657,7 +652,6 @@ fn has_stream_failed(broken: &mut Vec<mpsc::WeakSender<ProduceReply>>, reply: &R
     is_broken
 }
 
-/// Returns the error for a stream that was opened in another leader epoch.
 fn stale_epoch_error(opened_in: LeaderEpoch, current: LeaderEpoch) -> RequestError {
     let message = format!("the stream was opened in leader epoch {opened_in}, it is {current} now");
     RequestError::new(ErrorCode::FencedLeaderEpoch, message)

@@ -85,7 +85,6 @@ impl Downlink {
         self.wake.notify_one();
     }
 
-    /// Rejects a follow request.
     pub(super) fn refuse(&self, follow: &Follow, code: ErrorCode) {
         let Follow { slot, partition, leader_epoch, .. } = *follow;
         let message = LeaderMessage::Refused { slot, code };

@@ -1,5 +1,4 @@
-//! Logs one message for all partitions whose files are missing. After a restore from a copy, that can be all
-//! of them.
+//! Logs one message for all partitions whose files are missing. After a restore, that can be all of them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -159,7 +159,6 @@ enum OpenRecovery {
 enum CloseReason {
     /// It was deleted, moved to other brokers, or both. The senders are notified once no file is in use.
     Remove(Vec<oneshot::Sender<()>>),
-    /// The shard is closing.
     Close,
 }
 
@@ -320,7 +319,6 @@ impl Shard {
         self.closing.as_ref().is_some_and(|closing| closing.done.is_none())
     }
 
-    /// Returns the tracing span for a task of this partition.
     pub(super) fn span_of(&self, id: TopicPartition) -> tracing::Span {
         match self.slots.get(&id) {
             Some(Slot::Open { partition, .. }) => partition.shared().span(),
@@ -525,9 +523,8 @@ impl Shard {
         }
     }
 
-    /// Reopens a log that failed because of a shortage. The failed files are neither appended to nor synced
-    /// again: unsynced records are rewritten to new files. The replica is suspect until it has caught up.
-    /// Reads continue.
+    /// Reopens a log after a resource shortage. The failed files get no more appends or syncs: unsynced
+    /// records are rewritten to new files. The replica is suspect until it catches up. Reads continue.
     fn reopen(&mut self, id: TopicPartition, tasks: &mut Vec<(TopicPartition, Task)>) {
         let shared = self.take_open(id).shared().clone();
         tasks.push((id, open_task(&self.store, &shared)));
@@ -676,7 +673,6 @@ fn closing_error(end: &CloseReason) -> RequestError {
     }
 }
 
-/// Publishes the partition as closed, and confirms a removal.
 fn confirm_closed(end: CloseReason, shared: &handle::SharedPartition) {
     shared.publish_state(PartitionState::Closed);
     confirm_removal(end);

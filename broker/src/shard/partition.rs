@@ -147,7 +147,6 @@ impl Partition {
         }
     }
 
-    /// Returns the log end and the durable end.
     pub(super) fn end_offsets(&self) -> quire_engine::replication::Progress {
         self.core.end_offsets()
     }
@@ -156,7 +155,6 @@ impl Partition {
         &self.core.shared
     }
 
-    /// Returns the resource that the log is short of.
     pub(super) fn shortage(&self) -> Option<ResourceShortage> {
         self.core.health.shortage()
     }
@@ -165,7 +163,6 @@ impl Partition {
         self.core.health.completeness() == Completeness::Salvaging
     }
 
-    /// Returns the leader that this replica follows.
     pub(super) fn followed_leader(&self) -> Option<BrokerId> {
         match &self.role {
             Role::Following(following) => Some(following.leader()),
@@ -305,7 +302,6 @@ impl Partition {
         }
     }
 
-    /// Handles the outcome of an ISR change.
     pub(super) fn on_isr_change_result(
         &mut self,
         now: Now,
@@ -440,8 +436,7 @@ impl Partition {
         self.core.check_shortage_ended();
     }
 
-    /// Starts a compaction if one is due, and returns whether one is pending. Every replica compacts its
-    /// committed records independently.
+    /// Starts a due compaction; returns whether one is pending. Each replica compacts its committed records.
     pub(super) fn compact(&mut self, now: Now) -> bool {
         self.core.compact(now)
     }
@@ -469,8 +464,7 @@ impl Partition {
         }
     }
 
-    /// Wakes readers and sends the replies that are due. The high watermark is published first, so that an
-    /// acknowledged record is readable.
+    /// Publishes the high watermark and wakes readers before it replies, so that an acked record is readable.
     pub(super) fn send_replies(&mut self) {
         self.core.publish_offsets();
         self.publish_role();
@@ -508,7 +502,6 @@ impl Partition {
         self.core.reject_writes(refusal);
     }
 
-    /// Fails every pending reply.
     pub(super) fn fail_pending(&mut self, error: &RequestError) {
         if let Role::Leading(leading) = &mut self.role {
             leading.fail_pending(error);

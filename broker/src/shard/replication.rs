@@ -13,7 +13,6 @@ use super::partition::Partition;
 use super::{Shard, Slot};
 use crate::clock::Now;
 
-/// The leaders that a shard follows.
 #[derive(Debug)]
 pub(super) struct FollowedLeaders {
     leaders: BTreeMap<BrokerId, FollowedLeader>,
@@ -119,7 +118,6 @@ impl Shard {
         std::mem::take(&mut self.replication.outgoing)
     }
 
-    /// Applies a replication event.
     pub(super) fn on_replication_event(&mut self, now: Now, event: Event) {
         match event {
             Event::Follow { link, follow } => {
@@ -206,7 +204,6 @@ impl Shard {
         }
     }
 
-    /// Detaches a closing partition from its leader.
     pub(super) fn detach_from_leader(&mut self, id: TopicPartition) {
         self.send_outbound(id);
         self.replication.release_slot(id);

@@ -31,7 +31,6 @@ impl From<mpsc::Sender<ProduceReply>> for Reply {
 }
 
 impl Reply {
-    /// Returns whether both replies go to the same stream.
     pub(super) fn is_same_stream(&self, other: &Reply) -> bool {
         match (self, other) {
             (Reply::Stream(one), Reply::Stream(other)) => one.same_channel(other),

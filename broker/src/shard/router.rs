@@ -44,7 +44,6 @@ impl Router {
         self.0.len()
     }
 
-    /// Returns the index of the shard that owns a partition.
     pub(crate) fn shard_of(&self, id: TopicPartition) -> usize {
         shard_of(id, self.0.len())
     }

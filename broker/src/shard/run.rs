@@ -49,7 +49,6 @@ impl Inbox {
 }
 
 pub(super) struct Outputs<'a> {
-    /// The shard's index.
     pub(super) number: usize,
     pub(super) health: &'a DiskHealth,
     /// Returns task results to this shard.
@@ -153,7 +152,6 @@ impl InlineSyncs {
         }
     }
 
-    /// Records the duration of an inline sync.
     pub(super) fn record_duration(&mut self, began: Time, ended: Time) {
         let took = ended.since(began);
         let is_slow = took > limits::LONE_SYNC_TIME_MAX;

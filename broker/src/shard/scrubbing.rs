@@ -1,8 +1,6 @@
-//! Scrubbing: a shard rereads its logs one by one at a limited rate, to find damage while another replica
-//! still has the records.
+//! A shard rereads its logs one by one at a limited rate, to find damage while other replicas are intact.
 //!
-//! One thread runs the steps of all shards, one at a time, so that scrubbing never delays other disk work.
-//! Results return as events.
+//! One thread runs all shards' steps in turn, so scrubbing never delays other disk work. Results are events.
 
 use std::time::Duration;
 
@@ -69,7 +67,6 @@ impl ScrubSchedule {
     }
 }
 
-/// Returns the next partition id in sort order.
 fn next_partition_id(id: TopicPartition) -> TopicPartition {
     let mut next = id;
     match id.partition.0.checked_add(1) {

@@ -1,8 +1,7 @@
 //! Produce replies that are not due yet, in sending order.
 //!
-//! A stream's replies are sent in the order of its batches. All its batches have the same `acks`, so one
-//! queue per `acks` keeps that order. Errors queue too, because an error tells the client that its oldest
-//! batch in flight was not appended.
+//! A stream's replies are sent in batch order. Its batches share one `acks`, so one queue per `acks` keeps
+//! that order. Errors queue too: each means that the client's oldest batch in flight was not appended.
 
 use std::collections::VecDeque;
 

@@ -85,7 +85,6 @@ pub(crate) fn new_key() -> Result<KeyPair, rcgen::Error> {
 }
 
 impl Authority {
-    /// Creates an authority with a new key.
     pub(crate) fn create() -> Result<Authority, rcgen::Error> {
         let name = format!("{AUTHORITY_NAME} {}", hex(&random::<4>()));
         let key = new_key()?;
@@ -94,8 +93,7 @@ impl Authority {
         Ok(Authority { pem, name, issuer: Issuer::new(params, key) })
     }
 
-    /// Loads an authority. It signs even after it has expired, so that a cluster that was down for years can
-    /// start and replace it.
+    /// An expired authority still signs, so that a cluster that was down for years can start and replace it.
     pub(crate) fn from_pem(pem: String, key_pem: &str) -> Result<Authority, UnusableAuthority> {
         let key = KeyPair::from_pem(key_pem).map_err(|_| UnusableAuthority("has a damaged key"))?;
         let parsed = CertificateInfo::from_pem(&pem).ok_or(UnusableAuthority("is damaged"))?;
@@ -171,8 +169,7 @@ pub(crate) fn now() -> Timestamp {
     Timestamp(SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as i64))
 }
 
-/// Generates a random serial, so that a restored authority, or two of one name, never repeat one. A user's
-/// serial ends in its series.
+/// Serials are random, so restored or same-named authorities never repeat one. A user's ends in its series.
 fn serial_number(series: Series) -> SerialNumber {
     let mut serial = random::<16>().to_vec();
     // Keep the number positive and its first byte significant.

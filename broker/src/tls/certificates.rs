@@ -1,8 +1,7 @@
 //! The cluster's certificate authority and the certificates it signs, stored as PEM files in one directory.
 //!
-//! The first broker creates them. The authority is valid for ten years. A certificate is valid for one, and
-//! is renewed halfway. One that does not match its key, names or authority is reissued, so the next start
-//! repairs a crash between two writes.
+//! The first broker creates them. The authority lasts ten years; a certificate lasts one, renewed halfway.
+//! One that does not match its key, names or authority is reissued, which repairs a crash between two writes.
 
 use std::io;
 use std::path::PathBuf;
@@ -66,7 +65,6 @@ pub(super) fn ensure_authority(folder: &mut Folder<'_>) -> Result<Authority, Cer
     }
 }
 
-/// Returns the subject of the initial administrator certificate.
 pub(crate) fn admin_subject() -> Subject {
     Subject::client(ADMINISTRATOR, Series::default())
 }

@@ -1,8 +1,7 @@
 //! TLS for client connections: version 1.3 only, without early data.
 //!
-//! Joining brokers connect to the same port and have no certificate yet, and TLS cannot require one from only
-//! some peers. So the handshake requires none, and clients without one are rejected right after it, unless
-//! anonymous clients are allowed.
+//! Joining brokers use this port without a certificate, and TLS cannot require one from only some peers. So
+//! the handshake requires none, and clients without one are rejected after it, unless anonymous access is on.
 
 use std::sync::Arc;
 
@@ -47,12 +46,10 @@ pub(crate) fn is_joining(connection: &quinn::Connection) -> bool {
     data.and_then(|data| data.protocol).is_some_and(|protocol| protocol == ALPN_JOIN)
 }
 
-/// Returns the certificates that the peer presented.
 pub(crate) fn peer_certificates(connection: &quinn::Connection) -> Vec<CertificateDer<'static>> {
     connection.peer_identity().and_then(|chain| chain.downcast().ok()).map(|chain| *chain).unwrap_or_default()
 }
 
-/// Returns the verifier for client certificates.
 pub(super) fn verifier(trust: Arc<Trust>, is_mandatory: bool) -> Arc<Verifier> {
     Verifier::new(is_mandatory, move |chain| {
         trust.verify_client(chain.leaf, chain.intermediates, chain.now).map(drop)

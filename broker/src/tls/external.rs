@@ -107,7 +107,6 @@ impl External {
         self.identity.as_ref().map(|it| &it.cert) == other.identity.as_ref().map(|it| &it.cert)
     }
 
-    /// Returns the certificate that is presented to clients.
     pub(crate) fn certificate(&self) -> Option<CertificateInfo> {
         CertificateInfo::from_der(self.identity.as_ref()?.cert.first()?)
     }

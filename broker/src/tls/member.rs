@@ -118,8 +118,7 @@ pub(crate) fn store_issued(dir: &Path, joined: &IssuedCertificates<'_>) -> Resul
     folder.store()
 }
 
-/// Reads the broker's certificates and keys. Fails if a file that cannot be recreated is missing. The broker
-/// must then join again.
+/// Reads the certificates and keys. Fails if an irreplaceable file is missing; the broker must then rejoin.
 pub(crate) fn open(dir: &Path, passphrase: Option<&str>) -> Result<BrokerCredentials, CertificatesError> {
     let mut folder = Folder::open(dir)?;
     let read =

@@ -1,8 +1,7 @@
 //! Mutual TLS between brokers. Both sides must present a broker certificate from the cluster's authority.
 //!
-//! Only the common name, `broker-<id>`, identifies the broker. Operators choose host names, so those must not
-//! let one broker pose as another. A client certificate may have any common name, but lacks the server usage
-//! that a peer's must have.
+//! Only the common name, `broker-<id>`, identifies the broker. Host names, which operators choose, must not
+//! allow impersonation. A client certificate may have any common name, but lacks a peer's server usage.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -31,7 +30,6 @@ pub(crate) fn broker_name(broker: BrokerId) -> String {
     format!("{NAME_PREFIX}{}", broker.0)
 }
 
-/// Parses a common name as a broker id.
 pub(crate) fn parse_broker_name(name: &str) -> Option<BrokerId> {
     let id = name.strip_prefix(NAME_PREFIX)?.parse().ok().map(BrokerId)?;
     // Reject "broker-+1" and "broker-01".
@@ -55,7 +53,6 @@ pub(crate) struct PeerIdentity {
     pub(crate) serial: Serial,
 }
 
-/// A certificate's serial number.
 pub(crate) type Serial = Vec<u8>;
 
 impl PeerIdentity {
@@ -72,7 +69,6 @@ impl PeerIdentity {
         names.next().is_none().then_some(PeerIdentity { broker, serial })
     }
 
-    /// Returns the identity of an established connection's peer.
     pub(crate) fn of_connection(connection: &quinn::Connection) -> Option<PeerIdentity> {
         let chain = connection.peer_identity()?.downcast::<Vec<CertificateDer<'static>>>().ok()?;
         PeerIdentity::of(chain.first()?)

@@ -72,8 +72,7 @@ impl Bundle {
         roots.concat()
     }
 
-    /// Follows issuers to a root in `trusted`. Checks for a root at each step, because a chain may continue
-    /// with a cross-signed copy.
+    /// Looks for a root in `trusted` at each issuer, because a chain may continue with a cross-signed copy.
     fn follow_to_root<'a>(
         &'a self,
         mut entry: &'a ParsedCert,

@@ -17,7 +17,6 @@ pub(crate) struct Authorities {
     pub(crate) of_clients: SealedAuthority,
     /// The trusted issuers of broker certificates, `of_brokers` first.
     pub(crate) broker_issuers_pem: String,
-    /// The trusted issuers of client certificates.
     pub(crate) client_issuers_pem: String,
 }
 

@@ -1,7 +1,6 @@
 //! Join tokens: the fingerprint of the cluster's certificate authority, and a single-use secret.
 //!
-//! `quire-join-1-<fingerprint>-<secret>`, both 32 hexadecimal digits: too long to guess or forge, but short
-//! enough to type.
+//! `quire-join-1-<fingerprint>-<secret>`, both 32 hex digits: too long to guess or forge, yet easy to type.
 
 use std::fmt;
 use std::str::FromStr;

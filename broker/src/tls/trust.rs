@@ -1,5 +1,4 @@
-//! The certificate authorities that a broker trusts. They change at runtime, when the cluster's is rotated or
-//! an external one is replaced.
+//! A broker's trusted CAs. They change at runtime, when the cluster's is rotated or an external one replaced.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -30,7 +30,6 @@ const COPY_AGE_MAX: Duration = Duration::from_secs(2);
 /// A longer `tracestate` is left out.
 const TRACESTATE_BYTES_MAX: usize = 512;
 
-/// Traces produced batches.
 pub(crate) struct Tracer {
     copies: mpsc::Sender<BatchCopy>,
     memory: Arc<Semaphore>,

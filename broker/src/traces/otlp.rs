@@ -117,8 +117,7 @@ impl Request {
 }
 
 impl Span {
-    /// Starts a span for an operation on a topic, named by OpenTelemetry's messaging conventions. It belongs
-    /// to no trace yet.
+    /// Starts a span that is named by OpenTelemetry's messaging conventions and belongs to no trace yet.
     pub fn begin(kind: i32, operation: &str, topic: &str) -> Span {
         let attributes = vec![
             Attribute::text("messaging.system", "quire"),

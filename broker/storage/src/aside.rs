@@ -59,7 +59,6 @@ impl SetAsideFile {
         Some(SetAsideFile::new(segment, generation, offsets)).filter(|aside| aside.file.name == name)
     }
 
-    /// The file's original segment name.
     fn segment_name(&self) -> &str {
         self.file.name.rsplitn(3, '.').last().unwrap_or_default()
     }

@@ -2,8 +2,7 @@
 //!
 //! Both record a point up to which the log is synced. A *checkpoint* is written periodically, so that
 //! recovery reads only later frames. The *clean marker* is written last at shutdown, and durably removed
-//! before the log changes again. It therefore exists only if the last process closed the log cleanly. See
-//! `FORMAT.md`.
+//! before the log changes again. So it exists only after a clean close. See `FORMAT.md`.
 
 use std::io;
 use std::path::Path;

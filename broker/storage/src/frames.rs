@@ -7,7 +7,6 @@ use quire_protocol::frame::{self, FrameError, FrameHeader, FrameSeed};
 
 /// Bytes read at once when searching for the next intact frame.
 const SEARCH_WINDOW_BYTES: u64 = 256 * 1024;
-/// Zeros are skipped in blocks of this size (bytes).
 const ZERO_BLOCK_BYTES: usize = 1024;
 /// The bytes needed to verify a frame header's CRC.
 const HEADER_CRC_SPAN_LEN: u64 = (frame::HEADER_LEN + frame::BATCH_PREFIX_LEN) as u64;
@@ -32,7 +31,6 @@ pub(crate) enum WalkError<E> {
 /// A frame's position, header and bytes.
 pub(crate) type WholeFrame = (u64, FrameHeader, Bytes);
 
-/// A cursor over consecutive frames.
 pub(crate) struct FrameCursor<'a, B: FrameSource> {
     source: &'a B,
     position: u64,

@@ -164,8 +164,7 @@ impl Map {
         let mut pages = vec![0u8; (range.end - start).div_ceil(page)];
         // SAFETY: `start` is below `raw.len()`, as `Mapping` checked, so the pointer stays inside the map.
         let address = unsafe { self.raw.as_ptr().add(start) };
-        // SAFETY: the bytes lie inside a live map, which is only queried, and `pages` has a byte for each of
-        // their pages.
+        // SAFETY: the bytes lie in a live map, which is only queried, and `pages` has one byte per page.
         let status =
             unsafe { libc::mincore(address.cast_mut().cast(), range.end - start, pages.as_mut_ptr().cast()) };
         // The other bits are undefined.

@@ -14,7 +14,6 @@ use crate::jobs::Failure;
 use crate::manifest::{SealedBounds, SegmentEntry, SegmentFile, SegmentName};
 use crate::recovery;
 
-/// Bytes written at once.
 const WRITE_BUFFER_BYTES: u64 = 1024 * 1024;
 /// Bytes between two syncs, so that the disk never has to flush a whole segment at once.
 const SYNC_INTERVAL_BYTES: u64 = 16 * 1024 * 1024;

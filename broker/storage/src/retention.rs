@@ -77,10 +77,9 @@ impl fmt::Display for RetentionReason {
 }
 
 impl Log {
-    /// Schedules the deletion of sealed segments: those whose newest record is older than `retention`, the
-    /// oldest ones while the log exceeds `retention_bytes`, and all before the log start. Nothing at or above
-    /// the high watermark is deleted. An active segment that is too old or fully expired is sealed now, and
-    /// deleted by a later call.
+    /// Schedules the deletion of sealed segments: those wholly older than `retention`, the oldest while the
+    /// log exceeds `retention_bytes`, and all before the log start. Nothing at or above the high watermark is
+    /// deleted. An active segment that is too old or fully expired is sealed now and deleted later.
     pub fn retain(
         &mut self,
         now: impl Into<RetentionClocks>,

@@ -30,7 +30,6 @@ use crate::recovery::FileBytes;
 use crate::retention::ignore_not_found;
 use crate::small_file::LoadError;
 
-/// Bytes read at once.
 const READ_CHUNK_BYTES: u64 = 1024 * 1024;
 /// After a read error, a range is read again in blocks of this size (bytes).
 const RETRY_BLOCK_BYTES: u64 = 4096;
@@ -39,8 +38,7 @@ const RETRY_BLOCK_BYTES: u64 = 4096;
 pub(crate) struct IntactFrame {
     pub(crate) header: FrameHeader,
     pub(crate) bytes: Bytes,
-    /// No record is missing between this offset and the frame. It is below the frame's base offset after a
-    /// compaction gap.
+    /// No record is missing between this offset and the frame. A compaction gap puts it before the frame.
     pub(crate) covers_from: Offset,
 }
 

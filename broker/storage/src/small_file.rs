@@ -117,8 +117,7 @@ pub fn load(disk: &dyn Disk, dir: &Path, name: &str, format: Format) -> Result<V
     Ok(body.to_vec())
 }
 
-/// Durably removes the file `name` in `dir`, and returns whether it existed. After an error, retry: a power
-/// loss could bring the file back.
+/// Durably removes the file; returns whether it existed. Retry on error, or a power loss may restore it.
 ///
 /// # Errors
 /// If the removal or the directory sync fails.

@@ -1,9 +1,8 @@
 //! The reasons why a replica is suspect: why acknowledged records may be missing or damaged.
 //!
-//! A reason is stored in a small file as soon as it is known, because the evidence disappears: the next stop
-//! may be clean, a failed sync is reported only once, and recovery does not read frames below the recovery
-//! point. The file is removed when the replica has caught up with a leader. A replica that was reset is
-//! suspect until then. See `FORMAT.md`.
+//! A reason is stored in a small file at once, because the evidence disappears: the next stop may be clean, a
+//! failed sync is reported once, and recovery skips frames below the recovery point. The file is removed when
+//! the replica has caught up with a leader. A reset replica is suspect until then. See `FORMAT.md`.
 
 use std::fmt;
 use std::io;
@@ -191,8 +190,7 @@ mod tests {
         assert!(!Suspicion::load(&disk, test_dir()).expect("none").is_suspect());
     }
 
-    /// Two jobs of one log hit a full disk at the same moment. They left an empty file, and the intact log
-    /// counted as corrupt permanently.
+    /// Two jobs hit a full disk at once and left an empty file, so an intact log counted as corrupt forever.
     #[test]
     fn two_jobs_that_fail_together_note_both_reasons_and_no_damage() {
         for _ in 0..20 {

@@ -27,7 +27,6 @@ fn join_settings(at: &Broker, token: &JoinToken) -> FirstStart {
     FirstStart::Join { at, token: token.clone() }
 }
 
-/// Returns the broker ids that a client of this broker sees.
 async fn visible_broker_ids(broker: &Broker) -> Result<Vec<u32>> {
     let client = RawClient::connect(broker).await?;
     match client.rpc(request::Body::DescribeCluster(DescribeClusterRequest {})).await? {

@@ -1,5 +1,4 @@
-//! Starts clusters of embedded brokers, for the tests of every crate. The drill's `cluster` module starts
-//! clusters of processes.
+//! Starts embedded clusters for every crate's tests. The drill's `cluster` module starts broker processes.
 //!
 //! Other crates include this file by its path, because a feature for it would build the broker twice.
 

@@ -73,7 +73,6 @@ fn member_heartbeat(member: &str, epoch: i32) -> GroupHeartbeatRequest {
     }
 }
 
-/// Sends a heartbeat and returns the response.
 async fn send_heartbeat(
     client: &RawClient,
     heartbeat: GroupHeartbeatRequest,
@@ -85,7 +84,6 @@ async fn send_heartbeat(
     }
 }
 
-/// Repeats a heartbeat until it is accepted.
 async fn until_accepted(
     what: &str,
     client: &RawClient,

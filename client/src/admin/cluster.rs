@@ -85,8 +85,7 @@ pub struct UnwritableBroker {
     pub why: String,
 }
 
-/// A broker whose wall clock is wrong: it leads only partitions that no other broker can lead, and deletes no records for their
-/// age.
+/// A broker whose clock is wrong leads only partitions that no other can, and deletes no records by age.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct WrongClock {
@@ -352,8 +351,7 @@ impl Admin {
         Ok(select_ok(attempts).await.map_or(first, |(connection, _)| connection))
     }
 
-    /// Plans the moves that balance replicas and leaders, and empty the brokers in `without`. Changes
-    /// nothing.
+    /// Plans moves that balance replicas and leaders, and empty the brokers in `without`. Changes nothing.
     ///
     /// # Errors
     /// If the principal is not an administrator, a broker does not exist, too few brokers would remain for a topic's replicas, or as

@@ -71,7 +71,6 @@ impl Connection {
         connection_error(&self.address, error)
     }
 
-    /// Returns the error for a response that violates the protocol.
     pub(crate) fn protocol_error(&self, why: impl ToString) -> Error {
         Error::Protocol { address: self.address.to_string(), why: why.to_string() }
     }
@@ -191,8 +190,7 @@ impl BrokerLink {
         let address: Arc<str> = self.address.to_string().into();
         let connected = self.transport.connect(&self.address, remote).await;
         let quic = connected.map_err(|error| connect_error(&address, error))?;
-        // The broker verifies the client certificate after the client has finished the handshake, so a
-        // rejection arrives here.
+        // The broker verifies the client certificate after the client's handshake, so it rejects here.
         let greeting = match send_request(&quic, &address, renewal::hello_request(&self.config)).await? {
             response::Body::Hello(greeting) => greeting,
             _ => {
@@ -223,7 +221,6 @@ pub(crate) enum BrokerChoice<'a> {
     Others(BrokerId),
 }
 
-/// The links to the cluster's brokers.
 #[derive(Debug)]
 pub(crate) struct Brokers {
     transport: Arc<Transport>,
@@ -384,7 +381,6 @@ impl Brokers {
         lock(&self.addresses).len()
     }
 
-    /// Replaces the known broker addresses.
     pub(crate) fn update_addresses(&self, brokers: &[control::Broker]) {
         let mut addresses = lock(&self.addresses);
         addresses.clear();

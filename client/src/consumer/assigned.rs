@@ -62,7 +62,6 @@ impl PartitionSlot {
     }
 }
 
-/// A partition to be read.
 #[derive(Debug, Clone)]
 pub(crate) struct PartitionToRead {
     pub topic: Arc<TopicMetadata>,
@@ -80,7 +79,6 @@ impl PartitionToRead {
     }
 }
 
-/// The progress of one partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct PartitionProgress {
     pub id: TopicPartition,
@@ -318,7 +316,6 @@ impl AssignedPartitions {
         self.partitions.keys().copied()
     }
 
-    /// Returns the partition with this name.
     pub(crate) fn find_partition(&self, topic: &str, partition: PartitionIndex) -> Option<TopicPartition> {
         let is_it = |(id, slot): &(&TopicPartition, &PartitionSlot)| {
             id.partition == partition && &*slot.topic.name == topic

@@ -70,7 +70,6 @@ struct RequestMailbox {
     changed: Notify,
 }
 
-/// The consumer's instruction to a fetcher.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct FetchCommand {
     pub generation: Generation,
@@ -224,7 +223,6 @@ impl FetchBuffers {
         lock(&self.state).buffers[slot].high_watermark
     }
 
-    /// Returns the total of buffered bytes.
     pub(super) fn bytes(&self) -> usize {
         let state = lock(&self.state);
         state.buffers.iter().flat_map(|buffer| &buffer.slices).map(|slice| slice.frames.len()).sum()

@@ -104,8 +104,7 @@ impl ConsumerBuilder {
         self
     }
 
-    /// Whether to merge partitions by timestamp. Default no: they take turns. Each partition keeps its order
-    /// either way.
+    /// Whether to merge partitions by timestamp. Default no: they take turns. Each always keeps its order.
     #[must_use]
     pub fn merge_by_time(mut self, merge_by_time: bool) -> ConsumerBuilder {
         self.options.merge_by_time = merge_by_time;
@@ -127,8 +126,7 @@ impl ConsumerBuilder {
         self
     }
 
-    /// Fetches from an in-sync replica in this rack (`broker.rack`), or else from the leader. Default: always
-    /// the leader.
+    /// Prefers an in-sync replica in this rack (`broker.rack`) to the leader. Default: always the leader.
     ///
     /// Only committed records are read; a follower may serve them slightly later. If it fails or leaves the
     /// ISR, the consumer falls back to the leader and tries the rack again later.
@@ -278,8 +276,7 @@ impl ConsumerOptions {
         })
     }
 
-    /// Rejects an end offset that looks like a time and that no partition reaches. Otherwise the whole topic
-    /// would be consumed.
+    /// Rejects an end offset that looks like a time and is beyond all logs: it would read the whole topic.
     fn reject_time_as_offset(&self, plans: &[ReadPlan]) -> Option<OffsetError> {
         let Some(Position::Offset(offset)) = self.until else { return None };
         moment::meant_by(offset.0)?;

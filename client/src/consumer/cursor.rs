@@ -13,7 +13,6 @@ use super::frames::Slice;
 use super::history::ReadPosition;
 use super::{ConsumeError, ConsumedRecord, PartitionChain};
 
-/// Where to stop in a partition.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct StopBound {
     /// Reading stops before this offset.
@@ -52,7 +51,6 @@ pub(super) struct Cursor {
     chain: PartitionChain,
 }
 
-/// The result of [`Cursor::next`].
 #[derive(Debug)]
 pub(super) enum CursorStep {
     Record(ConsumedRecord),

@@ -55,8 +55,7 @@ pub enum ConsumeError {
         /// How many partitions the topic has.
         partitions: u32,
     },
-    /// The broker sent a corrupt frame, or one that does not follow the previous record. None of its records
-    /// were returned.
+    /// A frame is corrupt, or does not follow the previous record. None of its records were returned.
     #[error("partition {partition} of \"{topic}\" is damaged at offset {offset}: {why}")]
     CorruptFrame {
         /// The topic.

@@ -61,7 +61,6 @@ pub(super) struct Fetcher {
     pub waits_for_stream: bool,
 }
 
-/// The progress of one request.
 struct FetchProgress {
     generation: Generation,
     start: Start,
@@ -78,7 +77,6 @@ struct FetchProgress {
     diverged_from: Option<Offset>,
 }
 
-/// Why reading stopped.
 enum StopReason {
     /// The consumer sent a new fetch instruction, for example after a seek.
     Superseded,
@@ -144,8 +142,7 @@ impl Fetcher {
                 }
                 stop => stop,
             };
-            // A long-lived stream is no failure even without records: the topic may be idle, or the consumer
-            // slow.
+            // A long-lived stream without records is no failure: the topic may be idle, or the consumer slow.
             let lasted = progress.opened_at.take().map_or(Duration::ZERO, |at| at.elapsed());
             if let Some(near) = self.near.as_mut().filter(|_| self.is_near) {
                 near.reset_backoff_if_stable(lasted);
@@ -533,8 +530,7 @@ impl Fetcher {
                 let (topic, partition) = (Arc::clone(&self.topic.name), self.partition);
                 let error =
                     ConsumeError::OffsetOutOfRange { topic, partition, offset, log_start, high_watermark };
-                // The position was committed once, so this leader may be stale and another may have more
-                // records.
+                // The position was committed, so this leader may be stale and another may have more records.
                 match offset > high_watermark && self.topic.has_followers(partition) {
                     true => StopReason::BeyondEnd(error),
                     false => StopReason::Failed(error),
@@ -643,7 +639,6 @@ async fn refresh_topic(
 
 /// Why a wait ended.
 enum WakeReason {
-    /// Something was received.
     Received,
     /// Data was written to the stream, or the consumer changed its fetch instruction.
     Otherwise,

@@ -28,7 +28,6 @@ pub(super) struct Slice {
     pub links: u64,
 }
 
-/// The reader of one partition's frames.
 #[derive(Debug)]
 pub(super) struct FrameReader {
     seed: FrameSeed,
@@ -245,7 +244,6 @@ mod tests {
         FrameReader::new(test_seed(0), Offset(offset))
     }
 
-    /// Frames of `records` records each, from offset 0 on.
     fn test_frames(count: usize, records: usize, value_len: usize) -> Vec<Vec<u8>> {
         let (mut chain, mut offset, mut frames) = (Chain::START, 0, Vec::new());
         for _ in 0..count {

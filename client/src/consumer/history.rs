@@ -41,7 +41,6 @@ impl EpochHistory {
         EpochHistory(reached.last_epoch.zip(before).into_iter().collect())
     }
 
-    /// Notes that records of this leader epoch were read from this offset on.
     pub(super) fn record_epoch(&mut self, epoch: LeaderEpoch, from: Offset) {
         if self.0.last().is_some_and(|(last, _)| *last == epoch) {
             return;
@@ -53,7 +52,6 @@ impl EpochHistory {
         self.0.push((epoch, from));
     }
 
-    /// Truncates the history at this offset.
     pub(super) fn truncate_at(&mut self, end: Offset) {
         self.0.retain(|(_, from)| *from < end);
     }

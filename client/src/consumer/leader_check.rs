@@ -19,7 +19,6 @@ const IDLE_CHECK_INTERVAL_MAX: Duration = Duration::from_secs(10);
 /// The timeout of one check of which broker leads the partition.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The metadata that a check returned.
 #[derive(Debug)]
 pub(super) struct CheckResult {
     pub topic: Arc<TopicMetadata>,

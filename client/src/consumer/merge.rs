@@ -8,7 +8,6 @@ use std::collections::BinaryHeap;
 
 use quire_protocol::Timestamp;
 
-/// The state of a partition's next record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum NextRecordState {
     /// The next record is not fetched yet, which blocks the merge by time.

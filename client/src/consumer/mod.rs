@@ -109,8 +109,7 @@ pub struct PartitionChain {
     /// The chain up to and including that frame; `None` before the first one. Equal to that of the acknowledgement of
     /// the same frame, it shows that both saw the same history.
     pub chain: Option<Chain>,
-    /// Frames whose link to the previous frame was verified. The first frame after a start or a seek has no
-    /// such link.
+    /// Frames whose link to the previous frame was verified. The first after a start or a seek has none.
     pub links: u64,
 }
 
@@ -161,8 +160,7 @@ impl Consumer {
         self.next().await.transpose()
     }
 
-    /// Moves a partition to another position and returns its offset, also after its end or an error. The
-    /// `until` position stays.
+    /// Repositions a partition, even after its end or an error, and returns the offset. `until` is unchanged.
     ///
     /// # Errors
     /// If the consumer does not read this partition, or the position does not exist.
@@ -397,7 +395,6 @@ impl Consumer {
     }
 }
 
-/// The result of advancing a partition.
 enum AdvanceResult {
     Record(ConsumedRecord),
     Unreadable(ConsumeError),

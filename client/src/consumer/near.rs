@@ -10,12 +10,10 @@ use crate::metadata::Racks;
 
 /// How often the choice is checked. An isolated replica can stall its reader for this long.
 pub(super) const RESELECT_INTERVAL: Duration = Duration::from_secs(5);
-/// The timeout for opening a stream at a follower.
 pub(super) const FOLLOWER_OPEN_TIMEOUT: Duration = Duration::from_secs(2);
 const BACKOFF_MIN: Duration = Duration::from_secs(5);
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
 
-/// Selects the replica for one partition.
 #[derive(Debug)]
 pub(super) struct ReplicaSelector {
     rack: String,

@@ -16,7 +16,6 @@ const VALUE_BYTES: usize = 700;
 /// An upper bound on the size of a frame with one record.
 const FRAME_BYTES_MAX: usize = VALUE_BYTES + 200;
 
-/// Returns a frame of one record.
 fn one_record_frame(partition: PartitionIndex, offset: u64, timestamp: i64) -> Slice {
     let mut builder = BatchBuilder::new(Compression::None);
     let value = Some(vec![7; VALUE_BYTES].into());
@@ -88,8 +87,7 @@ fn merging_consumer(records: &[usize]) -> Consumer {
 #[test]
 fn a_hundred_partitions_merge_within_their_memory_though_one_is_idle_and_one_slow() {
     for share in [1, 2000, 64 * 1024] {
-        // The partitions' timestamps interleave. The idle one has a single record in the middle, which
-        // arrives late.
+        // Timestamps interleave. The idle partition has one record in the middle, which arrives late.
         let timestamps = |slot: u32| -> Vec<i64> {
             match slot {
                 0 => vec![20_500],

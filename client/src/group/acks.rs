@@ -1,5 +1,4 @@
-//! Tracks records that are processed out of order. Each partition is committed up to its first unacknowledged
-//! record.
+//! Tracks records processed out of order. Each partition is committed up to its first unacknowledged record.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -42,8 +41,7 @@ type AckWindows = BTreeMap<(Arc<str>, PartitionIndex), AckWindow>;
 #[derive(Debug)]
 struct AckWindow {
     id: TopicPartition,
-    /// Consecutive acknowledged records share one entry, at the offset of the first, so memory grows only
-    /// with unacknowledged ones.
+    /// A run of acked records shares one entry at its first offset, so only unacked records add memory.
     records: BTreeMap<Offset, DeliveredRecord>,
 }
 

@@ -142,11 +142,10 @@ impl GroupConsumerBuilder {
 
     /// Where the group starts in partitions without a committed offset. Default [`Position::Beginning`].
     ///
-    /// If the offset is out of range, the group starts at the nearest one and logs a warning. An offset that
-    /// no partition has and that looks like a timestamp, such as `1371081600000`, is returned as an error
-    /// instead of the next record. The start is committed before the first record is read, also with manual
-    /// commits, so the next member continues there. Partitions that are added later are read from their
-    /// beginning.
+    /// If the offset is out of range, the group warns and starts at the nearest. An offset that no partition
+    /// has and that looks like a timestamp, such as `1371081600000`, is returned as an error instead of the
+    /// next record. The start is committed before the first record is read, also with manual commits, so the
+    /// next member continues there. Partitions added later are read from their beginning.
     #[must_use]
     pub fn from(mut self, position: Position) -> GroupConsumerBuilder {
         self.options.from = position;

@@ -56,8 +56,7 @@ impl Coordinator {
         response
     }
 
-    /// Like [`Coordinator::send`], but retries retriable errors for up to `time`, and then returns the last
-    /// one.
+    /// Like [`Coordinator::send`], but retries retriable errors for up to `time`, then returns the last one.
     pub(crate) async fn send_with_retries(
         &self,
         time: Duration,
@@ -94,7 +93,6 @@ impl Coordinator {
     }
 }
 
-/// Returns the error for a response of the wrong type.
 pub(crate) fn wrong_response_error(what: &str) -> Error {
     Error::Protocol { address: "the coordinator".into(), why: format!("unexpected response to {what}") }
 }

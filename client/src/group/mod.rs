@@ -47,8 +47,7 @@ pub struct GroupPartition {
     pub topic: Arc<str>,
     /// The topic's id and the partition's number.
     pub id: TopicPartition,
-    /// Whether it was lost rather than revoked: the member was fenced, and others may have read the partition
-    /// already.
+    /// Whether the partition was lost, not revoked: the member was fenced, and others may have read it.
     pub is_lost: bool,
 }
 
@@ -69,8 +68,7 @@ pub struct GroupLag {
     pub is_paused: bool,
 }
 
-/// Reads the partitions that its group assigns to it, as an endless [`Stream`] of records. Created by
-/// [`GroupConsumerBuilder::build`].
+/// An endless [`Stream`] of the assigned partitions' records. Created by [`GroupConsumerBuilder::build`].
 ///
 /// # Delivery
 /// Every record is delivered **at least once** to a member of the group. A record counts as processed when the next one is
@@ -86,8 +84,7 @@ pub struct GroupLag {
 /// If other tasks process the records, or several at a time, [`RecordAcks`] report each processed record; then requesting the next
 /// record reports nothing.
 ///
-/// To have the effect of each record exactly once, store the offset together with the effect, and ignore records that are not above
-/// it.
+/// For exactly-once effects, store the offset together with the effect, and ignore records at or below it.
 ///
 /// # Errors
 /// A partition that cannot be read returns an error; the others continue. A partition without a leader returns one after each retry
@@ -188,8 +185,7 @@ impl GroupConsumer {
         self.send_command(Command::Commit(offsets, None));
     }
 
-    /// Like [`GroupConsumer::commit`], but waits until the offsets are committed. They are as durable as
-    /// acknowledged records.
+    /// Like [`GroupConsumer::commit`], but waits until the offsets are as durable as acknowledged records.
     ///
     /// # Errors
     /// If the member was fenced, or the coordinator rejected the commit. Also if an earlier asynchronous
@@ -207,8 +203,7 @@ impl GroupConsumer {
         self.assigned.find_partition(topic, partition).is_some_and(|id| self.assigned.pause(id))
     }
 
-    /// Continues after [`GroupConsumer::pause`]. Returns `false` if the partition is not assigned to this
-    /// member.
+    /// Continues after [`GroupConsumer::pause`]. Returns `false` if this member does not own the partition.
     pub fn resume(&mut self, topic: &str, partition: PartitionIndex) -> bool {
         self.assigned.find_partition(topic, partition).is_some_and(|id| self.assigned.resume(id))
     }
@@ -278,7 +273,6 @@ impl GroupConsumer {
         }
     }
 
-    /// Marks the current record as processed.
     fn mark_processed(&mut self) {
         if let Some((id, reached)) = self.current.take() {
             self.processed.insert(id, reached);
@@ -305,9 +299,8 @@ impl GroupConsumer {
         offsets
     }
 
-    /// Returns the positions after gaps in the log. Compaction, retention and transactions leave offsets
-    /// without a record, and a group that only commits after records would keep a lag. A gap that follows
-    /// uncommitted records is committed with them.
+    /// Returns the positions after gaps from compaction, retention or transactions, which would otherwise
+    /// remain as lag. A gap that follows uncommitted records is committed with them.
     fn skip_gaps(&mut self) -> Offsets {
         let current = self.current.map(|(id, _)| id);
         let mut gaps = Offsets::new();
@@ -392,8 +385,7 @@ impl GroupConsumer {
         }
     }
 
-    /// Continues at the offset where the log diverges from the records read. Returns whether the error was a
-    /// truncation.
+    /// Continues where the log diverges from the records read. Returns whether the error was a truncation.
     fn rewind_to_divergence(&mut self, error: &ConsumeError) -> bool {
         let ConsumeError::Truncated { topic, partition, offset, end, leader_epoch } = error else {
             return false;
@@ -412,8 +404,7 @@ impl GroupConsumer {
         self.assigned.rewind_to_divergence(id, reached)
     }
 
-    /// Handles an offset that is out of range: continues at the log start or the log end. The application
-    /// still gets the error.
+    /// Moves an out-of-range offset to the log start or end. The application still gets the error.
     fn reset_out_of_range(&mut self, error: &ConsumeError) {
         if let ConsumeError::OffsetOutOfRange { topic, partition, offset, log_start, high_watermark } = error
             && let Some(id) = self.assigned.find_partition(topic, *partition)
@@ -450,7 +441,6 @@ impl Stream for GroupConsumer {
     }
 }
 
-/// A repeating timer.
 struct Interval {
     every: Duration,
     due: Pin<Box<Sleep>>,

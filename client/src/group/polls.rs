@@ -5,8 +5,7 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::Notify;
 
-/// The time of the application's last poll. An application that waits for a record is woken regularly, so
-/// that it polls again.
+/// The time of the last poll. An application that waits for a record is woken regularly to poll again.
 #[derive(Debug)]
 pub(super) struct PollTracker {
     origin: Instant,
@@ -24,7 +23,6 @@ impl PollTracker {
         PollTracker { origin: now, polled_at, polled, is_awaited: AtomicBool::new(false) }
     }
 
-    /// Records a poll.
     pub(super) fn record_poll(&self, now: Instant) {
         let at = now.saturating_duration_since(self.origin).as_millis() as u64;
         self.polled_at.store(at, Ordering::SeqCst);

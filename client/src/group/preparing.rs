@@ -1,5 +1,4 @@
-//! Looks up the start offsets of newly assigned partitions: the committed offset, or the configured position
-//! if there is none.
+//! Looks up where newly assigned partitions start: at the committed offset, or else the configured position.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -48,7 +47,6 @@ impl From<Error> for LookupError {
     }
 }
 
-/// The parameters of a lookup of start offsets.
 #[derive(Debug, Clone)]
 pub(super) struct StartOffsetLookup {
     pub client: Client,
@@ -61,7 +59,6 @@ pub(super) struct StartOffsetLookup {
 
 type CommittedOffsets = BTreeMap<TopicPartition, CommittedOffset>;
 
-/// A committed offset.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct CommittedOffset {
     pub reached: ReadPosition,
@@ -79,8 +76,7 @@ impl CommittedOffset {
 }
 
 impl StartOffsetLookup {
-    /// Starts the lookup after `pause`. Each topic yields its own result, so that a topic without leaders
-    /// delays no other.
+    /// Starts the lookup after `pause`. Each topic has its own result, so a leaderless one delays no other.
     pub(super) fn start(
         self,
         pause: Duration,
@@ -315,8 +311,7 @@ mod tests {
         let (partition, log_start, end) = (PartitionIndex(0), Offset(10), Offset(20));
         let start = |offset| {
             let stored = by_kafka_client(offset);
-            // A new leader responds at once for the log start, but only after confirming its high watermark
-            // for the end.
+            // A new leader reports the log start at once, but the end only with a confirmed high watermark.
             let (offset, high_watermark) = match stored.position_to_list() {
                 Position::Beginning => (log_start, Offset(12)),
                 _ => (end, end),

@@ -17,7 +17,6 @@ const DELETION_CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a fenced broker is waited for. It is still tried, because it may be starting or cut off from the others.
 pub(crate) const FENCED_BROKER_WAIT: Duration = Duration::from_millis(400);
 
-/// A snapshot of a topic's metadata.
 #[derive(Debug)]
 pub(crate) struct TopicMetadata {
     pub name: Arc<str>,
@@ -125,7 +124,6 @@ impl TopicMetadata {
 /// The rack of each unfenced broker that has one.
 pub(crate) type Racks = HashMap<BrokerId, String>;
 
-/// The cache of topics.
 #[derive(Debug)]
 pub(crate) struct Metadata {
     brokers: Arc<Brokers>,
@@ -184,8 +182,7 @@ impl Metadata {
         self.look_up_again(known, leader.as_slice()).await
     }
 
-    /// Looks up the topic that replaced the deleted topic `left`. Its source and its leader are queried last,
-    /// because they may be stale.
+    /// Looks up the successor of the deleted topic `left`. Asks its possibly stale source and leader last.
     pub(crate) async fn look_up_recreated(
         &self,
         left: &TopicMetadata,
@@ -209,7 +206,6 @@ impl Metadata {
         }
     }
 
-    /// Returns a connection to the partition's leader.
     pub(crate) async fn leader(
         &self,
         topic: &TopicMetadata,
@@ -383,7 +379,6 @@ impl Metadata {
         Ok(TopicReply { by, topic: described(&connection, answer).and_then(parse) })
     }
 
-    /// Updates the cache from a response.
     fn update_cache(&self, name: &str, reply: TopicReply) -> Result<Arc<TopicMetadata>, Error> {
         if reply.topic.as_ref().is_err_and(|error| error.code() == Some(ErrorCode::UnknownTopic)) {
             self.forget(name);

@@ -38,7 +38,6 @@ pub(super) struct SealedBatch {
     pub created_at: Instant,
 }
 
-/// The batch that is being filled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum OpenBatch {
     None,
@@ -86,7 +85,6 @@ impl Accumulator {
         }
     }
 
-    /// Sets the policy for new batches.
     pub(super) fn set_policy(&mut self, policy: BatchPolicy) {
         self.policy = policy;
     }
@@ -109,8 +107,7 @@ impl Accumulator {
         self.open.is_none() && self.sealed.is_empty()
     }
 
-    /// Encodes a record of at most `memory` bytes into the open batch, or a new one. Calls `now` only for a
-    /// new batch.
+    /// Encodes a record of up to `memory` bytes into the open batch or a new one, for which it calls `now`.
     pub(super) fn append(
         &mut self,
         record: &Record,
@@ -181,7 +178,6 @@ impl Accumulator {
         self.sealed.front().or(self.open.as_ref()).map(|batch| batch.created_at)
     }
 
-    /// Takes every batch created at or before `time`.
     pub(super) fn take_created_until(&mut self, time: Instant) -> Vec<SealedBatch> {
         let mut taken = Vec::new();
         while self.oldest_record_time().is_some_and(|created_at| created_at <= time) {

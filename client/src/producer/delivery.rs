@@ -83,7 +83,6 @@ impl Future for Delivery {
 /// How a batch ended: with its acknowledgement, or with one error for all of its records.
 pub(super) type BatchOutcome = Result<Ack, SendError>;
 
-/// The shared result of a batch.
 #[derive(Debug)]
 pub(super) struct BatchCompletion {
     topic: Arc<str>,

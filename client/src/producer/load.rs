@@ -82,7 +82,6 @@ pub(super) fn least_loaded_partition(
     best.unwrap_or((current, SendDelay::Immediate))
 }
 
-/// A snapshot of a worker's state.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct WorkerState {
     pub is_opening: bool,

@@ -234,7 +234,6 @@ struct TopicQueues {
     metadata: Arc<TopicMetadata>,
     queues: Vec<Arc<PartitionQueue>>,
     known_since: Instant,
-    /// Whether a task is refreshing the metadata.
     is_refreshing: AtomicBool,
     /// Whether the last refresh failed permanently. The next record then waits for a new lookup.
     is_refused: AtomicBool,
@@ -637,7 +636,6 @@ async fn look_up_with_retries(
     }
 }
 
-/// Returns the topic of this name, among topics in the order of their names.
 fn find_topic<'a>(topics: &'a [Arc<TopicQueues>], name: &str) -> Option<&'a Arc<TopicQueues>> {
     topics.binary_search_by(|topic| (*topic.metadata.name).cmp(name)).ok().map(|at| &topics[at])
 }

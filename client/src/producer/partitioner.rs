@@ -60,7 +60,6 @@ impl Partitioner {
     }
 }
 
-/// Returns the partition that Kafka's default partitioner gives a key.
 fn partition_of_key(key: &[u8], partitions: u32) -> u32 {
     (murmur2(key) & 0x7fff_ffff) % partitions
 }

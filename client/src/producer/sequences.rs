@@ -15,7 +15,6 @@ use quire_protocol::{ProducerEpoch, ProducerId, Sequence, TopicId};
 /// Ids of deleted topics that are remembered; no broker is that far behind.
 const DELETED_TOPICS_MAX: usize = 16;
 
-/// A batch's sequence numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct SequenceRange {
     pub base: Sequence,
@@ -54,12 +53,10 @@ impl ProducerSequence {
         ProducerClaim { id: self.id, used_up: self.used_up, epoch: self.epoch }
     }
 
-    /// Returns the producer identity and base sequence for the next batch.
     pub(super) fn next(&self) -> Option<(ProducerIdentity, Sequence)> {
         Some((ProducerIdentity { id: self.id?, epoch: self.epoch }, self.next))
     }
 
-    /// Assigns the next `count` sequence numbers.
     pub(super) fn assign(&mut self, count: u32) -> SequenceRange {
         let base = self.next;
         self.next = base.plus(count);

@@ -16,8 +16,7 @@ use crate::retry::{Backoff, Jitter, Retry};
 use super::delivery::{BatchCompletion, Completer};
 use super::pipeline::{self, AcceptedStream, DeliveryPolicy, Pipeline, ReadyBatch};
 
-/// One partition's idempotent sender with `Acks::All` and one record per batch. Times are relative to its
-/// creation.
+/// One partition's idempotent sender with `Acks::All` and one-record batches. Times count from its creation.
 #[derive(Debug)]
 pub struct SimulatedPipeline {
     pipeline: Pipeline,

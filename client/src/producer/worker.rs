@@ -76,7 +76,6 @@ impl DeliveryState {
     }
 }
 
-/// The stream in use.
 struct ProduceStream {
     connection: Arc<Connection>,
     send: SendStream,
@@ -432,8 +431,7 @@ impl WorkerIo {
             }
         };
         let event = tokio::select! {
-            // Each branch is ready at most a few times per batch. A received acknowledgement beats a
-            // deadline.
+            // Each branch is ready at most a few times per batch. A received ack wins over a deadline.
             biased;
             () = queue.changed.notified() => Event::Changed,
             event = exchanged => event,

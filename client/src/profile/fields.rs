@@ -8,7 +8,6 @@ use toml::de::DeTable;
 
 const FIELD_NAMES: [&str; 5] = ["address", "server_name", "authority", "certificate", "key"];
 
-/// One field of a profile.
 pub(super) struct Field {
     pub line: usize,
     pub value: String,

@@ -28,7 +28,6 @@ use crate::error::{Error, ProfileError};
 
 /// The environment variable that names the profile to use.
 pub const PROFILE_VARIABLE: &str = "QUIRE_PROFILE";
-/// The folder of profiles within Quire's configuration folder.
 const PROFILES_FOLDER: &str = "profiles";
 /// Largest profile file that is read (bytes).
 const FILE_BYTES_MAX: u64 = 1024 * 1024;

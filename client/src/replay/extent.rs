@@ -41,7 +41,6 @@ pub struct Rehearsal {
     pub takes: Duration,
 }
 
-/// Returns the number of offsets in these ranges.
 pub(super) fn count_offsets(ranges: &[(PartitionIndex, Range<Offset>)]) -> u64 {
     ranges.iter().map(|(_, range)| range.end.since(range.start)).sum()
 }
@@ -65,8 +64,7 @@ impl ReplayBuilder {
         Ok(Extent { records_max, first, last })
     }
 
-    /// Does a dry run: reads everything at full speed, and computes the duration at the configured speed and
-    /// `max_gap`.
+    /// Reads everything at full speed, and computes the duration at the configured speed and `max_gap`.
     ///
     /// # Errors
     /// As [`ReplayBuilder::build`], and if a partition cannot be read to its end.

@@ -50,8 +50,7 @@ pub struct ReplayBuilder {
 ///
 /// Each partition keeps its order: a record whose timestamp goes back is due at once.
 ///
-/// The stream ends at the latest at the log end as of building. A partition that fails returns one error; the
-/// others continue.
+/// The stream never passes the log end as of building. A failed partition returns one error; others go on.
 #[derive(Debug)]
 pub struct Replay {
     player: Player<Consumer>,

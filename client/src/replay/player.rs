@@ -31,7 +31,6 @@ pub(super) struct Player<S> {
     records_left: u64,
 }
 
-/// The state that a player shares with its controls.
 #[derive(Debug)]
 struct SharedState {
     state: Mutex<State>,

@@ -53,7 +53,6 @@ pub(super) enum Due {
     Held,
 }
 
-/// The schedule of one replay.
 #[derive(Debug, Clone)]
 pub(super) struct Schedule {
     speed: Speed,
@@ -116,7 +115,6 @@ impl Schedule {
         }
     }
 
-    /// Records that the next record was returned.
     pub(super) fn on_record_returned(&mut self, now: Instant, timestamp: Timestamp) {
         let now = self.effective_now(now);
         let due = self.due_at(timestamp);

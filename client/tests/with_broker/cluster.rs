@@ -11,7 +11,6 @@ use tokio::time::timeout;
 
 use crate::support::{ThreeBrokers, create_when_ready, fast_retry_config, partition, record, until};
 
-/// The timeout of every wait.
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// The index of broker 3.
 const LAST_BROKER: usize = 2;

@@ -168,8 +168,7 @@ async fn a_consumer_that_is_not_polled_takes_no_more_than_its_memory() {
     producer.close().await.expect("acknowledged");
     let memory = 1 << 20;
     let mut slow = rig.client.consumer().topic("t").memory_bytes(memory).build().await.expect("built");
-    // The consumer has fetched all that its credit allows. Another one on the same connection reads
-    // everything meanwhile.
+    // The consumer has used up its credit. Another one on the same connection reads everything meanwhile.
     slow.next().await.expect("20 MB are there").expect("a record");
     let other = rig.client.consumer().topic("t").build().await.expect("built");
     assert_eq!(read_to_end(other).await.len(), 400);

@@ -85,8 +85,7 @@ async fn a_producer_survives_its_brokers_restart_without_losing_or_reordering() 
 
     let client = connect(&broker).await;
     let read = record_values(&read_to_end(client.consumer().topic("t").build().await.expect("built")).await);
-    // A batch whose acknowledgement was lost may be duplicated later as a whole; nothing is missing or
-    // reordered.
+    // A batch whose ack was lost may be duplicated later as a whole; nothing is missing or reordered.
     let mut expected = 0u32;
     for value in &read {
         let number: u32 = value.parse().expect("a number");

@@ -32,7 +32,6 @@ async fn produce_records(client: &Client, count: u32) {
     producer.close().await.expect("acknowledged");
 }
 
-/// Starts a broker whose topic has this many partitions and records.
 async fn start_with_records(partitions: u32, records: u32) -> TestBroker {
     let rig = TestBroker::with_topic(partitions).await;
     produce_records(&rig.client, records).await;
@@ -200,8 +199,7 @@ async fn static_member_rejoins_without_a_rebalance() {
     let mut again = instance("a");
     until_assigned(&mut again, 1).await;
     assert_eq!((again.assignment(), b.assignment().len()), (had, 1));
-    // A second member with the same instance id waits until a crashed one would be detected, and is then
-    // rejected.
+    // A second member with this instance id waits until a crashed one would be detected, then is rejected.
     let mut twice = member_builder(&rig.client, "g")
         .instance_id("b")
         .session_timeout(Duration::from_secs(1))

@@ -10,7 +10,6 @@ use tokio::time::timeout;
 use crate::embedded::EmbeddedCluster;
 use crate::support::{connect, create_when_ready, partition, record, record_values};
 
-/// The timeout of every wait.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Brokers 1, 2 and 3 in racks a, b and c.

@@ -150,8 +150,7 @@ async fn pace_error_p99(rig: &TestBroker, speed: f64) -> (Duration, Duration) {
     (errors[errors.len() * 99 / 100], start.map_or(Duration::ZERO, |start| start.elapsed()))
 }
 
-/// Recorded at 1,000 records a second, and also played ten times as fast. The best of three runs counts,
-/// because the machine may be busy.
+/// Plays 1,000 records a second, also at tenfold speed. The best of 3 runs counts: the host may be busy.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_pace_is_kept_by_the_wall_clock() {
     for (speed, records) in [(1.0, 2000), (10.0, 20_000)] {

@@ -135,7 +135,6 @@ async fn a_connection_that_lasts_renews_its_certificate() -> Result<()> {
     Ok(())
 }
 
-/// A company's authority.
 struct CompanyCa(CertifiedIssuer<'static, KeyPair>);
 
 impl CompanyCa {

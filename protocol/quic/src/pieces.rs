@@ -1,8 +1,7 @@
 //! Splits stream writes, so that the send window advances with each acknowledgement.
 //!
-//! quinn counts a chunk against the send window until its last byte is acknowledged. With a chunk as large as
-//! the window, a sender would stall after each one, until the peer's delayed acknowledgement of the last
-//! packets.
+//! quinn counts a chunk against the send window until its last byte is acknowledged. With chunks as large as
+//! the window, a sender would stall after each until the peer's delayed acknowledgement of its end.
 
 use bytes::Bytes;
 use quire_protocol::limits;

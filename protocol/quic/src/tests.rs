@@ -107,7 +107,6 @@ impl UdpPoller for WritablePoller {
     }
 }
 
-/// A connection with Quire's settings.
 struct TestConnection {
     sender: Connection,
     receiver: Connection,

@@ -1,8 +1,7 @@
 //! Compacts one batch: reads its keys, and rewrites it without the obsolete records.
 //!
-//! Kept records are copied byte for byte, and keep their offset deltas, so removed ones leave gaps. The
-//! header keeps its last offset delta, producer id, epoch and sequence. A batch that loses all its records is
-//! only a header, marked as uncompressed.
+//! Kept records are copied byte for byte, so removed ones leave offset gaps. The header keeps its last offset
+//! delta, producer id, epoch and sequence. An emptied batch is only a header, marked as uncompressed.
 
 use std::borrow::Cow;
 
@@ -66,9 +65,8 @@ impl<'a> Compactable<'a> {
         walked.expect("opening has checked the records");
     }
 
-    /// Returns the batch with only the records for which `is_kept` holds, and with this delete horizon if it
-    /// has none yet. Records keep their offsets and timestamps. The max timestamp becomes that of the kept
-    /// records, if there are any.
+    /// Returns the batch with only the `is_kept` records, and this delete horizon if it has none. Records
+    /// keep their offsets and timestamps. The max timestamp becomes that of the kept records, if any.
     ///
     /// `None` if the result would be too large or cannot be compressed. The original must then be kept.
     pub fn retain(

@@ -131,8 +131,7 @@ impl<B: AsRef<[u8]>> fmt::Debug for Decoder<B> {
     }
 }
 
-/// Rejects the LZ4 frames that [`Decoder`] reads and Kafka's Java client does not: legacy frames, linked
-/// blocks, no end mark.
+/// Rejects LZ4 that [`Decoder`] reads but Java clients cannot: legacy frames, linked blocks, no end mark.
 pub(super) fn check_lz4_frame(input: &[u8]) -> Result<(), CompressionError> {
     let refused = |why| corruption_error(Compression::Lz4, why);
     let flags = input

@@ -186,8 +186,7 @@ impl BatchHeader {
         })
     }
 
-    /// Like [`BatchHeader::check_stored`], for a batch from a producer: it must have a record for each
-    /// offset, and no delete horizon.
+    /// Like [`Self::check_stored`], but a producer's batch needs a record per offset and no delete horizon.
     ///
     /// # Errors
     /// As [`BatchHeader::check_stored`], and if the batch looks compacted.
@@ -196,8 +195,7 @@ impl BatchHeader {
         header.check_producer_batch().map(|()| header)
     }
 
-    /// Parses the header and checks the CRC over the whole batch, which must be exactly `bytes`. Accepts
-    /// compacted batches.
+    /// Parses the header and checks the CRC. `bytes` must be exactly one batch. Accepts compacted batches.
     ///
     /// # Errors
     /// As [`BatchHeader::parse`], and if `bytes` is not one whole undamaged batch.
@@ -269,8 +267,7 @@ pub fn clear_ignored_fields(batch: &mut [u8]) {
     seal(batch);
 }
 
-/// Sets the timestamp of all records to `append_time` (`message.timestamp.type = LogAppendTime`), and updates
-/// the CRC.
+/// Sets all timestamps to `append_time` (`message.timestamp.type = LogAppendTime`) and updates the CRC.
 ///
 /// # Panics
 /// If `batch` is shorter than a header: the caller has parsed it.

@@ -74,8 +74,7 @@ impl<'a> RawRecord<'a> {
     }
 
     /// Returns the offset delta, if it is within the batch and at least `delta_min`. In an uncompacted batch
-    /// it is the record's index, whatever the record says, because Kafka and earlier releases store any
-    /// value.
+    /// it is the record's index, because Kafka and earlier releases store any value in that field.
     #[inline(always)]
     pub(super) fn checked_delta(&self, header: &BatchHeader, delta_min: u32) -> Result<u32, &'static str> {
         if header.is_whole() {
@@ -99,9 +98,8 @@ impl<'a> RawRecord<'a> {
     }
 }
 
-/// Passes each record of a batch to `each`, with its index. `body` is the bytes after the header, possibly
-/// compressed. Returns the uncompressed length, which is limited to `decompressed_bytes_max` for compressed
-/// records.
+/// Passes each record and its index to `each`. `body` is the bytes after the header, possibly compressed.
+/// Returns the uncompressed length, which is limited to `decompressed_bytes_max` for compressed records.
 #[inline(always)]
 pub(super) fn each_record<const IS_STRICT: bool>(
     header: &BatchHeader,

@@ -94,8 +94,7 @@ pub struct Records {
 }
 
 impl Records {
-    /// Opens a whole batch whose header was parsed from it. Compressed records are decompressed a few MiB at
-    /// a time.
+    /// Opens a whole batch with its parsed header. Compressed records are decompressed a few MiB at a time.
     ///
     /// # Errors
     /// If the first of them cannot be decompressed.
@@ -124,8 +123,7 @@ impl Records {
         self.read(is_wanted).ok()?
     }
 
-    /// Parses one record, if it is wanted. Only its fields take a reference to the batch's memory, which
-    /// saves reference counting.
+    /// Parses one record if it is wanted. To save reference counting, only its fields reference the batch.
     #[inline(always)]
     fn read(
         &mut self,

@@ -5,7 +5,6 @@ pub(super) const LEN_MAX: usize = 10;
 /// Longest encoding of a 32-bit value (bytes).
 const INT_LEN_MAX: usize = 5;
 
-/// Appends `value`.
 pub(super) fn put(out: &mut Vec<u8>, value: i64) {
     let mut rest = ((value << 1) ^ (value >> 63)) as u64;
     while rest >= 0x80 {
@@ -27,8 +26,7 @@ pub(super) fn take(bytes: &mut &[u8]) -> Option<i64> {
     take_unsigned(bytes).map(zigzag_decode)
 }
 
-/// Like [`take`], for a 32-bit field. Kafka drops the excess bits of a fifth byte and rejects a sixth; so
-/// does `IS_STRICT`.
+/// Like [`take`], for 32 bits. As in Kafka, `IS_STRICT` drops a fifth byte's excess bits and rejects a sixth.
 #[inline(always)]
 pub(super) fn take_int<const IS_STRICT: bool>(bytes: &mut &[u8]) -> Option<i64> {
     let before = bytes.len();

@@ -1,5 +1,4 @@
-//! Control messages. Each stream carries one protobuf request and one response, each after a four-byte
-//! length.
+//! Each control stream carries one protobuf request and one response, each after a four-byte length.
 
 /// Requests and responses between clients and brokers (`proto/control.proto`).
 #[allow(missing_docs, clippy::all, reason = "generated; documented in the schema")]

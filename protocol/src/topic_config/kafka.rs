@@ -50,8 +50,7 @@ pub fn read(name: &str, value: &str) -> Result<String, TopicConfigError> {
     })
 }
 
-/// Maps a value from [`read`] to the value in Quire's range with the nearest effect, for a topic with this
-/// many replicas.
+/// Maps a value from [`read`] to the one in Quire's range with the nearest effect for this many replicas.
 pub fn nearest_effect(name: &str, value: &str, replicas: u32) -> String {
     let (min, max) = match (name, value) {
         // The controller also turns retention off.
@@ -68,8 +67,7 @@ pub fn nearest_effect(name: &str, value: &str, replicas: u32) -> String {
     value.parse().map_or_else(|_| value.to_owned(), |number: i64| number.clamp(min, max).to_string())
 }
 
-/// Translates a Kafka client's setting for the controller. A value that Kafka rejects is passed on, for the
-/// controller to validate.
+/// Translates a Kafka client's setting for the controller, which also validates values that Kafka rejects.
 pub fn to_request(name: String, value: String, replicas: u32) -> (String, String) {
     match values(&name).and_then(|values| values.read(&value)) {
         Some(value) if nearest_effect(&name, &value, replicas) != value => (name + REQUESTED, value),

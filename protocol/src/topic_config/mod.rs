@@ -376,8 +376,7 @@ impl TopicConfig {
         Ok(config)
     }
 
-    /// Checks the settings against each other. Separate from [`TopicConfig::with_overrides`], so that stored
-    /// settings always load.
+    /// Cross-checks the settings. [`TopicConfig::with_overrides`] does not, so stored settings always load.
     ///
     /// # Errors
     /// If two of them contradict each other.

@@ -1,5 +1,4 @@
-//! The value types of Kafka's settings. Accepts every spelling that Kafka does, and normalizes it as
-//! DescribeConfigs does.
+//! Setting value types. All of Kafka's spellings are accepted, and normalized as in DescribeConfigs.
 
 /// The type and range of a setting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -32,7 +32,6 @@ use crate::process::quire_binary;
 
 /// Scales the rounds of a test: `few`, as `.ci/run` sets it, or `full`. It never decides whether a test runs.
 const ROUNDS_ENV_VAR: &str = "QUIRE_CHAOS";
-/// The timeout of every wait.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 

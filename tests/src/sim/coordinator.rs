@@ -1,5 +1,4 @@
-//! Runs the real group coordinator of one offsets partition, in place of the broker's `coordinator::run`
-//! task.
+//! Runs the real group coordinator of one offsets partition, instead of the broker's `coordinator::run` task.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -59,7 +58,6 @@ struct InFlightAppends {
     serials: VecDeque<AppendSerial>,
 }
 
-/// The current step of loading the log.
 #[derive(Debug)]
 enum LoadStep {
     Draining(LoadId, Option<mpsc::Receiver<ProduceReply>>),

@@ -17,7 +17,6 @@ use quire_storage::{ReadError, Residency};
 
 use super::invariants::Violation;
 
-/// The size of one read.
 const READ_BYTES: usize = 1024 * 1024;
 
 /// Offsets of a group.
@@ -62,7 +61,6 @@ impl GroupLog {
         Ok(())
     }
 
-    /// Applies a batch, and checks the resulting state.
     fn apply_batch(&mut self, id: TopicPartition, batch: Vec<KeyValue>) -> Result<(), String> {
         let mut changed = BTreeSet::new();
         for (key, value) in batch.iter().filter(|(key, _)| key != NO_OP_KEY) {

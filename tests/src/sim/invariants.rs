@@ -146,7 +146,6 @@ struct ObservedLog {
     compared_to: Offset,
 }
 
-/// The observed history of a partition.
 #[derive(Debug, Default)]
 struct History {
     /// Whether records are synced before they are acknowledged.
@@ -591,7 +590,6 @@ impl Invariants {
 }
 
 impl History {
-    /// Whether the record committed at `offset` has another leader epoch.
     fn is_committed_in_other_epoch(&self, offset: Offset, leader_epoch: LeaderEpoch) -> bool {
         let there = self.committed.range(offset.0 + 1..).next().filter(|(_, frame)| frame.base <= offset);
         self.is_synced && there.is_some_and(|(_, frame)| frame.leader_epoch != leader_epoch)
@@ -624,7 +622,6 @@ impl History {
     }
 }
 
-/// Whether a log still has the last of these frames.
 fn has_last_frame(handle: &PartitionHandle, frames: &[Frame]) -> bool {
     let Some(last) = frames.last() else { return true };
     match handle.reader().chain_at(last.end, Residency::Any) {
@@ -675,7 +672,6 @@ pub fn concat_bytes(mut pieces: Vec<bytes::Bytes>) -> bytes::Bytes {
     if pieces.len() == 1 { pieces.remove(0) } else { pieces.concat().into() }
 }
 
-/// The values of a batch's records.
 fn record_values(batch: &bytes::Bytes) -> Result<Vec<Value>, String> {
     let header = BatchHeader::check_stored(batch).map_err(|error| error.to_string())?;
     // Clients compress nothing here: this is a malformed batch of `world/damage.rs`.

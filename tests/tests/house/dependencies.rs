@@ -213,8 +213,7 @@ fn every_crate_comes_from_the_registry() {
     }
 }
 
-/// Whether an SPDX expression can be satisfied from `allowed`. `AND` binds tighter than `OR`; old manifests write `/`
-/// for `OR`.
+/// Whether `allowed` satisfies an SPDX expression. `AND` binds tighter than `OR`; `/` is an old form of `OR`.
 fn is_license_allowed(expression: &str, allowed: &[String]) -> bool {
     let spaced = expression.replace('(', " ( ").replace(')', " ) ").replace('/', " OR ");
     let mut words = spaced.split_whitespace().peekable();

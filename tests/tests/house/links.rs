@@ -6,7 +6,6 @@ use quire_tests::repository::{repo_root, tracked_files};
 
 use crate::generated::{manual_pages, read};
 
-/// The anchors that GitHub generates for a page's headings.
 fn anchors(page: &str) -> Vec<String> {
     let prose = page.split("\n```").step_by(2).flat_map(str::lines);
     let headings = prose.filter(|line| line.starts_with('#')).map(|line| line.trim_start_matches('#').trim());

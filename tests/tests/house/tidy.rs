@@ -22,7 +22,6 @@ const CRATE_FOLDERS: &[&str] = &[
     "tests/",
 ];
 
-/// The allowed entries of the repository's root.
 const ROOT_ENTRIES: &[&str] = &[
     ".cargo",
     ".ci",

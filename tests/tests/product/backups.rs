@@ -51,8 +51,7 @@ fn run_quire(copies: &Path, args: &[&str]) -> Result<()> {
     Ok(())
 }
 
-/// Waits until every replica is in sync. Elects leaders for partitions that went offline because replicas
-/// reported missing records.
+/// Also elects leaders for partitions that went offline because replicas reported missing records.
 async fn wait_in_sync(client: &Client, copies: &Path) -> Result<()> {
     let data = copies.join("broker-1");
     run_quire(copies, &["cluster", "profile", "--data", &data.to_string_lossy()])?;

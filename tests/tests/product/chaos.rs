@@ -15,7 +15,6 @@ use tokio::time::{Instant, sleep};
 
 const MIB: u64 = 1024 * 1024;
 const BROKERS: [BrokerId; 3] = [BrokerId(1), BrokerId(2), BrokerId(3)];
-/// Long enough for a broker's session to expire.
 const SESSION_EXPIRY: Duration = Duration::from_millis(2500);
 
 fn ms(millis: u64) -> Duration {

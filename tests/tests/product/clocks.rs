@@ -28,7 +28,6 @@ async fn count_led_partitions(client: &Client) -> Result<usize> {
     Ok(describe_partitions(client).await?.iter().filter(|found| found.leader == Some(SKEWED_BROKER)).count())
 }
 
-/// Returns the clock skew that the cluster reports.
 async fn clock_skew_ms(client: &Client) -> Result<Option<i64>> {
     let report = client.admin().cluster_report().await?;
     let wrong_clocks = &report.wrong_clocks;

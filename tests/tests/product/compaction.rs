@@ -1,5 +1,4 @@
-//! Compaction in a cluster: any leader serves the last record of every key, whether it compacted its log
-//! itself or fetched a compacted one.
+//! Any leader serves the last record of every key, whether it compacted its log or fetched a compacted one.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

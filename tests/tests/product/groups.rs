@@ -28,7 +28,6 @@ const PARTITIONS: u32 = 8;
 const GROUPS: [&str; 2] = ["billing", "audit"];
 /// Number of chunks to produce, at ten per second, which leaves time for faults.
 const PRODUCE_CHUNKS: usize = 220;
-/// The members' session timeout.
 const SESSION_TIMEOUT: &str = "3s";
 const CATCH_UP_TIME_MAX: Duration = Duration::from_secs(90);
 
@@ -113,7 +112,6 @@ impl Group {
     }
 }
 
-/// Reads the departures of a file and sums them by carrier.
 fn read_departures(file: &Path) -> Result<(Vec<Record>, CarrierTotals)> {
     let (mut records, mut totals) = (Vec::new(), CarrierTotals::new());
     for line in BufReader::new(GzDecoder::new(File::open(file)?)).lines() {

@@ -33,7 +33,6 @@ struct Scenario {
     producers: Vec<JoinHandle<Result<SendLog>>>,
 }
 
-/// Returns the reported reason why [`LEADER`] cannot write.
 fn unwritable_reason(report: &ClusterReport) -> Option<&str> {
     report.unwritable.iter().find(|broker| broker.broker == LEADER).map(|broker| broker.why.as_str())
 }
@@ -86,7 +85,6 @@ impl Scenario {
         Ok(why)
     }
 
-    /// Waits for recovery, then verifies all records.
     async fn recover_and_verify(mut self) -> Result<()> {
         let client = self.client.clone();
         let (load, mut acknowledged) = (Arc::clone(&self.load), self.load.acknowledged.subscribe());

@@ -123,7 +123,6 @@ impl Prometheus {
         Ok(Prometheus { address, _process: process })
     }
 
-    /// Waits until a query has a result.
     async fn wait_for_result(&self, query: &str) -> Result<()> {
         let encoded: String = query.bytes().map(|byte| format!("%{byte:02x}")).collect();
         let path = format!("/api/v1/query?query={encoded}");

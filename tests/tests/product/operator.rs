@@ -58,8 +58,7 @@ impl Operator {
         Ok(Node::new(node_setup(self.folder.path(), broker, first_start)?).await?)
     }
 
-    /// Runs a `quire` command, which may start with `NAME=value` variables. Returns its exit code, and stdout
-    /// followed by stderr.
+    /// Runs a `quire` command, which may start with `NAME=value`. Returns the exit code and stdout + stderr.
     pub async fn try_run(&self, line: &str) -> Result<(Option<i32>, String)> {
         let home = self.folder.path();
         let mut command = Command::new(quire_binary()?);

@@ -117,7 +117,6 @@ impl PageSandbox {
         command
     }
 
-    /// Replaces the ports in a script with free ones.
     fn with_free_ports(&mut self, script: &str) -> Result<String> {
         let mut parts = script.split(LOOPBACK);
         let mut freed = parts.next().unwrap_or_default().to_owned();

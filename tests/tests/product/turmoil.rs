@@ -1,6 +1,5 @@
-//! Whole brokers and the client on a turmoil network and simulated disks, with lost and delayed datagrams, a
-//! network partition and a power loss. Every acknowledged record must be read once and in order. (`chaos.rs`
-//! checks that replicas are identical.)
+//! Brokers and a client on turmoil and simulated disks suffer lost and late datagrams, a network split and a
+//! power loss. Every acknowledged record must be read once and in order. `chaos.rs` compares the replicas.
 //!
 //! Runs are **not** deterministic, unlike those of `tests/sim.rs`. Brokers use their own threads and the real
 //! clock, so turmoil steps in real time and only carries their datagrams. A seed fixes the loss and delay of

@@ -347,7 +347,6 @@ impl Bench<'_> {
         Sampler::start(sources, progress.tick_callback())
     }
 
-    /// Converts samples into a repetition's report.
     fn build_run_report(&self, samples: Samples, seconds: f64, failed: u64) -> Run {
         let settings = &self.plan.settings;
         let is_produced = settings.scenario != Scenario::Consume;

@@ -140,7 +140,6 @@ pub fn matrix(reports: &[Report], missing: &[FailedCombination], palette: Palett
     format!("{}{}", table.render(palette), remarks.collect::<String>())
 }
 
-/// Returns the cells that identify a combination.
 fn combination_cells(settings: &Settings) -> [String; 4] {
     let size = title::format_size(&settings.record_size);
     [settings.sync.clone(), settings.cipher.replace('_', "-"), settings.replicas.to_string(), size]

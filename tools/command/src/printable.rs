@@ -1,5 +1,4 @@
-//! Escapes control characters in untrusted text, so that it cannot move a terminal's cursor, change its title
-//! or write to the clipboard.
+//! Escapes control characters in untrusted text, so it cannot set a terminal's cursor, title or clipboard.
 
 use std::io::{self, Write};
 

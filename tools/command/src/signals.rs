@@ -49,8 +49,7 @@ impl StopSignals {
         Ok(signals)
     }
 
-    /// Waits for a stop signal. After the first, only Ctrl-C counts, because wrappers such as `timeout` send
-    /// SIGTERM twice. Cancel safe.
+    /// After the first signal only Ctrl-C counts, as wrappers like `timeout` send SIGTERM twice. Cancel safe.
     pub async fn stop(&mut self) {
         match self.stopped_at {
             None => tokio::select! {

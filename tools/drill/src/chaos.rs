@@ -13,7 +13,6 @@ use super::plan::{Fault, Step};
 /// How long writes may take to resume on every partition after a fault ends.
 pub const RESUME_TIME_MAX: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// Timeout for looking up a partition's leader.
 const LOOKUP_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// The result of an injected fault.

@@ -93,7 +93,6 @@ pub fn format_clock(time: Duration) -> String {
     format!("{:02}:{:02}", time.as_secs() / 60, time.as_secs() % 60)
 }
 
-/// The state of the status line between redraws.
 struct StatusLine {
     rate: f64,
     before: Counts,

@@ -68,8 +68,7 @@ struct Replica {
 }
 
 /// Reads every replica up to the highest high watermark among its partition's replicas, which every in-sync
-/// replica must have reached. `data` maps a broker to its data directory. Returns how many replicas were
-/// read.
+/// replica must have reached. `data` maps a broker to its data directory. Returns the number read.
 ///
 /// # Errors
 /// If a replica is unreadable. Wrong contents are not an error: the checks report them.

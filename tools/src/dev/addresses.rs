@@ -18,7 +18,6 @@ use quire_command::output;
 use super::DevArgs;
 
 pub(super) const KAFKA_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 9092);
-/// The port for Kafka's clients in other containers.
 const NETWORK_KAFKA_PORT: u16 = 19092;
 /// The default ports for other brokers and for Kafka's clients.
 const RESERVED_PORTS: &[u16] = &[9441, KAFKA_ADDRESS.port()];

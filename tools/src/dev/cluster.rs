@@ -44,7 +44,6 @@ pub(super) struct Cluster {
     ready_in: Duration,
 }
 
-/// One broker in the output of `--json`.
 #[derive(Serialize)]
 pub(super) struct BrokerJson {
     id: u32,
@@ -250,7 +249,6 @@ impl Cluster {
     }
 }
 
-/// Returns the broker's advertised Kafka address, if it has a Kafka listener.
 pub(super) fn advertised_kafka(broker: &Broker, addresses: &Addresses) -> Option<HostPort> {
     let bound = broker.kafka_address()?;
     Some(addresses.advertised.clone().unwrap_or_else(|| host_port(bound)))

@@ -68,7 +68,6 @@ pub(super) fn profile_file(given: &str, ours: SocketAddr) -> Result<PathBuf, Fai
     Ok(path)
 }
 
-/// Returns whether the profile `name` should become the default.
 pub(super) fn becomes_default(name: &str, ours: SocketAddr) -> Result<bool, Failure> {
     match Profile::default_name() {
         Ok(default) => Ok(default == name || profile_target(&default, ours) == ProfileTarget::Free),

@@ -155,7 +155,6 @@ fn partition_log(topics: &Path, id: TopicPartition) -> FoundLog {
     FoundLog::new(format!("{TOPICS_DIR}/{topic}/{partition}"), path, Some(id))
 }
 
-/// Parses the topic id and partition number from a directory's path.
 fn parse_partition_dir(dir: &Path) -> Option<TopicPartition> {
     let dir = std::path::absolute(dir).ok()?;
     let number = dir.file_name()?.to_str()?.parse().ok()?;

@@ -282,7 +282,6 @@ fn parse_ndjson_line(line: &[u8]) -> Result<Option<Record>, LineError> {
         .map(Some)
 }
 
-/// Returns a kcat-specific error if the line looks like kcat's output.
 fn kcat_format_error(line: &[u8], error: &serde_json::Error) -> Option<LineError> {
     let object: BTreeMap<String, serde::de::IgnoredAny> =
         serde_json::from_str(&String::from_utf8_lossy(line)).ok()?;

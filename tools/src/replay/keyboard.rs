@@ -133,7 +133,6 @@ impl Drop for Keyboard {
     }
 }
 
-/// Returns whether reads are non-blocking in this mode.
 fn is_non_blocking(mode: Termios) -> bool {
     !mode.local_modes.contains(LocalModes::ICANON) && mode.special_codes[SpecialCodeIndex::VMIN] == 0
 }

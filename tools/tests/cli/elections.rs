@@ -25,7 +25,6 @@ fn produce_values(home: &Home, options: &[&str]) {
     }
 }
 
-/// The segment that holds the third value, and the value's position.
 fn locate_third_value(data: &Path) -> (PathBuf, usize) {
     let entries =
         |dir: PathBuf| fs::read_dir(dir).expect("a directory").map(|entry| entry.expect("an entry").path());

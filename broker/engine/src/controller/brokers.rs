@@ -14,9 +14,8 @@ use crate::mutant::{self, Mutant};
 
 /// Registers a broker and returns its new epoch. The first registration creates the cluster.
 ///
-/// A broker that registers has restarted. It stays fenced, without leaderships and outside every ISR, until
-/// it sends heartbeats and has caught up with the metadata. Replicas that may lack acknowledged records also
-/// stop being eligible leaders.
+/// A registering broker has restarted. It stays fenced, without leaderships and outside every ISR, until it
+/// heartbeats and has current metadata. Replicas that may lack acked records stop being eligible leaders.
 pub(super) fn register(image: &Image, request: RegisterBroker) -> Result<(u64, Vec<Record>)> {
     let mut records = Vec::new();
     match image.cluster_id() {
@@ -187,8 +186,7 @@ pub(super) fn demote_broker(image: &Image, broker: BrokerId, epoch: u64) -> Resu
     Ok(records)
 }
 
-/// Returns the partition with another in-sync, unfenced replica as leader. `None` if `from` is not the
-/// leader, or there is no such replica.
+/// Returns the partition led by another in-sync, unfenced replica, if `from` leads it and there is one.
 fn transfer_leadership(image: &Image, partition: &Partition, from: BrokerId) -> Option<Partition> {
     if partition.leader != Some(from) {
         return None;

@@ -1,9 +1,8 @@
 //! Feature levels: which data formats a cluster may use.
 //!
-//! Each broker registers with the highest level that it can read. A feature is *supported* once every
-//! registered broker has its level. Its first use *enables* it, and raises the cluster's level with a record.
-//! Until then every broker can be rolled back. Afterwards a broker with a lower level stops at that record,
-//! and cannot register.
+//! Each broker registers with the highest level it can read. A feature is *supported* once every registered
+//! broker has its level. Its first use *enables* it, and raises the cluster's level with a record. Until then
+//! brokers can be rolled back. Afterwards a lower-level broker stops at that record and cannot register.
 //!
 //! Level 1 is the exception: its brokers cannot read that record, so its features are used without one.
 

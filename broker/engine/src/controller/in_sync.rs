@@ -9,8 +9,7 @@ use super::records::Record;
 use super::{ChangeInSync, Refusal, topics};
 use crate::mutant::{self, Mutant};
 
-/// Changes the ISR. A retry of a successful request is rejected because the partition epoch has advanced; the
-/// image shows the outcome.
+/// A retry of a successful request is rejected for its stale partition epoch; the image shows the outcome.
 pub(super) fn change_isr(image: &Image, request: ChangeInSync) -> Result<Vec<Record>, Refusal> {
     let (topic, before) = topics::find_partition(image, request.partition)?;
     check_proposer(before, &request)?;

@@ -1,8 +1,7 @@
 //! Proposes reassignments that add replicas to internal topics as brokers join, on the active controller.
 //!
-//! A topic created in a small cluster has few replicas. Users manage that for their own topics, but overlook
-//! the internal ones, which hold every group's offsets. So their partitions grow to three replicas on live
-//! brokers, one partition at a time.
+//! Topics created in a small cluster have few replicas, and users overlook the internal ones, which hold
+//! every group's offsets. So those grow to three replicas on live brokers, one partition at a time.
 //!
 //! Also raises any topic's `min.insync.replicas` that its replica count capped, once that count grows.
 

@@ -193,7 +193,6 @@ pub(super) fn change_all_partitions(
     image.topics().filter_map(of_topic).collect()
 }
 
-/// Returns the record for a topic's changed partitions, if there are any.
 pub(super) fn partitions_record(id: TopicId, partitions: Vec<Partition>) -> Option<Record> {
     (!partitions.is_empty()).then_some(Record::PartitionsChanged { id, partitions })
 }

@@ -1,5 +1,4 @@
-//! Broker sessions. The active controller tracks heartbeats, and proposes to fence, unfence, drain or relieve
-//! brokers.
+//! The active controller tracks broker heartbeats, and proposes to fence, unfence, drain or relieve brokers.
 //!
 //! Each heartbeat extends a session by one timeout. A newly active controller gives every broker a full
 //! session, so that a failover fences no broker. The exception is the previous controller, whose silence

@@ -244,7 +244,6 @@ impl Controller {
     }
 }
 
-/// Returns a decision with an empty response.
 fn empty_response(records: Vec<Record>) -> Result<Decision<Record, Response>, Refusal> {
     Ok(Decision { records, response: Response::Done })
 }

@@ -57,7 +57,6 @@ fn with_target_replicas(before: &Partition, target: &[BrokerId]) -> Partition {
     }
 }
 
-/// Returns the partition with the replicas that it had before the reassignment.
 fn revert_reassignment(before: &Partition) -> Partition {
     let stays = |id: &BrokerId| !before.adding.contains(id);
     Partition {

@@ -62,8 +62,7 @@ impl Move {
     }
 }
 
-/// Plans a balanced cluster in which the brokers in `without` hold no replicas. Partitions that are being
-/// reassigned stay as they are.
+/// Plans a balanced cluster with no replicas on the brokers in `without`. Skips partitions being reassigned.
 pub fn plan(image: &Image, without: &BTreeSet<BrokerId>, usage: &Usage) -> Plan {
     let mut draft = DraftPlan::new(image, without, usage);
     let before = draft.loads.clone();
@@ -98,7 +97,6 @@ struct TopicDraft {
     replicas: BrokerCounts,
 }
 
-/// A count for each broker.
 #[derive(Default)]
 struct BrokerCounts(BTreeMap<BrokerId, u32>);
 
@@ -290,7 +288,6 @@ impl<'a> DraftPlan<'a> {
         replicas.contains(&route.from) && !replicas.contains(&route.to) && self.rack_cost(at, route) <= 0
     }
 
-    /// Whether the partition's topic is at least as balanced after the move.
     fn keeps_topic_balanced(&self, at: usize, route: BrokerPair) -> bool {
         let replicas = &self.topics[self.partitions[at].topic].replicas;
         replicas.for_broker(route.from) > replicas.for_broker(route.to)

@@ -115,12 +115,10 @@ fn recover_topic(before: &Topic, survivor: BrokerId) -> (Topic, RecoveredTopic) 
     (topic, report)
 }
 
-/// Whether, by the metadata, a broker's replica has every acknowledged record.
 fn has_all_acked_records(partition: &Partition, broker: BrokerId) -> bool {
     partition.in_sync.contains(&broker) || partition.eligible.contains(&broker)
 }
 
-/// The partition with the survivor as its only replica and leader.
 fn make_sole_leader(before: &Partition, survivor: BrokerId, is_complete: bool) -> Partition {
     let mut after = Partition {
         index: before.index,

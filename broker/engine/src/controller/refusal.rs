@@ -7,7 +7,6 @@ use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, PartitionIndex, TopicId, 
 
 use super::Level;
 
-/// The result of deciding a request.
 pub(super) type Result<T, E = Refusal> = std::result::Result<T, E>;
 
 /// Why the controller rejected a request. The metadata is unchanged.

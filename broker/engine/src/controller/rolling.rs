@@ -10,7 +10,6 @@ use quire_protocol::{BrokerId, limits};
 use super::image::{BrokerState, Image, Partition, Topic};
 use super::internal_topics;
 
-/// Most topics that a warning names.
 const WARNING_TOPICS_MAX: usize = 5;
 
 /// The broker of each node that votes in the metadata log.

@@ -4,8 +4,7 @@
 //! and brokers and clients that predate defaults agree about the topic.
 //!
 //! Overrides are always in Quire's ranges, because released brokers and clients parse them. A value that only
-//! Kafka allows is stored among the settings without effect, as `NAME.requested`, and the override gets the
-//! closest supported value.
+//! Kafka allows is stored without effect as `NAME.requested`, and the override gets the closest valid one.
 
 use std::collections::{BTreeMap, BTreeSet};
 

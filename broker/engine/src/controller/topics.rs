@@ -16,8 +16,7 @@ use crate::Random;
 
 /// The default replication factor, if the cluster has enough brokers.
 pub(super) const REPLICAS_DEFAULT: usize = 3;
-/// Topics with at least this many replicas get [`MIN_IN_SYNC_DEFAULT`], so that acknowledged records survive
-/// the loss of any one broker.
+/// From this many replicas, topics get [`MIN_IN_SYNC_DEFAULT`], so acked records survive one broker's loss.
 pub(super) const REPLICAS_FOR_DEFAULT_MIN_ISR: u32 = 3;
 pub(super) const MIN_ISR_KEY: &str = "min.insync.replicas";
 pub(super) const MIN_IN_SYNC_DEFAULT: &str = "2";
@@ -111,7 +110,6 @@ fn reconcile_topic(after: &Image, id: TopicId) -> Option<Record> {
     leadership::partitions_record(id, topic.partitions.iter().filter_map(settled).collect())
 }
 
-/// A partition and its topic.
 pub(super) fn find_partition(image: &Image, id: TopicPartition) -> Result<(&Arc<Topic>, &Arc<Partition>)> {
     let topic = image.topic(id.topic).ok_or(Refusal::UnknownTopicId(id.topic))?;
     let partition = topic.partition(id.partition).ok_or_else(|| Refusal::UnknownPartition {

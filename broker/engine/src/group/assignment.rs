@@ -52,8 +52,7 @@ impl Assignor {
     }
 }
 
-/// Assigns the partitions of the subscribed topics: all of them, if the subscribers can read so many. The result contains every
-/// subscriber.
+/// Assigns all subscribed partitions, as far as subscribers have capacity. The result has every subscriber.
 ///
 /// `previous` is the previous assignment, or a part of it. It may contain members, topics and partitions that no longer exist.
 pub fn assign(

@@ -151,7 +151,6 @@ impl<'a> Capacities<'a> {
         true
     }
 
-    /// Returns the members that subscribe to the partition's topic and have capacity for it.
     fn members_with_capacity(&self, partition: TopicPartition) -> Vec<usize> {
         let broker = self.topics.leader(partition);
         if self.full.get(&broker) == Some(&self.members.len()) {

@@ -9,7 +9,6 @@ use super::records::{DecodeError, Generation};
 use super::request::CommitOutcome;
 use crate::coordination::Rejection;
 
-/// The result of a group request.
 pub(super) type Result<T, E = CoordinatorError> = std::result::Result<T, E>;
 
 /// Why a group request failed. Nothing has changed, except possibly after [`CoordinatorError::Unknown`].

@@ -106,7 +106,6 @@ impl Groups {
         Ok(())
     }
 
-    /// Checks that the growth of the member's record fits into the quota.
     fn check_growth_quota(&self, group: &Arc<str>, member: &Arc<str>, record: &MemberRecord) -> Result<()> {
         let known = self.groups.get(group).and_then(|state| state.native().members.get(member));
         let known = known.map_or(0, MemberRecord::stored_bytes);

@@ -7,9 +7,8 @@
 //!   to another member after its previous owner has revoked it. Other partitions are consumed meanwhile.
 //! - [`classic`] members, which are Kafka's clients, assign partitions among themselves.
 //!
-//! [`Groups`] is the replicated state. `heartbeat` handles membership and `offsets` handles offsets.
-//! [`assignment`] computes each member's target assignment, and `member` reconciles towards it.
-//! [`coordinator`] adds the timers.
+//! [`Groups`] is the replicated state. Membership is in `heartbeat`, offsets in `offsets`. [`assignment`]
+//! computes target assignments, and `member` reconciles towards them. [`coordinator`] adds the timers.
 //!
 //! Requests change the state at once, and responses wait for the commit, so there is no separate pending
 //! state. If an append fails or the leadership ends, the state is reloaded from the log.
@@ -67,8 +66,7 @@ pub struct GroupSettings {
     pub members_max: usize,
     /// The memory quota for one user's groups, see [`limits::GROUPS_BYTES_MAX`].
     pub bytes_max: usize,
-    /// The maximum number of appends in flight. More than one requires a log that accepts no further append
-    /// after one was rejected or lost.
+    /// Most appends in flight. More than one needs a log that accepts none after a rejected or lost append.
     pub appends_max: usize,
 }
 

@@ -166,7 +166,6 @@ impl Groups {
         Ok(())
     }
 
-    /// Checks that the group is empty, or may be created.
     fn check_empty_or_new(&self, group: &Arc<str>, principal: &str) -> Result<()> {
         if self.groups.contains_key(group) {
             return self.existing_empty_group(group).map(|_| ());

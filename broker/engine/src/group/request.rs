@@ -49,8 +49,7 @@ pub enum Request {
 pub struct Heartbeat {
     /// The group.
     pub group: Arc<str>,
-    /// The member id. The member generates a new one for each process and after each leave. If it is empty,
-    /// the coordinator generates one.
+    /// The member picks a new id per process and after each leave. If it is empty, the coordinator picks one.
     pub member: Arc<str>,
     /// The member epoch from the last response. [`Generation::JOIN_EPOCH`] joins, and gives up all partitions.
     /// [`Generation::LEAVE_EPOCH`] leaves. With [`Generation::STATIC_LEAVE_EPOCH`] a static member leaves, and gets its

@@ -280,7 +280,6 @@ impl Group {
         self.offsets.range(at(0)..=at(u32::MAX))
     }
 
-    /// Returns whether no record of the group is left.
     pub(super) fn has_no_records(&self) -> bool {
         self.record.is_none() && self.kind == GroupKind::Empty && self.offsets.is_empty()
     }
@@ -322,7 +321,6 @@ impl Group {
         self.native().reads_max.0.get(member).copied().unwrap_or_else(assumed)
     }
 
-    /// Stores a member's read limit, and returns whether it has changed.
     pub(super) fn set_read_limit(&mut self, member: &Arc<str>, given: usize) -> bool {
         let before = self.read_limit(member);
         if let GroupKind::Native(native) = &mut self.kind {

@@ -21,7 +21,6 @@ pub struct Subscriber {
 /// Members in the order in which partitions are assigned to them.
 pub(super) type Members<'a> = [(&'a Arc<str>, &'a Subscriber)];
 
-/// Returns the topics that at least one member subscribes to.
 pub(super) fn subscribed_topics(members: &Members<'_>) -> BTreeSet<TopicId> {
     members.iter().flat_map(|(_, subscriber)| subscriber.topics.iter().copied()).collect()
 }

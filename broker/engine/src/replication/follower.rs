@@ -164,9 +164,8 @@ impl Follower {
         matches!(self.phase, Phase::Truncating | Phase::Resetting)
     }
 
-    /// Returns whether the leader's frames may have another chain although the logs have not diverged. That
-    /// happens if this log ends where the leader's starts: a leader that copied an empty log has never seen
-    /// the chain, and starts a new one.
+    /// Whether the leader's chain may differ without divergence. That happens if this log ends where the
+    /// leader's starts: a leader that copied an empty log has never seen the chain, and starts a new one.
     pub fn may_see_new_checksum_chain(&self) -> bool {
         let end = Some(self.ends.log_end);
         self.leader_start == end && self.reset_at != end && !mutant::is_on(Mutant::ResetForNewChain)

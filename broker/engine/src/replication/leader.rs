@@ -166,8 +166,7 @@ impl Leader {
         self.membership.in_sync.iter().filter(on_disk).count() as u32
     }
 
-    /// Returns a replica's progress, if it is the leader or has followed in this leader epoch with its
-    /// current broker epoch.
+    /// The progress of the leader, or of a follower in this leader epoch with its current broker epoch.
     pub fn progress_of(&self, id: BrokerId) -> Option<Progress> {
         if id == self.broker {
             return Some(self.local);

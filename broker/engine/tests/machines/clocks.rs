@@ -19,7 +19,6 @@ fn image_with_brokers(count: u32) -> Image {
     image_with_fenced(count, 0)
 }
 
-/// Brokers 1 to `unfenced`, and `fenced` more that are fenced.
 fn image_with_fenced(unfenced: u32, fenced: u32) -> Image {
     let mut controller = TestController::new(7);
     for broker in (1..=unfenced).map(BrokerId) {
@@ -91,8 +90,7 @@ fn verdicts_wait_one_session_for_missing_clocks() {
     assert_eq!(shows(9002, 2, 0), ClockStatus::Right, "it was set right");
 }
 
-/// Regression: after a power loss, the first broker to return had a clock a day ahead, and deleted records
-/// that had not expired.
+/// Regression: after a power loss, the first broker back had a clock a day ahead, and deleted live records.
 #[test]
 fn a_clock_is_not_trusted_while_all_other_brokers_are_away() {
     let mut shows = skew_checker(image_with_fenced(1, 2));

@@ -363,7 +363,6 @@ impl World {
         )
     }
 
-    /// Installs another node's snapshot on a node that is behind.
     fn install_snapshot(&mut self, node: usize) -> Result<(), String> {
         let from = self.any_node();
         let next = self.nodes[from].next;

@@ -162,9 +162,8 @@ fn follower_joins_the_isr_only_after_reaching_the_epoch_start() {
     assert_eq!(leader.on(time_ms(3), progress(2, 8)), [isr_proposal(1, 1, &[0, 1, 2])]);
 }
 
-/// Regression: a broker led with an empty log from an older copy of its data directory. A lagging follower
-/// joined the ISR before it reported that the leader lacked records. So it was elected next, and the complete
-/// replica truncated them.
+/// Regression: a broker led with an empty log from an older data directory. A lagging follower joined the ISR
+/// before reporting that the leader lacked records. It was elected, and the complete replica truncated them.
 #[test]
 fn follower_joins_the_isr_only_after_reporting_progress() {
     let mut leader = start_leader(&[0], 2, 0, 0);
@@ -361,9 +360,8 @@ fn follower_truncates_before_it_advances_its_high_watermark() {
     assert_eq!(actions, [Report(log_progress(8, 8))]);
 }
 
-/// Regression: a follower that reconnected within a leader epoch sent the epoch that its log had ended in
-/// when it first followed. The leader responded with that epoch's end, and the follower truncated committed
-/// records (simulator seed 0x12).
+/// Regression: on reconnecting within a leader epoch, a follower resent the last log epoch of its first
+/// request. The leader returned that epoch's end, and the follower truncated committed records (seed 0x12).
 #[test]
 fn reconnecting_follower_sends_the_epoch_of_its_last_record() {
     let mut follower = connected_follower(10, 10, true);

@@ -1,5 +1,4 @@
-//! The cluster's side of a join. Requests are rate-limited, and the token is redeemed before any certificate
-//! is signed.
+//! Serves join requests at a limited rate. The token is redeemed before any certificate is signed.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -30,8 +29,7 @@ pub(crate) trait JoinStore: fmt::Debug + Send + Sync + 'static {
     /// Returns the cluster's certificate authority, encrypted.
     fn authority(&self) -> Option<Arc<[u8]>>;
 
-    /// Redeems the token with this secret hash, and returns the new broker id. A retry by the same `redeemer`
-    /// gets the same id.
+    /// Redeems the token with this secret hash for a new broker id. A retry by `redeemer` gets the same id.
     fn redeem_token(
         &self,
         hash: [u8; 32],
@@ -78,13 +76,11 @@ pub(crate) struct JoinServer {
     secret: Option<JoinSecret>,
     store: Arc<dyn JoinStore>,
     budget: Mutex<RateLimiter>,
-    /// A separate limit for requests that prove the shared secret, so that other hosts cannot keep a member
-    /// from rejoining.
+    /// Requests that prove the shared secret have this limit, so other hosts cannot block a member's rejoin.
     members_budget: Mutex<RateLimiter>,
 }
 
-/// A token bucket for join requests. Secrets are too long to guess anyway; this bounds the load on the
-/// metadata log.
+/// A token bucket for join requests. It bounds the load on the metadata log; secrets are too long to guess.
 #[derive(Debug)]
 struct RateLimiter {
     left: u32,
@@ -163,8 +159,7 @@ impl JoinServer {
         let _ = send.finish();
     }
 
-    /// Validates a request and issues the certificates. `proved` is the shared secret, if the request proves
-    /// it.
+    /// Validates a request and issues certificates. `proved` is the shared secret, if the request proves it.
     async fn admit(
         &self,
         request: JoinRequest,
@@ -244,7 +239,6 @@ impl JoinServer {
     }
 }
 
-/// Whether a broker at this address can reach any of the seeds.
 fn can_reach_seeds(seeds: &[Seed], from: IpAddr) -> bool {
     let is_loopback = |seed: &Seed| seed.host.parse::<IpAddr>().is_ok_and(|host| host.is_loopback());
     from.to_canonical().is_loopback() || seeds.is_empty() || !seeds.iter().all(is_loopback)

@@ -29,7 +29,6 @@ use crate::tls::peers::PeerIdentity;
 use crate::tls::token::{Fingerprint, JoinToken};
 use crate::tls::verifier::{PresentedChain, Verifier};
 
-/// The connection timeout.
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// Why a broker could not join.
@@ -80,7 +79,6 @@ pub enum JoinError {
     Answer(String),
 }
 
-/// The arguments of [`join_with_token`].
 #[derive(Debug)]
 pub(crate) struct JoinOptions {
     pub(crate) at: HostPort,

@@ -48,13 +48,11 @@ pub(crate) enum JoinDecision {
     Join(Admission),
 }
 
-/// One member's response in a round.
 #[derive(Debug, Clone, PartialEq)]
 enum MemberResponse {
     Admitted(Admission),
     /// The member's data directory is empty.
     Empty(Empty),
-    /// The request failed, for this reason.
     Failed(String),
 }
 
@@ -66,8 +64,7 @@ struct MemberClient<'a> {
     sockets: &'a Sockets,
 }
 
-/// Waits until this broker is admitted or may create the cluster. The client port is free again when this
-/// returns.
+/// Waits until this broker is admitted or may create the cluster. The client port is then free again.
 pub(crate) async fn wait_for_cluster(
     settings: &Settings,
     members: &Members,
@@ -138,8 +135,7 @@ impl MemberClient<'_> {
         }
     }
 
-    /// Queries all members once. The requests share a nonce, so that members that admit this broker
-    /// concurrently assign the same id.
+    /// Queries all members once. They get the same nonce, so concurrent admissions assign the same broker id.
     async fn query_members(&self) -> Result<JoinDecision, String> {
         let nonce = &random::<16>();
         let ask = |member| async move { (member, self.query_member(member, nonce).await) };
@@ -215,8 +211,7 @@ fn error_response(member: &HostPort, error: JoinError) -> MemberResponse {
     })
 }
 
-/// Creates a throwaway certificate, because TLS needs one. Members authenticate each other by the shared
-/// secret.
+/// Creates a throwaway certificate, which TLS needs. Members authenticate each other by the shared secret.
 fn server_config() -> Result<ServerConfig, BootstrapError> {
     let certify = || -> Result<_, CertificatesError> {
         let (authority, key) = (Authority::create()?, new_key()?);

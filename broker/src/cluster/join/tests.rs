@@ -25,7 +25,6 @@ use crate::tls::trust::Trust;
 
 const CLUSTER_ID: &str = "c1";
 
-/// An in-memory token store.
 #[derive(Debug)]
 struct MemoryJoinStore {
     sealed: Arc<[u8]>,
@@ -81,8 +80,7 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// Starts a broker whose certificate authority is encrypted with `sealed_under`, and that holds the key
-    /// `held`.
+    /// Starts a broker whose certificate authority is encrypted with `sealed_under`. It holds the key `held`.
     fn start(sealed_under: &SealKey, held: SealKey) -> Cluster {
         let authority = Authority::create().expect("made");
         let sealed = seal::seal(&authority, sealed_under, CLUSTER_ID).into();

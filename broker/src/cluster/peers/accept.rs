@@ -18,7 +18,6 @@ use super::{PeerService, PeersInner, message};
 use crate::net::endpoint::close_code;
 use crate::tls::peers::PeerIdentity;
 
-/// The open incoming connections.
 pub(super) struct InboundConnections {
     connections: Mutex<BTreeMap<u64, (PeerIdentity, Connection)>>,
     next: AtomicU64,
@@ -254,7 +253,6 @@ async fn read_request(memory: &Semaphore, recv: &mut RecvStream) -> Result<reque
     }
 }
 
-/// Replaces a response that exceeds the size limit with an error.
 fn limit_response_size(body: response::Body) -> peer::Response {
     let response = peer::Response { body: Some(body) };
     match response.encoded_len() {

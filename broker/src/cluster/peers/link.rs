@@ -53,8 +53,7 @@ impl Link {
         }
     }
 
-    /// Returns the open connection, and connects first if there is none. Fails if connecting fails, or the
-    /// link is backing off.
+    /// Returns the open connection or a new one. Fails if connecting fails, or the link is backing off.
     pub(super) async fn connection(
         self: &Arc<Link>,
         shared: &Arc<PeersInner>,
@@ -225,8 +224,7 @@ impl Link {
     }
 }
 
-/// Returns the exponential backoff. It has up to 50 % jitter, so that brokers that lost the same peer do not
-/// all reconnect at once.
+/// The backoff is exponential with up to 50 % jitter, so brokers that lost a peer do not reconnect together.
 fn backoff(failures: u32, jitter: u64) -> Duration {
     let longest = limits::PEER_RETRY_PAUSE_MAX;
     let whole =

@@ -66,7 +66,6 @@ pub(crate) trait PeerService: Send + Sync + 'static {
     ) -> BoxFuture<'static, ()>;
 }
 
-/// The arguments of [`Peers::open`].
 pub(crate) struct PeersOptions {
     pub(crate) broker: BrokerId,
     pub(crate) cluster_id: String,
@@ -109,7 +108,6 @@ pub(crate) enum PeerError {
     /// No response arrived. The broker may have processed the request.
     #[error("no answer from broker {broker}: {why}")]
     Lost { broker: BrokerId, why: String },
-    /// The broker responded with an error.
     #[error("broker {broker} answered {code}: {message}")]
     Failed { broker: BrokerId, code: ErrorCode, message: String },
     /// The request exceeds the size limit.

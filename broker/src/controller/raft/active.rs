@@ -283,7 +283,6 @@ async fn run_active_term(
     }
 }
 
-/// Proposes a request, and returns whether it succeeded.
 async fn propose(node: Arc<Node>, source: ProposalSource, request: Request) -> (ProposalSource, bool) {
     let fenced = match &request {
         Request::FenceBroker { broker, .. } => Some(*broker),

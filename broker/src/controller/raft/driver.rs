@@ -37,7 +37,6 @@ pub(super) struct Driver {
     image: watch::Sender<Arc<Image>>,
     /// Responses that wait until the image with their change is published.
     unpublished: Vec<(oneshot::Sender<ProposalResult>, ProposalResult)>,
-    /// The number of entries applied.
     applied: watch::Sender<u64>,
     /// The term in which this node is the active controller, if it is.
     deciding: watch::Sender<Option<RaftTerm>>,
@@ -74,7 +73,6 @@ impl Driver {
         self.applied.subscribe()
     }
 
-    /// Returns the contents of a snapshot: last log id, membership, position and image.
     pub(super) fn snapshot_contents(&self) -> (Option<LogId>, StoredMembership, Position, Arc<Image>) {
         let proposals = &self.proposals;
         (self.last_applied, self.membership.clone(), proposals.applied_position(), proposals.image().clone())
@@ -107,9 +105,8 @@ impl Driver {
         Some(receiver)
     }
 
-    /// Applies the next committed entry. The caller must call [`Driver::publish`] before it releases the
-    /// lock. The first change after each publication copies the image, so entries that are committed together
-    /// are published together.
+    /// Applies the next committed entry. Call [`Driver::publish`] before releasing the lock. The first change
+    /// after each publication copies the image, so entries committed together are published together.
     pub(super) fn commit(
         &mut self,
         id: LogId,
@@ -148,8 +145,7 @@ impl Driver {
         self.replies.clear();
     }
 
-    /// Handles an input and publishes the result. Fails if a committed entry contradicts the image. The node
-    /// must then stop.
+    /// Publishes the result too. Fails if a committed entry contradicts the image; the node must then stop.
     pub(super) fn handle_input(&mut self, input: Input) -> Result<(), Conflict> {
         self.process_input(input)?;
         self.publish();

@@ -34,7 +34,6 @@ const SNAPSHOT_FILE: &str = "snapshot";
 const SNAPSHOT_FORMAT: Format =
     Format { magic: *b"QRSN", version: 1, body_len_max: limits::METADATA_SNAPSHOT_BYTES_MAX };
 
-/// Removes the node id file, durably.
 pub(super) fn remove_node_id(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     small_file::remove(disk, dir, NODE_FILE).map(drop)
 }

@@ -89,7 +89,6 @@ impl OfflineNode {
         finish(&files, self.is_whole, term, node)
     }
 
-    /// Finishes a forced quorum that was interrupted.
     pub(crate) fn finish(&self, disk: Arc<dyn Disk>, dir: &Path, node: u64) -> Result<(), ForceQuorumError> {
         finish(&Files::new(disk, dir.to_owned()), self.is_whole, self.term(), node)
     }

@@ -1,12 +1,10 @@
 //! Stores a node's Raft log in a Quire log.
 //!
-//! Raft truncates its log at both ends, but a Quire log is append-only. So it is used as a journal of
-//! appends, truncations and purges. Replaying it gives the Raft log, which snapshots keep short and which is
-//! held in memory. Each appended entry carries the commit index, so that a restarted node can restore its
-//! image without waiting for a leader.
+//! Raft truncates its log at both ends, but a Quire log is append-only. So it is a journal of appends,
+//! truncations and purges. Replaying it gives the Raft log, held in memory and kept short by snapshots. Each
+//! appended entry carries the commit index, so a restarted node restores its image without a leader.
 //!
-//! One thread owns the journal. It writes all queued commands with one append and one sync, and completes
-//! them in order.
+//! One thread owns the journal. Queued commands share one append and one sync, and complete in order.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -65,22 +63,11 @@ pub enum JournalError {
 
 /// A command for the journal's thread. Commands complete in order, and only once they are durable.
 pub(super) enum Command {
-    /// Append records.
-    Write {
-        records: Vec<wire::JournalRecord>,
-        done: WriteCallback,
-    },
-    /// Replace the vote.
-    Vote {
-        vote: Vote,
-        done: oneshot::Sender<io::Result<()>>,
-    },
-    Close {
-        done: oneshot::Sender<Result<(), CloseError>>,
-    },
+    Write { records: Vec<wire::JournalRecord>, done: WriteCallback },
+    Vote { vote: Vote, done: oneshot::Sender<io::Result<()>> },
+    Close { done: oneshot::Sender<Result<(), CloseError>> },
 }
 
-/// The completion callback of a write.
 pub(super) enum WriteCallback {
     Engine(IOFlushed<Types>),
     Caller(oneshot::Sender<io::Result<()>>),
@@ -113,7 +100,6 @@ pub(super) fn stopped_error() -> io::Error {
     io::Error::other("the metadata log is closed")
 }
 
-/// Creates an empty journal, durably.
 pub(super) fn create(files: &Files) -> Result<(), JournalError> {
     let (log, _) = Log::open(files.disk().clone(), &files.journal_dir(), METADATA_PARTITION, log_options())?;
     if log.end_offset() > Offset::ZERO {

@@ -1,5 +1,4 @@
-//! openraft's log storage on top of the journal. Entries are readable at once, and durable when their
-//! callback fires.
+//! openraft's log storage on the journal. Entries are readable at once, and durable once their callback runs.
 
 use std::fmt::Debug;
 use std::io;

@@ -48,8 +48,7 @@ pub(super) fn read_snapshot(bytes: Bytes) -> Result<Snapshot, convert::Malformed
 /// The pause between attempts to store a snapshot on a full disk.
 const DISK_FULL_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Stores a snapshot unless a newer one is stored: a slow local build must not replace one received from the
-/// leader meanwhile. Blocking.
+/// A slow local build must not replace a newer snapshot that the leader sent meanwhile. Blocking.
 fn store_if_newer(files: &Files, newest: &NewestSnapshot, snapshot: Snapshot) -> io::Result<()> {
     let mut newest = newest.lock().expect("the lock is not poisoned");
     if newest.as_ref().is_some_and(|kept| kept.meta.last_log_id >= snapshot.meta.last_log_id) {

@@ -1,6 +1,5 @@
-//! Maintains the Raft membership on the active controller. It removes the nodes of brokers that were removed
-//! or returned as new nodes, and updates addresses from the brokers' registrations. The engine's [`voters`]
-//! chooses which nodes vote.
+//! The active controller drops the Raft nodes of brokers that were removed or returned as new nodes, and
+//! updates addresses from the brokers' registrations. The engine's [`voters`] chooses which nodes vote.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -41,7 +40,6 @@ struct MembershipTimers {
     joining: BTreeMap<u64, Time>,
 }
 
-/// Maintains the membership whenever this node is the active controller.
 pub(super) async fn maintain_membership(node: Arc<Node>) {
     let mut observed = None;
     loop {
@@ -116,7 +114,6 @@ impl Node {
 }
 
 impl MembershipTimers {
-    /// Returns the next change that the membership needs.
     fn next_change(&mut self, leader: &Node, metrics: &RaftMetrics<Types>, image: &Image) -> Option<Change> {
         let (membership, now) = (metrics.membership_config.membership(), leader.now());
         if membership.get_joint_config().len() > 1 {

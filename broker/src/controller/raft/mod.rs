@@ -160,8 +160,7 @@ pub enum FormatError {
     Io(#[from] io::Error),
 }
 
-/// The metadata log cannot be opened. The node must stay out of the quorum, because it may have lost votes or
-/// acknowledged entries.
+/// After this error the node must stay out of the quorum, as it may have lost votes or acknowledged entries.
 #[derive(Debug, thiserror::Error)]
 pub enum RaftOpenError {
     /// The directory is not formatted.
@@ -261,7 +260,6 @@ struct Node {
     heartbeats: mpsc::Sender<active::CheckedHeartbeat>,
     member: Member,
     timing: Timing,
-    /// Held during a membership change.
     changing_members: tokio::sync::Mutex<()>,
     raft: Raft,
     driver: SharedDriver,
@@ -456,9 +454,8 @@ fn raft_config(timing: Timing) -> Result<Config, RaftOpenError> {
         replication_lag_threshold: timing.snapshot_entries * 2,
         api_channel_size: Some(limits::METADATA_QUEUE_REQUESTS as u64),
         enable_pre_vote: Some(true),
-        // A node restored from an older copy rejoins as a new node only if the active controller responded to
-        // its startup check. Otherwise it must be sent the entries that it had acknowledged, or it would
-        // never catch up.
+        // A node restored from an older copy rejoins as a new node only if the active controller answered its
+        // startup check. Otherwise it must be sent the entries it had acknowledged, in order to catch up.
         allow_log_reversion: Some(true),
         // The state machine is in memory, so a restarted leader must first learn what was committed.
         enable_leader_restore: Some(false),
@@ -671,7 +668,6 @@ async fn submit_decisions(node: Arc<Node>, mut decisions: mpsc::Receiver<proposa
     }
 }
 
-/// Reports leadership changes to the driver.
 async fn report_leader_changes(node: Arc<Node>) {
     let mut metrics = node.raft.metrics();
     loop {

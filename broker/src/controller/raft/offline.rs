@@ -22,7 +22,6 @@ use super::{machine, wire as convert};
 const METADATA_PARTITION: TopicPartition =
     TopicPartition { topic: TopicId::METADATA, partition: PartitionIndex(0) };
 
-/// The metadata of a stopped node.
 #[derive(Debug)]
 pub(crate) struct OfflineNode {
     pub(super) node: Option<u64>,
@@ -48,13 +47,11 @@ pub(crate) enum OfflineError {
     Log(#[from] InspectError),
 }
 
-/// Whether a metadata directory is that of a cluster's node.
 pub(crate) fn is_node_directory(disk: &dyn Disk, dir: &Path) -> bool {
     disk.list(dir).is_ok_and(|names| names.iter().any(|name| name == JOURNAL_DIR))
 }
 
-/// Reads the metadata directory `dir` of a cluster's node. Fails if a file cannot be read, or a small file is
-/// damaged.
+/// Reads a cluster node's metadata directory. Fails if a file cannot be read, or a small file is damaged.
 pub(crate) fn read(disk: &dyn Disk, dir: &Path) -> Result<OfflineNode, OfflineError> {
     let stored = FileReader { disk, dir };
     let snapshot = stored.load_snapshot()?;

@@ -164,7 +164,6 @@ fn encode_propose_response(attempt: Attempt) -> form::ProposeResponse {
     form::ProposeResponse { result: Some(result), applied }
 }
 
-/// Decodes the response to a forwarded proposal.
 pub(super) fn decode_propose_response(response: form::ProposeResponse) -> Attempt {
     use form::propose_response::Result as Form;
     let applied = response.applied;

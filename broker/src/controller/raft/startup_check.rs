@@ -34,8 +34,7 @@ impl RaftMetadata {
         Some(KnownBroker { served_at, node: registered, entries })
     }
 
-    /// Sets whether this node may start elections. A node that may yet have to leave the quorum would end the
-    /// leader's term needlessly.
+    /// Allows or forbids elections: a node that may have to leave the quorum would end a term needlessly.
     pub fn allow_candidacy(&self, is_allowed: bool) {
         self.node.raft.runtime_config().elect(is_allowed);
     }

@@ -20,8 +20,7 @@ pub(super) fn find(
     let high_watermark = readable_end(partition);
     let divergence = match last_epoch {
         Some(last) => {
-            // Either another broker leads by now, or this one was restored from a backup. The consumer asks
-            // other brokers to find out.
+            // Another broker leads now, or this one was restored from a backup. The consumer asks the others.
             if last > role.leader_epoch {
                 offsets::check_end_known(partition)?;
             }

@@ -74,9 +74,8 @@ impl<'a> Reader<'a> {
         self.reading.partition.leader_epoch()
     }
 
-    /// Reads up to `bytes_max` of frames, or a single longer frame. Returns `None` at the readable end, and
-    /// if `bytes_max` is 0. Fails if this broker no longer serves the partition, or retention has passed the
-    /// position.
+    /// Reads up to `bytes_max` of frames, or one longer frame. Returns `None` at the readable end or if
+    /// `bytes_max` is 0. Fails if the partition is no longer served here, or retention passed the position.
     pub(crate) async fn next(&mut self, bytes_max: usize) -> Result<Option<Read<'a>>> {
         // Mark the change as seen before reading any state, so that `changed` misses nothing.
         if self.changes.borrow_and_update().is_closed || self.stopping.is_requested() {
@@ -117,7 +116,6 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Resolves a start position to an offset.
 async fn resolve_start(caller: &Caller, partition: &PartitionHandle, start: Start) -> Result<Offset> {
     let reader = partition.reader();
     match start {

@@ -27,8 +27,7 @@ impl ReadAheadState {
         }
     }
 
-    /// Requests more data if the consumer, now at `next`, is close to needing it. Without a free permit, a
-    /// later call does so.
+    /// Reads ahead if the consumer, now at `next`, needs data soon. If no permit is free, a later call does.
     pub(super) fn advance(&mut self, permits: &Arc<Semaphore>, reader: &LogReader, next: Offset) {
         if let ReadAheadState::InProgress(call) = self {
             let Some(requested) = finished_result(call) else {
@@ -89,7 +88,6 @@ mod tests {
         opened.expect("a healthy disk").0
     }
 
-    /// Returns a reopened log with one record.
     fn reopened_log() -> Log {
         let disk = SimDisk::new(1);
         let mut log = open_log(&disk);

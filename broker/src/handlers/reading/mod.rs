@@ -1,8 +1,7 @@
 //! Reads a partition for a consumer of either protocol.
 //!
-//! Frames are zero-copy slices of the log's memory maps. Frames that have left the page cache are read on the
-//! blocking pool, and count against a memory budget until they are sent. Such a read also starts read-ahead
-//! (`ahead.rs`).
+//! Frames are zero-copy slices of the log's memory maps. Those not in the page cache are read on the blocking
+//! pool, and count against a memory budget until sent. Such a read also starts read-ahead (`ahead.rs`).
 
 mod ahead;
 
@@ -17,7 +16,6 @@ use crate::budget::Reservation;
 use crate::error::{RequestError, Result};
 use crate::shard::{PartitionHandle, PartitionState, Watermarks, not_leader_error};
 
-/// Frames read for a consumer.
 pub(crate) struct Read<'a> {
     pub(crate) slice: Slice,
     /// The memory reserved for a disk read, held until the frames are sent.

@@ -33,7 +33,6 @@ pub(crate) struct AdminServer {
     served: JoinHandle<()>,
 }
 
-/// The state of the routes.
 #[derive(Clone)]
 struct AdminState {
     /// Set once the broker is registered.

@@ -47,8 +47,7 @@ impl Client {
         Some(Endpoint { id: node_id(broker), host, port: registered.port.into(), rack })
     }
 
-    /// Returns the partition's leader if the error means that the client's metadata is stale. This saves the
-    /// client a Metadata request.
+    /// Returns the leader if the error means stale client metadata. This saves the client a Metadata request.
     pub(super) fn new_leader_hint(&self, id: TopicPartition, error: i16) -> Option<NewLeader> {
         if !matches!(error, errors::NOT_LEADER_OR_FOLLOWER | errors::FENCED_LEADER_EPOCH) {
             return None;

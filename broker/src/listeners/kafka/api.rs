@@ -147,7 +147,6 @@ impl RequestHeader {
         bytes
     }
 
-    /// Encodes a complete response.
     pub(super) fn encode(
         self,
         response: &(impl Encodable + HasErrors),
@@ -191,7 +190,6 @@ impl EncodedResponse<'_> {
     }
 }
 
-/// Checks the request's body against its schema, and returns it.
 pub(super) fn validated_body(request: &mut Request) -> Result<BytesMut, CloseReason> {
     let (name, version) = (request.api.name, request.version);
     schema::check(request.api.schema, version, std::mem::take(&mut request.body)).map_err(|error| {

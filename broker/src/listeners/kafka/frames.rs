@@ -233,7 +233,6 @@ pub(super) fn reject_tls_or_http(start: &[u8]) -> Result<(), CloseReason> {
     }
 }
 
-/// Reads the rest of the header.
 pub(super) fn parse_header(
     api: &'static Api,
     version: i16,

@@ -11,7 +11,6 @@ use crate::handlers::groups;
 
 /// From this version on, one request can look up several coordinators.
 const BATCH_LOOKUP_VERSION: i16 = 4;
-/// Kafka's coordinator key types.
 const KEY_TYPE_GROUP: i8 = 0;
 const KEY_TYPE_TRANSACTION: i8 = 1;
 

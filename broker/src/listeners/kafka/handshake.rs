@@ -18,10 +18,8 @@ use crate::handlers::login::Login;
 use crate::listeners::slots::{EVICTED_REASON, Slot};
 use crate::tls::peers::parse_broker_name;
 
-/// The first byte of a TLS hello.
 const TLS_HELLO_BYTE: u8 = 0x16;
 
-/// The reason for rejecting a connection when the listener is full.
 pub(super) const LISTENER_FULL_REASON: &str =
     "the listener is full: raise kafka.connections_max, or the limit of open files";
 

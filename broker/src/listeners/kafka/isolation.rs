@@ -1,9 +1,8 @@
 //! Redirects clients away from a broker that may be isolated from its cluster (`cluster/isolation.rs`).
 //!
 //! The broker reports no leader or coordinator that may have been replaced, and serves no such partition or
-//! group. That alone moves few clients: librdkafka and Java retry on the open connection. So the connection
-//! is closed soon after such a response. The response comes first, because it lists the other brokers for a
-//! client that knows only this one.
+//! group. That alone moves few clients: librdkafka and Java retry on the open connection. So it is closed,
+//! but only just after such a response, which lists the other brokers for a client that knows only this one.
 
 use std::time::Duration;
 
@@ -22,8 +21,7 @@ const CLOSE_DELAY: Duration = Duration::from_millis(500);
 const NO_BROKER: NodeId = NodeId(-1);
 
 impl Client {
-    /// Returns when the connection must be closed. Requests that were waiting when the broker became isolated
-    /// would never complete.
+    /// Returns when the connection must close: requests from before the isolation would never complete.
     pub(super) async fn wait_for_close_deadline(&self) {
         let delayed = async {
             self.close_soon.notified().await;

@@ -26,7 +26,6 @@ pub(super) fn authorize<'a, P: AuthorizedOperation>(
     })
 }
 
-/// Authorizes consuming a topic by name.
 pub(super) fn authorize_consume<'a>(
     client: &'a Client,
     name: &TopicName,

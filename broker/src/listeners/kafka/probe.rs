@@ -43,8 +43,7 @@ pub struct KafkaView {
     pub broker: i32,
     /// The id and advertised address of each broker.
     pub brokers: Vec<(i32, HostPort)>,
-    /// The missing issuer, if the broker's certificate chain leads to no trusted root. Clients that use
-    /// OpenSSL reject such a chain.
+    /// The missing issuer, if the broker's chain leads to no trusted root. OpenSSL clients reject that.
     pub missing_root: Option<String>,
 }
 

@@ -34,7 +34,6 @@ const MECHANISMS: [(&str, Option<Hash>); 3] =
     [("SCRAM-SHA-512", Some(Hash::Sha512)), ("SCRAM-SHA-256", Some(Hash::Sha256)), ("PLAIN", None)];
 const NO_LOGIN_MESSAGE: &str = "this listener needs a login: set security.protocol to SASL_SSL or SASL_PLAINTEXT, a mechanism, a user and a password";
 
-/// Why a login failed.
 enum LoginError {
     /// The client gets this message.
     Reported(&'static str),

@@ -1,5 +1,4 @@
-//! Checks an untrusted request against its schema before it is decoded, because the decoder allocates memory
-//! for each count that it reads.
+//! Checks an untrusted request against its schema first, as the decoder allocates for each count it reads.
 //!
 //! A [`Schema`] lists a request's fields as Kafka's message definitions do (`schemas/`). [`check`] walks the
 //! bytes field by field. It rejects lengths and counts that the bytes cannot hold, and counts whose decoded

@@ -31,8 +31,7 @@ use crate::listeners::slots::{EVICTED_REASON, Slot, Slots};
 use crate::net::endpoint::{self, close_code};
 use crate::tls::clients;
 
-/// A revoked client can start nothing new, but has this long to receive responses, because it may have
-/// revoked itself.
+/// A revoked client can start nothing new, but gets responses for this long, as it may have revoked itself.
 const REVOCATION_GRACE: Duration = Duration::from_millis(500);
 /// A client that has unacknowledged responses and sends nothing for this long is considered gone.
 const CLIENT_SILENCE_MAX: Duration = Duration::from_secs(1);
@@ -141,7 +140,6 @@ fn close_as_removed(connection: &Connection, context: &Context) {
     connection.close(close_code(ErrorCode::Unavailable), why.as_bytes());
 }
 
-/// Authenticates a client.
 async fn authenticate(connection: &Connection, context: &Context) -> Result<Login, &'static str> {
     // The handshake requires no certificate, because joining brokers have none yet.
     let chain = clients::peer_certificates(connection);
@@ -173,7 +171,6 @@ async fn shake_hands(incoming: Incoming, server: &ServerConfig, context: &Contex
     None
 }
 
-/// Serves streams until the connection ends.
 async fn serve_streams(session: &Arc<Session>, connection: &Connection, slot: &Slot) {
     let hello_deadline = tokio::time::sleep(limits::HELLO_TIME_MAX);
     tokio::pin!(hello_deadline);

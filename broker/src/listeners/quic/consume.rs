@@ -86,7 +86,6 @@ impl Credit {
     }
 }
 
-/// A consumer being served.
 struct ConsumeStream<'a> {
     reader: Reader<'a>,
     credit: Credit,

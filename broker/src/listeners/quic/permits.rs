@@ -39,7 +39,6 @@ impl StreamPermits {
         before.ok().and_then(more)
     }
 
-    /// Counts the end of a stream.
     pub(crate) fn on_stream_ended(&self) {
         self.open.fetch_sub(1, Ordering::AcqRel);
     }

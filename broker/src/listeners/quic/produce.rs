@@ -143,8 +143,7 @@ struct BatchReceiver<'a> {
 }
 
 impl BatchReceiver<'_> {
-    /// Queues every batch at the shard, until the client closes its side. Clones of `reply` live as long as
-    /// replies may arrive.
+    /// Queues batches at the shard until the client closes its side. Clones of `reply` outlive the replies.
     async fn receive_all(
         &self,
         recv: &mut RecvStream,

@@ -136,7 +136,6 @@ fn limit_response_size(body: response::Body) -> Response {
     Response { body: Some(response::Body::Error(error.into())) }
 }
 
-/// Encodes a response with its length prefix.
 fn encode(response: &Response) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(4 + response.encoded_len());
     bytes.extend_from_slice(&(response.encoded_len() as u32).to_le_bytes());

@@ -18,8 +18,7 @@ pub(super) struct Session {
     pub(super) permits: StreamPermits,
     /// One permit for each control request that is being served.
     pub(super) requests: Semaphore,
-    /// Bounds the total length of the connection's control messages (bytes), so that they never wait for each
-    /// other in `rpc_memory`.
+    /// Bounds the connection's control message bytes, so they never wait for each other in `rpc_memory`.
     pub(super) rpc_bytes: Semaphore,
     pub(super) rpc_memory: Account,
     /// Holds the client's newest certificate.

@@ -1,5 +1,4 @@
-//! Reassignment: a new replica starts empty, and the files of a moved one are removed without touching the
-//! topic's other partitions.
+//! A new replica starts empty, and removing a moved one's files leaves the topic's other partitions intact.
 
 use quire_engine::controller::Reassign;
 use quire_storage::disk::Operation;

@@ -216,8 +216,7 @@ fn surviving_end_if_any(rig: &Rig, streams: &mut [Stream], last: &mut [Option<u6
     is_new.then(|| surviving_end(&rig.disk))
 }
 
-/// A broker whose clock is days behind may be elected before the clock is verified. Records stamped by it
-/// would be deleted by retention.
+/// A broker may be elected with an unverified clock that is days behind. Retention would delete its records.
 #[test]
 fn appends_wait_until_the_wall_clock_is_verified() {
     let mut rig = Rig::with_first_record(TopicConfig::default());

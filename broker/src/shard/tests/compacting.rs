@@ -10,7 +10,6 @@ use super::*;
 const OTHER_PARTITION: TopicPartition = TopicPartition { partition: PartitionIndex(1), ..PARTITION };
 
 impl Rig {
-    /// Returns a produce event with one record of this key.
     fn keyed_produce(&self, stream: &Stream, key: &str, len: usize) -> Event {
         self.keyed_produce_to(PARTITION, stream, key, len)
     }
@@ -53,7 +52,6 @@ impl Rig {
         shared
     }
 
-    /// Returns the partitions with a pending compaction job.
     fn compacting_partitions(&self) -> Vec<TopicPartition> {
         let is_part = |task: &Task| matches!(task, Task::Job(job) if job.kind() == JobKind::Compact);
         self.tasks.iter().filter(|(_, task)| is_part(task)).map(|(id, _)| *id).collect()

@@ -461,7 +461,6 @@ impl Subscriber for LogRecorder {
     fn exit(&self, _: &Id) {}
 }
 
-/// Returns the path of the partition's only segment.
 fn segment_path(rig: &Rig) -> PathBuf {
     let is_log = |operation: &Operation| match operation {
         Operation::Write(path, _) if path.extension().is_some_and(|extension| extension == "log") => {

@@ -9,7 +9,6 @@ use crate::replication::feed::{Feed, Next, Requests};
 const OTHER: BrokerId = BrokerId(1);
 const THIRD_BROKER: BrokerId = BrokerId(2);
 
-/// Returns an assignment in which this broker leads, with `OTHER` in the ISR.
 fn leader_assignment(leader_epoch: u32, replicas: &[BrokerId]) -> Assignment {
     let mut assignment = Assignment::alone(BrokerId(0), LeaderEpoch(leader_epoch));
     let replica = Replica { broker_epoch: 1, is_eligible: true };

@@ -229,7 +229,6 @@ fn a_sync_that_ends_while_a_segment_is_rolled_does_not_roll_another() {
     assert_eq!(segments, 6, "one for each that was filled: {names:?}");
 }
 
-/// Returns a rig with one sync running and the next interval sync overdue.
 fn rig_with_overdue_sync() -> Rig {
     let sync_interval = Duration::from_secs(1);
     let config = TopicConfig { sync: Sync::Interval, sync_interval, ..TopicConfig::default() };

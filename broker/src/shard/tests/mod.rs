@@ -72,7 +72,6 @@ fn test_store(disk: &SimDisk) -> Store {
     Store { disk: Arc::new(disk.clone()), dir: PathBuf::from("/data/topics") }
 }
 
-/// Returns the assignment of a partition with one replica.
 fn single_replica(leader_epoch: LeaderEpoch) -> Arc<Assignment> {
     Arc::new(Assignment::alone(BrokerId(0), leader_epoch))
 }
@@ -107,7 +106,6 @@ impl Stream {
         Stream { acks, reply, replies }
     }
 
-    /// Takes the replies so far.
     fn take_replies(&mut self) -> Vec<ProduceReply> {
         std::iter::from_fn(|| self.replies.try_recv().ok()).collect()
     }
@@ -254,7 +252,6 @@ impl Rig {
         self.run_all();
     }
 
-    /// Returns the bytes of produce memory in use.
     fn memory_in_use(&self) -> usize {
         Semaphore::MAX_PERMITS - self.budget.available_permits()
     }

@@ -13,13 +13,11 @@ fn producer(epoch: u16) -> ProducerIdentity {
 }
 
 impl Rig {
-    /// Assigns a new leader.
     fn assign_leader(&mut self, leader: Option<BrokerId>, leader_epoch: u32, is_counted: bool) {
         let assignment = Arc::new(two_replicas(leader, leader_epoch, is_counted));
         self.apply_and_run(Event::Configure { partition: PARTITION, assignment, config: Arc::default() });
     }
 
-    /// Returns a produce event with one record and this sequence number.
     fn sequenced_produce(&self, stream: &Stream, epoch: u16, sequence: u32) -> Event {
         self.sequenced_produce_of(stream, epoch, sequence, "v")
     }
@@ -230,9 +228,8 @@ fn clean_stop_stores_a_producer_snapshot() {
     assert_eq!(again.take_offsets(), (6..=12).map(Ok).collect::<Vec<_>>());
 }
 
-/// An isolated leader appends batches that no follower gets. It returns as a follower, and stops cleanly
-/// while its log is being truncated or reset. When it leads again, the producer's retries of those batches
-/// must be appended.
+/// An isolated leader appends unreplicated batches. It returns as a follower, and stops cleanly during a log
+/// truncation or reset. When it leads again, the producer's retries of those batches must be appended.
 #[test]
 fn batch_truncated_during_shutdown_is_not_a_duplicate() {
     for is_dropped in [false, true] {

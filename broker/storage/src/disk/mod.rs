@@ -67,8 +67,7 @@ pub trait Disk: Debug + Send + Sync + 'static {
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>>;
 }
 
-/// An open file. All methods take `&self`: positions are explicit, and a file may be written by one thread while
-/// others read and sync it.
+/// Methods take `&self` and explicit positions: one thread may write while others read and sync.
 pub trait DiskFile: Debug + Send + Sync {
     /// Length (bytes), allocated space included.
     fn len(&self) -> io::Result<u64>;
@@ -99,9 +98,8 @@ pub trait DiskFile: Debug + Send + Sync {
     /// of them may have been written.
     fn write_at(&self, position: u64, slices: &[IoSlice<'_>]) -> io::Result<()>;
 
-    /// Extends the file to `end` bytes if it is shorter, and reserves the new space, which reads as zeros.
-    /// `StorageFull` if there is not enough. A later write may still hit a full disk, because not every file
-    /// system honours reservations.
+    /// Extends a shorter file to `end` bytes and reserves the new space, which reads as zeros, or fails with
+    /// `StorageFull`. A later write may still hit a full disk: not every file system honours reservations.
     fn allocate(&self, end: u64) -> io::Result<()>;
 
     /// Makes everything written so far durable, and the file's length. After an error nothing may be assumed and the

@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 
 use super::{Disk, DiskFile, OpenMode, OsDisk, SimDisk, system};
 
-/// Runs a test on a fresh directory of each disk.
 fn on_each_disk(test: impl Fn(&dyn Disk, &Path)) {
     let dir = tempfile::tempdir().expect("a temporary directory");
     test(&OsDisk, dir.path());

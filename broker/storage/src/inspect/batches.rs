@@ -16,7 +16,6 @@ use crate::recovery::FileBytes;
 use crate::small_file::LoadError;
 use crate::unwritten;
 
-/// Bytes read at once.
 const READ_CHUNK_BYTES: u64 = 256 * 1024;
 
 /// Passes every batch of the log in `dir` to `each`, in order, up to the first damaged or out-of-sequence

@@ -29,8 +29,7 @@ pub struct VerifyReport {
     pub records: u64,
     /// The total size of the intact frames.
     pub bytes: u64,
-    /// Frames whose chain was verified against the previous frame. That excludes the first frame after a
-    /// deleted start or after damage.
+    /// Frames verified against the previous frame's chain, so not the first after a deleted start or damage.
     pub links: u64,
     /// The offset after the last intact frame.
     pub end_offset: Offset,

@@ -5,9 +5,8 @@
 //! harmless. The checkpoint is lowered first of all, because recovery rebuilds the others from there. Dropped
 //! files are deleted last. After a reset, the only remaining suspicion is that the replica must catch up.
 //!
-//! A log is not truncated inside its compacted range: the cut could remove the latest record of a key whose
-//! earlier records compaction has dropped. Nor is it truncated to before its log start. Such a log stays
-//! unchanged, and the owner resets it.
+//! A log is not cut before its log start, nor inside its compacted range, where a key whose earlier records
+//! were dropped could lose its latest one. Such a log stays unchanged, and the owner resets it.
 //!
 //! A reset first sets aside the segments with offsets from its new start on (`aside.rs`).
 
@@ -32,10 +31,8 @@ use crate::shared::SharedLog;
 use crate::suspicion::Suspicion;
 use crate::{small_file, synced_end, unwritten};
 
-/// Bytes read at once.
 const READ_CHUNK_BYTES: u64 = 1024 * 1024;
 
-/// The operation's name in errors.
 const RESET_OPERATION_NAME: &str = "recording that the replica is reset";
 
 #[derive(Debug)]

@@ -222,7 +222,6 @@ pub(crate) enum FailureKind {
     DiskFull,
     /// File descriptors or memory ran out.
     Exhausted,
-    /// The manifest is full.
     TooManySegments,
     /// The state on disk is unknown.
     Fatal,

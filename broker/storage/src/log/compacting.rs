@@ -166,10 +166,9 @@ impl Log {
         self.manifest.segments.partition_point(|next| next.name.base_offset <= end).saturating_sub(1)
     }
 
-    /// Allows expired tombstones below `offset` to be removed. Pass the lowest durable end of all replicas,
-    /// in sync or not, or zero if it is unknown. A replica that missed a tombstone would keep the deleted
-    /// value forever, and serve it as leader. The offset starts at zero; report every change, decreases
-    /// included.
+    /// Allows removing expired tombstones below `offset`. Pass the lowest durable end of all replicas, in
+    /// sync or not, or zero if unknown. A replica that missed a tombstone would keep the deleted value
+    /// forever and serve it as leader. The offset starts at zero; report every change, decreases included.
     pub fn allow_tombstone_removal(&mut self, offset: Offset) {
         self.compacting.tombstones_to = offset;
     }
@@ -255,9 +254,8 @@ impl Log {
         eligible
     }
 
-    /// Returns the append time of the first record from this dirty segment on. It is known for segments
-    /// written since the log was opened, and for the first dirty one at that time. Otherwise the previous
-    /// segment's last append time is a lower bound.
+    /// Returns the first append time from this segment on. It is known for segments written since the log was
+    /// opened, and for the first dirty one then. Otherwise the previous one's last is a lower bound.
     fn dirty_since(&self, segment: usize) -> Option<Timestamp> {
         let segments = self.shared.segments();
         let first = segments.get(segment..)?.iter().find(|segment| !segment.is_empty());
@@ -486,7 +484,6 @@ impl Log {
     }
 }
 
-/// Whether `time` is more than `age_ms` before `now`.
 fn is_older(time: Option<Timestamp>, now: Timestamp, age_ms: Option<u64>) -> bool {
     let (Some(time), Some(age_ms)) = (time, age_ms) else { return false };
     u64::try_from(now.0.saturating_sub(time.0)).is_ok_and(|age| age > age_ms)

@@ -61,8 +61,7 @@ impl Log {
         Ok(gaps)
     }
 
-    /// Returns the frame's bytes for appending at `next`. After a gap it is marked as compacted, because only
-    /// such frames may follow one.
+    /// The frame to append at `next`. After a gap it is marked compacted: no other frame may follow one.
     fn frame_for_offset(&self, next: Offset, intact: IntactFrame) -> Bytes {
         if intact.header.follows(next) {
             return intact.bytes;

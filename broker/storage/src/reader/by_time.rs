@@ -1,7 +1,6 @@
 //! Finds the first record at or after a time in one segment.
 //!
-//! Logs of earlier releases hold batches that no broker validated. Their checksums are right, so they are not
-//! damage:
+//! Logs of earlier releases hold unvalidated batches. Their checksums are right, so they are not damage:
 //!
 //! - The records may be malformed. The search then stops at the first unreadable offset, if the batch's max
 //!   timestamp is late enough.

@@ -26,7 +26,6 @@ pub use frames::Frames;
 pub use scrub::{Scrub, ScrubStepResult};
 use source::SegmentView;
 
-/// The result of a read.
 type Result<T, E = ReadError> = std::result::Result<T, E>;
 
 /// Whether a read may wait for the disk.
@@ -138,8 +137,7 @@ impl LogReader {
         filled.map(|segment| segment.timestamp_bound()).max()
     }
 
-    /// Returns the offset and timestamp of the first record below `below` whose timestamp is at least
-    /// `timestamp`. Blocks on the disk.
+    /// Returns the offset and time of the first record below `below` stamped `timestamp` or later. Blocking.
     ///
     /// Malformed records in an intact frame are not damage. If their batch's max timestamp is late enough,
     /// the result is the first unreadable offset, with that timestamp.

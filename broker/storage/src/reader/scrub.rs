@@ -16,7 +16,6 @@ use crate::manifest::SegmentName;
 use crate::recovery::FileBytes;
 use crate::segment::Segment;
 
-/// Bytes read at once.
 const READ_CHUNK_BYTES: u64 = 256 * 1024;
 
 /// The progress of one background pass that checks a log for damage.

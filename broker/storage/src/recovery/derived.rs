@@ -19,7 +19,6 @@ use crate::segment::Segment;
 use crate::shared::SharedLog;
 use crate::small_file::LoadError;
 
-/// Bytes read at once.
 const READ_CHUNK_BYTES: u64 = 256 * 1024;
 
 pub(crate) fn load_index(shared: &SharedLog, segment: &Segment) -> io::Result<()> {

@@ -118,7 +118,6 @@ pub(crate) struct RecoveredLog {
     /// Why the log is read-only for now.
     pub(crate) failure: Option<PoisonReason>,
     pub(crate) epochs: EpochCache,
-    /// The offset of the checkpoint on disk.
     pub(crate) checkpoint: Offset,
     pub(crate) directory: DirectoryState,
     pub(crate) report: RecoveryReport,
@@ -338,8 +337,7 @@ impl OpenContext<'_> {
         ends_there && manifest.segments.iter().all(|segment| self.has_file(&segment_file_name(segment.name)))
     }
 
-    /// Loads the first append times that retention needs for the active segment, and compaction for the first
-    /// dirty one.
+    /// Loads the times for the active segment (for retention) and for the first dirty one (for compaction).
     fn load_first_append_times(&self, recovered: &RecoveredLog) {
         let compacted = recovered.manifest.segments.iter().take_while(|entry| entry.is_compacted).count();
         let segments = recovered.shared.segments();

@@ -15,7 +15,6 @@ use crate::frames::{self, FrameCursor, FrameSource, WalkError};
 use crate::index::SegmentIndex;
 use crate::manifest::{SealedBounds, SegmentEntry};
 
-/// Bytes read at once.
 const READ_CHUNK_BYTES: u64 = 1024 * 1024;
 
 /// The smallest unit that a disk writes.

@@ -96,7 +96,6 @@ pub(crate) fn remove_segment(disk: &dyn Disk, dir: &Path, name: SegmentName) {
     }
 }
 
-/// Removes a segment's index files, ignoring failures.
 pub(crate) fn remove_indexes(disk: &dyn Disk, dir: &Path, name: SegmentName) {
     for file in [SegmentFile::OffsetIndex, SegmentFile::TimeIndex] {
         remove_garbage(disk, dir, &name.file(file));

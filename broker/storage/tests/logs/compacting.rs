@@ -179,7 +179,6 @@ fn replicate_frame(follower: &mut KeyedLog, frame: Bytes) {
     }
 }
 
-/// A follower, with these frames of a leader.
 fn follower_with(frames: &[Bytes]) -> KeyedLog {
     let mut follower = KeyedLog::new(2);
     frames.iter().for_each(|frame| replicate_frame(&mut follower, frame.clone()));

@@ -618,7 +618,6 @@ fn compaction_leaves_disk_space_for_appends() {
     }
 }
 
-/// Loses power at every operation of a compaction, with several random outcomes each.
 #[test]
 fn a_power_loss_at_every_operation_of_a_compaction_loses_nothing() {
     for operations in 0.. {

@@ -1,5 +1,4 @@
-//! After a failed sync, a log continues in new files. Some file systems lose later writes to the old ones,
-//! although every sync succeeds.
+//! After a failed sync, a log continues in new files. Some file systems silently lose writes to the old ones.
 
 use std::path::Path;
 use std::sync::Arc;

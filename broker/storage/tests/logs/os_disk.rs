@@ -295,7 +295,6 @@ impl UncachedLog {
         cold
     }
 
-    /// Evicts the unmapped pages of all segments from the page cache.
     fn evict_page_cache(&self) {
         for path in segment_files(self.dir.path()) {
             let file = std::fs::File::open(path).expect("there");
@@ -306,8 +305,7 @@ impl UncachedLog {
     }
 
     /// Returns a log with its first segment open, and three uncached offsets: in its middle, at its end, and
-    /// in the next segment. The kernel may keep pages briefly, and they then stay mapped, so this retries
-    /// with a new log.
+    /// in the next segment. Pages that the kernel keeps briefly stay mapped, so this retries with a new log.
     fn with_first_segment_opened() -> (UncachedLog, [Offset; 3]) {
         for _ in 0..20 {
             let cold = UncachedLog::new();

@@ -40,7 +40,6 @@ pub fn append_frames(log: &mut Log, frames: &[ModelFrame]) -> Result<(), AppendF
     panic!("the log makes no progress towards space");
 }
 
-/// Appends the leader's frames to the follower and to its model.
 fn replicate_frames(follower: &mut Harness, frames: &[ModelFrame]) {
     for frame in frames {
         append_frames(&mut follower.log, std::slice::from_ref(frame)).expect("they continue the log");

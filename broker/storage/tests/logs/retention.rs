@@ -12,7 +12,6 @@ use crate::maintenance::segment_count;
 const DAY_MS: u64 = 24 * 3600 * 1000;
 const WEEK: Duration = Duration::from_millis(7 * DAY_MS);
 
-/// Appends a record that fills a segment.
 fn append_full_segment(harness: &mut Harness) {
     harness.commit_batch(new_batch(1, 3000, 1, Timestamp(5)));
 }

@@ -97,8 +97,7 @@ async fn topic_overrides_are_exactly_the_settings_that_were_set() -> Result<()> 
     Ok(())
 }
 
-/// Regression: MirrorMaker 2 got a topic with defaults when one setting was rejected, so a compacted topic
-/// expired after a week.
+/// Regression: one rejected setting made MirrorMaker 2 use defaults, so a compacted topic expired in a week.
 #[tokio::test]
 async fn every_value_that_kafka_accepts_is_read_back() -> Result<()> {
     let (_broker, mut client) = start_connected().await?;

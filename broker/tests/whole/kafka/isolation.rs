@@ -1,5 +1,4 @@
-//! A broker without a controller. Regression: an isolated broker reported itself as leader forever, so
-//! clients never tried another.
+//! Regression: a broker without a controller claimed to be leader forever, so clients never tried another.
 
 use std::io::{self, IoSliceMut};
 use std::net::{SocketAddr, UdpSocket};

@@ -18,8 +18,7 @@ use super::records::{TOPIC, batch, record_values};
 use super::{Client, metadata_request, str_bytes};
 use crate::support::{RawClient, TestBroker};
 
-/// Starts a broker with the user `billing`, who has no permissions. That user and the administrator have the
-/// password `pencil`.
+/// Starts a broker whose administrator and user `billing` (no permissions) have the password `pencil`.
 async fn start(security: &str) -> Result<TestBroker> {
     let dir = tempfile::tempdir()?;
     let mut config = Config::parse(

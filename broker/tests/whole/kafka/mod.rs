@@ -29,14 +29,12 @@ use tokio::time::timeout;
 
 use crate::support::{TIMEOUT, TestBroker};
 
-/// Starts a broker with a Kafka listener.
 async fn start() -> Result<TestBroker> {
     let dir = tempfile::tempdir()?;
     let broker = Broker::builder().data_dir(dir.path()).shards(1).kafka(Some("127.0.0.1:0".parse()?));
     Ok(TestBroker { broker: broker.start().await?, dir })
 }
 
-/// Starts a broker and connects a client.
 async fn start_connected() -> Result<(TestBroker, Client)> {
     let broker = start().await?;
     let client = Client::connect(&broker).await?;
@@ -115,7 +113,6 @@ impl Client {
         matches!(timeout(TIMEOUT, self.stream.read_u8()).await, Ok(Err(_)))
     }
 
-    /// Creates a topic with one partition, and settings.
     async fn create_topic(&mut self, name: &str, settings: &[(&str, &str)]) -> Result<MetadataResponseTopic> {
         let configs = settings.iter().map(|(name, value)| {
             create_topics_request::CreatableTopicConfig::default()

@@ -285,8 +285,7 @@ async fn only_the_first_batch_may_exceed_fetch_limits() -> Result<()> {
     Ok(())
 }
 
-/// Regression: the second batch was appended to a topic that had just been created, and the first was then
-/// rejected permanently.
+/// Regression: a new topic accepted the second batch, and then rejected the first permanently.
 #[tokio::test]
 async fn no_batch_overtakes_a_rejected_first_batch() -> Result<()> {
     let (_broker, mut client) = start_connected().await?;

@@ -1,5 +1,4 @@
-//! Resources that clients of both protocols share: a client that holds much of one delays no other. All
-//! clients here are one user.
+//! A client that holds much of a resource shared by both protocols delays no other. All clients are one user.
 
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -1,5 +1,4 @@
-//! The state machine for a member's offset commits, without I/O. One request is in flight at a time, so that
-//! no commit overtakes another.
+//! A member's offset commits, without I/O. Only one request is in flight, so no commit overtakes another.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -12,13 +11,11 @@ use crate::error::Error;
 
 use super::membership::{Incarnation, Membership};
 
-/// The positions up to which partitions were processed.
 pub(super) type Offsets = BTreeMap<TopicPartition, ReadPosition>;
 
 /// Offsets that were not committed, and why.
 pub(super) type Refused = BTreeMap<TopicPartition, Error>;
 
-/// An operation that waits for a commit.
 #[derive(Debug)]
 pub(super) enum CommitWaiter {
     /// A caller that receives the result, which covers all earlier offsets too.
@@ -49,8 +46,7 @@ pub(super) struct CommitQueue {
     in_flight: Option<InFlightCommit>,
     retry_at: Option<Instant>,
     failures: u32,
-    /// The error of each failed partition. Kept until a caller has received it, or a later offset of the
-    /// partition is committed.
+    /// Each failed partition's error, kept until a caller gets it or the partition commits a later offset.
     refused: Refused,
 }
 
@@ -63,7 +59,6 @@ struct InFlightCommit {
     waiters: Vec<CommitWaiter>,
 }
 
-/// The result of starting a commit.
 #[derive(Debug, Default)]
 pub(super) struct StartedCommit {
     /// The member epoch and the offsets to send.
@@ -92,8 +87,7 @@ impl CommitQueue {
         self.waiters.extend(waiter);
     }
 
-    /// Queues a rewind: the records after `to` are no longer in the log, so `to` replaces a higher committed
-    /// offset.
+    /// Queues a rewind: the records after `to` have left the log, so `to` replaces a higher committed offset.
     pub(super) fn rewind(&mut self, id: TopicPartition, to: ReadPosition) {
         if let Some(wanted) = self.wanted.get_mut(&id).filter(|wanted| wanted.offset > to.offset) {
             *wanted = to;

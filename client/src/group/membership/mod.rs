@@ -1,6 +1,5 @@
-//! The client's side of the KIP-848 membership protocol, without I/O. The coordinator assigns partitions. A
-//! member releases those that were revoked, acknowledges that, and takes the new ones. Other members continue
-//! meanwhile.
+//! The client side of KIP-848 membership, without I/O. The coordinator assigns partitions. A member releases
+//! the revoked ones, acknowledges that, and takes the new ones. Other members continue meanwhile.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,15 +10,12 @@ use quire_protocol::{ErrorCode, PartitionIndex, TopicId, TopicPartition, limits}
 
 use crate::error::Error;
 
-/// The epoch with which a member leaves.
 const LEAVE_EPOCH: i32 = -1;
-/// The epoch with which a static member leaves temporarily.
 const STATIC_LEAVE_EPOCH: i32 = -2;
 
 /// A join whose instance id is in use is retried for one session timeout plus this margin.
 const INSTANCE_WAIT_MARGIN: Duration = Duration::from_secs(2);
 
-/// The settings of a member.
 #[derive(Debug, Clone)]
 pub(super) struct Settings {
     pub group: String,
@@ -28,8 +24,7 @@ pub(super) struct Settings {
     pub instance_id: String,
     pub rack: String,
     pub client_name: String,
-    /// After this long without a heartbeat, the coordinator removes the member, and the member considers
-    /// itself fenced.
+    /// After this long with no heartbeat, the coordinator removes the member, which considers itself fenced.
     pub session_timeout: Duration,
     /// The maximum time for releasing partitions.
     pub rebalance_timeout: Duration,
@@ -52,7 +47,6 @@ pub(super) type Incarnation = u64;
 
 #[derive(Debug)]
 pub(super) enum Input {
-    /// The result of the heartbeat in flight.
     Response(Result<GroupHeartbeatResponse, Error>),
     /// These partitions are no longer read, and their processed records are committed.
     Released(Incarnation, BTreeSet<TopicPartition>),
@@ -63,7 +57,6 @@ pub(super) enum Input {
     TimePassed,
     /// The application did not poll within the poll interval. The member has left.
     PollTimedOut,
-    /// The application polls again.
     Polled,
 }
 
@@ -265,8 +258,7 @@ impl Membership {
         let mut actions = Vec::new();
         match (input, self.state.session_mut()) {
             (Input::Response(result), _) => {
-                // A response for an earlier incarnation is ignored: the member has lost its partitions since,
-                // and rejoins next.
+                // Ignore a response for an old incarnation: the member lost its partitions and will rejoin.
                 match (
                     self.heartbeats
                         .in_flight
@@ -429,7 +421,6 @@ impl Membership {
         };
     }
 
-    /// Sends a heartbeat if one is due.
     fn heartbeat_if_due(&mut self, now: Instant, actions: &mut Vec<Action>) {
         let session = self.state.session();
         let has_changed = session.is_some_and(|session| session.has_changed);
@@ -476,7 +467,6 @@ impl Membership {
     }
 }
 
-/// Encodes partitions.
 pub(crate) fn encode_partitions(ids: impl IntoIterator<Item = TopicPartition>) -> Vec<TopicPartitions> {
     let mut by_topic: BTreeMap<TopicId, Vec<u32>> = BTreeMap::new();
     for id in ids {
@@ -490,7 +480,6 @@ pub(crate) fn encode_partitions(ids: impl IntoIterator<Item = TopicPartition>) -
     by_topic.into_iter().map(entry).collect()
 }
 
-/// Decodes partitions.
 pub(crate) fn decode_partitions(sent: &[TopicPartitions]) -> Result<Partitions, Error> {
     let mut partitions = Partitions::new();
     for TopicPartitions { topic_id, partitions: indexes, topic } in sent {

@@ -141,8 +141,7 @@ fn member_that_does_not_release_in_time_loses_all_partitions() {
     assert!(lost && member.membership.epoch().is_none());
 }
 
-/// The member may start reading an assigned partition at any moment. A coordinator that considered it free
-/// would assign it twice.
+/// The member may read an assigned partition at any time. If it seemed free, it would get two owners.
 #[test]
 fn partitions_being_prepared_count_as_owned() {
     let mut member = TestMember::reading(&[0]);
@@ -218,8 +217,7 @@ fn member_fences_itself_after_session_timeout() {
     assert_eq!(sent_heartbeat(&actions).member_epoch, 0);
 }
 
-/// If the member adopted the epoch of a late response, it would own nothing and get no assignment, and its
-/// partitions would go unread.
+/// With a late response's epoch, the member would own nothing, get no assignment, and leave data unread.
 #[test]
 fn response_after_self_fencing_is_ignored() {
     for late in [
@@ -304,8 +302,7 @@ fn member_that_lost_its_permission_still_leaves() {
     assert_eq!(member.membership.leave_request().map(|leaving| leaving.member_epoch), Some(-1));
 }
 
-/// A static member that restarts after a crash is rejected until its previous session ends, and must not fail
-/// before then.
+/// After a crash, a static member is rejected until its old session ends, and must not fail before then.
 #[test]
 fn instance_in_use_is_retried_for_one_session() {
     let join = |seconds: u64| {

@@ -1,5 +1,4 @@
-//! The background task of a group consumer. It executes the membership's actions, looks up start offsets, and
-//! sends commits.
+//! A group consumer's background task executes membership actions, looks up start offsets, and sends commits.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -27,7 +26,6 @@ use super::membership::{Action, Incarnation, Input, Membership, Partitions};
 use super::polls::PollTracker;
 use super::preparing::{LookupError, StartOffsetLookup, StartOffsets, fetch_committed};
 
-/// The timeout for leaving the group.
 pub(super) const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The pause before a failed lookup of start offsets is retried.
@@ -61,7 +59,6 @@ pub(super) enum Event {
     Fail(Error),
 }
 
-/// Options of the task.
 #[derive(Debug, Clone)]
 pub(super) struct Options {
     /// Where the group starts in partitions without a committed offset.
@@ -244,9 +241,8 @@ impl Task {
         }
     }
 
-    /// Starts reading these partitions. A start offset that is not committed yet is committed first.
-    /// Otherwise the next member, or this one after a restart, would look it up again and find a later log
-    /// end.
+    /// An uncommitted start offset is committed before reading. Otherwise the next member, or this one after
+    /// a restart, would look it up again and find a later log end.
     fn start_reading(&mut self, incarnation: Incarnation, additions: Vec<PartitionToRead>) {
         let (new, known): (Vec<_>, Vec<_>) = additions.into_iter().partition(|addition| addition.is_new);
         if !known.is_empty() {
@@ -433,9 +429,8 @@ async fn send_heartbeat(
     }
 }
 
-/// Builds the commits that move offsets back to these positions. Each names the offset that it replaces, so
-/// that a delayed one has no effect. A committed offset below its position stays: the records in between may
-/// not be processed.
+/// Builds commits that rewind to these positions. Each names the offset that it replaces, so a delayed one
+/// has no effect. A committed offset below its position stays: the records between may be unprocessed.
 async fn rewind_commits(
     coordinator: &Coordinator,
     time_max: Duration,

@@ -78,8 +78,7 @@ impl TaskFixture {
     }
 }
 
-/// A lookup of start offsets may finish after the member was fenced. Two members would then read the same
-/// partition.
+/// A start offset lookup may finish after the member was fenced. Two members would then read one partition.
 #[test]
 fn partitions_prepared_before_fencing_are_not_read() {
     let mut rig = TaskFixture::new();
@@ -99,8 +98,7 @@ fn partitions_prepared_before_fencing_are_not_read() {
     assert_eq!(rig.emitted_events(), ["lose 2", "take 1 in 1"]);
 }
 
-/// Otherwise a group that starts at the log end, and restarts before its first commit, would skip the records
-/// in between.
+/// Otherwise a group that starts at the log end and restarts before its first commit would skip records.
 #[test]
 fn start_offset_is_committed_before_reading() {
     let new = |partitions: &[u32]| {

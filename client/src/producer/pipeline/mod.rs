@@ -26,8 +26,7 @@ use super::SendError;
 use super::delivery::{BatchOutcome, Completer, placeholder_ack};
 use super::sequences::{ProducerClaim, ProducerSequence, SequenceRange};
 
-/// A partial batch is sent only while fewer are in flight: one being synced, and one waiting for the next
-/// sync.
+/// A partial batch is sent only while fewer are in flight: one being synced, one waiting for the next sync.
 pub(super) const PARTIAL_BATCH_IN_FLIGHT_MAX: usize = 2;
 /// A stream that is idle for this long is closed; the next record opens another.
 const IDLE_STREAM_TIME_MAX: Duration = Duration::from_secs(60);
@@ -35,7 +34,6 @@ const IDLE_STREAM_TIME_MAX: Duration = Duration::from_secs(60);
 /// Longest pause while a partition waits for a leader.
 const LEADERLESS_PAUSE_MAX: Duration = Duration::from_millis(200);
 
-/// A finished batch.
 #[derive(Debug)]
 pub(super) struct ReadyBatch {
     pub bytes: Bytes,
@@ -49,7 +47,6 @@ pub(super) struct ReadyBatch {
     pub times_sent: u32,
 }
 
-/// A stream that the broker accepted.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct AcceptedStream {
     pub opened: Opened,
@@ -64,7 +61,6 @@ pub(super) enum Input {
     Records,
     /// A batch was taken and finished.
     Batch(ReadyBatch),
-    /// The broker accepted the stream.
     Opened(AcceptedStream),
     /// No stream could be opened, or the broker rejected it.
     Refused(Error),
@@ -84,14 +80,17 @@ pub(super) enum Input {
 pub(super) enum Action {
     /// Open a stream, and report `Opened` or `Refused`.
     Open,
-    /// Write a batch to the stream.
     Write(Bytes),
     /// Reset the stream, and discard unwritten data.
     Abandon,
     /// Close the stream; nothing is in flight.
     Finish,
     /// Complete a batch, and free its memory.
-    Complete { completer: Completer, memory: usize, outcome: BatchOutcome },
+    Complete {
+        completer: Completer,
+        memory: usize,
+        outcome: BatchOutcome,
+    },
     /// Fail all batches in the accumulator too.
     RefuseWaiting(SendError),
 }
@@ -154,12 +153,10 @@ impl Pipeline {
         self.sequences.as_ref().map(ProducerSequence::claim)
     }
 
-    /// Returns the producer identity and base sequence for the next batch.
     pub(super) fn next_sequence(&self) -> Option<(ProducerIdentity, Sequence)> {
         self.sequences.as_ref()?.next()
     }
 
-    /// Whether an acknowledgement is outstanding.
     pub(super) fn is_awaiting_ack(&self) -> bool {
         !self.in_flight.is_empty() && self.policy.acks != Acks::None
     }
@@ -217,7 +214,6 @@ impl Pipeline {
         self.last_failure.as_ref()
     }
 
-    /// Returns the error for an expired batch.
     pub(super) fn timeout_error(&self) -> SendError {
         let cause = self.last_failure.clone().map(Box::new);
         SendError::DeliveryTimeout { after: self.policy.timeout, cause }
@@ -475,8 +471,7 @@ fn is_leadership_error(error: &Error) -> bool {
     matches!(error, Error::NoLeader { .. }) || error.code().is_some_and(|code| codes.contains(&code))
 }
 
-/// Returns the error for a rejected batch that may have been appended earlier. The rejection's own code would
-/// imply that it was not.
+/// A rejected batch may have been appended earlier, but the rejection's own code would imply that it was not.
 fn unknown_outcome_error(code: ErrorCode, refusal: &Error) -> Error {
     let said = match refusal {
         Error::Broker { message, .. } => message.clone(),

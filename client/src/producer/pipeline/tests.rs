@@ -27,7 +27,6 @@ impl PipelineFixture {
         PipelineFixture { pipeline: Pipeline::new(policy, retry), now: Instant::now() }
     }
 
-    /// Returns a pipeline whose stream is open with this window.
     fn with_open_stream(acks: Acks, window: u32) -> PipelineFixture {
         let mut script = PipelineFixture::new(acks);
         script.step(Input::Records);
@@ -134,7 +133,6 @@ fn written_sequences(script: &mut PipelineFixture, input: Input) -> Vec<String> 
     actions.iter().map(number).collect()
 }
 
-/// Returns a stream with batches of 2, 3 and 1 records on it.
 fn with_three_batches_sent() -> PipelineFixture {
     let mut script = PipelineFixture::with_open_stream(Acks::All, 8);
     for (records, expected) in [(2, "7.0:0"), (3, "7.0:2"), (1, "7.0:5")] {

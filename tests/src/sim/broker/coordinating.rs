@@ -13,7 +13,6 @@ use super::super::coordinator::{Output, SimCoordinator};
 use super::super::group_log::partition_of;
 use super::{Effect, Replica, RunningBroker};
 
-/// The heartbeat interval of group members.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
 
 impl RunningBroker {

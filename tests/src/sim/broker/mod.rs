@@ -227,7 +227,6 @@ struct ProduceStream {
     replies: mpsc::Receiver<ProduceReply>,
 }
 
-/// A pending removal of log files.
 #[derive(Debug)]
 struct PendingLogRemoval {
     what: RemovalTarget,

@@ -19,7 +19,6 @@ use super::{ControllerCall, Heartbeat, STREAM_IDLE_TIMEOUT, SimEvent, World, bro
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
 const RECONNECT_DELAY: Duration = Duration::from_millis(20);
-/// The timeout of a request to the controller.
 const PROPOSE_TIME_MAX: Duration = Duration::from_millis(900);
 /// How often a leader sends followers the chain checksum of one partition.
 const CHAIN_SEND_INTERVAL: Duration = Duration::from_millis(300);
@@ -236,9 +235,8 @@ impl World {
         task: Task,
     ) -> Result<(), Violation> {
         if let Task::Open { readers: Some(_), .. } = &task {
-            // A failed log is recovered as after a crash, and may come back shorter than its high watermark.
-            // That is safe only while the replica is suspect. The storage's `failed_syncs.rs` checks that
-            // synced records survive.
+            // A failed log is recovered as after a crash, and may end below its high watermark. That is safe
+            // only while the replica is suspect. `failed_syncs.rs` checks that synced records survive.
             if !self
                 .running_broker(id)
                 .is_some_and(|running| running.is_suspect(partition) || !running.has_replica(partition))

@@ -20,7 +20,6 @@ const DELIVERY_TIMEOUT: Duration = Duration::from_secs(3);
 /// After this silence from its leader, a producer refreshes its metadata.
 const LEADER_SILENCE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The node number of the first producer.
 const FIRST_PRODUCER_NODE: u32 = 300;
 
 /// A partition of a topic, by the topic's number.
@@ -42,7 +41,6 @@ struct PartitionPipeline {
     claim: Option<(Option<ProducerId>, ProducerEpoch)>,
     /// The last assigned producer id.
     given: Option<ProducerId>,
-    /// The partition of the current stream.
     partition: Option<TopicPartition>,
     /// The start of the current silence timeout.
     silent_since: Time,

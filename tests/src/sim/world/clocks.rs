@@ -23,7 +23,6 @@ const HANDOVER_TIME_MAX: Duration = Duration::from_secs(2);
 const START_TIMESTAMP: i64 = 1_700_000_000_000;
 const DAY_MS: u64 = 24 * 3600 * 1000;
 
-/// The state of the clock faults.
 #[derive(Debug)]
 pub(super) struct WallClocks {
     rng: Rng,
@@ -70,7 +69,6 @@ impl World {
         self.clocks.rng.latency(Duration::from_millis(1), Duration::from_secs(3))
     }
 
-    /// Reads a broker's clocks.
     pub(super) fn read_clocks(&mut self, id: BrokerId) -> Now {
         let time = self.schedule.now();
         let wall = self.clocks.wall_time(id, time);
@@ -94,8 +92,7 @@ impl World {
         }
     }
 
-    /// Checks that record timestamps are not old, if the process once had the right time or could compare its
-    /// clock.
+    /// Checks that timestamps are not old, if the process once had the right time or could compare its clock.
     pub(super) fn check_timestamp(&mut self, broker: BrokerId, now: Now) -> Result<(), Violation> {
         let behind_ms = START_TIMESTAMP + now.time.since(Time::ZERO).as_millis() as i64 - now.timestamp.0;
         let (process, offset_ms_max) = (self.process_id(broker), CLOCK_OFFSET_MAX.as_millis() as i64);

@@ -23,11 +23,9 @@ use super::super::rng::Rng;
 use super::{SimEvent, World};
 
 pub const GROUP: &str = "payments";
-/// The node number of the first member.
 const FIRST_CONSUMER_NODE: u32 = 501;
 const REBALANCE_TIMEOUT: Duration = Duration::from_millis(2000);
 
-/// A member's next request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum NextRequest {
     Joins,

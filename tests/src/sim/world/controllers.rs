@@ -23,14 +23,12 @@ use super::clocks::CLOCK_OFFSET_MAX;
 use super::operators::OPERATOR_NODE;
 use super::{CONTROLLER_COUNT, Process, SimEvent, World, broker_node};
 
-/// The delay before a preferred leader is restored.
 const PREFERRED_LEADER_DELAY: Duration = Duration::from_millis(700);
 /// A controller that lags by more entries may receive a snapshot.
 const SNAPSHOT_LAG_ENTRIES: usize = 4;
 
 pub(super) type ProposalResult = Result<Response, ProposalError>;
 
-/// The sender of a request to a controller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Requester {
     /// A broker's process, and the number of its request.
@@ -247,7 +245,6 @@ impl World {
         Ok(())
     }
 
-    /// Sends a controller's response.
     fn respond(&mut self, at: Node, from: Requester, answer: ProposalResult) -> Result<(), Violation> {
         let now = self.schedule.now();
         let to = match from {
@@ -296,7 +293,6 @@ impl World {
         Ok(())
     }
 
-    /// Delivers a controller's response.
     pub(super) fn deliver_response(
         &mut self,
         from: Requester,

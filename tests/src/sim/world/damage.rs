@@ -25,7 +25,6 @@ const CODEC_POSITION: usize = 22;
 /// Later than the timestamp of every client's record.
 const MALFORMED_TIME: Timestamp = Timestamp(4_000_000_000_000);
 
-/// An intact frame on a disk.
 #[derive(Debug)]
 pub(super) struct IntactFrame {
     pub(super) header: FrameHeader,

@@ -25,7 +25,6 @@ pub(super) enum DiskFault {
     Hangs,
 }
 
-/// The state of the disk faults.
 #[derive(Debug)]
 pub(super) struct DiskFaults {
     rng: Rng,
@@ -52,14 +51,12 @@ impl DiskFaults {
         DiskFaults { rng: Rng::new(seed ^ 0xd15c_0125), hanging: BTreeMap::new(), handover }
     }
 
-    /// Ends all hangs.
     pub(super) fn end_hangs(&mut self) {
         self.hanging.clear();
     }
 }
 
 impl World {
-    /// Injects a temporary fault into a random disk.
     pub(super) fn fault_random_disk(&mut self, fault: DiskFault) {
         if self.is_healing {
             return;
@@ -72,8 +69,7 @@ impl World {
         self.schedule.after(delay, SimEvent::DiskFault(fault));
     }
 
-    /// Sometimes fills the damaged broker's disk before its shutdown checkpoints, which is too rare by
-    /// chance.
+    /// Sometimes fills the damaged broker's disk before its shutdown checkpoints, which chance rarely does.
     pub(super) fn maybe_fill_disk(&mut self, id: BrokerId) {
         if self.options.damaged == Some(id) && !self.is_healing && self.disks.rng.chance(150) {
             self.inject_disk_fault(id, DiskFault::Full, Duration::from_millis(100));
@@ -103,7 +99,6 @@ impl World {
         disk.set_full_when_synced(false);
     }
 
-    /// The remaining time of a disk's hang.
     pub(super) fn hang_time_left(&self, id: BrokerId) -> Duration {
         let until = self.disks.hanging.get(&id).copied().unwrap_or(Time::ZERO);
         until.since(self.schedule.now().min(until))

@@ -189,7 +189,6 @@ impl World {
         }
     }
 
-    /// Starts a clean restart of a broker.
     pub(super) fn restart_cleanly(&mut self, id: BrokerId) -> Result<(), Violation> {
         if let Some(running) = self.brokers.get_mut(&id).and_then(|broker| broker.running.as_mut())
             && !running.is_paused
@@ -312,7 +311,6 @@ impl World {
     }
 }
 
-/// Every file of every log.
 fn log_files(disk: &SimDisk) -> Vec<PathBuf> {
     let mut files = Vec::new();
     let topics = Path::new(super::super::broker::TOPICS_DIR);
@@ -327,7 +325,6 @@ fn log_files(disk: &SimDisk) -> Vec<PathBuf> {
     files
 }
 
-/// The position of a file's last byte that is not zero.
 fn last_nonzero_position(disk: &SimDisk, path: &Path) -> Option<u64> {
     let file = disk.open(path, OpenMode::Read).ok()?;
     let mut bytes = vec![0; file.len().ok()? as usize];

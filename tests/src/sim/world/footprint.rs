@@ -62,7 +62,6 @@ impl World {
     }
 }
 
-/// All batches of an offsets log.
 pub(super) fn all_batches(handle: &PartitionHandle) -> Vec<Vec<KeyValue>> {
     read_batches(handle, handle.reader().log_start(), handle.reader().end_offset()).expect("it is intact")
 }

@@ -219,7 +219,6 @@ impl World {
     }
 }
 
-/// The last value of each key.
 fn last_values(handle: &PartitionHandle) -> Result<BTreeMap<Bytes, Bytes>, ReadError> {
     let reader = handle.reader();
     let mut values = BTreeMap::new();

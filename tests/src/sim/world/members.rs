@@ -23,7 +23,6 @@ use super::operators::topic_name;
 use super::readers::ReadPosition;
 use super::{Process, SimEvent, World, broker_node};
 
-/// A request that was sent to a coordinator.
 #[derive(Debug)]
 pub(super) struct SentRequest {
     member: usize,
@@ -40,7 +39,6 @@ fn member_node(number: usize) -> Node {
     Node(FIRST_MEMBER_NODE + number as u32)
 }
 
-/// Creates members for groups of the given sizes.
 pub(super) fn members_of(groups: &[u32], topics: usize) -> Vec<Member> {
     let names: Vec<Arc<str>> = (0..topics).map(|topic| topic_name(topic).into()).collect();
     let groups = groups.iter().zip(["billing", "orders"]);
@@ -120,7 +118,6 @@ impl World {
         self.group_requests.get_mut(&id).expect("just asked").incarnation = incarnation;
     }
 
-    /// Stops reading revoked partitions.
     fn stop_reading(&mut self, number: usize, partitions: &Partitions) {
         for partition in partitions {
             self.readings.remove(&(member_node(number), *partition));
@@ -210,7 +207,6 @@ impl World {
         Some(TopicPartition { topic: topic.id, partition })
     }
 
-    /// Delivers a member's request to a broker.
     pub(super) fn deliver_group_request(&mut self, broker: BrokerId, id: u64) -> Result<(), Violation> {
         match self.running_broker(broker) {
             None => return Ok(()),
@@ -234,7 +230,6 @@ impl World {
         })
     }
 
-    /// Sends a coordinator's response.
     pub(super) fn send_group_response(&mut self, broker: BrokerId, id: RequestId, answer: GroupResult) {
         let Some(asked) = self.group_requests.get(&id.0) else { return };
         let now = self.schedule.now();
@@ -244,7 +239,6 @@ impl World {
         }
     }
 
-    /// Schedules a run of a broker's coordinators.
     pub(super) fn schedule_coordinators(&mut self, id: BrokerId) {
         let longest = if !self.is_healing && self.member_rng.chance(10) { 300 } else { 2 };
         let delay = self.member_rng.latency(Duration::ZERO, Duration::from_millis(longest));
@@ -290,7 +284,6 @@ impl World {
         self.coverage.coordinator_moves += u64::from(before.is_some_and(|before| before != (id, epoch)));
     }
 
-    /// Delivers and checks a coordinator's response.
     pub(super) fn deliver_group_response(&mut self, id: u64, answer: GroupResult) -> Result<(), Violation> {
         if self.is_classic_request(id) {
             return self.deliver_classic_response(id, answer);
@@ -448,7 +441,6 @@ impl World {
         self.members[number].restart(self.schedule.now());
     }
 
-    /// Ends the members' faults.
     pub(super) fn heal_members(&mut self) {
         let now = self.schedule.now();
         for member in &mut self.members {

@@ -66,7 +66,6 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 const HEALING_TIME_MAX: Duration = Duration::from_secs(25);
 /// How often recovery is checked.
 const HEALING_POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// The idle timeout of a stream on a cut link.
 const STREAM_IDLE_TIMEOUT: Duration = Duration::from_millis(400);
 /// More steps than this indicate a livelock.
 const STEPS_MAX: u64 = 2_000_000;
@@ -306,7 +305,6 @@ enum SimEvent {
         from: Requester,
         request: Request,
     },
-    /// A controller's response arrives.
     Response {
         from: Requester,
         answer: controllers::ProposalResult,
@@ -361,7 +359,6 @@ enum SimEvent {
     /// The active controller replaces voters and rebuilds replicas.
     Maintain,
     StepDown(Node),
-    /// A producer sends a record.
     Produce {
         client: u32,
     },
@@ -377,7 +374,6 @@ enum SimEvent {
     },
     /// The standalone consumer polls.
     ReadOn,
-    /// A fetch request arrives.
     FetchRequest {
         leader: BrokerId,
         fetch: readers::Fetch,
@@ -397,7 +393,6 @@ enum SimEvent {
         broker: BrokerId,
         id: u64,
     },
-    /// A coordinator's response arrives.
     GroupResponse {
         id: u64,
         answer: GroupResult,
@@ -414,7 +409,6 @@ enum SimEvent {
         incarnation: u32,
         request: quire_engine::group::Request,
     },
-    /// The operator takes a step.
     Operate,
     /// Leadership returns from `between` to `leader`.
     LeadAgain {
@@ -427,7 +421,6 @@ enum SimEvent {
     SendMalformed,
     /// A copy of a broker's disk is started.
     SecondStarts(BrokerId),
-    /// A snapshot of a disk is taken.
     Snapshot(BrokerId),
     /// A disk is rolled back to a snapshot.
     PutBack(BrokerId, DiskSnapshot),
@@ -439,7 +432,6 @@ enum SimEvent {
     Resume(BrokerId),
 }
 
-/// A broker's heartbeat.
 #[derive(Debug, Clone, Copy)]
 struct Heartbeat {
     process: Process,
@@ -451,7 +443,6 @@ struct Heartbeat {
     wall: Timestamp,
 }
 
-/// A pending request to the controller.
 #[derive(Debug)]
 struct ControllerCall {
     purpose: CallPurpose,

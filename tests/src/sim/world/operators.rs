@@ -17,7 +17,6 @@ pub(super) const OPERATOR_NODE: Node = Node(200);
 const TEMPORARY_TOPICS: usize = 1;
 const OFFSETS_PARTITIONS: u32 = 2;
 
-/// The operator's state.
 #[derive(Debug, Default)]
 pub(super) struct Operator {
     /// The settings of the permanent topics. Temporary topics have the numbers after them.
@@ -199,8 +198,7 @@ impl World {
         self.coverage.reassignments += 1;
     }
 
-    /// Moves leadership to another in-sync replica; sometimes back at once, so that the leader skips an
-    /// epoch.
+    /// Moves leadership to another in-sync replica; sometimes back at once, so the leader skips an epoch.
     fn move_leadership(&mut self, partition: TopicPartition) {
         let image = self.metadata.0.image();
         let Some(known) = image.partition(partition).cloned() else { return };

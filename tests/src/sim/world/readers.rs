@@ -24,7 +24,6 @@ const TIMEOUT: Duration = Duration::from_millis(400);
 /// The size limit of a fetch, which returns at least one frame.
 const FETCH_BYTES: usize = 4096;
 
-/// A consumer's position in a partition.
 #[derive(Debug)]
 pub(super) struct ReadPosition {
     pub(super) next: Offset,
@@ -64,7 +63,6 @@ pub(super) enum FetchResult {
 }
 
 impl World {
-    /// Runs one step of the standalone consumer.
     pub(super) fn step_standalone_reader(&mut self) {
         for partition in self.consumable_partitions() {
             self.readings
@@ -76,7 +74,6 @@ impl World {
         self.schedule.after(delay, SimEvent::ReadOn);
     }
 
-    /// Every partition that consumers read.
     pub(super) fn consumable_partitions(&self) -> Vec<TopicPartition> {
         let topics = self.metadata.0.image().topics().filter(|topic| *topic.name != *OFFSETS_TOPIC);
         topics
@@ -135,7 +132,6 @@ impl World {
         Some((known.leader?, known.leader_epoch))
     }
 
-    /// Delivers a fetch request to a broker.
     pub(super) fn deliver_fetch(&mut self, leader: BrokerId, fetch: Fetch) -> Result<(), Violation> {
         match self.running_broker(leader) {
             None => return Ok(()),
@@ -192,7 +188,6 @@ impl World {
 }
 
 impl RunningBroker {
-    /// Serves a fetch request.
     pub(super) fn serve_fetch(&mut self, fetch: Fetch, effects: &mut Vec<Effect>) -> FetchResult {
         let Some(handle) = self.partition(fetch.partition) else { return FetchResult::Unavailable };
         let (role, reader) = (handle.role(), handle.reader());

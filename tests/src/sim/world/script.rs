@@ -165,7 +165,6 @@ impl World {
         })
     }
 
-    /// The checks at the end of every run.
     pub(super) fn run_final_checks(&mut self) -> Result<(), Violation> {
         self.sends_until = self.schedule.now();
         self.run_until_ready(|world| world.why_not_healed())?;

@@ -92,7 +92,6 @@ fn join_group(client: &Client) -> Result<GroupConsumer> {
     Ok(group.from(Position::Beginning).commit_manually().build()?)
 }
 
-/// Checks that the group resumes at its committed offsets.
 async fn check_group(client: &Client) -> Result<()> {
     let mut member = join_group(client)?;
     let next = member.next().await?;

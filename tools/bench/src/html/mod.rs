@@ -1,8 +1,7 @@
 //! The HTML report: one file that needs no network and no script, for light mode, dark mode and print.
 //!
-//! `single` shows one report in full, and `comparison` several side by side. Charts are SVG, drawn once for
-//! wide screens and once for narrow ones. The page embeds its reports as JSON, so that `quire bench compare`
-//! can read it.
+//! `single` shows one report in full, and `comparison` several side by side. Each SVG chart is drawn for wide
+//! and for narrow screens. The page embeds its reports as JSON, so that `quire bench compare` can read it.
 
 mod bars;
 mod charts;

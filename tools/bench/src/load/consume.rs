@@ -10,7 +10,6 @@ use tokio::sync::{Notify, watch};
 use crate::measure::{Clock, Meter, Tally};
 use crate::payload::{Phase, RecordStamp};
 
-/// Records consumed between two checks of the stop signal.
 const RECORDS_PER_STOP_CHECK: usize = 256;
 
 /// Which records a consumer counts.

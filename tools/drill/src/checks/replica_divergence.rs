@@ -1,5 +1,4 @@
-//! Replica divergence: below the high watermark, a replica differs from another or from what clients saw, or
-//! lacks a record.
+//! Below the high watermark, a replica differs from another or from what clients saw, or lacks a record.
 
 use std::collections::BTreeMap;
 

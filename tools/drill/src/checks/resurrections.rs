@@ -1,7 +1,6 @@
 //! Resurrections: a record below the log start offset reappeared.
 //!
-//! A consumer may still receive records that it had buffered when the log start moved. One that starts
-//! reading later may not.
+//! A consumer may still get records buffered before the log start moved. One that starts later may not.
 
 use std::collections::BTreeMap;
 

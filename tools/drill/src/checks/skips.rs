@@ -1,7 +1,6 @@
 //! Skips: a consumer with a fixed assignment received a record beyond its next offset.
 //!
-//! Offsets have no gaps, because the drill uses no compaction or control records. A consumer that retention
-//! overtakes seeks.
+//! The drill has no compaction or control records, so no gaps. A consumer overtaken by retention seeks.
 
 use super::state::HistoryState;
 use super::{Check, Event, EventContext, Findings};

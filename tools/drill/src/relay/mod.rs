@@ -108,7 +108,6 @@ impl FaultInjector {
     }
 }
 
-/// Maps a random number to `0.0..1.0`.
 fn fraction(number: u64) -> f64 {
     (number >> 11) as f64 / (1u64 << 53) as f64
 }

@@ -18,7 +18,6 @@ use super::{Conditions, Direction, FaultInjector, LinkControl, QUEUED_MAX, SENDE
 const DATAGRAM_BYTES_MAX: usize = 65_536;
 const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(1);
 
-/// Sends a datagram to its destination.
 type Forward = Arc<dyn Fn(&[u8]) + Send + Sync>;
 
 /// A relay in front of one UDP address. Dropping it stops it.

@@ -232,7 +232,6 @@ impl GroupTransition<'_> {
         }
     }
 
-    /// Builds a member's `JoinGroup` response for the current generation.
     fn join_response(&self, member: &Arc<str>) -> JoinResponse {
         let ClassicProtocol { protocol_type, protocol, leader, .. } =
             self.protocol().expect("a group with classic members is a classic one").clone();

@@ -156,7 +156,6 @@ impl ClassicTimers {
         Some((group, outcome))
     }
 
-    /// Returns when a group's current rebalance phase started.
     pub(super) fn phase_started_at(&self, group: &str) -> Option<Time> {
         Some(self.groups.get(group)?.since)
     }

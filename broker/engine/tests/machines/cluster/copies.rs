@@ -16,9 +16,8 @@ impl Cluster {
     }
 }
 
-/// Regression: a duplicate registration arrived after its process had died and the next one had served. It
-/// looked like an older copy, so intact replicas became suspect, and a leader that did run on an older copy
-/// had no witness left.
+/// Regression: a duplicate registration of a dead process arrived after its successor served. It looked like
+/// an older copy, so intact replicas became suspect, and a leader really on an older copy had no witness.
 #[test]
 fn late_registration_from_a_dead_process_is_rejected() {
     let (mut cluster, id) = Cluster::with_three_brokers("2");

@@ -141,7 +141,6 @@ impl Cluster {
         Partition::clone(self.image().partition(id).expect("it exists"))
     }
 
-    /// Builds an ISR change from the partition's current state.
     fn isr_proposal(&self, id: TopicPartition, in_sync: &[u32]) -> ChangeInSync {
         let partition = self.partition(id);
         ChangeInSync {

@@ -9,7 +9,6 @@ use quire_protocol::{BrokerId, PartitionIndex};
 
 use super::{Cluster, broker_ids, small_topic};
 
-/// Recovers the cluster from broker 2, and restarts it.
 fn recover_and_restart(cluster: &Cluster) -> (Recovery, Cluster) {
     let recovery = recover_from_survivor(cluster.image(), BrokerId(2)).expect("it is one of them");
     // Pass through a snapshot, as the next start does.

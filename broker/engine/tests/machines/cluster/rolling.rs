@@ -6,7 +6,6 @@ use quire_protocol::OFFSETS_TOPIC;
 use super::*;
 
 impl Cluster {
-    /// Starts a broker with this Raft node id.
     fn start_with_node_id(&mut self, broker: u32, node: u64) {
         let registration = RegisterBroker { node, ..self.registration(broker) };
         self.request(Request::RegisterBroker(registration));

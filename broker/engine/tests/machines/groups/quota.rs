@@ -31,7 +31,6 @@ fn commit(rig: &mut Rig, user: &str, group: &str, index: u32, text_len: usize) -
     }
 }
 
-/// Creates groups for twice a user's quota.
 fn exceed_user_quota(rig: &mut Rig, user: &str) -> Vec<CommitOutcome> {
     let first = rig.log.len();
     (first..first + 2 * USER_QUOTA_BYTES / 2000)

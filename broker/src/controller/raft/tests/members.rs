@@ -48,8 +48,7 @@ async fn five_node_cluster(seed: u64) -> Cluster {
     cluster
 }
 
-/// Regression: a removed controller kept its vote and role, but no broker could reach it. A cluster of two
-/// never had a quorum again.
+/// Regression: a removed controller kept its vote and role but was cut off, so two brokers had no quorum.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_controller_is_removed_until_one_broker_is_left() {
     let cluster = Cluster::start(20, test_timing()).await;

@@ -12,7 +12,6 @@ use quire_storage::disk::{Disk, SimDisk};
 
 const DIR: &str = "/data/metadata";
 
-/// Returns a disk with an empty data directory.
 fn empty_disk(seed: u64) -> SimDisk {
     let disk = SimDisk::new(seed);
     disk.create_dir_all(Path::new("/data")).expect("the disk has room");

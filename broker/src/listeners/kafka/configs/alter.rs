@@ -22,7 +22,6 @@ const DELETE: i8 = 1;
 const APPEND: i8 = 2;
 const SUBTRACT: i8 = 3;
 
-/// The options of one request.
 #[derive(Clone, Copy)]
 struct AlterOptions {
     /// Whether settings that are not named return to their defaults.

@@ -28,7 +28,6 @@ pub(in crate::listeners::kafka) struct ConfigEntry {
     pub(super) overridden: Option<String>,
 }
 
-/// Kafka's config types.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ConfigType {
     Flag = 1,

@@ -114,7 +114,6 @@ pub(super) fn reject_duplicates<T, K: Ord>(
     checked.collect()
 }
 
-/// Returns Kafka's error code for one of ours.
 pub(super) fn error_code(code: ErrorCode, kind: RequestKind) -> i16 {
     match code {
         ErrorCode::UnknownTopic | ErrorCode::UnknownPartition => UNKNOWN_TOPIC_OR_PARTITION,
@@ -214,7 +213,6 @@ fn retriable_code(code: ErrorCode, kind: RequestKind) -> i16 {
     }
 }
 
-/// Returns Kafka's error code for a coordinator's rejection.
 pub(super) fn group_error_code(rejection: &CoordinatorError) -> i16 {
     match rejection {
         CoordinatorError::NotCoordinator => NOT_COORDINATOR,

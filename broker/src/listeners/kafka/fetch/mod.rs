@@ -68,7 +68,6 @@ pub(super) async fn respond<'a>(
     FetchEncoder::new(head, errors::NONE).encode_response(&request.topics, parts, fetch.cold_read)
 }
 
-/// Returns the requested partitions, grouped by topic.
 fn requested_partitions<'a>(
     request: &FetchRequest,
     resolve: impl Fn(&FetchTopic) -> Result<AuthorizedTopic<'a, ToConsume>, i16>,

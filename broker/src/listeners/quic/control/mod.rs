@@ -81,7 +81,6 @@ pub(super) async fn respond(caller: &Caller, request: Request) -> Result<Respons
     })
 }
 
-/// Returns a request's name in metrics.
 pub(super) fn request_label(request: Option<&Request>) -> &'static str {
     let Some(request) = request else { return "unknown" };
     match request {

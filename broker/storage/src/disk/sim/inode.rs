@@ -99,7 +99,6 @@ impl Inode {
         }
     }
 
-    /// Applies a successful sync.
     pub(super) fn sync(&mut self) {
         for version in self.dirty.drain(..) {
             *self.stored.entry(version.number) = version.sector;
@@ -188,7 +187,6 @@ impl Inode {
         self.unreadable.clear();
     }
 
-    /// Keeps a random prefix of the writes, in write order.
     fn keep_write_prefix(&mut self, rng: &mut SplitMix64) {
         let orders = self.dirty.iter().map(|version| version.order);
         let orders: Vec<_> = orders.chain(self.dirty_lens.iter().map(|(order, _)| *order)).collect();

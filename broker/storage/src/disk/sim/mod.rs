@@ -324,7 +324,6 @@ impl Disk for SimDisk {
     }
 }
 
-/// Whether an operation runs to completion.
 enum OperationFate {
     Whole,
     /// The process stops in the middle of the operation.
@@ -391,7 +390,6 @@ impl State {
         self.rng = rng;
     }
 
-    /// Bytes that still fit.
     fn free_bytes(&self) -> u64 {
         let Some(capacity) = self.capacity else {
             return u64::MAX;

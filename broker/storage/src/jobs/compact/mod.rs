@@ -46,7 +46,6 @@ use producers::ActiveProducers;
 
 /// Bytes of segments that one step reads; the last frame may exceed it.
 const STEP_BYTES: u64 = 4 * 1024 * 1024;
-/// Bytes read at once.
 const READ_CHUNK_BYTES: u64 = 1024 * 1024;
 
 #[derive(Debug)]
@@ -171,7 +170,6 @@ impl Compaction {
         compaction
     }
 
-    /// Whether the next step needs the serial of a new segment.
     pub(crate) fn needs_segment_serial(&self) -> bool {
         self.outputs.spare_serial.is_none()
     }

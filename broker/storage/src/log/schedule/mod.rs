@@ -36,10 +36,9 @@ const FIRST_ALLOCATION_BYTES: u64 = 64 * 1024;
 const ALLOCATION_BYTES_MAX: u64 = 16 * 1024 * 1024;
 /// The largest preallocation step that is filled with zeros (bytes).
 const ZERO_FILL_BYTES_MAX: u64 = 4 * 1024 * 1024;
-/// If the average sync is smaller than this (bytes), preallocated space is filled with zeros: syncing blocks
-/// that were written before needs no journal commit. Throughput relative to bare synced writes, with and
-/// without zeros: 1.1 and 0.8 for 64 KiB batches, equal for 256 KiB, 0.6 and 0.9 for 1 MiB, since everything
-/// is written twice.
+/// Below this average sync size (bytes), preallocated space is filled with zeros: syncing rewritten blocks
+/// needs no journal commit. Throughput relative to bare synced writes, with and without zeros: 1.1 and 0.8
+/// for 64 KiB batches, equal for 256 KiB, 0.6 and 0.9 for 1 MiB, since all is written twice.
 const SMALL_SYNC_BYTES: u64 = 128 * 1024;
 
 /// The caller's options for [`Log::next_job`].
@@ -190,7 +189,6 @@ impl Log {
         self.active.as_ref()?.segment.first_append_time()
     }
 
-    /// Schedules the deletion of the segments before `offset`.
     pub(crate) fn delete_segments_before(&mut self, offset: Offset, reason: RetentionReason) {
         // Recovery starts at the checkpoint, and needs its segment or the next one.
         if offset > self.maintenance.checkpoint.offset {

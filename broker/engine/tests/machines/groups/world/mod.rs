@@ -49,7 +49,6 @@ pub struct Coverage {
     pub trace: u64,
 }
 
-/// An event for a node's driver.
 type DriverEvent = coordination::Event<GroupMachine>;
 
 enum Event {

@@ -12,8 +12,7 @@ use tokio::time::timeout;
 use super::{APIS, Api, corrupt_bytes, random_request_with};
 use crate::Broker;
 
-/// An ApiVersions request, sent after each request under test. It ends a long poll, and gets a response even
-/// if that request has none.
+/// ApiVersions follows each tested request. It ends a long poll, and gets a response even if that has none.
 const TRAILING_REQUEST: &[u8] = &[0, 0, 0, 10, 0, 18, 0, 0, 0, 0, 0, 2, 0, 0];
 
 /// Whether the request got a response, or may still get one. Otherwise the connection was closed.
