@@ -18,7 +18,7 @@ impl SourceFile {
     pub fn lines_outside_tests(&self) -> impl Iterator<Item = (usize, &str)> {
         let lines: Vec<_> = self.text.lines().collect();
         let is_test_block = |pair: &[&str]| {
-            pair[0].trim() == "#[cfg(test)]" && pair[1].starts_with("mod ") && pair[1].ends_with('{')
+            pair[0] == "#[cfg(test)]" && declared_module(pair[1]).is_some_and(|rest| rest.ends_with('{'))
         };
         let end = lines.windows(2).position(is_test_block).unwrap_or(lines.len());
         lines.into_iter().take(end).enumerate().map(|(index, line)| (index + 1, line))
@@ -88,9 +88,13 @@ fn test_modules(file: &SourceFile) -> Vec<String> {
     };
     let lines: Vec<_> = file.text.lines().map(str::trim).collect();
     let pairs = lines.windows(2).filter(|pair| pair[0] == "#[cfg(test)]");
-    let modules = pairs
-        .filter_map(|pair| pair[1].trim_start_matches("pub(crate) ").strip_prefix("mod ")?.strip_suffix(';'));
+    let modules = pairs.filter_map(|pair| declared_module(pair[1])?.strip_suffix(';'));
     modules.map(|module| format!("{folder}/{module}")).collect()
+}
+
+/// Returns the text after `mod` if the line declares a private module.
+fn declared_module(line: &str) -> Option<&str> {
+    line.trim_start_matches("pub(crate) ").trim_start_matches("pub(super) ").strip_prefix("mod ")
 }
 
 fn collect_paths(root: &Path, folder: &Path, found: &mut Vec<String>) {
