@@ -465,6 +465,8 @@ pub const COMPACTION_SEAL_BYTES_MIN: u64 = 1024 * 1024;
 pub const COMPACTION_DISK_RESERVE_BYTES: u64 = 64 * 1024 * 1024;
 /// The delay before retrying a compaction that lacked disk space or file descriptors.
 pub const COMPACTION_RETRY_INTERVAL: Duration = Duration::from_secs(600);
+/// A partition's key index writes a file once it has this many new entries in memory, of 16 bytes each. Its other limits are multiples.
+pub const KEY_INDEX_RUN_ENTRIES: usize = 16 * 1024;
 /// Largest snapshot of one partition's producer state (bytes).
 pub const PRODUCER_SNAPSHOT_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// A checkpoint is written after about this many synced bytes, which bounds how much recovery reads.

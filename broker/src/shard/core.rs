@@ -314,6 +314,7 @@ impl PartitionCore {
         // Unsynced records are synced when the log is closed, or never.
         self.sync_due = None;
         self.log.cancel_compaction();
+        self.log.stop_key_indexing();
         self.health.on_stop(refusal);
     }
 

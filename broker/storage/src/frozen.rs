@@ -15,6 +15,8 @@ use crate::checkpoint::{self, Checkpoint};
 use crate::disk::{Disk, OpenMode, SimDisk};
 use crate::epochs::{self, EpochCache};
 use crate::index::SegmentIndex;
+use crate::key_index::HashSeed;
+use crate::key_index::run::{Entry, Run, RunName, RunReader, RunTrailer, RunWriter};
 use crate::manifest::{
     self, CompactionProgress, Manifest, SealedBounds, SegmentEntry, SegmentFile, SegmentName,
 };
@@ -120,6 +122,27 @@ fn indexes() {
     let files = [SegmentFile::OffsetIndex, SegmentFile::TimeIndex].map(|file| SEGMENT_NAME.file(file));
     let disk = load_golden_files([("index", &files[0]), ("timeindex", &files[1])], &written);
     assert_reads_back(SegmentIndex::load(&disk, test_dir(), SEGMENT_NAME, &SEALED_BOUNDS), &index);
+}
+
+#[test]
+fn key_index_run() {
+    let name = RunName { start: Offset(1000), end: Offset(1300), serial: 9 };
+    let (seed, last_frame) = (HashSeed(*b"0123456789abcdef"), Some((name.end, Chain([0xc5; 32]))));
+    let trailer = RunTrailer { name, seed, compaction: 4, entry_count: 3, last_frame };
+    // The hash function is part of the format.
+    let mut entries = [("order-1", 1000), ("", 1001), ("order-1", 1299)]
+        .map(|(key, offset)| Entry { hash: seed.hash_key(key.as_bytes()), offset: Offset(offset) });
+    entries.sort_unstable();
+    let mut writer = RunWriter::new(trailer);
+    entries.into_iter().for_each(|entry| writer.push(entry));
+    let written = disk_written_by(|disk| writer.finish(disk, test_dir(), true).map(drop));
+    let disk = load_golden_files([("keys", "00000000000000001000-00000000000000001300-9.keys")], &written);
+    let run = Run::load(&disk, test_dir(), name).expect("a released file is read");
+    assert_eq!(run.trailer, trailer);
+    let mut reader = RunReader::open(&disk, test_dir(), &run).expect("it exists");
+    for (position, entry) in (0..).zip(entries) {
+        assert_reads_back(reader.entry_at(position), &Some(entry));
+    }
 }
 
 fn frame_header(base_offset: Offset, max_timestamp: Timestamp) -> FrameHeader {

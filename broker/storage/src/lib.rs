@@ -11,7 +11,7 @@
 //! ```
 //!
 //! See `log/` for the owner's side, `jobs/` for background work, `reader/` for reads,
-//! `recovery/` for opening a log, `FORMAT.md` for the files.
+//! `recovery/` for opening a log, `key_index/` for lookups by key, `FORMAT.md` for the files.
 
 mod aside;
 mod checkpoint;
@@ -24,6 +24,7 @@ mod frozen;
 mod index;
 pub mod inspect;
 mod jobs;
+mod key_index;
 mod log;
 mod manifest;
 mod mmap;
@@ -50,6 +51,7 @@ pub use error::{
     AppendError, AppendErrorKind, AppendFramesError, AppendFramesErrorKind, CloseError, OpenError, ReadError,
 };
 pub use jobs::{Job, JobDone, JobKind, shortage_of};
+pub use key_index::{KeyLookupError, KeyRecords};
 pub use log::{
     AppendContext, CompactionSettings, JobEffects, JobOptions, Log, LogOptions, MergeSettings, NewBatch,
 };

@@ -135,6 +135,7 @@ impl Log {
     /// periodically instead of [`Log::retain`]. Unless `is_new`, the records that arrived since the last call
     /// age by their append times alone.
     pub fn record_segment_growth(&mut self, now: RetentionClocks, is_new: bool) {
+        self.resume_key_indexing();
         let Some(uptime_ms) = now.uptime_ms() else { return };
         // The first check comes soon after the log is opened.
         let checked_at_ms = self.record_age_check(uptime_ms).unwrap_or(uptime_ms);

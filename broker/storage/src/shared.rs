@@ -7,12 +7,13 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use quire_protocol::frame::FrameSeed;
 use quire_protocol::ids::Offset;
 
 use crate::disk::{Disk, DiskFile};
 use crate::epochs::EpochCache;
+use crate::key_index::KeyIndex;
 use crate::recency::WriteRecency;
 use crate::segment::Segment;
 
@@ -38,6 +39,8 @@ pub(crate) struct SharedLog {
     recency: WriteRecency,
     /// Sealed segments that a reader opened, oldest first.
     opened: Mutex<VecDeque<Arc<Segment>>>,
+    key_index: ArcSwapOption<KeyIndex>,
+    key_index_files: Mutex<()>,
 }
 
 impl SharedLog {
@@ -62,6 +65,8 @@ impl SharedLog {
             written: AtomicU64::new(0),
             recency: WriteRecency::default(),
             opened: Mutex::default(),
+            key_index: ArcSwapOption::empty(),
+            key_index_files: Mutex::default(),
         }
     }
 
@@ -87,6 +92,20 @@ impl SharedLog {
 
     pub(crate) fn epochs(&self) -> Arc<EpochCache> {
         self.epochs.load_full()
+    }
+
+    pub(crate) fn key_index(&self) -> Option<Arc<KeyIndex>> {
+        self.key_index.load_full()
+    }
+
+    pub(crate) fn publish_key_index(&self, index: Option<Arc<KeyIndex>>) {
+        self.key_index.store(index);
+    }
+
+    /// Locks the files of the key index for one step. Once a retired index has released the lock, it changes no file again. The
+    /// log's owner never takes it.
+    pub(crate) fn lock_key_index_files(&self) -> std::sync::MutexGuard<'_, ()> {
+        self.key_index_files.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn publish_epochs(&self, epochs: &EpochCache) {
@@ -163,11 +182,13 @@ impl SharedLog {
 
     /// Takes the contents of `other` after a reopen. The high watermark goes back only with the log end.
     pub(crate) fn replace_with(&self, other: &SharedLog) {
+        self.key_index().iter().for_each(|index| index.retire());
         self.recency.clear_marks();
         self.written.store(other.bytes_written(), Ordering::Release);
         self.publish_truncation(other.segments().to_vec(), other.log_start(), other.end());
         self.epochs.store(other.epochs());
         self.raise_high_watermark(other.high_watermark());
+        self.publish_key_index(other.key_index());
     }
 
     /// Opens a segment for a reader. The one opened longest ago is closed if that makes too many.

@@ -12,6 +12,7 @@ mod compaction;
 mod compression;
 mod decoder;
 mod header;
+mod keyed;
 mod numbering;
 mod raw;
 mod records;
@@ -25,6 +26,7 @@ pub use header::{
     BatchError, BatchHeader, CRC_AT, HEADER_LEN, TimestampType, clear_ignored_fields, seal, set_append_time,
     stamp,
 };
+pub use keyed::{KeyedRecord, scan_keyed_records};
 pub use numbering::{Numbering, ProducerIdentity, number};
 pub use records::{Header, Record, RecordView, Records, RecordsError};
 pub use validation::{RecordRules, ValidationError, validate};

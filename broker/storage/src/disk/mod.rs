@@ -10,6 +10,7 @@ mod suite;
 pub(crate) mod system;
 
 use std::fmt::Debug;
+use std::hash::{BuildHasher, RandomState};
 use std::io::{self, IoSlice};
 use std::ops::Range;
 use std::path::Path;
@@ -60,6 +61,13 @@ pub trait Disk: Debug + Send + Sync + 'static {
     fn total_bytes(&self, dir: &Path) -> io::Result<u64> {
         let _ = dir;
         Err(io::ErrorKind::Unsupported.into())
+    }
+
+    /// Returns unpredictable bytes for the key of a hash function that is stored on this disk. The simulated disk derives them from
+    /// its seed, so that a run repeats.
+    fn random_seed(&self) -> [u8; 16] {
+        let [low, high] = [0, 1].map(|number| u128::from(RandomState::new().hash_one(number)));
+        ((high << 64) | low).to_le_bytes()
     }
 
     /// Takes an exclusive lock on the file at `path`, creating it if needed. The lock is held until the

@@ -29,7 +29,7 @@ use crate::recovery::{self, FileBytes};
 use crate::segment::{Extent, Segment};
 use crate::shared::SharedLog;
 use crate::suspicion::Suspicion;
-use crate::{small_file, synced_end, unwritten};
+use crate::{key_index, small_file, synced_end, unwritten};
 
 const READ_CHUNK_BYTES: u64 = 1024 * 1024;
 
@@ -47,6 +47,8 @@ pub(crate) struct TruncateWork {
     pub(crate) index_interval: u64,
     /// The log syncs before it acknowledges.
     pub(crate) is_synced: bool,
+    /// The directory may hold files of a key index, which is retired.
+    pub(crate) may_have_key_index: bool,
     /// Whether the log never had a segment, and has only the marker file that says so.
     pub(crate) is_new: bool,
 }
@@ -101,6 +103,8 @@ impl JobContext {
             },
             TruncateTarget::Reset(at) => self.reset(&work, at)?,
         };
+        // After a crash before this point, recovery removes the runs beyond the log end.
+        self.remove_key_index_beyond(&work, done.point.next_offset)?;
         for entry in &work.manifest.segments {
             if !done.manifest.lists_segment(entry.name) {
                 recovery::remove_segment(&*self.disk, &self.dir, entry.name);
@@ -111,6 +115,15 @@ impl JobContext {
             Suspicion::UNCLEAN.store(&*self.disk, &self.dir).map_err(fatal_failure(RESET_OPERATION_NAME))?;
         }
         Ok(MaintenanceDone::Cut(Box::new(done)))
+    }
+
+    fn remove_key_index_beyond(&self, work: &TruncateWork, end: Offset) -> Result<(), Failure> {
+        if !work.may_have_key_index {
+            return Ok(());
+        }
+        let _files = work.shared.lock_key_index_files();
+        key_index::remove_files_beyond(&*self.disk, &self.dir, end)
+            .map_err(fatal_failure("removing outdated files of the key index"))
     }
 
     /// Truncates the log. Returns `None`, with the log unchanged, if it cannot be truncated at `to`.

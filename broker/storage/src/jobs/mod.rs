@@ -17,6 +17,7 @@ use crate::disk::{Disk, DiskFile, OpenMode, create_fresh};
 use crate::epochs::EpochCache;
 use crate::error::CloseError;
 use crate::index::SegmentIndex;
+use crate::key_index::{self, Backlog, IndexError, KeyIndexStep, StepKind};
 use crate::manifest::{Manifest, SealedBounds, SegmentEntry, SegmentFile, SegmentName};
 use crate::poison::ResourceShortage;
 use crate::producers::ProducerSnapshot;
@@ -59,12 +60,14 @@ pub enum JobKind {
     Cut,
     /// Stores or clears the mark that the replica may lack committed records.
     UpdateSuspicion,
-    /// Runs one step of a compaction. It may be slow, so the owner must not queue syncs behind it.
+    /// Runs one step of a compaction, or indexes the keys of old records. It may be slow, so the owner must not queue syncs behind it.
     Compact,
     /// Replaces segments in the manifest with their compacted copies.
     Swap,
     /// Records in the manifest that the log holds frames that its leader compacted.
     MarkCompacted,
+    /// Runs one short step that keeps the key index up to date, or deletes the index.
+    IndexKeys,
 }
 
 /// The result of a job, for [`crate::Log::complete`].
@@ -84,6 +87,8 @@ enum Task {
     Cancel(Box<Compaction>),
     /// Deletes the segments that a compaction replaced, or the output of a cancelled one.
     Remove(JobContext, Vec<SegmentName>),
+    IndexKeys(KeyIndexStep),
+    DeleteKeyIndex(Arc<SharedLog>),
 }
 
 #[derive(Debug)]
@@ -92,6 +97,8 @@ pub(crate) enum Outcome {
     WrittenBack { result: io::Result<()> },
     Maintenance { result: Result<MaintenanceDone, Failure> },
     Compacted { result: Result<StepOutcome, StepError> },
+    KeysIndexed { step: KeyIndexStep, result: Result<Backlog, IndexError> },
+    KeyIndexDeleted { result: io::Result<()> },
 }
 
 #[derive(Debug)]
@@ -252,6 +259,14 @@ impl Job {
         Job { task: Task::Remove(context, names) }
     }
 
+    pub(crate) fn index_keys(step: KeyIndexStep) -> Job {
+        Job { task: Task::IndexKeys(step) }
+    }
+
+    pub(crate) fn delete_key_index(shared: Arc<SharedLog>) -> Job {
+        Job { task: Task::DeleteKeyIndex(shared) }
+    }
+
     /// Returns what the job does.
     pub fn kind(&self) -> JobKind {
         match &self.task {
@@ -268,6 +283,8 @@ impl Job {
             Task::Maintenance(_, MaintenanceWork::Swap(_)) => JobKind::Swap,
             Task::Maintenance(_, MaintenanceWork::MarkCompacted(_)) => JobKind::MarkCompacted,
             Task::Compact(_) | Task::Cancel(_) | Task::Remove(..) => JobKind::Compact,
+            Task::IndexKeys(step) if step.kind == StepKind::Build => JobKind::Compact,
+            Task::IndexKeys(_) | Task::DeleteKeyIndex(_) => JobKind::IndexKeys,
         }
     }
 
@@ -287,19 +304,23 @@ impl Job {
             | Task::Maintenance(..)
             | Task::Compact(_)
             | Task::Cancel(_)
-            | Task::Remove(..) => 0,
+            | Task::Remove(..)
+            | Task::IndexKeys(_)
+            | Task::DeleteKeyIndex(_) => 0,
         }
     }
 
-    /// The approximate bytes that the job reads for compaction; 0 for other jobs.
+    /// The approximate bytes that the job reads for compaction or to index old records; 0 for other jobs.
     pub fn compacted_bytes(&self) -> u64 {
         match &self.task {
             Task::Compact(_) => Compaction::step_bytes(),
+            Task::IndexKeys(step) => step.paced_bytes(),
             Task::Sync(_)
             | Task::WriteBack(..)
             | Task::Maintenance(..)
             | Task::Cancel(_)
-            | Task::Remove(..) => 0,
+            | Task::Remove(..)
+            | Task::DeleteKeyIndex(_) => 0,
         }
     }
 
@@ -336,6 +357,13 @@ impl Job {
                 names.iter().for_each(|name| recovery::remove_segment(&*context.disk, &context.dir, *name));
                 Outcome::Compacted { result: Ok(StepOutcome::Finished) }
             }
+            Task::IndexKeys(step) => Outcome::KeysIndexed { result: step.run(), step },
+            Task::DeleteKeyIndex(shared) => {
+                let _files = shared.lock_key_index_files();
+                Outcome::KeyIndexDeleted {
+                    result: key_index::remove_files_beyond(&*shared.disk, &shared.dir, Offset::ZERO),
+                }
+            }
         };
         JobDone { outcome }
     }
@@ -348,7 +376,10 @@ impl JobDone {
             Outcome::Synced { result, .. } | Outcome::WrittenBack { result } => {
                 result.map_err(|source| CloseError::Io { operation: "syncing the log", source })
             }
-            Outcome::Maintenance { result: Ok(_) } | Outcome::Compacted { .. } => Ok(()),
+            Outcome::Maintenance { result: Ok(_) }
+            | Outcome::Compacted { .. }
+            | Outcome::KeysIndexed { .. }
+            | Outcome::KeyIndexDeleted { .. } => Ok(()),
             Outcome::Maintenance { result: Err(Failure { operation, error: source, .. }) } => {
                 Err(CloseError::Io { operation, source })
             }

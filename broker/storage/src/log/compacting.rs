@@ -72,8 +72,8 @@ pub(super) struct CompactionState {
     is_behind_leader: bool,
     /// The end of the last batch whose tombstones were removed since the log was opened.
     tombstones_gone_to: Offset,
-    /// The read error that ended a compaction.
-    damage: Option<ReadError>,
+    /// The read error that ended a compaction or a step of the key index.
+    pub(super) damage: Option<ReadError>,
 }
 
 impl CompactionState {
@@ -221,7 +221,7 @@ impl Log {
             Some(Timestamp(self.compacting.decided_at.0.saturating_add(wait_ms)));
     }
 
-    /// Takes compaction's read error, if any. Handle it like a reader's, with [`Log::mark_corrupt`].
+    /// Takes the read error of compaction or of the key index, if any. Handle it like a reader's, with [`Log::mark_corrupt`].
     pub fn take_compaction_error(&mut self) -> Option<ReadError> {
         self.compacting.damage.take()
     }

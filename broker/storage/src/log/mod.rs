@@ -9,6 +9,7 @@
 //! writes: jobs open files and allocate space ahead of it.
 
 mod compacting;
+mod key_indexing;
 mod merging;
 mod replica;
 mod salvaging;
@@ -30,16 +31,20 @@ use crate::disk::{Disk, DiskFile};
 use crate::epochs::EpochCache;
 use crate::error::{AppendError, AppendErrorKind, CloseError, OpenError};
 use crate::jobs::{SuspicionUpdate, shortage_of};
+use crate::key_index::StepKind;
 use crate::manifest::{Manifest, SEGMENT_LEN_MAX};
 use crate::poison::{Poison, PoisonReason, ResourceShortage};
 use crate::producers::ProducerSnapshot;
 use crate::reader::LogReader;
-use crate::recovery::{self, Corruption, DirectoryState, IfMissing, RecoveredLog, RecoveryReport};
+use crate::recovery::{
+    self, Corruption, DirectoryState, IfMissing, OtherFiles, RecoveredLog, RecoveryReport,
+};
 use crate::segment::Segment;
 use crate::shared::SharedLog;
 use crate::suspicion::Suspicion;
 
 use compacting::CompactionState;
+use key_indexing::KeyIndexing;
 use schedule::FlushState;
 use schedule::state::{AllocationStatus, DueJob, Maintenance, SpaceJob};
 
@@ -65,6 +70,10 @@ pub struct LogOptions {
     pub segment_age_ms: u64,
     /// Whether records are synced before the ack. If not, an unclean stop makes the replica suspect.
     pub is_synced: bool,
+    /// Whether the log keeps an index by key, for [`LogReader::last_record_of_key`]. A change takes effect at once.
+    pub has_key_index: bool,
+    /// The entries in a new file of the key index. All its sizes and steps scale with this, so tests use a small number.
+    pub key_index_run_entries: usize,
 }
 
 impl Default for LogOptions {
@@ -76,6 +85,8 @@ impl Default for LogOptions {
             digest: Digest::Crc32c,
             segment_age_ms: 7 * 24 * 3600 * 1000,
             is_synced: true,
+            has_key_index: false,
+            key_index_run_entries: limits::KEY_INDEX_RUN_ENTRIES,
         }
     }
 }
@@ -128,6 +139,7 @@ pub struct Log {
     flush: FlushState,
     maintenance: Maintenance,
     compacting: CompactionState,
+    key_indexing: KeyIndexing,
     poison: Poison,
     corruption: Option<Corruption>,
     /// A reader found damage, now or in an earlier process.
@@ -198,7 +210,7 @@ impl Log {
     }
 
     fn from_recovered(
-        (recovered, aside): (RecoveredLog, SetAsideFiles),
+        (recovered, OtherFiles { aside, has_key_index }): (RecoveredLog, OtherFiles),
         options: LogOptions,
     ) -> (Log, RecoveryReport) {
         let RecoveredLog {
@@ -219,7 +231,7 @@ impl Log {
         let durable = if failure.is_some() { durable } else { tail };
         let high_watermark = shared.high_watermark();
         shared.publish_epochs(&epochs);
-        let log = Log {
+        let mut log = Log {
             shared,
             options,
             manifest,
@@ -233,6 +245,7 @@ impl Log {
             flush: FlushState::default(),
             maintenance: Maintenance::new(directory, checkpoint, high_watermark),
             compacting: CompactionState::default(),
+            key_indexing: KeyIndexing::new(has_key_index),
             poison: failure.map(Poison::from).unwrap_or_default(),
             corruption: report.corruption.clone(),
             is_marked_corrupt: report.suspicion.is_damaged && report.corruption.is_none(),
@@ -241,6 +254,7 @@ impl Log {
             producers: None,
             producer_snapshot_offset: tail.next_offset,
         };
+        log.renew_key_index();
         (log, report)
     }
 
@@ -310,7 +324,11 @@ impl Log {
             self.maintenance.due.insert(DueJob::Checkpoint);
             self.acked_unsynced_to = self.tail.next_offset;
         }
+        let is_index_switched = options.has_key_index != self.options.has_key_index;
         self.options = options;
+        if is_index_switched {
+            self.renew_key_index();
+        }
     }
 
     /// The first offset in the log.
@@ -452,6 +470,7 @@ impl Log {
     /// Closes the files and maps of an idle log, and schedules a checkpoint. The next append schedules a job
     /// that reopens it. Does nothing while data is unsynced or a job runs.
     pub fn close_idle_files(&mut self) {
+        self.release_key_index_memory();
         if self.flush.unsynced_bytes > 0 || self.flush.is_running || self.maintenance.running.is_some() {
             return;
         }
@@ -493,7 +512,11 @@ impl Log {
     /// # Errors
     /// If the log cannot be marked clean. The next open then recovers it.
     pub fn close(mut self) -> Result<(), CloseError> {
-        if self.flush.is_running || self.maintenance.running.is_some() || self.compacting.is_running {
+        if self.flush.is_running
+            || self.maintenance.running.is_some()
+            || self.compacting.is_running
+            || self.key_indexing.is_running()
+        {
             return Err(CloseError::JobUnderWay);
         }
         self.discard_compaction();
@@ -508,7 +531,11 @@ impl Log {
             }
             return Err(CloseError::Corrupt);
         }
-        self.close_cleanly()
+        let index_step = self.key_index_step(StepKind::Close);
+        self.close_cleanly()?;
+        // The index comes last, so that it takes no space that the checkpoint needs. After a failure the next open catches up.
+        let _ = index_step.map(|step| step.run());
+        Ok(())
     }
 
     /// Returns the file to write to, if `bytes` and `records` can be appended now.

@@ -11,7 +11,7 @@ use super::Log;
 use super::schedule::state::{DueJob, Maintenance};
 use crate::disk::DiskFile;
 use crate::error::{AppendErrorKind, AppendFramesError, AppendFramesErrorKind};
-use crate::jobs::{TruncateDone, TruncateTarget, TruncateWork};
+use crate::jobs::{JobKind, TruncateDone, TruncateTarget, TruncateWork};
 use crate::poison::Poison;
 use crate::recovery::DirectoryState;
 use crate::retention::RetentionReason;
@@ -155,6 +155,11 @@ impl Log {
         self.maintenance.due.cut.is_some()
     }
 
+    /// Whether the job of a truncation or reset has been handed out.
+    pub(super) fn is_truncation_running(&self) -> bool {
+        self.maintenance.running == Some(JobKind::Cut)
+    }
+
     pub(super) fn truncate_work(&self, to: TruncateTarget) -> TruncateWork {
         let sealed = self.flush.sealed.iter().map(|unsynced| Arc::clone(&unsynced.file));
         let active = self.active.as_ref().filter(|active| active.segment.end() > self.durable.next_offset);
@@ -167,6 +172,7 @@ impl Log {
             to,
             index_interval: self.options.index_interval_bytes,
             is_synced: self.options.is_synced,
+            may_have_key_index: self.key_indexing.may_have_files,
             is_new: self.maintenance.directory == DirectoryState::Unwritten,
         }
     }

@@ -59,6 +59,10 @@ impl LogReader {
         LogReader { shared }
     }
 
+    pub(crate) fn shared(&self) -> &SharedLog {
+        &self.shared
+    }
+
     /// Switches this reader's shared state to the contents of `other`, and returns it to replace `other`.
     pub(crate) fn switch_to(&self, other: &SharedLog) -> Arc<SharedLog> {
         self.shared.replace_with(other);

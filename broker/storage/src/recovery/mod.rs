@@ -32,6 +32,7 @@ use crate::epochs::EpochCache;
 use crate::error::OpenError;
 use crate::frames::FrameSource;
 use crate::index::SegmentIndex;
+use crate::key_index;
 use crate::log::{ActiveSegment, LogOptions};
 use crate::manifest::{self, Manifest, SegmentName};
 use crate::poison::PoisonReason;
@@ -123,6 +124,12 @@ pub(crate) struct RecoveredLog {
     pub(crate) report: RecoveryReport,
 }
 
+/// The files in a log's directory that the manifest does not describe.
+pub(crate) struct OtherFiles {
+    pub(crate) aside: SetAsideFiles,
+    pub(crate) has_key_index: bool,
+}
+
 /// The state of a log's directory, as far as the next job has to respect it.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum DirectoryState {
@@ -171,7 +178,7 @@ pub(crate) fn recover(
     options: &LogOptions,
     if_missing: IfMissing,
     has_failed: bool,
-) -> Result<(RecoveredLog, SetAsideFiles), OpenError> {
+) -> Result<(RecoveredLog, OtherFiles), OpenError> {
     let mut names = match disk.list(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
         listed => listed.map_err(OpenError::io("listing", dir))?,
@@ -189,7 +196,13 @@ pub(crate) fn recover(
         // The replica had caught up, and stopped before it deleted them.
         aside.mark_log_complete_at(recovered.tail.next_offset);
     }
-    Ok((recovered, aside))
+    let end = recovered.tail.next_offset;
+    if opening.names.iter().any(|name| key_index::is_file_beyond(name, end)) {
+        key_index::remove_files_beyond(&*opening.disk, dir, end)
+            .map_err(OpenError::io("removing outdated files of the key index in", dir))?;
+    }
+    let has_key_index = opening.names.iter().any(|name| key_index::is_index_file(name));
+    Ok((recovered, OtherFiles { aside, has_key_index }))
 }
 
 impl OpenContext<'_> {

@@ -7,6 +7,7 @@ mod creation;
 mod failed_syncs;
 mod faults;
 mod harness;
+mod key_index;
 mod keyed;
 mod log_start;
 mod maintenance;

@@ -24,7 +24,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use quire_protocol::rng::SplitMix64;
+use quire_protocol::rng::{Random, SplitMix64};
 use rustix::io::Errno;
 
 use self::inode::{Inode, WriteOrder};
@@ -307,6 +307,11 @@ impl Disk for SimDisk {
         let state = self.lock_state();
         state.check_running()?;
         Ok(state.free_bytes())
+    }
+
+    fn random_seed(&self) -> [u8; 16] {
+        let mut state = self.lock_state();
+        std::array::from_fn(|_| state.rng.next_u64() as u8)
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {

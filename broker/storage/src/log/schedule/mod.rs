@@ -93,7 +93,7 @@ pub(super) struct UnsyncedSegment {
 impl Log {
     /// Returns the next due job. Run it on a thread that may block, and pass its result to [`Log::complete`].
     /// After appends and completions, call this until it returns `None`. At most one sync, one maintenance
-    /// job and one compaction step are outstanding at a time.
+    /// job, one compaction step and two steps of the key index are outstanding at a time.
     pub fn next_job(&mut self, want: JobOptions) -> Option<Job> {
         // A reset replaces damaged files and those whose I/O failed, so it runs on a poisoned log too.
         let is_reset = matches!(self.maintenance.due.cut, Some(TruncateTarget::Reset(_)));
@@ -123,7 +123,7 @@ impl Log {
         {
             return Some(self.maintenance_job(work));
         }
-        self.next_compaction()
+        self.next_compaction().or_else(|| self.next_key_index_job())
     }
 
     /// Returns the only maintenance job that a corrupt log runs: storing the suspicion for the next open.
@@ -156,6 +156,14 @@ impl Log {
             Outcome::WrittenBack { result } => self.end_sync(result).unwrap_or_default(),
             Outcome::Maintenance { result } => self.on_maintenance_result(result),
             Outcome::Compacted { result } => self.on_compaction_step(result),
+            Outcome::KeysIndexed { step, result } => {
+                self.on_key_index_step(&step, result);
+                JobEffects::default()
+            }
+            Outcome::KeyIndexDeleted { result } => {
+                self.on_key_index_deleted(result);
+                JobEffects::default()
+            }
         }
     }
 
@@ -291,7 +299,10 @@ impl Log {
             Some(TruncateTarget::End(to)) if self.is_truncation_noop(to) => {
                 return Some(MaintenanceWork::CutNothing);
             }
-            Some(to) => return Some(MaintenanceWork::Cut(self.truncate_work(to))),
+            Some(to) => {
+                self.key_indexing.retire_index();
+                return Some(MaintenanceWork::Cut(self.truncate_work(to)));
+            }
             None => {}
         }
         if let Some(suspicion_update) = self.maintenance.due.suspicion_update.take() {
@@ -509,13 +520,18 @@ impl Log {
         let is_fatal = result.as_ref().is_err_and(|failure| failure.kind == FailureKind::Fatal);
         self.maintenance.is_roll_abandoned = is_fatal && self.maintenance.is_rolling();
         self.maintenance.running = None;
-        match result {
+        let effects = match result {
             Ok(done) => {
                 self.maintenance.directory.leave(DirectoryState::MarkedClean);
                 self.on_maintenance_done(done)
             }
             Err(failure) => self.on_maintenance_failed(failure),
+        };
+        // A failed truncation leaves the files in an unknown state, so the index stays retired until a reset or a reopen.
+        if self.key_indexing.is_retired() && !self.is_poisoned() {
+            self.renew_key_index();
         }
+        effects
     }
 
     fn on_maintenance_done(&mut self, done: MaintenanceDone) -> JobEffects {
@@ -610,6 +626,7 @@ impl Log {
 
     fn on_manifest_stored(&mut self, manifest: Manifest) {
         self.manifest = manifest;
+        self.key_indexing.request_update();
         self.maintenance.directory.leave(DirectoryState::StaleManifest);
     }
 

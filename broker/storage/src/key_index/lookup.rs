@@ -1,0 +1,336 @@
+//! Lookups by key. The index names candidate offsets, and the log confirms them.
+
+use std::ops::{ControlFlow, Range};
+use std::sync::atomic::Ordering;
+
+use quire_protocol::batch::{self, KeyedRecord, RecordView};
+use quire_protocol::ids::Offset;
+
+use super::buffer::{ReadLimits, split_frame};
+use super::coverage::{self, Span};
+use super::run::RunReader;
+use super::{IndexError, KeyIndex, lock};
+use crate::error::ReadError;
+use crate::reader::{LogReader, Residency};
+
+/// A lookup starts again if a merge has deleted a run under it, up to this many times in all.
+const ATTEMPTS_MAX: usize = 3;
+/// Reading a candidate counts as at least this many bytes of work.
+const CANDIDATE_BYTES_MIN: u64 = 1024;
+
+/// One page of a key's records.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct KeyRecords {
+    /// The records, oldest first.
+    pub records: Vec<RecordView>,
+    /// The offset at which the next page starts; `None` after the last page. The next page may be empty.
+    pub next: Option<Offset>,
+}
+
+/// Why a lookup by key has no result.
+#[derive(Debug, thiserror::Error)]
+pub enum KeyLookupError {
+    /// The log has no key index.
+    #[error("the log has no key index")]
+    Disabled,
+    /// The index is too far behind the log for a quick result. Retry later.
+    #[error("the key index is being built and has reached offset {indexed_to}; retry later")]
+    Building {
+        /// The first offset that the lookup needs and the index cannot serve.
+        indexed_to: Offset,
+    },
+    /// The log is damaged or unreadable. The index's own files never cause this.
+    #[error(transparent)]
+    Read(#[from] ReadError),
+}
+
+enum AttemptError {
+    /// The file of the run that starts at this offset could not be read.
+    Run(Offset),
+    Lookup(KeyLookupError),
+}
+
+/// One attempt, on a snapshot of the index.
+struct Lookup<'a> {
+    log: &'a LogReader,
+    key: &'a [u8],
+    hash: u64,
+    /// The offsets that are still to be searched.
+    offsets: Range<Offset>,
+    log_end: Offset,
+    spans: Vec<Span>,
+    /// The candidates after the spans, in order.
+    tail: Vec<Offset>,
+    /// The run that was searched last, by its position in `spans`. It is the lookup's only descriptor.
+    open_run: Option<(usize, RunReader)>,
+    bytes_left: u64,
+}
+
+impl LogReader {
+    /// Returns the last record with this key below `below`, committed or not. A tombstone is a record. Blocks on the disk.
+    ///
+    /// # Errors
+    /// If the log has no key index, the index is being built, or the log cannot be read.
+    pub fn last_record_of_key(
+        &self,
+        key: &[u8],
+        below: Offset,
+    ) -> Result<Option<RecordView>, KeyLookupError> {
+        self.look_up_key(key, Offset::ZERO..below, |lookup| lookup.find_last_record())
+    }
+
+    /// Returns the first records with this key among `offsets`, committed or not: at least one if there is one, and more up to
+    /// `bytes_max` of encoded records. The page also ends after a bounded amount of work. Blocks on the disk.
+    ///
+    /// # Errors
+    /// As [`LogReader::last_record_of_key`].
+    pub fn records_of_key(
+        &self,
+        key: &[u8],
+        offsets: Range<Offset>,
+        bytes_max: usize,
+    ) -> Result<KeyRecords, KeyLookupError> {
+        self.look_up_key(key, offsets, |lookup| lookup.read_page(bytes_max))
+    }
+
+    fn look_up_key<T>(
+        &self,
+        key: &[u8],
+        offsets: Range<Offset>,
+        search: impl Fn(&mut Lookup<'_>) -> Result<T, AttemptError>,
+    ) -> Result<T, KeyLookupError> {
+        let index = self.shared().key_index().ok_or(KeyLookupError::Disabled)?;
+        let mut indexed_to = self.log_start();
+        for _ in 0..ATTEMPTS_MAX {
+            let found = Lookup::start(self, &index, key, offsets.clone()).and_then(|mut it| search(&mut it));
+            match found {
+                // A truncation may have changed the log under the lookup, and may be the cause of an error.
+                _ if index.is_retired() => break,
+                Ok(found) => return Ok(found),
+                Err(AttemptError::Lookup(error)) => return Err(error),
+                Err(AttemptError::Run(start)) => {
+                    index.has_damaged_run.store(true, Ordering::Release);
+                    indexed_to = start;
+                }
+            }
+        }
+        Err(KeyLookupError::Building { indexed_to })
+    }
+}
+
+impl<'a> Lookup<'a> {
+    /// Extends the tail over `offsets`, which saves later lookups that work, and takes a snapshot.
+    fn start(
+        log: &'a LogReader,
+        index: &KeyIndex,
+        key: &'a [u8],
+        offsets: Range<Offset>,
+    ) -> Result<Lookup<'a>, AttemptError> {
+        let loaded = match index.loaded.get() {
+            Some(loaded) => loaded,
+            None => index.load(log, &log.shared().lock_key_index_files()).map_err(|error| match error {
+                IndexError::File(_) => AttemptError::building(log.log_start()),
+                IndexError::Log(error) => error.into(),
+            })?,
+        };
+        let (hash, log_end) = (loaded.seed.hash_key(key), log.end_offset());
+        let end = offsets.end.min(log_end);
+        let mut contents = lock(&loaded.contents);
+        if contents.tail.offsets.end < end {
+            let (entries_max, bytes_max) = (index.sizes.tail_entries_max, index.sizes.lookup_bytes_max);
+            contents.tail.extend_from_log(
+                log,
+                &loaded.seed,
+                ReadLimits { below: log_end, entries_max, bytes_max },
+            )?;
+        }
+        let (offsets, tail) = (offsets.start.max(log.log_start())..end, &contents.tail);
+        if tail.offsets.end < end {
+            return Err(AttemptError::building(tail.offsets.end));
+        }
+        Ok(Lookup {
+            log,
+            key,
+            hash,
+            spans: coverage::split_into_spans(&contents.runs, offsets.start..end.min(tail.offsets.start)),
+            tail: tail.entries.iter().filter(|entry| entry.hash == hash).map(|entry| entry.offset).collect(),
+            offsets,
+            log_end,
+            open_run: None,
+            bytes_left: index.sizes.lookup_bytes_max,
+        })
+    }
+
+    fn find_last_record(&mut self) -> Result<Option<RecordView>, AttemptError> {
+        while let Some(candidate) = self.last_candidate()? {
+            let mut found = None;
+            self.scan_frame(candidate, candidate, |record| {
+                found = Some(record.to_view());
+                ControlFlow::Break(())
+            })?;
+            if found.is_some() {
+                return Ok(found);
+            }
+            self.offsets.end = candidate;
+        }
+        Ok(None)
+    }
+
+    fn read_page(&mut self, bytes_max: usize) -> Result<KeyRecords, AttemptError> {
+        let (mut page, mut bytes) = (KeyRecords::default(), 0);
+        while let Some(candidate) = self.first_candidate()? {
+            if !page.records.is_empty() && (bytes >= bytes_max || self.bytes_left == 0) {
+                return Ok(KeyRecords { next: Some(candidate), ..page });
+            }
+            self.offsets.start = self.scan_frame(candidate, Offset(self.offsets.end.0 - 1), |record| {
+                bytes += record.encoded_len();
+                if bytes > bytes_max && !page.records.is_empty() {
+                    page.next = Some(record.offset);
+                    return ControlFlow::Break(());
+                }
+                page.records.push(record.to_view());
+                ControlFlow::Continue(())
+            })?;
+            if page.next.is_some() {
+                break;
+            }
+        }
+        Ok(page)
+    }
+
+    /// Passes the key's records from `first` to `last` (inclusive) in the frame of `first` to `visit`. Returns the offset after that
+    /// frame, or the next offset that exists if `first` was removed.
+    fn scan_frame(
+        &mut self,
+        first: Offset,
+        last: Offset,
+        mut visit: impl FnMut(KeyedRecord<'_>) -> ControlFlow<()>,
+    ) -> Result<Offset, AttemptError> {
+        if self.bytes_left == 0 {
+            // Compaction has removed very many records of the key, and the build has not replaced their entries yet.
+            return Err(AttemptError::building(first));
+        }
+        let slice = match self.log.read(first, 1, self.log_end, Residency::Any) {
+            Err(ReadError::OutOfRange { log_start, .. }) if first < log_start => {
+                self.offsets.start = log_start;
+                return Ok(log_start);
+            }
+            slice => slice?,
+        };
+        let (mut next, mut bytes) = (slice.next_offset.max(Offset(first.0 + 1)), slice.bytes);
+        match slice.frames.first().map(|frame| split_frame(frame)) {
+            Some((frame, ..)) if frame.base_offset > first => next = frame.base_offset,
+            Some((_, header, batch)) => {
+                let scanned = batch::scan_keyed_records(&header, batch, |record| {
+                    if (first..=last).contains(&record.offset) && record.key == self.key {
+                        visit(record)?;
+                    }
+                    if record.offset < last { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+                });
+                bytes = bytes.max(scanned);
+            }
+            None => {}
+        }
+        self.bytes_left = self.bytes_left.saturating_sub(CANDIDATE_BYTES_MIN.max(bytes as u64));
+        Ok(next)
+    }
+
+    fn last_candidate(&mut self) -> Result<Option<Offset>, AttemptError> {
+        if let Some(offset) = self.tail.iter().rfind(|offset| self.offsets.contains(offset)) {
+            return Ok(Some(*offset));
+        }
+        let mut found = (0..self.spans.len()).rev().map(|at| self.search_span(at, RunReader::last_offset));
+        found.find_map(Result::transpose).transpose()
+    }
+
+    fn first_candidate(&mut self) -> Result<Option<Offset>, AttemptError> {
+        let mut found = (0..self.spans.len()).map(|at| self.search_span(at, RunReader::first_offset));
+        let in_run = found.find_map(Result::transpose).transpose()?;
+        let in_tail = self.tail.get(self.tail.partition_point(|offset| *offset < self.offsets.start));
+        Ok(in_run.or(in_tail.copied().filter(|offset| *offset < self.offsets.end)))
+    }
+
+    fn search_span(
+        &mut self,
+        at: usize,
+        search: impl Fn(&mut RunReader, u64, &Range<Offset>) -> std::io::Result<Option<Offset>>,
+    ) -> Result<Option<Offset>, AttemptError> {
+        let span = &self.spans[at];
+        let offsets = span.offsets.start.max(self.offsets.start)..span.offsets.end.min(self.offsets.end);
+        if offsets.is_empty() {
+            return Ok(None);
+        }
+        let run = span.run.as_ref().ok_or(AttemptError::building(offsets.start))?;
+        let failed = |_| AttemptError::Run(offsets.start);
+        let reader = match self.open_run.take().filter(|(open, _)| *open == at) {
+            Some((_, reader)) => reader,
+            None => RunReader::open(&*self.log.shared().disk, &self.log.shared().dir, run).map_err(failed)?,
+        };
+        let (_, reader) = self.open_run.insert((at, reader));
+        search(reader, self.hash, &offsets).map_err(failed)
+    }
+}
+
+impl AttemptError {
+    fn building(indexed_to: Offset) -> AttemptError {
+        AttemptError::Lookup(KeyLookupError::Building { indexed_to })
+    }
+}
+
+impl From<ReadError> for AttemptError {
+    fn from(error: ReadError) -> AttemptError {
+        AttemptError::Lookup(error.into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+    use std::sync::Arc;
+
+    use quire_protocol::batch::{BatchBuilder, BatchHeader, Compression, Record, TimestampType};
+    use quire_protocol::ids::{LeaderEpoch, PartitionIndex, Timestamp, TopicId, TopicPartition};
+
+    use super::*;
+    use crate::disk::SimDisk;
+    use crate::{AppendContext, JobOptions, Log, LogOptions, NewBatch};
+
+    #[test]
+    fn a_record_of_another_key_with_the_same_hash_is_skipped() {
+        let partition = TopicPartition { topic: TopicId([1; 16]), partition: PartitionIndex(0) };
+        let options = LogOptions { has_key_index: true, ..LogOptions::default() };
+        let (mut log, _) =
+            Log::open(Arc::new(SimDisk::new(1)), Path::new("/log"), partition, options).expect("new");
+        let mut builder = BatchBuilder::new(Compression::None);
+        for key in ["b", "a", "b"] {
+            builder.push(&Record::new(key, ""), Timestamp(0)).expect("small");
+        }
+        let bytes = builder.finish().expect("uncompressed");
+        let mut batches =
+            vec![NewBatch { header: BatchHeader::check(&bytes).expect("built"), bytes: bytes[..].into() }];
+        let at = AppendContext {
+            leader_epoch: LeaderEpoch(0),
+            now: Timestamp(0),
+            may_set_back: false,
+            high_watermark: Offset::ZERO,
+            timestamp_type: TimestampType::CreateTime,
+        };
+        while let Err(refused) = log.append(batches, at) {
+            batches = refused.batches;
+            log.run_jobs(JobOptions { sync: false });
+        }
+        let reader = log.reader();
+        let record = reader.last_record_of_key(b"a", Offset::MAX).expect("indexed").expect("appended");
+
+        let index = reader.shared().key_index().expect("switched on");
+        let loaded = index.loaded.get().expect("the lookup loaded it");
+        lock(&loaded.contents)
+            .tail
+            .entries
+            .iter_mut()
+            .for_each(|entry| entry.hash = loaded.seed.hash_key(b"a"));
+        assert_eq!(reader.last_record_of_key(b"a", Offset::MAX).expect("indexed"), Some(record.clone()));
+        let page = reader.records_of_key(b"a", Offset::ZERO..Offset::MAX, 1000).expect("indexed");
+        assert_eq!(page, KeyRecords { records: vec![record], next: None });
+    }
+}
