@@ -123,6 +123,7 @@ mod leadership;
 mod metadata;
 pub mod moment;
 mod offsets;
+mod pool;
 mod position;
 mod producer;
 mod profile;
@@ -149,6 +150,7 @@ pub use consumer::{ConsumeError, ConsumedRecord, Consumer, ConsumerBuilder, Part
 pub use error::{Error, ProfileError};
 pub use group::{Assignor, GroupConsumer, GroupConsumerBuilder, GroupLag, GroupPartition, RecordAcks};
 pub use offsets::PartitionOffset;
+pub use pool::DeadLetter;
 pub use position::{InvalidPosition, Position};
 #[doc(hidden)]
 pub use producer::simulated as simulation;

@@ -1,0 +1,160 @@
+//! The headers that a dead letter carries beside those of the failed record.
+
+use std::str::FromStr;
+
+use bytes::Bytes;
+use quire_protocol::batch::{Header, Record};
+use quire_protocol::{Offset, PartitionIndex, Timestamp};
+
+use crate::consumer::ConsumedRecord;
+
+/// The origin of a record in a dead-letter topic, and the reason why it is there. All header values are text.
+///
+/// If a dead letter fails again, it keeps its first origin and gets the new group, attempts and error.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DeadLetter {
+    /// The topic of the original record.
+    pub topic: String,
+    /// The partition of the original record.
+    pub partition: PartitionIndex,
+    /// The offset of the original record.
+    pub offset: Offset,
+    /// The timestamp of the original record. The dead letter's own timestamp is the time of the last failure.
+    pub timestamp: Timestamp,
+    /// The group whose handler failed.
+    pub group: String,
+    /// The number of attempts.
+    pub attempts: u32,
+    /// The error of the last attempt.
+    pub error: String,
+}
+
+impl DeadLetter {
+    /// The header with [`DeadLetter::topic`].
+    pub const TOPIC_HEADER: &str = "quire.dead.topic";
+    /// The header with [`DeadLetter::partition`].
+    pub const PARTITION_HEADER: &str = "quire.dead.partition";
+    /// The header with [`DeadLetter::offset`].
+    pub const OFFSET_HEADER: &str = "quire.dead.offset";
+    /// The header with [`DeadLetter::timestamp`], in milliseconds since the Unix epoch.
+    pub const TIMESTAMP_HEADER: &str = "quire.dead.timestamp";
+    /// The header with [`DeadLetter::group`].
+    pub const GROUP_HEADER: &str = "quire.dead.group";
+    /// The header with [`DeadLetter::attempts`].
+    pub const ATTEMPTS_HEADER: &str = "quire.dead.attempts";
+    /// The header with [`DeadLetter::error`].
+    pub const ERROR_HEADER: &str = "quire.dead.error";
+    /// The names of all these headers.
+    pub const HEADERS: &[&str] = &[
+        DeadLetter::TOPIC_HEADER,
+        DeadLetter::PARTITION_HEADER,
+        DeadLetter::OFFSET_HEADER,
+        DeadLetter::TIMESTAMP_HEADER,
+        DeadLetter::GROUP_HEADER,
+        DeadLetter::ATTEMPTS_HEADER,
+        DeadLetter::ERROR_HEADER,
+    ];
+
+    /// Parses the headers of a dead letter. Returns `None` if one is missing or malformed.
+    pub fn parse(record: &ConsumedRecord) -> Option<DeadLetter> {
+        let headers = &record.headers;
+        Some(DeadLetter {
+            topic: parse_header(headers, DeadLetter::TOPIC_HEADER)?,
+            partition: PartitionIndex(parse_header(headers, DeadLetter::PARTITION_HEADER)?),
+            offset: Offset(parse_header(headers, DeadLetter::OFFSET_HEADER)?),
+            timestamp: Timestamp(parse_header(headers, DeadLetter::TIMESTAMP_HEADER)?),
+            group: parse_header(headers, DeadLetter::GROUP_HEADER)?,
+            attempts: parse_header(headers, DeadLetter::ATTEMPTS_HEADER)?,
+            error: parse_header(headers, DeadLetter::ERROR_HEADER)?,
+        })
+    }
+
+    /// Returns the key, value and headers of the original record. It has no timestamp, so it gets the time of sending.
+    pub fn original_record(record: &ConsumedRecord) -> Record {
+        let is_original = |header: &&Header| !DeadLetter::HEADERS.contains(&header.key.as_str());
+        let headers = record.headers.iter().filter(is_original).cloned().collect();
+        Record { key: record.key.clone(), value: record.value.clone(), timestamp: None, headers }
+    }
+}
+
+/// The longest error text in a header (bytes).
+const ERROR_BYTES_MAX: usize = 1024;
+
+/// Builds the dead letter of a failed record.
+pub(super) fn build_dead_letter(record: &ConsumedRecord, group: &str, attempts: u32, error: &str) -> Record {
+    let (topic, partition, offset, timestamp) = match DeadLetter::parse(record) {
+        Some(first) => (first.topic, first.partition, first.offset, first.timestamp),
+        None => (record.topic.to_string(), record.partition, record.offset, record.timestamp),
+    };
+    let added = [
+        (DeadLetter::TOPIC_HEADER, topic),
+        (DeadLetter::PARTITION_HEADER, partition.0.to_string()),
+        (DeadLetter::OFFSET_HEADER, offset.0.to_string()),
+        (DeadLetter::TIMESTAMP_HEADER, timestamp.0.to_string()),
+        (DeadLetter::GROUP_HEADER, group.to_owned()),
+        (DeadLetter::ATTEMPTS_HEADER, attempts.to_string()),
+        (DeadLetter::ERROR_HEADER, error[..error.floor_char_boundary(ERROR_BYTES_MAX)].to_owned()),
+    ];
+    let mut letter = DeadLetter::original_record(record);
+    letter.headers.extend(added.map(|(key, text)| Header { key: key.into(), value: Some(Bytes::from(text)) }));
+    letter
+}
+
+fn parse_header<T: FromStr>(headers: &[Header], name: &str) -> Option<T> {
+    let value = headers.iter().rfind(|header| header.key == name)?.value.as_deref()?;
+    std::str::from_utf8(value).ok()?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::fixtures::record;
+
+    fn consumed(letter: Record) -> ConsumedRecord {
+        let Record { key, value, headers, .. } = letter;
+        ConsumedRecord { topic: "g.dead".into(), key, value, headers, ..record(0, 99) }
+    }
+
+    fn failed_record() -> ConsumedRecord {
+        let headers = vec![Header { key: "own".into(), value: None }];
+        ConsumedRecord { key: Some("k".into()), timestamp: Timestamp(1234), headers, ..record(3, 7) }
+    }
+
+    #[test]
+    fn headers_are_frozen() {
+        let letter = build_dead_letter(&failed_record(), "billing", 8, "no such customer");
+        let show = |header: &Header| {
+            format!("{}={}", header.key, String::from_utf8_lossy(header.value.as_deref().unwrap_or_default()))
+        };
+        assert_eq!(
+            letter.headers.iter().map(show).collect::<Vec<_>>().join(" "),
+            "own= quire.dead.topic=t quire.dead.partition=3 quire.dead.offset=7 quire.dead.timestamp=1234 \
+             quire.dead.group=billing quire.dead.attempts=8 quire.dead.error=no such customer"
+        );
+        let original = DeadLetter::original_record(&consumed(letter));
+        assert_eq!((original.key, original.value), (Some("k".into()), None));
+        assert_eq!(original.headers, failed_record().headers);
+    }
+
+    #[test]
+    fn second_failure_keeps_the_first_origin() {
+        let first = consumed(build_dead_letter(&failed_record(), "billing", 8, "first"));
+        let second = consumed(build_dead_letter(&first, "repair", 2, &"\u{20ac}".repeat(1000)));
+        assert_eq!(second.headers.len(), first.headers.len());
+        let parsed = DeadLetter::parse(&second).expect("a dead letter");
+        assert_eq!((parsed.topic.as_str(), parsed.partition.0, parsed.offset.0), ("t", 3, 7));
+        assert_eq!((parsed.group.as_str(), parsed.attempts, parsed.error.len()), ("repair", 2, 1023));
+    }
+
+    proptest! {
+        #[test]
+        fn record_with_any_header_value_yields_a_valid_dead_letter(index in 0..8usize, value: Option<Vec<u8>>) {
+            let mut record = consumed(build_dead_letter(&failed_record(), "g", 1, "e"));
+            record.headers[index].value = value.map(Bytes::from);
+            prop_assert!(DeadLetter::parse(&consumed(build_dead_letter(&record, "g", 1, "e"))).is_some());
+        }
+    }
+}
