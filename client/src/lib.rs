@@ -150,7 +150,9 @@ pub use consumer::{ConsumeError, ConsumedRecord, Consumer, ConsumerBuilder, Part
 pub use error::{Error, ProfileError};
 pub use group::{Assignor, GroupConsumer, GroupConsumerBuilder, GroupLag, GroupPartition, RecordAcks};
 pub use offsets::PartitionOffset;
-pub use pool::DeadLetter;
+pub use pool::{
+    Attempt, DeadLetter, HandlerError, PoolError, PoolHandle, PoolStats, WorkerPool, WorkerPoolBuilder,
+};
 pub use position::{InvalidPosition, Position};
 #[doc(hidden)]
 pub use producer::simulated as simulation;

@@ -19,3 +19,8 @@ pub struct ReadmeDoctests;
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/rust.md")]
 pub struct RustGuideDoctests;
+
+/// Runs the examples of docs/workers.md as doctests.
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/workers.md")]
+pub struct WorkersPage;

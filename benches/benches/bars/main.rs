@@ -8,6 +8,7 @@ mod lone;
 mod many_partitions;
 mod produce;
 mod transport;
+mod worker_pool;
 
 use anyhow::Result;
 use quire_benches::{child, runner};
@@ -29,6 +30,7 @@ fn main() -> Result<()> {
         many_partitions::measurements(),
         end_to_end::measurements(),
         client_cpu::measurements(),
+        worker_pool::measurements(),
     ]
     .into_iter()
     .flatten()

@@ -12,12 +12,12 @@ use tokio::task::{AbortHandle, JoinSet};
 use crate::client::Client;
 use crate::metadata::TopicMetadata;
 
-use super::buffer::FetchBuffers;
+use super::buffer::{FetchBuffers, FetchStatus};
 use super::cursor::{Cursor, StopBound};
 use super::fetcher::Fetcher;
 use super::history::ReadPosition;
 use super::near::ReplicaSelector;
-use super::{ConsumeError, ConsumedRecord, Consumer, PartitionOrder};
+use super::{AdvanceResult, ConsumeError, ConsumedRecord, Consumer, PartitionOrder};
 
 #[derive(Debug, Clone)]
 pub(crate) struct ReadOptions {
@@ -272,13 +272,13 @@ impl AssignedPartitions {
         true
     }
 
-    /// Positions that have advanced since the last call, without those of one partition.
+    /// Positions that have advanced since the last call, without those of the excluded partitions.
     pub(crate) fn take_advanced_positions(
         &mut self,
-        but: Option<TopicPartition>,
+        is_excluded: impl Fn(TopicPartition) -> bool,
     ) -> Vec<(TopicPartition, ReadPosition)> {
         let mut passed = Vec::new();
-        for (id, slot) in self.partitions.iter_mut().filter(|(id, _)| Some(**id) != but) {
+        for (id, slot) in self.partitions.iter_mut().filter(|(id, _)| !is_excluded(**id)) {
             let reached = self.consumer.cursors[slot.index].reached();
             if reached.offset > slot.passed {
                 slot.passed = reached.offset;
@@ -300,16 +300,41 @@ impl AssignedPartitions {
                 Poll::Ready(Ok((self.by_slot[&slot], reached, record)))
             }
             Poll::Ready(Some((slot, Err(error)))) => {
-                if error.is_retriable() {
-                    let reached = self.consumer.cursors[slot].reached();
-                    let start = self.partitions[&self.by_slot[&slot]].start(reached);
-                    self.consumer.restart(slot, reached, Some(start));
-                }
+                self.restart_if_retriable(slot, &error);
                 Poll::Ready(Err(error))
             }
             // The task is woken when the first records of a newly added partition arrive.
             Poll::Ready(None) | Poll::Pending => Poll::Pending,
         }
+    }
+
+    fn restart_if_retriable(&mut self, slot: usize, error: &ConsumeError) {
+        if error.is_retriable() {
+            let reached = self.consumer.cursors[slot].reached();
+            let start = self.partitions[&self.by_slot[&slot]].start(reached);
+            self.consumer.restart(slot, reached, Some(start));
+        }
+    }
+
+    /// Returns a partition that may have new records or an error. It is not returned again before more arrive.
+    pub(crate) fn poll_readable(&mut self, context: &Context<'_>) -> Poll<TopicPartition> {
+        while let Some(slot) = self.consumer.buffers.next_changed(context.waker()) {
+            if let Some(id) = self.by_slot.get(&slot) {
+                return Poll::Ready(*id);
+            }
+        }
+        Poll::Pending
+    }
+
+    /// Returns a reader of one partition, for callers that choose the partitions instead of [`AssignedPartitions::poll_next`].
+    pub(crate) fn reader(&mut self, id: TopicPartition) -> Option<PartitionReader<'_>> {
+        let slot = self.partitions.get(&id).filter(|slot| !slot.is_paused)?.index;
+        Some(PartitionReader { assigned: self, slot })
+    }
+
+    /// Returns the position up to which this partition's records were returned.
+    pub(crate) fn reached(&self, id: TopicPartition) -> Option<ReadPosition> {
+        self.partitions.get(&id).map(|slot| self.consumer.cursors[slot.index].reached())
     }
 
     pub(crate) fn ids(&self) -> impl Iterator<Item = TopicPartition> {
@@ -339,6 +364,32 @@ impl AssignedPartitions {
     }
 }
 
+/// Reads the buffered records of one partition. Records that are not read stay buffered, and hold back the partition's fetcher.
+pub(crate) struct PartitionReader<'a> {
+    assigned: &'a mut AssignedPartitions,
+    slot: usize,
+}
+
+impl PartitionReader<'_> {
+    /// Returns the next record and the position after it; `None` if none is buffered. Errors are as in [`AssignedPartitions::poll_next`].
+    #[inline]
+    pub(crate) fn next_record(&mut self) -> Result<Option<(ReadPosition, ConsumedRecord)>, ConsumeError> {
+        let consumer = &mut self.assigned.consumer;
+        let record = match consumer.cursors[self.slot].next_in_frame() {
+            Some(record) => record,
+            None => match consumer.advance(self.slot, true) {
+                AdvanceResult::Record(record) => record,
+                AdvanceResult::Unreadable(error) | AdvanceResult::Nothing(FetchStatus::Failed(error)) => {
+                    self.assigned.restart_if_retriable(self.slot, &error);
+                    return Err(error);
+                }
+                AdvanceResult::Nothing(_) => return Ok(None),
+            },
+        };
+        Ok(Some((consumer.cursors[self.slot].reached(), record)))
+    }
+}
+
 impl Consumer {
     /// Ends this partition's turn to return records, so that another partition is next.
     fn end_turn(&mut self, slot: usize) {
@@ -355,7 +406,6 @@ mod tests {
     use quire_protocol::batch::Compression;
 
     use super::*;
-    use crate::consumer::buffer::FetchStatus;
     use crate::consumer::cursor::tests::{compact_slice, test_slice};
     use crate::error::Error;
     use crate::fixtures::{partition_to_read, test_partition};

@@ -118,6 +118,24 @@ impl ConsumeError {
         matches!(self, ConsumeError::Broker(error) if error.is_retriable())
     }
 
+    /// Whether reading cannot continue after this error, because it needs a change of settings, permissions or data.
+    ///
+    /// Other errors report records that retention has removed, a truncated log, an unreadable batch, or brokers that are unavailable.
+    /// After those, a [`GroupConsumer`](crate::GroupConsumer) continues by itself, and a [`Consumer`](crate::Consumer) after
+    /// [`Consumer::recover`](crate::Consumer::recover).
+    pub fn is_fatal(&self) -> bool {
+        match self {
+            ConsumeError::OffsetOutOfRange { .. }
+            | ConsumeError::Truncated { .. }
+            | ConsumeError::UnreadableBatch { .. } => false,
+            ConsumeError::UnknownPartition { .. }
+            | ConsumeError::CorruptFrame { .. }
+            | ConsumeError::TooManyPartitions { .. }
+            | ConsumeError::InvalidSettings(_) => true,
+            ConsumeError::Broker(error) => !error.is_retriable(),
+        }
+    }
+
     /// Returns advice on what to do.
     pub fn advice(&self) -> String {
         match self {

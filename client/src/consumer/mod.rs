@@ -21,10 +21,11 @@ mod merge;
 mod near;
 #[cfg(test)]
 mod old_broker_tests;
+mod recover;
 #[cfg(test)]
 mod slow_partition_tests;
 
-pub(crate) use assigned::{AssignedPartitions, PartitionToRead, ReadOptions};
+pub(crate) use assigned::{AssignedPartitions, PartitionReader, PartitionToRead, ReadOptions};
 pub use builder::ConsumerBuilder;
 pub(crate) use builder::ConsumerOptions;
 pub use error::ConsumeError;

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll, Waker};
 
 use quire_protocol::{Offset, PartitionIndex, TopicPartition};
 
@@ -16,16 +17,33 @@ use super::commits::Offsets;
 /// A partition is committed up to its first unacknowledged record. A record that is never acknowledged blocks the partition's
 /// commits and holds some memory, so also acknowledge records that you skip.
 ///
+/// Set [`super::GroupConsumerBuilder::drain_timeout`] too. Without it a revoked partition is released at once, and its next owner
+/// gets the records that are still being processed here. [`super::GroupConsumerBuilder::workers`] does all this, and also keeps
+/// the order of each key.
+///
 /// ```no_run
 /// # async fn run(client: quire_client::Client) -> Result<(), Box<dyn std::error::Error>> {
+/// use std::{sync::Arc, time::Duration};
+///
 /// let acks = quire_client::RecordAcks::new();
-/// let mut consumer =
-///     client.consumer().group("billing").topics(["flights"]).commit_acknowledged(&acks).build()?;
+/// let group = client.consumer().group("billing").topics(["flights"]);
+/// let mut consumer = group.commit_acknowledged(&acks).drain_timeout(Duration::from_secs(20)).start().await?;
+/// let permits = Arc::new(tokio::sync::Semaphore::new(64));
 /// loop {
-///     let (record, acks) = (consumer.next().await?, acks.clone());
+///     let permit = Arc::clone(&permits).acquire_owned().await?;
+///     let record = match consumer.next().await {
+///         Ok(record) => record,
+///         Err(error) if error.is_fatal() => return Err(error.into()),
+///         Err(error) => {
+///             eprintln!("{error}");
+///             continue;
+///         }
+///     };
+///     let acks = acks.clone();
 ///     tokio::spawn(async move {
-///         // … slow processing …
+///         // … slow processing, in no particular order …
 ///         acks.ack(&record);
+///         drop(permit);
 ///     });
 /// }
 /// # }
@@ -43,6 +61,8 @@ struct AckWindow {
     id: TopicPartition,
     /// A run of acked records shares one entry at its first offset, so only unacked records add memory.
     records: BTreeMap<Offset, DeliveredRecord>,
+    /// The consumer that drains the partition.
+    waker: Option<Waker>,
 }
 
 #[derive(Debug)]
@@ -65,6 +85,9 @@ impl RecordAcks {
         let key = (Arc::clone(&record.topic), record.partition);
         if let Some(window) = self.lock().get_mut(&key) {
             window.ack(record.offset);
+            if let Some(waker) = window.waker.take() {
+                waker.wake();
+            }
         }
     }
 
@@ -79,9 +102,26 @@ impl RecordAcks {
         let mut windows = self.lock();
         let window = windows
             .entry((Arc::clone(&record.topic), record.partition))
-            .or_insert_with(|| AckWindow { id, records: BTreeMap::new() });
+            .or_insert_with(|| AckWindow { id, records: BTreeMap::new(), waker: None });
         window.id = id;
         window.records.insert(record.offset, DeliveredRecord { reached, is_acked: false });
+    }
+
+    /// Is ready when all delivered records of the selected partitions are acknowledged.
+    pub(super) fn poll_drained(
+        &self,
+        context: &Context<'_>,
+        is_selected: impl Fn(TopicPartition) -> bool,
+    ) -> Poll<()> {
+        let mut windows = self.lock();
+        let mut selected = windows.values_mut().filter(|window| is_selected(window.id));
+        match selected.find(|window| window.records.values().any(|delivered| !delivered.is_acked)) {
+            Some(window) => {
+                window.waker = Some(context.waker().clone());
+                Poll::Pending
+            }
+            None => Poll::Ready(()),
+        }
     }
 
     /// Extends the last pending record over a gap in the log. Returns `false` if no record is pending.

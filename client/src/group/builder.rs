@@ -65,6 +65,7 @@ pub struct GroupConsumerBuilder {
     reading: ReadOptions,
     commit_interval: Option<Duration>,
     acks: Option<RecordAcks>,
+    drain_timeout: Option<Duration>,
     on_assigned: Option<RebalanceListener>,
     on_revoked: Option<RebalanceListener>,
 }
@@ -126,6 +127,7 @@ impl GroupConsumerBuilder {
             },
             commit_interval: Some(COMMIT_INTERVAL_DEFAULT),
             acks: None,
+            drain_timeout: None,
             on_assigned: None,
             on_revoked: None,
         }
@@ -225,12 +227,21 @@ impl GroupConsumerBuilder {
     }
 
     /// Commits records once they are acknowledged to `acks`, instead of when the next one is requested. Use
-    /// it for worker pools, or to acknowledge records in [`GroupConsumerBuilder::on_revoked`]. Commits happen
+    /// it with [`GroupConsumerBuilder::drain_timeout`] if other tasks process the records, or to acknowledge records in [`GroupConsumerBuilder::on_revoked`]. Commits happen
     /// every commit interval, when partitions are revoked, and on leaving; with
     /// [`GroupConsumerBuilder::commit_manually`], only on request.
     #[must_use]
     pub fn commit_acknowledged(mut self, acks: &RecordAcks) -> GroupConsumerBuilder {
         self.acks = Some(acks.clone());
+        self
+    }
+
+    /// With [`GroupConsumerBuilder::commit_acknowledged`]: how long a revoked partition is kept until its delivered records are
+    /// acknowledged, so that no other member gets them meanwhile. The application must keep requesting records.
+    /// [`GroupConsumer::leave`] waits as long. Capped at half the rebalance timeout. Default: partitions are released at once.
+    #[must_use]
+    pub fn drain_timeout(mut self, timeout: Duration) -> GroupConsumerBuilder {
+        self.drain_timeout = Some(timeout);
         self
     }
 
@@ -295,20 +306,9 @@ impl GroupConsumerBuilder {
     /// # Panics
     /// If it is not called on a tokio runtime.
     pub fn build(self) -> Result<GroupConsumer, ConsumeError> {
+        self.check_settings()?;
+        let drain_timeout = self.capped_drain_timeout();
         let GroupConsumerBuilder { client, settings, options, reading, commit_interval, .. } = self;
-        let invalid = |why: &str| Err(ConsumeError::InvalidSettings(why.to_owned()));
-        if let Err(error) = group_name::check(&settings.group) {
-            return invalid(&error.to_string());
-        }
-        for (what, text) in settings.named_strings() {
-            if let Some(control) = control_character(text) {
-                let rule = "all characters are allowed but control characters";
-                return invalid(&format!("the {what} has {control:?}; {rule}"));
-            }
-        }
-        if settings.topics.is_empty() {
-            return invalid("no topic was given for the group to consume");
-        }
         let settings = Settings {
             session_timeout: settings.session_timeout.min(limits::GROUP_SESSION_MAX),
             rebalance_timeout: settings.rebalance_timeout.min(limits::GROUP_REBALANCE_MAX),
@@ -320,10 +320,6 @@ impl GroupConsumerBuilder {
             ..options
         };
         let commit_interval = commit_interval.map(|every| every.min(INTERVAL_MAX));
-        let times = [settings.session_timeout, settings.rebalance_timeout, options.poll_interval];
-        if times.iter().any(Duration::is_zero) || commit_interval.is_some_and(|every| every.is_zero()) {
-            return invalid("the timeouts and intervals of a consumer must be longer than 0");
-        }
         let poll_timer = Interval::new((options.poll_interval / 3).max(Duration::from_millis(1)));
         let now = Instant::now();
         let coordinator = Arc::new(Coordinator::new(client.clone(), settings.group.clone()));
@@ -352,12 +348,64 @@ impl GroupConsumerBuilder {
             commit_timer: Interval::new(commit_interval.unwrap_or(COMMIT_INTERVAL_DEFAULT)),
             is_manual: commit_interval.is_none(),
             processed: Default::default(),
-            current: None,
+            current: Vec::new(),
+            deferred_error: None,
+            drain_timeout,
+            drains: Vec::new(),
             acks: self.acks,
             on_assigned: self.on_assigned,
             on_revoked: self.on_revoked,
             failure: None,
         })
+    }
+
+    pub(crate) fn check_settings(&self) -> Result<(), ConsumeError> {
+        let GroupConsumerBuilder { settings, options, commit_interval, .. } = self;
+        let invalid = |why: &str| Err(ConsumeError::InvalidSettings(why.to_owned()));
+        if let Err(error) = group_name::check(&settings.group) {
+            return invalid(&error.to_string());
+        }
+        for (what, text) in settings.named_strings() {
+            if let Some(control) = control_character(text) {
+                let rule = "all characters are allowed but control characters";
+                return invalid(&format!("the {what} has {control:?}; {rule}"));
+            }
+        }
+        if settings.topics.is_empty() {
+            return invalid("no topic was given for the group to consume");
+        }
+        let times = [settings.session_timeout, settings.rebalance_timeout, options.poll_interval];
+        if times.iter().any(Duration::is_zero) || commit_interval.is_some_and(|every| every.is_zero()) {
+            return invalid("the timeouts and intervals of a consumer must be longer than 0");
+        }
+        Ok(())
+    }
+
+    /// The other half of the rebalance timeout is for the heartbeats that report and confirm a revocation, and for the commit.
+    pub(crate) fn capped_drain_timeout(&self) -> Option<Duration> {
+        let cap = self.settings.rebalance_timeout.min(limits::GROUP_REBALANCE_MAX) / 2;
+        self.drain_timeout.map(|timeout| timeout.min(cap))
+    }
+
+    pub(crate) fn client(&self) -> &Client {
+        &self.client
+    }
+
+    pub(crate) fn group_name(&self) -> &str {
+        &self.settings.group
+    }
+
+    pub(crate) fn topic_names(&self) -> &[String] {
+        &self.settings.topics
+    }
+
+    pub(crate) fn request_retry_timeout(&self) -> Duration {
+        self.options.retry_timeout
+    }
+
+    /// Returns whether the application has chosen to decide which records are committed.
+    pub(crate) fn has_custom_commits(&self) -> bool {
+        self.commit_interval.is_none() || self.acks.is_some()
     }
 }
 

@@ -11,6 +11,8 @@ mod acks;
 mod builder;
 mod commits;
 pub(crate) mod coordinator;
+mod drain;
+mod member;
 pub(crate) mod membership;
 mod polls;
 mod preparing;
@@ -18,6 +20,7 @@ mod task;
 
 pub use acks::RecordAcks;
 pub use builder::{Assignor, GroupConsumerBuilder};
+pub(crate) use member::{Member, MemberEvent};
 pub(crate) use task::encode_offset;
 
 use std::collections::BTreeSet;
@@ -37,6 +40,8 @@ use crate::error::Error;
 use builder::{RebalanceListener, group_partition};
 use commits::Offsets;
 use coordinator::Coordinator;
+use drain::Drain;
+use membership::Incarnation;
 use polls::PollTracker;
 use task::{Command, Event};
 
@@ -81,8 +86,8 @@ pub struct GroupLag {
 /// - with manual commits, whenever a partition changes hands: those since the last commit;
 /// - after a seek back, by this consumer or by `quire group reset`.
 ///
-/// If other tasks process the records, or several at a time, [`RecordAcks`] report each processed record; then requesting the next
-/// record reports nothing.
+/// To process several records at a time, use [`GroupConsumerBuilder::workers`]. If your own tasks process them, [`RecordAcks`] report
+/// each processed record; then requesting the next record reports nothing.
 ///
 /// For exactly-once effects, store the offset together with the effect, and ignore records at or below it.
 ///
@@ -92,7 +97,8 @@ pub struct GroupLag {
 /// the gap. After a truncated log or an unclean election, reading goes back to the first record that differs from what was
 /// read, with a warning in the log (`tracing`). A member that restarted may go back further, and receives records twice.
 /// A batch with malformed records returns [`ConsumeError::UnreadableBatch`] once; reading and commits continue after it.
-/// An error that ends the membership is returned by every further call.
+/// An error that ends the membership is returned by every further call. [`ConsumeError::is_fatal`] distinguishes the errors after
+/// which reading does not continue.
 pub struct GroupConsumer {
     member: Arc<str>,
     coordinator: Arc<Coordinator>,
@@ -109,8 +115,13 @@ pub struct GroupConsumer {
     is_manual: bool,
     /// Processed records whose commit is not requested yet.
     processed: Offsets,
-    /// The partition of the record that was returned last, and the position after that record.
-    current: Option<(TopicPartition, ReadPosition)>,
+    /// The partitions of the record or batch that was returned last, and the positions after its records, in the order read.
+    current: Vec<(TopicPartition, ReadPosition)>,
+    /// The error that ended the last batch. The next request handles it.
+    deferred_error: Option<ConsumeError>,
+    /// How long revoked partitions wait for acknowledgements.
+    drain_timeout: Option<Duration>,
+    drains: Vec<Drain>,
     /// If set, records count as processed when they are acknowledged, not when the next one is requested.
     acks: Option<RecordAcks>,
     on_assigned: Option<RebalanceListener>,
@@ -146,6 +157,17 @@ impl GroupConsumer {
     /// See [`GroupConsumer`].
     pub async fn try_next(&mut self) -> Result<Option<ConsumedRecord>, ConsumeError> {
         self.next().await.map(Some)
+    }
+
+    /// Waits for a record, and returns it with those that have arrived behind it: at least one, and at most `records_max`. They can
+    /// be from several partitions. The whole batch is the current record: it counts as processed at the next request.
+    ///
+    /// Cancel-safe: no record is lost when the future is dropped.
+    ///
+    /// # Errors
+    /// See [`GroupConsumer`]. An error behind the first record ends the batch, and is returned by the next request.
+    pub async fn next_batch(&mut self, records_max: usize) -> Result<Vec<ConsumedRecord>, ConsumeError> {
+        std::future::poll_fn(|context| self.poll_batch(context, records_max)).await
     }
 
     /// Returns the group's name.
@@ -192,6 +214,64 @@ impl GroupConsumer {
     /// commit failed, and no later offset of its partition was committed.
     pub async fn commit_sync(&mut self) -> Result<(), Error> {
         let offsets = self.take_processed();
+        self.commit_and_wait(offsets).await
+    }
+
+    /// Commits this record and all before it in its partition, and waits for the result.
+    ///
+    /// # Errors
+    /// As [`GroupConsumer::commit_offsets`].
+    pub async fn commit_record(&mut self, record: &ConsumedRecord) -> Result<(), Error> {
+        self.commit_offsets([(&*record.topic, record.partition, Offset(record.offset.0.saturating_add(1)))])
+            .await
+    }
+
+    /// Commits these offsets and waits for the result. Each is the offset of the **next** record that the group reads in that topic
+    /// and partition. Use it with [`GroupConsumerBuilder::commit_manually`], because automatic commits may go further. An offset
+    /// below the committed one has no effect.
+    ///
+    /// # Errors
+    /// As [`GroupConsumer::commit_sync`]. Nothing is committed if a partition is not assigned to this member, or if an offset is beyond
+    /// the records that were returned.
+    pub async fn commit_offsets<T: AsRef<str>>(
+        &mut self,
+        offsets: impl IntoIterator<Item = (T, PartitionIndex, Offset)>,
+    ) -> Result<(), Error> {
+        let mut chosen = Offsets::new();
+        for (topic, partition, offset) in offsets {
+            let (id, reached) = self.check_commit(topic.as_ref(), partition, offset)?;
+            if chosen.get(&id).is_none_or(|other| other.offset < offset) {
+                chosen.insert(id, reached);
+            }
+        }
+        self.commit_and_wait(chosen).await
+    }
+
+    fn check_commit(
+        &self,
+        topic: &str,
+        partition: PartitionIndex,
+        offset: Offset,
+    ) -> Result<(TopicPartition, ReadPosition), Error> {
+        let invalid = |why: String| {
+            Error::InvalidRequest(format!(
+                "offset {offset} of partition {partition} of \"{topic}\" cannot be committed: {why}"
+            ))
+        };
+        let id = self.assigned.find_partition(topic, partition);
+        match id.and_then(|id| Some((id, self.assigned.reached(id)?))) {
+            None => Err(invalid("the partition is not assigned to this member".into())),
+            Some((_, reached)) if reached.offset < offset => Err(invalid(format!(
+                "the member has read up to offset {}; seek first to skip records",
+                reached.offset
+            ))),
+            // Only the current position has a known leader epoch.
+            Some((id, reached)) if reached.offset == offset => Ok((id, reached)),
+            Some((id, _)) => Ok((id, offset.into())),
+        }
+    }
+
+    async fn commit_and_wait(&mut self, offsets: Offsets) -> Result<(), Error> {
         let (reply, replied) = oneshot::channel();
         self.send_command(Command::Commit(offsets, Some(reply)));
         replied.await.unwrap_or_else(|_| Err(self.failure.clone().unwrap_or_else(left_group_error)))
@@ -205,7 +285,9 @@ impl GroupConsumer {
 
     /// Continues after [`GroupConsumer::pause`]. Returns `false` if this member does not own the partition.
     pub fn resume(&mut self, topic: &str, partition: PartitionIndex) -> bool {
-        self.assigned.find_partition(topic, partition).is_some_and(|id| self.assigned.resume(id))
+        self.assigned
+            .find_partition(topic, partition)
+            .is_some_and(|id| !self.is_draining(id) && self.assigned.resume(id))
     }
 
     /// Continues at this offset. `false` if the partition is not assigned to this member. If the current record is from this
@@ -216,19 +298,26 @@ impl GroupConsumer {
     pub fn seek(&mut self, topic: &str, partition: PartitionIndex, offset: Offset) -> bool {
         let Some(id) = self.assigned.find_partition(topic, partition) else { return false };
         // The current record is read again or skipped, and was not reported as processed.
-        self.current.take_if(|(current, _)| *current == id);
+        self.current.retain(|(current, _)| *current != id);
+        self.deferred_error.take_if(|error| misplaced_partition(error) == Some((topic, partition)));
         self.forget_acks(id);
         self.assigned.jump(id, offset)
     }
 
     /// Commits the processed records, unless commits are manual, and leaves the group, so that others take over at once. The current
-    /// record does not count as processed: call [`GroupConsumer::commit`] before if it was.
+    /// record does not count as processed: call [`GroupConsumer::commit`] before if it was. With
+    /// [`GroupConsumerBuilder::drain_timeout`], it first waits for outstanding acknowledgements.
     ///
     /// # Errors
     /// If offsets could not be committed within a few seconds, or if the coordinator did not confirm the leaving. In that case the
     /// group waits for the session to end.
     pub async fn leave(mut self) -> Result<(), Error> {
+        self.drain_before_leaving().await;
         let offsets = self.take_auto_commit();
+        self.commit_and_leave(offsets).await
+    }
+
+    async fn commit_and_leave(&mut self, offsets: Offsets) -> Result<(), Error> {
         let (reply, replied) = oneshot::channel();
         self.send_command(Command::Leave(offsets, reply));
         self.commands = None;
@@ -246,10 +335,37 @@ impl GroupConsumer {
         polled
     }
 
+    /// Handles no event after the first record, because a revocation would release records that are not processed yet.
+    fn poll_batch(
+        &mut self,
+        context: &mut Context<'_>,
+        records_max: usize,
+    ) -> Poll<Result<Vec<ConsumedRecord>, ConsumeError>> {
+        let mut batch = vec![std::task::ready!(self.poll_record(context))?];
+        while batch.len() < records_max && self.deferred_error.is_none() {
+            match self.assigned.poll_next(context) {
+                Poll::Ready(Ok((id, reached, record))) => {
+                    self.track_delivery(id, reached, &record);
+                    batch.push(record);
+                }
+                Poll::Ready(Err(error)) => self.deferred_error = Some(error),
+                Poll::Pending => break,
+            }
+        }
+        Poll::Ready(Ok(batch))
+    }
+
     fn poll_assigned(&mut self, context: &mut Context<'_>) -> Poll<Result<ConsumedRecord, ConsumeError>> {
+        if let Some(error) = self.deferred_error.take()
+            && !self.rewind_to_divergence(&error)
+        {
+            self.reset_out_of_range(&error);
+            return Poll::Ready(Err(error));
+        }
         while let Poll::Ready(Some(event)) = self.events.poll_recv(context) {
             self.on_event(event);
         }
+        self.release_drained(context);
         if let Some(failure) = &self.failure {
             return Poll::Ready(Err(failure.clone().into()));
         }
@@ -257,10 +373,7 @@ impl GroupConsumer {
         loop {
             return match self.assigned.poll_next(context) {
                 Poll::Ready(Ok((id, reached, record))) => {
-                    match &self.acks {
-                        Some(acks) => acks.track_delivery(id, reached, &record),
-                        None => self.current = Some((id, reached)),
-                    }
+                    self.track_delivery(id, reached, &record);
                     Poll::Ready(Ok(record))
                 }
                 Poll::Ready(Err(error)) if self.rewind_to_divergence(&error) => continue,
@@ -273,10 +386,16 @@ impl GroupConsumer {
         }
     }
 
-    fn mark_processed(&mut self) {
-        if let Some((id, reached)) = self.current.take() {
-            self.processed.insert(id, reached);
+    fn track_delivery(&mut self, id: TopicPartition, reached: ReadPosition, record: &ConsumedRecord) {
+        match (&self.acks, self.current.last_mut()) {
+            (Some(acks), _) => acks.track_delivery(id, reached, record),
+            (None, Some(last)) if last.0 == id => last.1 = reached,
+            (None, _) => self.current.push((id, reached)),
         }
+    }
+
+    fn mark_processed(&mut self) {
+        self.processed.extend(self.current.drain(..));
     }
 
     /// Takes the offsets for an explicit commit, which includes the current record.
@@ -295,16 +414,17 @@ impl GroupConsumer {
         if !self.is_manual {
             offsets.append(&mut self.processed);
         }
-        self.current = None;
+        self.current.clear();
         offsets
     }
 
     /// Returns the positions after gaps from compaction, retention or transactions, which would otherwise
     /// remain as lag. A gap that follows uncommitted records is committed with them.
     fn skip_gaps(&mut self) -> Offsets {
-        let current = self.current.map(|(id, _)| id);
         let mut gaps = Offsets::new();
-        for (id, reached) in self.assigned.take_advanced_positions(current) {
+        for (id, reached) in
+            self.assigned.take_advanced_positions(|id| self.current.iter().any(|(current, _)| *current == id))
+        {
             if self.acks.as_ref().is_some_and(|acks| acks.extend_over_gap(id, reached)) {
                 continue;
             }
@@ -341,19 +461,7 @@ impl GroupConsumer {
 
     fn on_event(&mut self, event: Event) {
         match event {
-            Event::Release(incarnation, ids) => {
-                let mut offsets = self.skip_gaps();
-                self.revoke(&ids, false);
-                // The `on_revoked` listener may have acknowledged more records.
-                self.take_acked(&ids);
-                ids.iter().for_each(|id| self.forget_acks(*id));
-                let processed = self.processed.extract_if(.., |id, _| ids.contains(id));
-                match self.is_manual {
-                    true => processed.for_each(drop),
-                    false => offsets.extend(processed),
-                }
-                self.send_command(Command::Released(incarnation, ids, offsets));
-            }
+            Event::Release(incarnation, ids) => self.drain_and_release(incarnation, ids),
             Event::Take(incarnation, additions) => {
                 let ids = additions.iter().map(crate::consumer::PartitionToRead::id).collect();
                 self.assigned.add(&additions);
@@ -364,12 +472,28 @@ impl GroupConsumer {
                 self.send_command(Command::Taken(incarnation, ids));
             }
             Event::Lose(ids) => {
+                // A member loses all its partitions at once.
+                self.drains.clear();
                 self.processed.retain(|id, _| !ids.contains(id));
                 self.revoke(&ids, true);
                 ids.iter().for_each(|id| self.forget_acks(*id));
             }
             Event::Fail(error) => self.failure = Some(error),
         }
+    }
+
+    fn release(&mut self, incarnation: Incarnation, ids: BTreeSet<TopicPartition>) {
+        let mut offsets = self.skip_gaps();
+        self.revoke(&ids, false);
+        // The `on_revoked` listener may have acknowledged more records.
+        self.take_acked(&ids);
+        ids.iter().for_each(|id| self.forget_acks(*id));
+        let processed = self.processed.extract_if(.., |id, _| ids.contains(id));
+        match self.is_manual {
+            true => processed.for_each(drop),
+            false => offsets.extend(processed),
+        }
+        self.send_command(Command::Released(incarnation, ids, offsets));
     }
 
     fn revoke(&mut self, ids: &BTreeSet<TopicPartition>, is_lost: bool) {
@@ -459,6 +583,15 @@ impl Interval {
             self.due.as_mut().reset(tokio::time::Instant::now() + self.every);
         }
         was_due
+    }
+}
+
+/// Returns the partition whose position this error moves.
+fn misplaced_partition(error: &ConsumeError) -> Option<(&str, PartitionIndex)> {
+    match error {
+        ConsumeError::OffsetOutOfRange { topic, partition, .. }
+        | ConsumeError::Truncated { topic, partition, .. } => Some((topic, *partition)),
+        _ => None,
     }
 }
 

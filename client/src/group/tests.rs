@@ -34,7 +34,10 @@ fn test_consumer(is_manual: bool) -> GroupConsumer {
         commit_timer: Interval::new(HOUR),
         is_manual,
         processed: Offsets::new(),
-        current: None,
+        current: Vec::new(),
+        deferred_error: None,
+        drain_timeout: None,
+        drains: Vec::new(),
         acks: None,
         on_assigned: None,
         on_revoked: None,
@@ -84,4 +87,16 @@ async fn manual_mode_commits_no_gap_after_uncommitted_records() {
     consumer.assigned.receive(test_partition(0), 6, 1, |_| false);
     assert_eq!(consumer.drain(), Vec::<u64>::new());
     assert_eq!(consumer.take_auto_commit(), test_offsets(&[(0, 9)]));
+}
+
+#[tokio::test]
+async fn batch_counts_as_processed_at_the_next_request() {
+    let mut consumer = test_consumer(false);
+    consumer.assigned.receive(test_partition(0), 0, 1, |_| true);
+    consumer.assigned.receive(test_partition(1), 0, 1, |_| true);
+    assert_eq!(consumer.next_batch(5).await.expect("records").len(), 5);
+    assert_eq!(consumer.skip_gaps(), Offsets::new(), "the batch's records are no gaps");
+    assert_eq!(consumer.processed, Offsets::new());
+    assert_eq!(consumer.next_batch(5).await.expect("records").len(), 1, "it does not wait for more");
+    assert_eq!(consumer.take_auto_commit(), test_offsets(&[(0, 3), (1, 2)]));
 }

@@ -97,7 +97,9 @@ pub(super) fn build_dead_letter(record: &ConsumedRecord, group: &str, attempts: 
         (DeadLetter::ERROR_HEADER, error[..error.floor_char_boundary(ERROR_BYTES_MAX)].to_owned()),
     ];
     let mut letter = DeadLetter::original_record(record);
-    letter.headers.extend(added.map(|(key, text)| Header { key: key.into(), value: Some(Bytes::from(text)) }));
+    letter
+        .headers
+        .extend(added.map(|(key, text)| Header { key: key.into(), value: Some(Bytes::from(text)) }));
     letter
 }
 
@@ -111,16 +113,16 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::fixtures::record;
+    use crate::fixtures::test_record;
 
     fn consumed(letter: Record) -> ConsumedRecord {
         let Record { key, value, headers, .. } = letter;
-        ConsumedRecord { topic: "g.dead".into(), key, value, headers, ..record(0, 99) }
+        ConsumedRecord { topic: "g.dead".into(), key, value, headers, ..test_record(0, 99) }
     }
 
     fn failed_record() -> ConsumedRecord {
         let headers = vec![Header { key: "own".into(), value: None }];
-        ConsumedRecord { key: Some("k".into()), timestamp: Timestamp(1234), headers, ..record(3, 7) }
+        ConsumedRecord { key: Some("k".into()), timestamp: Timestamp(1234), headers, ..test_record(3, 7) }
     }
 
     #[test]

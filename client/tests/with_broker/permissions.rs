@@ -135,3 +135,21 @@ async fn group_name_with_line_break_is_rejected() {
     let reset = two.admin.admin().reset_group(odd, &BTreeMap::new(), &BTreeSet::new()).await;
     assert!(matches!(reset, Err(Error::InvalidRequest(_))), "{reset:?}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn worker_pool_needs_its_permissions_at_the_start_and_ends_without_them() {
+    let two = AdminAndGuest::start().await;
+    two.grant(AclOperation::Consume, "t").await;
+    two.grant(AclOperation::Join, "").await;
+    let member = member_builder(&two.guest, "g").session_timeout(Duration::from_secs(3));
+    let start = || member.clone().workers(1).start(async |_| Ok(()));
+    for operation in [AclOperation::Manage, AclOperation::Produce] {
+        let message = start().await.expect_err("it may not produce").to_string();
+        assert!(message.contains("quire acl add anonymous produce --prefix g.dead"), "{message}");
+        two.grant(operation, "g.dead").await;
+    }
+    let pool = start().await.expect("it starts");
+    two.admin.admin().remove_acl(AdminAndGuest::acl(AclOperation::Join, "")).await.expect("taken away");
+    let error = pool.run_until(tokio::time::sleep(TIMEOUT)).await.expect_err("it may not join");
+    assert!(error.to_string().contains("may not join"), "{error}");
+}

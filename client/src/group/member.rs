@@ -1,0 +1,139 @@
+//! A group member whose caller chooses which partition is read, which positions are committed, and when a revoked partition is
+//! released. The worker pool is that caller.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::task::{Context, Poll, ready};
+use std::time::Instant;
+
+use quire_protocol::{Offset, TopicPartition};
+use tokio::sync::oneshot;
+
+use crate::consumer::{ConsumeError, PartitionReader, ReadPosition};
+use crate::error::Error;
+
+use super::GroupConsumer;
+use super::commits::Offsets;
+use super::membership::Incarnation;
+use super::task::{Command, Event};
+
+/// A change of the member's assignment.
+#[derive(Debug)]
+pub(crate) enum MemberEvent {
+    /// These partitions are read from these positions on.
+    Assigned(Vec<(TopicPartition, ReadPosition)>),
+    /// The group waits for [`Member::give_up`] of each of these partitions.
+    Revoked(BTreeSet<TopicPartition>),
+    /// The member was fenced, and others may have these partitions already.
+    Lost(BTreeSet<TopicPartition>),
+    /// The membership has ended.
+    Failed(Error),
+}
+
+/// A member that commits only the positions that its caller passes.
+#[derive(Debug)]
+pub(crate) struct Member {
+    consumer: GroupConsumer,
+    revoked: BTreeMap<TopicPartition, Incarnation>,
+    /// Receives the errors of commits that failed when the member was fenced, so that a later leave does not report them.
+    fenced_commits: Option<oneshot::Receiver<Result<(), Error>>>,
+}
+
+impl Member {
+    pub(crate) fn new(consumer: GroupConsumer) -> Member {
+        Member { consumer, revoked: BTreeMap::new(), fenced_commits: None }
+    }
+
+    pub(crate) fn group(&self) -> &str {
+        self.consumer.group()
+    }
+
+    /// Returns the next change. Counts as a poll of the application, and wakes the caller within the poll interval.
+    pub(crate) fn poll_event(&mut self, context: &mut Context<'_>, now: Instant) -> Poll<MemberEvent> {
+        let consumer = &mut self.consumer;
+        consumer.polls.record_poll(now);
+        consumer.poll_timer.poll(context);
+        let Some(event) = ready!(consumer.events.poll_recv(context)) else { return Poll::Pending };
+        let change = match &event {
+            Event::Release(incarnation, ids) => {
+                self.revoked.extend(ids.iter().map(|id| (*id, *incarnation)));
+                return Poll::Ready(MemberEvent::Revoked(ids.clone()));
+            }
+            Event::Take(_, additions) => {
+                MemberEvent::Assigned(additions.iter().map(|new| (new.id(), new.reached)).collect())
+            }
+            Event::Lose(ids) => {
+                self.revoked.retain(|id, _| !ids.contains(id));
+                let (reply, replied) = oneshot::channel();
+                consumer.send_command(Command::Commit(Offsets::new(), Some(reply)));
+                self.fenced_commits = Some(replied);
+                MemberEvent::Lost(ids.clone())
+            }
+            Event::Fail(error) => MemberEvent::Failed(error.clone()),
+        };
+        consumer.on_event(event);
+        Poll::Ready(change)
+    }
+
+    /// Returns whether the commit interval has passed, and wakes the caller when it passes again.
+    pub(crate) fn poll_commit_timer(&mut self, context: &mut Context<'_>) -> bool {
+        self.consumer.commit_timer.poll(context)
+    }
+
+    /// Returns a partition that may have new records or an error.
+    pub(crate) fn poll_readable(&mut self, context: &Context<'_>) -> Poll<TopicPartition> {
+        self.consumer.assigned.poll_readable(context)
+    }
+
+    pub(crate) fn reader(&mut self, id: TopicPartition) -> Option<PartitionReader<'_>> {
+        self.consumer.assigned.reader(id)
+    }
+
+    /// Returns the position up to which this partition was read, including offsets without a record.
+    pub(crate) fn reached(&self, id: TopicPartition) -> Option<ReadPosition> {
+        self.consumer.assigned.reached(id)
+    }
+
+    pub(crate) fn high_watermarks(&self) -> impl Iterator<Item = (TopicPartition, Offset)> + use<> {
+        let progress = self.consumer.assigned.partition_progress();
+        progress.into_iter().map(|partition| (partition.id, partition.high_watermark))
+    }
+
+    /// Moves the partition to a valid position after a truncation or an offset out of range.
+    pub(crate) fn recover(&mut self, error: &ConsumeError) {
+        if !self.consumer.rewind_to_divergence(error) {
+            self.consumer.reset_out_of_range(error);
+        }
+    }
+
+    pub(crate) fn commit(&mut self, offsets: Offsets) {
+        if !offsets.is_empty() {
+            self.consumer.send_command(Command::Commit(offsets, None));
+        }
+    }
+
+    /// Stops reading a partition and commits this position. Releases the partition if it is revoked.
+    pub(crate) fn give_up(&mut self, id: TopicPartition, position: Option<ReadPosition>) {
+        let ids = BTreeSet::from([id]);
+        self.consumer.revoke(&ids, false);
+        let offsets = position.map(|reached| (id, reached)).into_iter().collect();
+        match self.revoked.remove(&id) {
+            Some(incarnation) => self.consumer.send_command(Command::Released(incarnation, ids, offsets)),
+            None => self.commit(offsets),
+        }
+    }
+
+    /// Waits for the pending commits, and leaves the group.
+    pub(crate) async fn leave(&mut self) -> Result<(), Error> {
+        self.consumer.commit_and_leave(Offsets::new()).await
+    }
+}
+
+impl Drop for Member {
+    /// A dropped consumer commits how far its partitions were read, which may be beyond unfinished records.
+    fn drop(&mut self) {
+        let assigned = &mut self.consumer.assigned;
+        for id in assigned.ids().collect::<Vec<_>>() {
+            assigned.remove(id);
+        }
+    }
+}

@@ -1,0 +1,375 @@
+//! The task of a worker pool. It passes the group's events and records to the scheduler, and executes the scheduler's actions.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Instant;
+
+use futures_util::future::BoxFuture;
+use quire_protocol::{ErrorCode, Offset, TopicPartition};
+use tokio::task::{self, AbortHandle, JoinError, JoinSet};
+use tokio::time::Sleep;
+
+use crate::consumer::{ConsumeError, ReadPosition};
+use crate::group::{Member, MemberEvent};
+use crate::producer::SendError;
+
+use super::dead_letter::build_dead_letter;
+use super::dead_letter_topic::DeadLetterWriter;
+use super::scheduler::{Action, DeadRecord, Job, Lease, Scheduler};
+use super::worker::{JobEnd, JobFactory};
+use super::{PoolError, PoolHandle, PoolStats};
+
+pub(super) struct Driver {
+    member: Member,
+    scheduler: Scheduler,
+    job_factory: JobFactory,
+    dead_letters: DeadLetterWriter,
+    handle: PoolHandle,
+    partitions: BTreeMap<TopicPartition, OwnedPartition>,
+    /// The partition of each lease. A lost partition has no entry, although its tasks may not have ended yet.
+    leases: BTreeMap<Lease, TopicPartition>,
+    /// Partitions that have received records or have gained room since they were last read.
+    readable: BTreeSet<TopicPartition>,
+    jobs: Tasks<Job, JobEnd>,
+    dead_letter_writes: Tasks<Box<DeadRecord>, Result<(), SendError>>,
+    timer: Pin<Box<Sleep>>,
+    is_stopping: bool,
+    /// The first error that ends the pool.
+    failure: Option<PoolError>,
+}
+
+struct OwnedPartition {
+    lease: Lease,
+    /// The offset of the last commit that was requested.
+    committed: Offset,
+}
+
+impl Driver {
+    pub(super) fn new(
+        member: Member,
+        scheduler: Scheduler,
+        job_factory: JobFactory,
+        dead_letters: DeadLetterWriter,
+        handle: PoolHandle,
+    ) -> Driver {
+        Driver {
+            member,
+            scheduler,
+            job_factory,
+            dead_letters,
+            handle,
+            partitions: BTreeMap::new(),
+            leases: BTreeMap::new(),
+            readable: BTreeSet::new(),
+            jobs: Tasks::new(),
+            dead_letter_writes: Tasks::new(),
+            timer: Box::pin(tokio::time::sleep_until(tokio::time::Instant::now())),
+            is_stopping: false,
+            failure: None,
+        }
+    }
+
+    /// Runs until the pool is stopped or fails. Then drains all partitions, and leaves the group.
+    pub(super) async fn run(mut self) -> Result<PoolStats, PoolError> {
+        let handle = self.handle.clone();
+        let mut stop_requested = pin!(handle.shared.stop.notified());
+        std::future::poll_fn(|context| {
+            if !self.is_stopping && stop_requested.as_mut().poll(context).is_ready() {
+                self.stop(Instant::now());
+            }
+            self.poll_round(context)
+        })
+        .await;
+        self.publish_lag();
+        let left = self.member.leave().await.map_err(PoolError::Leave);
+        self.failure.map_or(left, Err).map(|()| handle.stats())
+    }
+
+    /// Handles everything that is ready. A round reads at most the pool's limit of records, so other tasks get their turn.
+    fn poll_round(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        let now = Instant::now();
+        while let Poll::Ready(event) = self.member.poll_event(context, now) {
+            self.on_member_event(now, event);
+        }
+        while let Some((job, end)) = self.jobs.try_join_next() {
+            self.on_job_end(now, job, end);
+        }
+        while let Some((dead, result)) = self.dead_letter_writes.try_join_next() {
+            self.on_dead_letter_end(now, &dead, result);
+        }
+        self.scheduler.on_time(now);
+        if self.member.poll_commit_timer(context) {
+            self.commit();
+            self.publish_lag();
+            // A partition also gains room when others are removed, or finish records beyond their share.
+            self.readable.extend(self.partitions.keys());
+        }
+        self.execute_actions();
+        while let Poll::Ready(id) = self.member.poll_readable(context) {
+            self.readable.insert(id);
+        }
+        for id in std::mem::take(&mut self.readable) {
+            self.read_partition(now, id);
+            self.execute_actions();
+        }
+        self.publish_counts();
+        if self.is_stopping && self.scheduler.is_empty() {
+            return Poll::Ready(());
+        }
+        let has_ended_task = self.jobs.poll_ended(context) | self.dead_letter_writes.poll_ended(context);
+        if has_ended_task || self.poll_timer(context) || !self.readable.is_empty() {
+            context.waker().wake_by_ref();
+        }
+        Poll::Pending
+    }
+
+    /// Returns whether the scheduler's deadline has passed.
+    fn poll_timer(&mut self, context: &mut Context<'_>) -> bool {
+        let Some(deadline) = self.scheduler.deadline() else { return false };
+        if self.timer.deadline() != deadline.into() {
+            self.timer.as_mut().reset(deadline.into());
+        }
+        self.timer.as_mut().poll(context).is_ready()
+    }
+
+    fn on_member_event(&mut self, now: Instant, event: MemberEvent) {
+        match event {
+            MemberEvent::Assigned(starts) => {
+                for (id, start) in starts {
+                    let lease = self.scheduler.add_partition(start);
+                    self.partitions.insert(id, OwnedPartition { lease, committed: start.offset });
+                    self.leases.insert(lease, id);
+                    if self.is_stopping {
+                        self.scheduler.drain(now, lease);
+                    }
+                }
+                self.publish_lag();
+            }
+            MemberEvent::Revoked(ids) => {
+                for id in ids {
+                    match self.partitions.get(&id) {
+                        Some(owned) => self.scheduler.drain(now, owned.lease),
+                        // The shutdown has drained it already.
+                        None => self.member.give_up(id, None),
+                    }
+                }
+            }
+            MemberEvent::Lost(ids) => {
+                for owned in ids.iter().filter_map(|id| self.partitions.remove(id)) {
+                    self.leases.remove(&owned.lease);
+                    self.scheduler.cancel(owned.lease);
+                }
+            }
+            MemberEvent::Failed(error) => self.fail(now, ConsumeError::from(error).into()),
+        }
+    }
+
+    fn on_job_end(&mut self, now: Instant, job: Job, end: Option<JobEnd>) {
+        self.readable.extend(self.leases.get(&job.lease));
+        match end {
+            Some(JobEnd::Ended(report)) => {
+                if let Some(error) = &report.error {
+                    let (record, attempt) = &job.records[report.done];
+                    tracing::debug!(
+                        group = self.member.group(), topic = %record.topic, partition = %record.partition,
+                        offset = %record.offset, attempt, error = error.message(), "an attempt failed"
+                    );
+                }
+                self.scheduler.on_job_ended(now, &job, report);
+            }
+            Some(JobEnd::Suspended { done, attempt }) => {
+                let job = self.scheduler.on_job_suspended(&job, done);
+                if self.scheduler.is_cancelled(job.lease) {
+                    drop(attempt);
+                    self.scheduler.on_job_cancelled(&job);
+                } else {
+                    self.jobs.spawn(job.lease, job, attempt);
+                }
+            }
+            None => self.scheduler.on_job_cancelled(&job),
+        }
+    }
+
+    fn on_dead_letter_end(&mut self, now: Instant, dead: &DeadRecord, result: Option<Result<(), SendError>>) {
+        self.readable.extend(self.leases.get(&dead.lease));
+        self.scheduler.on_dead_letter_ended(dead, result == Some(Ok(())));
+        if let Some(Err(cause)) = result {
+            let error = PoolError::DeadLetterRejected {
+                topic: Arc::clone(&dead.record.topic),
+                partition: dead.record.partition,
+                offset: dead.record.offset,
+                dead_letter_topic: Arc::clone(&self.dead_letters.topic),
+                cause: Box::new(cause),
+            };
+            self.fail(now, error);
+        }
+    }
+
+    fn read_partition(&mut self, now: Instant, id: TopicPartition) {
+        let Some(lease) = self.partitions.get(&id).map(|owned| owned.lease) else { return };
+        let Some(mut reader) = self.member.reader(id) else { return };
+        let mut error = None;
+        self.scheduler
+            .fill(lease, || reader.next_record().map_err(|cause| error = Some(cause)).ok().flatten());
+        if let Some(error) = error {
+            self.on_read_error(now, error);
+            self.readable.insert(id);
+        }
+        if let Some(position) = self.member.reached(id) {
+            self.scheduler.set_read_position(lease, position);
+        }
+        // A truncation has moved the committed offset back.
+        if let Some((owned, position)) = self.partitions.get_mut(&id).zip(self.scheduler.committable(lease)) {
+            owned.committed = owned.committed.min(position.offset);
+        }
+    }
+
+    fn on_read_error(&mut self, now: Instant, error: ConsumeError) {
+        // The group revokes the partitions of a deleted topic, and the other topics continue.
+        if error.is_fatal() && error.code() != Some(ErrorCode::UnknownTopic) {
+            return self.fail(now, error.into());
+        }
+        tracing::warn!(group = self.member.group(), %error, "the worker pool continues after a read error");
+        self.member.recover(&error);
+        self.handle.update_stats(|stats| {
+            stats.read_errors += 1;
+            stats.last_read_error = Some(error);
+        });
+    }
+
+    fn execute_actions(&mut self) {
+        while let Some(action) = self.scheduler.next_action() {
+            match action {
+                Action::Run(job) => {
+                    let future = (self.job_factory)(Arc::clone(&job.records));
+                    self.jobs.spawn(job.lease, job, future);
+                }
+                Action::WriteDeadLetter(dead) => self.write_dead_letter(dead),
+                Action::Cancel(lease) => {
+                    self.jobs.cancel(lease);
+                    self.dead_letter_writes.cancel(lease);
+                }
+                Action::Drained { lease, position, is_complete } => {
+                    self.give_up(lease, position, is_complete)
+                }
+            }
+        }
+    }
+
+    fn write_dead_letter(&mut self, dead: Box<DeadRecord>) {
+        let DeadRecord { record, attempts, error, .. } = &*dead;
+        let group = self.member.group();
+        tracing::warn!(
+            group, topic = %record.topic, partition = %record.partition, offset = %record.offset, attempts, error,
+            "a record goes to the dead-letter topic \"{}\"", self.dead_letters.topic
+        );
+        let letter = build_dead_letter(record, group, *attempts, error);
+        let write = self.dead_letters.clone().write(letter, self.handle.clone());
+        self.dead_letter_writes.spawn(dead.lease, dead, Box::pin(write));
+    }
+
+    fn give_up(&mut self, lease: Lease, position: ReadPosition, is_complete: bool) {
+        let Some(id) = self.leases.remove(&lease) else { return };
+        if !is_complete {
+            tracing::warn!(
+                group = self.member.group(), partition = %id.partition,
+                "a partition was not fully drained: its next member repeats the records from offset {} on", position.offset
+            );
+            self.handle.update_stats(|stats| stats.incomplete_drains += 1);
+        }
+        let has_advanced =
+            self.partitions.remove(&id).is_some_and(|owned| owned.committed != position.offset);
+        self.member.give_up(id, has_advanced.then_some(position));
+    }
+
+    fn commit(&mut self) {
+        let mut offsets = BTreeMap::new();
+        for (id, owned) in &mut self.partitions {
+            if let Some(position) = self.scheduler.committable(owned.lease)
+                && position.offset != owned.committed
+            {
+                owned.committed = position.offset;
+                offsets.insert(*id, position);
+            }
+        }
+        self.member.commit(offsets);
+    }
+
+    fn fail(&mut self, now: Instant, error: PoolError) {
+        if self.failure.is_none() {
+            tracing::error!(group = self.member.group(), %error, "the worker pool stops");
+            self.failure = Some(error);
+        }
+        self.stop(now);
+    }
+
+    fn stop(&mut self, now: Instant) {
+        self.is_stopping = true;
+        self.leases.keys().for_each(|lease| self.scheduler.drain(now, *lease));
+    }
+
+    fn publish_counts(&self) {
+        let counts = self.scheduler.counts();
+        self.handle.update_stats(|stats| {
+            (stats.processed, stats.retried, stats.dead) = (counts.processed, counts.retried, counts.dead);
+            (stats.in_hand, stats.in_hand_bytes) = (counts.records, counts.bytes);
+            (stats.running, stats.partitions) = (counts.jobs, self.partitions.len());
+        });
+    }
+
+    fn publish_lag(&self) {
+        let lag_of = |(id, high_watermark): (TopicPartition, Offset)| {
+            let position = self.scheduler.committable(self.partitions.get(&id)?.lease)?;
+            Some(high_watermark.0.saturating_sub(position.offset.0))
+        };
+        let lag = self.member.high_watermarks().filter_map(lag_of).sum();
+        self.handle.update_stats(|stats| stats.lag = lag);
+    }
+}
+
+/// Spawned tasks with an output `T`, each with the work `W` that it does. Dropping them cancels them.
+struct Tasks<W, T> {
+    running: JoinSet<T>,
+    work: HashMap<task::Id, (Lease, AbortHandle, W)>,
+    /// A task that [`Tasks::poll_ended`] has taken from `running`.
+    ended: Option<Result<(task::Id, T), JoinError>>,
+}
+
+impl<W, T: Send + 'static> Tasks<W, T> {
+    fn new() -> Tasks<W, T> {
+        Tasks { running: JoinSet::new(), work: HashMap::new(), ended: None }
+    }
+
+    fn spawn(&mut self, lease: Lease, work: W, future: BoxFuture<'static, T>) {
+        let task = self.running.spawn(future);
+        self.work.insert(task.id(), (lease, task, work));
+    }
+
+    fn cancel(&self, lease: Lease) {
+        self.work.values().filter(|(of, ..)| *of == lease).for_each(|(_, task, _)| task.abort());
+    }
+
+    /// Returns whether a task has ended. Otherwise wakes the caller when one does.
+    fn poll_ended(&mut self, context: &mut Context<'_>) -> bool {
+        if self.ended.is_none()
+            && let Poll::Ready(ended) = self.running.poll_join_next_with_id(context)
+        {
+            self.ended = ended;
+        }
+        self.ended.is_some()
+    }
+
+    /// Returns a task that has ended, with its output unless it was cancelled. Its future has been dropped.
+    fn try_join_next(&mut self) -> Option<(W, Option<T>)> {
+        let (id, output) = match self.ended.take().or_else(|| self.running.try_join_next_with_id())? {
+            Ok((id, output)) => (id, Some(output)),
+            // Panics of attempts are caught, so this one is from a handler's `Clone` or `Drop`.
+            Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+            Err(error) => (error.id(), None),
+        };
+        let (_, _, work) = self.work.remove(&id).expect("every task is listed");
+        Some((work, output))
+    }
+}

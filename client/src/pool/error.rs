@@ -1,0 +1,58 @@
+//! Why a worker pool did not start, or ended.
+
+use std::sync::Arc;
+
+use quire_protocol::{Offset, PartitionIndex};
+
+use crate::consumer::ConsumeError;
+use crate::error::Error;
+use crate::producer::SendError;
+
+/// Why a worker pool did not start, or ended. A pool that was running has drained its partitions and left its group.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum PoolError {
+    /// The settings are invalid, a topic does not exist, or reading failed with a [fatal](ConsumeError::is_fatal) error.
+    #[error(transparent)]
+    Consume(#[from] ConsumeError),
+    /// The dead-letter topic could not be found or created at the start, or would not keep every dead letter.
+    #[error("the dead-letter topic \"{topic}\" cannot be used: {cause}")]
+    #[non_exhaustive]
+    DeadLetterTopic {
+        /// The dead-letter topic.
+        topic: String,
+        /// The reason.
+        cause: Error,
+    },
+    /// A dead letter was rejected. Its record is not committed, so the group receives it again.
+    #[error(
+        "offset {offset} of partition {partition} of \"{topic}\" cannot be written to \"{dead_letter_topic}\", and is not skipped: {cause}"
+    )]
+    #[non_exhaustive]
+    DeadLetterRejected {
+        /// The topic of the failed record.
+        topic: Arc<str>,
+        /// Its partition.
+        partition: PartitionIndex,
+        /// Its offset.
+        offset: Offset,
+        /// The dead-letter topic.
+        dead_letter_topic: Arc<str>,
+        /// The reason.
+        cause: Box<SendError>,
+    },
+    /// The last offsets were not committed, or the coordinator did not confirm the leaving. Records may be processed again.
+    #[error("the worker pool did not leave its group cleanly: {0}")]
+    Leave(Error),
+}
+
+impl PoolError {
+    /// Returns advice on what to do.
+    pub fn advice(&self) -> String {
+        match self {
+            PoolError::Consume(error) => error.advice(),
+            PoolError::DeadLetterTopic { cause, .. } | PoolError::Leave(cause) => cause.advice(),
+            PoolError::DeadLetterRejected { cause, .. } => cause.advice(),
+        }
+    }
+}

@@ -1,0 +1,131 @@
+//! The argument and the error of a handler.
+
+use std::error::Error as StdError;
+use std::fmt;
+use std::ops::Deref;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::consumer::ConsumedRecord;
+
+type BoxError = Box<dyn StdError + Send + Sync>;
+
+/// The records of one job, each with the number of its attempt. One allocation serves them all.
+pub(super) type JobRecords = Arc<Vec<(ConsumedRecord, u32)>>;
+
+/// One attempt to process a record. Dereferences to the [`ConsumedRecord`].
+#[derive(Clone)]
+pub struct Attempt {
+    records: JobRecords,
+    index: usize,
+}
+
+impl Attempt {
+    pub(super) fn new(records: &JobRecords, index: usize) -> Attempt {
+        Attempt { records: Arc::clone(records), index }
+    }
+
+    /// Returns the record.
+    pub fn record(&self) -> &ConsumedRecord {
+        &self.records[self.index].0
+    }
+
+    /// Returns the number of this attempt, from 1. The count starts again when the partition is assigned again.
+    pub fn number(&self) -> u32 {
+        self.records[self.index].1
+    }
+}
+
+impl From<ConsumedRecord> for Attempt {
+    /// Creates a first attempt, to call a handler in a test.
+    fn from(record: ConsumedRecord) -> Attempt {
+        Attempt { records: Arc::new(vec![(record, 1)]), index: 0 }
+    }
+}
+
+impl Deref for Attempt {
+    type Target = ConsumedRecord;
+
+    fn deref(&self) -> &ConsumedRecord {
+        self.record()
+    }
+}
+
+impl fmt::Debug for Attempt {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Attempt").field("number", &self.number()).field("record", self.record()).finish()
+    }
+}
+
+/// A failed attempt. The operator `?` turns any error into [`HandlerError::retry`].
+///
+/// The type does not implement [`std::error::Error`], because that would conflict with this conversion.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HandlerError {
+    pub(super) message: String,
+    pub(super) next_step: NextStep,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum NextStep {
+    Retry,
+    RetryAfter(Duration),
+    DeadLetter,
+}
+
+impl HandlerError {
+    /// The record is tried again after the pool's back-off. After the last attempt it goes to the dead-letter topic.
+    pub fn retry(error: impl Into<BoxError>) -> HandlerError {
+        HandlerError::new(&*error.into(), NextStep::Retry)
+    }
+
+    /// As [`HandlerError::retry`], with this pause instead of the back-off.
+    pub fn retry_after(pause: Duration, error: impl Into<BoxError>) -> HandlerError {
+        HandlerError::new(&*error.into(), NextStep::RetryAfter(pause))
+    }
+
+    /// The record goes to the dead-letter topic without another attempt.
+    pub fn dead(error: impl Into<BoxError>) -> HandlerError {
+        HandlerError::new(&*error.into(), NextStep::DeadLetter)
+    }
+
+    /// Returns the text of the error and of its sources.
+    pub fn message(&self) -> &str {
+        &self.message
+    }
+
+    /// Returns whether it was created by [`HandlerError::dead`].
+    pub fn is_dead(&self) -> bool {
+        self.next_step == NextStep::DeadLetter
+    }
+
+    fn new(error: &dyn StdError, next_step: NextStep) -> HandlerError {
+        const SOURCES_MAX: usize = 16;
+        let mut message = error.to_string();
+        for source in std::iter::successors(error.source(), |&source| source.source()).take(SOURCES_MAX) {
+            let text = source.to_string();
+            // Many errors include the text of their source.
+            if !message.ends_with(&text) {
+                message = format!("{message}: {text}");
+            }
+        }
+        HandlerError { message, next_step }
+    }
+}
+
+impl<E: Into<BoxError>> From<E> for HandlerError {
+    fn from(error: E) -> HandlerError {
+        HandlerError::retry(error)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn message_includes_the_sources() {
+        let error = HandlerError::from(anyhow::anyhow!("connection reset").context("cannot bill"));
+        assert_eq!((error.message(), error.is_dead()), ("cannot bill: connection reset", false));
+    }
+}

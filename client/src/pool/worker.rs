@@ -1,0 +1,144 @@
+//! Runs the handler for the records of one job, with a time limit and protection from panics.
+
+use std::any::Any;
+use std::panic::AssertUnwindSafe;
+use std::task::Poll;
+use std::time::{Duration, Instant};
+
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+
+use super::handler::{Attempt, HandlerError, JobRecords};
+use super::scheduler::{JOB_TIME_TARGET, JobReport};
+
+/// A job reads the clock once for this many records.
+const CLOCK_INTERVAL_RECORDS: usize = 8;
+
+/// The result of a worker's task.
+pub(super) enum JobEnd {
+    Ended(JobReport),
+    /// The handler waits for something after `done` records. The task ends, so that the records behind that one need not wait.
+    Suspended {
+        done: usize,
+        attempt: BoxFuture<'static, JobEnd>,
+    },
+}
+
+/// Creates the future of a job. It hides the handler's type, so that the rest of the pool is compiled once.
+pub(super) type JobFactory = Box<dyn Fn(JobRecords) -> BoxFuture<'static, JobEnd> + Send>;
+
+pub(super) fn job_factory<H, F>(handler: H, timeout: Option<Duration>) -> JobFactory
+where
+    H: FnOnce(Attempt) -> F + Clone + Send + 'static,
+    F: Future<Output = Result<(), HandlerError>> + Send + 'static,
+{
+    Box::new(move |records| Box::pin(run_job(handler.clone(), records, timeout)))
+}
+
+/// Processes records until one fails or waits, or until the job has taken much longer than planned.
+async fn run_job<H, F>(handler: H, records: JobRecords, timeout: Option<Duration>) -> JobEnd
+where
+    H: FnOnce(Attempt) -> F + Clone + Send + 'static,
+    F: Future<Output = Result<(), HandlerError>> + Send + 'static,
+{
+    let started = Instant::now();
+    let report = |done, error| JobEnd::Ended(JobReport { done, error, elapsed: started.elapsed() });
+    let mut attempt = Box::pin(run_attempt(handler.clone(), Attempt::new(&records, 0)));
+    if records.len() == 1 {
+        return finish_attempt(attempt, timeout).await;
+    }
+    let mut done = 0;
+    loop {
+        match std::future::poll_fn(|context| Poll::Ready(attempt.poll_unpin(context))).await {
+            Poll::Ready(Ok(())) => done += 1,
+            Poll::Ready(Err(error)) => return report(done, Some(error)),
+            Poll::Pending => {
+                return JobEnd::Suspended { done, attempt: Box::pin(finish_attempt(attempt, timeout)) };
+            }
+        }
+        if done == records.len()
+            || done.is_multiple_of(CLOCK_INTERVAL_RECORDS) && started.elapsed() > 2 * JOB_TIME_TARGET
+        {
+            return report(done, None);
+        }
+        attempt.set(run_attempt(handler.clone(), Attempt::new(&records, done)));
+    }
+}
+
+async fn run_attempt<F>(handler: impl FnOnce(Attempt) -> F, attempt: Attempt) -> Result<(), HandlerError>
+where
+    F: Future<Output = Result<(), HandlerError>>,
+{
+    let result = AssertUnwindSafe(async move { handler(attempt).await }).catch_unwind().await;
+    result.unwrap_or_else(|panic| Err(panic_error(&*panic)))
+}
+
+/// Runs a job of one record to its end.
+async fn finish_attempt(
+    attempt: impl Future<Output = Result<(), HandlerError>>,
+    timeout: Option<Duration>,
+) -> JobEnd {
+    let started = Instant::now();
+    let result = match timeout {
+        None => attempt.await,
+        Some(limit) => tokio::time::timeout(limit, attempt).await.unwrap_or_else(|_| {
+            Err(HandlerError::retry(format!("the handler did not finish within {limit:?}")))
+        }),
+    };
+    JobEnd::Ended(JobReport {
+        done: usize::from(result.is_ok()),
+        error: result.err(),
+        elapsed: started.elapsed(),
+    })
+}
+
+fn panic_error(panic: &(dyn Any + Send)) -> HandlerError {
+    let text =
+        panic.downcast_ref::<String>().map(String::as_str).or_else(|| panic.downcast_ref::<&str>().copied());
+    HandlerError::retry(format!("the handler panicked: {}", text.unwrap_or("no message")))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::fixtures::test_record;
+
+    fn records(count: u64) -> JobRecords {
+        Arc::new((0..count).map(|offset| (test_record(0, offset), 1)).collect())
+    }
+
+    fn summary(end: JobEnd) -> (usize, Option<String>) {
+        let JobEnd::Ended(report) = end else { panic!("the job is suspended") };
+        (report.done, report.error.map(|error| error.message))
+    }
+
+    #[tokio::test]
+    async fn panic_ends_a_job_as_a_failed_attempt() {
+        let handler = async |attempt: Attempt| {
+            assert!(attempt.offset.0 != 2, "offset {}", attempt.offset);
+            Ok(())
+        };
+        assert_eq!(summary(run_job(handler, records(2), None).await), (2, None));
+        assert_eq!(
+            summary(run_job(handler, records(5), None).await),
+            (2, Some("the handler panicked: offset 2".into()))
+        );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn waiting_handler_suspends_its_job_and_keeps_its_time_limit() {
+        let handler = async |attempt: Attempt| {
+            if attempt.offset.0 == 1 {
+                std::future::pending::<()>().await;
+            }
+            Ok(())
+        };
+        let end = run_job(handler, records(5), Some(Duration::from_secs(3))).await;
+        let JobEnd::Suspended { done: 1, attempt } = end else {
+            panic!("the job is not suspended at its second record")
+        };
+        assert_eq!(summary(attempt.await), (0, Some("the handler did not finish within 3s".into())));
+    }
+}
