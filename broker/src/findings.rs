@@ -43,10 +43,10 @@ impl Findings {
     pub(crate) fn report(&self, check: HealthCheck, now: Vec<Finding>) {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let before = all.entry(check).or_default();
-        for Finding { summary, .. } in difference(before, &now) {
+        for Finding { summary, .. } in findings_not_in(before, &now) {
             tracing::info!(target: RESOLVED_TARGET, "no longer reported: {summary}");
         }
-        for Finding { summary, detail, needs_action } in difference(&now, before) {
+        for Finding { summary, detail, needs_action } in findings_not_in(&now, before) {
             match needs_action {
                 true => tracing::error!("{summary}: {detail}"),
                 false => tracing::warn!("{summary}: {detail}"),
@@ -60,7 +60,7 @@ impl Findings {
     }
 }
 
-fn difference<'a>(these: &'a [Finding], others: &'a [Finding]) -> impl Iterator<Item = &'a Finding> {
+fn findings_not_in<'a>(these: &'a [Finding], others: &'a [Finding]) -> impl Iterator<Item = &'a Finding> {
     these.iter().filter(|finding| others.iter().all(|other| other.summary != finding.summary))
 }
 

@@ -16,9 +16,9 @@ const IDENTITY_FILE: &str = "broker";
 const CLUSTER_ID_LEN: usize = 16;
 const DIRECTORY_ID_LEN: usize = 16;
 const BODY_LEN: usize = 4 + CLUSTER_ID_LEN + DIRECTORY_ID_LEN + 1;
-const FORMAT: Format = Format { magic: *b"QBRK", version: 2, body_len_max: BODY_LEN };
+const FILE_FORMAT: Format = Format { magic: *b"QBRK", version: 2, body_len_max: BODY_LEN };
 /// The format of standalone brokers, without directory id and membership.
-const FORMAT_1: Format = Format { version: 1, body_len_max: 4 + CLUSTER_ID_LEN, ..FORMAT };
+const FORMAT_1: Format = Format { version: 1, body_len_max: 4 + CLUSTER_ID_LEN, ..FILE_FORMAT };
 
 /// The ids of a broker, its cluster and its data directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -112,11 +112,11 @@ impl LockedDirectory {
                     _ => failed(error),
                 }
             })?;
-        let identity = match small_file::load(disk, dir, IDENTITY_FILE, FORMAT) {
+        let identity = match small_file::load(disk, dir, IDENTITY_FILE, FILE_FORMAT) {
             Ok(body) => BrokerIdentity::decode(&body).map(Some).ok_or("its fields are impossible".to_owned()),
             Err(LoadError::Missing) => Ok(None),
             Err(LoadError::Version { found: 1, .. }) => {
-                BrokerIdentity::upgrade(disk, dir).map_err(failed)?.map(Some)
+                BrokerIdentity::upgrade_v1_file(disk, dir).map_err(failed)?.map(Some)
             }
             Err(error) => Err(error.to_string()),
         };
@@ -183,7 +183,7 @@ fn create_durably(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
 impl BrokerIdentity {
     /// Reads the identity without locking or changing anything.
     pub(crate) fn peek(disk: &dyn Disk, dir: &Path) -> Option<BrokerIdentity> {
-        BrokerIdentity::decode(&small_file::load(disk, dir, IDENTITY_FILE, FORMAT).ok()?)
+        BrokerIdentity::decode(&small_file::load(disk, dir, IDENTITY_FILE, FILE_FORMAT).ok()?)
     }
 
     pub(crate) const FIRST_BROKER_ID: BrokerId = BrokerId(1);
@@ -199,7 +199,7 @@ impl BrokerIdentity {
     }
 
     fn store(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
-        small_file::replace(disk, dir, IDENTITY_FILE, FORMAT, &self.encode()?)
+        small_file::replace(disk, dir, IDENTITY_FILE, FILE_FORMAT, &self.encode()?)
     }
 
     fn encode(&self) -> io::Result<Vec<u8>> {
@@ -226,7 +226,7 @@ impl BrokerIdentity {
     }
 
     /// Rewrites a version 1 identity file in the current format. The inner error describes a damaged file.
-    fn upgrade(disk: &dyn Disk, dir: &Path) -> io::Result<Result<BrokerIdentity, String>> {
+    fn upgrade_v1_file(disk: &dyn Disk, dir: &Path) -> io::Result<Result<BrokerIdentity, String>> {
         let body = match small_file::load(disk, dir, IDENTITY_FILE, FORMAT_1) {
             Ok(body) => body,
             Err(error) => return Ok(Err(error.to_string())),

@@ -3,7 +3,7 @@
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-const INTERVAL: Duration = Duration::from_secs(60);
+const THROTTLE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// When the line was last logged, and how often it was suppressed since.
 #[derive(Debug, Default)]
@@ -17,7 +17,7 @@ impl LogThrottle {
 
     fn try_log_at(&self, now: Instant) -> Option<u64> {
         let (logged_at, left_out) = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if logged_at.is_some_and(|at| now < at + INTERVAL) {
+        if logged_at.is_some_and(|at| now < at + THROTTLE_INTERVAL) {
             *left_out += 1;
             return None;
         }

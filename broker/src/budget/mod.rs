@@ -121,7 +121,7 @@ impl Account {
     /// Waits for this amount, capped at half of the budget.
     pub(crate) async fn reserve(&self, amount: usize) -> Reservation {
         let mut held = Reservation::empty(self, false);
-        held.grow(amount.min(self.0.budget.size.div_ceil(2)), None).await;
+        held.reserve_more(amount.min(self.0.budget.size.div_ceil(2)), None).await;
         held
     }
 
@@ -146,7 +146,7 @@ impl Reservation {
     }
 
     /// Waits for `rest` more, or for `step` of it. Cancel-safe: the next call resumes the same wait.
-    async fn grow(&mut self, rest: usize, step: Option<usize>) {
+    async fn reserve_more(&mut self, rest: usize, step: Option<usize>) {
         if self.waiting.is_none() {
             let want = ReservationRequest { held: self.amount, rest, step };
             let mut state = self.account.0.budget.lock_state();

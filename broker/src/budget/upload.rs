@@ -58,7 +58,7 @@ impl Upload {
     pub(crate) async fn receive(&mut self, from: &mut (impl AsyncRead + Unpin)) -> Result<(), UploadError> {
         while self.bytes.len() < self.len {
             if self.bytes.len() == self.memory.amount {
-                self.grow().await?;
+                self.reserve_more().await?;
             }
             let room = self.memory.amount - self.bytes.len();
             let (mut buffer, accounts) = ((&mut self.bytes).limit(room), [&self.memory.account]);
@@ -76,10 +76,10 @@ impl Upload {
         (self.bytes, self.memory)
     }
 
-    async fn grow(&mut self) -> Result<(), UploadError> {
+    async fn reserve_more(&mut self) -> Result<(), UploadError> {
         let (held, since) = (self.memory.amount, *self.waiting_since.get_or_insert_with(Instant::now));
         let next = (held * GROWTH_FACTOR).max(FIRST_BUFFER_BYTES).min(self.len);
-        let grown = self.memory.grow(self.len - held, Some(next - held));
+        let grown = self.memory.reserve_more(self.len - held, Some(next - held));
         match self.wait_max {
             Some(time) => timeout_at(since + time, grown).await.map_err(|_| UploadError::NoMemory)?,
             None => grown.await,

@@ -60,7 +60,7 @@ mod tests {
     use crate::controller::raft::offline;
 
     /// Data directories of the released version, after a kill and after a clean stop.
-    const FIXTURES: [&str; 2] = ["v3/killed", "v3/stopped"];
+    const RELEASED_DATA_DIRS: [&str; 2] = ["v3/killed", "v3/stopped"];
     const TOPICS: [&str; 4] = ["__consumer_offsets", "always", "idle", "interval"];
 
     /// Copies a fixture's gzipped files to a simulated disk.
@@ -100,7 +100,7 @@ mod tests {
 
     #[tokio::test]
     async fn conversion_survives_an_interruption_at_any_point() {
-        for fixture in FIXTURES {
+        for fixture in RELEASED_DATA_DIRS {
             // Certificates are on the real file system, everything else on the simulated one.
             let data = tempfile::tempdir().expect("a temporary folder");
             let dir = data.path();

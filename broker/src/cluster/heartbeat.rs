@@ -158,7 +158,7 @@ pub(super) async fn run(heartbeats: Heartbeats, handle: HeartbeatHandle) {
         }
         let local = LocalState { wants_drain, cannot_write: write_blocker.is_some() };
         let outcome = heartbeats.send(schedule.response_timeout(), local, &handle).await;
-        schedule.complete(now(), sent, outcome);
+        schedule.on_outcome(now(), sent, outcome);
         handle.shared.status.send_if_modified(|shown| {
             let is_news = *shown != schedule.status();
             *shown = schedule.status();

@@ -410,7 +410,7 @@ impl Cluster {
                 self.control.handle().spawn(async move { metadata.join(&seeds, WAIT_WARN_INTERVAL).await });
             match await_task(asked).await {
                 Ok(()) => break,
-                Err(ProposeError::Unavailable { what }) => wait_log.report(&what),
+                Err(ProposeError::Unavailable { what }) => wait_log.log_wait(&what),
                 Err(error) => return Err(ClusterError::Refused(error)),
             }
         }
@@ -476,7 +476,7 @@ impl Cluster {
             match self.metadata.propose(Request::SetAuthority { sealed: Arc::clone(&sealed) }).await {
                 Ok(_) => break,
                 Err(error @ ProposeError::Refused(_)) => return Err(ClusterError::Refused(error)),
-                Err(error) => wait_log.report(&error.to_string()),
+                Err(error) => wait_log.log_wait(&error.to_string()),
             }
         }
         let dir = settings.broker.data_dir.join("tls");
@@ -576,7 +576,7 @@ impl WaitLogger {
         WaitLogger { what, advice, last_logged: None, alarm: Some(Instant::now() + WaitLogger::ALARM_AFTER) }
     }
 
-    fn report(&mut self, why: &str) {
+    fn log_wait(&mut self, why: &str) {
         if self.alarm.take_if(|at| *at <= Instant::now()).is_some() {
             tracing::error!(why, "{}: {}", self.what, self.advice);
         } else if self.last_logged.is_none_or(|last_logged| last_logged.elapsed() >= WAIT_WARN_INTERVAL) {

@@ -15,7 +15,7 @@ use crate::config::NetworkSettings;
 
 const PEER_PORT_FILE: &str = "peer-port";
 const PORT_LEN: usize = 2;
-const FORMAT: Format = Format { magic: *b"QPRT", version: 1, body_len_max: PORT_LEN };
+const FILE_FORMAT: Format = Format { magic: *b"QPRT", version: 1, body_len_max: PORT_LEN };
 const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
 /// The file that stores the UDP port on which other brokers reach this broker.
@@ -42,13 +42,13 @@ impl PeerPort {
     /// Picks a free port, and stores it for later starts. Blocking.
     pub(super) fn pick_free(&self) -> io::Result<SocketAddr> {
         let free = UdpSocket::bind(SocketAddr::new(LOOPBACK, 0))?.local_addr()?;
-        small_file::replace(&*self.disk, &self.dir, PEER_PORT_FILE, FORMAT, &free.port().to_le_bytes())?;
+        small_file::replace(&*self.disk, &self.dir, PEER_PORT_FILE, FILE_FORMAT, &free.port().to_le_bytes())?;
         Ok(free)
     }
 
     /// Loads the stored port, or picks a new one if the file is damaged. Blocking.
     pub(super) fn load(&self) -> io::Result<Option<u16>> {
-        match small_file::load(&*self.disk, &self.dir, PEER_PORT_FILE, FORMAT) {
+        match small_file::load(&*self.disk, &self.dir, PEER_PORT_FILE, FILE_FORMAT) {
             Ok(body) => match <[u8; PORT_LEN]>::try_from(&body[..]) {
                 Ok(port) => Ok(Some(u16::from_le_bytes(port))),
                 Err(_) => self.pick_free().map(|address| Some(address.port())),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quire_engine::Time;
-use quire_engine::controller::rebuild::{self, FencedSince, Obstacle, Plan};
+use quire_engine::controller::rebuild::{self, FencedSince, Plan, RebuildBlocker};
 use quire_engine::controller::usage::Usage;
 use quire_engine::controller::{Image, Request};
 use quire_protocol::{BrokerId, TopicPartition};
@@ -174,14 +174,14 @@ fn describe_rebuild(broker: BrokerId, replicas: u32, wait: Duration, outlook: &P
     Some(Finding { summary, detail, needs_action })
 }
 
-fn describe_obstacle(obstacle: Obstacle) -> &'static str {
+fn describe_obstacle(obstacle: RebuildBlocker) -> &'static str {
     match obstacle {
-        Obstacle::NoLeader => "there is no leader to copy from (start the brokers that are down)",
-        Obstacle::NoWitness => {
+        RebuildBlocker::NoLeader => "there is no leader to copy from (start the brokers that are down)",
+        RebuildBlocker::NoWitness => {
             "no intact replica has confirmed the leader (start the brokers that are down, or accept its log: quire topic elect TOPIC --unclean PARTITION)"
         }
-        Obstacle::NoBroker => "every serving broker has a replica already (add a broker)",
-        Obstacle::NoSpace => {
+        RebuildBlocker::NoBroker => "every serving broker has a replica already (add a broker)",
+        RebuildBlocker::NoSpace => {
             "no other broker reports enough space (free some, add a broker, or finish the upgrade)"
         }
     }
@@ -195,7 +195,7 @@ mod tests {
     fn a_rebuild_is_promised_only_as_far_as_it_is_possible() {
         let summary = |blocked: Option<u32>| {
             let mut outlook = Plan::default();
-            outlook.blocked.extend(blocked.map(|count| ((BrokerId(2), Obstacle::NoBroker), count)));
+            outlook.blocked.extend(blocked.map(|count| ((BrokerId(2), RebuildBlocker::NoBroker), count)));
             describe_rebuild(BrokerId(2), 21, Duration::from_secs(600), &outlook)
                 .expect("it has replicas")
                 .summary

@@ -83,19 +83,19 @@ impl Registration {
                     broker.replaces = Some(epoch);
                     continue;
                 }
-                Ok(other) => wait_log.report(&format!("answered {other:?}")),
+                Ok(other) => wait_log.log_wait(&format!("answered {other:?}")),
                 // Another process of this broker is alive, but may be about to exit.
                 Err(ProposeError::Refused(refusal))
                     if refusal.code() == ErrorCode::NotPossible && began.elapsed() < duplicate_timeout =>
                 {
-                    wait_log.report(&refusal.to_string());
+                    wait_log.log_wait(&refusal.to_string());
                 }
                 Err(
                     error @ (ProposeError::Refused(_) | ProposeError::Failed { .. } | ProposeError::Stopped),
                 ) => {
                     return Err(ClusterError::Refused(error));
                 }
-                Err(error) => wait_log.report(&error.to_string()),
+                Err(error) => wait_log.log_wait(&error.to_string()),
             }
             sleep(RETRY_INTERVAL).await;
         }
@@ -152,7 +152,7 @@ impl Registration {
                 broker.suspects = suspects().await;
                 match self.register(broker.clone(), Duration::MAX).await {
                     // The error may be transient, such as a lack of file descriptors.
-                    Err(error @ ClusterError::File { .. }) => wait_log.report(&error.to_string()),
+                    Err(error @ ClusterError::File { .. }) => wait_log.log_wait(&error.to_string()),
                     registered => break registered,
                 }
                 sleep(RETRY_INTERVAL).await;

@@ -69,7 +69,7 @@ impl HeartbeatSchedule {
         (self.session / 2).max(self.interval)
     }
 
-    pub(super) fn complete(&mut self, now: Time, sent: Time, outcome: Outcome) {
+    pub(super) fn on_outcome(&mut self, now: Time, sent: Time, outcome: Outcome) {
         self.is_in_flight = false;
         match outcome {
             Outcome::Accepted(status) => {
@@ -116,9 +116,9 @@ mod tests {
         assert!(schedule.try_start(at_ms(0)) && !schedule.try_start(at_ms(0)));
         assert_eq!(schedule.deadline(), None);
         assert!(!schedule.try_start(at_ms(500)), "the first is under way");
-        schedule.complete(at_ms(510), at_ms(0), ACCEPTED);
+        schedule.on_outcome(at_ms(510), at_ms(0), ACCEPTED);
         assert!(schedule.try_start(at_ms(510)), "the second is overdue");
-        schedule.complete(at_ms(520), at_ms(510), ACCEPTED);
+        schedule.on_outcome(at_ms(520), at_ms(510), ACCEPTED);
         assert_eq!(schedule.deadline(), Some(at_ms(710)));
         assert!(!schedule.try_start(at_ms(709)) && schedule.try_start(at_ms(710)));
     }
@@ -127,11 +127,11 @@ mod tests {
     fn heartbeat_is_sent_early_after_a_redirect_or_a_state_change() {
         let mut schedule = test_schedule();
         assert!(schedule.try_start(at_ms(0)));
-        schedule.complete(at_ms(3), at_ms(0), Outcome::NotController);
+        schedule.on_outcome(at_ms(3), at_ms(0), Outcome::NotController);
         assert_eq!(schedule.deadline(), Some(at_ms(53)));
         schedule.send_now(at_ms(10));
         assert!(schedule.try_start(at_ms(10)));
-        schedule.complete(at_ms(11), at_ms(10), Outcome::Lost);
+        schedule.on_outcome(at_ms(11), at_ms(10), Outcome::Lost);
         assert_eq!(schedule.deadline(), Some(at_ms(210)), "a lost heartbeat is not retried early");
     }
 
@@ -141,11 +141,11 @@ mod tests {
         assert!(schedule.has_expired(at_ms(0)) && schedule.status().is_fenced, "it was never accepted");
         assert!(schedule.try_start(at_ms(0)));
         // The response was slow: the controller's timer may have started at any time since the send.
-        schedule.complete(at_ms(400), at_ms(0), ACCEPTED);
+        schedule.on_outcome(at_ms(400), at_ms(0), ACCEPTED);
         assert!(!schedule.status().is_fenced);
         assert!(!schedule.has_expired(at_ms(999)) && schedule.has_expired(at_ms(1000)));
         assert!(schedule.try_start(at_ms(400)));
-        schedule.complete(at_ms(900), at_ms(400), Outcome::Lost);
+        schedule.on_outcome(at_ms(900), at_ms(400), Outcome::Lost);
         assert!(schedule.has_expired(at_ms(1000)), "no answer extends nothing");
     }
 }

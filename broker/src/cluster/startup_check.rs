@@ -50,7 +50,7 @@ pub(super) async fn check_data_directory(
                 if began.elapsed() >= duplicate_timeout {
                     return Err(ClusterError::Refused(ProposeError::Refused(refusal)));
                 }
-                wait_log.report(&refusal.to_string());
+                wait_log.log_wait(&refusal.to_string());
             }
             QueryResult::Known(known) => {
                 let is_other_node = known.node != 0 && known.node != metadata.node_id();

@@ -10,7 +10,7 @@ use quire_storage::small_file::{self, Format, LoadError};
 
 const EPOCH_FILE: &str = "registration";
 const EPOCH_LEN: usize = 8;
-const FORMAT: Format = Format { magic: *b"QREG", version: 1, body_len_max: EPOCH_LEN };
+const FILE_FORMAT: Format = Format { magic: *b"QREG", version: 1, body_len_max: EPOCH_LEN };
 
 /// The file with the epoch of the last registration.
 #[derive(Debug, Clone)]
@@ -22,7 +22,7 @@ pub(super) struct StoredEpoch {
 impl StoredEpoch {
     /// Loads the epoch; 0 if the file is missing or damaged. Blocking.
     pub(super) fn load(&self) -> io::Result<u64> {
-        match small_file::load(&*self.disk, &self.dir, EPOCH_FILE, FORMAT) {
+        match small_file::load(&*self.disk, &self.dir, EPOCH_FILE, FILE_FORMAT) {
             Ok(body) => Ok(<[u8; EPOCH_LEN]>::try_from(&body[..]).map_or(0, u64::from_le_bytes)),
             Err(LoadError::Missing) => Ok(0),
             Err(LoadError::Io(error)) => Err(error),
@@ -39,7 +39,7 @@ impl StoredEpoch {
 
     /// Writes the broker epoch to disk, and blocks until it is durable.
     pub(super) fn store(&self, epoch: u64) -> io::Result<()> {
-        small_file::replace(&*self.disk, &self.dir, EPOCH_FILE, FORMAT, &epoch.to_le_bytes())
+        small_file::replace(&*self.disk, &self.dir, EPOCH_FILE, FILE_FORMAT, &epoch.to_le_bytes())
     }
 }
 

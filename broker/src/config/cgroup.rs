@@ -42,7 +42,7 @@ pub struct Cgroup {
 
 impl Cgroup {
     /// Returns the cgroups that limit this process; none on systems without cgroups.
-    pub fn limiting() -> Vec<Cgroup> {
+    pub fn of_process() -> Vec<Cgroup> {
         Cgroup::find(
             Path::new("/sys/fs/cgroup"),
             &fs::read_to_string("/proc/self/cgroup").unwrap_or_default(),
@@ -51,7 +51,7 @@ impl Cgroup {
 
     /// The memory that this process may use, if a cgroup limits it (bytes).
     pub fn lowest_limit_bytes() -> Option<u64> {
-        Cgroup::limiting().iter().map(|cgroup| cgroup.limit_bytes).min()
+        Cgroup::of_process().iter().map(|cgroup| cgroup.limit_bytes).min()
     }
 
     /// A container may see its own cgroup at the mount point and the host's path in `membership`. The ancestors cover that too.

@@ -17,10 +17,10 @@ pub(super) enum Message<M: HostedCoordinator> {
         responder: Responder<M>,
     },
     /// Reads the in-memory state. Dropped unless the coordinator is active.
-    Inspect(Inspector<M>),
+    Inspect(InspectCallback<M>),
 }
 
-type Inspector<M> = Box<dyn FnOnce(&Coordinator<M>) + Send>;
+type InspectCallback<M> = Box<dyn FnOnce(&Coordinator<M>) + Send>;
 
 /// Sends the response to a request. Holds the request's queue slots until then, even if the client has disconnected.
 pub(super) struct Responder<M: HostedCoordinator> {

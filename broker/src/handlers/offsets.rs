@@ -175,14 +175,14 @@ async fn record_age_ms(caller: &Caller, id: TopicPartition, offset: Offset) -> O
     if offset >= readable_end(&partition) {
         return None;
     }
-    let frame = frame_at(caller, &partition, offset).await.ok()??;
+    let frame = frame_header_at(caller, &partition, offset).await.ok()??;
     let now = SystemClock::new().now().timestamp;
     Some(now.0.saturating_sub(frame.append_time.0).max(0) as u64)
 }
 
 /// Returns the header of the committed batch that holds this offset, or of the next one. Takes a lookup
 /// permit, because it reads the whole batch.
-pub(super) async fn frame_at(
+pub(super) async fn frame_header_at(
     caller: &Caller,
     partition: &PartitionHandle,
     offset: Offset,

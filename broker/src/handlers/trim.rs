@@ -104,7 +104,7 @@ async fn batch_start(caller: &Caller, partition: &PartitionHandle, offset: Offse
     if offset <= log_start || offset >= high_watermark {
         return Ok(offset.max(log_start).min(high_watermark));
     }
-    let frame = offsets::frame_at(caller, partition, offset).await?;
+    let frame = offsets::frame_header_at(caller, partition, offset).await?;
     // If compaction left a gap, the next batch starts after the offset.
     Ok(frame.map_or(offset, |frame| frame.base_offset.min(offset)).max(log_start))
 }

@@ -7,7 +7,7 @@ mod page;
 
 use std::sync::Arc;
 
-use metrics::{Counter, Gauge, Histogram, Key, KeyName, Level, Metadata, Recorder, SharedString, Unit};
+use metrics::{Counter, Gauge, Histogram, Key, Level, Metadata, Recorder, Unit};
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle, PrometheusRecorder};
 use quire_protocol::TopicId;
 
@@ -16,137 +16,147 @@ use keyed::KeyedCounters;
 pub(crate) use page::Page;
 
 /// One metric's name, unit and help.
-struct Description {
+struct Metric {
     name: &'static str,
     unit: Unit,
     help: &'static str,
 }
 
-const fn count(name: &'static str, help: &'static str) -> Description {
-    Description { name, unit: Unit::Count, help }
+const fn count_metric(name: &'static str, help: &'static str) -> Metric {
+    Metric { name, unit: Unit::Count, help }
 }
 
-const fn bytes(name: &'static str, help: &'static str) -> Description {
-    Description { name, unit: Unit::Bytes, help }
+const fn bytes_metric(name: &'static str, help: &'static str) -> Metric {
+    Metric { name, unit: Unit::Bytes, help }
 }
 
-const fn seconds(name: &'static str, help: &'static str) -> Description {
-    Description { name, unit: Unit::Seconds, help }
+const fn seconds_metric(name: &'static str, help: &'static str) -> Metric {
+    Metric { name, unit: Unit::Seconds, help }
 }
 
-const CONNECTIONS: Description = count("quire_connections", "Open connections of native and Kafka clients.");
-const CONNECTIONS_REFUSED: Description =
-    count("quire_connections_refused_total", "Connections refused because of a limit or a shutdown.");
-const HANDSHAKES_FAILED: Description = count(
+const CONNECTIONS: Metric =
+    count_metric("quire_connections", "Open connections of native and Kafka clients.");
+const CONNECTIONS_REFUSED: Metric =
+    count_metric("quire_connections_refused_total", "Connections refused because of a limit or a shutdown.");
+const HANDSHAKES_FAILED: Metric = count_metric(
     "quire_handshakes_failed_total",
     "Handshakes that failed, mostly because of a missing or invalid certificate.",
 );
-const STREAMS: Description =
-    count("quire_streams", "Open native streams. Each Kafka connection counts as one.");
-const PRODUCE_BATCHES: Description = count("quire_produce_batches_total", "Batches acknowledged.");
-const PRODUCE_RECORDS: Description =
-    count("quire_produce_records_total", "Records received in well-formed batches.");
-const PRODUCE_BYTES: Description =
-    bytes("quire_produce_bytes_total", "Bytes of well-formed batches received.");
-const PRODUCE_SECONDS: Description = seconds(
+const STREAMS: Metric =
+    count_metric("quire_streams", "Open native streams. Each Kafka connection counts as one.");
+const PRODUCE_BATCHES: Metric = count_metric("quire_produce_batches_total", "Batches acknowledged.");
+const PRODUCE_RECORDS: Metric =
+    count_metric("quire_produce_records_total", "Records received in well-formed batches.");
+const PRODUCE_BYTES: Metric =
+    bytes_metric("quire_produce_bytes_total", "Bytes of well-formed batches received.");
+const PRODUCE_SECONDS: Metric = seconds_metric(
     "quire_produce_seconds",
     "Time from the arrival of a batch, or of a Kafka Produce request, to its answer.",
 );
-const PRODUCE_REFUSED: Description = count(
+const PRODUCE_REFUSED: Metric = count_metric(
     "quire_produce_refused_total",
     "Native produce streams that were refused or ended with an error, and Kafka batches that were refused before their append.",
 );
-const PRODUCE_MEMORY_FREE: Description =
-    bytes("quire_produce_memory_free_bytes", "Memory for batches that is not in use.");
-const REPLICA_FETCHED_BYTES: Description =
-    bytes("quire_replica_fetched_bytes_total", "Bytes of frames that this broker copied from leaders.");
-const COMMITTED_TRUNCATED: Description = count(
+const PRODUCE_MEMORY_FREE: Metric =
+    bytes_metric("quire_produce_memory_free_bytes", "Memory for batches that is not in use.");
+const REPLICA_FETCHED_BYTES: Metric = bytes_metric(
+    "quire_replica_fetched_bytes_total",
+    "Bytes of frames that this broker copied from leaders.",
+);
+const COMMITTED_TRUNCATED: Metric = count_metric(
     "quire_committed_truncated_total",
     "Committed offsets that a follower truncated because its leader lacks them, after an unclean election.",
 );
-const LEADERS_MISSING_RECORDS: Description = count(
+const LEADERS_MISSING_RECORDS: Metric = count_metric(
     "quire_lacking_leaders_total",
     "Times that a follower refused a leader that lacks committed records.",
 );
-const CHAINS_COMPARED: Description = count(
+const CHAINS_COMPARED: Metric = count_metric(
     "quire_replica_chains_compared_total",
     "Times that a follower compared its history with its leader's.",
 );
-const CHAINS_DIFFERENT: Description = count(
+const CHAINS_DIFFERENT: Metric = count_metric(
     "quire_replica_chains_different_total",
     "Times that a follower's history differed from its leader's, so that the replica was fetched again.",
 );
-const CONSUME_BYTES: Description = bytes("quire_consume_bytes_total", "Bytes sent to consumers.");
-const CONSUME_COLD_READS: Description =
-    count("quire_consume_cold_reads_total", "Reads for consumers that had to go to the disk.");
-const REQUESTS: Description = count("quire_requests_total", "Native control requests answered.");
-const REQUESTS_FAILED: Description =
-    count("quire_requests_failed_total", "Native control requests answered with an error.");
-const PARTITIONS: Description = count("quire_partitions", "Replicas on this broker.");
-const PARTITIONS_IMPAIRED: Description = count(
+const CONSUME_BYTES: Metric = bytes_metric("quire_consume_bytes_total", "Bytes sent to consumers.");
+const CONSUME_COLD_READS: Metric =
+    count_metric("quire_consume_cold_reads_total", "Reads for consumers that had to go to the disk.");
+const REQUESTS: Metric = count_metric("quire_requests_total", "Native control requests answered.");
+const REQUESTS_FAILED: Metric =
+    count_metric("quire_requests_failed_total", "Native control requests answered with an error.");
+const PARTITIONS: Metric = count_metric("quire_partitions", "Replicas on this broker.");
+const PARTITIONS_IMPAIRED: Metric = count_metric(
     "quire_partitions_impaired",
     "Replicas on this broker that are damaged, failed, or out of disk space.",
 );
-const PARTITIONS_CORRUPT: Description = count(
+const PARTITIONS_CORRUPT: Metric = count_metric(
     "quire_partitions_corrupt",
     "Replicas on this broker whose log is damaged or missing. They take no records until it is repaired.",
 );
-const LOG_BYTES: Description = bytes("quire_log_bytes", "Size of all replicas on this broker.");
-const LOG_APPENDED_RECORDS: Description =
-    count("quire_log_appended_records_total", "Records appended to partitions.");
-const LOG_APPENDED_BYTES: Description =
-    bytes("quire_log_appended_bytes_total", "Bytes of frames appended to partitions.");
-const PRODUCE_DUPLICATES: Description = count(
+const LOG_BYTES: Metric = bytes_metric("quire_log_bytes", "Size of all replicas on this broker.");
+const LOG_APPENDED_RECORDS: Metric =
+    count_metric("quire_log_appended_records_total", "Records appended to partitions.");
+const LOG_APPENDED_BYTES: Metric =
+    bytes_metric("quire_log_appended_bytes_total", "Bytes of frames appended to partitions.");
+const PRODUCE_DUPLICATES: Metric = count_metric(
     "quire_produce_duplicates_total",
     "Batches that a producer sent again, and that were acknowledged without a second append.",
 );
-const LOG_SYNCS: Description = count("quire_log_syncs_total", "Syncs of partitions.");
-const LOG_SYNC_SECONDS: Description =
-    seconds("quire_log_sync_seconds", "How long the disk took to sync a partition.");
-const SCRUBBED_BYTES: Description =
-    bytes("quire_scrubbed_bytes_total", "Bytes that the background check of logs has read and found intact.");
-const SCRUB_DAMAGE: Description =
-    count("quire_scrub_damage_total", "Times that the background check of logs found damage.");
-const SHARD_QUEUE_EVENTS: Description = count("quire_shard_queue_events", "Requests that wait for a shard.");
-const PROCESS_CPU_SECONDS: Description = seconds(
+const LOG_SYNCS: Metric = count_metric("quire_log_syncs_total", "Syncs of partitions.");
+const LOG_SYNC_SECONDS: Metric =
+    seconds_metric("quire_log_sync_seconds", "How long the disk took to sync a partition.");
+const SCRUBBED_BYTES: Metric = bytes_metric(
+    "quire_scrubbed_bytes_total",
+    "Bytes that the background check of logs has read and found intact.",
+);
+const SCRUB_DAMAGE: Metric =
+    count_metric("quire_scrub_damage_total", "Times that the background check of logs found damage.");
+const SHARD_QUEUE_EVENTS: Metric =
+    count_metric("quire_shard_queue_events", "Requests that wait for a shard.");
+const PROCESS_CPU_SECONDS: Metric = seconds_metric(
     "quire_process_cpu_seconds",
     "Processor time of the broker's process since its start, user and system.",
 );
-const PROCESS_MEMORY: Description =
-    bytes("quire_process_memory_bytes", "Resident memory of the broker's process, mapped files included.");
-const PROCESS_ANONYMOUS_MEMORY: Description =
-    bytes("quire_process_anonymous_memory_bytes", "Resident memory of the broker's process without files.");
-const CLOCK_WRONG_BY_SECONDS: Description = seconds(
+const PROCESS_MEMORY: Metric = bytes_metric(
+    "quire_process_memory_bytes",
+    "Resident memory of the broker's process, mapped files included.",
+);
+const PROCESS_ANONYMOUS_MEMORY: Metric = bytes_metric(
+    "quire_process_anonymous_memory_bytes",
+    "Resident memory of the broker's process without files.",
+);
+const CLOCK_WRONG_BY_SECONDS: Metric = seconds_metric(
     "quire_clock_wrong_by_seconds",
     "How far this broker's wall clock is ahead of the other brokers', or behind if below 0; 0 while they agree.",
 );
-const CANNOT_WRITE: Description = count(
+const CANNOT_WRITE: Metric = count_metric(
     "quire_cannot_write",
     "1 while this broker cannot write records: its disk is full or does not answer, or the process has no file descriptors or memory left. Otherwise 0.",
 );
-const START_TIME: Description = seconds("quire_start_time_seconds", "When the broker started, since 1970.");
-const READY_SECONDS: Description =
-    seconds("quire_ready_seconds", "Time from the start of the broker until it served.");
+const START_TIME: Metric = seconds_metric("quire_start_time_seconds", "When the broker started, since 1970.");
+const READY_SECONDS: Metric =
+    seconds_metric("quire_ready_seconds", "Time from the start of the broker until it served.");
 
-const SPANS_EXPORTED: Description =
-    count("quire_spans_exported_total", "Spans that the collector of traces accepted.");
-const SPANS_DROPPED: Description = count(
+const SPANS_EXPORTED: Metric =
+    count_metric("quire_spans_exported_total", "Spans that the collector of traces accepted.");
+const SPANS_DROPPED: Metric = count_metric(
     "quire_spans_dropped_total",
     "Spans that were lost: their queue was full, or the collector did not accept them.",
 );
-const TRACE_BATCHES_SKIPPED: Description = count(
+const TRACE_BATCHES_SKIPPED: Metric = count_metric(
     "quire_trace_batches_skipped_total",
     "Batches that were not searched for trace headers, because their queue was full.",
 );
 
-const KAFKA_REQUEST_SECONDS: Description = seconds(
+const KAFKA_REQUEST_SECONDS: Metric = seconds_metric(
     "quire_kafka_request_seconds",
     "Time from the start of a Kafka request to its answer, waiting included.",
 );
-const KAFKA_RECEIVED_BYTES: Description =
-    bytes("quire_kafka_received_bytes_total", "Bytes of the requests of Kafka's clients.");
-const KAFKA_SENT_BYTES: Description =
-    bytes("quire_kafka_sent_bytes_total", "Bytes of the answers to Kafka's clients.");
+const KAFKA_RECEIVED_BYTES: Metric =
+    bytes_metric("quire_kafka_received_bytes_total", "Bytes of the requests of Kafka's clients.");
+const KAFKA_SENT_BYTES: Metric =
+    bytes_metric("quire_kafka_sent_bytes_total", "Bytes of the answers to Kafka's clients.");
 
 /// Upper bounds of the buckets of produce and sync times (seconds): one sync takes a few tenths of a millisecond.
 const TIME_BUCKETS: &[f64] =
@@ -228,8 +238,7 @@ impl Metrics {
             let matcher = Matcher::Full(time.name.to_owned());
             builder.set_buckets_for_metric(matcher, TIME_BUCKETS).expect("there are buckets")
         });
-        let recorder = builder.build_recorder();
-        let registry = Registry(recorder);
+        let registry = Registry(builder.build_recorder());
         Metrics {
             handle: registry.0.handle(),
             connections: registry.gauge(&CONNECTIONS),
@@ -288,14 +297,13 @@ impl Metrics {
 
     pub(crate) fn kafka_api(&self, api: &'static str) -> KafkaApiMetrics {
         let recorder = &self.registry.0;
-        let key = |description: &Description| Key::from_parts(description.name, &[("api", api)]);
-        let counter = |description: &Description| {
-            let (name, unit, help) = description.name_unit_help();
-            recorder.describe_counter(name, unit, help);
-            recorder.register_counter(&key(description), &RECORDER_METADATA)
+        let key = |metric: &Metric| Key::from_parts(metric.name, &[("api", api)]);
+        let counter = |metric: &Metric| {
+            recorder.describe_counter(metric.name.into(), Some(metric.unit), metric.help.into());
+            recorder.register_counter(&key(metric), &RECORDER_METADATA)
         };
-        let (name, unit, help) = KAFKA_REQUEST_SECONDS.name_unit_help();
-        recorder.describe_histogram(name, unit, help);
+        let Metric { name, unit, help } = KAFKA_REQUEST_SECONDS;
+        recorder.describe_histogram(name.into(), Some(unit), help.into());
         KafkaApiMetrics {
             seconds: recorder.register_histogram(&key(&KAFKA_REQUEST_SECONDS), &RECORDER_METADATA),
             received_bytes: counter(&KAFKA_RECEIVED_BYTES),
@@ -358,28 +366,19 @@ struct Registry(PrometheusRecorder);
 const RECORDER_METADATA: Metadata<'static> = Metadata::new("quire", Level::INFO, Some(module_path!()));
 
 impl Registry {
-    fn counter(&self, description: &Description) -> Counter {
-        let (name, unit, help) = description.name_unit_help();
-        self.0.describe_counter(name, unit, help);
-        self.0.register_counter(&Key::from_static_name(description.name), &RECORDER_METADATA)
+    fn counter(&self, metric: &Metric) -> Counter {
+        self.0.describe_counter(metric.name.into(), Some(metric.unit), metric.help.into());
+        self.0.register_counter(&Key::from_static_name(metric.name), &RECORDER_METADATA)
     }
 
-    fn gauge(&self, description: &Description) -> Gauge {
-        let (name, unit, help) = description.name_unit_help();
-        self.0.describe_gauge(name, unit, help);
-        self.0.register_gauge(&Key::from_static_name(description.name), &RECORDER_METADATA)
+    fn gauge(&self, metric: &Metric) -> Gauge {
+        self.0.describe_gauge(metric.name.into(), Some(metric.unit), metric.help.into());
+        self.0.register_gauge(&Key::from_static_name(metric.name), &RECORDER_METADATA)
     }
 
-    fn histogram(&self, description: &Description) -> Histogram {
-        let (name, unit, help) = description.name_unit_help();
-        self.0.describe_histogram(name, unit, help);
-        self.0.register_histogram(&Key::from_static_name(description.name), &RECORDER_METADATA)
-    }
-}
-
-impl Description {
-    fn name_unit_help(&self) -> (KeyName, Option<Unit>, SharedString) {
-        (KeyName::from_const_str(self.name), Some(self.unit), SharedString::const_str(self.help))
+    fn histogram(&self, metric: &Metric) -> Histogram {
+        self.0.describe_histogram(metric.name.into(), Some(metric.unit), metric.help.into());
+        self.0.register_histogram(&Key::from_static_name(metric.name), &RECORDER_METADATA)
     }
 }
 

@@ -116,7 +116,7 @@ impl Requests {
             let ends = Progress { log_end: entry.log_end, durable_end: entry.durable_end };
             by_shard[shard_of(partition)].push(SlotProgress { partition, slot: entry.slot, ends });
         }
-        self.link.grant(entries.iter().map(|entry| (entry.slot, entry.credit)));
+        self.link.add_credit(entries.iter().map(|entry| (entry.slot, entry.credit)));
         let last_sent = by_shard.into_iter().enumerate().filter(|(_, entries)| !entries.is_empty());
         let event = |(shard, entries)| (shard, Event::Progress { link: Arc::clone(&self.link), entries });
         last_sent.map(event).collect()

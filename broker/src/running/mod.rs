@@ -43,13 +43,13 @@ use crate::traces::{Exporter, Tracer};
 use crate::{cluster, descriptors, threads};
 use credentials::{open_data_directory, set_up_tls};
 use listening::{bind_admin, bind_kafka};
-use opening::{ClosedLogs, LogOpener, Logs};
+use opening::{ClosedLogs, LogOpener, OpenStorage};
 
 pub use credentials::ClientCredentials;
 pub use error::{StartError, TokenError};
 
 /// How long a closed socket may take to be released.
-const CLOSE_TIME_MAX: Duration = Duration::from_secs(1);
+const SOCKET_CLOSE_WAIT_MAX: Duration = Duration::from_secs(1);
 
 pub(crate) struct Running {
     parts: Option<Components>,
@@ -72,7 +72,7 @@ struct Components {
     endpoint: Endpoint,
     socket: HeldSocket,
     stop: StopSignal,
-    logs: Logs,
+    logs: OpenStorage,
     admin: Option<AdminServer>,
     kafka: Vec<KafkaServer>,
     exporter: Option<Exporter>,
@@ -136,7 +136,7 @@ impl Running {
             Err(error) => {
                 // The caller may try again on the same port.
                 if let Some(admin) = admin {
-                    admin.close(CLOSE_TIME_MAX).await;
+                    admin.close(SOCKET_CLOSE_WAIT_MAX).await;
                 }
                 return Err(error);
             }
@@ -269,11 +269,11 @@ impl Running {
         if let Some(exporter) = exporter {
             exporter.finish(budget.closing_message_timeout()).await;
         }
-        if timeout(CLOSE_TIME_MAX, socket.wait_until_released()).await.is_err() {
+        if timeout(SOCKET_CLOSE_WAIT_MAX, socket.wait_until_released()).await.is_err() {
             tracing::warn!("the address for clients is still in use");
         }
         if let Some(socket) = socket_for_brokers
-            && timeout(CLOSE_TIME_MAX, socket.wait_until_released()).await.is_err()
+            && timeout(SOCKET_CLOSE_WAIT_MAX, socket.wait_until_released()).await.is_err()
         {
             tracing::warn!("the address for other brokers is still in use");
         }
@@ -313,7 +313,7 @@ impl fmt::Debug for Running {
 
 fn handler_context(
     settings: Settings,
-    logs: &Logs,
+    logs: &OpenStorage,
     metrics: Metrics,
     tracer: Option<Tracer>,
     stopping: Stopping,

@@ -24,7 +24,7 @@ use crate::shutdown::StopBudget;
 use crate::tls::member::BrokerCredentials;
 
 /// The components that hold open files.
-pub(super) struct Logs {
+pub(super) struct OpenStorage {
     pub(super) clock: SystemClock,
     pub(super) shards: Shards,
     pub(super) cluster: Box<Cluster>,
@@ -71,7 +71,7 @@ impl LogOpener<'_> {
     }
 
     /// Opens the metadata log, starts the shards, and registers the broker with the controller.
-    pub(super) async fn open(self) -> Result<Logs, StartError> {
+    pub(super) async fn open(self) -> Result<OpenStorage, StartError> {
         let (clock, member) = (self.clock.clone(), self.member);
         let mut cluster = Cluster::start(ClusterOptions {
             settings: self.settings,
@@ -106,7 +106,7 @@ impl LogOpener<'_> {
         cluster.move_ca_key_to_metadata(self.settings, &self.directory.identity, member).await?;
         cluster.start_certificate_renewal(self.settings, broker, certificate_names(self.settings)).await;
         cluster.wait_until_unfenced().await;
-        Ok(Logs { clock, shards, cluster: Box::new(cluster), directory: self.directory })
+        Ok(OpenStorage { clock, shards, cluster: Box::new(cluster), directory: self.directory })
     }
 
     fn start_shards(
@@ -138,7 +138,7 @@ impl LogOpener<'_> {
     }
 }
 
-impl Logs {
+impl OpenStorage {
     pub(super) async fn close(self, budget: StopBudget) -> ClosedLogs {
         let closed = self.shards.close().await;
         let (is_clean, socket_for_brokers) = self.cluster.close(budget).await;

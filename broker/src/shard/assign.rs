@@ -103,7 +103,7 @@ impl Assigner {
                 image: changes.borrow_and_update().clone(),
                 registration: *registration.borrow_and_update(),
             };
-            let opened = assigner.assign(&now, assigned.as_ref(), &leaving);
+            let opened = assigner.open_and_configure(&now, assigned.as_ref(), &leaving);
             if !opened.is_empty() {
                 under_way.spawn(assigner.clone().report_missing(opened));
             }
@@ -161,7 +161,7 @@ impl Assigner {
 
     /// Opens and reconfigures partitions without waiting, and returns the newly opened ones. Skips a topic if
     /// it and the brokers are unchanged since `before`. Opening waits for a partition's pending removal.
-    fn assign(
+    fn open_and_configure(
         &self,
         now: &AppliedImage,
         before: Option<&AppliedImage>,

@@ -103,7 +103,7 @@ impl Downlink {
     }
 
     /// Adds to the bytes that may be sent to the follower for each given partition.
-    pub fn grant(&self, credits: impl Iterator<Item = (u32, u32)>) {
+    pub fn add_credit(&self, credits: impl Iterator<Item = (u32, u32)>) {
         let mut mailbox = self.lock();
         for (slot, credit) in credits.filter(|(_, credit)| *credit > 0) {
             let granted = mailbox.credit.entry(slot).or_default();
@@ -264,7 +264,7 @@ mod tests {
         let downlink = Downlink::new(BrokerId(1));
         downlink.notify_slot(3);
         downlink.notify_slot(3);
-        downlink.grant([(3, 100), (3, 50), (4, 0)].into_iter());
+        downlink.add_credit([(3, 100), (3, 50), (4, 0)].into_iter());
         let taken = downlink.take();
         assert_eq!(taken.moved, BTreeSet::from([3]));
         assert_eq!(taken.credit, BTreeMap::from([(3, 150)]));

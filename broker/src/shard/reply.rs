@@ -42,7 +42,7 @@ impl Reply {
     pub(super) fn refuse(self, error: RequestError) {
         match self {
             Reply::Stream(stream) => drop(stream.try_send(Err(error))),
-            Reply::Once(slot) => slot.fill(Err(error)),
+            Reply::Once(slot) => slot.store_reply(Err(error)),
         }
     }
 
@@ -56,7 +56,7 @@ impl Reply {
                     );
                 }
             }
-            Reply::Once(slot) => slot.fill(reply),
+            Reply::Once(slot) => slot.store_reply(reply),
         }
     }
 }
@@ -78,7 +78,7 @@ pub struct OnceReply {
 }
 
 impl OnceReply {
-    fn fill(self, reply: ProduceReply) {
+    fn store_reply(self, reply: ProduceReply) {
         let mut given = self.replies.given.lock().unwrap_or_else(PoisonError::into_inner);
         // The vector is empty once the replies were taken.
         if let Some(place) = given.get_mut(self.index) {

@@ -28,7 +28,7 @@ pub(super) struct Inbox {
 
 impl Inbox {
     /// Moves a round's worth of requests and all direct events into `events`. Returns the request count.
-    fn gather(&mut self, events: &mut Vec<Event>) -> usize {
+    fn collect_events(&mut self, events: &mut Vec<Event>) -> usize {
         let mut context = Context::from_waker(&self.doorbell.waker);
         let before = events.len();
         while events.len() < limits::SHARD_ROUND_EVENTS {
@@ -79,7 +79,7 @@ pub(super) fn run(mut shard: Shard, mut inbox: Inbox, outputs: &Outputs<'_>, clo
         }
     };
     while !shard.is_closed() {
-        let mut requests = inbox.gather(&mut events);
+        let mut requests = inbox.collect_events(&mut events);
         let mut now = clock.now();
         if events.is_empty() {
             match shard.deadline() {
@@ -87,7 +87,7 @@ pub(super) fn run(mut shard: Shard, mut inbox: Inbox, outputs: &Outputs<'_>, clo
                 Some(deadline) => thread::park_timeout(deadline.since(now.time)),
                 None => thread::park(),
             }
-            requests = inbox.gather(&mut events);
+            requests = inbox.collect_events(&mut events);
             now = clock.now();
         }
         for event in events.drain(..) {

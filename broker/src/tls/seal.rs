@@ -61,7 +61,7 @@ impl fmt::Debug for SealKey {
 impl SealKey {
     pub(crate) const LEN: usize = KEY_LEN;
 
-    fn kind(&self) -> u8 {
+    fn kind_byte(&self) -> u8 {
         match self {
             SealKey::Held(_) => 0,
             SealKey::Passphrase(_) => 1,
@@ -83,7 +83,7 @@ impl SealKey {
 /// Encrypts an authority for this cluster's metadata. Slow with a passphrase.
 pub(crate) fn seal(authority: &Authority, key: &SealKey, cluster_id: &str) -> Vec<u8> {
     let (salt, nonce) = (random::<SALT_LEN>(), random::<NONCE_LEN>());
-    let mut sealed = vec![VERSION, key.kind()];
+    let mut sealed = vec![VERSION, key.kind_byte()];
     sealed.extend_from_slice(&salt);
     sealed.extend_from_slice(&nonce);
     sealed.extend_from_slice(&(authority.pem.len() as u32).to_le_bytes());
@@ -116,7 +116,7 @@ pub(crate) fn unseal(
         return Err(damaged("it was sealed by a later version"));
     }
     let needed = if prefix[1] == 0 { UnsealError::NeedsKey } else { UnsealError::NeedsPassphrase };
-    let key = key.filter(|key| key.kind() == prefix[1]).ok_or(needed)?;
+    let key = key.filter(|key| key.kind_byte() == prefix[1]).ok_or(needed)?;
     let (salt, rest_of_prefix) = prefix[2..].split_at(SALT_LEN);
     let (nonce, length) = rest_of_prefix.split_at(NONCE_LEN);
     let length = length.try_into().map_or(0, u32::from_le_bytes) as usize;

@@ -163,7 +163,7 @@ mod tests {
     use crate::tls::member::{self, ExistingAuthority};
     use crate::tls::trust::Trust;
 
-    const OK: &str = "HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n";
+    const OK_RESPONSE: &str = "HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n";
 
     /// Responds once the request starts to arrive, and keeps the connection open until the client closes it.
     async fn respond(mut stream: impl AsyncRead + AsyncWrite + Unpin, response: &str) {
@@ -192,7 +192,7 @@ mod tests {
             let variables =
                 format!("~ENDPOINT=http://{} ~TIMEOUT=60000", listener.local_addr().expect("bound"));
             tokio::spawn(async move {
-                for text in [first, OK] {
+                for text in [first, OK_RESPONSE] {
                     respond(listener.accept().await.expect("a client").0, text).await;
                 }
             });
@@ -245,7 +245,7 @@ mod tests {
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 if let Ok(stream) = tls.accept(stream).await {
-                    respond(stream, OK).await;
+                    respond(stream, OK_RESPONSE).await;
                 }
             }
         });

@@ -22,12 +22,12 @@ pub(super) struct ExportSettings {
     pub(super) request_spans: usize,
 }
 
-struct Variables<'a>(&'a dyn Fn(&str) -> Option<String>);
+struct OtelVariables<'a>(&'a dyn Fn(&str) -> Option<String>);
 
 impl ExportSettings {
     /// Reads the tracing settings and their certificate files; `None` if tracing is off.
     pub(super) fn read(variable: &dyn Fn(&str) -> Option<String>) -> Result<Option<ExportSettings>, String> {
-        let all = Variables(variable);
+        let all = OtelVariables(variable);
         let name = all.exporter_variable("ENDPOINT");
         let Some(endpoint) = all.text(&name).filter(|_| !all.is_disabled()) else { return Ok(None) };
         all.one_of(&all.exporter_variable("PROTOCOL"), &["http/protobuf"])
@@ -51,7 +51,7 @@ impl ExportSettings {
     }
 }
 
-impl Variables<'_> {
+impl OtelVariables<'_> {
     fn is_disabled(&self) -> bool {
         self.lowercase_text("OTEL_SDK_DISABLED") == Some("true".into())
             || self.lowercase_text("OTEL_TRACES_SAMPLER") == Some("always_off".into())

@@ -140,7 +140,7 @@ pub(crate) fn find_intact_frame<B: FrameSource>(
         let window = source.bytes(start..window_end)?;
         for at in magic_positions(&window) {
             let position = start + at as u64;
-            if let Some(header) = frame_at(source, seed, position, range.end)? {
+            if let Some(header) = frame_header_at(source, seed, position, range.end)? {
                 return Ok(Some((position, header)));
             }
         }
@@ -169,7 +169,7 @@ pub(crate) fn end_of_content<B: FrameSource>(source: &B, range: Range<u64>) -> R
 }
 
 /// The header of the intact frame that begins at `position`, if one does.
-fn frame_at<B: FrameSource>(
+fn frame_header_at<B: FrameSource>(
     source: &B,
     seed: FrameSeed,
     position: u64,

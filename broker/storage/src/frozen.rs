@@ -32,7 +32,7 @@ const SEALED_BOUNDS: SealedBounds = SealedBounds {
 };
 
 #[test]
-fn manifest() {
+fn manifest_format_is_stable() {
     let active = SegmentName { base_offset: Offset(1300), serial: 5 };
     let manifest = Manifest {
         partition: TopicPartition {
@@ -62,7 +62,7 @@ fn manifest() {
 }
 
 #[test]
-fn checkpoint_and_clean_marker() {
+fn checkpoint_and_clean_marker_formats_are_stable() {
     let checkpoint = Checkpoint {
         segment_serial: 5,
         position: 4096,
@@ -84,7 +84,7 @@ fn checkpoint_and_clean_marker() {
 }
 
 #[test]
-fn leader_epochs() {
+fn epoch_file_format_is_stable() {
     let mut epochs = EpochCache::new();
     for (epoch, start_offset) in [(0, 0), (1, 900), (7, 1342)] {
         epochs.assign(LeaderEpoch(epoch), Offset(start_offset)).expect("in order");
@@ -95,7 +95,7 @@ fn leader_epochs() {
 }
 
 #[test]
-fn producer_snapshot() {
+fn producer_snapshot_format_is_stable() {
     let known = ProducerSnapshot { covers: Offset(1342), bytes: Bytes::from_static(&[1, 0, 0, 0, 0]) };
     let written = disk_written_by(|disk| known.store(disk, test_dir()));
     let disk = load_golden_files([("producers", producers::FILE_NAME)], &written);
@@ -103,7 +103,7 @@ fn producer_snapshot() {
 }
 
 #[test]
-fn suspicion_file() {
+fn suspicion_file_format_is_stable() {
     let why = Suspicion { is_unclean: true, has_lost_writes: false, is_damaged: true };
     let written = disk_written_by(|disk| why.add(disk, test_dir()).map(drop));
     let disk = load_golden_files([("suspect", suspicion::FILE_NAME)], &written);
@@ -111,7 +111,7 @@ fn suspicion_file() {
 }
 
 #[test]
-fn indexes() {
+fn index_formats_are_stable() {
     let mut index = SegmentIndex::new(SEGMENT_NAME.base_offset);
     for frame in 0..3u32 {
         let base_offset = Offset(SEGMENT_NAME.base_offset.0 + u64::from(frame) * 100);

@@ -91,7 +91,7 @@ impl Mapping {
     /// # Errors
     /// If `mmap` fails for another reason.
     pub fn new(file: &File, len: u64, extent: Arc<FileExtent>) -> io::Result<Option<Mapping>> {
-        let Some(slot) = MapPermit::take(&LIVE_MAP_COUNT, limits::MAPS_MAX) else {
+        let Some(slot) = MapPermit::acquire(&LIVE_MAP_COUNT, limits::MAPS_MAX) else {
             return Ok(None);
         };
         let len = usize::try_from(len).map_err(|_| io::ErrorKind::InvalidInput)?;
@@ -129,13 +129,13 @@ impl Mapping {
     ///
     /// Request only bytes that are completely written, because they can never be written again.
     pub fn slice(&self, range: Range<u64>) -> Option<Bytes> {
-        self.lend_range(range, Map::populate)
+        self.lend_range(range, Map::prefault_range)
     }
 
     /// Like [`Mapping::slice`], but returns `None` unless every page is cached. Only the last page is
     /// populated, which detects a truncated file without walking every page again.
     pub fn resident_slice(&self, range: Range<u64>) -> Option<Bytes> {
-        let populate_last = |map: &Map, range: &Range<usize>| map.populate(&(range.end - 1..range.end));
+        let populate_last = |map: &Map, range: &Range<usize>| map.prefault_range(&(range.end - 1..range.end));
         self.is_resident(&range).then(|| self.lend_range(range, populate_last))?
     }
 
@@ -173,7 +173,7 @@ impl Map {
 
     /// Reads a range into the page cache and maps it. Fails where an access would raise SIGBUS, and always on
     /// Linux before 5.14. On a system without such a call, it fails unless the pages are cached.
-    fn populate(&self, range: &Range<usize>) -> io::Result<()> {
+    fn prefault_range(&self, range: &Range<usize>) -> io::Result<()> {
         let Some(advice) = system::current().populate_advice() else {
             let is_resident = !self.extent.hides_residency && self.is_resident(range);
             return if is_resident { Ok(()) } else { Err(io::ErrorKind::Unsupported.into()) };
@@ -244,7 +244,7 @@ impl AsRef<[u8]> for PrefaultedMemory {
 struct MapPermit<'a>(&'a AtomicUsize);
 
 impl<'a> MapPermit<'a> {
-    fn take(count: &'a AtomicUsize, max: usize) -> Option<MapPermit<'a>> {
+    fn acquire(count: &'a AtomicUsize, max: usize) -> Option<MapPermit<'a>> {
         count
             .fetch_update(Ordering::AcqRel, Ordering::Acquire, |live| (live < max).then_some(live + 1))
             .ok()
@@ -350,11 +350,11 @@ mod tests {
     #[test]
     fn dropped_map_slot_is_reusable() {
         let count = AtomicUsize::new(0);
-        let first = MapPermit::take(&count, 2);
-        let second = MapPermit::take(&count, 2);
+        let first = MapPermit::acquire(&count, 2);
+        let second = MapPermit::acquire(&count, 2);
         assert!(first.is_some() && second.is_some());
-        assert!(MapPermit::take(&count, 2).is_none());
+        assert!(MapPermit::acquire(&count, 2).is_none());
         drop(first);
-        assert!(MapPermit::take(&count, 2).is_some());
+        assert!(MapPermit::acquire(&count, 2).is_some());
     }
 }

@@ -91,8 +91,8 @@ mod tests {
 
     #[test]
     fn logs_share_the_budget_of_recent_bytes() {
-        const LOGS: u64 = 500;
-        let logs: Vec<WriteRecency> = (0..LOGS).map(|_| WriteRecency::default()).collect();
+        const LOG_COUNT: u64 = 500;
+        let logs: Vec<WriteRecency> = (0..LOG_COUNT).map(|_| WriteRecency::default()).collect();
         let (mut written_to_all, mut written) = (0, 0);
         while written < 16 << 20 {
             for log in &logs {

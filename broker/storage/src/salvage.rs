@@ -45,13 +45,13 @@ pub(crate) struct IntactFrame {
 /// The intact frames of all generations, as one history in offset order.
 pub(crate) struct IntactFrames<'a> {
     /// The newest first.
-    generations: Vec<Generation<'a>>,
+    generations: Vec<LogFileSet<'a>>,
     start: Offset,
     previous: Option<FrameHeader>,
 }
 
 /// The files of one log.
-struct Generation<'a> {
+struct LogFileSet<'a> {
     disk: &'a dyn Disk,
     dir: &'a Path,
     seed: FrameSeed,
@@ -170,7 +170,7 @@ impl<'a> IntactFrames<'a> {
         let generation = |files: Vec<FrameFile>| {
             let end = files.first()?.offsets.start;
             let (files, ahead) = (files.into(), VecDeque::new());
-            Some(Generation { disk, dir, seed, files, open: None, ahead, end, has_skipped: false })
+            Some(LogFileSet { disk, dir, seed, files, open: None, ahead, end, has_skipped: false })
         };
         let generations =
             Vec::from_iter([live].into_iter().chain(older.into_values().rev()).filter_map(generation));
@@ -246,7 +246,7 @@ impl IntactFrame {
     }
 }
 
-impl Generation<'_> {
+impl LogFileSet<'_> {
     /// Skips to the first intact frame that ends after `offset`.
     fn first_frame_after(&mut self, offset: Offset) -> io::Result<Option<&IntactFrame>> {
         loop {

@@ -28,7 +28,7 @@ async fn acknowledged_records_survive_a_restart() -> Result<()> {
     let (mut consumer, opened) = client.consume(partition, Start::Beginning, 1 << 20).await?;
     let Answer::Opened(opened) = opened else { bail!("unexpected response {opened:?}") };
     assert_eq!(opened.high_watermark, Offset(1));
-    let Answer::Frames(announced) = consumer.answer().await? else { bail!("no frames") };
+    let Answer::Frames(announced) = consumer.next_response().await? else { bail!("no frames") };
     assert_eq!(consumer.read_frames(partition, announced).await?.len(), 1);
     Ok(())
 }
@@ -42,7 +42,7 @@ async fn shutdown_acknowledges_every_appended_batch() -> Result<()> {
     let shutdown = tokio::spawn(started.broker.shutdown());
     let mut acknowledged = first.0 + 1;
     let failure = loop {
-        match producer.answer().await? {
+        match producer.next_response().await? {
             Answer::Ack(ack) => acknowledged = ack.base_offset.0 + 1,
             answer => break expect_failure(answer)?,
         }

@@ -172,7 +172,7 @@ async fn open_consume_stream(
 async fn read_range(stream: &mut Stream, partition: TopicPartition, from: u64, to: u64) -> Result<()> {
     let mut next = Offset(from);
     while next < Offset(to) {
-        let Answer::Frames(announced) = stream.answer().await? else { bail!("no frames") };
+        let Answer::Frames(announced) = stream.next_response().await? else { bail!("no frames") };
         for header in stream.read_frames(partition, announced).await? {
             ensure!(header.base_offset == next, "{header:?} where {next} comes next");
             next = header.next_offset();
@@ -248,7 +248,7 @@ async fn follower_redirects_consumers_after_leaving_the_isr() -> Result<()> {
     ensure!(producer.read_ack().await? == Offset(1), "committed without it");
     let sent_away = async {
         loop {
-            match consumer.answer().await? {
+            match consumer.next_response().await? {
                 Answer::Failure(failure) => return Ok::<_, anyhow::Error>(failure),
                 // Committed records can be read until the follower learns that it left the ISR.
                 Answer::Frames(announced) => drop(consumer.read_frames(partition, announced).await?),
@@ -291,7 +291,7 @@ async fn follower_redirects_consumers_after_losing_the_controller() -> Result<()
     racks.brokers.clear();
     let sent_away = async {
         loop {
-            match consumer.answer().await? {
+            match consumer.next_response().await? {
                 Answer::Failure(failure) => return Ok::<_, anyhow::Error>(failure),
                 Answer::Frames(announced) if announced.length == 0 => {}
                 other => bail!("served {other:?}"),

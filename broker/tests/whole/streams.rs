@@ -34,7 +34,7 @@ async fn acknowledged_batches_are_consumed_with_their_offsets() -> Result<()> {
 
     let mut next = Offset::ZERO;
     while next < Offset(u64::from(limits::PRODUCE_WINDOW_BATCHES) * 2) {
-        let Answer::Frames(announced) = consumer.answer().await? else { bail!("no frames") };
+        let Answer::Frames(announced) = consumer.next_response().await? else { bail!("no frames") };
         for header in consumer.read_frames(partition, announced).await? {
             assert_eq!(header.base_offset, next);
             next = header.next_offset();
@@ -54,7 +54,7 @@ async fn batches_beyond_the_window_are_acknowledged_in_order() -> Result<()> {
     for expected in 0..4 * u64::from(limits::PRODUCE_WINDOW_BATCHES) {
         assert_eq!(producer.read_ack().await?, Offset(expected));
     }
-    assert!(producer.answer().await.is_err(), "the stream ends when all is answered");
+    assert!(producer.next_response().await.is_err(), "the stream ends when all is answered");
     Ok(())
 }
 
@@ -220,7 +220,7 @@ async fn frames_stop_where_credit_does() -> Result<()> {
     // Credit for one byte is overdrawn by one whole frame, and by no more.
     let (mut consumer, _) = client.consume(partition, Start::Beginning, 1).await?;
     for expected in 0..3 {
-        let Answer::Frames(announced) = consumer.answer().await? else { bail!("no frames") };
+        let Answer::Frames(announced) = consumer.next_response().await? else { bail!("no frames") };
         let headers = consumer.read_frames(partition, announced).await?;
         assert_eq!(headers.len(), 1);
         assert_eq!(headers[0].base_offset, Offset(expected));
@@ -308,7 +308,7 @@ async fn shutdown_ends_every_stream_with_shutting_down() -> Result<()> {
     let (mut consumer, _) = client.consume(partition, Start::End, 1 << 20).await?;
     producer.send.write_all(&batch(&["last"])?).await?;
     assert_eq!(producer.read_ack().await?, Offset::ZERO);
-    let Answer::Frames(announced) = consumer.answer().await? else { bail!("no frames") };
+    let Answer::Frames(announced) = consumer.next_response().await? else { bail!("no frames") };
     consumer.read_frames(partition, announced).await?;
 
     let shutdown = tokio::spawn(started.broker.shutdown());
@@ -392,7 +392,7 @@ async fn lagging_consumer_of_a_deleted_topic_gets_unknown_topic() -> Result<()> 
     ensure!(matches!(response, response::Body::DeleteTopic(_)), "unexpected response {response:?}");
     let mut frames = 0;
     let failure = loop {
-        match consumer.answer().await? {
+        match consumer.next_response().await? {
             Answer::Frames(announced) => frames += consumer.read_frames(partition, announced).await?.len(),
             other => break expect_failure(other)?,
         }

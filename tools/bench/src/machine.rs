@@ -28,7 +28,7 @@ pub fn describe(data: Option<&Path>, is_shared: bool) -> Machine {
 /// Returns the memory available without swapping or exceeding a cgroup's limit (bytes).
 pub fn memory_available() -> Option<u64> {
     let of_host = parse_meminfo(&fs::read_to_string("/proc/meminfo").ok()?, "MemAvailable:")?;
-    Some(Cgroup::limiting().iter().map(Cgroup::available_bytes).fold(of_host, u64::min))
+    Some(Cgroup::of_process().iter().map(Cgroup::available_bytes).fold(of_host, u64::min))
 }
 
 fn operating_system() -> String {

@@ -100,7 +100,7 @@ pub async fn hold_memory(args: &HoldArgs) -> Result<Exit, Failure> {
     let held = tokio::task::spawn_blocking(move || allocate_and_touch(bytes)).await;
     let held = held.map_err(io::Error::other).flatten();
     let mut held = held.map_err(|error| Failure::failed(describe_io(&error)))?;
-    let cgroups = Cgroup::limiting();
+    let cgroups = Cgroup::of_process();
     let floor = memory_free(&cgroups).unwrap_or(0) + HEADROOM_BYTES;
     output::print(READY_LINE)?;
     // The thread is never joined: it ends with the process.

@@ -26,12 +26,12 @@ pub struct Plan {
     /// The reassignments to start now.
     pub start: Vec<Reassign>,
     /// How many replicas of each lost broker cannot be rebuilt, by reason.
-    pub blocked: BTreeMap<(BrokerId, Obstacle), u32>,
+    pub blocked: BTreeMap<(BrokerId, RebuildBlocker), u32>,
 }
 
 /// Why a replica cannot be rebuilt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Obstacle {
+pub enum RebuildBlocker {
     /// The partition has no leader to copy from.
     NoLeader,
     /// No witness can confirm the leader, so a new replica could not get in sync.
@@ -61,22 +61,22 @@ impl FencedSince {
 pub fn plan(image: &Image, lost: &BTreeSet<BrokerId>, usage: &Usage) -> Plan {
     let mut destinations = candidate_brokers(image, usage);
     // An operator's moves do not count: they must not hold back a partition that lacks a replica.
-    let rebuilding = partitions(image).filter(|(_, it)| it.removing.iter().any(|id| lost.contains(id)));
+    let rebuilding = all_partitions(image).filter(|(_, it)| it.removing.iter().any(|id| lost.contains(id)));
     // Nor do copies that wait for a witness, which may never return.
     let is_copying =
         |it: &Partition| !it.lacks_witness(image) && catching_up_brokers(image, it).next().is_some();
     let copying = rebuilding.filter(|(_, it)| is_copying(it)).count();
     let mut affected: Vec<_> =
-        partitions(image).filter(|(_, it)| it.target_replicas().any(|id| lost.contains(&id))).collect();
+        all_partitions(image).filter(|(_, it)| it.target_replicas().any(|id| lost.contains(&id))).collect();
     affected.sort_by_key(|(_, partition)| partition.in_sync.len());
     let mut plan = Plan::default();
     for (id, partition) in affected {
         let mut target: Vec<_> = partition.target_replicas().collect();
         for (slot, broker) in partition.target_replicas().enumerate().filter(|(_, id)| lost.contains(id)) {
             let taken = match partition.leader {
-                Some(_) if partition.lacks_witness(image) => Err(Obstacle::NoWitness),
+                Some(_) if partition.lacks_witness(image) => Err(RebuildBlocker::NoWitness),
                 Some(_) => reserve_destination(image, &mut destinations, &target, usage.replica_bytes(id)),
-                None => Err(Obstacle::NoLeader),
+                None => Err(RebuildBlocker::NoLeader),
             };
             match taken {
                 Ok(destination) => target[slot] = destination,
@@ -91,7 +91,7 @@ pub fn plan(image: &Image, lost: &BTreeSet<BrokerId>, usage: &Usage) -> Plan {
     plan
 }
 
-fn partitions(image: &Image) -> impl Iterator<Item = (TopicPartition, &Partition)> {
+fn all_partitions(image: &Image) -> impl Iterator<Item = (TopicPartition, &Partition)> {
     image.topics().flat_map(|topic| {
         topic.partitions.iter().map(|it| (TopicPartition { topic: topic.id, partition: it.index }, &**it))
     })
@@ -111,7 +111,7 @@ fn candidate_brokers(image: &Image, usage: &Usage) -> BTreeMap<BrokerId, Candida
     let counts = image.replica_counts();
     let destination = |broker: BrokerId| {
         let arriving =
-            partitions(image).filter(|(_, it)| catching_up_brokers(image, it).any(|id| id == broker));
+            all_partitions(image).filter(|(_, it)| catching_up_brokers(image, it).any(|id| id == broker));
         let promised = arriving.map(|(id, _)| usage.replica_bytes(id)).fold(0, u64::saturating_add);
         let spare_bytes = usage.disks.get(&broker).map(|disk| disk.spare_bytes().saturating_sub(promised));
         (broker, CandidateBroker { replicas: counts.get(&broker).copied().unwrap_or(0), spare_bytes })
@@ -125,15 +125,15 @@ fn reserve_destination(
     destinations: &mut BTreeMap<BrokerId, CandidateBroker>,
     replicas: &[BrokerId],
     bytes: u64,
-) -> Result<BrokerId, Obstacle> {
+) -> Result<BrokerId, RebuildBlocker> {
     let rack = |id: BrokerId| image.broker(id).map(|broker| broker.rack.as_str());
     let on_rack = |id| replicas.iter().filter(|it| image.is_active(**it) && rack(**it) == rack(id)).count();
     let mut free = destinations.iter_mut().filter(|(id, _)| !replicas.contains(id)).peekable();
-    free.peek().ok_or(Obstacle::NoBroker)?;
+    free.peek().ok_or(RebuildBlocker::NoBroker)?;
     let fitting =
         free.filter(|(_, it)| it.spare_bytes > Some(bytes) && it.replicas < limits::BROKER_PARTITIONS_MAX);
     let (id, destination) =
-        fitting.min_by_key(|(id, it)| (on_rack(**id), it.replicas)).ok_or(Obstacle::NoSpace)?;
+        fitting.min_by_key(|(id, it)| (on_rack(**id), it.replicas)).ok_or(RebuildBlocker::NoSpace)?;
     destination.replicas += 1;
     destination.spare_bytes = destination.spare_bytes.map(|spare| spare - bytes);
     Ok(*id)

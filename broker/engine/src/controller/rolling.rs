@@ -49,7 +49,7 @@ pub enum RestartBlocker {
 pub fn find_restart_blocker(image: &Image, voters: &Voters) -> Option<RestartBlocker> {
     let is_needed = |id: BrokerId| {
         voters.values().any(|voter| *voter == id)
-            || partitions(image)
+            || all_partitions(image)
                 .any(|(_, partition)| partition.target_replicas().any(|replica| replica == id))
     };
     if let Some(broker) = image.brokers().find(|broker| !broker.is_active() && is_needed(broker.id)) {
@@ -114,13 +114,13 @@ fn missing_voter(image: &Image, voters: &Voters) -> Option<BrokerId> {
     learners.find(|broker| image.brokers().len() > 1 && is_due(broker.id, broker.state)).map(|it| it.id)
 }
 
-fn partitions(image: &Image) -> impl Iterator<Item = (&Topic, &Partition)> {
+fn all_partitions(image: &Image) -> impl Iterator<Item = (&Topic, &Partition)> {
     image.topics().flat_map(|topic| topic.partitions.iter().map(move |partition| (&**topic, &**partition)))
 }
 
 /// The name of the first affected partition, and the number of the others.
 fn find_affected(image: &Image, is_affected: fn(&Topic, &Partition) -> bool) -> Option<(String, usize)> {
-    let mut affected = partitions(image).filter(|(topic, partition)| is_affected(topic, partition));
+    let mut affected = all_partitions(image).filter(|(topic, partition)| is_affected(topic, partition));
     let (topic, partition) = affected.next()?;
     Some((format!("{}-{}", topic.name, partition.index), affected.count()))
 }

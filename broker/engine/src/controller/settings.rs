@@ -55,7 +55,7 @@ impl TopicDefaults {
 
     /// Returns the overrides that a new topic with this replica count starts with.
     pub fn of_new_topic(&self, replicas: u32) -> BTreeMap<String, String> {
-        let mut config = self.config(replicas);
+        let mut config = self.topic_settings(replicas);
         if replicas >= REPLICAS_FOR_DEFAULT_MIN_ISR {
             config.entry(MIN_ISR_KEY.to_owned()).or_insert_with(|| MIN_IN_SYNC_DEFAULT.to_owned());
         }
@@ -63,7 +63,7 @@ impl TopicDefaults {
     }
 
     /// Returns the defaults that are topic settings, with `min.insync.replicas` capped at `replicas`.
-    fn config(&self, replicas: u32) -> BTreeMap<String, String> {
+    fn topic_settings(&self, replicas: u32) -> BTreeMap<String, String> {
         let mut config = self.0.clone();
         config.retain(|key, _| !is_count_setting(key));
         if let Some(min) = config.get_mut(MIN_ISR_KEY)
@@ -171,7 +171,7 @@ impl SettingsBuilder {
 
     /// Resets settings to the cluster's defaults, or else to the built-in ones.
     pub(super) fn unset(&mut self, image: &Image, topic: &Topic, names: &[String]) -> Result<(), Refusal> {
-        let defaults = defaults_for(image, &topic.name).config(topic.replicas);
+        let defaults = defaults_for(image, &topic.name).topic_settings(topic.replicas);
         for name in names {
             self.notes.inert.remove(&requested_value_key(name));
             if inert::find(name).is_some() {
@@ -215,7 +215,7 @@ pub(super) fn change_defaults(
         };
         *value = count.ok_or_else(refusal)?.to_string();
     }
-    parse_topic_config(&defaults.config(u32::MAX), defaults.replicas(limits::REPLICAS_MAX))?;
+    parse_topic_config(&defaults.topic_settings(u32::MAX), defaults.replicas(limits::REPLICAS_MAX))?;
     Ok(defaults_record(image, defaults).into_iter().collect())
 }
 

@@ -52,7 +52,7 @@ impl Voters {
 
     /// The next set of voters, if the present one must change.
     pub fn next_voter_set(&mut self, now: Time, image: &Image, nodes: &[Node]) -> Option<BTreeSet<u64>> {
-        let all = voters(nodes, None);
+        let all = other_voters(nodes, None);
         let followers = || all.iter().filter(|node| node.role == Role::Voter);
         let since = |node: &Node| self.away_since.get(&node.id).copied().unwrap_or(now);
         let away = followers().filter(|node| !is_available(image, node));
@@ -62,7 +62,7 @@ impl Voters {
             return voters_if_majority_alive(all, Some(added));
         }
         followers().find_map(|old| {
-            let staying = voters(nodes, Some(old.broker));
+            let staying = other_voters(nodes, Some(old.broker));
             let new = pick_replacement(image, nodes, &staying)?;
             let is_due = match self.away_since.get(&old.id) {
                 Some(since) => now.since(*since) >= self.absence_max,
@@ -79,7 +79,7 @@ impl Voters {
 
 /// The voters once a broker has left; a learner takes its place if one can. `None` if too few of them are alive to commit anything.
 pub fn voters_without(image: &Image, nodes: &[Node], leaving: BrokerId) -> Option<BTreeSet<u64>> {
-    let staying = voters(nodes, Some(leaving));
+    let staying = other_voters(nodes, Some(leaving));
     let new = pick_replacement(image, nodes, &staying);
     voters_if_majority_alive(staying, new)
 }
@@ -89,7 +89,7 @@ pub fn is_available(image: &Image, node: &Node) -> bool {
     node.is_alive && image.broker(node.broker).is_some_and(|broker| broker.state != BrokerState::Draining)
 }
 
-fn voters(nodes: &[Node], except: Option<BrokerId>) -> Vec<Node> {
+fn other_voters(nodes: &[Node], except: Option<BrokerId>) -> Vec<Node> {
     nodes.iter().copied().filter(|node| node.role != Role::Learner && Some(node.broker) != except).collect()
 }
 

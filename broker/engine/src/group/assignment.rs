@@ -72,7 +72,7 @@ pub fn assign(
     let mut assigned = match assignor {
         Assignor::Range => assign_range(&members, assignable),
         Assignor::RoundRobin => assign_round_robin(&members, assignable),
-        Assignor::Sticky => Sticky::new(&members, assignable).assign(previous),
+        Assignor::Sticky => StickyAssignor::new(&members, assignable).assign(previous),
     };
     if may_exceed_limits {
         assigned = capacity::fit_to_read_limits(&members, topics, previous, assigned, excess);
@@ -132,7 +132,7 @@ fn subscribers_of(members: &Members<'_>, topic: TopicId) -> impl Iterator<Item =
         .map(|(index, _)| index)
 }
 
-struct Sticky<'a> {
+struct StickyAssignor<'a> {
     members: &'a Members<'a>,
     assignable: AssignablePartitions<'a>,
     assigned: Vec<Partitions>,
@@ -143,10 +143,10 @@ struct Sticky<'a> {
     has_racks: bool,
 }
 
-impl<'a> Sticky<'a> {
-    fn new(members: &'a Members<'a>, assignable: AssignablePartitions<'a>) -> Sticky<'a> {
+impl<'a> StickyAssignor<'a> {
+    fn new(members: &'a Members<'a>, assignable: AssignablePartitions<'a>) -> StickyAssignor<'a> {
         let none = vec![Partitions::new(); members.len()];
-        Sticky {
+        StickyAssignor {
             members,
             assignable,
             assigned: none.clone(),

@@ -40,7 +40,7 @@ impl Groups {
     }
 
     fn join(&mut self, now: Timestamp, request: Heartbeat) -> HeartbeatResult {
-        let Some(topics) = subscription(&request).filter(|topics| !topics.is_empty()) else {
+        let Some(topics) = requested_topics(&request).filter(|topics| !topics.is_empty()) else {
             return Err(CoordinatorError::Invalid(
                 "a member that joins names the topics that it subscribes to",
             ));
@@ -61,7 +61,7 @@ impl Groups {
         }
         // A member that joins has lost its partitions. Only its next heartbeat shows which ones it has.
         change.reconcile(&request.member, false);
-        let response = change.response(&request, true);
+        let response = change.heartbeat_response(&request, true);
         Ok((change.finish(), response))
     }
 
@@ -149,7 +149,7 @@ impl Groups {
         let (before, current) = (before.clone(), current.clone());
         self.check_principal(&request.group, &request.member, &request.principal)?;
         check_epoch(&request, &current)?;
-        let record = subscription(&request).map(|topics| MemberRecord {
+        let record = requested_topics(&request).map(|topics| MemberRecord {
             topics,
             assignor: request.assignor,
             principal: Some(request.principal.clone()),
@@ -179,7 +179,7 @@ impl Groups {
             && after.epoch == request.epoch
             && request.seen.is_none_or(|seen| seen == after.revision)
             && request.owned.as_ref().is_none_or(|owned| *owned == after.assigned);
-        let response = change.response(&request, !knows_assigned);
+        let response = change.heartbeat_response(&request, !knows_assigned);
         Ok((change.finish(), response))
     }
 
@@ -376,7 +376,7 @@ impl GroupUpdate<'_> {
         }
     }
 
-    fn response(&self, request: &Heartbeat, includes_assignment: bool) -> Response {
+    fn heartbeat_response(&self, request: &Heartbeat, includes_assignment: bool) -> Response {
         let state = self.state();
         let current = state.current_assignment(&request.member);
         let session =
@@ -448,7 +448,7 @@ pub(super) fn too_many_error(what: &'static str, given: usize, max: usize) -> Co
     CoordinatorError::TooMany { what, given, max }
 }
 
-fn subscription(request: &Heartbeat) -> Option<BTreeSet<Arc<str>>> {
+fn requested_topics(request: &Heartbeat) -> Option<BTreeSet<Arc<str>>> {
     request.topics.as_ref().map(|topics| topics.iter().cloned().collect())
 }
 

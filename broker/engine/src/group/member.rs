@@ -22,7 +22,7 @@ impl CurrentAssignment {
     }
 
     /// Returns whether a partition is assigned to this member or being revoked.
-    pub(super) fn holds(&self, partition: &TopicPartition) -> bool {
+    pub(super) fn is_owner_of(&self, partition: &TopicPartition) -> bool {
         self.assigned.contains(partition) || self.revoking.contains(partition)
     }
 

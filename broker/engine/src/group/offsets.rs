@@ -192,7 +192,7 @@ impl GroupUpdate<'_> {
             return CommitOutcome::UnknownPartition;
         }
         let state = self.state();
-        if owner.is_some_and(|owner| !state.current_assignment(owner).holds(&offset.partition)) {
+        if owner.is_some_and(|owner| !state.current_assignment(owner).is_owner_of(&offset.partition)) {
             return CommitOutcome::NotOwned;
         }
         if offset.change == OffsetChange::Remove {

@@ -19,7 +19,7 @@ use super::{CoordinatorError, GroupUpdate, Groups};
 /// The placeholder owner of groups without one.
 const NO_OWNER: &str = "";
 
-static NO_USAGE: Usage = Usage { groups: 0, bytes: 0, unused: BTreeSet::new(), unused_bytes: 0 };
+static NO_USAGE: QuotaUsage = QuotaUsage { groups: 0, bytes: 0, unused: BTreeSet::new(), unused_bytes: 0 };
 
 /// A group that was evicted because its owner exceeded its quota.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,12 +36,12 @@ pub struct EvictedGroup {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Quotas {
-    users: BTreeMap<Arc<str>, Usage>,
+    users: BTreeMap<Arc<str>, QuotaUsage>,
     bytes: usize,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-struct Usage {
+struct QuotaUsage {
     groups: usize,
     bytes: usize,
     /// Groups without members, each with the time of its last use.
@@ -84,7 +84,7 @@ impl Quotas {
         }
     }
 
-    fn user_usage(&self, user: &str) -> &Usage {
+    fn user_usage(&self, user: &str) -> &QuotaUsage {
         self.users.get(user).unwrap_or(&NO_USAGE)
     }
 }

@@ -75,7 +75,7 @@ impl ProducerStates {
     /// If the bytes are not a valid snapshot. Allocation is bounded by their length.
     pub fn decode(bytes: &[u8], limits: ProducerLimits) -> Result<ProducerStates, SnapshotError> {
         let mut fields = FieldReader(bytes);
-        let version = fields.take::<1>()?[0];
+        let version = fields.read_array::<1>()?[0];
         if version != VERSION {
             return Err(SnapshotError::Version(version));
         }
@@ -115,10 +115,10 @@ impl ProducerStates {
 }
 
 fn decode_producer(fields: &mut FieldReader<'_>) -> Result<Producer, SnapshotError> {
-    let epoch = ProducerEpoch(u16::from_le_bytes(fields.take()?));
+    let epoch = ProducerEpoch(u16::from_le_bytes(fields.read_array()?));
     let next = Sequence(fields.u32()?);
     let appended_at = Timestamp(fields.u64()? as i64);
-    let batches = usize::from(fields.take::<1>()?[0]);
+    let batches = usize::from(fields.read_array::<1>()?[0]);
     if epoch > ProducerEpoch::MAX || next > Sequence::MAX || batches > BATCHES_PER_PRODUCER_MAX {
         return Err(SnapshotError::Field("epoch, sequence or number of batches"));
     }
@@ -150,7 +150,7 @@ fn decode_batch(fields: &mut FieldReader<'_>) -> Result<AppendedBatch, SnapshotE
         base_offset,
         append_time: Timestamp(fields.u64()? as i64),
         leader_epoch: LeaderEpoch(fields.u32()?),
-        chain: Chain(fields.take()?),
+        chain: Chain(fields.read_array()?),
     })
 }
 
@@ -166,17 +166,17 @@ fn restore_sequences(batches: &mut VecDeque<AppendedBatch>, next: Sequence) {
 struct FieldReader<'a>(&'a [u8]);
 
 impl FieldReader<'_> {
-    fn take<const N: usize>(&mut self) -> Result<[u8; N], SnapshotError> {
+    fn read_array<const N: usize>(&mut self) -> Result<[u8; N], SnapshotError> {
         let (field, rest) = self.0.split_first_chunk::<N>().ok_or(SnapshotError::Length)?;
         self.0 = rest;
         Ok(*field)
     }
 
     fn u32(&mut self) -> Result<u32, SnapshotError> {
-        self.take().map(u32::from_le_bytes)
+        self.read_array().map(u32::from_le_bytes)
     }
 
     fn u64(&mut self) -> Result<u64, SnapshotError> {
-        self.take().map(u64::from_le_bytes)
+        self.read_array().map(u64::from_le_bytes)
     }
 }

@@ -15,7 +15,7 @@ pub(super) struct FollowerState {
     pub(super) followed_as: Option<u64>,
     /// Whether the follower has reported progress since its last follow request.
     pub(super) has_reported: bool,
-    lag: Lag,
+    lag: CatchUpTracker,
 }
 
 /// Tracks when a follower last had everything that the leader had at the time: `caught_up_at`.
@@ -24,7 +24,7 @@ pub(super) struct FollowerState {
 /// it, that time becomes `caught_up_at`. So no history of log ends is needed, and a follower that is always
 /// less than half the allowed lag behind never counts as lagging.
 #[derive(Debug, Clone, Copy)]
-struct Lag {
+struct CatchUpTracker {
     caught_up_at: Time,
     mark: Option<LogEndSample>,
 }
@@ -37,18 +37,18 @@ struct LogEndSample {
 
 impl FollowerState {
     /// Creates the state of a follower that has not followed yet. It has the allowed lag time to do so.
-    pub(super) fn unconnected(now: Time, log_end: Offset) -> FollowerState {
+    pub(super) fn before_follow(now: Time, log_end: Offset) -> FollowerState {
         FollowerState {
             progress: Progress::default(),
             followed_as: None,
             has_reported: false,
-            lag: Lag { caught_up_at: now, mark: Some(LogEndSample { at: now, end: log_end }) },
+            lag: CatchUpTracker { caught_up_at: now, mark: Some(LogEndSample { at: now, end: log_end }) },
         }
     }
 
     pub(super) fn on_log_growth(&mut self, now: Time, end: Offset) {
         if self.lag.mark.is_none() {
-            self.lag = Lag { caught_up_at: now, mark: Some(LogEndSample { at: now, end }) };
+            self.lag = CatchUpTracker { caught_up_at: now, mark: Some(LogEndSample { at: now, end }) };
         }
     }
 
@@ -56,7 +56,7 @@ impl FollowerState {
     pub(super) fn update_lag(&mut self, now: Time, sync: Sync, log_end: Offset) {
         let safe_end = self.progress.safe_end(sync);
         if self.followed_as.is_some() && safe_end >= log_end {
-            self.lag = Lag { caught_up_at: now, mark: None };
+            self.lag = CatchUpTracker { caught_up_at: now, mark: None };
             return;
         }
         let reached = match self.lag.mark {
@@ -86,7 +86,7 @@ mod tests {
 
     /// A follower that had all ten records at the start.
     fn caught_up_follower() -> FollowerState {
-        let mut peer = FollowerState::unconnected(time_at_ms(0), Offset(10));
+        let mut peer = FollowerState::before_follow(time_at_ms(0), Offset(10));
         peer.followed_as = Some(1);
         report_progress(&mut peer, 0, 10, 10);
         assert_eq!(peer.lag_deadline(LAG_MAX), None);
@@ -138,7 +138,7 @@ mod tests {
 
     #[test]
     fn follower_that_never_followed_lags_from_the_start() {
-        let mut peer = FollowerState::unconnected(time_at_ms(7), Offset::ZERO);
+        let mut peer = FollowerState::before_follow(time_at_ms(7), Offset::ZERO);
         peer.update_lag(time_at_ms(50), Sync::Always, Offset::ZERO);
         assert_eq!(peer.lag_deadline(LAG_MAX), Some(time_at_ms(107)));
     }

@@ -220,7 +220,7 @@ impl Leader {
         let current = self.broker_epoch(follow.follower);
         let log_end = self.local.log_end;
         let peer =
-            self.peers.entry(follow.follower).or_insert_with(|| FollowerState::unconnected(now, log_end));
+            self.peers.entry(follow.follower).or_insert_with(|| FollowerState::before_follow(now, log_end));
         // Wait for a new report of the durable end: the follower may have truncated and appended since.
         let durable_end = match mutant::is_on(Mutant::ProgressReset) {
             true => peer.progress.durable_end.min(kept),
@@ -312,7 +312,7 @@ impl Leader {
                 && let Some(peer) = self.peers.get_mut(id)
                 && peer.followed_as != Some(replica.broker_epoch)
             {
-                *peer = FollowerState::unconnected(now, log_end);
+                *peer = FollowerState::before_follow(now, log_end);
             }
         }
         self.update_follower_set(now);
@@ -321,7 +321,7 @@ impl Leader {
     fn update_follower_set(&mut self, now: Time) {
         let log_end = self.local.log_end;
         for id in self.membership.replicas.keys().filter(|id| **id != self.broker) {
-            self.peers.entry(*id).or_insert_with(|| FollowerState::unconnected(now, log_end));
+            self.peers.entry(*id).or_insert_with(|| FollowerState::before_follow(now, log_end));
         }
         self.peers.retain(|id, _| self.membership.replicas.contains_key(id));
     }

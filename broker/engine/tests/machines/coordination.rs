@@ -9,7 +9,7 @@ use quire_protocol::{ErrorCode, LeaderEpoch, Offset, Timestamp};
 
 /// Adds each request to its value, and responds with the sum.
 #[derive(Debug)]
-struct Counter(u8);
+struct SummingMachine(u8);
 
 #[derive(Debug, Clone, PartialEq)]
 enum Error {
@@ -29,7 +29,7 @@ impl From<&'static str> for Error {
     }
 }
 
-impl StateMachine for Counter {
+impl StateMachine for SummingMachine {
     type Request = u8;
     type Response = u8;
     type Error = Error;
@@ -71,14 +71,14 @@ fn sum_record(value: u8) -> KeyValue {
     ("sum".into(), Some(vec![value].into()))
 }
 
-fn counter_driver() -> impl FnMut(Event<Counter>) -> Vec<Command<Counter>> {
+fn counter_driver() -> impl FnMut(Event<SummingMachine>) -> Vec<Command<SummingMachine>> {
     let now = Now { time: Time::ZERO, wall: Timestamp(0), is_trusted: true, has_older_brokers: false };
-    let mut driver = Driver::new(Counter(0));
+    let mut driver = Driver::new(SummingMachine(0));
     move |event| driver.handle(now, event, &mut SplitMix64::new(1))
 }
 
 fn replay(
-    report: &mut impl FnMut(Event<Counter>) -> Vec<Command<Counter>>,
+    report: &mut impl FnMut(Event<SummingMachine>) -> Vec<Command<SummingMachine>>,
     load: LoadId,
     records: Vec<KeyValue>,
 ) {
@@ -87,7 +87,7 @@ fn replay(
     }
 }
 
-fn leadership_event(epoch: u32, committed: Option<u64>) -> Event<Counter> {
+fn leadership_event(epoch: u32, committed: Option<u64>) -> Event<SummingMachine> {
     let (leader_epoch, committed) = (LeaderEpoch(epoch), committed.map(Offset));
     Event::Partition(Some(Leadership { leader_epoch, has_enough_replicas: true, committed }))
 }

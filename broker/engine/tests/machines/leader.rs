@@ -149,7 +149,7 @@ fn any_step() -> impl Strategy<Value = Step> {
 
 /// The model: the high watermark is the largest end that was ever safe while enough replicas were in sync.
 #[derive(Debug)]
-struct Model {
+struct WatermarkModel {
     end: u64,
     durable: u64,
     start: u64,
@@ -159,7 +159,7 @@ struct Model {
     failed: bool,
 }
 
-impl Model {
+impl WatermarkModel {
     fn step(&mut self, step: &Step) -> Input {
         let input = match step {
             Step::Append(count) => {
@@ -195,7 +195,7 @@ proptest! {
     #[test]
     fn the_leader_agrees_with_the_model(steps in prop::collection::vec(any_step(), 0..60)) {
         let (mut leader, _) = start_leader(Sync::Always, 1, 0, 0);
-        let mut model = Model {
+        let mut model = WatermarkModel {
             end: 0, durable: 0, start: 0, committed: 0, sync: Sync::Always, min_insync_replicas: 1, failed: false,
         };
         let (mut published, mut resignations) = (0, 0);

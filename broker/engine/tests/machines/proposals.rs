@@ -28,7 +28,7 @@ impl SingleNode {
     }
 
     /// Returns a node that is the active controller in term 1, with one broker.
-    fn active() -> SingleNode {
+    fn active_controller() -> SingleNode {
         let mut single = SingleNode::new();
         single.handle_input(Input::Leads(RaftTerm(1)));
         single.commit(1, None);
@@ -98,7 +98,7 @@ fn leader_decides_only_after_applying_an_entry_of_its_own_term() {
 
 #[test]
 fn requests_see_pending_records_and_respond_after_their_commit() {
-    let mut single = SingleNode::active();
+    let mut single = SingleNode::active_controller();
     let flights = single.append(topic_request("flights"));
     let actions = single.propose(topic_request("flights"));
     assert_eq!(actions, [], "the refusal rests on a change that is not made yet");
@@ -118,7 +118,7 @@ fn requests_see_pending_records_and_respond_after_their_commit() {
 
 #[test]
 fn decisions_of_an_ended_term_either_commit_or_fail_definitely() {
-    let mut single = SingleNode::active();
+    let mut single = SingleNode::active_controller();
     let (flights, orders) = (single.append(topic_request("flights")), single.append(topic_request("orders")));
     assert_eq!(single.handle_input(Input::Follows), [], "the outcome is not known yet");
     assert_eq!(single.propose(topic_request("late")), [failure_action(4, ProposalError::NotActive)]);
@@ -131,7 +131,7 @@ fn decisions_of_an_ended_term_either_commit_or_fail_definitely() {
 
 #[test]
 fn term_ends_once_a_later_one_is_applied() {
-    let mut single = SingleNode::active();
+    let mut single = SingleNode::active_controller();
     single.append(topic_request("flights"));
     single.commit(2, None);
     assert_eq!(single.machine.active_term(), None);
@@ -145,7 +145,7 @@ fn term_ends_once_a_later_one_is_applied() {
 
 #[test]
 fn rejected_append_fails_later_entries_but_not_earlier_ones() {
-    let mut single = SingleNode::active();
+    let mut single = SingleNode::active_controller();
     let entries: Vec<_> = ["a", "b", "c"].map(|name| single.append(topic_request(name))).into();
     let refused = Input::AppendRejected { leadership: RaftTerm(1), serial: entries[1].serial };
     assert_eq!(
@@ -167,7 +167,7 @@ fn rejected_append_fails_later_entries_but_not_earlier_ones() {
 /// attributed the second rejection to that request, and reported a failure for a change that took effect.
 #[test]
 fn second_rejected_append_does_not_fail_a_newer_decision() {
-    let mut single = SingleNode::active();
+    let mut single = SingleNode::active_controller();
     let (first, second) = (single.append(topic_request("a")), single.append(topic_request("b")));
     let refused =
         |entry: &Entry| Input::AppendRejected { leadership: entry.leadership, serial: entry.serial };
@@ -179,8 +179,8 @@ fn second_rejected_append_does_not_fail_a_newer_decision() {
 
 #[test]
 fn snapshot_makes_the_outcome_of_covered_proposals_unknown() {
-    let mut single = SingleNode::active();
-    let ahead = SingleNode::active();
+    let mut single = SingleNode::active_controller();
+    let ahead = SingleNode::active_controller();
     single.append(topic_request("flights"));
     let position = Position { leadership: RaftTerm(2), serial: 5 };
     let installed = Input::Installed { position, image: ahead.machine.image().clone() };

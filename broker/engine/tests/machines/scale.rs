@@ -5,7 +5,7 @@ use quire_protocol::{BrokerId, limits};
 
 use crate::fixtures::{TestController, create_request};
 
-const PARTITIONS: u32 = 10_000;
+const PARTITION_COUNT: u32 = 10_000;
 /// The allowed snapshot size per partition of three replicas (bytes).
 const SNAPSHOT_BYTES_PER_PARTITION: usize = 32;
 
@@ -13,7 +13,7 @@ const SNAPSHOT_BYTES_PER_PARTITION: usize = 32;
 fn large_cluster() -> TestController {
     let mut controller = TestController::new(7);
     (1..=3).for_each(|broker| controller.add_broker(BrokerId(broker), ""));
-    controller.commit(create_request("t", PARTITIONS, Some(3)));
+    controller.commit(create_request("t", PARTITION_COUNT, Some(3)));
     controller
 }
 
@@ -25,7 +25,7 @@ fn count_led_by(image: &Image, broker: BrokerId) -> usize {
 fn snapshot_is_small_and_round_trips() {
     let controller = large_cluster();
     let bytes = controller.image().encode_snapshot();
-    let most = SNAPSHOT_BYTES_PER_PARTITION * PARTITIONS as usize;
+    let most = SNAPSHOT_BYTES_PER_PARTITION * PARTITION_COUNT as usize;
     assert!(bytes.len() <= most, "{} bytes, at most {most}", bytes.len());
     let decoded = Image::decode_snapshot(&bytes).expect("it was just encoded");
     assert_eq!(decoded, **controller.image());
@@ -35,7 +35,7 @@ fn snapshot_is_small_and_round_trips() {
 fn fencing_a_broker_moves_all_it_leads_in_one_decision_that_fits_a_message() {
     let mut controller = large_cluster();
     let led = count_led_by(controller.image(), BrokerId(2));
-    assert!(led.abs_diff(PARTITIONS as usize / 3) <= 1, "each leads a third, not {led}");
+    assert!(led.abs_diff(PARTITION_COUNT as usize / 3) <= 1, "each leads a third, not {led}");
     let fence = Request::FenceBroker { broker: BrokerId(2), epoch: 1 };
     let records = controller.commit(fence).records;
     assert_eq!(count_led_by(controller.image(), BrokerId(2)), 0);

@@ -37,7 +37,7 @@ use crate::tls::trust::Trust;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long to wait for the client port to be released.
-const CLOSE_TIME_MAX: Duration = Duration::from_secs(5);
+const PORT_RELEASE_WAIT_MAX: Duration = Duration::from_secs(5);
 /// The most requests that a waiting broker handles at once.
 const REQUESTS_MAX: usize = 64;
 
@@ -83,7 +83,7 @@ pub(crate) async fn wait_for_cluster(
     listening.close(VarInt::from_u32(0), b"the broker starts");
     drop(listening);
     // If the port is still in use, the later bind reports it.
-    let _ = timeout(CLOSE_TIME_MAX, socket.wait_until_released()).await;
+    let _ = timeout(PORT_RELEASE_WAIT_MAX, socket.wait_until_released()).await;
     Ok(entry)
 }
 
@@ -129,7 +129,7 @@ impl MemberClient<'_> {
         loop {
             match self.query_members().await {
                 Ok(entry) => return entry,
-                Err(why) => wait_log.report(&why),
+                Err(why) => wait_log.log_wait(&why),
             }
             sleep(POLL_INTERVAL).await;
         }

@@ -132,7 +132,7 @@ impl Link {
     }
 
     async fn connect_by_name(&self, shared: &PeersInner, name: HostPort) -> Result<Connection, String> {
-        let found = lookup::resolve(&name, shared.address.ip()).await?;
+        let found = lookup::resolve_reachable(&name, shared.address.ip()).await?;
         let attempts = found.into_iter().map(|address| Box::pin(self.connect_to(shared, address)));
         Ok(select_ok(attempts).await.map_err(|error| format!("{name}: {error}"))?.0)
     }

@@ -8,7 +8,7 @@ use tokio::net::lookup_host;
 use crate::config::HostPort;
 
 /// The addresses of `name` that a socket bound to `own` can reach; at least one.
-pub(super) async fn resolve(name: &HostPort, own: IpAddr) -> Result<Vec<SocketAddr>, String> {
+pub(super) async fn resolve_reachable(name: &HostPort, own: IpAddr) -> Result<Vec<SocketAddr>, String> {
     let found = lookup_host((name.host.as_str(), name.port)).await;
     let found = found.map_err(|error| format!("cannot resolve {name}: {error}"))?;
     let reachable: Vec<_> =

@@ -18,8 +18,9 @@ impl Peers {
         let own = self.shared.address.ip();
         let probing = async {
             let name = self.shared.address_of(broker).filter(|_| self.shared.has_system_sockets)?;
-            let addresses = lookup::resolve(&name, own).await.ok()?;
-            let errors = join_all(addresses.into_iter().map(|to| probe(SocketAddr::new(own, 0), to))).await;
+            let addresses = lookup::resolve_reachable(&name, own).await.ok()?;
+            let errors =
+                join_all(addresses.into_iter().map(|to| probe_port(SocketAddr::new(own, 0), to))).await;
             Some(errors.iter().all(|it| matches!(it, Ok(Some(io::ErrorKind::ConnectionRefused)))))
         };
         matches!(timeout(time_limit, probing).await, Ok(Some(true)))
@@ -27,7 +28,7 @@ impl Peers {
 }
 
 /// Sends one byte, which a broker drops, and waits for the error that it causes.
-async fn probe(from: SocketAddr, to: SocketAddr) -> io::Result<Option<io::ErrorKind>> {
+async fn probe_port(from: SocketAddr, to: SocketAddr) -> io::Result<Option<io::ErrorKind>> {
     let socket = UdpSocket::bind(from).await?;
     socket.connect(to).await?;
     socket.send(&[0]).await?;

@@ -275,7 +275,7 @@ impl Journal {
             let appended = self.append(batches, now);
             self.log.run_jobs(JobOptions { sync: true });
             if self.log.poisoning_shortage().is_some() {
-                self.reopen(synced_end)?;
+                self.reopen_when_writable(synced_end)?;
                 continue;
             }
             appended?;
@@ -288,7 +288,7 @@ impl Journal {
     }
 
     /// Waits for disk space, and reopens the log.
-    fn reopen(&mut self, synced_end: Offset) -> Result<(), String> {
+    fn reopen_when_writable(&mut self, synced_end: Offset) -> Result<(), String> {
         let (disk, dir) = (self.files.disk().clone(), self.files.journal_dir());
         tracing::warn!(
             "a sync of the metadata log found no space: this node keeps no metadata until there is room"

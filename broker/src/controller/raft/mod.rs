@@ -353,8 +353,8 @@ impl RaftMetadata {
     /// Waits until the log fails, and returns the cause. Never returns after a clean close.
     pub async fn wait_for_failure(&self) -> String {
         let mut metrics = self.node.raft.metrics();
-        while self.node.failure().is_none() && metrics.changed().await.is_ok() {}
-        match self.node.failure().filter(|_| !*self.node.is_stopping.borrow()) {
+        while self.node.fatal_error().is_none() && metrics.changed().await.is_ok() {}
+        match self.node.fatal_error().filter(|_| !*self.node.is_stopping.borrow()) {
             Some(failure) => failure.to_string(),
             None => std::future::pending().await,
         }
@@ -485,7 +485,7 @@ impl Node {
         Some((leader, metrics.membership_config.get_node(&leader)?.clone()))
     }
 
-    fn failure(&self) -> Option<Fatal<Types>> {
+    fn fatal_error(&self) -> Option<Fatal<Types>> {
         self.raft.metrics().borrow_watched().running_state.clone().err()
     }
 
@@ -495,7 +495,7 @@ impl Node {
             if *self.is_stopping.borrow() {
                 return Err(ProposeError::Stopped);
             }
-            if let Some(failure) = self.failure() {
+            if let Some(failure) = self.fatal_error() {
                 return Err(ProposeError::Failed { what: failure.to_string() });
             }
             let attempt = match self.leader() {

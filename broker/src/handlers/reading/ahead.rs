@@ -28,7 +28,7 @@ impl ReadAheadState {
     }
 
     /// Reads ahead if the consumer, now at `next`, needs data soon. If no permit is free, a later call does.
-    pub(super) fn advance(&mut self, permits: &Arc<Semaphore>, reader: &LogReader, next: Offset) {
+    pub(super) fn prefetch_if_due(&mut self, permits: &Arc<Semaphore>, reader: &LogReader, next: Offset) {
         if let ReadAheadState::InProgress(call) = self {
             let Some(requested) = finished_result(call) else {
                 return;
@@ -125,14 +125,14 @@ mod tests {
         let log = reopened_log();
         let (reader, permits) = (log.reader(), Arc::new(Semaphore::new(1)));
         let mut ahead = ReadAheadState::default();
-        ahead.advance(&permits, &reader, Offset(0));
+        ahead.prefetch_if_due(&permits, &reader, Offset(0));
         assert!(matches!(ahead, ReadAheadState::Off), "it never waited");
         ahead.start(Offset(0));
-        ahead.advance(&permits, &reader, Offset(0));
+        ahead.prefetch_if_due(&permits, &reader, Offset(0));
         finish_call(&mut ahead).await;
-        ahead.advance(&permits, &reader, Offset(0));
+        ahead.prefetch_if_due(&permits, &reader, Offset(0));
         assert!(matches!(ahead, ReadAheadState::Requested(_)), "requested once");
-        ahead.advance(&permits, &reader, log.end_offset());
+        ahead.prefetch_if_due(&permits, &reader, log.end_offset());
         finish_call(&mut ahead).await;
         assert!(matches!(ahead, ReadAheadState::Off), "nothing old is left");
         assert_eq!(permits.available_permits(), 1);
@@ -145,10 +145,10 @@ mod tests {
         let permit = Arc::clone(&permits).try_acquire_owned().expect("free");
         let mut ahead = ReadAheadState::default();
         ahead.start(Offset(0));
-        ahead.advance(&permits, &reader, Offset(0));
+        ahead.prefetch_if_due(&permits, &reader, Offset(0));
         assert!(matches!(ahead, ReadAheadState::Requested(_)));
         drop(permit);
-        ahead.advance(&permits, &reader, Offset(0));
+        ahead.prefetch_if_due(&permits, &reader, Offset(0));
         assert!(matches!(ahead, ReadAheadState::InProgress(_)));
     }
 }

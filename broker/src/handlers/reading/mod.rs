@@ -44,7 +44,7 @@ impl<'a> FrameReader<'a> {
 
     /// Reads committed frames from `next`: up to `bytes_max`, or a single longer frame.
     pub(crate) async fn read(&mut self, next: Offset, bytes_max: usize) -> Result<Read<'a>> {
-        self.ahead.advance(
+        self.ahead.prefetch_if_due(
             &self.partition.caller.context.memory.read_aheads,
             self.partition.handle.reader(),
             next,

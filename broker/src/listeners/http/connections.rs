@@ -23,7 +23,7 @@ pub(super) struct LimitedListener {
 }
 
 /// A connection that fails once it is evicted.
-pub(super) struct Connection {
+pub(super) struct EvictableConnection {
     stream: TcpStream,
     /// Keeps the connection counted against the listener's limit; `None` after the eviction.
     evicted: Option<BoxFuture<'static, ()>>,
@@ -36,15 +36,15 @@ impl LimitedListener {
 }
 
 impl Listener for LimitedListener {
-    type Io = Connection;
+    type Io = EvictableConnection;
     type Addr = SocketAddr;
 
-    async fn accept(&mut self) -> (Connection, SocketAddr) {
+    async fn accept(&mut self) -> (EvictableConnection, SocketAddr) {
         loop {
             let (stream, address) = Listener::accept(&mut self.socket).await;
             if let Some(slot) = self.slots.admit(address.ip(), Instant::now()) {
                 let evicted = Some(async move { slot.wait_for_eviction().await }.boxed());
-                return (Connection { stream, evicted }, address);
+                return (EvictableConnection { stream, evicted }, address);
             }
         }
     }
@@ -54,7 +54,7 @@ impl Listener for LimitedListener {
     }
 }
 
-impl Connection {
+impl EvictableConnection {
     /// Returns the stream, unless the connection was evicted. An eviction wakes the task.
     fn stream_unless_evicted(&mut self, context: &mut Context<'_>) -> io::Result<Pin<&mut TcpStream>> {
         self.evicted.take_if(|evicted| evicted.poll_unpin(context).is_ready());
@@ -65,7 +65,7 @@ impl Connection {
     }
 }
 
-impl AsyncRead for Connection {
+impl AsyncRead for EvictableConnection {
     fn poll_read(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -75,7 +75,7 @@ impl AsyncRead for Connection {
     }
 }
 
-impl AsyncWrite for Connection {
+impl AsyncWrite for EvictableConnection {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         self.get_mut().stream_unless_evicted(context)?.poll_write(context, bytes)
     }

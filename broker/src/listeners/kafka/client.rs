@@ -112,7 +112,7 @@ impl FetchInterrupt {
     }
 
     /// Waits until another request is queued.
-    pub(super) async fn requested(&self) {
+    pub(super) async fn wait_until_set(&self) {
         let mut changed = std::pin::pin!(self.changed.notified());
         // Enable before checking the flag, so that a change in between is not missed.
         changed.as_mut().enable();

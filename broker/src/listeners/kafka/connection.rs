@@ -78,7 +78,7 @@ async fn serve_requests(
     let accounts = [&client.caller.produce, &client.caller.cold_read, &client.requests, &client.responses];
     loop {
         if let Some(request) =
-            waiting.take_if(|request| PipelineAdmission::behind(&queue).admits_api(request.api))
+            waiting.take_if(|request| PipelineAdmission::behind_queue(&queue).admits_api(request.api))
         {
             client.fetch_interrupt.set(false);
             let is_produce = request.api.key == api::PRODUCE;
@@ -110,7 +110,7 @@ async fn serve_requests(
         if is_idle && stopping.is_requested() {
             return Ok(());
         }
-        let admission = PipelineAdmission::behind(&queue);
+        let admission = PipelineAdmission::behind_queue(&queue);
         let can_start = |api: &Api| {
             // A long-polling fetch would delay this request.
             client.fetch_interrupt.set(admission != PipelineAdmission::Any && api.key != api::FETCH);
@@ -141,7 +141,7 @@ enum PipelineAdmission {
 }
 
 impl PipelineAdmission {
-    fn behind(queue: &VecDeque<InFlightRequest<'_>>) -> PipelineAdmission {
+    fn behind_queue(queue: &VecDeque<InFlightRequest<'_>>) -> PipelineAdmission {
         let Some(first) = queue.front() else { return PipelineAdmission::Any };
         let overlaps = first.is_produce
             && queue.len() < limits::PRODUCE_WINDOW_BATCHES as usize

@@ -71,7 +71,7 @@ use crate::tls::tcp;
 use crate::{descriptors, threads};
 
 /// The accept backlog. It is large because all clients reconnect at once after a restart.
-const BACKLOG: u32 = 4096;
+const ACCEPT_BACKLOG: u32 = 4096;
 
 /// A bound socket that is not served yet.
 #[derive(Debug)]
@@ -94,7 +94,7 @@ impl KafkaListener {
         socket.bind(listen.address)?;
         let advertised = addresses::advertised_address(&listen, socket.local_addr()?, settings)
             .map_err(io::Error::other)?;
-        Ok(KafkaListener { listener: socket.listen(BACKLOG)?, listen, advertised })
+        Ok(KafkaListener { listener: socket.listen(ACCEPT_BACKLOG)?, listen, advertised })
     }
 
     pub(crate) fn address(&self) -> io::Result<SocketAddr> {

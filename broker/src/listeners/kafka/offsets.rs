@@ -19,8 +19,8 @@ const LEADER_EPOCH_VERSION: i16 = 4;
 /// The first version whose clients handle OFFSET_NOT_AVAILABLE, which a new leader returns.
 const OFFSET_NOT_AVAILABLE_VERSION: i16 = 5;
 /// Timestamps with a special meaning.
-const LATEST: i64 = -1;
-const EARLIEST: i64 = -2;
+const LATEST_TIMESTAMP: i64 = -1;
+const EARLIEST_TIMESTAMP: i64 = -2;
 const MAX_TIMESTAMP: i64 = -3;
 const EARLIEST_LOCAL: i64 = -4;
 const LATEST_TIERED: i64 = -5;
@@ -81,12 +81,12 @@ async fn partition_response(
 async fn find_offset(partition: &ReadablePartition<'_>, time: i64) -> Result<Option<FoundOffset>, i16> {
     let at = |offset: Offset| Ok(Some(FoundOffset { offset, timestamp: Timestamp::NONE }));
     let error_code = |error: RequestError| errors::error_code(error.code, RequestKind::Offsets);
-    if matches!(time, EARLIEST | EARLIEST_LOCAL) {
+    if matches!(time, EARLIEST_TIMESTAMP | EARLIEST_LOCAL) {
         return at(partition.log_start());
     }
     partition.check_end_known().map_err(error_code)?;
     match time {
-        LATEST => at(partition.readable_end()),
+        LATEST_TIMESTAMP => at(partition.readable_end()),
         // There is no tiered storage.
         LATEST_TIERED => Ok(None),
         MAX_TIMESTAMP => partition.max_timestamp_offset().await.map_err(error_code),

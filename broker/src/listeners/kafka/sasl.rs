@@ -74,7 +74,7 @@ pub(super) async fn log_in(
 ) -> Result<Login, CloseReason> {
     let mut exchange =
         SaslExchange { stream, peer, listener, context, is_bare: false, head: None, user: None };
-    let outcome = match exchange.handshake().await? {
+    let outcome = match exchange.negotiate_mechanism().await? {
         Some(hash) => exchange.log_in_scram(hash).await,
         None => exchange.log_in_plain().await,
     };
@@ -99,7 +99,7 @@ pub(super) async fn log_in(
 
 impl<S: AsyncRead + AsyncWrite + Unpin> SaslExchange<'_, S> {
     /// Negotiates the mechanism. PLAIN exposes the password, so it needs TLS.
-    async fn handshake(&mut self) -> Result<Option<Hash>, CloseReason> {
+    async fn negotiate_mechanism(&mut self) -> Result<Option<Hash>, CloseReason> {
         let mut request = self.read_request().await?;
         while request.api.key == api::API_VERSIONS {
             self.respond(request.api.name, versions::respond(&mut request)?).await?;

@@ -290,7 +290,7 @@ impl<'a> SchemaWalker<'a> {
             false => bytes.put_i16(i16::try_from(text.len()).map_err(|_| Violation::Text)?),
         }
         bytes.put_slice(text.as_bytes());
-        self.rewrite(start, bytes)
+        self.replace_since(start, bytes)
     }
 
     fn tagged(&mut self, fields: &'static [Field]) -> Result<(), Violation> {
@@ -308,7 +308,7 @@ impl<'a> SchemaWalker<'a> {
     }
 
     /// Replaces everything that was read since `start`.
-    fn rewrite(&mut self, start: usize, bytes: Vec<u8>) -> Result<(), Violation> {
+    fn replace_since(&mut self, start: usize, bytes: Vec<u8>) -> Result<(), Violation> {
         self.charge_memory(size_of::<BodyPatch>() + bytes.len())?;
         self.rewrites.push(BodyPatch { range: start..self.position(), bytes });
         Ok(())
@@ -335,7 +335,7 @@ impl<'a> SchemaWalker<'a> {
             0.. => Ok(Some(length as usize)),
             _ if !is_nullable => Err(Violation::Null),
             -1 => Ok(None),
-            _ => self.rewrite(self.position() - width, vec![0xff; width]).map(|()| None),
+            _ => self.replace_since(self.position() - width, vec![0xff; width]).map(|()| None),
         }
     }
 

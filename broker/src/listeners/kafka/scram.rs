@@ -20,7 +20,7 @@ use crate::tls::password::Hash;
 
 pub(super) const WRONG_CREDENTIALS: &str = "the user name or the password is wrong";
 pub(super) const AUTHZID_MISMATCH: &str = "a user cannot act as another one";
-const MALFORMED: &str = "the SCRAM message is malformed";
+const MALFORMED_TEXT: &str = "the SCRAM message is malformed";
 /// The maximum iteration count that our client accepts from a broker.
 const ITERATIONS_MAX: u32 = 16_384;
 
@@ -45,9 +45,9 @@ impl<'a> ClientFirst<'a> {
     /// Extensions after the nonce are ignored.
     pub(super) fn parse(message: &'a str) -> Result<ClientFirst<'a>, &'static str> {
         let ["n" | "y", acts_as, bare] = message.splitn(3, ',').collect::<Vec<_>>()[..] else {
-            return Err(MALFORMED);
+            return Err(MALFORMED_TEXT);
         };
-        let [user, nonce] = parse_attributes(bare, ["n=", "r="]).ok_or(MALFORMED)?;
+        let [user, nonce] = parse_attributes(bare, ["n=", "r="]).ok_or(MALFORMED_TEXT)?;
         if !acts_as.is_empty() && acts_as.strip_prefix("a=") != Some(user) {
             return Err(AUTHZID_MISMATCH);
         }
@@ -65,9 +65,9 @@ impl<'a> Challenge<'a> {
 
     /// Checks the client's last message, and returns the broker's.
     pub(super) fn verify(&self, hash: Hash, last: &str) -> Result<String, &'static str> {
-        let (proven, proof) = last.rsplit_once(",p=").ok_or(MALFORMED)?;
-        let [binding, nonce] = parse_attributes(proven, ["c=", "r="]).ok_or(MALFORMED)?;
-        let proof = STANDARD.decode(proof).map_err(|_| MALFORMED)?;
+        let (proven, proof) = last.rsplit_once(",p=").ok_or(MALFORMED_TEXT)?;
+        let [binding, nonce] = parse_attributes(proven, ["c=", "r="]).ok_or(MALFORMED_TEXT)?;
+        let proof = STANDARD.decode(proof).map_err(|_| MALFORMED_TEXT)?;
         let keys = match hash {
             Hash::Sha256 => &self.password.sha256,
             Hash::Sha512 => &self.password.sha512,
@@ -75,7 +75,7 @@ impl<'a> Challenge<'a> {
         // librdkafka before 2.6.1 prepends its own nonce a second time.
         let is_ours = nonce == self.nonce || nonce.strip_prefix(self.first.nonce) == Some(&self.nonce);
         if !is_ours || binding != STANDARD.encode(self.first.header) || proof.len() != keys.stored.len() {
-            return Err(MALFORMED);
+            return Err(MALFORMED_TEXT);
         }
         let auth_message = [self.first.bare, &self.message, proven].join(",");
         let client_key = xor(&proof, sign(hash, &keys.stored, &auth_message).as_ref());

@@ -13,7 +13,7 @@ use quire_storage::{
 use super::*;
 use crate::shard::PartitionState;
 
-const RECORDS: u64 = 30;
+const RECORD_COUNT: u64 = 30;
 
 impl Cluster {
     /// Creates a partition with records on all three disks.
@@ -21,7 +21,7 @@ impl Cluster {
         let config: Vec<_> = config.iter().copied().chain([("min.insync.replicas", "2")]).collect();
         let id = partition(self.create_topic("flights", 1, &config).await, 0);
         let handle = self.wait_for_leader(id).await;
-        for number in 0..RECORDS {
+        for number in 0..RECORD_COUNT {
             produce(&handle, &format!("record {number} {}", "x".repeat(3_000))).await.expect("acknowledged");
         }
         self.wait_for_same_logs(id).await;
@@ -248,7 +248,7 @@ fn write_divergent_log(disk: &SimDisk, id: TopicPartition, leader_epoch: LeaderE
     quire_storage::remove_log(disk, &dir).expect("it goes");
     let mut log = open_log(disk, id);
     let text = |number| test_batch(&format!("another {number} {}", "y".repeat(3_000)));
-    append_batches(&mut log, leader_epoch, (0..RECORDS).map(text));
+    append_batches(&mut log, leader_epoch, (0..RECORD_COUNT).map(text));
     log.close().expect("nothing is under way");
 }
 

@@ -43,7 +43,7 @@ impl Cluster {
         self.wait_until("the reassignment is complete", is_so).await;
     }
 
-    fn directories(&self, broker: u32, topic: TopicId) -> Vec<String> {
+    fn partition_dirs(&self, broker: u32, topic: TopicId) -> Vec<String> {
         self.disks[&broker].list(&PathBuf::from("/data/topics").join(topic.to_string())).unwrap_or_default()
     }
 }
@@ -61,13 +61,13 @@ async fn a_replica_moves_to_a_broker_that_has_others_of_the_topic_and_back() {
     let before = cluster.replicas(id);
     let (stays, goes, comes) = (before[0], before[1], non_replica(&before));
     for (from, to) in [(goes, comes), (comes, goes)] {
-        let others = cluster.directories(from, topic).len();
+        let others = cluster.partition_dirs(from, topic).len();
         cluster.reassign(id, &[stays, to]);
         cluster.wait_for_replicas(id, &[stays, to]).await;
         let is_gone =
-            |cluster: &Cluster| !cluster.directories(from, topic).contains(&id.partition.to_string());
+            |cluster: &Cluster| !cluster.partition_dirs(from, topic).contains(&id.partition.to_string());
         cluster.wait_until("its files are gone", is_gone).await;
-        assert_eq!(cluster.directories(from, topic).len(), others - 1, "and nothing else");
+        assert_eq!(cluster.partition_dirs(from, topic).len(), others - 1, "and nothing else");
         let refused = cluster.brokers[&from].shards.partitions().find_replica(id).expect_err("it moved");
         assert_eq!(refused.code, ErrorCode::NotLeader);
         let handle = cluster.brokers[&to].shards.partitions().find_replica(id).expect("it came");
@@ -100,7 +100,7 @@ async fn the_removal_of_a_moved_replica_is_tried_again() {
         .await;
     disk.remove_dir(&in_the_way).expect("it is empty");
     cluster
-        .wait_until("its files are gone", |it| !it.directories(before[1], topic).contains(&"0".to_owned()))
+        .wait_until("its files are gone", |it| !it.partition_dirs(before[1], topic).contains(&"0".to_owned()))
         .await;
 }
 
@@ -123,13 +123,13 @@ async fn replica_reassigned_back_in_its_grace_period_keeps_its_log() {
     cluster.wait_for_replicas(id, &[stays, goes]).await;
 
     // The broker that lost the replica removes its files at its next start.
-    assert!(cluster.directories(comes, topic).contains(&id.partition.to_string()));
+    assert!(cluster.partition_dirs(comes, topic).contains(&id.partition.to_string()));
     cluster.deletion_grace = Duration::ZERO;
     cluster.crash(comes).await;
-    let held = cluster.directories(comes, topic).len();
+    let held = cluster.partition_dirs(comes, topic).len();
     cluster.start_broker(comes).await;
-    let is_gone = |cluster: &Cluster| cluster.directories(comes, topic).len() == held - 1;
+    let is_gone = |cluster: &Cluster| cluster.partition_dirs(comes, topic).len() == held - 1;
     cluster.wait_until("its files are gone", is_gone).await;
-    assert!(!cluster.directories(comes, topic).contains(&id.partition.to_string()));
+    assert!(!cluster.partition_dirs(comes, topic).contains(&id.partition.to_string()));
     assert_eq!(cluster.isr_size(id), 2);
 }

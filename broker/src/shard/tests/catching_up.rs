@@ -8,7 +8,7 @@ use super::*;
 
 const BYTES_PER_SECOND: u64 = 100_000;
 /// The flow control window of one partition.
-const CREDIT: u64 = limits::FETCH_CREDIT_BYTES_MAX as u64;
+const CREDIT_BYTES: u64 = limits::FETCH_CREDIT_BYTES_MAX as u64;
 
 fn throttled_config() -> TopicConfig {
     TopicConfig { catch_up_bytes_per_second: Some(BYTES_PER_SECOND), ..TopicConfig::default() }
@@ -97,7 +97,7 @@ fn catch_up_obeys_the_rate_limit() {
     let mut follower = Follower::start(throttled_config());
     let began = follower.rig.now.time;
     let (sent, mut granted, mut rounds) =
-        (CREDIT + follower.fetch(&frames), follower.take_granted_credit(), 0);
+        (CREDIT_BYTES + follower.fetch(&frames), follower.take_granted_credit(), 0);
     assert_eq!(granted, 0, "nothing is earned yet");
     while granted < sent {
         let due = follower.rig.shard.deadline().expect("it waits to go on");
@@ -121,7 +121,7 @@ fn in_sync_or_unlimited_follower_grants_credit_at_once() {
     let frames = leader_frames(9);
     for (is_counted, config) in [(true, throttled_config()), (false, TopicConfig::default())] {
         let mut follower = Follower::start(throttled_config());
-        let sent = CREDIT + follower.fetch(&frames[..8]);
+        let sent = CREDIT_BYTES + follower.fetch(&frames[..8]);
         assert_eq!(follower.take_granted_credit(), 0);
         follower.configure(is_counted, config);
         let sent = sent + follower.fetch(&frames[8..]);

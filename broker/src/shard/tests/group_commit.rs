@@ -4,7 +4,7 @@ use quire_storage::disk::Operation;
 
 use super::*;
 
-const RECORDS: usize = 6400;
+const RECORD_COUNT: usize = 6400;
 const TICK: Duration = Duration::from_micros(10);
 
 /// Producers with one record in flight each. At every tick one idle producer sends its next record.
@@ -33,7 +33,7 @@ impl ProducerWorkload {
     }
 
     fn send(&mut self) {
-        if self.sent == RECORDS {
+        if self.sent == RECORD_COUNT {
             return;
         }
         if let Some(producer) = self.free.pop_front() {
@@ -66,7 +66,7 @@ impl ProducerWorkload {
                 sync_end = None;
             }
             self.take_acks();
-            if self.acked == RECORDS {
+            if self.acked == RECORD_COUNT {
                 break;
             }
             self.send();
@@ -74,11 +74,11 @@ impl ProducerWorkload {
                 sync_end = Some(tick + sync_ticks);
             }
             self.rig.advance(TICK);
-            assert!(tick < RECORDS * (sync_ticks + 2), "the load makes progress");
+            assert!(tick < RECORD_COUNT * (sync_ticks + 2), "the load makes progress");
         }
         let trace = self.rig.disk.take_trace();
         let syncs = trace.iter().filter(|event| matches!(event.operation, Operation::Sync(_))).count();
-        syncs as f64 / RECORDS as f64
+        syncs as f64 / RECORD_COUNT as f64
     }
 }
 

@@ -158,7 +158,7 @@ fn follower_without_credit_is_accepted_but_gets_no_frames() {
 fn follow_request_ends_with_its_leader_epoch() {
     let mut rig = Rig::leader_of_three();
     let link = Arc::new(Downlink::new(OTHER));
-    link.grant([(1, 1 << 20)].into_iter());
+    link.add_credit([(1, 1 << 20)].into_iter());
     rig.apply(Event::Follow { link: Arc::clone(&link), follow: follow_request(2, 1, Offset(1)) });
     rig.produce_and_run(&Stream::new(Acks::All), "second");
     rig.assign(leader_assignment(3, &[OTHER]));

@@ -210,7 +210,7 @@ impl OpenContext<'_> {
         let (disk, dir) = (&*self.disk, self.dir.as_path());
         let Some(manifest) = self.load_manifest()? else {
             return match if_missing {
-                IfMissing::Create => self.create(),
+                IfMissing::Create => self.create_unwritten_log(),
                 IfMissing::Fail => Err(OpenError::Missing { directory: dir.to_owned() }),
             };
         };
@@ -277,7 +277,7 @@ impl OpenContext<'_> {
     }
 
     /// Durably creates the directory and the `unwritten` marker. From then on, their absence means data loss.
-    fn create(&self) -> Result<RecoveredLog, OpenError> {
+    fn create_unwritten_log(&self) -> Result<RecoveredLog, OpenError> {
         let marker = || self.dir.join(unwritten::file_name(self.partition));
         self.disk.create_dir_all(&self.dir).map_err(OpenError::io("creating", &self.dir))?;
         unwritten::create(&*self.disk, &self.dir, self.partition)

@@ -140,7 +140,7 @@ impl BadFrame {
     }
 
     /// Reports lost data that was synced: manifest and checkpoint cover only durable files and frames.
-    fn lost(position: u64, why: &str) -> BadFrame {
+    fn synced_loss(position: u64, why: &str) -> BadFrame {
         BadFrame { position, why: why.to_owned(), was_synced: true }
     }
 }
@@ -153,10 +153,10 @@ impl Scan {
         sink: &mut FrameSink<'_>,
     ) -> io::Result<Option<BadFrame>> {
         if piece.is_missing {
-            return Ok(Some(BadFrame::lost(piece.position, "the file is missing")));
+            return Ok(Some(BadFrame::synced_loss(piece.position, "the file is missing")));
         }
         if piece.limit < piece.start {
-            return Ok(Some(BadFrame::lost(piece.limit, "the file is shorter than what was synced")));
+            return Ok(Some(BadFrame::synced_loss(piece.limit, "the file is shorter than what was synced")));
         }
         let bytes = piece.open(if self.is_rewriting { OpenMode::ReadWrite } else { OpenMode::Read })?;
         let checked_from = piece.position;

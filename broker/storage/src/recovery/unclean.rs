@@ -60,7 +60,7 @@ pub(super) fn open(opening: &OpenContext<'_>, manifest: Manifest) -> Result<Reco
     // Files are reused only if there is no sign of a lost write.
     let is_in_place = !report.suspicion.has_lost_writes || keeps_failed_files();
     let mut rewrite = (!is_in_place).then(|| TailRewrite::new(opening, &manifest, &start, &pieces));
-    let mut scan = start.scan(opening, is_in_place);
+    let mut scan = start.initial_scan(opening, is_in_place);
     let mut copy = |header: &FrameHeader, batch: Bytes| {
         if let Some(rewrite) = &mut rewrite {
             rewrite.push(header, batch);
@@ -171,7 +171,7 @@ fn start_of_log(manifest: &Manifest, is_synced: bool) -> RecoveryStart {
 }
 
 impl RecoveryStart {
-    fn scan(&self, opening: &OpenContext<'_>, is_rewriting: bool) -> Scan {
+    fn initial_scan(&self, opening: &OpenContext<'_>, is_rewriting: bool) -> Scan {
         Scan {
             seed: FrameSeed::new(opening.partition),
             index_interval: opening.options.index_interval_bytes,
@@ -312,8 +312,8 @@ impl ScannedLog<'_> {
     /// Opens the log without changing it, so that the next open finds the same.
     fn open_unchanged(mut self) -> Result<RecoveredLog, OpenError> {
         let tail = self.end_checkpoint();
-        let epochs = self.epochs(&tail)?;
-        let segments = self.segments(false);
+        let epochs = self.collect_epochs(&tail)?;
+        let segments = self.build_segments(false);
         Ok(RecoveredLog {
             shared: self.opening.build_shared_log(segments, self.manifest.log_start, &tail),
             manifest: self.manifest,
@@ -395,12 +395,12 @@ impl ScannedLog<'_> {
         self.report.removed = self.remove_unlisted(on_disk.as_ref().unwrap_or(&self.manifest));
         let tail = self.end_checkpoint();
         self.opening.drop_snapshot_beyond(tail.next_offset)?;
-        let epochs = self.epochs(&tail)?;
+        let epochs = self.collect_epochs(&tail)?;
         let is_stored = self.store_derived_files(&tail, &epochs)?;
         if is_stored {
             self.report.removed.extend(self.opening.remove_garbage(synced_end::is_marker));
         }
-        let segments = self.segments(is_stored);
+        let segments = self.build_segments(is_stored);
         let last = self.manifest.segments.last().filter(|last| last.sealed.is_none());
         let active = last.and(segments.last()).map(|segment| ActiveSegment {
             segment: Arc::clone(segment),
@@ -488,7 +488,7 @@ impl ScannedLog<'_> {
     }
 
     /// Collects the leader epochs: those before the scan, those in it, and a last one without frames.
-    fn epochs(&mut self, tail: &Checkpoint) -> Result<EpochCache, OpenError> {
+    fn collect_epochs(&mut self, tail: &Checkpoint) -> Result<EpochCache, OpenError> {
         let loaded = derived::load_epochs(self.opening, &self.manifest, tail, &mut self.report)?;
         let mut cache = loaded.clone();
         cache.recover(self.start.point.next_offset);
@@ -531,7 +531,7 @@ impl ScannedLog<'_> {
     }
 
     /// Builds the segments. Stored indexes are dropped here, and loaded when a read needs them.
-    fn segments(&mut self, is_stored: bool) -> Vec<Arc<Segment>> {
+    fn build_segments(&mut self, is_stored: bool) -> Vec<Arc<Segment>> {
         let mut segments = Vec::with_capacity(self.manifest.segments.len());
         let before = &self.manifest.segments[..self.start.segment.min(self.manifest.segments.len())];
         for entry in before {

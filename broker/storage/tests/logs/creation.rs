@@ -10,7 +10,7 @@ use quire_storage::{Log, OpenError, RecoveryReport, remove_log, small_file};
 
 use crate::harness::{self, DIR, Harness, new_batch, open, read_all, small_options, test_partition};
 
-const MANIFEST: &str = "manifest";
+const MANIFEST_FILE: &str = "manifest";
 
 fn marker_name() -> String {
     format!("unwritten-{}", test_partition())
@@ -132,8 +132,8 @@ fn log_opens_after_a_stop_during_its_first_roll() {
             let (log, report) = open_existing(&disk).unwrap_or_else(|error| panic!("{context}: {error}"));
             assert!(log.end_offset() >= harness.durable_end, "{context}: {report:?}");
             let has = |name: &str| file_names(&disk).iter().any(|other| other == name);
-            assert!(has(MANIFEST) != has(&marker_name()), "{context}: now {:?}", file_names(&disk));
-            assert!(has(MANIFEST) || log.end_offset() == Offset::ZERO, "{context}");
+            assert!(has(MANIFEST_FILE) != has(&marker_name()), "{context}: now {:?}", file_names(&disk));
+            assert!(has(MANIFEST_FILE) || log.end_offset() == Offset::ZERO, "{context}");
             let is_new = has(&marker_name());
             drop(log);
             disk.kill();
@@ -142,7 +142,7 @@ fn log_opens_after_a_stop_during_its_first_roll() {
                 continue;
             }
             lose_power(&disk);
-            remove_file(&disk, MANIFEST);
+            remove_file(&disk, MANIFEST_FILE);
             let error = open_existing(&disk).expect_err("its manifest is lost");
             assert!(
                 matches!(error, OpenError::ManifestMissing { .. } | OpenError::Missing { .. }),
@@ -188,7 +188,7 @@ fn next_process_repeats_an_interrupted_first_roll() {
 #[test]
 fn unwritten_marker_does_not_hide_existing_records() {
     let disk = disk_with_one_record(4);
-    remove_file(&disk, MANIFEST);
+    remove_file(&disk, MANIFEST_FILE);
     create_empty_file(&disk, &marker_name());
     assert!(matches!(open_existing(&disk), Err(OpenError::ManifestMissing { .. })));
     assert!(matches!(open(&disk, &small_options()), Err(OpenError::ManifestMissing { .. })));
@@ -265,9 +265,9 @@ fn empty_log_of_an_older_release_opens_and_accepts_records() {
     body.extend_from_slice(test_partition().topic.as_bytes());
     body.extend_from_slice(&test_partition().partition.0.to_le_bytes());
     body.extend_from_slice(&[0; 16]);
-    small_file::replace(&disk, Path::new(DIR), MANIFEST, format, &body).expect("room");
+    small_file::replace(&disk, Path::new(DIR), MANIFEST_FILE, format, &body).expect("room");
     let (log, report) = open_existing(&disk).expect("it was created");
-    assert!(report.was_clean && file_names(&disk) == [MANIFEST]);
+    assert!(report.was_clean && file_names(&disk) == [MANIFEST_FILE]);
     let mut harness = Harness { log, disk, ..Harness::new(SimDisk::new(0), small_options()) };
     harness.commit_batch(new_batch(1, 100, 1, Timestamp(5)));
     let report = harness.restart(SimDisk::kill);

@@ -382,7 +382,7 @@ fn any_steps() -> impl Strategy<Value = Vec<Step>> {
 }
 
 /// Truncates the follower where it diverges from the leader, or resets it if they have nothing in common.
-fn reconcile(follower: &mut Harness, leader: &Harness) {
+fn truncate_to_leader(follower: &mut Harness, leader: &Harness) {
     let same = follower.frames.iter().zip(leader.frames.iter().skip_while(|frame| {
         follower.frames.first().is_some_and(|first| frame.header.base_offset < first.header.base_offset)
     }));
@@ -410,7 +410,7 @@ fn run_step(follower: &mut Harness, leader: &mut Harness, step: &Step, tag: u8) 
             leader.commit_batch(new_batch(1 + tag as usize % 3, *bytes, tag, Timestamp(5)));
         }
         Step::Follow { frames } => {
-            reconcile(follower, leader);
+            truncate_to_leader(follower, leader);
             let end = follower.end();
             let missing = leader.frames.iter().filter(|frame| frame.header.base_offset >= end).take(*frames);
             let missing: Vec<_> = missing.cloned().collect();

@@ -284,7 +284,7 @@ async fn every_listener_evicts_unused_connections_and_keeps_active_ones() -> Res
 /// Passes a client's packets to the broker from another loopback address, and passes back Retry packets only: the broker can validate
 /// the address, and the handshake never ends.
 async fn relay_partially(front: UdpSocket, broker: SocketAddr) -> Result<()> {
-    const RETRY: u8 = 0xb0;
+    const RETRY_PACKET_TYPE: u8 = 0xb0;
     let back = UdpSocket::bind("127.0.0.2:0").await?;
     back.connect(broker).await?;
     let (mut sent, mut answered) = ([0; 2048], [0; 2048]);
@@ -292,7 +292,7 @@ async fn relay_partially(front: UdpSocket, broker: SocketAddr) -> Result<()> {
     loop {
         tokio::select! {
             len = front.recv(&mut sent) => drop(back.send(&sent[..len?]).await?),
-            len = back.recv(&mut answered) => if answered[0] & RETRY == RETRY {
+            len = back.recv(&mut answered) => if answered[0] & RETRY_PACKET_TYPE == RETRY_PACKET_TYPE {
                 front.send_to(&answered[..len?], client).await?;
             },
         }

@@ -167,7 +167,7 @@ impl RawClient {
         let (mut send, recv) = self.connection.open_bi().await?;
         send.write_all(bytes).await?;
         let mut stream = Stream { send, recv };
-        let answer = stream.answer().await?;
+        let answer = stream.next_response().await?;
         Ok((stream, answer))
     }
 
@@ -188,7 +188,7 @@ pub struct Stream {
 }
 
 impl Stream {
-    pub async fn answer(&mut self) -> Result<Answer> {
+    pub async fn next_response(&mut self) -> Result<Answer> {
         tokio::time::timeout(TIMEOUT, self.read_answer()).await.context("no answer came")?
     }
 
@@ -222,12 +222,12 @@ impl Stream {
 
     /// Reads the failure that ends the stream.
     pub async fn read_failure(&mut self) -> Result<Failure> {
-        let answer = self.answer().await?;
+        let answer = self.next_response().await?;
         expect_failure(answer)
     }
 
     pub async fn read_ack(&mut self) -> Result<Offset> {
-        match self.answer().await? {
+        match self.next_response().await? {
             Answer::Ack(ack) => Ok(ack.base_offset),
             other => bail!("unexpected response {other:?}"),
         }

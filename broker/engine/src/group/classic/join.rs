@@ -130,7 +130,7 @@ impl GroupTransition<'_> {
             Some(false) => {
                 Err(CoordinatorError::WrongPrincipal { group: request.group.clone(), member: member.clone() })
             }
-            None if instance.is_some() || !self.ids.take(self.now.time, member) => {
+            None if instance.is_some() || !self.ids.remove_if_valid(self.now.time, member) => {
                 Err(self.unknown_member_error(member))
             }
             _ => Ok(JoiningMember { member: member.clone(), replaces: None }),

@@ -77,16 +77,16 @@ impl PendingMemberIds {
         while let Some(oldest) = self.by_number.values().next().cloned()
             && (self.ids[&oldest].1 <= now || self.ids.len() >= limits::GROUP_PENDING_MEMBER_IDS_MAX)
         {
-            self.take(now, &oldest);
+            self.remove_if_valid(now, &oldest);
         }
-        self.take(now, &member);
+        self.remove_if_valid(now, &member);
         let number = self.by_number.last_key_value().map_or(0, |(last, _)| last + 1);
         self.by_number.insert(number, member.clone());
         self.ids.insert(member, (number, until));
     }
 
     /// Removes an id, and returns whether it was still valid.
-    fn take(&mut self, now: Time, member: &Arc<str>) -> bool {
+    fn remove_if_valid(&mut self, now: Time, member: &Arc<str>) -> bool {
         let Some((number, until)) = self.ids.remove(member) else { return false };
         self.by_number.remove(&number);
         now < until

@@ -38,7 +38,7 @@ pub fn decode_partitions(assignment: &[u8], topics: &Topics) -> Option<Partition
     for _ in 0..fields.read_count()? {
         let topic = topics.by_name(fields.read_string()?);
         for _ in 0..fields.read_count()? {
-            let partition = PartitionIndex(u32::from_be_bytes(fields.take()?));
+            let partition = PartitionIndex(u32::from_be_bytes(fields.read_array()?));
             partitions.extend(topic.map(|topic| TopicPartition { topic: topic.id, partition }));
         }
     }
@@ -64,22 +64,22 @@ impl ClassicMember {
 struct FieldReader<'a>(&'a [u8]);
 
 impl<'a> FieldReader<'a> {
-    fn take<const N: usize>(&mut self) -> Option<[u8; N]> {
+    fn read_array<const N: usize>(&mut self) -> Option<[u8; N]> {
         let (field, rest) = self.0.split_first_chunk::<N>()?;
         self.0 = rest;
         Some(*field)
     }
 
     fn read_version(&mut self) -> Option<i16> {
-        Some(i16::from_be_bytes(self.take()?)).filter(|version| *version >= 0)
+        Some(i16::from_be_bytes(self.read_array()?)).filter(|version| *version >= 0)
     }
 
     fn read_count(&mut self) -> Option<u32> {
-        u32::try_from(i32::from_be_bytes(self.take()?)).ok()
+        u32::try_from(i32::from_be_bytes(self.read_array()?)).ok()
     }
 
     fn read_string(&mut self) -> Option<&'a str> {
-        let length = usize::try_from(i16::from_be_bytes(self.take()?)).ok()?;
+        let length = usize::try_from(i16::from_be_bytes(self.read_array()?)).ok()?;
         let (text, rest) = self.0.split_at_checked(length)?;
         self.0 = rest;
         std::str::from_utf8(text).ok().filter(|text| text.len() <= limits::TOPIC_NAME_BYTES_MAX)

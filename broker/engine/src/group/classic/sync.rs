@@ -137,7 +137,7 @@ impl GroupTransition<'_> {
                 None => Err(self.unknown_member_error(member)),
             };
         }
-        if self.ids.take(self.now.time, member) {
+        if self.ids.remove_if_valid(self.now.time, member) {
             return Ok(None);
         }
         match self.members().contains_key(member) {

@@ -89,7 +89,7 @@ pub(super) fn decode_protocol(fields: &mut FieldReader<'_>) -> Result<ClassicPro
             _ => return Err(DecodeError::Field("phase")),
         },
         protocol: fields.text(limits::GROUP_TEXT_BYTES_MAX)?,
-        leader: fields.member()?,
+        leader: fields.read_member_id()?,
     })
 }
 

@@ -323,27 +323,27 @@ impl Record {
             1 => Record::Group { group, value: decode_value(value, CLASSIC_VERSION, decode_group)? },
             2 => Record::Member {
                 group,
-                member: key.member()?,
+                member: key.read_member_id()?,
                 value: decode_value(value, MEMBER_VERSION, decode_member)?,
             },
             3 => Record::Target {
                 group,
-                member: key.member()?,
+                member: key.read_member_id()?,
                 value: decode_value(value, VERSION, |fields| fields.partitions())?,
             },
             4 => Record::Current {
                 group,
-                member: key.member()?,
+                member: key.read_member_id()?,
                 value: decode_value(value, VERSION, decode_current)?,
             },
             5 => {
-                let topic = TopicId(key.take()?);
+                let topic = TopicId(key.read_array()?);
                 let partition = TopicPartition { topic, partition: PartitionIndex(key.u32()?) };
                 Record::Offset { group, partition, value: decode_value(value, VERSION, decode_committed)? }
             }
             6 => Record::Classic {
                 group,
-                member: key.member()?,
+                member: key.read_member_id()?,
                 value: decode_value(value, VERSION, classic::decode_member)?,
             },
             _ => return Err(DecodeError::Field("kind")),
@@ -369,7 +369,7 @@ fn encode_group(group: &GroupRecord) -> Vec<u8> {
 }
 
 fn decode_group(fields: &mut FieldReader<'_>) -> Result<GroupRecord, DecodeError> {
-    let generation = fields.generation()?;
+    let generation = fields.read_generation()?;
     if generation.0 < 0 {
         return Err(DecodeError::Field("generation"));
     }
@@ -380,7 +380,7 @@ fn decode_group(fields: &mut FieldReader<'_>) -> Result<GroupRecord, DecodeError
     };
     Ok(GroupRecord {
         generation,
-        assignor: fields.assignor()?,
+        assignor: fields.read_assignor()?,
         created_at: Timestamp(fields.i64()?),
         empty_since: fields.option(|fields| fields.i64().map(Timestamp))?,
         protocol: match is_classic {
@@ -421,7 +421,7 @@ fn decode_member(fields: &mut FieldReader<'_>) -> Result<MemberRecord, DecodeErr
         }
         topics.insert(topic);
     }
-    let assignor = fields.option(FieldReader::assignor)?;
+    let assignor = fields.option(FieldReader::read_assignor)?;
     let session = Duration::from_millis(fields.u32()?.into());
     let rebalance = Duration::from_millis(fields.u32()?.into());
     let has_principal = fields.version >= MEMBER_VERSION;
@@ -444,8 +444,8 @@ fn encode_current(current: &CurrentAssignment) -> Vec<u8> {
 
 fn decode_current(fields: &mut FieldReader<'_>) -> Result<CurrentAssignment, DecodeError> {
     let current = CurrentAssignment {
-        epoch: fields.generation()?,
-        previous: fields.generation()?,
+        epoch: fields.read_generation()?,
+        previous: fields.read_generation()?,
         revision: fields.u32()?,
         assigned: fields.partitions()?,
         revoking: fields.partitions()?,
@@ -563,22 +563,22 @@ struct FieldReader<'a> {
 }
 
 impl FieldReader<'_> {
-    fn take<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
+    fn read_array<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
         let (field, rest) = self.rest.split_first_chunk::<N>().ok_or(DecodeError::Length(self.what))?;
         self.rest = rest;
         Ok(*field)
     }
 
     fn u8(&mut self) -> Result<u8, DecodeError> {
-        self.take::<1>().map(|[byte]| byte)
+        self.read_array::<1>().map(|[byte]| byte)
     }
 
     fn u32(&mut self) -> Result<u32, DecodeError> {
-        self.take().map(u32::from_le_bytes)
+        self.read_array().map(u32::from_le_bytes)
     }
 
     fn i64(&mut self) -> Result<i64, DecodeError> {
-        self.take().map(i64::from_le_bytes)
+        self.read_array().map(i64::from_le_bytes)
     }
 
     fn read_version(&mut self, known: u8) -> Result<(), DecodeError> {
@@ -594,7 +594,7 @@ impl FieldReader<'_> {
     }
 
     fn text(&mut self, length_max: usize) -> Result<Arc<str>, DecodeError> {
-        let length = usize::from(u16::from_le_bytes(self.take()?));
+        let length = usize::from(u16::from_le_bytes(self.read_array()?));
         if length > length_max {
             return Err(DecodeError::Field("length of a text"));
         }
@@ -613,11 +613,11 @@ impl FieldReader<'_> {
         Ok(Bytes::copy_from_slice(bytes))
     }
 
-    fn member(&mut self) -> Result<Arc<str>, DecodeError> {
+    fn read_member_id(&mut self) -> Result<Arc<str>, DecodeError> {
         self.text(limits::GROUP_MEMBER_ID_BYTES_MAX)
     }
 
-    fn generation(&mut self) -> Result<Generation, DecodeError> {
+    fn read_generation(&mut self) -> Result<Generation, DecodeError> {
         let generation = Generation(self.u32()? as i32);
         if generation < Generation::STATIC_LEAVE_EPOCH {
             return Err(DecodeError::Field("epoch"));
@@ -625,7 +625,7 @@ impl FieldReader<'_> {
         Ok(generation)
     }
 
-    fn assignor(&mut self) -> Result<Assignor, DecodeError> {
+    fn read_assignor(&mut self) -> Result<Assignor, DecodeError> {
         let number = self.u8()?;
         let known = Assignor::ALL.into_iter().find(|assignor| assignor_number(*assignor) == number);
         known.ok_or(DecodeError::Field("assignor"))
@@ -646,7 +646,7 @@ impl FieldReader<'_> {
         let mut partitions = Partitions::new();
         let mut last = None;
         for _ in 0..self.u32()? {
-            let topic = TopicId(self.take()?);
+            let topic = TopicId(self.read_array()?);
             let count = self.u32()?;
             if count == 0 || last.is_some_and(|last| topic <= last) {
                 return Err(DecodeError::Field("set of topics"));

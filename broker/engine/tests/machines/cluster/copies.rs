@@ -223,10 +223,10 @@ fn the_last_intact_replica_needs_no_witness() {
 
 #[test]
 fn rebuild_is_blocked_while_no_witness_can_confirm_the_leader() {
-    use quire_engine::controller::rebuild::{self, Obstacle};
+    use quire_engine::controller::rebuild::{self, RebuildBlocker};
 
     let (mut cluster, _) = with_unconfirmed_leader();
     cluster.start_broker(3);
     let plan = rebuild::plan(cluster.image(), &[BrokerId(1)].into(), &Default::default());
-    assert_eq!(plan.blocked, [((BrokerId(1), Obstacle::NoWitness), 1)].into());
+    assert_eq!(plan.blocked, [((BrokerId(1), RebuildBlocker::NoWitness), 1)].into());
 }

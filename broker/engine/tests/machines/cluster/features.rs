@@ -8,7 +8,7 @@ use quire_protocol::rpc::metadata::{MetadataRecord, Snapshot};
 
 use super::*;
 
-const FEATURE: Feature = Feature::ElectionByContents;
+const GATED_FEATURE: Feature = Feature::ElectionByContents;
 
 impl Cluster {
     fn restart_with_level(&mut self, broker: u32, level: Level) -> Result<Response, Refusal> {
@@ -19,12 +19,12 @@ impl Cluster {
     fn with_upgraded_brokers() -> Cluster {
         let (mut cluster, _) = Cluster::with_three_brokers("2");
         for broker in 0..3 {
-            assert!(!cluster.image().supports(FEATURE));
+            assert!(!cluster.image().supports(GATED_FEATURE));
             let refusal = Refusal::OlderBroker { broker: BrokerId(broker), level: Level(2) };
-            assert_eq!(cluster.try_request(Request::enable_feature(FEATURE)), Err(refusal));
+            assert_eq!(cluster.try_request(Request::enable_feature(GATED_FEATURE)), Err(refusal));
             cluster.restart_with_level(broker, Level::CURRENT).expect("an upgrade");
         }
-        assert!(cluster.image().supports(FEATURE));
+        assert!(cluster.image().supports(GATED_FEATURE));
         cluster
     }
 
@@ -38,20 +38,20 @@ impl Cluster {
 #[test]
 fn a_broker_can_be_rolled_back_until_a_feature_is_enabled() {
     let mut cluster = Cluster::with_upgraded_brokers();
-    assert!(!cluster.image().is_enabled(FEATURE));
+    assert!(!cluster.image().is_enabled(GATED_FEATURE));
     assert_eq!(cluster.snapshot_version(), 1, "both releases read version 1");
     cluster.restart_with_level(1, Level(0)).expect("a rollback");
-    assert!(!cluster.image().supports(FEATURE));
+    assert!(!cluster.image().supports(GATED_FEATURE));
     cluster.restart_with_level(1, Level::CURRENT).expect("an upgrade");
 
-    cluster.request(Request::decode(&Request::enable_feature(FEATURE).encode()).expect("a request"));
-    assert!(cluster.image().is_enabled(FEATURE));
+    cluster.request(Request::decode(&Request::enable_feature(GATED_FEATURE).encode()).expect("a request"));
+    assert!(cluster.image().is_enabled(GATED_FEATURE));
     assert_eq!(cluster.snapshot_version(), 2, "both releases refuse version 2");
     let refusal = Refusal::LevelTooLow { broker: BrokerId(1), needed: Level(2) };
     assert_eq!(cluster.restart_with_level(1, Level(0)), Err(refusal));
 
     let records = cluster.log.len();
-    cluster.request(Request::enable_feature(FEATURE));
+    cluster.request(Request::enable_feature(GATED_FEATURE));
     assert_eq!(cluster.log.len(), records, "the level is raised once");
 }
 
@@ -64,7 +64,7 @@ fn a_level_that_an_older_broker_dropped_is_announced_in_a_record_that_it_can_ski
     for broker in broker_ids(&[0, 1, 2]) {
         cluster.request(Request::decode(&announce(broker, 1).encode()).expect("a request"));
     }
-    assert!(cluster.image().supports(FEATURE));
+    assert!(cluster.image().supports(GATED_FEATURE));
 
     let record = cluster.log.last().expect("an announcement");
     assert_eq!(Record::decode(&record.encode()).as_ref(), Ok(record));
@@ -110,6 +110,6 @@ fn rollback_target_follows_what_the_metadata_holds() {
     let issued = IssuedCertificate { series: Series(1), expires_at: Timestamp(i64::MAX) };
     cluster.request(Request::Login(LoginRequest::User("ann".into(), UserChange::Create(issued))));
     assert_eq!(target(&cluster), Some("0.1.1"));
-    cluster.request(Request::enable_feature(FEATURE));
+    cluster.request(Request::enable_feature(GATED_FEATURE));
     assert_eq!(target(&cluster), None);
 }

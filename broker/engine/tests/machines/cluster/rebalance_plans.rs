@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quire_engine::Time;
-use quire_engine::controller::rebuild::{self, FencedSince, Obstacle};
+use quire_engine::controller::rebuild::{self, FencedSince, RebuildBlocker};
 use quire_engine::controller::usage::DiskSpace;
 
 use super::*;
@@ -155,13 +155,13 @@ fn a_rebuild_names_its_obstacles_and_survives_the_loss_of_its_target() {
         |plan: rebuild::Plan| plan.blocked.into_iter().map(|((_, why), n)| (why, n)).collect::<Vec<_>>();
     cluster.fence(2);
     let plan = start_rebuild(&mut cluster, &[2], &disk_usage(&orders, 50));
-    assert_eq!(blocked(plan), [(Obstacle::NoLeader, 1), (Obstacle::NoBroker, 3)]);
+    assert_eq!(blocked(plan), [(RebuildBlocker::NoLeader, 1), (RebuildBlocker::NoBroker, 3)]);
     cluster.add_broker('a');
     assert_eq!(start_rebuild(&mut cluster, &[2], &Usage::default()).start, [], "its space is not known");
     // The second round counts the copies that the first one started.
     for _ in 0..2 {
         let plan = start_rebuild(&mut cluster, &[2], &disk_usage(&orders, 12));
-        assert_eq!(blocked(plan), [(Obstacle::NoLeader, 1), (Obstacle::NoSpace, 1)]);
+        assert_eq!(blocked(plan), [(RebuildBlocker::NoLeader, 1), (RebuildBlocker::NoSpace, 1)]);
     }
     cluster.fence(3);
     cluster.add_broker('a');

@@ -2,7 +2,7 @@
 
 use crate::groups::world::{Coverage, World};
 
-const SEEDS: u64 = 300;
+const SEED_COUNT: u64 = 300;
 
 /// Returns `all` if `QUIRE_CHAOS` is set, as in CI; otherwise a tenth.
 fn scaled_rounds(all: u64) -> u64 {
@@ -10,7 +10,7 @@ fn scaled_rounds(all: u64) -> u64 {
 }
 
 fn run_seeds(run: fn(u64) -> Result<Coverage, String>) -> Vec<Coverage> {
-    (0..scaled_rounds(SEEDS))
+    (0..scaled_rounds(SEED_COUNT))
         .map(|seed| run(seed).unwrap_or_else(|what| panic!("seed {seed}: {what}")))
         .collect()
 }
@@ -64,7 +64,7 @@ fn check_mutants(mutants: &[quire_engine::mutant::Mutant], run: fn(u64) -> Resul
     let mut survivors = Vec::new();
     for mutant in &mutants[..scaled_rounds(mutants.len() as u64) as usize] {
         quire_engine::mutant::set(Some(*mutant));
-        let killed = (0..SEEDS).find_map(|seed| match panic::catch_unwind(|| run(seed)) {
+        let killed = (0..SEED_COUNT).find_map(|seed| match panic::catch_unwind(|| run(seed)) {
             Ok(Ok(_)) => None,
             Ok(Err(what)) => Some((seed + 1, what)),
             Err(panic) => {

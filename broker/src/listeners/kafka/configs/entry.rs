@@ -46,7 +46,7 @@ impl ConfigEntry {
         self.source != SOURCE_DEFAULT && !kafka::is_portable(self.name, &self.value)
     }
 
-    fn set(&mut self, value: String, source: i8) {
+    fn override_value(&mut self, value: String, source: i8) {
         self.overridden = Some(std::mem::replace(&mut self.value, value));
         self.source = source;
     }
@@ -75,8 +75,8 @@ pub(in crate::listeners::kafka) fn topic_entries(topic: &Topic) -> Vec<ConfigEnt
         match topic.notes.inherited.contains(entry.name) {
             true if value == *built_in.get(entry.name).unwrap_or(&entry.value) => entry.value = value,
             // As with Kafka's defaults for a cluster, MirrorMaker 2 copies these, and tools that compare a plan ignore them.
-            true => entry.set(value, SOURCE_CLUSTER),
-            false => entry.set(value, SOURCE_TOPIC),
+            true => entry.override_value(value, SOURCE_CLUSTER),
+            false => entry.override_value(value, SOURCE_TOPIC),
         }
     }
     for key in inert::KEYS {
@@ -89,7 +89,7 @@ pub(in crate::listeners::kafka) fn topic_entries(topic: &Topic) -> Vec<ConfigEnt
             overridden: None,
         };
         match topic.notes.inert.get(key.name) {
-            Some(value) => entry.set(kafka::describe(key.name, value), SOURCE_TOPIC),
+            Some(value) => entry.override_value(kafka::describe(key.name, value), SOURCE_TOPIC),
             None if key.name == inert::INTERNAL_SEGMENT_BYTES => continue,
             None => {}
         }

@@ -91,14 +91,14 @@ async fn long_poll<'a>(
     let bytes_min = usize::try_from(request.min_bytes).unwrap_or(0);
     let mut stopping = fetch.client.caller.context.stopping.clone();
     for part in parts.iter_mut().flatten() {
-        part.update(fetch).await;
+        part.refresh_and_read(fetch).await;
     }
     let (pace, memory) = (StallDetector::new(0), [&fetch.client.requests]);
     while !fetch.is_full && !has_min_bytes(parts, bytes_min) && Instant::now() < due {
         let changed = tokio::select! {
             changed = fetch.state.wait_for_changes() => changed,
             () = sleep_until(due) => return,
-            () = fetch.client.fetch_interrupt.requested() => return,
+            () = fetch.client.fetch_interrupt.wait_until_set() => return,
             // Other requests are waiting for the memory that this request holds.
             () = pace.wait_for_stall(&memory), if memory[0].held() > 0 => return,
             () = stopping.wait_for_stop() => return,
@@ -106,7 +106,7 @@ async fn long_poll<'a>(
         };
         for part in parts.iter_mut().flatten() {
             if part.topic_partition().is_some_and(|id| changed.binary_search(&id).is_ok()) {
-                part.update(fetch).await;
+                part.refresh_and_read(fetch).await;
             }
         }
     }

@@ -82,7 +82,7 @@ impl<'a> PartitionRead<'a> {
     }
 
     /// Refreshes the partition's offsets, and reads new batches as far as they fit.
-    pub(super) async fn update(&mut self, fetch: &mut FetchContext<'a, '_>) {
+    pub(super) async fn refresh_and_read(&mut self, fetch: &mut FetchContext<'a, '_>) {
         let Some((topic, id)) = self.topic.zip(self.topic_partition()) else { return };
         let outcome = match self.check_readable(fetch, topic, id) {
             Ok(partition) if self.preferred.is_none() && self.next < self.readable_end && !fetch.is_full => {

@@ -30,23 +30,23 @@ impl RejectedFirstBatches {
     /// Records a batch that was rejected because this broker does not lead the partition.
     pub(super) fn record_rejection(&mut self, now: Instant, to: (&ProduceTarget, i32), batch: &Numbering) {
         if batch.base_sequence == Sequence::ZERO && self.0.len() < limits::BROKER_PARTITIONS_MAX as usize {
-            self.0.insert(self.key(to, batch), now);
+            self.0.insert(self.producer_hash(to, batch), now);
         }
     }
 
     /// Whether a batch may go to its partition.
-    pub(super) fn admit(&mut self, to: (&ProduceTarget, i32), batch: &Numbering) -> bool {
+    pub(super) fn may_append(&mut self, to: (&ProduceTarget, i32), batch: &Numbering) -> bool {
         if self.0.is_empty() {
             return true;
         }
-        let key = self.key(to, batch);
+        let key = self.producer_hash(to, batch);
         if batch.base_sequence == Sequence::ZERO {
             self.0.remove(&key);
         }
         !self.0.contains_key(&key)
     }
 
-    fn key(&self, to: (&ProduceTarget, i32), batch: &Numbering) -> u64 {
+    fn producer_hash(&self, to: (&ProduceTarget, i32), batch: &Numbering) -> u64 {
         self.0.hasher().hash_one((to, batch.producer.id.0, batch.producer.epoch.0))
     }
 }

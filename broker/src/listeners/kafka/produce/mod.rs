@@ -118,7 +118,7 @@ pub(super) async fn start_produce<'a>(
         if acks == Some(Acks::None) {
             return close_if_acks0_failed(&topics, &replies).map(|()| None);
         }
-        head.encode(&respond(client, head.version, topics, replies)).map(Some)
+        head.encode(&build_response(client, head.version, topics, replies)).map(Some)
     })
 }
 
@@ -220,7 +220,7 @@ impl<'a> BatchChecker<'a, '_> {
         if header.compression == Compression::Zstd && self.version < ZSTD_VERSION {
             return Err(errors::UNSUPPORTED_COMPRESSION_TYPE.into());
         }
-        if numbering.is_some_and(|numbering| !self.first_batches.admit(to, &numbering)) {
+        if numbering.is_some_and(|numbering| !self.first_batches.may_append(to, &numbering)) {
             return Err(RequestError::new(
                 ErrorCode::NotLeader,
                 "the producer's first batch was refused, and must come first",
@@ -268,7 +268,7 @@ fn close_if_acks0_failed(
 }
 
 /// `replies` has one entry for each batch that was sent to a shard.
-fn respond(
+fn build_response(
     client: &Client,
     version: i16,
     topics: Vec<(ProduceTarget, Vec<PartitionWrite>)>,

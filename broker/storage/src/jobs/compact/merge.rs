@@ -10,7 +10,7 @@ impl Compaction {
     pub(super) fn start_merge(&mut self) {
         let first = &self.plan.sources[0];
         self.covered = Some(self.plan.sources.len());
-        self.cursor = Cursor::before(0, first);
+        self.cursor = Cursor::at_source_start(0, first);
         self.outputs.start_at(first.segment.base_offset());
     }
 

@@ -156,7 +156,7 @@ impl Compaction {
         let mut compaction = Compaction {
             keys: OffsetMap::new(plan.keys_max),
             producers,
-            cursor: Cursor::before(first, &plan.sources[first]),
+            cursor: Cursor::at_source_start(first, &plan.sources[first]),
             mapped_to: Offset::ZERO,
             covered: None,
             outputs,
@@ -281,7 +281,7 @@ impl Compaction {
         }
         self.covered = Some(covered);
         self.mapped_to = mapped_to;
-        self.cursor = Cursor::before(0, &sources[0]);
+        self.cursor = Cursor::at_source_start(0, &sources[0]);
         self.outputs.start_at(sources[0].segment.base_offset());
     }
 
@@ -473,7 +473,7 @@ impl Compaction {
 }
 
 impl Cursor {
-    fn before(at: usize, source: &SourceSegment) -> Cursor {
+    fn at_source_start(at: usize, source: &SourceSegment) -> Cursor {
         let next = source.segment.base_offset();
         Cursor { source: at, position: 0, next, chain: None, leader_epoch: None }
     }

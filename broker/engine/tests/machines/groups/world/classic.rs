@@ -263,7 +263,7 @@ impl World {
         self.consumers
             .sent
             .insert(id, SentClassicRequest { consumer: number, life, request, at: None, was_stale: false });
-        self.transmit(id, node);
+        self.send_lossy(id, node);
         id
     }
 

@@ -423,7 +423,7 @@ impl World {
         match self.random.below(11) {
             0..=3 => {
                 let before = self.log.leader;
-                self.depose(before)?;
+                self.depose_leader(before)?;
                 let to = self.random_running_node();
                 self.move_leader(to);
             }
@@ -449,7 +449,7 @@ impl World {
     }
 
     /// Deposes a leader: its appends in flight either enter the log now, or fail.
-    fn depose(&mut self, node: usize) -> Result<(), String> {
+    fn depose_leader(&mut self, node: usize) -> Result<(), String> {
         let pending: Vec<AppendSerial> =
             self.nodes[node].pending.iter().map(|pending| pending.serial).collect();
         self.commit_random_prefix(node)?;
@@ -543,7 +543,7 @@ impl World {
     fn stop_faults(&mut self) -> Result<(), String> {
         self.nodes.iter_mut().for_each(|node| node.is_up = true);
         let before = self.log.leader;
-        self.depose(before)?;
+        self.depose_leader(before)?;
         self.is_short = false;
         let to = self.random_running_node();
         self.move_leader(to);
@@ -616,12 +616,12 @@ impl World {
         let (life, node) = (self.clients[client].life, self.clients[client].node);
         let (at, floor) = (self.now, self.floor.clone());
         self.requests.insert(id, SentRequest { client, life, at, request, floor, was_stale: false });
-        self.transmit(id, node);
+        self.send_lossy(id, node);
         id
     }
 
     /// Delivers a request, unless the network loses it.
-    fn transmit(&mut self, id: u64, node: usize) {
+    fn send_lossy(&mut self, id: u64, node: usize) {
         if self.is_fault(3) {
             return;
         }
