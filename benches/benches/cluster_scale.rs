@@ -37,10 +37,10 @@ fn main() -> Result<()> {
         true => vec![1_000, 10_000],
         false => arguments.iter().map(|text| text.parse()).collect::<Result<Vec<u32>, _>>()?,
     };
-    counts.into_iter().try_for_each(|partitions| block_on(measure(partitions)))
+    counts.into_iter().try_for_each(|partitions| block_on(measure_cluster(partitions)))
 }
 
-async fn measure(partitions: u32) -> Result<()> {
+async fn measure_cluster(partitions: u32) -> Result<()> {
     println!("# {partitions} partitions, 3 replicas each, on 3 brokers");
     let folder = tempfile::tempdir()?;
     let mut cluster = start_cluster(folder.path()).await?;
@@ -132,7 +132,7 @@ async fn produce_to_each(client: &Client, partitions: Vec<u32>) -> Result<()> {
 /// Polls any broker's own view of the topic's metadata until every partition meets the condition.
 async fn wait_for_topic(client: &Client, condition: impl Fn(&PartitionDescription) -> bool) -> Result<()> {
     let admin = client.admin();
-    until(async || {
+    wait_until(async || {
         admin.describe_topic_metadata(TOPIC).await.is_ok_and(|it| it.partitions.iter().all(&condition))
     })
     .await
@@ -140,10 +140,10 @@ async fn wait_for_topic(client: &Client, condition: impl Fn(&PartitionDescriptio
 
 async fn wait_for_status(client: &Client, condition: impl Fn(&ClusterStatus) -> bool) -> Result<()> {
     // The request may go to the killed broker.
-    until(async || client.admin().cluster_status().await.is_ok_and(|status| condition(&status))).await
+    wait_until(async || client.admin().cluster_status().await.is_ok_and(|status| condition(&status))).await
 }
 
-async fn until(condition: impl AsyncFn() -> bool) -> Result<()> {
+async fn wait_until(condition: impl AsyncFn() -> bool) -> Result<()> {
     let started = Instant::now();
     while !condition().await {
         ensure!(started.elapsed() < TIMEOUT, "not within {TIMEOUT:?}");

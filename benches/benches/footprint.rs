@@ -60,8 +60,8 @@ impl RowFilter {
 fn main() -> Result<()> {
     let arguments: Vec<String> = env::args().skip(1).filter(|argument| !argument.starts_with("--")).collect();
     match arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
-        [SERVE_COMMAND, dir] => return serve(Path::new(dir)),
-        [CONSUME_COMMAND, profile, clients] => return consume(Path::new(profile), clients.parse()?),
+        [SERVE_COMMAND, dir] => return run_broker(Path::new(dir)),
+        [CONSUME_COMMAND, profile, clients] => return read_and_idle(Path::new(profile), clients.parse()?),
         _ => {}
     }
     let rows = RowFilter(arguments);
@@ -78,7 +78,7 @@ fn measure_empty_broker(rows: &RowFilter) -> Result<()> {
     let mut starts = Vec::new();
     for _ in 0..STARTUP_RUNS {
         let folder = tempfile::tempdir()?;
-        let broker = Process::serve(folder.path())?;
+        let broker = ChildProcess::serve(folder.path())?;
         starts.push((broker.ready_in, broker.memory_mib()?));
     }
     rows.print_row(ready, median(starts.iter().map(|start| start.0.as_secs_f64() * 1e3)), 100.0, "ms");
@@ -97,7 +97,7 @@ fn measure_idle_partitions(rows: &RowFilter) -> Result<()> {
         return Ok(());
     }
     let folder = tempfile::tempdir()?;
-    let broker = Process::serve(folder.path())?;
+    let broker = ChildProcess::serve(folder.path())?;
     let created = Instant::now();
     block_on(async {
         let client = Client::connect_with(broker.profile(folder.path())?).await?;
@@ -109,11 +109,11 @@ fn measure_idle_partitions(rows: &RowFilter) -> Result<()> {
     rows.print_row(names[0], disk_mib(folder.path())?, 64.0, "MiB");
     let mut starts = Vec::new();
     for _ in 1..STARTUP_RUNS {
-        let broker = Process::serve(folder.path())?;
+        let broker = ChildProcess::serve(folder.path())?;
         starts.push(broker.ready_in.as_secs_f64());
         broker.stop()?;
     }
-    let broker = Process::serve(folder.path())?;
+    let broker = ChildProcess::serve(folder.path())?;
     starts.push(broker.ready_in.as_secs_f64());
     rows.print_row(names[1], median(starts), 3.0, "s");
     std::thread::sleep(SETTLE_TIME);
@@ -128,7 +128,7 @@ fn measure_consumers(rows: &RowFilter) -> Result<()> {
         return Ok(());
     }
     let folder = tempfile::tempdir()?;
-    let broker = Process::serve(folder.path())?;
+    let broker = ChildProcess::serve(folder.path())?;
     let profile = broker.profile(folder.path())?;
     block_on(async {
         let client = Client::connect_with(profile).await?;
@@ -145,24 +145,24 @@ fn measure_consumers(rows: &RowFilter) -> Result<()> {
     })?;
     let clients = (CONSUMERS / CONSUMER_PROCESSES).to_string();
     let path = profile_path(folder.path());
-    let consuming: Vec<Process> = (0..CONSUMER_PROCESSES)
-        .map(|_| Process::start(&[CONSUME_COMMAND, &path, &clients]))
+    let consuming: Vec<ChildProcess> = (0..CONSUMER_PROCESSES)
+        .map(|_| ChildProcess::start(&[CONSUME_COMMAND, &path, &clients]))
         .collect::<Result<_>>()?;
     std::thread::sleep(SETTLE_TIME);
     rows.print_row(names[1], broker.cpu_percent(CPU_SAMPLE_TIME)?, 1.0, "%");
     rows.print_row(names[0], broker.memory_mib()?, 500.0, "MiB");
-    consuming.into_iter().try_for_each(Process::stop)
+    consuming.into_iter().try_for_each(ChildProcess::stop)
 }
 
 /// A child process: a broker or a set of consumers.
-struct Process {
+struct ChildProcess {
     child: Child,
     /// The time from its start until it reported that it is ready.
     ready_in: Duration,
 }
 
-impl Process {
-    fn start(arguments: &[&str]) -> Result<Process> {
+impl ChildProcess {
+    fn start(arguments: &[&str]) -> Result<ChildProcess> {
         let started = Instant::now();
         let mut command = Command::new(env::current_exe()?);
         let mut child = command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
@@ -172,11 +172,11 @@ impl Process {
             let _ = child.kill();
             bail!("{arguments:?} ended with {:?}", child.wait()?);
         }
-        Ok(Process { child, ready_in: started.elapsed() })
+        Ok(ChildProcess { child, ready_in: started.elapsed() })
     }
 
-    fn serve(dir: &Path) -> Result<Process> {
-        Process::start(&[SERVE_COMMAND, &dir.display().to_string()])
+    fn serve(dir: &Path) -> Result<ChildProcess> {
+        ChildProcess::start(&[SERVE_COMMAND, &dir.display().to_string()])
     }
 
     /// Loads the profile of the broker that serves `dir`.
@@ -215,7 +215,7 @@ impl Process {
     }
 }
 
-impl Drop for Process {
+impl Drop for ChildProcess {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
@@ -223,7 +223,7 @@ impl Drop for Process {
 }
 
 /// Runs a broker until standard input closes.
-fn serve(dir: &Path) -> Result<()> {
+fn run_broker(dir: &Path) -> Result<()> {
     block_on(async {
         let broker = Broker::builder().data_dir(dir.join("data")).start().await?;
         quire::embedded::profile(&broker).save(Path::new(&profile_path(dir)))?;
@@ -235,7 +235,7 @@ fn serve(dir: &Path) -> Result<()> {
 }
 
 /// Connects `clients` consumers, reads the whole topic with each, and idles until standard input closes.
-fn consume(profile: &Path, clients: usize) -> Result<()> {
+fn read_and_idle(profile: &Path, clients: usize) -> Result<()> {
     let profile = Profile::load_file(profile)?;
     block_on(async {
         let mut readings = JoinSet::new();

@@ -34,12 +34,12 @@ struct SeenAssignments {
     moved: u64,
 }
 
-struct Member {
+struct MemberTask {
     stop: watch::Sender<bool>,
     task: JoinHandle<Result<()>>,
 }
 
-fn join_group(client: &Client, number: usize, seen: &Arc<Mutex<SeenAssignments>>) -> Result<Member> {
+fn join_group(client: &Client, number: usize, seen: &Arc<Mutex<SeenAssignments>>) -> Result<MemberTask> {
     let (assigned, revoked) = (Arc::clone(seen), Arc::clone(seen));
     let mut consumer = client
         .consumer()
@@ -71,7 +71,7 @@ fn join_group(client: &Client, number: usize, seen: &Arc<Mutex<SeenAssignments>>
         consumer.leave().await?;
         Ok(())
     });
-    Ok(Member { stop, task })
+    Ok(MemberTask { stop, task })
 }
 
 async fn wait_until_stable(client: &Client, members: usize, seen: &Mutex<SeenAssignments>) -> Result<()> {

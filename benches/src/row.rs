@@ -154,13 +154,13 @@ mod tests {
     use super::*;
     use crate::series::Pair;
 
-    fn pairs(of: &[(f64, f64)]) -> Pairs {
+    fn test_pairs(of: &[(f64, f64)]) -> Pairs {
         of.iter().map(|&(quire, bare)| Pair { quire, bare: Some(bare) }).collect()
     }
 
     #[test]
     fn goal_is_compared_with_the_median() {
-        let pairs = pairs(&[(7.0, 10.0), (6.0, 10.0), (9.0, 10.0)]);
+        let pairs = test_pairs(&[(7.0, 10.0), (6.0, 10.0), (9.0, 10.0)]);
         for (bar, reached) in [
             (Goal::AtLeastOfBare(0.7), true),
             (Goal::AtLeastOfBare(0.71), false),
@@ -178,13 +178,13 @@ mod tests {
         }
     }
 
-    fn row(bar: Goal) -> ResultRow {
+    fn test_row(bar: Goal) -> ResultRow {
         ResultRow {
             name: "produce".to_owned(),
             title: "produce, 1 KiB records".to_owned(),
             bare: "one quinn stream".to_owned(),
             unit: Unit::BytesPerSecond,
-            pairs: pairs(&[(1.0e9, 2.0e9), (0.9e9, 2.0e9), (1.1e9, 1.0e9)]),
+            pairs: test_pairs(&[(1.0e9, 2.0e9), (0.9e9, 2.0e9), (1.1e9, 1.0e9)]),
             bar,
             notes: vec!["broker 1.2 s of CPU a GB".to_owned()],
         }
@@ -192,7 +192,7 @@ mod tests {
 
     #[test]
     fn row_shows_result_baseline_ratio_goal_and_verdict() {
-        let row = row(Goal::AtLeastOfBare(0.7));
+        let row = test_row(Goal::AtLeastOfBare(0.7));
         assert_eq!(
             row.to_text(),
             "produce: produce, 1 KiB records; 3 pairs\n    quire 1.00 GB/s (900 MB/s to 1.10 GB/s)   bare 2.00 GB/s \
@@ -210,7 +210,7 @@ mod tests {
 
     #[test]
     fn goal_above_the_baseline_shows_the_difference() {
-        let row = row(Goal::AtMostAboveBare(0.5e9));
+        let row = test_row(Goal::AtMostAboveBare(0.5e9));
         assert!(row.to_text().contains("difference -1000 MB/s"), "{}", row.to_text());
         assert_eq!(row.goal_status(), "reached");
     }

@@ -68,10 +68,10 @@ impl Settings {
 pub struct Measurement {
     /// The names of the benchmark's rows.
     pub names: Vec<String>,
-    run: Box<Measure>,
+    run: Box<MeasureFn>,
 }
 
-type Measure = dyn Fn(&Settings) -> Result<Vec<ResultRow>>;
+type MeasureFn = dyn Fn(&Settings) -> Result<Vec<ResultRow>>;
 
 impl Measurement {
     /// Creates a benchmark whose `run` yields rows with these names.
@@ -102,7 +102,7 @@ pub fn run(measurements: &[Measurement]) -> Result<()> {
         chosen().flat_map(|measurement| &measurement.names).for_each(|name| println!("{name}"));
         return Ok(());
     }
-    let settings = settings(&options)?;
+    let settings = prepare_settings(&options)?;
     let mut table = Vec::new();
     for measurement in chosen() {
         let names = measurement.names.join(", ");
@@ -122,7 +122,7 @@ pub fn run(measurements: &[Measurement]) -> Result<()> {
     Ok(())
 }
 
-fn settings(options: &Options) -> Result<Settings> {
+fn prepare_settings(options: &Options) -> Result<Settings> {
     let parent =
         options.dir.clone().unwrap_or_else(|| PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../target"));
     std::fs::create_dir_all(&parent)?;

@@ -74,7 +74,7 @@ impl FromIterator<Pair> for Pairs {
 mod tests {
     use super::*;
 
-    fn pairs(of: &[(f64, f64)]) -> Pairs {
+    fn test_pairs(of: &[(f64, f64)]) -> Pairs {
         of.iter().map(|&(quire, bare)| Pair { quire, bare: Some(bare) }).collect()
     }
 
@@ -89,7 +89,7 @@ mod tests {
     #[test]
     fn ratio_is_per_pair_not_of_medians() {
         // A slow period affects both runs of a pair. The ratio of the medians would be 100 / 100.
-        let pairs = pairs(&[(50.0, 100.0), (5.0, 10.0), (100.0, 200.0), (250.0, 500.0), (150.0, 50.0)]);
+        let pairs = test_pairs(&[(50.0, 100.0), (5.0, 10.0), (100.0, 200.0), (250.0, 500.0), (150.0, 50.0)]);
         assert_eq!(pairs.ratio(), Some(Spread { median: 0.5, min: 0.5, max: 3.0 }));
         assert_eq!(pairs.difference().map(|spread| spread.median), Some(-50.0));
         assert_eq!(pairs.quire().map(|spread| spread.median), Some(100.0));

@@ -50,11 +50,11 @@ impl Client {
     /// # Errors
     /// As [`Client::connect_with`].
     pub async fn connect_configured(profile: Profile, config: ClientConfig) -> Result<Client, Error> {
-        Client::connecting(profile, config).await
+        Client::connect_boxed(profile, config).await
     }
 
     /// Boxed, so that connections are compiled with this crate, and not again with each program that has one.
-    fn connecting(profile: Profile, config: ClientConfig) -> BoxFuture<'static, Result<Client, Error>> {
+    fn connect_boxed(profile: Profile, config: ClientConfig) -> BoxFuture<'static, Result<Client, Error>> {
         Box::pin(Client::open(profile, config))
     }
 

@@ -7,12 +7,12 @@ use std::sync::Arc;
 
 use quinn::AsyncUdpSocket;
 
-type Bind = dyn Fn(SocketAddr) -> io::Result<Arc<dyn AsyncUdpSocket>> + Send + Sync;
+type BindFn = dyn Fn(SocketAddr) -> io::Result<Arc<dyn AsyncUdpSocket>> + Send + Sync;
 
 /// Binds UDP sockets. Default: the operating system's.
 #[doc(hidden)]
 #[derive(Clone, Default)]
-pub struct Sockets(Option<Arc<Bind>>);
+pub struct Sockets(Option<Arc<BindFn>>);
 
 impl Sockets {
     /// Uses `bind` instead of the OS. Port 0 is any free port, an unspecified address the host's.

@@ -11,11 +11,11 @@ use quire_protocol::{Offset, PartitionIndex};
 use tracing::Span;
 use tracing::field::{Empty, display};
 
-type Inject = dyn Fn(&Span, &mut HashMap<String, String>) + Send + Sync;
+type InjectFn = dyn Fn(&Span, &mut HashMap<String, String>) + Send + Sync;
 
 /// Writes a span's context into headers.
 #[derive(Clone)]
-pub(crate) struct Injector(pub(crate) Arc<Inject>);
+pub(crate) struct Injector(pub(crate) Arc<InjectFn>);
 
 /// The fields follow OpenTelemetry's conventions for messaging.
 macro_rules! record_span {

@@ -1,7 +1,7 @@
 //! Seeded random numbers for jitter, placement, simulation and generated load. They are not secure: never use them for keys.
 
 /// The increment of [`SplitMix64`]'s state: 2⁶⁴ divided by the golden ratio.
-const GAMMA: u64 = 0x9e37_79b9_7f4a_7c15;
+const GOLDEN_GAMMA: u64 = 0x9e37_79b9_7f4a_7c15;
 
 /// A source of random bits. State machines take one as an argument, so that a test can replay a seed.
 pub trait Random {
@@ -30,7 +30,7 @@ impl SplitMix64 {
     /// Returns the number at `index` in the sequence of `seed`, in constant time.
     #[inline]
     pub fn nth(seed: u64, index: u64) -> u64 {
-        SplitMix64(seed.wrapping_add(index.wrapping_mul(GAMMA))).next_u64()
+        SplitMix64(seed.wrapping_add(index.wrapping_mul(GOLDEN_GAMMA))).next_u64()
     }
 
     /// Returns a number below `end`, or 0 if `end` is 0.
@@ -47,7 +47,7 @@ impl SplitMix64 {
 impl Random for SplitMix64 {
     #[inline]
     fn next_u64(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(GAMMA);
+        self.0 = self.0.wrapping_add(GOLDEN_GAMMA);
         let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         mixed ^ (mixed >> 31)

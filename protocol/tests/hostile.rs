@@ -40,7 +40,7 @@ const DECOMPRESSION_BUDGET: MemoryBudget =
 #[test]
 fn decoders_survive_hostile_input() {
     // One test, since the allocator counts for the whole process.
-    let corpus = corpus();
+    let corpus = load_corpus();
     fuzz_target("batch header", fuzz_header, PROPORTIONAL_BUDGET, &corpus);
     fuzz_target("frame", fuzz_frame, PROPORTIONAL_BUDGET, &corpus);
     fuzz_target("records", fuzz_records, PROPORTIONAL_BUDGET, &corpus);
@@ -140,9 +140,9 @@ fn fuzz_requests(input: &[u8]) {
 
 /// A body of empty elements, two bytes each, as many as are allowed and as many as fit.
 fn check_large_requests() {
-    const NAMES: (u8, u8) = (0x1a, 0x0a);
-    const POSITIONS: (u8, u8) = (0x3a, 0x12);
-    for (request, element) in [NAMES, POSITIONS] {
+    const NAMES_TAGS: (u8, u8) = (0x1a, 0x0a);
+    const POSITIONS_TAGS: (u8, u8) = (0x3a, 0x12);
+    for (request, element) in [NAMES_TAGS, POSITIONS_TAGS] {
         for count in [limits::RPC_REQUEST_ITEMS_MAX - 1, limits::RPC_BYTES_MAX / 2 - 8] {
             let mut input = vec![request];
             prost::encoding::encode_varint(2 * count as u64, &mut input);
@@ -195,7 +195,7 @@ fn fuzz_target(name: &str, target: fn(&[u8]), budget: MemoryBudget, corpus: &[(S
     let mutations = if is_full_run { MUTATIONS_PER_TARGET } else { MUTATIONS_PER_TARGET / 10 };
     for seed in 0..mutations {
         let mut random = Random(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) + 1);
-        let input = mutate(&mut random, corpus);
+        let input = mutated_input(&mut random, corpus);
         run_within_budget(&format_args!("{name}: seed {seed}"), target, budget, &input);
         if seed % 64 == 0 && start.elapsed() > TARGET_TIME_MAX {
             println!("{name}: {seed} mutated inputs in {TARGET_TIME_MAX:?}");
@@ -220,7 +220,7 @@ fn run_within_budget(name: &dyn std::fmt::Display, target: fn(&[u8]), budget: Me
     );
 }
 
-fn corpus() -> Vec<(String, Vec<u8>)> {
+fn load_corpus() -> Vec<(String, Vec<u8>)> {
     let folder = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("testdata");
     let mut files: Vec<_> = fs::read_dir(folder)
         .expect("testdata is there")
@@ -249,7 +249,7 @@ fn read_hex(path: &PathBuf) -> Vec<u8> {
     digits.chunks_exact(2).map(|pair| (pair[0] << 4 | pair[1]) as u8).collect()
 }
 
-fn mutate(random: &mut Random, corpus: &[(String, Vec<u8>)]) -> Vec<u8> {
+fn mutated_input(random: &mut Random, corpus: &[(String, Vec<u8>)]) -> Vec<u8> {
     let mut input = corpus[random.below(corpus.len())].1.clone();
     for _ in 0..=random.below(4) {
         mutate_once(random, &mut input, corpus);

@@ -263,17 +263,17 @@ fn a_cluster_lives_for_nine_days() {
 #[test]
 #[ignore = "slow"]
 fn a_cluster_lives_for_ten_years() {
-    const YEAR: usize = 365;
-    let days = 10 * YEAR;
+    const YEAR_DAYS: usize = 365;
+    let days = 10 * YEAR_DAYS;
     let years::Measurements { footprint, failovers, coverage, replaced, .. } = run_within_bounds(days);
     assert!(replaced > 60 && coverage.tombstone_releases > 100, "{replaced} replaced, {coverage:?}");
     let epochs = footprint[footprint.len() - 1].1["leader epochs of a compacted log"];
     let compare = |what: &str, cost: fn(&years::FailoverCost) -> u64, allowance: u64| {
         let mean = |from: usize| {
-            let year = failovers.iter().filter(|(day, _)| (from..from + YEAR).contains(day));
+            let year = failovers.iter().filter(|(day, _)| (from..from + YEAR_DAYS).contains(day));
             year.clone().map(|(_, failover)| cost(failover)).sum::<u64>() / year.count() as u64
         };
-        let (first, last) = (mean(0), mean(days - YEAR));
+        let (first, last) = (mean(0), mean(days - YEAR_DAYS));
         println!("a failover costs {first} {what} in the first year, and {last} in the last");
         assert!(
             last <= first + first / 4 + allowance,

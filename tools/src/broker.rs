@@ -97,7 +97,7 @@ pub struct BrokerArgs {
 }
 
 impl BrokerArgs {
-    fn config(&self) -> Result<Config, Failure> {
+    fn load_config(&self) -> Result<Config, Failure> {
         let loaded = match &self.config {
             Some(file) => Config::load(file),
             None => Config::from_env(),
@@ -189,7 +189,7 @@ fn read_secret(file: &Path) -> Result<String, Failure> {
 /// # Errors
 /// If the configuration is invalid, or the broker cannot start.
 pub async fn run(args: &BrokerArgs) -> Result<Exit, Failure> {
-    let config = args.config()?;
+    let config = args.load_config()?;
     if args.check {
         let checked = args.config.as_ref().map_or("the environment".into(), |file| file.to_string_lossy());
         // Only a warning, because the broker would still start.
@@ -246,10 +246,10 @@ pub async fn run(args: &BrokerArgs) -> Result<Exit, Failure> {
 
 /// Reports a slow start to systemd and extends its timeout: a restart speeds up neither recovery nor quorum.
 async fn report_start_progress(progress: &StartProgress) -> Infallible {
-    const INTERVAL: Duration = Duration::from_secs(2);
+    const EXTEND_INTERVAL: Duration = Duration::from_secs(2);
     const EXTENSION_MICROS: u32 = 30_000_000;
     loop {
-        tokio::time::sleep(INTERVAL).await;
+        tokio::time::sleep(EXTEND_INTERVAL).await;
         let phase = progress.phase().to_string();
         notify_systemd(&[NotifyState::Status(&phase), NotifyState::ExtendTimeoutUsec(EXTENSION_MICROS)]);
     }
@@ -362,7 +362,7 @@ mod tests {
     fn flags_override_the_file() {
         let (_dir, args) =
             args("[network]\nlisten = \"127.0.0.1:1\"\n", &["--listen", "127.0.0.1:2", "--data", "/x"]);
-        let config = args.config().expect("valid");
+        let config = args.load_config().expect("valid");
         assert_eq!(config.network.listen.port(), 2);
         assert_eq!(config.data_dir, PathBuf::from("/x"));
     }
@@ -370,7 +370,7 @@ mod tests {
     #[test]
     fn mistyped_option_suggests_nearest_name() {
         let (_dir, args) = args("[network]\nlissten = \"127.0.0.1:1\"\n", &[]);
-        let failure = args.config().expect_err("mistyped");
+        let failure = args.load_config().expect_err("mistyped");
         assert_eq!(failure.exit(), Exit::Usage);
         assert!(failure.to_string().contains("did you mean \"network.listen\"?"), "{failure}");
     }

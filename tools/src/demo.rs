@@ -123,13 +123,13 @@ fn sample_records() -> Result<Vec<Record>, Failure> {
         .collect()
 }
 
-struct Produced {
+struct ProduceResult {
     records: u64,
     replicas_on_disk_min: u32,
     took: Duration,
 }
 
-async fn produce(client: &Client, records: Vec<Record>) -> Result<Produced, Failure> {
+async fn produce(client: &Client, records: Vec<Record>) -> Result<ProduceResult, Failure> {
     let progress = Progress::with_total("produce", records.len() as u64);
     let started = Instant::now();
     let producer = client.producer().build();
@@ -137,7 +137,7 @@ async fn produce(client: &Client, records: Vec<Record>) -> Result<Produced, Fail
     for record in records {
         deliveries.push(producer.enqueue(TOPIC, record).await?);
     }
-    let mut produced = Produced { records: 0, replicas_on_disk_min: u32::MAX, took: Duration::ZERO };
+    let mut produced = ProduceResult { records: 0, replicas_on_disk_min: u32::MAX, took: Duration::ZERO };
     while let Some(delivered) = deliveries.next().await {
         produced.replicas_on_disk_min = produced.replicas_on_disk_min.min(delivered?.replicas_on_disk);
         produced.records += 1;
@@ -150,12 +150,12 @@ async fn produce(client: &Client, records: Vec<Record>) -> Result<Produced, Fail
     Ok(produced)
 }
 
-struct Consumed {
+struct ConsumeResult {
     totals: CarrierTotals,
     took: Duration,
 }
 
-async fn consume(client: &Client) -> Result<Consumed, Failure> {
+async fn consume(client: &Client) -> Result<ConsumeResult, Failure> {
     let progress = Progress::with_total("consume", flights::SAMPLE.departures);
     let started = Instant::now();
     let mut consumer =
@@ -171,7 +171,7 @@ async fn consume(client: &Client) -> Result<Consumed, Failure> {
         }
     }
     progress.clear();
-    Ok(Consumed { totals, took: started.elapsed() })
+    Ok(ConsumeResult { totals, took: started.elapsed() })
 }
 
 struct DayReplay {
@@ -287,7 +287,7 @@ struct OneDayJson {
 }
 
 impl DemoJson {
-    fn new(produced: &Produced, consumed: &Consumed, one_day: &DayReplay) -> DemoJson {
+    fn new(produced: &ProduceResult, consumed: &ConsumeResult, one_day: &DayReplay) -> DemoJson {
         let all = consumed.totals.all();
         let carriers = consumed.totals.by_departures().into_iter();
         DemoJson {

@@ -196,7 +196,7 @@ mod tests {
 
     const TEXT: &[u8] = b"one\ntwo\n";
 
-    fn file(name: &str, bytes: &[u8]) -> (tempfile::TempDir, PathBuf) {
+    fn temp_file(name: &str, bytes: &[u8]) -> (tempfile::TempDir, PathBuf) {
         let dir = tempfile::tempdir().expect("a temporary folder");
         let path = dir.path().join(name);
         std::fs::write(&path, bytes).expect("it can be written");
@@ -249,17 +249,17 @@ mod tests {
             ("a", parallel),
             ("b.gz", two_members),
         ] {
-            let (_dir, path) = file(name, &bytes);
+            let (_dir, path) = temp_file(name, &bytes);
             assert_eq!(read(&path).expect("readable"), TEXT, "{name}");
         }
     }
 
     #[test]
     fn extension_must_match_compression() {
-        let (_dir, path) = file("a.gz", TEXT);
+        let (_dir, path) = temp_file("a.gz", TEXT);
         let failure = read(&path).expect_err("it is plain text");
         assert!(failure.to_string().contains("its name says Gzip"), "{failure}");
-        let (_dir, empty) = file("empty.gz", b"");
+        let (_dir, empty) = temp_file("empty.gz", b"");
         assert_eq!(read(&empty).expect("an empty file is no records"), b"");
     }
 
@@ -271,7 +271,7 @@ mod tests {
             ("a.gz", gzip(utf16), "what is compressed in it is text in UTF-16", "zcat "),
             ("a.bz2", b"BZh91AY&SY\0".to_vec(), "it is compressed with bzip2", "bzcat "),
         ] {
-            let (_dir, path) = file(name, &bytes);
+            let (_dir, path) = temp_file(name, &bytes);
             let message = open(&path).err().expect("no lines").to_string();
             assert!(message.contains(what) && message.contains(&format!("\n  {program}")), "{message}");
         }

@@ -50,7 +50,7 @@ fn pages(mut command: Command) -> Vec<(String, String)> {
 fn page(command: &Command) -> String {
     let name = page_name(command);
     let mut lines = vec![
-        format!(".TH {} 1 \"\" \"Quire {}\"", escaped(&name.to_uppercase()), env!("CARGO_PKG_VERSION")),
+        format!(".TH {} 1 \"\" \"Quire {}\"", to_roff(&name.to_uppercase()), env!("CARGO_PKG_VERSION")),
         // Hyphenation would split flags and paths. The register keeps it off after an example.
         ".nr HY 0\n.nh\n.ad l".to_owned(),
     ];
@@ -60,13 +60,13 @@ fn page(command: &Command) -> String {
             lines.extend(body);
         }
     };
-    section("NAME", vec![format!("{} \\- {}", escaped(&name), about(command))]);
+    section("NAME", vec![format!("{} \\- {}", to_roff(&name), about(command))]);
     let usage = command.clone().render_usage().to_string();
-    let forms = usage.trim_start_matches("Usage:").lines().map(|form| escaped(form.trim()));
+    let forms = usage.trim_start_matches("Usage:").lines().map(|form| to_roff(form.trim()));
     section("SYNOPSIS", vec![forms.collect::<Vec<_>>().join("\n.br\n")]);
     let texts = [command.get_long_about(), command.get_after_long_help().or(command.get_after_help())];
     section("DESCRIPTION", texts.iter().flatten().flat_map(|text| paragraphs(&text.to_string())).collect());
-    let entry = |command| format!(".TP\n.BR {} (1)\n{}", escaped(&page_name(command)), about(command));
+    let entry = |command| format!(".TP\n.BR {} (1)\n{}", to_roff(&page_name(command)), about(command));
     section("COMMANDS", subcommands(command).map(entry).collect());
 
     let shown = || command.get_arguments().filter(|arg| !arg.is_hide_set());
@@ -77,14 +77,14 @@ fn page(command: &Command) -> String {
         }
     }
     for title in titles {
-        section(&title, shown().filter(|arg| heading(arg) == title).map(argument).collect());
+        section(&title, shown().filter(|arg| heading(arg) == title).map(argument_entry).collect());
     }
     let words: Vec<_> = command.get_bin_name().unwrap_or_default().split(' ').collect();
     match words.split_last() {
         Some((_, parent)) if !parent.is_empty() => {
-            section("SEE ALSO", vec![format!(".BR {} (1)", escaped(&parent.join("-")))]);
+            section("SEE ALSO", vec![format!(".BR {} (1)", to_roff(&parent.join("-")))]);
         }
-        _ => section("EXIT STATUS", vec![escaped(EXIT_CODES)]),
+        _ => section("EXIT STATUS", vec![to_roff(EXIT_CODES)]),
     }
     lines.join("\n") + "\n"
 }
@@ -98,7 +98,7 @@ fn page_name(command: &Command) -> String {
 }
 
 fn about(command: &Command) -> String {
-    escaped(&command.get_about().map(ToString::to_string).unwrap_or_default())
+    to_roff(&command.get_about().map(ToString::to_string).unwrap_or_default())
 }
 
 fn heading(arg: &Arg) -> String {
@@ -106,9 +106,9 @@ fn heading(arg: &Arg) -> String {
 }
 
 /// The entry of a flag or a positional argument.
-fn argument(arg: &Arg) -> String {
+fn argument_entry(arg: &Arg) -> String {
     let short = arg.get_short().filter(|_| arg.get_long().is_some()).map(|short| format!("-{short}, "));
-    let mut lines = vec![format!(".TP\n\\fB{}\\fR", escaped(&format!("{}{arg}", short.unwrap_or_default())))];
+    let mut lines = vec![format!(".TP\n\\fB{}\\fR", to_roff(&format!("{}{arg}", short.unwrap_or_default())))];
     let help = arg.get_long_help().or(arg.get_help()).map(ToString::to_string).unwrap_or_default();
     let mut facts: Vec<String> = help.lines().map(|line| line.trim().to_owned()).collect();
     if arg.get_action().takes_values() {
@@ -129,7 +129,7 @@ fn argument(arg: &Arg) -> String {
         }
     }
     facts.extend(arg.get_env().map(|name| format!("Environment variable: {}", name.to_string_lossy())));
-    let facts: Vec<_> = facts.iter().filter(|fact| !fact.is_empty()).map(|fact| escaped(fact)).collect();
+    let facts: Vec<_> = facts.iter().filter(|fact| !fact.is_empty()).map(|fact| to_roff(fact)).collect();
     lines.push(facts.join("\n.br\n"));
     lines.join("\n")
 }
@@ -141,7 +141,7 @@ fn paragraphs(text: &str) -> Vec<String> {
         lines.push(".PP".to_owned());
         let all: Vec<_> = paragraph.lines().collect();
         for run in all.chunk_by(|one, next| one.starts_with(' ') == next.starts_with(' ')) {
-            let text = run.iter().map(|line| escaped(line)).collect::<Vec<_>>().join("\n");
+            let text = run.iter().map(|line| to_roff(line)).collect::<Vec<_>>().join("\n");
             lines.push(if run[0].starts_with(' ') { format!(".EX\n{text}\n.EE") } else { text });
         }
     }
@@ -149,7 +149,7 @@ fn paragraphs(text: &str) -> Vec<String> {
 }
 
 /// One line of text for roff. Hyphens and quotes stay ASCII, so that a shell accepts a copied example.
-fn escaped(line: &str) -> String {
+fn to_roff(line: &str) -> String {
     // In roff, a line that starts with a dot would be read as a command.
     let mut roff = String::from(if line.starts_with('.') { "\\&" } else { "" });
     for character in line.chars() {
@@ -177,7 +177,7 @@ mod tests {
 
     #[test]
     fn text_is_never_read_as_roff() {
-        assert_eq!(escaped(".aside '%s\\n' --to ~ µs"), r"\&.aside \(aq%s\en\(aq \-\-to \(ti \[u00B5]s");
+        assert_eq!(to_roff(".aside '%s\\n' --to ~ µs"), r"\&.aside \(aq%s\en\(aq \-\-to \(ti \[u00B5]s");
     }
 
     #[test]

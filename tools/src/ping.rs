@@ -14,7 +14,7 @@ use serde::Serialize;
 use tokio::time::timeout;
 
 /// Requests to each broker; the fastest counts.
-const ROUNDS: usize = 5;
+const PINGS_PER_BROKER: usize = 5;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Ask every broker of the cluster for an answer.
@@ -72,7 +72,7 @@ async fn measure_round_trip(profile: Profile) -> Result<PingTimes, Error> {
     let client = Client::connect_with(profile).await?;
     let connect = begun.elapsed();
     let mut round_trip = Duration::MAX;
-    for _ in 0..ROUNDS {
+    for _ in 0..PINGS_PER_BROKER {
         let begun = Instant::now();
         client.admin().describe_cluster().await?;
         round_trip = round_trip.min(begun.elapsed());

@@ -91,7 +91,7 @@ fn list(choice: &ClusterChoice, json: bool) -> Result<(), Failure> {
     for one in &all {
         let address =
             one.address.clone().unwrap_or_else(|| format!("! broken: quire profile show {}", one.name));
-        table.row(vec![one.name.clone(), status(one).to_owned(), address]);
+        table.row(vec![one.name.clone(), usage_label(one).to_owned(), address]);
     }
     output::print(&table.render(Palette::stdout()))
 }
@@ -105,7 +105,7 @@ fn show(choice: &ClusterChoice, args: &ShowArgs) -> Result<(), Failure> {
     }
     output::print(&format!(
         "profile   {name}\nstatus    {}\nfile      {}\naddress   {}\nidentity  {}\n",
-        status(&shown),
+        usage_label(&shown),
         shown.file.unwrap_or_default().display(),
         profile.address(),
         if profile.has_identity() { "certificate and key" } else { "anonymous" },
@@ -174,7 +174,7 @@ fn summary(choice: &ClusterChoice, name: &str, loaded: &Result<Profile, ProfileE
     }
 }
 
-fn status(profile: &Summary) -> &'static str {
+fn usage_label(profile: &Summary) -> &'static str {
     match (profile.is_in_use, profile.is_default) {
         (true, true) => "in use, default",
         (true, false) => "in use",

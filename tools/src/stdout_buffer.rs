@@ -22,7 +22,7 @@ const POLL_TIMEOUT: Duration = Duration::from_millis(100);
 /// A buffer of records for standard output.
 #[derive(Debug, Default)]
 pub struct StdoutBuffer {
-    pending: Pending,
+    pending: PendingOutput,
 }
 
 impl StdoutBuffer {
@@ -68,7 +68,7 @@ impl StdoutBuffer {
     }
 
     fn write_chunk(&mut self) -> io::Result<()> {
-        match rustix::io::write(io::stdout(), self.pending.chunk()) {
+        match rustix::io::write(io::stdout(), self.pending.next_chunk()) {
             Ok(written) => self.pending.advance(written),
             Err(Errno::INTR | Errno::AGAIN) => {}
             Err(error) => return Err(error.into()),
@@ -108,7 +108,7 @@ fn is_writable(wait: Duration) -> bool {
 
 /// Buffered bytes and their record boundaries.
 #[derive(Debug, Default)]
-struct Pending {
+struct PendingOutput {
     bytes: Vec<u8>,
     /// The number of bytes written.
     done: usize,
@@ -118,7 +118,7 @@ struct Pending {
     out_to: usize,
 }
 
-impl Pending {
+impl PendingOutput {
     fn is_empty(&self) -> bool {
         self.done == self.bytes.len()
     }
@@ -128,7 +128,7 @@ impl Pending {
     }
 
     /// Returns the next chunk: as many whole records as fit, or part of an oversized one.
-    fn chunk(&self) -> &[u8] {
+    fn next_chunk(&self) -> &[u8] {
         let most = self.done + CHUNK_BYTES;
         let whole = self.ends.iter().copied().take_while(|end| *end <= most).last();
         &self.bytes[self.done..whole.unwrap_or(most).min(self.bytes.len())]
@@ -140,7 +140,7 @@ impl Pending {
             self.out_to = end;
         }
         if self.is_empty() {
-            *self = Pending { bytes: std::mem::take(&mut self.bytes), ..Pending::default() };
+            *self = PendingOutput { bytes: std::mem::take(&mut self.bytes), ..PendingOutput::default() };
             self.bytes.clear();
         }
     }
@@ -150,8 +150,8 @@ impl Pending {
 mod tests {
     use super::*;
 
-    fn pending(lengths: &[usize]) -> Pending {
-        let mut pending = Pending::default();
+    fn test_pending(lengths: &[usize]) -> PendingOutput {
+        let mut pending = PendingOutput::default();
         for length in lengths {
             pending.bytes.resize(pending.bytes.len() + length, b'x');
             pending.ends.push_back(pending.bytes.len());
@@ -162,11 +162,11 @@ mod tests {
     #[test]
     #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux's PIPE_BUF")]
     fn chunks_end_at_record_boundaries() {
-        let mut pending = pending(&[1000, 3000, 90, 5, 2, 10_000, 7]);
+        let mut pending = test_pending(&[1000, 3000, 90, 5, 2, 10_000, 7]);
         let mut pieces = Vec::new();
         while !pending.is_empty() {
-            pieces.push((pending.chunk().len(), pending.is_between_records()));
-            pending.advance(pending.chunk().len());
+            pieces.push((pending.next_chunk().len(), pending.is_between_records()));
+            pending.advance(pending.next_chunk().len());
         }
         assert_eq!(pieces, [(4095, true), (2, true), (4096, true), (4096, false), (1815, false)]);
         assert!(pending.is_between_records() && pending.ends.is_empty() && pending.bytes.is_empty());
@@ -174,12 +174,12 @@ mod tests {
 
     #[test]
     fn partial_write_is_tracked() {
-        let mut pending = pending(&[10, 10]);
+        let mut pending = test_pending(&[10, 10]);
         pending.advance(4);
         assert!(!pending.is_between_records());
-        assert_eq!((pending.chunk().len(), pending.ends.len()), (16, 2));
+        assert_eq!((pending.next_chunk().len(), pending.ends.len()), (16, 2));
         pending.advance(6);
         assert!(pending.is_between_records());
-        assert_eq!((pending.chunk().len(), pending.ends.len()), (10, 1));
+        assert_eq!((pending.next_chunk().len(), pending.ends.len()), (10, 1));
     }
 }

@@ -16,12 +16,12 @@ use quire_client::PartitionIndex;
 
 pub fn measurements() -> Vec<Measurement> {
     let of = |name: &'static str, record_bytes: u64, part: u64, above| {
-        Measurement::new([name], move |settings| measure(settings, name, record_bytes, part, above))
+        Measurement::new([name], move |settings| compare_cpu(settings, name, record_bytes, part, above))
     };
     vec![of("client-cpu-1k", 1024, 4, 1e-6), of("client-cpu-100b", 100, 16, 300e-9)]
 }
 
-fn measure(
+fn compare_cpu(
     settings: &Settings,
     name: &str,
     record_bytes: u64,

@@ -20,10 +20,10 @@ const BASELINE_RECORDS_PER_WRITE: usize = 10;
 const BASELINE_FILE_BYTES: u64 = 256 << 20;
 
 pub fn measurements() -> Vec<Measurement> {
-    vec![Measurement::new(["end-to-end-p50", "end-to-end-p99"], measure)]
+    vec![Measurement::new(["end-to-end-p50", "end-to-end-p99"], measure_latency)]
 }
 
-fn measure(settings: &Settings) -> Result<Vec<ResultRow>> {
+fn measure_latency(settings: &Settings) -> Result<Vec<ResultRow>> {
     let runtime = child::runtime(false)?;
     let flags = format!("--rate 10000 --record-size {RECORD_BYTES} {}", settings.time_flags());
     let (mut p50, mut p99) = (Pairs::default(), Pairs::default());

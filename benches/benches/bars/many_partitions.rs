@@ -23,10 +23,10 @@ const BASELINE_THREADS: usize = 16;
 const ROUNDS_PER_SECOND: f64 = 20.0;
 
 pub fn measurements() -> Vec<Measurement> {
-    vec![Measurement::new([BENCHMARK_NAME], measure)]
+    vec![Measurement::new([BENCHMARK_NAME], measure_appends)]
 }
 
-fn measure(settings: &Settings) -> Result<Vec<ResultRow>> {
+fn measure_appends(settings: &Settings) -> Result<Vec<ResultRow>> {
     let rounds = (settings.time.as_secs_f64() * ROUNDS_PER_SECOND).ceil() as usize;
     let mut pairs = Pairs::default();
     child::runtime(false)?.block_on(async {

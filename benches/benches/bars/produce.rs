@@ -16,7 +16,7 @@ use quire_benches::{child, page_cache};
 use quire_protocol::limits::BATCH_BYTES_TARGET;
 
 #[derive(Debug, Clone)]
-struct Produce {
+struct ProduceCase {
     name: String,
     sync: &'static str,
     record_bytes: usize,
@@ -40,7 +40,7 @@ enum Baseline {
 }
 
 pub fn measurements() -> Vec<Measurement> {
-    let interval = |partitions| Produce {
+    let interval = |partitions| ProduceCase {
         name: format!("produce-interval-{partitions}"),
         sync: "interval",
         record_bytes: 1024,
@@ -50,7 +50,7 @@ pub fn measurements() -> Vec<Measurement> {
         unit: Unit::BytesPerSecond,
         bar: Goal::AtLeastOfBare(0.7),
     };
-    let always = |name: &str, record_bytes, part, bar| Produce {
+    let always = |name: &str, record_bytes, part, bar| ProduceCase {
         name: name.to_owned(),
         sync: "always",
         record_bytes,
@@ -60,7 +60,7 @@ pub fn measurements() -> Vec<Measurement> {
         unit: Unit::RecordsPerSecond,
         bar: Goal::AtLeast(bar),
     };
-    let large = |partitions| Produce {
+    let large = |partitions| ProduceCase {
         name: format!("produce-always-64k-{partitions}"),
         sync: "always",
         record_bytes: 64 << 10,
@@ -83,7 +83,7 @@ pub fn measurements() -> Vec<Measurement> {
     .collect()
 }
 
-impl Produce {
+impl ProduceCase {
     fn measure(&self, settings: &Settings) -> Result<Vec<ResultRow>> {
         let count = (settings.bytes as f64 * self.part) as u64 / self.record_bytes as u64;
         let bytes = count * self.record_bytes as u64;
@@ -142,7 +142,7 @@ impl Produce {
     }
 
     async fn run(&self, settings: &Settings, count: u64) -> Result<Run> {
-        let Produce { sync, record_bytes, partitions, .. } = self;
+        let ProduceCase { sync, record_bytes, partitions, .. } = self;
         let flags = format!(
             "--sync {sync} --record-size {record_bytes} --partitions {partitions} --count {count} --warm-up 10ms"
         );

@@ -11,12 +11,12 @@ use quire_benches::unit::{Unit, format_count};
 pub fn measurements() -> Vec<Measurement> {
     let of = |streams: u64| {
         let names = [format!("bare-quic-up-{streams}"), format!("bare-quic-down-{streams}")];
-        Measurement::new(names.clone(), move |settings| measure(settings, streams, &names))
+        Measurement::new(names.clone(), move |settings| measure_bare_quic(settings, streams, &names))
     };
     vec![of(1), of(8)]
 }
 
-fn measure(settings: &Settings, streams: u64, names: &[String]) -> Result<Vec<ResultRow>> {
+fn measure_bare_quic(settings: &Settings, streams: u64, names: &[String]) -> Result<Vec<ResultRow>> {
     let tuning = Tuning::default();
     let bytes = settings.bytes;
     let (mut up, mut down) = (Pairs::default(), Pairs::default());

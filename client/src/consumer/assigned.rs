@@ -437,7 +437,7 @@ mod tests {
         }
 
         /// Acts as a fetcher that fails.
-        fn fail(&mut self, partition: u32, error: Error) {
+        fn fail_fetcher(&mut self, partition: u32, error: Error) {
             let slot = self.partitions[&test_partition(partition)].index;
             let generation = self.consumer.cursors[slot].generation();
             assert!(self.consumer.buffers.set_status(slot, generation, FetchStatus::Failed(error.into())));
@@ -467,11 +467,11 @@ mod tests {
     async fn partition_continues_after_retriable_error() {
         let mut assigned = with_partitions(2);
         for _ in 0..3 {
-            assigned.fail(0, no_leader_error());
+            assigned.fail_fetcher(0, no_leader_error());
             assert!(matches!(assigned.poll(), Poll::Ready(Err(error)) if error.is_retriable()));
             assert!(assigned.is_read(0) && assigned.poll().is_pending());
         }
-        assigned.fail(0, corruption_error());
+        assigned.fail_fetcher(0, corruption_error());
         assert!(matches!(assigned.poll(), Poll::Ready(Err(_))));
         assert!(!assigned.is_read(0) && assigned.is_read(1));
         assert!(assigned.seek(test_partition(0), Offset(3)) && assigned.is_read(0));
@@ -482,7 +482,7 @@ mod tests {
     async fn a_failed_partition_can_be_paused_moved_and_removed() {
         for change in 0..4 {
             let mut assigned = with_partitions(1);
-            assigned.fail(0, corruption_error());
+            assigned.fail_fetcher(0, corruption_error());
             assert!(matches!(assigned.poll(), Poll::Ready(Err(_))));
             assert_eq!(assigned.consumer.unfinished, 0);
             match change {

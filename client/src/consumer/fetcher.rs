@@ -111,14 +111,14 @@ impl Fetcher {
         loop {
             let request = self.buffers.request(self.slot);
             match request.start {
-                Some(start) => self.serve(request.generation, start).await,
+                Some(start) => self.serve_request(request.generation, start).await,
                 None => self.buffers.wait_for_request(self.slot).await,
             }
         }
     }
 
     /// Reads for one request, until the next one arrives.
-    async fn serve(&mut self, generation: Generation, start: Start) {
+    async fn serve_request(&mut self, generation: Generation, start: Start) {
         let mut progress = FetchProgress::new(generation, start, self.share);
         progress.resume(self.frame_seed());
         let backoff = self.client.brokers().config().backoff;

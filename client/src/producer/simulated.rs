@@ -116,9 +116,9 @@ impl SimulatedPipeline {
                 let established = AcceptedStream { opened, topic, producer: Some(producer) };
                 self.step(now, pipeline::Input::Opened(established));
             }
-            Input::Refused(code) => self.step(now, pipeline::Input::Refused(error(code))),
+            Input::Refused(code) => self.step(now, pipeline::Input::Refused(simulated_error(code))),
             Input::Acked(ack) => self.step(now, pipeline::Input::Acked(ack)),
-            Input::Failed(code) => self.step(now, pipeline::Input::Failed(error(code))),
+            Input::Failed(code) => self.step(now, pipeline::Input::Failed(simulated_error(code))),
             Input::Tick => {
                 let timeout = self.timeout;
                 while let Some((_, tag, _)) = self.waiting.pop_front_if(|(came, ..)| *came + timeout <= now) {
@@ -186,7 +186,7 @@ impl SimulatedPipeline {
     }
 }
 
-fn error(code: Option<ErrorCode>) -> Error {
+fn simulated_error(code: Option<ErrorCode>) -> Error {
     match code {
         Some(code) => Error::broker(code, "refused"),
         None => Error::ConnectionLost { address: "the leader".to_owned(), why: "lost".to_owned() },

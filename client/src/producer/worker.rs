@@ -153,7 +153,7 @@ impl Worker {
         while !self.queue.is_aborted.load(Ordering::Acquire) {
             self.take_batches(&mut io);
             self.publish_load();
-            if let Some(deadline) = self.deadline() {
+            if let Some(deadline) = self.next_deadline() {
                 io.alarm.fire_by(deadline);
             }
             // A stream that was opened for records is not released before it has carried some.
@@ -202,7 +202,7 @@ impl Worker {
     fn apply(&mut self, event: Event, io: &mut WorkerIo) {
         match event {
             Event::Changed | Event::Stopped => {}
-            Event::Deadline => self.tick(io),
+            Event::Deadline => self.on_deadline(io),
             Event::Opened(Ok((stream, established))) => {
                 let known = Arc::clone(&stream.known);
                 io.stream = Some(stream);
@@ -227,11 +227,11 @@ impl Worker {
                 }
                 self.handle(Input::ReleaseRequested, io);
             }
-            Event::Lost(error) => self.fail(error, io),
+            Event::Lost(error) => self.fail_stream(error, io),
             Event::Watched(false) => {}
             Event::Watched(true) => {
                 let message = "the partition has another leader now";
-                self.fail(Error::broker(ErrorCode::NotLeader, message), io);
+                self.fail_stream(Error::broker(ErrorCode::NotLeader, message), io);
             }
         }
     }
@@ -286,27 +286,27 @@ impl Worker {
                 Ok(None) => return,
                 Ok(Some(Answer::Ack(ack))) => self.handle(Input::Acked(ack), io),
                 Ok(Some(Answer::Failure(failure))) => {
-                    self.fail(answers::failure_to_error(failure), io);
+                    self.fail_stream(answers::failure_to_error(failure), io);
                 }
                 Ok(Some(_)) => {
                     let error = stream.connection.protocol_error("it sent an unexpected message");
-                    self.fail(error, io);
+                    self.fail_stream(error, io);
                 }
                 Err(error) => {
                     let error = stream.connection.protocol_error(error);
-                    self.fail(error, io);
+                    self.fail_stream(error, io);
                 }
             }
         }
     }
 
-    fn fail(&mut self, error: Error, io: &mut WorkerIo) {
+    fn fail_stream(&mut self, error: Error, io: &mut WorkerIo) {
         tracing::debug!(topic = %self.topic, partition = %self.partition, %error, "produce stream failed");
         io.metadata_state = MetadataState::Stale;
         self.handle(Input::Failed(error), io);
     }
 
-    fn tick(&mut self, io: &mut WorkerIo) {
+    fn on_deadline(&mut self, io: &mut WorkerIo) {
         let begun_until = Instant::now().checked_sub(self.delivery_timeout);
         let expired = begun_until.map(|time| lock(&self.queue.accumulator).take_created_until(time));
         self.fail_batches(expired.unwrap_or_default(), &self.pipeline.timeout_error());
@@ -316,7 +316,7 @@ impl Worker {
         }
     }
 
-    fn deadline(&self) -> Option<Instant> {
+    fn next_deadline(&self) -> Option<Instant> {
         let accumulator = lock(&self.queue.accumulator);
         let delivery = accumulator.oldest_record_time().map(|created_at| created_at + self.delivery_timeout);
         let linger = accumulator.linger_end().filter(|_| self.pipeline.wants_batch());

@@ -193,7 +193,7 @@ impl Relay {
         back.connect(broker).await.expect("a local address");
         let address = front.local_addr().expect("bound");
         let is_cut = Arc::new(AtomicBool::new(false));
-        tokio::spawn(Relay::pass(front, back, Arc::clone(&is_cut)));
+        tokio::spawn(Relay::relay_datagrams(front, back, Arc::clone(&is_cut)));
         Relay { address, is_cut }
     }
 
@@ -202,7 +202,7 @@ impl Relay {
         self.is_cut.store(is_cut, Ordering::Relaxed);
     }
 
-    async fn pass(front: UdpSocket, back: UdpSocket, is_cut: Arc<AtomicBool>) {
+    async fn relay_datagrams(front: UdpSocket, back: UdpSocket, is_cut: Arc<AtomicBool>) {
         let (mut from_client, mut from_broker) = (vec![0; 65_536], vec![0; 65_536]);
         let mut client = None;
         loop {

@@ -172,7 +172,7 @@ mod tests {
         socket(std::net::UdpSocket::bind("127.0.0.1:0").expect("a port")).expect("a runtime")
     }
 
-    fn transmit(destination: SocketAddr, contents: &[u8], segment_size: Option<usize>) -> Transmit<'_> {
+    fn test_transmit(destination: SocketAddr, contents: &[u8], segment_size: Option<usize>) -> Transmit<'_> {
         Transmit { destination, ecn: None, contents, segment_size, src_ip: None }
     }
 
@@ -219,7 +219,7 @@ mod tests {
         let to = SocketAddr::from(([127, 0, 0, 1], 1));
         let divided = |bytes, segment_size| {
             let contents = vec![0; bytes];
-            let whole = transmit(to, &contents, segment_size);
+            let whole = test_transmit(to, &contents, segment_size);
             split_into_sends(&whole).map(|call| (call.contents.len(), call.segment_size)).collect::<Vec<_>>()
         };
         assert_eq!(divided(32_000, None), [(32_000, None)]);
@@ -231,7 +231,7 @@ mod tests {
     #[test]
     fn quinn_sends_again_only_if_nothing_was_sent() {
         let contents = vec![0; 320_000];
-        let whole = transmit(([127, 0, 0, 1], 1).into(), &contents, Some(32_000));
+        let whole = test_transmit(([127, 0, 0, 1], 1).into(), &contents, Some(32_000));
         let with_room_for = |room: usize| {
             let mut tried = 0;
             let sent = send_in_chunks(&whole, |_| {
@@ -253,7 +253,7 @@ mod tests {
             // As many as quinn hands over, and as fit a socket buffer of the default size.
             let count = from.max_transmit_segments().min(10).min(130_000 / size);
             let contents: Vec<u8> = (0..=250).cycle().take(count * size - 7).collect();
-            send(&from, &transmit(to.local_addr().expect("bound"), &contents, Some(size))).await;
+            send(&from, &test_transmit(to.local_addr().expect("bound"), &contents, Some(size))).await;
             assert!(receive(&*to, count).await.iter().eq(contents.chunks(size)), "datagrams of {size} bytes");
         }
     }
@@ -263,7 +263,7 @@ mod tests {
         let (from, to) = (bind_test_socket(), bind_test_socket());
         for burst in [1, BATCH_SIZE - 1, BATCH_SIZE, BATCH_SIZE + 1, 2 * BATCH_SIZE + 1, 1] {
             for number in 0..burst {
-                send(&from, &transmit(to.local_addr().expect("bound"), &[number as u8], None)).await;
+                send(&from, &test_transmit(to.local_addr().expect("bound"), &[number as u8], None)).await;
             }
             assert_eq!(receive(&*to, burst).await.concat(), Vec::from_iter(0..burst as u8));
         }

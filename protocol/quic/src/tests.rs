@@ -179,14 +179,14 @@ fn tls_configs() -> (ClientConfig, ServerConfig) {
     )
 }
 
-fn payload(len: usize) -> Bytes {
+fn test_payload(len: usize) -> Bytes {
     (0..=250).cycle().take(len).collect()
 }
 
 #[tokio::test(start_paused = true)]
 async fn small_datagrams_are_sent_forty_per_call_without_delay() {
     let link = TestConnection::new(1400).await;
-    assert_eq!(link.transfer_chunks(vec![payload(250_000)]).await, Duration::ZERO);
+    assert_eq!(link.transfer_chunks(vec![test_payload(250_000)]).await, Duration::ZERO);
     assert_eq!(link.take_send_calls()[..4], [40; 4]);
 }
 
@@ -196,7 +196,7 @@ async fn blocked_burst_is_sent_when_the_socket_is_writable() {
     let link = TestConnection::new(1400).await;
     link.senders_end.is_tight.store(true, Ordering::Relaxed);
     for datagrams in 1..=90 {
-        let pause = link.transfer_chunks(vec![payload(datagrams * 1350)]).await;
+        let pause = link.transfer_chunks(vec![test_payload(datagrams * 1350)]).await;
         assert_eq!(pause, Duration::ZERO, "{datagrams} datagrams");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
@@ -206,7 +206,7 @@ async fn blocked_burst_is_sent_when_the_socket_is_writable() {
 #[tokio::test(start_paused = true)]
 async fn a_sender_of_pieces_never_waits_for_a_delayed_acknowledgement() {
     const WINDOW_BYTES: usize = 1024 * 1024;
-    let chunks = || std::iter::repeat_n(payload(WINDOW_BYTES), 8);
+    let chunks = || std::iter::repeat_n(test_payload(WINDOW_BYTES), 8);
     let waited = async |chunks| {
         let link = TestConnection::new(limits::UDP_PAYLOAD_BYTES_MAX).await;
         link.sender.set_send_window(WINDOW_BYTES as u64);

@@ -32,13 +32,13 @@ const LZ4_CONTENT_SIZE: u8 = 0x08;
 pub(super) struct Decoder<B: AsRef<[u8]>> {
     compression: Compression,
     /// The decompressor; `None` after the end of the compressed data.
-    codec: Option<Box<Codec<B>>>,
+    codec: Option<Box<CodecReader<B>>>,
     /// Bytes decompressed so far.
     len: usize,
     len_max: usize,
 }
 
-enum Codec<B: AsRef<[u8]>> {
+enum CodecReader<B: AsRef<[u8]>> {
     None(Cursor<B>),
     Gzip(GzDecoder<Cursor<B>>),
     Snappy { input: B, position: usize },
@@ -54,11 +54,11 @@ impl<B: AsRef<[u8]>> Decoder<B> {
         len_max: usize,
     ) -> Result<Decoder<B>, CompressionError> {
         let codec = match compression {
-            Compression::None => Codec::None(Cursor::new(input)),
-            Compression::Gzip => Codec::Gzip(GzDecoder::new(Cursor::new(input))),
-            Compression::Snappy => Codec::Snappy { input, position: 0 },
-            Compression::Lz4 => Codec::Lz4(lz4_flex::frame::FrameDecoder::new(Cursor::new(input))),
-            Compression::Zstd => Codec::Zstd(
+            Compression::None => CodecReader::None(Cursor::new(input)),
+            Compression::Gzip => CodecReader::Gzip(GzDecoder::new(Cursor::new(input))),
+            Compression::Snappy => CodecReader::Snappy { input, position: 0 },
+            Compression::Lz4 => CodecReader::Lz4(lz4_flex::frame::FrameDecoder::new(Cursor::new(input))),
+            Compression::Zstd => CodecReader::Zstd(
                 zstd::stream::read::Decoder::with_buffer(Cursor::new(input))
                     .map_err(|error| corruption_error(compression, error))?,
             ),
@@ -102,13 +102,13 @@ impl<B: AsRef<[u8]>> Decoder<B> {
             let wanted = if out.capacity() > start { missing.min(out.capacity() - start) } else { growth };
             let failed = |error| corruption_error(self.compression, error);
             let has_ended = match codec {
-                Codec::None(input) => read_up_to(input, out, wanted).map_err(failed)?,
-                Codec::Gzip(member) => read_up_to(member, out, wanted).map_err(failed)?,
-                Codec::Snappy { input, position } => {
+                CodecReader::None(input) => read_up_to(input, out, wanted).map_err(failed)?,
+                CodecReader::Gzip(member) => read_up_to(member, out, wanted).map_err(failed)?,
+                CodecReader::Snappy { input, position } => {
                     append_snappy(input.as_ref(), position, out, allowed, growth)?
                 }
-                Codec::Lz4(frame) => read_up_to(frame, out, wanted).map_err(failed)?,
-                Codec::Zstd(frames) => read_up_to(frames, out, wanted).map_err(failed)?,
+                CodecReader::Lz4(frame) => read_up_to(frame, out, wanted).map_err(failed)?,
+                CodecReader::Zstd(frames) => read_up_to(frames, out, wanted).map_err(failed)?,
             };
             self.len += out.len() - start;
             if self.len > self.len_max {
@@ -162,11 +162,11 @@ fn read_up_to(reader: &mut impl Read, out: &mut Vec<u8>, len: usize) -> io::Resu
     Ok(reader.take(len as u64).read_to_end(out)? < len)
 }
 
-fn next_gzip_member<B: AsRef<[u8]>>(ended: Codec<B>) -> Option<Codec<B>> {
-    let Codec::Gzip(member) = ended else { return None };
+fn next_gzip_member<B: AsRef<[u8]>>(ended: CodecReader<B>) -> Option<CodecReader<B>> {
+    let CodecReader::Gzip(member) = ended else { return None };
     let input = member.into_inner();
     let rest = input.get_ref().as_ref().get(input.position() as usize..)?;
-    rest.starts_with(&GZIP_MAGIC).then(|| Codec::Gzip(GzDecoder::new(input)))
+    rest.starts_with(&GZIP_MAGIC).then(|| CodecReader::Gzip(GzDecoder::new(input)))
 }
 
 /// Appends the block at `position`, if it has at most `allowed` bytes. If `out` must grow, it does so by `growth` at least. Returns whether the

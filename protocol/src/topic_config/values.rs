@@ -24,7 +24,7 @@ pub enum Values {
 impl Values {
     /// Returns the value as Kafka normalizes it, or `None` if Kafka rejects it.
     pub fn read(self, value: &str) -> Option<String> {
-        let value = trim(value);
+        let value = java_trim(value);
         let within = |min: i64, max: i64| {
             value.parse::<i64>().ok().filter(|number| (min..=max).contains(number)).map(|n| n.to_string())
         };
@@ -74,12 +74,12 @@ impl Values {
 
 /// Splits a comma-separated list. A blank text has no items.
 pub fn items(list: &str) -> impl Iterator<Item = &str> {
-    let is_blank = trim(list).is_empty();
-    list.split(',').map(trim).filter(move |_| !is_blank)
+    let is_blank = java_trim(list).is_empty();
+    list.split(',').map(java_trim).filter(move |_| !is_blank)
 }
 
 /// Java's `trim` removes control characters too.
-fn trim(text: &str) -> &str {
+fn java_trim(text: &str) -> &str {
     text.trim_matches(|c: char| c <= ' ')
 }
 

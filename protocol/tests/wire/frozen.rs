@@ -102,7 +102,7 @@ fn decode_batch(batch: &[u8]) -> Vec<Record> {
 }
 
 #[test]
-fn batches() {
+fn batch_bytes_are_frozen() {
     let names = [
         ("batch-none", Compression::None),
         ("batch-gzip", Compression::Gzip),
@@ -122,7 +122,7 @@ fn batches() {
 }
 
 #[test]
-fn frames() {
+fn frame_bytes_are_frozen() {
     for (name, digest) in [("frame-crc32c", Digest::Crc32c), ("frame-blake3", Digest::Blake3)] {
         let mut batch = encode_batch(Compression::None);
         let header = BatchHeader::check(&batch).expect("just built");
@@ -145,7 +145,7 @@ fn frames() {
 
 /// Compacts the frame above to one record, which keeps its offset, and to no record.
 #[test]
-fn compacted_frames() {
+fn compacted_frames_are_frozen() {
     let seed = FrameSeed::new(PARTITION);
     let names = [("frame-compacted", Some(Timestamp(1_357_121_000_000))), ("frame-emptied", None)];
     for (name, horizon) in names {
@@ -172,7 +172,7 @@ fn compacted_frames() {
 }
 
 #[test]
-fn numbered_batch() {
+fn idempotent_batch_is_frozen() {
     let producer = ProducerIdentity { id: ProducerId(4000), epoch: ProducerEpoch(2) };
     let mut encoded = encode_batch(Compression::None);
     batch::number(&mut encoded, producer, Sequence(1_000_000));
@@ -184,7 +184,7 @@ fn numbered_batch() {
 }
 
 #[test]
-fn append_time_batch() {
+fn append_time_batch_is_frozen() {
     let mut encoded = encode_batch(Compression::None);
     batch::set_append_time(&mut encoded, Timestamp(1_357_034_500_000));
     let bytes = golden_bytes("batch-append-time", &encoded);
@@ -194,7 +194,7 @@ fn append_time_batch() {
 }
 
 #[test]
-fn stream_headers() {
+fn stream_headers_are_frozen() {
     let produce =
         ProduceHeader { partition: PARTITION, leader_epoch: LeaderEpoch(7), acks: Acks::All, producer: None };
     let mut encoded = produce.prefix().to_vec();
@@ -249,7 +249,7 @@ fn stream_headers() {
 }
 
 #[test]
-fn answers() {
+fn stream_responses_are_frozen() {
     let opened = Answer::Opened(Opened {
         leader_epoch: LeaderEpoch(7),
         window: 64,
@@ -301,7 +301,7 @@ fn answers() {
 }
 
 #[test]
-fn replicate_messages() {
+fn replicate_messages_are_frozen() {
     let follow = |last_epoch| {
         FollowerMessage::Follow(Follow {
             slot: 9,
@@ -355,7 +355,7 @@ fn replicate_messages() {
 }
 
 #[test]
-fn control_messages() {
+fn control_messages_are_frozen() {
     let hello = control::Request {
         body: Some(control::request::Body::Hello(control::HelloRequest {
             version_min: 1,
@@ -380,7 +380,7 @@ fn control_messages() {
 }
 
 #[test]
-fn metadata_records() {
+fn metadata_records_are_frozen() {
     let created = metadata::MetadataRecord {
         addition: None,
         body: Some(metadata::metadata_record::Body::TopicCreated(metadata::TopicCreated {

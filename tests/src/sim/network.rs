@@ -261,13 +261,13 @@ mod tests {
         Time::ZERO + Duration::from_secs(60)
     }
 
-    fn network() -> Network<u32> {
+    fn test_network() -> Network<u32> {
         Network::new(Rng::new(7))
     }
 
     #[test]
     fn stream_keeps_order_despite_retransmissions() {
-        let mut network = network();
+        let mut network = test_network();
         network.conditions.loss_per_mille = 300;
         let id = network.open(NODE_A, NODE_B);
         for message in 0..200 {
@@ -281,7 +281,7 @@ mod tests {
 
     #[test]
     fn one_way_cut_delays_messages_until_healed() {
-        let mut network = network();
+        let mut network = test_network();
         let id = network.open(NODE_A, NODE_B);
         network.cut(NODE_A, NODE_B);
         network.send(Time::ZERO, id, StreamEnd::Accepter, 1);
@@ -295,7 +295,7 @@ mod tests {
 
     #[test]
     fn stopped_node_delivers_a_prefix_of_its_messages() {
-        let mut network = network();
+        let mut network = test_network();
         let id = network.open(NODE_A, NODE_B);
         for message in 0..50 {
             network.send(Time::ZERO, id, StreamEnd::Accepter, message);

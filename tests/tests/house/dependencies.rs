@@ -19,7 +19,7 @@ const ASYNC_AND_NETWORK: &[&str] =
 
 const FORBIDDEN_IN_TOOLS: &[&str] = &["memmap2", "quinn", "rustls"];
 
-const CRATES: &[CrateRules] = &[
+const CRATE_RULES: &[CrateRules] = &[
     CrateRules { folder: "protocol", may_use: &[], may_not_touch: ASYNC_AND_NETWORK },
     CrateRules {
         folder: "protocol/quic",
@@ -93,7 +93,7 @@ const CRATES: &[CrateRules] = &[
     },
 ];
 
-fn manifest(folder: &str) -> Table {
+fn read_manifest(folder: &str) -> Table {
     let path = repo_root().join(folder).join("Cargo.toml");
     fs::read_to_string(&path).expect("a crate has a manifest").parse().expect("a manifest is TOML")
 }
@@ -105,8 +105,8 @@ fn dependencies(manifest: &Table, section: &str) -> BTreeSet<String> {
 
 #[test]
 fn crates_respect_layers_and_dependency_bans() {
-    for krate in CRATES {
-        let used = dependencies(&manifest(krate.folder), "dependencies");
+    for krate in CRATE_RULES {
+        let used = dependencies(&read_manifest(krate.folder), "dependencies");
         for name in &used {
             let ours = name == "quire" || name.starts_with("quire-");
             assert!(
@@ -121,10 +121,10 @@ fn crates_respect_layers_and_dependency_bans() {
 
 #[test]
 fn every_crate_has_its_rules() {
-    let members = manifest(".")["workspace"]["members"].clone();
+    let members = read_manifest(".")["workspace"]["members"].clone();
     let members: BTreeSet<_> =
         members.as_array().expect("a list").iter().filter_map(|m| m.as_str().map(str::to_owned)).collect();
-    let ruled = CRATES.iter().map(|krate| krate.folder.to_owned());
+    let ruled = CRATE_RULES.iter().map(|krate| krate.folder.to_owned());
     // Tests and benches may use everything.
     let known: BTreeSet<_> = ruled.chain(["tests".to_owned(), "benches".to_owned()]).collect();
     assert_eq!(members, known);
@@ -132,8 +132,8 @@ fn every_crate_has_its_rules() {
 
 #[test]
 fn dependency_versions_come_from_the_workspace() {
-    for folder in CRATES.iter().map(|krate| krate.folder).chain(["tests", "benches"]) {
-        let manifest = manifest(folder);
+    for folder in CRATE_RULES.iter().map(|krate| krate.folder).chain(["tests", "benches"]) {
+        let manifest = read_manifest(folder);
         for section in ["dependencies", "dev-dependencies", "build-dependencies"] {
             let Some(table) = manifest.get(section).and_then(Value::as_table) else { continue };
             for (name, value) in table {

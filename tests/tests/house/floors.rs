@@ -7,7 +7,7 @@ use quire_tests::repository::{SourceFile, shipped_files};
 const BROKER_SOURCES: &str = "broker/src/";
 
 /// The layers, from top to bottom. A module imports only lower layers. Unlisted modules are the lowest.
-const LAYERS: &[&[&str]] = &[
+const MODULE_LAYERS: &[&[&str]] = &[
     &["lib", "catalog", "recovery"],
     &["running"],
     &["listeners"],
@@ -44,7 +44,7 @@ const HANDLER_ONLY_CODE: &[&str] = &[
 ];
 
 fn layer_of(part: &str) -> usize {
-    LAYERS.iter().position(|parts| parts.contains(&part)).unwrap_or(LAYERS.len())
+    MODULE_LAYERS.iter().position(|parts| parts.contains(&part)).unwrap_or(MODULE_LAYERS.len())
 }
 
 /// The part of the broker that a file belongs to.
@@ -74,7 +74,7 @@ fn modules_import_only_lower_layers() {
         for (_, line) in file.code_lines() {
             for to in imported_modules(line).filter(|to| *to != from) {
                 let is_down = layer_of(to) > layer_of(from)
-                    || layer_of(from) == LAYERS.len() && layer_of(to) == LAYERS.len();
+                    || layer_of(from) == MODULE_LAYERS.len() && layer_of(to) == MODULE_LAYERS.len();
                 if !is_down {
                     found.insert((path.to_owned(), to.to_owned()));
                 }

@@ -6,7 +6,7 @@ use quire_tests::repository::{repo_root, tracked_files};
 
 use crate::generated::{manual_pages, read};
 
-fn anchors(page: &str) -> Vec<String> {
+fn heading_anchors(page: &str) -> Vec<String> {
     let prose = page.split("\n```").step_by(2).flat_map(str::lines);
     let headings = prose.filter(|line| line.starts_with('#')).map(|line| line.trim_start_matches('#').trim());
     let anchor = |heading: &str| {
@@ -25,7 +25,7 @@ fn links_between_pages_lead_somewhere() {
         for target in targets.filter(|target| !target.contains("://")) {
             let (file, anchor) = target.split_once('#').unwrap_or((target, ""));
             let file = if file.is_empty() { own.clone() } else { own.with_file_name(file) };
-            let has_anchor = |text: String| anchors(&text).iter().any(|it| it == anchor);
+            let has_anchor = |text: String| heading_anchors(&text).iter().any(|it| it == anchor);
             if !file.exists() || !anchor.is_empty() && !fs::read_to_string(file).is_ok_and(has_anchor) {
                 broken.push(format!("{}: {target}", page.path));
             }

@@ -25,7 +25,7 @@ const COMMITTED_RECORDS: usize = 700;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Starts brokers from the copies on new ports, connected by `network.moved_peers`.
-async fn restore(folder: &Path) -> Result<Vec<Node>> {
+async fn start_from_copies(folder: &Path) -> Result<Vec<Node>> {
     let mut nodes = Vec::new();
     for number in 1..=BROKERS {
         nodes.push(Node::new(node_setup(folder, number, FirstStart::Bootstrap)?).await?);
@@ -119,7 +119,7 @@ async fn directories_copied_from_running_brokers_are_a_backup() -> Result<()> {
     cluster.terminate().await?;
     fs::remove_dir_all(&original)?;
 
-    let mut restored = restore(&copies).await?;
+    let mut restored = start_from_copies(&copies).await?;
     let client = Client::connect_with(restored[0].profile()?).await?;
     wait_in_sync(&client, &copies).await?;
     for ((partition, account), before) in (0..PARTITIONS).zip(&mut accounts).zip(&before) {

@@ -11,7 +11,7 @@ use quire_client::BrokerId;
 use quire_tests::process::{FakeClock, quire_binary};
 use serde_json::Value;
 
-const DAY: i64 = 86_400;
+const DAY_SECONDS: i64 = 86_400;
 
 /// Brokers and clients that share a fake clock.
 struct FakeClockCluster<'a> {
@@ -47,7 +47,7 @@ impl FakeClockCluster<'_> {
     /// Kills all brokers and restarts them on `day`.
     async fn restart_on_day(&mut self, day: i64) -> Result<()> {
         self.cluster.nodes_mut().iter_mut().try_for_each(|node| node.kill())?;
-        self.clock.set_offset(day * DAY)?;
+        self.clock.set_offset(day * DAY_SECONDS)?;
         Ok(self.cluster.heal().await?)
     }
 
@@ -55,7 +55,7 @@ impl FakeClockCluster<'_> {
     async fn renew_with_clock_ahead(&mut self, days: i64) -> Result<()> {
         let folder = tempfile::tempdir()?;
         let ahead = FakeClock::new(folder.path())?;
-        ahead.set_offset(days * DAY)?;
+        ahead.set_offset(days * DAY_SECONDS)?;
         let node = &mut self.cluster.nodes_mut()[1];
         let certificate = node.data().join("tls/broker.pem");
         let (before, began) = (fs::read(&certificate)?, Instant::now());

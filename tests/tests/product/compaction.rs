@@ -16,7 +16,7 @@ const TOPIC: &str = "state";
 const PARTITION: PartitionIndex = PartitionIndex(0);
 const KEYS: u64 = 400;
 /// Records per round; most are overwritten.
-const RECORDS: u64 = 20_000;
+const ROUND_RECORDS: u64 = 20_000;
 /// Maximum size of the compacted log, including its uncompacted tail.
 const COMPACTED_BYTES: u64 = 600_000;
 const TIMEOUT: Duration = Duration::from_secs(40);
@@ -31,7 +31,7 @@ async fn produce(
     round: u32,
 ) -> Result<()> {
     let producer = client.producer().build();
-    for number in 0..RECORDS {
+    for number in 0..ROUND_RECORDS {
         let key = format!("key-{}", random.next_u64() % KEYS);
         let value =
             (!random.next_u64().is_multiple_of(20)).then(|| format!("{round}-{number}-{}", "x".repeat(80)));
@@ -106,7 +106,7 @@ async fn every_replica_serves_the_compacted_log() -> Result<()> {
     produce(&client, &mut random, &mut state, 1).await?;
     wait_compacted(&client, 2).await?;
     let gaps = check_latest_values(&client, &state, "compacted by each replica").await?;
-    ensure!(gaps > RECORDS / 2, "{gaps} offsets hold nothing any more");
+    ensure!(gaps > ROUND_RECORDS / 2, "{gaps} offsets hold nothing any more");
 
     // A new replica fetches the compacted log and becomes leader.
     let held = admin.describe_topic(TOPIC).await?.partitions.remove(0).replicas;

@@ -39,7 +39,7 @@ struct Departure {
 }
 
 #[derive(Deserialize)]
-struct Value {
+struct FlightFields {
     carrier: String,
     delay_min: i64,
 }
@@ -47,12 +47,12 @@ struct Value {
 type CarrierTotals = BTreeMap<String, (u64, i64)>;
 
 /// A `quire consume --group` process that writes its records to a file.
-struct Member {
+struct MemberProcess {
     child: Child,
     output: PathBuf,
 }
 
-impl Member {
+impl MemberProcess {
     fn signal(&self, signal: Signal) -> Result<()> {
         Ok(kill_process(Pid::from_child(&self.child), signal)?)
     }
@@ -73,7 +73,7 @@ impl Member {
     }
 }
 
-impl Drop for Member {
+impl Drop for MemberProcess {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
@@ -84,7 +84,7 @@ impl Drop for Member {
 struct Group {
     name: &'static str,
     folder: PathBuf,
-    members: Vec<Member>,
+    members: Vec<MemberProcess>,
     outputs: Vec<PathBuf>,
     started: u32,
 }
@@ -102,11 +102,11 @@ impl Group {
             .stdout(File::create(&output)?)
             .stderr(errors)
             .spawn()?;
-        self.members.push(Member { child, output });
+        self.members.push(MemberProcess { child, output });
         Ok(())
     }
 
-    fn take_random_member(&mut self, random: &mut SplitMix64) -> Member {
+    fn take_random_member(&mut self, random: &mut SplitMix64) -> MemberProcess {
         let place = random.next_u64() as usize % self.members.len();
         self.members.swap_remove(place)
     }
@@ -116,7 +116,7 @@ fn read_departures(file: &Path) -> Result<(Vec<Record>, CarrierTotals)> {
     let (mut records, mut totals) = (Vec::new(), CarrierTotals::new());
     for line in BufReader::new(GzDecoder::new(File::open(file)?)).lines() {
         let departure: Departure = serde_json::from_str(&line?)?;
-        let value: Value = serde_json::from_value(departure.value.clone())?;
+        let value: FlightFields = serde_json::from_value(departure.value.clone())?;
         add_to_totals(&mut totals, &value);
         records.push(Record {
             key: Some(departure.key.into()),
@@ -128,7 +128,7 @@ fn read_departures(file: &Path) -> Result<(Vec<Record>, CarrierTotals)> {
     Ok((records, totals))
 }
 
-fn add_to_totals(totals: &mut CarrierTotals, value: &Value) {
+fn add_to_totals(totals: &mut CarrierTotals, value: &FlightFields) {
     let (events, minutes) = totals.entry(value.carrier.clone()).or_default();
     *events += 1;
     *minutes += value.delay_min;
@@ -221,7 +221,7 @@ fn tally_outputs(outputs: &[PathBuf]) -> Result<(CarrierTotals, u64)> {
                 .zip(parts.next().and_then(|part| part.parse::<u64>().ok()));
             // A killed member may leave a partial line, which it did not commit.
             let (Some(place), Some(value)) = (place, parts.next()) else { continue };
-            let Ok(value) = serde_json::from_str::<Value>(value) else { continue };
+            let Ok(value) = serde_json::from_str::<FlightFields>(value) else { continue };
             match seen.insert(place) {
                 true => add_to_totals(&mut totals, &value),
                 false => again += 1,

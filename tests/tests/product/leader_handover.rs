@@ -26,7 +26,7 @@ const RECOVERY_RECORDS_MAX: u64 = 100_000;
 const LEADER: BrokerId = BrokerId(2);
 
 /// Three brokers under load, with [`LEADER`] leading every partition.
-struct Scenario {
+struct LoadedCluster {
     cluster: Cluster,
     client: Client,
     load: Arc<ProducerControl>,
@@ -37,8 +37,8 @@ fn unwritable_reason(report: &ClusterReport) -> Option<&str> {
     report.unwritable.iter().find(|broker| broker.broker == LEADER).map(|broker| broker.why.as_str())
 }
 
-impl Scenario {
-    async fn new(folder: &Path, prepare: impl FnOnce(&mut ClusterSetup)) -> Result<Scenario> {
+impl LoadedCluster {
+    async fn new(folder: &Path, prepare: impl FnOnce(&mut ClusterSetup)) -> Result<LoadedCluster> {
         let mut setup = ClusterSetup::new(&quire_binary()?, folder, 3);
         prepare(&mut setup);
         let cluster = Cluster::start(setup).await?;
@@ -54,7 +54,7 @@ impl Scenario {
         let leads = |found: &[PartitionDescription]| found.iter().all(|found| found.leader == Some(LEADER));
         until("it does not lead", async || Ok(leads(&describe_partitions(&client).await?))).await?;
         let (load, producers) = ProducerControl::start(&client, PARTITIONS);
-        let scenario = Scenario { cluster, client, load, producers };
+        let scenario = LoadedCluster { cluster, client, load, producers };
         scenario.wait_for_acks("everything is well").await?;
         Ok(scenario)
     }
@@ -120,7 +120,7 @@ async fn a_leader_with_a_full_disk_hands_over() -> Result<()> {
     let disk = SmallDisk::new(folder.path(), 128 * MIB)?;
     let data = disk.path().join("broker");
     let mut scenario =
-        Scenario::new(folder.path(), |setup| drop(setup.data.insert(LEADER, data.clone()))).await?;
+        LoadedCluster::new(folder.path(), |setup| drop(setup.data.insert(LEADER, data.clone()))).await?;
     let filler = disk.fill()?;
     let why = scenario.wait_for_handover().await?;
     ensure!(why == format!("the disk is full: {}", data.display()), "{why}");
@@ -133,7 +133,7 @@ async fn a_leader_with_a_full_disk_hands_over() -> Result<()> {
 async fn a_leader_with_a_hung_disk_hands_over() -> Result<()> {
     require_strace()?;
     let folder = tempfile::tempdir()?;
-    let mut scenario = Scenario::new(folder.path(), |_| {}).await?;
+    let mut scenario = LoadedCluster::new(folder.path(), |_| {}).await?;
     let process = scenario.cluster.node(LEADER).and_then(|node| node.pid()).context("it runs")?;
     let hanging = FailingSyncs::delay_each(process, 30)?;
     let why = scenario.wait_for_handover().await?;
@@ -150,7 +150,7 @@ async fn a_leader_without_file_descriptors_hands_over_and_recovers() -> Result<(
     use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
 
     let folder = tempfile::tempdir()?;
-    let mut scenario = Scenario::new(folder.path(), |_| {}).await?;
+    let mut scenario = LoadedCluster::new(folder.path(), |_| {}).await?;
     let process = scenario.cluster.node(LEADER).and_then(|node| node.pid()).context("it runs")?;
     let process = Pid::from_raw(i32::try_from(process)?).context("no process has the number 0")?;
     let limit_files = |limit| prlimit(Some(process), Resource::Nofile, limit);

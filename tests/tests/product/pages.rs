@@ -21,7 +21,7 @@ use quire_tests::repository::repo_root;
 const READY_TIME_MAX: Duration = Duration::from_secs(60);
 const BLOCK_SECONDS_MAX: &str = "300";
 /// The prefix of the addresses whose ports are replaced by free ones.
-const LOOPBACK: &str = "127.0.0.1:";
+const LOOPBACK_PREFIX: &str = "127.0.0.1:";
 const DEFAULT_PORT: &str = "9440";
 const STOP_MARKER: &str = "<!-- test: stop -->";
 
@@ -118,7 +118,7 @@ impl PageSandbox {
     }
 
     fn with_free_ports(&mut self, script: &str) -> Result<String> {
-        let mut parts = script.split(LOOPBACK);
+        let mut parts = script.split(LOOPBACK_PREFIX);
         let mut freed = parts.next().unwrap_or_default().to_owned();
         for part in parts {
             let end = part.find(|c: char| !c.is_ascii_digit()).unwrap_or(part.len());
@@ -147,7 +147,7 @@ impl PageSandbox {
         Ok(())
     }
 
-    fn start(&mut self, line: usize, command: &str) -> Result<Server> {
+    fn start(&mut self, line: usize, command: &str) -> Result<BackgroundBroker> {
         let mut command = self.with_free_ports(command)?;
         if let Some(rest) = command.strip_prefix("quire dev") {
             // The page relies on the default address.
@@ -165,7 +165,7 @@ impl PageSandbox {
             words.extend(["--admin", "127.0.0.1:0"]);
         }
         let child = self.command(&words).env("NOTIFY_SOCKET", &socket).stderr(Stdio::piped()).spawn()?;
-        let mut server = Server { child, place: format!("{}:{line}", self.page) };
+        let mut server = BackgroundBroker { child, place: format!("{}:{line}", self.page) };
         let stderr_lines = server.read_stderr();
         if words[1] == "broker" {
             let mut message = [0; 256];
@@ -186,13 +186,13 @@ impl PageSandbox {
 }
 
 /// A broker in the background. Killed when dropped.
-struct Server {
+struct BackgroundBroker {
     child: Child,
     /// The page and line of its command.
     place: String,
 }
 
-impl Server {
+impl BackgroundBroker {
     /// Drains stderr into a channel, so that the broker never blocks on it.
     fn read_stderr(&mut self) -> mpsc::Receiver<String> {
         let stderr = self.child.stderr.take().expect("it is piped");
@@ -221,7 +221,7 @@ impl Server {
     }
 }
 
-impl Drop for Server {
+impl Drop for BackgroundBroker {
     fn drop(&mut self) {
         // The process may have exited already.
         let _ = self.child.kill();
@@ -232,18 +232,18 @@ impl Drop for Server {
 fn run_page_commands(page: &'static str) -> Result<()> {
     let text = fs::read_to_string(repo_root().join(page))?;
     let mut scratch = PageSandbox::new(page)?;
-    let mut server: Option<Server> = None;
+    let mut server: Option<BackgroundBroker> = None;
     for step in parse_steps(&text) {
         match step {
             Step::Run { line, script, prints } => scratch.run(line, &script, prints.as_deref())?,
             Step::Background { line, command } => {
-                server.take().map(Server::stop).transpose()?;
+                server.take().map(BackgroundBroker::stop).transpose()?;
                 server = Some(scratch.start(line, &command)?);
             }
-            Step::Stop => server.take().map(Server::stop).transpose()?.unwrap_or_default(),
+            Step::Stop => server.take().map(BackgroundBroker::stop).transpose()?.unwrap_or_default(),
         }
     }
-    server.map(Server::stop).transpose()?;
+    server.map(BackgroundBroker::stop).transpose()?;
     Ok(())
 }
 

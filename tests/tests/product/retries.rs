@@ -22,7 +22,7 @@ struct DuplicateCounter {
 }
 
 impl DuplicateCounter {
-    async fn count(&mut self, trial: &Trial) -> Result<()> {
+    async fn add_from_metrics(&mut self, trial: &Trial) -> Result<()> {
         for node in trial.cluster.nodes() {
             let now = node.metric("quire_produce_duplicates_total").await?;
             let before = self.counted.insert(node.id(), now).unwrap_or_default();
@@ -66,7 +66,7 @@ async fn retries_after_lost_responses_are_deduplicated() -> Result<()> {
         trial.node(leader)?.start()?;
         trial.wait_for_writes().await?;
         trial.heal().await?;
-        duplicates.count(&trial).await?;
+        duplicates.add_from_metrics(&trial).await?;
     }
     trial.finish().await?;
     println!("retries: {} batches were sent again that had been taken before", duplicates.all);

@@ -46,13 +46,13 @@ fn ip(host: u8) -> IpAddr {
     Ipv4Addr::new(192, 0, 2, host).into()
 }
 
-type Datagrams = VecDeque<(SocketAddr, Vec<u8>)>;
+type DatagramQueue = VecDeque<(SocketAddr, Vec<u8>)>;
 
 /// A quinn socket whose datagrams a simulated host carries.
 struct SimSocket {
     address: SocketAddr,
-    outgoing: Mutex<Datagrams>,
-    incoming: Mutex<(Datagrams, Option<Waker>)>,
+    outgoing: Mutex<DatagramQueue>,
+    incoming: Mutex<(DatagramQueue, Option<Waker>)>,
     is_cut: AtomicBool,
 }
 
@@ -308,7 +308,7 @@ impl Cluster {
     }
 
     /// Returns the index of the leader's node.
-    async fn leader(&self) -> Result<usize> {
+    async fn leader_index(&self) -> Result<usize> {
         let topic = self.client.admin().describe_topic(TOPIC).await?;
         let leader = topic.partitions[0].leader.context("there is a leader")?;
         let is_it = |node: &Node| node.broker.as_ref().is_some_and(|broker| broker.id() == leader);
@@ -373,14 +373,14 @@ async fn run(seed: u64) -> Result<()> {
     let load = BackgroundProducer::start(&cluster.client);
     load.wait_for_progress().await?;
 
-    let cut_off = (cluster.leader().await? as u8 + 1) % BROKERS + 1;
+    let cut_off = (cluster.leader_index().await? as u8 + 1) % BROKERS + 1;
     cluster.network.send_command(LinkCommand::Partition(cut_off))?;
     cluster.wait_in_sync(2).await.context("cut off")?;
     load.wait_for_progress().await.context("cut off")?;
     cluster.network.send_command(LinkCommand::Repair(cut_off))?;
     cluster.wait_in_sync(3).await.context("together again")?;
 
-    let leader = cluster.leader().await?;
+    let leader = cluster.leader_index().await?;
     cluster.nodes[leader].lose_power(&cluster.network, seed)?;
     load.wait_for_progress().await.context("without the leader")?;
     cluster.nodes[leader].restart(&cluster.network).await?;

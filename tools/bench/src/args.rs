@@ -241,7 +241,7 @@ impl LoadArgs {
             return Err(Failure::usage("several values of --sync, --cipher, --replicas or --record-size")
                 .hint("to run every combination, add --matrix"));
         }
-        self.check(scenario, &sizes)?;
+        self.validate(scenario, &sizes)?;
         let mut plans = Vec::with_capacity(combinations);
         for sync in &self.sync {
             for cipher in &self.cipher {
@@ -256,7 +256,7 @@ impl LoadArgs {
         Ok(plans)
     }
 
-    fn check(&self, scenario: Scenario, sizes: &[&RecordSize]) -> Result<(), Failure> {
+    fn validate(&self, scenario: Scenario, sizes: &[&RecordSize]) -> Result<(), Failure> {
         let reads = scenario != Scenario::Produce;
         if !reads && self.consumers.is_some() {
             return Err(Failure::usage("--consumers applies to reading, and produce only writes")

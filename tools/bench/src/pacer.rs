@@ -48,7 +48,7 @@ impl Pacer {
         let over = Arc::clone(&is_over);
         let thread = Builder::new()
             .name("pacer".into())
-            .spawn(move || pace(schedule, start, &gates, &over))
+            .spawn(move || run_pacer(schedule, start, &gates, &over))
             .map_err(|error| Failure::failed(format!("cannot start the pacing thread: {error}")))?;
         Ok(Pacer { is_over, thread: Some(thread) })
     }
@@ -64,7 +64,7 @@ impl Drop for Pacer {
     }
 }
 
-fn pace(schedule: Schedule, start: Instant, gates: &[Arc<DueSignal>], is_over: &AtomicBool) {
+fn run_pacer(schedule: Schedule, start: Instant, gates: &[Arc<DueSignal>], is_over: &AtomicBool) {
     #[cfg(target_os = "linux")]
     if let Err(error) = rustix::thread::set_current_timer_slack(Some(TIMER_SLACK_NS)) {
         tracing::debug!(%error, "cannot reduce the timer slack");

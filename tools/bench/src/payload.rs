@@ -216,7 +216,7 @@ fn writable_copy(bytes: &[u8]) -> BytesMut {
 mod tests {
     use super::*;
 
-    fn settings(size: &str, keys: u64) -> ContentSettings {
+    fn test_settings(size: &str, keys: u64) -> ContentSettings {
         ContentSettings {
             seed: 3,
             size: size.parse().expect(size),
@@ -227,7 +227,7 @@ mod tests {
         }
     }
 
-    fn stamp(sequence: u64) -> RecordStamp {
+    fn test_stamp(sequence: u64) -> RecordStamp {
         RecordStamp { producer: 5, phase: Phase::Measured, sequence, time_ns: 77 }
     }
 
@@ -240,7 +240,7 @@ mod tests {
     #[test]
     fn stamp_round_trips() {
         for phase in [Phase::Prefill, Phase::WarmUp, Phase::Measured] {
-            let stamp = RecordStamp { phase, ..stamp(u64::MAX - 1) };
+            let stamp = RecordStamp { phase, ..test_stamp(u64::MAX - 1) };
             assert_eq!(RecordStamp::decode(&stamp.encode()), Some(stamp));
         }
         assert_eq!(RecordStamp::decode(&[0; STAMP_LEN - 1]), None);
@@ -250,17 +250,17 @@ mod tests {
     #[test]
     fn records_are_intact_and_any_change_is_detected() {
         for (size, keys) in [("1KiB", 0), ("24..3000", 10), ("24", 1), ("100:9,70000:1", 0)] {
-            let contents = Arc::new(RecordContents::new(&settings(size, keys)));
+            let contents = Arc::new(RecordContents::new(&test_settings(size, keys)));
             let mut generator = RecordGenerator::new(Arc::clone(&contents));
             for sequence in 0..1000 {
-                let (record, bytes) = generator.generate(stamp(sequence));
+                let (record, bytes) = generator.generate(test_stamp(sequence));
                 assert!(is_intact(&contents, &record), "{size}: {sequence}");
                 let lengths = [&record.key, &record.value].map(|part| part.as_ref().map_or(0, Bytes::len));
                 assert_eq!(bytes as usize, lengths[0] + lengths[1]);
             }
         }
-        let contents = Arc::new(RecordContents::new(&settings("100..200", 10)));
-        let (record, _) = RecordGenerator::new(Arc::clone(&contents)).generate(stamp(1));
+        let contents = Arc::new(RecordContents::new(&test_settings("100..200", 10)));
+        let (record, _) = RecordGenerator::new(Arc::clone(&contents)).generate(test_stamp(1));
         let value = record.value.clone().expect("the record has a value").to_vec();
         for at in 24..value.len() {
             let mut altered = value.clone();
@@ -276,9 +276,9 @@ mod tests {
 
     #[test]
     fn held_value_is_not_overwritten() {
-        let contents = Arc::new(RecordContents::new(&settings("64KiB", 0)));
+        let contents = Arc::new(RecordContents::new(&test_settings("64KiB", 0)));
         let mut generator = RecordGenerator::new(Arc::clone(&contents));
-        let held: Vec<_> = (0..20).map(|sequence| generator.generate(stamp(sequence)).0).collect();
+        let held: Vec<_> = (0..20).map(|sequence| generator.generate(test_stamp(sequence)).0).collect();
         for (sequence, record) in held.iter().enumerate() {
             let value = record.value.as_deref().expect("the record has a value");
             assert_eq!(RecordStamp::decode(value).map(|stamp| stamp.sequence), Some(sequence as u64));
@@ -288,25 +288,25 @@ mod tests {
 
     #[test]
     fn released_buffer_is_reused_without_a_copy() {
-        let contents = Arc::new(RecordContents::new(&settings("64KiB", 0)));
+        let contents = Arc::new(RecordContents::new(&test_settings("64KiB", 0)));
         let mut generator = RecordGenerator::new(Arc::clone(&contents));
         let address = |record: Record| record.value.map(|value| value.as_ptr() as usize);
-        let first = address(generator.generate(stamp(0)).0);
-        assert_eq!(first, address(generator.generate(stamp(contents.slot_count)).0));
+        let first = address(generator.generate(test_stamp(0)).0);
+        assert_eq!(first, address(generator.generate(test_stamp(contents.slot_count)).0));
     }
 
     #[test]
     fn small_records_have_no_stamp() {
-        let contents = Arc::new(RecordContents::new(&settings("8", 0)));
+        let contents = Arc::new(RecordContents::new(&test_settings("8", 0)));
         assert!(!contents.are_stamped());
-        let (record, bytes) = RecordGenerator::new(contents).generate(stamp(0));
+        let (record, bytes) = RecordGenerator::new(contents).generate(test_stamp(0));
         assert_eq!((record.value.map(|value| value.len()), bytes), (Some(8), 8));
     }
 
     #[test]
     fn compression_gets_enough_slots_to_avoid_repeats() {
         let settings =
-            ContentSettings { compression: Compression::Zstd, partitions: 8, ..settings("1KiB", 0) };
+            ContentSettings { compression: Compression::Zstd, partitions: 8, ..test_settings("1KiB", 0) };
         let contents = RecordContents::new(&settings);
         assert_eq!(contents.slot_count, 4096);
     }

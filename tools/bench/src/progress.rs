@@ -70,7 +70,7 @@ impl ProgressLine {
                 RunLength::Time(_) => moment.elapsed.as_millis() as u64,
                 RunLength::Records(_) => moment.records_so_far,
             });
-            bar.set_message(message(recent.make_contiguous(), goal));
+            bar.set_message(progress_text(recent.make_contiguous(), goal));
         }
     }
 }
@@ -87,7 +87,7 @@ fn style() -> ProgressStyle {
 }
 
 /// Formats the progress line: `412,033/s   p99 8.1 ms   ▂▃▅▇▆▇▇   3.2 / 5 s`.
-fn message(recent: &[Tick], goal: RunLength) -> String {
+fn progress_text(recent: &[Tick], goal: RunLength) -> String {
     let Some(now) = recent.last() else { return String::new() };
     let last = &recent[recent.len().saturating_sub(RATE_TICKS)..];
     let p99 = last
@@ -102,10 +102,10 @@ fn message(recent: &[Tick], goal: RunLength) -> String {
         RunLength::Time(time) => format!("{seconds:.1} / {} s", time.as_secs_f64()),
         RunLength::Records(records) => format!("{} / {}", thousands(now.records_so_far), thousands(records)),
     };
-    format!("{:>11}/s{p99}   {}   {far}", thousands(rate(last) as u64), sparkline(recent))
+    format!("{:>11}/s{p99}   {}   {far}", thousands(record_rate(last) as u64), sparkline(recent))
 }
 
-fn rate(moments: &[Tick]) -> f64 {
+fn record_rate(moments: &[Tick]) -> f64 {
     let records: u64 = moments.iter().map(|moment| moment.records).sum();
     let seconds: f64 = moments.iter().map(|moment| moment.took.as_secs_f64()).sum();
     if seconds > 0.0 { records as f64 / seconds } else { 0.0 }
@@ -113,7 +113,7 @@ fn rate(moments: &[Tick]) -> f64 {
 
 /// Draws rates as columns, scaled to the highest.
 fn sparkline(moments: &[Tick]) -> String {
-    let rates: Vec<f64> = moments.iter().map(|moment| rate(std::slice::from_ref(moment))).collect();
+    let rates: Vec<f64> = moments.iter().map(|moment| record_rate(std::slice::from_ref(moment))).collect();
     let most = rates.iter().copied().fold(0.0, f64::max);
     let column = |rate: f64| if most > 0.0 { (rate / most * 7.0).round() as usize } else { 0 };
     let drawn: String = rates.iter().map(|rate| SPARKLINE_LEVELS[column(*rate).min(7)]).collect();
@@ -134,13 +134,13 @@ mod tests {
         style();
         let moments: Vec<_> =
             (1..=8).map(|n| test_tick(n, 100 * u64::from(n), Some(f64::from(n) * 1000.0))).collect();
-        let shown = message(&moments, RunLength::Time(Duration::from_secs(5)));
+        let shown = progress_text(&moments, RunLength::Time(Duration::from_secs(5)));
         assert_eq!(
             shown.split_whitespace().collect::<Vec<_>>(),
             ["3,000/s", "p99", "8.00", "ms", "▂▃▄▅▅▆▇█", "1.6", "/", "5", "s"]
         );
-        let shown = message(&[test_tick(1, 0, None)], RunLength::Records(2000));
+        let shown = progress_text(&[test_tick(1, 0, None)], RunLength::Records(2000));
         assert_eq!(shown.split_whitespace().collect::<Vec<_>>(), ["0/s", "▁", "0", "/", "2,000"]);
-        assert_eq!(message(&[], RunLength::Records(1)), "");
+        assert_eq!(progress_text(&[], RunLength::Records(1)), "");
     }
 }

@@ -55,7 +55,7 @@ pub fn format_padded(value: f64, units: Units) -> String {
     let text = number(rounded);
     let is_short = rounded != 0.0 && rounded.abs() < 100.0 && !text.contains('e');
     match is_short {
-        true => format!("{rounded:.*}{unit}", decimals(rounded, 3).max(0) as usize),
+        true => format!("{rounded:.*}{unit}", decimal_places(rounded, 3).max(0) as usize),
         false => format!("{text}{unit}"),
     }
 }
@@ -78,7 +78,7 @@ fn round_significant(value: f64, digits: i32) -> f64 {
     if value == 0.0 || !value.is_finite() {
         return value;
     }
-    match decimals(value, digits) {
+    match decimal_places(value, digits) {
         decimals if decimals <= 0 => value.round(),
         decimals => {
             let factor = 10f64.powi(decimals.min(300));
@@ -88,7 +88,7 @@ fn round_significant(value: f64, digits: i32) -> f64 {
 }
 
 /// Returns the decimal places that give `digits` significant digits; negative if the integer part has more.
-fn decimals(value: f64, digits: i32) -> i32 {
+fn decimal_places(value: f64, digits: i32) -> i32 {
     digits - 1 - value.abs().log10().floor() as i32
 }
 

@@ -174,20 +174,20 @@ mod tests {
     use proptest::prelude::*;
     use quire_command::random::hash;
 
-    fn size(text: &str) -> RecordSize {
+    fn record_size(text: &str) -> RecordSize {
         text.parse().expect(text)
     }
 
     #[test]
     fn sizes_are_fixed_uniform_or_weighted() {
-        let fixed = size("1KiB");
+        let fixed = record_size("1KiB");
         assert_eq!(
             (fixed.min(), fixed.max(), fixed.mean(), fixed.to_string()),
             (1024, 1024, 1024.0, "1024".into())
         );
-        let uniform = size("100..2000");
+        let uniform = record_size("100..2000");
         assert_eq!((uniform.min(), uniform.max(), uniform.mean()), (100, 2000, 1050.0));
-        let weighted = size("100:9,10000:1");
+        let weighted = record_size("100:9,10000:1");
         assert_eq!((weighted.min(), weighted.max(), weighted.mean()), (100, 10_000, 1090.0));
         assert_eq!(weighted.to_string(), "100:9,10000:1");
     }
@@ -195,12 +195,12 @@ mod tests {
     #[test]
     fn picked_sizes_match_the_mean_and_weights() {
         for text in ["100..2000", "100:9,10000:1", "7"] {
-            let size = size(text);
+            let size = record_size(text);
             let sum: usize = (0..100_000).map(|place| size.pick(hash(1, place))).sum();
             let mean = sum as f64 / 100_000.0;
             assert!((mean / size.mean() - 1.0).abs() < 0.03, "{text}: {mean}");
         }
-        let weighted = size("100:9,10000:1");
+        let weighted = record_size("100:9,10000:1");
         let large = (0..100_000).filter(|place| weighted.pick(hash(1, *place)) == 10_000).count();
         assert!((9_500..10_500).contains(&large), "{large}");
         assert_eq!((weighted.pick(0), weighted.pick(u64::MAX)), (100, 10_000));
@@ -230,7 +230,7 @@ mod tests {
     proptest! {
         #[test]
         fn picked_size_is_within_the_range(random in any::<u64>(), least in 1usize..5000, more in 0usize..5000) {
-            let size = size(&format!("{least}..{}", least + more));
+            let size = record_size(&format!("{least}..{}", least + more));
             prop_assert!((least..=least + more).contains(&size.pick(random)));
         }
     }

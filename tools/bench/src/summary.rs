@@ -12,8 +12,8 @@ pub fn summarize(runs: &[Run]) -> Summary {
         produced_bytes_per_second: every(&|run| Some(run.produced?.bytes_per_second)),
         consumed_records_per_second: every(&|run| Some(run.consumed?.records_per_second)),
         consumed_bytes_per_second: every(&|run| Some(run.consumed?.bytes_per_second)),
-        acknowledgement: latencies(runs, LatencyKind::Acknowledgement),
-        end_to_end: latencies(runs, LatencyKind::EndToEnd),
+        acknowledgement: latency_summary(runs, LatencyKind::Acknowledgement),
+        end_to_end: latency_summary(runs, LatencyKind::EndToEnd),
         client_cpu_seconds_per_gb: every(&|run| run.client.cpu_seconds_per_gb),
         broker_cpu_seconds_per_gb: every(&|run| run.broker?.cpu_seconds_per_gb),
         broker_memory_bytes_max: every(&|run| Some(run.broker?.memory_bytes_max as f64)),
@@ -27,7 +27,7 @@ pub fn summarize(runs: &[Run]) -> Summary {
     }
 }
 
-fn latencies(runs: &[Run], kind: LatencyKind) -> Option<LatencySummary> {
+fn latency_summary(runs: &[Run], kind: LatencyKind) -> Option<LatencySummary> {
     let every = |figure: fn(&Latency) -> f64| {
         let of_run = |run: &Run| run.latencies.iter().find(|latency| latency.kind == kind).map(figure);
         spread(&runs.iter().map(of_run).collect::<Option<Vec<f64>>>()?)

@@ -74,8 +74,8 @@ pub fn summary(report: &Report, palette: Palette) -> String {
         row("  p99.9", "", Some(latency.p999_us), &micros);
         row("  max", "", Some(latency.max_us), &micros);
     }
-    row("CPU, client", "s/GB", summary.client_cpu_seconds_per_gb, &hundredths);
-    row("CPU, broker", "s/GB", summary.broker_cpu_seconds_per_gb, &hundredths);
+    row("CPU, client", "s/GB", summary.client_cpu_seconds_per_gb, &two_decimals);
+    row("CPU, broker", "s/GB", summary.broker_cpu_seconds_per_gb, &two_decimals);
     row("memory, broker", "", summary.broker_memory_bytes_max, &|value| bytes(value.round() as u64));
     row("syncs", "per batch", summary.syncs_per_batch, &format_small_value);
     row("", "per record", summary.syncs_per_record, &format_small_value);
@@ -164,8 +164,8 @@ fn combination_row(report: &Report) -> Vec<String> {
         shown(latency.map(|latency| latency.p50_us), &micros),
         shown(latency.map(|latency| latency.p99_us), &micros),
         shown(latency.map(|latency| latency.p999_us), &micros),
-        shown(summary.client_cpu_seconds_per_gb, &hundredths),
-        shown(summary.broker_cpu_seconds_per_gb, &hundredths),
+        shown(summary.client_cpu_seconds_per_gb, &two_decimals),
+        shown(summary.broker_cpu_seconds_per_gb, &two_decimals),
         shown(summary.syncs_per_batch, &format_small_value),
     ];
     let wrong = [
@@ -182,7 +182,7 @@ fn micros(value: f64) -> String {
     quantity::format_padded(value, LATENCY_UNITS)
 }
 
-fn hundredths(value: f64) -> String {
+fn two_decimals(value: f64) -> String {
     format!("{value:.2}")
 }
 
@@ -196,7 +196,7 @@ mod tests {
     use super::*;
     use crate::{sample, summary as medians};
 
-    fn report() -> Report {
+    fn test_report() -> Report {
         let mut report = sample::report("produce: as it was asked for", &[1000.0, 3000.0, 2000.0]);
         report.summary = medians::summarize(&report.runs);
         report
@@ -204,7 +204,7 @@ mod tests {
 
     #[test]
     fn summary_shows_median_min_and_max() {
-        let shown = summary(&report(), Palette::PLAIN);
+        let shown = summary(&test_report(), Palette::PLAIN);
         let lines: Vec<&str> = shown.lines().collect();
         let produced: Vec<&str> = lines[1].split_whitespace().collect();
         assert_eq!(produced, ["produced", "2,000", "1,000", "3,000", "records/s"]);
@@ -213,7 +213,7 @@ mod tests {
 
     #[test]
     fn failures_and_missing_broker_metrics_are_shown() {
-        let mut report = report();
+        let mut report = test_report();
         report.summary.failed = 2;
         report.summary.is_clean = Some(false);
         report.runs[0].syncs = None;
@@ -229,7 +229,7 @@ mod tests {
     #[test]
     fn failed_combination_has_a_row_with_its_error() {
         let missing = FailedCombination { settings: sample::settings(), why: "the disk is full".to_owned() };
-        let table = matrix(&[report()], &[missing], Palette::PLAIN);
+        let table = matrix(&[test_report()], &[missing], Palette::PLAIN);
         let row: Vec<_> = table.lines().nth(2).expect("it has a row").split_whitespace().collect();
         assert_eq!(row[..6], ["always", "AES-128-GCM", "1", "1", "KiB", "-"], "{table}");
         assert!(row.join(" ").ends_with("- ! not measured: the disk is full"), "{table}");
@@ -238,7 +238,7 @@ mod tests {
 
     #[test]
     fn repetition_line_shows_failures() {
-        let mut run = report().runs.remove(1);
+        let mut run = test_report().runs.remove(1);
         assert!(format_repetition(2, 3, &run).starts_with("  2/3  produced     3,000 records/s"));
         run.failed = 1;
         run.verification = Some(Verification { lost: 4, ..Verification::default() });

@@ -12,13 +12,13 @@ use super::report::Verification;
 /// The producers' view of what they sent, which the topic is checked against.
 #[derive(Debug, Clone, Default)]
 pub struct SentRecords {
-    producers: Vec<Entry>,
+    producers: Vec<SentState>,
     /// For each partition, the last acknowledged offset and the hash chain up to its batch.
     chains: BTreeMap<u32, (Offset, Chain)>,
 }
 
 #[derive(Debug, Clone, Default)]
-struct Entry {
+struct SentState {
     /// One past the last sequence number sent.
     next_sequence: u64,
     /// Unacknowledged sequence numbers. These records may or may not be in the log.
@@ -32,7 +32,7 @@ impl SentRecords {
         for producer in producers {
             let outcomes = producer.outcomes();
             sent.producers
-                .push(Entry { next_sequence: producer.next_sequence(), failed: outcomes.failed.clone() });
+                .push(SentState { next_sequence: producer.next_sequence(), failed: outcomes.failed.clone() });
             for (partition, newest) in &outcomes.chains {
                 let known = sent.chains.entry(*partition).or_insert(*newest);
                 if newest.0 > known.0 {
@@ -57,7 +57,7 @@ struct Checker<'a> {
 
 impl<'a> Checker<'a> {
     fn new(contents: &'a RecordContents, sent: &'a SentRecords) -> Checker<'a> {
-        let bits = |entry: &Entry| vec![0; entry.next_sequence.div_ceil(64) as usize];
+        let bits = |entry: &SentState| vec![0; entry.next_sequence.div_ceil(64) as usize];
         let seen = sent.producers.iter().map(bits).collect();
         Checker { contents, sent, seen, newest: HashMap::new(), found: Verification::default() }
     }
@@ -141,7 +141,7 @@ mod tests {
     const PRODUCERS: u32 = 2;
     const RECORDS_PER_PRODUCER: u64 = 100;
 
-    fn contents() -> Arc<RecordContents> {
+    fn test_contents() -> Arc<RecordContents> {
         Arc::new(RecordContents::new(&ContentSettings {
             seed: 1,
             size: "50..90".parse().expect("a size"),
@@ -153,12 +153,12 @@ mod tests {
     }
 
     fn sent_records() -> SentRecords {
-        let entry = Entry { next_sequence: RECORDS_PER_PRODUCER, failed: Vec::new() };
+        let entry = SentState { next_sequence: RECORDS_PER_PRODUCER, failed: Vec::new() };
         SentRecords { producers: vec![entry; PRODUCERS as usize], chains: BTreeMap::new() }
     }
 
     /// Returns every record with its partition, in the order that a broker would.
-    fn records(contents: &Arc<RecordContents>) -> Vec<(u32, Record)> {
+    fn test_records(contents: &Arc<RecordContents>) -> Vec<(u32, Record)> {
         let mut generator = RecordGenerator::new(Arc::clone(contents));
         let all = (0..RECORDS_PER_PRODUCER)
             .flat_map(|sequence| (0..PRODUCERS).map(move |producer| (producer, sequence)));
@@ -170,8 +170,8 @@ mod tests {
     }
 
     fn check(sent: &SentRecords, change: impl FnOnce(&mut Vec<(u32, Record)>)) -> Verification {
-        let contents = contents();
-        let mut records = records(&contents);
+        let contents = test_contents();
+        let mut records = test_records(&contents);
         change(&mut records);
         let mut checker = Checker::new(&contents, sent);
         for (partition, record) in &records {

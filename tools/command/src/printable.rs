@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use unicode_width::UnicodeWidthStr;
 
 /// The sequences that `output::Palette` writes.
-const COLOURS: [&str; 6] = ["\x1b[0m", "\x1b[1m", "\x1b[2m", "\x1b[32m", "\x1b[33m", "\x1b[1;31m"];
+const COLOUR_CODES: [&str; 6] = ["\x1b[0m", "\x1b[1m", "\x1b[2m", "\x1b[32m", "\x1b[33m", "\x1b[1;31m"];
 
 /// Line feeds and tabs are safe.
 fn is_unsafe(c: char) -> bool {
@@ -63,7 +63,7 @@ fn escaped(text: &str, needs_escape: fn(char) -> bool) -> String {
 fn split_at_colours(mut rest: &str) -> impl Iterator<Item = (&str, &str)> {
     std::iter::from_fn(move || {
         let text = Some(rest).filter(|rest| !rest.is_empty())?;
-        let colour_at = |at: usize| COLOURS.into_iter().find(|colour| text[at..].starts_with(colour));
+        let colour_at = |at: usize| COLOUR_CODES.into_iter().find(|colour| text[at..].starts_with(colour));
         let found = text.match_indices('\x1b').find_map(|(at, _)| Some((at, colour_at(at)?)));
         let (at, colour) = found.unwrap_or((text.len(), ""));
         rest = &text[at + colour.len()..];

@@ -10,7 +10,7 @@ use crate::failure::{Exit, Failure};
 use crate::output;
 
 /// Signals this close count as one: both the terminal and a wrapper may deliver a Ctrl-C.
-const DEBOUNCE: Duration = Duration::from_millis(100);
+const DEBOUNCE_TIME: Duration = Duration::from_millis(100);
 /// How long a shutdown runs before the hint to press Ctrl-C again appears.
 const HINT_DELAY: Duration = Duration::from_secs(1);
 
@@ -59,7 +59,7 @@ impl StopSignals {
             },
             Some(at) => loop {
                 let _ = self.interrupt.recv().await;
-                if at.elapsed() >= DEBOUNCE {
+                if at.elapsed() >= DEBOUNCE_TIME {
                     return;
                 }
             },

@@ -7,12 +7,12 @@ use std::time::Duration;
 pub struct Availability {
     /// When each partition last acknowledged a write.
     last: Vec<Duration>,
-    fault: Option<Fault>,
+    fault: Option<CurrentFault>,
     outages: Vec<Duration>,
 }
 
 #[derive(Debug)]
-struct Fault {
+struct CurrentFault {
     since: Duration,
     /// The longest completed gap of any partition.
     longest: Duration,
@@ -36,7 +36,7 @@ impl Availability {
     /// Records the start of a fault. Later gaps are attributed to it.
     pub fn start_fault(&mut self, now: Duration) {
         self.end_fault(now);
-        self.fault = Some(Fault { since: now, longest: Duration::ZERO });
+        self.fault = Some(CurrentFault { since: now, longest: Duration::ZERO });
     }
 
     /// Returns whether every partition has acknowledged a write since `time`.

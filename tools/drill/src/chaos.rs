@@ -47,7 +47,7 @@ pub async fn inject(
         | Fault::Partition { partition, .. } => Some(pick_target(client, topic, partition, cluster).await),
         Fault::KillAll { .. } | Fault::RollingRestart => None,
     };
-    let what = describe(step.fault, target.as_ref(), cluster.brokers());
+    let what = describe_fault(step.fault, target.as_ref(), cluster.brokers());
     announce(&what);
     let at = journal.start_fault(&what);
     match (step.fault, target) {
@@ -89,12 +89,12 @@ pub async fn inject(
 }
 
 /// The broker that a fault hits, and how many partitions it leads, if known.
-struct Target {
+struct FaultTarget {
     broker: BrokerId,
     leads: Option<usize>,
 }
 
-async fn pick_target(client: &Client, topic: &str, partition: u32, cluster: &mut Cluster) -> Target {
+async fn pick_target(client: &Client, topic: &str, partition: u32, cluster: &mut Cluster) -> FaultTarget {
     let described = tokio::time::timeout(LOOKUP_TIME_MAX, client.admin().describe_topic(topic)).await;
     let partitions = described.ok().and_then(Result::ok).map(|topic| topic.partitions).unwrap_or_default();
     let index = PartitionIndex(partition);
@@ -102,10 +102,10 @@ async fn pick_target(client: &Client, topic: &str, partition: u32, cluster: &mut
     match leader.filter(|leader| cluster.node(*leader).is_some()) {
         Some(broker) => {
             let leads = partitions.iter().filter(|found| found.leader == Some(broker)).count();
-            Target { broker, leads: Some(leads) }
+            FaultTarget { broker, leads: Some(leads) }
         }
         // The leader is unknown, so any broker will do.
-        None => Target { broker: BrokerId(partition % cluster.brokers() + 1), leads: None },
+        None => FaultTarget { broker: BrokerId(partition % cluster.brokers() + 1), leads: None },
     }
 }
 
@@ -113,7 +113,7 @@ fn node(cluster: &mut Cluster, broker: BrokerId) -> Result<&mut Node, ClusterErr
     cluster.node(broker).ok_or(ClusterError::NotRunning(broker))
 }
 
-fn describe(fault: Fault, target: Option<&Target>, brokers: u32) -> String {
+fn describe_fault(fault: Fault, target: Option<&FaultTarget>, brokers: u32) -> String {
     let who = target.map(|target| {
         let leads = target.leads.map(|count| format!(" (leader of {count})")).unwrap_or_default();
         format!("broker {}{leads}", target.broker)

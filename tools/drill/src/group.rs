@@ -133,14 +133,14 @@ async fn run_members(
             Err(error) => return lock(&seen).problems.push(format!("a member could not be built: {error}")),
         };
         lock(&seen).joined += 1;
-        consume(&mut consumer, stay, &seen).await;
+        consume_for(&mut consumer, stay, &seen).await;
         if life % 2 == 0 {
             let _ = consumer.leave().await;
         }
     }
 }
 
-async fn consume(consumer: &mut GroupConsumer, stay: Duration, seen: &Mutex<ObservedOffsets>) {
+async fn consume_for(consumer: &mut GroupConsumer, stay: Duration, seen: &Mutex<ObservedOffsets>) {
     let until = Instant::now() + stay;
     loop {
         let next = tokio::select! {

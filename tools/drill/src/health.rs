@@ -19,7 +19,7 @@ pub async fn wait_healthy(client: &Client) -> Result<Duration, String> {
     loop {
         let admin = client.admin();
         let problems = match timeout(RESPONSE_TIME_MAX, admin.cluster_status()).await {
-            Ok(Ok(status)) => problems(&status),
+            Ok(Ok(status)) => describe_problems(&status),
             Ok(Err(error)) => Some(error.to_string()),
             Err(_) => Some(format!("no broker reported the cluster's status within {RESPONSE_TIME_MAX:?}")),
         };
@@ -35,7 +35,7 @@ pub async fn wait_healthy(client: &Client) -> Result<Duration, String> {
     }
 }
 
-fn problems(status: &ClusterStatus) -> Option<String> {
+fn describe_problems(status: &ClusterStatus) -> Option<String> {
     let fenced = status.brokers.iter().filter(|broker| broker.state != BrokerState::Unfenced).count();
     let counts = [
         (fenced as u64, "brokers that do not serve"),
@@ -58,11 +58,11 @@ mod tests {
     #[test]
     fn offline_and_under_replicated_partitions_are_unhealthy() {
         let mut status = ClusterStatus { partitions: 8, unbalanced: 3, ..ClusterStatus::default() };
-        assert_eq!(problems(&status), None);
+        assert_eq!(describe_problems(&status), None);
         status.offline = 2;
         status.under_replicated = 1;
         assert_eq!(
-            problems(&status).as_deref(),
+            describe_problems(&status).as_deref(),
             Some("2 partitions without a leader, 1 partitions with a replica that is not in sync")
         );
     }

@@ -393,13 +393,13 @@ mod tests {
         (any::<u32>(), any::<u64>()).prop_map(|(producer, counter)| Value { producer, counter })
     }
 
-    fn reads() -> impl Strategy<Value = Vec<Read>> {
+    fn any_reads() -> impl Strategy<Value = Vec<Read>> {
         let read =
             (any::<u64>().prop_map(Offset), value()).prop_map(|(offset, value)| Read { offset, value });
         proptest::collection::vec(read, 0..4)
     }
 
-    fn action() -> impl Strategy<Value = Action> {
+    fn any_action() -> impl Strategy<Value = Action> {
         let offset = || any::<u64>().prop_map(Offset);
         let broker = || any::<u32>().prop_map(BrokerId);
         let epoch = || any::<u32>().prop_map(LeaderEpoch);
@@ -409,12 +409,12 @@ mod tests {
                 |(partition, value, offset, epoch)| Action::Send { partition, value, offset, epoch }
             ),
             (partition(), offset()).prop_map(|(partition, offset)| Action::Seek { partition, offset }),
-            (partition(), phase, reads()).prop_map(|(partition, phase, records)| Action::Poll {
+            (partition(), phase, any_reads()).prop_map(|(partition, phase, records)| Action::Poll {
                 partition,
                 phase,
                 records
             }),
-            (partition(), broker(), reads()).prop_map(|(partition, broker, records)| Action::Replica {
+            (partition(), broker(), any_reads()).prop_map(|(partition, broker, records)| Action::Replica {
                 partition,
                 broker,
                 records
@@ -438,7 +438,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn operation_round_trips_through_text(index: u64, micros in 0u64..1 << 50, process: u32, action in action(), kind in 0..4) {
+        fn operation_round_trips_through_text(index: u64, micros in 0u64..1 << 50, process: u32, action in any_action(), kind in 0..4) {
             let kind = [Kind::Invoke, Kind::Ok, Kind::Fail, Kind::Info][kind as usize];
             let time = Duration::from_micros(micros);
             let operation = Operation { index, time, process: Process(process), kind, action };

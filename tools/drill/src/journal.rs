@@ -19,11 +19,11 @@ const CHAOS_PROCESS: Process = Process(1000);
 #[derive(Debug)]
 pub struct Journal {
     started: Instant,
-    inner: Mutex<Inner>,
+    inner: Mutex<JournalState>,
 }
 
 #[derive(Debug)]
-struct Inner {
+struct JournalState {
     recorder: Recorder<BufWriter<File>>,
     checker: Checker,
     availability: Availability,
@@ -48,7 +48,7 @@ pub struct Counts {
 impl Journal {
     /// Creates a journal that writes its history to `path`.
     pub fn create(path: &Path, partitions: u32) -> io::Result<Journal> {
-        let inner = Inner {
+        let inner = JournalState {
             recorder: Recorder::new(BufWriter::new(File::create(path)?)),
             checker: Checker::default(),
             availability: Availability::new(partitions),
@@ -120,12 +120,12 @@ impl Journal {
         Ok((verdict, inner.availability.outages().to_vec()))
     }
 
-    fn lock(&self) -> MutexGuard<'_, Inner> {
+    fn lock(&self) -> MutexGuard<'_, JournalState> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Inner {
+impl JournalState {
     fn count(&mut self, kind: Kind, action: &Action, now: Duration) {
         match (kind, action) {
             (Kind::Invoke, Action::Send { .. }) => self.progress.sent += 1,

@@ -54,10 +54,10 @@ use replicas::ReplicaAssignment;
 use report::Report;
 use workload::{Workload, WorkloadConfig};
 
-const BROKERS: u32 = 3;
-const PARTITIONS: u32 = 8;
-const PRODUCERS: u32 = 4;
-const CONSUMERS: u32 = 2;
+const DEFAULT_BROKERS: u32 = 3;
+const DEFAULT_PARTITIONS: u32 = 8;
+const DEFAULT_PRODUCERS: u32 = 4;
+const DEFAULT_CONSUMERS: u32 = 2;
 
 /// Kill leaders under load, then account for every record.
 #[derive(Debug, Args)]
@@ -85,7 +85,7 @@ pub struct DrillArgs {
     #[arg(long, group = "scenario")]
     rolling_restart: bool,
     /// How many brokers; three stay available without any one of them, a single one is unavailable while it restarts
-    #[arg(long, default_value_t = BROKERS, value_name = "N", conflicts_with = "cluster", value_parser = clap::value_parser!(u32).range(1..=9))]
+    #[arg(long, default_value_t = DEFAULT_BROKERS, value_name = "N", conflicts_with = "cluster", value_parser = clap::value_parser!(u32).range(1..=9))]
     brokers: u32,
     /// How long load and faults last
     #[arg(long, default_value = "45s", value_name = "TIME", value_parser = parse_duration)]
@@ -125,7 +125,7 @@ impl DrillArgs {
         if self.duration != Duration::from_secs(45) {
             repro_flags.push_str(&format!(" --duration {}", time::format_exact(self.duration)));
         }
-        if self.brokers != BROKERS && !self.cluster {
+        if self.brokers != DEFAULT_BROKERS && !self.cluster {
             repro_flags.push_str(&format!(" --brokers {}", self.brokers));
         }
         if self.rate != 2000 {
@@ -137,11 +137,11 @@ impl DrillArgs {
     fn load(&self, seed: u32, brokers: u32) -> WorkloadConfig {
         WorkloadConfig {
             topic: format!("drill-{seed:08x}"),
-            partitions: PARTITIONS,
+            partitions: DEFAULT_PARTITIONS,
             replicas: brokers.min(3),
             in_sync_min: 2.min(brokers),
-            producers: PRODUCERS,
-            consumers: CONSUMERS,
+            producers: DEFAULT_PRODUCERS,
+            consumers: DEFAULT_CONSUMERS,
             members: 0,
             rate: f64::from(self.rate),
             seed: u64::from(seed),
@@ -163,7 +163,7 @@ pub async fn run(choice: &ClusterChoice, args: &DrillArgs) -> Result<Exit, Failu
     let mut stop = StopSignals::listen()?;
     let folder = WorkDir::of(args.keep.as_deref())?;
     let drilled = tokio::select! {
-        drilled = drill(choice, args, folder.path()) => Some(drilled),
+        drilled = run_drill(choice, args, folder.path()) => Some(drilled),
         () = stop.stop() => None,
     };
     // Dropping the drill's future has killed every broker.
@@ -185,7 +185,7 @@ pub async fn run(choice: &ClusterChoice, args: &DrillArgs) -> Result<Exit, Failu
     Ok(if report.is_clean() { Exit::Done } else { Exit::Failed })
 }
 
-async fn drill(choice: &ClusterChoice, args: &DrillArgs, folder: &Path) -> Result<Report, Failure> {
+async fn run_drill(choice: &ClusterChoice, args: &DrillArgs, folder: &Path) -> Result<Report, Failure> {
     let seed = args.seed.unwrap_or_else(random_seed);
     let mut cluster = match args.cluster {
         true => None,
@@ -277,7 +277,7 @@ async fn run_under_load(
     let mut faults = Vec::new();
     let mut failures = Vec::new();
     if let (Some(cluster), Some(scenario)) = (cluster.as_mut(), args.scenario()) {
-        for step in plan(scenario, args.duration, PARTITIONS, u64::from(seed)) {
+        for step in plan(scenario, args.duration, DEFAULT_PARTITIONS, u64::from(seed)) {
             let announce = |what: &str| display.show_fault(what);
             let done = chaos::inject(step, cluster, client, &topic, journal, announce).await;
             match done {

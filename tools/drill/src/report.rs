@@ -98,9 +98,9 @@ impl Report {
             unknown: self.verdict.unknown,
             refused: self.verdict.refused,
             read_back: self.verdict.read_back,
-            lost: self.verdict.lost(),
-            duplicated: self.verdict.duplicated(),
-            reordered: self.verdict.reordered(),
+            lost: self.verdict.lost_count(),
+            duplicated: self.verdict.duplicated_count(),
+            reordered: self.verdict.reordered_count(),
             replicas_read: self.replicas_read,
             violations: violations.collect(),
             unavailable_ms: UnavailableJson {
@@ -134,9 +134,9 @@ impl Report {
             palette.bold("VERDICT"),
             thousands(verdict.acknowledged),
             thousands(verdict.read_back),
-            count("lost", verdict.lost()),
-            count("duplicated", verdict.duplicated()),
-            count("out of order", verdict.reordered()),
+            count("lost", verdict.lost_count()),
+            count("duplicated", verdict.duplicated_count()),
+            count("out of order", verdict.reordered_count()),
             match self.replicas_read {
                 Some(_) => {
                     format!("   {}", count("replicas differ", verdict.count(Property::ReplicaDivergence)))
@@ -197,7 +197,7 @@ mod tests {
     use crate::checks::check;
     use crate::history::Operation;
 
-    fn report(lines: &str) -> Report {
+    fn test_report(lines: &str) -> Report {
         let history: Vec<Operation> = lines.lines().map(|line| line.parse().expect("a history")).collect();
         let fault = FaultOutcome {
             at: Duration::from_secs(10),
@@ -224,7 +224,7 @@ mod tests {
 
     #[test]
     fn clean_report_shows_totals_and_repro_command() {
-        let report = report(&format!("{SEND_HISTORY}{READ_HISTORY}"));
+        let report = test_report(&format!("{SEND_HISTORY}{READ_HISTORY}"));
         assert_eq!(
             report.render(Palette::PLAIN),
             "\nVERDICT  clean\n acknowledged 1   read back 1   lost 0   duplicated 0   out of order 0   \
@@ -240,7 +240,7 @@ mod tests {
 
     #[test]
     fn lost_record_is_listed() {
-        let report = report(SEND_HISTORY);
+        let report = test_report(SEND_HISTORY);
         assert!(!report.is_clean());
         let page = report.render(Palette::PLAIN);
         assert!(page.contains("VERDICT  NOT clean") && page.contains("lost 1"), "{page}");

@@ -46,7 +46,7 @@ pub(super) async fn run(client: &Client, args: &ElectArgs) -> Result<(), Failure
         ))
         .hint("start it first: its replicas may hold records that the others lack"));
     }
-    let (elections, impossible) = plan(client).await?;
+    let (elections, impossible) = plan_elections(client).await?;
     let count = counted(elections.len() as u64, "partition");
     for election in &elections {
         match (args.dry_run, args.output.json) {
@@ -84,7 +84,7 @@ pub(super) async fn run(client: &Client, args: &ElectArgs) -> Result<(), Failure
 }
 
 /// Returns the possible elections, and the error of the first impossible one.
-async fn plan(client: &Client) -> Result<(Vec<Election>, Option<quire_client::Error>), Failure> {
+async fn plan_elections(client: &Client) -> Result<(Vec<Election>, Option<quire_client::Error>), Failure> {
     let offline = offline_partitions(client).await?;
     if !offline.is_empty() {
         output::note(&format!("reading the logs of {}", counted(offline.len() as u64, "partition")));

@@ -370,7 +370,7 @@ mod tests {
     use super::*;
     use quire_client::Broker;
 
-    fn broker(id: u32, state: BrokerState, in_sync: u32) -> BrokerStatus {
+    fn test_broker(id: u32, state: BrokerState, in_sync: u32) -> BrokerStatus {
         let broker = Broker { id: BrokerId(id), host: "10.0.0.1".into(), port: 9440 + id as u16, rack: None };
         BrokerStatus { broker, epoch: 3, state, leads: 2, preferred: 3, replicas: 8, in_sync }
     }
@@ -378,9 +378,9 @@ mod tests {
     #[test]
     fn status_page_shows_warnings() {
         let brokers = vec![
-            broker(0, BrokerState::Unfenced, 8),
-            broker(1, BrokerState::Unfenced, 7),
-            broker(2, BrokerState::Fenced, 0),
+            test_broker(0, BrokerState::Unfenced, 8),
+            test_broker(1, BrokerState::Unfenced, 7),
+            test_broker(2, BrokerState::Fenced, 0),
         ];
         let suspect = SuspectReplica {
             broker: BrokerId(1),

@@ -52,7 +52,7 @@ pub(super) async fn run(client: &Client, args: &RebalanceArgs) -> Result<(), Fai
         output::print(&format_loads(&loads, Palette::stdout()))?;
     }
     if args.execute {
-        return execute(client, &plan, args).await;
+        return run_moves(client, &plan, args).await;
     }
     if !plan.is_empty() {
         output::note("nothing moved yet   to do it: the same command with --execute");
@@ -61,7 +61,7 @@ pub(super) async fn run(client: &Client, args: &RebalanceArgs) -> Result<(), Fai
 }
 
 /// Runs at most `--at-once` moves at a time, because each copies a whole partition alongside live traffic.
-async fn execute(client: &Client, plan: &[PartitionMove], args: &RebalanceArgs) -> Result<(), Failure> {
+async fn run_moves(client: &Client, plan: &[PartitionMove], args: &RebalanceArgs) -> Result<(), Failure> {
     let admin = client.admin();
     let mut done = CompletedMoves { of: plan.len(), ..CompletedMoves::default() };
     let began = Instant::now();

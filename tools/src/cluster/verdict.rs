@@ -101,7 +101,7 @@ mod tests {
 
     use super::*;
 
-    fn cluster() -> ClusterReport {
+    fn healthy_cluster() -> ClusterReport {
         let ids = [1, 2, 3].map(BrokerId);
         let broker = |id: BrokerId| BrokerStatus {
             broker: Broker { id, host: "h".into(), port: 1, rack: None },
@@ -121,8 +121,8 @@ mod tests {
         })
     }
 
-    fn summarize(change: impl FnOnce(&mut ClusterReport)) -> (String, bool) {
-        let mut report = cluster();
+    fn verdict_after(change: impl FnOnce(&mut ClusterReport)) -> (String, bool) {
+        let mut report = healthy_cluster();
         change(&mut report);
         let HealthSummary { text, is_well } = summarize_health(&report);
         (text, is_well)
@@ -130,13 +130,13 @@ mod tests {
 
     #[test]
     fn cluster_is_healthy_unless_action_is_needed() {
-        assert_eq!(summarize(|_| {}), ("all well".to_owned(), true));
+        assert_eq!(verdict_after(|_| {}), ("all well".to_owned(), true));
         assert_eq!(
-            summarize(|report| report.status.under_replicated = 1),
+            verdict_after(|report| report.status.under_replicated = 1),
             ("all brokers serve, and 1 partition catches up".to_owned(), true)
         );
-        assert!(summarize(|report| report.status.brokers[1].state = BrokerState::Draining).1);
-        let alone = summarize(|report| report.status.voters = Vec::new());
+        assert!(verdict_after(|report| report.status.brokers[1].state = BrokerState::Draining).1);
+        let alone = verdict_after(|report| report.status.voters = Vec::new());
         assert_eq!(alone, ("all well".to_owned(), true), "a broker that is its own controller");
     }
 
@@ -152,21 +152,21 @@ mod tests {
     /// Two of three brokers are down, and the survivor's metadata does not show it yet.
     #[test]
     fn lost_quorum_is_detected_from_responses() {
-        let (text, is_well) = summarize(|report| report.status.unasked = vec![BrokerId(2), BrokerId(3)]);
+        let (text, is_well) = verdict_after(|report| report.status.unasked = vec![BrokerId(2), BrokerId(3)]);
         assert!(text.starts_with("no quorum: 1 of 3 controllers answers, ") && !is_well, "{text}");
-        let (text, is_well) = summarize(|report| report.status.unasked = vec![BrokerId(3)]);
+        let (text, is_well) = verdict_after(|report| report.status.unasked = vec![BrokerId(3)]);
         assert_eq!((text.as_str(), is_well), ("broker 3 does not answer", false));
     }
 
     #[test]
     fn fenced_broker_is_distinguished_from_unreachable() {
-        let (text, is_well) = summarize(|report| report.status.brokers[0].state = BrokerState::Fenced);
+        let (text, is_well) = verdict_after(|report| report.status.brokers[0].state = BrokerState::Fenced);
         assert_eq!((text.as_str(), is_well), ("broker 1 is starting or cut off from the controller", false));
     }
 
     #[test]
     fn every_fault_is_named_the_worst_first() {
-        let (text, is_well) = summarize(|report| {
+        let (text, is_well) = verdict_after(|report| {
             report.status.brokers[1].state = BrokerState::Fenced;
             report.status.unasked = vec![BrokerId(2)];
             report.status.offline = 1;

@@ -404,7 +404,7 @@ impl<W: Write> RecordWriter<W> {
 mod tests {
     use super::*;
 
-    fn args(line: &str) -> Result<ConsumeArgs, clap::Error> {
+    fn parse_args(line: &str) -> Result<ConsumeArgs, clap::Error> {
         #[derive(clap::Parser)]
         struct Wrapper {
             #[command(flatten)]
@@ -424,7 +424,7 @@ mod tests {
             ("consume t -n 5 --follow", false, true),
             ("consume t --until end", true, false),
         ] {
-            assert_eq!(args(line).expect("valid").should_follow(on_terminal), follows, "{line}");
+            assert_eq!(parse_args(line).expect("valid").should_follow(on_terminal), follows, "{line}");
         }
     }
 
@@ -439,13 +439,13 @@ mod tests {
             "consume t -n 0",
             "consume t --format %x",
         ] {
-            assert!(args(line).is_err(), "{line}");
+            assert!(parse_args(line).is_err(), "{line}");
         }
     }
 
     #[test]
     fn reversed_range_is_rejected() {
-        let is_range = |line| args(line).expect("valid").check_range().is_ok();
+        let is_range = |line| parse_args(line).expect("valid").check_range().is_ok();
         for line in [
             "consume t --from 5 --until 2",
             "consume t --from -5 --until -10",
@@ -464,7 +464,7 @@ mod tests {
 
     #[test]
     fn several_partitions_may_be_listed() {
-        let read: Vec<u32> = args("consume t -p 1,2 -p 5-7")
+        let read: Vec<u32> = parse_args("consume t -p 1,2 -p 5-7")
             .expect("valid")
             .partition
             .iter()

@@ -77,7 +77,7 @@ pub(super) async fn run(client: &Client, args: &ResetArgs) -> Result<(), Failure
     if let Some(group) = group.as_ref().filter(|group| !group.members.is_empty()) {
         return Err(away::not_empty_failure(group, "reset it"));
     }
-    let moves = plan(client, args, group.as_ref()).await?;
+    let moves = plan_reset(client, args, group.as_ref()).await?;
     print_changes(args, &moves)?;
     if args.dry_run {
         let made = if group.is_none() { ": the group does not exist yet, and would be made" } else { "" };
@@ -120,7 +120,7 @@ fn confirmation_prompt(args: &ResetArgs, moves: &[OffsetChange], exists: bool) -
     }
 }
 
-async fn plan(
+async fn plan_reset(
     client: &Client,
     args: &ResetArgs,
     group: Option<&GroupDescription>,

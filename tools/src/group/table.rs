@@ -51,7 +51,7 @@ pub(super) fn format_group(snapshot: &Snapshot, compacted: &BTreeSet<String>, pa
     let mut table =
         Table::new(&columns).optional_columns(&["HOST", "EXPIRES IN", "COMMITTED", "END", "BEHIND"]);
     for progress in &snapshot.progress {
-        let mut cells = row(snapshot, progress);
+        let mut cells = partition_row(snapshot, progress);
         if several {
             cells.insert(0, progress.topic.clone());
         }
@@ -83,7 +83,7 @@ pub(super) fn format_group(snapshot: &Snapshot, compacted: &BTreeSet<String>, pa
     text
 }
 
-fn row(snapshot: &Snapshot, progress: &GroupProgress) -> Vec<String> {
+fn partition_row(snapshot: &Snapshot, progress: &GroupProgress) -> Vec<String> {
     let member = progress.member.and_then(|index| snapshot.group.members.get(index));
     let dash = || "-".to_owned();
     let mut cells = vec![

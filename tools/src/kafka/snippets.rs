@@ -30,7 +30,7 @@ impl Library {
         let address = &servers.join(",");
         let text = match self {
             Library::Java => {
-                let lines = java(address, access)
+                let lines = java_config(address, access)
                     .into_iter()
                     .map(|(key, value)| format!("{key}={}", escape_property(&value)));
                 lines.collect::<Vec<_>>().join("\n")
@@ -41,7 +41,7 @@ impl Library {
                 words.collect::<Vec<_>>().join(" \\\n")
             }
             Library::Python => format!("{:#}", Value::from_iter(librdkafka(address, access))),
-            Library::Kafkajs => format!("{:#}", kafkajs(servers, access)),
+            Library::Kafkajs => format!("{:#}", kafkajs_config(servers, access)),
             Library::FranzGo => franz_go(servers, access),
         };
         text + "\n"
@@ -72,7 +72,7 @@ fn common_properties(address: &str, access: &KafkaProbe) -> Properties {
     all
 }
 
-fn java(address: &str, access: &KafkaProbe) -> Properties {
+fn java_config(address: &str, access: &KafkaProbe) -> Properties {
     let mut all = common_properties(address, access);
     if let Some((user, password)) = &access.login {
         let module = "org.apache.kafka.common.security.scram.ScramLoginModule";
@@ -117,7 +117,7 @@ fn librdkafka(address: &str, access: &KafkaProbe) -> Properties {
     all
 }
 
-fn kafkajs(servers: &[String], access: &KafkaProbe) -> Value {
+fn kafkajs_config(servers: &[String], access: &KafkaProbe) -> Value {
     let mut all = json!({ "brokers": servers });
     if let Some((user, password)) = &access.login {
         all["sasl"] =

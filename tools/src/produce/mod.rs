@@ -617,7 +617,7 @@ mod tests {
     use super::*;
     use quire_client::{Chain, LeaderEpoch, Offset, Timestamp};
 
-    fn metadata(partition: u32, offset: u64, replicas_on_disk: u32) -> RecordMetadata {
+    fn test_metadata(partition: u32, offset: u64, replicas_on_disk: u32) -> RecordMetadata {
         RecordMetadata {
             topic: "flights".into(),
             partition: PartitionIndex(partition),
@@ -634,7 +634,7 @@ mod tests {
     fn summary_has_offsets_and_minimum_durability() {
         let mut account = Summary::default();
         for (partition, offset, replicas) in [(1, 7, 2), (0, 0, 1), (1, 8, 1)] {
-            account.record_ack(&metadata(partition, offset, replicas));
+            account.record_ack(&test_metadata(partition, offset, replicas));
         }
         assert_eq!(
             account.render("flights", Duration::from_millis(210), Palette::PLAIN),
@@ -658,9 +658,9 @@ mod tests {
     #[test]
     fn a_failure_names_the_line_to_resume_from() {
         let mut account = Summary::default();
-        account.record_ack(&metadata(0, 0, 1));
+        account.record_ack(&test_metadata(0, 0, 1));
         account.record_failure(DeliveryFailure { line: 2, error: SendError::Closed });
-        account.record_ack(&metadata(1, 0, 1));
+        account.record_ack(&test_metadata(1, 0, 1));
         account.record_failure(DeliveryFailure { line: 4, error: SendError::Closed });
         let failed = account.failed.take().expect("line 2 failed");
         let failure = account.resume.explain(StopReason::NotDelivered(failed), &args("produce flights"));

@@ -13,7 +13,7 @@ use serde::{Deserialize, Deserializer};
 /// fields are rejected: kcat adds some when it decodes Avro, which loses the original bytes.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Line {
+struct KcatRecord {
     #[serde(rename = "topic")]
     _topic: IgnoredAny,
     #[serde(rename = "partition")]
@@ -34,7 +34,7 @@ struct Line {
 }
 
 pub(super) fn parse_record(line: &[u8]) -> Result<Record, serde_json::Error> {
-    let line: Line = serde_json::from_slice(line)?;
+    let line: KcatRecord = serde_json::from_slice(line)?;
     let is_known = line.tstype.as_deref() != Some("unknown");
     let timestamp = line.ts.filter(|ts| is_known && *ts >= 0).map(Timestamp);
     if timestamp.is_some_and(|time| time > moment::TIMESTAMP_MAX) {

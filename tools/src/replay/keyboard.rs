@@ -40,7 +40,7 @@ pub struct Keyboard {
     before: Termios,
     /// Whether the terminal is in non-canonical mode. False while the process is in the background.
     is_listening: bool,
-    decoder: Decoder,
+    decoder: KeyDecoder,
     keys: VecDeque<Key>,
     ticks: Interval,
     /// Ctrl-Z.
@@ -66,7 +66,7 @@ impl Keyboard {
         let suspend = unix::signal(SignalKind::from_raw(Signal::TSTP.as_raw())).ok()?;
         let mut ticks = interval(POLL_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
-        let (decoder, keys) = (Decoder::Plain, VecDeque::new());
+        let (decoder, keys) = (KeyDecoder::Plain, VecDeque::new());
         let mut keyboard = Keyboard { terminal, before, is_listening: false, decoder, keys, ticks, suspend };
         keyboard.enter_raw_mode();
         Some(keyboard).filter(|keyboard| keyboard.is_listening)
@@ -84,7 +84,7 @@ impl Keyboard {
                     false => self.enter_raw_mode(),
                 },
                 Some(()) = self.suspend.recv() => {
-                    self.restore();
+                    self.restore_mode();
                     let _ = kill_process(getpid(), Signal::STOP);
                     self.enter_raw_mode();
                 }
@@ -118,7 +118,7 @@ impl Keyboard {
         self.is_listening = tcsetattr(&self.terminal, OptionalActions::Now, &mode).is_ok();
     }
 
-    fn restore(&mut self) {
+    fn restore_mode(&mut self) {
         // Changing the mode from the background would stop the process.
         if std::mem::take(&mut self.is_listening) && is_foreground(&self.terminal) {
             // This fails only if the terminal is gone.
@@ -129,7 +129,7 @@ impl Keyboard {
 
 impl Drop for Keyboard {
     fn drop(&mut self) {
-        self.restore();
+        self.restore_mode();
     }
 }
 
@@ -150,7 +150,7 @@ pub fn is_piped() -> bool {
 
 /// Decodes keys byte by byte, including the escape sequences of arrow keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Decoder {
+enum KeyDecoder {
     Plain,
     /// The Escape byte has been read.
     Escaped,
@@ -158,15 +158,15 @@ enum Decoder {
     Sequence,
 }
 
-impl Decoder {
+impl KeyDecoder {
     fn feed(&mut self, byte: u8) -> Option<Key> {
-        let before = std::mem::replace(self, Decoder::Plain);
+        let before = std::mem::replace(self, KeyDecoder::Plain);
         match (before, byte) {
-            (_, 0x1b) => *self = Decoder::Escaped,
-            (Decoder::Escaped, b'[' | b'O') => *self = Decoder::Sequence,
-            (Decoder::Sequence, b'C') => return Some(Key::Step),
-            (Decoder::Sequence, b'0'..=b'9' | b';') => *self = Decoder::Sequence,
-            (Decoder::Sequence, _) => {}
+            (_, 0x1b) => *self = KeyDecoder::Escaped,
+            (KeyDecoder::Escaped, b'[' | b'O') => *self = KeyDecoder::Sequence,
+            (KeyDecoder::Sequence, b'C') => return Some(Key::Step),
+            (KeyDecoder::Sequence, b'0'..=b'9' | b';') => *self = KeyDecoder::Sequence,
+            (KeyDecoder::Sequence, _) => {}
             (_, b' ') => return Some(Key::Pause),
             (_, b'n') => return Some(Key::Step),
             (_, b'+' | b'=') => return Some(Key::Faster),
@@ -184,7 +184,7 @@ mod tests {
 
     #[test]
     fn known_keys_are_decoded_and_others_ignored() {
-        let mut decoder = Decoder::Plain;
+        let mut decoder = KeyDecoder::Plain;
         let typed = b" n+=-_x\x1b[C\x1bOC\x1b[A\x1b[1;5C\x1b[B\x1b\x1b[C\x1bq\x1b[3~q";
         let keys: Vec<_> = typed.iter().filter_map(|byte| decoder.feed(*byte)).collect();
         use Key::{Faster, Pause, Slower, Step, Stop};

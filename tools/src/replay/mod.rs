@@ -542,7 +542,7 @@ fn exit_code(ending: StopReason) -> Exit {
 mod tests {
     use super::*;
 
-    fn args(line: &str) -> Result<ReplayArgs, clap::Error> {
+    fn parse_args(line: &str) -> Result<ReplayArgs, clap::Error> {
         #[derive(clap::Parser)]
         struct Wrapper {
             #[command(flatten)]
@@ -561,7 +561,7 @@ mod tests {
             ("replay t --speed 0,5", Speed::Times(0.5)),
             ("replay t --flat-out", Speed::FlatOut),
         ] {
-            assert_eq!(args(line).expect("valid").speed(), speed, "{line}");
+            assert_eq!(parse_args(line).expect("valid").speed(), speed, "{line}");
         }
     }
 
@@ -583,7 +583,7 @@ mod tests {
             "replay t --json --format %s",
             "replay t -n 0",
         ] {
-            assert!(args(line).is_err(), "{line}");
+            assert!(parse_args(line).is_err(), "{line}");
         }
         let header: HeaderArg = "query=a=b".parse().expect("the first = counts");
         assert_eq!((header.name.as_str(), header.value.as_str()), ("query", "a=b"));

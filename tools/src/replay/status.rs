@@ -207,17 +207,17 @@ pub fn speed_factor(speed: Speed) -> Option<f64> {
 mod tests {
     use super::*;
 
-    const MINUTE: i64 = 60_000;
+    const MINUTE_MS: i64 = 60_000;
 
     fn bounds() -> ReplayBounds {
         let extent =
-            Extent { records_max: 908, first: Some(Timestamp(0)), last: Some(Timestamp(100 * MINUTE)) };
+            Extent { records_max: 908, first: Some(Timestamp(0)), last: Some(Timestamp(100 * MINUTE_MS)) };
         ReplayBounds { extent, records_max: 908, is_counted: false, has_max_gap: false }
     }
 
     fn position(minutes: i64) -> ReplayPosition {
         ReplayPosition {
-            timestamp: Some(Timestamp(minutes * MINUTE + 777)),
+            timestamp: Some(Timestamp(minutes * MINUTE_MS + 777)),
             handed_out: 412,
             read: 500,
             speed: Speed::Times(60.0),

@@ -246,7 +246,7 @@ async fn describe(client: &Client, args: &DescribeArgs) -> Result<(), Failure> {
             output::print(&format!(" {}\n", Palette::stdout().warning(&warning)))?;
         }
         if args.settings {
-            output::print(&format!("\n{}", settings(&topic, Palette::stdout())))?;
+            output::print(&format!("\n{}", settings_table(&topic, Palette::stdout())))?;
         }
     }
     Ok(())
@@ -371,7 +371,7 @@ fn headline(topic: &TopicDescription, palette: Palette) -> String {
         parts.push("compacted".to_owned());
     }
     if policy != "compact" {
-        parts.push(format!("retention {}", retention(topic)));
+        parts.push(format!("retention {}", retention_text(topic)));
     }
     let shown = ["min.insync.replicas", "sync", "retention.ms", CLEANUP_POLICY_KEY];
     let others = topic.overrides.iter().filter(|(key, _)| !shown.contains(&key.as_str()));
@@ -390,7 +390,7 @@ fn setting_of<'a>(topic: &'a TopicDescription, key: &str) -> &'a str {
     topic.config.get(key).map_or("-", String::as_str)
 }
 
-fn retention(topic: &TopicDescription) -> String {
+fn retention_text(topic: &TopicDescription) -> String {
     match setting_of(topic, "retention.ms") {
         "-1" => "forever".to_owned(),
         text => text
@@ -443,7 +443,7 @@ fn unresponsive_warning(topic: &TopicDescription) -> Option<String> {
     (doubtful > 0).then(|| format!("! leaders or in-sync replicas of {partitions} do not answer, so this view may be old: quire cluster status"))
 }
 
-fn settings(topic: &TopicDescription, palette: Palette) -> String {
+fn settings_table(topic: &TopicDescription, palette: Palette) -> String {
     let mut table = Table::new(&[("SETTING", Align::Left), ("VALUE", Align::Left), ("", Align::Left)]);
     for (key, value) in &topic.config {
         let origin = if topic.overrides.contains_key(key) {
@@ -688,7 +688,7 @@ pub(crate) mod tests {
         topic.config.insert("segment.bytes.requested".to_owned(), "100".to_owned());
         let headline = headline(&topic, Palette::PLAIN);
         assert!(headline.ends_with("segment.bytes 65536   (requested: segment.bytes=100)"), "{headline}");
-        assert!(settings(&topic, Palette::PLAIN).contains("the nearest possible value is in effect"));
+        assert!(settings_table(&topic, Palette::PLAIN).contains("the nearest possible value is in effect"));
     }
 
     #[test]
@@ -774,7 +774,7 @@ pub(crate) mod tests {
 
     #[test]
     fn settings_table_marks_overrides() {
-        let shown = settings(&topic(), Palette::PLAIN);
+        let shown = settings_table(&topic(), Palette::PLAIN);
         assert!(shown.contains(" segment.ms                      604800000\n"), "{shown}");
         assert!(
             shown.contains(" segment.bytes                   134217728   set for this topic\n"),

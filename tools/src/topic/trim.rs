@@ -49,7 +49,7 @@ pub(super) async fn run(client: &Client, args: &TrimArgs) -> Result<(), Failure>
     let wanted = resolve_offsets(client, args).await?;
     let older = wanted.iter().filter(|at| at.offset > at.log_start).map(|at| (at.partition, at.offset));
     let mut starts = client.admin().plan_trim(&args.topic, older.clone()).await.map_err(about)?;
-    let plan = Plan { wanted: &wanted, starts: &starts };
+    let plan = TrimPlan { wanted: &wanted, starts: &starts };
     let (records, partitions) = (plan.deleted_records(), plan.partitions());
     if !args.dry_run && records > 0 {
         if !args.yes {
@@ -59,7 +59,7 @@ pub(super) async fn run(client: &Client, args: &TrimArgs) -> Result<(), Failure>
         }
         starts = client.admin().trim_topic(&args.topic, older).await.map_err(about)?;
     }
-    let done = Plan { wanted: &wanted, starts: &starts };
+    let done = TrimPlan { wanted: &wanted, starts: &starts };
     print_plan(args, &done)?;
     if done.kept_records() > 0 {
         let kept = counted(done.kept_records(), "record");
@@ -71,14 +71,14 @@ pub(super) async fn run(client: &Client, args: &TrimArgs) -> Result<(), Failure>
     Ok(())
 }
 
-struct Plan<'a> {
+struct TrimPlan<'a> {
     /// The requested log start offsets.
     wanted: &'a [PartitionOffset],
     /// The new log start offsets of the partitions that change.
     starts: &'a BTreeMap<PartitionIndex, Offset>,
 }
 
-impl Plan<'_> {
+impl TrimPlan<'_> {
     fn new_log_start(&self, at: &PartitionOffset) -> Offset {
         self.starts.get(&at.partition).copied().unwrap_or(at.log_start)
     }
@@ -121,7 +121,7 @@ async fn resolve_offsets(client: &Client, args: &TrimArgs) -> Result<Vec<Partiti
     Ok(found)
 }
 
-fn print_plan(args: &TrimArgs, plan: &Plan<'_>) -> Result<(), Failure> {
+fn print_plan(args: &TrimArgs, plan: &TrimPlan<'_>) -> Result<(), Failure> {
     if args.output.json {
         return plan.wanted.iter().try_for_each(|at| {
             output::print_json(&TrimmedJson {

@@ -61,10 +61,10 @@ impl Source {
         let given = match &self.password_file {
             Some(path) => read_file(path).map_err(|error| Failure::file(path, &error))?,
             None if question::is_interactive() => match prompt_twice()? {
-                typed if typed.is_empty() => return generate(),
+                typed if typed.is_empty() => return random_password(),
                 typed => typed,
             },
-            None => return generate(),
+            None => return random_password(),
         };
         let text = validate_password(&given).map_err(Failure::usage)?.to_owned();
         Ok(Password { text, is_generated: false })
@@ -124,7 +124,7 @@ fn prompt_hidden(prompt: &str) -> io::Result<String> {
     })
 }
 
-fn generate() -> Result<Password, Failure> {
+fn random_password() -> Result<Password, Failure> {
     let (source, mut bytes) = (Path::new("/dev/urandom"), [0; 18]);
     File::open(source)
         .and_then(|mut file| file.read_exact(&mut bytes))
@@ -150,6 +150,6 @@ mod tests {
     fn short_and_repetitive_passwords_are_weak() {
         let is_weak = |text: &str| Password { text: text.into(), is_generated: false }.is_weak("billing");
         assert!(["abc", "äöüßéèêàçñå", "abababababababab", "Billing-2024!"].into_iter().all(is_weak));
-        assert!(!is_weak("correct horse battery") && !generate().expect("random").is_weak("billing"));
+        assert!(!is_weak("correct horse battery") && !random_password().expect("random").is_weak("billing"));
     }
 }

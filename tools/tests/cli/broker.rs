@@ -9,7 +9,7 @@ use rustix::process::Signal;
 
 use crate::support::{ChildProcess, Dev, Home, path, text};
 
-fn config(home: &Home) -> std::path::PathBuf {
+fn write_config(home: &Home) -> std::path::PathBuf {
     let data = home.path().join("broker-data");
     home.file(
         "quire.toml",
@@ -26,8 +26,8 @@ fn broker_notifies_systemd_and_drains_on_sigterm() {
     let socket_path = home.path().join("notify");
     let socket = UnixDatagram::bind(&socket_path).expect("a socket in a temporary folder");
     socket.set_read_timeout(Some(Duration::from_secs(30))).expect("a timeout is allowed");
-    let broker =
-        home.spawn_with(&["broker", "--config", path(&config(&home))], &[("NOTIFY_SOCKET", &socket_path)]);
+    let broker = home
+        .spawn_with(&["broker", "--config", path(&write_config(&home))], &[("NOTIFY_SOCKET", &socket_path)]);
     // A slow start reports its progress first.
     let ready =
         std::iter::repeat_with(|| receive_notification(&socket)).find(|state| !state.starts_with("STATUS="));
@@ -60,9 +60,9 @@ fn receive_notification(socket: &UnixDatagram) -> String {
 #[test]
 fn a_configuration_is_checked_before_anything_starts() {
     let home = Home::new();
-    let fine = home.quire(&["broker", "--config", path(&config(&home)), "--check"]).assert().success();
+    let fine = home.quire(&["broker", "--config", path(&write_config(&home)), "--check"]).assert().success();
     assert!(text(&fine.get_output().stderr).ends_with("quire.toml: fine\n"));
-    let mut check = home.quire(&["broker", "--config", path(&config(&home)), "--check"]);
+    let mut check = home.quire(&["broker", "--config", path(&write_config(&home)), "--check"]);
     let warned =
         text(&check.env("OTEL_EXPORTER_OTLP_ENDPOINT", "no URL").assert().success().get_output().stderr);
     assert!(
@@ -101,7 +101,7 @@ fn dev_kafka_listener_is_loopback_only() {
 #[test]
 fn new_data_directory_is_logged_and_provides_profile() {
     let home = Home::new();
-    let (config, data) = (config(&home), home.path().join("broker-data"));
+    let (config, data) = (write_config(&home), home.path().join("broker-data"));
     let profile = ["cluster", "profile", "--data", path(&data)];
     assert!(home.expect_failure(&profile, 1).contains("holds no broker\n"));
 
@@ -126,7 +126,7 @@ fn new_data_directory_is_logged_and_provides_profile() {
 #[test]
 fn broker_starts_despite_unwritable_profile() {
     let home = Home::new();
-    let config = config(&home);
+    let config = write_config(&home);
     // A file cannot replace a non-empty directory.
     let occupied = home.path().join("broker-data/client-profile.toml/occupied");
     std::fs::create_dir_all(occupied).expect("a temporary folder has room");
@@ -140,7 +140,7 @@ fn broker_starts_despite_unwritable_profile() {
 #[test]
 fn kubernetes_and_empty_variables_are_ignored() {
     let home = Home::new();
-    let check = || home.quire(&["broker", "--check", "--config", path(&config(&home))]);
+    let check = || home.quire(&["broker", "--check", "--config", path(&write_config(&home))]);
     let variables = [
         ("QUIRE_BROKER_PORT", "tcp://127.0.0.1:9440"),
         ("QUIRE_BROKER_PORT_9440_UDP_ADDR", "127.0.0.1"),

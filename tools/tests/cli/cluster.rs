@@ -27,7 +27,7 @@ fn wait_for_file(file: &Path) {
 }
 
 /// Waits until a broker serves, and returns its client address.
-fn address(home: &Home, broker: u32) -> String {
+fn wait_for_address(home: &Home, broker: u32) -> String {
     let profile = data_dir(home, broker).join("client-profile.toml");
     wait_for_file(&profile);
     let text = std::fs::read_to_string(profile).expect("it is whole");
@@ -56,7 +56,7 @@ fn profile_lists_all_brokers_for_failover() {
     });
     // A profile from when the cluster had one broker is updated.
     let home = &three.home;
-    let founder = address(home, 1);
+    let founder = wait_for_address(home, 1);
     let old = home.path().join("config/quire/profiles/cluster.toml");
     let text_of = |file: &Path| std::fs::read_to_string(file).expect("it is whole");
     let whole = text_of(&old);
@@ -86,9 +86,9 @@ fn init_and_two_joins_form_a_replicated_cluster() {
     let token_file = data_dir(&home, 1).join("join-token");
     wait_for_file(&token_file);
     let token = std::fs::read_to_string(&token_file).expect("it is whole");
-    let founder = address(&home, 1);
+    let founder = wait_for_address(&home, 1);
     brokers.push(start(&home, 2, &["--join", &founder, "--token-file", path(&token_file)]));
-    address(&home, 2);
+    wait_for_address(&home, 2);
 
     let ninth = data_dir(&home, 9);
     let join = ["broker", "--data", path(&ninth), "--join", &founder, "--token", token.trim()];
@@ -98,7 +98,7 @@ fn init_and_two_joins_form_a_replicated_cluster() {
     home.stdout(&["cluster", "profile", "--data", path(&data_dir(&home, 2))]);
     let token = home.stdout(&["cluster", "token", "--hours", "1"]);
     brokers.push(start(&home, 3, &["--join", &founder, "--token", token.trim()]));
-    address(&home, 3);
+    wait_for_address(&home, 3);
 
     let (_, noted) = home.output(&["cluster", "profile", "--data", path(&data_dir(&home, 3))], 0);
     assert_eq!(reported_broker_count(&noted), 3, "{noted}");

@@ -2,7 +2,7 @@
 
 use crate::support::{Home, text, words};
 
-const HELP: &str = "\
+const EXPECTED_HELP: &str = "\
 Quire: an event log whose acknowledgements are on disk.
 
 Usage: quire <COMMAND>
@@ -44,7 +44,7 @@ New here?  quire demo
 #[test]
 fn the_help_is_one_page_in_groups() {
     for flag in ["--help", "-h"] {
-        assert_eq!(Home::new().stdout(&[flag]), HELP);
+        assert_eq!(Home::new().stdout(&[flag]), EXPECTED_HELP);
     }
 }
 

@@ -8,8 +8,8 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::support::{ChildProcess, Dev, Home, path};
 
-const METADATA: u8 = 3;
-const API_VERSIONS: u8 = 18;
+const METADATA_KEY: u8 = 3;
+const API_VERSIONS_KEY: u8 = 18;
 
 fn connect(dev: &Dev) -> TcpStream {
     let stream = TcpStream::connect(dev.ready["kafka"].as_str().expect("it says where")).expect("it listens");
@@ -25,7 +25,7 @@ fn send(mut stream: &TcpStream, key: u8, fields: &[&[u8]]) {
 }
 
 /// Reads the body of the next response.
-fn receive(mut stream: &TcpStream) -> Vec<u8> {
+fn read_response(mut stream: &TcpStream) -> Vec<u8> {
     let mut length = [0; 4];
     stream.read_exact(&mut length).expect("it answers");
     let mut answer = vec![0; u32::from_be_bytes(length) as usize];
@@ -35,7 +35,7 @@ fn receive(mut stream: &TcpStream) -> Vec<u8> {
 
 fn round_trip(stream: &TcpStream, key: u8, fields: &[&[u8]]) -> Vec<u8> {
     send(stream, key, fields);
-    receive(stream)
+    read_response(stream)
 }
 
 fn encode_string(text: &str) -> Vec<u8> {
@@ -78,13 +78,13 @@ fn five_thousand_idle_connections_cost_little_memory_and_no_time() {
     for count in 0..5000 {
         let (began, stream) = (Instant::now(), connect(&dev));
         if count % 50 == 0 {
-            round_trip(&stream, API_VERSIONS, &[]);
+            round_trip(&stream, API_VERSIONS_KEY, &[]);
             waits.push(began.elapsed());
         }
-        send(&stream, API_VERSIONS, &[]);
+        send(&stream, API_VERSIONS_KEY, &[]);
         idle.push(stream);
     }
-    idle.iter().for_each(|stream| drop(receive(stream)));
+    idle.iter().for_each(|stream| drop(read_response(stream)));
     let each = memory_and_cpu(&dev).0.saturating_sub(before) * 1024 / 5000;
     let (busy_ms, fastest) = (cpu_ms_per_second(&dev), waits[1..].iter().min());
     println!("{each} bytes a connection; {busy_ms} ms a second, {alone_ms} without; answered in {fastest:?}");
@@ -287,7 +287,7 @@ fn environment_controls_dev_topic_auto_creation() {
         let mut broker = home.spawn_with(&args, &[("QUIRE_KAFKA_AUTO_CREATE_TOPICS", creates.as_ref())]);
         let ready = serde_json::from_str(&broker.line()).expect("it is ready");
         let dev = Dev { home, broker, ready };
-        round_trip(&connect(&dev), METADATA, &[&1_u32.to_be_bytes(), &encode_string("flights")]);
+        round_trip(&connect(&dev), METADATA_KEY, &[&1_u32.to_be_bytes(), &encode_string("flights")]);
         assert_eq!(dev.home.json(&["topic", "list", "--json"]).len(), topics);
     }
 }

@@ -53,7 +53,7 @@ impl CommitFixture {
         assert!(sent.is_empty());
     }
 
-    fn fence(&mut self) {
+    fn fence_member(&mut self) {
         self.member.advance_ms(1000);
         self.member.handle(error_response(ErrorCode::FencedMemberEpoch));
         self.commits.fail_lost_partitions(&test_partitions(&[0, 1]));
@@ -84,7 +84,7 @@ fn nothing_is_due_once_the_member_was_fenced() {
     let mut reply = rig.commit(&[(0, 5)]);
     rig.start();
     rig.respond(Err(broker_error(ErrorCode::CoordinatorLoading)));
-    rig.fence();
+    rig.fence_member();
     assert_eq!(rig.start(), None);
     assert_eq!(rig.commits.deadline(), None);
     assert_eq!(reply_error_code(&mut reply), Some(ErrorCode::UnknownMember), "it was not committed");
@@ -143,7 +143,7 @@ fn commit_in_flight_is_not_retried_after_fencing() {
     let mut rig = CommitFixture::new();
     let mut reply = rig.commit(&[(0, 5)]);
     rig.start();
-    rig.fence();
+    rig.fence_member();
     rig.member.handle(heartbeat_response(3, Some(&[0])));
     rig.member.handle(Input::Taken(1, test_partitions(&[0])));
     rig.respond(Err(broker_error(ErrorCode::CoordinatorLoading)));

@@ -205,7 +205,7 @@ impl Pipeline {
             StreamState::Open { used_at, .. } if self.is_empty() => Some(used_at + IDLE_STREAM_TIME_MAX),
             _ => None,
         };
-        let oldest = self.batches().next().map(|batch| batch.created_at + self.policy.timeout);
+        let oldest = self.queued_batches().next().map(|batch| batch.created_at + self.policy.timeout);
         stream.into_iter().chain(oldest).min()
     }
 
@@ -269,7 +269,7 @@ impl Pipeline {
         self.fail_all(error, actions);
     }
 
-    fn batches(&self) -> impl Iterator<Item = &ReadyBatch> {
+    fn queued_batches(&self) -> impl Iterator<Item = &ReadyBatch> {
         self.in_flight.iter().chain(&self.unsent)
     }
 
@@ -332,7 +332,7 @@ impl Pipeline {
     fn on_failure(&mut self, now: Instant, error: Error, actions: &mut Vec<Action>) {
         actions.push(Action::Abandon);
         if self.on_sequence_error(&error, actions) {
-            return self.reopen(actions);
+            return self.reopen_stream(actions);
         }
         let concerns_one_batch = !error.is_retriable() && !is_stale_topic_error(&error);
         if concerns_one_batch && let Some(batch) = self.in_flight.pop_front() {
@@ -340,7 +340,7 @@ impl Pipeline {
             actions.push(complete_action(batch, Err(error.into())));
             self.requeue_in_flight();
             self.on_abandoned();
-            return self.reopen(actions);
+            return self.reopen_stream(actions);
         }
         self.requeue_in_flight();
         self.last_failure = Some(error);
@@ -376,7 +376,7 @@ impl Pipeline {
         true
     }
 
-    fn reopen(&mut self, actions: &mut Vec<Action>) {
+    fn reopen_stream(&mut self, actions: &mut Vec<Action>) {
         self.stream = StreamState::Closed;
         if !self.is_empty() {
             self.open_if_closed(actions);
@@ -414,9 +414,9 @@ impl Pipeline {
     }
 
     fn tick(&mut self, now: Instant, actions: &mut Vec<Action>) {
-        self.expire(now, actions);
+        self.expire_batches(now, actions);
         match self.stream {
-            StreamState::Paused { until } if until <= now => self.reopen(actions),
+            StreamState::Paused { until } if until <= now => self.reopen_stream(actions),
             StreamState::Open { used_at, .. } if self.is_empty() && used_at + IDLE_STREAM_TIME_MAX <= now => {
                 self.finish(actions);
             }
@@ -431,7 +431,7 @@ impl Pipeline {
 
     /// Fails expired batches. If one is in flight, the stream is reset: its bytes must not be sent after its
     /// failure was reported and its memory freed.
-    fn expire(&mut self, now: Instant, actions: &mut Vec<Action>) {
+    fn expire_batches(&mut self, now: Instant, actions: &mut Vec<Action>) {
         let error = self.timeout_error();
         let timeout = self.policy.timeout;
         let is_over = |batch: &ReadyBatch| batch.created_at + timeout <= now;

@@ -8,7 +8,7 @@ use quire_protocol::batch::{BatchBuilder, BatchHeader, Compression, Record};
 use quire_protocol::topic_config::MessageTimestampType;
 use quire_protocol::{LeaderEpoch, Offset, PartitionIndex, Timestamp};
 
-const TIMEOUT: Duration = Duration::from_secs(30);
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A pipeline with a manual clock.
 struct PipelineFixture {
@@ -22,7 +22,7 @@ impl PipelineFixture {
     }
 
     fn with(acks: Acks, is_idempotent: bool) -> PipelineFixture {
-        let policy = DeliveryPolicy { acks, timeout: TIMEOUT, is_idempotent };
+        let policy = DeliveryPolicy { acks, timeout: DELIVERY_TIMEOUT, is_idempotent };
         let retry = Retry::new(Backoff::default(), Jitter::from_seed(1));
         PipelineFixture { pipeline: Pipeline::new(policy, retry), now: Instant::now() }
     }
@@ -402,7 +402,7 @@ fn timeout_reports_the_last_error() {
     let mut script = PipelineFixture::new(Acks::All);
     assert_eq!(script.send("a"), ["open"]);
     script.step(Input::Refused(connection_lost_error()));
-    script.now += TIMEOUT;
+    script.now += DELIVERY_TIMEOUT;
     let failed = script.step(Input::Tick);
     assert_eq!(failed, ["failed: not acknowledged within 30s: the connection to a:1 was lost: gone"]);
 }

@@ -158,7 +158,7 @@ impl ClassicMember {
 }
 
 /// Assigns partitions round-robin. Each assignment starts with its generation.
-fn assign(joined: &JoinResponse, partitions: &[TopicPartition]) -> Vec<(Arc<str>, Bytes)> {
+fn assign_round_robin(joined: &JoinResponse, partitions: &[TopicPartition]) -> Vec<(Arc<str>, Bytes)> {
     let mut all = vec![joined.generation.0.to_be_bytes().to_vec(); joined.members.len()];
     for (at, partition) in partitions.iter().enumerate() {
         let bytes = &mut all[at % joined.members.len()];
@@ -338,7 +338,7 @@ impl World {
                 (consumer.member, consumer.generation) = (joined.member.clone(), joined.generation);
                 consumer.is_leader = joined.leader == joined.member;
                 let assigns = consumer.is_leader && !joined.skip_assignment;
-                let assignments = if assigns { assign(&joined, &partitions) } else { Vec::new() };
+                let assignments = if assigns { assign_round_robin(&joined, &partitions) } else { Vec::new() };
                 if assigns {
                     consumer.assigned_of = partitions;
                 }

@@ -59,7 +59,7 @@ impl World {
         let (kept, planned) = (has.ranges(), logs[&leader].ranges());
         // Retention continues meanwhile.
         let is_kept = |offsets: &Range<Offset>| {
-            offsets.end <= has.start || covers(&kept, &(offsets.start.max(has.start)..offsets.end))
+            offsets.end <= has.start || any_range_covers(&kept, &(offsets.start.max(has.start)..offsets.end))
         };
         if let Some(missing) = planned.iter().chain(&held[&leader]).find(|offsets| !is_kept(offsets)) {
             return wrong(format!("it had {missing:?}, and has {kept:?}"));
@@ -71,7 +71,7 @@ impl World {
                     count_offsets(offsets)
                 ));
             }
-            if let Some(lost) = offsets.iter().find(|it| !is_kept(it) && !covers(&plan.lost, it)) {
+            if let Some(lost) = offsets.iter().find(|it| !is_kept(it) && !any_range_covers(&plan.lost, it)) {
                 return wrong(format!(
                     "{lost:?} of broker {other} is lost, and the plan names {:?}",
                     plan.lost
@@ -131,7 +131,7 @@ impl World {
     }
 }
 
-fn covers(ranges: &[Range<Offset>], offsets: &Range<Offset>) -> bool {
+fn any_range_covers(ranges: &[Range<Offset>], offsets: &Range<Offset>) -> bool {
     ranges.iter().any(|range| range.start <= offsets.start && offsets.end <= range.end)
 }
 

@@ -45,7 +45,7 @@ impl World {
                     self.crash(id, Crash::Wipe);
                 }
             }
-            6 | 7 => self.pause(id),
+            6 | 7 => self.pause_broker(id),
             8..=10 => self.cut_links(id, &ids),
             11 | 12 => self.heal_network(),
             13 | 14 => self.elect_controller()?,
@@ -213,7 +213,7 @@ impl World {
         self.schedule.after(delay, SimEvent::Start(id));
     }
 
-    fn pause(&mut self, id: BrokerId) {
+    fn pause_broker(&mut self, id: BrokerId) {
         let running = self.brokers.get_mut(&id).and_then(|broker| broker.running.as_mut());
         let Some(running) = running.filter(|running| !running.is_paused) else { return };
         running.is_paused = true;

@@ -404,13 +404,13 @@ impl World {
                 let lost = self.members[number].restart(now + pause / 2);
                 self.stop_reading(number, &lost);
             }
-            _ => self.leave(number, now + pause / 2),
+            _ => self.leave_and_restart(number, now + pause / 2),
         }
         let delay = Duration::from_millis(self.member_rng.between(150, 1200));
         self.schedule.after(delay, SimEvent::DisturbMember);
     }
 
-    fn leave(&mut self, number: usize, starts_at: Time) {
+    fn leave_and_restart(&mut self, number: usize, starts_at: Time) {
         let is_back = self.member_rng.chance(700);
         let member = &self.members[number];
         if member.membership.is_none() {

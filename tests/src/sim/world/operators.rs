@@ -162,7 +162,7 @@ impl World {
             "broker {between}: leads {partition} for a moment; {late} hears nothing for {stall:?}"
         ));
         self.metadata_stalls.insert(late, now + stall);
-        self.elect(partition, &known.replicas, between);
+        self.elect_leader(partition, &known.replicas, between);
         let delay = self.rng.latency(Duration::from_millis(20), Duration::from_millis(120));
         self.schedule.after(delay, SimEvent::LeadAgain { partition, leader, between });
     }
@@ -175,11 +175,11 @@ impl World {
         let now = self.schedule.now();
         let stall = self.rng.latency(Duration::from_millis(1500), Duration::from_millis(3000));
         self.metadata_stalls.insert(between, now + stall);
-        self.elect(partition, &known.replicas, leader);
+        self.elect_leader(partition, &known.replicas, leader);
     }
 
     /// Makes a replica the leader, if it is in sync.
-    fn elect(&mut self, partition: TopicPartition, replicas: &[BrokerId], leader: BrokerId) {
+    fn elect_leader(&mut self, partition: TopicPartition, replicas: &[BrokerId], leader: BrokerId) {
         let rest = replicas.iter().copied().filter(|other| *other != leader);
         let replicas = std::iter::once(leader).chain(rest).collect();
         self.submit(Request::Reassign(Reassign { partition, replicas: Some(replicas) }));
@@ -213,7 +213,7 @@ impl World {
             wanted.push(leader);
         }
         for id in wanted {
-            self.elect(partition, &known.replicas, id);
+            self.elect_leader(partition, &known.replicas, id);
         }
     }
 

@@ -15,7 +15,7 @@ use super::operators::topic_name;
 use super::{Options, SimEvent, World};
 
 /// The longest wait for one step.
-const TIMEOUT: Duration = Duration::from_secs(30);
+const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 const SCRUB_INTERVAL: Duration = Duration::from_secs(7 * 24 * 3600);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const RESUBMIT_INTERVAL: Duration = Duration::from_millis(100);
@@ -66,7 +66,7 @@ impl World {
         &mut self,
         mut missing: impl FnMut(&mut World) -> Option<String>,
     ) -> Result<(), Violation> {
-        let end = self.schedule.now() + TIMEOUT;
+        let end = self.schedule.now() + STEP_TIMEOUT;
         while let Some(what) = missing(self) {
             if self.schedule.now() >= end {
                 return Err(Violation::NotHealed { what });

@@ -13,19 +13,19 @@ use quire_storage::JobKind;
 use super::super::invariants::Violation;
 use super::World;
 
-type Replicas = BTreeSet<(BrokerId, TopicPartition)>;
+type ReplicaSet = BTreeSet<(BrokerId, TopicPartition)>;
 
 /// Causes for a replica to be suspect other than harm to its disk.
 #[derive(Debug, Default)]
 pub(super) struct SuspectCauses {
     /// The log was reset, and still has the reset marker.
-    reset: Replicas,
+    reset: ReplicaSet,
     /// The replica was suspect while not electable. The marker in its log briefly outlasts its catch-up.
-    listed: Replicas,
+    listed: ReplicaSet,
     /// A leader responded that the logs diverge.
-    diverged: Replicas,
+    diverged: ReplicaSet,
     /// It reported itself with a cause. The report may arrive at any time later.
-    reported: Replicas,
+    reported: ReplicaSet,
 }
 
 impl SuspectCauses {

@@ -1,7 +1,7 @@
 //! The current broker reads, and appends to, the data directories of earlier versions.
 //!
 //! `fixtures/<version>/<name>/` holds the compressed files, except a standalone broker's certificates, which
-//! are recreated. Fixtures are never changed: `QUIRE_FREEZE=1` writes those of [`VERSION`] if missing.
+//! are recreated. Fixtures are never changed: `QUIRE_FREEZE=1` writes those of [`NEWEST_VERSION`] if missing.
 
 mod cluster;
 mod fixture;
@@ -17,9 +17,9 @@ use quire_client::{
 use quire_tests::repository::repo_root;
 
 /// The newest fixture version. `v3` is the first release.
-const VERSION: &str = "v3";
+const NEWEST_VERSION: &str = "v3";
 /// Versions that must stay readable.
-const VERSIONS: &[&str] = &["v1", "v2", "v3"];
+const READABLE_VERSIONS: &[&str] = &["v1", "v2", "v3"];
 /// Topics with records, named after their sync policy.
 const TOPICS: &[&str] = &["always", "interval"];
 /// An empty topic, whose logs are only markers; since `v2`.
@@ -176,10 +176,10 @@ fn fixtures_dir() -> PathBuf {
 
 #[tokio::test]
 async fn directories_of_every_version_open() -> Result<()> {
-    if std::env::var_os("QUIRE_FREEZE").is_some() && !fixtures_dir().join(VERSION).exists() {
-        write_fixtures(&fixtures_dir().join(VERSION)).await?;
+    if std::env::var_os("QUIRE_FREEZE").is_some() && !fixtures_dir().join(NEWEST_VERSION).exists() {
+        write_fixtures(&fixtures_dir().join(NEWEST_VERSION)).await?;
     }
-    for version in VERSIONS {
+    for version in READABLE_VERSIONS {
         for name in ["stopped", "killed"] {
             let fixture = fixtures_dir().join(version).join(name);
             check_fixture_opens(&fixture, version).await.with_context(|| fixture.display().to_string())?;
@@ -190,7 +190,7 @@ async fn directories_of_every_version_open() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clusters_of_every_version_open() -> Result<()> {
-    for version in VERSIONS.iter().filter(|version| has_cluster(version)) {
+    for version in READABLE_VERSIONS.iter().filter(|version| has_cluster(version)) {
         let fixture = fixtures_dir().join(version).join("cluster");
         cluster::check_fixture_opens(&fixture, version)
             .await

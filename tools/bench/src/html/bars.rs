@@ -49,10 +49,10 @@ pub fn draw(title: &str, unit: Unit, bars: &[Bar<'_>], class: &str, width: f64, 
         canvas.text("remark", (width, middle + 4.5), Anchor::End, &bar.remark);
     }
     canvas.line("base", (label_width, 0.0), (label_width, height));
-    canvas.finish(class, title, &describe(unit, bars))
+    canvas.finish(class, title, &alt_text(unit, bars))
 }
 
-fn describe(unit: Unit, bars: &[Bar<'_>]) -> String {
+fn alt_text(unit: Unit, bars: &[Bar<'_>]) -> String {
     let lines = bars.iter().map(|bar| {
         let value =
             bar.measured.map_or("not measured".to_owned(), |measured| unit.show(measured.spread.median));

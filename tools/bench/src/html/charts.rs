@@ -30,7 +30,7 @@ pub fn captioned_chart(size: Size, title: &str, note: &str, draw: impl Fn(Size) 
 }
 
 /// Charts records per second over time, and bytes per second if the reports' record sizes differ.
-pub fn throughput(reports: &[Report]) -> String {
+pub fn throughput_charts(reports: &[Report]) -> String {
     let mut page = String::new();
     let sides: [(&str, ValueExtractor, ValueExtractor); 2] = [
         (
@@ -89,11 +89,11 @@ pub fn latency(reports: &[Report], kind: LatencyKind) -> String {
             "on an axis of nines; dots: medians over the repetitions, bars: their spread; {}",
             line_weight_legend(reports)
         ),
-        |size| distribution::percentiles(&format!("{what}, percentiles"), &distributions, size),
+        |size| distribution::percentile_plot(&format!("{what}, percentiles"), &distributions, size),
     );
     page.push_str("<div class=\"pair\">");
     page.push_str(&captioned_chart(Size::Half, "Distribution", "all repetitions together", |size| {
-        distribution::histogram(&format!("{what}, distribution"), &distributions, size)
+        distribution::draw_histogram(&format!("{what}, distribution"), &distributions, size)
     }));
     page.push_str(&latency_over_time(reports, kind));
     page.push_str("</div>");

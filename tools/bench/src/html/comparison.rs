@@ -43,8 +43,8 @@ pub fn page(reports: &[Report], missing: &[FailedCombination]) -> String {
         format!("<p class=\"over\">quire bench compare</p>\n<h1>{}</h1>\n", heading(reports, &differing));
     page.push_str(&list_reports(reports));
     page.push_str(&super::failures_callout(missing));
-    page.push_str(&super::callout("Compare with care", &setting::warnings(reports)));
-    page.push_str(&super::callout("Read with care", &remark::warnings_for(reports)));
+    page.push_str(&super::warning_box("Compare with care", &setting::warnings(reports)));
+    page.push_str(&super::warning_box("Read with care", &remark::warnings_for(reports)));
     page.push_str(&settings_that_differ(reports, &differing));
     page.push_str(&overview(reports, &differing));
     if reports.len() <= OVERLAID_MAX {
@@ -190,7 +190,7 @@ fn differing_values(differing: &[(&'static str, Vec<String>)], index: usize) -> 
 
 fn overlaid_charts(reports: &[Report]) -> String {
     let mut page = String::new();
-    let throughput = charts::throughput(reports);
+    let throughput = charts::throughput_charts(reports);
     if !throughput.is_empty() {
         page.push_str(&format!("<h2>Throughput</h2>\n{throughput}"));
     }

@@ -38,7 +38,7 @@ pub struct PercentilePoint {
 }
 
 /// Draws the percentile plot: a line per repetition, and the range of each highlighted percentile.
-pub fn percentiles(title: &str, distributions: &[Distribution<'_>], size: Size) -> String {
+pub fn percentile_plot(title: &str, distributions: &[Distribution<'_>], size: Size) -> String {
     let runs = || distributions.iter().flat_map(|distribution| &distribution.runs);
     let largest = runs().map(|latency| latency.count).max().unwrap_or(1);
     let y = Scale::log(runs().flat_map(|latency| [latency.min_us, latency.p50_us, latency.max_us]));
@@ -59,12 +59,12 @@ pub fn percentiles(title: &str, distributions: &[Distribution<'_>], size: Size) 
         Some(EndLabel { class, value, text: distribution.name.clone()? })
     });
     plot.end_labels(ends.collect());
-    let description = distributions.iter().map(Distribution::description).collect::<Vec<_>>().join(" ");
+    let description = distributions.iter().map(Distribution::alt_text).collect::<Vec<_>>().join(" ");
     plot.finish(title, &description)
 }
 
 /// Draws the histogram of all repetitions together.
-pub fn histogram(title: &str, distributions: &[Distribution<'_>], size: Size) -> String {
+pub fn draw_histogram(title: &str, distributions: &[Distribution<'_>], size: Size) -> String {
     let runs = || distributions.iter().flat_map(|distribution| &distribution.runs);
     let x = Scale::log(runs().flat_map(|latency| [latency.min_us, latency.max_us]));
     let bars: Vec<Vec<f64>> =
@@ -79,7 +79,7 @@ pub fn histogram(title: &str, distributions: &[Distribution<'_>], size: Size) ->
     if let [only] = distributions {
         draw_points(&mut plot, only);
     }
-    let description = distributions.iter().map(Distribution::description).collect::<Vec<_>>().join(" ");
+    let description = distributions.iter().map(Distribution::alt_text).collect::<Vec<_>>().join(" ");
     plot.finish(title, &description)
 }
 
@@ -88,7 +88,7 @@ impl Distribution<'_> {
         self.runs.get(self.median).copied()
     }
 
-    fn description(&self) -> String {
+    fn alt_text(&self) -> String {
         let points = self
             .points
             .iter()
@@ -120,7 +120,7 @@ fn draw_median_run(plot: &mut Plot, distribution: &Distribution<'_>, with_labels
         if with_labels {
             let text = format!("{} {}", point.name, Unit::Microseconds.show(point.spread.median));
             let is_at_left =
-                middle.0 - text.chars().count() as f64 * CHARACTER_WIDTH < plot.corners().0.0 + 10.0;
+                middle.0 - text.chars().count() as f64 * CHARACTER_WIDTH < plot.area_corners().0.0 + 10.0;
             // The line rises, so the label goes above left of the dot, or below right if there is no room.
             let (at, anchor) = match is_at_left {
                 true => ((middle.0 + 6.0, middle.1 + 17.0), Anchor::Start),
@@ -209,7 +209,7 @@ fn draw_bars(plot: &mut Plot, distribution: &Distribution<'_>, bars: &[f64], x: 
 
 /// Draws a labelled line at each highlighted percentile. Labels that would overlap move down a row.
 fn draw_points(plot: &mut Plot, distribution: &Distribution<'_>) {
-    let ((_, top), (_, bottom)) = plot.corners();
+    let ((_, top), (_, bottom)) = plot.area_corners();
     let mut taken = f64::NEG_INFINITY;
     let mut row = 0.0;
     for point in &distribution.points {
@@ -226,7 +226,7 @@ mod tests {
     use super::*;
     use crate::report::LatencyKind;
 
-    fn latency(buckets: &[(f64, u64)], min_us: f64) -> Latency {
+    fn test_latency(buckets: &[(f64, u64)], min_us: f64) -> Latency {
         let max_us = buckets.last().map_or(0.0, |bucket| bucket.0);
         Latency {
             kind: LatencyKind::Acknowledgement,
@@ -246,15 +246,15 @@ mod tests {
 
     #[test]
     fn curve_ends_at_the_slowest_record() {
-        let points = percentile_curve(&latency(&[(200.0, 90), (400.0, 9), (5_000.0, 1)], 100.0));
+        let points = percentile_curve(&test_latency(&[(200.0, 90), (400.0, 9), (5_000.0, 1)], 100.0));
         assert_eq!(points, [(0.0, 100.0), (0.9, 200.0), (0.99, 400.0), (0.99, 5_000.0), (0.99, 5_000.0)]);
-        assert!(percentile_curve(&latency(&[], 0.0)).is_empty());
+        assert!(percentile_curve(&test_latency(&[], 0.0)).is_empty());
     }
 
     #[test]
     fn a_coarse_bucket_is_spread_over_its_bars() {
         let scale = Scale::Log { low: 100.0, high: 1_000.0 };
-        let fine = bar_fractions(&[&latency(&[(125.0, 100)], 100.0)], scale);
+        let fine = bar_fractions(&[&test_latency(&[(125.0, 100)], 100.0)], scale);
         let filled: Vec<_> = fine.iter().copied().filter(|bar| *bar > 0.0).collect();
         assert_eq!((fine.len(), filled.len()), (20, 2), "{fine:?}");
         assert!((filled.iter().sum::<f64>() - 1.0).abs() < 1e-9);
@@ -263,7 +263,7 @@ mod tests {
     #[test]
     fn gap_between_buckets_stays_empty() {
         let scale = Scale::Log { low: 100.0, high: 10_000.0 };
-        let bars = bar_fractions(&[&latency(&[(101.0, 9), (9_000.0, 1)], 100.0)], scale);
+        let bars = bar_fractions(&[&test_latency(&[(101.0, 9), (9_000.0, 1)], 100.0)], scale);
         let between = &bars[1..bars.len() - 4];
         assert!(between.iter().all(|bar| *bar == 0.0), "{bars:?}");
         assert!((bars.iter().sum::<f64>() - 1.0).abs() < 1e-9);
@@ -271,10 +271,10 @@ mod tests {
 
     #[test]
     fn percentile_is_placed_by_its_nines_on_a_log_scale() {
-        let slow = latency(&[(1_000.0, 99), (100_000.0, 1)], 1_000.0);
+        let slow = test_latency(&[(1_000.0, 99), (100_000.0, 1)], 1_000.0);
         let spread = Spread { median: 10_000.0, min: 1_000.0, max: 100_000.0 };
         let points = vec![PercentilePoint { name: "p90", share: 0.9, spread }];
-        let drawn = percentiles(
+        let drawn = percentile_plot(
             "T",
             &[Distribution { class: "c0".to_owned(), name: None, runs: vec![&slow], median: 0, points }],
             Size::Full,

@@ -64,7 +64,7 @@ pub fn extract_embedded_json(page: &str) -> Option<&str> {
 }
 
 /// Returns a box of warnings under `heading`, or an empty string if there are none.
-fn callout(heading: &str, lines: &[String]) -> String {
+fn warning_box(heading: &str, lines: &[String]) -> String {
     if lines.is_empty() {
         return String::new();
     }
@@ -80,7 +80,7 @@ fn failures_callout(missing: &[FailedCombination]) -> String {
     let lines = missing
         .iter()
         .map(|FailedCombination { settings, why }| format!("{}: {why}", title::format_title(settings)));
-    callout("Not measured", &lines.collect::<Vec<_>>())
+    warning_box("Not measured", &lines.collect::<Vec<_>>())
 }
 
 /// Serializes the reports as JSON, escaped so that it cannot close the `<script>` element.

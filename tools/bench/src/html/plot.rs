@@ -80,7 +80,7 @@ impl Plot {
     }
 
     /// Returns the top left and bottom right corners of the plot area.
-    pub fn corners(&self) -> ((f64, f64), (f64, f64)) {
+    pub fn area_corners(&self) -> ((f64, f64), (f64, f64)) {
         ((LABEL_LEFT, TOP_MARGIN), (self.right, self.bottom))
     }
 

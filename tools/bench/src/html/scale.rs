@@ -139,7 +139,7 @@ fn round_up(value: f64) -> f64 {
 mod tests {
     use super::*;
 
-    fn near(a: f64, b: f64) -> bool {
+    fn is_near(a: f64, b: f64) -> bool {
         (a - b).abs() < 1e-6
     }
 
@@ -160,11 +160,11 @@ mod tests {
         let scale = Scale::log([120.0, 87_000.0].into_iter());
         assert_eq!(scale, Scale::Log { low: 100.0, high: 100_000.0 });
         for (value, place) in [(100.0, 0.0), (1_000.0, 1.0 / 3.0), (10_000.0, 2.0 / 3.0), (100_000.0, 1.0)] {
-            assert!(near(scale.position_of(value), place), "{value}");
+            assert!(is_near(scale.position_of(value), place), "{value}");
         }
         assert_eq!(scale.ticks().len(), 10, "1, 2 and 5 of three decades, and the end");
         let wide = Scale::log([1.0, 1e7].into_iter()).ticks();
-        assert!(wide.len() == 8 && wide.iter().all(|mark| near(mark.log10().fract(), 0.0)), "{wide:?}");
+        assert!(wide.len() == 8 && wide.iter().all(|mark| is_near(mark.log10().fract(), 0.0)), "{wide:?}");
     }
 
     #[test]
@@ -172,7 +172,7 @@ mod tests {
         let scale = Scale::nines(100_000);
         for (share, place) in [(0.0, 0.0), (0.9, 0.2), (0.99, 0.4), (0.999, 0.6), (0.99999, 1.0), (1.0, 1.0)]
         {
-            assert!(near(scale.position_of(share), place), "{share}");
+            assert!(is_near(scale.position_of(share), place), "{share}");
         }
         let labels: Vec<_> = scale.ticks().into_iter().map(percent).collect();
         assert_eq!(labels, ["0 %", "50 %", "90 %", "99 %", "99.9 %", "99.99 %", "99.999 %"]);

@@ -17,9 +17,9 @@ pub fn page(report: &Report, missing: &[FailedCombination]) -> String {
     let mut page = format!("<p class=\"over\">{}</p>\n<h1>{}</h1>\n", byline(report), escape(&report.title));
     page.push_str(&badges(report));
     page.push_str(&super::failures_callout(missing));
-    page.push_str(&super::callout("Read with care", &remark::warnings_for(reports)));
+    page.push_str(&super::warning_box("Read with care", &remark::warnings_for(reports)));
     page.push_str(&tiles(report));
-    let throughput = charts::throughput(reports);
+    let throughput = charts::throughput_charts(reports);
     if !throughput.is_empty() {
         page.push_str(&format!("<h2>Throughput</h2>\n{throughput}"));
     }
@@ -35,8 +35,8 @@ pub fn page(report: &Report, missing: &[FailedCombination]) -> String {
     }
     page.push_str(&format!("<h2>Cost</h2>\n<p>{}</p>\n", resource_caption(report)));
     page.push_str(&charts::resource_charts(reports));
-    page.push_str(&format!("<h2>Every figure</h2>\n<p>Over {}.</p>\n", repetitions(report)));
-    page.push_str(&tables::figures(report));
+    page.push_str(&format!("<h2>Every figure</h2>\n<p>Over {}.</p>\n", repetitions_text(report)));
+    page.push_str(&tables::figures_table(report));
     page.push_str(&format!(
         "<h2>Every repetition</h2>\n<p>In the order in which they ran; none is left out.</p>\n{}",
         tables::repetitions(report)
@@ -178,7 +178,7 @@ fn resource_caption(report: &Report) -> String {
     }
 }
 
-fn repetitions(report: &Report) -> String {
+fn repetitions_text(report: &Report) -> String {
     counted(report.runs.len() as u64, "repetition")
 }
 

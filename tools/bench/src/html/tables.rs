@@ -28,7 +28,7 @@ pub fn side_by_side(reports: &[Report], rows: impl Fn(&Report) -> Vec<Row>) -> S
         let cells: String = values.iter().map(|value| format!("<td>{}</td>", escape(value))).collect();
         body.push_str(&format!("<tr{class}><th scope=\"row\">{name}</th>{cells}</tr>\n"));
     }
-    table(&header(reports, ""), &body)
+    html_table(&header_row(reports, ""), &body)
 }
 
 /// Returns a table of the settings that differ, with one column per report.
@@ -37,11 +37,11 @@ pub fn differing_settings(reports: &[Report], rows: &[(&'static str, Vec<String>
         let cells: String = values.iter().map(|value| format!("<td>{}</td>", escape(value))).collect();
         format!("<tr><th scope=\"row\">{name}</th>{cells}</tr>\n")
     };
-    table(&header(reports, ""), &rows.iter().map(line).collect::<String>())
+    html_table(&header_row(reports, ""), &rows.iter().map(line).collect::<String>())
 }
 
 /// Returns a table of every figure's median, minimum and maximum.
-pub fn figures(report: &Report) -> String {
+pub fn figures_table(report: &Report) -> String {
     let row = |figure: &Figure| {
         let measured = figure.values_in(report)?;
         let [median, min, max] = [measured.spread.median, measured.spread.min, measured.spread.max]
@@ -49,7 +49,7 @@ pub fn figures(report: &Report) -> String {
         Some(format!("<tr><th scope=\"row\">{}</th>{median}{min}{max}</tr>\n", figure.label))
     };
     let head = "<th></th><th class=\"number\">Median</th><th class=\"number\">Smallest</th><th class=\"number\">Largest</th>";
-    table(head, &FIGURES.iter().filter_map(row).collect::<String>())
+    html_table(head, &FIGURES.iter().filter_map(row).collect::<String>())
 }
 
 /// Returns a table with one row per repetition.
@@ -77,7 +77,7 @@ pub fn repetitions(report: &Report) -> String {
         )
     };
     let body: String = report.runs.iter().enumerate().map(row).collect();
-    format!("<div class=\"dense\">{}</div>\n", table(&head, &body))
+    format!("<div class=\"dense\">{}</div>\n", html_table(&head, &body))
 }
 
 /// Describes the result of a verification.
@@ -119,11 +119,11 @@ pub fn comparison(reports: &[Report]) -> String {
         let name = format!("{}<small>{} is better</small>", figure.label, figure.better.word());
         body.push_str(&format!("<tr><td>{name}</td>{cells}</tr>\n"));
     }
-    table(&header(reports, " class=\"number\""), &body)
+    html_table(&header_row(reports, " class=\"number\""), &body)
 }
 
 /// Returns a header row: an empty corner, then each report's letter.
-fn header(reports: &[Report], class: &str) -> String {
+fn header_row(reports: &[Report], class: &str) -> String {
     let letter = |index: usize| {
         let (colour, label) = (colour_class(reports, index), report_label(index));
         format!("<th{class}><span class=\"chip {colour}\">{label}</span></th>")
@@ -136,7 +136,7 @@ pub fn colour_class(reports: &[Report], index: usize) -> String {
     if reports.len() > super::comparison::OVERLAID_MAX { colour(0) } else { colour(index) }
 }
 
-fn table(head: &str, body: &str) -> String {
+fn html_table(head: &str, body: &str) -> String {
     format!(
         "<div class=\"scroll\"><table>\n<thead><tr>{head}</tr></thead>\n<tbody>\n{body}</tbody></table></div>\n"
     )

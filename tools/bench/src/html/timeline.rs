@@ -124,7 +124,7 @@ impl Timeline {
         }
         self.draw_reference_line(&mut plot);
         self.draw_hover_columns(&mut plot);
-        plot.finish(&self.title, &self.description())
+        plot.finish(&self.title, &self.alt_text())
     }
 
     fn values(&self) -> impl Iterator<Item = f64> {
@@ -208,7 +208,7 @@ impl Timeline {
 
     fn draw_reference_line(&self, plot: &mut Plot) {
         let Some((level, name)) = &self.level else { return };
-        let ((left, _), (right, _)) = plot.corners();
+        let ((left, _), (right, _)) = plot.area_corners();
         let (_, y) = plot.to_pixels(0.0, *level);
         plot.canvas.line("level", (left, y), (right, y));
         plot.canvas.text("axis", (left + 6.0, y - 5.0), Anchor::Start, name);
@@ -226,9 +226,9 @@ impl Timeline {
             let interval = longest.intervals[index];
             let end = longest.intervals[(index + stride - 1).min(longest.intervals.len() - 1)].to;
             let hover_text = self.hover_text(&named, index);
-            let ((_, top), (_, bottom)) = plot.corners();
+            let ((_, top), (_, bottom)) = plot.area_corners();
             let (from, to) = (plot.to_pixels(interval.from, 0.0).0, plot.to_pixels(end, 0.0).0);
-            let ((right, _), middle) = (plot.corners().1, (from + to) / 2.0);
+            let ((right, _), middle) = (plot.area_corners().1, (from + to) / 2.0);
             plot.canvas.group("column", |canvas| {
                 canvas.rect("hit", (from, top), (to, bottom));
                 canvas.line("hair", (middle, top), (middle, bottom));
@@ -250,7 +250,7 @@ impl Timeline {
         format!("{} s   {}", quantity::count(time), values.collect::<Vec<_>>().join("   "))
     }
 
-    fn description(&self) -> String {
+    fn alt_text(&self) -> String {
         let (low, high) = self
             .values()
             .fold((f64::INFINITY, 0.0f64), |(low, high), value| (low.min(value), high.max(value)));
@@ -296,7 +296,7 @@ mod tests {
         values.iter().map(|&(from, to, value)| Interval { from, to, value }).collect()
     }
 
-    fn timeline(kind: Kind, lines: Vec<Vec<Interval>>) -> Timeline {
+    fn test_timeline(kind: Kind, lines: Vec<Vec<Interval>>) -> Timeline {
         let line = |(index, intervals)| Line {
             class: format!("c{index}"),
             name: Some(format!("n{index}")),
@@ -328,7 +328,7 @@ mod tests {
     #[test]
     fn a_gap_breaks_the_line() {
         let gap = test_intervals(&[(0.0, 1.0, Some(1.0)), (1.0, 2.0, None), (2.0, 3.0, Some(2.0))]);
-        let drawn = timeline(Kind::Linear, vec![gap]).draw(Size::Full);
+        let drawn = test_timeline(Kind::Linear, vec![gap]).draw(Size::Full);
         assert_eq!(drawn.matches("<path").count(), 2);
         assert!(drawn.contains("2 s"), "{drawn}");
     }
@@ -336,7 +336,7 @@ mod tests {
     #[test]
     fn a_second_without_records_is_drawn_at_zero() {
         let stall = test_intervals(&[(0.0, 1.0, Some(8.0)), (1.0, 2.0, Some(0.0))]);
-        let drawn = timeline(Kind::Linear, vec![stall]).draw(Size::Full);
+        let drawn = test_timeline(Kind::Linear, vec![stall]).draw(Size::Full);
         assert!(drawn.contains("L473.1 270L892.2 270"), "the end of the line lies on the axis: {drawn}");
     }
 
@@ -350,7 +350,7 @@ mod tests {
         assert!(points.len() <= POINTS_MAX);
         assert!(points.contains(&(7_777.5, 0.0)));
         assert!(
-            timeline(Kind::Linear, vec![long]).draw(Size::Full).matches("class=\"column\"").count()
+            test_timeline(Kind::Linear, vec![long]).draw(Size::Full).matches("class=\"column\"").count()
                 <= COLUMNS_MAX
         );
     }
@@ -358,14 +358,14 @@ mod tests {
     #[test]
     fn stacked_scale_covers_the_sum() {
         let one = test_intervals(&[(0.0, 1.0, Some(1.0)), (1.0, 2.0, Some(1.0))]);
-        let stack = timeline(Kind::Stacked, vec![one.clone(), one]);
+        let stack = test_timeline(Kind::Stacked, vec![one.clone(), one]);
         assert_eq!(stack.stacked_totals(), [2.0, 2.0]);
         assert_eq!(stack.scale(), Scale::Linear { low: 0.0, high: 2.0, step: 0.5 });
     }
 
     #[test]
     fn timeline_without_values_is_empty() {
-        assert!(timeline(Kind::Log, vec![test_intervals(&[(0.0, 1.0, None)])]).is_empty());
-        assert!(timeline(Kind::Log, Vec::new()).is_empty());
+        assert!(test_timeline(Kind::Log, vec![test_intervals(&[(0.0, 1.0, None)])]).is_empty());
+        assert!(test_timeline(Kind::Log, Vec::new()).is_empty());
     }
 }

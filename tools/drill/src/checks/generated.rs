@@ -116,7 +116,7 @@ impl HistoryModel {
         self.push(FINAL_READER, Kind::Ok, Action::Frame { partition, broker, offset, epoch, chain });
     }
 
-    fn end(&self, index: u32) -> Offset {
+    fn log_end(&self, index: u32) -> Offset {
         Offset(self.logs[index as usize].len() as u64)
     }
 
@@ -238,14 +238,14 @@ impl HistoryModel {
         let read = |offset: usize| Read { offset: Offset(offset as u64), value: log[offset] };
         let mut records: Vec<Read> = (start..log.len()).map(read).collect();
         spoil(&mut records);
-        let (partition, from, to) = (partition(index), Offset(start as u64), self.end(index));
+        let (partition, from, to) = (partition(index), Offset(start as u64), self.log_end(index));
         self.push(FINAL_READER, Kind::Ok, Action::Replica { partition, broker, records });
         self.push(FINAL_READER, Kind::Ok, Action::ReplicaRead { partition, broker, from, to });
     }
 }
 
 /// Returns a model after `steps` random steps, with every append completed and no final read yet.
-fn simulate(seed: u64, steps: usize) -> HistoryModel {
+fn random_model(seed: u64, steps: usize) -> HistoryModel {
     let mut world = HistoryModel::new(seed);
     (0..steps).for_each(|_| world.step());
     world.complete_all_sends();
@@ -275,7 +275,7 @@ fn inject_violation(world: &mut HistoryModel, property: Property) -> Vec<Propert
         }
         Property::Unseen => {
             let value = world.invoke(VIOLATING_PROCESS, 0);
-            let end = world.end(0);
+            let end = world.log_end(0);
             world.send(VIOLATING_PROCESS, Kind::Ok, 0, value, Some(end));
         }
         Property::AbortedReads => {
@@ -299,7 +299,7 @@ fn inject_violation(world: &mut HistoryModel, property: Property) -> Vec<Propert
         }
         Property::ExternalOrder => {
             let first = world.invoke(Process(60), 0);
-            let above = Offset(world.end(0).0 + 1);
+            let above = Offset(world.log_end(0).0 + 1);
             world.send(Process(60), Kind::Ok, 0, first, Some(above));
             let second = world.invoke(Process(61), 0);
             let below = world.append(0, second);
@@ -353,7 +353,7 @@ fn check_history(world: &HistoryModel) -> CheckReport {
 proptest! {
     #[test]
     fn a_clean_history_passes(seed: u64, steps in 0usize..400) {
-        let mut world = simulate(seed, steps);
+        let mut world = random_model(seed, steps);
         world.run_final_read(None);
         world.read_replicas();
         let verdict = check_history(&world);
@@ -363,7 +363,7 @@ proptest! {
 
     #[test]
     fn a_planted_violation_fails_its_property_and_no_other(seed: u64, steps in 0usize..200, which in 0..Property::ALL.len()) {
-        let mut world = simulate(seed, steps);
+        let mut world = random_model(seed, steps);
         let expected = inject_violation(&mut world, Property::ALL[which]);
         let verdict = check_history(&world);
         prop_assert_eq!(verdict.violated_properties(), expected, "{}", verdict);
@@ -402,7 +402,7 @@ fn a_record_that_was_read_and_is_gone_is_lost() {
 fn one_offset_is_not_acknowledged_twice() {
     let mut world = HistoryModel::new(1);
     let value = world.write(Process(1), 0);
-    world.send(Process(1), Kind::Ok, 0, value, Some(Offset(world.end(0).0 - 1)));
+    world.send(Process(1), Kind::Ok, 0, value, Some(Offset(world.log_end(0).0 - 1)));
     world.run_final_read(None);
     assert_eq!(check_history(&world).violated_properties(), [Property::ExternalOrder]);
 }

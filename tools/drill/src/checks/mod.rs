@@ -183,16 +183,16 @@ impl Default for Checker {
         let check = |property| -> Box<dyn Check + Send> {
             match property {
                 Property::InconsistentOffsets => Box::new(inconsistent_offsets::InconsistentOffsets),
-                Property::Duplicates => Box::new(duplicates::Duplicates),
+                Property::Duplicates => Box::new(duplicates::DuplicateCheck),
                 Property::LostWrites => Box::new(lost_writes::LostWrites),
                 Property::Unseen => Box::new(unseen::Unseen),
                 Property::AbortedReads => Box::new(aborted_reads::AbortedReads),
-                Property::Skips => Box::new(skips::Skips),
+                Property::Skips => Box::new(skips::SkipCheck),
                 Property::NonMonotonicPolls => Box::new(non_monotonic_polls::NonMonotonicPolls),
                 Property::NonMonotonicSends => Box::new(non_monotonic_sends::NonMonotonicSends),
                 Property::ExternalOrder => Box::new(external_order::ExternalOrder),
-                Property::Phantoms => Box::new(phantoms::Phantoms),
-                Property::Resurrections => Box::new(resurrections::Resurrections::default()),
+                Property::Phantoms => Box::new(phantoms::PhantomCheck),
+                Property::Resurrections => Box::new(resurrections::ResurrectionCheck::default()),
                 Property::DeposedLeaders => Box::new(deposed_leaders::DeposedLeaders::default()),
                 Property::ReplicaDivergence => Box::new(replica_divergence::ReplicaDivergence::default()),
             }
@@ -330,17 +330,17 @@ impl CheckReport {
     }
 
     /// Returns the number of acknowledged or read records that are missing.
-    pub fn lost(&self) -> u64 {
+    pub fn lost_count(&self) -> u64 {
         self.count(Property::LostWrites) + self.count(Property::Unseen)
     }
 
     /// Returns the number of duplicate records.
-    pub fn duplicated(&self) -> u64 {
+    pub fn duplicated_count(&self) -> u64 {
         self.count(Property::Duplicates)
     }
 
     /// Returns the number of records that were written or read out of order.
-    pub fn reordered(&self) -> u64 {
+    pub fn reordered_count(&self) -> u64 {
         [Property::Skips, Property::NonMonotonicPolls, Property::NonMonotonicSends, Property::ExternalOrder]
             .map(|property| self.count(property))
             .iter()

@@ -3,9 +3,9 @@
 use super::state::HistoryState;
 use super::{Check, Event, EventContext, Findings};
 
-pub(super) struct Phantoms;
+pub(super) struct PhantomCheck;
 
-impl Check for Phantoms {
+impl Check for PhantomCheck {
     fn observe(&mut self, context: &EventContext, event: &Event, state: &HistoryState, found: &mut Findings) {
         let (partition, offset, value) = match *event {
             Event::Read { partition, read, .. } => (partition, read.offset, read.value),

@@ -12,11 +12,11 @@ use crate::history::Process;
 
 /// Tracks the log start offset at the time of each consumer's last seek.
 #[derive(Default)]
-pub(super) struct Resurrections {
+pub(super) struct ResurrectionCheck {
     floors: BTreeMap<(Process, TopicPartition), Offset>,
 }
 
-impl Check for Resurrections {
+impl Check for ResurrectionCheck {
     fn observe(&mut self, context: &EventContext, event: &Event, state: &HistoryState, found: &mut Findings) {
         match *event {
             Event::Seek { partition, .. } => {

@@ -5,9 +5,9 @@
 use super::state::HistoryState;
 use super::{Check, Event, EventContext, Findings};
 
-pub(super) struct Skips;
+pub(super) struct SkipCheck;
 
-impl Check for Skips {
+impl Check for SkipCheck {
     fn observe(&mut self, context: &EventContext, event: &Event, state: &HistoryState, found: &mut Findings) {
         let Event::Read { partition, read, .. } = *event else { return };
         let position = state.position(context.process, partition);

@@ -95,9 +95,9 @@ impl FaultInjector {
         // Each decision has its own random number, so enabling one fault does not change the others.
         let place = hash(self.seed, self.decided);
         self.decided += 1;
-        let happens = |question: u64, share: f64| share > 0.0 && fraction(hash(place, question)) < share;
+        let happens = |question: u64, share: f64| share > 0.0 && unit_fraction(hash(place, question)) < share;
         let copy = |number: u64| {
-            let jitter = conditions.jitter.mul_f64(fraction(hash(place, 10 + number)));
+            let jitter = conditions.jitter.mul_f64(unit_fraction(hash(place, 10 + number)));
             let held_back = happens(20 + number, conditions.reordering).then_some(FaultInjector::HELD_BACK);
             let flipped_bit = happens(30 + number, conditions.corruption).then(|| hash(place, 40 + number));
             Arrival { after: conditions.delay + jitter + held_back.unwrap_or_default(), flipped_bit }
@@ -108,18 +108,18 @@ impl FaultInjector {
     }
 }
 
-fn fraction(number: u64) -> f64 {
+fn unit_fraction(number: u64) -> f64 {
     (number >> 11) as f64 / (1u64 << 53) as f64
 }
 
 /// A shared handle to a relay's network conditions, which can be changed while it runs. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub struct LinkControl {
-    shared: Arc<RwLock<Rules>>,
+    shared: Arc<RwLock<LinkRules>>,
 }
 
 #[derive(Debug, Default)]
-struct Rules {
+struct LinkRules {
     general: BTreeMap<Direction, Conditions>,
     /// Conditions by IP address. They override `general`.
     of_hosts: BTreeMap<(IpAddr, Direction), Conditions>,
@@ -162,7 +162,7 @@ impl LinkControl {
 
     /// Removes all faults.
     pub fn clear(&self) {
-        self.change(|rules| *rules = Rules::default());
+        self.change(|rules| *rules = LinkRules::default());
     }
 
     /// Returns the current conditions for a sender.
@@ -173,7 +173,7 @@ impl LinkControl {
         found.or_else(|| rules.general.get(&direction)).copied().unwrap_or_default()
     }
 
-    fn change(&self, change: impl FnOnce(&mut Rules)) {
+    fn change(&self, change: impl FnOnce(&mut LinkRules)) {
         change(&mut self.shared.write().unwrap_or_else(PoisonError::into_inner));
     }
 }

@@ -18,7 +18,7 @@ use super::{Conditions, Direction, FaultInjector, LinkControl, QUEUED_MAX, SENDE
 const DATAGRAM_BYTES_MAX: usize = 65_536;
 const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(1);
 
-type Forward = Arc<dyn Fn(&[u8]) + Send + Sync>;
+type ForwardFn = Arc<dyn Fn(&[u8]) + Send + Sync>;
 
 /// A relay in front of one UDP address. Dropping it stops it.
 #[derive(Debug)]
@@ -63,13 +63,13 @@ struct RelayTask {
     target: SocketAddr,
     seed: u64,
     link: LinkControl,
-    senders: BTreeMap<SocketAddr, Sender>,
+    senders: BTreeMap<SocketAddr, SenderPath>,
     /// The number of senders so far, which seeds the next one's faults.
     known: u64,
 }
 
 /// One sender's path to the target. A background task runs the return path.
-struct Sender {
+struct SenderPath {
     to_target: OneWayLink,
     last_active: Instant,
     /// The tasks that relay this sender's datagrams; aborted when the sender is dropped.
@@ -93,7 +93,7 @@ impl RelayTask {
         }
     }
 
-    async fn sender(&mut self, from: SocketAddr) -> io::Result<&mut Sender> {
+    async fn sender(&mut self, from: SocketAddr) -> io::Result<&mut SenderPath> {
         if !self.senders.contains_key(&from) {
             let sender = self.new_sender(from).await?;
             self.evict_idle_sender();
@@ -104,7 +104,7 @@ impl RelayTask {
         Ok(sender)
     }
 
-    async fn new_sender(&mut self, from: SocketAddr) -> io::Result<Sender> {
+    async fn new_sender(&mut self, from: SocketAddr) -> io::Result<SenderPath> {
         let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await?;
         socket.connect(self.target).await?;
         socket.writable().await?;
@@ -134,7 +134,7 @@ impl RelayTask {
                 }
             }
         });
-        Ok(Sender { to_target, last_active: Instant::now(), _tasks: tasks })
+        Ok(SenderPath { to_target, last_active: Instant::now(), _tasks: tasks })
     }
 
     fn evict_idle_sender(&mut self) {
@@ -149,7 +149,7 @@ impl RelayTask {
 /// One direction of one sender. Undelayed datagrams are sent at once, or dropped if the socket is full.
 struct OneWayLink {
     injector: FaultInjector,
-    send: Forward,
+    send: ForwardFn,
     late: mpsc::Sender<(Instant, Vec<u8>)>,
 }
 
@@ -159,7 +159,7 @@ impl OneWayLink {
         tasks: &mut JoinSet<()>,
         send: impl Fn(&[u8]) + Send + Sync + 'static,
     ) -> OneWayLink {
-        let send: Forward = Arc::new(send);
+        let send: ForwardFn = Arc::new(send);
         let (late, queue) = mpsc::channel(QUEUED_MAX);
         tasks.spawn(deliver_delayed(queue, Arc::clone(&send)));
         OneWayLink { injector, send, late }
@@ -180,7 +180,7 @@ impl OneWayLink {
 }
 
 /// Sends each delayed datagram when it is due. Ties are sent in arrival order.
-async fn deliver_delayed(mut queue: mpsc::Receiver<(Instant, Vec<u8>)>, send: Forward) {
+async fn deliver_delayed(mut queue: mpsc::Receiver<(Instant, Vec<u8>)>, send: ForwardFn) {
     let mut waiting: BinaryHeap<Reverse<(Instant, u64, Vec<u8>)>> = BinaryHeap::new();
     let mut arrived = 0;
     loop {
@@ -209,7 +209,7 @@ mod tests {
     /// Long enough for a datagram to arrive on loopback.
     const SILENCE_WAIT: Duration = Duration::from_millis(100);
 
-    struct Pair {
+    struct RelayedSockets {
         relay: UdpRelay,
         near: UdpSocket,
         far: UdpSocket,
@@ -217,7 +217,7 @@ mod tests {
         near_from_far: SocketAddr,
     }
 
-    async fn pair() -> Pair {
+    async fn relayed_sockets() -> RelayedSockets {
         let far = UdpSocket::bind("127.0.0.1:0").await.expect("a socket");
         let relay = UdpRelay::start(far.local_addr().expect("bound"), 7).await.expect("a socket");
         let near = UdpSocket::bind("127.0.0.1:0").await.expect("a socket");
@@ -228,10 +228,10 @@ mod tests {
             .await
             .expect("it arrives in time")
             .expect("loopback");
-        Pair { relay, near, far, near_from_far }
+        RelayedSockets { relay, near, far, near_from_far }
     }
 
-    impl Pair {
+    impl RelayedSockets {
         async fn send_to_target(&self, bytes: &[u8]) {
             self.near.send(bytes).await.expect("loopback");
         }
@@ -241,7 +241,7 @@ mod tests {
         }
     }
 
-    async fn received(socket: &UdpSocket, within: Duration) -> Option<Vec<u8>> {
+    async fn recv_within(socket: &UdpSocket, within: Duration) -> Option<Vec<u8>> {
         let mut buffer = [0; 100];
         let len = timeout(within, socket.recv(&mut buffer)).await.ok()?.expect("loopback");
         Some(buffer[..len].to_vec())
@@ -249,44 +249,44 @@ mod tests {
 
     #[tokio::test]
     async fn datagrams_pass_both_ways() {
-        let pair = pair().await;
+        let pair = relayed_sockets().await;
         pair.send_to_target(b"one").await;
-        assert_eq!(received(&pair.far, TIMEOUT).await.as_deref(), Some(&b"one"[..]));
+        assert_eq!(recv_within(&pair.far, TIMEOUT).await.as_deref(), Some(&b"one"[..]));
         pair.send_back(b"two").await;
-        assert_eq!(received(&pair.near, TIMEOUT).await.as_deref(), Some(&b"two"[..]));
+        assert_eq!(recv_within(&pair.near, TIMEOUT).await.as_deref(), Some(&b"two"[..]));
     }
 
     #[tokio::test]
     async fn cut_drops_one_or_both_directions_until_cleared() {
-        let pair = pair().await;
+        let pair = relayed_sockets().await;
         pair.relay.link().set(Direction::FromTarget, Conditions::CUT);
         pair.send_back(b"lost").await;
         pair.send_to_target(b"passes").await;
-        assert_eq!(received(&pair.far, TIMEOUT).await.as_deref(), Some(&b"passes"[..]));
-        assert_eq!(received(&pair.near, SILENCE_WAIT).await, None);
+        assert_eq!(recv_within(&pair.far, TIMEOUT).await.as_deref(), Some(&b"passes"[..]));
+        assert_eq!(recv_within(&pair.near, SILENCE_WAIT).await, None);
         pair.relay.link().cut();
         pair.send_to_target(b"lost").await;
-        assert_eq!(received(&pair.far, SILENCE_WAIT).await, None);
+        assert_eq!(recv_within(&pair.far, SILENCE_WAIT).await, None);
         pair.relay.link().clear();
         pair.send_to_target(b"again").await;
-        assert_eq!(received(&pair.far, TIMEOUT).await.as_deref(), Some(&b"again"[..]));
+        assert_eq!(recv_within(&pair.far, TIMEOUT).await.as_deref(), Some(&b"again"[..]));
     }
 
     #[tokio::test]
     async fn one_sender_can_be_cut_off_alone() {
-        let pair = pair().await;
+        let pair = relayed_sockets().await;
         let near = pair.near.local_addr().expect("bound");
         pair.relay.link().set_for_sender(near, Direction::ToTarget, Conditions::CUT);
         pair.send_to_target(b"lost").await;
         let other = UdpSocket::bind("127.0.0.1:0").await.expect("a socket");
         other.send_to(b"passes", pair.relay.address()).await.expect("loopback");
-        assert_eq!(received(&pair.far, TIMEOUT).await.as_deref(), Some(&b"passes"[..]));
-        assert_eq!(received(&pair.far, SILENCE_WAIT).await, None);
+        assert_eq!(recv_within(&pair.far, TIMEOUT).await.as_deref(), Some(&b"passes"[..]));
+        assert_eq!(recv_within(&pair.far, SILENCE_WAIT).await, None);
     }
 
     #[tokio::test]
     async fn delay_duplication_and_corruption_apply() {
-        let pair = pair().await;
+        let pair = relayed_sockets().await;
         let delay = Duration::from_millis(50);
         pair.relay.link().set(
             Direction::ToTarget,
@@ -295,17 +295,17 @@ mod tests {
         let sent = Instant::now();
         pair.send_to_target(b"word").await;
         for _ in 0..2 {
-            let bytes = received(&pair.far, TIMEOUT).await.expect("both copies arrive");
+            let bytes = recv_within(&pair.far, TIMEOUT).await.expect("both copies arrive");
             let flipped: u32 = bytes.iter().zip(b"word").map(|(a, b)| (a ^ b).count_ones()).sum();
             assert_eq!((bytes.len(), flipped), (4, 1));
         }
         assert!(sent.elapsed() >= delay);
-        assert_eq!(received(&pair.far, SILENCE_WAIT).await, None);
+        assert_eq!(recv_within(&pair.far, SILENCE_WAIT).await, None);
     }
 
     #[tokio::test]
     async fn reordering_changes_order_without_loss() {
-        let pair = pair().await;
+        let pair = relayed_sockets().await;
         let conditions = Conditions { reordering: 0.5, ..Conditions::default() };
         pair.relay.link().set(Direction::ToTarget, conditions);
         for number in 0..50u8 {
@@ -313,7 +313,7 @@ mod tests {
         }
         let mut arrived = Vec::new();
         for _ in 0..50 {
-            arrived.extend(received(&pair.far, TIMEOUT).await.expect("no datagram is lost"));
+            arrived.extend(recv_within(&pair.far, TIMEOUT).await.expect("no datagram is lost"));
         }
         assert!(!arrived.is_sorted(), "some are overtaken");
         arrived.sort_unstable();

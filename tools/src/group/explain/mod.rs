@@ -202,7 +202,7 @@ fn check_rewound(now: &Snapshot, findings: &mut Vec<Finding>) {
     }
 }
 
-fn lag(now: &Snapshot) -> u64 {
+fn total_lag(now: &Snapshot) -> u64 {
     now.progress.iter().filter_map(|progress| progress.log.as_ref().ok()).map(|log| log.lag).sum()
 }
 
@@ -217,7 +217,7 @@ fn check_empty_group(now: &Snapshot, findings: &mut Vec<Finding>) {
     let start = || {
         format!("start its consumers, e.g. quire consume {topic} --group {}", shell_quote(group_name(now)))
     };
-    let (weight, waiting, todo) = match lag(now) {
+    let (weight, waiting, todo) = match total_lag(now) {
         _ if now.progress.is_empty() => (Severity::Stuck, "it has committed nothing".to_owned(), start()),
         0 if is_known => (Severity::Note, "it has processed all records".to_owned(), idle_advice(now)),
         0 => (Severity::Stuck, "it is not known whether records wait".to_owned(), start()),
