@@ -11,7 +11,7 @@ async fn main() -> anyhow::Result<()> {
     let client = Client::connect_with(Profile::load(None)?).await?;
     let admin = client.admin();
 
-    let new = NewTopic::new(&name).partitions(8).config("retention.ms", "86400000");
+    let new = NewTopic::with_defaults(&name).config("retention.ms", "86400000");
     match admin.create_topic(new).await {
         Ok(topic) => println!("created {} ({})", topic.name, topic.id),
         Err(error) if error.code() == Some(ErrorCode::TopicAlreadyExists) => {

@@ -22,7 +22,7 @@ async fn main() -> anyhow::Result<()> {
         client.consumer().topic(topic).from(from).follow(true).merge_by_time(true).build().await?;
     while let Some(record) = consumer.next().await {
         let record = record?;
-        let value = record.value.as_deref().map(String::from_utf8_lossy).unwrap_or_default();
+        let value = record.value_str().unwrap_or("(no text)");
         println!("{} {}:{} {value}", record.timestamp, record.partition, record.offset);
     }
     Ok(())

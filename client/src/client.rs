@@ -30,6 +30,7 @@ struct ClientInner {
 
 impl Client {
     /// Connects to `quire://HOST:PORT`, or to the first of `quire://HOST:PORT,HOST:PORT` that responds, with the certificates of the default profile.
+    /// [`Client::builder`] can wait for a broker that is not up yet.
     ///
     /// # Errors
     /// If there is no such profile, no broker responds, or one side rejects the other's certificate.
@@ -55,15 +56,19 @@ impl Client {
 
     /// Boxed, so that connections are compiled with this crate, and not again with each program that has one.
     fn connect_boxed(profile: Profile, config: ClientConfig) -> BoxFuture<'static, Result<Client, Error>> {
-        Box::pin(Client::open(profile, config))
+        Box::pin(async move {
+            let addresses = profile.parsed_addresses().unwrap_or_default();
+            let addresses: Vec<_> = addresses.iter().map(ToString::to_string).collect();
+            let what = format!("waiting for a broker at {}", addresses.join(", "));
+            slow_warning::with_warnings(&what, &LastError::default(), Client::open(&profile, config)).await
+        })
     }
 
-    async fn open(profile: Profile, config: ClientConfig) -> Result<Client, Error> {
-        let transport = Transport::new(&profile, &config)?;
+    /// Makes one attempt to connect.
+    pub(crate) async fn open(profile: &Profile, config: ClientConfig) -> Result<Client, Error> {
+        let transport = Transport::new(profile, &config)?;
         let brokers = Arc::new(Brokers::new(profile.parsed_addresses()?, transport, config));
-        let addresses: Vec<_> = profile.parsed_addresses()?.iter().map(ToString::to_string).collect();
-        let what = format!("waiting for a broker at {}", addresses.join(", "));
-        let connection = slow_warning::with_warnings(&what, &LastError::default(), brokers.connect()).await?;
+        let connection = brokers.connect().await?;
         let shared = ClientInner {
             metadata: Metadata::new(Arc::clone(&brokers)),
             brokers,

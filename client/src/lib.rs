@@ -1,7 +1,8 @@
 //! The client of the Quire event log: produces records, consumes them from any offset or time, and manages topics.
 //!
 //! Connections are QUIC with TLS 1.3, authenticated on both sides. A [`Profile`] holds the cluster's address,
-//! its certificate authority and the client's certificate; `quire dev` writes one.
+//! its certificate authority and the client's certificate; `quire dev` writes one. [`Client::builder`] can wait for a broker
+//! that is not up yet, and the crate `quire-testing` starts a broker for a test.
 //!
 //! # Produce
 //! ```no_run
@@ -21,7 +22,7 @@
 //! # async fn run(producer: quire_client::Producer) -> Result<(), Box<dyn std::error::Error>> {
 //! # use quire_client::Record;
 //! for number in 0..1_000_000 {
-//!     let record = Record { value: Some(format!("event {number}").into()), ..Record::default() };
+//!     let record = Record::from_value(format!("event {number}")).with_header("source", "radar");
 //!     let _delivery = producer.enqueue("flights", record).await?;
 //! }
 //! // Returns the first failure, if any.
@@ -95,7 +96,11 @@
 //! # }
 //! ```
 //!
-//! # Traces
+//! # JSON
+//! With the feature `json`, `Record::json` serializes a value through serde, and `ConsumedRecord::json` deserializes it.
+//!
+//! # Metrics and traces
+//! [`Producer::stats`], [`Consumer::monitor`] and [`GroupConsumer::monitor`] give counters for a service's own metrics.
 //! [`ProducerBuilder::traced`] and [`ConsumedRecord::receive_span`] carry a trace from a producer to its consumers.
 //!
 //! # Errors
@@ -111,6 +116,7 @@
 mod admin;
 mod answers;
 mod client;
+mod client_builder;
 mod clock;
 mod config;
 mod connection;
@@ -144,9 +150,15 @@ pub use admin::{
     TopicDescription, TopicSummary, UnwritableBroker, User, WrongClock,
 };
 pub use client::Client;
+pub use client_builder::ClientBuilder;
 pub use clock::now;
 pub use config::{Address, Cipher, ClientConfig, DEFAULT_PORT};
-pub use consumer::{ConsumeError, ConsumedRecord, Consumer, ConsumerBuilder, PartitionChain, PartitionLag};
+#[cfg(feature = "json")]
+pub use consumer::JsonError;
+pub use consumer::{
+    ConsumeError, ConsumedRecord, Consumer, ConsumerBuilder, ConsumerMonitor, ConsumerStats, PartitionChain,
+    PartitionLag,
+};
 pub use error::{Error, ProfileError};
 pub use group::{Assignor, GroupConsumer, GroupConsumerBuilder, GroupLag, GroupPartition, RecordAcks};
 pub use offsets::PartitionOffset;
@@ -157,7 +169,8 @@ pub use position::{InvalidPosition, Position};
 #[doc(hidden)]
 pub use producer::simulated as simulation;
 pub use producer::{
-    Delivery, Obstacle, PartitionFunction, Partitioner, Producer, ProducerBuilder, RecordMetadata, SendError,
+    Delivery, Obstacle, PartitionFunction, Partitioner, Producer, ProducerBuilder, ProducerStats,
+    RecordMetadata, SendError,
 };
 pub use profile::{PROFILE_VARIABLE, Profile};
 pub use replay::{
@@ -167,6 +180,7 @@ pub use retry::Backoff;
 #[doc(hidden)]
 pub use sockets::Sockets;
 
+pub use bytes::Bytes;
 pub use quire_protocol::batch::{Compression, Header, Record};
 pub use quire_protocol::frame::Chain;
 pub use quire_protocol::stream::Acks;

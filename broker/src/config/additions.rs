@@ -2,6 +2,7 @@
 //! field there would break them.
 
 use std::net::SocketAddr;
+use std::num::NonZero;
 use std::time::Duration;
 
 use quire_protocol::{BrokerId, limits};
@@ -38,6 +39,12 @@ pub struct Additions {
     /// The static member list, with which a new broker founds or joins a cluster: see
     /// [`Config::set_members`].
     pub members: Option<Members>,
+    /// The size of each thread pool for disk work; `None`: the defaults. Only test brokers set it.
+    #[doc(hidden)]
+    pub disk_threads: Option<NonZero<usize>>,
+    /// Whether the `OTEL_` variables can enable the export of traces. Only test brokers clear it.
+    #[doc(hidden)]
+    pub may_export_traces: bool,
 }
 
 /// The settings for Kafka clients.
@@ -88,6 +95,8 @@ impl Default for Additions {
             rebuild_after: Some(limits::REBUILD_AFTER_DEFAULT),
             memory_limit_bytes: None,
             members: None,
+            disk_threads: None,
+            may_export_traces: true,
         }
     }
 }

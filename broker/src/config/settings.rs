@@ -2,6 +2,7 @@
 //! or [`Additions`].
 
 use std::net::{Ipv4Addr, SocketAddr};
+use std::num::NonZero;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -34,6 +35,8 @@ pub(crate) struct BrokerSettings {
     pub(crate) deletion_grace: Duration,
     pub(crate) offsets_retention: Option<Duration>,
     pub(crate) scrub: ScrubConfig,
+    pub(crate) disk_threads: Option<NonZero<usize>>,
+    pub(crate) may_export_traces: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -91,6 +94,8 @@ impl Settings {
             rebuild_after,
             memory_limit_bytes,
             members,
+            disk_threads,
+            may_export_traces,
         } = network.sockets;
         let session = match round_trip_max.div_duration_f64(limits::ROUND_TRIP_MAX_DEFAULT) {
             ..=1.0 => cluster.session,
@@ -105,6 +110,8 @@ impl Settings {
                 deletion_grace,
                 offsets_retention,
                 scrub,
+                disk_threads,
+                may_export_traces,
             },
             network: NetworkSettings {
                 sockets,

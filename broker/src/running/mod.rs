@@ -143,7 +143,8 @@ impl Running {
         };
         let (stop, stopping) = StopSignal::new();
         let findings = logs.cluster.view.findings.clone();
-        let (tracer, exporter) = Tracer::start(&logs.directory.identity, &metrics, findings).unzip();
+        let start_tracer = || Tracer::start(&logs.directory.identity, &metrics, findings);
+        let (tracer, exporter) = settings.broker.may_export_traces.then(start_tracer).flatten().unzip();
         let context = Arc::new(handler_context(settings, &logs, metrics, tracer, stopping));
         progress.set_phase(StartPhase::OpeningLogs);
         if let Some(admin) = &admin {

@@ -121,6 +121,7 @@ impl LogOpener<'_> {
             disk: Arc::clone(&self.disk),
             dir: self.settings.broker.data_dir.join("topics"),
             shards: self.settings.broker.shards,
+            disk_threads: self.settings.broker.disk_threads,
             clock: Arc::new(clock),
             retention_interval: ShardsOptions::RETENTION_INTERVAL,
             deletion_grace: self.settings.broker.deletion_grace,

@@ -1,6 +1,7 @@
 //! Starts and stops the shards, their flushers, and the assigner.
 
 use std::io;
+use std::num::NonZero;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
@@ -37,6 +38,8 @@ pub struct ShardsOptions {
     pub dir: PathBuf,
     /// The number of shards, at least 1. More than the number of cores gains nothing.
     pub shards: usize,
+    /// The number of flushers, and of threads that open logs; `None`: the defaults.
+    pub disk_threads: Option<NonZero<usize>>,
     /// The clock.
     pub clock: Arc<dyn Clock>,
     /// How often retention checks every partition.
@@ -87,10 +90,11 @@ impl Shards {
     /// If there is to be no shard.
     pub fn start(options: ShardsOptions, metadata: Arc<dyn Metadata>) -> io::Result<Shards> {
         assert!(options.shards > 0, "partitions need a shard");
+        let flusher_count = options.disk_threads.map_or(limits::FLUSHERS, NonZero::get);
+        let opener_count = options.disk_threads.map_or(limits::OPENERS, NonZero::get);
         let health =
-            DiskHealth::new(options.shards, limits::FLUSHERS, options.replica_lag, Arc::clone(&metadata));
-        let (queue, flushers) =
-            Flushers::start(limits::FLUSHERS, limits::OPENERS, &options.metrics, &health)?;
+            DiskHealth::new(options.shards, flusher_count, options.replica_lag, Arc::clone(&metadata));
+        let (queue, flushers) = Flushers::start(flusher_count, opener_count, &options.metrics, &health)?;
         let start = |number| start_shard(number, &options, &queue, &health);
         let shards = (0..options.shards).map(start).collect::<io::Result<Vec<_>>>()?;
         let queues = shards.iter().map(|shard| shard.sender.requests.clone()).collect();

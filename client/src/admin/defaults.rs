@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use quire_protocol::ErrorCode;
 use quire_protocol::rpc::control::{TopicDefaultsRequest, request, response};
 
 use super::{Admin, unexpected_response};
@@ -9,7 +10,7 @@ use crate::error::Error;
 
 /// Defaults for new topics: topic settings, `partitions` and `replicas`.
 ///
-/// [`NewTopic`](super::NewTopic) always has a partition count of its own.
+/// The partition count applies to [`NewTopic::with_defaults`](super::NewTopic::with_defaults).
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct TopicDefaults {
@@ -41,5 +42,16 @@ impl Admin {
             TopicDefaultsRequest { set: set.into_iter().collect(), unset: unset.into_iter().collect() };
         let (answer, _) = ask!(self, "topic defaults", TopicDefaults, asked);
         Ok(TopicDefaults { overrides: answer.overrides, values: answer.values })
+    }
+
+    /// Returns the default partition count. The client resolves it, because a request to create a topic must have a count.
+    pub(super) async fn default_partitions(&self) -> Result<u32, Error> {
+        match self.topic_defaults().await {
+            // Older brokers do not support topic defaults.
+            Err(error) if error.code() == Some(ErrorCode::InvalidRequest) => Ok(1),
+            defaults => {
+                Ok(defaults?.values.get("partitions").and_then(|count| count.parse().ok()).unwrap_or(1))
+            }
+        }
     }
 }

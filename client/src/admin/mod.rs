@@ -52,7 +52,8 @@ use crate::position::Position;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NewTopic {
     name: String,
-    partitions: u32,
+    /// `None` takes the cluster's default.
+    partitions: Option<u32>,
     replicas: Option<u32>,
     config: BTreeMap<String, String>,
     validate_only: bool,
@@ -60,10 +61,17 @@ pub struct NewTopic {
 
 impl NewTopic {
     /// Returns a topic of this name with one partition and the broker's default replicas and configuration.
+    /// [`NewTopic::with_defaults`] takes the partition count from the cluster too.
     pub fn new(name: impl Into<String>) -> NewTopic {
+        NewTopic::with_defaults(name).partitions(1)
+    }
+
+    /// Returns a topic of this name with the cluster's default partition count, replicas and configuration
+    /// ([`Admin::topic_defaults`]).
+    pub fn with_defaults(name: impl Into<String>) -> NewTopic {
         NewTopic {
             name: name.into(),
-            partitions: 1,
+            partitions: None,
             replicas: None,
             config: BTreeMap::new(),
             validate_only: false,
@@ -73,7 +81,7 @@ impl NewTopic {
     /// How many partitions; it can grow later but not shrink.
     #[must_use]
     pub fn partitions(mut self, partitions: u32) -> NewTopic {
-        self.partitions = partitions;
+        self.partitions = Some(partitions);
         self
     }
 
@@ -277,9 +285,13 @@ impl Admin {
     /// If the name is taken or not allowed, a number or a configuration key is out of range, or the request fails.
     pub async fn create_topic(&self, topic: NewTopic) -> Result<TopicDescription, Error> {
         let name = topic.name.clone();
+        let partitions = match topic.partitions {
+            Some(partitions) => partitions,
+            None => self.default_partitions().await?,
+        };
         let request = control::CreateTopicRequest {
             name: topic.name,
-            partitions: topic.partitions,
+            partitions,
             replicas: topic.replicas.unwrap_or(0),
             config: topic.config.into_iter().collect(),
             validate_only: topic.validate_only,

@@ -17,7 +17,7 @@ use super::cursor::{Cursor, StopBound};
 use super::fetcher::Fetcher;
 use super::history::ReadPosition;
 use super::near::ReplicaSelector;
-use super::{AdvanceResult, ConsumeError, ConsumedRecord, Consumer, PartitionOrder};
+use super::{AdvanceResult, ConsumeError, ConsumedRecord, Consumer, ConsumerMonitor, PartitionOrder};
 
 #[derive(Debug, Clone)]
 pub(crate) struct ReadOptions {
@@ -91,12 +91,14 @@ pub(crate) struct PartitionProgress {
 
 impl AssignedPartitions {
     pub(crate) fn new(client: Client, reading: ReadOptions) -> AssignedPartitions {
+        let buffers = Arc::new(FetchBuffers::new([]));
         let consumer = Consumer {
             client,
             topic: "".into(),
             retry_timeout: reading.retry_timeout,
             cursors: Vec::new(),
-            buffers: Arc::new(FetchBuffers::new([])),
+            monitor: ConsumerMonitor::new(&buffers, []),
+            buffers,
             order: PartitionOrder::Turns(None),
             failures: std::collections::VecDeque::new(),
             unfinished: 0,
@@ -161,6 +163,7 @@ impl AssignedPartitions {
             }
         };
         consumer.unfinished += 1;
+        consumer.monitor.add_partition(index, consumer.cursors[index].progress());
         let fetcher = self.new_fetcher(topic, *partition, index, share);
         let fetcher = self.consumer._fetchers.spawn(fetcher.run());
         let id = addition.id();
@@ -217,6 +220,7 @@ impl AssignedPartitions {
             consumer.finish(slot.index);
         }
         consumer.end_turn(slot.index);
+        consumer.monitor.remove_partition(slot.index);
         // Removes the ended tasks from the set.
         while consumer._fetchers.try_join_next().is_some() {}
     }
@@ -335,6 +339,10 @@ impl AssignedPartitions {
     /// Returns the position up to which this partition's records were returned.
     pub(crate) fn reached(&self, id: TopicPartition) -> Option<ReadPosition> {
         self.partitions.get(&id).map(|slot| self.consumer.cursors[slot.index].reached())
+    }
+
+    pub(crate) fn monitor(&self) -> ConsumerMonitor {
+        self.consumer.monitor()
     }
 
     pub(crate) fn ids(&self) -> impl Iterator<Item = TopicPartition> {
@@ -475,6 +483,36 @@ mod tests {
         assert!(matches!(assigned.poll(), Poll::Ready(Err(_))));
         assert!(!assigned.is_read(0) && assigned.is_read(1));
         assert!(assigned.seek(test_partition(0), Offset(3)) && assigned.is_read(0));
+    }
+
+    #[tokio::test]
+    async fn counters_follow_batches_and_assignments() {
+        let mut assigned = with_partitions(2);
+        let monitor = assigned.monitor();
+        let counters = || (monitor.stats().received, monitor.stats().lag);
+        let poll_records = |assigned: &mut AssignedPartitions, count| {
+            (0..count).for_each(|_| assert!(matches!(assigned.poll(), Poll::Ready(Ok(_)))));
+        };
+        assert_eq!(counters(), (0, 12), "two partitions at offset 3 of 9");
+        assigned.receive(test_partition(0), 3, 2, |_| true);
+        poll_records(&mut assigned, 3);
+        assert_eq!(counters(), (3, 9));
+        poll_records(&mut assigned, 1);
+        assigned.remove(test_partition(0));
+        assert_eq!(counters(), (4, 6), "its records stay counted, and its lag does not");
+
+        add_partitions(&mut assigned, 2..3);
+        assigned.receive(test_partition(2), 3, 1, |index| index == 0);
+        poll_records(&mut assigned, 1);
+        assert!(assigned.poll().is_pending());
+        assert_eq!(counters(), (5, 9), "compaction removed the batch's last record");
+        assert!(assigned.seek(test_partition(2), Offset(0)));
+        assert_eq!(counters(), (5, 15));
+
+        assigned.receive(test_partition(1), 3, 1, |_| true);
+        poll_records(&mut assigned, 1);
+        drop(assigned);
+        assert_eq!(counters(), (6, 0));
     }
 
     /// A failed partition must not be counted as unfinished again.

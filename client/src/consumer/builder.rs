@@ -20,6 +20,7 @@ use super::cursor::{Cursor, StopBound};
 use super::fetcher::Fetcher;
 use super::merge::{NextRecordState, TimestampMerge};
 use super::near::ReplicaSelector;
+use super::stats::ConsumerMonitor;
 use super::{ConsumeError, Consumer, PartitionOrder};
 
 /// How long a partition without a leader holds back others that have one: about as long as an election takes.
@@ -355,6 +356,7 @@ fn start_consumer(
         client,
         topic: Arc::clone(&topic.name),
         retry_timeout: options.retry_timeout,
+        monitor: ConsumerMonitor::new(&buffers, cursors.iter().map(Cursor::progress)),
         cursors,
         buffers,
         order,

@@ -11,6 +11,7 @@ use quire_protocol::{LeaderEpoch, Offset, PartitionIndex, Timestamp};
 use super::buffer::Generation;
 use super::frames::Slice;
 use super::history::ReadPosition;
+use super::stats::CursorProgress;
 use super::{ConsumeError, ConsumedRecord, PartitionChain};
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -49,6 +50,9 @@ pub(super) struct Cursor {
     records: Option<(Records, Range<Offset>)>,
     /// The hash of the partition's history up to the last frame loaded.
     chain: PartitionChain,
+    /// Records returned so far.
+    received: u64,
+    progress: Arc<CursorProgress>,
 }
 
 #[derive(Debug)]
@@ -73,6 +77,8 @@ impl Cursor {
         position: Offset,
         bound: StopBound,
     ) -> Cursor {
+        let progress = Arc::new(CursorProgress::default());
+        progress.publish(position, 0);
         Cursor {
             topic,
             partition,
@@ -86,7 +92,14 @@ impl Cursor {
             slice_len: 0,
             records: None,
             chain: PartitionChain { partition, next_offset: position, chain: None, links: 0 },
+            received: 0,
+            progress,
         }
+    }
+
+    /// Returns the figures that it publishes for a monitor.
+    pub(super) fn progress(&self) -> Arc<CursorProgress> {
+        Arc::clone(&self.progress)
     }
 
     pub(super) fn partition(&self) -> PartitionIndex {
@@ -150,6 +163,7 @@ impl Cursor {
         self.slice_len = 0;
         self.records = None;
         self.chain = PartitionChain { next_offset: position, chain: None, ..self.chain };
+        self.publish_progress();
     }
 
     /// Loads the next chunk of fetched frames.
@@ -164,11 +178,11 @@ impl Cursor {
     /// The record that [`Cursor::next`] would return, if it is the next one of the open frame. Inlined as [`Records::next_if`] is.
     #[inline(always)]
     pub(super) fn next_in_frame(&mut self) -> Option<ConsumedRecord> {
-        let (records, _) = self.records.as_mut().filter(|_| !self.is_finished)?;
-        let (position, bound) = (self.position, &self.bound);
+        let (records, offsets) = self.records.as_mut().filter(|_| !self.is_finished)?;
+        let (position, bound, frame_end) = (self.position, &self.bound, offsets.end);
         let record =
             records.next_if(|offset, timestamp| offset >= position && !bound.excludes(offset, timestamp))?;
-        self.advance_to(Offset(record.offset.0 + 1));
+        self.advance_past_record(record.offset, frame_end);
         Some(self.to_consumed_record(record))
     }
 
@@ -195,7 +209,8 @@ impl Cursor {
                         self.is_finished = true;
                         break;
                     }
-                    self.advance_to(Offset(record.offset.0 + 1));
+                    let frame_end = offsets.end;
+                    self.advance_past_record(record.offset, frame_end);
                     return CursorStep::Record(self.to_consumed_record(record));
                 }
                 Some(Err(error)) => {
@@ -212,9 +227,24 @@ impl Cursor {
         CursorStep::Finished
     }
 
-    /// Advances the position within the open frame.
+    /// Counts a record that is returned, and publishes the progress with the frame's last one.
+    #[inline(always)]
+    fn advance_past_record(&mut self, offset: Offset, frame_end: Offset) {
+        (self.position, self.last_epoch) = (Offset(offset.0 + 1), Some(self.frame_epoch));
+        self.received += 1;
+        if self.position >= frame_end {
+            self.publish_progress();
+        }
+    }
+
+    /// Advances the position to the end of the open frame.
     fn advance_to(&mut self, position: Offset) {
         (self.position, self.last_epoch) = (position, Some(self.frame_epoch));
+        self.publish_progress();
+    }
+
+    fn publish_progress(&self) {
+        self.progress.publish(self.position, self.received);
     }
 
     /// Opens the next frame. Returns `Some` if its records are unreadable.
@@ -279,6 +309,13 @@ impl Cursor {
             value: record.value,
             headers: record.headers,
         }
+    }
+}
+
+impl Drop for Cursor {
+    /// Publishes the final count, and a position that has no lag.
+    fn drop(&mut self) {
+        self.progress.publish(Offset::MAX, self.received);
     }
 }
 

@@ -16,76 +16,49 @@ mod error;
 mod fetcher;
 mod frames;
 mod history;
+#[cfg(feature = "json")]
+mod json;
 mod leader_check;
 mod merge;
 mod near;
 #[cfg(test)]
 mod old_broker_tests;
+mod record;
 mod recover;
 #[cfg(test)]
 mod slow_partition_tests;
+mod stats;
 
 pub(crate) use assigned::{AssignedPartitions, PartitionReader, PartitionToRead, ReadOptions};
 pub use builder::ConsumerBuilder;
 pub(crate) use builder::ConsumerOptions;
 pub use error::ConsumeError;
 pub(crate) use history::ReadPosition;
+#[cfg(feature = "json")]
+pub use json::JsonError;
+pub use record::ConsumedRecord;
+pub use stats::{ConsumerMonitor, ConsumerStats};
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::ops::Range;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_core::Stream;
-use quire_protocol::batch::Header;
 use quire_protocol::frame::Chain;
 use quire_protocol::stream::Start;
-use quire_protocol::{BrokerId, Offset, PartitionIndex, Timestamp};
+use quire_protocol::{BrokerId, Offset, PartitionIndex};
 use tokio::task::JoinSet;
-use tracing::Span;
 
 use crate::client::Client;
 use crate::offsets::{self, RetryLimits};
 use crate::position::Position;
-use crate::traces;
 
 use buffer::{FetchBuffers, FetchStatus, TakeResult};
 use cursor::{Cursor, CursorStep};
 use merge::{NextRecordState, TimestampMerge};
-
-/// A record as it was read, sharing the memory it was received into.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ConsumedRecord {
-    /// The topic.
-    pub topic: Arc<str>,
-    /// The partition.
-    pub partition: PartitionIndex,
-    /// The record's position in the partition.
-    pub offset: Offset,
-    /// Its create time, or its append time if the topic is configured so.
-    pub timestamp: Timestamp,
-    /// The record's key, if it has one.
-    pub key: Option<Bytes>,
-    /// The record's payload; `None` is a tombstone.
-    pub value: Option<Bytes>,
-    /// The record's headers.
-    pub headers: Vec<Header>,
-}
-
-impl ConsumedRecord {
-    /// A `receive` span to process this record in. `set_parent` gets the span and the record's text headers, such as `traceparent`,
-    /// by their names in lower case. With `tracing-opentelemetry` it is
-    /// `|span, headers| span.set_parent(propagator.extract(headers))`; its result is ignored.
-    pub fn receive_span<T>(&self, set_parent: impl FnOnce(&Span, &HashMap<String, String>) -> T) -> Span {
-        let span = traces::receive_span(&self.topic);
-        set_parent(&span, &traces::text_headers(&self.headers));
-        traces::record_offset(&span, self.partition, self.offset);
-        span
-    }
-}
 
 /// How far a consumer is behind in one partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -128,6 +101,7 @@ pub struct Consumer {
     retry_timeout: Duration,
     cursors: Vec<Cursor>,
     buffers: Arc<FetchBuffers>,
+    monitor: ConsumerMonitor,
     order: PartitionOrder,
     /// Errors not yet returned, each with its partition's index.
     failures: VecDeque<(usize, ConsumeError)>,
@@ -206,6 +180,11 @@ impl Consumer {
             PartitionLag { partition, position, high_watermark, records: high_watermark.since(position) }
         };
         self.positions().into_iter().enumerate().map(lag).collect()
+    }
+
+    /// Returns a handle that reads this consumer's counters from any task.
+    pub fn monitor(&self) -> ConsumerMonitor {
+        self.monitor.clone()
     }
 
     /// Returns how far each partition's chain is verified. Until a partition ends, this may be ahead of the

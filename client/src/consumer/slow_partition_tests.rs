@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use futures_util::FutureExt;
+use quire_protocol::Timestamp;
 use quire_protocol::batch::{BatchBuilder, Compression, Record};
 
 use super::credit::Credit;
@@ -71,12 +72,14 @@ fn merging_consumer(records: &[usize]) -> Consumer {
         Cursor::new("t".into(), PartitionIndex(partition), Offset(0), bound)
     };
     let fronts = records.iter().map(|_| None).collect();
+    let buffers = Arc::new(FetchBuffers::new(starts));
     Consumer {
         client: Client::unconnected(),
         topic: "t".into(),
         retry_timeout: Duration::ZERO,
         cursors: (0..).zip(records).map(cursor).collect(),
-        buffers: Arc::new(FetchBuffers::new(starts)),
+        monitor: ConsumerMonitor::new(&buffers, []),
+        buffers,
         order: PartitionOrder::ByTime { merge: TimestampMerge::new(records.len()), fronts, follow: false },
         failures: VecDeque::new(),
         unfinished: records.len(),

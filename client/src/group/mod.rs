@@ -14,6 +14,7 @@ pub(crate) mod coordinator;
 mod drain;
 mod member;
 pub(crate) mod membership;
+mod monitor;
 mod polls;
 mod preparing;
 mod task;

@@ -69,6 +69,7 @@ pub(super) struct Accumulator {
     usual_bytes: usize,
     /// If set, every append fails with this error.
     refusal: Option<SendError>,
+    accepted_records: u64,
 }
 
 impl Accumulator {
@@ -82,6 +83,7 @@ impl Accumulator {
             newest: None,
             usual_bytes: 0,
             refusal: None,
+            accepted_records: 0,
         }
     }
 
@@ -101,6 +103,11 @@ impl Accumulator {
     /// Batches that are full and not yet taken.
     pub(super) fn sealed_count(&self) -> usize {
         self.sealed.len()
+    }
+
+    /// Returns how many records were ever appended.
+    pub(super) fn accepted_records(&self) -> u64 {
+        self.accepted_records
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -135,6 +142,7 @@ impl Accumulator {
             return Err(error.into());
         }
         batch.memory += memory;
+        self.accepted_records += 1;
         let timestamp = record.timestamp.unwrap_or(timestamp);
         let delivery = Delivery::new(Arc::clone(batch.completer.completion()), index, timestamp);
         if index == 0 {

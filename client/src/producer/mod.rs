@@ -19,15 +19,17 @@ mod pipeline;
 mod sequences;
 #[doc(hidden)]
 pub mod simulated;
+mod stats;
 mod worker;
 
 pub use delivery::{Delivery, RecordMetadata};
 pub use error::SendError;
 pub use obstacle::Obstacle;
 pub use partitioner::{PartitionFunction, Partitioner};
+pub use stats::ProducerStats;
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -41,6 +43,7 @@ use tracing::Span;
 
 use crate::client::Client;
 use crate::connection::lock;
+use crate::error::Error;
 use crate::metadata::TopicMetadata;
 use crate::retry::{Jitter, Retry};
 use crate::slow_warning::{self, LastError};
@@ -51,6 +54,7 @@ use ids::ProducerIds;
 use load::{HealthCheck, PartitionLoad, SendDelay};
 use partitioner::PartitionChoice;
 use pipeline::{DeliveryPolicy, Pipeline};
+use stats::ProducerCounters;
 use worker::{DeliveryState, PartitionQueue, Worker};
 
 /// Smallest batch size that can be asked for (bytes).
@@ -184,6 +188,7 @@ impl ProducerBuilder {
         let delivered = DeliveryState {
             memory: Semaphore::new(self.options.memory_bytes),
             first_failure: Mutex::new(None),
+            counters: ProducerCounters::default(),
         };
         let shared = ProducerInner {
             client: self.client,
@@ -285,6 +290,27 @@ impl Producer {
         self.shared.enqueue(topic, Some(partition), record).await
     }
 
+    /// Returns the partition to which this producer sends the records of this key. Adding partitions to the topic changes the
+    /// result. A [`Partitioner::Custom`] gets a record that has only the key.
+    ///
+    /// # Errors
+    /// If the topic cannot be looked up, or the partitioner is [`Partitioner::RoundRobin`].
+    pub async fn partition_for(
+        &self,
+        topic: &str,
+        key: impl AsRef<[u8]>,
+    ) -> Result<PartitionIndex, SendError> {
+        let record = Record::tombstone(key.as_ref().to_vec());
+        let partitions = self.shared.topic(topic).await?.metadata.partitions();
+        match self.shared.options.partitioner.choose(&record, partitions) {
+            PartitionChoice::Partition(partition) => Ok(PartitionIndex(partition)),
+            PartitionChoice::Sticky | PartitionChoice::Next => {
+                let why = "this producer's partitioner ignores keys: build it with Partitioner::KeyHash";
+                Err(Error::InvalidRequest(why.into()).into())
+            }
+        }
+    }
+
     /// Returns the partitions whose records wait because of a retriable error, such as a full disk, too few
     /// in-sync replicas or no reachable leader.
     ///
@@ -336,6 +362,9 @@ impl ProducerInner {
             // Boxed, because callers move this future for each record, and one that can look up a topic has kilobytes.
             None => Box::pin(self.add_to_batch(topic, partition, &record, memory)).await,
         };
+        if enqueued.is_err() {
+            self.delivered.counters.add_failed(1);
+        }
         match (span, &enqueued) {
             (None, _) => {}
             (Some(span), Ok(delivery)) => delivery.attach_span(span),
@@ -487,6 +516,7 @@ impl ProducerInner {
             is_aborted: AtomicBool::new(false),
             obstacle: Mutex::default(),
             load: PartitionLoad::default(),
+            completed_records: AtomicU64::new(0),
         });
         let (acks, delivery_timeout) = (self.options.acks, self.options.delivery_timeout);
         let retry = Retry::new(self.client.brokers().config().backoff, Jitter::from_entropy());

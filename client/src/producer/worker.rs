@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -32,6 +32,7 @@ use super::load::{HealthCheck, PartitionLoad, WorkerState};
 use super::obstacle::Obstacle;
 use super::pipeline::{AcceptedStream, Action, Input, Pipeline, ReadyBatch};
 use super::sequences::ProducerClaim;
+use super::stats::ProducerCounters;
 
 /// How long to wait for the broker to close its side of a finished stream.
 const STREAM_FINISH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -47,6 +48,8 @@ pub(super) struct PartitionQueue {
     pub obstacle: Mutex<Option<Obstacle>>,
     /// How backed up the partition is, which the sticky partitioner reads.
     pub load: PartitionLoad,
+    /// Records that were acknowledged or have failed.
+    pub completed_records: AtomicU64,
 }
 
 impl PartitionQueue {
@@ -57,23 +60,14 @@ impl PartitionQueue {
     }
 }
 
-/// The memory budget and first failure, shared by all of a producer's workers.
+/// The memory budget, first failure and counters, shared by all of a producer's workers.
 #[derive(Debug)]
 pub(super) struct DeliveryState {
     /// Free bytes for new records.
     pub memory: Semaphore,
     /// The first failure that no flush has reported yet.
     pub first_failure: Mutex<Option<SendError>>,
-}
-
-impl DeliveryState {
-    fn complete(&self, completer: Completer, memory: usize, outcome: BatchOutcome) {
-        if let Err(error) = &outcome {
-            lock(&self.first_failure).get_or_insert_with(|| error.clone());
-        }
-        self.memory.add_permits(memory);
-        completer.complete(outcome);
-    }
+    pub counters: ProducerCounters,
 }
 
 struct ProduceStream {
@@ -274,7 +268,7 @@ impl Worker {
                     self.handle(Input::Batch(batch), io);
                 }
                 Err(error) => {
-                    self.delivered.complete(completer, memory, Err(error.into()));
+                    self.complete_batch(completer, memory, records, Err(error.into()));
                 }
             }
         }
@@ -327,6 +321,9 @@ impl Worker {
     fn handle(&mut self, input: Input, io: &mut WorkerIo) {
         let mut actions = Vec::new();
         self.pipeline.handle(Instant::now(), input, &mut actions);
+        if let retried @ 1.. = self.pipeline.take_retried_records() {
+            self.delivered.counters.add_retried(retried);
+        }
         actions.into_iter().for_each(|action| self.perform(action, io));
     }
 
@@ -350,8 +347,8 @@ impl Worker {
                     stream.finish();
                 }
             }
-            Action::Complete { completer, memory, outcome } => {
-                self.delivered.complete(completer, memory, outcome);
+            Action::Complete { completer, memory, records, outcome } => {
+                self.complete_batch(completer, memory, records, outcome);
             }
             Action::RefuseWaiting(error) => {
                 let waiting = lock(&self.queue.accumulator).drain();
@@ -360,9 +357,29 @@ impl Worker {
         }
     }
 
+    /// Counts the batch and frees its memory, then wakes the senders of its records.
+    fn complete_batch(&self, completer: Completer, memory: usize, records: u32, outcome: BatchOutcome) {
+        let (delivered, records) = (&self.delivered, u64::from(records));
+        match &outcome {
+            Ok(_) => delivered.counters.add_sent(records),
+            Err(error) => {
+                delivered.counters.add_failed(records);
+                lock(&delivered.first_failure).get_or_insert_with(|| error.clone());
+            }
+        }
+        self.queue.completed_records.fetch_add(records, Ordering::Relaxed);
+        delivered.memory.add_permits(memory);
+        completer.complete(outcome);
+    }
+
     fn fail_batches(&self, batches: Vec<SealedBatch>, error: &SendError) {
         for batch in batches {
-            self.delivered.complete(batch.completer, batch.memory, Err(error.clone()));
+            self.complete_batch(
+                batch.completer,
+                batch.memory,
+                batch.builder.len() as u32,
+                Err(error.clone()),
+            );
         }
     }
 
@@ -391,8 +408,8 @@ impl Drop for Worker {
         let mut actions = Vec::new();
         self.pipeline.abort(&SendError::Closed, &mut actions);
         for action in actions {
-            if let Action::Complete { completer, memory, outcome } = action {
-                self.delivered.complete(completer, memory, outcome);
+            if let Action::Complete { completer, memory, records, outcome } = action {
+                self.complete_batch(completer, memory, records, outcome);
             }
         }
         let waiting = lock(&self.queue.accumulator).close();

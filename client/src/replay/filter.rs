@@ -11,11 +11,18 @@ pub(super) struct Filter {
     pub keys: Vec<Bytes>,
     /// A record must have each of these headers, with the given value.
     pub headers: Vec<(String, Bytes)>,
+    /// Each of these headers, with a value that contains the text.
+    pub header_parts: Vec<(String, String)>,
 }
 
 impl Filter {
     pub(super) fn matches_record(&self, record: &ConsumedRecord) -> bool {
-        self.has_key(record) && self.headers.iter().all(|(name, value)| has_header(record, name, value))
+        self.has_key(record)
+            && self.headers.iter().all(|(name, value)| has_header(record, name, value))
+            && self
+                .header_parts
+                .iter()
+                .all(|(name, part)| record.header_str(name).is_some_and(|value| value.contains(part)))
     }
 
     fn has_key(&self, record: &ConsumedRecord) -> bool {

@@ -132,6 +132,13 @@ impl ReplayBuilder {
         self
     }
 
+    /// Only records whose last header of this name contains this text. More headers narrow the choice: all of them.
+    #[must_use]
+    pub fn header_containing(mut self, name: impl Into<String>, text: impl Into<String>) -> ReplayBuilder {
+        self.filter.header_parts.push((name.into(), text.into()));
+        self
+    }
+
     /// Stops after this many matching records. Default all.
     #[must_use]
     pub fn records_max(mut self, records: u64) -> ReplayBuilder {

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use quire_client::{Client, ClientConfig, Error, ErrorCode, NewTopic, Position, Profile, SendError};
 use tokio::time::timeout;
 
+use crate::counters::producer_counts;
 use crate::support::{
     Relay, TestBroker, admin_profile, connect, fast_retry_config, read_to_end, record, record_values,
     start_broker,
@@ -126,6 +127,8 @@ async fn delivery_timeout_reports_its_cause() {
     assert!(cause.is_retriable(), "{cause}");
     assert_eq!(producer.flush().await, Err(failed), "a flush reports unawaited failures");
     assert_eq!(producer.flush().await, Ok(()), "and tells it once");
+    let [sent, _, failed, buffered] = producer_counts(&producer);
+    assert_eq!((sent, failed, buffered), (1, 1, 0));
     let ended = timeout(Duration::from_secs(20), consumer.next()).await.expect("in time");
     assert!(ended.expect("an error first").is_err_and(|error| error.is_retriable()));
     assert!(consumer.next().await.is_none());
@@ -153,6 +156,8 @@ async fn records_are_resent_after_an_idle_timeout() {
     let arrived = timeout(Duration::from_secs(20), consumer.next()).await.expect("in time");
     let arrived = arrived.expect("it follows").expect("a record");
     assert_eq!((arrived.offset, arrived.value.as_deref()), (sent.offset, Some(b"b".as_slice())));
+    let [sent, retried, failed, buffered] = producer_counts(&producer);
+    assert_eq!((sent, retried > 0, failed, buffered), (2, true, 0, 0));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,7 +1,9 @@
 //! The client against a real broker, over UDP and TLS.
 
 mod cluster;
+mod connecting;
 mod consuming;
+mod counters;
 #[path = "../../../broker/tests/whole/embedded.rs"]
 mod embedded;
 mod failures;

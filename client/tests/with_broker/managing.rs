@@ -154,3 +154,16 @@ async fn records_before_an_offset_are_deleted_on_request() {
     let refused = admin.trim_topic("state", [(partition(0), Offset(0))]).await.expect_err("it is compacted");
     assert_eq!(refused.code(), Some(ErrorCode::NotPossible));
 }
+
+#[tokio::test]
+async fn only_with_defaults_takes_the_clusters_partition_count() {
+    let broker = quire_testing::TestBroker::start().await;
+    let partitions = async |topic| broker.create_topic(topic).await.partitions.len();
+    assert_eq!(partitions(NewTopic::with_defaults("built-in")).await, 1);
+    let admin = broker.client().admin();
+    admin.change_topic_defaults([("partitions".into(), "3".into())], []).await.expect("changed");
+    assert_eq!(partitions(NewTopic::with_defaults("default")).await, 3);
+    assert_eq!(partitions(NewTopic::with_defaults("explicit").partitions(2)).await, 2);
+    assert_eq!(partitions(NewTopic::new("released")).await, 1, "programs rely on the order of one partition");
+    admin.create_topic(NewTopic::with_defaults("zero").partitions(0)).await.expect_err("0 is no default");
+}

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use quire_client::{
-    Acks, Chain, Client, ClientConfig, Compression, Header, NewTopic, Offset, Partitioner, Position, Record,
-    SendError, Timestamp,
+    Acks, Chain, Client, ClientConfig, Compression, ErrorCode, Header, NewTopic, Offset, Partitioner,
+    Position, Record, SendError, Timestamp,
 };
 use tokio::time::timeout;
 
@@ -274,4 +274,21 @@ async fn futures_that_are_made_for_each_record_are_small() {
         size_of_val(&producer.send("t", record("a"))),
     ];
     assert!(sizes.iter().all(|bytes| *bytes <= 1024), "{sizes:?} bytes");
+}
+
+#[tokio::test]
+async fn partition_for_names_the_partition_that_a_send_uses() {
+    let broker = quire_testing::TestBroker::with_topic("t", 5).await;
+    let producer_with = |partitioner| broker.client().producer().partitioner(partitioner).build();
+    let by_length = std::sync::Arc::new(|record: &Record, _| record.key_str().map_or(0, str::len) as u32);
+    for producer in [Partitioner::KeyHash, Partitioner::Custom(by_length)].map(producer_with) {
+        for key in ["", "a", "21", "customer-7"] {
+            let sent = producer.send("t", Record::new(key, "v")).await.expect("acknowledged");
+            assert_eq!(producer.partition_for("t", key).await, Ok(sent.partition), "{key}");
+        }
+        let unknown = producer.partition_for("u", "a").await.expect_err("no such topic");
+        assert_eq!(unknown.code(), Some(ErrorCode::UnknownTopic));
+    }
+    let error = producer_with(Partitioner::RoundRobin).partition_for("t", "a").await.expect_err("no answer");
+    assert!(error.to_string().contains("ignores keys"), "{error}");
 }

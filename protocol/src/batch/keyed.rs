@@ -9,7 +9,8 @@ use crate::limits;
 
 use super::header::{BatchHeader, HEADER_LEN, TimestampType};
 use super::raw::{self, RawRecord};
-use super::records::{Header, RecordView};
+use super::record::Header;
+use super::records::RecordView;
 
 /// A well-formed record that has a key. The key may be empty.
 #[derive(Debug, Clone, Copy)]

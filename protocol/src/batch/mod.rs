@@ -15,6 +15,7 @@ mod header;
 mod keyed;
 mod numbering;
 mod raw;
+mod record;
 mod records;
 mod validation;
 mod varint;
@@ -28,5 +29,6 @@ pub use header::{
 };
 pub use keyed::{KeyedRecord, scan_keyed_records};
 pub use numbering::{Numbering, ProducerIdentity, number};
-pub use records::{Header, Record, RecordView, Records, RecordsError};
+pub use record::{Header, Record};
+pub use records::{RecordView, Records, RecordsError};
 pub use validation::{RecordRules, ValidationError, validate};

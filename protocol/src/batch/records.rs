@@ -9,38 +9,10 @@ use super::CompressionError;
 use super::decoder::Decoder;
 use super::header::{BatchHeader, HEADER_LEN, TimestampType};
 use super::raw::{self, RawRecord};
+use super::record::Header;
 
 /// Bytes that are decompressed at once. Most batches fit, and then no decoder is kept while their records are read.
 const DECOMPRESS_CHUNK_BYTES: usize = 4 * 1024 * 1024;
-
-/// A named value carried beside a record. Names may repeat; their order is kept.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Header {
-    /// The name. In a record that was read, U+FFFD replaces bytes that are not UTF-8, as in Kafka's Java client.
-    pub key: String,
-    /// The value, if it has one.
-    pub value: Option<Bytes>,
-}
-
-/// A record to be produced.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Record {
-    /// The key, which determines the partition and is used by compaction.
-    pub key: Option<Bytes>,
-    /// The payload; `None` is a tombstone.
-    pub value: Option<Bytes>,
-    /// The event time; `None` uses the time of sending.
-    pub timestamp: Option<Timestamp>,
-    /// The record's headers.
-    pub headers: Vec<Header>,
-}
-
-impl Record {
-    /// Creates a record with a key and a value, timestamped when it is sent.
-    pub fn new(key: impl Into<Bytes>, value: impl Into<Bytes>) -> Record {
-        Record { key: Some(key.into()), value: Some(value.into()), ..Record::default() }
-    }
-}
 
 /// A record as it was read, sharing its batch's memory.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -57,6 +57,11 @@ const CRATE_RULES: &[CrateRules] = &[
         may_not_touch: &["memmap2", "axum"],
     },
     CrateRules {
+        folder: "client/testing",
+        may_use: &["quire-broker", "quire-client"],
+        may_not_touch: FORBIDDEN_IN_TOOLS,
+    },
+    CrateRules {
         folder: "tools/command",
         may_use: &["quire-protocol", "quire-storage", "quire-broker", "quire-client"],
         may_not_touch: FORBIDDEN_IN_TOOLS,

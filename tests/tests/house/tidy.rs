@@ -14,6 +14,7 @@ const CRATE_FOLDERS: &[&str] = &[
     "broker/storage/",
     "broker/",
     "client/",
+    "client/testing/",
     "tools/",
     "tools/command/",
     "tools/drill/",

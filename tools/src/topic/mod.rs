@@ -163,26 +163,17 @@ pub async fn run(choice: &ClusterChoice, command: &TopicCommand) -> Result<Exit,
 }
 
 async fn create(client: &Client, args: &CreateArgs) -> Result<(), Failure> {
-    let partitions = match args.partitions {
-        Some(partitions) => partitions,
-        None => default_partitions(client).await?,
-    };
     for name in &args.topics {
-        create_one(client, args, name, partitions).await?;
+        create_one(client, args, name).await?;
     }
     Ok(())
 }
 
-async fn default_partitions(client: &Client) -> Result<u32, Failure> {
-    match client.admin().topic_defaults().await {
-        // Older brokers do not support topic defaults.
-        Err(error) if error.code() == Some(ErrorCode::InvalidRequest) => Ok(1),
-        defaults => Ok(defaults?.values.get("partitions").and_then(|count| count.parse().ok()).unwrap_or(1)),
+async fn create_one(client: &Client, args: &CreateArgs, name: &str) -> Result<(), Failure> {
+    let mut topic = NewTopic::with_defaults(name).validate_only(args.dry_run);
+    if let Some(partitions) = args.partitions {
+        topic = topic.partitions(partitions);
     }
-}
-
-async fn create_one(client: &Client, args: &CreateArgs, name: &str, partitions: u32) -> Result<(), Failure> {
-    let mut topic = NewTopic::new(name).partitions(partitions).validate_only(args.dry_run);
     if let Some(replicas) = args.replicas {
         topic = topic.replicas(replicas);
     }

@@ -233,6 +233,7 @@ impl Cluster {
             broker,
             disk: Arc::new(disk.clone()),
             dir: PathBuf::from("/data/topics"),
+            disk_threads: None,
             shards: 2,
             clock: Arc::new(SystemClock::new()),
             retention_interval: self.retention_interval,

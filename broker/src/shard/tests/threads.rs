@@ -98,6 +98,7 @@ impl Broker {
             broker: BrokerId(0),
             disk: Arc::new(disk.clone()),
             dir: PathBuf::from("/data/topics"),
+            disk_threads: None,
             shards: 2,
             clock,
             retention_interval,

@@ -146,7 +146,10 @@ fn retention_reaches_the_records_of_the_active_segment() {
     harness.now.0 += 86_400_001;
     harness.log.retain(harness.now, Some(day), None);
     harness.run_all_jobs(SYNC);
-    assert_eq!(harness.log.size_bytes(), harness.frames.iter().map(|frame| frame.bytes.len() as u64).sum());
+    assert_eq!(
+        harness.log.size_bytes(),
+        harness.frames.iter().map(|frame| frame.bytes.len() as u64).sum::<u64>()
+    );
     harness.commit();
     for _ in 0..3 {
         harness.log.retain(harness.now, Some(day), None);

@@ -89,6 +89,7 @@ pub(super) enum Action {
     Complete {
         completer: Completer,
         memory: usize,
+        records: u32,
         outcome: BatchOutcome,
     },
     /// Fail all batches in the accumulator too.
@@ -131,6 +132,8 @@ pub(super) struct Pipeline {
     unsent: VecDeque<ReadyBatch>,
     last_failure: Option<Error>,
     sequences: Option<ProducerSequence>,
+    /// Records resent since [`Pipeline::take_retried_records`].
+    retried_records: u64,
 }
 
 impl Pipeline {
@@ -145,6 +148,7 @@ impl Pipeline {
             in_flight: VecDeque::new(),
             unsent: VecDeque::new(),
             last_failure: None,
+            retried_records: 0,
         }
     }
 
@@ -212,6 +216,11 @@ impl Pipeline {
     /// Returns the last error since the last acknowledgement.
     pub(super) fn last_failure(&self) -> Option<&Error> {
         self.last_failure.as_ref()
+    }
+
+    /// Returns how many records were resent since the last call.
+    pub(super) fn take_retried_records(&mut self) -> u64 {
+        std::mem::take(&mut self.retried_records)
     }
 
     pub(super) fn timeout_error(&self) -> SendError {
@@ -283,10 +292,12 @@ impl Pipeline {
         if !sequences.on_stream_opened(id, topic) {
             return;
         }
-        for ReadyBatch { bytes, numbered, times_sent, .. } in &mut self.unsent {
+        for ReadyBatch { bytes, numbered, times_sent, records, .. } in &mut self.unsent {
             if let Some(numbered) = numbered {
                 sequences.renumber(bytes, numbered);
-                *times_sent = 0;
+                if std::mem::take(times_sent) > 0 {
+                    self.retried_records += u64::from(*records);
+                }
             }
         }
     }
@@ -303,6 +314,9 @@ impl Pipeline {
         while self.in_flight.len() < *window
             && let Some(mut batch) = self.unsent.pop_front()
         {
+            if batch.times_sent > 0 {
+                self.retried_records += u64::from(batch.records);
+            }
             batch.times_sent = batch.times_sent.saturating_add(1);
             (*used_at, *has_carried) = (now, true);
             actions.push(Action::Write(batch.bytes.clone()));
@@ -490,7 +504,7 @@ fn is_stale_topic_error(error: &Error) -> bool {
 }
 
 fn complete_action(batch: ReadyBatch, outcome: BatchOutcome) -> Action {
-    Action::Complete { completer: batch.completer, memory: batch.memory, outcome }
+    Action::Complete { completer: batch.completer, memory: batch.memory, records: batch.records, outcome }
 }
 
 #[cfg(test)]

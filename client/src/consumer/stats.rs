@@ -1,0 +1,86 @@
+//! A consumer's counters. Each cursor publishes its progress once a batch, and any task can add them up.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, Weak};
+
+use quire_protocol::Offset;
+
+use crate::connection::lock;
+
+use super::buffer::FetchBuffers;
+
+/// A snapshot of a consumer's counters. They advance with the last record of each batch.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ConsumerStats {
+    /// Records returned since the consumer was built. A record that is returned again counts again.
+    pub received: u64,
+    /// Offsets between the consumer's positions and the high watermarks, over the partitions that it has now. A high watermark
+    /// may be as old as the last records fetched.
+    pub lag: u64,
+}
+
+/// Reads a consumer's counters from any task. Cheap to clone, and does not keep the consumer alive.
+#[derive(Debug, Clone)]
+pub struct ConsumerMonitor {
+    buffers: Weak<FetchBuffers>,
+    state: Arc<Mutex<MonitorState>>,
+}
+
+#[derive(Debug, Default)]
+struct MonitorState {
+    /// By the index of the partition's buffer.
+    cursors: BTreeMap<usize, Arc<CursorProgress>>,
+    /// Records of the partitions that were removed.
+    received_of_removed: u64,
+}
+
+/// The figures that one cursor has published.
+#[derive(Debug, Default)]
+pub(super) struct CursorProgress {
+    position: AtomicU64,
+    received: AtomicU64,
+}
+
+impl ConsumerMonitor {
+    /// Returns the counters. After the consumer is dropped, `received` stays and `lag` is 0.
+    pub fn stats(&self) -> ConsumerStats {
+        let (state, buffers) = (lock(&self.state), self.buffers.upgrade());
+        let mut stats = ConsumerStats { received: state.received_of_removed, lag: 0 };
+        for (slot, cursor) in &state.cursors {
+            let high_watermark = buffers.as_ref().map_or(0, |buffers| buffers.high_watermark(*slot).0);
+            stats.lag += high_watermark.saturating_sub(cursor.position.load(Ordering::Relaxed));
+            stats.received += cursor.received.load(Ordering::Relaxed);
+        }
+        stats
+    }
+
+    /// `cursors` are in the order of their buffers.
+    pub(super) fn new(
+        buffers: &Arc<FetchBuffers>,
+        cursors: impl IntoIterator<Item = Arc<CursorProgress>>,
+    ) -> ConsumerMonitor {
+        let state =
+            MonitorState { cursors: cursors.into_iter().enumerate().collect(), received_of_removed: 0 };
+        ConsumerMonitor { buffers: Arc::downgrade(buffers), state: Arc::new(Mutex::new(state)) }
+    }
+
+    pub(super) fn add_partition(&self, slot: usize, cursor: Arc<CursorProgress>) {
+        lock(&self.state).cursors.insert(slot, cursor);
+    }
+
+    pub(super) fn remove_partition(&self, slot: usize) {
+        let mut state = lock(&self.state);
+        if let Some(cursor) = state.cursors.remove(&slot) {
+            state.received_of_removed += cursor.received.load(Ordering::Relaxed);
+        }
+    }
+}
+
+impl CursorProgress {
+    pub(super) fn publish(&self, position: Offset, received: u64) {
+        self.position.store(position.0, Ordering::Relaxed);
+        self.received.store(received, Ordering::Relaxed);
+    }
+}

@@ -1,0 +1,71 @@
+//! A producer's counters. Its workers update them once a batch.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use crate::connection::lock;
+
+use super::Producer;
+use super::worker::PartitionQueue;
+
+/// A snapshot of a producer's counters, since it was built. Its clones share them.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ProducerStats {
+    /// Records acknowledged; under [`Acks::None`](crate::Acks::None), records written.
+    pub sent: u64,
+    /// Records that were written again after a failed attempt. Each repetition counts.
+    pub retried: u64,
+    /// Records that ended with an error, including those that were rejected before they were buffered.
+    pub failed: u64,
+    /// Records that are enqueued, and neither acknowledged nor failed yet.
+    pub buffered: u64,
+    /// The part of [`ProducerBuilder::memory_bytes`](super::ProducerBuilder::memory_bytes) that is in use.
+    pub buffered_bytes: usize,
+}
+
+/// Counts of records.
+#[derive(Debug, Default)]
+pub(crate) struct ProducerCounters {
+    sent: AtomicU64,
+    retried: AtomicU64,
+    failed: AtomicU64,
+}
+
+impl Producer {
+    /// Returns the counters. A record is counted before its send returns. This takes one lock per partition, so call it at most a
+    /// few times a second.
+    pub fn stats(&self) -> ProducerStats {
+        let (delivered, topics) = (&self.shared.delivered, self.shared.topics.load());
+        let queues = topics.iter().flat_map(|topic| &topic.queues);
+        ProducerStats {
+            sent: delivered.counters.sent.load(Ordering::Relaxed),
+            retried: delivered.counters.retried.load(Ordering::Relaxed),
+            failed: delivered.counters.failed.load(Ordering::Relaxed),
+            buffered: queues.map(|queue| buffered_records(queue)).sum(),
+            buffered_bytes: self
+                .shared
+                .options
+                .memory_bytes
+                .saturating_sub(delivered.memory.available_permits()),
+        }
+    }
+}
+
+fn buffered_records(queue: &PartitionQueue) -> u64 {
+    let accepted = lock(&queue.accumulator).accepted_records();
+    accepted.saturating_sub(queue.completed_records.load(Ordering::Relaxed))
+}
+
+impl ProducerCounters {
+    pub(crate) fn add_sent(&self, records: u64) {
+        self.sent.fetch_add(records, Ordering::Relaxed);
+    }
+
+    pub(crate) fn add_retried(&self, records: u64) {
+        self.retried.fetch_add(records, Ordering::Relaxed);
+    }
+
+    pub(crate) fn add_failed(&self, records: u64) {
+        self.failed.fetch_add(records, Ordering::Relaxed);
+    }
+}
