@@ -39,6 +39,8 @@ pub(crate) struct SharedLog {
     recency: WriteRecency,
     /// Sealed segments that a reader opened, oldest first.
     opened: Mutex<VecDeque<Arc<Segment>>>,
+    /// How often segments were replaced by compacted or merged copies.
+    swap_count: AtomicU64,
     key_index: ArcSwapOption<KeyIndex>,
     key_index_files: Mutex<()>,
 }
@@ -65,6 +67,7 @@ impl SharedLog {
             written: AtomicU64::new(0),
             recency: WriteRecency::default(),
             opened: Mutex::default(),
+            swap_count: AtomicU64::new(0),
             key_index: ArcSwapOption::empty(),
             key_index_files: Mutex::default(),
         }
@@ -92,6 +95,10 @@ impl SharedLog {
 
     pub(crate) fn epochs(&self) -> Arc<EpochCache> {
         self.epochs.load_full()
+    }
+
+    pub(crate) fn swap_count(&self) -> u64 {
+        self.swap_count.load(Ordering::Acquire)
     }
 
     pub(crate) fn key_index(&self) -> Option<Arc<KeyIndex>> {
@@ -157,6 +164,8 @@ impl SharedLog {
 
     /// Replaces segments with their compacted or merged copies. Running reads keep the old ones.
     pub(crate) fn swap_segments(&self, replaced: Range<usize>, new: Vec<Arc<Segment>>) {
+        // Counted first, so that a reader of the new segments sees the count.
+        self.swap_count.fetch_add(1, Ordering::AcqRel);
         let mut segments = self.segments().to_vec();
         let size = |segments: &[Arc<Segment>]| segments.iter().map(|segment| segment.position()).sum::<u64>();
         let (before, after) = (size(&segments[replaced.clone()]), size(&new));

@@ -13,7 +13,7 @@ use super::{IndexError, KeyIndex, lock};
 use crate::error::ReadError;
 use crate::reader::{LogReader, Residency};
 
-/// A lookup starts again if a merge has deleted a run under it, up to this many times in all.
+/// A lookup starts again if a merge or a compaction has replaced files under it, up to this many times in all.
 const ATTEMPTS_MAX: usize = 3;
 /// Reading a candidate counts as at least this many bytes of work.
 const CANDIDATE_BYTES_MIN: u64 = 1024;
@@ -102,10 +102,13 @@ impl LogReader {
         let index = self.shared().key_index().ok_or(KeyLookupError::Disabled)?;
         let mut indexed_to = self.log_start();
         for _ in 0..ATTEMPTS_MAX {
+            let swap_count = self.shared().swap_count();
             let found = Lookup::start(self, &index, key, offsets.clone()).and_then(|mut it| search(&mut it));
             match found {
                 // A truncation may have changed the log under the lookup, and may be the cause of an error.
                 _ if index.is_retired() => break,
+                // A compaction may have removed a record in favour of one that was appended after the snapshot.
+                _ if self.shared().swap_count() != swap_count => {}
                 Ok(found) => return Ok(found),
                 Err(AttemptError::Lookup(error)) => return Err(error),
                 Err(AttemptError::Run(start)) => {

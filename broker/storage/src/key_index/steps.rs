@@ -198,19 +198,25 @@ impl RunningStep<'_> {
             if budget == 0 {
                 return Ok(true);
             }
-            // A merge leaves at least half of the free space to the log.
-            let has_space = merges[at].bytes_left() <= shared.disk.free_bytes(&shared.dir)? / 2;
+            // A merge leaves at least half of the free space to the log. If the smallest does not fit, none does.
+            if merges[at].bytes_left() > shared.disk.free_bytes(&shared.dir)? / 2 {
+                self.writer.garbage.extend(merges.drain(..).map(|merge| merge.temporary_name()));
+                return Ok(false);
+            }
             let mut merge = merges.remove(at);
             // The minimum bounds the number of syncs in one step.
             let cost = merge.entries_left().max(self.sizes.run_entries as u64 * 4);
-            match has_space.then(|| merge.step(&*shared.disk, &shared.dir, budget)) {
-                Some(Ok(Some(run))) => self.publish_run(run),
-                Some(Ok(None)) => self.writer.merges.push(merge),
-                failed => {
+            match merge.step(&*shared.disk, &shared.dir, budget) {
+                Ok(Some(run)) => self.publish_run(run),
+                Ok(None) => self.writer.merges.push(merge),
+                Err(error) => {
                     self.writer.garbage.push(merge.temporary_name());
                     // The next step turns a damaged input into a gap.
-                    let is_damaged = merge.input_runs().any(|run| run.is_damaged());
-                    return if is_damaged { Ok(true) } else { failed.transpose().map(|_| false) };
+                    return if merge.input_runs().any(|run| run.is_damaged()) {
+                        Ok(true)
+                    } else {
+                        Err(error)
+                    };
                 }
             }
             budget = budget.saturating_sub(cost);

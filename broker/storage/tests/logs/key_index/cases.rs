@@ -307,3 +307,29 @@ fn readers_of_a_failed_log_use_the_index_of_the_reopened_one() {
     commit_records(&mut log, 100, "new", 20);
     assert_matches_scan(&reader);
 }
+
+#[test]
+fn lookups_on_another_thread_miss_no_record_while_runs_are_written_merged_and_rebuilt() {
+    let (_, mut log) = new_log(&indexed_options(16));
+    commit_records(&mut log, 100, "k", 100);
+    let reader = log.reader();
+    std::thread::scope(|scope| {
+        let writer = scope.spawn(move || {
+            for _ in 0..6 {
+                commit_records(&mut log, 1000, "k", 100);
+                compact_log(&mut log);
+            }
+        });
+        for key in (0..100).cycle() {
+            let (is_last, end) = (writer.is_finished(), reader.end_offset().0);
+            match reader.last_record_of_key(format!("k{key}").as_bytes(), Offset::MAX) {
+                Ok(Some(record)) => assert!(record.offset.0 % 100 == key && record.offset.0 + 100 >= end),
+                Err(KeyLookupError::Building { .. }) if !is_last => {}
+                other => panic!("key {key}, log end {end}: {other:?}"),
+            }
+            if is_last {
+                break;
+            }
+        }
+    });
+}

@@ -277,6 +277,8 @@ impl World {
         self.disk.set_capacity(None);
         self.options.has_key_index = true;
         self.log.set_options(self.options.clone());
+        // An outstanding failure must arrive before the retention check that resumes the work.
+        self.run_all_jobs();
         // Each round finds at least one of the damaged files.
         for _ in 0..20 {
             self.log.record_segment_growth(self.now.into(), false);
