@@ -3,6 +3,7 @@
 use quire_engine::controller::{Refusal, Response};
 use quire_engine::group::CoordinatorError;
 use quire_engine::producer::SequenceError;
+use quire_protocol::condition::Conflict;
 use quire_protocol::stream::Failure;
 use quire_protocol::{ErrorCode, Offset, limits};
 use quire_storage::{AppendErrorKind, ReadError};
@@ -23,6 +24,8 @@ pub struct RequestError {
     pub log_start: Offset,
     /// The partition's high watermark, for errors about a range of offsets.
     pub high_watermark: Offset,
+    /// The conflict, if the condition of an append does not hold.
+    pub conflict: Option<Conflict>,
 }
 
 impl RequestError {
@@ -39,7 +42,7 @@ impl RequestError {
     pub fn new(code: ErrorCode, message: impl Into<String>) -> RequestError {
         let mut message = message.into();
         message.truncate(message.floor_char_boundary(limits::ERROR_TEXT_BYTES_MAX));
-        RequestError { code, message, log_start: Offset::ZERO, high_watermark: Offset::ZERO }
+        RequestError { code, message, log_start: Offset::ZERO, high_watermark: Offset::ZERO, conflict: None }
     }
 
     /// Adds the range of readable offsets.
@@ -85,6 +88,13 @@ impl From<RequestError> for Failure {
             high_watermark: error.high_watermark,
             message: error.message,
         }
+    }
+}
+
+impl From<Conflict> for RequestError {
+    fn from(conflict: Conflict) -> RequestError {
+        let error = RequestError::new(ErrorCode::NotPossible, conflict.to_string());
+        RequestError { conflict: Some(conflict), ..error }
     }
 }
 

@@ -6,6 +6,7 @@
 #![forbid(unsafe_code)]
 
 pub mod batch;
+pub mod condition;
 pub mod contents;
 pub mod error_code;
 pub mod frame;

@@ -135,6 +135,7 @@ impl Appender {
             acks: Acks::All,
             permit: permit.expect("never closed").into(),
             unknown_producer: UnknownProducerPolicy::Reject,
+            condition: None,
             reply: self.reply.clone().into(),
         };
         self.partition.produce(request).await.map_err(|refused| refused.0)

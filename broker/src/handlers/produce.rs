@@ -103,8 +103,16 @@ impl<'a> Appender<'a> {
             counter.increment(bytes.len() as u64);
         }
         let &Appender { leader_epoch, acks, unknown_producer, .. } = self;
-        let request =
-            ProduceRequest { header, batch: bytes, leader_epoch, acks, unknown_producer, permit, reply };
+        let request = ProduceRequest {
+            header,
+            batch: bytes,
+            leader_epoch,
+            acks,
+            unknown_producer,
+            condition: None,
+            permit,
+            reply,
+        };
         self.partition.handle.produce(request).await.map_err(|rejected| rejected.0)
     }
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::BytesMut;
 use quire_engine::producer::UnknownProducerPolicy;
 use quire_protocol::batch::BatchHeader;
+use quire_protocol::condition::ConditionalAttempt;
 use quire_protocol::stream::Acks;
 use quire_protocol::{LeaderEpoch, Offset, TopicPartition};
 use tokio::sync::OwnedSemaphorePermit;
@@ -34,6 +35,8 @@ pub struct ProduceRequest {
     pub acks: Acks,
     /// How the batch is treated if the partition has no state for its producer.
     pub unknown_producer: UnknownProducerPolicy,
+    /// The condition under which it is appended. Such a batch has a producer id and is alone on its stream.
+    pub condition: Option<Box<ConditionalAttempt>>,
     /// The batch's share of produce memory, released when it is on this broker's disk or rejected.
     pub permit: Permit,
     /// Where the reply goes. With `acks = none` only errors are sent.

@@ -185,6 +185,7 @@ impl SimCoordinator {
             acks: Acks::All,
             permit: memory.try_acquire_owned().expect("it is free").into(),
             unknown_producer: UnknownProducerPolicy::Reject,
+            condition: None,
             reply: appending.reply.clone().into(),
         }));
     }

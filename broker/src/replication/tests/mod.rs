@@ -384,6 +384,7 @@ pub(crate) fn produce_request(
         leader_epoch: handle.leader_epoch(),
         acks,
         unknown_producer: UnknownProducerPolicy::Reject,
+        condition: None,
         reply: reply.into(),
     }
 }

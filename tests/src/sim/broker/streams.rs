@@ -232,6 +232,7 @@ impl RunningBroker {
             acks: Acks::None,
             permit: Arc::clone(&self.memory).try_acquire_owned().expect("there is room").into(),
             unknown_producer: UnknownProducerPolicy::Reject,
+            condition: None,
             reply: mpsc::channel(1).0.into(),
         };
         self.events.push(Event::Produce(handle.id(), request));
@@ -248,6 +249,7 @@ impl RunningBroker {
             acks: producing.header.acks,
             permit,
             unknown_producer: UnknownProducerPolicy::Reject,
+            condition: None,
             reply: reply.into(),
         };
         self.events.push(Event::Produce(producing.handle.id(), request));

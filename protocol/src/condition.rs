@@ -1,0 +1,48 @@
+//! Conditions under which a batch is appended, and the conflict that reports a failed one.
+
+use std::fmt;
+
+use bytes::Bytes;
+
+use crate::Offset;
+
+/// The state that a partition must have for a batch to be appended.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum AppendCondition {
+    /// The log ends at this offset, which the batch's first record gets.
+    EndOffset(Offset),
+    /// The last record of a key has this offset. The topic needs a key index.
+    KeyOffset {
+        /// The key.
+        key: Bytes,
+        /// The offset of the key's last record; `None` if the key must have no record.
+        offset: Option<Offset>,
+    },
+}
+
+/// One attempt to append a batch under a condition.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ConditionalAttempt {
+    /// The condition.
+    pub condition: AppendCondition,
+    /// The high watermark when the batch was first sent; `None` unless an earlier attempt may have been appended.
+    /// Such an attempt lies at or after this offset.
+    pub first_attempt_at: Option<Offset>,
+}
+
+/// A condition does not hold, so the batch was not appended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Conflict {
+    /// The log end, or the offset of the key's last record; `None` if the key has no record. The log is committed
+    /// up to there.
+    pub current: Option<Offset>,
+}
+
+impl fmt::Display for Conflict {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.current {
+            Some(current) => write!(f, "the condition does not hold: the current offset is {current}"),
+            None => f.write_str("the condition does not hold: the key has no record"),
+        }
+    }
+}
