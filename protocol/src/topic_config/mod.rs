@@ -11,6 +11,9 @@ use crate::limits;
 use crate::nearest::nearest;
 use crate::quantity::{self, Unit};
 
+/// The setting that turns the key index on. Brokers and clients of 0.1.1 and earlier cannot parse it.
+pub const KEY_INDEX: &str = "key.index.enable";
+
 const MILLION: u32 = 1_000_000;
 const MESSAGE_BYTES_MIN: u64 = 1024;
 const SEGMENT_MS_MIN: u64 = 1000;
@@ -109,6 +112,8 @@ pub struct TopicConfig {
     pub compaction_lag_max: Option<Duration>,
     /// `catch.up.bytes.per.second`; `None` is no limit.
     pub catch_up_bytes_per_second: Option<u64>,
+    /// `key.index.enable`
+    pub has_key_index: bool,
 }
 
 impl Default for TopicConfig {
@@ -130,6 +135,7 @@ impl Default for TopicConfig {
             compaction_lag_min: Duration::ZERO,
             compaction_lag_max: None,
             catch_up_bytes_per_second: None,
+            has_key_index: false,
         }
     }
 }
@@ -218,6 +224,13 @@ pub const KEYS: &[Key] = &[
               the beginning must reach the end within this time, or it can miss deletions.",
         set: |c, v| parse_in_range(v, 0, LONG_MAX).map(|n| c.delete_retention = Duration::from_millis(n)),
         show: |c| c.delete_retention.as_millis().to_string(),
+    },
+    Key {
+        name: KEY_INDEX,
+        doc: "true: each replica keeps an index by key, for reading one key and for appends with a condition on a key. It \
+              costs disk space and some work for each record. Partitions cannot be added while it is on.",
+        set: |c, v| flag(v).map(|is_on| c.has_key_index = is_on),
+        show: |c| c.has_key_index.to_string(),
     },
     Key {
         name: "max.compaction.lag.ms",
@@ -321,14 +334,7 @@ pub const KEYS: &[Key] = &[
     Key {
         name: "unclean.leader.election.enable",
         doc: "true: if no replica with every acknowledged record is available, another one is elected. Records can be lost.",
-        set: |c, v| {
-            c.is_unclean_election_enabled = match v {
-                "true" => true,
-                "false" => false,
-                _ => return Err("true or false".into()),
-            };
-            Ok(())
-        },
+        set: |c, v| flag(v).map(|is_on| c.is_unclean_election_enabled = is_on),
         show: |c| c.is_unclean_election_enabled.to_string(),
     },
 ];
@@ -417,6 +423,10 @@ fn parse_in_range(value: &str, min: u64, max: u64) -> Result<u64, String> {
         true => format!("a whole number of at least {min}"),
         false => format!("a whole number from {min} to {max}"),
     })
+}
+
+fn flag(value: &str) -> Result<bool, String> {
+    value.parse().map_err(|_| "true or false".into())
 }
 
 fn parse_ratio(value: &str) -> Result<u32, String> {
