@@ -118,6 +118,7 @@ mod answers;
 mod client;
 mod client_builder;
 mod clock;
+mod conditional;
 mod config;
 mod connection;
 mod consumer;
@@ -152,6 +153,7 @@ pub use admin::{
 pub use client::Client;
 pub use client_builder::ClientBuilder;
 pub use clock::now;
+pub use conditional::SendIfError;
 pub use config::{Address, Cipher, ClientConfig, DEFAULT_PORT};
 #[cfg(feature = "json")]
 pub use consumer::JsonError;

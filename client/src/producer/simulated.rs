@@ -13,6 +13,8 @@ use quire_protocol::{ErrorCode, PartitionIndex, ProducerEpoch, ProducerId, Times
 use crate::error::Error;
 use crate::retry::{Backoff, Jitter, Retry};
 
+pub use crate::conditional::machine as conditional;
+
 use super::delivery::{BatchCompletion, Completer};
 use super::pipeline::{self, AcceptedStream, DeliveryPolicy, Pipeline, ReadyBatch};
 
@@ -186,7 +188,8 @@ impl SimulatedPipeline {
     }
 }
 
-fn simulated_error(code: Option<ErrorCode>) -> Error {
+/// Returns the error for a broker's code, or for a lost connection.
+pub fn simulated_error(code: Option<ErrorCode>) -> Error {
     match code {
         Some(code) => Error::broker(code, "refused"),
         None => Error::ConnectionLost { address: "the leader".to_owned(), why: "lost".to_owned() },
