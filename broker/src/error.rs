@@ -5,8 +5,9 @@ use quire_engine::group::CoordinatorError;
 use quire_engine::producer::SequenceError;
 use quire_protocol::condition::Conflict;
 use quire_protocol::stream::Failure;
+use quire_protocol::topic_config::KEY_INDEX;
 use quire_protocol::{ErrorCode, Offset, limits};
-use quire_storage::{AppendErrorKind, ReadError};
+use quire_storage::{AppendErrorKind, KeyLookupError, ReadError};
 
 use crate::metadata_log::ProposeError;
 
@@ -141,6 +142,18 @@ impl From<ReadError> for RequestError {
     }
 }
 
+impl From<KeyLookupError> for RequestError {
+    fn from(error: KeyLookupError) -> RequestError {
+        match error {
+            KeyLookupError::Disabled => {
+                RequestError::invalid(format!("the topic has no key index: set {KEY_INDEX}=true"))
+            }
+            KeyLookupError::Building { .. } => RequestError::unavailable(&error.to_string()),
+            KeyLookupError::Read(error) => error.into(),
+        }
+    }
+}
+
 impl From<&AppendErrorKind> for RequestError {
     fn from(kind: &AppendErrorKind) -> RequestError {
         let code = match kind {
@@ -158,7 +171,9 @@ impl From<SequenceError> for RequestError {
     fn from(refusal: SequenceError) -> RequestError {
         let code = match refusal {
             SequenceError::Fenced { .. } => ErrorCode::FencedProducerEpoch,
-            SequenceError::UnknownProducer { .. } => ErrorCode::UnknownProducerId,
+            SequenceError::UnknownProducer { .. } | SequenceError::AttemptForgotten { .. } => {
+                ErrorCode::UnknownProducerId
+            }
             SequenceError::Postponed { why, .. } => why,
             SequenceError::OutOfOrder { .. } => ErrorCode::OutOfOrderSequence,
             SequenceError::Forgotten { .. } => ErrorCode::DuplicateSequence,

@@ -6,12 +6,14 @@
 //! - [`machine`]: the two traits that the machines implement.
 //! - [`replication`]: a partition's leader and followers.
 //! - [`producer`]: a partition's state for idempotent producers.
+//! - [`condition`]: whether a batch with a condition is appended.
 //! - [`controller`]: the cluster's metadata.
 //! - [`group`]: consumer groups and their offsets.
 //! - [`coordination`]: runs a machine on a partition.
 //! - [`wall_clock`]: whether a broker can trust its own clock.
 #![forbid(unsafe_code)]
 
+pub mod condition;
 pub mod controller;
 pub mod coordination;
 pub mod group;

@@ -34,6 +34,14 @@ pub enum Mutant {
     SyncBeforeAcknowledging,
     /// A duplicate batch is acknowledged but not appended again.
     DedupeWindow,
+    /// A condition is checked against uncommitted records too.
+    ConditionOnWholeLog,
+    /// A conflict is reported only once the records that caused it are committed.
+    ConflictWhenCommitted,
+    /// A duplicate batch is acknowledged whether or not its condition still holds.
+    SequenceBeforeCondition,
+    /// No other batch is appended between a lookup by key and the decisions that use it.
+    LookupAtLogEnd,
     /// A suspect replica stays out of leadership and in-sync replicas until it caught up.
     SuspectRule,
     /// A log closed without room for a checkpoint records its synced end. The storage crate has the switch.
@@ -130,6 +138,10 @@ impl Mutant {
         Mutant::TruncateBeforeHighWatermark,
         Mutant::SyncBeforeAcknowledging,
         Mutant::DedupeWindow,
+        Mutant::ConditionOnWholeLog,
+        Mutant::ConflictWhenCommitted,
+        Mutant::SequenceBeforeCondition,
+        Mutant::LookupAtLogEnd,
         Mutant::SuspectRule,
         Mutant::SyncedEndNoted,
         Mutant::RememberedEpoch,

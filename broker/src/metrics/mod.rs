@@ -103,6 +103,10 @@ const PRODUCE_DUPLICATES: Metric = count_metric(
     "quire_produce_duplicates_total",
     "Batches that a producer sent again, and that were acknowledged without a second append.",
 );
+const PRODUCE_CONFLICTS: Metric = count_metric(
+    "quire_produce_conflicts_total",
+    "Batches that were not appended because their condition did not hold.",
+);
 const LOG_SYNCS: Metric = count_metric("quire_log_syncs_total", "Syncs of partitions.");
 const LOG_SYNC_SECONDS: Metric =
     seconds_metric("quire_log_sync_seconds", "How long the disk took to sync a partition.");
@@ -220,6 +224,7 @@ pub struct ShardMetrics {
     pub(crate) appended_records: Counter,
     pub(crate) appended_bytes: Counter,
     pub(crate) duplicate_batches: Counter,
+    pub(crate) append_conflicts: Counter,
     pub(crate) fetched_bytes: Counter,
     pub(crate) committed_truncated: Counter,
     pub(crate) lacking_leaders: Counter,
@@ -281,6 +286,7 @@ impl Metrics {
                 appended_records: registry.counter(&LOG_APPENDED_RECORDS),
                 appended_bytes: registry.counter(&LOG_APPENDED_BYTES),
                 duplicate_batches: registry.counter(&PRODUCE_DUPLICATES),
+                append_conflicts: registry.counter(&PRODUCE_CONFLICTS),
                 fetched_bytes: registry.counter(&REPLICA_FETCHED_BYTES),
                 committed_truncated: registry.counter(&COMMITTED_TRUNCATED),
                 lacking_leaders: registry.counter(&LEADERS_MISSING_RECORDS),
@@ -348,6 +354,7 @@ impl ShardMetrics {
             appended_records: Counter::noop(),
             appended_bytes: Counter::noop(),
             duplicate_batches: Counter::noop(),
+            append_conflicts: Counter::noop(),
             fetched_bytes: Counter::noop(),
             committed_truncated: Counter::noop(),
             lacking_leaders: Counter::noop(),

@@ -67,7 +67,9 @@ pub(super) struct PartitionCore {
     was_in_sync: bool,
     /// An earlier time, and the high watermark at that time.
     earlier_end: Option<(Time, Offset)>,
+    /// Running log jobs and lookups by key.
     jobs_under_way: u32,
+    key_lookups_started: u64,
     /// When the next sync is due with `sync = interval`; `None` if a sync covers every append.
     sync_due: Option<Time>,
     is_used: bool,
@@ -99,6 +101,7 @@ pub(super) fn log_options(config: &TopicConfig) -> LogOptions {
         segment_bytes: config.segment_bytes,
         segment_age_ms: u64::try_from(config.segment_age.as_millis()).unwrap_or(u64::MAX),
         is_synced: config.sync == Sync::Always,
+        has_key_index: config.has_key_index,
         ..LogOptions::default()
     }
 }
@@ -148,6 +151,7 @@ impl PartitionCore {
             outbound: Vec::new(),
             offsets_changed: true,
             jobs_under_way: 0,
+            key_lookups_started: 0,
             sync_due: None,
             is_used: true,
         }
@@ -474,6 +478,17 @@ impl PartitionCore {
             self.sync_due = None;
             self.schedule_sync(now);
         }
+    }
+
+    /// Counts a lookup by key as a running job, so that the log stays open for it. Returns the lookup's number.
+    pub(super) fn start_key_lookup(&mut self) -> u64 {
+        self.jobs_under_way += 1;
+        self.key_lookups_started += 1;
+        self.key_lookups_started
+    }
+
+    pub(super) fn on_key_lookup_done(&mut self) {
+        self.jobs_under_way -= 1;
     }
 
     pub(super) fn wants_sync(&self, now: Now) -> bool {

@@ -50,7 +50,7 @@ impl FlusherQueue {
         let submitted = SubmittedTask { partition, task, back: back.clone(), span: Span::current() };
         let queue = match &submitted.task {
             Task::Job(job) if job.kind() == JobKind::Compact => &self.compactions,
-            Task::Job(_) => &self.jobs,
+            Task::Job(_) | Task::LookUpKeys(_) => &self.jobs,
             Task::Open { .. } | Task::Replace { .. } | Task::Salvage { .. } | Task::Close(_) => {
                 &self.openings
             }

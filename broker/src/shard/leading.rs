@@ -6,11 +6,13 @@
 //!                 │ space     ▼ jobs       │ high watermark
 //!                 └────── completed ─► Leader ◄── progress of followers
 //! ```
+//! Batches with a condition wait in a [`ConditionalQueue`], which takes turns with `queued`.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use quire_engine::Time;
+use quire_engine::condition::ConditionCheck;
 use quire_engine::machine::EventMachine;
 use quire_engine::producer::{AppendedBatch, ProducerStates, SequenceCheck, UnknownProducerPolicy};
 use quire_engine::replication::{
@@ -27,9 +29,11 @@ use quire_storage::{AppendContext, AppendError, AppendErrorKind, JobEffects, New
 use tokio::sync::mpsc;
 
 use super::assignment::Assignment;
+use super::conditional::{ConditionalBatch, ConditionalQueue};
 use super::core::{Outbound, PartitionCore};
 use super::event::{Outcome, SlotProgress};
 use super::handle::PartitionRole;
+use super::key_lookup::KeyLookupDone;
 use super::link::{Downlink, SlotMessage};
 use super::reply::{ProduceReply, Reply};
 use super::request::ProduceRequest;
@@ -46,7 +50,8 @@ pub(super) struct LeaderRole {
     actions: Vec<LeaderAction>,
     /// Batches not yet in the log, in order.
     queued: VecDeque<QueuedBatch>,
-    /// The log is allocating space for the first queued batch.
+    conditional: ConditionalQueue,
+    /// The log is allocating space for the next batch.
     awaits_space: bool,
     /// When to check again, while queued batches wait for the wall clock to be verified.
     held_until: Option<Time>,
@@ -113,6 +118,7 @@ impl LeaderRole {
             broker_epoch: assignment.broker_epoch,
             actions,
             queued: VecDeque::new(),
+            conditional: ConditionalQueue::default(),
             awaits_space: false,
             held_until: None,
             waiters,
@@ -153,17 +159,25 @@ impl LeaderRole {
 
     /// Queues a batch, which is appended at the end of the round.
     pub(super) fn produce(&mut self, core: &mut PartitionCore, request: ProduceRequest) {
-        let ProduceRequest { header, batch, leader_epoch, acks, unknown_producer, permit, reply, .. } = request;
+        let ProduceRequest { header, batch, leader_epoch, acks, unknown_producer, condition, permit, reply } =
+            request;
         if has_stream_failed(&mut self.broken, &reply) {
             return;
         }
         let pending = PendingReply { acks, unknown_producer, reply, permit };
-        match core.health.write_error().cloned().or_else(|| self.produce_error(leader_epoch, acks)) {
-            Some(refusal) => {
-                await_producer_retry(&mut core.producers, &header, &refusal);
-                self.refuse(pending, refusal);
+        let refusal = core.health.write_error().cloned().or_else(|| self.produce_error(leader_epoch, acks));
+        if let Some(refusal) = refusal {
+            await_producer_retry(&mut core.producers, &header, &refusal);
+            return self.refuse(pending, refusal);
+        }
+        let batch = NewBatch { header, bytes: batch };
+        let Some(attempt) = condition else { return self.queued.push_back(QueuedBatch { batch, pending }) };
+        match producer_sequence(&header).filter(|_| acks != Acks::None) {
+            Some(numbering) => self.conditional.push(ConditionalBatch { batch, numbering, attempt, pending }),
+            None => {
+                let message = "a batch with a condition needs a producer id and an acknowledgement";
+                self.refuse(pending, RequestError::invalid(message));
             }
-            None => self.queued.push_back(QueuedBatch { batch: NewBatch { header, bytes: batch }, pending }),
         }
     }
 
@@ -312,15 +326,21 @@ impl LeaderRole {
         }
     }
 
+    /// Handles a completed lookup by key. Returns the damage that it found.
+    pub(super) fn on_key_lookup_done(&mut self, core: &PartitionCore, done: KeyLookupDone) -> Option<String> {
+        self.conditional.on_lookup_done(core, done)
+    }
+
     /// Appends queued batches, wakes followers, and collects the jobs that are due.
     pub(super) fn write(&mut self, core: &mut PartitionCore, now: Now, tasks: &mut Vec<Task>) {
         if self.leader.deadline().is_some_and(|due| due <= now.time) {
             self.handle_input(core, now, LeaderInput::TimePassed);
         }
-        self.held_until = (now.awaits_verdict && !self.queued.is_empty())
+        self.held_until = (now.awaits_verdict && (!self.queued.is_empty() || self.conditional.has_batches()))
             .then(|| now.time + limits::CLOCK_VERDICT_POLL_INTERVAL);
-        while !self.queued.is_empty() && !self.awaits_space && self.held_until.is_none() {
-            self.append_group(core, now);
+        match self.conditional.has_batches() {
+            true => self.append_in_turns(core, now, tasks),
+            false => self.append_queued(core, now),
         }
         self.wake_followers(core);
         let sync = core.wants_sync(now);
@@ -358,6 +378,7 @@ impl LeaderRole {
     }
 
     pub(super) fn send_replies(&mut self, core: &PartitionCore) {
+        self.conditional.send_conflicts(core, &self.leader);
         if self.waiters.is_empty() {
             return;
         }
@@ -388,9 +409,10 @@ impl LeaderRole {
         }
     }
 
-    /// Rejects queued batches. Appended ones still get their replies.
+    /// Rejects queued batches, and those whose conflict is not final. Appended ones still get their replies.
     pub(super) fn reject_writes(&mut self, refusal: &RequestError) {
         self.refuse_queued(refusal);
+        self.conditional.fail_conflicts(refusal);
         self.awaits_space = false;
     }
 
@@ -413,6 +435,69 @@ impl LeaderRole {
         is_on(Mutant::ProgressReset) || is_on(Mutant::FollowedInEpoch)
     }
 
+    fn can_append(&self) -> bool {
+        !self.awaits_space && self.held_until.is_none()
+    }
+
+    fn append_queued(&mut self, core: &mut PartitionCore, now: Now) {
+        while !self.queued.is_empty() && self.can_append() {
+            self.append_group(core, now);
+        }
+    }
+
+    /// Alternates between ordinary batches and groups of conditional ones, so that neither starves the other.
+    fn append_in_turns(&mut self, core: &mut PartitionCore, now: Now, tasks: &mut Vec<Task>) {
+        loop {
+            while self.can_append()
+                && let Some((batch, check)) = self.conditional.decide_next(core)
+            {
+                self.on_condition_checked(core, now, batch, check);
+            }
+            if self.conditional.pauses_appends() {
+                return;
+            }
+            let before = self.queued.len();
+            self.append_queued(core, now);
+            let has_had_turn = before == 0 || self.queued.len() < before;
+            if !has_had_turn || !self.conditional.start_group(core, tasks) {
+                return;
+            }
+        }
+    }
+
+    fn on_condition_checked(
+        &mut self,
+        core: &mut PartitionCore,
+        now: Now,
+        next: ConditionalBatch,
+        check: ConditionCheck<RequestError>,
+    ) {
+        match check {
+            _ if has_stream_failed(&mut self.broken, &next.pending.reply) => {}
+            ConditionCheck::Append => return self.append_conditional(core, now, next),
+            ConditionCheck::Duplicate(original) => self.acknowledge_duplicate(core, next.pending, original),
+            ConditionCheck::Conflict(conflict) => self.conditional.hold_conflict(next.pending, conflict),
+            ConditionCheck::Rejected(error) => self.refuse(next.pending, error.into()),
+            ConditionCheck::LookupFailed(error) => self.refuse(next.pending, error),
+        }
+        self.conditional.finish_batch(None);
+    }
+
+    /// Appends a batch in a write of its own, because the next one is decided by the result.
+    fn append_conditional(&mut self, core: &mut PartitionCore, now: Now, next: ConditionalBatch) {
+        match self.write_to_log(core, now, vec![next.batch]) {
+            Ok(frames) => {
+                self.conditional.finish_batch(frames.first().map(|frame| frame.base_offset));
+                self.on_appended(core, now, &frames, vec![next.pending]);
+            }
+            Err(AppendError { kind, mut batches }) => {
+                let batch = batches.pop().expect("a failed append returns its batches");
+                self.conditional.put_back(ConditionalBatch { batch, ..next });
+                self.on_append_error(core, now, &kind);
+            }
+        }
+    }
+
     /// Appends as many queued batches as fit in one write, or replies to the first without appending it.
     fn append_group(&mut self, core: &mut PartitionCore, now: Now) {
         let count = match self.check_queued(core) {
@@ -421,6 +506,25 @@ impl LeaderRole {
         };
         let group = self.queued.drain(..count).map(|queued| (queued.batch, queued.pending));
         let (batches, replies): (Vec<_>, Vec<_>) = group.unzip();
+        match self.write_to_log(core, now, batches) {
+            Ok(frames) => self.on_appended(core, now, &frames, replies),
+            Err(AppendError { kind, batches }) => {
+                for (batch, pending) in batches.into_iter().zip(replies).rev() {
+                    self.queued.push_front(QueuedBatch { batch, pending });
+                }
+                self.on_append_error(core, now, &kind);
+            }
+        }
+        core.producers.clear_admitted();
+    }
+
+    /// Appends batches with one write, and records them in the producer state.
+    fn write_to_log(
+        &self,
+        core: &mut PartitionCore,
+        now: Now,
+        batches: Vec<NewBatch>,
+    ) -> Result<Vec<FrameHeader>, AppendError> {
         let numberings: Vec<_> = batches.iter().map(|batch| producer_sequence(&batch.header)).collect();
         let at = AppendContext {
             leader_epoch: self.leader.leader_epoch(),
@@ -432,18 +536,13 @@ impl LeaderRole {
                 MessageTimestampType::LogAppendTime => TimestampType::LogAppendTime,
             },
         };
-        match core.log.append(batches, at) {
-            Ok(frames) => {
-                for (frame, numbering) in frames.iter().zip(numberings) {
-                    if let Some(numbering) = numbering {
-                        core.producers.on_appended(&numbering, frame);
-                    }
-                }
-                self.on_appended(core, now, &frames, replies);
+        let frames = core.log.append(batches, at)?;
+        for (frame, numbering) in frames.iter().zip(numberings) {
+            if let Some(numbering) = numbering {
+                core.producers.on_appended(&numbering, frame);
             }
-            Err(AppendError { kind, batches }) => self.on_append_error(core, now, kind, batches, replies),
         }
-        core.producers.clear_admitted();
+        Ok(frames)
     }
 
     /// Returns how many queued batches go into the next write, at least one, or why the first must not be
@@ -479,19 +578,26 @@ impl LeaderRole {
         match what {
             NotAppended::Dropped => {}
             NotAppended::Refused(error) => self.refuse(pending, error),
-            NotAppended::Duplicate(original) => {
-                core.metrics.duplicate_batches.increment(1);
-                let ack = Ack {
-                    base_offset: original.base_offset,
-                    append_time: original.append_time,
-                    leader_epoch: original.leader_epoch,
-                    log_start: core.log.start_offset(),
-                    replicas_on_disk: 0,
-                    chain: original.chain,
-                };
-                self.waiters.queue_ack(pending, original.end(), ack);
-            }
+            NotAppended::Duplicate(original) => self.acknowledge_duplicate(core, pending, original),
         }
+    }
+
+    fn acknowledge_duplicate(
+        &mut self,
+        core: &PartitionCore,
+        pending: PendingReply,
+        original: AppendedBatch,
+    ) {
+        core.metrics.duplicate_batches.increment(1);
+        let ack = Ack {
+            base_offset: original.base_offset,
+            append_time: original.append_time,
+            leader_epoch: original.leader_epoch,
+            log_start: core.log.start_offset(),
+            replicas_on_disk: 0,
+            chain: original.chain,
+        };
+        self.waiters.queue_ack(pending, original.end(), ack);
     }
 
     fn on_appended(
@@ -518,26 +624,17 @@ impl LeaderRole {
         core.on_appended(now);
     }
 
-    fn on_append_error(
-        &mut self,
-        core: &mut PartitionCore,
-        now: Now,
-        kind: AppendErrorKind,
-        batches: Vec<NewBatch>,
-        replies: Vec<PendingReply>,
-    ) {
-        for (batch, pending) in batches.into_iter().zip(replies).rev() {
-            self.queued.push_front(QueuedBatch { batch, pending });
-        }
-        match &kind {
+    /// Handles a failed append whose batches are queued again.
+    fn on_append_error(&mut self, core: &mut PartitionCore, now: Now, kind: &AppendErrorKind) {
+        match kind {
             AppendErrorKind::NoSpaceYet => self.awaits_space = true,
             AppendErrorKind::DiskFull | AppendErrorKind::Exhausted(_) | AppendErrorKind::TooManySegments => {
-                core.on_shortage(&kind);
-                self.refuse_queued_retriably(core, &RequestError::from(&kind));
+                core.on_shortage(kind);
+                self.refuse_queued_retriably(core, &RequestError::from(kind));
             }
             AppendErrorKind::Poisoned(_) => self.handle_input(core, now, LeaderInput::SyncFailed),
             AppendErrorKind::Corrupt | AppendErrorKind::OffsetsExhausted => {
-                self.refuse_queued(&RequestError::from(&kind));
+                self.refuse_queued(&RequestError::from(kind));
             }
         }
     }
@@ -585,6 +682,9 @@ impl LeaderRole {
     fn refuse_queued(&mut self, error: &RequestError) {
         for queued in std::mem::take(&mut self.queued) {
             self.refuse(queued.pending, error.clone());
+        }
+        for pending in self.conditional.take_undecided() {
+            self.refuse(pending, error.clone());
         }
     }
 

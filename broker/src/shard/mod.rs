@@ -8,7 +8,7 @@
 //! - The loop: `event` lists the inputs, `router` delivers them, `doorbell` wakes the thread, `run` collects
 //!   them, [`Shard`] applies them.
 //! - One `partition`: `core` has its log and health, `leading` and `following` are its roles, `waiters` its
-//!   pending replies.
+//!   pending replies. Batches with a condition wait in `conditional` for a `key_lookup`.
 //! - Other brokers: `replication` tracks followed leaders, `link` has the mailboxes of the streams.
 //! - The disk: the threads of `flush` run each `task`, `scrubbing` looks for damage, `health` tracks whether
 //!   the broker can write, `salvage` rebuilds a log after an unclean election.
@@ -17,6 +17,7 @@
 mod assign;
 mod assignment;
 mod compacting;
+mod conditional;
 mod core;
 mod doorbell;
 mod event;
@@ -24,6 +25,7 @@ mod flush;
 mod following;
 mod handle;
 mod health;
+mod key_lookup;
 mod leading;
 mod link;
 mod missing;
@@ -383,6 +385,12 @@ impl Shard {
                 self.mark_dirty(id);
                 self.compact_next(now);
                 self.update_leader_link(now, id);
+            }
+            TaskDone::KeysLookedUp(done) => {
+                if let Some(Slot::Open { partition, .. }) = self.slots.get_mut(&id) {
+                    partition.on_key_lookup_done(now, *done);
+                }
+                self.mark_dirty(id);
             }
             TaskDone::Opened(opened) => self.on_log_opened(now, id, *opened, tasks),
             TaskDone::Closed(result) => self.on_log_closed(id, &result),

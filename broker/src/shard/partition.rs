@@ -23,6 +23,7 @@ use super::core::{Limits, Outbound, PartitionCore, log_options};
 use super::event::{FetchedFrames, Outcome, SlotProgress};
 use super::following::FollowerRole;
 use super::handle::{PartitionRole, PartitionState, SharedPartition, is_damage, not_leader_error};
+use super::key_lookup::KeyLookupDone;
 use super::leading::{LeaderRole, PendingReplies};
 use super::link::Downlink;
 use super::request::ProduceRequest;
@@ -404,6 +405,16 @@ impl Partition {
         }
         if let Some(error) = self.core.log.take_compaction_error() {
             self.on_compaction_error(now, &error);
+        }
+    }
+
+    /// Applies the result of a lookup by key. Damage counts as if a reader had found it.
+    pub(super) fn on_key_lookup_done(&mut self, now: Now, done: KeyLookupDone) {
+        self.core.on_key_lookup_done();
+        if let Role::Leading(leading) = &mut self.role
+            && let Some(damage) = leading.on_key_lookup_done(&self.core, done)
+        {
+            self.on_damage(now, damage);
         }
     }
 

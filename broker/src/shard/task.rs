@@ -12,6 +12,7 @@ use quire_storage::{
     Scrub, ScrubStepResult, probe_disk_space, set_log_aside,
 };
 
+use super::key_lookup::{KeyLookup, KeyLookupDone};
 use super::producers;
 use crate::metrics::ShardMetrics;
 
@@ -60,6 +61,8 @@ pub enum Task {
     },
     /// Run a file job of a log.
     Job(Job),
+    /// Look up the keys of conditional batches.
+    LookUpKeys(Box<KeyLookup>),
     /// Sync a log and mark it clean.
     Close(Box<Log>),
 }
@@ -84,6 +87,8 @@ pub enum TaskDone {
     Opened(Box<Result<OpenedLog, OpenError>>),
     /// The result of a log's file job.
     Job(JobDone),
+    /// The result of looking up keys.
+    KeysLookedUp(Box<KeyLookupDone>),
     /// The result of syncing and closing a log.
     Closed(Result<(), CloseError>),
 }
@@ -130,6 +135,7 @@ impl Task {
             }
             Task::Salvage { dir, log } => opened_log(salvage(*log, dir), None, true),
             Task::Job(job) => TaskDone::Job(job.run()),
+            Task::LookUpKeys(lookup) => TaskDone::KeysLookedUp(Box::new(lookup.run())),
             Task::Close(log) => TaskDone::Closed(log.close()),
         }
     }

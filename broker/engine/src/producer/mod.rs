@@ -129,6 +129,16 @@ pub enum SequenceError {
         /// The batch's first sequence number.
         found: Sequence,
     },
+    /// The producer is unknown, and the partition may have forgotten an earlier attempt of this conditional batch.
+    #[error(
+        "whether producer {producer} appended the batch at or after offset {since} is no longer known: read the partition from there"
+    )]
+    AttemptForgotten {
+        /// The producer.
+        producer: ProducerId,
+        /// The lowest offset that the earlier attempt can have.
+        since: Offset,
+    },
     /// An earlier batch got a retriable error and has not been resent.
     #[error(
         "sequence {expected} of producer {producer} was refused before ({why}), and comes before {found}"
@@ -405,6 +415,21 @@ impl ProducerStates {
             age < expiry_ms
         });
         self.count_batches();
+    }
+
+    /// Returns whether the producer is unknown although it may have appended a batch at or after `since`. Expiry is not considered,
+    /// because no producer retries for that long.
+    pub fn may_have_forgotten(&self, producer: ProducerId, since: Offset, log_start: Offset) -> bool {
+        if self.producers.contains_key(&producer) {
+            return false;
+        }
+        // A replica that copied the log after a deletion has not seen the deleted batches.
+        let may_have_missed = since < log_start;
+        // Truncation and expiry may have removed some producers since an eviction.
+        let may_have_evicted = self.producers.len() >= self.limits.producers / 2;
+        // The state has followed the log since each known producer's last batch, and evicts older producers first.
+        let is_older = |known: &Producer| known.batches.back().is_some_and(|last| last.end() <= since);
+        (may_have_missed || may_have_evicted) && !self.producers.values().any(is_older)
     }
 
     fn count_batches(&mut self) {

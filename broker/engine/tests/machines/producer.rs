@@ -521,6 +521,7 @@ proptest! {
                 Err(Refusal::Fenced { .. }) => prop_assert!(!is_next || there.is_none()),
                 Err(Refusal::Forgotten { .. }) => prop_assert!(there.is_some(), "{sent:?}"),
                 Err(Refusal::Postponed { .. }) => prop_assert!(false, "native producers do not wait"),
+                Err(Refusal::AttemptForgotten { .. }) => prop_assert!(false, "the batch has no condition"),
             }
             prop_assert!(!(follows && there.is_none()) || verdict == APPENDED, "{sent:?}: {verdict:?}");
             // The state survives a snapshot.
@@ -566,4 +567,18 @@ proptest! {
         let cut = cut % length;
         prop_assert!(ProducerStates::decode(&bytes[..cut], LIMITS).is_err());
     }
+}
+
+#[test]
+fn evicted_producer_may_be_forgotten_only_before_the_oldest_known_batch() {
+    let mut partition = Partition::new();
+    partition.append(batch(1, 0, 0, 1));
+    let may_have_forgotten = |partition: &Partition, id, since| {
+        partition.states.may_have_forgotten(ProducerId(id), Offset(since), Offset::ZERO)
+    };
+    assert!(!may_have_forgotten(&partition, 9, 0), "far from the limit, nothing was evicted");
+    (2..=5).for_each(|id| partition.append(batch(id, 0, 0, 1)));
+    assert!(may_have_forgotten(&partition, 1, 0));
+    assert!(!may_have_forgotten(&partition, 2, 0), "it is known");
+    assert!(!may_have_forgotten(&partition, 1, 2), "producer 2 wrote before that, and is still known");
 }

@@ -9,7 +9,7 @@ use crate::replication::feed::{Feed, Next, Requests};
 const OTHER: BrokerId = BrokerId(1);
 const THIRD_BROKER: BrokerId = BrokerId(2);
 
-fn leader_assignment(leader_epoch: u32, replicas: &[BrokerId]) -> Assignment {
+pub(super) fn leader_assignment(leader_epoch: u32, replicas: &[BrokerId]) -> Assignment {
     let mut assignment = Assignment::alone(BrokerId(0), LeaderEpoch(leader_epoch));
     let replica = Replica { broker_epoch: 1, is_eligible: true };
     assignment.membership.replicas.extend(replicas.iter().map(|broker| (*broker, replica)));
@@ -38,14 +38,14 @@ impl Rig {
         rig
     }
 
-    fn assign(&mut self, assignment: Assignment) {
+    pub(super) fn assign(&mut self, assignment: Assignment) {
         let config = self.shared.config();
         self.apply(Event::Configure { partition: PARTITION, assignment: Arc::new(assignment), config });
         self.run_all();
     }
 
     /// Has `OTHER` follow and report that it has synced everything.
-    fn catch_up_follower(&mut self, leader_epoch: u32, last_epoch: u32) {
+    pub(super) fn catch_up_follower(&mut self, leader_epoch: u32, last_epoch: u32) {
         let link = Arc::new(Downlink::new(OTHER));
         let end = self.handle().reader().end_offset();
         self.apply(Event::Follow {

@@ -4,6 +4,7 @@
 mod acknowledgements;
 mod catching_up;
 mod compacting;
+mod conditional;
 mod failures;
 mod group_commit;
 mod inline_sync;

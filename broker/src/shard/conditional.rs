@@ -1,0 +1,229 @@
+//! A leader's batches that have a condition, from their arrival until they are decided.
+//!
+//! ```text
+//!   waiting ─► a group ─► KeyLookup ─► decided one by one ─┬─► appended, like any batch
+//!                 └─── no key in any condition ───┘        └─► conflicts ─► replies, once final
+//! ```
+//! A lookup's result holds only while nothing else is appended, so ordinary batches pause from the start of a lookup until its group
+//! is decided. The group's own appends update the result. [`quire_engine::condition`] has the rules.
+//!
+//! Appends pause only if the last lookup succeeded. Otherwise the index may still be building, and retries of conditional batches would
+//! slow down every producer. A lookup without a pause is repeated if the log grew meanwhile.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use bytes::Bytes;
+use quire_engine::condition::{ConditionCheck, ConditionChecker, LogBounds, PendingConflict};
+use quire_engine::mutant::{self, Mutant};
+use quire_engine::replication::Leader;
+use quire_protocol::batch::Numbering;
+use quire_protocol::condition::{AppendCondition, ConditionalAttempt};
+use quire_protocol::{Offset, limits};
+use quire_storage::{KeyLookupError, NewBatch, ReadError};
+
+use super::core::PartitionCore;
+use super::handle::is_damage;
+use super::key_lookup::{KeyLookup, KeyLookupDone, KeyOffsets, WrittenKeys};
+use super::task::Task;
+use super::waiters::PendingReply;
+use crate::error::RequestError;
+
+/// Maximum batches in one group. It bounds how long ordinary batches pause.
+pub(super) const GROUP_BATCHES_MAX: usize = 64;
+
+/// One partition's conditional batches in one leader epoch.
+#[derive(Debug, Default)]
+pub(super) struct ConditionalQueue {
+    /// Undecided batches, in order. The current group is at the front.
+    waiting: VecDeque<ConditionalBatch>,
+    group: Group,
+    /// The last lookup succeeded.
+    is_index_ready: bool,
+    checker: ConditionChecker,
+    /// Conflicts that are not final yet.
+    conflicts: Vec<(PendingReply, PendingConflict)>,
+}
+
+/// A batch with its condition.
+#[derive(Debug)]
+pub(super) struct ConditionalBatch {
+    pub(super) batch: NewBatch,
+    pub(super) numbering: Numbering,
+    pub(super) attempt: Box<ConditionalAttempt>,
+    pub(super) pending: PendingReply,
+}
+
+#[derive(Debug, Default)]
+enum Group {
+    #[default]
+    None,
+    /// The task has the bytes of the group's batches.
+    LookingUp { number: u64, log_end: Offset },
+    /// `written` has an entry for each batch that is left of the group, and is not empty.
+    Deciding { offsets: Result<KeyOffsets, RequestError>, written: VecDeque<WrittenKeys> },
+}
+
+impl ConditionalBatch {
+    fn key(&self) -> Option<&Bytes> {
+        match &self.attempt.condition {
+            AppendCondition::EndOffset(_) => None,
+            AppendCondition::KeyOffset { key, .. } => Some(key),
+        }
+    }
+}
+
+impl ConditionalQueue {
+    /// Returns whether any batch is undecided.
+    pub(super) fn has_batches(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
+    pub(super) fn push(&mut self, batch: ConditionalBatch) {
+        self.waiting.push_back(batch);
+    }
+
+    /// Returns whether ordinary batches must wait.
+    pub(super) fn pauses_appends(&self) -> bool {
+        match self.group {
+            Group::None => false,
+            Group::LookingUp { .. } => self.is_index_ready && !mutant::is_on(Mutant::LookupAtLogEnd),
+            Group::Deciding { .. } => true,
+        }
+    }
+
+    /// Forms the next group and starts its lookup. Returns `false` if there is a group already, or no batch.
+    pub(super) fn start_group(&mut self, core: &mut PartitionCore, tasks: &mut Vec<Task>) -> bool {
+        if !matches!(self.group, Group::None) || self.waiting.is_empty() {
+            return false;
+        }
+        let count = self.group_len(core.append_bytes_max());
+        let keys: BTreeSet<Bytes> =
+            self.waiting.range(..count).filter_map(ConditionalBatch::key).cloned().collect();
+        if keys.is_empty() {
+            let written = vec![WrittenKeys::new(); count].into();
+            self.group = Group::Deciding { offsets: Ok(KeyOffsets::new()), written };
+            return true;
+        }
+        let take = |next: &mut ConditionalBatch| (next.batch.header, std::mem::take(&mut next.batch.bytes));
+        let batches = self.waiting.range_mut(..count).map(take).collect();
+        let (number, log) = (core.start_key_lookup(), log_bounds(core));
+        self.group = Group::LookingUp { number, log_end: log.end };
+        let (reader, below) = (core.log.reader(), log.checked_end());
+        tasks.push(Task::LookUpKeys(Box::new(KeyLookup { number, reader, below, keys, batches })));
+        true
+    }
+
+    /// Returns how many waiting batches form a group: at least one.
+    fn group_len(&self, bytes_max: usize) -> usize {
+        let mut bytes = 0;
+        let fits = |next: &&ConditionalBatch| {
+            bytes += next.batch.bytes.len();
+            bytes <= bytes_max
+        };
+        self.waiting.iter().take(GROUP_BATCHES_MAX).take_while(fits).count().max(1)
+    }
+
+    /// Handles a lookup's result, and returns the damage that it found. The result of an abandoned lookup is ignored, even damage:
+    /// the log may have been truncated while it was read.
+    pub(super) fn on_lookup_done(&mut self, core: &PartitionCore, done: KeyLookupDone) -> Option<String> {
+        let Group::LookingUp { number, log_end } = self.group else { return None };
+        if number != done.number {
+            return None;
+        }
+        let mut written = VecDeque::new();
+        for (waiting, (bytes, keys)) in self.waiting.iter_mut().zip(done.batches) {
+            waiting.batch.bytes = bytes;
+            written.push_back(keys);
+        }
+        let damage = match &done.offsets {
+            Err(KeyLookupError::Read(error)) if is_damage(error, core.shared.is_replicated()) => {
+                Some(format!("found by looking up a key: {error}"))
+            }
+            _ => None,
+        };
+        self.is_index_ready = done.offsets.is_ok();
+        let has_grown = log_end != core.log.end_offset() && !mutant::is_on(Mutant::LookupAtLogEnd);
+        self.group = match done.offsets {
+            Ok(_) if has_grown => Group::None,
+            offsets => Group::Deciding { offsets: offsets.map_err(lookup_error), written },
+        };
+        damage
+    }
+
+    /// Takes the group's next batch, if it can be decided. The caller then calls [`Self::put_back`] or [`Self::finish_batch`].
+    pub(super) fn decide_next(
+        &mut self,
+        core: &mut PartitionCore,
+    ) -> Option<(ConditionalBatch, ConditionCheck<RequestError>)> {
+        let Group::Deciding { offsets, .. } = &self.group else { return None };
+        let next = self.waiting.pop_front().expect("a group has a batch");
+        let key_offset = match offsets {
+            Ok(offsets) => Ok(next.key().and_then(|key| offsets[key])),
+            Err(error) => Err(error.clone()),
+        };
+        let log = log_bounds(core);
+        let check = self.checker.check(&mut core.producers, &next.numbering, &next.attempt, log, key_offset);
+        Some((next, check))
+    }
+
+    /// Returns a batch that the log did not accept. It is decided again.
+    pub(super) fn put_back(&mut self, batch: ConditionalBatch) {
+        self.waiting.push_front(batch);
+    }
+
+    /// Moves on to the group's next batch. `base_offset` is the offset at which the last one was appended, if it was.
+    pub(super) fn finish_batch(&mut self, base_offset: Option<Offset>) {
+        let Group::Deciding { offsets, written } = &mut self.group else { return };
+        if let (Some(keys), Some(base), Ok(offsets)) = (written.pop_front(), base_offset, offsets) {
+            let placed = |(key, delta)| (key, Some(Offset(base.0 + u64::from(delta))));
+            offsets.extend(keys.into_iter().map(placed));
+        }
+        if written.is_empty() {
+            self.group = Group::None;
+        }
+    }
+
+    /// Holds a conflict until it is final. Only a limited number release their memory, which bounds the rest.
+    pub(super) fn hold_conflict(&mut self, mut pending: PendingReply, conflict: PendingConflict) {
+        if self.conflicts.len() < limits::REPLICATING_BATCHES_MAX {
+            drop(std::mem::take(&mut pending.permit));
+        }
+        self.conflicts.push((pending, conflict));
+    }
+
+    /// Reports the conflicts that are final.
+    pub(super) fn send_conflicts(&mut self, core: &PartitionCore, leader: &Leader) {
+        for (pending, held) in self.conflicts.extract_if(.., |(_, held)| held.is_final(leader)) {
+            core.metrics.append_conflicts.increment(1);
+            pending.reply.send(Err(held.conflict.into()));
+        }
+    }
+
+    /// Sends `error` instead of the conflicts that are not final.
+    pub(super) fn fail_conflicts(&mut self, error: &RequestError) {
+        for (pending, _) in self.conflicts.drain(..) {
+            pending.reply.send(Err(error.clone()));
+        }
+    }
+
+    /// Takes the replies of all undecided batches, and abandons the lookup.
+    pub(super) fn take_undecided(&mut self) -> Vec<PendingReply> {
+        self.group = Group::None;
+        self.waiting.drain(..).map(|batch| batch.pending).collect()
+    }
+}
+
+fn log_bounds(core: &PartitionCore) -> LogBounds {
+    let log = &core.log;
+    LogBounds { start: log.start_offset(), high_watermark: log.high_watermark(), end: log.end_offset() }
+}
+
+/// Returns the reply to a batch whose key could not be looked up. The batch is not appended, and only damage outlasts a retry.
+fn lookup_error(error: KeyLookupError) -> RequestError {
+    match error {
+        KeyLookupError::Read(ReadError::Io { .. } | ReadError::OutOfRange { .. }) => {
+            RequestError::unavailable(&format!("cannot look up the key of the condition: {error}"))
+        }
+        error => error.into(),
+    }
+}

@@ -1,0 +1,63 @@
+//! The disk task that looks up the keys in the conditions of a group of batches.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::{Bytes, BytesMut};
+use quire_protocol::Offset;
+use quire_protocol::batch::{BatchHeader, Compactable};
+use quire_storage::{KeyLookupError, LogReader};
+
+/// The offset of each key's last record, if it has one.
+pub(super) type KeyOffsets = BTreeMap<Bytes, Option<Offset>>;
+
+/// The looked-up keys that one batch writes, each with the offset delta of its last record.
+pub(super) type WrittenKeys = BTreeMap<Bytes, u32>;
+
+/// Finds the last records of some keys in a log, and in the batches that wait to be appended to it.
+#[derive(Debug)]
+pub struct KeyLookup {
+    /// Counts the partition's lookups, so that a late result is recognized.
+    pub(super) number: u64,
+    pub(super) reader: LogReader,
+    pub(super) below: Offset,
+    pub(super) keys: BTreeSet<Bytes>,
+    /// The batches are moved here and back, because decompressing them would block the shard.
+    pub(super) batches: Vec<(BatchHeader, BytesMut)>,
+}
+
+/// The result of a [`KeyLookup`].
+#[derive(Debug)]
+pub struct KeyLookupDone {
+    pub(super) number: u64,
+    pub(super) offsets: Result<KeyOffsets, KeyLookupError>,
+    pub(super) batches: Vec<(BytesMut, WrittenKeys)>,
+}
+
+impl KeyLookup {
+    /// Runs the lookup. Blocks on the disk.
+    pub(super) fn run(self) -> KeyLookupDone {
+        let KeyLookup { number, reader, below, keys, batches } = self;
+        let find = |key: &Bytes| -> Result<_, KeyLookupError> {
+            Ok((key.clone(), reader.last_record_of_key(key, below)?.map(|record| record.offset)))
+        };
+        let offsets = keys.iter().map(find).collect();
+        let scan = |(header, bytes): (BatchHeader, BytesMut)| {
+            let written = written_keys(&header, &bytes, &keys);
+            (bytes, written)
+        };
+        KeyLookupDone { number, offsets, batches: batches.into_iter().map(scan).collect() }
+    }
+}
+
+fn written_keys(header: &BatchHeader, batch: &[u8], keys: &BTreeSet<Bytes>) -> WrittenKeys {
+    let mut written = WrittenKeys::new();
+    // The listener has validated the records, so they open.
+    if let Ok(records) = Compactable::open(header, batch) {
+        records.each_key(|record| {
+            if let Some(key) = record.key.and_then(|key| keys.get(key)) {
+                written.insert(key.clone(), record.offset_delta);
+            }
+        });
+    }
+    written
+}
