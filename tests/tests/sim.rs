@@ -50,6 +50,9 @@ fn nothing_acknowledged_is_lost_whatever_fails() {
         sum.disk_troubles,
         sum.clock_jumps,
         sum.resent,
+        sum.conditions_met,
+        sum.conflicts,
+        sum.abandoned_attempts,
         sum.snapshots,
         sum.topic_changes,
         sum.reassignments,
@@ -158,13 +161,14 @@ fn a_seed_repeats_its_run() {
     }
 }
 
-/// Seven of the rules; `sweep mutants` goes through all of them.
+/// Eight of the rules; `sweep mutants` goes through all of them.
 #[test]
 #[ignore = "slow"]
 fn a_rule_left_out_is_noticed() {
     let rules = [
         Mutant::MaximalIsr,
         Mutant::DedupeWindow,
+        Mutant::ConditionOnWholeLog,
         Mutant::DecideOnPending,
         Mutant::MemberEpochOnCommit,
         Mutant::RecordsAreNotDamage,

@@ -4,6 +4,7 @@
 //! - `sweep SEED` runs one seed, and prints the end of its trace if it fails.
 //! - `sweep mutants [RULE]...` prints how many seeds it takes to detect each disabled rule.
 //! - `sweep copies FROM COUNT` runs only seeds that may roll a disk back unnoticed.
+//! - `sweep writers FROM COUNT` runs only seeds with conditional appends.
 //! - `sweep days COUNT` simulates days, and prints resource use and failover costs.
 #![forbid(unsafe_code)]
 
@@ -28,12 +29,15 @@ fn main() -> ExitCode {
         [from, count] if std::env::args().nth(1).as_deref() == Some("copies") => {
             sweep_seeds(from, count, |seed| Options::from_seed(*seed).allows_hidden_rollback())
         }
+        [from, count] if std::env::args().nth(1).as_deref() == Some("writers") => {
+            sweep_seeds(from, count, |seed| Options::from_seed(*seed).has_writers())
+        }
         [from, count] => sweep_seeds(from, count, |_| true),
         [days] if std::env::args().nth(1).as_deref() == Some("days") => print_long_run_report(days as usize),
         [seed] => run_one_seed(seed),
         _ => {
             eprintln!(
-                "usage: sweep [copies] FROM COUNT, or: sweep SEED (decimal, or hexadecimal after 0x), or: sweep days COUNT, or: sweep mutants [RULE]..."
+                "usage: sweep [copies|writers] FROM COUNT, or: sweep SEED (decimal, or hexadecimal after 0x), or: sweep days COUNT, or: sweep mutants [RULE]..."
             );
             ExitCode::from(2)
         }

@@ -83,6 +83,8 @@ pub enum Violation {
     GivenTwice { first: u64, end: u64 },
     /// A group's members or offsets contradict the coordinator's responses.
     Group { what: String },
+    /// A conditional append or a lookup by key contradicts the committed records.
+    Condition { what: String },
     /// A committed metadata entry cannot be applied, or brokers' metadata differ.
     Metadata { what: String },
     /// A second process replaced a live one.
@@ -158,6 +160,8 @@ struct History {
     committed: BTreeMap<u64, Frame>,
     /// The highest high watermark of any replica.
     exposed: u64,
+    /// The highest log start offset of any replica.
+    deleted_to: Offset,
     /// The highest high watermark in each leader epoch.
     exposed_by_epoch: BTreeMap<LeaderEpoch, u64>,
     /// Every frame that was ever in a log.
@@ -224,6 +228,24 @@ impl Invariants {
     /// The highest high watermark that any replica ever had.
     pub fn max_high_watermark(&self, partition: TopicPartition) -> u64 {
         self.partitions.get(&partition).map_or(0, |history| history.exposed)
+    }
+
+    /// The highest log start offset that any replica ever had.
+    pub fn max_log_start(&self, partition: TopicPartition) -> Offset {
+        self.partitions.get(&partition).map_or(Offset::ZERO, |history| history.deleted_to)
+    }
+
+    /// The end and the values of the committed batch that starts at `base`, if one was seen.
+    pub fn committed_batch_at(
+        &self,
+        partition: TopicPartition,
+        base: Offset,
+    ) -> Option<(Offset, Vec<Value>)> {
+        let history = self.partitions.get(&partition)?;
+        let (_, frame) =
+            history.committed.range(base.0 + 1..).next().filter(|(_, frame)| frame.base == base)?;
+        let value = |offset| history.values.get(&(offset, frame.leader_epoch)).copied();
+        Some((frame.end, (base.0..frame.end.0).map_while(value).collect()))
     }
 
     /// The committed offset in a replica's last synced frame, which survives a power loss.
@@ -378,6 +400,7 @@ impl Invariants {
         history.retention = history.retention.into_iter().chain(retention).min();
         let reader = handle.reader();
         let (start, end, high_watermark) = (reader.log_start(), reader.end_offset(), reader.high_watermark());
+        history.deleted_to = history.deleted_to.max(start);
         // A newly opened log may reveal frames that were written long ago.
         let written_at = if history.logs.contains_key(&broker) { now } else { Time::ZERO };
         let log =

@@ -6,6 +6,7 @@
 //! `bin/sweep.rs` run it.
 
 mod broker;
+mod conditions;
 mod coordinator;
 mod group_log;
 mod invariants;

@@ -18,14 +18,25 @@ pub struct KilledMutant {
 /// Disables a rule and runs seeds until one fails; `None` if `seeds_max` seeds pass.
 pub fn find_killing_seed(mutant: Mutant, seeds_max: u64) -> Option<KilledMutant> {
     set_mutant(Some(mutant));
-    // Witnesses matter only where a disk may be rolled back unnoticed.
-    let seeds = (0..)
-        .filter(|seed| mutant != Mutant::WitnessFirst || Options::from_seed(*seed).allows_hidden_rollback());
+    let seeds = (0..).filter(|seed| can_matter(mutant, &Options::from_seed(*seed)));
     let killed = (1..=seeds_max)
         .zip(seeds)
         .find_map(|(seeds, seed)| try_seed(seed).err().map(|how| KilledMutant { seeds, seed, how }));
     set_mutant(None);
     killed
+}
+
+/// Returns whether a run has what the rule is about. Other runs are skipped.
+fn can_matter(mutant: Mutant, options: &Options) -> bool {
+    match mutant {
+        Mutant::WitnessFirst => options.allows_hidden_rollback(),
+        Mutant::ResetForNewChain => options.has_short_retention(),
+        Mutant::ConditionOnWholeLog
+        | Mutant::ConflictWhenCommitted
+        | Mutant::SequenceBeforeCondition
+        | Mutant::LookupAtLogEnd => options.has_writers(),
+        _ => true,
+    }
 }
 
 fn set_mutant(mutant: Option<Mutant>) {

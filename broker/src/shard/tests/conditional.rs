@@ -3,6 +3,7 @@
 use quire_protocol::batch::ProducerIdentity;
 use quire_protocol::condition::{AppendCondition, ConditionalAttempt};
 use quire_protocol::replicate::LeaderMessage;
+use quire_protocol::topic_config::CleanupPolicy;
 use quire_protocol::{ProducerEpoch, ProducerId, Sequence};
 use quire_storage::KeyLookupError;
 
@@ -170,14 +171,13 @@ fn short_retention() -> TopicConfig {
 
 #[test]
 fn one_of_the_batches_that_race_on_a_key_wins_in_one_lookup() {
-    let mut rig = Rig::with_key(indexed());
     let conflicts = Arc::new(metrics::atomics::AtomicU64::new(0));
     let mut counters = Arc::into_inner(ShardMetrics::none()).expect("just created");
     counters.append_conflicts = metrics::Counter::from_arc(conflicts.clone());
-    rig.close();
-    let mut rig = Rig::unopened(rig.disk.fork(2), indexed(), LeaderEpoch(1));
+    let mut rig = Rig::unopened(SimDisk::new(1), indexed(), LeaderEpoch(1));
     rig.shard.metrics = Arc::new(counters);
     rig.open();
+    assert_eq!(rig.decide([ordinary("k")]), [Acked(0)]);
     let two_keys = Attempt { keys: vec!["k", "new", "k", "last"], ..if_key(1, "k", Some(0)) };
     let mut streams = rig.send([
         two_keys,
@@ -233,7 +233,7 @@ fn conflict_waits_until_the_winner_is_committed_whatever_its_acks() {
     assert_eq!(answers(&mut losers), [Conflict(Some(1)), Conflict(Some(1)), Conflict(Some(2))]);
 }
 
-/// The winner is truncated, so its rival must not have been told that it lost.
+/// The winner is truncated, so its rival must not get a conflict.
 #[test]
 fn conflict_with_a_truncated_batch_is_never_reported() {
     let mut rig = Rig::with_key_and_follower();
@@ -317,6 +317,25 @@ fn retry_whose_attempt_may_have_been_deleted_has_an_unknown_outcome() {
     assert_eq!(rig.decide(retries), [Acked(end), Acked(end_now)], "the state has followed the log since");
 }
 
+/// A replica that copies a compacted log has no snapshot of the producers, and finds them in the log.
+#[test]
+fn retry_is_a_duplicate_after_compaction_has_removed_its_record() {
+    let config = TopicConfig { cleanup: CleanupPolicy::Compact, segment_bytes: 64 * 1024, ..indexed() };
+    let mut rig = Rig::with_key(config.clone());
+    let attempt = if_key(1, "k", Some(0));
+    assert_eq!(rig.decide([attempt.clone()]), [Acked(1)]);
+    for _ in 0..12 {
+        rig.decide([Attempt { value_len: 20_000, ..ordinary("k") }]);
+    }
+    (0..3).for_each(|_| rig.advance_and_run(RETENTION_INTERVAL));
+    let kept = rig.handle().reader().last_record_of_key(b"k", Offset(2)).expect("the index is ready");
+    assert_eq!(kept, None, "compaction has removed the first two records");
+    rig.close();
+    rig.disk.remove(&test_store(&rig.disk).partition_dir(PARTITION).join("producers")).expect("a snapshot");
+    let mut rig = Rig::on_disk(rig.disk.fork(2), config);
+    assert_eq!(rig.decide([attempt.retried_since(1), if_key(2, "k", Some(13))]), [Acked(1), Acked(14)]);
+}
+
 #[test]
 fn ordinary_and_conditional_batches_take_turns() {
     let mut rig = Rig::with_key(indexed());
@@ -362,15 +381,13 @@ fn building_index_is_a_retriable_error_and_pauses_no_producer() {
 
 #[test]
 fn result_of_a_lookup_holds_while_the_batch_waits_for_space() {
-    let mut rig = Rig::with_key(TopicConfig { segment_bytes: 64 * 1024, ..indexed() });
-    let large = |attempt| Attempt { value_len: 60_000, ..attempt };
-    let [first, second, third] = [0, 1, 2].map(|at| large(if_key(at + 1, "k", Some(at))));
-    let mut streams = rig.send([first, second, third, if_key(4, "k", Some(0))]);
+    let mut rig = Rig::with_key(indexed());
+    let large = Attempt { value_len: 900_000, ..if_key(2, "k", Some(1)) };
+    let mut streams =
+        rig.send([if_key(1, "k", Some(0)), large, if_key(3, "k", Some(2)), if_key(4, "k", Some(0))]);
     rig.finish_lookup();
-    let end = rig.log_end();
-    assert!(end < 4, "a batch waits for a new segment");
     let mut paused = rig.send([ordinary("k")]);
-    assert_eq!(rig.log_end(), end);
+    assert_eq!(rig.log_end(), 2, "the large batch waits for space");
     rig.run_all();
     assert_eq!(answers(&mut streams), [Acked(1), Acked(2), Acked(3), Conflict(Some(3))]);
     assert_eq!(answers(&mut paused), [Acked(4)]);

@@ -3,6 +3,7 @@
 //! It takes events and returns effects. The world decides when and whether they happen.
 
 mod coordinating;
+mod message;
 mod streams;
 mod watching;
 
@@ -11,7 +12,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use quire_broker::simulation::{
     Assignment, Closed, Downlink, Event, Feed, Limits, Now, Outcome, Outgoing, PartitionHandle,
     PartitionState, ProduceReply, Requests, ScrubOptions, ScrubStep, Shard, ShardMetrics, SharedPartition,
@@ -26,11 +26,10 @@ use quire_engine::replication::Progress;
 use quire_engine::wall_clock::WallClock;
 use quire_engine::{SplitMix64, Time};
 use quire_protocol::frame::FrameSeed;
-use quire_protocol::replicate::{FollowerMessage, LeaderMessage};
-use quire_protocol::stream::{Ack, Opened, ProduceHeader};
+use quire_protocol::stream::ProduceHeader;
 use quire_protocol::topic_config::TopicConfig;
 use quire_protocol::{
-    BrokerId, ErrorCode, LeaderEpoch, Offset, PartitionIndex, ProducerId, TopicId, TopicPartition, limits,
+    BrokerId, LeaderEpoch, Offset, PartitionIndex, ProducerId, TopicId, TopicPartition, limits,
 };
 use quire_storage::disk::{Disk, SimDisk};
 use quire_storage::{MergeSettings, remove_log};
@@ -40,6 +39,7 @@ use super::coordinator::{GroupResult, SimCoordinator};
 use super::network::{StreamEnd, StreamId};
 use super::quorum::{self, Index};
 
+pub use message::Message;
 use watching::ReplicaState;
 
 /// How long a follower may lag behind its leader.
@@ -51,27 +51,6 @@ const SCRUB_SETTINGS: ScrubOptions =
     ScrubOptions { bytes_per_second: 1 << 26, interval: Duration::from_millis(1500) };
 /// The directory of a broker's logs.
 pub const TOPICS_DIR: &str = "/data/topics";
-
-/// A message on a stream.
-#[derive(Debug, Clone, PartialEq)]
-pub enum Message {
-    /// Follower to leader.
-    ToLeader(FollowerMessage),
-    /// Leader to follower, with the frames of the message.
-    ToFollower(LeaderMessage, Bytes),
-    /// Client to leader: opens a produce stream.
-    OpenProduce(ProduceHeader),
-    /// Client to leader: a batch of records.
-    Batch(Bytes),
-    /// Client to leader: no more batches.
-    Finish,
-    /// Leader to client: the produce stream is accepted.
-    Opened(Opened),
-    /// Leader to client: a batch is acknowledged.
-    Acked(Ack),
-    /// Leader to client: the stream failed.
-    Failed(ErrorCode),
-}
 
 /// An action that a broker requests from the world.
 #[derive(Debug)]

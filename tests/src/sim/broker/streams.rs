@@ -8,6 +8,7 @@ use quire_broker::simulation::{
 };
 use quire_engine::producer::UnknownProducerPolicy;
 use quire_protocol::batch::BatchHeader;
+use quire_protocol::condition::ConditionalAttempt;
 use quire_protocol::frame::FrameSeed;
 use quire_protocol::replicate::{FollowerMessage, LeaderMessage};
 use quire_protocol::stream::{Acks, ProduceHeader};
@@ -83,7 +84,8 @@ impl RunningBroker {
                 let wire = match producing.replies.try_recv() {
                     Ok(Ok(ack)) => Message::Acked(ack),
                     Ok(Err(error)) => {
-                        effects.push(Effect::Send(*stream, StreamEnd::Opener, Message::Failed(error.code)));
+                        let failure = error.conflict.map_or(Message::Failed(error.code), Message::Conflict);
+                        effects.push(Effect::Send(*stream, StreamEnd::Opener, failure));
                         return false;
                     }
                     Err(mpsc::error::TryRecvError::Empty) => return true,
@@ -191,7 +193,8 @@ impl RunningBroker {
                 effects.push(Effect::Round);
             }
             Message::OpenProduce(header) => self.open_produce_stream(stream, header, effects),
-            Message::Batch(batch) => self.produce(stream, &batch, effects),
+            Message::Batch(batch) => self.produce(stream, &batch, None, effects),
+            Message::ConditionalBatch(batch, attempt) => self.produce(stream, &batch, Some(attempt), effects),
             Message::Finish => {
                 if let Some(producing) = self.producing.get_mut(&stream) {
                     producing.reply = None;
@@ -238,7 +241,13 @@ impl RunningBroker {
         self.events.push(Event::Produce(handle.id(), request));
     }
 
-    fn produce(&mut self, stream: StreamId, batch: &Bytes, effects: &mut Vec<Effect>) {
+    fn produce(
+        &mut self,
+        stream: StreamId,
+        batch: &Bytes,
+        attempt: Option<ConditionalAttempt>,
+        effects: &mut Vec<Effect>,
+    ) {
         let Some(producing) = self.producing.get(&stream) else { return };
         let Some(reply) = producing.reply.clone() else { return };
         let permit = Arc::clone(&self.memory).try_acquire_owned().expect("there is room").into();
@@ -249,7 +258,7 @@ impl RunningBroker {
             acks: producing.header.acks,
             permit,
             unknown_producer: UnknownProducerPolicy::Reject,
-            condition: None,
+            condition: attempt.map(Box::new),
             reply: reply.into(),
         };
         self.events.push(Event::Produce(producing.handle.id(), request));

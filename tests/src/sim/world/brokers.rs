@@ -142,6 +142,7 @@ impl World {
             return Ok(());
         }
         self.check_changed_replicas(id, &changed)?;
+        self.check_conditions()?;
         changed.iter().try_for_each(|(handle, _)| self.check_commits_survived(id, handle))?;
         self.prune_hidden_rollbacks()?;
         changed.iter().try_for_each(|(handle, _)| self.check_replicas(handle.id()))

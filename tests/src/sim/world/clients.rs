@@ -78,7 +78,7 @@ pub(super) fn is_client(node: Node) -> bool {
     node.0 >= FIRST_PRODUCER_NODE
 }
 
-fn client_node(client: u32) -> Node {
+pub(super) fn client_node(client: u32) -> Node {
     Node(FIRST_PRODUCER_NODE + client)
 }
 
@@ -298,6 +298,9 @@ impl World {
         stream: StreamId,
         wire: Message,
     ) -> Result<(), Violation> {
+        if let Some(writer) = self.writers.owner_of(stream) {
+            return self.on_writer_message(writer, wire);
+        }
         let client = at.0 - FIRST_PRODUCER_NODE;
         let Some(target) = self.clients[client as usize].target_of(stream) else { return Ok(()) };
         let now = self.schedule.now();
@@ -329,6 +332,9 @@ impl World {
     }
 
     pub(super) fn on_client_stream_lost(&mut self, at: Node, stream: StreamId) -> Result<(), Violation> {
+        if let Some(writer) = self.writers.owner_of(stream) {
+            return self.on_writer_stream_lost(writer);
+        }
         let client = at.0 - FIRST_PRODUCER_NODE;
         let Some(target) = self.clients[client as usize].target_of(stream) else { return Ok(()) };
         self.on_disconnected(client, target)

@@ -60,6 +60,7 @@ impl World {
             return Some("clients go on".to_owned());
         }
         self.why_logs_are_not_healed()
+            .or_else(|| self.writers.why_not_healed())
             .or_else(|| self.why_groups_are_not_healed())
             .or_else(|| self.why_consumers_are_not_healed())
     }

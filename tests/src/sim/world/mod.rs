@@ -23,6 +23,7 @@ mod operators;
 mod readers;
 mod script;
 mod suspects;
+mod writers;
 pub mod years;
 
 use std::collections::BTreeMap;
@@ -56,6 +57,7 @@ use disks::{DiskFault, DiskFaults};
 use extra_faults::ExtraFault;
 use operators::Operator;
 use readers::ReadPositions;
+use writers::{WriterEvent, Writers};
 
 const FAULT_PHASE_DURATION: Duration = Duration::from_secs(6);
 /// How long producers continue after the last fault.
@@ -78,6 +80,8 @@ pub struct Options {
     seed: u64,
     brokers: u32,
     clients: u32,
+    /// How many writers race with conditional appends.
+    writers: u32,
     /// The settings of the initial topics.
     topics: Vec<BTreeMap<String, String>>,
     /// Mean time between faults.
@@ -103,7 +107,8 @@ impl Options {
             true => rng.between(10, 60),
             false => rng.between(60, 500),
         });
-        let topics = (0..rng.between(1, 2)).map(|_| topic_settings(&mut rng)).collect();
+        let mut topics: Vec<_> = (0..rng.between(1, 2)).map(|_| topic_settings(&mut rng)).collect();
+        let writers = writers::draw_writers(seed, &mut topics);
         let damaged = rng.chance(250).then(|| BrokerId(rng.between(1, brokers.into()) as u32));
         let clients = rng.between(1, 3) as u32;
         let groups = members::draw_groups(&mut Rng::new(seed ^ 0x9709_b5a3));
@@ -112,6 +117,7 @@ impl Options {
             seed,
             brokers,
             clients,
+            writers,
             topics,
             fault_every,
             damaged,
@@ -120,6 +126,16 @@ impl Options {
             session: SESSION_TIMEOUT,
             drifts: true,
         }
+    }
+
+    /// Whether writers race with conditional appends.
+    pub fn has_writers(&self) -> bool {
+        self.writers > 0
+    }
+
+    /// Whether retention can empty the log of a permanent topic.
+    pub fn has_short_retention(&self) -> bool {
+        self.topics.iter().any(|topic| topic.contains_key("segment.ms"))
     }
 
     /// Whether a disk may be rolled back so that only other replicas can detect it.
@@ -165,6 +181,12 @@ pub struct Coverage {
     pub unknown: u64,
     /// Batches sent again on another stream.
     pub resent: u64,
+    /// Conditional appends that were acknowledged.
+    pub conditions_met: u64,
+    /// Conditional appends that conflicted.
+    pub conflicts: u64,
+    /// Attempts of conditional appends that were abandoned before they reached the leader.
+    pub abandoned_attempts: u64,
     /// Partition leader elections.
     pub elections: u64,
     /// Elections while writes were pending.
@@ -260,7 +282,7 @@ impl Coverage {
             power_losses, wipes, put_back, put_back_unnoticed, beyond_promise, second_processes, rolls, disk_faults, disk_troubles, reliefs, flips, replicas_damaged, malformed_found, unclean_elections, cuts, in_sync_changes, controller_elections, snapshots,
             topic_changes, reassignments, id_blocks, with_groups, with_coordinator_move, with_fenced_member,
             with_rebalance, coordinator_moves, members_fenced, members_removed, rebalances, commits, stale_commits, classic_assignments,
-            clock_jumps, tombstone_releases, truncations, ended_offline, partitions, partitions_offline);
+            conditions_met, conflicts, abandoned_attempts, clock_jumps, tombstone_releases, truncations, ended_offline, partitions, partitions_offline);
     }
 }
 
@@ -372,6 +394,8 @@ enum SimEvent {
     ClientTick {
         client: u32,
     },
+    /// A writer of conditional appends takes a step.
+    Writer(WriterEvent),
     /// The standalone consumer polls.
     ReadOn,
     FetchRequest {
@@ -469,6 +493,7 @@ pub struct World {
     calls: BTreeMap<(Process, u64), ControllerCall>,
     next_call: u64,
     clients: Vec<Client>,
+    writers: Writers,
     readings: ReadPositions,
     next_request: u64,
     reader_rng: Rng,
@@ -527,6 +552,7 @@ impl World {
         World {
             disks: DiskFaults::new(seed, &options.extra_faults),
             clocks: WallClocks::new(&options),
+            writers: Writers::new(seed, options.writers),
             registrations: Registrations::default(),
             suspicions: suspects::SuspectCauses::default(),
             network: Network::new(rng.split()),
@@ -612,6 +638,7 @@ impl World {
         for client in 0..self.options.clients {
             self.schedule.after(Duration::from_millis(200), SimEvent::Produce { client });
         }
+        self.start_writers();
         self.schedule.after(Duration::from_millis(200), SimEvent::ReadOn);
         for member in 0..self.members.len() {
             self.schedule.after(Duration::from_millis(300), SimEvent::MemberWakes(member));
@@ -754,6 +781,7 @@ impl World {
                 self.open_stream(client, (topic, partition), attempt)?;
             }
             SimEvent::ClientTick { client } => self.client_tick(client)?,
+            SimEvent::Writer(event) => self.on_writer_event(event)?,
             SimEvent::ReadOn => self.step_standalone_reader(),
             SimEvent::FetchRequest { leader, fetch } => self.deliver_fetch(leader, fetch)?,
             SimEvent::Read { fetch, result } => self.on_fetched(fetch, result)?,

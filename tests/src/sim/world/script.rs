@@ -30,6 +30,7 @@ impl World {
             seed,
             brokers: 0,
             clients: 1,
+            writers: 0,
             topics: Vec::new(),
             fault_every: Duration::MAX,
             damaged: None,
