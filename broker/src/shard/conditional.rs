@@ -175,7 +175,7 @@ impl ConditionalQueue {
     pub(super) fn finish_batch(&mut self, base_offset: Option<Offset>) {
         let Group::Deciding { offsets, written } = &mut self.group else { return };
         if let (Some(keys), Some(base), Ok(offsets)) = (written.pop_front(), base_offset, offsets) {
-            let placed = |(key, delta)| (key, Some(Offset(base.0 + u64::from(delta))));
+            let placed = |(key, delta)| (key, Some(Offset(base.0 + delta)));
             offsets.extend(keys.into_iter().map(placed));
         }
         if written.is_empty() {

@@ -35,6 +35,8 @@ pub struct Limits {
     pub fetch_bytes: usize,
     /// When small old segments are merged.
     pub merging: MergeSettings,
+    /// The entries that a key index keeps in memory. The sizes of its files and steps scale with it.
+    pub key_index_run_entries: usize,
 }
 
 impl Default for Limits {
@@ -43,6 +45,7 @@ impl Default for Limits {
             replica_lag: limits::REPLICA_LAG_DEFAULT,
             fetch_bytes: limits::REPLICA_MEMORY_BYTES,
             merging: MergeSettings::default(),
+            key_index_run_entries: limits::KEY_INDEX_RUN_ENTRIES,
         }
     }
 }
@@ -96,12 +99,13 @@ pub(super) enum Outbound {
     ReportSuspectLeader { leader: BrokerId, leader_epoch: LeaderEpoch },
 }
 
-pub(super) fn log_options(config: &TopicConfig) -> LogOptions {
+pub(super) fn log_options(config: &TopicConfig, limits: &Limits) -> LogOptions {
     LogOptions {
         segment_bytes: config.segment_bytes,
         segment_age_ms: u64::try_from(config.segment_age.as_millis()).unwrap_or(u64::MAX),
         is_synced: config.sync == Sync::Always,
         has_key_index: config.has_key_index,
+        key_index_run_entries: limits.key_index_run_entries,
         ..LogOptions::default()
     }
 }
@@ -224,7 +228,7 @@ impl PartitionCore {
 
     /// Applies and publishes new topic settings and a new assignment.
     pub(super) fn configure(&mut self, now: Now, assignment: &Arc<Assignment>, config: Arc<TopicConfig>) {
-        self.log.set_options(log_options(&config));
+        self.log.set_options(log_options(&config, &self.limits));
         if self.config.cleanup.compacts() && !config.cleanup.compacts() {
             self.log.cancel_compaction();
         }

@@ -1,17 +1,18 @@
 //! The disk task that looks up the keys in the conditions of a group of batches.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
 
 use bytes::{Bytes, BytesMut};
 use quire_protocol::Offset;
-use quire_protocol::batch::{BatchHeader, Compactable};
+use quire_protocol::batch::{BatchHeader, scan_keyed_records};
 use quire_storage::{KeyLookupError, LogReader};
 
 /// The offset of each key's last record, if it has one.
 pub(super) type KeyOffsets = BTreeMap<Bytes, Option<Offset>>;
 
 /// The looked-up keys that one batch writes, each with the offset delta of its last record.
-pub(super) type WrittenKeys = BTreeMap<Bytes, u32>;
+pub(super) type WrittenKeys = BTreeMap<Bytes, u64>;
 
 /// Finds the last records of some keys in a log, and in the batches that wait to be appended to it.
 #[derive(Debug)]
@@ -51,13 +52,11 @@ impl KeyLookup {
 
 fn written_keys(header: &BatchHeader, batch: &[u8], keys: &BTreeSet<Bytes>) -> WrittenKeys {
     let mut written = WrittenKeys::new();
-    // The listener has validated the records, so they open.
-    if let Ok(records) = Compactable::open(header, batch) {
-        records.each_key(|record| {
-            if let Some(key) = record.key.and_then(|key| keys.get(key)) {
-                written.insert(key.clone(), record.offset_delta);
-            }
-        });
-    }
+    scan_keyed_records(header, batch, |record| {
+        if let Some(key) = keys.get(record.key) {
+            written.insert(key.clone(), record.offset.0 - header.base_offset.0);
+        }
+        ControlFlow::Continue(())
+    });
     written
 }

@@ -365,7 +365,7 @@ impl Shard {
             shared.publish_state(PartitionState::Closed);
             return;
         }
-        tasks.push((id, open_task(&self.store, &shared)));
+        tasks.push((id, open_task(&self.store, &self.limits, &shared)));
         let earlier = self.slots.insert(id, Slot::Opening { shared, end: None });
         assert!(earlier.is_none(), "a partition is assigned once");
     }
@@ -495,7 +495,7 @@ impl Shard {
                 tracing::warn!(partition = %shared, "replacing a log that cannot be opened: its segments are kept until the new log has passed them");
             }
             let (disk, dir) = (self.store.disk.clone(), self.store.partition_dir(id));
-            let (options, readers) = (core::log_options(&shared.config()), shared.reader());
+            let (options, readers) = (core::log_options(&shared.config(), &self.limits), shared.reader());
             tasks.push((id, Task::Replace { disk, dir, partition: id, options, readers, salvages }));
             self.slots.insert(id, Slot::Opening { shared, end: None });
         }
@@ -535,7 +535,7 @@ impl Shard {
     /// records are rewritten to new files. The replica is suspect until it catches up. Reads continue.
     fn reopen(&mut self, id: TopicPartition, tasks: &mut Vec<(TopicPartition, Task)>) {
         let shared = self.take_open(id).shared().clone();
-        tasks.push((id, open_task(&self.store, &shared)));
+        tasks.push((id, open_task(&self.store, &self.limits, &shared)));
         self.slots.insert(id, Slot::Opening { shared, end: None });
     }
 
@@ -648,7 +648,7 @@ impl Shard {
                     }
                 }
                 Slot::Failed { shared, recovery: OpenRecovery::Retry } => {
-                    tasks.push((*id, open_task(&self.store, shared)));
+                    tasks.push((*id, open_task(&self.store, &self.limits, shared)));
                     *slot = Slot::Opening { shared: shared.clone(), end: None };
                 }
                 Slot::Open { .. } | Slot::Opening { .. } | Slot::Closing { .. } | Slot::Failed { .. } => {}
@@ -658,14 +658,14 @@ impl Shard {
     }
 }
 
-fn open_task(store: &Store, shared: &handle::SharedPartition) -> Task {
+fn open_task(store: &Store, limits: &Limits, shared: &handle::SharedPartition) -> Task {
     let readers = shared.reader();
     Task::Open {
         disk: store.disk.clone(),
         dir: store.partition_dir(shared.id),
         partition: shared.id,
         is_held: shared.is_held || readers.is_some(),
-        options: core::log_options(&shared.config()),
+        options: core::log_options(&shared.config(), limits),
         readers,
     }
 }

@@ -93,7 +93,7 @@ impl Partition {
         let OpenedPartition { mut log, producers, trust, shortage } = opened;
         let (config, assignment) = (shared.config(), shared.assignment());
         // The settings may have changed while the log was being opened.
-        log.set_options(log_options(&config));
+        log.set_options(log_options(&config, &limits));
         // Recovery reads only the log's tail, so it misses damage that a reader found before the last stop.
         let marked = || log.is_corrupt().then(|| "the damage was found before the broker started".to_owned());
         let damage = log.corruption().map(ToString::to_string).or_else(marked);

@@ -315,7 +315,7 @@ fn damage_removes_the_clean_marker() {
     assert_eq!(rig.close().clean, 0);
 
     let dir = test_store(&rig.disk).partition_dir(PARTITION);
-    let options = super::super::core::log_options(&TopicConfig::default());
+    let options = super::super::core::log_options(&TopicConfig::default(), &Limits::default());
     let (_, report) = quire_storage::Log::open_existing(Arc::new(rig.disk.clone()), &dir, PARTITION, options)
         .expect("it opens");
     assert!(!report.was_clean, "the next start looks at the log");

@@ -353,6 +353,8 @@ impl Broker {
         let limits = Limits {
             replica_lag: REPLICA_LAG,
             fetch_bytes: limits::REPLICA_MEMORY_BYTES,
+            // Small, so that key indexes write and merge files.
+            key_index_run_entries: 16,
             // Two of three brokers merge even the smallest segments.
             merging: match self.directory % 3 {
                 0 => MergeSettings::default(),
