@@ -45,9 +45,17 @@ impl World {
         self.submit_until(&request, |image| {
             image.partition(partition).is_some_and(|it| it.leader.is_some())
         })?;
-        self.wait_until("the elected replica leads", |world| {
+        // The election can complete a reassignment, which removes the elected replica between two polls.
+        let has_moved = |world: &World| {
+            world.image().partition(partition).is_some_and(|it| !it.replicas.contains(&leader))
+        };
+        let leads = |world: &World| {
             world.partition_handle(leader, partition).is_some_and(|handle| handle.role().is_leading)
-        })?;
+        };
+        self.wait_until("the elected replica leads", |world| leads(world) || has_moved(world))?;
+        if !leads(self) {
+            return self.wait_for_followers(partition);
+        }
         let has = quire_storage::survey_intact_ranges(
             &self.brokers[&leader].disk,
             &log_dir(partition),
