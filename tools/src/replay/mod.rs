@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! keys ──► ReplayControl ─┐
-//!                      Replay ──records, when they are due──► standard output, or Copy (produces)
+//!                      Replay ──records, when they are due──► standard output, Copy or OriginSender (both produce)
 //!                         └──position──► Status
 //! ```
 
@@ -10,13 +10,16 @@ pub mod copy;
 pub mod dry_run;
 pub mod keyboard;
 pub mod status;
+pub mod to_origin;
 
 use std::io::{self, IsTerminal, Write};
 use std::time::{Duration, Instant};
 
 use clap::Args;
 use futures_util::FutureExt;
-use quire_client::{Client, ConsumedRecord, Extent, Replay, ReplayBuilder, ReplayControl, SendError, Speed};
+use quire_client::{
+    Client, ConsumedRecord, DeadLetter, Extent, Replay, ReplayBuilder, ReplayControl, SendError, Speed,
+};
 use quire_command::choice::ClusterChoice;
 use quire_command::connect;
 use quire_command::failure::{Exit, Failure};
@@ -34,6 +37,7 @@ use crate::record_format::Template;
 use copy::Copy;
 use keyboard::{Key, Keyboard};
 use status::{DRAW_INTERVAL, ReplayBounds, Status};
+use to_origin::OriginSender;
 
 /// The speeds that `+` and `-` step through, in each power of ten.
 const SPEED_STEPS: [f64; 3] = [1.0, 2.0, 5.0];
@@ -50,6 +54,10 @@ If the output is piped into another command, that one gets the keys.
 --into produces the records again, into partitions by their keys, with their keys, values and headers. Their timestamps are
 those of the replay; quire.replay.timestamp (ms), .topic, .partition and .offset are headers that say where they come from.
 
+--to-origin sends the dead letters of a worker pool back to the topic and partition that they came from, as they were there,
+and flat out unless --speed is given. Every group of that topic gets them again. They also stay in the dead-letter topic, so
+a second run sends them a second time: choose with --from, --until and the filters, and try --dry-run first.
+
 Positions, --format and --json: as in 'quire consume', see there.
 
 Examples:
@@ -57,6 +65,7 @@ Examples:
   quire replay orders --from '2h ago' --max-gap 5s
   quire replay orders --key customer-7 --header region=eu --flat-out --json
   quire replay orders --into orders-test --into-profile staging --speed 10
+  quire replay billing.dead --to-origin --from '2h ago' --error timeout
   quire replay flights --from 2013-06-13 --speed 3600 --dry-run")]
 pub struct ReplayArgs {
     /// The topic to replay
@@ -91,6 +100,12 @@ pub struct ReplayArgs {
     /// Only records with this header; of several, all
     #[arg(short = 'H', long, value_name = "NAME=VALUE")]
     header: Vec<HeaderArg>,
+    /// Only dead letters whose error contains this text
+    #[arg(long, value_name = "TEXT")]
+    error: Option<String>,
+    /// Send dead letters back to the topic and partition that they came from
+    #[arg(long, conflicts_with_all = ["into", "into_profile", "format", "parse_json"])]
+    to_origin: bool,
     /// Produce the records into this topic in place of writing them
     #[arg(long, value_name = "TOPIC", conflicts_with_all = ["format", "parse_json"])]
     into: Option<String>,
@@ -103,7 +118,7 @@ pub struct ReplayArgs {
     /// How a record is written (in 'quire produce', -f is --file)
     #[arg(short, long, value_name = "TEMPLATE", conflicts_with = "json", allow_hyphen_values = true)]
     format: Option<Template>,
-    /// Write one JSON object a line; with --into or --dry-run, one in all
+    /// Write one JSON object a line; with --into, --to-origin or --dry-run, one in all
     #[arg(long)]
     json: bool,
     /// With --json: write values that are objects, lists, numbers or booleans as JSON, not as strings
@@ -115,14 +130,16 @@ impl ReplayArgs {
     fn speed(&self) -> Speed {
         match self.speed {
             _ if self.flat_out => Speed::FlatOut,
+            _ if self.to_origin && self.dry_run => Speed::FlatOut,
             Some(factor) => Speed::Times(factor),
+            None if self.to_origin => Speed::FlatOut,
             None => Speed::Recorded,
         }
     }
 
-    /// Returns whether a key or header filter is set.
+    /// Returns whether a key, header or error filter is set.
     fn is_filtered(&self) -> bool {
-        !self.key.is_empty() || !self.header.is_empty()
+        !self.key.is_empty() || !self.header.is_empty() || self.error.is_some()
     }
 
     async fn builder(&self, client: &Client) -> ReplayBuilder {
@@ -139,6 +156,9 @@ impl ReplayArgs {
         }
         if let Some(count) = self.count {
             replay = replay.records_max(count);
+        }
+        if let Some(error) = &self.error {
+            replay = replay.header_containing(DeadLetter::ERROR_HEADER, error);
         }
         replay = self.key.iter().fold(replay, |replay, key| replay.key(key.clone()));
         self.header.iter().fold(replay, |replay, header| {
@@ -196,12 +216,12 @@ pub async fn run(choice: &ClusterChoice, args: &ReplayArgs) -> Result<Exit, Fail
 
 async fn replay(client: &Client, other: &Client, args: &ReplayArgs) -> Result<Exit, Failure> {
     let explain = |error| consume::consume_failure("replay", &args.topic, error);
-    let copy = match &args.into {
-        Some(into) => Some(Copy::start(other, into).await?),
-        None => None,
+    let producing = match &args.into {
+        Some(into) => Some(Sink::Copy(Copy::start(other, into).await?)),
+        None => args.to_origin.then(|| Sink::Origin(OriginSender::new(client, args.dry_run))),
     };
     let builder = args.builder(client).await;
-    if args.dry_run {
+    if args.dry_run && !args.to_origin {
         return dry_run::run(&builder, args).await.map_err(explain)?;
     }
     let extent = match status::can_redraw_line() {
@@ -222,7 +242,7 @@ async fn replay(client: &Client, other: &Client, args: &ReplayArgs) -> Result<Ex
         is_counted: args.count.is_some() && !args.is_filtered(),
         has_max_gap: args.max_gap.is_some(),
     };
-    let mut run = ReplayRun::start(args, &replay, bounds, copy)?;
+    let mut run = ReplayRun::start(args, &replay, bounds, producing)?;
     let ending = run.play(&mut replay).await;
     let skipped = run.skipped;
     run.end(ending).await.map(|exit| skipped.exit_code(exit))
@@ -231,6 +251,7 @@ async fn replay(client: &Client, other: &Client, args: &ReplayArgs) -> Result<Ex
 enum Sink {
     Output(RecordWriter),
     Copy(Copy),
+    Origin(OriginSender),
 }
 
 struct ReplayRun<'a> {
@@ -260,7 +281,7 @@ impl<'a> ReplayRun<'a> {
         args: &'a ReplayArgs,
         replay: &Replay,
         bounds: ReplayBounds,
-        copy: Option<Copy>,
+        producing: Option<Sink>,
     ) -> Result<ReplayRun<'a>, Failure> {
         // Handle signals only now, so that Ctrl-C kills the process while it waits for the broker.
         let stop = StopSignals::listen()?;
@@ -271,13 +292,10 @@ impl<'a> ReplayRun<'a> {
             );
         }
         let form = OutputFormat::new(args.format.as_ref(), args.json, args.parse_json);
-        let shares_terminal = copy.is_none() && io::stdout().is_terminal();
+        let shares_terminal = producing.is_none() && io::stdout().is_terminal();
         let has_partial_lines = shares_terminal && !form.ends_lines();
         let status = Status::new(bounds, keyboard.is_some(), shares_terminal, has_partial_lines);
-        let sink = match copy {
-            Some(copy) => Sink::Copy(copy),
-            None => Sink::Output(RecordWriter::new(form)),
-        };
+        let sink = producing.unwrap_or_else(|| Sink::Output(RecordWriter::new(form)));
         let control = replay.control();
         let started = Instant::now();
         Ok(ReplayRun {
@@ -355,6 +373,7 @@ impl<'a> ReplayRun<'a> {
         let acknowledgement = async {
             match sink {
                 Sink::Copy(copy) => copy.next_ack().await,
+                Sink::Origin(sender) => sender.next_ack().await,
                 Sink::Output(_) => std::future::pending().await,
             }
         };
@@ -398,6 +417,11 @@ impl<'a> ReplayRun<'a> {
                 enqueued = copy.enqueue(record) => enqueued?,
                 () = self.stop.stop() => return Ok(Some(StopReason::Interrupted)),
             },
+            Sink::Origin(sender) => tokio::select! {
+                biased;
+                enqueued = sender.enqueue(&record) => enqueued?,
+                () = self.stop.stop() => return Ok(Some(StopReason::Interrupted)),
+            },
         }
         self.first.get_or_insert(timestamp);
         self.last = self.last.max(Some(timestamp));
@@ -407,7 +431,7 @@ impl<'a> ReplayRun<'a> {
     fn flush(&mut self) -> Result<(), Failure> {
         match &mut self.sink {
             Sink::Output(writer) => Ok(writer.out.flush()?),
-            Sink::Copy(_) => Ok(()),
+            Sink::Copy(_) | Sink::Origin(_) => Ok(()),
         }
     }
 
@@ -437,6 +461,19 @@ impl<'a> ReplayRun<'a> {
                 Ok(exit_code(ending))
             }
             Sink::Copy(_) => self.end_copy(ending, took).await,
+            Sink::Origin(sender) => {
+                let ending = tokio::select! {
+                    finished = sender.finish() => ending.and_then(|ending| Ok(finished.map(|()| ending)?)),
+                    () = self.stop.stop() => ending.and(Ok(StopReason::Interrupted)),
+                };
+                let how = match &ending {
+                    Ok(ending) => describe_stop(*ending, self.args, sender.records()),
+                    Err(_) => "stopped by an error",
+                };
+                let printed = sender.print_summary(&self.args.topic, self.args.json, how);
+                let exit = exit_code(ending?);
+                printed.map(|outcome| if exit == Exit::Done { outcome } else { exit })
+            }
         }
     }
 
@@ -560,6 +597,9 @@ mod tests {
             ("replay t -s 0.5×", Speed::Times(0.5)),
             ("replay t --speed 0,5", Speed::Times(0.5)),
             ("replay t --flat-out", Speed::FlatOut),
+            ("replay t --to-origin", Speed::FlatOut),
+            ("replay t --to-origin --speed 2", Speed::Times(2.0)),
+            ("replay t --to-origin --speed 2 --dry-run", Speed::FlatOut),
         ] {
             assert_eq!(parse_args(line).expect("valid").speed(), speed, "{line}");
         }
@@ -582,6 +622,9 @@ mod tests {
             "replay t --into u --format %s",
             "replay t --json --format %s",
             "replay t -n 0",
+            "replay t --to-origin --into u",
+            "replay t --to-origin --into-profile p",
+            "replay t --to-origin --format %s",
         ] {
             assert!(parse_args(line).is_err(), "{line}");
         }

@@ -25,6 +25,7 @@ mod records;
 mod recover;
 mod replay;
 mod replay_terminal;
+mod replay_to_origin;
 mod signals;
 mod support;
 mod terminal;

@@ -1,0 +1,271 @@
+//! `--to-origin`: sends dead letters back to the topic and partition that they came from.
+//!
+//! A record that cannot go back is counted and reported, and the replay continues. Only an error that a retry could fix, such as
+//! an outage, ends it, because every later record would wait for the same timeout.
+
+use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::sync::Arc;
+
+use quire_client::{
+    Client, ConsumedRecord, DeadLetter, Delivery, ErrorCode, PartitionIndex, Producer, Record, SendError,
+    Timestamp,
+};
+use quire_command::failure::{Exit, Failure};
+use quire_command::output::{self, Align, Palette, Table, counted, thousands};
+use quire_protocol::limits;
+use serde::Serialize;
+
+/// The most origins of one run. Headers name them, so their number has no other bound.
+const ORIGINS_MAX: usize = 100_000;
+
+/// Sends dead letters to their origins, and counts the outcomes for each origin.
+pub struct OriginSender {
+    client: Client,
+    /// `None` in a dry run.
+    producer: Option<Producer>,
+    /// Each origin topic's partition count, or why it cannot be used.
+    topics: HashMap<Arc<str>, Result<u32, String>>,
+    origins: BTreeMap<Origin, OriginSummary>,
+    outstanding: VecDeque<(Origin, SourcePosition, Delivery)>,
+    not_dead_letters: u64,
+    first_not_dead_letter: Option<SourcePosition>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Origin {
+    topic: Arc<str>,
+    partition: u32,
+}
+
+/// Where a record is in the replayed topic.
+#[derive(Debug, Clone, Copy, Serialize)]
+struct SourcePosition {
+    partition: u32,
+    offset: u64,
+}
+
+#[derive(Debug, Default, Serialize)]
+struct OriginSummary {
+    records: u64,
+    acknowledged: u64,
+    failed: u64,
+    /// The error of the first record that failed.
+    error: Option<String>,
+    first_failed: Option<SourcePosition>,
+}
+
+/// The output of `--to-origin --json`.
+#[derive(Debug, Serialize)]
+struct SummaryJson<'a> {
+    topic: &'a str,
+    dry_run: bool,
+    origins: Vec<OriginJson<'a>>,
+    not_dead_letters: u64,
+}
+
+#[derive(Debug, Serialize)]
+struct OriginJson<'a> {
+    topic: &'a str,
+    partition: u32,
+    #[serde(flatten)]
+    summary: &'a OriginSummary,
+}
+
+impl OriginSender {
+    /// Creates a sender. In a dry run it only checks that the origins exist.
+    pub fn new(client: &Client, is_dry_run: bool) -> OriginSender {
+        OriginSender {
+            client: client.clone(),
+            producer: (!is_dry_run).then(|| client.producer().build()),
+            topics: HashMap::new(),
+            origins: BTreeMap::new(),
+            outstanding: VecDeque::new(),
+            not_dead_letters: 0,
+            first_not_dead_letter: None,
+        }
+    }
+
+    /// Enqueues a dead letter once there is room. If cancelled, the record may or may not be sent.
+    ///
+    /// # Errors
+    /// If the cluster is unavailable, or the records name too many origins.
+    pub async fn enqueue(&mut self, record: &ConsumedRecord) -> Result<(), Failure> {
+        let source = SourcePosition { partition: record.partition.0, offset: record.offset.0 };
+        let Some((origin, original)) = parse_dead_letter(record) else {
+            self.not_dead_letters += 1;
+            self.first_not_dead_letter.get_or_insert(source);
+            return Ok(());
+        };
+        if self.origins.len() >= ORIGINS_MAX && !self.origins.contains_key(&origin) {
+            let what = format!("the dead letters have more than {} origins", thousands(ORIGINS_MAX as u64));
+            return Err(Failure::failed(what).hint("replay a part of them: --partition, --from, --until"));
+        }
+        while self.outstanding.len() >= limits::PRODUCE_OUTSTANDING_RECORDS {
+            self.next_ack().await?;
+        }
+        let missing = self.check_origin(&origin).await?.err();
+        let summary = self.origins.entry(origin.clone()).or_default();
+        summary.records += 1;
+        match (missing, &self.producer) {
+            (Some(why), _) => summary.count_failure(source, why),
+            (None, None) => {}
+            (None, Some(producer)) => {
+                match producer.enqueue_to(&origin.topic, PartitionIndex(origin.partition), original).await {
+                    Ok(delivery) => self.outstanding.push_back((origin, source, delivery)),
+                    Err(error) => summary.count_send_error(source, error)?,
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits for the next acknowledgement, or forever if no record is in flight. Cancel safe.
+    ///
+    /// # Errors
+    /// If the record timed out.
+    pub async fn next_ack(&mut self) -> Result<(), SendError> {
+        let Some((_, _, delivery)) = self.outstanding.front_mut() else {
+            return std::future::pending().await;
+        };
+        let outcome = delivery.await;
+        let (origin, source, _) = self.outstanding.pop_front().expect("it was awaited above");
+        let summary = self.origins.entry(origin).or_default();
+        match outcome {
+            Ok(_) => summary.acknowledged += 1,
+            Err(error) => summary.count_send_error(source, error)?,
+        }
+        Ok(())
+    }
+
+    /// Waits for all in-flight records, even after a failure. Cancel safe.
+    ///
+    /// # Errors
+    /// The first timeout.
+    pub async fn finish(&mut self) -> Result<(), SendError> {
+        let mut first_failure = Ok(());
+        while !self.outstanding.is_empty() {
+            first_failure = first_failure.and(self.next_ack().await);
+        }
+        first_failure
+    }
+
+    /// Returns the number of records that were passed to [`OriginSender::enqueue`].
+    pub fn records(&self) -> u64 {
+        self.total(|origin| origin.records) + self.not_dead_letters
+    }
+
+    /// Prints a row for each origin, then the totals with `how`, the reason why the replay stopped. Returns a failing exit code
+    /// if a record could not go back.
+    ///
+    /// # Errors
+    /// If the output cannot be written.
+    pub fn print_summary(&self, topic: &str, is_json: bool, how: &str) -> Result<Exit, Failure> {
+        let is_dry_run = self.producer.is_none();
+        if is_json {
+            let origins = self.origins.iter().map(|(origin, summary)| OriginJson {
+                topic: &origin.topic,
+                partition: origin.partition,
+                summary,
+            });
+            let (origins, not_dead_letters) = (origins.collect(), self.not_dead_letters);
+            output::print_json(&SummaryJson { topic, dry_run: is_dry_run, origins, not_dead_letters })?;
+        } else if !self.origins.is_empty() {
+            output::print(&self.origins_table(is_dry_run).render(Palette::stdout()))?;
+        }
+        if let Some(SourcePosition { partition, offset }) = self.first_not_dead_letter {
+            output::note(&format!(
+                "warning: skipped {} without valid dead-letter headers, the first in partition {partition} at offset {offset}",
+                counted(self.not_dead_letters, "record")
+            ));
+        }
+        let (sent, failed) =
+            (self.total(|origin| origin.sent(is_dry_run)), self.total(|origin| origin.failed));
+        let verb = if is_dry_run { "would be sent" } else { "sent" };
+        let mut totals = format!("{} {verb} back", counted(sent, "dead letter"));
+        if failed > 0 {
+            totals += &format!(", {} not", thousands(failed));
+        }
+        if let unknown @ 1.. = self.total(|origin| origin.records) - sent - failed {
+            totals += &format!(", {} on the way may be written or not", thousands(unknown));
+        }
+        output::note(&format!("{totals}, {how}"));
+        Ok(if failed + self.not_dead_letters == 0 { Exit::Done } else { Exit::Failed })
+    }
+
+    fn origins_table(&self, is_dry_run: bool) -> Table {
+        let sent = if is_dry_run { "TO SEND" } else { "SENT" };
+        let mut table = Table::new(&[
+            ("ORIGIN", Align::Left),
+            ("PARTITION", Align::Right),
+            (sent, Align::Right),
+            ("FAILED", Align::Right),
+        ]);
+        for (origin, summary) in &self.origins {
+            let (sent, failed) = (thousands(summary.sent(is_dry_run)), thousands(summary.failed));
+            let mut cells = vec![origin.topic.to_string(), origin.partition.to_string(), sent, failed];
+            if let (Some(error), Some(SourcePosition { partition, offset })) =
+                (&summary.error, summary.first_failed)
+            {
+                cells.push(format!(
+                    "{} (first: partition {partition}, offset {offset})",
+                    output::one_line(error)
+                ));
+            }
+            table.row(cells);
+        }
+        table
+    }
+
+    fn total(&self, count: impl Fn(&OriginSummary) -> u64) -> u64 {
+        self.origins.values().map(count).sum()
+    }
+
+    /// Checks that the origin exists; each topic is looked up once. The inner error says why the origin cannot be used.
+    async fn check_origin(&mut self, origin: &Origin) -> Result<Result<(), String>, Failure> {
+        if !self.topics.contains_key(&origin.topic) {
+            let partitions = match self.client.admin().describe_topic_metadata(&origin.topic).await {
+                Ok(topic) => Ok(topic.partitions.len() as u32),
+                Err(error) if error.is_retriable() => return Err(error.into()),
+                Err(error) if error.code() == Some(ErrorCode::UnknownTopic) => {
+                    Err("the topic does not exist".to_owned())
+                }
+                Err(error) => Err(error.to_string()),
+            };
+            self.topics.insert(Arc::clone(&origin.topic), partitions);
+        }
+        Ok(match &self.topics[&origin.topic] {
+            Ok(partitions) if origin.partition < *partitions => Ok(()),
+            Ok(partitions) => {
+                Err(format!("the topic has only {}", counted((*partitions).into(), "partition")))
+            }
+            Err(why) => Err(why.clone()),
+        })
+    }
+}
+
+impl OriginSummary {
+    /// Returns the records that were sent, or that would be in a dry run.
+    fn sent(&self, is_dry_run: bool) -> u64 {
+        if is_dry_run { self.records - self.failed } else { self.acknowledged }
+    }
+
+    fn count_failure(&mut self, source: SourcePosition, why: String) {
+        self.failed += 1;
+        self.error.get_or_insert(why);
+        self.first_failed.get_or_insert(source);
+    }
+
+    /// Counts the failure, and returns the error if it must end the replay.
+    fn count_send_error(&mut self, source: SourcePosition, error: SendError) -> Result<(), SendError> {
+        self.count_failure(source, error.to_string());
+        if error.is_retriable() { Err(error) } else { Ok(()) }
+    }
+}
+
+/// Returns a dead letter's origin, and the record as it was there.
+fn parse_dead_letter(record: &ConsumedRecord) -> Option<(Origin, Record)> {
+    let letter = DeadLetter::parse(record)?;
+    let timestamp = Some(letter.timestamp).filter(|time| *time != Timestamp::NONE);
+    let origin = Origin { topic: letter.topic.into(), partition: letter.partition.0 };
+    Some((origin, Record { timestamp, ..DeadLetter::original_record(record) }))
+}

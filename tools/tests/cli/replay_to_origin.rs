@@ -1,0 +1,106 @@
+//! `quire replay --to-origin`
+
+use serde_json::{Value, json};
+
+use crate::support::{Dev, text, wait_until, words};
+
+/// Returns a dead letter whose key and value are `name`, and whose original has the timestamp 5 and the header `region`.
+fn dead_letter(name: &str, topic: &str, partition: u32, error: &str) -> Value {
+    let headers = json!({
+        "region": "eu",
+        "quire.dead.topic": topic,
+        "quire.dead.partition": partition.to_string(),
+        "quire.dead.offset": "7",
+        "quire.dead.timestamp": "5",
+        "quire.dead.group": "billing",
+        "quire.dead.attempts": "3",
+        "quire.dead.error": error,
+    });
+    json!({ "key": name, "value": name, "headers": headers })
+}
+
+fn produce_dead(dev: &Dev, records: &[Value]) {
+    let lines: Vec<_> = records.iter().map(Value::to_string).collect();
+    dev.home.run_with_stdin(&words("produce dead --input ndjson"), lines.join("\n"));
+}
+
+/// Starts a broker with `orders` of three partitions, and these records in `dead`.
+fn dev_with_dead(records: &[Value]) -> Dev {
+    let dev = Dev::with_partitions("orders", "3");
+    dev.create_topic("dead", "1");
+    produce_dead(&dev, records);
+    dev
+}
+
+/// Returns the records of `orders`, sorted.
+fn orders(dev: &Dev) -> Vec<String> {
+    let out = dev.home.stdout(&["replay", "orders", "--flat-out", "--format", "%p %o %k %s %T %h\\n"]);
+    let mut lines: Vec<_> = out.lines().map(str::to_owned).collect();
+    lines.sort();
+    lines
+}
+
+#[test]
+fn dead_letters_go_back_as_they_were() {
+    let dev = dev_with_dead(&[
+        dead_letter("a", "orders", 2, "bank: timeout after 5 s"),
+        dead_letter("b", "orders", 0, "card declined"),
+        dead_letter("c", "orders", 2, "timeout"),
+    ]);
+    let (out, stderr) = dev.home.output(&words("replay dead --to-origin --dry-run"), 0);
+    let rows: Vec<Vec<_>> = out.lines().skip(1).map(|line| line.split_whitespace().collect()).collect();
+    assert_eq!(rows, [["orders", "0", "1", "0"], ["orders", "2", "2", "0"]]);
+    assert_eq!(stderr, "3 dead letters would be sent back, reached the end\n");
+    assert!(orders(&dev).is_empty());
+
+    let (_, stderr) = dev.home.output(&words("replay dead --to-origin --error timeout"), 0);
+    assert_eq!(stderr, "2 dead letters sent back, reached the end\n");
+    assert_eq!(orders(&dev), ["2 0 a a 5 region=eu", "2 1 c c 5 region=eu"]);
+    dev.home.stdout(&words("replay dead --to-origin --key b --header quire.dead.group=billing"));
+    assert_eq!(orders(&dev), ["0 0 b b 5 region=eu", "2 0 a a 5 region=eu", "2 1 c c 5 region=eu"]);
+}
+
+#[test]
+fn records_that_cannot_go_back_are_reported_and_the_others_sent() {
+    let mut malformed = dead_letter("malformed", "orders", 0, "e");
+    malformed["headers"]["quire.dead.partition"] = "-1".into();
+    let dev = dev_with_dead(&[
+        json!({ "value": "ordinary" }),
+        malformed,
+        dead_letter("deleted", "gone", 0, "e"),
+        dead_letter("shrunk", "orders", 3, "e"),
+        dead_letter(&"large".repeat(1000), "small", 0, "e"),
+        dead_letter("fine", "orders", 1, "e"),
+    ]);
+    dev.home.stdout(&words("topic create small --config max.message.bytes=2048"));
+    let (out, stderr) = dev.home.output(&words("replay dead --to-origin --dry-run"), 1);
+    assert!(out.contains("the topic does not exist (first: partition 0, offset 2)"), "{out}");
+    assert!(out.contains("the topic has only 3 partitions"), "{out}");
+    assert!(stderr.contains("skipped 2 records without valid dead-letter headers"), "{stderr}");
+
+    let (out, stderr) = dev.home.output(&words("replay dead --to-origin --json"), 1);
+    assert!(stderr.ends_with("1 dead letter sent back, 3 not, reached the end\n"), "{stderr}");
+    let summary: Value = serde_json::from_str(&out).expect("one object");
+    let fields =
+        |origin: &Value| ["topic", "partition", "acknowledged", "failed"].map(|name| origin[name].clone());
+    let origins: Vec<_> = summary["origins"].as_array().expect("a list").iter().map(fields).collect();
+    let expected = json!([["gone", 0, 0, 1], ["orders", 1, 1, 0], ["orders", 3, 0, 1], ["small", 0, 0, 1]]);
+    assert_eq!((json!(origins), &summary["not_dead_letters"]), (expected, &json!(2)));
+    assert_eq!(summary["origins"][3]["first_failed"], json!({ "partition": 0, "offset": 4 }));
+    assert_eq!(orders(&dev), ["1 0 fine fine 5 region=eu"]);
+}
+
+#[test]
+fn records_that_die_again_during_the_replay_are_left_for_the_next() {
+    let dead_at = |name, timestamp: i64| {
+        let mut letter = dead_letter(name, "orders", 0, "e");
+        letter["timestamp"] = timestamp.into();
+        letter
+    };
+    let dev = dev_with_dead(&[dead_at("a", 0), dead_at("b", 3_600_000)]);
+    let replay = dev.home.spawn(&words("replay dead --to-origin --speed 1 --max-gap 2s"));
+    wait_until("the first is back", || !orders(&dev).is_empty());
+    produce_dead(&dev, &[dead_at("a", 3_600_000)]);
+    assert_eq!(text(&replay.end().stderr), "2 dead letters sent back, reached the end\n");
+    assert_eq!(orders(&dev).len(), 2);
+}
