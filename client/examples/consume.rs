@@ -21,7 +21,15 @@ async fn main() -> anyhow::Result<()> {
     let mut consumer =
         client.consumer().topic(topic).from(from).follow(true).merge_by_time(true).build().await?;
     while let Some(record) = consumer.next().await {
-        let record = record?;
+        let record = match record {
+            Ok(record) => record,
+            Err(error) => {
+                eprintln!("{error}");
+                // Continues behind a retention gap, and returns fatal errors.
+                consumer.recover(error)?;
+                continue;
+            }
+        };
         let value = record.value_str().unwrap_or("(no text)");
         println!("{} {}:{} {value}", record.timestamp, record.partition, record.offset);
     }

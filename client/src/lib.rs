@@ -61,15 +61,18 @@
 //! ```no_run
 //! # async fn run(client: quire_client::Client) -> Result<(), Box<dyn std::error::Error>> {
 //! let mut consumer = client.consumer().group("billing").topics(["flights"]).start().await?;
+//! // Each call of `next` marks the previous record as processed.
 //! loop {
-//!     let record = consumer.next().await?;
-//!     println!("{}:{} {:?}", record.partition, record.offset, record.value);
-//!     // Polling the next record marks this one as processed.
+//!     match consumer.next().await {
+//!         Ok(record) => println!("{}:{} {:?}", record.partition, record.offset, record.value_str()),
+//!         Err(error) if error.is_fatal() => return Err(error.into()),
+//!         Err(error) => eprintln!("{error}"), // such as a retention gap; reading continues
+//!     }
 //! }
 //! # }
 //! ```
 //!
-//! Workers that process records concurrently acknowledge them with [`RecordAcks`].
+//! A [`WorkerPool`] processes many records at once, in order for each key, with retries and dead letters.
 //!
 //! # Replay
 //! A [`Replay`] is a stream as well, of records that come when they are due: as recorded, faster or slower.
