@@ -99,6 +99,9 @@
 //! # }
 //! ```
 //!
+//! # One key
+//! [`Client::latest`] and [`Client::history`] read one key. [`Producer::send_if`] appends only if a key or a partition has not changed.
+//!
 //! # JSON
 //! With the feature `json`, `Record::json` serializes a value through serde, and `ConsumedRecord::json` deserializes it.
 //!
@@ -121,7 +124,6 @@ mod answers;
 mod client;
 mod client_builder;
 mod clock;
-mod conditional;
 mod config;
 mod connection;
 mod consumer;
@@ -129,6 +131,8 @@ mod error;
 #[cfg(test)]
 mod fixtures;
 mod group;
+mod keys;
+mod leader_requests;
 mod leadership;
 mod metadata;
 pub mod moment;
@@ -156,7 +160,6 @@ pub use admin::{
 pub use client::Client;
 pub use client_builder::ClientBuilder;
 pub use clock::now;
-pub use conditional::SendIfError;
 pub use config::{Address, Cipher, ClientConfig, DEFAULT_PORT};
 #[cfg(feature = "json")]
 pub use consumer::JsonError;
@@ -166,6 +169,7 @@ pub use consumer::{
 };
 pub use error::{Error, ProfileError};
 pub use group::{Assignor, GroupConsumer, GroupConsumerBuilder, GroupLag, GroupPartition, RecordAcks};
+pub use keys::KeyReader;
 pub use offsets::PartitionOffset;
 pub use pool::{
     Attempt, DeadLetter, HandlerError, PoolError, PoolHandle, PoolStats, WorkerPool, WorkerPoolBuilder,
@@ -174,8 +178,8 @@ pub use position::{InvalidPosition, Position};
 #[doc(hidden)]
 pub use producer::simulated as simulation;
 pub use producer::{
-    Delivery, Obstacle, PartitionFunction, Partitioner, Producer, ProducerBuilder, ProducerStats,
-    RecordMetadata, SendError,
+    Condition, Delivery, Obstacle, PartitionFunction, Partitioner, Producer, ProducerBuilder, ProducerStats,
+    RecordMetadata, SendError, SendIfError,
 };
 pub use profile::{PROFILE_VARIABLE, Profile};
 pub use replay::{

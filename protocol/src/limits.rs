@@ -114,6 +114,14 @@ pub const COLD_READ_MEMORY_BYTES_DEFAULT: usize = 64 * 1024 * 1024;
 pub const UNSET_TIMESTAMP_LEAD_MAX: Duration = Duration::from_secs(60 * 60);
 /// Concurrent timestamp lookups, broker-wide. Each holds a batch and its decompressed records.
 pub const TIME_LOOKUPS_MAX: usize = 2;
+/// Reads of a key that a broker runs at once.
+pub const KEY_READS_MAX: usize = 16;
+/// Reads of a key that a broker runs at once for one connection.
+pub const KEY_READS_PER_CONNECTION: usize = 4;
+/// Longest key that can be read, or named in the condition of an append (bytes).
+pub const LOOKUP_KEY_BYTES_MAX: usize = 4096;
+/// Most bytes of records in one response to a read of a key. A larger record is read from a consume stream.
+pub const KEY_PAGE_BYTES_MAX: usize = 256 * 1024;
 
 /// Default limit of client connections on one broker.
 pub const CONNECTIONS_MAX_DEFAULT: usize = 4096;
@@ -513,6 +521,7 @@ const _: () = {
     assert!(DECOMPRESSION_BUFFER_BYTES_MAX <= BATCH_DECOMPRESSED_BYTES_MAX);
     assert!(BATCH_BYTES_MAX as u64 <= CONSUME_CREDIT_BYTES_MAX);
     assert!(HELLO_BYTES_MAX <= RPC_BYTES_MAX);
+    assert!(KEY_PAGE_BYTES_MAX < RPC_BYTES_MAX && LOOKUP_KEY_BYTES_MAX <= u16::MAX as usize);
     assert!(STREAMS_FOR_REQUESTS as usize <= RPC_CONNECTION_REQUESTS);
     // A stalled client is detected before a waiting batch is rejected.
     assert!(STALL_CHECK_INTERVAL.as_millis() < PRODUCE_MEMORY_WAIT_MAX.as_millis());

@@ -3,7 +3,10 @@
 //! A stream opens with a kind byte and a version byte. Integers are little-endian (`FORMAT.md`). Encoders
 //! append to a buffer. Decoders take a whole fixed-length message, so no untrusted length is allocated.
 
+use bytes::Bytes;
+
 use crate::batch::ProducerIdentity;
+use crate::condition::{AppendCondition, ConditionalAttempt, Conflict};
 use crate::error_code::ErrorCode;
 use crate::frame::{self, Chain};
 use crate::ids::{
@@ -22,10 +25,14 @@ pub const ALPN_JOIN: &[u8] = b"quire-join/1";
 pub const VERSION: u8 = 1;
 /// Version of a produce stream whose header names an idempotent producer. Version 1 names none and works too.
 pub const PRODUCE_VERSION_NUMBERED: u8 = 2;
+/// Version of a produce stream that carries one batch under a condition: a [`ConditionHeader`] follows the header of version 2.
+pub const PRODUCE_VERSION_CONDITIONAL: u8 = 3;
 /// Version of a consume stream that resumes with [`Start::After`]. Every other start uses version 1.
 pub const CONSUME_VERSION_AFTER: u8 = 2;
 /// Encodes "no leader epoch". Real epochs fit Kafka's signed field.
 const NO_EPOCH: u32 = u32::MAX;
+/// Encodes "no offset". Real offsets fit Kafka's signed field.
+const NO_OFFSET: u64 = u64::MAX;
 /// Length of the prefix of every stream: kind and version (bytes).
 pub const PREFIX_LEN: usize = 2;
 
@@ -97,7 +104,9 @@ impl StreamKind {
             other => return Err(StreamError::Kind(other)),
         };
         let is_later = match kind {
-            StreamKind::Produce => prefix[1] == PRODUCE_VERSION_NUMBERED,
+            StreamKind::Produce => {
+                matches!(prefix[1], PRODUCE_VERSION_NUMBERED | PRODUCE_VERSION_CONDITIONAL)
+            }
             StreamKind::Consume => prefix[1] == CONSUME_VERSION_AFTER,
             StreamKind::Rpc | StreamKind::Replicate => false,
         };
@@ -192,6 +201,81 @@ impl ProduceHeader {
             },
             producer: None,
         })
+    }
+}
+
+/// The fixed fields of a condition on a produce stream of version 3. The key follows them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ConditionHeader {
+    expected: Expected,
+    first_attempt_at: Option<Offset>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Expected {
+    End(Offset),
+    Key { offset: Option<Offset>, key_len: usize },
+}
+
+impl ConditionHeader {
+    /// Encoded length without the key (bytes).
+    pub const LEN: usize = 19;
+
+    /// Returns all that opens a stream of version 3: prefix, header, condition and key.
+    ///
+    /// # Panics
+    /// If the header names no producer, or the key is longer than [`limits::LOOKUP_KEY_BYTES_MAX`].
+    pub fn encode_opening(header: &ProduceHeader, attempt: &ConditionalAttempt) -> Vec<u8> {
+        let (kind, expected, key) = match &attempt.condition {
+            AppendCondition::EndOffset(offset) => (0, Some(*offset), &[][..]),
+            AppendCondition::KeyOffset { key, offset } => (1, *offset, &key[..]),
+        };
+        assert!(header.producer.is_some() && key.len() <= limits::LOOKUP_KEY_BYTES_MAX);
+        let mut out = vec![StreamKind::Produce as u8, PRODUCE_VERSION_CONDITIONAL];
+        header.encode(&mut out);
+        out.push(kind);
+        out.extend_from_slice(&offset_or_none(expected).to_le_bytes());
+        out.extend_from_slice(&offset_or_none(attempt.first_attempt_at).to_le_bytes());
+        out.extend_from_slice(&(key.len() as u16).to_le_bytes());
+        out.extend_from_slice(key);
+        out
+    }
+
+    /// Decodes the fixed fields.
+    ///
+    /// # Errors
+    /// If a field is invalid, or the key is too long.
+    pub fn decode(bytes: &[u8; Self::LEN]) -> Result<ConditionHeader, StreamError> {
+        let mut fields = FieldReader(bytes);
+        let (kind, offset, first_attempt_at) =
+            (fields.u8()?, fields.optional_offset()?, fields.optional_offset()?);
+        let (key_len, limit) = (usize::from(fields.u16()?), limits::LOOKUP_KEY_BYTES_MAX);
+        let expected = match (kind, offset, key_len) {
+            (0, Some(end), 0) => Expected::End(end),
+            (1, ..) if key_len > limit => {
+                return Err(StreamError::TooLong { what: "key", length: key_len, limit });
+            }
+            (1, ..) => Expected::Key { offset, key_len },
+            _ => return Err(StreamError::Field("condition")),
+        };
+        Ok(ConditionHeader { expected, first_attempt_at })
+    }
+
+    /// Returns the length of the key that follows.
+    pub fn key_len(&self) -> usize {
+        match self.expected {
+            Expected::End(_) => 0,
+            Expected::Key { key_len, .. } => key_len,
+        }
+    }
+
+    /// Completes the condition with the key that followed.
+    pub fn with_key(self, key: Bytes) -> ConditionalAttempt {
+        let condition = match self.expected {
+            Expected::End(end) => AppendCondition::EndOffset(end),
+            Expected::Key { offset, .. } => AppendCondition::KeyOffset { key, offset },
+        };
+        ConditionalAttempt { condition, first_attempt_at: self.first_attempt_at }
     }
 }
 
@@ -389,6 +473,8 @@ pub enum Answer {
     Failure(Failure),
     /// Tag 5: the consumer's position diverges from the log; the consume stream's only message.
     Diverging(Diverging),
+    /// Tag 6: replaces the acknowledgement of a conditional batch that was not appended.
+    Conflict(Conflict),
 }
 
 const TAG_OPENED: u8 = 1;
@@ -396,6 +482,7 @@ const TAG_ACK: u8 = 2;
 const TAG_FRAMES: u8 = 3;
 const TAG_FAILURE: u8 = 4;
 const TAG_DIVERGING: u8 = 5;
+const TAG_CONFLICT: u8 = 6;
 
 impl Answer {
     /// Longest body (bytes), a failure's text excluded.
@@ -405,6 +492,7 @@ impl Answer {
     const FRAMES_LEN: usize = 20;
     const FAILURE_LEN: usize = 20;
     const DIVERGING_LEN: usize = 40;
+    const CONFLICT_LEN: usize = 8;
 
     /// Returns the body length for this tag. A failure's body ends with the length of the text after it.
     ///
@@ -417,6 +505,7 @@ impl Answer {
             TAG_FRAMES => Ok(Self::FRAMES_LEN),
             TAG_FAILURE => Ok(Self::FAILURE_LEN),
             TAG_DIVERGING => Ok(Self::DIVERGING_LEN),
+            TAG_CONFLICT => Ok(Self::CONFLICT_LEN),
             _ => Err(StreamError::Field("answer tag")),
         }
     }
@@ -480,6 +569,7 @@ impl Answer {
                 log_start: Offset(fields.u64()?),
                 high_watermark: Offset(fields.u64()?),
             }),
+            TAG_CONFLICT => Answer::Conflict(Conflict { current: fields.optional_offset()? }),
             _ => return Err(StreamError::Field("answer tag")),
         })
     }
@@ -512,6 +602,10 @@ impl Answer {
                 out.extend_from_slice(&frames.log_start.0.to_le_bytes());
             }
             Answer::Failure(failure) => encode_failure(failure, out),
+            Answer::Conflict(conflict) => {
+                out.push(TAG_CONFLICT);
+                out.extend_from_slice(&offset_or_none(conflict.current).to_le_bytes());
+            }
             Answer::Diverging(diverging) => {
                 out.push(TAG_DIVERGING);
                 out.extend_from_slice(&diverging.leader_epoch.0.to_le_bytes());
@@ -555,6 +649,10 @@ pub(crate) fn encode_optional_epoch(epoch: Option<LeaderEpoch>) -> u32 {
     epoch.map_or(NO_EPOCH, |epoch| epoch.0)
 }
 
+fn offset_or_none(offset: Option<Offset>) -> u64 {
+    offset.map_or(NO_OFFSET, |offset| offset.0)
+}
+
 /// Takes fixed-width fields off the front of a message.
 pub(crate) struct FieldReader<'a>(pub(crate) &'a [u8]);
 
@@ -589,6 +687,14 @@ impl FieldReader<'_> {
     /// Reads an offset, which must fit Kafka's signed field.
     pub(crate) fn offset(&mut self) -> Result<Offset, StreamError> {
         Some(Offset(self.u64()?)).filter(|offset| *offset <= Offset::MAX).ok_or(StreamError::Field("offset"))
+    }
+
+    fn optional_offset(&mut self) -> Result<Option<Offset>, StreamError> {
+        match self.u64()? {
+            NO_OFFSET => Ok(None),
+            offset if offset <= Offset::MAX.0 => Ok(Some(Offset(offset))),
+            _ => Err(StreamError::Field("offset")),
+        }
     }
 
     pub(crate) fn partition(&mut self) -> Result<TopicPartition, StreamError> {

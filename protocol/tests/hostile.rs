@@ -16,7 +16,7 @@ use quire_protocol::frame::{FrameHeader, FrameSeed};
 use quire_protocol::ids::{PartitionIndex, TopicId, TopicPartition};
 use quire_protocol::replicate::{FollowerMessage, LeaderMessage};
 use quire_protocol::rpc::{decode_request, metadata::MetadataRecord};
-use quire_protocol::stream::{Answer, ConsumeHeader, ProduceHeader, StreamKind};
+use quire_protocol::stream::{Answer, ConditionHeader, ConsumeHeader, ProduceHeader, StreamKind};
 use quire_protocol::{batch, frame, limits};
 
 #[global_allocator]
@@ -116,6 +116,7 @@ fn fuzz_streams(input: &[u8]) {
     let _ = input.first_chunk().map(|prefix| StreamKind::from_prefix(*prefix));
     let _ = input.first_chunk().map(ProduceHeader::decode);
     let _ = input.first_chunk().map(ProduceHeader::decode_numbered);
+    let _ = input.first_chunk().map(ConditionHeader::decode);
     let _ = input.first_chunk().map(ConsumeHeader::decode);
     let _ = input.first_chunk().map(ConsumeHeader::decode_after);
 }

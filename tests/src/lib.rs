@@ -15,6 +15,11 @@ pub mod sim;
 #[doc = include_str!("../../README.md")]
 pub struct ReadmeDoctests;
 
+/// Runs the examples of docs/event-sourcing.md as doctests.
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/event-sourcing.md")]
+pub struct EventSourcingDoctests;
+
 /// Runs the examples of docs/rust.md as doctests.
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/rust.md")]

@@ -47,6 +47,8 @@ pub enum Command {
     Produce(produce::ProduceArgs),
     /// read from any offset or time
     Consume(Box<consume::ConsumeArgs>),
+    /// read the last record of one key, or its history
+    Get(crate::get::GetArgs),
     /// play history again: as recorded, N times faster, or flat out
     Replay(Box<replay::ReplayArgs>),
     /// create, list, describe, alter, trim, delete, reassign

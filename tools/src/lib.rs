@@ -23,6 +23,7 @@ pub mod completions;
 pub mod consume;
 pub mod demo;
 pub mod dev;
+pub mod get;
 pub mod group;
 pub mod health;
 pub mod kafka;
@@ -81,6 +82,7 @@ async fn dispatch(choice: &ClusterChoice, command: Command) -> Result<Exit, Fail
         Command::Group(command) => group::run(choice, &command).await,
         Command::Produce(args) => produce::run(choice, &args).await,
         Command::Consume(args) => consume::run(choice, &args).await,
+        Command::Get(args) => get::run(choice, &args).await,
         Command::Replay(args) => replay::run(choice, &args).await,
         Command::Drill(args) => drill::run(choice, &args).await,
         Command::ManPages(args) => man_pages::run(&args, args::command()),

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! Caller ─► AuthorizedTopic<ToProduce> ─► WritablePartition ─► Appender     (produce.rs)
-//!        ─► AuthorizedTopic<ToConsume> ─► ReadablePartition ─► FrameReader  (reading/, offsets.rs)
+//!        ─► AuthorizedTopic<ToConsume> ─► ReadablePartition ─► FrameReader  (reading/, offsets.rs, keys.rs)
 //!        ─► Group                                                           (groups.rs)
 //! ```
 

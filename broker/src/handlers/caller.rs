@@ -23,6 +23,7 @@ pub(crate) struct Caller {
     pub(crate) produce: Account,
     pub(crate) cold_read: Account,
     pub(crate) time_lookups: Account,
+    pub(crate) key_reads: Account,
     /// Bounds the total announced length of batches that are still arriving (bytes). Together they must fit
     /// the connection's share of produce memory, or they could deadlock.
     pub(crate) receiving: Semaphore,
@@ -35,6 +36,7 @@ impl Caller {
             produce: context.memory.produce.open_account(&principal),
             cold_read: context.memory.cold_read.open_account(&principal),
             time_lookups: context.memory.time_lookups.open_account(&principal),
+            key_reads: context.memory.key_reads.open_account(&principal),
             receiving: Semaphore::new(context.memory.produce.connection_max()),
             context,
             principal,

@@ -65,6 +65,8 @@ pub(crate) struct MemoryBudgets {
     pub(crate) read_aheads: Arc<Semaphore>,
     /// Permits for timestamp lookups. Unlike reads, which wait for clients, they wait only for the disk.
     pub(crate) time_lookups: Arc<Budget>,
+    /// Permits for reads of a key.
+    pub(crate) key_reads: Arc<Budget>,
     /// Threads and memory for validating produced records.
     pub(crate) validation: ValidationPool,
     /// Control requests being read, and responses being written.
@@ -89,6 +91,7 @@ impl MemoryBudgets {
             cold_read: Budget::new(cold_read, cold_read / 4),
             read_aheads: Arc::new(Semaphore::new(limits::READ_AHEADS)),
             time_lookups: Budget::new(limits::TIME_LOOKUPS_MAX, 1),
+            key_reads: Budget::new(limits::KEY_READS_MAX, limits::KEY_READS_PER_CONNECTION),
             validation: ValidationPool::new(budgets.threads),
             rpc: Budget::new(budgets.rpc_bytes, limits::RPC_CONNECTION_BYTES),
         }

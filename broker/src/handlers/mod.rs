@@ -14,6 +14,7 @@ pub(crate) mod elections;
 pub(crate) mod fetch;
 pub(crate) mod groups;
 pub(crate) mod join;
+pub(crate) mod keys;
 pub(crate) mod login;
 pub(crate) mod offsets;
 pub(crate) mod produce;

@@ -5,6 +5,7 @@ use metrics::Counter;
 use quire_engine::controller::image::Operation;
 use quire_engine::producer::UnknownProducerPolicy;
 use quire_protocol::batch::{BatchError, BatchHeader, HEADER_LEN, Numbering, TimestampType};
+use quire_protocol::condition::{AppendCondition, ConditionalAttempt};
 use quire_protocol::stream::{Acks, Opened, ProduceHeader};
 use quire_protocol::{ErrorCode, LeaderEpoch, limits};
 use tokio::io::AsyncRead;
@@ -13,6 +14,7 @@ use tokio::time::timeout;
 pub(crate) use super::access::StreamPermission;
 use super::authorized::WritablePartition;
 use super::caller::Caller;
+use super::keys;
 use crate::budget::{Upload, UploadError};
 use crate::error::RequestError;
 use crate::shard::{PartitionHandle, Permit, ProduceRequest, Reply};
@@ -25,6 +27,8 @@ pub(crate) struct Appender<'a> {
     leader_epoch: LeaderEpoch,
     acks: Acks,
     unknown_producer: UnknownProducerPolicy,
+    /// The condition of a stream that carries one conditional batch.
+    condition: Option<Box<ConditionalAttempt>>,
     topic_bytes: Counter,
     principal_bytes: Counter,
 }
@@ -40,13 +44,24 @@ pub(crate) struct Batch {
 pub(crate) fn open_stream<'a>(
     caller: &'a Caller,
     to: &ProduceHeader,
+    condition: Option<Box<ConditionalAttempt>>,
 ) -> Result<(Appender<'a>, StreamPermission<'a>, Opened), RequestError> {
     let permission = StreamPermission::acquire(caller, Operation::Produce, to.partition)?;
     let partition = caller.context.partitions.leader_replica(to.partition)?;
-    let opened = admit(&partition, to)?;
+    let mut opened = admit(&partition, to)?;
+    if let Some(attempt) = &condition {
+        // After a failover, an earlier acknowledgement could let two racing writers both succeed.
+        if to.acks != Acks::All {
+            return Err(RequestError::invalid("a conditional append needs acks=all"));
+        }
+        if let AppendCondition::KeyOffset { .. } = attempt.condition {
+            keys::check_index_enabled(caller, &partition)?;
+        }
+        opened.window = 1;
+    }
     let appender =
         Appender::new(WritablePartition::new(caller, partition), to.acks, UnknownProducerPolicy::Reject);
-    Ok((Appender { leader_epoch: to.leader_epoch, ..appender }, permission, opened))
+    Ok((Appender { leader_epoch: to.leader_epoch, condition, ..appender }, permission, opened))
 }
 
 impl<'a> Appender<'a> {
@@ -66,7 +81,13 @@ impl<'a> Appender<'a> {
             partition,
             acks,
             unknown_producer,
+            condition: None,
         }
+    }
+
+    /// Whether the stream ends after one batch, which has a condition.
+    pub(crate) fn is_conditional(&self) -> bool {
+        self.condition.is_some()
     }
 
     /// Receives a batch of this length into the broker's produce memory. Fails if the client is gone or too
@@ -109,7 +130,7 @@ impl<'a> Appender<'a> {
             leader_epoch,
             acks,
             unknown_producer,
-            condition: None,
+            condition: self.condition.clone(),
             permit,
             reply,
         };

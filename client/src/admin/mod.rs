@@ -25,6 +25,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quire_protocol::rpc::control::{self, request, response};
+use quire_protocol::topic_config::KEY_INDEX;
 use quire_protocol::{BrokerId, LeaderEpoch, Offset, PartitionIndex, TopicId};
 
 pub use cluster::{
@@ -429,7 +430,11 @@ fn decode_topic(connection: &Connection, topic: Option<control::Topic>) -> Resul
         name: topic.name,
         replicas: topic.replicas,
         partitions: topic.partitions.into_iter().map(decode_partition).collect(),
-        overrides: topic.overrides.into_iter().collect(),
+        overrides: topic
+            .overrides
+            .into_iter()
+            .chain(topic.has_key_index.then(|| (KEY_INDEX.into(), "true".into())))
+            .collect(),
         config: topic.config.into_iter().collect(),
     })
 }

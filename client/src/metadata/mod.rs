@@ -30,6 +30,8 @@ pub(crate) struct TopicMetadata {
     /// The topic's `max.message.bytes`.
     pub message_bytes_max: usize,
     pub timestamp_type: MessageTimestampType,
+    /// The topic's `key.index.enable`.
+    pub has_key_index: bool,
     /// The broker that returned this metadata.
     reported_by: BrokerId,
     asked_at: Instant,
@@ -115,6 +117,7 @@ impl TopicMetadata {
             in_sync,
             message_bytes_max: config.message_bytes_max,
             timestamp_type: config.timestamp_type,
+            has_key_index: topic.has_key_index,
             reported_by,
             asked_at: Instant::now(),
         })

@@ -163,7 +163,7 @@ impl BatchCompletion {
         }
     }
 
-    fn metadata(&self, ack: &Ack, index: u32, timestamp: Timestamp) -> RecordMetadata {
+    pub(super) fn metadata(&self, ack: &Ack, index: u32, timestamp: Timestamp) -> RecordMetadata {
         RecordMetadata {
             topic: Arc::clone(&self.topic),
             partition: self.partition,

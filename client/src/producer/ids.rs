@@ -26,17 +26,23 @@ impl ProducerIds {
         if let Some(id) = current.filter(|id| claim.used_up != Some(*id)) {
             return Ok(id);
         }
-        let body = request::Body::InitProducer(InitProducerRequest {});
-        let (answer, connection) = brokers.request_any("init producer", body).await?;
-        let response::Body::InitProducer(answer) = answer else {
-            return Err(connection.protocol_error("unexpected response to init producer"));
-        };
-        let id = ProducerId(answer.producer_id);
-        if id.0 > i64::MAX as u64 {
-            return Err(connection.protocol_error("it returned a producer id that is out of range"));
-        }
-        tracing::debug!(producer = %id, "got a producer id");
+        let id = request_producer_id(brokers).await?;
         *current = Some(id);
         Ok(id)
     }
+}
+
+/// Asks any broker for a new producer id.
+pub(super) async fn request_producer_id(brokers: &Brokers) -> Result<ProducerId, Error> {
+    let body = request::Body::InitProducer(InitProducerRequest {});
+    let (answer, connection) = brokers.request_any("init producer", body).await?;
+    let response::Body::InitProducer(answer) = answer else {
+        return Err(connection.protocol_error("unexpected response to init producer"));
+    };
+    let id = ProducerId(answer.producer_id);
+    if id.0 > i64::MAX as u64 {
+        return Err(connection.protocol_error("it returned a producer id that is out of range"));
+    }
+    tracing::debug!(producer = %id, "got a producer id");
+    Ok(id)
 }

@@ -8,6 +8,7 @@
 
 mod accumulator;
 mod alarm;
+mod conditional;
 mod deleted;
 mod delivery;
 mod error;
@@ -16,15 +17,18 @@ mod load;
 mod obstacle;
 mod partitioner;
 mod pipeline;
+mod send_if;
 mod sequences;
 #[doc(hidden)]
 pub mod simulated;
 mod stats;
 mod worker;
 
+pub use conditional::{Condition, SendIfError};
 pub use delivery::{Delivery, RecordMetadata};
 pub use error::SendError;
 pub use obstacle::Obstacle;
+pub(crate) use partitioner::partition_of_key;
 pub use partitioner::{PartitionFunction, Partitioner};
 pub use stats::ProducerStats;
 
@@ -50,6 +54,7 @@ use crate::slow_warning::{self, LastError};
 use crate::traces::{self, Injector};
 
 use accumulator::{Accumulator, BatchPolicy, OpenBatch};
+use conditional::ConditionalAppends;
 use ids::ProducerIds;
 use load::{HealthCheck, PartitionLoad, SendDelay};
 use partitioner::PartitionChoice;
@@ -198,6 +203,7 @@ impl ProducerBuilder {
             ids: ArcSwap::default(),
             sweeper: OnceLock::new(),
             delivered: Arc::new(delivered),
+            conditional: ConditionalAppends::default(),
             is_closed: AtomicBool::new(false),
         };
         Producer { shared: Arc::new(shared) }
@@ -230,6 +236,7 @@ struct ProducerInner {
     /// The task that looks for deleted topics; it starts with the first topic.
     sweeper: OnceLock<AbortHandle>,
     delivered: Arc<DeliveryState>,
+    conditional: ConditionalAppends,
     is_closed: AtomicBool,
 }
 
@@ -330,6 +337,7 @@ impl Producer {
         for last in self.shared.seal_all() {
             last.wait_until_done().await;
         }
+        self.shared.conditional.wait_for_started().await;
         match lock(&self.shared.delivered.first_failure).take() {
             Some(failure) => Err(failure),
             None => Ok(()),

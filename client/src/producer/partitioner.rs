@@ -60,7 +60,8 @@ impl Partitioner {
     }
 }
 
-fn partition_of_key(key: &[u8], partitions: u32) -> u32 {
+/// Returns the partition that Kafka's default partitioner gives a key.
+pub(crate) fn partition_of_key(key: &[u8], partitions: u32) -> u32 {
     (murmur2(key) & 0x7fff_ffff) % partitions
 }
 

@@ -13,7 +13,7 @@ use quire_protocol::{ErrorCode, PartitionIndex, ProducerEpoch, ProducerId, Times
 use crate::error::Error;
 use crate::retry::{Backoff, Jitter, Retry};
 
-pub use crate::conditional::machine as conditional;
+pub use super::conditional::machine as conditional;
 
 use super::delivery::{BatchCompletion, Completer};
 use super::pipeline::{self, AcceptedStream, DeliveryPolicy, Pipeline, ReadyBatch};

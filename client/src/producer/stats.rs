@@ -15,7 +15,7 @@ pub struct ProducerStats {
     pub sent: u64,
     /// Records that were written again after a failed attempt. Each repetition counts.
     pub retried: u64,
-    /// Records that ended with an error, including those that were rejected before they were buffered.
+    /// Records that ended with an error, including those that were rejected before they were buffered. A conflict is not counted.
     pub failed: u64,
     /// Records that are enqueued, and neither acknowledged nor failed yet.
     pub buffered: u64,

@@ -1,6 +1,7 @@
 //! The client against a real broker, over UDP and TLS.
 
 mod cluster;
+mod conditions;
 mod connecting;
 mod consuming;
 mod counters;

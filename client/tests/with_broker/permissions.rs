@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use quire_broker::Broker;
 use quire_client::{
-    Acl, AclOperation, Client, ConsumeError, Error, ErrorCode, GroupConsumer, GroupConsumerBuilder, Groups,
-    NewTopic, Profile,
+    Acl, AclOperation, Client, Condition, ConsumeError, Error, ErrorCode, GroupConsumer,
+    GroupConsumerBuilder, Groups, NewTopic, Profile, Record, SendIfError,
 };
 use tempfile::TempDir;
 use tokio::time::timeout;
@@ -152,4 +152,26 @@ async fn worker_pool_needs_its_permissions_at_the_start_and_ends_without_them() 
     two.admin.admin().remove_acl(AdminAndGuest::acl(AclOperation::Join, "")).await.expect("taken away");
     let error = pool.run_until(tokio::time::sleep(TIMEOUT)).await.expect_err("it may not join");
     assert!(error.to_string().contains("may not join"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_key_is_read_with_consume_and_appended_to_with_produce() {
+    let two = AdminAndGuest::start().await;
+    for (topic, operation) in [("read", AclOperation::Consume), ("written", AclOperation::Produce)] {
+        let indexed = NewTopic::new(topic).config("key.index.enable", "true");
+        two.admin.admin().create_topic(indexed).await.expect("created");
+        two.admin.producer().build().send(topic, Record::new("k", "v")).await.expect("acknowledged");
+        two.grant(operation, topic).await;
+    }
+    let producer = two.guest.producer().build();
+    let append = async |topic| producer.send_if(topic, [record("v")], Condition::no_record("k")).await;
+    assert!(two.guest.latest("read", "k").await.is_ok_and(|last| last.is_some()));
+    let denied = append("read").await;
+    assert!(
+        matches!(&denied, Err(SendIfError::Send(error)) if error.code() == Some(ErrorCode::NotAuthorized)),
+        "{denied:?}"
+    );
+    assert!(append("written").await.is_err_and(|error| error.is_conflict()));
+    let denied = two.guest.history("written", "k").await.expect_err("it may not consume");
+    assert_eq!(denied.code(), Some(ErrorCode::NotAuthorized));
 }

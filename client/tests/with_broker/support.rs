@@ -2,6 +2,7 @@
 
 use std::io::ErrorKind;
 use std::net::SocketAddr;
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -184,17 +185,21 @@ pub fn record_values(records: &[ConsumedRecord]) -> Vec<String> {
 pub struct Relay {
     pub address: SocketAddr,
     is_cut: Arc<AtomicBool>,
+    awaits_mark: Arc<AtomicBool>,
 }
 
 impl Relay {
+    /// Requests are shorter than this, and handshakes and path probes are longer.
+    const MARKED_BYTES: Range<usize> = 700..1150;
+
     pub async fn start(broker: SocketAddr) -> Relay {
         let front = UdpSocket::bind("127.0.0.1:0").await.expect("a free port");
         let back = UdpSocket::bind("127.0.0.1:0").await.expect("a free port");
         back.connect(broker).await.expect("a local address");
         let address = front.local_addr().expect("bound");
-        let is_cut = Arc::new(AtomicBool::new(false));
-        tokio::spawn(Relay::relay_datagrams(front, back, Arc::clone(&is_cut)));
-        Relay { address, is_cut }
+        let (is_cut, awaits_mark) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
+        tokio::spawn(Relay::relay_datagrams(front, back, Arc::clone(&is_cut), Arc::clone(&awaits_mark)));
+        Relay { address, is_cut, awaits_mark }
     }
 
     /// While it is cut, packets are dropped in both directions.
@@ -202,7 +207,18 @@ impl Relay {
         self.is_cut.store(is_cut, Ordering::Relaxed);
     }
 
-    async fn relay_datagrams(front: UdpSocket, back: UdpSocket, is_cut: Arc<AtomicBool>) {
+    /// Cuts the relay once it has forwarded a batch whose value has the returned length, so that the response is lost.
+    pub fn cut_after_marked_packet(&self) -> usize {
+        self.awaits_mark.store(true, Ordering::Relaxed);
+        Relay::MARKED_BYTES.start
+    }
+
+    async fn relay_datagrams(
+        front: UdpSocket,
+        back: UdpSocket,
+        is_cut: Arc<AtomicBool>,
+        awaits_mark: Arc<AtomicBool>,
+    ) {
         let (mut from_client, mut from_broker) = (vec![0; 65_536], vec![0; 65_536]);
         let mut client = None;
         loop {
@@ -213,6 +229,9 @@ impl Relay {
                         client = Some(sender);
                         if !is_cut.load(Ordering::Relaxed) {
                             let _ = back.send(&from_client[..length]).await;
+                        }
+                        if Relay::MARKED_BYTES.contains(&length) && awaits_mark.swap(false, Ordering::Relaxed) {
+                            is_cut.store(true, Ordering::Relaxed);
                         }
                     }
                 }

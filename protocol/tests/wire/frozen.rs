@@ -11,12 +11,13 @@ use quire_protocol::batch::{
     self, BatchBuilder, BatchHeader, Compactable, Compression, Header, Numbering, ProducerIdentity, Record,
     RecordKey, Records,
 };
+use quire_protocol::condition::{AppendCondition, ConditionalAttempt, Conflict};
 use quire_protocol::frame::{self, Chain, Digest, FrameHeader, FrameSeed, Placement};
 use quire_protocol::replicate::{Follow, FollowerMessage, LeaderMessage, Progress};
 use quire_protocol::rpc::{control, decode_request, metadata};
 use quire_protocol::stream::{
-    Ack, Acks, Answer, CONSUME_VERSION_AFTER, ConsumeHeader, Diverging, Failure, Frames, Opened,
-    PRODUCE_VERSION_NUMBERED, ProduceHeader, Start, StreamKind,
+    Ack, Acks, Answer, CONSUME_VERSION_AFTER, ConditionHeader, ConsumeHeader, Diverging, Failure, Frames,
+    Opened, PRODUCE_VERSION_CONDITIONAL, PRODUCE_VERSION_NUMBERED, ProduceHeader, Start, StreamKind,
 };
 use quire_protocol::{
     ErrorCode, LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, Sequence, Timestamp, TopicId,
@@ -216,6 +217,26 @@ fn stream_headers_are_frozen() {
     let header = header.try_into().expect("its NUMBERED_LEN");
     assert_eq!(ProduceHeader::decode_numbered(header), Ok(numbered));
 
+    let conditions = [
+        ("stream-produce-if-end", AppendCondition::EndOffset(Offset(18_422)), Some(Offset(18_400))),
+        ("stream-produce-if-key", AppendCondition::KeyOffset { key: "N14228".into(), offset: None }, None),
+    ];
+    for (name, condition, first_attempt_at) in conditions {
+        let attempt = ConditionalAttempt { condition, first_attempt_at };
+        let encoded = ConditionHeader::encode_opening(&numbered, &attempt);
+        let bytes = golden_bytes(name, &encoded);
+        assert_eq!(to_hex(&encoded), to_hex(&bytes), "{name}");
+        let (prefix, rest) = bytes.split_first_chunk().expect("a prefix");
+        assert_eq!(StreamKind::with_version(*prefix), Ok((StreamKind::Produce, PRODUCE_VERSION_CONDITIONAL)));
+        let (header, rest) = rest.split_first_chunk().expect("its NUMBERED_LEN");
+        assert_eq!(ProduceHeader::decode_numbered(header), Ok(numbered));
+        let (header, key) = rest.split_first_chunk().expect("its LEN");
+        assert_eq!(
+            ConditionHeader::decode(header).map(|header| header.with_key(key.to_vec().into())),
+            Ok(attempt)
+        );
+    }
+
     let starts = [
         ("stream-consume-beginning", Start::Beginning),
         ("stream-consume-end", Start::End),
@@ -284,6 +305,7 @@ fn stream_responses_are_frozen() {
     });
     let answers = [
         ("answer-diverging", diverging),
+        ("answer-conflict", Answer::Conflict(Conflict { current: Some(Offset(18_421)) })),
         ("answer-opened", opened),
         ("answer-ack", ack),
         ("answer-frames", frames),
@@ -377,6 +399,31 @@ fn control_messages_are_frozen() {
     let bytes = golden_bytes("rpc-error-response", &encoded);
     assert_eq!(to_hex(&encoded), to_hex(&bytes));
     assert_eq!(control::Response::decode(bytes.as_slice()), Ok(refused));
+}
+
+#[test]
+fn key_reads_are_frozen() {
+    let request = control::Request {
+        body: Some(control::request::Body::ReadKey(control::ReadKeyRequest {
+            topic_id: PARTITION.topic.as_bytes().to_vec(),
+            partition: PARTITION.partition.0,
+            leader_epoch: 7,
+            key: b"N14228".to_vec(),
+            from: Some(0),
+        })),
+    };
+    let bytes = golden_bytes("rpc-read-key-request", &request.encode_to_vec());
+    assert_eq!(to_hex(&request.encode_to_vec()), to_hex(&bytes));
+    assert_eq!(decode_request(&bytes), Ok(request));
+
+    let headers = vec![control::RecordHeader { name: "gate".into(), value: Some(b"C7".to_vec()) }];
+    let record = control::KeyRecord { offset: 18_421, timestamp: -2, value: Some(Vec::new()), headers };
+    let page =
+        control::ReadKeyResponse { records: vec![record], large_record: Some(18_422), next: Some(18_425) };
+    let response = control::Response { body: Some(control::response::Body::ReadKey(page)) };
+    let bytes = golden_bytes("rpc-read-key-response", &response.encode_to_vec());
+    assert_eq!(to_hex(&response.encode_to_vec()), to_hex(&bytes));
+    assert_eq!(control::Response::decode(bytes.as_slice()), Ok(response));
 }
 
 #[test]

@@ -2,10 +2,11 @@
 
 use proptest::prelude::*;
 use quire_protocol::batch::ProducerIdentity;
+use quire_protocol::condition::{AppendCondition, ConditionalAttempt, Conflict};
 use quire_protocol::frame::Chain;
 use quire_protocol::stream::{
-    Ack, Acks, Answer, ConsumeHeader, Diverging, Failure, Frames, Opened, PRODUCE_VERSION_NUMBERED,
-    ProduceHeader, Start, StreamError, StreamKind, VERSION,
+    Ack, Acks, Answer, ConditionHeader, ConsumeHeader, Diverging, Failure, Frames, Opened,
+    PRODUCE_VERSION_NUMBERED, ProduceHeader, Start, StreamError, StreamKind, VERSION,
 };
 use quire_protocol::{
     ErrorCode, LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, Timestamp, TopicId,
@@ -70,7 +71,12 @@ fn any_broker_message() -> impl Strategy<Value = Answer> {
             Answer::Diverging(Diverging { leader_epoch, epoch, epoch_start, end, log_start, high_watermark })
         },
     );
-    prop_oneof![opened, ack, frames, failure, diverging]
+    let conflict = any_optional_offset().prop_map(|current| Answer::Conflict(Conflict { current }));
+    prop_oneof![opened, ack, frames, failure, diverging, conflict]
+}
+
+fn any_optional_offset() -> impl Strategy<Value = Option<Offset>> {
+    proptest::option::of((0..=Offset::MAX.0).prop_map(Offset))
 }
 
 /// Reads one message the way a client does: tag, body, text.
@@ -131,6 +137,27 @@ proptest! {
     }
 
     #[test]
+    fn conditions_round_trip(
+        partition in any_partition(),
+        key in proptest::option::of(proptest::collection::vec(any::<u8>(), 0..40)),
+        offset in any_optional_offset(),
+        first_attempt_at in any_optional_offset(),
+    ) {
+        let condition = match key {
+            Some(key) => AppendCondition::KeyOffset { key: key.into(), offset },
+            None => AppendCondition::EndOffset(offset.unwrap_or(Offset::ZERO)),
+        };
+        let attempt = ConditionalAttempt { condition, first_attempt_at };
+        let producer = Some(ProducerIdentity { id: ProducerId(1), epoch: ProducerEpoch(2) });
+        let header = ProduceHeader { partition, leader_epoch: LeaderEpoch(3), acks: Acks::All, producer };
+        let bytes = ConditionHeader::encode_opening(&header, &attempt);
+        let (fixed, key) = bytes[2 + ProduceHeader::NUMBERED_LEN..].split_first_chunk().expect("its LEN");
+        let decoded = ConditionHeader::decode(fixed).expect("just encoded");
+        prop_assert_eq!(decoded.key_len(), key.len());
+        prop_assert_eq!(decoded.with_key(key.to_vec().into()), attempt);
+    }
+
+    #[test]
     fn any_bytes_are_a_message_or_an_error(bytes in proptest::collection::vec(any::<u8>(), 0..120)) {
         if let Ok((answer, rest)) = read_broker_message(&bytes) {
             let mut again = Vec::new();
@@ -166,7 +193,23 @@ fn a_stream_opens_with_its_kind_and_version() {
     assert_eq!(StreamKind::from_prefix([0, VERSION]), Err(StreamError::Kind(0)));
     assert_eq!(StreamKind::from_prefix([1, VERSION + 1]), Err(StreamError::Version(VERSION + 1)));
     assert_eq!(StreamKind::with_version([2, 2]), Ok((StreamKind::Produce, PRODUCE_VERSION_NUMBERED)));
-    assert_eq!(StreamKind::from_prefix([2, 3]), Err(StreamError::Version(3)));
+    assert_eq!(StreamKind::from_prefix([2, 4]), Err(StreamError::Version(4)));
+    assert_eq!(StreamKind::from_prefix([3, 3]), Err(StreamError::Version(3)));
+}
+
+#[test]
+fn contradictory_conditions_and_long_keys_are_rejected() {
+    let decode = |kind: u8, offset: u64, key_len: usize| {
+        let bytes = [&[kind][..], &offset.to_le_bytes(), &[0; 8], &(key_len as u16).to_le_bytes()].concat();
+        ConditionHeader::decode(bytes.first_chunk().expect("its LEN"))
+    };
+    let longest = limits::LOOKUP_KEY_BYTES_MAX;
+    assert!(decode(1, u64::MAX, longest).is_ok());
+    for (kind, offset, key_len) in
+        [(2, 0, 0), (0, u64::MAX, 0), (0, 0, 1), (1, 1 << 63, 1), (1, 0, longest + 1)]
+    {
+        assert!(decode(kind, offset, key_len).is_err(), "{kind} {offset} {key_len}");
+    }
 }
 
 #[test]

@@ -274,6 +274,11 @@ fn the_commands_for_kafkas_clients_work() -> Result<()> {
 }
 
 #[test]
+fn the_commands_for_event_sourcing_work() -> Result<()> {
+    run_page_commands("docs/event-sourcing.md")
+}
+
+#[test]
 fn ci_runs_the_first_readme_commands() -> Result<()> {
     let readme = fs::read_to_string(repo_root().join("README.md"))?;
     let Some(Step::Run { script, .. }) = parse_steps(&readme).into_iter().next() else {

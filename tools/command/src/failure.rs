@@ -29,6 +29,10 @@ pub enum Exit {
     Refused = 4,
     /// The broker's metadata log failed, and the broker must be restarted.
     Restart = 5,
+    /// The condition of an append does not hold.
+    Conflict = 6,
+    /// The key has no record.
+    NoRecord = 7,
     /// Ctrl-C.
     Interrupted = 130,
 }

@@ -4,6 +4,7 @@
 //! reading thread ──records, bounded──► enqueue ──► deliveries, awaited in the order of the lines ──► summary
 //! ```
 
+mod conditional;
 mod given;
 mod trace;
 
@@ -17,7 +18,9 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
 use futures_util::FutureExt;
-use quire_client::{Client, Compression, Delivery, PartitionIndex, Producer, RecordMetadata, SendError};
+use quire_client::{
+    Client, Compression, Delivery, PartitionIndex, Producer, Record, RecordMetadata, SendError,
+};
 use quire_command::choice::ClusterChoice;
 use quire_command::connect;
 use quire_command::failure::{Exit, Failure};
@@ -35,6 +38,7 @@ use crate::obstacles;
 use crate::progress::Progress;
 use crate::record_input::{InputError, InputRecord, LineFormat, RecordInput};
 
+use conditional::ConditionArgs;
 use given::RecordDefaults;
 use trace::Trace;
 
@@ -52,6 +56,7 @@ Examples:
   echo hello | quire produce greetings
   quire produce flights --file flights.ndjson.gz --input ndjson
   quire produce users --key-separator : < users.txt
+  quire produce orders paid --key order-7 --if-key-offset 41
   quire consume flights --no-follow --json | quire produce copy --input ndjson
 
 ndjson is one object a line: {\"key\", \"value\", \"timestamp\", \"headers\"}. A value is a string, or any JSON, which is
@@ -84,6 +89,8 @@ pub struct ProduceArgs {
     /// Write to this partition [default: chosen by key, as Kafka's Java client does]
     #[arg(short, long, value_name = "N")]
     partition: Option<u32>,
+    #[command(flatten)]
+    condition: ConditionArgs,
     /// How batches are compressed
     #[arg(short = 'z', long, alias = "compression-codec", value_enum, default_value_t = CompressionArg::None)]
     compression: CompressionArg,
@@ -178,6 +185,9 @@ async fn produce(client: &Client, args: &ProduceArgs, format: LineFormat) -> Res
     }
     let producer = client.producer().compression(args.compression.into()).delivery_timeout(DELIVERY_TIMEOUT);
     let mut run = ProduceRun::start(args, format, producer.build())?;
+    if args.condition.is_given() {
+        return run.send_conditionally().await;
+    }
     // Handle signals only now, so that Ctrl-C kills the process while it waits for the broker or first input.
     let mut stop = StopSignals::listen()?;
     let (watched, progress) = (run.producer.clone(), run.progress.clone());
@@ -227,6 +237,7 @@ async fn check_topic(client: &Client, args: &ProduceArgs) -> Result<(), Failure>
     let described = client.admin().describe_topic_metadata(&args.topic).await;
     let topic = described.map_err(|error| connect::topic_failure(&args.topic, error))?;
     let partitions = topic.partitions.len() as u32;
+    args.condition.check_partition(args, partitions)?;
     match args.partition.filter(|partition| *partition >= partitions) {
         Some(partition) => {
             let partition = PartitionIndex(partition);
@@ -350,7 +361,8 @@ impl<'a> ProduceRun<'a> {
         }
     }
 
-    async fn enqueue(&mut self, read: BufferedRecord) -> Result<(), StopReason> {
+    /// Adds the key and the headers of the command line. Returns the line number and the record.
+    fn complete_record(&self, read: BufferedRecord) -> (u64, Record) {
         let InputRecord { line, mut record, note } = self.args.given.apply(read.input);
         if let Some(trace) = &self.trace {
             trace.add_headers(&mut record);
@@ -358,6 +370,11 @@ impl<'a> ProduceRun<'a> {
         if let Some(note) = note {
             self.progress.note(&note);
         }
+        (line, record)
+    }
+
+    async fn enqueue(&mut self, read: BufferedRecord) -> Result<(), StopReason> {
+        let (line, record) = self.complete_record(read);
         let topic = &self.args.topic;
         let enqueued = match self.args.partition {
             Some(partition) => self.producer.enqueue_to(topic, PartitionIndex(partition), record).await,

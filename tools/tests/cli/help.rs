@@ -14,6 +14,7 @@ Start here
 Events
   produce      write one record, or those of standard input or a file
   consume      read from any offset or time
+  get          read the last record of one key, or its history
   replay       play history again: as recorded, N times faster, or flat out
   topic        create, list, describe, alter, trim, delete, reassign
   group        list, describe, explain, reset, delete
@@ -55,6 +56,7 @@ fn every_command_has_help() {
         "dev",
         "produce",
         "consume",
+        "get",
         "replay",
         "topic",
         "broker",

@@ -6,6 +6,7 @@ mod bench_compare;
 mod broker;
 mod chains;
 mod cluster;
+mod conditions;
 mod demo;
 mod dev_cluster;
 mod dev_settings;

@@ -34,6 +34,8 @@ pub enum Feature {
     RelievedBrokers,
     /// Brokers report what their logs hold intact, and salvage them when they are elected uncleanly. Nothing new is stored for it.
     ElectionByContents,
+    /// The topic setting `key.index.enable`. Older brokers stop at a setting that they cannot parse.
+    KeyIndex,
 }
 
 impl Level {
@@ -64,7 +66,7 @@ impl Feature {
             | Feature::ClassicGroups
             | Feature::DecreasingAppendTimes
             | Feature::RelievedBrokers => Level(1),
-            Feature::ElectionByContents => Level(2),
+            Feature::ElectionByContents | Feature::KeyIndex => Level(2),
         }
     }
 }

@@ -200,8 +200,8 @@ impl Controller {
             }
             Request::CreateTopic(request) => {
                 let validate_only = request.validate_only;
-                let (id, record) = topics::create(image, now, random, request, None)?;
-                Ok(self.topic_decision(id, vec![record], validate_only))
+                let (id, records) = topics::create(image, now, random, request, None)?;
+                Ok(self.topic_decision(id, records, validate_only))
             }
             Request::AlterTopic(request) => {
                 let (id, records) = topics::alter(image, random, request, None)?;
@@ -209,8 +209,8 @@ impl Controller {
             }
             Request::CreateTopicOn { topic, replicas } => {
                 let validate_only = topic.validate_only;
-                let (id, record) = topics::create(image, now, random, topic, Some(&replicas))?;
-                Ok(self.topic_decision(id, vec![record], validate_only))
+                let (id, records) = topics::create(image, now, random, topic, Some(&replicas))?;
+                Ok(self.topic_decision(id, records, validate_only))
             }
             Request::AddPartitionsOn { name, partitions, replicas } => {
                 let request = AlterTopic { name, partitions: Some(partitions), ..AlterTopic::default() };

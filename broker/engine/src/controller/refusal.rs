@@ -44,6 +44,15 @@ pub enum Refusal {
         /// The largest partition count allowed.
         max: u32,
     },
+    /// More partitions for a topic with a key index.
+    #[error(
+        "\"{topic}\" has a key index, and with more partitions a key's new records would go to another partition than its old ones. To add \
+         them anyway, turn the index off first: quire topic alter {topic} --config key.index.enable=false"
+    )]
+    PartitionsWithKeyIndex {
+        /// The topic.
+        topic: Arc<str>,
+    },
     /// A broker would exceed its partition limit.
     #[error("a broker would hold {given} partitions, at most {max} are allowed")]
     BrokerPartitions {
@@ -340,7 +349,9 @@ impl Refusal {
             Refusal::UnknownTopic { .. } | Refusal::UnknownTopicId(_) => ErrorCode::UnknownTopic,
             Refusal::UnknownPartition { .. } => ErrorCode::UnknownPartition,
             Refusal::InvalidTopicName { .. } => ErrorCode::InvalidTopicName,
-            Refusal::PartitionCount { .. } => ErrorCode::InvalidPartitionCount,
+            Refusal::PartitionCount { .. } | Refusal::PartitionsWithKeyIndex { .. } => {
+                ErrorCode::InvalidPartitionCount
+            }
             Refusal::BrokerPartitions { .. } | Refusal::TooMany { .. } | Refusal::ProducerIdsExhausted => {
                 ErrorCode::LimitExceeded
             }

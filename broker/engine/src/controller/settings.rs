@@ -9,10 +9,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quire_protocol::topic_config::kafka::{self, REQUESTED};
-use quire_protocol::topic_config::{self, TopicConfig, TopicConfigError, inert};
+use quire_protocol::topic_config::{self, KEY_INDEX, TopicConfig, TopicConfigError, inert};
 use quire_protocol::{is_internal_topic, limits};
 
 use super::Refusal;
+use super::features::{self, Feature};
 use super::image::{Image, Topic};
 use super::records::Record;
 use super::topics::{MIN_IN_SYNC_DEFAULT, MIN_ISR_KEY, REPLICAS_DEFAULT, REPLICAS_FOR_DEFAULT_MIN_ISR};
@@ -155,6 +156,11 @@ impl SettingsBuilder {
     /// Returns the overrides and the notes to store. An empty cleanup policy keeps every record, so it turns retention off.
     pub(super) fn finish(mut self) -> Result<(BTreeMap<String, String>, ConfigNotes), Refusal> {
         let effective = parse_topic_config(&self.config, self.replicas)?;
+        if effective.has_key_index {
+            self.notes.inert.remove(KEY_INDEX);
+        } else if let Some((name, value)) = self.config.remove_entry(KEY_INDEX) {
+            self.notes.inert.insert(name, value);
+        }
         if self.notes.inert.contains_key(&requested_value_key(CLEANUP_POLICY)) {
             let limits = effective
                 .entries()
@@ -174,9 +180,11 @@ impl SettingsBuilder {
         let defaults = defaults_for(image, &topic.name).topic_settings(topic.replicas);
         for name in names {
             self.notes.inert.remove(&requested_value_key(name));
+            self.notes.inert.remove(name);
             if inert::find(name).is_some() {
-                self.notes.inert.remove(name);
-            } else if let Some(value) = defaults.get(name) {
+                continue;
+            }
+            if let Some(value) = defaults.get(name) {
                 self.config.insert(name.clone(), value.clone());
                 self.notes.inherited.insert(name.clone());
             } else {
@@ -215,8 +223,28 @@ pub(super) fn change_defaults(
         };
         *value = count.ok_or_else(refusal)?.to_string();
     }
-    parse_topic_config(&defaults.topic_settings(u32::MAX), defaults.replicas(limits::REPLICAS_MAX))?;
-    Ok(defaults_record(image, defaults).into_iter().collect())
+    if !parse_topic_config(&defaults.topic_settings(u32::MAX), defaults.replicas(limits::REPLICAS_MAX))?
+        .has_key_index
+    {
+        defaults.0.remove(KEY_INDEX);
+    }
+    let mut records = raise_level_for(image, &defaults.0)?;
+    records.extend(defaults_record(image, defaults));
+    Ok(records)
+}
+
+/// Returns the records that must precede these overrides, because older brokers cannot parse `key.index.enable`.
+///
+/// That setting is an override only while it is on; `false` is stored among the settings without effect. Some Kafka clients send back
+/// every default with an alteration, and that must not prevent a rollback.
+pub(super) fn raise_level_for(
+    image: &Image,
+    config: &BTreeMap<String, String>,
+) -> Result<Vec<Record>, Refusal> {
+    match config.contains_key(KEY_INDEX) {
+        true => features::raise_level(image, Feature::KeyIndex.level()),
+        false => Ok(Vec::new()),
+    }
 }
 
 /// Repeats the defaults when a broker registers: it may have skipped that record while it ran at level 0.

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use quire_protocol::topic_config::KEY_INDEX;
 use quire_protocol::{BrokerId, PartitionIndex, Timestamp, TopicId, TopicPartition, limits};
 
 use super::image::{Image, Partition, Topic};
@@ -28,7 +29,7 @@ pub(super) fn create(
     random: &mut dyn Random,
     request: CreateTopic,
     chosen: Option<&[Vec<BrokerId>]>,
-) -> Result<(TopicId, Record)> {
+) -> Result<(TopicId, Vec<Record>)> {
     check_name(&request.name)?;
     if image.topic_named(&request.name).is_some() {
         return Err(Refusal::TopicExists { name: request.name });
@@ -42,7 +43,9 @@ pub(super) fn create(
     let id = random_topic_id(image, random);
     let partitions = assign_replicas(image, random, 0..request.partitions, replicas, chosen)?;
     let name = request.name.into();
-    Ok((id, Record::TopicCreated { id, name, replicas, partitions, config, notes, created_at: now }))
+    let mut records = settings::raise_level_for(image, &config)?;
+    records.push(Record::TopicCreated { id, name, replicas, partitions, config, notes, created_at: now });
+    Ok((id, records))
 }
 
 /// Alters a topic; returns no records if nothing changes. `chosen` assigns the added partitions' replicas.
@@ -58,7 +61,9 @@ pub(super) fn alter(
     settings.unset(image, topic, &request.unset_config)?;
     settings.set(request.set_config)?;
     let (config, notes) = settings.finish()?;
+    let keeps_key_index = topic.config.has_key_index && config.contains_key(KEY_INDEX);
     if (&config, &notes) != (&topic.overrides, &topic.notes) {
+        records.extend(settings::raise_level_for(image, &config)?);
         records.push(Record::TopicConfigChanged { id: topic.id, config, notes });
         let after = image.with_records(&records);
         records.extend(reconcile_topic(&after, topic.id));
@@ -66,6 +71,9 @@ pub(super) fn alter(
     let have = topic.partitions.len() as u32;
     if let Some(wanted) = request.partitions.filter(|wanted| *wanted != have) {
         check_partitions(wanted, have)?;
+        if keeps_key_index {
+            return Err(Refusal::PartitionsWithKeyIndex { topic: topic.name.clone() });
+        }
         let partitions = assign_replicas(image, random, have..wanted, topic.replicas, chosen)?;
         records.push(Record::TopicPartitionsAdded { id: topic.id, partitions });
     }

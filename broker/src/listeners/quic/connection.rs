@@ -14,8 +14,10 @@ use quinn::{
     Connection, ConnectionError, Endpoint, Incoming, RecvStream, SendStream, ServerConfig,
     TransportErrorCode, VarInt,
 };
+use quire_protocol::condition::ConditionalAttempt;
 use quire_protocol::stream::{
-    CONSUME_VERSION_AFTER, ConsumeHeader, PREFIX_LEN, PRODUCE_VERSION_NUMBERED, ProduceHeader, StreamKind,
+    CONSUME_VERSION_AFTER, ConditionHeader, ConsumeHeader, PREFIX_LEN, PRODUCE_VERSION_CONDITIONAL,
+    PRODUCE_VERSION_NUMBERED, ProduceHeader, StreamKind,
 };
 use quire_protocol::{ErrorCode, limits};
 use tokio::time::{Instant, timeout};
@@ -256,10 +258,15 @@ async fn dispatch_stream(session: &Arc<Session>, send: &mut SendStream, recv: &m
     // Only after hello: before that, the handshake is the only round trip that the broker has measured.
     quire_quic::fit_send_window(&session.connection);
     match kind {
-        StreamKind::Produce => match read_produce_header(recv, version).await? {
-            Some(header) => Box::pin(produce::serve(&session.caller, header, send, recv)).await,
-            None => Ok(()),
-        },
+        StreamKind::Produce => {
+            let Some(header) = read_produce_header(recv, version).await? else { return Ok(()) };
+            let mut condition = None;
+            if version == PRODUCE_VERSION_CONDITIONAL {
+                let Some(attempt) = Box::pin(read_condition(recv)).await? else { return Ok(()) };
+                condition = Some(Box::new(attempt));
+            }
+            Box::pin(produce::serve(&session.caller, header, condition, send, recv)).await
+        }
         StreamKind::Replicate => Err(RequestError::new(
             ErrorCode::NotAuthorized,
             "only brokers replicate, over their own connections",
@@ -285,7 +292,7 @@ async fn read_stream_kind(recv: &mut RecvStream) -> Result<Option<(StreamKind, u
 
 /// Reads the header of a produce stream; `None` if the stream or its connection is gone.
 async fn read_produce_header(recv: &mut RecvStream, version: u8) -> Result<Option<ProduceHeader>> {
-    let decoded = if version == PRODUCE_VERSION_NUMBERED {
+    let decoded = if version >= PRODUCE_VERSION_NUMBERED {
         message::read_header(recv).await?.map(|header| ProduceHeader::decode_numbered(&header))
     } else {
         message::read_header(recv).await?.map(|header| ProduceHeader::decode(&header))
@@ -294,6 +301,16 @@ async fn read_produce_header(recv: &mut RecvStream, version: u8) -> Result<Optio
 }
 
 /// Reads the header of a consume stream; `None` if the stream or its connection is gone.
+async fn read_condition(recv: &mut RecvStream) -> Result<Option<ConditionalAttempt>, RequestError> {
+    let Some(header) = message::read_header(recv).await? else { return Ok(None) };
+    let header = ConditionHeader::decode(&header).map_err(|error| message::malformed_error(&error))?;
+    let mut key = vec![0; header.key_len()];
+    let read = timeout(limits::MESSAGE_TIME_MAX, recv.read_exact(&mut key)).await;
+    let read = read.map_err(|_| message::read_timeout_error("the condition's key"))?;
+    Ok(read.ok().map(|()| header.with_key(key.into())))
+}
+
+/// `None` if the stream or its connection is gone.
 async fn read_consume_header(recv: &mut RecvStream, version: u8) -> Result<Option<ConsumeHeader>> {
     let decoded = if version == CONSUME_VERSION_AFTER {
         message::read_header(recv).await?.map(|header| ConsumeHeader::decode_after(&header))

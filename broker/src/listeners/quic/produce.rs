@@ -6,6 +6,8 @@
 //!
 //! An error ends the stream and applies to the oldest unacknowledged batch and all later ones. So an error of
 //! the first half is sent only after the replies to all earlier batches.
+//!
+//! A stream with a condition carries one batch, and ends after its acknowledgement or its conflict.
 
 use std::collections::VecDeque;
 use std::pin::pin;
@@ -14,6 +16,7 @@ use std::time::Instant;
 
 use quinn::{RecvStream, SendStream};
 use quire_protocol::batch::{BatchError, BatchHeader, ProducerIdentity};
+use quire_protocol::condition::ConditionalAttempt;
 use quire_protocol::stream::{Acks, Answer, Opened, ProduceHeader};
 use quire_protocol::{ErrorCode, limits};
 use tokio::io::AsyncReadExt;
@@ -37,6 +40,7 @@ const BATCH_PREFIX_LEN: usize = 12;
 pub(super) async fn serve(
     caller: &Caller,
     header: ProduceHeader,
+    condition: Option<Box<ConditionalAttempt>>,
     send: &mut SendStream,
     recv: &mut RecvStream,
 ) -> Result<(), RequestError> {
@@ -45,7 +49,8 @@ pub(super) async fn serve(
         metrics.produce_refused.increment(1);
         metrics.produce_errors.for_key(&error.code.name()).increment(1);
     };
-    let (appender, permission, opened) = produce::open_stream(caller, &header).inspect_err(count)?;
+    let (appender, permission, opened) =
+        produce::open_stream(caller, &header, condition).inspect_err(count)?;
     let served = match send_opened(opened, send).await {
         Ok(()) => serve_batches(caller, &appender, permission, &header, send, recv).await,
         Err(end) => Err(end),
@@ -172,6 +177,9 @@ impl BatchReceiver<'_> {
                 }
                 self.appender.append(batch, reply.clone().into()).await?;
             }
+            if self.appender.is_conditional() {
+                return Ok(());
+            }
         }
     }
 
@@ -237,6 +245,9 @@ async fn write_replies(
                     if let Some(since) = since {
                         context.metrics.produce_seconds.record(since.elapsed());
                     }
+                }
+                Err(RequestError { conflict: Some(conflict), .. }) => {
+                    Answer::Conflict(conflict).encode(&mut bytes)
                 }
                 Err(error) => rejected = rejected.or(Some(error)),
             }

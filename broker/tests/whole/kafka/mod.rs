@@ -7,6 +7,7 @@ mod delete_records;
 mod group_admin;
 mod groups;
 mod isolation;
+mod key_index;
 mod leniency;
 mod logins;
 mod malformed;

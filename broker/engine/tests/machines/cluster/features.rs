@@ -113,3 +113,32 @@ fn rollback_target_follows_what_the_metadata_holds() {
     cluster.request(Request::enable_feature(GATED_FEATURE));
     assert_eq!(target(&cluster), None);
 }
+
+#[test]
+fn the_key_index_raises_the_level_only_when_it_is_turned_on() {
+    let requests = |value: &str| {
+        let set = BTreeMap::from([("key.index.enable".to_owned(), value.to_owned())]);
+        [
+            Request::CreateTopic(CreateTopic { config: set.clone(), ..small_topic("new") }),
+            Request::AlterTopic(AlterTopic {
+                name: "flights".into(),
+                set_config: set.clone(),
+                ..AlterTopic::default()
+            }),
+            Request::ChangeTopicDefaults { set, unset: Vec::new() },
+        ]
+    };
+    for (off, on) in requests("false").into_iter().zip(requests("true")) {
+        let (mut older, _) = Cluster::with_three_brokers("2");
+        assert!(matches!(older.try_request(on.clone()), Err(Refusal::OlderBroker { .. })), "{on:?}");
+        older.request(off);
+        let overrides = older.image().topics().map(|topic| &topic.overrides);
+        let mut parsed_by_older_brokers = overrides.chain([&older.image().topic_defaults().0]);
+        assert!(parsed_by_older_brokers.all(|settings| !settings.contains_key("key.index.enable")));
+
+        let mut upgraded = Cluster::with_upgraded_brokers();
+        let records = upgraded.log.len();
+        upgraded.request(on);
+        assert_eq!(upgraded.log[records], Record::LevelRaised { level: Feature::KeyIndex.level() });
+    }
+}

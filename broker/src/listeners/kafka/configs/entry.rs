@@ -70,7 +70,8 @@ pub(in crate::listeners::kafka) fn topic_entries(topic: &Topic) -> Vec<ConfigEnt
     let built_in = TopicDefaults::default().of_new_topic(topic.replicas);
     let mut entries = effective_entries(&TopicConfig::default(), SOURCE_DEFAULT, |_| false);
     for entry in &mut entries {
-        let Some(stored) = topic.overrides.get(entry.name) else { continue };
+        let stored = topic.overrides.get(entry.name).or_else(|| topic.notes.inert.get(entry.name));
+        let Some(stored) = stored else { continue };
         let value = kafka::describe(entry.name, topic.requested_value(entry.name).unwrap_or(stored));
         match topic.notes.inherited.contains(entry.name) {
             true if value == *built_in.get(entry.name).unwrap_or(&entry.value) => entry.value = value,
@@ -114,6 +115,7 @@ pub(super) fn effective_entries(
         kind: match kafka::values(name) {
             Some(values) => ConfigType::of(values),
             None if default.parse::<i64>().is_ok() => ConfigType::Long,
+            None if default.parse::<bool>().is_ok() => ConfigType::Flag,
             None => ConfigType::Text,
         },
         doc: key.doc,

@@ -4,6 +4,7 @@ mod acl;
 mod cluster;
 mod elections;
 mod groups;
+mod keys;
 mod offsets;
 mod topics;
 mod users;
@@ -36,6 +37,7 @@ pub(super) async fn respond(caller: &Caller, request: Request) -> Result<Respons
             Response::CreateJoinToken(cluster::create_join_token(caller, request).await?)
         }
         Request::ListOffsets(request) => Response::ListOffsets(offsets::list(caller, request).await?),
+        Request::ReadKey(request) => Response::ReadKey(keys::read(caller, request).await?),
         Request::ClusterStatus(_) => Response::ClusterStatus(cluster::status(caller).await?),
         Request::CheckInSync(_) => Response::CheckInSync(cluster::check_in_sync(caller).await?),
         Request::DrainBroker(request) => Response::DrainBroker(cluster::drain_broker(caller, request).await?),
@@ -95,6 +97,7 @@ pub(super) fn request_label(request: Option<&Request>) -> &'static str {
         Request::TrimTopic(_) => "trim_topic",
         Request::CreateJoinToken(_) => "create_join_token",
         Request::ListOffsets(_) => "list_offsets",
+        Request::ReadKey(_) => "read_key",
         Request::ClusterStatus(_) => "cluster_status",
         Request::CheckInSync(_) => "check_in_sync",
         Request::DrainBroker(_) => "drain_broker",

@@ -7,6 +7,7 @@ use quire_protocol::rpc::control::{
     DeleteTopicResponse, DescribeTopicsRequest, DescribeTopicsResponse, ListTopicsResponse,
     TopicDefaultsRequest, TopicDefaultsResponse, TopicSummary,
 };
+use quire_protocol::topic_config::KEY_INDEX;
 
 use super::values::encode_partition;
 use crate::error::Result;
@@ -107,7 +108,8 @@ fn encode_topic(topic: &image::Topic, logs: Option<&Context>) -> control::Topic 
         id: topic.id.as_bytes().to_vec(),
         replicas: topic.replicas,
         partitions: described.collect(),
-        overrides: topic.overrides.iter().map(|(key, value)| (key.clone(), value.clone())).collect(),
+        overrides: topic.overrides.clone().into_iter().filter(|(key, _)| key != KEY_INDEX).collect(),
+        has_key_index: topic.config.has_key_index,
         config: topic
             .config
             .entries()

@@ -18,10 +18,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use quire_protocol::batch::{self, ProducerIdentity};
 use quire_protocol::stream::{Ack, Opened};
-use quire_protocol::{ErrorCode, LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence};
+use quire_protocol::{ErrorCode, LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence, limits};
 
 use crate::error::Error;
-use crate::producer::SendError;
+use crate::producer::error::SendError;
 use crate::retry::{Backoff, Jitter};
 
 use super::SendIfError;
@@ -38,7 +38,7 @@ pub enum Input {
         batch: Bytes,
         /// Its number of records.
         records: u32,
-        /// How long it may be retried.
+        /// How long it may be retried; at most [`limits::PRODUCER_IDLE_TIME`], so that its producer cannot expire meanwhile.
         timeout: Duration,
     },
     /// A broker assigned this producer id.
@@ -137,6 +137,7 @@ impl ConditionalProducer {
         Some(match input {
             Input::Append { batch, records, timeout } => {
                 assert!(self.append.is_none(), "one append at a time");
+                let timeout = timeout.min(limits::PRODUCER_IDLE_TIME);
                 self.append = Some(Append {
                     batch,
                     records,
@@ -192,7 +193,7 @@ impl ConditionalProducer {
     fn on_failure(&mut self, now: Duration, error: Error) -> Option<Action> {
         let append = self.append.as_mut()?;
         match error.code() {
-            Some(code) if !code.is_outcome_unknown() && code != ErrorCode::Internal => append.written = None,
+            Some(code) if proves_not_appended(code) => append.written = None,
             _ => append.doubt_written(),
         }
         if error.is_retriable() {
@@ -260,6 +261,12 @@ impl Append {
         let Some(written) = self.written.take() else { return };
         self.in_doubt.get_or_insert(written).leader_epoch = written.leader_epoch;
     }
+}
+
+/// A leader that stops, or whose log fails, also sends its error for batches that are appended and not yet committed.
+fn proves_not_appended(code: ErrorCode) -> bool {
+    use ErrorCode::{CorruptLog, DiskFull, Internal, ShuttingDown};
+    !code.is_outcome_unknown() && !matches!(code, ShuttingDown | DiskFull | CorruptLog | Internal)
 }
 
 fn is_leader_change(error: &Error) -> bool {

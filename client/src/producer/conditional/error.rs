@@ -3,7 +3,7 @@
 use quire_protocol::Offset;
 
 use crate::error::Error;
-use crate::producer::SendError;
+use crate::producer::error::SendError;
 
 /// Why [`Producer::send_if`](crate::Producer::send_if) did not succeed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -1,0 +1,167 @@
+//! Reads the committed records of one key, through the partition's key index.
+
+use quire_engine::controller::image::Operation;
+use quire_protocol::batch::{Header, RecordView};
+use quire_protocol::{ErrorCode, LeaderEpoch, Offset, TopicPartition, limits};
+use quire_storage::{KeyLookupError, KeyRecords};
+
+use super::access;
+use super::authorized::ReadablePartition;
+use super::caller::Caller;
+use super::reading::readable_end;
+use crate::error::RequestError;
+use crate::shard::PartitionHandle;
+
+/// An upper bound of the bytes that a response adds to a record, and to a header.
+const FRAMING_BYTES: usize = 48;
+
+/// A request for records of one key.
+pub(crate) struct KeyQuery {
+    pub(crate) partition: TopicPartition,
+    /// The leader epoch in the client's metadata.
+    pub(crate) leader_epoch: LeaderEpoch,
+    pub(crate) key: Vec<u8>,
+    /// Where the page starts; `None` asks for the last record.
+    pub(crate) from: Option<Offset>,
+}
+
+/// Records of one key that fit [`limits::KEY_PAGE_BYTES_MAX`], oldest first.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct KeyPage {
+    pub(crate) records: Vec<RecordView>,
+    /// A record after `records` that fits no page. The client consumes it.
+    pub(crate) large_record: Option<Offset>,
+    pub(crate) next: Option<Offset>,
+}
+
+/// Fails if the caller may not consume the topic, the topic has no key index, or this broker may lack acknowledged records.
+pub(crate) async fn read_key(caller: &Caller, query: KeyQuery) -> Result<KeyPage, RequestError> {
+    access::check_partition(caller, Operation::Consume, query.partition)?;
+    if query.key.len() > limits::LOOKUP_KEY_BYTES_MAX {
+        let (length, limit) = (query.key.len(), limits::LOOKUP_KEY_BYTES_MAX);
+        return Err(RequestError::invalid(format!("a key of {length} bytes exceeds the limit of {limit}")));
+    }
+    let handle = caller.context.partitions.leader_replica(query.partition)?;
+    ReadablePartition::new(caller, handle).read_key(query).await
+}
+
+/// Fails unless the partition has a key index. The error names the command that turns it on.
+pub(super) fn check_index_enabled(caller: &Caller, partition: &PartitionHandle) -> Result<(), RequestError> {
+    match caller.image().topic(partition.id().topic) {
+        Some(topic) if !topic.config.has_key_index => {
+            let name = &topic.name;
+            let message = format!(
+                "\"{name}\" has no key index; turn it on with: quire topic alter {name} --config key.index.enable=true"
+            );
+            Err(RequestError::new(ErrorCode::NotPossible, message))
+        }
+        _ if !partition.config().has_key_index => Err(index_starting_error()),
+        _ => Ok(()),
+    }
+}
+
+impl ReadablePartition<'_> {
+    async fn read_key(&self, query: KeyQuery) -> Result<KeyPage, RequestError> {
+        check_index_enabled(self.caller, &self.handle)?;
+        let permit = self.caller.key_reads.reserve(1).await;
+        self.check_current_leader(query.leader_epoch)?;
+        let handle = self.handle.clone();
+        let look_up = move || {
+            // The lookup holds the permit, because it continues if the client disconnects.
+            let _permit = permit;
+            let (reader, end) = (handle.reader(), readable_end(&handle));
+            match query.from {
+                Some(from) => {
+                    reader.records_of_key(&query.key, from.min(end)..end, limits::KEY_PAGE_BYTES_MAX)
+                }
+                None => reader
+                    .last_record_of_key(&query.key, end)
+                    .map(|last| KeyRecords { records: last.into_iter().collect(), next: None }),
+            }
+        };
+        match tokio::task::spawn_blocking(look_up).await {
+            Ok(Ok(found)) => Ok(cut_page(found, limits::KEY_PAGE_BYTES_MAX)),
+            Ok(Err(KeyLookupError::Read(error))) => Err(self.handle.read_failed(error).await),
+            Ok(Err(KeyLookupError::Disabled)) => Err(index_starting_error()),
+            Ok(Err(building @ KeyLookupError::Building { .. })) => {
+                Err(RequestError::unavailable(&building.to_string()))
+            }
+            Err(_) => Err(RequestError::new(ErrorCode::Internal, "reading a key was interrupted")),
+        }
+    }
+
+    /// Fails with a retriable error if another leader may have acknowledged records that this broker does not expose.
+    fn check_current_leader(&self, client_epoch: LeaderEpoch) -> Result<(), RequestError> {
+        self.check_end_known()?;
+        if client_epoch > self.leader_epoch() {
+            let message = format!("this broker has no metadata yet for leader epoch {client_epoch}");
+            return Err(RequestError::new(ErrorCode::NotLeader, message));
+        }
+        let has_followers =
+            || self.caller.image().partition(self.id()).is_some_and(|known| known.replicas.len() > 1);
+        if !*self.caller.context.is_alive.borrow() && has_followers() {
+            return Err(RequestError::unavailable(
+                "the broker has no session with the controller, so the partition may have another leader",
+            ));
+        }
+        Ok(())
+    }
+}
+
+/// The setting has changed, and the shard has not applied that yet.
+fn index_starting_error() -> RequestError {
+    RequestError::unavailable("the key index is being turned on or off")
+}
+
+/// Ends the page before the first record that exceeds `bytes_max`.
+fn cut_page(found: KeyRecords, bytes_max: usize) -> KeyPage {
+    let KeyRecords { mut records, next } = found;
+    let mut bytes = 0;
+    let fitting = records.iter().take_while(|record| {
+        bytes += response_bytes(record);
+        bytes <= bytes_max
+    });
+    let rest = records.split_off(fitting.count());
+    let large_record =
+        rest.first().filter(|first| response_bytes(first) > bytes_max).map(|first| first.offset);
+    let next = rest.get(usize::from(large_record.is_some())).map(|record| record.offset).or(next);
+    KeyPage { records, large_record, next }
+}
+
+fn response_bytes(record: &RecordView) -> usize {
+    let length = |value: &Option<bytes::Bytes>| value.as_ref().map_or(0, bytes::Bytes::len);
+    let header_bytes = |header: &Header| FRAMING_BYTES + header.key.len() + length(&header.value);
+    FRAMING_BYTES + length(&record.value) + record.headers.iter().map(header_bytes).sum::<usize>()
+}
+
+#[cfg(test)]
+mod tests {
+    use quire_protocol::Timestamp;
+
+    use super::*;
+
+    /// Cuts records with these value lengths, at the offsets 0, 10, 20 and so on, into a page of 1,000 bytes.
+    fn cut(lengths: &[usize], next: Option<u64>) -> (usize, Option<u64>, Option<u64>) {
+        let record = |(offset, length): (u64, &usize)| RecordView {
+            offset: Offset(10 * offset),
+            timestamp: Timestamp(0),
+            key: None,
+            value: Some(vec![0; *length].into()),
+            headers: Vec::new(),
+        };
+        let records = (0..).zip(lengths).map(record).collect();
+        let page = cut_page(KeyRecords { records, next: next.map(Offset) }, 1000);
+        (page.records.len(), page.large_record.map(|at| at.0), page.next.map(|at| at.0))
+    }
+
+    #[test]
+    fn a_page_ends_before_the_record_that_does_not_fit_and_skips_none() {
+        assert_eq!(cut(&[], Some(7)), (0, None, Some(7)));
+        assert_eq!(cut(&[400, 400], None), (2, None, None));
+        assert_eq!(cut(&[400, 400, 400], Some(99)), (2, None, Some(20)));
+        assert_eq!(cut(&[0; 30], None), (20, None, Some(200)), "empty records count too");
+        assert_eq!(cut(&[2000], None), (0, Some(0), None));
+        assert_eq!(cut(&[1, 2000], Some(99)), (1, Some(10), Some(99)));
+        assert_eq!(cut(&[1, 2000, 1], None), (1, Some(10), Some(20)));
+    }
+}

@@ -1,0 +1,87 @@
+//! The condition of an append, and the partition that it applies to.
+
+use bytes::Bytes;
+use quire_protocol::batch::Record;
+use quire_protocol::condition::AppendCondition;
+use quire_protocol::{Offset, PartitionIndex};
+
+use crate::error::Error;
+use crate::leader_requests::check_key_len;
+
+/// The state that a partition must have for [`Producer::send_if`](crate::Producer::send_if) to append.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Condition {
+    pub(super) expected: AppendCondition,
+    /// `None` leaves the choice to the partitioner.
+    partition: Option<PartitionIndex>,
+}
+
+impl Condition {
+    /// The partition ends at `offset`, which the first record then gets. Works on every topic.
+    pub fn end_offset(partition: PartitionIndex, offset: Offset) -> Condition {
+        Condition { expected: AppendCondition::EndOffset(offset), partition: Some(partition) }
+    }
+
+    /// The key's last record has this offset; with `None`, the key has no record. The topic needs `key.index.enable=true`.
+    pub fn last_offset(key: impl AsRef<[u8]>, offset: impl Into<Option<Offset>>) -> Condition {
+        let key = Bytes::copy_from_slice(key.as_ref());
+        Condition { expected: AppendCondition::KeyOffset { key, offset: offset.into() }, partition: None }
+    }
+
+    /// The key has no record. A tombstone is a record until compaction removes it.
+    pub fn no_record(key: impl AsRef<[u8]>) -> Condition {
+        Condition::last_offset(key, None)
+    }
+
+    /// Looks for the key in this partition, and appends there, whatever the producer's partitioner would choose.
+    #[must_use]
+    pub fn in_partition(mut self, partition: PartitionIndex) -> Condition {
+        self.partition = Some(partition);
+        self
+    }
+
+    pub(in crate::producer) fn needs_key_index(&self) -> bool {
+        matches!(self.expected, AppendCondition::KeyOffset { .. })
+    }
+
+    /// Rejects a condition that cannot be sent.
+    pub(in crate::producer) fn check(&self) -> Result<(), Error> {
+        let offset = match &self.expected {
+            AppendCondition::EndOffset(offset) => Some(*offset),
+            AppendCondition::KeyOffset { key, offset } => check_key_len(key).map(|()| *offset)?,
+        };
+        match offset.filter(|offset| *offset > Offset::MAX) {
+            Some(offset) => Err(Error::InvalidRequest(format!("no partition reaches offset {offset}"))),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the partition to append `records` to. `place` is the partitioner; it returns `None` if it ignores the key.
+    ///
+    /// # Errors
+    /// If the key has no fixed partition, or a record's key belongs to another one: a read of that key would miss the record.
+    pub(in crate::producer) fn choose_partition(
+        &self,
+        records: &[Record],
+        place: impl Fn(&Record) -> Option<PartitionIndex>,
+    ) -> Result<PartitionIndex, Error> {
+        let (None, AppendCondition::KeyOffset { key, .. }) = (self.partition, &self.expected) else {
+            return Ok(self.partition.expect("a condition without a key has a partition"));
+        };
+        let only_key = Record { key: Some(key.clone()), ..Record::default() };
+        let with_key = records.iter().find(|record| record.key == only_key.key).unwrap_or(&only_key);
+        let partition = place(with_key).ok_or_else(|| {
+            let message = "the producer's partitioner ignores keys; name the key's partition with Condition::in_partition";
+            Error::InvalidRequest(message.into())
+        })?;
+        for (number, record) in (1..).zip(records).filter(|(_, record)| record.key.is_some()) {
+            if let Some(other) = place(record).filter(|other| *other != partition) {
+                return Err(Error::InvalidRequest(format!(
+                    "the key of record {number} belongs to partition {other}, and the condition's key to partition {partition}; one \
+                     conditional append writes to one partition"
+                )));
+            }
+        }
+        Ok(partition)
+    }
+}

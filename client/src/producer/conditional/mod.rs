@@ -1,0 +1,19 @@
+//! Conditional appends: a batch is appended only if its partition or its key is still at the expected offset.
+//!
+//! ```text
+//! Producer::send_if ─► Condition (partition) ─► pool (producer id) ─► machine (retries) ─► attempt (one stream each)
+//! ```
+//! Conditional batches share neither producer ids nor streams with ordinary ones, so a conflict fails no other send.
+
+mod attempt;
+mod condition;
+mod error;
+pub mod machine;
+mod pool;
+#[cfg(test)]
+mod tests;
+
+pub(super) use attempt::ConditionalBatch;
+pub use condition::Condition;
+pub use error::SendIfError;
+pub(super) use pool::ConditionalAppends;

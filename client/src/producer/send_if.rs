@@ -1,0 +1,253 @@
+//! [`Producer::send_if`]: makes one batch of the records, and sends it after the records that are enqueued for its partition.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use quire_protocol::batch::{BatchBuilder, Compression, HEADER_LEN, Record};
+use quire_protocol::{ErrorCode, Offset, PartitionIndex, Timestamp, limits};
+use tokio::time::Instant;
+use tracing::Span;
+
+use super::conditional::{Condition, ConditionalBatch, SendIfError};
+use crate::connection::lock;
+use crate::error::Error;
+use crate::leader_requests;
+use crate::metadata::TopicMetadata;
+use crate::traces;
+
+use super::delivery::BatchCompletion;
+use super::partitioner::PartitionChoice;
+use super::{Producer, ProducerInner, RecordMetadata, SendError, accumulator};
+
+type Outcome = Result<RecordMetadata, SendIfError>;
+
+/// One call of [`Producer::send_if`], with its share of the producer's memory.
+struct ConditionalSend {
+    producer: Arc<ProducerInner>,
+    topic: String,
+    records: Vec<Record>,
+    condition: Condition,
+    memory: usize,
+}
+
+impl Producer {
+    /// Appends the records to one partition, together or not at all, if the condition holds. Returns the metadata of the last record.
+    ///
+    /// ```no_run
+    /// # async fn run(client: quire_client::Client, producer: quire_client::Producer) -> Result<(), Box<dyn std::error::Error>> {
+    /// use quire_client::{Condition, Record, SendIfError};
+    ///
+    /// let last = client.latest("orders", "order-7").await?;
+    /// let unchanged = Condition::last_offset("order-7", last.map(|record| record.offset));
+    /// match producer.send_if("orders", [Record::new("order-7", "paid")], unchanged).await {
+    ///     Ok(sent) => println!("appended at {}", sent.offset),
+    ///     Err(SendIfError::Conflict { current, .. }) => println!("another writer came first: {current:?}"),
+    ///     Err(error) => return Err(error.into()),
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    /// - The append is idempotent and waits for [`Acks::All`](crate::Acks::All), whatever the producer's settings. It is retried until
+    ///   the delivery timeout, and never conflicts with its own earlier attempt.
+    /// - Records that were enqueued for the partition before the call are appended first. Concurrent calls have no order.
+    /// - Under a condition on a key, the partitioner chooses the key's partition. Records without a key go there too.
+    /// - Dropping the future does not cancel the append. [`Producer::flush`] waits for it, but only this call reports its error.
+    ///
+    /// # Errors
+    /// [`SendIfError::Conflict`] if the condition does not hold. Otherwise as [`Producer::send`]; also if there is no record, the
+    /// records exceed the topic's `max.message.bytes` together, or their keys belong to different partitions.
+    pub async fn send_if(
+        &self,
+        topic: &str,
+        records: impl IntoIterator<Item = Record>,
+        condition: Condition,
+    ) -> Result<RecordMetadata, SendIfError> {
+        self.shared.send_if(topic, records.into_iter().collect(), condition).await
+    }
+}
+
+impl ProducerInner {
+    async fn send_if(
+        self: &Arc<Self>,
+        topic: &str,
+        mut records: Vec<Record>,
+        condition: Condition,
+    ) -> Outcome {
+        let running = self.conditional.start();
+        let spans: Vec<_> = match &self.options.injector {
+            Some(injector) => records.iter_mut().map(|record| injector.send_span(topic, record)).collect(),
+            None => Vec::new(),
+        };
+        let count = records.len() as u64;
+        let memory = match self.admit_conditional(&records, &condition).await {
+            Ok(memory) => memory,
+            Err(error) => return self.report_outcome(count, &spans, Err(error.into())),
+        };
+        let send = ConditionalSend {
+            producer: Arc::clone(self),
+            topic: topic.to_owned(),
+            records,
+            condition,
+            memory,
+        };
+        let task = tokio::spawn(async move {
+            let outcome = send.producer.report_outcome(count, &spans, send.deliver().await);
+            drop((spans, send, running));
+            outcome
+        });
+        task.await.unwrap_or_else(|error| match error.try_into_panic() {
+            // A custom partitioner can panic.
+            Ok(panic) => std::panic::resume_unwind(panic),
+            Err(_) => Err(SendError::Closed.into()),
+        })
+    }
+
+    /// Checks the call, and takes the producer's memory for its records. Returns the bytes taken.
+    async fn admit_conditional(&self, records: &[Record], condition: &Condition) -> Result<usize, SendError> {
+        if self.is_closed.load(Ordering::Acquire) {
+            return Err(SendError::Closed);
+        }
+        condition.check()?;
+        if !(1..=limits::BATCH_RECORDS_MAX).contains(&records.len()) {
+            let (count, max) = (records.len(), limits::BATCH_RECORDS_MAX);
+            let message = format!("a conditional append takes 1 to {max} records, not {count}");
+            return Err(Error::InvalidRequest(message).into());
+        }
+        let memory =
+            records.iter().map(accumulator::record_bytes_max).sum::<usize>().min(self.options.memory_bytes);
+        match self.delivered.memory.try_acquire_many(memory as u32) {
+            Ok(permit) => permit.forget(),
+            Err(_) => self.wait_for_memory(memory).await?.forget(),
+        }
+        Ok(memory)
+    }
+
+    /// Counts the records and completes their spans. A conflict is an expected result, so it does not count as a failure.
+    fn report_outcome(&self, records: u64, spans: &[Span], outcome: Outcome) -> Outcome {
+        match &outcome {
+            Ok(last) => {
+                self.delivered.counters.add_sent(records);
+                for (before_last, span) in (0..).zip(spans.iter().rev()) {
+                    traces::record_offset(
+                        span,
+                        last.partition,
+                        Offset(last.offset.0.saturating_sub(before_last)),
+                    );
+                }
+            }
+            Err(error) => {
+                self.delivered.counters.add_failed(if error.is_conflict() { 0 } else { records });
+                spans.iter().for_each(|span| traces::record_error(span, error));
+            }
+        }
+        outcome
+    }
+}
+
+impl ConditionalSend {
+    async fn deliver(&self) -> Outcome {
+        let (started, now) = (Instant::now(), crate::clock::now());
+        let bytes = self.encode(now)?;
+        let mut topic = self.look_up().await?;
+        loop {
+            match self.deliver_to(&topic, bytes.clone(), started, now).await {
+                // The cached metadata may be that of a deleted topic of the same name.
+                Err(SendIfError::Send(error)) if error.code() == Some(ErrorCode::UnknownTopic) => {
+                    let deleted = std::mem::replace(&mut topic, self.look_up().await?);
+                    if deleted.id == topic.id {
+                        return Err(error.into());
+                    }
+                }
+                outcome => return outcome,
+            }
+        }
+    }
+
+    fn encode(&self, now: Timestamp) -> Result<Bytes, SendError> {
+        let compression = self.producer.options.compression;
+        let limit = match compression {
+            Compression::None => limits::BATCH_BYTES_MAX,
+            _ => limits::BATCH_DECOMPRESSED_BYTES_MAX,
+        };
+        let limit = limit.min(self.producer.options.memory_bytes.saturating_add(HEADER_LEN));
+        let mut builder = BatchBuilder::new(compression);
+        for record in &self.records {
+            builder.push(record, now)?;
+        }
+        if builder.encoded_len() > limit {
+            return Err(SendError::RecordTooLarge { bytes: builder.encoded_len(), limit });
+        }
+        Ok(builder.finish()?)
+    }
+
+    async fn look_up(&self) -> Result<Arc<TopicMetadata>, SendError> {
+        let ProducerInner { client, options, .. } = &*self.producer;
+        let known = super::look_up_topic(client, &self.topic, options.delivery_timeout).await?;
+        if !self.condition.needs_key_index() {
+            return Ok(known);
+        }
+        Ok(leader_requests::refresh_unless_indexed(client, known).await?)
+    }
+
+    async fn deliver_to(
+        &self,
+        topic: &Arc<TopicMetadata>,
+        bytes: Bytes,
+        started: Instant,
+        now: Timestamp,
+    ) -> Outcome {
+        let ProducerInner { client, options, conditional, delivered, .. } = &*self.producer;
+        let place = |record: &Record| match options.partitioner.choose(record, topic.partitions()) {
+            PartitionChoice::Partition(partition) => Some(PartitionIndex(partition)),
+            PartitionChoice::Sticky | PartitionChoice::Next => None,
+        };
+        let partition = self.condition.choose_partition(&self.records, place)?;
+        let mut topic = Arc::clone(topic);
+        if partition.0 >= topic.partitions() || bytes.len() > topic.message_bytes_max {
+            // The topic may have been altered since it was cached.
+            topic = client
+                .metadata()
+                .refresh(&topic)
+                .await
+                .ok()
+                .filter(|new| new.id == topic.id)
+                .unwrap_or(topic);
+        }
+        if partition.0 >= topic.partitions() {
+            let (topic, partitions) = (self.topic.clone(), topic.partitions());
+            return Err(SendError::UnknownPartition { topic, partition, partitions }.into());
+        }
+        if bytes.len() > topic.message_bytes_max {
+            return Err(
+                SendError::RecordTooLarge { bytes: bytes.len(), limit: topic.message_bytes_max }.into()
+            );
+        }
+        self.wait_for_enqueued(partition).await;
+        let completion = BatchCompletion::new(Arc::clone(&topic.name), partition, topic.timestamp_type);
+        let (condition, records, timeout) =
+            (&self.condition, self.records.len() as u32, options.delivery_timeout);
+        let batch =
+            ConditionalBatch { client, topic, partition, condition, bytes, records, started, timeout };
+        let ack = batch.deliver(conditional, || delivered.counters.add_retried(records.into())).await?;
+        let timestamp = self.records.last().and_then(|last| last.timestamp).unwrap_or(now);
+        Ok(completion.metadata(&ack, records - 1, timestamp))
+    }
+
+    /// Sends the partition's enqueued records, and waits until each is acknowledged or has failed.
+    async fn wait_for_enqueued(&self, partition: PartitionIndex) {
+        let Some(topic) = self.producer.known_topic(&self.topic) else { return };
+        let Some(queue) = topic.queues.get(partition.0 as usize) else { return };
+        let last = lock(&queue.accumulator).flush();
+        if let Some(last) = last {
+            queue.changed.notify_one();
+            last.wait_until_done().await;
+        }
+    }
+}
+
+impl Drop for ConditionalSend {
+    fn drop(&mut self) {
+        self.producer.delivered.memory.add_permits(self.memory);
+    }
+}

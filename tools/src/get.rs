@@ -1,0 +1,82 @@
+//! `quire get`: prints the last record of one key, or all of its records.
+
+use std::io::Write;
+
+use clap::Args;
+use quire_client::{Client, PartitionIndex};
+use quire_command::choice::ClusterChoice;
+use quire_command::connect;
+use quire_command::failure::{Exit, Failure};
+use quire_command::output::{self, counted};
+
+use crate::consume::{OutputFormat, RecordWriter};
+use crate::record_format::Template;
+
+/// Read the last record of one key, or its history.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+The topic needs --config key.index.enable=true. Exit code 7: the key has no record. A tombstone is a record.
+--format and --json are those of 'quire consume'.
+
+Examples:
+  quire get orders order-7
+  quire get orders order-7 --format '%o\\n'  # the offset for 'quire produce --if-key-offset'
+  quire get orders order-7 --history --json")]
+pub struct GetArgs {
+    /// The topic to read
+    topic: String,
+    /// The key
+    key: String,
+    /// Write every record of the key, oldest first
+    #[arg(long)]
+    history: bool,
+    /// Look in this partition [default: chosen by key, as Kafka's Java client does]
+    #[arg(short, long, value_name = "N")]
+    partition: Option<u32>,
+    /// How a record is written
+    #[arg(short, long, value_name = "TEMPLATE", conflicts_with = "json", allow_hyphen_values = true)]
+    format: Option<Template>,
+    /// Write one JSON object a line
+    #[arg(long)]
+    json: bool,
+    /// With --json: write values that are objects, lists, numbers or booleans as JSON, not as strings
+    #[arg(long, requires = "json")]
+    parse_json: bool,
+}
+
+/// Writes the key's records to standard output.
+///
+/// # Errors
+/// If the topic has no key index, or the key has no record.
+pub async fn run(choice: &ClusterChoice, args: &GetArgs) -> Result<Exit, Failure> {
+    connect::with_client(choice, async |client| print_records(client, args).await).await
+}
+
+async fn print_records(client: &Client, args: &GetArgs) -> Result<Exit, Failure> {
+    let mut reader = client.key_reader(&args.topic, &args.key);
+    if let Some(partition) = args.partition {
+        reader = reader.partition(PartitionIndex(partition));
+    }
+    let read_failure = |error| connect::existing_topic_failure(&args.topic, error);
+    let mut writer = RecordWriter::new(OutputFormat::new(args.format.as_ref(), args.json, args.parse_json));
+    let mut is_deleted = false;
+    if args.history {
+        while let Some(page) = reader.next_page().await.map_err(read_failure)? {
+            page.iter().try_for_each(|record| writer.write(record))?;
+        }
+    } else if let Some(record) = reader.latest().await.map_err(read_failure)? {
+        writer.write(&record)?;
+        is_deleted = record.value.is_none();
+    }
+    writer.out.flush()?;
+    if writer.records == 0 {
+        let what = format!("the key {:?} has no record in \"{}\"", args.key, args.topic);
+        return Err(Failure::Error { exit: Exit::NoRecord, what, hints: Vec::new() });
+    }
+    if args.history {
+        output::note(&counted(writer.records, "record"));
+    } else if is_deleted {
+        output::note("the last record is a tombstone");
+    }
+    Ok(Exit::Done)
+}
