@@ -6,16 +6,15 @@ use futures_util::StreamExt;
 use quire_client::{
     Client, ClientConfig, ConsumeError, Error, ErrorCode, Offset, PartitionLag, Position, Timestamp,
 };
+use quire_testing::TestBroker;
 use tokio::time::timeout;
 
-use crate::support::{
-    TestBroker, admin_profile, fast_retry_config, partition, read_to_end, record, record_at, record_values,
-};
+use crate::support::{fast_retry_config, partition, read_to_end, record, record_at, record_values};
 
 /// A topic of one partition with the records 0 to 99, whose timestamps are ten times their offsets.
 async fn broker_with_100_records() -> TestBroker {
-    let rig = TestBroker::with_topic(1).await;
-    let producer = rig.client.producer().batch_bytes(1024).build();
+    let rig = TestBroker::with_topic("t", 1).await;
+    let producer = rig.client().producer().batch_bytes(1024).build();
     for number in 0..100i64 {
         drop(producer.enqueue("t", record_at(number.to_string(), 10 * number)).await.expect("room"));
     }
@@ -35,7 +34,7 @@ async fn consumed_offsets(client: &Client, from: Position, until: Option<Positio
 #[tokio::test(flavor = "multi_thread")]
 async fn every_position_starts_and_stops_where_it_says() {
     let rig = broker_with_100_records().await;
-    let client = &rig.client;
+    let client = rig.client();
     let at = |offset| Position::Offset(Offset(offset));
     let time = |time| Position::Timestamp(Timestamp(time));
     let cases = [
@@ -63,15 +62,15 @@ async fn every_position_starts_and_stops_where_it_says() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_offset_out_of_range_is_refused_with_the_range() {
     let rig = broker_with_100_records().await;
-    let built = rig.client.consumer().topic("t").from(Position::Offset(Offset(101))).build().await;
+    let built = rig.client().consumer().topic("t").from(Position::Offset(Offset(101))).build().await;
     let error = built.expect_err("only 100 records");
     let expected =
         "offset 101 of partition 0 of \"t\" is out of range: it holds 0 up to, but not including, 100";
     assert_eq!(error.to_string(), expected);
     assert_eq!(error.code(), Some(ErrorCode::OffsetOutOfRange));
-    let none = rig.client.consumer().topic("t").partitions([partition(1)]).build().await;
+    let none = rig.client().consumer().topic("t").partitions([partition(1)]).build().await;
     assert!(matches!(none, Err(ConsumeError::UnknownPartition { partitions: 1, .. })));
-    let empty = rig.client.consumer().topic("t").partitions([]).build().await;
+    let empty = rig.client().consumer().topic("t").partitions([]).build().await;
     assert!(matches!(empty, Err(ConsumeError::InvalidSettings(_))));
 }
 
@@ -80,7 +79,7 @@ async fn a_seek_goes_back_and_forth_and_revives_a_finished_consumer() {
     let rig = broker_with_100_records().await;
     for merge in [false, true] {
         let mut consumer =
-            rig.client.consumer().topic("t").merge_by_time(merge).build().await.expect("built");
+            rig.client().consumer().topic("t").merge_by_time(merge).build().await.expect("built");
         for expected in 0..3 {
             let record = consumer.next().await.expect("not yet the end").expect("a record");
             assert_eq!(record.offset, Offset(expected));
@@ -106,9 +105,9 @@ async fn a_seek_goes_back_and_forth_and_revives_a_finished_consumer() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn following_consumer_gets_new_records_until_its_end_time() {
-    let rig = TestBroker::with_topic(2).await;
+    let rig = TestBroker::with_topic("t", 2).await;
     let mut consumer = rig
-        .client
+        .client()
         .consumer()
         .topic("t")
         .from(Position::End)
@@ -118,7 +117,7 @@ async fn following_consumer_gets_new_records_until_its_end_time() {
         .await
         .expect("built");
     assert!(timeout(Duration::from_millis(50), consumer.next()).await.is_err(), "nothing is there yet");
-    let producer = rig.client.producer().build();
+    let producer = rig.client().producer().build();
     for number in 0..2 {
         producer.send_to("t", partition(number), record_at("before", 999)).await.expect("acknowledged");
         producer.send_to("t", partition(number), record_at("after", 1000)).await.expect("acknowledged");
@@ -128,8 +127,8 @@ async fn following_consumer_gets_new_records_until_its_end_time() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_hundred_partitions_merge_by_time_within_tiny_memory() {
-    let rig = TestBroker::with_topic(100).await;
-    let producer = rig.client.producer().batch_bytes(4096).build();
+    let rig = TestBroker::with_topic("t", 100).await;
+    let producer = rig.client().producer().batch_bytes(4096).build();
     // Partition p holds p, p + 100, ...; every record is larger than the partition's share.
     for number in 0..2_000u32 {
         let value = format!("{number:0>5000}");
@@ -138,7 +137,7 @@ async fn a_hundred_partitions_merge_by_time_within_tiny_memory() {
     }
     producer.close().await.expect("acknowledged");
     let consumer =
-        rig.client.consumer().topic("t").merge_by_time(true).memory_bytes(1).build().await.expect("built");
+        rig.client().consumer().topic("t").merge_by_time(true).memory_bytes(1).build().await.expect("built");
     let records = timeout(Duration::from_secs(30), read_to_end(consumer)).await.expect("it never gets stuck");
     let times: Vec<_> = records.iter().map(|record| record.timestamp.0).collect();
     assert_eq!(times, (0..2_000).collect::<Vec<_>>());
@@ -146,10 +145,10 @@ async fn a_hundred_partitions_merge_by_time_within_tiny_memory() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn merging_while_following_is_not_held_up_by_an_idle_partition() {
-    let rig = TestBroker::with_topic(3).await;
+    let rig = TestBroker::with_topic("t", 3).await;
     let mut consumer =
-        rig.client.consumer().topic("t").merge_by_time(true).follow(true).build().await.expect("built");
-    let producer = rig.client.producer().build();
+        rig.client().consumer().topic("t").merge_by_time(true).follow(true).build().await.expect("built");
+    let producer = rig.client().producer().build();
     for (number, time) in [(0, 30), (1, 20)] {
         let record = record_at(time.to_string(), time);
         producer.send_to("t", partition(number), record).await.expect("acknowledged");
@@ -160,17 +159,17 @@ async fn merging_while_following_is_not_held_up_by_an_idle_partition() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_consumer_that_is_not_polled_takes_no_more_than_its_memory() {
-    let rig = TestBroker::with_topic(1).await;
-    let producer = rig.client.producer().build();
+    let rig = TestBroker::with_topic("t", 1).await;
+    let producer = rig.client().producer().build();
     for _ in 0..400 {
         drop(producer.enqueue("t", record(vec![3; 50_000])).await.expect("room"));
     }
     producer.close().await.expect("acknowledged");
     let memory = 1 << 20;
-    let mut slow = rig.client.consumer().topic("t").memory_bytes(memory).build().await.expect("built");
+    let mut slow = rig.client().consumer().topic("t").memory_bytes(memory).build().await.expect("built");
     // The consumer has used up its credit. Another one on the same connection reads everything meanwhile.
     slow.next().await.expect("20 MB are there").expect("a record");
-    let other = rig.client.consumer().topic("t").build().await.expect("built");
+    let other = rig.client().consumer().topic("t").build().await.expect("built");
     assert_eq!(read_to_end(other).await.len(), 400);
     let held = slow.buffered_bytes();
     assert!(held <= memory + 512 * 1024, "{held} bytes are held");
@@ -179,14 +178,14 @@ async fn a_consumer_that_is_not_polled_takes_no_more_than_its_memory() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn partition_limit_is_reported_at_once() {
-    let rig = TestBroker::with_topic(3).await;
+    let rig = TestBroker::with_topic("t", 3).await;
     let config = ClientConfig { partition_streams: 4, ..fast_retry_config() };
-    let client = Client::connect_configured(admin_profile(&rig.broker), config).await.expect("connected");
+    let client = Client::connect_configured(rig.profile(), config).await.expect("connected");
     let too_many = client.consumer().topic("t").build().await.expect_err("three of at most two");
     assert!(too_many.to_string().contains("at most 2 partitions, not 3; use several clients"), "{too_many}");
     let consumer = |number| client.consumer().topic("t").partitions([partition(number)]).follow(true);
     let mut reading = Vec::new();
-    let producer = rig.client.producer().build();
+    let producer = rig.client().producer().build();
     for number in 0..2 {
         producer.send_to("t", partition(number), record("a")).await.expect("acknowledged");
         let mut one = consumer(number).build().await.expect("built");

@@ -3,19 +3,17 @@
 use std::time::{Duration, Instant};
 
 use quire_client::{Client, ClientConfig, Error, ErrorCode, NewTopic, Position, Profile, SendError};
+use quire_testing::TestBroker;
 use tokio::time::timeout;
 
 use crate::counters::producer_counts;
-use crate::support::{
-    Relay, TestBroker, admin_profile, connect, fast_retry_config, read_to_end, record, record_values,
-    start_broker,
-};
+use crate::support::{Relay, fast_retry_config, read_to_end, record, record_values, start_broker};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn closed_port_is_detected_at_once() {
-    let rig = TestBroker::start().await;
-    let profile = admin_profile(&rig.broker);
-    rig.broker.shutdown().await;
+    let mut rig = TestBroker::start().await;
+    let profile = rig.profile();
+    rig.stop().await;
     let begun = Instant::now();
     let error =
         Client::connect_configured(profile, ClientConfig::default()).await.expect_err("no broker is there");
@@ -28,7 +26,7 @@ async fn closed_port_is_detected_at_once() {
 async fn unresponsive_address_times_out() {
     let silent = std::net::UdpSocket::bind("127.0.0.1:0").expect("a free port");
     let rig = TestBroker::start().await;
-    let profile = admin_profile(&rig.broker).at(format!("quire://{}", silent.local_addr().expect("bound")));
+    let profile = rig.profile().at(format!("quire://{}", silent.local_addr().expect("bound")));
     let config = ClientConfig { connect_timeout: Duration::from_millis(300), ..fast_retry_config() };
     let error = Client::connect_configured(profile, config).await.expect_err("no broker responds");
     assert!(error.to_string().contains("no answer within 300ms"), "{error}");
@@ -36,9 +34,12 @@ async fn unresponsive_address_times_out() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn certificates_of_another_cluster_are_refused_by_either_side() {
-    let (ours, theirs) = (TestBroker::start().await, TestBroker::start().await);
-    let (own, other) = (ours.broker.credentials(), theirs.broker.credentials());
-    let address = format!("quire://{}", ours.broker.address());
+    let dirs = [(); 2].map(|()| tempfile::tempdir().expect("a temporary folder"));
+    let any_port = "127.0.0.1:0".parse().expect("an address");
+    let (ours, theirs) =
+        (start_broker(dirs[0].path(), any_port).await, start_broker(dirs[1].path(), any_port).await);
+    let (own, other) = (ours.credentials(), theirs.credentials());
+    let address = format!("quire://{}", ours.address());
     let wrong_authority = Profile::new(&address)
         .authority_pem(other.authority_pem.clone())
         .identity_pem(own.certificate_pem.clone(), own.key_pem.clone());
@@ -61,9 +62,8 @@ async fn certificates_of_another_cluster_are_refused_by_either_side() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_producer_survives_its_brokers_restart_without_losing_or_reordering() {
-    let rig = TestBroker::with_topic(1).await;
-    let address = rig.broker.address();
-    let producer = rig.client.producer().build();
+    let mut rig = TestBroker::with_topic("t", 1).await;
+    let producer = rig.client().producer().build();
     producer.send("t", record("0")).await.expect("acknowledged");
     let background = producer.clone();
     let sending = tokio::spawn(async move {
@@ -76,15 +76,14 @@ async fn a_producer_survives_its_brokers_restart_without_losing_or_reordering() 
         background.flush().await
     });
     tokio::time::sleep(Duration::from_millis(30)).await;
-    rig.broker.shutdown().await;
-    let broker = start_broker(rig.dir.path(), address).await;
+    rig.restart().await;
     timeout(Duration::from_secs(30), sending)
         .await
         .expect("in time")
         .expect("no panic")
         .expect("all acknowledged");
 
-    let client = connect(&broker).await;
+    let client = rig.connect().await;
     let read = record_values(&read_to_end(client.consumer().topic("t").build().await.expect("built")).await);
     // A batch whose ack was lost may be duplicated later as a whole; nothing is missing or reordered.
     let mut expected = 0u32;
@@ -98,15 +97,13 @@ async fn a_producer_survives_its_brokers_restart_without_losing_or_reordering() 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_consumer_continues_after_its_brokers_restart() {
-    let rig = TestBroker::with_topic(2).await;
-    let address = rig.broker.address();
-    let producer = rig.client.producer().build();
+    let mut rig = TestBroker::with_topic("t", 2).await;
+    let producer = rig.client().producer().build();
     producer.send("t", record("before")).await.expect("acknowledged");
-    let mut consumer = rig.client.consumer().topic("t").follow(true).build().await.expect("built");
+    let mut consumer = rig.client().consumer().topic("t").follow(true).build().await.expect("built");
     let first = consumer.next().await.expect("it follows").expect("a record");
     assert_eq!(first.value.as_deref(), Some(b"before".as_slice()));
-    rig.broker.shutdown().await;
-    let _broker = start_broker(rig.dir.path(), address).await;
+    rig.restart().await;
     producer.send("t", record("after")).await.expect("acknowledged");
     let next = timeout(Duration::from_secs(20), consumer.next()).await.expect("in time");
     let next = next.expect("it follows").expect("a record");
@@ -115,12 +112,12 @@ async fn a_consumer_continues_after_its_brokers_restart() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn delivery_timeout_reports_its_cause() {
-    let rig = TestBroker::with_topic(1).await;
-    let producer = rig.client.producer().delivery_timeout(Duration::from_millis(400)).build();
+    let mut rig = TestBroker::with_topic("t", 1).await;
+    let producer = rig.client().producer().delivery_timeout(Duration::from_millis(400)).build();
     producer.send("t", record("a")).await.expect("acknowledged");
-    let consumer = rig.client.consumer().topic("t").from(Position::End).follow(true);
+    let consumer = rig.client().consumer().topic("t").from(Position::End).follow(true);
     let mut consumer = consumer.retry_timeout(Duration::from_millis(400)).build().await.expect("built");
-    rig.broker.shutdown().await;
+    rig.stop().await;
     let delivery = producer.enqueue("t", record("b")).await.expect("room");
     let failed = timeout(Duration::from_secs(20), delivery).await.expect("in time").expect_err("no broker");
     let SendError::DeliveryTimeout { cause: Some(cause), .. } = &failed else { panic!("{failed:?}") };
@@ -136,9 +133,9 @@ async fn delivery_timeout_reports_its_cause() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn records_are_resent_after_an_idle_timeout() {
-    let rig = TestBroker::with_topic(1).await;
-    let relay = Relay::start(rig.broker.address()).await;
-    let profile = admin_profile(&rig.broker).at(format!("quire://{}", relay.address));
+    let rig = TestBroker::with_topic("t", 1).await;
+    let relay = Relay::start(rig.address()).await;
+    let profile = rig.profile().at(format!("quire://{}", relay.address));
     let config = ClientConfig { idle_timeout: Duration::from_millis(300), ..fast_retry_config() };
     let client = Client::connect_configured(profile, config).await.expect("the relay leads to the broker");
     let mut consumer = client.consumer().topic("t").follow(true).build().await.expect("built");
@@ -162,9 +159,9 @@ async fn records_are_resent_after_an_idle_timeout() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_consumer_of_a_quiet_topic_survives_one_lost_connection_after_another() {
-    let rig = TestBroker::with_topic(1).await;
-    let relay = Relay::start(rig.broker.address()).await;
-    let profile = admin_profile(&rig.broker).at(format!("quire://{}", relay.address));
+    let rig = TestBroker::with_topic("t", 1).await;
+    let relay = Relay::start(rig.address()).await;
+    let profile = rig.profile().at(format!("quire://{}", relay.address));
     let config = ClientConfig { idle_timeout: Duration::from_millis(150), ..fast_retry_config() };
     let client = Client::connect_configured(profile, config).await.expect("the broker is there");
     let retry_timeout = Duration::from_millis(500);
@@ -178,29 +175,28 @@ async fn a_consumer_of_a_quiet_topic_survives_one_lost_connection_after_another(
         client.admin().list_topics().await.expect_err("nothing gets through");
         relay.set_cut(false);
     }
-    rig.client.producer().build().send("t", record("a")).await.expect("acknowledged");
+    rig.client().producer().build().send("t", record("a")).await.expect("acknowledged");
     let next = timeout(Duration::from_secs(20), consumer.next()).await.expect("in time");
     assert_eq!(next.expect("it follows").expect("a record").value.as_deref(), Some(b"a".as_slice()));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn expired_metadata_does_not_block_during_an_outage() {
-    let rig = TestBroker::with_topic(1).await;
-    let address = rig.broker.address();
+    let mut rig = TestBroker::with_topic("t", 1).await;
     let config = ClientConfig { metadata_age_max: Duration::ZERO, ..fast_retry_config() };
-    let client = Client::connect_configured(admin_profile(&rig.broker), config).await.expect("connected");
+    let client = Client::connect_configured(rig.profile(), config).await.expect("connected");
     let producer = client.producer().delivery_timeout(Duration::from_secs(20)).build();
     producer.send("t", record("0")).await.expect("acknowledged");
-    rig.broker.shutdown().await;
+    rig.stop().await;
     let begun = Instant::now();
     for number in 1..4 {
         drop(producer.enqueue("t", record(number.to_string())).await.expect("room"));
     }
     assert!(begun.elapsed() < Duration::from_secs(5), "they wait in memory, not at the door");
-    let broker = start_broker(rig.dir.path(), address).await;
+    rig.restart().await;
     producer.flush().await.expect("all acknowledged");
 
-    connect(&broker).await.admin().delete_topic("t").await.expect("deleted");
+    rig.connect().await.admin().delete_topic("t").await.expect("deleted");
     let refused = async {
         loop {
             if let Err(error) = producer.send("t", record("4")).await {
@@ -215,7 +211,7 @@ async fn expired_metadata_does_not_block_during_an_outage() {
 #[tokio::test(flavor = "multi_thread")]
 async fn wrong_host_name_has_its_own_error() {
     let rig = TestBroker::start().await;
-    let profile = admin_profile(&rig.broker).server_name("elsewhere.example");
+    let profile = rig.profile().server_name("elsewhere.example");
     let error = Client::connect_configured(profile, fast_retry_config()).await.expect_err("not its name");
     assert!(matches!(error, Error::CertificateName { .. }) && !error.is_retriable(), "{error}");
     let text = error.to_string();
@@ -231,14 +227,14 @@ async fn wrong_host_name_has_its_own_error() {
 async fn a_silent_address_does_not_hold_up_the_next() {
     let rig = TestBroker::start().await;
     let silent = std::net::UdpSocket::bind("127.0.0.1:0").expect("a free port");
-    let addresses = format!("{},{}", silent.local_addr().expect("bound"), rig.broker.address());
+    let addresses = format!("{},{}", silent.local_addr().expect("bound"), rig.address());
     let long = Duration::from_secs(600);
     let config = ClientConfig { connect_timeout: long, idle_timeout: long, ..fast_retry_config() };
-    let connecting = Client::connect_configured(admin_profile(&rig.broker).at(addresses), config);
+    let connecting = Client::connect_configured(rig.profile().at(addresses), config);
     let connected = timeout(Duration::from_secs(9), connecting).await;
     assert_eq!(
         connected.expect("before any timeout").expect("connected").cluster_id(),
-        rig.broker.cluster_id()
+        rig.client().cluster_id()
     );
 }
 
@@ -246,11 +242,11 @@ async fn a_silent_address_does_not_hold_up_the_next() {
 fn a_producers_tasks_end_with_their_topic() {
     const PARTITIONS: usize = 20;
     let [brokers, clients] = [(); 2].map(|()| tokio::runtime::Runtime::new().expect("a runtime"));
-    let rig = brokers.block_on(TestBroker::with_topic(PARTITIONS as u32));
+    let rig = brokers.block_on(TestBroker::with_topic("t", PARTITIONS as u32));
     clients.block_on(async {
         let config = ClientConfig { metadata_age_max: Duration::from_millis(100), ..fast_retry_config() };
-        let client = Client::connect_configured(admin_profile(&rig.broker), config).await.expect("connected");
-        let (admin, producer) = (rig.client.admin(), client.producer().build());
+        let client = Client::connect_configured(rig.profile(), config).await.expect("connected");
+        let (admin, producer) = (rig.client().admin(), client.producer().build());
         admin.create_topic(NewTopic::new("stays")).await.expect("created");
         for topic in ["t", "stays"] {
             producer.send(topic, record("before")).await.expect("acknowledged");

@@ -1,13 +1,14 @@
 //! Topics and the cluster.
 
 use quire_client::{ErrorCode, NewTopic, Offset, Position, TopicAlteration};
+use quire_testing::TestBroker;
 
-use crate::support::{self, TestBroker, partition, record};
+use crate::support::{partition, read_to_end, record, record_values};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_topic_is_created_listed_described_altered_and_deleted() {
     let rig = TestBroker::start().await;
-    let admin = rig.client.admin();
+    let admin = rig.client().admin();
     let checked = admin.create_topic(NewTopic::new("flights").partitions(2).validate_only(true)).await;
     assert!(checked.is_ok() && admin.list_topics().await.expect("listed").is_empty());
 
@@ -17,7 +18,12 @@ async fn a_topic_is_created_listed_described_altered_and_deleted() {
     let again = admin.create_topic(new).await.expect_err("the name is taken");
     assert_eq!(again.code(), Some(ErrorCode::TopicAlreadyExists));
 
-    rig.client.producer().build().send_to("flights", partition(1), record("a")).await.expect("acknowledged");
+    rig.client()
+        .producer()
+        .build()
+        .send_to("flights", partition(1), record("a"))
+        .await
+        .expect("acknowledged");
     let topic = admin.describe_topic("flights").await.expect("described");
     assert_eq!(
         (topic.id, topic.overrides.get("retention.ms").map(String::as_str)),
@@ -32,7 +38,7 @@ async fn a_topic_is_created_listed_described_altered_and_deleted() {
     let altered = admin.alter_topic(alteration).await.expect("altered");
     assert_eq!(altered.partitions.len(), 3);
     assert!(!altered.overrides.contains_key("retention.ms"));
-    let sent = rig.client.producer().build().send_to("flights", partition(2), record("b")).await;
+    let sent = rig.client().producer().build().send_to("flights", partition(2), record("b")).await;
     assert_eq!(sent.expect("the new partition takes records").replicas_on_disk, 0);
 
     let listed = admin.list_topics().await.expect("listed");
@@ -49,10 +55,10 @@ async fn a_topic_is_created_listed_described_altered_and_deleted() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_unknown_topic_suggests_the_nearest() {
     let rig = TestBroker::start().await;
-    rig.client.admin().create_topic(NewTopic::new("flights")).await.expect("created");
+    rig.client().admin().create_topic(NewTopic::new("flights")).await.expect("created");
     let errors = [
-        rig.client.admin().describe_topic("fligths").await.map(|_| ()).expect_err("no such topic"),
-        rig.client
+        rig.client().admin().describe_topic("fligths").await.map(|_| ()).expect_err("no such topic"),
+        rig.client()
             .producer()
             .build()
             .send("fligths", record("a"))
@@ -60,7 +66,7 @@ async fn an_unknown_topic_suggests_the_nearest() {
             .map(|_| ())
             .expect_err("none")
             .into(),
-        rig.client.consumer().topic("fligths").build().await.map(|_| ()).expect_err("none").into(),
+        rig.client().consumer().topic("fligths").build().await.map(|_| ()).expect_err("none").into(),
     ];
     for error in errors {
         assert_eq!(error.code(), Some(ErrorCode::UnknownTopic), "{error}");
@@ -71,8 +77,8 @@ async fn an_unknown_topic_suggests_the_nearest() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn offsets_are_listed_for_each_partition_asked() {
-    let rig = TestBroker::with_topic(3).await;
-    let producer = rig.client.producer().build();
+    let rig = TestBroker::with_topic("t", 3).await;
+    let producer = rig.client().producer().build();
     for _ in 0..5 {
         producer.send_to("t", partition(2), record("a")).await.expect("acknowledged");
     }
@@ -81,30 +87,30 @@ async fn offsets_are_listed_for_each_partition_asked() {
         (partition(0), Position::End),
         (partition(2), Position::BeforeEnd(2)),
     ];
-    let offsets = rig.client.admin().list_offsets("t", asked).await.expect("listed");
+    let offsets = rig.client().admin().list_offsets("t", asked).await.expect("listed");
     let found: Vec<_> = offsets.iter().map(|answer| (answer.partition.0, answer.offset.0)).collect();
     assert_eq!(found, [(2, 5), (0, 0), (2, 3)]);
-    let unknown = rig.client.admin().list_offsets("t", [(partition(3), Position::End)]).await;
+    let unknown = rig.client().admin().list_offsets("t", [(partition(3), Position::End)]).await;
     assert_eq!(unknown.expect_err("three partitions").code(), Some(ErrorCode::UnknownPartition));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_cluster_names_its_brokers_and_the_client() {
     let rig = TestBroker::start().await;
-    let cluster = rig.client.admin().describe_cluster().await.expect("described");
-    assert_eq!(cluster.cluster_id, rig.client.cluster_id());
+    let cluster = rig.client().admin().describe_cluster().await.expect("described");
+    assert_eq!(cluster.cluster_id, rig.client().cluster_id());
     assert_eq!(cluster.brokers.len(), 1);
-    assert_eq!(cluster.brokers[0].port, rig.broker.address().port());
-    assert!(!rig.client.principal().is_empty());
+    assert_eq!(cluster.brokers[0].port, rig.address().port());
+    assert!(!rig.client().principal().is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_topic_that_was_created_again_is_produced_to_and_consumed() {
-    let rig = TestBroker::with_topic(1).await;
-    let producer = rig.client.producer().build();
+    let rig = TestBroker::with_topic("t", 1).await;
+    let producer = rig.client().producer().build();
     producer.send("t", record("old")).await.expect("acknowledged");
     // Another client does it, so that this client's metadata is stale.
-    let other = support::connect(&rig.broker).await;
+    let other = rig.connect().await;
     other.admin().delete_topic("t").await.expect("deleted");
     // The deletion is committed when the response arrives, and applied soon after.
     let refused = loop {
@@ -117,22 +123,22 @@ async fn a_topic_that_was_created_again_is_produced_to_and_consumed() {
     other.admin().create_topic(NewTopic::new("t")).await.expect("created");
     let sent = producer.send("t", record("new")).await.expect("the new topic takes it");
     assert_eq!(sent.offset, Offset(0));
-    let records = support::read_to_end(rig.client.consumer().topic("t").build().await.expect("built")).await;
-    assert_eq!(support::record_values(&records), ["new"]);
+    let records = read_to_end(rig.client().consumer().topic("t").build().await.expect("built")).await;
+    assert_eq!(record_values(&records), ["new"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn records_before_an_offset_are_deleted_on_request() {
-    let rig = TestBroker::with_topic(2).await;
-    let admin = rig.client.admin();
-    let producer = rig.client.producer().build();
+    let rig = TestBroker::with_topic("t", 2).await;
+    let admin = rig.client().admin();
+    let producer = rig.client().producer().build();
     for number in 0..5 {
         producer.send_to("t", partition(0), record(number.to_string())).await.expect("acknowledged");
     }
     let trimmed = admin.trim_topic("t", [(partition(0), Offset(3)), (partition(1), Offset(0))]).await;
     let trimmed: Vec<_> = trimmed.expect("deleted").into_iter().collect();
     assert_eq!(trimmed, [(partition(0), Offset(3)), (partition(1), Offset(0))]);
-    let mut consumer = rig.client.consumer().topic("t").build().await.expect("it is there");
+    let mut consumer = rig.client().consumer().topic("t").build().await.expect("it is there");
     let first = consumer.try_next().await.expect("no error").expect("a record");
     assert_eq!((first.partition, first.offset), (partition(0), Offset(3)));
     // Trim again, and then trim everything.
@@ -157,7 +163,7 @@ async fn records_before_an_offset_are_deleted_on_request() {
 
 #[tokio::test]
 async fn only_with_defaults_takes_the_clusters_partition_count() {
-    let broker = quire_testing::TestBroker::start().await;
+    let broker = TestBroker::start().await;
     let partitions = async |topic| broker.create_topic(topic).await.partitions.len();
     assert_eq!(partitions(NewTopic::with_defaults("built-in")).await, 1);
     let admin = broker.client().admin();

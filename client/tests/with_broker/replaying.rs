@@ -3,9 +3,10 @@
 use std::time::{Duration, Instant};
 
 use quire_client::{Client, ConsumeError, Header, Position, Record, Replay, ReplayBuilder, Speed, Timestamp};
+use quire_testing::TestBroker;
 use tokio::time::timeout;
 
-use crate::support::{TestBroker, partition, record_at};
+use crate::support::{partition, record_at};
 
 /// Record n in one of eight partitions, at n milliseconds, with a key and a header.
 async fn produce_recording(client: &Client, records: u64) {
@@ -23,7 +24,7 @@ async fn produce_recording(client: &Client, records: u64) {
 }
 
 fn replay_builder(rig: &TestBroker) -> ReplayBuilder {
-    rig.client.replay().topic("t")
+    rig.client().replay().topic("t")
 }
 
 async fn collect_timestamps(mut replay: Replay) -> Vec<i64> {
@@ -40,8 +41,8 @@ async fn replay_unpaced(replay: ReplayBuilder) -> Vec<i64> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn matching_records_come_in_timestamp_order() {
-    let rig = TestBroker::with_topic(8).await;
-    produce_recording(&rig.client, 1000).await;
+    let rig = TestBroker::with_topic("t", 8).await;
+    produce_recording(rig.client(), 1000).await;
     let at = |time| Position::Timestamp(Timestamp(time));
     assert_eq!(replay_unpaced(replay_builder(&rig)).await, (0..1000).collect::<Vec<_>>());
     let part = replay_builder(&rig).from(at(100)).until(at(200));
@@ -58,10 +59,10 @@ async fn matching_records_come_in_timestamp_order() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn extent_and_rehearsal_describe_a_replay() {
-    let rig = TestBroker::with_topic(8).await;
+    let rig = TestBroker::with_topic("t", 8).await;
     let nothing = replay_builder(&rig).extent().await.expect("the topic is there");
     assert_eq!((nothing.records_max, nothing.first, nothing.last), (0, None, None));
-    produce_recording(&rig.client, 1000).await;
+    produce_recording(rig.client(), 1000).await;
     let at = |time| Position::Timestamp(Timestamp(time));
     let part = replay_builder(&rig).from(at(100)).until(at(200));
     let extent = part.extent().await.expect("it can be read");
@@ -93,18 +94,18 @@ async fn invalid_speed_is_rejected_before_any_request() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn it_ends_where_the_topic_ended_when_it_was_built() {
-    let rig = TestBroker::with_topic(8).await;
-    produce_recording(&rig.client, 100).await;
+    let rig = TestBroker::with_topic("t", 8).await;
+    produce_recording(rig.client(), 100).await;
     let replay = replay_builder(&rig).speed(Speed::FlatOut).build().await.expect("built");
-    produce_recording(&rig.client, 100).await;
+    produce_recording(rig.client(), 100).await;
     assert_eq!(collect_timestamps(replay).await, (0..100).collect::<Vec<_>>());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_hundred_partitions_replay_within_tiny_memory_though_one_is_idle_and_one_slow() {
     const SHARE_BYTES: usize = 4096;
-    let rig = TestBroker::with_topic(100).await;
-    let producer = rig.client.producer().batch_bytes(4096).build();
+    let rig = TestBroker::with_topic("t", 100).await;
+    let producer = rig.client().producer().batch_bytes(4096).build();
     // Partition 99 has only the oldest record. Each record of partition 98 far exceeds its memory share, so
     // it is fetched while all others wait.
     let times = |number: u32| if number == 98 { 0..40 } else { 0..20 };
@@ -154,8 +155,8 @@ async fn pace_error_p99(rig: &TestBroker, speed: f64) -> (Duration, Duration) {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_pace_is_kept_by_the_wall_clock() {
     for (speed, records) in [(1.0, 2000), (10.0, 20_000)] {
-        let rig = TestBroker::with_topic(8).await;
-        produce_recording(&rig.client, records).await;
+        let rig = TestBroker::with_topic("t", 8).await;
+        produce_recording(rig.client(), records).await;
         let mut best = Duration::MAX;
         for _ in 0..3 {
             let (p99, took) = pace_error_p99(&rig, speed).await;

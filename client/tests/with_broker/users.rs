@@ -8,10 +8,11 @@ use anyhow::{Context, Result};
 use quire_broker::config::PrincipalRule;
 use quire_broker::{Broker, Config};
 use quire_client::{Acl, AclOperation, Client, Error, ErrorCode, Position, Profile};
+use quire_testing::TestBroker;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 use tokio::time::timeout;
 
-use crate::support::{TestBroker, admin_profile, connect, record};
+use crate::support::{admin_profile, connect, record};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -29,8 +30,8 @@ async fn login_error(profile: &Profile) -> String {
 
 #[tokio::test]
 async fn revoking_ends_connections_and_no_old_profile_comes_back() -> Result<()> {
-    let rig = TestBroker::with_topic(1).await;
-    let admin = rig.client.admin();
+    let rig = TestBroker::with_topic("t", 1).await;
+    let admin = rig.client().admin();
     let first = admin.create_user("billing").await?;
     let second = admin.renew_user("billing").await?;
     admin.add_acl(user_acl(AclOperation::Consume)).await?;
@@ -48,7 +49,7 @@ async fn revoking_ends_connections_and_no_old_profile_comes_back() -> Result<()>
     ] {
         assert_eq!(refused.and_then(|error| error.code()), Some(ErrorCode::NotAuthorized));
     }
-    rig.client.producer().build().send("t", record("one")).await?;
+    rig.client().producer().build().send("t", record("one")).await?;
     let mut consumer = user.consumer().topic("t").from(Position::Beginning).follow(true).build().await?;
     consumer.next().await.context("it follows")??;
 
@@ -68,8 +69,8 @@ async fn revoking_ends_connections_and_no_old_profile_comes_back() -> Result<()>
 
 #[tokio::test]
 async fn removing_a_permission_ends_its_streams() -> Result<()> {
-    let rig = TestBroker::with_topic(1).await;
-    let admin = rig.client.admin();
+    let rig = TestBroker::with_topic("t", 1).await;
+    let admin = rig.client().admin();
     let user = login(&admin.create_user("billing").await?).await?;
     admin.add_acl(user_acl(AclOperation::Produce)).await?;
     admin.add_acl(user_acl(AclOperation::Consume)).await?;
@@ -92,8 +93,8 @@ async fn removing_a_permission_ends_its_streams() -> Result<()> {
 
 #[tokio::test]
 async fn profiles_in_use_follow_a_rotation_and_others_are_locked_out() -> Result<()> {
-    let (rig, dir) = (TestBroker::with_topic(1).await, tempfile::tempdir()?);
-    let (admin, file) = (rig.client.admin(), dir.path().join("stored.toml"));
+    let (rig, dir) = (TestBroker::with_topic("t", 1).await, tempfile::tempdir()?);
+    let (admin, file) = (rig.client().admin(), dir.path().join("stored.toml"));
     let (kept, renewals) = mpsc::channel();
     let held = admin.create_user("held").await?.on_renewal(move |new| drop(kept.send(new.clone())));
     let unused = admin.create_user("unused").await?;
@@ -117,8 +118,8 @@ async fn profiles_in_use_follow_a_rotation_and_others_are_locked_out() -> Result
     assert_eq!(Profile::load_file(&file)?.address(), "quire://elsewhere:1");
     assert_eq!(file.metadata()?.permissions().mode() & 0o777, 0o640);
     login_error(&unused.authority_pem(finished.pem)).await;
-    connect(&rig.broker).await;
-    rig.client.producer().build().send("t", record("open connections go on")).await?;
+    rig.connect().await;
+    rig.client().producer().build().send("t", record("open connections go on")).await?;
     Ok(())
 }
 
@@ -127,9 +128,9 @@ async fn a_connection_that_lasts_renews_its_certificate() -> Result<()> {
     let rig = TestBroker::start().await;
     let (kept, mut renewals) = tokio::sync::mpsc::unbounded_channel();
     let held =
-        rig.client.admin().create_user("held").await?.on_renewal(move |new| drop(kept.send(new.clone())));
+        rig.client().admin().create_user("held").await?.on_renewal(move |new| drop(kept.send(new.clone())));
     let _connected = login(&held).await?;
-    rig.client.admin().begin_rotation().await?;
+    rig.client().admin().begin_rotation().await?;
     let renewed = timeout(TIMEOUT, renewals.recv()).await?.context("it is renewed")?;
     assert_ne!(renewed, held);
     Ok(())
