@@ -515,6 +515,20 @@ mod tests {
         assert_eq!(counters(), (6, 0));
     }
 
+    #[tokio::test]
+    async fn plain_consumer_recovers_from_an_outage_and_a_truncation() {
+        let mut assigned = with_partitions(1);
+        assigned.fail_fetcher(0, no_leader_error());
+        let outage = assigned.consumer.try_next().await.expect_err("no leader");
+        assert!(!assigned.is_read(0));
+        assigned.consumer.recover(outage).expect("not fatal");
+        assert!(assigned.is_read(0));
+        let (topic, partition, offset, end) = ("t".into(), PartitionIndex(0), Offset(3), Offset(1));
+        let truncated = ConsumeError::Truncated { topic, partition, offset, end, leader_epoch: None };
+        assigned.consumer.recover(truncated).expect("not fatal");
+        assert_eq!(assigned.consumer.positions(), [(partition, end)]);
+    }
+
     /// A failed partition must not be counted as unfinished again.
     #[tokio::test]
     async fn a_failed_partition_can_be_paused_moved_and_removed() {

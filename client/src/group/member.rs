@@ -21,7 +21,7 @@ use super::task::{Command, Event};
 pub(crate) enum MemberEvent {
     /// These partitions are read from these positions on.
     Assigned(Vec<(TopicPartition, ReadPosition)>),
-    /// The group waits for [`Member::give_up`] of each of these partitions.
+    /// The group waits for [`Member::give_up_partition`] of each of these partitions.
     Revoked(BTreeSet<TopicPartition>),
     /// The member was fenced, and others may have these partitions already.
     Lost(BTreeSet<TopicPartition>),
@@ -112,7 +112,7 @@ impl Member {
     }
 
     /// Stops reading a partition and commits this position. Releases the partition if it is revoked.
-    pub(crate) fn give_up(&mut self, id: TopicPartition, position: Option<ReadPosition>) {
+    pub(crate) fn give_up_partition(&mut self, id: TopicPartition, position: Option<ReadPosition>) {
         let ids = BTreeSet::from([id]);
         self.consumer.revoke(&ids, false);
         let offsets = position.map(|reached| (id, reached)).into_iter().collect();

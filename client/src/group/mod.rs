@@ -300,7 +300,7 @@ impl GroupConsumer {
         let Some(id) = self.assigned.find_partition(topic, partition) else { return false };
         // The current record is read again or skipped, and was not reported as processed.
         self.current.retain(|(current, _)| *current != id);
-        self.deferred_error.take_if(|error| misplaced_partition(error) == Some((topic, partition)));
+        self.deferred_error.take_if(|error| partition_to_reposition(error) == Some((topic, partition)));
         self.forget_acks(id);
         self.assigned.jump(id, offset)
     }
@@ -588,7 +588,7 @@ impl Interval {
 }
 
 /// Returns the partition whose position this error moves.
-fn misplaced_partition(error: &ConsumeError) -> Option<(&str, PartitionIndex)> {
+fn partition_to_reposition(error: &ConsumeError) -> Option<(&str, PartitionIndex)> {
     match error {
         ConsumeError::OffsetOutOfRange { topic, partition, .. }
         | ConsumeError::Truncated { topic, partition, .. } => Some((topic, *partition)),

@@ -77,7 +77,7 @@ impl Driver {
         let mut stop_requested = pin!(handle.shared.stop.notified());
         std::future::poll_fn(|context| {
             if !self.is_stopping && stop_requested.as_mut().poll(context).is_ready() {
-                self.stop(Instant::now());
+                self.start_shutdown(Instant::now());
             }
             self.poll_round(context)
         })
@@ -101,7 +101,7 @@ impl Driver {
         }
         self.scheduler.on_time(now);
         if self.member.poll_commit_timer(context) {
-            self.commit();
+            self.commit_positions();
             self.publish_lag();
             // A partition also gains room when others are removed, or finish records beyond their share.
             self.readable.extend(self.partitions.keys());
@@ -142,7 +142,7 @@ impl Driver {
                     self.partitions.insert(id, OwnedPartition { lease, committed: start.offset });
                     self.leases.insert(lease, id);
                     if self.is_stopping {
-                        self.scheduler.drain(now, lease);
+                        self.scheduler.drain_partition(now, lease);
                     }
                 }
                 self.publish_lag();
@@ -150,19 +150,19 @@ impl Driver {
             MemberEvent::Revoked(ids) => {
                 for id in ids {
                     match self.partitions.get(&id) {
-                        Some(owned) => self.scheduler.drain(now, owned.lease),
+                        Some(owned) => self.scheduler.drain_partition(now, owned.lease),
                         // The shutdown has drained it already.
-                        None => self.member.give_up(id, None),
+                        None => self.member.give_up_partition(id, None),
                     }
                 }
             }
             MemberEvent::Lost(ids) => {
                 for owned in ids.iter().filter_map(|id| self.partitions.remove(id)) {
                     self.leases.remove(&owned.lease);
-                    self.scheduler.cancel(owned.lease);
+                    self.scheduler.cancel_partition(owned.lease);
                 }
             }
-            MemberEvent::Failed(error) => self.fail(now, ConsumeError::from(error).into()),
+            MemberEvent::Failed(error) => self.stop_with_error(now, ConsumeError::from(error).into()),
         }
     }
 
@@ -203,7 +203,7 @@ impl Driver {
                 dead_letter_topic: Arc::clone(&self.dead_letters.topic),
                 cause: Box::new(cause),
             };
-            self.fail(now, error);
+            self.stop_with_error(now, error);
         }
     }
 
@@ -212,7 +212,7 @@ impl Driver {
         let Some(mut reader) = self.member.reader(id) else { return };
         let mut error = None;
         self.scheduler
-            .fill(lease, || reader.next_record().map_err(|cause| error = Some(cause)).ok().flatten());
+            .fill_backlog(lease, || reader.next_record().map_err(|cause| error = Some(cause)).ok().flatten());
         if let Some(error) = error {
             self.on_read_error(now, error);
             self.readable.insert(id);
@@ -229,7 +229,7 @@ impl Driver {
     fn on_read_error(&mut self, now: Instant, error: ConsumeError) {
         // The group revokes the partitions of a deleted topic, and the other topics continue.
         if error.is_fatal() && error.code() != Some(ErrorCode::UnknownTopic) {
-            return self.fail(now, error.into());
+            return self.stop_with_error(now, error.into());
         }
         tracing::warn!(group = self.member.group(), %error, "the worker pool continues after a read error");
         self.member.recover(&error);
@@ -252,7 +252,7 @@ impl Driver {
                     self.dead_letter_writes.cancel(lease);
                 }
                 Action::Drained { lease, position, is_complete } => {
-                    self.give_up(lease, position, is_complete)
+                    self.give_up_partition(lease, position, is_complete)
                 }
             }
         }
@@ -270,7 +270,7 @@ impl Driver {
         self.dead_letter_writes.spawn(dead.lease, dead, Box::pin(write));
     }
 
-    fn give_up(&mut self, lease: Lease, position: ReadPosition, is_complete: bool) {
+    fn give_up_partition(&mut self, lease: Lease, position: ReadPosition, is_complete: bool) {
         let Some(id) = self.leases.remove(&lease) else { return };
         if !is_complete {
             tracing::warn!(
@@ -281,10 +281,10 @@ impl Driver {
         }
         let has_advanced =
             self.partitions.remove(&id).is_some_and(|owned| owned.committed != position.offset);
-        self.member.give_up(id, has_advanced.then_some(position));
+        self.member.give_up_partition(id, has_advanced.then_some(position));
     }
 
-    fn commit(&mut self) {
+    fn commit_positions(&mut self) {
         let mut offsets = BTreeMap::new();
         for (id, owned) in &mut self.partitions {
             if let Some(position) = self.scheduler.committable(owned.lease)
@@ -297,17 +297,17 @@ impl Driver {
         self.member.commit(offsets);
     }
 
-    fn fail(&mut self, now: Instant, error: PoolError) {
+    fn stop_with_error(&mut self, now: Instant, error: PoolError) {
         if self.failure.is_none() {
             tracing::error!(group = self.member.group(), %error, "the worker pool stops");
             self.failure = Some(error);
         }
-        self.stop(now);
+        self.start_shutdown(now);
     }
 
-    fn stop(&mut self, now: Instant) {
+    fn start_shutdown(&mut self, now: Instant) {
         self.is_stopping = true;
-        self.leases.keys().for_each(|lease| self.scheduler.drain(now, *lease));
+        self.leases.keys().for_each(|lease| self.scheduler.drain_partition(now, *lease));
     }
 
     fn publish_counts(&self) {

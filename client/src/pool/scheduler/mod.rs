@@ -195,7 +195,7 @@ impl Scheduler {
 
     /// Takes records from `next_record` while the partition has room. Each partition has an equal share of the limits, so that a
     /// stuck one holds up no other.
-    pub(super) fn fill(
+    pub(super) fn fill_backlog(
         &mut self,
         lease: Lease,
         mut next_record: impl FnMut() -> Option<(ReadPosition, ConsumedRecord)>,
@@ -229,7 +229,7 @@ impl Scheduler {
     }
 
     /// Starts to drain the partition, unless it is draining already.
-    pub(super) fn drain(&mut self, now: Instant, lease: Lease) {
+    pub(super) fn drain_partition(&mut self, now: Instant, lease: Lease) {
         let Some(partition) = self.partitions.get_mut(&lease).filter(|it| it.state == State::Reading) else {
             return;
         };
@@ -243,7 +243,7 @@ impl Scheduler {
     }
 
     /// Starts no further record of the partition, and cancels those that run.
-    pub(super) fn cancel(&mut self, lease: Lease) {
+    pub(super) fn cancel_partition(&mut self, lease: Lease) {
         if let Some(partition) = self.partitions.get_mut(&lease).filter(|it| it.state != State::Cancelled) {
             partition.state = State::Cancelled;
             self.actions.push_back(Action::Cancel(lease));
@@ -253,7 +253,7 @@ impl Scheduler {
 
     pub(super) fn on_time(&mut self, now: Instant) {
         while let Some((_, lease)) = self.drains.pop_front_if(|(deadline, _)| *deadline <= now) {
-            self.cancel(lease);
+            self.cancel_partition(lease);
         }
         while let Some(&Reverse((due, lease, slot))) = self.retries.peek()
             && due <= now

@@ -107,9 +107,9 @@ impl Model {
             (0..10, Some(lease)) => self.read(index, lease),
             (10, Some(lease)) if may_revoke => {
                 self.partitions[index].is_draining = true;
-                self.scheduler.drain(self.now, lease);
+                self.scheduler.drain_partition(self.now, lease);
             }
-            (11, Some(lease)) if may_revoke && self.has_faults => self.scheduler.cancel(lease),
+            (11, Some(lease)) if may_revoke && self.has_faults => self.scheduler.cancel_partition(lease),
             (12..16, _) => {
                 self.now += MILLISECOND * self.rng.below(20) as u32;
                 self.scheduler.on_time(self.now);
@@ -128,7 +128,7 @@ impl Model {
         let shares = self.partitions.iter().filter(|it| it.lease.is_some()).count();
         let (partition, limits) = (&mut self.partitions[index], self.limits);
         let mut available = self.rng.below(30);
-        self.scheduler.fill(lease, || {
+        self.scheduler.fill_backlog(lease, || {
             let (records, bytes) = held(partition);
             assert!(!partition.is_draining && !partition.is_cancelled, "a revoked partition is read");
             assert!(
@@ -178,7 +178,7 @@ impl Model {
             self.counts.dead += 1;
         } else {
             self.partition_of(dead.lease).is_draining = true;
-            self.scheduler.drain(self.now, dead.lease);
+            self.scheduler.drain_partition(self.now, dead.lease);
         }
     }
 
@@ -276,7 +276,7 @@ fn random_runs_keep_order_limits_and_commits_and_finish_every_record() {
 fn offer(scheduler: &mut Scheduler, lease: Lease, keys: impl IntoIterator<Item = u64>) -> usize {
     let before = scheduler.counts().records;
     let mut records = keys.into_iter().zip(0..).map(|(key, offset)| keyed_record(0, offset, Some(key)));
-    scheduler.fill(lease, || records.next().map(|record| (position_after(&record), record)));
+    scheduler.fill_backlog(lease, || records.next().map(|record| (position_after(&record), record)));
     scheduler.counts().records - before
 }
 
@@ -313,7 +313,7 @@ fn failing_key_holds_neither_a_worker_nor_a_drain_that_it_cannot_meet() {
     let second = start_jobs(&mut scheduler).remove(0);
     assert_eq!(second.records[0].0.offset, Offset(2));
     finish_job(&mut scheduler, &second, MILLISECOND);
-    scheduler.drain(now, lease);
+    scheduler.drain_partition(now, lease);
     let drained = scheduler.next_action();
     assert!(
         matches!(drained, Some(Action::Drained { position, is_complete: false, .. }) if position.offset.0 == 0)
