@@ -345,6 +345,13 @@ impl AssignedPartitions {
         self.consumer.monitor()
     }
 
+    /// Returns a position that this partition has passed, with its leader epoch if that is known.
+    pub(crate) fn position_at(&self, id: TopicPartition, offset: Offset) -> ReadPosition {
+        self.partitions
+            .get(&id)
+            .map_or(offset.into(), |slot| self.consumer.cursors[slot.index].position_at(offset))
+    }
+
     pub(crate) fn ids(&self) -> impl Iterator<Item = TopicPartition> {
         self.partitions.keys().copied()
     }

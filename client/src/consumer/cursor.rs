@@ -10,7 +10,7 @@ use quire_protocol::{LeaderEpoch, Offset, PartitionIndex, Timestamp};
 
 use super::buffer::Generation;
 use super::frames::Slice;
-use super::history::ReadPosition;
+use super::history::{EpochHistory, ReadPosition};
 use super::stats::CursorProgress;
 use super::{ConsumeError, ConsumedRecord, PartitionChain};
 
@@ -40,6 +40,8 @@ pub(super) struct Cursor {
     last_epoch: Option<LeaderEpoch>,
     /// The leader epoch of the frame that was opened last.
     frame_epoch: LeaderEpoch,
+    /// The leader epochs of the frames that were opened since the last seek.
+    epochs: EpochHistory,
     bound: StopBound,
     is_finished: bool,
     /// Frames that are not opened yet.
@@ -86,6 +88,7 @@ impl Cursor {
             position,
             last_epoch: None,
             frame_epoch: LeaderEpoch(0),
+            epochs: EpochHistory::default(),
             bound,
             is_finished: bound.end.is_some_and(|end| position >= end),
             frames: Bytes::new(),
@@ -119,6 +122,11 @@ impl Cursor {
     /// Returns the position up to which its records were returned.
     pub(super) fn reached(&self) -> ReadPosition {
         ReadPosition { offset: self.position, last_epoch: self.last_epoch }
+    }
+
+    /// Returns an earlier position, with its leader epoch if it was read since the last seek.
+    pub(super) fn position_at(&self, offset: Offset) -> ReadPosition {
+        self.epochs.position_at(offset)
     }
 
     pub(super) fn is_finished(&self) -> bool {
@@ -156,6 +164,9 @@ impl Cursor {
     /// Continues at this position, with the slices of this request.
     pub(super) fn restart(&mut self, reached: ReadPosition, generation: Generation) {
         let position = reached.offset;
+        if reached != self.reached() {
+            self.epochs = EpochHistory::of(reached);
+        }
         self.generation = generation;
         (self.position, self.last_epoch) = (position, reached.last_epoch);
         self.is_finished = self.is_at_or_past_end(position);
@@ -256,6 +267,7 @@ impl Cursor {
             return Ok(None);
         }
         self.frame_epoch = frame.leader_epoch;
+        self.epochs.record_epoch(frame.leader_epoch, frame.base_offset);
         let header = BatchHeader::parse(&batch).map_err(|error| error.to_string())?;
         // Skips transaction markers.
         if header.is_control {

@@ -122,7 +122,7 @@ impl ConsumeError {
     ///
     /// Other errors report records that retention has removed, a truncated log, an unreadable batch, or brokers that are unavailable.
     /// After those, a [`GroupConsumer`](crate::GroupConsumer) continues by itself, and a [`Consumer`](crate::Consumer) after
-    /// [`Consumer::recover`](crate::Consumer::recover).
+    /// [`Consumer::recover`](crate::Consumer::recover). A deleted topic is fatal, although a group could continue with its other topics.
     pub fn is_fatal(&self) -> bool {
         match self {
             ConsumeError::OffsetOutOfRange { .. }

@@ -399,6 +399,10 @@ impl GroupConsumerBuilder {
         &self.settings.topics
     }
 
+    pub(crate) fn configured_poll_interval(&self) -> Duration {
+        self.options.poll_interval
+    }
+
     pub(crate) fn request_retry_timeout(&self) -> Duration {
         self.options.retry_timeout
     }

@@ -238,6 +238,14 @@ impl GroupConsumer {
         &mut self,
         offsets: impl IntoIterator<Item = (T, PartitionIndex, Offset)>,
     ) -> Result<(), Error> {
+        let chosen = self.take_chosen_offsets(offsets)?;
+        self.commit_and_wait(chosen).await
+    }
+
+    fn take_chosen_offsets<T: AsRef<str>>(
+        &mut self,
+        offsets: impl IntoIterator<Item = (T, PartitionIndex, Offset)>,
+    ) -> Result<Offsets, Error> {
         let mut chosen = Offsets::new();
         for (topic, partition, offset) in offsets {
             let (id, reached) = self.check_commit(topic.as_ref(), partition, offset)?;
@@ -245,7 +253,13 @@ impl GroupConsumer {
                 chosen.insert(id, reached);
             }
         }
-        self.commit_and_wait(chosen).await
+        // Once all returned records of a partition are committed, gaps behind them are committed automatically.
+        let is_uncommitted = |id: &TopicPartition, reached: &ReadPosition| {
+            chosen.get(id).is_none_or(|chosen| chosen.offset < reached.offset)
+        };
+        self.current.retain(|(id, reached)| is_uncommitted(id, reached));
+        self.processed.retain(|id, reached| is_uncommitted(id, reached));
+        Ok(chosen)
     }
 
     fn check_commit(
@@ -266,9 +280,7 @@ impl GroupConsumer {
                 "the member has read up to offset {}; seek first to skip records",
                 reached.offset
             ))),
-            // Only the current position has a known leader epoch.
-            Some((id, reached)) if reached.offset == offset => Ok((id, reached)),
-            Some((id, _)) => Ok((id, offset.into())),
+            Some((id, _)) => Ok((id, self.assigned.position_at(id, offset))),
         }
     }
 
@@ -423,9 +435,13 @@ impl GroupConsumer {
     /// remain as lag. A gap that follows uncommitted records is committed with them.
     fn skip_gaps(&mut self) -> Offsets {
         let mut gaps = Offsets::new();
-        for (id, reached) in
-            self.assigned.take_advanced_positions(|id| self.current.iter().any(|(current, _)| *current == id))
-        {
+        // An unreadable batch is not committed before the application has received its error.
+        let unreported = self.deferred_error.as_ref().and_then(partition_to_reposition);
+        let unreported =
+            unreported.and_then(|(topic, partition)| self.assigned.find_partition(topic, partition));
+        let is_excluded =
+            |id| unreported == Some(id) || self.current.iter().any(|(current, _)| *current == id);
+        for (id, reached) in self.assigned.take_advanced_positions(is_excluded) {
             if self.acks.as_ref().is_some_and(|acks| acks.extend_over_gap(id, reached)) {
                 continue;
             }
@@ -591,6 +607,7 @@ impl Interval {
 fn partition_to_reposition(error: &ConsumeError) -> Option<(&str, PartitionIndex)> {
     match error {
         ConsumeError::OffsetOutOfRange { topic, partition, .. }
+        | ConsumeError::UnreadableBatch { topic, partition, .. }
         | ConsumeError::Truncated { topic, partition, .. } => Some((topic, *partition)),
         _ => None,
     }

@@ -100,3 +100,33 @@ async fn batch_counts_as_processed_at_the_next_request() {
     assert_eq!(consumer.next_batch(5).await.expect("records").len(), 1, "it does not wait for more");
     assert_eq!(consumer.take_auto_commit(), test_offsets(&[(0, 3), (1, 2)]));
 }
+
+#[tokio::test]
+async fn commit_does_not_pass_an_unreadable_batch_before_its_error_is_returned() {
+    let mut consumer = test_consumer(true);
+    // The position is at offset 3, as if the offsets 1 and 2 had been unreadable.
+    consumer.assigned.receive(test_partition(0), 0, 1, |delta| delta == 0);
+    assert_eq!(consumer.next_batch(5).await.expect("a record").len(), 1);
+    consumer.deferred_error = Some(ConsumeError::UnreadableBatch {
+        topic: "t".into(),
+        partition: PartitionIndex(0),
+        base_offset: Offset(1),
+        last_offset: Offset(2),
+        why: String::new(),
+    });
+    assert_eq!(consumer.take_processed(), test_offsets(&[(0, 1)]));
+    assert!(consumer.next_batch(5).await.is_err());
+    assert_eq!(consumer.take_processed(), test_offsets(&[(0, 3)]));
+}
+
+#[tokio::test]
+async fn chosen_offsets_have_their_leader_epoch_and_release_the_gap_behind_them() {
+    let mut consumer = test_consumer(true);
+    consumer.assigned.receive(test_partition(0), 0, 2, |delta| delta == 0);
+    assert_eq!(consumer.next_batch(5).await.expect("records").len(), 2);
+    for (offset, gaps) in [(1, Offsets::new()), (4, test_offsets(&[(0, 6)]))] {
+        let chosen = consumer.take_chosen_offsets([("t", PartitionIndex(0), Offset(offset))]);
+        assert_eq!(chosen, Ok(test_offsets(&[(0, offset)])));
+        assert_eq!(consumer.skip_gaps(), gaps);
+    }
+}

@@ -26,7 +26,7 @@ const RECORDS_IN_HAND_MAX: usize = 1 << 30;
 pub struct WorkerPoolBuilder {
     group: GroupConsumerBuilder,
     limits: Limits,
-    attempt_timeout: Option<Duration>,
+    attempt_timeout: Duration,
     dead_letter_topic: String,
 }
 
@@ -42,7 +42,8 @@ impl GroupConsumerBuilder {
             drain_timeout: self.capped_drain_timeout().unwrap_or(DRAIN_TIMEOUT_DEFAULT),
         };
         let dead_letter_topic = dead_letter_topic::default_name(self.group_name());
-        WorkerPoolBuilder { group: self, limits, attempt_timeout: None, dead_letter_topic }
+        let attempt_timeout = self.configured_poll_interval();
+        WorkerPoolBuilder { group: self, limits, attempt_timeout, dead_letter_topic }
     }
 }
 
@@ -61,15 +62,18 @@ impl WorkerPoolBuilder {
         self
     }
 
-    /// After this time the handler's future is dropped, and the attempt has failed. Default: no limit.
+    /// After this time the handler's future is dropped, and the attempt has failed. Work that it has spawned, and requests
+    /// that it has sent, continue beside the next attempt. Default: the group's poll interval, 5 min.
     #[must_use]
     pub fn attempt_timeout(mut self, timeout: Duration) -> WorkerPoolBuilder {
-        self.attempt_timeout = Some(timeout);
+        self.attempt_timeout = timeout;
         self
     }
 
     /// How long a partition is drained at a revocation or a shutdown. After that its handlers are cancelled, and the next member
     /// repeats its records from the oldest unfinished one on. Default 25 s; capped at half the rebalance timeout.
+    ///
+    /// The pool reads only as far ahead as it can drain in this time, so a short one lowers the concurrency of slow handlers.
     #[must_use]
     pub fn drain_timeout(mut self, timeout: Duration) -> WorkerPoolBuilder {
         self.limits.drain_timeout = timeout;
@@ -155,9 +159,7 @@ impl WorkerPoolBuilder {
     fn check_settings(&self) -> Result<(), ConsumeError> {
         self.group.check_settings()?;
         let Limits { workers, records, bytes, attempts, .. } = self.limits;
-        let why = if [workers, records, bytes].contains(&0)
-            || attempts == 0
-            || self.attempt_timeout == Some(Duration::ZERO)
+        let why = if [workers, records, bytes].contains(&0) || attempts == 0 || self.attempt_timeout.is_zero()
         {
             "the workers, attempts, attempt timeout, and records and bytes in hand of a worker pool must be more than 0"
         } else if self.group.has_custom_commits() {

@@ -10,7 +10,8 @@ use crate::consumer::ConsumedRecord;
 
 /// The origin of a record in a dead-letter topic, and the reason why it is there. All header values are text.
 ///
-/// If a dead letter fails again, it keeps its first origin and gets the new group, attempts and error.
+/// The origin is always the position at which the pool read the record, so that a producer cannot choose it. A record that already
+/// has these headers keeps them, and the last of each name counts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct DeadLetter {
@@ -72,8 +73,12 @@ impl DeadLetter {
 
     /// Returns the key, value and headers of the original record. It has no timestamp, so it gets the time of sending.
     pub fn original_record(record: &ConsumedRecord) -> Record {
-        let is_original = |header: &&Header| !DeadLetter::HEADERS.contains(&header.key.as_str());
-        let headers = record.headers.iter().filter(is_original).cloned().collect();
+        let mut headers = record.headers.clone();
+        for name in DeadLetter::HEADERS {
+            if let Some(index) = headers.iter().rposition(|header| header.key == *name) {
+                headers.remove(index);
+            }
+        }
         Record { key: record.key.clone(), value: record.value.clone(), timestamp: None, headers }
     }
 }
@@ -83,24 +88,18 @@ const ERROR_BYTES_MAX: usize = 1024;
 
 /// Builds the dead letter of a failed record.
 pub(super) fn build_dead_letter(record: &ConsumedRecord, group: &str, attempts: u32, error: &str) -> Record {
-    let (topic, partition, offset, timestamp) = match DeadLetter::parse(record) {
-        Some(first) => (first.topic, first.partition, first.offset, first.timestamp),
-        None => (record.topic.to_string(), record.partition, record.offset, record.timestamp),
-    };
     let added = [
-        (DeadLetter::TOPIC_HEADER, topic),
-        (DeadLetter::PARTITION_HEADER, partition.0.to_string()),
-        (DeadLetter::OFFSET_HEADER, offset.0.to_string()),
-        (DeadLetter::TIMESTAMP_HEADER, timestamp.0.to_string()),
+        (DeadLetter::TOPIC_HEADER, record.topic.to_string()),
+        (DeadLetter::PARTITION_HEADER, record.partition.0.to_string()),
+        (DeadLetter::OFFSET_HEADER, record.offset.0.to_string()),
+        (DeadLetter::TIMESTAMP_HEADER, record.timestamp.0.to_string()),
         (DeadLetter::GROUP_HEADER, group.to_owned()),
         (DeadLetter::ATTEMPTS_HEADER, attempts.to_string()),
         (DeadLetter::ERROR_HEADER, error[..error.floor_char_boundary(ERROR_BYTES_MAX)].to_owned()),
     ];
-    let mut letter = DeadLetter::original_record(record);
-    letter
-        .headers
-        .extend(added.map(|(key, text)| Header { key: key.into(), value: Some(Bytes::from(text)) }));
-    letter
+    let added = added.map(|(key, text)| Header { key: key.into(), value: Some(Bytes::from(text)) });
+    let headers = record.headers.iter().cloned().chain(added).collect();
+    Record { key: record.key.clone(), value: record.value.clone(), timestamp: None, headers }
 }
 
 fn parse_header<T: FromStr>(headers: &[Header], name: &str) -> Option<T> {
@@ -142,12 +141,12 @@ mod tests {
     }
 
     #[test]
-    fn second_failure_keeps_the_first_origin() {
+    fn origin_is_the_position_read_whatever_headers_the_record_has() {
         let first = consumed(build_dead_letter(&failed_record(), "billing", 8, "first"));
         let second = consumed(build_dead_letter(&first, "repair", 2, &"\u{20ac}".repeat(1000)));
-        assert_eq!(second.headers.len(), first.headers.len());
+        assert_eq!(DeadLetter::original_record(&second).headers, first.headers);
         let parsed = DeadLetter::parse(&second).expect("a dead letter");
-        assert_eq!((parsed.topic.as_str(), parsed.partition.0, parsed.offset.0), ("t", 3, 7));
+        assert_eq!((parsed.topic.as_str(), parsed.partition.0, parsed.offset.0), ("g.dead", 0, 99));
         assert_eq!((parsed.group.as_str(), parsed.attempts, parsed.error.len()), ("repair", 2, 1023));
     }
 

@@ -17,7 +17,7 @@ use crate::producer::SendError;
 
 use super::dead_letter::build_dead_letter;
 use super::dead_letter_topic::DeadLetterWriter;
-use super::scheduler::{Action, DeadRecord, Job, Lease, Scheduler};
+use super::scheduler::{Action, AssignmentId, DeadRecord, Job, Scheduler};
 use super::worker::{JobEnd, JobFactory};
 use super::{PoolError, PoolHandle, PoolStats};
 
@@ -28,8 +28,8 @@ pub(super) struct Driver {
     dead_letters: DeadLetterWriter,
     handle: PoolHandle,
     partitions: BTreeMap<TopicPartition, OwnedPartition>,
-    /// The partition of each lease. A lost partition has no entry, although its tasks may not have ended yet.
-    leases: BTreeMap<Lease, TopicPartition>,
+    /// The partition of each assignment. A lost partition has no entry, although its tasks may not have ended yet.
+    assignments: BTreeMap<AssignmentId, TopicPartition>,
     /// Partitions that have received records or have gained room since they were last read.
     readable: BTreeSet<TopicPartition>,
     jobs: Tasks<Job, JobEnd>,
@@ -41,9 +41,9 @@ pub(super) struct Driver {
 }
 
 struct OwnedPartition {
-    lease: Lease,
+    assignment: AssignmentId,
     /// The offset of the last commit that was requested.
-    committed: Offset,
+    commit_requested: Offset,
 }
 
 impl Driver {
@@ -61,7 +61,7 @@ impl Driver {
             dead_letters,
             handle,
             partitions: BTreeMap::new(),
-            leases: BTreeMap::new(),
+            assignments: BTreeMap::new(),
             readable: BTreeSet::new(),
             jobs: Tasks::new(),
             dead_letter_writes: Tasks::new(),
@@ -138,11 +138,11 @@ impl Driver {
         match event {
             MemberEvent::Assigned(starts) => {
                 for (id, start) in starts {
-                    let lease = self.scheduler.add_partition(start);
-                    self.partitions.insert(id, OwnedPartition { lease, committed: start.offset });
-                    self.leases.insert(lease, id);
+                    let assignment = self.scheduler.add_partition(start);
+                    self.partitions.insert(id, OwnedPartition { assignment, commit_requested: start.offset });
+                    self.assignments.insert(assignment, id);
                     if self.is_stopping {
-                        self.scheduler.drain_partition(now, lease);
+                        self.scheduler.drain_partition(now, assignment);
                     }
                 }
                 self.publish_lag();
@@ -150,7 +150,7 @@ impl Driver {
             MemberEvent::Revoked(ids) => {
                 for id in ids {
                     match self.partitions.get(&id) {
-                        Some(owned) => self.scheduler.drain_partition(now, owned.lease),
+                        Some(owned) => self.scheduler.drain_partition(now, owned.assignment),
                         // The shutdown has drained it already.
                         None => self.member.give_up_partition(id, None),
                     }
@@ -158,16 +158,21 @@ impl Driver {
             }
             MemberEvent::Lost(ids) => {
                 for owned in ids.iter().filter_map(|id| self.partitions.remove(id)) {
-                    self.leases.remove(&owned.lease);
-                    self.scheduler.cancel_partition(owned.lease);
+                    self.assignments.remove(&owned.assignment);
+                    self.scheduler.cancel_partition(owned.assignment);
+                    self.handle.update_stats(|stats| stats.lost_partitions += 1);
                 }
+                tracing::warn!(
+                    group = self.member.group(),
+                    "the worker pool lost its partitions: handlers are cancelled, and records since the last commit are repeated"
+                );
             }
             MemberEvent::Failed(error) => self.stop_with_error(now, ConsumeError::from(error).into()),
         }
     }
 
     fn on_job_end(&mut self, now: Instant, job: Job, end: Option<JobEnd>) {
-        self.readable.extend(self.leases.get(&job.lease));
+        self.readable.extend(self.assignments.get(&job.assignment));
         match end {
             Some(JobEnd::Ended(report)) => {
                 if let Some(error) = &report.error {
@@ -181,11 +186,11 @@ impl Driver {
             }
             Some(JobEnd::Suspended { done, attempt }) => {
                 let job = self.scheduler.on_job_suspended(&job, done);
-                if self.scheduler.is_cancelled(job.lease) {
+                if self.scheduler.is_cancelled(job.assignment) {
                     drop(attempt);
                     self.scheduler.on_job_cancelled(&job);
                 } else {
-                    self.jobs.spawn(job.lease, job, attempt);
+                    self.jobs.spawn(job.assignment, job, attempt);
                 }
             }
             None => self.scheduler.on_job_cancelled(&job),
@@ -193,7 +198,7 @@ impl Driver {
     }
 
     fn on_dead_letter_end(&mut self, now: Instant, dead: &DeadRecord, result: Option<Result<(), SendError>>) {
-        self.readable.extend(self.leases.get(&dead.lease));
+        self.readable.extend(self.assignments.get(&dead.assignment));
         self.scheduler.on_dead_letter_ended(dead, result == Some(Ok(())));
         if let Some(Err(cause)) = result {
             let error = PoolError::DeadLetterRejected {
@@ -208,21 +213,24 @@ impl Driver {
     }
 
     fn read_partition(&mut self, now: Instant, id: TopicPartition) {
-        let Some(lease) = self.partitions.get(&id).map(|owned| owned.lease) else { return };
+        let Some(assignment) = self.partitions.get(&id).map(|owned| owned.assignment) else { return };
         let Some(mut reader) = self.member.reader(id) else { return };
         let mut error = None;
-        self.scheduler
-            .fill_backlog(lease, || reader.next_record().map_err(|cause| error = Some(cause)).ok().flatten());
+        self.scheduler.add_records(assignment, || {
+            reader.next_record().map_err(|cause| error = Some(cause)).ok().flatten()
+        });
         if let Some(error) = error {
             self.on_read_error(now, error);
             self.readable.insert(id);
         }
         if let Some(position) = self.member.reached(id) {
-            self.scheduler.set_read_position(lease, position);
+            self.scheduler.set_read_position(assignment, position);
         }
         // A truncation has moved the committed offset back.
-        if let Some((owned, position)) = self.partitions.get_mut(&id).zip(self.scheduler.committable(lease)) {
-            owned.committed = owned.committed.min(position.offset);
+        if let Some((owned, position)) =
+            self.partitions.get_mut(&id).zip(self.scheduler.committable(assignment))
+        {
+            owned.commit_requested = owned.commit_requested.min(position.offset);
         }
     }
 
@@ -244,15 +252,15 @@ impl Driver {
             match action {
                 Action::Run(job) => {
                     let future = (self.job_factory)(Arc::clone(&job.records));
-                    self.jobs.spawn(job.lease, job, future);
+                    self.jobs.spawn(job.assignment, job, future);
                 }
                 Action::WriteDeadLetter(dead) => self.write_dead_letter(dead),
-                Action::Cancel(lease) => {
-                    self.jobs.cancel(lease);
-                    self.dead_letter_writes.cancel(lease);
+                Action::Cancel(assignment) => {
+                    self.jobs.cancel(assignment);
+                    self.dead_letter_writes.cancel(assignment);
                 }
-                Action::Drained { lease, position, is_complete } => {
-                    self.give_up_partition(lease, position, is_complete)
+                Action::Drained { assignment, position, is_complete } => {
+                    self.give_up_partition(assignment, position, is_complete)
                 }
             }
         }
@@ -267,11 +275,11 @@ impl Driver {
         );
         let letter = build_dead_letter(record, group, *attempts, error);
         let write = self.dead_letters.clone().write(letter, self.handle.clone());
-        self.dead_letter_writes.spawn(dead.lease, dead, Box::pin(write));
+        self.dead_letter_writes.spawn(dead.assignment, dead, Box::pin(write));
     }
 
-    fn give_up_partition(&mut self, lease: Lease, position: ReadPosition, is_complete: bool) {
-        let Some(id) = self.leases.remove(&lease) else { return };
+    fn give_up_partition(&mut self, assignment: AssignmentId, position: ReadPosition, is_complete: bool) {
+        let Some(id) = self.assignments.remove(&assignment) else { return };
         if !is_complete {
             tracing::warn!(
                 group = self.member.group(), partition = %id.partition,
@@ -280,17 +288,17 @@ impl Driver {
             self.handle.update_stats(|stats| stats.incomplete_drains += 1);
         }
         let has_advanced =
-            self.partitions.remove(&id).is_some_and(|owned| owned.committed != position.offset);
+            self.partitions.remove(&id).is_some_and(|owned| owned.commit_requested != position.offset);
         self.member.give_up_partition(id, has_advanced.then_some(position));
     }
 
     fn commit_positions(&mut self) {
         let mut offsets = BTreeMap::new();
         for (id, owned) in &mut self.partitions {
-            if let Some(position) = self.scheduler.committable(owned.lease)
-                && position.offset != owned.committed
+            if let Some(position) = self.scheduler.committable(owned.assignment)
+                && position.offset != owned.commit_requested
             {
-                owned.committed = position.offset;
+                owned.commit_requested = position.offset;
                 offsets.insert(*id, position);
             }
         }
@@ -307,7 +315,7 @@ impl Driver {
 
     fn start_shutdown(&mut self, now: Instant) {
         self.is_stopping = true;
-        self.leases.keys().for_each(|lease| self.scheduler.drain_partition(now, *lease));
+        self.assignments.keys().for_each(|assignment| self.scheduler.drain_partition(now, *assignment));
     }
 
     fn publish_counts(&self) {
@@ -321,7 +329,7 @@ impl Driver {
 
     fn publish_lag(&self) {
         let lag_of = |(id, high_watermark): (TopicPartition, Offset)| {
-            let position = self.scheduler.committable(self.partitions.get(&id)?.lease)?;
+            let position = self.scheduler.committable(self.partitions.get(&id)?.assignment)?;
             Some(high_watermark.0.saturating_sub(position.offset.0))
         };
         let lag = self.member.high_watermarks().filter_map(lag_of).sum();
@@ -332,7 +340,7 @@ impl Driver {
 /// Spawned tasks with an output `T`, each with the work `W` that it does. Dropping them cancels them.
 struct Tasks<W, T> {
     running: JoinSet<T>,
-    work: HashMap<task::Id, (Lease, AbortHandle, W)>,
+    work: HashMap<task::Id, (AssignmentId, AbortHandle, W)>,
     /// A task that [`Tasks::poll_ended`] has taken from `running`.
     ended: Option<Result<(task::Id, T), JoinError>>,
 }
@@ -342,13 +350,13 @@ impl<W, T: Send + 'static> Tasks<W, T> {
         Tasks { running: JoinSet::new(), work: HashMap::new(), ended: None }
     }
 
-    fn spawn(&mut self, lease: Lease, work: W, future: BoxFuture<'static, T>) {
+    fn spawn(&mut self, assignment: AssignmentId, work: W, future: BoxFuture<'static, T>) {
         let task = self.running.spawn(future);
-        self.work.insert(task.id(), (lease, task, work));
+        self.work.insert(task.id(), (assignment, task, work));
     }
 
-    fn cancel(&self, lease: Lease) {
-        self.work.values().filter(|(of, ..)| *of == lease).for_each(|(_, task, _)| task.abort());
+    fn cancel(&self, assignment: AssignmentId) {
+        self.work.values().filter(|(of, ..)| *of == assignment).for_each(|(_, task, _)| task.abort());
     }
 
     /// Returns whether a task has ended. Otherwise wakes the caller when one does.

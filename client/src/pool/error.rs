@@ -8,7 +8,7 @@ use crate::consumer::ConsumeError;
 use crate::error::Error;
 use crate::producer::SendError;
 
-/// Why a worker pool did not start, or ended. A pool that was running has drained its partitions and left its group.
+/// Why a worker pool did not start, or ended. A pool that was running has left its group, and none of its handlers runs.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PoolError {

@@ -5,18 +5,19 @@
 //!        ▲                                  │ ▲  │
 //!        └──────── commits, releases ───────┘ │  └── dead letters ──► producer
 //!                                             ▼
-//!                              scheduler, with a backlog per partition
+//!                              scheduler, with the unfinished records
 //! ```
 //! The driver is one task and owns all state, so no record takes a lock.
 
-mod backlog;
 mod builder;
 mod dead_letter;
 mod dead_letter_topic;
 mod driver;
 mod error;
 mod handler;
+mod read_ahead;
 mod scheduler;
+mod unfinished;
 mod worker;
 
 pub use builder::WorkerPoolBuilder;
@@ -98,6 +99,8 @@ pub struct PoolStats {
     pub lag: u64,
     /// Partitions that were given up with a started record unfinished, so that their next member repeats records.
     pub incomplete_drains: u64,
+    /// Partitions that were lost without a drain, because the member was fenced. Their next member may repeat records.
+    pub lost_partitions: u64,
     /// Errors after which reading continued, such as a retention gap or an unreadable batch.
     pub read_errors: u64,
     /// The last of those errors.

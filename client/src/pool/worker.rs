@@ -27,7 +27,7 @@ pub(super) enum JobEnd {
 /// Creates the future of a job. It hides the handler's type, so that the rest of the pool is compiled once.
 pub(super) type JobFactory = Box<dyn Fn(JobRecords) -> BoxFuture<'static, JobEnd> + Send>;
 
-pub(super) fn job_factory<H, F>(handler: H, timeout: Option<Duration>) -> JobFactory
+pub(super) fn job_factory<H, F>(handler: H, timeout: Duration) -> JobFactory
 where
     H: FnOnce(Attempt) -> F + Clone + Send + 'static,
     F: Future<Output = Result<(), HandlerError>> + Send + 'static,
@@ -36,7 +36,7 @@ where
 }
 
 /// Processes records until one fails or waits, or until the job has taken much longer than planned.
-async fn run_job<H, F>(handler: H, records: JobRecords, timeout: Option<Duration>) -> JobEnd
+async fn run_job<H, F>(handler: H, records: JobRecords, timeout: Duration) -> JobEnd
 where
     H: FnOnce(Attempt) -> F + Clone + Send + 'static,
     F: Future<Output = Result<(), HandlerError>> + Send + 'static,
@@ -76,15 +76,11 @@ where
 /// Runs a job of one record to its end.
 async fn finish_attempt(
     attempt: impl Future<Output = Result<(), HandlerError>>,
-    timeout: Option<Duration>,
+    timeout: Duration,
 ) -> JobEnd {
     let started = Instant::now();
-    let result = match timeout {
-        None => attempt.await,
-        Some(limit) => tokio::time::timeout(limit, attempt).await.unwrap_or_else(|_| {
-            Err(HandlerError::retry(format!("the handler did not finish within {limit:?}")))
-        }),
-    };
+    let timed_out = |_| Err(HandlerError::retry(format!("the handler did not finish within {timeout:?}")));
+    let result = tokio::time::timeout(timeout, attempt).await.unwrap_or_else(timed_out);
     JobEnd::Ended(JobReport {
         done: usize::from(result.is_ok()),
         error: result.err(),
@@ -120,9 +116,9 @@ mod tests {
             assert!(attempt.offset.0 != 2, "offset {}", attempt.offset);
             Ok(())
         };
-        assert_eq!(summary(run_job(handler, records(2), None).await), (2, None));
+        assert_eq!(summary(run_job(handler, records(2), Duration::MAX).await), (2, None));
         assert_eq!(
-            summary(run_job(handler, records(5), None).await),
+            summary(run_job(handler, records(5), Duration::MAX).await),
             (2, Some("the handler panicked: offset 2".into()))
         );
     }
@@ -135,7 +131,7 @@ mod tests {
             }
             Ok(())
         };
-        let end = run_job(handler, records(5), Some(Duration::from_secs(3))).await;
+        let end = run_job(handler, records(5), Duration::from_secs(3)).await;
         let JobEnd::Suspended { done: 1, attempt } = end else {
             panic!("the job is not suspended at its second record")
         };

@@ -213,10 +213,12 @@ async fn full_pool_stays_a_member_and_cancels_handlers_after_the_drain_timeout()
         },
     );
     let started =
-        member.workers(4).records_in_hand(2).drain_timeout(400 * MILLISECOND).start(async move |_| {
-            let _live = handlers.enter();
-            pending().await
-        });
+        member.workers(4).attempt_timeout(TIMEOUT).records_in_hand(2).drain_timeout(400 * MILLISECOND).start(
+            async move |_| {
+                let _live = handlers.enter();
+                pending().await
+            },
+        );
     let stuck = started.await.expect("it starts");
     until("both partitions hang", async || (live.count() == 2).then_some(())).await;
     let mut next = group(&rig.client).build().expect("valid settings");
@@ -224,6 +226,15 @@ async fn full_pool_stays_a_member_and_cancels_handlers_after_the_drain_timeout()
     assert_eq!((repeated.offset, live.count()), (Offset(0), 1), "the handler ends before the release");
     assert_eq!(stuck.shutdown().await.expect("it leaves").incomplete_drains, 2);
     assert_eq!((live.count(), losses.load(Ordering::SeqCst)), (0, 0));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn poll_interval_is_the_default_time_limit_of_an_attempt() {
+    let rig = TestBroker::with_topic(1).await;
+    produce_keys(&rig.client, ["a"]).await;
+    let started =
+        group(&rig.client).poll_interval(500 * MILLISECOND).workers(1).start(async |_| pending().await);
+    until_stats(&started.await.expect("it starts"), "the attempt fails", |stats| stats.retried > 0).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -248,6 +259,7 @@ async fn fenced_member_cancels_its_handlers_and_rejoins() {
     open.send_replace(true);
     relay.set_cut(false);
     until_stats(&pool, "the record is processed again", |stats| stats.processed >= 1).await;
+    assert!(pool.stats().lost_partitions >= 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -18,14 +18,14 @@ use std::time::{Duration, Instant};
 use crate::consumer::{ConsumedRecord, ReadPosition};
 use crate::retry::{Backoff, Jitter};
 
-use super::backlog::{Backlog, Sequence, Slot};
 use super::handler::{HandlerError, JobRecords, NextStep};
+use super::read_ahead::ReadAhead;
+use super::unfinished::{BytePosition, Slot, UnfinishedRecords};
 
 /// A job takes several records if the handler finishes them all in this time, so that quick handlers share the cost of a task.
 pub(super) const JOB_TIME_TARGET: Duration = Duration::from_micros(500);
 const JOB_RECORDS_MAX: usize = 256;
-/// The most unfinished records of a partition until the speed of the handler is known.
-const READ_AHEAD_RECORDS_FIRST: usize = 1024;
+
 /// A year. A longer pause makes no difference, and could overflow a clock.
 const PAUSE_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 
@@ -40,14 +40,14 @@ pub(super) struct Limits {
     pub drain_timeout: Duration,
 }
 
-/// Identifies one assignment of one partition. A partition that is assigned again gets another lease.
+/// Identifies one assignment of one partition. A partition that is assigned again gets another id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Lease(u64);
+pub(super) struct AssignmentId(u64);
 
 /// Records of one partition that one worker processes in order.
 #[derive(Debug)]
 pub(super) struct Job {
-    pub lease: Lease,
+    pub assignment: AssignmentId,
     pub records: JobRecords,
     slots: Vec<Slot>,
 }
@@ -65,7 +65,7 @@ pub(super) struct JobReport {
 /// A record that stays unfinished until its dead letter is acknowledged.
 #[derive(Debug)]
 pub(super) struct DeadRecord {
-    pub lease: Lease,
+    pub assignment: AssignmentId,
     pub record: ConsumedRecord,
     pub attempts: u32,
     pub error: String,
@@ -79,10 +79,10 @@ pub(super) enum Action {
     /// Write the dead letter, and report the result.
     WriteDeadLetter(Box<DeadRecord>),
     /// Cancel the tasks of this partition, and report the end of each.
-    Cancel(Lease),
+    Cancel(AssignmentId),
     /// No task of the partition is left. Commit this position, and give the partition up. Without `is_complete`, the next member
     /// repeats records that have started.
-    Drained { lease: Lease, position: ReadPosition, is_complete: bool },
+    Drained { assignment: AssignmentId, position: ReadPosition, is_complete: bool },
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -101,28 +101,28 @@ pub(super) struct Counts {
 pub(super) struct Scheduler {
     limits: Limits,
     jitter: Jitter,
-    partitions: BTreeMap<Lease, Partition>,
-    next_lease: u64,
+    partitions: BTreeMap<AssignmentId, Partition>,
+    next_assignment: u64,
     /// Partitions that may have ready records. They get free workers in turn.
-    turns: VecDeque<Lease>,
-    retries: BinaryHeap<Reverse<(Instant, Lease, Slot)>>,
+    turns: VecDeque<AssignmentId>,
+    retries: BinaryHeap<Reverse<(Instant, AssignmentId, Slot)>>,
     /// The deadlines of drains, oldest first.
-    drains: VecDeque<(Instant, Lease)>,
+    drains: VecDeque<(Instant, AssignmentId)>,
     actions: VecDeque<Action>,
     counts: Counts,
 }
 
 #[derive(Debug)]
 struct Partition {
-    backlog: Backlog,
+    unfinished: UnfinishedRecords,
     state: State,
     has_turn: bool,
     jobs: usize,
     dead_letter_writes: usize,
-    /// No record at or above this sequence has started.
-    started_end: Sequence,
+    /// No record at or above this byte position has started.
+    started_end: BytePosition,
     /// The oldest record that this member cannot finish. Records above it would be repeated, so they do not start.
-    abandoned: Sequence,
+    abandoned: BytePosition,
     /// The size of the next job.
     job_records: usize,
     /// The moving average of the handler's time per record.
@@ -142,7 +142,7 @@ impl Scheduler {
             limits,
             jitter,
             partitions: BTreeMap::new(),
-            next_lease: 0,
+            next_assignment: 0,
             turns: VecDeque::new(),
             retries: BinaryHeap::new(),
             drains: VecDeque::new(),
@@ -161,12 +161,12 @@ impl Scheduler {
     }
 
     /// Returns the position below which every record of the partition is finished.
-    pub(super) fn committable(&self, lease: Lease) -> Option<ReadPosition> {
-        self.partitions.get(&lease).map(|partition| partition.backlog.committable())
+    pub(super) fn committable(&self, assignment: AssignmentId) -> Option<ReadPosition> {
+        self.partitions.get(&assignment).map(|partition| partition.unfinished.committable())
     }
 
-    pub(super) fn is_cancelled(&self, lease: Lease) -> bool {
-        self.partitions.get(&lease).is_none_or(|partition| partition.state == State::Cancelled)
+    pub(super) fn is_cancelled(&self, assignment: AssignmentId) -> bool {
+        self.partitions.get(&assignment).is_none_or(|partition| partition.state == State::Cancelled)
     }
 
     /// Returns when to call [`Scheduler::on_time`].
@@ -175,114 +175,124 @@ impl Scheduler {
         retry.into_iter().chain(self.drains.front().map(|(deadline, _)| *deadline)).min()
     }
 
-    pub(super) fn add_partition(&mut self, start: ReadPosition) -> Lease {
-        let lease = Lease(self.next_lease);
-        self.next_lease += 1;
+    pub(super) fn add_partition(&mut self, start: ReadPosition) -> AssignmentId {
+        let assignment = AssignmentId(self.next_assignment);
+        self.next_assignment += 1;
         let partition = Partition {
-            backlog: Backlog::new(start),
+            unfinished: UnfinishedRecords::new(start),
             state: State::Reading,
             has_turn: false,
             jobs: 0,
             dead_letter_writes: 0,
             started_end: 0,
-            abandoned: Sequence::MAX,
+            abandoned: BytePosition::MAX,
             job_records: 1,
             record_time: None,
         };
-        self.partitions.insert(lease, partition);
-        lease
+        self.partitions.insert(assignment, partition);
+        assignment
     }
 
     /// Takes records from `next_record` while the partition has room. Each partition has an equal share of the limits, so that a
     /// stuck one holds up no other.
-    pub(super) fn fill_backlog(
+    pub(super) fn add_records(
         &mut self,
-        lease: Lease,
+        assignment: AssignmentId,
         mut next_record: impl FnMut() -> Option<(ReadPosition, ConsumedRecord)>,
     ) {
         let (limits, shares) = (&self.limits, self.partitions.len());
-        let Some(partition) = self.partitions.get_mut(&lease).filter(|it| it.state == State::Reading) else {
+        let Some(partition) = self.partitions.get_mut(&assignment).filter(|it| it.state == State::Reading)
+        else {
             return;
         };
-        let read_ahead = partition.read_ahead_records(limits);
-        let backlog = &mut partition.backlog;
-        let other_records = self.counts.records - backlog.records();
-        let other_bytes = self.counts.bytes - backlog.bytes();
+        let read_ahead = ReadAhead::new(limits.drain_timeout, partition.record_time);
+        let unfinished = &mut partition.unfinished;
+        let other_records = self.counts.records - unfinished.records();
+        let other_bytes = self.counts.bytes - unfinished.bytes();
         // Other partitions may still hold the larger shares of an earlier assignment.
-        let records_max =
-            (limits.records / shares).min(limits.records.saturating_sub(other_records)).min(read_ahead);
+        let records_max = (limits.records / shares)
+            .min(limits.records.saturating_sub(other_records))
+            .min(read_ahead.records_max(limits.workers, shares));
         let bytes_max = (limits.bytes / shares).min(limits.bytes.saturating_sub(other_bytes));
-        while backlog.records() == 0 || backlog.records() < records_max && backlog.bytes() < bytes_max {
+        let has_room = |unfinished: &UnfinishedRecords| {
+            unfinished.records() < records_max
+                && unfinished.bytes() < bytes_max
+                && !unfinished.last_key_queue().is_some_and(|queue| read_ahead.is_key_full(queue))
+        };
+        while unfinished.records() == 0 || has_room(unfinished) {
             let Some((reached, record)) = next_record() else { break };
-            backlog.push(reached, record, bytes_max);
+            unfinished.push(reached, record, bytes_max);
         }
-        self.counts.records = other_records + backlog.records();
-        self.counts.bytes = other_bytes + backlog.bytes();
-        self.update_partition(lease);
+        self.counts.records = other_records + unfinished.records();
+        self.counts.bytes = other_bytes + unfinished.bytes();
+        self.update_partition(assignment);
     }
 
     /// Sets the position up to which the partition was read, which gaps and truncations change without a record.
-    pub(super) fn set_read_position(&mut self, lease: Lease, position: ReadPosition) {
-        if let Some(partition) = self.partitions.get_mut(&lease) {
-            partition.backlog.set_end(position);
+    pub(super) fn set_read_position(&mut self, assignment: AssignmentId, position: ReadPosition) {
+        if let Some(partition) = self.partitions.get_mut(&assignment) {
+            partition.unfinished.set_end(position);
         }
     }
 
     /// Starts to drain the partition, unless it is draining already.
-    pub(super) fn drain_partition(&mut self, now: Instant, lease: Lease) {
-        let Some(partition) = self.partitions.get_mut(&lease).filter(|it| it.state == State::Reading) else {
+    pub(super) fn drain_partition(&mut self, now: Instant, assignment: AssignmentId) {
+        let Some(partition) = self.partitions.get_mut(&assignment).filter(|it| it.state == State::Reading)
+        else {
             return;
         };
         let deadline = now + self.limits.drain_timeout;
         partition.state = State::Draining { deadline };
-        for Reverse((due, _, slot)) in self.retries.iter().filter(|Reverse((_, of, _))| *of == lease) {
+        for Reverse((due, _, slot)) in self.retries.iter().filter(|Reverse((_, of, _))| *of == assignment) {
             partition.abandon_if_late(*slot, *due);
         }
-        self.drains.push_back((deadline, lease));
-        self.update_partition(lease);
+        self.drains.push_back((deadline, assignment));
+        self.update_partition(assignment);
     }
 
     /// Starts no further record of the partition, and cancels those that run.
-    pub(super) fn cancel_partition(&mut self, lease: Lease) {
-        if let Some(partition) = self.partitions.get_mut(&lease).filter(|it| it.state != State::Cancelled) {
+    pub(super) fn cancel_partition(&mut self, assignment: AssignmentId) {
+        if let Some(partition) =
+            self.partitions.get_mut(&assignment).filter(|it| it.state != State::Cancelled)
+        {
             partition.state = State::Cancelled;
-            self.actions.push_back(Action::Cancel(lease));
-            self.update_partition(lease);
+            self.actions.push_back(Action::Cancel(assignment));
+            self.update_partition(assignment);
         }
     }
 
     pub(super) fn on_time(&mut self, now: Instant) {
-        while let Some((_, lease)) = self.drains.pop_front_if(|(deadline, _)| *deadline <= now) {
-            self.cancel_partition(lease);
+        while let Some((_, assignment)) = self.drains.pop_front_if(|(deadline, _)| *deadline <= now) {
+            self.cancel_partition(assignment);
         }
-        while let Some(&Reverse((due, lease, slot))) = self.retries.peek()
+        while let Some(&Reverse((due, assignment, slot))) = self.retries.peek()
             && due <= now
         {
             self.retries.pop();
-            self.partition(lease).backlog.mark_ready(slot);
-            self.update_partition(lease);
+            self.partition(assignment).unfinished.mark_ready(slot);
+            self.update_partition(assignment);
         }
     }
 
     pub(super) fn on_job_ended(&mut self, now: Instant, job: &Job, report: JobReport) {
         let JobReport { done, error, elapsed } = report;
         let started = done + usize::from(error.is_some());
+        self.partition(job.assignment).measure_job(&job.slots[..started], elapsed);
         self.apply_progress(job, done, started);
-        self.partition(job.lease).measure_job(started, elapsed);
         if let Some(error) = error {
             self.apply_failure(now, job, done, error);
         }
-        self.free_worker(job.lease);
+        self.free_worker(job.assignment);
     }
 
     /// Handles a job whose handler waits for something after `done` records. The records behind that one go to other workers.
     /// Returns the job that remains, with one record.
     pub(super) fn on_job_suspended(&mut self, job: &Job, done: usize) -> Job {
         self.apply_progress(job, done, done + 1);
-        self.partition(job.lease).job_records = (done / 2).max(1);
-        self.update_partition(job.lease);
+        self.partition(job.assignment).job_records = (done / 2).max(1);
+        self.update_partition(job.assignment);
         Job {
-            lease: job.lease,
+            assignment: job.assignment,
             records: Arc::new(vec![job.records[done].clone()]),
             slots: vec![job.slots[done]],
         }
@@ -290,20 +300,20 @@ impl Scheduler {
 
     /// Handles a job that ended after [`Action::Cancel`], without a report.
     pub(super) fn on_job_cancelled(&mut self, job: &Job) {
-        self.free_worker(job.lease);
+        self.free_worker(job.assignment);
     }
 
     /// Handles the end of [`Action::WriteDeadLetter`]. A record without a dead letter stays unfinished.
     pub(super) fn on_dead_letter_ended(&mut self, dead: &DeadRecord, is_written: bool) {
-        let partition = self.partition(dead.lease);
+        let partition = self.partition(dead.assignment);
         partition.dead_letter_writes -= 1;
         if is_written {
-            self.finish_records(dead.lease, &[dead.slot]);
+            self.finish_records(dead.assignment, &[dead.slot]);
             self.counts.dead += 1;
         } else {
             partition.abandon(dead.slot);
         }
-        self.update_partition(dead.lease);
+        self.update_partition(dead.assignment);
     }
 
     pub(super) fn next_action(&mut self) -> Option<Action> {
@@ -316,47 +326,48 @@ impl Scheduler {
         let jobs_max =
             if self.partitions.len() > 1 { (workers - workers.div_ceil(4)).max(1) } else { workers };
         while self.counts.jobs < workers {
-            let lease = self.turns.pop_front()?;
-            let Some(partition) = self.partitions.get_mut(&lease) else { continue };
+            let assignment = self.turns.pop_front()?;
+            let Some(partition) = self.partitions.get_mut(&assignment) else { continue };
             partition.has_turn = false;
             let below = partition.start_limit();
-            if partition.jobs >= jobs_max || !partition.backlog.has_ready(below) {
+            if partition.jobs >= jobs_max || !partition.unfinished.has_ready(below) {
                 continue;
             }
-            let (slots, records) = partition.backlog.take_ready(partition.job_records, below);
+            let (slots, records) = partition.unfinished.take_ready(partition.job_records, below);
             partition.mark_started(&slots[..1]);
             partition.jobs += 1;
             self.counts.jobs += 1;
-            self.update_partition(lease);
-            return Some(Job { lease, records: Arc::new(records), slots });
+            self.update_partition(assignment);
+            return Some(Job { assignment, records: Arc::new(records), slots });
         }
         None
     }
 
     /// Finishes the job's first `done` records, and takes back those from `started` on.
     fn apply_progress(&mut self, job: &Job, done: usize, started: usize) {
-        self.partition(job.lease).mark_started(&job.slots[..started]);
-        self.finish_records(job.lease, &job.slots[..done]);
+        self.partition(job.assignment).mark_started(&job.slots[..started]);
+        self.finish_records(job.assignment, &job.slots[..done]);
         self.counts.processed += done as u64;
-        let backlog = &mut self.partition(job.lease).backlog;
+        let unfinished = &mut self.partition(job.assignment).unfinished;
         for (slot, (record, _)) in job.slots[started..].iter().zip(&job.records[started..]) {
-            backlog.put_back(*slot, record.clone());
+            unfinished.put_back(*slot, record.clone());
         }
     }
 
-    fn finish_records(&mut self, lease: Lease, slots: &[Slot]) {
-        let backlog = &mut self.partition(lease).backlog;
-        let bytes_before = backlog.bytes();
-        slots.iter().for_each(|slot| backlog.finish(*slot));
-        self.counts.bytes -= bytes_before - backlog.bytes();
+    fn finish_records(&mut self, assignment: AssignmentId, slots: &[Slot]) {
+        let unfinished = &mut self.partition(assignment).unfinished;
+        let bytes_before = unfinished.bytes();
+        slots.iter().for_each(|slot| unfinished.finish(*slot));
+        self.counts.bytes -= bytes_before - unfinished.bytes();
         self.counts.records -= slots.len();
     }
 
     fn apply_failure(&mut self, now: Instant, job: &Job, index: usize, error: HandlerError) {
-        if self.is_cancelled(job.lease) {
+        if self.is_cancelled(job.assignment) {
             return;
         }
-        let (lease, slot, (record, attempts)) = (job.lease, job.slots[index], job.records[index].clone());
+        let (assignment, slot, (record, attempts)) =
+            (job.assignment, job.slots[index], job.records[index].clone());
         let pause = match error.next_step {
             NextStep::Retry if attempts < self.limits.attempts => {
                 let Backoff { first, longest } = self.limits.backoff;
@@ -364,43 +375,53 @@ impl Scheduler {
             }
             NextStep::RetryAfter(pause) if attempts < self.limits.attempts => pause.min(PAUSE_MAX),
             _ => {
-                self.partition(lease).dead_letter_writes += 1;
-                let dead = DeadRecord { lease, record, attempts, error: error.message, slot };
+                self.partition(assignment).dead_letter_writes += 1;
+                let dead = DeadRecord { assignment, record, attempts, error: error.message, slot };
                 return self.actions.push_back(Action::WriteDeadLetter(Box::new(dead)));
             }
         };
-        let partition = self.partition(lease);
-        partition.backlog.put_back_failed(slot, record);
+        let partition = self.partition(assignment);
+        partition.unfinished.put_back_failed(slot, record);
         partition.abandon_if_late(slot, now + pause);
-        self.retries.push(Reverse((now + pause, lease, slot)));
+        self.retries.push(Reverse((now + pause, assignment, slot)));
         self.counts.retried += 1;
     }
 
-    fn free_worker(&mut self, lease: Lease) {
-        self.partition(lease).jobs -= 1;
+    fn free_worker(&mut self, assignment: AssignmentId) {
+        self.partition(assignment).jobs -= 1;
         self.counts.jobs -= 1;
-        self.update_partition(lease);
+        self.update_partition(assignment);
     }
 
     /// Gives the partition a turn if it has ready records, or removes it if it is drained.
-    fn update_partition(&mut self, lease: Lease) {
-        let partition = self.partition(lease);
+    fn update_partition(&mut self, assignment: AssignmentId) {
+        let partition = self.partition(assignment);
         if partition.is_drained() {
-            self.remove_partition(lease);
-        } else if !partition.has_turn && partition.backlog.has_ready(partition.start_limit()) {
+            self.remove_partition(assignment);
+        } else if !partition.has_turn && partition.unfinished.has_ready(partition.start_limit()) {
             partition.has_turn = true;
-            self.turns.push_back(lease);
+            // A drain has a deadline, so it gets workers before the partitions that the member keeps.
+            match partition.state {
+                State::Reading => self.turns.push_back(assignment),
+                _ => self.turns.push_front(assignment),
+            }
         }
     }
 
-    fn remove_partition(&mut self, lease: Lease) {
-        let Some(Partition { backlog, started_end, .. }) = self.partitions.remove(&lease) else { return };
-        self.counts.records -= backlog.records();
-        self.counts.bytes -= backlog.bytes();
-        self.retries.retain(|Reverse((_, of, _))| *of != lease);
-        self.drains.retain(|(_, of)| *of != lease);
-        let is_complete = backlog.oldest_sequence().is_none_or(|oldest| oldest >= started_end);
-        self.actions.push_back(Action::Drained { lease, position: backlog.committable(), is_complete });
+    fn remove_partition(&mut self, assignment: AssignmentId) {
+        let Some(Partition { unfinished, started_end, .. }) = self.partitions.remove(&assignment) else {
+            return;
+        };
+        self.counts.records -= unfinished.records();
+        self.counts.bytes -= unfinished.bytes();
+        self.retries.retain(|Reverse((_, of, _))| *of != assignment);
+        self.drains.retain(|(_, of)| *of != assignment);
+        let is_complete = unfinished.oldest_byte_position().is_none_or(|oldest| oldest >= started_end);
+        self.actions.push_back(Action::Drained {
+            assignment,
+            position: unfinished.committable(),
+            is_complete,
+        });
         // The only partition may use every worker.
         if self.partitions.len() == 1
             && let Some(&last) = self.partitions.keys().next()
@@ -409,14 +430,14 @@ impl Scheduler {
         }
     }
 
-    fn partition(&mut self, lease: Lease) -> &mut Partition {
-        self.partitions.get_mut(&lease).expect("a partition is kept while it has tasks or retries")
+    fn partition(&mut self, assignment: AssignmentId) -> &mut Partition {
+        self.partitions.get_mut(&assignment).expect("a partition is kept while it has tasks or retries")
     }
 }
 
 impl Partition {
-    /// Returns the sequence below which records may start.
-    fn start_limit(&self) -> Sequence {
+    /// Returns the byte position below which records may start.
+    fn start_limit(&self) -> BytePosition {
         match self.state {
             State::Reading => self.abandoned,
             State::Draining { .. } => self.started_end.min(self.abandoned),
@@ -427,30 +448,25 @@ impl Partition {
     fn is_drained(&self) -> bool {
         self.state != State::Reading
             && self.jobs + self.dead_letter_writes == 0
-            && self.backlog.oldest_sequence().is_none_or(|oldest| oldest >= self.start_limit())
-    }
-
-    /// Returns how many records a drain can finish in half its time, even if all have the same key. Every worker can have a record.
-    fn read_ahead_records(&self, limits: &Limits) -> usize {
-        let fitting = |time: Duration| limits.drain_timeout.as_nanos() / 2 / time.as_nanos().max(1);
-        let records = self.record_time.map(|time| usize::try_from(fitting(time)).unwrap_or(usize::MAX));
-        records.unwrap_or(READ_AHEAD_RECORDS_FIRST).max(limits.workers)
+            && self.unfinished.oldest_byte_position().is_none_or(|oldest| oldest >= self.start_limit())
     }
 
     fn mark_started(&mut self, slots: &[Slot]) {
-        let ends = slots.iter().map(|slot| self.backlog.sequence(*slot) + 1);
-        self.started_end = ends.fold(self.started_end, Sequence::max);
+        let ends = slots.iter().map(|slot| self.unfinished.byte_position(*slot) + 1);
+        self.started_end = ends.fold(self.started_end, BytePosition::max);
     }
 
-    fn measure_job(&mut self, records: usize, elapsed: Duration) {
-        let time = elapsed / records.max(1) as u32;
+    fn measure_job(&mut self, started: &[Slot], elapsed: Duration) {
+        let Some(last) = started.last() else { return };
+        let time = elapsed / started.len() as u32;
+        self.unfinished.set_key_time(*last, time);
         self.record_time = Some(self.record_time.map_or(time, |average| (average * 7 + time) / 8));
         let fitting = JOB_TIME_TARGET.as_nanos() / time.as_nanos().max(1);
         self.job_records = (fitting as usize).clamp(1, (2 * self.job_records).min(JOB_RECORDS_MAX));
     }
 
     fn abandon(&mut self, slot: Slot) {
-        self.abandoned = self.abandoned.min(self.backlog.sequence(slot));
+        self.abandoned = self.abandoned.min(self.unfinished.byte_position(slot));
     }
 
     /// A drain does not wait for a retry that is due after its deadline.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use quire_protocol::Offset;
 use quire_protocol::rng::SplitMix64;
 
-use super::super::backlog::record_bytes;
+use super::super::unfinished::record_bytes;
 use super::*;
 use crate::fixtures::test_record;
 
@@ -31,11 +31,11 @@ struct ModelPartition {
     log: Vec<ConsumedRecord>,
     /// The index of the next record to read.
     read: usize,
-    lease: Option<Lease>,
+    assignment: Option<AssignmentId>,
     is_draining: bool,
     is_cancelled: bool,
     finished: BTreeSet<Offset>,
-    /// The number of failed attempts under the current lease, and the earliest time of the next.
+    /// The number of failed attempts under the current assignment, and the earliest time of the next.
     failures: BTreeMap<Offset, (u32, Instant)>,
 }
 
@@ -92,24 +92,29 @@ impl Model {
         }
     }
 
-    fn partition_of(&mut self, lease: Lease) -> &mut ModelPartition {
-        self.partitions.iter_mut().find(|it| it.lease == Some(lease)).expect("the lease has not ended")
+    fn partition_of(&mut self, assignment: AssignmentId) -> &mut ModelPartition {
+        self.partitions
+            .iter_mut()
+            .find(|it| it.assignment == Some(assignment))
+            .expect("the assignment has not ended")
     }
 
     fn step(&mut self, may_revoke: bool) {
         let index = self.rng.below(self.partitions.len() as u64) as usize;
-        match (self.rng.below(40), self.partitions[index].lease) {
+        match (self.rng.below(40), self.partitions[index].assignment) {
             (0..10, None) => {
                 let partition = &mut self.partitions[index];
                 let start = partition.log[..partition.read].last().map_or(Offset(0).into(), position_after);
-                partition.lease = Some(self.scheduler.add_partition(start));
+                partition.assignment = Some(self.scheduler.add_partition(start));
             }
-            (0..10, Some(lease)) => self.read(index, lease),
-            (10, Some(lease)) if may_revoke => {
+            (0..10, Some(assignment)) => self.read(index, assignment),
+            (10, Some(assignment)) if may_revoke => {
                 self.partitions[index].is_draining = true;
-                self.scheduler.drain_partition(self.now, lease);
+                self.scheduler.drain_partition(self.now, assignment);
             }
-            (11, Some(lease)) if may_revoke && self.has_faults => self.scheduler.cancel_partition(lease),
+            (11, Some(assignment)) if may_revoke && self.has_faults => {
+                self.scheduler.cancel_partition(assignment)
+            }
             (12..16, _) => {
                 self.now += MILLISECOND * self.rng.below(20) as u32;
                 self.scheduler.on_time(self.now);
@@ -122,13 +127,13 @@ impl Model {
         self.check_state();
     }
 
-    fn read(&mut self, index: usize, lease: Lease) {
+    fn read(&mut self, index: usize, assignment: AssignmentId) {
         let held =
             |it: &ModelPartition| (it.in_hand().count(), it.in_hand().map(record_bytes).sum::<usize>());
-        let shares = self.partitions.iter().filter(|it| it.lease.is_some()).count();
+        let shares = self.partitions.iter().filter(|it| it.assignment.is_some()).count();
         let (partition, limits) = (&mut self.partitions[index], self.limits);
         let mut available = self.rng.below(30);
-        self.scheduler.fill_backlog(lease, || {
+        self.scheduler.add_records(assignment, || {
             let (records, bytes) = held(partition);
             assert!(!partition.is_draining && !partition.is_cancelled, "a revoked partition is read");
             assert!(
@@ -144,13 +149,13 @@ impl Model {
 
     fn end_job(&mut self) {
         let job = self.jobs.swap_remove(self.rng.below(self.jobs.len() as u64) as usize);
-        if self.partition_of(job.lease).is_cancelled && self.rng.coin() {
+        if self.partition_of(job.assignment).is_cancelled && self.rng.coin() {
             return self.scheduler.on_job_cancelled(&job);
         }
         let (len, now) = (job.records.len(), self.now);
         let done = if self.rng.below(3) > 0 { len } else { self.rng.below(len as u64) as usize };
         for (record, _) in &job.records[..done] {
-            assert!(self.partition_of(job.lease).finished.insert(record.offset), "finished twice");
+            assert!(self.partition_of(job.assignment).finished.insert(record.offset), "finished twice");
         }
         self.counts.processed += done as u64;
         let (error, pause) = match self.rng.below(6) {
@@ -163,7 +168,7 @@ impl Model {
         };
         if error.is_some() {
             let (record, attempt) = &job.records[done];
-            self.partition_of(job.lease).failures.insert(record.offset, (*attempt, now + pause));
+            self.partition_of(job.assignment).failures.insert(record.offset, (*attempt, now + pause));
         }
         let elapsed = if self.rng.below(8) == 0 { MILLISECOND } else { Duration::ZERO };
         self.scheduler.on_job_ended(now, &job, JobReport { done, error, elapsed });
@@ -174,11 +179,11 @@ impl Model {
         let is_written = !(may_fail && self.has_faults && self.rng.below(4) == 0);
         self.scheduler.on_dead_letter_ended(&dead, is_written);
         if is_written {
-            assert!(self.partition_of(dead.lease).finished.insert(dead.record.offset), "finished twice");
+            assert!(self.partition_of(dead.assignment).finished.insert(dead.record.offset), "finished twice");
             self.counts.dead += 1;
         } else {
-            self.partition_of(dead.lease).is_draining = true;
-            self.scheduler.drain_partition(self.now, dead.lease);
+            self.partition_of(dead.assignment).is_draining = true;
+            self.scheduler.drain_partition(self.now, dead.assignment);
         }
     }
 
@@ -190,20 +195,20 @@ impl Model {
                     assert!(dead.error == "dead" || dead.attempts == self.limits.attempts, "{dead:?}");
                     self.dead_letters.push(*dead);
                 }
-                Action::Cancel(lease) => self.partition_of(lease).is_cancelled = true,
-                Action::Drained { lease, position, is_complete } => {
-                    self.hand_over(lease, position, is_complete)
+                Action::Cancel(assignment) => self.partition_of(assignment).is_cancelled = true,
+                Action::Drained { assignment, position, is_complete } => {
+                    self.hand_over(assignment, position, is_complete)
                 }
             }
         }
     }
 
     fn start_job(&mut self, job: Job) {
-        let running = self.jobs.iter().filter(|other| other.lease == job.lease);
+        let running = self.jobs.iter().filter(|other| other.assignment == job.assignment);
         let running: Vec<_> =
             running.flat_map(|job| job.records.iter().map(|(record, _)| record.offset)).collect();
         let (now, attempts) = (self.now, self.limits.attempts);
-        let partition = self.partition_of(job.lease);
+        let partition = self.partition_of(job.assignment);
         assert!(!partition.is_cancelled);
         let last_started =
             running.iter().chain(partition.finished.last()).chain(partition.failures.keys()).max();
@@ -226,11 +231,11 @@ impl Model {
     }
 
     /// The next member starts at the committed position.
-    fn hand_over(&mut self, lease: Lease, position: ReadPosition, is_complete: bool) {
-        assert!(self.jobs.iter().all(|job| job.lease != lease), "a record would be in two members");
-        assert!(self.dead_letters.iter().all(|dead| dead.lease != lease));
+    fn hand_over(&mut self, assignment: AssignmentId, position: ReadPosition, is_complete: bool) {
+        assert!(self.jobs.iter().all(|job| job.assignment != assignment), "a record would be in two members");
+        assert!(self.dead_letters.iter().all(|dead| dead.assignment != assignment));
         assert!(is_complete || self.has_faults);
-        let partition = self.partition_of(lease);
+        let partition = self.partition_of(assignment);
         assert!(partition.in_hand().all(|record| record.offset >= position.offset), "a record is skipped");
         let repeated = partition.finished.split_off(&position.offset);
         assert!(repeated.is_empty() || !is_complete, "{repeated:?} are repeated");
@@ -246,7 +251,9 @@ impl Model {
         assert_eq!(counts, Counts { records, bytes, jobs, retried: counts.retried, ..self.counts });
         assert!(jobs <= self.limits.workers && records <= self.limits.records + self.partitions.len());
         for partition in &self.partitions {
-            let Some(position) = partition.lease.and_then(|lease| self.scheduler.committable(lease)) else {
+            let Some(position) =
+                partition.assignment.and_then(|assignment| self.scheduler.committable(assignment))
+            else {
                 continue;
             };
             let finished =
@@ -273,10 +280,10 @@ fn random_runs_keep_order_limits_and_commits_and_finish_every_record() {
 }
 
 /// Offers records with these keys, from offset 0 on. Returns how many the scheduler took.
-fn offer(scheduler: &mut Scheduler, lease: Lease, keys: impl IntoIterator<Item = u64>) -> usize {
+fn offer(scheduler: &mut Scheduler, assignment: AssignmentId, keys: impl IntoIterator<Item = u64>) -> usize {
     let before = scheduler.counts().records;
     let mut records = keys.into_iter().zip(0..).map(|(key, offset)| keyed_record(0, offset, Some(key)));
-    scheduler.fill_backlog(lease, || records.next().map(|record| (position_after(&record), record)));
+    scheduler.add_records(assignment, || records.next().map(|record| (position_after(&record), record)));
     scheduler.counts().records - before
 }
 
@@ -288,10 +295,10 @@ fn finish_job(scheduler: &mut Scheduler, job: &Job, elapsed: Duration) {
     scheduler.on_job_ended(Instant::now(), job, JobReport { done: job.records.len(), error: None, elapsed });
 }
 
-fn with_partitions<const N: usize>(limits: Limits) -> (Scheduler, [Lease; N]) {
+fn with_partitions<const N: usize>(limits: Limits) -> (Scheduler, [AssignmentId; N]) {
     let mut scheduler = Scheduler::new(limits, Jitter::from_seed(1));
-    let leases = [(); N].map(|()| scheduler.add_partition(Offset(0).into()));
-    (scheduler, leases)
+    let assignments = [(); N].map(|()| scheduler.add_partition(Offset(0).into()));
+    (scheduler, assignments)
 }
 
 #[test]
@@ -300,20 +307,20 @@ fn stuck_partition_leaves_workers_and_room_to_the_others() {
     assert_eq!(offer(&mut scheduler, stuck, 0..1000), 50);
     assert_eq!(start_jobs(&mut scheduler).len(), 6);
     assert_eq!(offer(&mut scheduler, other, 0..1000), 50);
-    assert_eq!(start_jobs(&mut scheduler).iter().map(|job| job.lease).collect::<Vec<_>>(), [other; 2]);
+    assert_eq!(start_jobs(&mut scheduler).iter().map(|job| job.assignment).collect::<Vec<_>>(), [other; 2]);
 }
 
 #[test]
 fn failing_key_holds_neither_a_worker_nor_a_drain_that_it_cannot_meet() {
-    let (mut scheduler, [lease]) = with_partitions(limits(1, 100));
-    offer(&mut scheduler, lease, [1, 1, 2]);
+    let (mut scheduler, [assignment]) = with_partitions(limits(1, 100));
+    offer(&mut scheduler, assignment, [1, 1, 2]);
     let (now, error) = (Instant::now(), Some(HandlerError::retry_after(Duration::MAX, "later")));
     let first = start_jobs(&mut scheduler).remove(0);
     scheduler.on_job_ended(now, &first, JobReport { done: 0, error, elapsed: MILLISECOND });
     let second = start_jobs(&mut scheduler).remove(0);
     assert_eq!(second.records[0].0.offset, Offset(2));
     finish_job(&mut scheduler, &second, MILLISECOND);
-    scheduler.drain_partition(now, lease);
+    scheduler.drain_partition(now, assignment);
     let drained = scheduler.next_action();
     assert!(
         matches!(drained, Some(Action::Drained { position, is_complete: false, .. }) if position.offset.0 == 0)
@@ -323,8 +330,8 @@ fn failing_key_holds_neither_a_worker_nor_a_drain_that_it_cannot_meet() {
 
 #[test]
 fn jobs_grow_for_a_quick_handler_and_shrink_for_a_slow_one() {
-    let (mut scheduler, [lease]) = with_partitions(limits(4, 1000));
-    offer(&mut scheduler, lease, [7; 1000]);
+    let (mut scheduler, [assignment]) = with_partitions(limits(4, 1000));
+    offer(&mut scheduler, assignment, [7; 1000]);
     let sizes = [0, 0, 0, 100, 100].map(|millis| {
         let job = start_jobs(&mut scheduler).remove(0);
         finish_job(&mut scheduler, &job, MILLISECOND * millis);
@@ -333,12 +340,84 @@ fn jobs_grow_for_a_quick_handler_and_shrink_for_a_slow_one() {
     assert_eq!(sizes, [1, 2, 4, 8, 1]);
 }
 
+/// Simulates a busy pool with the default limits until `shutdown_after`, and returns whether the drain then repeats nothing. Each
+/// partition has endless records; `key_of` gives the key of an offset, and `millis_of` the handler's time for a key.
+fn drains_in_time<const PARTITIONS: usize>(
+    workers: usize,
+    shutdown_after: Duration,
+    key_of: fn(u64) -> u64,
+    millis_of: fn(u64) -> u32,
+) -> bool {
+    let limits = Limits { bytes: 64 << 20, drain_timeout: Duration::from_secs(25), ..limits(workers, 4096) };
+    let (mut scheduler, assignments) = with_partitions::<PARTITIONS>(limits);
+    let (start, mut next_offsets) = (Instant::now(), [0; PARTITIONS]);
+    let (mut now, mut running) = (start, BTreeMap::new());
+    while !scheduler.is_empty() {
+        for (assignment, next) in assignments.iter().zip(&mut next_offsets) {
+            if now >= start + shutdown_after {
+                scheduler.drain_partition(now, *assignment);
+            }
+            scheduler.add_records(*assignment, || {
+                let record = keyed_record(0, *next, Some(key_of(*next)));
+                *next += 1;
+                Some((position_after(&record), record))
+            });
+        }
+        while let Some(action) = scheduler.next_action() {
+            match action {
+                Action::Run(job) => {
+                    let offset = job.records[0].0.offset;
+                    let elapsed = MILLISECOND * millis_of(key_of(offset.0));
+                    running.insert((now + elapsed, job.assignment, offset), (job, elapsed));
+                }
+                Action::Drained { is_complete: true, .. } => {}
+                _ => return false,
+            }
+        }
+        if let Some(((end, ..), (job, elapsed))) = running.pop_first() {
+            now = end;
+            finish_job(&mut scheduler, &job, elapsed);
+            scheduler.on_time(now);
+        }
+    }
+    true
+}
+
 #[test]
-fn slow_handler_gets_no_more_records_than_a_drain_can_finish() {
-    let (mut scheduler, [lease]) =
-        with_partitions(Limits { drain_timeout: 2000 * MILLISECOND, ..limits(4, 1000) });
-    offer(&mut scheduler, lease, [7]);
+fn busy_or_slow_keys_are_drained_in_time() {
+    let rare_key = |offset: u64| if offset.is_multiple_of(40) { 0 } else { offset };
+    let busy_key = |offset: u64| if offset % 10 == 9 { offset } else { 0 };
+    let slow_key = |key| if key == 0 { 100 } else { 1 };
+    for after in [100, 5000, 20_000].map(Duration::from_millis) {
+        assert!(drains_in_time::<1>(32, after, rare_key, slow_key), "one slow key, {after:?}");
+        assert!(drains_in_time::<1>(32, after, busy_key, |_| 50), "one busy key, {after:?}");
+        assert!(drains_in_time::<12>(4, after, busy_key, |_| 50), "few workers, {after:?}");
+        assert!(drains_in_time::<1>(256, after, busy_key, |_| 200), "many workers, {after:?}");
+    }
+}
+
+#[test]
+fn draining_partition_gets_workers_first() {
+    let (mut scheduler, [kept, revoked]) = with_partitions(limits(2, 100));
+    offer(&mut scheduler, revoked, [1, 1, 1, 2]);
+    for _ in 0..2 {
+        let job = start_jobs(&mut scheduler).remove(0);
+        finish_job(&mut scheduler, &job, MILLISECOND);
+    }
+    // Offset 2 waits for a retry while offset 3 finishes.
+    let (job, now) = (start_jobs(&mut scheduler).remove(0), Instant::now());
+    scheduler.on_job_ended(
+        now,
+        &job,
+        JobReport { done: 0, error: Some("later".into()), elapsed: MILLISECOND },
+    );
     let job = start_jobs(&mut scheduler).remove(0);
-    finish_job(&mut scheduler, &job, 100 * MILLISECOND);
-    assert_eq!(offer(&mut scheduler, lease, [7; 1000]), 10);
+    finish_job(&mut scheduler, &job, MILLISECOND);
+    scheduler.drain_partition(now, revoked);
+    offer(&mut scheduler, kept, [1]);
+    scheduler.on_time(now + 100 * MILLISECOND);
+    assert_eq!(
+        start_jobs(&mut scheduler).iter().map(|job| job.assignment).collect::<Vec<_>>(),
+        [revoked, kept]
+    );
 }

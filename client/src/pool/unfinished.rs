@@ -1,11 +1,12 @@
 //! The unfinished records of one partition. All are linked in the order read, which gives the position to commit. Those with the same
 //! key are linked too, and only the first of them is ready.
 //!
-//! A finished record takes no memory, so one record that keeps failing does not fill the backlog.
+//! A finished record takes no memory, so one record that keeps failing does not fill the pool.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap};
 use std::hash::{BuildHasher, BuildHasherDefault, Hasher, RandomState};
+use std::time::Duration;
 
 use bytes::Bytes;
 use quire_protocol::batch::Header;
@@ -16,30 +17,41 @@ use crate::consumer::{ConsumedRecord, ReadPosition};
 pub(super) type Slot = u32;
 
 /// The sum of the sizes of all records read before a record. Unlike an offset, it also grows across a truncation.
-pub(super) type Sequence = u64;
+pub(super) type BytePosition = u64;
 
 #[derive(Debug)]
-pub(super) struct Backlog {
+pub(super) struct UnfinishedRecords {
     entries: Vec<Entry>,
     free: Vec<Slot>,
     oldest: Option<Slot>,
     newest: Option<Slot>,
-    /// The newest record of each key, by the key's hash. Keys with the same hash only share their order.
-    newest_of_key: HashMap<u64, Slot, BuildHasherDefault<KeyHash>>,
+    /// The keys with unfinished records, by their hashes. Keys with the same hash only share their order.
+    keys: HashMap<u64, KeyQueue, BuildHasherDefault<KeyHash>>,
+    /// The key of the record that was read last.
+    last_key: Option<u64>,
     key_hasher: RandomState,
     /// The oldest ready record starts first, because a drain must finish all records below those that have started.
-    ready: BinaryHeap<Reverse<(Sequence, Slot)>>,
+    ready: BinaryHeap<Reverse<(BytePosition, Slot)>>,
     /// The position up to which the partition was read.
     end: ReadPosition,
-    next_sequence: Sequence,
+    next_byte_position: BytePosition,
     bytes: usize,
+}
+
+/// The unfinished records of one key.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct KeyQueue {
+    pub records: usize,
+    /// The handler's time for the last of them that was measured.
+    pub record_time: Option<Duration>,
+    newest: Slot,
 }
 
 #[derive(Debug)]
 struct Entry {
     /// `None` while a job has the record.
     record: Option<ConsumedRecord>,
-    sequence: Sequence,
+    byte_position: BytePosition,
     /// The position to commit while this is the oldest record.
     before: ReadPosition,
     bytes: usize,
@@ -52,18 +64,19 @@ struct Entry {
     newer: Option<Slot>,
 }
 
-impl Backlog {
-    pub(super) fn new(start: ReadPosition) -> Backlog {
-        Backlog {
+impl UnfinishedRecords {
+    pub(super) fn new(start: ReadPosition) -> UnfinishedRecords {
+        UnfinishedRecords {
             entries: Vec::new(),
             free: Vec::new(),
             oldest: None,
             newest: None,
-            newest_of_key: HashMap::default(),
+            keys: HashMap::default(),
+            last_key: None,
             key_hasher: RandomState::new(),
             ready: BinaryHeap::new(),
             end: start,
-            next_sequence: 0,
+            next_byte_position: 0,
             bytes: 0,
         }
     }
@@ -81,12 +94,24 @@ impl Backlog {
         self.oldest.map_or(self.end, |slot| self.entry(slot).before)
     }
 
-    pub(super) fn oldest_sequence(&self) -> Option<Sequence> {
-        self.oldest.map(|slot| self.sequence(slot))
+    pub(super) fn oldest_byte_position(&self) -> Option<BytePosition> {
+        self.oldest.map(|slot| self.byte_position(slot))
     }
 
-    pub(super) fn sequence(&self, slot: Slot) -> Sequence {
-        self.entry(slot).sequence
+    pub(super) fn byte_position(&self, slot: Slot) -> BytePosition {
+        self.entry(slot).byte_position
+    }
+
+    /// Returns the unfinished records with the key that was read last.
+    pub(super) fn last_key_queue(&self) -> Option<&KeyQueue> {
+        self.keys.get(&self.last_key?)
+    }
+
+    /// Stores the handler's time for this record with its key.
+    pub(super) fn set_key_time(&mut self, slot: Slot, time: Duration) {
+        if let Some(queue) = self.entry(slot).key.and_then(|key| self.keys.get_mut(&key)) {
+            queue.record_time = Some(time);
+        }
     }
 
     /// Adds a record that ends at `reached`.
@@ -100,16 +125,23 @@ impl Backlog {
         mut record: ConsumedRecord,
         shared_bytes_max: usize,
     ) {
-        let (sequence, bytes) = (self.next_sequence, record_bytes(&record));
-        if self.oldest_sequence().is_some_and(|oldest| sequence - oldest > shared_bytes_max as u64) {
+        let (byte_position, bytes) = (self.next_byte_position, record_bytes(&record));
+        if self.oldest_byte_position().is_some_and(|oldest| byte_position - oldest > shared_bytes_max as u64)
+        {
             copy_buffers(&mut record);
         }
         let slot = self.free.pop().unwrap_or(self.entries.len() as Slot);
         let key = record.key.as_deref().map(|key| self.key_hasher.hash_one(key));
-        let previous_of_key = key.and_then(|key| self.newest_of_key.insert(key, slot));
+        let previous_of_key = key.and_then(|key| {
+            let queue =
+                self.keys.entry(key).or_insert(KeyQueue { records: 0, record_time: None, newest: slot });
+            queue.records += 1;
+            (queue.records > 1).then_some(std::mem::replace(&mut queue.newest, slot))
+        });
+        self.last_key = key;
         match previous_of_key {
             Some(previous) => self.entry_mut(previous).next_of_key = Some(slot),
-            None => self.ready.push(Reverse((sequence, slot))),
+            None => self.ready.push(Reverse((byte_position, slot))),
         }
         let older = self.newest.replace(slot);
         match older {
@@ -118,7 +150,7 @@ impl Backlog {
         }
         let entry = Entry {
             record: Some(record),
-            sequence,
+            byte_position,
             before: std::mem::replace(&mut self.end, reached),
             bytes,
             failures: 0,
@@ -132,7 +164,7 @@ impl Backlog {
             Some(unused) => *unused = entry,
             None => self.entries.push(entry),
         }
-        self.next_sequence += bytes as u64;
+        self.next_byte_position += bytes as u64;
         self.bytes += bytes;
     }
 
@@ -146,8 +178,8 @@ impl Backlog {
         self.end = end;
     }
 
-    pub(super) fn has_ready(&self, below: Sequence) -> bool {
-        self.ready.peek().is_some_and(|Reverse((sequence, _))| *sequence < below)
+    pub(super) fn has_ready(&self, below: BytePosition) -> bool {
+        self.ready.peek().is_some_and(|Reverse((byte_position, _))| *byte_position < below)
     }
 
     /// Takes up to `count` records that one worker can process in this order: ready ones, each followed by later ones of its key.
@@ -155,13 +187,13 @@ impl Backlog {
     pub(super) fn take_ready(
         &mut self,
         count: usize,
-        below: Sequence,
+        below: BytePosition,
     ) -> (Vec<Slot>, Vec<(ConsumedRecord, u32)>) {
         let count = count.min(self.records());
         let (mut slots, mut records) = (Vec::with_capacity(count), Vec::with_capacity(count));
         let mut next_of_key = None;
         while slots.len() < count {
-            let slot = match next_of_key.filter(|slot| self.sequence(*slot) < below) {
+            let slot = match next_of_key.filter(|slot| self.byte_position(*slot) < below) {
                 Some(slot) => slot,
                 None if self.has_ready(below) => self.ready.pop().expect("a record is ready").0.1,
                 None => break,
@@ -183,7 +215,7 @@ impl Backlog {
         }
     }
 
-    /// Takes back a record whose attempt failed. The record and its key wait for [`Backlog::mark_ready`].
+    /// Takes back a record whose attempt failed. The record and its key wait for [`UnfinishedRecords::mark_ready`].
     pub(super) fn put_back_failed(&mut self, slot: Slot, record: ConsumedRecord) {
         let entry = self.entry_mut(slot);
         entry.record = Some(record);
@@ -191,7 +223,7 @@ impl Backlog {
     }
 
     pub(super) fn mark_ready(&mut self, slot: Slot) {
-        self.ready.push(Reverse((self.sequence(slot), slot)));
+        self.ready.push(Reverse((self.byte_position(slot), slot)));
     }
 
     /// Removes a record that a job has taken, and unblocks the next one of its key.
@@ -206,12 +238,15 @@ impl Backlog {
             None => self.newest = older,
         }
         if let Some(next) = next_of_key {
+            if let Some(queue) = key.and_then(|key| self.keys.get_mut(&key)) {
+                queue.records -= 1;
+            }
             self.entry_mut(next).is_blocked = false;
             if self.entry(next).record.is_some() {
                 self.mark_ready(next);
             }
         } else if let Some(key) = key {
-            self.newest_of_key.remove(&key);
+            self.keys.remove(&key);
         }
         self.bytes -= bytes;
         self.free.push(slot);
@@ -226,7 +261,7 @@ impl Backlog {
     }
 }
 
-/// Returns the memory that a record takes in a backlog.
+/// Returns the memory that a record takes while it is unfinished.
 pub(super) fn record_bytes(record: &ConsumedRecord) -> usize {
     let len = |bytes: &Option<Bytes>| bytes.as_ref().map_or(0, Bytes::len);
     let header_bytes = |header: &Header| size_of::<Header>() + header.key.len() + len(&header.value);
@@ -268,20 +303,20 @@ mod tests {
     use super::*;
     use crate::fixtures::test_record;
 
-    fn push(backlog: &mut Backlog, offset: u64) {
-        backlog.push(Offset(offset + 1).into(), test_record(0, offset), usize::MAX);
+    fn push(unfinished: &mut UnfinishedRecords, offset: u64) {
+        unfinished.push(Offset(offset + 1).into(), test_record(0, offset), usize::MAX);
     }
 
     #[test]
     fn truncation_lowers_the_position_to_commit() {
-        let mut backlog = Backlog::new(Offset(0).into());
-        (0..4).for_each(|offset| push(&mut backlog, offset));
-        backlog.set_end(Offset(1).into());
-        push(&mut backlog, 1);
-        let (slots, _) = backlog.take_ready(5, Sequence::MAX);
+        let mut unfinished = UnfinishedRecords::new(Offset(0).into());
+        (0..4).for_each(|offset| push(&mut unfinished, offset));
+        unfinished.set_end(Offset(1).into());
+        push(&mut unfinished, 1);
+        let (slots, _) = unfinished.take_ready(5, BytePosition::MAX);
         let finish = |slot| {
-            backlog.finish(slot);
-            backlog.committable().offset.0
+            unfinished.finish(slot);
+            unfinished.committable().offset.0
         };
         assert_eq!(slots.into_iter().map(finish).collect::<Vec<_>>(), [1, 1, 1, 1, 2]);
     }
@@ -289,12 +324,12 @@ mod tests {
     #[test]
     fn records_far_ahead_of_the_oldest_do_not_share_their_buffer() {
         let buffer = Bytes::from(vec![0; 1000]);
-        let mut backlog = Backlog::new(Offset(0).into());
+        let mut unfinished = UnfinishedRecords::new(Offset(0).into());
         for offset in 0..3 {
             let record = ConsumedRecord { value: Some(buffer.clone()), ..test_record(0, offset) };
-            backlog.push(Offset(offset + 1).into(), record, 1500);
+            unfinished.push(Offset(offset + 1).into(), record, 1500);
         }
-        let (_, records) = backlog.take_ready(3, Sequence::MAX);
+        let (_, records) = unfinished.take_ready(3, BytePosition::MAX);
         let is_shared =
             |(record, _): &(ConsumedRecord, u32)| record.value.as_ref().unwrap().as_ptr() == buffer.as_ptr();
         assert_eq!(records.iter().map(is_shared).collect::<Vec<_>>(), [true, true, false]);
