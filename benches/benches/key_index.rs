@@ -21,6 +21,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const RECORDS_DEFAULT: u64 = 10_000_000;
 const LOOKUPS: u64 = 1000;
+const LOOKUP_TIME_GOAL: Duration = Duration::from_millis(5);
 const SYNC_BYTES: u64 = 4 * 1024 * 1024;
 /// Every tenth record has this key. The others have one of a tenth as many keys as there are records.
 const HOT_KEY: &str = "hot";
@@ -111,11 +112,9 @@ fn time_lookups(log: &Log, title: &str, is_present: bool, key_of: impl Fn(u64) -
         ensure!(found.is_some() == is_present, "the wrong result for {key}");
     }
     times.sort_unstable();
-    println!(
-        "  latest of {title}: median {:.1?}, p99 {:.1?}",
-        times[times.len() / 2],
-        times[times.len() * 99 / 100]
-    );
+    let (median, p99) = (times[times.len() / 2], times[times.len() * 99 / 100]);
+    let verdict = if p99 <= LOOKUP_TIME_GOAL { "reached" } else { "MISSED" };
+    println!("  latest of {title}: median {median:.1?}, p99 {p99:.1?}   bar {LOOKUP_TIME_GOAL:?} {verdict}");
     Ok(())
 }
 

@@ -20,6 +20,9 @@ use super::task::{ScrubStep, Task, TaskDone};
 use crate::metrics::ShardMetrics;
 use crate::threads;
 
+/// The most threads that update key indexes.
+const INDEXERS_MAX: usize = 2;
+
 struct SubmittedTask {
     partition: TopicPartition,
     task: Task,
@@ -35,6 +38,10 @@ pub(super) struct FlusherQueue {
     openings: Sender<SubmittedTask>,
     /// Compaction steps, of at most one log per shard.
     compactions: Sender<SubmittedTask>,
+    /// Updates of key indexes, at most one per log.
+    index_updates: Sender<SubmittedTask>,
+    /// Steps that index old records, at most one per log.
+    index_builds: Sender<SubmittedTask>,
     /// Steps of the background check of logs for damage, at most one per shard.
     scrubs: Sender<(ScrubStep, DirectSender)>,
 }
@@ -50,6 +57,8 @@ impl FlusherQueue {
         let submitted = SubmittedTask { partition, task, back: back.clone(), span: Span::current() };
         let queue = match &submitted.task {
             Task::Job(job) if job.kind() == JobKind::Compact => &self.compactions,
+            Task::Job(job) if job.kind() == JobKind::IndexKeys => &self.index_updates,
+            Task::Job(job) if job.kind() == JobKind::BuildKeyIndex => &self.index_builds,
             Task::Job(_) | Task::LookUpKeys(_) => &self.jobs,
             Task::Open { .. } | Task::Replace { .. } | Task::Salvage { .. } | Task::Close(_) => {
                 &self.openings
@@ -64,14 +73,14 @@ impl FlusherQueue {
 pub(super) struct Flushers(Vec<JoinHandle<()>>);
 
 impl Flushers {
-    /// Starts the flushers, the threads that open and close logs, one compactor and one scrubber.
+    /// Starts the flushers, the threads that open and close logs, the indexers, one index builder, one compactor and one scrubber.
     pub(super) fn start(
         flushers: usize,
         openers: usize,
         metrics: &Arc<ShardMetrics>,
         health: &Arc<DiskHealth>,
     ) -> io::Result<(FlusherQueue, Flushers)> {
-        let mut started = Vec::with_capacity(flushers + openers + 2);
+        let mut started = Vec::with_capacity(flushers + openers + INDEXERS_MAX + 3);
         let jobs = start_threads("flusher", flushers, &mut started, |number| {
             let (metrics, health) = (metrics.clone(), health.clone());
             let thread = health.flusher_thread_index(number);
@@ -82,6 +91,10 @@ impl Flushers {
             let metrics = metrics.clone();
             move |_, task: Task| task.perform(&metrics)
         })?;
+        let index_updates = start_threads("indexer", flushers.min(INDEXERS_MAX), &mut started, |_| {
+            let metrics = metrics.clone();
+            move |_, task: Task| task.perform(&metrics)
+        })?;
         let (scrubs, submitted) = crossbeam_channel::unbounded::<(ScrubStep, DirectSender)>();
         let scrub = move || {
             while let Ok((step, back)) = submitted.recv() {
@@ -89,10 +102,17 @@ impl Flushers {
             }
         };
         started.push(threads::spawn("scrubber".to_owned(), scrub)?);
-        let (compactions, submitted) = crossbeam_channel::unbounded();
-        let counted = metrics.clone();
-        started.push(threads::spawn("compactor".to_owned(), move || run_compactor(&submitted, &counted))?);
-        Ok((FlusherQueue { jobs, openings, compactions, scrubs }, Flushers(started)))
+        let mut start_paced_thread = |name: &str| -> io::Result<_> {
+            let ((submit, submitted), metrics) = (crossbeam_channel::unbounded(), metrics.clone());
+            started.push(threads::spawn(name.to_owned(), move || run_paced_steps(&submitted, &metrics))?);
+            Ok(submit)
+        };
+        let compactions = start_paced_thread("compactor")?;
+        let index_builds = start_paced_thread("index-builder")?;
+        Ok((
+            FlusherQueue { jobs, openings, compactions, index_updates, index_builds, scrubs },
+            Flushers(started),
+        ))
     }
 
     /// Waits for the threads to end.
@@ -120,11 +140,11 @@ fn start_threads<P: Fn(TopicPartition, Task) -> TaskDone + Send + 'static>(
     Ok(submit)
 }
 
-/// Runs compaction steps at up to [`limits::COMPACTION_BYTES_PER_SECOND`], to leave room for other disk work.
-fn run_compactor(submitted: &Receiver<SubmittedTask>, metrics: &ShardMetrics) {
+/// Runs steps at up to [`limits::COMPACTION_BYTES_PER_SECOND`], to leave room for other disk work.
+fn run_paced_steps(submitted: &Receiver<SubmittedTask>, metrics: &ShardMetrics) {
     while let Ok(SubmittedTask { partition, task, back, span }) = submitted.recv() {
         let bytes = match &task {
-            Task::Job(job) => job.compacted_bytes(),
+            Task::Job(job) => job.paced_bytes(),
             _ => 0,
         };
         let began = Instant::now();

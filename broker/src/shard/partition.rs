@@ -418,12 +418,12 @@ impl Partition {
         }
     }
 
-    /// Handles a read error during compaction. Damage counts as if a reader had found it.
+    /// Handles a read error of a compaction or of the key index. Damage counts as if a reader had found it.
     fn on_compaction_error(&mut self, now: Now, error: &ReadError) {
         if is_damage(error, self.core.shared.is_replicated()) {
-            self.on_damage(now, format!("found by compacting it: {error}"));
+            self.on_damage(now, format!("found by compacting or indexing it: {error}"));
         } else {
-            tracing::error!(partition = %self.core.shared, %error, "cannot read the log to compact it");
+            tracing::error!(partition = %self.core.shared, %error, "cannot read the log to compact or index it");
         }
     }
 

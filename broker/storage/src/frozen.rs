@@ -128,7 +128,8 @@ fn index_formats_are_stable() {
 fn key_index_run() {
     let name = RunName { start: Offset(1000), end: Offset(1300), serial: 9 };
     let (seed, last_frame) = (HashSeed(*b"0123456789abcdef"), Some((name.end, Chain([0xc5; 32]))));
-    let trailer = RunTrailer { name, seed, compaction: 4, entry_count: 3, last_frame };
+    let source = crate::key_index::source::SourceSegments { end: Offset(1100), hash: 0x0123_4567_89ab_cdef };
+    let trailer = RunTrailer { name, seed, compaction_generation: 4, entry_count: 3, last_frame, source };
     // The hash function is part of the format.
     let mut entries = [("order-1", 1000), ("", 1001), ("order-1", 1299)]
         .map(|(key, offset)| Entry { hash: seed.hash_key(key.as_bytes()), offset: Offset(offset) });

@@ -353,3 +353,45 @@ fn a_file_job_does_not_wait_behind_a_log_that_is_opened() {
     drop((receiver, queue));
     flushers.join();
 }
+
+#[test]
+fn no_other_job_waits_behind_a_job_of_a_key_index() {
+    use quire_storage::{CompactionSettings, JobKind, LogOptions};
+
+    let health = DiskHealth::new(1, 1, Duration::from_secs(5), SharedMetadata::new());
+    let (queue, flushers) = Flushers::start(1, 1, &ShardMetrics::none(), &health).expect("threads start");
+    let job_of_new_log = |kind: JobKind| {
+        let options = LogOptions { segment_bytes: 4096, key_index_run_entries: 4, ..LogOptions::default() };
+        let disk = Arc::new(SimDisk::new(1));
+        let (mut log, _) = Log::open(disk, "/log".as_ref(), PARTITION, options.clone()).expect("a new log");
+        let bytes = test_batch("a record");
+        let header = BatchHeader::check(&bytes).expect("just built");
+        while log.size_bytes() < 20_000 {
+            log.run_jobs(JobOptions { sync: true });
+            log.set_high_watermark(log.durable_end());
+            // An append that lacks space is repeated after the next jobs.
+            drop(log.append(vec![NewBatch { header, bytes: bytes[..].into() }], CONTEXT));
+        }
+        log.set_options(LogOptions { has_key_index: true, ..options });
+        log.compact(Timestamp(1000), &CompactionSettings::default());
+        loop {
+            match log.next_job(JobOptions { sync: true }).expect("a job of this kind is due") {
+                job if job.kind() == kind => return Task::Job(job),
+                job => drop(log.complete(job.run())),
+            }
+        }
+    };
+    let back = |events| DirectSender { events, shard: std::thread::current() };
+    // These jobs block their threads: their results are never received.
+    let (untaken, receiver) = crossbeam_channel::bounded(0);
+    for kind in [JobKind::IndexKeys, JobKind::BuildKeyIndex] {
+        queue.submit(PARTITION, job_of_new_log(kind), &back(untaken.clone()));
+    }
+    for kind in [JobKind::Sync, JobKind::Compact] {
+        let (events, done) = crossbeam_channel::unbounded();
+        queue.submit(PARTITION, job_of_new_log(kind), &back(events));
+        assert!(done.recv_timeout(TIMEOUT).is_ok(), "{kind:?} waits");
+    }
+    drop((receiver, queue));
+    flushers.join();
+}

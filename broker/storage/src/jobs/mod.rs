@@ -17,7 +17,7 @@ use crate::disk::{Disk, DiskFile, OpenMode, create_fresh};
 use crate::epochs::EpochCache;
 use crate::error::CloseError;
 use crate::index::SegmentIndex;
-use crate::key_index::{self, Backlog, IndexError, KeyIndexStep, StepKind};
+use crate::key_index::{self, Backlog, KeyIndexError, KeyIndexStep, StepKind};
 use crate::manifest::{Manifest, SealedBounds, SegmentEntry, SegmentFile, SegmentName};
 use crate::poison::ResourceShortage;
 use crate::producers::ProducerSnapshot;
@@ -60,14 +60,16 @@ pub enum JobKind {
     Cut,
     /// Stores or clears the mark that the replica may lack committed records.
     UpdateSuspicion,
-    /// Runs one step of a compaction, or indexes the keys of old records. It may be slow, so the owner must not queue syncs behind it.
+    /// Runs one step of a compaction. It may be slow, so the owner must not queue syncs behind it.
     Compact,
     /// Replaces segments in the manifest with their compacted copies.
     Swap,
     /// Records in the manifest that the log holds frames that its leader compacted.
     MarkCompacted,
-    /// Runs one short step that keeps the key index up to date, or deletes the index.
+    /// Runs one step that keeps the key index up to date, or deletes the index. The owner must not queue syncs behind it.
     IndexKeys,
+    /// Indexes the keys of some old records. The owner paces these steps, and must queue no other kind behind them.
+    BuildKeyIndex,
 }
 
 /// The result of a job, for [`crate::Log::complete`].
@@ -97,7 +99,7 @@ pub(crate) enum Outcome {
     WrittenBack { result: io::Result<()> },
     Maintenance { result: Result<MaintenanceDone, Failure> },
     Compacted { result: Result<StepOutcome, StepError> },
-    KeysIndexed { step: KeyIndexStep, result: Result<Backlog, IndexError> },
+    KeysIndexed { step: KeyIndexStep, result: Result<Backlog, KeyIndexError> },
     KeyIndexDeleted { result: io::Result<()> },
 }
 
@@ -283,7 +285,7 @@ impl Job {
             Task::Maintenance(_, MaintenanceWork::Swap(_)) => JobKind::Swap,
             Task::Maintenance(_, MaintenanceWork::MarkCompacted(_)) => JobKind::MarkCompacted,
             Task::Compact(_) | Task::Cancel(_) | Task::Remove(..) => JobKind::Compact,
-            Task::IndexKeys(step) if step.kind == StepKind::Build => JobKind::Compact,
+            Task::IndexKeys(step) if step.kind == StepKind::Build => JobKind::BuildKeyIndex,
             Task::IndexKeys(_) | Task::DeleteKeyIndex(_) => JobKind::IndexKeys,
         }
     }
@@ -311,7 +313,7 @@ impl Job {
     }
 
     /// The approximate bytes that the job reads for compaction or to index old records; 0 for other jobs.
-    pub fn compacted_bytes(&self) -> u64 {
+    pub fn paced_bytes(&self) -> u64 {
         match &self.task {
             Task::Compact(_) => Compaction::step_bytes(),
             Task::IndexKeys(step) => step.paced_bytes(),

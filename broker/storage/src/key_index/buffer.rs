@@ -20,8 +20,10 @@ pub(super) struct EntryBuffer {
     /// The uncompressed bytes of log that were read.
     pub(super) log_bytes: u64,
     pub(super) last_frame: Option<(Offset, Chain)>,
+    /// The end of the last gap or compacted frame that was read; 0 if there was none.
+    pub(super) incomplete_end: Offset,
     /// The log's `CompactedPrefix::generation` before the first entry was read, or an earlier one.
-    pub(super) compaction: u32,
+    pub(super) compaction_generation: u32,
 }
 
 /// Where [`EntryBuffer::extend_from_log`] stops. The last frame may exceed the two maximums.
@@ -36,8 +38,15 @@ pub(super) struct ReadLimits {
 }
 
 impl EntryBuffer {
-    pub(super) fn new(start: Offset, compaction: u32) -> EntryBuffer {
-        EntryBuffer { offsets: start..start, entries: Vec::new(), log_bytes: 0, last_frame: None, compaction }
+    pub(super) fn new(start: Offset, compaction_generation: u32) -> EntryBuffer {
+        EntryBuffer {
+            offsets: start..start,
+            entries: Vec::new(),
+            log_bytes: 0,
+            last_frame: None,
+            incomplete_end: Offset::ZERO,
+            compaction_generation,
+        }
     }
 
     /// Adds the frames that follow the buffer's end. It restarts at the log start if retention has passed it.
@@ -52,7 +61,7 @@ impl EntryBuffer {
             let (from, chunk_bytes) = (self.offsets.end, bytes_left.min(limits::READ_BYTES_MAX as u64));
             let slice = match log.read(from, chunk_bytes as usize, read.below, Residency::Any) {
                 Err(ReadError::OutOfRange { log_start, .. }) if from < log_start => {
-                    *self = EntryBuffer::new(log_start, self.compaction);
+                    *self = EntryBuffer::new(log_start, self.compaction_generation);
                     continue;
                 }
                 slice => slice?,
@@ -71,6 +80,9 @@ impl EntryBuffer {
                         bytes_left.saturating_sub(self.add_frame(seed, &header, &batch_header, batch));
                     frames = &frames[header.frame_len()..];
                 }
+            }
+            if self.offsets.end < slice.next_offset {
+                self.incomplete_end = slice.next_offset;
             }
             self.offsets.end = slice.next_offset;
         }
@@ -96,6 +108,9 @@ impl EntryBuffer {
             ControlFlow::Continue(())
         });
         let bytes = scanned.max(frame.frame_len()) as u64;
+        if frame.is_compacted || frame.base_offset > self.offsets.end {
+            self.incomplete_end = frame.next_offset();
+        }
         self.offsets.end = frame.next_offset();
         self.last_frame = Some((frame.next_offset(), frame.chain));
         self.log_bytes += bytes;

@@ -47,7 +47,9 @@ impl CompactedPrefix {
 
 impl Span {
     pub(super) fn is_outdated(&self, compacted: CompactedPrefix) -> bool {
-        self.run.as_ref().is_some_and(|run| compacted.outdates(self.offsets.start, run.trailer.compaction))
+        self.run
+            .as_ref()
+            .is_some_and(|run| compacted.outdates(self.offsets.start, run.trailer.compaction_generation))
     }
 
     /// Whether the run no longer serves most of its offsets, because of retention or a newer run.
@@ -84,15 +86,17 @@ pub(super) fn insert_run(runs: &mut Vec<Arc<Run>>, new: Arc<Run>) -> Vec<String>
     runs.splice(replaced, [new]).map(|run| run.trailer.name.file_name()).collect()
 }
 
-/// The first consecutive offsets that have no run, or one from before their compaction.
-pub(super) fn first_range_to_build(spans: &[Span], compacted: CompactedPrefix) -> Option<Range<Offset>> {
-    let ranges = spans.iter().filter_map(|span| match span.run {
-        None => Some(span.offsets.clone()),
-        Some(_) => {
-            span.is_outdated(compacted).then(|| span.offsets.start..span.offsets.end.min(compacted.end))
-        }
-    });
-    ranges.reduce(|first, next| if first.end == next.start { first.start..next.end } else { first })
+/// The first gap, because lookups fail there. Without one, the outdated offsets from the oldest run on, so that compactions cannot
+/// keep the build at the log start.
+pub(super) fn next_range_to_build(spans: &[Span], compacted: CompactedPrefix) -> Option<Range<Offset>> {
+    if let Some(gap) = spans.iter().find(|span| span.run.is_none()) {
+        return Some(gap.offsets.clone());
+    }
+    let outdated = spans.iter().enumerate().filter(|(_, span)| span.is_outdated(compacted));
+    let (at, first) =
+        outdated.min_by_key(|(_, span)| span.run.as_ref().map(|run| run.trailer.compaction_generation))?;
+    let last = spans[at..].iter().take_while(|span| span.is_outdated(compacted)).last()?;
+    Some(first.offsets.start..last.offsets.end.min(compacted.end))
 }
 
 /// Chooses the cheapest merge that is due, given the entries of each span; `None` is a span that cannot be merged now.

@@ -6,7 +6,8 @@ use quire_protocol::ids::Offset;
 
 use super::buffer::EntryBuffer;
 use super::run::{Run, RunName, RunTrailer};
-use super::{Contents, HashSeed, IndexError, KeyIndex, LoadedIndex, WriterState, coverage};
+use super::source::SourceSegments;
+use super::{Contents, HashSeed, KeyIndex, KeyIndexError, LoadedIndex, WriterState, coverage};
 use crate::error::ReadError;
 use crate::jobs::shortage_of;
 use crate::reader::{LogReader, Residency};
@@ -18,7 +19,7 @@ impl KeyIndex {
         &self,
         log: &LogReader,
         _files: &MutexGuard<'_, ()>,
-    ) -> Result<&LoadedIndex, IndexError> {
+    ) -> Result<&LoadedIndex, KeyIndexError> {
         if let Some(loaded) = self.loaded.get() {
             return Ok(loaded);
         }
@@ -49,7 +50,7 @@ impl KeyIndex {
 }
 
 /// Returns `None` if the run is damaged, or is not proven to be of this log.
-fn load_matching_run(log: &LogReader, name: RunName) -> Result<Option<Arc<Run>>, IndexError> {
+fn load_matching_run(log: &LogReader, name: RunName) -> Result<Option<Arc<Run>>, KeyIndexError> {
     if name.end <= log.log_start() || name.end > log.end_offset() {
         return Ok(None);
     }
@@ -58,6 +59,9 @@ fn load_matching_run(log: &LogReader, name: RunName) -> Result<Option<Arc<Run>>,
         Err(error) if shortage_of(&error).is_some() => return Err(error.into()),
         Err(_) => return Ok(None),
     };
+    if SourceSegments::of(log, name.start..run.trailer.source.end) != run.trailer.source {
+        return Ok(None);
+    }
     match has_last_frame(log, &run.trailer) {
         Ok(is_match) => Ok(is_match.then_some(run)),
         Err(ReadError::OutOfRange { .. }) => Ok(None),
@@ -65,7 +69,7 @@ fn load_matching_run(log: &LogReader, name: RunName) -> Result<Option<Arc<Run>>,
     }
 }
 
-/// Whether the log has the run's last frame. Its chain proves that all earlier frames are the same too.
+/// Whether the log has the run's last frame. Its chain proves that the earlier frames have the same history.
 fn has_last_frame(log: &LogReader, trailer: &RunTrailer) -> Result<bool, ReadError> {
     match trailer.last_frame {
         Some((end, _)) => Ok(log.chain_at(end, Residency::Any)? == trailer.last_frame),

@@ -9,7 +9,7 @@ use quire_protocol::ids::Offset;
 use super::buffer::{ReadLimits, split_frame};
 use super::coverage::{self, Span};
 use super::run::RunReader;
-use super::{IndexError, KeyIndex, lock};
+use super::{KeyIndex, KeyIndexError, lock};
 use crate::error::ReadError;
 use crate::reader::{LogReader, Residency};
 
@@ -110,7 +110,7 @@ impl LogReader {
                 // A compaction may have removed a record in favour of one that was appended after the snapshot.
                 _ if self.shared().swap_count() != swap_count => {}
                 Ok(found) => return Ok(found),
-                Err(AttemptError::Lookup(error)) => return Err(error),
+                Err(AttemptError::Lookup(error)) => return Err(index.explain_stalled_build(error)),
                 Err(AttemptError::Run(start)) => {
                     index.has_damaged_run.store(true, Ordering::Release);
                     indexed_to = start;
@@ -118,6 +118,19 @@ impl LogReader {
             }
         }
         Err(KeyLookupError::Building { indexed_to })
+    }
+}
+
+impl KeyIndex {
+    /// Replaces `Building` with the cause if the build cannot continue, so that callers stop retrying.
+    fn explain_stalled_build(&self, error: KeyLookupError) -> KeyLookupError {
+        match (error, lock(&self.build_failure).clone()) {
+            (KeyLookupError::Building { .. }, Some(cause)) => KeyLookupError::Read(ReadError::Io {
+                segment: "the log to build its key index".to_owned(),
+                source: std::io::Error::other(cause),
+            }),
+            (error, _) => error,
+        }
     }
 }
 
@@ -132,8 +145,8 @@ impl<'a> Lookup<'a> {
         let loaded = match index.loaded.get() {
             Some(loaded) => loaded,
             None => index.load(log, &log.shared().lock_key_index_files()).map_err(|error| match error {
-                IndexError::File(_) => AttemptError::building(log.log_start()),
-                IndexError::Log(error) => error.into(),
+                KeyIndexError::File(_) => AttemptError::building(log.log_start()),
+                KeyIndexError::Log(error) => error.into(),
             })?,
         };
         let (hash, log_end) = (loaded.seed.hash_key(key), log.end_offset());

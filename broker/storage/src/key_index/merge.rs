@@ -9,10 +9,12 @@ use quire_protocol::ids::Offset;
 
 use super::coverage::Span;
 use super::run::{ENTRY_LEN, Run, RunName, RunReader, RunTrailer, RunWriter};
+use super::source::SourceSegments;
 use crate::disk::Disk;
+use crate::reader::LogReader;
 
 #[derive(Debug)]
-pub(super) struct Merge {
+pub(super) struct RunMerge {
     inputs: Vec<MergeInput>,
     output: RunWriter,
 }
@@ -26,9 +28,9 @@ struct MergeInput {
     position: u64,
 }
 
-impl Merge {
+impl RunMerge {
     /// Plans the merge of consecutive spans that all have a run. One span alone loses its unused entries.
-    pub(super) fn new(spans: &[Span], serial: u64, compaction: u32) -> Merge {
+    pub(super) fn new(log: &LogReader, spans: &[Span], serial: u64, compaction_generation: u32) -> RunMerge {
         let input = |span: &Span| {
             let run = span.run.clone().expect("gaps are not merged");
             MergeInput { run, offsets: span.offsets.clone(), position: 0 }
@@ -37,8 +39,16 @@ impl Merge {
         let name = RunName { start: spans[0].offsets.start, end: spans[spans.len() - 1].offsets.end, serial };
         let last_frame = inputs.iter().filter_map(|input| input.run.trailer.last_frame).next_back();
         let last_frame = last_frame.filter(|(end, _)| *end > name.start);
-        let output = RunWriter::new(RunTrailer { name, compaction, last_frame, ..inputs[0].run.trailer });
-        Merge { inputs, output }
+        let incomplete_end = inputs.iter().map(|input| input.run.trailer.source.end).max();
+        let source = SourceSegments::of(log, name.start..incomplete_end.unwrap_or_default());
+        let output = RunWriter::new(RunTrailer {
+            name,
+            compaction_generation,
+            last_frame,
+            source,
+            ..inputs[0].run.trailer
+        });
+        RunMerge { inputs, output }
     }
 
     pub(super) fn input_runs(&self) -> impl Iterator<Item = &Arc<Run>> {

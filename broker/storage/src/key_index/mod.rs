@@ -17,6 +17,7 @@ mod load;
 mod lookup;
 mod merge;
 pub(crate) mod run;
+pub(crate) mod source;
 mod steps;
 
 use std::io;
@@ -32,17 +33,17 @@ use crate::error::ReadError;
 use crate::retention::ignore_not_found;
 
 use buffer::EntryBuffer;
-use merge::Merge;
+use merge::RunMerge;
 use run::{Run, RunName};
 
 pub(crate) use coverage::CompactedPrefix;
 pub use lookup::{KeyLookupError, KeyRecords};
 pub(crate) use steps::{Backlog, KeyIndexStep, StepKind};
 
-/// One log's key index, shared by the log, its jobs and its readers. The log's owner uses only the atomics, so it never waits.
+/// One log's key index, shared by the log, its jobs and its readers. The log's owner never waits for a step or a lookup.
 #[derive(Debug)]
 pub(crate) struct KeyIndex {
-    pub(crate) sizes: IndexSizes,
+    pub(crate) sizes: KeyIndexSizes,
     loaded: OnceLock<LoadedIndex>,
     /// The index may no longer match the log. Its jobs do nothing, and its lookups have no result.
     is_retired: AtomicBool,
@@ -50,6 +51,8 @@ pub(crate) struct KeyIndex {
     is_stopped: AtomicBool,
     /// A lookup has marked a run as damaged since the last job started.
     has_damaged_run: AtomicBool,
+    /// Why the build cannot continue. Lookups report it in place of `Building`. It is locked only to be copied or replaced.
+    build_failure: Mutex<Option<String>>,
 }
 
 /// The locks are taken in this order: the log's lock on key index files, `writer`, `contents`.
@@ -72,7 +75,7 @@ struct Contents {
 #[derive(Debug, Default)]
 struct WriterState {
     next_serial: u64,
-    merges: Vec<Merge>,
+    merges: Vec<RunMerge>,
     /// The entries of the next run of the first gap.
     build: Option<EntryBuffer>,
     /// Names of files that must be deleted.
@@ -85,7 +88,7 @@ pub(crate) struct HashSeed(pub(crate) [u8; 16]);
 
 /// The limits of an index. They scale together, so that tests reach each with few records. Comments give the defaults.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct IndexSizes {
+pub(crate) struct KeyIndexSizes {
     /// The tail is written as a run at this many entries: 16,384, which take 256 KiB.
     run_entries: usize,
     /// Or once it covers this much log, which bounds the reading after a crash: 16 MiB.
@@ -108,7 +111,7 @@ pub(crate) struct IndexSizes {
 
 /// Why the index could not be loaded or updated.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum IndexError {
+pub(crate) enum KeyIndexError {
     #[error("accessing a file of the key index: {0}")]
     File(#[from] io::Error),
     #[error(transparent)]
@@ -118,11 +121,12 @@ pub(crate) enum IndexError {
 impl KeyIndex {
     pub(crate) fn new(run_entries: usize) -> KeyIndex {
         KeyIndex {
-            sizes: IndexSizes::new(run_entries),
+            sizes: KeyIndexSizes::new(run_entries),
             loaded: OnceLock::new(),
             is_retired: AtomicBool::new(false),
             is_stopped: AtomicBool::new(false),
             has_damaged_run: AtomicBool::new(false),
+            build_failure: Mutex::new(None),
         }
     }
 
@@ -136,6 +140,10 @@ impl KeyIndex {
 
     pub(crate) fn stop(&self) {
         self.is_stopped.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn set_build_failure(&self, cause: Option<String>) {
+        *lock(&self.build_failure) = cause;
     }
 
     /// Returns whether a lookup has found a damaged run since the last call.
@@ -156,11 +164,11 @@ impl std::fmt::Debug for HashSeed {
     }
 }
 
-impl IndexSizes {
-    fn new(run_entries: usize) -> IndexSizes {
+impl KeyIndexSizes {
+    fn new(run_entries: usize) -> KeyIndexSizes {
         let run_entries = run_entries.clamp(4, 1 << 20);
         let unit = run_entries as u64;
-        IndexSizes {
+        KeyIndexSizes {
             run_entries,
             run_log_bytes: unit * 1024,
             idle_entries_min: run_entries.div_ceil(64),
@@ -175,7 +183,7 @@ impl IndexSizes {
 }
 
 /// Whether a file in a log's directory belongs to its key index.
-pub(crate) fn is_index_file(name: &str) -> bool {
+pub(crate) fn is_key_index_file(name: &str) -> bool {
     RunName::parse_any(name).is_some()
 }
 
@@ -184,11 +192,14 @@ pub(crate) fn is_file_beyond(name: &str, end: Offset) -> bool {
     RunName::parse_any(name).is_some_and(|run| run.end > end)
 }
 
-/// Durably removes the runs that reach beyond `end`, before other records get those offsets. The chain alone cannot replace this: a
-/// log that is fetched again can have the same chain and more records, if its leader has compacted less.
+/// Durably removes the runs that reach beyond `end`, before other records get those offsets. A log that is fetched again
+/// can have the same chain, the same segment names and other records, if its leader has compacted differently.
 pub(crate) fn remove_files_beyond(disk: &dyn Disk, dir: &Path, end: Offset) -> io::Result<()> {
     for name in disk.list(dir)?.iter().filter(|name| is_file_beyond(name, end)) {
-        ignore_not_found(disk.remove(&dir.join(name)))?;
+        let path = dir.join(name);
+        ignore_not_found(disk.remove(&path)).map_err(|error| {
+            io::Error::new(error.kind(), format!("{}: {error}; delete this file", path.display()))
+        })?;
     }
     disk.sync_dir(dir)
 }

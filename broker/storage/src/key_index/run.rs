@@ -11,6 +11,7 @@ use quire_protocol::frame::Chain;
 use quire_protocol::ids::Offset;
 
 use super::HashSeed;
+use super::source::SourceSegments;
 use crate::disk::{Disk, DiskFile, OpenMode, create_fresh};
 use crate::jobs::shortage_of;
 use crate::small_file::{self, Format};
@@ -21,7 +22,7 @@ const BLOCK_HEADER_LEN: u64 = 16;
 const BLOCK_ENTRIES: u64 = 255;
 /// One page, so that a probe of a cold file is one read of the device.
 const BLOCK_LEN: u64 = BLOCK_HEADER_LEN + BLOCK_ENTRIES * ENTRY_LEN;
-const TRAILER_FORMAT: Format = Format { magic: *b"QKEY", version: 1, body_len_max: 92 };
+const TRAILER_FORMAT: Format = Format { magic: *b"QKEY", version: 1, body_len_max: 108 };
 const TRAILER_LEN: usize = TRAILER_FORMAT.body_len_max + small_file::ENVELOPE_LEN;
 /// A search interpolates this often, because hashes are uniform. Then it bisects, because one key may fill many blocks.
 const INTERPOLATED_PROBES: u32 = 4;
@@ -46,10 +47,11 @@ pub(crate) struct RunTrailer {
     pub(crate) name: RunName,
     pub(crate) seed: HashSeed,
     /// The `CompactedPrefix::generation` of the log that the entries were read from.
-    pub(crate) compaction: u32,
+    pub(crate) compaction_generation: u32,
     pub(crate) entry_count: u64,
     /// The end offset and the chain of the last frame among its offsets; `None` if compaction had left none.
     pub(crate) last_frame: Option<(Offset, Chain)>,
+    pub(crate) source: SourceSegments,
 }
 
 /// A complete file. It holds no descriptor.
@@ -99,8 +101,10 @@ impl RunTrailer {
     fn encode(&self) -> Vec<u8> {
         let (frame_end, chain) = self.last_frame.unwrap_or((Offset::ZERO, Chain::START));
         let mut body = self.identity();
-        body.put_u32_le(self.compaction);
+        body.put_u32_le(self.compaction_generation);
         body.put_u64_le(self.entry_count);
+        body.put_u64_le(self.source.end.0);
+        body.put_u64_le(self.source.hash);
         body.put_u64_le(frame_end.0);
         body.put_slice(&chain.0);
         small_file::seal(TRAILER_FORMAT, &body)
@@ -111,12 +115,20 @@ impl RunTrailer {
         let mut body = small_file::open(TRAILER_FORMAT, bytes).ok()?;
         let seed = HashSeed(body.get_u128_le().to_le_bytes());
         let (start, end, serial) = (Offset(body.get_u64_le()), Offset(body.get_u64_le()), body.get_u64_le());
-        let (compaction, entry_count) = (body.get_u32_le(), body.get_u64_le());
+        let (compaction_generation, entry_count) = (body.get_u32_le(), body.get_u64_le());
+        let source = SourceSegments { end: Offset(body.get_u64_le()), hash: body.get_u64_le() };
         let (frame_end, chain) = (Offset(body.get_u64_le()), Chain(body.try_into().ok()?));
         let last_frame = (frame_end > Offset::ZERO).then_some((frame_end, chain));
         let is_consistent = last_frame.is_none() || (start < frame_end && frame_end <= end);
         let name = RunName { start, end, serial };
-        is_consistent.then_some(RunTrailer { name, seed, compaction, entry_count, last_frame })
+        is_consistent.then_some(RunTrailer {
+            name,
+            seed,
+            compaction_generation,
+            entry_count,
+            last_frame,
+            source,
+        })
     }
 
     /// The fields that identify the file. Each block's CRC starts with them, so a block of another file is never accepted.
@@ -354,8 +366,14 @@ mod tests {
         let mut entries: Vec<_> = (0..count).map(entry).collect();
         entries.sort_unstable();
         let (seed, last_frame) = (HashSeed([1; 16]), Some((NAME.end, Chain([2; 32]))));
-        let mut writer =
-            RunWriter::new(RunTrailer { name: NAME, seed, compaction: 3, entry_count: 0, last_frame });
+        let mut writer = RunWriter::new(RunTrailer {
+            name: NAME,
+            seed,
+            compaction_generation: 3,
+            entry_count: 0,
+            last_frame,
+            source: SourceSegments::NONE,
+        });
         for entry in &entries {
             writer.push(*entry);
             if rng.below(300) == 0 {
@@ -417,7 +435,7 @@ mod tests {
         let mut rng = SplitMix64::new(1);
         for _ in 0..5000 {
             let body: Vec<_> =
-                (0..92).map(|_| [0, 0, 0xff, rng.next_u64() as u8][rng.below(4) as usize]).collect();
+                (0..108).map(|_| [0, 0, 0xff, rng.next_u64() as u8][rng.below(4) as usize]).collect();
             let bytes = small_file::seal(TRAILER_FORMAT, &body).try_into().expect("the fixed length");
             if let Some(trailer) = RunTrailer::decode(&bytes) {
                 assert!(trailer.file_len().is_none_or(|len| len > trailer.entry_count));

@@ -8,9 +8,10 @@ use quire_protocol::ids::Offset;
 
 use super::buffer::{EntryBuffer, ReadLimits};
 use super::coverage::{self, CompactedPrefix, Span};
-use super::merge::Merge;
+use super::merge::RunMerge;
 use super::run::{Run, RunName, RunTrailer, RunWriter};
-use super::{IndexError, IndexSizes, KeyIndex, LoadedIndex, WriterState, lock};
+use super::source::SourceSegments;
+use super::{KeyIndex, KeyIndexError, KeyIndexSizes, LoadedIndex, WriterState, lock};
 use crate::reader::LogReader;
 use crate::recovery;
 
@@ -49,7 +50,7 @@ pub(crate) struct Backlog {
 /// A step that holds the locks it needs.
 struct RunningStep<'a> {
     step: &'a KeyIndexStep,
-    sizes: IndexSizes,
+    sizes: KeyIndexSizes,
     loaded: &'a LoadedIndex,
     writer: &'a mut WriterState,
 }
@@ -64,7 +65,7 @@ impl KeyIndexStep {
         }
     }
 
-    pub(crate) fn run(&self) -> Result<Backlog, IndexError> {
+    pub(crate) fn run(&self) -> Result<Backlog, KeyIndexError> {
         let files = self.log.shared().lock_key_index_files();
         if self.is_cancelled() {
             return Ok(Backlog::default());
@@ -94,28 +95,30 @@ impl KeyIndexStep {
 }
 
 impl RunningStep<'_> {
-    fn update_index(&mut self) -> Result<Backlog, IndexError> {
+    fn update_index(&mut self) -> Result<Backlog, KeyIndexError> {
         let is_behind = self.update_tail()?;
         let is_merging = self.step.kind != StepKind::Close && self.continue_merges()?;
         let spans = self.current_spans();
         let mut run_ends = spans.iter().filter(|span| span.run.is_some()).map(|span| span.offsets.end);
         Ok(Backlog {
             needs_update: is_behind || is_merging,
-            needs_build: coverage::first_range_to_build(&spans, self.step.compacted).is_some(),
+            needs_build: coverage::next_range_to_build(&spans, self.step.compacted).is_some(),
             unsettled_run_end: run_ends.find(|end| *end > self.step.settled_end),
         })
     }
 
     /// Extends the tail, and writes it as a run if that is due. Returns whether the log has more to index.
-    fn update_tail(&mut self) -> Result<bool, IndexError> {
+    fn update_tail(&mut self) -> Result<bool, KeyIndexError> {
         let (log, compacted, sizes) = (&self.step.log, self.step.compacted, self.sizes);
         let below = log.end_offset();
         let mut contents = lock(&self.loaded.contents);
         let tail = &mut contents.tail;
-        if compacted.outdates(tail.offsets.start, tail.compaction) || tail.offsets.end <= log.log_start() {
+        if compacted.outdates(tail.offsets.start, tail.compaction_generation)
+            || tail.offsets.end <= log.log_start()
+        {
             *tail = EntryBuffer::new(tail.offsets.start.max(log.log_start()), compacted.generation);
         }
-        tail.compaction = compacted.generation;
+        tail.compaction_generation = compacted.generation;
         let read = ReadLimits { below, entries_max: sizes.run_entries, bytes_max: sizes.run_log_bytes };
         tail.extend_from_log(log, &self.loaded.seed, read)?;
         let is_behind = tail.offsets.end < below;
@@ -135,17 +138,15 @@ impl RunningStep<'_> {
         Ok(is_behind)
     }
 
-    fn build_old_range(&mut self) -> Result<Backlog, IndexError> {
+    fn build_old_range(&mut self) -> Result<Backlog, KeyIndexError> {
         let (log, compacted) = (&self.step.log, self.step.compacted);
         let unfinished = self.writer.build.take();
-        let Some(range) = coverage::first_range_to_build(&self.current_spans(), compacted) else {
+        let Some(range) = coverage::next_range_to_build(&self.current_spans(), compacted) else {
             return Ok(Backlog { needs_update: true, ..Backlog::default() });
         };
-        let continues = |buffer: &EntryBuffer| {
-            buffer.compaction == compacted.generation
-                && buffer.offsets.contains(&range.start)
-                && buffer.offsets.end <= range.end
-        };
+        // A buffer outlives a compaction, or frequent compactions would stop the build.
+        let continues =
+            |buffer: &EntryBuffer| buffer.offsets.contains(&range.start) && buffer.offsets.end <= range.end;
         let mut buffer = unfinished
             .filter(continues)
             .unwrap_or_else(|| EntryBuffer::new(range.start, compacted.generation));
@@ -169,14 +170,16 @@ impl RunningStep<'_> {
 
     /// Writes a small run. It is not synced: after a power loss its checksums fail, and its few records are indexed again.
     fn write_run(&mut self, buffer: EntryBuffer) -> io::Result<Arc<Run>> {
-        let EntryBuffer { offsets, mut entries, last_frame, compaction, .. } = buffer;
+        let EntryBuffer { offsets, mut entries, last_frame, incomplete_end, compaction_generation, .. } =
+            buffer;
         let name = RunName { start: offsets.start, end: offsets.end, serial: self.take_serial() };
         let mut writer = RunWriter::new(RunTrailer {
             name,
             seed: self.loaded.seed,
-            compaction,
+            compaction_generation,
             entry_count: 0,
             last_frame,
+            source: SourceSegments::of(&self.step.log, offsets.start..incomplete_end),
         });
         entries.sort_unstable();
         entries.into_iter().for_each(|entry| writer.push(entry));
@@ -190,7 +193,7 @@ impl RunningStep<'_> {
         let shared = self.step.log.shared();
         let mut budget = self.sizes.merge_step_entries;
         loop {
-            self.plan_merge();
+            self.plan_run_merge();
             let merges = &mut self.writer.merges;
             let Some(at) = (0..merges.len()).min_by_key(|at| merges[*at].entries_left()) else {
                 return Ok(false);
@@ -224,12 +227,12 @@ impl RunningStep<'_> {
     }
 
     /// Adds a merge of runs that no other merge reads, if one is due.
-    fn plan_merge(&mut self) {
+    fn plan_run_merge(&mut self) {
         let spans = self.current_spans();
         let entry_count = |span: &Span| {
             let run = span.run.as_ref()?;
             let is_busy =
-                self.writer.merges.iter().flat_map(Merge::input_runs).any(|it| Arc::ptr_eq(it, run));
+                self.writer.merges.iter().flat_map(RunMerge::input_runs).any(|it| Arc::ptr_eq(it, run));
             let is_ready =
                 span.offsets.end <= self.step.settled_end && !span.is_outdated(self.step.compacted);
             (is_ready && !is_busy).then_some(run.trailer.entry_count)
@@ -237,7 +240,12 @@ impl RunningStep<'_> {
         let counts: Vec<_> = spans.iter().map(entry_count).collect();
         let wasteful = || (0..spans.len()).find(|at| counts[*at].is_some() && spans[*at].is_mostly_unused());
         if let Some(inputs) = coverage::choose_merge(&counts).or_else(|| wasteful().map(|at| at..at + 1)) {
-            let merge = Merge::new(&spans[inputs], self.take_serial(), self.step.compacted.generation);
+            let merge = RunMerge::new(
+                &self.step.log,
+                &spans[inputs],
+                self.take_serial(),
+                self.step.compacted.generation,
+            );
             self.writer.merges.push(merge);
         }
     }

@@ -1,6 +1,6 @@
 //! Schedules the jobs of the key index (`key_index/`), and replaces the index when the log is truncated.
 //!
-//! One update and one step of a build can be outstanding. No other job and no append waits for them to be scheduled.
+//! One update and one step of a build can be outstanding. A truncation waits for a running step; no other job and no append does.
 
 use std::sync::Arc;
 
@@ -8,8 +8,8 @@ use quire_protocol::ids::Offset;
 
 use super::Log;
 use crate::error::ReadError;
-use crate::jobs::Job;
-use crate::key_index::{Backlog, CompactedPrefix, IndexError, KeyIndex, KeyIndexStep, StepKind};
+use crate::jobs::{Job, shortage_of};
+use crate::key_index::{Backlog, CompactedPrefix, KeyIndex, KeyIndexError, KeyIndexStep, StepKind};
 
 #[derive(Debug, Default)]
 pub(super) struct KeyIndexing {
@@ -22,8 +22,10 @@ pub(super) struct KeyIndexing {
     is_stopped: bool,
     /// A job failed. The backlog waits for the next retention check, or for more records.
     is_postponed: bool,
-    /// The last update failed, and the next failure is not logged.
-    is_failing: bool,
+    /// The last update failed, and its next failure is not logged.
+    is_update_failing: bool,
+    /// A step of the build failed since it last wrote a run, and its next failure is not logged.
+    is_build_failing: bool,
     backlog: Backlog,
     /// The log's end offset and written bytes at the start of the last update.
     updated_at: (Offset, u64),
@@ -49,6 +51,12 @@ impl KeyIndexing {
     /// Invalidates the index before a truncation or a reset runs.
     pub(super) fn retire_index(&self) {
         self.index.iter().for_each(|index| index.retire());
+    }
+
+    /// Makes lookups that need a build fail, because a corrupt log runs no job of the index.
+    pub(super) fn report_corrupt_log(&self) {
+        let cause = "the log is damaged; repair it or restore it from a backup";
+        self.index.iter().for_each(|index| index.set_build_failure(Some(cause.to_owned())));
     }
 
     pub(super) fn is_retired(&self) -> bool {
@@ -142,7 +150,7 @@ impl Log {
         })
     }
 
-    pub(super) fn on_key_index_step(&mut self, step: &KeyIndexStep, result: Result<Backlog, IndexError>) {
+    pub(super) fn on_key_index_step(&mut self, step: &KeyIndexStep, result: Result<Backlog, KeyIndexError>) {
         let state = &mut self.key_indexing;
         let is_build = step.kind == StepKind::Build;
         *if is_build { &mut state.is_building } else { &mut state.is_updating } = false;
@@ -156,12 +164,16 @@ impl Log {
                 state.backlog.needs_build = left.needs_build;
                 if !is_build {
                     state.backlog.unsettled_run_end = left.unsettled_run_end;
-                    state.is_failing = false;
+                    state.is_update_failing = false;
+                    state.is_idle_step_due |= step.kind == StepKind::Idle && left.needs_update;
+                } else if left.needs_update {
+                    state.is_build_failing = false;
+                    step.index.set_build_failure(None);
                 }
             }
             Err(error) => {
                 state.is_idle_step_due |= step.kind == StepKind::Idle;
-                self.on_key_index_failure(error);
+                self.on_key_index_failure(error, is_build);
             }
         }
     }
@@ -170,19 +182,29 @@ impl Log {
         self.key_indexing.is_updating = false;
         match result {
             Ok(()) => self.key_indexing.may_have_files = self.key_indexing.index.is_some(),
-            Err(error) => self.on_key_index_failure(error.into()),
+            Err(error) => self.on_key_index_failure(error.into(), false),
         }
     }
 
     /// Postpones the work. The index never fails the log, but damage that it finds in the log is reported like a reader's.
-    fn on_key_index_failure(&mut self, error: IndexError) {
+    fn on_key_index_failure(&mut self, error: KeyIndexError, is_build: bool) {
         let state = &mut self.key_indexing;
         state.is_postponed = true;
         state.backlog.needs_update = true;
-        if !std::mem::replace(&mut state.is_failing, true) {
+        let is_failing = if is_build { &mut state.is_build_failing } else { &mut state.is_update_failing };
+        let is_first = !std::mem::replace(is_failing, true);
+        if is_first {
             tracing::warn!(log = %self.shared.dir.display(), %error, "work on the key index is postponed");
         }
-        if let IndexError::Log(error @ (ReadError::Corrupt { .. } | ReadError::Io { .. })) = error {
+        let error = match error {
+            KeyIndexError::Log(ReadError::Io { source, .. }) if shortage_of(&source).is_some() => return,
+            KeyIndexError::Log(error @ (ReadError::Corrupt { .. } | ReadError::Io { .. })) => error,
+            KeyIndexError::Log(_) | KeyIndexError::File(_) => return,
+        };
+        if is_build {
+            state.index.iter().for_each(|index| index.set_build_failure(Some(error.to_string())));
+        }
+        if is_first || matches!(error, ReadError::Corrupt { .. }) {
             self.compacting.damage = Some(error);
         }
     }

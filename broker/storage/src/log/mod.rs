@@ -210,7 +210,7 @@ impl Log {
     }
 
     fn from_recovered(
-        (recovered, OtherFiles { aside, has_key_index }): (RecoveredLog, OtherFiles),
+        (recovered, OtherFiles { aside, has_key_index_files }): (RecoveredLog, OtherFiles),
         options: LogOptions,
     ) -> (Log, RecoveryReport) {
         let RecoveredLog {
@@ -245,7 +245,7 @@ impl Log {
             flush: FlushState::default(),
             maintenance: Maintenance::new(directory, checkpoint, high_watermark),
             compacting: CompactionState::default(),
-            key_indexing: KeyIndexing::new(has_key_index),
+            key_indexing: KeyIndexing::new(has_key_index_files),
             poison: failure.map(Poison::from).unwrap_or_default(),
             corruption: report.corruption.clone(),
             is_marked_corrupt: report.suspicion.is_damaged && report.corruption.is_none(),

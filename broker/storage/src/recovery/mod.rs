@@ -127,7 +127,7 @@ pub(crate) struct RecoveredLog {
 /// The files in a log's directory that the manifest does not describe.
 pub(crate) struct OtherFiles {
     pub(crate) aside: SetAsideFiles,
-    pub(crate) has_key_index: bool,
+    pub(crate) has_key_index_files: bool,
 }
 
 /// The state of a log's directory, as far as the next job has to respect it.
@@ -201,8 +201,8 @@ pub(crate) fn recover(
         key_index::remove_files_beyond(&*opening.disk, dir, end)
             .map_err(OpenError::io("removing outdated files of the key index in", dir))?;
     }
-    let has_key_index = opening.names.iter().any(|name| key_index::is_index_file(name));
-    Ok((recovered, OtherFiles { aside, has_key_index }))
+    let has_key_index_files = opening.names.iter().any(|name| key_index::is_key_index_file(name));
+    Ok((recovered, OtherFiles { aside, has_key_index_files }))
 }
 
 impl OpenContext<'_> {

@@ -107,6 +107,7 @@ impl Log {
         }
         // The owner waits for a requested cut, so it runs even on a corrupt log.
         if self.is_corrupt() && !self.is_truncating() {
+            self.key_indexing.report_corrupt_log();
             return self.next_suspicion_update().or_else(|| self.next_compaction());
         }
         if (want.sync || self.flush.written_back.is_some())

@@ -8,7 +8,8 @@ use quire_storage::disk::{CrashOptions, Disk, Fault, SimDisk, Survival};
 use quire_storage::{Job, JobKind, KeyLookupError, Log, LogOptions, inspect, remove_log};
 
 use super::{
-    ALL, assert_matches_scan, batch_of, indexed_options, read_history, read_index_files, restore_files,
+    ALL, assert_matches_scan, batch_of, indexed_options, read_files, read_history, read_index_files,
+    restore_files, restore_log,
 };
 use crate::harness::{DIR, Harness, NO_SYNC, SYNC, append_to, context, files_with_suffix, next_job, open};
 use crate::keyed::eager_compaction;
@@ -59,7 +60,7 @@ fn a_log_without_the_setting_has_no_index_jobs_and_no_files() {
         append_ten(&mut log, "k", 7);
         log.close_idle_files();
         while let Some(job) = log.next_job(SYNC) {
-            assert!(![JobKind::IndexKeys, JobKind::Compact].contains(&job.kind()));
+            assert!(![JobKind::IndexKeys, JobKind::BuildKeyIndex].contains(&job.kind()));
             log.complete(job.run());
         }
     }
@@ -108,16 +109,16 @@ fn an_existing_log_is_indexed_in_paced_steps_while_new_records_are_found() {
     let (disk, mut log) = new_log(&LogOptions { has_key_index: false, ..options.clone() });
     commit_records(&mut log, 3000, "k", 100);
     log.set_options(options.clone());
-    let step = next_job(&mut log, SYNC, JobKind::Compact);
+    let step = next_job(&mut log, SYNC, JobKind::BuildKeyIndex);
     // Appends, syncs and the indexing of new records do not wait for the step.
     commit_records(&mut log, 200, "new", 10);
     assert_eq!(last_offset(&log, "new9").expect("above the gap"), Some(3199));
     assert!(matches!(last_offset(&log, "k1"), Err(KeyLookupError::Building { indexed_to: Offset::ZERO })));
 
-    let mut paced_bytes = step.compacted_bytes();
+    let mut paced_bytes = step.paced_bytes();
     log.complete(step.run());
     while let Some(job) = log.next_job(SYNC) {
-        paced_bytes += job.compacted_bytes();
+        paced_bytes += job.paced_bytes();
         log.complete(job.run());
     }
     assert!(paced_bytes >= log.size_bytes() * 3 / 4, "{paced_bytes}");
@@ -135,12 +136,12 @@ fn a_stop_does_not_wait_for_a_build_and_the_next_open_continues_it() {
     commit_records(&mut log, 3000, "k", 100);
     log.set_options(options.clone());
     for _ in 0..20 {
-        let step = next_job(&mut log, SYNC, JobKind::Compact);
+        let step = next_job(&mut log, SYNC, JobKind::BuildKeyIndex);
         log.complete(step.run());
     }
-    let queued = next_job(&mut log, SYNC, JobKind::Compact);
+    let queued = next_job(&mut log, SYNC, JobKind::BuildKeyIndex);
     log.stop_key_indexing();
-    assert_eq!(queued.compacted_bytes(), 0);
+    assert_eq!(queued.paced_bytes(), 0);
     log.complete(queued.run());
     assert!(log.next_job(SYNC).is_none());
     log.close().expect("no job is running");
@@ -294,7 +295,7 @@ fn a_failed_write_or_sync_of_the_index_does_not_fail_the_log() {
 }
 
 #[test]
-fn readers_of_a_failed_log_use_the_index_of_the_reopened_one() {
+fn readers_of_a_crashed_log_use_the_index_of_the_reopened_one() {
     let options = indexed_options(16);
     let (disk, mut log) = new_log(&options);
     commit_records(&mut log, 100, "k", 20);
@@ -332,4 +333,118 @@ fn lookups_on_another_thread_miss_no_record_while_runs_are_written_merged_and_re
             }
         }
     });
+}
+
+#[test]
+fn a_restored_log_ignores_runs_from_after_a_later_compaction_or_salvage() {
+    for is_salvage in [false, true] {
+        let options = indexed_options(16);
+        let (disk, mut log) = new_log(&options);
+        commit_records(&mut log, 10, "once", 10);
+        commit_records(&mut log, 10, "twice", 10);
+        commit_records(&mut log, 400, "k", 400);
+        log.close().expect("no job is running");
+        let backup = read_files(&disk, "");
+        let (mut log, _) = open(&disk, &options).expect("intact");
+        if is_salvage {
+            disk.flip_bit(&files_with_suffix(&disk, ".log")[0], 600, 0);
+            assert!(!log.salvage().expect("the disk works").is_empty());
+        } else {
+            commit_records(&mut log, 10, "twice", 10);
+            compact_log(&mut log);
+        }
+        log.run_jobs(SYNC);
+        log.close().expect("no job is running");
+        restore_log(&disk, &backup);
+        let (mut log, _) = open(&disk, &options).expect("intact");
+        log.run_jobs(SYNC);
+        assert_eq!(last_offset(&log, "twice3").expect("indexed"), Some(13));
+        assert_matches_scan(&log.reader());
+    }
+}
+
+#[test]
+fn runs_of_a_compacted_log_serve_at_once_after_a_restart() {
+    let options = indexed_options(16);
+    let (disk, mut log) = new_log(&options);
+    commit_records(&mut log, 400, "k", 150);
+    compact_log(&mut log);
+    commit_records(&mut log, 1000, "new", 150);
+    log.close().expect("no job is running");
+    assert_matches_scan(&open(&disk, &options).expect("intact").0.reader());
+}
+
+/// Returns a log whose 3,000 records must be indexed by a build.
+fn new_log_with_gap() -> (SimDisk, Log) {
+    let (disk, mut log) = new_log(&LogOptions { has_key_index: false, ..indexed_options(16) });
+    commit_records(&mut log, 3000, "k", 3000);
+    log.set_options(indexed_options(16));
+    (disk, log)
+}
+
+#[test]
+fn a_build_closes_its_gap_although_compactions_keep_outdating_its_runs() {
+    let (_, mut log) = new_log_with_gap();
+    let mut step = next_job(&mut log, SYNC, JobKind::BuildKeyIndex);
+    for _ in 0..10 {
+        commit_records(&mut log, 20, "again", 10);
+        compact_log(&mut log);
+        for _ in 0..30 {
+            log.complete(step.run());
+            if last_offset(&log, "absent").is_ok() {
+                return;
+            }
+            step = next_job(&mut log, SYNC, JobKind::BuildKeyIndex);
+        }
+    }
+    panic!("the gap is still open: {:?}", last_offset(&log, "absent"));
+}
+
+#[test]
+fn a_build_that_cannot_read_the_log_fails_lookups_and_is_reported_once() {
+    let (disk, mut log) = new_log_with_gap();
+    disk.inject(Fault::ReadFails { path: files_with_suffix(&disk, ".log").remove(1), range: 0..1 << 20 });
+    for attempt in 0..3 {
+        log.record_segment_growth(NOW.into(), false);
+        log.run_jobs(SYNC);
+        assert!(matches!(last_offset(&log, "absent"), Err(KeyLookupError::Read(_))));
+        assert_eq!(log.take_compaction_error().is_some(), attempt == 0);
+    }
+    disk.heal();
+    log.record_segment_growth(NOW.into(), false);
+    for _ in 0..3 {
+        let step = next_job(&mut log, SYNC, JobKind::BuildKeyIndex);
+        log.complete(step.run());
+    }
+    assert!(matches!(last_offset(&log, "absent"), Err(KeyLookupError::Building { .. })));
+}
+
+#[test]
+fn a_build_that_lacks_descriptors_reports_no_error_of_the_log() {
+    let (disk, mut log) = new_log_with_gap();
+    let step = next_job(&mut log, SYNC, JobKind::BuildKeyIndex);
+    log.close_idle_files();
+    disk.inject(Fault::FewDescriptors { count: 0 });
+    log.complete(step.run());
+    assert!(log.take_compaction_error().is_none());
+    assert!(matches!(last_offset(&log, "absent"), Err(KeyLookupError::Building { .. })));
+}
+
+#[test]
+fn a_corrupt_log_does_not_promise_a_build() {
+    let (_, mut log) = new_log_with_gap();
+    log.mark_corrupt();
+    log.run_jobs(SYNC);
+    let error = last_offset(&log, "absent").expect_err("the gap stays");
+    assert!(matches!(error, KeyLookupError::Read(_)) && error.to_string().contains("damaged"), "{error}");
+}
+
+#[test]
+fn an_idle_log_writes_all_its_entries_even_if_one_step_is_not_enough() {
+    let (disk, mut log) = new_log(&LogOptions { has_key_index: false, ..indexed_options(1024) });
+    commit_records(&mut log, 1500, "k", 20);
+    log.set_options(indexed_options(1024));
+    (0..2).for_each(|_| log.close_idle_files());
+    log.run_jobs(SYNC);
+    assert!(index_bytes(&disk) > 1500 * 16);
 }

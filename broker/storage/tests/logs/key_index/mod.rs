@@ -14,7 +14,7 @@ use quire_protocol::ids::{Offset, Timestamp};
 use quire_storage::disk::{Disk, OpenMode, SimDisk};
 use quire_storage::{KeyLookupError, LogOptions, LogReader, NewBatch};
 
-use crate::harness::{files_with_suffix, small_options};
+use crate::harness::{DIR, files_with_suffix, small_options};
 
 const ALL: std::ops::Range<Offset> = Offset::ZERO..Offset::MAX;
 
@@ -79,13 +79,31 @@ fn assert_matches_scan(reader: &LogReader) {
 
 /// The paths and contents of the index's complete files.
 fn read_index_files(disk: &SimDisk) -> Vec<(PathBuf, Vec<u8>)> {
+    read_files(disk, ".keys")
+}
+
+fn read_files(disk: &SimDisk, suffix: &str) -> Vec<(PathBuf, Vec<u8>)> {
     let read = |path: PathBuf| {
         let file = disk.open(&path, OpenMode::Read).expect("listed");
         let mut bytes = vec![0; file.len().expect("open") as usize];
         file.read_exact_at(0, &mut bytes).expect("whole");
         (path, bytes)
     };
-    files_with_suffix(disk, ".keys").into_iter().map(read).collect()
+    files_with_suffix(disk, suffix).into_iter().map(read).collect()
+}
+
+/// Replaces a closed log with a backup of all its files. The index's newer files stay, as after unpacking over the directory.
+fn restore_log(disk: &SimDisk, backup: &[(PathBuf, Vec<u8>)]) {
+    for path in files_with_suffix(disk, "") {
+        if path.extension().is_none_or(|it| it != "keys") || backup.iter().any(|(kept, _)| *kept == path) {
+            disk.remove(&path).expect("listed");
+        }
+    }
+    restore_files(disk, backup);
+    for (path, _) in backup {
+        disk.open(path, OpenMode::Read).and_then(|file| file.sync_data()).expect("restored");
+    }
+    disk.sync_dir(DIR.as_ref()).expect("it exists");
 }
 
 /// Puts back those of the files that no longer exist, as a restore from a backup may.

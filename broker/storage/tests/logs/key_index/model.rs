@@ -10,8 +10,8 @@ use quire_storage::disk::{CrashOptions, Disk, Fault, SimDisk};
 use quire_storage::{Job, JobDone, JobKind, JobOptions, KeyLookupError, Log, LogOptions, NewBatch};
 
 use super::{
-    ALL, assert_matches_scan, batch_of, indexed_options, read_history, read_index_files, restore_files,
-    scan_by_key,
+    ALL, assert_matches_scan, batch_of, indexed_options, read_files, read_history, read_index_files,
+    restore_files, restore_log, scan_by_key,
 };
 use crate::harness::{Harness, SYNC, context, files_with_suffix, open, scaled_rounds};
 use crate::keyed::eager_compaction;
@@ -30,6 +30,8 @@ struct World {
     is_truncating: bool,
     now: Timestamp,
     backup: Vec<(PathBuf, Vec<u8>)>,
+    /// Copies of all files of the closed log.
+    log_backups: Vec<Vec<(PathBuf, Vec<u8>)>>,
     /// Lookups that had a result, and those that reported a build.
     outcomes: [u32; 2],
 }
@@ -77,6 +79,7 @@ impl World {
             is_truncating: false,
             now,
             backup,
+            log_backups: Vec::new(),
             outcomes: [0; 2],
         };
         for _ in 0..700 {
@@ -107,8 +110,10 @@ impl World {
             377..387 => self.disk.set_capacity(None),
             387..392 => self.switch_index(),
             392..395 => self.log.close_idle_files(),
-            395..398 => self.backup = read_index_files(&self.disk),
+            395 => self.back_up_or_restore_log(),
+            396..398 => self.backup = read_index_files(&self.disk),
             398 => self.check_after_healing(),
+            399 => self.back_up_or_restore_log(),
             _ => {}
         }
     }
@@ -205,11 +210,7 @@ impl World {
         self.disk.set_capacity(None);
         match self.rng.below(4) {
             0 => self.disk.kill(),
-            1 => {
-                self.run_all_jobs();
-                let placeholder = Harness::new(SimDisk::new(0), self.options.clone()).log;
-                std::mem::replace(&mut self.log, placeholder).close().expect("no job is running");
-            }
+            1 => self.close_log(),
             _ => {
                 self.disk.inject(Fault::StopsAfter { operations: self.rng.below(30) });
                 self.run_all_jobs();
@@ -220,6 +221,21 @@ impl World {
         if self.rng.below(3) == 0 {
             restore_files(&self.disk, &self.backup);
         }
+        self.reopen_log();
+    }
+
+    fn close_log(&mut self) {
+        self.disk.set_capacity(None);
+        self.run_all_jobs();
+        let placeholder = Harness::new(SimDisk::new(0), self.options.clone()).log;
+        std::mem::replace(&mut self.log, placeholder).close().expect("no job is running");
+    }
+
+    /// Keeps a backup, and may restore any earlier one, also of a history that another restore has abandoned.
+    fn back_up_or_restore_log(&mut self) {
+        self.close_log();
+        self.log_backups.push(read_files(&self.disk, ""));
+        restore_log(&self.disk, &self.log_backups[self.rng.below(self.log_backups.len() as u64) as usize]);
         self.reopen_log();
     }
 
