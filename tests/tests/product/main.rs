@@ -17,6 +17,7 @@ mod leader_handover;
 mod membership;
 mod monitoring;
 mod operator;
+mod orders;
 mod pages;
 mod readers;
 mod retries;

@@ -1,0 +1,130 @@
+//! The order service of `client/examples/orders` as real processes, while its writers, its members and the brokers are killed.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+
+use anyhow::{Context, Result, ensure};
+use quire_client::{BrokerId, Client, ConsumedRecord, NewTopic, Position};
+use quire_tests::chaos::rounds;
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::{Value, json};
+
+use crate::support::{start_three, until, wait_in_sync};
+
+const EVENTS_PER_ORDER: u64 = 5;
+const ORDERS_PER_ROUND: u64 = 150;
+
+/// A process of the example. It is killed when it is dropped.
+struct ServiceProcess(Child);
+
+impl ServiceProcess {
+    fn start(folder: &Path, arguments: &[&str]) -> Result<ServiceProcess> {
+        let errors = File::options().create(true).append(true).open(folder.join("orders.err"))?;
+        let mut command = Command::new(env!("CARGO_BIN_EXE_orders"));
+        command.args(arguments).env("QUIRE_PROFILE", folder.join("profile.toml"));
+        Ok(ServiceProcess(command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(errors).spawn()?))
+    }
+
+    async fn wait_for_success(mut self) -> Result<()> {
+        until("the process ends", async || Ok(self.0.try_wait()?.is_some())).await?;
+        let status = self.0.wait()?;
+        ensure!(status.success(), "a process of the service ended with {status}");
+        Ok(())
+    }
+}
+
+impl Drop for ServiceProcess {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+async fn read_topic(client: &Client, topic: &str) -> Result<Vec<ConsumedRecord>> {
+    let consumer = client.consumer().topic(topic).from(Position::Beginning).until(Position::End);
+    let (mut consumer, mut records) = (consumer.build().await?, Vec::new());
+    while let Some(record) = consumer.try_next().await? {
+        records.push(record);
+    }
+    Ok(records)
+}
+
+/// Waits until the topic has at least this many records.
+async fn wait_for_records(client: &Client, topic: &str, count: u64) -> Result<()> {
+    let has_enough = async || Ok(read_topic(client, topic).await?.len() as u64 >= count);
+    until(&format!("{topic} has {count} records"), has_enough).await
+}
+
+/// Reads the topic by a scan, so that the check does not depend on the key index.
+async fn values_by_key(client: &Client, topic: &str) -> Result<BTreeMap<String, Vec<Value>>> {
+    let mut values = BTreeMap::<_, Vec<_>>::new();
+    for record in read_topic(client, topic).await? {
+        values.entry(record.key_str().context("a key")?.to_owned()).or_default().push(record.json()?);
+    }
+    Ok(values)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn every_order_is_billed_once_and_in_order_while_members_and_brokers_are_killed() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let checked = bill_under_faults(folder.path()).await;
+    checked.with_context(|| std::fs::read_to_string(folder.path().join("orders.err")).unwrap_or_default())
+}
+
+async fn bill_under_faults(folder: &Path) -> Result<()> {
+    let (mut cluster, client) = start_three(folder).await?;
+    for name in ["orders", "invoices"] {
+        let topic = NewTopic::new(name).partitions(6).replicas(3).config("key.index.enable", "true");
+        client.admin().create_topic(topic).await?;
+    }
+    let addresses: Vec<_> = cluster.nodes().iter().map(|node| node.address().to_string()).collect();
+    cluster.profile()?.at(format!("quire://{}", addresses.join(","))).save(&folder.join("profile.toml"))?;
+
+    let start_member = || ServiceProcess::start(folder, &["bill"]);
+    let mut members = vec![start_member()?, start_member()?];
+    let rounds = u64::from(rounds(3, 30));
+    for round in 0..rounds {
+        // Three writers race on the same orders. The faults strike while the round's events are written and billed.
+        let count = ((round + 1) * ORDERS_PER_ROUND).to_string();
+        let start_writer = || ServiceProcess::start(folder, &["place", &count]);
+        let [killed_writer, writers @ ..] = [start_writer()?, start_writer()?, start_writer()?];
+        wait_for_records(&client, "invoices", round * ORDERS_PER_ROUND * EVENTS_PER_ORDER + 20).await?;
+        let broker = cluster.node(BrokerId(1 + round as u32 % 3)).context("a broker")?;
+        broker.kill()?;
+        drop((killed_writer, members.remove(0)));
+        members.push(start_member()?);
+        for writer in writers {
+            writer.wait_for_success().await?;
+        }
+        broker.start()?;
+        broker.wait_ready().await?;
+        for topic in ["orders", "invoices"] {
+            wait_in_sync(&client, topic).await?;
+        }
+    }
+
+    let orders = rounds * ORDERS_PER_ROUND;
+    wait_for_records(&client, "invoices", orders * EVENTS_PER_ORDER).await?;
+    for member in members {
+        kill_process(Pid::from_child(&member.0), Signal::TERM)?;
+        member.wait_for_success().await?;
+    }
+    // The service turns an event that arrives out of order into a dead letter.
+    let dead_letters = read_topic(&client, "billing.dead").await?;
+    ensure!(dead_letters.is_empty(), "{dead_letters:?}");
+    for topic in ["orders", "invoices"] {
+        let values = values_by_key(&client, topic).await?;
+        ensure!(values.len() as u64 == orders, "{topic} has {} keys", values.len());
+        for number in 0..orders {
+            let values = values.get(&format!("order-{number}")).context("an order")?;
+            let has_each_version_once = values.iter().map(|value| &value["version"]).eq(&[1, 2, 3, 4, 5]);
+            ensure!(has_each_version_once, "{topic}, order {number}: {values:?}");
+            let invoice = json!({"version": 5, "cents": 1_000 + 4 * number, "is_final": true});
+            ensure!(topic == "orders" || values.last() == Some(&invoice), "order {number}: {values:?}");
+        }
+    }
+    Ok(())
+}
