@@ -186,17 +186,20 @@ impl Cursor {
         self.frames = slice.frames;
     }
 
-    /// The record that [`Cursor::next`] would return, if it is the next one of the open frame. Inlined as [`Records::next_if`] is.
+    /// The record that [`Cursor::next`] would return, if it is the next one of the open frame; it is counted as returned.
+    /// Inlined as [`Records::next_if`] is.
     #[inline(always)]
     pub(super) fn next_in_frame(&mut self) -> Option<ConsumedRecord> {
-        let (records, offsets) = self.records.as_mut().filter(|_| !self.is_finished)?;
-        let (position, bound, frame_end) = (self.position, &self.bound, offsets.end);
+        let (records, _) = self.records.as_mut().filter(|_| !self.is_finished)?;
+        let (position, bound) = (self.position, &self.bound);
         let record =
             records.next_if(|offset, timestamp| offset >= position && !bound.excludes(offset, timestamp))?;
-        self.advance_past_record(record.offset, frame_end);
+        self.advance_past_record(record.offset);
+        self.count_returned();
         Some(self.to_consumed_record(record))
     }
 
+    /// Decodes the next record. The caller calls [`Cursor::count_returned`] when it returns that record.
     pub(super) fn next(&mut self) -> CursorStep {
         while !self.is_finished {
             let Some((records, offsets)) = &mut self.records else {
@@ -220,8 +223,7 @@ impl Cursor {
                         self.is_finished = true;
                         break;
                     }
-                    let frame_end = offsets.end;
-                    self.advance_past_record(record.offset, frame_end);
+                    self.advance_past_record(record.offset);
                     return CursorStep::Record(self.to_consumed_record(record));
                 }
                 Some(Err(error)) => {
@@ -238,12 +240,16 @@ impl Cursor {
         CursorStep::Finished
     }
 
-    /// Counts a record that is returned, and publishes the progress with the frame's last one.
     #[inline(always)]
-    fn advance_past_record(&mut self, offset: Offset, frame_end: Offset) {
+    fn advance_past_record(&mut self, offset: Offset) {
         (self.position, self.last_epoch) = (Offset(offset.0 + 1), Some(self.frame_epoch));
+    }
+
+    /// Counts the record that was decoded last as returned, and publishes the progress if it is the frame's last one.
+    #[inline(always)]
+    pub(super) fn count_returned(&mut self) {
         self.received += 1;
-        if self.position >= frame_end {
+        if self.records.as_ref().is_some_and(|(_, offsets)| self.position >= offsets.end) {
             self.publish_progress();
         }
     }

@@ -243,8 +243,17 @@ impl Consumer {
         }
     }
 
-    /// Returns the partition's next record, and loads another slice if `may_take_slice`.
+    /// Returns and counts the partition's next record, and loads another slice if `may_take_slice`.
     fn advance(&mut self, slot: usize, may_take_slice: bool) -> AdvanceResult {
+        let advanced = self.advance_uncounted(slot, may_take_slice);
+        if matches!(advanced, AdvanceResult::Record(_)) {
+            self.cursors[slot].count_returned();
+        }
+        advanced
+    }
+
+    /// As [`Consumer::advance`], for a record that is held back and counted later.
+    fn advance_uncounted(&mut self, slot: usize, may_take_slice: bool) -> AdvanceResult {
         loop {
             let cursor = &mut self.cursors[slot];
             if cursor.is_finished() {
@@ -335,6 +344,7 @@ impl Consumer {
         let PartitionOrder::ByTime { merge, fronts, .. } = &mut self.order else { return Poll::Pending };
         match merge.pop_oldest().and_then(|slot| fronts[slot].take().map(|record| (slot, record))) {
             Some((slot, record)) => {
+                self.cursors[slot].count_returned();
                 self.decode_next_record(slot);
                 Poll::Ready(Some(Ok(record)))
             }
@@ -350,7 +360,7 @@ impl Consumer {
                 if !matches!(merge.front(slot), NextRecordState::Record(_)) => {}
             _ => return,
         }
-        let advanced = self.advance(slot, true);
+        let advanced = self.advance_uncounted(slot, true);
         let PartitionOrder::ByTime { merge, fronts, follow } = &mut self.order else { return };
         let front = match advanced {
             AdvanceResult::Record(record) => {

@@ -298,7 +298,8 @@ impl Producer {
     }
 
     /// Returns the partition to which this producer sends the records of this key. Adding partitions to the topic changes the
-    /// result. A [`Partitioner::Custom`] gets a record that has only the key.
+    /// result: like a send, a call refreshes metadata in the background once it is older than
+    /// [`ClientConfig::metadata_age_max`](crate::ClientConfig::metadata_age_max). A [`Partitioner::Custom`] gets a record that has only the key.
     ///
     /// # Errors
     /// If the topic cannot be looked up, or the partitioner is [`Partitioner::RoundRobin`].
@@ -308,8 +309,9 @@ impl Producer {
         key: impl AsRef<[u8]>,
     ) -> Result<PartitionIndex, SendError> {
         let record = Record::tombstone(key.as_ref().to_vec());
-        let partitions = self.shared.topic(topic).await?.metadata.partitions();
-        match self.shared.options.partitioner.choose(&record, partitions) {
+        let topic = self.shared.topic(topic).await?;
+        self.shared.refresh_if_old(&topic);
+        match self.shared.options.partitioner.choose(&record, topic.metadata.partitions()) {
             PartitionChoice::Partition(partition) => Ok(PartitionIndex(partition)),
             PartitionChoice::Sticky | PartitionChoice::Next => {
                 let why = "this producer's partitioner ignores keys: build it with Partitioner::KeyHash";

@@ -15,7 +15,8 @@ pub struct ProducerStats {
     pub sent: u64,
     /// Records that were written again after a failed attempt. Each repetition counts.
     pub retried: u64,
-    /// Records that ended with an error, including those that were rejected before they were buffered. A conflict is not counted.
+    /// Records that ended with an error, including those that were rejected before they were buffered.
+    /// Conflicts of [`Producer::send_if`] are not counted, here or in `sent`.
     pub failed: u64,
     /// Records that are enqueued, and neither acknowledged nor failed yet.
     pub buffered: u64,

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use crate::consumer::ConsumedRecord;
+use crate::pool::DeadLetter;
 
 /// Selects records by key and headers. The default matches every record.
 #[derive(Debug, Clone, Default)]
@@ -30,9 +31,12 @@ impl Filter {
     }
 }
 
-/// Header names may repeat; one matching value is enough.
+/// Header names may repeat; one matching value is enough. Of a dead letter's headers only the last counts, because the others
+/// describe an earlier failure.
 fn has_header(record: &ConsumedRecord, name: &str, value: &Bytes) -> bool {
-    record.headers.iter().any(|header| header.key == name && header.value.as_ref() == Some(value))
+    let counted = if DeadLetter::HEADERS.contains(&name) { 1 } else { usize::MAX };
+    let newest_first = record.headers.iter().rev().filter(|header| header.key == name);
+    newest_first.take(counted).any(|header| header.value.as_ref() == Some(value))
 }
 
 #[cfg(test)]
@@ -60,6 +64,16 @@ mod tests {
         let filter = Filter { keys: vec!["a".into(), "b".into()], ..Filter::default() };
         for (key, is_wanted) in [(Some("a"), true), (Some("b"), true), (Some("ab"), false), (None, false)] {
             assert_eq!(filter.matches_record(&test_record(key, &[])), is_wanted, "{key:?}");
+        }
+    }
+
+    #[test]
+    fn only_the_last_dead_letter_header_counts() {
+        let name = "quire.dead.group";
+        let died_twice = test_record(None, &[(name, Some("billing")), (name, Some("retries"))]);
+        for (group, is_wanted) in [("billing", false), ("retries", true)] {
+            let filter = Filter { headers: vec![(name.into(), group.into())], ..Filter::default() };
+            assert_eq!(filter.matches_record(&died_twice), is_wanted, "{group}");
         }
     }
 

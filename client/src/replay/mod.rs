@@ -125,7 +125,8 @@ impl ReplayBuilder {
         self
     }
 
-    /// Only records with this header and value. More headers narrow the choice: all of them.
+    /// Only records with this header and value. More headers narrow the choice: all of them. Of each
+    /// [`DeadLetter`](crate::DeadLetter) header, only the last counts.
     #[must_use]
     pub fn header(mut self, name: impl Into<String>, value: impl Into<Bytes>) -> ReplayBuilder {
         self.filter.headers.push((name.into(), value.into()));

@@ -90,12 +90,18 @@ async fn a_restart_on_a_taken_port_fails_the_test() {
 
 #[tokio::test]
 async fn profiles_and_variables_are_ignored() {
-    let Some(mut child) = rerun_alone("profiles_and_variables_are_ignored") else {
-        let broker = TestBroker::with_topic("t", 1).await;
-        let parent = "00-0123456789abcdef0123456789abcdef-0123456789abcdef-01";
-        send(&broker, Record::from_value("a").with_header("traceparent", parent)).await;
-        return;
-    };
+    match rerun_alone("profiles_and_variables_are_ignored") {
+        Some(child) => assert_ignores_environment(child),
+        None => {
+            let broker = TestBroker::with_topic("t", 1).await;
+            let parent = "00-0123456789abcdef0123456789abcdef-0123456789abcdef-01";
+            send(&broker, Record::from_value("a").with_header("traceparent", parent)).await;
+        }
+    }
+}
+
+/// Runs the child with an empty home and with variables that a broker would read, and checks that it used none of them.
+fn assert_ignores_environment(mut child: Command) {
     let (home, collector) =
         (tempfile::tempdir().expect("a folder"), TcpListener::bind("127.0.0.1:0").expect("a port"));
     child.envs(["HOME", "XDG_CONFIG_HOME", "XDG_DATA_HOME", "TMPDIR"].map(|name| (name, home.path())));
@@ -118,10 +124,16 @@ fn process_status(name: &str) -> usize {
 #[cfg(target_os = "linux")]
 #[tokio::test]
 async fn fifty_brokers_run_side_by_side() {
-    const BROKERS: usize = 50;
-    if let Some(mut child) = rerun_alone("fifty_brokers_run_side_by_side") {
-        return assert_passes(&mut child);
+    match rerun_alone("fifty_brokers_run_side_by_side") {
+        Some(mut child) => assert_passes(&mut child),
+        None => assert_fifty_brokers_fit().await,
     }
+}
+
+/// Measures the whole process, so no other test may run in it.
+#[cfg(target_os = "linux")]
+async fn assert_fifty_brokers_fit() {
+    const BROKERS: usize = 50;
     let started = Instant::now();
     let start = |_| async {
         let broker = TestBroker::with_topic("t", 1).await;

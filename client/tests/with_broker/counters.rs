@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use quire_client::{Producer, Record};
+use quire_client::{Offset, Position, Producer, Record};
 use quire_testing::TestBroker;
 
-use crate::support::until;
+use crate::support::{partition, record_at, until};
 
 /// Returns the records sent, retried, failed and buffered.
 pub fn producer_counts(producer: &Producer) -> [u64; 4] {
@@ -41,5 +41,26 @@ async fn records_are_counted_from_the_buffer_to_the_consumers() {
             until("the lag grows without a poll", async || Some(monitor.stats()).filter(|it| it.lag > 0))
                 .await;
         assert_eq!((stats.received, stats.lag), (10, 1));
+    }
+}
+
+#[tokio::test]
+async fn a_merge_by_time_counts_records_when_it_returns_them() {
+    let broker = TestBroker::with_topic("t", 2).await;
+    let producer = broker.client().producer().build();
+    for time in 0..4 {
+        producer.send_to("t", partition(time % 2), record_at("v", time.into())).await.expect("acknowledged");
+    }
+    let mut consumer =
+        broker.client().consumer().topic("t").merge_by_time(true).build().await.expect("built");
+    let monitor = consumer.monitor();
+    let counters = || (monitor.stats().received, monitor.stats().lag);
+    consumer.next().await.expect("not the end").expect("a record");
+    assert_eq!(counters(), (1, 3));
+    // The seek drops a record that was decoded and not returned.
+    consumer.seek(partition(1), Position::Offset(Offset(1))).await.expect("it exists");
+    for expected in [(2, 1), (3, 0)] {
+        consumer.next().await.expect("not the end").expect("a record");
+        assert_eq!(counters(), expected);
     }
 }

@@ -12,7 +12,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::support::{TestBroker, connect, record};
+use crate::support::{KillableBroker, connect, record};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -24,7 +24,7 @@ async fn start(dir: &Path) -> (Broker, Client) {
 }
 
 /// Starts a broker for both protocols, with this many records in topic `t` and group `g` at this offset.
-async fn start_with_commit(records: u64, offset: u64) -> TestBroker {
+async fn start_with_commit(records: u64, offset: u64) -> KillableBroker {
     let dir = tempfile::tempdir().expect("a temporary folder");
     let (broker, client) = start(dir.path()).await;
     client.admin().create_topic(NewTopic::new("t").partitions(1)).await.expect("created");
@@ -32,7 +32,7 @@ async fn start_with_commit(records: u64, offset: u64) -> TestBroker {
     let topic = client.admin().describe_topic_metadata("t").await.expect("it is there").id;
     let offsets = BTreeMap::from([(TopicPartition { topic, partition: PartitionIndex(0) }, Offset(offset))]);
     client.admin().reset_group("g", &offsets, &BTreeSet::new()).await.expect("it has no members");
-    TestBroker { broker, client, dir }
+    KillableBroker { broker, client, dir }
 }
 
 async fn produce_records(client: &Client, offsets: Range<u64>) {
@@ -86,7 +86,7 @@ async fn rewound_offsets(client: &Client) -> Vec<(u64, u64)> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_group_beyond_the_end_goes_on_from_where_it_really_read() {
     for leader_epoch in [-1, 0, 1, 40] {
-        let TestBroker { broker, client, dir } = start_with_commit(2, 0).await;
+        let KillableBroker { broker, client, dir } = start_with_commit(2, 0).await;
         kafka_commit(&broker, 100, leader_epoch).await;
         drop(client);
         broker.shutdown().await;

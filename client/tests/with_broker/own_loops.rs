@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use quire_client::{ConsumedRecord, GroupConsumer, Offset, Position, RecordAcks};
+use quire_testing::TestBroker;
 use tokio::time::timeout;
 
-use crate::support::{TestBroker, partition, read_to_end};
+use crate::support::{partition, read_to_end};
 use crate::workers::{committed_records, group, produce_keys, start_with_retention_gap};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -21,12 +22,12 @@ async fn read_batches(consumer: &mut GroupConsumer, count: usize) -> Vec<Consume
 
 #[tokio::test(flavor = "multi_thread")]
 async fn chosen_offsets_are_committed() {
-    let rig = TestBroker::with_topic(1).await;
-    produce_keys(&rig.client, 0..10).await;
-    let mut consumer = group(&rig.client).commit_manually().start().await.expect("it starts");
+    let rig = TestBroker::with_topic("t", 1).await;
+    produce_keys(rig.client(), 0..10).await;
+    let mut consumer = group(rig.client()).commit_manually().start().await.expect("it starts");
     let records = read_batches(&mut consumer, 8).await;
     consumer.commit_record(&records[2]).await.expect("committed");
-    assert_eq!(committed_records(&rig.client).await, 3);
+    assert_eq!(committed_records(rig.client()).await, 3);
     let chosen = [6, 5].map(|offset| ("t", partition(0), Offset(offset)));
     consumer.commit_offsets(chosen).await.expect("committed");
     for (index, offset, expected) in [(0, 9, "has read up to offset 8"), (1, 0, "not assigned")] {
@@ -35,28 +36,28 @@ async fn chosen_offsets_are_committed() {
         assert!(error.to_string().contains(expected), "{error}");
     }
     consumer.leave().await.expect("it leaves");
-    let mut next = group(&rig.client).start().await.expect("it starts");
+    let mut next = group(rig.client()).start().await.expect("it starts");
     assert_eq!(read_batches(&mut next, 1).await[0].offset, Offset(6));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn retention_gap_is_not_fatal_but_a_mistyped_topic_is() {
     let rig = start_with_retention_gap().await;
-    let mut member = group(&rig.client).start().await.expect("it starts");
+    let mut member = group(rig.client()).start().await.expect("it starts");
     let gap = timeout(TIMEOUT, member.next_batch(10)).await.expect("in time").expect_err("a gap");
     assert!(!gap.is_fatal());
     assert_eq!(read_batches(&mut member, 1).await[0].offset, Offset(3));
-    let mistyped = group(&rig.client).topics(["tt"]).start().await.expect_err("no such topic");
+    let mistyped = group(rig.client()).topics(["tt"]).start().await.expect_err("no such topic");
     assert!(mistyped.is_fatal());
 
-    let following = rig.client.consumer().topic("t").from(Position::Offset(Offset(3))).memory_bytes(1);
+    let following = rig.client().consumer().topic("t").from(Position::Offset(Offset(3))).memory_bytes(1);
     // The consumer buffers one batch, so it has not fetched the later ones when they are deleted.
-    let producer = rig.client.producer().build();
+    let producer = rig.client().producer().build();
     for _ in 0..6 {
         producer.send("t", quire_client::Record::new("k", vec![0; 200_000])).await.expect("acknowledged");
     }
     let mut consumer = following.build().await.expect("it starts");
-    rig.client.admin().trim_topic("t", [(partition(0), Offset(10))]).await.expect("trimmed");
+    rig.client().admin().trim_topic("t", [(partition(0), Offset(10))]).await.expect("trimmed");
     let gap = loop {
         if let Err(error) =
             timeout(TIMEOUT, consumer.next()).await.expect("in time").expect("a gap before the end")
@@ -71,13 +72,13 @@ async fn retention_gap_is_not_fatal_but_a_mistyped_topic_is() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn revocation_and_leaving_wait_for_acknowledgements() {
-    let rig = TestBroker::with_topic(2).await;
-    produce_keys(&rig.client, 0..20).await;
+    let rig = TestBroker::with_topic("t", 2).await;
+    produce_keys(rig.client(), 0..20).await;
     let acks = RecordAcks::new();
-    let draining = group(&rig.client).commit_acknowledged(&acks).drain_timeout(TIMEOUT);
+    let draining = group(rig.client()).commit_acknowledged(&acks).drain_timeout(TIMEOUT);
     let mut first = draining.start().await.expect("it starts");
     let records = read_batches(&mut first, 20).await;
-    let mut second = group(&rig.client).start().await.expect("it starts");
+    let mut second = group(rig.client()).start().await.expect("it starts");
     let revoked = async {
         loop {
             assert!(timeout(Duration::from_millis(20), first.next()).await.is_err());
@@ -92,7 +93,12 @@ async fn revocation_and_leaving_wait_for_acknowledgements() {
     let (moved, kept): (Vec<_>, Vec<_>) = records.iter().partition(|record| record.partition == revoked);
     let take_over = async {
         moved.iter().for_each(|record| acks.ack(record));
-        rig.client.producer().build().send_to("t", revoked, Default::default()).await.expect("acknowledged");
+        rig.client()
+            .producer()
+            .build()
+            .send_to("t", revoked, Default::default())
+            .await
+            .expect("acknowledged");
         read_batches(&mut second, 1).await.remove(0)
     };
     tokio::select! {
@@ -103,5 +109,5 @@ async fn revocation_and_leaving_wait_for_acknowledgements() {
     let (left, ()) =
         tokio::join!(biased; first.leave(), async { kept.iter().for_each(|record| acks.ack(record)) });
     left.expect("it leaves");
-    assert_eq!(committed_records(&rig.client).await, 20);
+    assert_eq!(committed_records(rig.client()).await, 20);
 }

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use quire_client::{
     Acks, Chain, Client, ClientConfig, Compression, ErrorCode, Header, NewTopic, Offset, Partitioner,
-    Position, Record, SendError, Timestamp,
+    Position, Record, SendError, Timestamp, TopicAlteration,
 };
 use quire_testing::TestBroker;
 use tokio::time::timeout;
 
-use crate::support::{fast_retry_config, partition, read_to_end, record, record_at, record_values};
+use crate::support::{fast_retry_config, partition, read_to_end, record, record_at, record_values, until};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_record_comes_back_with_everything_it_had() {
@@ -292,4 +292,17 @@ async fn partition_for_names_the_partition_that_a_send_uses() {
     }
     let error = producer_with(Partitioner::RoundRobin).partition_for("t", "a").await.expect_err("no answer");
     assert!(error.to_string().contains("ignores keys"), "{error}");
+}
+
+#[tokio::test]
+async fn partition_for_notices_added_partitions() {
+    let broker = TestBroker::with_topic("t", 1).await;
+    let config = ClientConfig { metadata_age_max: Duration::from_millis(50), ..fast_retry_config() };
+    let client = Client::connect_configured(broker.profile(), config).await.expect("connected");
+    let last = Partitioner::Custom(std::sync::Arc::new(|_: &Record, partitions| partitions - 1));
+    let producer = client.producer().partitioner(last).build();
+    assert_eq!(producer.partition_for("t", "a").await, Ok(partition(0)));
+    broker.client().admin().alter_topic(TopicAlteration::new("t").partitions(3)).await.expect("altered");
+    let has_moved = async || (producer.partition_for("t", "a").await == Ok(partition(2))).then_some(());
+    until("the key moves without a send", has_moved).await;
 }

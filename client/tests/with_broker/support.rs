@@ -19,23 +19,28 @@ use tokio::task::JoinSet;
 
 use crate::embedded::EmbeddedCluster;
 
-pub struct TestBroker {
+/// A broker on the test's own runtime. Unlike `quire_testing::TestBroker` it exposes the [`Broker`], so a test can configure it, or
+/// kill it with a drop.
+pub struct KillableBroker {
     pub broker: Broker,
     pub client: Client,
     pub dir: TempDir,
 }
 
-impl TestBroker {
-    pub async fn start() -> TestBroker {
+/// The name under which `conditions.rs` imports it.
+pub type TestBroker = KillableBroker;
+
+impl KillableBroker {
+    pub async fn start() -> KillableBroker {
         let dir = tempfile::tempdir().expect("a temporary folder");
         let broker = start_broker(dir.path(), "127.0.0.1:0".parse().expect("an address")).await;
         let client = connect(&broker).await;
-        TestBroker { broker, client, dir }
+        KillableBroker { broker, client, dir }
     }
 
     /// Starts with a topic `t` of this many partitions.
-    pub async fn with_topic(partitions: u32) -> TestBroker {
-        let rig = TestBroker::start().await;
+    pub async fn with_topic(partitions: u32) -> KillableBroker {
+        let rig = KillableBroker::start().await;
         rig.client.admin().create_topic(NewTopic::new("t").partitions(partitions)).await.expect("created");
         rig
     }

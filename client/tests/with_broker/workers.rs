@@ -12,10 +12,11 @@ use quire_client::{
     GroupConsumerBuilder, HandlerError, NewTopic, Offset, PoolError, PoolStats, Record, WorkerPool,
 };
 use quire_protocol::rng::{Random, SplitMix64};
+use quire_testing::TestBroker;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use crate::support::{Relay, TestBroker, admin_profile, fast_retry_config, partition, read_to_end, until};
+use crate::support::{Relay, fast_retry_config, partition, read_to_end, until};
 
 const MILLISECOND: Duration = Duration::from_millis(1);
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -88,9 +89,9 @@ struct Ledger {
 #[tokio::test(flavor = "multi_thread")]
 async fn rebalances_and_shutdowns_under_load_repeat_and_overlap_nothing() {
     const RECORDS: u64 = 20_000;
-    let rig = TestBroker::with_topic(4).await;
+    let rig = TestBroker::with_topic("t", 4).await;
     let mut rng = SplitMix64::new(1);
-    produce_keys(&rig.client, (0..RECORDS).map(|_| rng.below(40))).await;
+    produce_keys(rig.client(), (0..RECORDS).map(|_| rng.below(40))).await;
     let ledger = Arc::new(Mutex::new(Ledger::default()));
     let start = async |is_slow: bool| {
         let ledger = Arc::clone(&ledger);
@@ -111,7 +112,7 @@ async fn rebalances_and_shutdowns_under_load_repeat_and_overlap_nothing() {
             ledger.offsets_by_key.entry(record.key.clone()).or_default().push(record.offset);
             Ok(())
         };
-        let pool = group(&rig.client).workers(8).records_in_hand(100).backoff(QUICK_BACKOFF);
+        let pool = group(rig.client()).workers(8).records_in_hand(100).backoff(QUICK_BACKOFF);
         pool.start(handler).await.expect("it starts")
     };
     let first = start(true).await;
@@ -121,13 +122,13 @@ async fn rebalances_and_shutdowns_under_load_repeat_and_overlap_nothing() {
     let (first, second) = tokio::try_join!(first.shutdown(), second.shutdown()).expect("both leave");
     let processed = first.processed + second.processed;
     assert!(processed < RECORDS, "the members were busy until the end");
-    assert_eq!(committed_records(&rig.client).await, processed);
+    assert_eq!(committed_records(rig.client()).await, processed);
     assert_eq!((first.incomplete_drains, second.incomplete_drains), (0, 0));
 
     let last = start(false).await;
     until_stats(&last, "all is processed", |stats| processed + stats.processed >= RECORDS).await;
     last.shutdown().await.expect("it leaves");
-    assert_eq!(committed_records(&rig.client).await, RECORDS);
+    assert_eq!(committed_records(rig.client()).await, RECORDS);
     let ledger = ledger.lock().unwrap();
     assert_eq!(ledger.offsets_by_key.values().map(Vec::len).sum::<usize>() as u64, RECORDS);
     assert!(ledger.offsets_by_key.values().all(|offsets| offsets.is_sorted_by(|a, b| a < b)));
@@ -137,10 +138,10 @@ async fn rebalances_and_shutdowns_under_load_repeat_and_overlap_nothing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn errors_panics_and_timeouts_are_retried_and_become_dead_letters() {
-    let rig = TestBroker::with_topic(1).await;
-    produce_keys(&rig.client, ["error", "panic", "hang", "dead", "flaky", "fine"]).await;
+    let rig = TestBroker::with_topic("t", 1).await;
+    produce_keys(rig.client(), ["error", "panic", "hang", "dead", "flaky", "fine"]).await;
     let pool =
-        group(&rig.client).workers(4).attempts(3).backoff(QUICK_BACKOFF).attempt_timeout(20 * MILLISECOND);
+        group(rig.client()).workers(4).attempts(3).backoff(QUICK_BACKOFF).attempt_timeout(20 * MILLISECOND);
     let started = pool.start(async |record| {
         match record.key.as_deref().unwrap_or_default() {
             b"error" => _ = "x".parse::<u32>()?,
@@ -158,13 +159,13 @@ async fn errors_panics_and_timeouts_are_retried_and_become_dead_letters() {
     handle.stop();
     let stats = pool.run_until(pending::<()>()).await.expect("it leaves");
     assert_eq!((stats.processed, stats.retried, stats.dead, stats.in_hand), (2, 8, 4, 0));
-    assert_eq!(committed_records(&rig.client).await, 6);
+    assert_eq!(committed_records(rig.client()).await, 6);
     let show = |record: &ConsumedRecord| {
         let DeadLetter { topic, offset, group, attempts, error, .. } =
             DeadLetter::parse(record).expect("headers");
         format!("{topic} {offset} {group} {attempts} {error}")
     };
-    let letters: BTreeSet<_> = dead_letters(&rig.client, "g.dead").await.iter().map(show).collect();
+    let letters: BTreeSet<_> = dead_letters(rig.client(), "g.dead").await.iter().map(show).collect();
     assert_eq!(
         Vec::from_iter(letters),
         [
@@ -178,11 +179,11 @@ async fn errors_panics_and_timeouts_are_retried_and_become_dead_letters() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn blocked_hot_key_holds_up_commits_but_no_other_key() {
-    let rig = TestBroker::with_topic(1).await;
-    produce_keys(&rig.client, (0..2000).map(|n| if n % 40 == 5 { "hot".into() } else { n.to_string() }))
+    let rig = TestBroker::with_topic("t", 1).await;
+    produce_keys(rig.client(), (0..2000).map(|n| if n % 40 == 5 { "hot".into() } else { n.to_string() }))
         .await;
     let (open, mut gate) = watch::channel(false);
-    let started = group(&rig.client).workers(2).records_in_hand(64).start(async move |record| {
+    let started = group(rig.client()).workers(2).records_in_hand(64).start(async move |record| {
         if has_key(&record, "hot") {
             gate.wait_for(|is_open| *is_open).await?;
         }
@@ -193,21 +194,21 @@ async fn blocked_hot_key_holds_up_commits_but_no_other_key() {
         until_stats(&pool, "the others pass", |stats| stats.processed == 1950 && stats.lag == 1995).await;
     assert_eq!((stats.in_hand, stats.running, stats.partitions), (50, 1, 1));
     until("the commit reaches the hot key", async || {
-        (committed_records(&rig.client).await == 5).then_some(())
+        (committed_records(rig.client()).await == 5).then_some(())
     })
     .await;
     open.send_replace(true);
     assert_eq!(pool.shutdown().await.expect("it leaves").processed, 2000, "the drain finishes the hot key");
-    assert_eq!(committed_records(&rig.client).await, 2000);
+    assert_eq!(committed_records(rig.client()).await, 2000);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn full_pool_stays_a_member_and_cancels_handlers_after_the_drain_timeout() {
-    let rig = TestBroker::with_topic(2).await;
-    produce_keys(&rig.client, 0..100).await;
+    let rig = TestBroker::with_topic("t", 2).await;
+    produce_keys(rig.client(), 0..100).await;
     let (live, losses) = (LiveHandlers::default(), Arc::new(AtomicUsize::new(0)));
     let (handlers, lost) = (live.clone(), Arc::clone(&losses));
-    let member = group(&rig.client).poll_interval(900 * MILLISECOND).commit_interval(TIMEOUT).on_revoked(
+    let member = group(rig.client()).poll_interval(900 * MILLISECOND).commit_interval(TIMEOUT).on_revoked(
         move |revoked| {
             lost.fetch_add(revoked.iter().filter(|partition| partition.is_lost).count(), Ordering::SeqCst);
         },
@@ -221,7 +222,7 @@ async fn full_pool_stays_a_member_and_cancels_handlers_after_the_drain_timeout()
         );
     let stuck = started.await.expect("it starts");
     until("both partitions hang", async || (live.count() == 2).then_some(())).await;
-    let mut next = group(&rig.client).build().expect("valid settings");
+    let mut next = group(rig.client()).build().expect("valid settings");
     let repeated = timeout(TIMEOUT, next.next()).await.expect("in time").expect("a record");
     assert_eq!((repeated.offset, live.count()), (Offset(0), 1), "the handler ends before the release");
     assert_eq!(stuck.shutdown().await.expect("it leaves").incomplete_drains, 2);
@@ -230,19 +231,19 @@ async fn full_pool_stays_a_member_and_cancels_handlers_after_the_drain_timeout()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn poll_interval_is_the_default_time_limit_of_an_attempt() {
-    let rig = TestBroker::with_topic(1).await;
-    produce_keys(&rig.client, ["a"]).await;
+    let rig = TestBroker::with_topic("t", 1).await;
+    produce_keys(rig.client(), ["a"]).await;
     let started =
-        group(&rig.client).poll_interval(500 * MILLISECOND).workers(1).start(async |_| pending().await);
+        group(rig.client()).poll_interval(500 * MILLISECOND).workers(1).start(async |_| pending().await);
     until_stats(&started.await.expect("it starts"), "the attempt fails", |stats| stats.retried > 0).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn fenced_member_cancels_its_handlers_and_rejoins() {
-    let rig = TestBroker::with_topic(1).await;
-    produce_keys(&rig.client, ["a"]).await;
-    let relay = Relay::start(rig.broker.address()).await;
-    let profile = admin_profile(&rig.broker).at(relay.address.to_string());
+    let rig = TestBroker::with_topic("t", 1).await;
+    produce_keys(rig.client(), ["a"]).await;
+    let relay = Relay::start(rig.address()).await;
+    let profile = rig.profile().at(relay.address.to_string());
     let config = ClientConfig { request_timeout: Duration::from_secs(2), ..fast_retry_config() };
     let client = Client::connect_configured(profile, config).await.expect("connected");
     let (live, (open, mut gate)) = (LiveHandlers::default(), watch::channel(false));
@@ -264,34 +265,34 @@ async fn fenced_member_cancels_its_handlers_and_rejoins() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rejected_dead_letter_ends_the_pool_without_skipping_its_record() {
-    let rig = TestBroker::with_topic(1).await;
+    let rig = TestBroker::with_topic("t", 1).await;
     let small = NewTopic::new("small").config("max.message.bytes", "4096");
-    rig.client.admin().create_topic(small).await.expect("created");
+    rig.client().admin().create_topic(small).await.expect("created");
     let mut rng = SplitMix64::new(1);
     let incompressible: Vec<u8> = (0..1000).flat_map(|_| rng.next_u64().to_le_bytes()).collect();
     // The first record exceeds even the limit of its own topic, unless it is compressed.
-    let producer = rig.client.producer().compression(Compression::Lz4).build();
+    let producer = rig.client().producer().compression(Compression::Lz4).build();
     for value in [vec![0; 2 << 20], incompressible] {
         producer.send("t", Record::new("k", value)).await.expect("acknowledged");
     }
     let handler = async |_: Attempt| Err(HandlerError::dead("malformed"));
-    let run = group(&rig.client).workers(2).dead_letter_topic("small").run(handler, sleep(TIMEOUT));
+    let run = group(rig.client()).workers(2).dead_letter_topic("small").run(handler, sleep(TIMEOUT));
     let error = run.await.expect_err("the second dead letter is too large");
     let PoolError::DeadLetterRejected { offset: Offset(1), cause, .. } = &error else { panic!("{error}") };
     assert_eq!(cause.code(), Some(ErrorCode::RecordTooLarge));
-    assert_eq!(committed_records(&rig.client).await, 1);
-    assert_eq!(dead_letters(&rig.client, "small").await[0].value.as_ref().map(Bytes::len), Some(2 << 20));
+    assert_eq!(committed_records(rig.client()).await, 1);
+    assert_eq!(dead_letters(rig.client(), "small").await[0].value.as_ref().map(Bytes::len), Some(2 << 20));
 
-    let pool = group(&rig.client).workers(2).start(handler).await.expect("it starts");
+    let pool = group(rig.client()).workers(2).start(handler).await.expect("it starts");
     until_stats(&pool, "the default topic takes it", |stats| stats.dead == 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn mistakes_are_reported_at_the_start() {
-    let rig = TestBroker::with_topic(1).await;
+    let rig = TestBroker::with_topic("t", 1).await;
     let compacted = NewTopic::new("compacted").config("cleanup.policy", "compact");
-    rig.client.admin().create_topic(compacted).await.expect("created");
-    let member = || group(&rig.client);
+    rig.client().admin().create_topic(compacted).await.expect("created");
+    let member = || group(rig.client());
     for (pool, expected) in [
         (member().topics(["tt"]).workers(1), "UNKNOWN_TOPIC"),
         (member().workers(0), "more than 0"),
@@ -304,19 +305,20 @@ async fn mistakes_are_reported_at_the_start() {
         let error = pool.start(async |_| Ok(())).await.expect_err(expected).to_string();
         assert!(error.contains(expected), "{error}");
     }
-    assert!(rig.client.admin().describe_topic("g.dead").await.is_err(), "a failed start creates nothing");
+    assert!(rig.client().admin().describe_topic("g.dead").await.is_err(), "a failed start creates nothing");
 }
 
 /// Starts a broker whose group `g` has committed offset 1, and whose log holds only the offsets 3 and 4.
 pub async fn start_with_retention_gap() -> TestBroker {
-    let rig = TestBroker::with_topic(1).await;
-    produce_keys(&rig.client, 0..3).await;
-    produce_keys(&rig.client, 3..5).await;
-    let mut consumer = group(&rig.client).build().expect("valid settings");
+    let rig = TestBroker::with_topic("t", 1).await;
+    produce_keys(rig.client(), 0..3).await;
+    produce_keys(rig.client(), 3..5).await;
+    let mut consumer = group(rig.client()).build().expect("valid settings");
     timeout(TIMEOUT, consumer.next()).await.expect("in time").expect("a record");
     consumer.commit();
     consumer.leave().await.expect("it leaves");
-    let log_starts = rig.client.admin().trim_topic("t", [(partition(0), Offset(3))]).await.expect("trimmed");
+    let log_starts =
+        rig.client().admin().trim_topic("t", [(partition(0), Offset(3))]).await.expect("trimmed");
     assert_eq!(log_starts[&partition(0)], Offset(3));
     rig
 }
@@ -324,12 +326,12 @@ pub async fn start_with_retention_gap() -> TestBroker {
 #[tokio::test(flavor = "multi_thread")]
 async fn pool_continues_behind_a_retention_gap() {
     let rig = start_with_retention_gap().await;
-    let unlimited = group(&rig.client).workers(usize::MAX).attempts(u32::MAX).bytes_in_hand(usize::MAX);
+    let unlimited = group(rig.client()).workers(usize::MAX).attempts(u32::MAX).bytes_in_hand(usize::MAX);
     let started =
         unlimited.drain_timeout(Duration::MAX).attempt_timeout(Duration::MAX).start(async |_| Ok(()));
     let pool = started.await.expect("it starts");
     let stats = until_stats(&pool, "the rest is processed", |stats| stats.processed == 2).await;
     assert!(matches!(stats.last_read_error, Some(ConsumeError::OffsetOutOfRange { .. })), "{stats:?}");
     assert_eq!(pool.shutdown().await.expect("it leaves").read_errors, 1);
-    assert_eq!(committed_records(&rig.client).await, 5);
+    assert_eq!(committed_records(rig.client()).await, 5);
 }

@@ -114,7 +114,7 @@ fn collect_metrics(metrics: &mut BTreeMap<String, Metric>, page: &str) {
 #[test]
 fn the_manual_names_only_metrics_that_exist() {
     let reference = read("docs/metrics.md");
-    let crates = ["quire_broker", "quire_client"];
+    let crates = ["quire_broker", "quire_client", "quire_testing"];
     for page in manual_pages() {
         let words = page.text.split(|c: char| !c.is_ascii_alphanumeric() && !"_:".contains(c));
         let names = words.filter_map(|word| word.split("::").next()).map(|word| word.trim_end_matches(':'));

@@ -9,6 +9,7 @@
 pub mod copy;
 pub mod dry_run;
 pub mod keyboard;
+mod next_offsets;
 pub mod status;
 pub mod to_origin;
 
@@ -18,7 +19,8 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use futures_util::FutureExt;
 use quire_client::{
-    Client, ConsumedRecord, DeadLetter, Extent, Replay, ReplayBuilder, ReplayControl, SendError, Speed,
+    Client, ConsumedRecord, DeadLetter, Extent, Position, Replay, ReplayBuilder, ReplayControl, SendError,
+    Speed,
 };
 use quire_command::choice::ClusterChoice;
 use quire_command::connect;
@@ -56,7 +58,8 @@ those of the replay; quire.replay.timestamp (ms), .topic, .partition and .offset
 
 --to-origin sends the dead letters of a worker pool back to the topic and partition that they came from, as they were there,
 and flat out unless --speed is given. Every group of that topic gets them again. They also stay in the dead-letter topic, so
-a second run sends them a second time: choose with --from, --until and the filters, and try --dry-run first.
+a second run sends them a second time: choose with --from, --until and the filters, and try --dry-run first. It prints
+each partition's next offset, and whether it is safe to trim the dead letters before it.
 
 Positions, --format and --json: as in 'quire consume', see there.
 
@@ -106,6 +109,9 @@ pub struct ReplayArgs {
     /// Send dead letters back to the topic and partition that they came from
     #[arg(long, conflicts_with_all = ["into", "into_profile", "format", "parse_json"])]
     to_origin: bool,
+    /// With --to-origin: also send to compacted and key-indexed topics, where each record becomes its key's latest
+    #[arg(long, requires = "to_origin", conflicts_with_all = ["into", "format", "parse_json"])]
+    overwrite_keys: bool,
     /// Produce the records into this topic in place of writing them
     #[arg(long, value_name = "TOPIC", conflicts_with_all = ["format", "parse_json"])]
     into: Option<String>,
@@ -218,7 +224,9 @@ async fn replay(client: &Client, other: &Client, args: &ReplayArgs) -> Result<Ex
     let explain = |error| consume::consume_failure("replay", &args.topic, error);
     let producing = match &args.into {
         Some(into) => Some(Sink::Copy(Copy::start(other, into).await?)),
-        None => args.to_origin.then(|| Sink::Origin(OriginSender::new(client, args.dry_run))),
+        None => {
+            args.to_origin.then(|| Sink::Origin(OriginSender::new(client, args.dry_run, args.overwrite_keys)))
+        }
     };
     let builder = args.builder(client).await;
     if args.dry_run && !args.to_origin {
@@ -470,7 +478,10 @@ impl<'a> ReplayRun<'a> {
                     Ok(ending) => describe_stop(*ending, self.args, sender.records()),
                     Err(_) => "stopped by an error",
                 };
-                let printed = sender.print_summary(&self.args.topic, self.args.json, how);
+                let has_read_all = self.args.from.0 == Position::Beginning
+                    && !self.args.is_filtered()
+                    && self.skipped.is_empty();
+                let printed = sender.print_summary(&self.args.topic, self.args.json, how, has_read_all);
                 let exit = exit_code(ending?);
                 printed.map(|outcome| if exit == Exit::Done { outcome } else { exit })
             }
@@ -622,6 +633,7 @@ mod tests {
             "replay t --into u --format %s",
             "replay t --json --format %s",
             "replay t -n 0",
+            "replay t --overwrite-keys",
             "replay t --to-origin --into u",
             "replay t --to-origin --into-profile p",
             "replay t --to-origin --format %s",

@@ -7,13 +7,15 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
 
 use quire_client::{
-    Client, ConsumedRecord, DeadLetter, Delivery, ErrorCode, PartitionIndex, Producer, Record, SendError,
-    Timestamp,
+    Client, Compression, ConsumedRecord, DeadLetter, Delivery, ErrorCode, PartitionIndex, Producer, Record,
+    SendError, Timestamp, TopicDescription,
 };
 use quire_command::failure::{Exit, Failure};
 use quire_command::output::{self, Align, Palette, Table, counted, thousands};
 use quire_protocol::limits;
 use serde::Serialize;
+
+use super::next_offsets::{self, NextOffset, SourcePosition, SourceProgress};
 
 /// The most origins of one run. Headers name them, so their number has no other bound.
 const ORIGINS_MAX: usize = 100_000;
@@ -22,11 +24,14 @@ const ORIGINS_MAX: usize = 100_000;
 pub struct OriginSender {
     client: Client,
     /// `None` in a dry run.
-    producer: Option<Producer>,
+    producers: Option<Producers>,
+    /// Whether compacted and key-indexed origins are allowed.
+    may_overwrite_keys: bool,
     /// Each origin topic's partition count, or why it cannot be used.
     topics: HashMap<Arc<str>, Result<u32, String>>,
     origins: BTreeMap<Origin, OriginSummary>,
     outstanding: VecDeque<(Origin, SourcePosition, Delivery)>,
+    progress: SourceProgress,
     not_dead_letters: u64,
     first_not_dead_letter: Option<SourcePosition>,
 }
@@ -37,11 +42,11 @@ struct Origin {
     partition: u32,
 }
 
-/// Where a record is in the replayed topic.
-#[derive(Debug, Clone, Copy, Serialize)]
-struct SourcePosition {
-    partition: u32,
-    offset: u64,
+#[derive(Clone)]
+struct Producers {
+    plain: Producer,
+    /// For records that exceed the origin's size limit otherwise.
+    compressing: Producer,
 }
 
 #[derive(Debug, Default, Serialize)]
@@ -60,6 +65,7 @@ struct SummaryJson<'a> {
     topic: &'a str,
     dry_run: bool,
     origins: Vec<OriginJson<'a>>,
+    sources: &'a [NextOffset],
     not_dead_letters: u64,
 }
 
@@ -72,11 +78,17 @@ struct OriginJson<'a> {
 }
 
 impl OriginSender {
-    /// Creates a sender. In a dry run it only checks that the origins exist.
-    pub fn new(client: &Client, is_dry_run: bool) -> OriginSender {
+    /// Creates a sender. In a dry run it only checks the origins.
+    pub fn new(client: &Client, is_dry_run: bool, may_overwrite_keys: bool) -> OriginSender {
+        let build_producers = || Producers {
+            plain: client.producer().build(),
+            compressing: client.producer().compression(Compression::Zstd).build(),
+        };
         OriginSender {
             client: client.clone(),
-            producer: (!is_dry_run).then(|| client.producer().build()),
+            producers: (!is_dry_run).then(build_producers),
+            may_overwrite_keys,
+            progress: SourceProgress::default(),
             topics: HashMap::new(),
             origins: BTreeMap::new(),
             outstanding: VecDeque::new(),
@@ -91,9 +103,12 @@ impl OriginSender {
     /// If the cluster is unavailable, or the records name too many origins.
     pub async fn enqueue(&mut self, record: &ConsumedRecord) -> Result<(), Failure> {
         let source = SourcePosition { partition: record.partition.0, offset: record.offset.0 };
+        self.progress.mark_reached(source);
         let Some((origin, original)) = parse_dead_letter(record) else {
             self.not_dead_letters += 1;
             self.first_not_dead_letter.get_or_insert(source);
+            self.progress.mark_unsent(source);
+            self.progress.mark_handled(source);
             return Ok(());
         };
         if self.origins.len() >= ORIGINS_MAX && !self.origins.contains_key(&origin) {
@@ -103,19 +118,62 @@ impl OriginSender {
         while self.outstanding.len() >= limits::PRODUCE_OUTSTANDING_RECORDS {
             self.next_ack().await?;
         }
-        let missing = self.check_origin(&origin).await?.err();
+        let unusable = self.check_origin(&origin).await?.err();
         let summary = self.origins.entry(origin.clone()).or_default();
         summary.records += 1;
-        match (missing, &self.producer) {
-            (Some(why), _) => summary.count_failure(source, why),
-            (None, None) => {}
-            (None, Some(producer)) => {
-                match producer.enqueue_to(&origin.topic, PartitionIndex(origin.partition), original).await {
-                    Ok(delivery) => self.outstanding.push_back((origin, source, delivery)),
-                    Err(error) => summary.count_send_error(source, error)?,
-                }
+        match (unusable, self.producers.clone()) {
+            (Some(why), _) => {
+                summary.count_failure(source, why);
+                self.progress.mark_unsent(source);
             }
+            (None, None) => {}
+            (None, Some(producers)) => self.enqueue_original(&producers, origin, source, original).await?,
         }
+        self.progress.mark_handled(source);
+        Ok(())
+    }
+
+    /// Enqueues the record, compressed if it is too large otherwise.
+    async fn enqueue_original(
+        &mut self,
+        producers: &Producers,
+        origin: Origin,
+        source: SourcePosition,
+        original: Record,
+    ) -> Result<(), SendError> {
+        let partition = PartitionIndex(origin.partition);
+        let mut enqueued = producers.plain.enqueue_to(&origin.topic, partition, original.clone()).await;
+        let must_compress = matches!(enqueued, Err(SendError::RecordTooLarge { .. }));
+        // Two producers keep no order between them, so a compressed record is the only one in flight.
+        if must_compress {
+            self.finish().await?;
+            enqueued = producers.compressing.enqueue_to(&origin.topic, partition, original).await;
+        }
+        match enqueued {
+            Ok(delivery) => self.outstanding.push_back((origin, source, delivery)),
+            Err(error) => self.count_send_error(origin, source, error)?,
+        }
+        if must_compress {
+            // An interruption of this wait must not put the next offset before a record that is then acknowledged.
+            self.progress.mark_handled(source);
+            self.finish().await?;
+        }
+        Ok(())
+    }
+
+    /// Counts the failure, and returns the error if it must end the replay.
+    fn count_send_error(
+        &mut self,
+        origin: Origin,
+        source: SourcePosition,
+        error: SendError,
+    ) -> Result<(), SendError> {
+        self.origins.entry(origin).or_default().count_failure(source, error.to_string());
+        if error.is_retriable() {
+            self.progress.mark_in_doubt(source);
+            return Err(error);
+        }
+        self.progress.mark_unsent(source);
         Ok(())
     }
 
@@ -129,10 +187,9 @@ impl OriginSender {
         };
         let outcome = delivery.await;
         let (origin, source, _) = self.outstanding.pop_front().expect("it was awaited above");
-        let summary = self.origins.entry(origin).or_default();
         match outcome {
-            Ok(_) => summary.acknowledged += 1,
-            Err(error) => summary.count_send_error(source, error)?,
+            Ok(_) => self.origins.entry(origin).or_default().acknowledged += 1,
+            Err(error) => self.count_send_error(origin, source, error)?,
         }
         Ok(())
     }
@@ -154,13 +211,24 @@ impl OriginSender {
         self.total(|origin| origin.records) + self.not_dead_letters
     }
 
-    /// Prints a row for each origin, then the totals with `how`, the reason why the replay stopped. Returns a failing exit code
-    /// if a record could not go back.
+    /// Prints a row for each origin and each source partition, then the totals with `how`, the reason why the replay stopped.
+    /// `has_read_all` says that no position, filter or unreadable batch left a record out. Returns a failing exit code if a record
+    /// could not go back.
     ///
     /// # Errors
     /// If the output cannot be written.
-    pub fn print_summary(&self, topic: &str, is_json: bool, how: &str) -> Result<Exit, Failure> {
-        let is_dry_run = self.producer.is_none();
+    pub fn print_summary(
+        &mut self,
+        topic: &str,
+        is_json: bool,
+        how: &str,
+        has_read_all: bool,
+    ) -> Result<Exit, Failure> {
+        let is_dry_run = self.producers.is_none();
+        for (_, source, _) in &self.outstanding {
+            self.progress.mark_in_doubt(*source);
+        }
+        let sources = &if is_dry_run { Vec::new() } else { self.progress.next_offsets(has_read_all) };
         if is_json {
             let origins = self.origins.iter().map(|(origin, summary)| OriginJson {
                 topic: &origin.topic,
@@ -168,9 +236,19 @@ impl OriginSender {
                 summary,
             });
             let (origins, not_dead_letters) = (origins.collect(), self.not_dead_letters);
-            output::print_json(&SummaryJson { topic, dry_run: is_dry_run, origins, not_dead_letters })?;
+            output::print_json(&SummaryJson {
+                topic,
+                dry_run: is_dry_run,
+                origins,
+                sources,
+                not_dead_letters,
+            })?;
         } else if !self.origins.is_empty() {
             output::print(&self.origins_table(is_dry_run).render(Palette::stdout()))?;
+            if !sources.is_empty() {
+                let table = next_offsets::build_table(topic, sources);
+                output::print(&format!("\n{}", table.render(Palette::stdout())))?;
+            }
         }
         if let Some(SourcePosition { partition, offset }) = self.first_not_dead_letter {
             output::note(&format!(
@@ -220,11 +298,16 @@ impl OriginSender {
         self.origins.values().map(count).sum()
     }
 
-    /// Checks that the origin exists; each topic is looked up once. The inner error says why the origin cannot be used.
+    /// Checks that the origin exists and is allowed; each topic is looked up once. The inner error says why the origin cannot be used.
     async fn check_origin(&mut self, origin: &Origin) -> Result<Result<(), String>, Failure> {
         if !self.topics.contains_key(&origin.topic) {
             let partitions = match self.client.admin().describe_topic_metadata(&origin.topic).await {
-                Ok(topic) => Ok(topic.partitions.len() as u32),
+                Ok(topic) => match describe_key_state(&topic).filter(|_| !self.may_overwrite_keys) {
+                    Some(state) => Err(format!(
+                        "the topic {state}, so an old record would become its key's latest; --overwrite-keys allows that"
+                    )),
+                    None => Ok(topic.partitions.len() as u32),
+                },
                 Err(error) if error.is_retriable() => return Err(error.into()),
                 Err(error) if error.code() == Some(ErrorCode::UnknownTopic) => {
                     Err("the topic does not exist".to_owned())
@@ -254,12 +337,14 @@ impl OriginSummary {
         self.error.get_or_insert(why);
         self.first_failed.get_or_insert(source);
     }
+}
 
-    /// Counts the failure, and returns the error if it must end the replay.
-    fn count_send_error(&mut self, source: SourcePosition, error: SendError) -> Result<(), SendError> {
-        self.count_failure(source, error.to_string());
-        if error.is_retriable() { Err(error) } else { Ok(()) }
+/// Says why the topic's readers take a key's last record as its current state, if they do.
+fn describe_key_state(topic: &TopicDescription) -> Option<&'static str> {
+    if topic.config.get("cleanup.policy").is_some_and(|policy| policy.contains("compact")) {
+        return Some("is compacted");
     }
+    topic.overrides.get("key.index.enable").is_some_and(|value| value == "true").then_some("has a key index")
 }
 
 /// Returns a dead letter's origin, and the record as it was there.

@@ -1,5 +1,8 @@
 //! `quire replay --to-origin`
 
+use std::hash::{BuildHasher, RandomState};
+
+use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::support::{Dev, text, wait_until, words};
@@ -17,6 +20,12 @@ fn dead_letter(name: &str, topic: &str, partition: u32, error: &str) -> Value {
         "quire.dead.error": error,
     });
     json!({ "key": name, "value": name, "headers": headers })
+}
+
+/// Returns 4,000 random hexadecimal digits. Compression leaves at least half of them.
+fn incompressible_text() -> String {
+    let hasher = RandomState::new();
+    (0..250).map(|number| format!("{:016x}", hasher.hash_one(number))).collect()
 }
 
 fn produce_dead(dev: &Dev, records: &[Value]) {
@@ -69,10 +78,10 @@ fn records_that_cannot_go_back_are_reported_and_the_others_sent() {
         malformed,
         dead_letter("deleted", "gone", 0, "e"),
         dead_letter("shrunk", "orders", 3, "e"),
-        dead_letter(&"large".repeat(1000), "small", 0, "e"),
+        dead_letter(&incompressible_text(), "small", 0, "e"),
         dead_letter("fine", "orders", 1, "e"),
     ]);
-    dev.home.stdout(&words("topic create small --config max.message.bytes=2048"));
+    dev.home.stdout(&words("topic create small --config max.message.bytes=1536"));
     let (out, stderr) = dev.home.output(&words("replay dead --to-origin --dry-run"), 1);
     assert!(out.contains("the topic does not exist (first: partition 0, offset 2)"), "{out}");
     assert!(out.contains("the topic has only 3 partitions"), "{out}");
@@ -87,6 +96,7 @@ fn records_that_cannot_go_back_are_reported_and_the_others_sent() {
     let expected = json!([["gone", 0, 0, 1], ["orders", 1, 1, 0], ["orders", 3, 0, 1], ["small", 0, 0, 1]]);
     assert_eq!((json!(origins), &summary["not_dead_letters"]), (expected, &json!(2)));
     assert_eq!(summary["origins"][3]["first_failed"], json!({ "partition": 0, "offset": 4 }));
+    assert_eq!(summary["sources"], json!([{ "partition": 0, "next_offset": 6, "is_safe_to_trim": false }]));
     assert_eq!(orders(&dev), ["1 0 fine fine 5 region=eu"]);
 }
 
@@ -103,4 +113,68 @@ fn records_that_die_again_during_the_replay_are_left_for_the_next() {
     produce_dead(&dev, &[dead_at("a", 3_600_000)]);
     assert_eq!(text(&replay.end().stderr), "2 dead letters sent back, reached the end\n");
     assert_eq!(orders(&dev).len(), 2);
+}
+
+#[test]
+fn records_that_fit_only_compressed_go_back_in_order() {
+    let names =
+        ["a".to_owned(), "b".repeat(5000), "c".into(), incompressible_text(), "d".repeat(5000), "e".into()];
+    let dev = dev_with_dead(&names.each_ref().map(|name| dead_letter(name, "small", 0, "e")));
+    dev.home.stdout(&words("topic create small --partitions 1 --config max.message.bytes=1536"));
+    let (out, stderr) = dev.home.output(&words("replay dead --to-origin"), 1);
+    assert_eq!(stderr, "5 dead letters sent back, 1 not, reached the end\n");
+    assert!(out.contains("(first: partition 0, offset 3)"), "{out}");
+    let values = dev.home.stdout(&words("replay small --flat-out"));
+    assert_eq!(values.lines().collect::<Vec<_>>(), [0, 1, 2, 4, 5].map(|index| names[index].as_str()));
+}
+
+#[test]
+fn the_next_offset_says_where_to_continue_and_whether_to_trim() {
+    let dev = dev_with_dead(&["a", "b", "c"].map(|name| dead_letter(name, "orders", 0, "e")));
+    let sources = |flags: &str| {
+        let out = dev.home.stdout(&words(&format!("replay dead --to-origin --json {flags}")));
+        serde_json::from_str::<Value>(&out).expect("one object")["sources"].clone()
+    };
+    let source = |next: u64, is_safe: bool| json!([{ "partition": 0, "next_offset": next, "is_safe_to_trim": is_safe }]);
+    assert_eq!(sources("--dry-run"), json!([]));
+    assert_eq!(sources("-n 2"), source(2, true));
+    assert_eq!(sources("-p 0 --from 2"), source(3, false));
+    assert_eq!(orders(&dev), ["0 0 a a 5 region=eu", "0 1 b b 5 region=eu", "0 2 c c 5 region=eu"]);
+    assert_eq!(sources("--key b"), source(2, false));
+    let out = dev.home.stdout(&words("replay dead --to-origin"));
+    let last_row: Vec<_> = out.lines().last().expect("a table").split_whitespace().collect();
+    assert_eq!(last_row, ["dead", "0", "3", "yes"]);
+}
+
+#[test]
+fn an_interrupted_replay_reports_the_next_offset() {
+    let letters = [("a", 0), ("b", 3_600_000)].map(|(name, timestamp)| {
+        let mut letter = dead_letter(name, "orders", 0, "e");
+        letter["timestamp"] = timestamp.into();
+        letter
+    });
+    let dev = dev_with_dead(&letters);
+    let mut replay = dev.home.spawn_interruptible(&words("replay dead --to-origin --speed 1"));
+    wait_until("the first is back", || !orders(&dev).is_empty());
+    replay.signal(Signal::INT);
+    let lines: Vec<_> = (0..5).map(|_| replay.line()).collect();
+    assert_eq!(lines[4].split_whitespace().collect::<Vec<_>>(), ["dead", "0", "1", "yes"], "{lines:?}");
+    assert_eq!(replay.end().status.code(), Some(130));
+}
+
+#[test]
+fn origins_that_keep_a_latest_record_per_key_need_a_flag() {
+    let dev = dev_with_dead(&["compacted", "indexed", "orders"].map(|topic| dead_letter("a", topic, 0, "e")));
+    dev.home.stdout(&words("topic create compacted --config cleanup.policy=compact,delete"));
+    dev.home.stdout(&words("topic create indexed --config key.index.enable=true"));
+    let values = || ["compacted", "indexed"].map(|topic| dev.home.stdout(&["replay", topic, "--flat-out"]));
+    for line in ["replay dead --to-origin --dry-run", "replay dead --to-origin"] {
+        let (out, stderr) = dev.home.output(&words(line), 1);
+        assert!(out.contains("is compacted") && out.contains("has a key index"), "{out}");
+        assert!(out.contains("--overwrite-keys"), "{out}");
+        assert!(stderr.ends_with("sent back, 2 not, reached the end\n"), "{stderr}");
+    }
+    assert_eq!(values(), ["", ""]);
+    dev.home.stdout(&words("replay dead --to-origin --overwrite-keys"));
+    assert_eq!(values(), ["a\n", "a\n"]);
 }
