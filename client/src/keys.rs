@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use quire_protocol::batch::Header;
 use quire_protocol::rpc::control::{KeyRecord, ReadKeyRequest, RecordHeader, request, response};
-use quire_protocol::{ErrorCode, Offset, PartitionIndex, Timestamp};
+use quire_protocol::{ErrorCode, Offset, PartitionIndex, Timestamp, TopicPartition};
 
 use crate::client::Client;
 use crate::consumer::ConsumedRecord;
@@ -29,10 +29,13 @@ pub struct KeyReader {
     partition: Option<PartitionIndex>,
     /// Where the next page starts; `None` after the last one.
     next: Option<Offset>,
+    /// The partition of the last page, in which `next` is an offset.
+    source: Option<TopicPartition>,
     retry_timeout: Duration,
 }
 
 struct Page {
+    source: TopicPartition,
     records: Vec<ConsumedRecord>,
     next: Option<Offset>,
 }
@@ -67,6 +70,7 @@ impl Client {
             key: Bytes::copy_from_slice(key.as_ref()),
             partition: None,
             next: Some(Offset::ZERO),
+            source: None,
             retry_timeout: Duration::from_secs(30),
         }
     }
@@ -76,14 +80,14 @@ impl KeyReader {
     /// The key's partition. Default: that of [`Partitioner::KeyHash`](crate::Partitioner::KeyHash).
     #[must_use]
     pub fn partition(mut self, partition: PartitionIndex) -> KeyReader {
-        self.partition = Some(partition);
+        (self.partition, self.source) = (Some(partition), None);
         self
     }
 
     /// The lowest offset that [`KeyReader::next_page`] returns. Default: the log start.
     #[must_use]
     pub fn from(mut self, offset: Offset) -> KeyReader {
-        self.next = Some(offset);
+        (self.next, self.source) = (Some(offset), None);
         self
     }
 
@@ -106,11 +110,19 @@ impl KeyReader {
     /// partition. Cancel-safe.
     ///
     /// # Errors
-    /// As [`Client::latest`]. The next call asks for the same page again.
+    /// As [`Client::latest`]. The next call asks for the same page again. Also if the topic was created again, or the key has moved
+    /// to another partition, since the first page.
     pub async fn next_page(&mut self) -> Result<Option<Vec<ConsumedRecord>>, Error> {
         while let Some(from) = self.next {
             let page = self.read_page(Some(from)).await?;
-            self.next = page.next;
+            if self.source.is_some_and(|source| source != page.source) {
+                let message = format!(
+                    "\"{}\" was created again or got more partitions while a key was read; read the key from its start",
+                    self.topic
+                );
+                return Err(Error::broker(ErrorCode::NotPossible, message));
+            }
+            (self.next, self.source) = (page.next, Some(page.source));
             if !page.records.is_empty() {
                 return Ok(Some(page.records));
             }
@@ -188,6 +200,7 @@ impl KeyReader {
             topic_id: topic.id.as_bytes().to_vec(),
             partition: partition.0,
             leader_epoch: topic.leadership(partition).map_or(0, |leadership| leadership.epoch.0),
+            partition_count: if self.partition.is_none() { topic.partitions() } else { 0 },
             key: self.key.to_vec(),
             from: from.map(|offset| offset.0),
         });
@@ -219,7 +232,7 @@ impl KeyReader {
         if let Some(offset) = response.large_record {
             records.push(self.consume_large_record(partition, Offset(offset)).await?);
         }
-        Ok(Page { records, next })
+        Ok(Page { source: topic.partition(partition), records, next })
     }
 
     /// Fails with a retriable error if compaction or retention has removed the record meanwhile.

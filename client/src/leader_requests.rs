@@ -20,8 +20,7 @@ pub(crate) fn check_key_len(key: &[u8]) -> Result<(), Error> {
     Ok(())
 }
 
-/// Returns metadata whose partition count can be used to place a key. Partitions are added only while the key index is off, so
-/// such metadata is refreshed.
+/// Refreshes metadata without a key index, which may have been turned on since. The leader checks the partition count.
 pub(crate) async fn refresh_unless_indexed(
     client: &Client,
     known: Arc<TopicMetadata>,

@@ -1,6 +1,7 @@
 //! Conditions under which a batch is appended, and the conflict that reports a failed one.
 
 use std::fmt;
+use std::num::NonZeroU32;
 
 use bytes::Bytes;
 
@@ -28,6 +29,8 @@ pub struct ConditionalAttempt {
     /// The high watermark when the batch was first sent; `None` unless an earlier attempt may have been appended.
     /// Such an attempt lies at or after this offset.
     pub first_attempt_at: Option<Offset>,
+    /// The topic's partition count with which the client placed the key; `None` if the caller named the partition.
+    pub partition_count: Option<NonZeroU32>,
 }
 
 /// A condition does not hold, so the batch was not appended.

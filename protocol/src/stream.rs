@@ -3,6 +3,8 @@
 //! A stream opens with a kind byte and a version byte. Integers are little-endian (`FORMAT.md`). Encoders
 //! append to a buffer. Decoders take a whole fixed-length message, so no untrusted length is allocated.
 
+use std::num::NonZeroU32;
+
 use bytes::Bytes;
 
 use crate::batch::ProducerIdentity;
@@ -209,6 +211,7 @@ impl ProduceHeader {
 pub struct ConditionHeader {
     expected: Expected,
     first_attempt_at: Option<Offset>,
+    partition_count: Option<NonZeroU32>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -219,7 +222,7 @@ enum Expected {
 
 impl ConditionHeader {
     /// Encoded length without the key (bytes).
-    pub const LEN: usize = 19;
+    pub const LEN: usize = 23;
 
     /// Returns all that opens a stream of version 3: prefix, header, condition and key.
     ///
@@ -236,6 +239,7 @@ impl ConditionHeader {
         out.push(kind);
         out.extend_from_slice(&offset_or_none(expected).to_le_bytes());
         out.extend_from_slice(&offset_or_none(attempt.first_attempt_at).to_le_bytes());
+        out.extend_from_slice(&attempt.partition_count.map_or(0, NonZeroU32::get).to_le_bytes());
         out.extend_from_slice(&(key.len() as u16).to_le_bytes());
         out.extend_from_slice(key);
         out
@@ -249,6 +253,7 @@ impl ConditionHeader {
         let mut fields = FieldReader(bytes);
         let (kind, offset, first_attempt_at) =
             (fields.u8()?, fields.optional_offset()?, fields.optional_offset()?);
+        let partition_count = NonZeroU32::new(fields.u32()?);
         let (key_len, limit) = (usize::from(fields.u16()?), limits::LOOKUP_KEY_BYTES_MAX);
         let expected = match (kind, offset, key_len) {
             (0, Some(end), 0) => Expected::End(end),
@@ -258,7 +263,7 @@ impl ConditionHeader {
             (1, ..) => Expected::Key { offset, key_len },
             _ => return Err(StreamError::Field("condition")),
         };
-        Ok(ConditionHeader { expected, first_attempt_at })
+        Ok(ConditionHeader { expected, first_attempt_at, partition_count })
     }
 
     /// Returns the length of the key that follows.
@@ -275,7 +280,11 @@ impl ConditionHeader {
             Expected::End(end) => AppendCondition::EndOffset(end),
             Expected::Key { offset, .. } => AppendCondition::KeyOffset { key, offset },
         };
-        ConditionalAttempt { condition, first_attempt_at: self.first_attempt_at }
+        ConditionalAttempt {
+            condition,
+            first_attempt_at: self.first_attempt_at,
+            partition_count: self.partition_count,
+        }
     }
 }
 

@@ -71,7 +71,7 @@ pub struct PendingConflict {
 }
 
 impl PendingConflict {
-    /// Returns whether no later leader can contradict the conflict.
+    /// Returns whether the log that caused the conflict is committed. A deposed leader may lack later records.
     pub fn is_final(&self, leader: &Leader) -> bool {
         let is_committed =
             self.end <= leader.high_watermark() || mutant::is_on(Mutant::ConflictWhenCommitted);

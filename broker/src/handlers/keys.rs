@@ -1,5 +1,7 @@
 //! Reads the committed records of one key, through the partition's key index.
 
+use std::num::NonZeroU32;
+
 use quire_engine::controller::image::Operation;
 use quire_protocol::batch::{Header, RecordView};
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, TopicPartition, limits};
@@ -20,6 +22,8 @@ pub(crate) struct KeyQuery {
     pub(crate) partition: TopicPartition,
     /// The leader epoch in the client's metadata.
     pub(crate) leader_epoch: LeaderEpoch,
+    /// The partition count with which the client placed the key, if it did.
+    pub(crate) partition_count: Option<NonZeroU32>,
     pub(crate) key: Vec<u8>,
     /// Where the page starts; `None` asks for the last record.
     pub(crate) from: Option<Offset>,
@@ -60,24 +64,58 @@ pub(super) fn check_index_enabled(caller: &Caller, partition: &PartitionHandle) 
     }
 }
 
+/// Fails with a retriable error if the client placed a key with another partition count than the topic's.
+pub(super) fn check_partition_count(
+    caller: &Caller,
+    partition: TopicPartition,
+    client_count: Option<NonZeroU32>,
+) -> Result<(), RequestError> {
+    let count = caller.image().topic(partition.topic).map(|topic| topic.partitions.len());
+    match client_count.zip(count) {
+        Some((client_count, count)) if client_count.get() as usize != count => {
+            let message = format!(
+                "the client placed the key among {client_count} partitions, but the topic has {count}"
+            );
+            Err(RequestError::new(ErrorCode::NotLeader, message))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Fails with a retriable error if the controller may have elected another leader without this broker's knowledge.
+pub(super) fn check_controller_session(
+    caller: &Caller,
+    partition: TopicPartition,
+) -> Result<(), RequestError> {
+    let has_followers = || caller.image().partition(partition).is_some_and(|known| known.replicas.len() > 1);
+    if !*caller.context.is_alive.borrow() && has_followers() {
+        return Err(RequestError::unavailable(
+            "the broker has no session with the controller, so the partition may have another leader",
+        ));
+    }
+    Ok(())
+}
+
 impl ReadablePartition<'_> {
     async fn read_key(&self, query: KeyQuery) -> Result<KeyPage, RequestError> {
         check_index_enabled(self.caller, &self.handle)?;
+        check_partition_count(self.caller, self.id(), query.partition_count)?;
         let permit = self.caller.key_reads.reserve(1).await;
         self.check_current_leader(query.leader_epoch)?;
         let handle = self.handle.clone();
         let look_up = move || {
             // The lookup holds the permit, because it continues if the client disconnects.
             let _permit = permit;
-            let (reader, end) = (handle.reader(), readable_end(&handle));
-            match query.from {
+            let reader = handle.reader();
+            let look_up_below = |end: Offset| match query.from {
                 Some(from) => {
                     reader.records_of_key(&query.key, from.min(end)..end, limits::KEY_PAGE_BYTES_MAX)
                 }
                 None => reader
                     .last_record_of_key(&query.key, end)
                     .map(|last| KeyRecords { records: last.into_iter().collect(), next: None }),
-            }
+            };
+            look_up_to_current_end(|| readable_end(&handle), look_up_below)
         };
         match tokio::task::spawn_blocking(look_up).await {
             Ok(Ok(found)) => Ok(cut_page(found, limits::KEY_PAGE_BYTES_MAX)),
@@ -97,14 +135,20 @@ impl ReadablePartition<'_> {
             let message = format!("this broker has no metadata yet for leader epoch {client_epoch}");
             return Err(RequestError::new(ErrorCode::NotLeader, message));
         }
-        let has_followers =
-            || self.caller.image().partition(self.id()).is_some_and(|known| known.replicas.len() > 1);
-        if !*self.caller.context.is_alive.borrow() && has_followers() {
-            return Err(RequestError::unavailable(
-                "the broker has no session with the controller, so the partition may have another leader",
-            ));
-        }
-        Ok(())
+        check_controller_session(self.caller, self.id())
+    }
+}
+
+/// Repeats a lookup that found nothing if the end has moved: a compaction may have replaced the key's record with one beyond the old end.
+fn look_up_to_current_end(
+    current_end: impl Fn() -> Offset,
+    look_up_below: impl Fn(Offset) -> Result<KeyRecords, KeyLookupError>,
+) -> Result<KeyRecords, KeyLookupError> {
+    let end = current_end();
+    let found = look_up_below(end)?;
+    match current_end() {
+        later if later > end && found.records.is_empty() && found.next.is_none() => look_up_below(later),
+        _ => Ok(found),
     }
 }
 
@@ -152,6 +196,19 @@ mod tests {
         let records = (0..).zip(lengths).map(record).collect();
         let page = cut_page(KeyRecords { records, next: next.map(Offset) }, 1000);
         (page.records.len(), page.large_record.map(|at| at.0), page.next.map(|at| at.0))
+    }
+
+    #[test]
+    fn a_record_that_compaction_replaces_during_the_lookup_is_found_in_its_new_place() {
+        let end = std::cell::Cell::new(Offset(5));
+        let look_up_below = |below: Offset| {
+            end.set(Offset(9));
+            let (offset, timestamp) = (Offset(8), Timestamp(0));
+            let record = RecordView { offset, timestamp, key: None, value: None, headers: Vec::new() };
+            Ok(KeyRecords { records: Vec::from_iter((offset < below).then_some(record)), next: None })
+        };
+        let found = look_up_to_current_end(|| end.get(), look_up_below).expect("no error");
+        assert_eq!(found.records.len(), 1);
     }
 
     #[test]

@@ -57,6 +57,9 @@ pub(crate) fn open_stream<'a>(
         if let AppendCondition::KeyOffset { .. } = attempt.condition {
             keys::check_index_enabled(caller, &partition)?;
         }
+        keys::check_partition_count(caller, to.partition, attempt.partition_count)?;
+        // A deposed leader would report conflicts with an outdated log.
+        keys::check_controller_session(caller, to.partition)?;
         opened.window = 1;
     }
     let appender =

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use quire_engine::condition::{ConditionCheck, ConditionChecker, LogBounds, PendingConflict};
 use quire_engine::mutant::{self, Mutant};
 use quire_engine::replication::Leader;
-use quire_protocol::batch::Numbering;
+use quire_protocol::batch::{Compression, Numbering};
 use quire_protocol::condition::{AppendCondition, ConditionalAttempt};
 use quire_protocol::{Offset, limits};
 use quire_storage::{KeyLookupError, NewBatch, ReadError};
@@ -113,12 +113,14 @@ impl ConditionalQueue {
         true
     }
 
-    /// Returns how many waiting batches form a group: at least one.
+    /// Returns how many waiting batches form a group: at least one. A compressed batch ends its group, so that the lookup need not
+    /// decompress it.
     fn group_len(&self, bytes_max: usize) -> usize {
-        let mut bytes = 0;
+        let (mut bytes, mut is_ended) = (0, false);
         let fits = |next: &&ConditionalBatch| {
             bytes += next.batch.bytes.len();
-            bytes <= bytes_max
+            let is_compressed = next.batch.header.compression != Compression::None;
+            !std::mem::replace(&mut is_ended, is_compressed) && bytes <= bytes_max
         };
         self.waiting.iter().take(GROUP_BATCHES_MAX).take_while(fits).count().max(1)
     }

@@ -23,6 +23,9 @@ use crate::threads;
 /// The most threads that update key indexes.
 const INDEXERS_MAX: usize = 2;
 
+/// The most threads that look up the keys of conditions.
+const KEY_FINDERS_MAX: usize = 4;
+
 struct SubmittedTask {
     partition: TopicPartition,
     task: Task,
@@ -42,6 +45,8 @@ pub(super) struct FlusherQueue {
     index_updates: Sender<SubmittedTask>,
     /// Steps that index old records, at most one per log.
     index_builds: Sender<SubmittedTask>,
+    /// Lookups for conditional appends, whose cost the clients choose.
+    key_lookups: Sender<SubmittedTask>,
     /// Steps of the background check of logs for damage, at most one per shard.
     scrubs: Sender<(ScrubStep, DirectSender)>,
 }
@@ -59,7 +64,8 @@ impl FlusherQueue {
             Task::Job(job) if job.kind() == JobKind::Compact => &self.compactions,
             Task::Job(job) if job.kind() == JobKind::IndexKeys => &self.index_updates,
             Task::Job(job) if job.kind() == JobKind::BuildKeyIndex => &self.index_builds,
-            Task::Job(_) | Task::LookUpKeys(_) => &self.jobs,
+            Task::Job(_) => &self.jobs,
+            Task::LookUpKeys(_) => &self.key_lookups,
             Task::Open { .. } | Task::Replace { .. } | Task::Salvage { .. } | Task::Close(_) => {
                 &self.openings
             }
@@ -73,14 +79,14 @@ impl FlusherQueue {
 pub(super) struct Flushers(Vec<JoinHandle<()>>);
 
 impl Flushers {
-    /// Starts the flushers, the threads that open and close logs, the indexers, one index builder, one compactor and one scrubber.
+    /// Starts the flushers, the threads that open and close logs, the indexers, the key finders, one index builder, one compactor and one scrubber.
     pub(super) fn start(
         flushers: usize,
         openers: usize,
         metrics: &Arc<ShardMetrics>,
         health: &Arc<DiskHealth>,
     ) -> io::Result<(FlusherQueue, Flushers)> {
-        let mut started = Vec::with_capacity(flushers + openers + INDEXERS_MAX + 3);
+        let mut started = Vec::with_capacity(flushers + openers + INDEXERS_MAX + KEY_FINDERS_MAX + 3);
         let jobs = start_threads("flusher", flushers, &mut started, |number| {
             let (metrics, health) = (metrics.clone(), health.clone());
             let thread = health.flusher_thread_index(number);
@@ -92,6 +98,10 @@ impl Flushers {
             move |_, task: Task| task.perform(&metrics)
         })?;
         let index_updates = start_threads("indexer", flushers.min(INDEXERS_MAX), &mut started, |_| {
+            let metrics = metrics.clone();
+            move |_, task: Task| task.perform(&metrics)
+        })?;
+        let key_lookups = start_threads("key-finder", flushers.min(KEY_FINDERS_MAX), &mut started, |_| {
             let metrics = metrics.clone();
             move |_, task: Task| task.perform(&metrics)
         })?;
@@ -110,7 +120,7 @@ impl Flushers {
         let compactions = start_paced_thread("compactor")?;
         let index_builds = start_paced_thread("index-builder")?;
         Ok((
-            FlusherQueue { jobs, openings, compactions, index_updates, index_builds, scrubs },
+            FlusherQueue { jobs, openings, compactions, index_updates, index_builds, key_lookups, scrubs },
             Flushers(started),
         ))
     }

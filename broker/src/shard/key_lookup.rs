@@ -22,7 +22,7 @@ pub struct KeyLookup {
     pub(super) reader: LogReader,
     pub(super) below: Offset,
     pub(super) keys: BTreeSet<Bytes>,
-    /// The batches are moved here and back, because decompressing them would block the shard.
+    /// The batches are moved here and back, because scanning them would block the shard. Only the last one may be compressed.
     pub(super) batches: Vec<(BatchHeader, BytesMut)>,
 }
 
@@ -42,11 +42,14 @@ impl KeyLookup {
             Ok((key.clone(), reader.last_record_of_key(key, below)?.map(|record| record.offset)))
         };
         let offsets = keys.iter().map(find).collect();
-        let scan = |(header, bytes): (BatchHeader, BytesMut)| {
-            let written = written_keys(&header, &bytes, &keys);
+        let count = batches.len();
+        let scan = |((header, bytes), place): ((BatchHeader, BytesMut), usize)| {
+            // No condition of the group depends on its last batch.
+            let written =
+                if place < count { written_keys(&header, &bytes, &keys) } else { WrittenKeys::new() };
             (bytes, written)
         };
-        KeyLookupDone { number, offsets, batches: batches.into_iter().map(scan).collect() }
+        KeyLookupDone { number, offsets, batches: batches.into_iter().zip(1..).map(scan).collect() }
     }
 }
 

@@ -1,5 +1,6 @@
 //! [`Producer::send_if`]: makes one batch of the records, and sends it after the records that are enqueued for its partition.
 
+use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -49,13 +50,15 @@ impl Producer {
     /// # }
     /// ```
     /// - The append is idempotent and waits for [`Acks::All`](crate::Acks::All), whatever the producer's settings. It is retried until
-    ///   the delivery timeout, and never conflicts with its own earlier attempt.
+    ///   the delivery timeout, for at most 10 minutes, and never conflicts with its own earlier attempt.
     /// - Records that were enqueued for the partition before the call are appended first. Concurrent calls have no order.
-    /// - Under a condition on a key, the partitioner chooses the key's partition. Records without a key go there too.
+    /// - Under a condition on a key, at least one record must have that key, and the partitioner chooses its partition. Other
+    ///   records without a key go there too.
     /// - Dropping the future does not cancel the append. [`Producer::flush`] waits for it, but only this call reports its error.
     ///
     /// # Errors
-    /// [`SendIfError::Conflict`] if the condition does not hold. Otherwise as [`Producer::send`]; also if there is no record, the
+    /// [`SendIfError::Conflict`] if the condition does not hold, and [`SendIfError::OutcomeUnknown`] if the records may have been
+    /// appended. Otherwise as [`Producer::send`]; also if there is no record, the
     /// records exceed the topic's `max.message.bytes` together, or their keys belong to different partitions.
     pub async fn send_if(
         &self,
@@ -99,7 +102,7 @@ impl ProducerInner {
         task.await.unwrap_or_else(|error| match error.try_into_panic() {
             // A custom partitioner can panic.
             Ok(panic) => std::panic::resume_unwind(panic),
-            Err(_) => Err(SendError::Closed.into()),
+            Err(_) => Err(SendIfError::OutcomeUnknown { cause: SendError::Closed }),
         })
     }
 
@@ -108,12 +111,12 @@ impl ProducerInner {
         if self.is_closed.load(Ordering::Acquire) {
             return Err(SendError::Closed);
         }
-        condition.check()?;
         if !(1..=limits::BATCH_RECORDS_MAX).contains(&records.len()) {
             let (count, max) = (records.len(), limits::BATCH_RECORDS_MAX);
             let message = format!("a conditional append takes 1 to {max} records, not {count}");
             return Err(Error::InvalidRequest(message).into());
         }
+        condition.check(records)?;
         let memory =
             records.iter().map(accumulator::record_bytes_max).sum::<usize>().min(self.options.memory_bytes);
         match self.delivered.memory.try_acquire_many(memory as u32) {
@@ -151,15 +154,17 @@ impl ConditionalSend {
         let bytes = self.encode(now)?;
         let mut topic = self.look_up().await?;
         loop {
-            match self.deliver_to(&topic, bytes.clone(), started, now).await {
-                // The cached metadata may be that of a deleted topic of the same name.
-                Err(SendIfError::Send(error)) if error.code() == Some(ErrorCode::UnknownTopic) => {
-                    let deleted = std::mem::replace(&mut topic, self.look_up().await?);
-                    if deleted.id == topic.id {
-                        return Err(error.into());
-                    }
-                }
+            let error = match self.deliver_to(&topic, bytes.clone(), started, now).await {
+                Err(SendIfError::Send(error)) if is_metadata_outdated(&error) => error,
                 outcome => return outcome,
+            };
+            let outdated = std::mem::replace(&mut topic, self.look_up().await?);
+            let may_start_again = match topic.id == outdated.id {
+                true => topic.partitions() > outdated.partitions(),
+                false => !self.condition.expects_records(),
+            };
+            if !may_start_again {
+                return Err(error.into());
             }
         }
     }
@@ -203,6 +208,8 @@ impl ConditionalSend {
             PartitionChoice::Sticky | PartitionChoice::Next => None,
         };
         let partition = self.condition.choose_partition(&self.records, place)?;
+        let partition_count =
+            NonZeroU32::new(topic.partitions()).filter(|_| self.condition.is_placed_by_key());
         let mut topic = Arc::clone(topic);
         if partition.0 >= topic.partitions() || bytes.len() > topic.message_bytes_max {
             // The topic may have been altered since it was cached.
@@ -227,8 +234,17 @@ impl ConditionalSend {
         let completion = BatchCompletion::new(Arc::clone(&topic.name), partition, topic.timestamp_type);
         let (condition, records, timeout) =
             (&self.condition, self.records.len() as u32, options.delivery_timeout);
-        let batch =
-            ConditionalBatch { client, topic, partition, condition, bytes, records, started, timeout };
+        let batch = ConditionalBatch {
+            client,
+            topic,
+            partition,
+            partition_count,
+            condition,
+            bytes,
+            records,
+            started,
+            timeout,
+        };
         let ack = batch.deliver(conditional, || delivered.counters.add_retried(records.into())).await?;
         let timestamp = self.records.last().and_then(|last| last.timestamp).unwrap_or(now);
         Ok(completion.metadata(&ack, records - 1, timestamp))
@@ -244,6 +260,12 @@ impl ConditionalSend {
             last.wait_until_done().await;
         }
     }
+}
+
+/// Returns whether the cached metadata may be that of a deleted topic of the same name, or have too few partitions.
+fn is_metadata_outdated(error: &SendError) -> bool {
+    let SendError::Broker(error) = error else { return false };
+    matches!(error.code(), Some(ErrorCode::UnknownTopic | ErrorCode::InvalidPartitionCount))
 }
 
 impl Drop for ConditionalSend {

@@ -12,7 +12,7 @@ pub(super) struct Filter {
     pub keys: Vec<Bytes>,
     /// A record must have each of these headers, with the given value.
     pub headers: Vec<(String, Bytes)>,
-    /// Each of these headers, with a value that contains the text.
+    /// The last header of each of these names must contain the text.
     pub header_parts: Vec<(String, String)>,
 }
 

@@ -137,6 +137,12 @@ async fn invalid_appends_and_reads_say_what_is_wrong() {
         (keyed(&["k"]), at_end(u64::MAX), "no partition reaches"),
         (keyed(&["k"]), Condition::end_offset(partition(8), Offset(0)), "has partitions 0 to 7"),
         (keyed(&["k", "a", "b", "c"]), Condition::no_record("k"), "belongs to partition"),
+        (vec![record("v")], Condition::no_record("k"), "no record has the condition's key"),
+        (
+            keyed(&["a"]),
+            Condition::no_record("k").in_partition(partition(0)),
+            "no record has the condition's key",
+        ),
         (keyed(&["k"]), Condition::no_record(&long_key), "4097 bytes"),
     ] {
         let message = rejection(&producer, records, condition).await;
@@ -173,7 +179,10 @@ async fn the_index_is_turned_on_later_and_then_fixes_the_partition_count() {
     let other = connect(&rig.broker).await;
     let command = "quire topic alter t --config key.index.enable=true";
     let unread = rig.client.latest("t", "k").await.expect_err("no index").to_string();
-    let unsent = producer.send_if("t", [record("a")], Condition::no_record("k")).await.expect_err("no index");
+    let unsent = producer
+        .send_if("t", [Record::new("k", "a")], Condition::no_record("k"))
+        .await
+        .expect_err("no index");
     assert!(unread.contains(command) && unsent.to_string().contains(command), "{unread}; {unsent}");
 
     let alter = async |alteration: TopicAlteration| other.admin().alter_topic(alteration).await;
@@ -191,6 +200,76 @@ async fn the_index_is_turned_on_later_and_then_fixes_the_partition_count() {
     other.admin().create_topic(indexed_topic(2)).await.expect("created");
     assert_eq!(append_after(&producer, None, "again").await, Ok(0));
     assert_eq!(history(&rig.client).await, ["again"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn clients_that_cached_an_indexed_topic_follow_a_key_to_its_new_partition() {
+    let (rig, producer) = start_with(indexed_topic(1)).await;
+    let (reader, other) = (connect(&rig.broker).await, connect(&rig.broker).await);
+    assert_eq!(append_after(&producer, Some(9), "stale").await, Err(None));
+    assert!(history(&reader).await.is_empty());
+    let unaltered = || TopicAlteration::new("t");
+    for step in
+        [unaltered().set(KEY_INDEX, "false"), unaltered().partitions(7), unaltered().set(KEY_INDEX, "true")]
+    {
+        other.admin().alter_topic(step).await.expect("altered");
+    }
+    assert_eq!(append_after(&other.producer().build(), None, "winner").await, Ok(0));
+    assert_eq!(append_after(&producer, None, "loser").await, Err(Some(0)));
+    assert_eq!(history(&reader).await, ["winner"]);
+}
+
+/// Creates `t` again, through another client, with two records of `k` that take a page each.
+async fn recreate_with_two_pages(rig: &TestBroker) {
+    let other = connect(&rig.broker).await;
+    other.admin().delete_topic("t").await.expect("deleted");
+    other.admin().create_topic(indexed_topic(1)).await.expect("created");
+    let records = vec![Record::new("k", vec![0; 200_000]); 2];
+    assert_eq!(outcome(other.producer().build().send_if("t", records, at_end(0)).await), Ok(1));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_offset_of_a_deleted_topic_is_no_condition_for_its_successor() {
+    let (rig, producer) = start_with(indexed_topic(1)).await;
+    for condition in [Condition::last_offset("k", Offset(1)), at_end(2)] {
+        rig.client.latest("t", "k").await.expect("it can be read");
+        recreate_with_two_pages(&rig).await;
+        let error = producer.send_if("t", [Record::new("k", "v")], condition).await.expect_err("replaced");
+        assert!(error.to_string().contains("deleted and created again"), "{error}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_history_does_not_continue_in_a_topic_that_was_created_again() {
+    let (rig, _) = start_with(indexed_topic(1)).await;
+    recreate_with_two_pages(&rig).await;
+    let mut reader = rig.client.key_reader("t", "k");
+    assert_eq!(reader.next_page().await.expect("it can be read").map(|page| page.len()), Some(1));
+    recreate_with_two_pages(&rig).await;
+    let error = reader.next_page().await.map(drop).expect_err("replaced");
+    assert!(error.to_string().contains("created again"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_that_may_be_deposed_reports_no_conflict() {
+    let mut trio = ThreeBrokers::start().await;
+    let topic = create_when_ready(&trio.client(&[0, 1, 2]).await, indexed_topic(1).replicas(3)).await;
+    let leader = topic.partitions[0].leader.expect("it has a leader").0 as usize - 1;
+    let client = trio.client(&[leader]).await;
+    until("the leader knows the topic", async || client.latest("t", "k").await.ok()).await;
+    assert_eq!(append_after(&client.producer().build(), None, "first").await, Ok(0));
+    // This producer gets its id while the controller is there.
+    let producer = client.producer().delivery_timeout(Duration::from_secs(1)).build();
+    assert_eq!(append_after(&producer, None, "second").await, Err(Some(0)));
+    trio.kill(&[(leader + 1) % 3, (leader + 2) % 3]);
+    let reader = client.key_reader("t", "k").retry_timeout(Duration::ZERO);
+    until("the session ends", async || {
+        reader.latest().await.err().filter(|error| error.to_string().contains("no session"))
+    })
+    .await;
+    let newer = Condition::last_offset("k", Offset(50));
+    let error = producer.send_if("t", [Record::new("k", "v")], newer).await.expect_err("no quorum");
+    assert!(matches!(error, SendIfError::Send(SendError::DeliveryTimeout { .. })), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -218,11 +218,20 @@ fn stream_headers_are_frozen() {
     assert_eq!(ProduceHeader::decode_numbered(header), Ok(numbered));
 
     let conditions = [
-        ("stream-produce-if-end", AppendCondition::EndOffset(Offset(18_422)), Some(Offset(18_400))),
-        ("stream-produce-if-key", AppendCondition::KeyOffset { key: "N14228".into(), offset: None }, None),
+        ("stream-produce-if-end", AppendCondition::EndOffset(Offset(18_422)), Some(Offset(18_400)), 0),
+        (
+            "stream-produce-if-key",
+            AppendCondition::KeyOffset { key: "N14228".into(), offset: None },
+            None,
+            12,
+        ),
     ];
-    for (name, condition, first_attempt_at) in conditions {
-        let attempt = ConditionalAttempt { condition, first_attempt_at };
+    for (name, condition, first_attempt_at, partitions) in conditions {
+        let attempt = ConditionalAttempt {
+            condition,
+            first_attempt_at,
+            partition_count: std::num::NonZero::new(partitions),
+        };
         let encoded = ConditionHeader::encode_opening(&numbered, &attempt);
         let bytes = golden_bytes(name, &encoded);
         assert_eq!(to_hex(&encoded), to_hex(&bytes), "{name}");
@@ -410,6 +419,7 @@ fn key_reads_are_frozen() {
             leader_epoch: 7,
             key: b"N14228".to_vec(),
             from: Some(0),
+            partition_count: 12,
         })),
     };
     let bytes = golden_bytes("rpc-read-key-request", &request.encode_to_vec());

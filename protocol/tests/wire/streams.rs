@@ -142,12 +142,13 @@ proptest! {
         key in proptest::option::of(proptest::collection::vec(any::<u8>(), 0..40)),
         offset in any_optional_offset(),
         first_attempt_at in any_optional_offset(),
+        partitions in 0..5u32,
     ) {
         let condition = match key {
             Some(key) => AppendCondition::KeyOffset { key: key.into(), offset },
             None => AppendCondition::EndOffset(offset.unwrap_or(Offset::ZERO)),
         };
-        let attempt = ConditionalAttempt { condition, first_attempt_at };
+        let attempt = ConditionalAttempt { condition, first_attempt_at, partition_count: std::num::NonZero::new(partitions) };
         let producer = Some(ProducerIdentity { id: ProducerId(1), epoch: ProducerEpoch(2) });
         let header = ProduceHeader { partition, leader_epoch: LeaderEpoch(3), acks: Acks::All, producer };
         let bytes = ConditionHeader::encode_opening(&header, &attempt);
@@ -200,7 +201,7 @@ fn a_stream_opens_with_its_kind_and_version() {
 #[test]
 fn contradictory_conditions_and_long_keys_are_rejected() {
     let decode = |kind: u8, offset: u64, key_len: usize| {
-        let bytes = [&[kind][..], &offset.to_le_bytes(), &[0; 8], &(key_len as u16).to_le_bytes()].concat();
+        let bytes = [&[kind][..], &offset.to_le_bytes(), &[0; 12], &(key_len as u16).to_le_bytes()].concat();
         ConditionHeader::decode(bytes.first_chunk().expect("its LEN"))
     };
     let longest = limits::LOOKUP_KEY_BYTES_MAX;

@@ -130,17 +130,10 @@ impl ProduceRun<'_> {
                 );
                 Err(Failure::failed(what).hint("split the input, or raise the topic's max.message.bytes"))
             }
-            Err(error) => {
-                let context = match error.is_outcome_unknown() {
-                    true => "all records were written, or none",
-                    false => "nothing written",
-                };
-                Err(match error {
-                    SendIfError::Send(error) => DeliveryFailure { line: 1, error }.into_failure(args),
-                    other => Failure::failed(other.to_string()),
-                }
-                .context(context))
+            Err(SendIfError::Send(error)) => {
+                Err(DeliveryFailure { line: 1, error }.into_failure(args).context("nothing written"))
             }
+            Err(error) => Err(Failure::failed(error.to_string()).hint(error.advice())),
         }
     }
 

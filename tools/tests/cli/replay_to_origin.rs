@@ -70,6 +70,22 @@ fn dead_letters_go_back_as_they_were() {
 }
 
 #[test]
+fn only_the_last_error_of_a_record_that_died_twice_is_matched() {
+    let dev = dev_with_dead(&[dead_letter("a", "orders", 0, "other")]);
+    let mut line = "produce dead twice".to_owned();
+    for error in ["timeout", "declined"] {
+        for (name, value) in dead_letter("", "orders", 1, error)["headers"].as_object().expect("an object") {
+            line += &format!(" --header {name}={}", value.as_str().expect("text"));
+        }
+    }
+    dev.home.stdout(&words(&line));
+    let replay =
+        |error: &str| dev.home.output(&words(&format!("replay dead --to-origin --error {error}")), 0).1;
+    assert!(replay("timeout").starts_with("0 dead letters sent back"));
+    assert!(replay("declined").starts_with("1 dead letter sent back"));
+}
+
+#[test]
 fn records_that_cannot_go_back_are_reported_and_the_others_sent() {
     let mut malformed = dead_letter("malformed", "orders", 0, "e");
     malformed["headers"]["quire.dead.partition"] = "-1".into();

@@ -300,7 +300,7 @@ async fn read_produce_header(recv: &mut RecvStream, version: u8) -> Result<Optio
     decoded.transpose().map_err(|error| message::malformed_error(&error))
 }
 
-/// Reads the header of a consume stream; `None` if the stream or its connection is gone.
+/// Reads the condition of a produce stream; `None` if the stream or its connection is gone.
 async fn read_condition(recv: &mut RecvStream) -> Result<Option<ConditionalAttempt>, RequestError> {
     let Some(header) = message::read_header(recv).await? else { return Ok(None) };
     let header = ConditionHeader::decode(&header).map_err(|error| message::malformed_error(&error))?;
@@ -310,7 +310,7 @@ async fn read_condition(recv: &mut RecvStream) -> Result<Option<ConditionalAttem
     Ok(read.ok().map(|()| header.with_key(key.into())))
 }
 
-/// `None` if the stream or its connection is gone.
+/// Reads the header of a consume stream; `None` if the stream or its connection is gone.
 async fn read_consume_header(recv: &mut RecvStream, version: u8) -> Result<Option<ConsumeHeader>> {
     let decoded = if version == CONSUME_VERSION_AFTER {
         message::read_header(recv).await?.map(|header| ConsumeHeader::decode_after(&header))

@@ -21,6 +21,7 @@ struct Attempt {
     sequence: u32,
     keys: Vec<&'static str>,
     value_len: usize,
+    compression: Compression,
     acks: Acks,
     condition: Option<AppendCondition>,
     first_attempt_at: Option<u64>,
@@ -40,6 +41,7 @@ fn ordinary(key: &'static str) -> Attempt {
         sequence: 0,
         keys: vec![key],
         value_len: 1,
+        compression: Compression::None,
         acks: Acks::All,
         condition: None,
         first_attempt_at: None,
@@ -94,19 +96,20 @@ impl Rig {
     }
 
     fn attempt_event(&self, stream: &Stream, attempt: Attempt) -> Event {
-        let mut builder = BatchBuilder::new(Compression::None);
+        let mut builder = BatchBuilder::new(attempt.compression);
         for key in attempt.keys {
             let (key, value) = (Some(key.into()), Some(vec![0; attempt.value_len].into()));
             builder.push(&Record { key, value, ..Record::default() }, Timestamp(1)).expect("it fits");
         }
         let producer = |id| ProducerIdentity { id: ProducerId(id), epoch: ProducerEpoch(0) };
         let numbering = attempt.producer.map(|id| (producer(id), Sequence(attempt.sequence)));
-        let batch = builder.finish_numbered(numbering).expect("no compression");
+        let batch = builder.finish_numbered(numbering).expect("it compresses");
         let permit = self.budget.clone().try_acquire_owned().expect("a large budget");
         let mut request = produce_request(&self.handle(), &batch, stream.acks, permit, stream.reply.clone());
         let first_attempt_at = attempt.first_attempt_at.map(Offset);
-        request.condition =
-            attempt.condition.map(|condition| Box::new(ConditionalAttempt { condition, first_attempt_at }));
+        request.condition = attempt.condition.map(|condition| {
+            Box::new(ConditionalAttempt { condition, first_attempt_at, partition_count: None })
+        });
         Event::Produce(PARTITION, request)
     }
 
@@ -211,6 +214,18 @@ fn condition_on_the_end_needs_no_index_and_no_lookup() {
         [Failed(ErrorCode::InvalidRequest), Acked(2)],
         "a conflict consumes no sequence number"
     );
+}
+
+#[test]
+fn a_lookup_decompresses_no_waiting_batch() {
+    let mut rig = Rig::with_key(indexed());
+    let compressed = Attempt { compression: Compression::Lz4, value_len: 10_000, ..if_key(2, "k", Some(1)) };
+    let mut streams = rig.send([if_key(1, "k", Some(0)), compressed, if_key(3, "k", Some(1))]);
+    let done = rig.run_lookup();
+    assert_eq!(done.batches.iter().map(|(_, written)| written.len()).collect::<Vec<_>>(), [1, 0]);
+    rig.deliver_lookup(done);
+    rig.run_all();
+    assert_eq!(answers(&mut streams), [Acked(1), Acked(2), Conflict(Some(2))]);
 }
 
 #[test]

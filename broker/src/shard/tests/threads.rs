@@ -15,6 +15,7 @@ use tokio::time::timeout;
 
 use super::super::flush::Flushers;
 use super::super::health::DiskHealth;
+use super::super::key_lookup::KeyLookup;
 use super::super::router::DirectSender;
 use super::*;
 use crate::clock::SystemClock;
@@ -320,7 +321,7 @@ async fn unopenable_log_does_not_delay_recording_the_others() {
 }
 
 #[test]
-fn a_file_job_does_not_wait_behind_a_log_that_is_opened() {
+fn a_file_job_does_not_wait_behind_a_log_that_is_opened_or_a_key_lookup() {
     let health = DiskHealth::new(1, 1, Duration::from_secs(5), SharedMetadata::new());
     let (queue, flushers) = Flushers::start(1, 1, &ShardMetrics::none(), &health).expect("threads start");
     let disk = SimDisk::new(1);
@@ -337,10 +338,13 @@ fn a_file_job_does_not_wait_behind_a_log_that_is_opened() {
         options: quire_storage::LogOptions::default(),
         readers: None,
     };
-    queue.submit(PARTITION, open, &back(untaken));
+    queue.submit(PARTITION, open, &back(untaken.clone()));
 
     let options = quire_storage::LogOptions::default();
     let (mut log, _) = Log::open(Arc::new(disk), &dir.join("1"), PARTITION, options).expect("a new log");
+    let (reader, below) = (log.reader(), Offset::ZERO);
+    let lookup = KeyLookup { number: 0, reader, below, keys: [].into(), batches: Vec::new() };
+    queue.submit(PARTITION, Task::LookUpKeys(Box::new(lookup)), &back(untaken));
     let bytes = test_batch("needs a segment");
     let header = BatchHeader::check(&bytes).expect("just built");
     let batches = vec![NewBatch { header, bytes: bytes[..].into() }];

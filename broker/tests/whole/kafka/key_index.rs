@@ -43,7 +43,7 @@ async fn records_of_kafkas_producers_count_for_conditions_and_reads() -> Result<
             producer: Some(producer),
         };
         let condition = AppendCondition::KeyOffset { key: "k".into(), offset: last.map(Offset) };
-        let attempt = ConditionalAttempt { condition, first_attempt_at: None };
+        let attempt = ConditionalAttempt { condition, first_attempt_at: None, partition_count: None };
         let (mut stream, opened) = native.open(&ConditionHeader::encode_opening(&header, &attempt)).await?;
         if !matches!(opened, Answer::Opened(_)) {
             return Ok(opened);
@@ -73,6 +73,7 @@ async fn records_of_kafkas_producers_count_for_conditions_and_reads() -> Result<
             leader_epoch,
             key: key.into(),
             from: None,
+            partition_count: 1,
         };
         native.rpc(request::Body::ReadKey(request)).await
     };

@@ -1,5 +1,6 @@
 //! Performs the actions of the retry machine: requests a producer id, and opens one stream for each attempt.
 
+use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,6 +31,8 @@ pub(in crate::producer) struct ConditionalBatch<'a> {
     /// The latest metadata. Its topic id never changes.
     pub topic: Arc<TopicMetadata>,
     pub partition: PartitionIndex,
+    /// The partition count with which the key was placed; `None` if the caller named the partition.
+    pub partition_count: Option<NonZeroU32>,
     pub condition: &'a Condition,
     pub bytes: Bytes,
     pub records: u32,
@@ -101,7 +104,9 @@ impl ConditionalBatch<'_> {
                 if has_failed {
                     self.refresh_metadata().await?;
                 }
-                let (opened_stream, opened) = self.ask_leader(self.open(producer, first_attempt_at)).await?;
+                let opening = self.ask_leader(self.open(producer, first_attempt_at)).await;
+                let (opened_stream, opened) = opening
+                    .map_err(|error| leader_requests::retry_if_leader_is_behind(error, &self.topic))?;
                 *stream = Some(opened_stream);
                 Ok(Input::Opened(opened))
             }
@@ -116,14 +121,16 @@ impl ConditionalBatch<'_> {
             let message = format!("\"{}\" was deleted and created again", topic.name);
             return Err(Error::broker(ErrorCode::UnknownTopic, message));
         }
+        if self.partition_count.is_some_and(|count| count.get() < topic.partitions()) {
+            let message = format!("\"{}\" has more partitions now, so the key may have moved", topic.name);
+            return Err(Error::broker(ErrorCode::InvalidPartitionCount, message));
+        }
         self.topic = topic;
         Ok(())
     }
 
     async fn ask_leader<T>(&self, request: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
-        let result =
-            leader_requests::unless_leader_changes(self.client, &self.topic, self.partition, request).await;
-        result.map_err(|error| leader_requests::retry_if_leader_is_behind(error, &self.topic))
+        leader_requests::unless_leader_changes(self.client, &self.topic, self.partition, request).await
     }
 
     async fn open(
@@ -139,7 +146,11 @@ impl ConditionalBatch<'_> {
             acks: Acks::All,
             producer: Some(producer),
         };
-        let attempt = ConditionalAttempt { condition: self.condition.expected.clone(), first_attempt_at };
+        let attempt = ConditionalAttempt {
+            condition: self.condition.expected.clone(),
+            first_attempt_at,
+            partition_count: self.partition_count,
+        };
         match answers::open(&connection, &ConditionHeader::encode_opening(&header, &attempt)).await? {
             Ok((send, answers, opened)) => {
                 Ok((AttemptStream { connection, send, answers, _permit: permit }, opened))

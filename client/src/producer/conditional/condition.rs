@@ -44,11 +44,31 @@ impl Condition {
         matches!(self.expected, AppendCondition::KeyOffset { .. })
     }
 
-    /// Rejects a condition that cannot be sent.
-    pub(in crate::producer) fn check(&self) -> Result<(), Error> {
+    /// Returns whether the partitioner chooses the partition.
+    pub(in crate::producer) fn is_placed_by_key(&self) -> bool {
+        self.partition.is_none()
+    }
+
+    /// Returns whether the condition expects records, which a new topic of the same name does not have.
+    pub(in crate::producer) fn expects_records(&self) -> bool {
+        !matches!(
+            self.expected,
+            AppendCondition::EndOffset(Offset::ZERO) | AppendCondition::KeyOffset { offset: None, .. }
+        )
+    }
+
+    /// Rejects a condition that cannot be sent, or that would still hold after `records`, so that every racing writer would succeed.
+    pub(in crate::producer) fn check(&self, records: &[Record]) -> Result<(), Error> {
         let offset = match &self.expected {
             AppendCondition::EndOffset(offset) => Some(*offset),
-            AppendCondition::KeyOffset { key, offset } => check_key_len(key).map(|()| *offset)?,
+            AppendCondition::KeyOffset { key, offset } => {
+                check_key_len(key)?;
+                if !records.iter().any(|record| record.key.as_ref() == Some(key)) {
+                    let message = "no record has the condition's key, so racing writers would all succeed; give a record that key";
+                    return Err(Error::InvalidRequest(message.into()));
+                }
+                *offset
+            }
         };
         match offset.filter(|offset| *offset > Offset::MAX) {
             Some(offset) => Err(Error::InvalidRequest(format!("no partition reaches offset {offset}"))),
@@ -68,9 +88,8 @@ impl Condition {
         let (None, AppendCondition::KeyOffset { key, .. }) = (self.partition, &self.expected) else {
             return Ok(self.partition.expect("a condition without a key has a partition"));
         };
-        let only_key = Record { key: Some(key.clone()), ..Record::default() };
-        let with_key = records.iter().find(|record| record.key == only_key.key).unwrap_or(&only_key);
-        let partition = place(with_key).ok_or_else(|| {
+        let with_key = records.iter().find(|record| record.key.as_ref() == Some(key));
+        let partition = with_key.and_then(&place).ok_or_else(|| {
             let message = "the producer's partitioner ignores keys; name the key's partition with Condition::in_partition";
             Error::InvalidRequest(message.into())
         })?;

@@ -16,7 +16,15 @@ pub enum SendIfError {
         /// The partition's end offset, or the offset of the key's last record; `None` if the key has no record.
         current: Option<Offset>,
     },
-    /// The records could not be delivered. They were appended together or not at all.
+    /// An attempt got no definite response, so the records were appended together or not at all. A repeated call can conflict
+    /// with them: look for them in the key's history first.
+    #[error("whether the records were appended is unknown: {cause}")]
+    #[non_exhaustive]
+    OutcomeUnknown {
+        /// The error that ended the retries.
+        cause: SendError,
+    },
+    /// The records could not be delivered. No record was appended.
     #[error(transparent)]
     Send(#[from] SendError),
 }
@@ -29,17 +37,16 @@ impl SendIfError {
 
     /// Whether the records may have been appended despite this error. Read the key or the partition to find out.
     pub fn is_outcome_unknown(&self) -> bool {
-        match self {
-            SendIfError::Send(SendError::DeliveryTimeout { .. } | SendError::Closed) => true,
-            SendIfError::Send(error) => error.code().is_some_and(|code| code.is_outcome_unknown()),
-            SendIfError::Conflict { .. } => false,
-        }
+        matches!(self, SendIfError::OutcomeUnknown { .. })
     }
 
     /// Returns advice on what to do.
     pub fn advice(&self) -> String {
         match self {
             SendIfError::Conflict { .. } => "Read the new records, and decide again.".into(),
+            SendIfError::OutcomeUnknown { .. } => {
+                "Look for the records in the topic before you send them again.".into()
+            }
             SendIfError::Send(error) => error.advice(),
         }
     }

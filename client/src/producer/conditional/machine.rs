@@ -192,18 +192,17 @@ impl ConditionalProducer {
 
     fn on_failure(&mut self, now: Duration, error: Error) -> Option<Action> {
         let append = self.append.as_mut()?;
+        // A replica that moves away responds as if its topic were deleted. The next attempt finds out which is true.
+        let may_have_moved = append.written.is_some() && error.code().is_some_and(is_replica_gone);
         match error.code() {
             Some(code) if proves_not_appended(code) => append.written = None,
             _ => append.doubt_written(),
         }
-        if error.is_retriable() {
+        if error.is_retriable() || may_have_moved {
             return self.pause(now, error);
         }
         if append.in_doubt.is_some() {
-            let message = format!(
-                "the response to an attempt was lost, and whether the records were appended is unknown: {error}"
-            );
-            return self.fail(Error::broker(ErrorCode::LeadershipLost, message).into());
+            return self.fail(error.into());
         }
         match error.code() {
             // The partition has forgotten the producer, or lost its last batches. No attempt was appended.
@@ -237,10 +236,14 @@ impl ConditionalProducer {
     }
 
     fn fail(&mut self, error: SendIfError) -> Option<Action> {
-        if self.append.take()?.in_doubt.is_some() {
-            self.bump_epoch();
+        if self.append.take()?.in_doubt.is_none() {
+            return Some(Action::Done(Err(error)));
         }
-        Some(Action::Done(Err(error)))
+        self.bump_epoch();
+        Some(Action::Done(Err(match error {
+            SendIfError::Send(cause) => SendIfError::OutcomeUnknown { cause },
+            conflict => conflict,
+        })))
     }
 
     fn bump_epoch(&mut self) {
@@ -263,10 +266,16 @@ impl Append {
     }
 }
 
-/// A leader that stops, or whose log fails, also sends its error for batches that are appended and not yet committed.
+/// A leader that stops, or whose log fails or is removed, also sends its error for batches that are appended and not yet committed.
 fn proves_not_appended(code: ErrorCode) -> bool {
     use ErrorCode::{CorruptLog, DiskFull, Internal, ShuttingDown};
-    !code.is_outcome_unknown() && !matches!(code, ShuttingDown | DiskFull | CorruptLog | Internal)
+    !code.is_outcome_unknown()
+        && !matches!(code, ShuttingDown | DiskFull | CorruptLog | Internal)
+        && !is_replica_gone(code)
+}
+
+fn is_replica_gone(code: ErrorCode) -> bool {
+    matches!(code, ErrorCode::UnknownTopic | ErrorCode::UnknownPartition)
 }
 
 fn is_leader_change(error: &Error) -> bool {

@@ -141,9 +141,11 @@ fn retries_name_the_first_attempt_in_doubt_and_avoid_a_deposed_leader() {
 }
 
 #[test]
-fn a_broker_that_stops_or_closes_the_connection_leaves_the_attempt_in_doubt() {
+fn a_broker_that_stops_or_removes_the_log_or_closes_the_connection_leaves_the_attempt_in_doubt() {
     for failure in [
         simulated_error(Some(ErrorCode::ShuttingDown)),
+        simulated_error(Some(ErrorCode::UnknownTopic)),
+        simulated_error(Some(ErrorCode::UnknownPartition)),
         response_lost(simulated_error(Some(ErrorCode::Unavailable))),
     ] {
         let mut driver = Driver::in_second_append();
@@ -162,7 +164,9 @@ fn a_forgotten_producer_starts_again_only_if_no_attempt_is_in_doubt() {
     driver.retry_after(None);
     driver.write(5, 4);
     let unknown = failure(driver.handle(Input::Failed(simulated_error(Some(ErrorCode::UnknownProducerId)))));
-    assert!(unknown.is_outcome_unknown(), "{unknown}");
+    let SendIfError::OutcomeUnknown { cause } = &unknown else { panic!("{unknown}") };
+    assert_eq!(cause.code(), Some(ErrorCode::UnknownProducerId));
+    assert!(unknown.advice().starts_with("Look for the records"), "{}", unknown.advice());
 }
 
 #[test]
@@ -181,6 +185,9 @@ fn retries_end_before_the_partition_can_forget_an_idle_producer() {
     let mut driver = Driver::new();
     driver.handle(Input::Append { batch: batch(), records: 2, timeout: Duration::MAX });
     assert_eq!(driver.producer.deadline(), Some(limits::PRODUCER_IDLE_TIME));
+    assert!(!failure(driver.wait()).is_outcome_unknown(), "no attempt was written");
+    let mut driver = Driver::in_second_append();
+    driver.write(5, 2);
     assert!(failure(driver.wait()).is_outcome_unknown());
 }
 

@@ -600,17 +600,12 @@ impl RunningBroker {
         let elsewhere: Vec<_> = self.held.keys().copied().filter(|id| !is_replicated.contains(id)).collect();
         for id in elsewhere {
             let Some(partition) = image.partition(id) else { continue };
-            let may_remove = may_remove_replica(self.id, image, self.registration, id);
-            // The product ends a moved replica's role before it removes it. Conditional appends rely on that: a batch in flight must
-            // fail with an unknown outcome, not as if its topic were deleted.
-            if let Some(held) = self.held.get_mut(&id).filter(|held| !may_remove || held.config.has_key_index)
-            {
+            if may_remove_replica(self.id, image, self.registration, id) {
+                self.schedule_removal(RemovalTarget::Replica(id), vec![id]);
+            } else if let Some(held) = self.held.get_mut(&id) {
                 let assignment = Assignment::of(image, partition, self.id, self.registration);
                 let config = Arc::clone(&held.config);
                 configure_replica(held, id, assignment, config, &mut self.events);
-            }
-            if may_remove {
-                self.schedule_removal(RemovalTarget::Replica(id), vec![id]);
             }
         }
     }

@@ -350,7 +350,10 @@ impl World {
         let own = &mut self.writers.all[writer];
         let (stream, first_attempt_at) = own.stream.expect("it was opened");
         let (condition, _) = own.append.clone().expect("it appends");
-        let batch = Message::ConditionalBatch(batch, ConditionalAttempt { condition, first_attempt_at });
+        let batch = Message::ConditionalBatch(
+            batch,
+            ConditionalAttempt { condition, first_attempt_at, partition_count: None },
+        );
         if self.is_healing || !self.writers.rng.chance(120) {
             self.send(stream, StreamEnd::Accepter, batch);
             return Ok(());

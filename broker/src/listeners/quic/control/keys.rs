@@ -1,5 +1,7 @@
 //! Messages that read the records of one key.
 
+use std::num::NonZeroU32;
+
 use quire_protocol::batch::{Header, RecordView};
 use quire_protocol::rpc::control::{KeyRecord, ReadKeyRequest, ReadKeyResponse, RecordHeader};
 use quire_protocol::{LeaderEpoch, Offset, PartitionIndex, TopicPartition};
@@ -16,6 +18,7 @@ pub(super) async fn read(caller: &Caller, request: ReadKeyRequest) -> Result<Rea
             partition: PartitionIndex(request.partition),
         },
         leader_epoch: LeaderEpoch(request.leader_epoch),
+        partition_count: NonZeroU32::new(request.partition_count),
         key: request.key,
         from: request.from.map(Offset),
     };
