@@ -104,12 +104,12 @@ impl<M: StateMachine> Driver<M> {
                 }
             }
         }
-        let mut commands: Vec<_> = actions.into_iter().map(|action| self.to_command(action)).collect();
+        let mut commands: Vec<_> = actions.into_iter().map(|action| self.translate_action(action)).collect();
         commands.extend(self.start_reading());
         commands
     }
 
-    fn to_command(&mut self, action: Action<Reply<M>, M::Notice>) -> Command<M> {
+    fn translate_action(&mut self, action: Action<Reply<M>, M::Notice>) -> Command<M> {
         match action {
             Action::Load(load) => {
                 self.load = Some((load, None));
