@@ -2,6 +2,8 @@
 
 use std::io::Write;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
 use clap::Args;
 use quire_client::{Client, PartitionIndex};
 use quire_command::choice::ClusterChoice;
@@ -27,6 +29,9 @@ pub struct GetArgs {
     topic: String,
     /// The key
     key: String,
+    /// The key is given in Base64, as "key_base64" of --json shows a key that is not text
+    #[arg(long)]
+    base64: bool,
     /// Write every record of the key, oldest first
     #[arg(long)]
     history: bool,
@@ -53,7 +58,9 @@ pub async fn run(choice: &ClusterChoice, args: &GetArgs) -> Result<Exit, Failure
 }
 
 async fn print_records(client: &Client, args: &GetArgs) -> Result<Exit, Failure> {
-    let mut reader = client.key_reader(&args.topic, &args.key);
+    let key = if args.base64 { BASE64.decode(&args.key) } else { Ok(args.key.clone().into_bytes()) };
+    let key = key.map_err(|error| Failure::usage(format!("the key is not Base64: {error}")))?;
+    let mut reader = client.key_reader(&args.topic, key);
     if let Some(partition) = args.partition {
         reader = reader.partition(PartitionIndex(partition));
     }

@@ -52,7 +52,7 @@ impl ProfileError {
     pub fn advice(&self) -> String {
         match self {
             ProfileError::NoDefault { .. } => {
-                "Start a broker with 'quire dev', which writes a profile, or name one with --profile.".into()
+                "Start a broker with 'quire dev', which writes a profile, or name one with --profile or QUIRE_PROFILE.".into()
             }
             ProfileError::Missing { .. } => {
                 "Check the name, or run 'quire dev', which writes the profile \"dev\".".into()

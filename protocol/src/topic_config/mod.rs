@@ -411,7 +411,9 @@ fn unknown_key_error(name: &str, value: &str) -> TopicConfigError {
     }
     let unit = Unit::meant_by(&normalized);
     let alike = KEYS.iter().filter(|key| unit.is_none() || key.unit() == unit);
-    let nearest = nearest(&normalized, alike.map(|key| key.name));
+    let switch =
+        KEYS.iter().map(|key| key.name).find(|name| name.strip_suffix(".enable") == Some(&normalized));
+    let nearest = switch.or_else(|| nearest(&normalized, alike.map(|key| key.name)));
     TopicConfigError::UnknownKey { key: name, nearest }
 }
 
@@ -461,6 +463,8 @@ mod tests {
     fn a_mistyped_key_suggests_the_nearest() {
         let error = config_with("retention.mss", "5").expect_err("no such key");
         assert_eq!(error.to_string(), "no topic setting \"retention.mss\"; did you mean \"retention.ms\"?");
+        let error = config_with("key.index", "true").expect_err("no such key");
+        assert!(error.to_string().ends_with("did you mean \"key.index.enable\"?"), "{error}");
         for far in ["colour", "foo"] {
             let error = config_with(far, "1").expect_err("no such key");
             assert_eq!(error.to_string(), format!("no topic setting \"{far}\""));

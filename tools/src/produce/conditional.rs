@@ -18,7 +18,7 @@ pub(super) struct ConditionArgs {
     if_offset: Option<u64>,
     /// Write all records together, and only if their key's last record has this offset, or with 'none' if it has no record;
     /// else exit code 6
-    #[arg(long, value_name = "OFFSET|none")]
+    #[arg(long, value_name = "OFFSET|none", allow_negative_numbers = true)]
     if_key_offset: Option<KeyOffset>,
 }
 

@@ -11,6 +11,7 @@ use quire_command::connect;
 use quire_command::failure::Failure;
 use quire_command::flags::JsonArg;
 use quire_command::output::{self, Palette};
+use quire_protocol::topic_config::KEY_INDEX;
 
 use super::{TopicJson, headline, parse_key_value, setting_of};
 
@@ -63,6 +64,12 @@ pub(super) async fn run(client: &Client, args: &AlterArgs) -> Result<(), Failure
         set_replicas(client, args, replicas as usize).await?;
     }
     let altered = client.admin().describe_topic(&args.topic).await.map_err(about)?;
+    let sets_key_index = args.config.iter().any(|(key, _)| key == KEY_INDEX);
+    if sets_key_index && setting_of(&altered, KEY_INDEX) == "true" && altered.partitions.len() > 1 {
+        output::note(
+            "a key is looked up in one partition: its records from before partitions were added may not be found",
+        );
+    }
     if args.output.json {
         return output::print_json(&TopicJson::from(&altered));
     }

@@ -32,6 +32,14 @@ fn a_key_is_appended_to_conditionally_and_read() {
     run(&format!("produce t d --key k --if-key-offset none --partition {elsewhere}"), 0);
     assert_eq!(run(&format!("get t k --partition {elsewhere}"), 0).0, "d\n");
 
+    dev.home.run_with_stdin(&words("produce t --input ndjson"), r#"{"key_base64": "//4=", "value": "e"}"#);
+    assert_eq!(run("get t //4= --base64", 0).0, "e\n");
+    assert!(run("get t k! --base64", 2).1.contains("not Base64"));
+    assert!(
+        run("topic alter t --config key.index.enable=true", 0).1.contains("before partitions were added")
+    );
+
+    assert!(run("produce t v --key k --if-key-offset -1", 2).1.contains("last record, or none"));
     assert!(run("produce t v --if-offset 0", 2).1.contains("--partition N"));
     assert!(run("produce t v --if-key-offset none", 2).1.contains("--key KEY"));
     run("produce t v --key k --if-key-offset 2 --if-offset 0", 2);
