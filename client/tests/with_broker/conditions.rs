@@ -12,8 +12,8 @@ use quire_client::{
 };
 
 use crate::support::{
-    Relay, TestBroker, ThreeBrokers, admin_profile, connect, create_when_ready, fast_retry_config, partition,
-    read_to_end, record, record_at, record_values, start_broker, until,
+    KillableBroker, Relay, ThreeBrokers, admin_profile, connect, create_when_ready, fast_retry_config,
+    partition, read_to_end, record, record_at, record_values, start_broker, until,
 };
 
 const KEY_INDEX: &str = "key.index.enable";
@@ -22,8 +22,8 @@ fn indexed_topic(partitions: u32) -> NewTopic {
     NewTopic::new("t").partitions(partitions).config(KEY_INDEX, "true")
 }
 
-async fn start_with(topic: NewTopic) -> (TestBroker, Producer) {
-    let rig = TestBroker::start().await;
+async fn start_with(topic: NewTopic) -> (KillableBroker, Producer) {
+    let rig = KillableBroker::start().await;
     rig.client.admin().create_topic(topic).await.expect("created");
     let producer = rig.client.producer().build();
     (rig, producer)
@@ -54,7 +54,7 @@ fn at_end(offset: u64) -> Condition {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn records_are_appended_together_at_the_expected_end_after_those_enqueued() {
-    let rig = TestBroker::with_topic(1).await;
+    let rig = KillableBroker::with_topic(1).await;
     let producer = rig.client.producer().linger(Duration::from_secs(10)).acks(Acks::Leader).idempotent(false);
     let producer = producer.compression(Compression::Zstd).build();
     drop(producer.enqueue("t", record("lingering")).await.expect("room"));
@@ -220,7 +220,7 @@ async fn clients_that_cached_an_indexed_topic_follow_a_key_to_its_new_partition(
 }
 
 /// Creates `t` again, through another client, with two records of `k` that take a page each.
-async fn recreate_with_two_pages(rig: &TestBroker) {
+async fn recreate_with_two_pages(rig: &KillableBroker) {
     let other = connect(&rig.broker).await;
     other.admin().delete_topic("t").await.expect("deleted");
     other.admin().create_topic(indexed_topic(1)).await.expect("created");
@@ -274,7 +274,7 @@ async fn a_leader_that_may_be_deposed_reports_no_conflict() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_dropped_append_continues_and_close_waits_for_it() {
-    let rig = TestBroker::with_topic(1).await;
+    let rig = KillableBroker::with_topic(1).await;
     // The memory holds one of these records, so each append must give it back.
     let producer = rig.client.producer().memory_bytes(1500).build();
     let value = || record(vec![0; 1000]);

@@ -27,9 +27,6 @@ pub struct KillableBroker {
     pub dir: TempDir,
 }
 
-/// The name under which `conditions.rs` imports it.
-pub type TestBroker = KillableBroker;
-
 impl KillableBroker {
     pub async fn start() -> KillableBroker {
         let dir = tempfile::tempdir().expect("a temporary folder");
