@@ -12,7 +12,7 @@ pub struct LogContents {
     pub start: Offset,
     /// The replica's high watermark: records before it were committed.
     pub high_watermark: Offset,
-    /// The runs of intact records in offset order; at most the latest [`limits::LOG_RUNS_MAX`].
+    /// The runs of intact records in offset order; at most the latest [`limits::INTACT_RANGES_MAX`].
     pub runs: Vec<Run>,
     /// Whether the log is damaged or cannot be opened.
     pub is_damaged: bool,
@@ -74,7 +74,7 @@ impl From<peer::LogContents> for LogContents {
         LogContents {
             start: Offset(sent.log_start),
             high_watermark: Offset(sent.high_watermark),
-            runs: runs.take(limits::LOG_RUNS_MAX).collect(),
+            runs: runs.take(limits::INTACT_RANGES_MAX).collect(),
             is_damaged: sent.is_damaged,
         }
     }

@@ -219,7 +219,7 @@ pub const PEER_CONNECTION_BYTES: usize = 4 * PEER_MESSAGE_BYTES_MAX;
 /// Timeout from the first byte of a message between brokers to its last.
 pub const PEER_MESSAGE_TIME_MAX: Duration = Duration::from_secs(5);
 /// Most intact offset runs that a replica reports for an unclean election. Each epoch or gap starts one.
-pub const LOG_RUNS_MAX: usize = 4096;
+pub const INTACT_RANGES_MAX: usize = 4096;
 /// Timeout from the first packet to another broker to the end of the hello exchange.
 pub const PEER_CONNECT_TIME_MAX: Duration = Duration::from_secs(1);
 /// First backoff before reconnecting to another broker; it doubles with each failure.

@@ -15,7 +15,7 @@ use tokio::time::timeout;
 pub const TOPIC: &str = "numbered";
 /// Records a producer keeps unacknowledged.
 const IN_FLIGHT_RECORDS: usize = 200;
-const TIMEOUT: Duration = Duration::from_secs(60);
+const ACK_WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The state that a producer shares with its test.
 #[derive(Debug, Default)]
@@ -45,7 +45,7 @@ impl ProducerControl {
     pub async fn wait_for(&self, more: u64) -> Result<()> {
         let mut acknowledged = self.acknowledged.subscribe();
         let enough = *acknowledged.borrow() + more;
-        let waited = timeout(TIMEOUT, acknowledged.wait_for(|count| *count >= enough)).await;
+        let waited = timeout(ACK_WAIT_TIMEOUT, acknowledged.wait_for(|count| *count >= enough)).await;
         waited.context("nothing is acknowledged any more")??;
         Ok(())
     }

@@ -415,8 +415,8 @@ impl PartitionCore {
         }
     }
 
-    /// Handles an append that failed for lack of space, file descriptors or memory. The log's next job
-    /// retries the allocation, so the append after that sees the result.
+    /// Marks the partition as full or exhausted after an append failed for lack of space, segments, file
+    /// descriptors or memory. The mark stays until one of the log's allocations succeeds.
     pub(super) fn on_shortage(&mut self, what: &AppendErrorKind) {
         let (shortage, state) = match what {
             AppendErrorKind::Exhausted(what) => {

@@ -227,7 +227,7 @@ impl<'a> IntactFrames<'a> {
                     offsets: covers_from..header.next_offset(),
                 }),
             }
-            if runs.len() > limits::LOG_RUNS_MAX {
+            if runs.len() > limits::INTACT_RANGES_MAX {
                 runs.pop_front();
             }
         }

@@ -303,7 +303,8 @@ impl Brokers {
         self.request_among(BrokerChoice::OthersFirst(&[]), what, body).await
     }
 
-    /// Sends a request to any one of the brokers that `target` allows, and returns the response.
+    /// Sends a request to the brokers that `target` allows, to the next when one fails or is slow, and returns the
+    /// first response. Several brokers may receive the request, so it must be safe to repeat.
     pub(crate) async fn request_among(
         &self,
         target: BrokerChoice<'_>,

@@ -224,7 +224,7 @@ impl Driver {
             self.readable.insert(id);
         }
         if let Some(position) = self.member.reached(id) {
-            self.scheduler.set_read_position(assignment, position);
+            self.scheduler.record_position_reached(assignment, position);
         }
         // A truncation has moved the committed offset back.
         if let Some((owned, position)) =

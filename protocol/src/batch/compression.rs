@@ -76,7 +76,8 @@ impl Compression {
     /// If the bytes are damaged or the output exceeds the limit.
     pub fn decompress(self, bytes: &[u8]) -> Result<Vec<u8>, CompressionError> {
         let mut out = Vec::new();
-        Decoder::new(self, bytes, limits::DECOMPRESSION_BUFFER_BYTES_MAX)?.append(&mut out, usize::MAX)?;
+        Decoder::new(self, bytes, limits::DECOMPRESSION_BUFFER_BYTES_MAX)?
+            .decompress_up_to(&mut out, usize::MAX)?;
         Ok(out)
     }
 }

@@ -82,16 +82,16 @@ impl<B: AsRef<[u8]>> Decoder<B> {
         records: &mut Vec<u8>,
         window: usize,
     ) -> Result<(), CompressionError> {
-        self.append(records, window)?;
+        self.decompress_up_to(records, window)?;
         let needed = raw::first_record_len(records);
         if needed > limits::DECOMPRESSION_BUFFER_BYTES_MAX && !self.is_at_end() {
             return Err(CompressionError::TooLarge);
         }
-        self.append(records, needed)
+        self.decompress_up_to(records, needed)
     }
 
     /// Appends to `out` until it holds `len` bytes or the input ends. It grows only with actual output.
-    pub(super) fn append(&mut self, out: &mut Vec<u8>, len: usize) -> Result<(), CompressionError> {
+    pub(super) fn decompress_up_to(&mut self, out: &mut Vec<u8>, len: usize) -> Result<(), CompressionError> {
         while out.len() < len
             && let Some(codec) = self.codec.as_deref_mut()
         {

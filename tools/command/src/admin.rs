@@ -17,13 +17,14 @@ const BODY_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// If the connection fails or `timeout` passes. The kind is `InvalidData` if the response is not complete HTTP, or too large.
 pub async fn get(admin: impl ToString, path: &str, timeout: Duration) -> io::Result<Response<String>> {
     let admin = admin.to_string();
-    let response = async { request(TcpStream::connect(&admin).await?, &admin, path).await.map_err(io_error) };
+    let response =
+        async { send_http_get(TcpStream::connect(&admin).await?, &admin, path).await.map_err(io_error) };
     tokio::time::timeout(timeout, response).await?
 }
 
 type AnyError = Box<dyn Error + Send + Sync>;
 
-async fn request(stream: TcpStream, host: &str, path: &str) -> Result<Response<String>, AnyError> {
+async fn send_http_get(stream: TcpStream, host: &str, path: &str) -> Result<Response<String>, AnyError> {
     let request = Request::get(path).header(header::HOST, host).header(header::CONNECTION, "close");
     let request = request.body(String::new())?;
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;

@@ -117,7 +117,7 @@ fn collect_field_names(answer: &serde_json::Value, known: &mut Vec<String>) {
 }
 
 #[test]
-fn every_json_field_is_documented() {
+fn every_json_field_is_in_the_manual() {
     let readme = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/json.md"))
         .expect("it is there");
     let data = Home::new();

@@ -19,7 +19,8 @@ use super::{CoordinatorError, GroupUpdate, Groups};
 /// The placeholder owner of groups without one.
 const NO_OWNER: &str = "";
 
-static NO_USAGE: QuotaUsage = QuotaUsage { groups: 0, bytes: 0, unused: BTreeSet::new(), unused_bytes: 0 };
+static NO_USAGE: UserQuotaUsage =
+    UserQuotaUsage { groups: 0, bytes: 0, unused: BTreeSet::new(), unused_bytes: 0 };
 
 /// A group that was evicted because its owner exceeded its quota.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,12 +37,12 @@ pub struct EvictedGroup {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Quotas {
-    users: BTreeMap<Arc<str>, QuotaUsage>,
+    users: BTreeMap<Arc<str>, UserQuotaUsage>,
     bytes: usize,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-struct QuotaUsage {
+struct UserQuotaUsage {
     groups: usize,
     bytes: usize,
     /// Groups without members, each with the time of its last use.
@@ -84,7 +85,7 @@ impl Quotas {
         }
     }
 
-    fn user_usage(&self, user: &str) -> &QuotaUsage {
+    fn user_usage(&self, user: &str) -> &UserQuotaUsage {
         self.users.get(user).unwrap_or(&NO_USAGE)
     }
 }

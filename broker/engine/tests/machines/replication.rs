@@ -297,7 +297,7 @@ fn nothing_commits_below_min_isr_and_a_stale_broker_epoch_does_not_count() {
 }
 
 /// The state of a follower in epoch 5 with `end` records.
-fn follower_start(end: u64, high_watermark: u64, is_counted: bool) -> FollowerStart {
+fn initial_follower_state(end: u64, high_watermark: u64, is_counted: bool) -> FollowerStart {
     FollowerStart {
         leader_epoch: LEADER_EPOCH,
         last_epoch: Some(LeaderEpoch(4)),
@@ -312,7 +312,7 @@ fn follower_start(end: u64, high_watermark: u64, is_counted: bool) -> FollowerSt
 }
 
 fn start_follower(end: u64, high_watermark: u64, is_counted: bool) -> Follower {
-    Follower::start(follower_start(end, high_watermark, is_counted), &mut Vec::new())
+    Follower::start(initial_follower_state(end, high_watermark, is_counted), &mut Vec::new())
 }
 
 /// Returns a follower whose link to the leader is up.
@@ -548,7 +548,7 @@ proptest! {
         let mut leader = start_leader(&[0, 1, 2], 2, ours.len() as u64, 0);
         let mut log = theirs.clone();
         let last = |log: &EpochHistory| log.last().copied().map(LeaderEpoch);
-        let start = FollowerStart { last_epoch: last(&log), ..follower_start(log.len() as u64, 0, false) };
+        let start = FollowerStart { last_epoch: last(&log), ..initial_follower_state(log.len() as u64, 0, false) };
         let mut follower = Follower::start(start, &mut Vec::new());
         let mut actions = follower.on(time_ms(0), LinkUp);
         for _ in 0..20 {

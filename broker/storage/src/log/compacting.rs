@@ -77,7 +77,7 @@ pub(super) struct CompactionState {
 }
 
 impl CompactionState {
-    /// Whether a compaction has started and is not cleaned up yet.
+    /// Whether a compaction or merge has started and is not cleaned up yet.
     pub(super) fn is_busy(&self) -> bool {
         self.is_running || self.compaction.is_some() || self.written.is_some() || !self.replaced.is_empty()
     }

@@ -229,7 +229,7 @@ impl Scheduler {
     }
 
     /// Sets the position up to which the partition was read, which gaps and truncations change without a record.
-    pub(super) fn set_read_position(&mut self, assignment: AssignmentId, position: ReadPosition) {
+    pub(super) fn record_position_reached(&mut self, assignment: AssignmentId, position: ReadPosition) {
         if let Some(partition) = self.partitions.get_mut(&assignment) {
             partition.unfinished.set_end(position);
         }

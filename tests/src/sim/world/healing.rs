@@ -186,7 +186,7 @@ impl World {
         let (left, right) = (left.reader(), right.reader());
         let (from, end) = (left.log_start().max(right.log_start()), left.end_offset());
         let ((ours, our_error), (theirs, their_error)) =
-            (read_intact_frames(left, from, end), read_intact_frames(right, from, end));
+            (read_frames_until_error(left, from, end), read_frames_until_error(right, from, end));
         let shared = ours.len().min(theirs.len());
         let is_damaged = self.may_be_damaged(one) || self.may_be_damaged(other);
         let what = match our_error.or(their_error) {
@@ -233,7 +233,11 @@ fn last_values(handle: &PartitionHandle) -> Result<BTreeMap<Bytes, Bytes>, ReadE
 }
 
 /// The frames between two offsets, up to the first that cannot be read.
-fn read_intact_frames(reader: &LogReader, mut from: Offset, end: Offset) -> (Vec<u8>, Option<ReadError>) {
+fn read_frames_until_error(
+    reader: &LogReader,
+    mut from: Offset,
+    end: Offset,
+) -> (Vec<u8>, Option<ReadError>) {
     let mut bytes = Vec::new();
     while from < end {
         let slice = match reader.read(from, 1 << 20, end, Residency::Any) {

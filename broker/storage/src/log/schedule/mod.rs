@@ -51,9 +51,9 @@ pub struct JobOptions {
 /// The effects of a completed job.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct JobEffects {
-    /// The durable end, if it moved.
+    /// The new durable end, if the job moved it.
     pub durable_end: Option<Offset>,
-    /// The log start, if it moved.
+    /// The new log start, if the job moved it.
     pub log_start: Option<Offset>,
     /// The records that were deleted, if any were.
     pub retained: Option<DeletedRange>,
