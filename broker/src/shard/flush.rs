@@ -101,10 +101,14 @@ impl Flushers {
             let metrics = metrics.clone();
             move |_, task: Task| task.perform(&metrics)
         })?;
-        let key_lookups = start_threads("key-finder", flushers.min(KEY_FINDERS_MAX), &mut started, |_| {
-            let metrics = metrics.clone();
-            move |_, task: Task| task.perform(&metrics)
-        })?;
+        let key_lookups = match flushers {
+            // A broker for tests saves threads, because many run in one process.
+            1 => index_updates.clone(),
+            _ => start_threads("key-finder", flushers.min(KEY_FINDERS_MAX), &mut started, |_| {
+                let metrics = metrics.clone();
+                move |_, task: Task| task.perform(&metrics)
+            })?,
+        };
         let (scrubs, submitted) = crossbeam_channel::unbounded::<(ScrubStep, DirectSender)>();
         let scrub = move || {
             while let Ok((step, back)) = submitted.recv() {

@@ -164,7 +164,8 @@ async fn a_key_is_read_with_consume_and_appended_to_with_produce() {
         two.grant(operation, topic).await;
     }
     let producer = two.guest.producer().build();
-    let append = async |topic| producer.send_if(topic, [record("v")], Condition::no_record("k")).await;
+    let append =
+        async |topic| producer.send_if(topic, [Record::new("k", "v")], Condition::no_record("k")).await;
     assert!(two.guest.latest("read", "k").await.is_ok_and(|last| last.is_some()));
     let denied = append("read").await;
     assert!(
