@@ -40,6 +40,18 @@ impl IntactFrame {
     pub(super) fn is_set_aside(&self) -> bool {
         self.path.extension().is_some_and(|extension| extension == "aside")
     }
+
+    /// Whether a later segment among `names` replaces this frame. A truncation seals a file without shortening it.
+    pub(super) fn is_beyond_its_segment(&self, names: &[String]) -> bool {
+        let base_offset = |name: &str| name.strip_suffix(".log")?.split('-').next()?.parse::<u64>().ok();
+        let Some(own) = self.path.file_name().and_then(|name| base_offset(name.to_str()?)) else {
+            return false;
+        };
+        names
+            .iter()
+            .filter_map(|name| base_offset(name))
+            .any(|base| own < base && base <= self.header.base_offset.0)
+    }
 }
 
 pub(super) fn log_dir(id: TopicPartition) -> PathBuf {

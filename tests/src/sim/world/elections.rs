@@ -10,6 +10,7 @@ use quire_broker::simulation::Event;
 use quire_engine::controller::{Request, election};
 use quire_protocol::contents::LogContents;
 use quire_protocol::{BrokerId, Offset, TopicPartition};
+use quire_storage::disk::Disk;
 
 use super::super::broker::Effect;
 use super::super::invariants::Violation;
@@ -116,8 +117,10 @@ impl World {
         let end =
             self.partition_handle(id, partition).map_or(Offset::ZERO, |handle| handle.reader().end_offset());
         let frames = self.committed_frames(id, partition).into_values();
+        let names = self.brokers[&id].disk.list(&log_dir(partition)).unwrap_or_default();
         let held = frames.filter(|found| {
-            found.header.base_offset >= start && (found.is_set_aside() || found.offsets().end <= end)
+            let is_in_log = found.offsets().end <= end && !found.is_beyond_its_segment(&names);
+            found.header.base_offset >= start && (found.is_set_aside() || is_in_log)
         });
         held.map(|found| found.offsets()).collect()
     }
