@@ -22,7 +22,8 @@ const BROKERS: usize = 3;
 
 fn config(data: &Path) -> Result<Config> {
     let mut config = Config::new(data);
-    config.network.listen = free_address()?;
+    // Only the peers' ports must be known in advance. Another socket can take a port between its choice and its use.
+    config.network.listen = "127.0.0.1:0".parse()?;
     config.cluster.peer_listen = free_address()?;
     config.admin_listen = None;
     config.shards = 1;
