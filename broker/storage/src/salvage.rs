@@ -109,7 +109,7 @@ pub fn survey_intact_ranges(
 /// log and from the segments that were set aside. Returns the end of the last frame; `None` if no segment is set aside.
 ///
 /// # Errors
-/// As [`survey`], and those of `each`.
+/// As [`survey_intact_ranges`], and those of `each`.
 pub fn each_frame_with_aside(
     disk: &dyn Disk,
     dir: &Path,
