@@ -69,7 +69,7 @@ pub enum DataDirectoryError {
     Identity {
         /// The file.
         path: PathBuf,
-        /// What is wrong with the identity file.
+        /// The defect of the identity file.
         what: String,
     },
 }

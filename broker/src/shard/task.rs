@@ -72,7 +72,7 @@ pub enum Task {
 pub struct OpenedLog {
     /// The log.
     pub log: Log,
-    /// What the recovery of the log found and did.
+    /// The findings and repairs of the log's recovery.
     pub report: RecoveryReport,
     /// The producer state, loaded from the log.
     pub producers: ProducerStates,

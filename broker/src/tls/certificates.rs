@@ -40,7 +40,7 @@ pub enum CertificatesError {
     Authority {
         /// The path of the certificate authority's certificate.
         path: PathBuf,
-        /// What is wrong with the certificate authority's files.
+        /// The defect of the certificate authority's files.
         what: String,
     },
     /// A required file is missing.

@@ -36,7 +36,7 @@ pub enum OpenError {
     ManifestDamaged {
         /// The damaged file.
         manifest: PathBuf,
-        /// What is wrong with the manifest.
+        /// The defect of the manifest.
         what: String,
     },
     /// The directory holds another partition's log.
