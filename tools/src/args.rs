@@ -43,6 +43,8 @@ pub enum Command {
     Demo(demo::DemoArgs),
     /// run a broker on this machine, everything made for you
     Dev(dev::DevArgs),
+    /// open the cluster in a browser
+    Console(crate::console::ConsoleArgs),
     /// write one record, or those of standard input or a file
     Produce(produce::ProduceArgs),
     /// read from any offset or time

@@ -20,6 +20,7 @@ pub mod acl;
 pub mod broker;
 pub mod cluster;
 pub mod completions;
+pub mod console;
 pub mod consume;
 pub mod demo;
 pub mod dev;
@@ -70,6 +71,7 @@ async fn dispatch(choice: &ClusterChoice, command: Command) -> Result<Exit, Fail
     match command {
         Command::Demo(args) => demo::run(&args).await,
         Command::Dev(args) => dev::run(choice.explicit_profile().as_deref(), &args).await,
+        Command::Console(args) => console::run(choice, &args).await,
         Command::Broker(args) => broker::run(&args).await,
         Command::Cluster(command) => cluster::run(choice, &command).await,
         Command::Profile(command) => profile::run(choice, &command),

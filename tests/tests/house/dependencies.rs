@@ -67,6 +67,11 @@ const CRATE_RULES: &[CrateRules] = &[
         may_not_touch: FORBIDDEN_IN_TOOLS,
     },
     CrateRules {
+        folder: "tools/console",
+        may_use: &["quire-protocol", "quire-client", "quire-command"],
+        may_not_touch: FORBIDDEN_IN_TOOLS,
+    },
+    CrateRules {
         folder: "tools/drill",
         may_use: &["quire-protocol", "quire-storage", "quire-client", "quire-command"],
         may_not_touch: FORBIDDEN_IN_TOOLS,
@@ -93,6 +98,7 @@ const CRATE_RULES: &[CrateRules] = &[
             "quire-command",
             "quire-drill",
             "quire-bench",
+            "quire-console",
         ],
         may_not_touch: FORBIDDEN_IN_TOOLS,
     },

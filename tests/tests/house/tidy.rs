@@ -17,6 +17,7 @@ const CRATE_FOLDERS: &[&str] = &[
     "client/testing/",
     "tools/",
     "tools/command/",
+    "tools/console/",
     "tools/drill/",
     "tools/bench/",
     "benches/",

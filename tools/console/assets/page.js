@@ -1,0 +1,93 @@
+// The behaviour of all pages: the confirmation dialog, copy buttons, keys, and updates that do not disturb the reader.
+(() => {
+  "use strict";
+
+  const dialog = /** @type {HTMLDialogElement} */ (document.getElementById("dialog"));
+  const dialogBody = /** @type {HTMLElement} */ (document.getElementById("dialog-body"));
+  const FOCUSABLE = "a[href], button, summary, [tabindex]";
+
+  /** Loads the next page after a change, or else opens the dialog with a preview or an error. */
+  function showDialog() {
+    const outcome = dialogBody.querySelector("[data-outcome]");
+    if (outcome instanceof HTMLElement) {
+      sessionStorage.setItem("outcome", outcome.textContent ?? "");
+      if (outcome.dataset.address) location.assign(outcome.dataset.address);
+      else location.reload();
+    } else if (!dialog.open) {
+      dialog.showModal();
+    }
+  }
+
+  function showOutcomeOfLastChange() {
+    const message = sessionStorage.getItem("outcome");
+    sessionStorage.removeItem("outcome");
+    if (message) Object.assign(document.getElementById("outcome") ?? {}, { textContent: message, hidden: false });
+  }
+
+  /** @param {HTMLElement} button */
+  async function copyTextBefore(button) {
+    const source = /** @type {Element} */ (button.previousElementSibling);
+    try {
+      await navigator.clipboard.writeText(source.textContent ?? "");
+      button.textContent = "Copied";
+    } catch {
+      // Only loopback and HTTPS have the clipboard.
+      getSelection()?.selectAllChildren(source);
+    }
+  }
+
+  document.addEventListener("click", ({ target }) => {
+    if (!(target instanceof HTMLElement)) return;
+    if (target.matches("[data-close]")) dialog.close();
+    if (target.matches("[data-copy]")) void copyTextBefore(target);
+  });
+
+  // An element with `data-key` is focused or clicked by that key.
+  document.addEventListener("keydown", (event) => {
+    const isTyping = event.target instanceof Element && event.target.matches("input, textarea, select");
+    if (isTyping || dialog.open || event.ctrlKey || event.metaKey || event.altKey) return;
+    const element = document.querySelector(`[data-key="${CSS.escape(event.key)}"]`);
+    if (!(element instanceof HTMLElement)) return;
+    event.preventDefault();
+    if (element instanceof HTMLInputElement) element.focus();
+    else element.click();
+  });
+
+  document.addEventListener("htmx:afterSwap", ({ target }) => target === dialogBody && showDialog());
+
+  document.addEventListener("htmx:sendError", () => {
+    const textContent = "The console did not respond. If you confirmed a change, check whether it was made.";
+    dialogBody.replaceChildren(Object.assign(document.createElement("p"), { className: "notice bad", textContent }));
+    showDialog();
+  });
+
+  /** Identifies a focusable element across an update. @param {Element} element */
+  const identity = (element) => ["href", "hx-post", "aria-label"].map((name) => element.getAttribute(name)).join();
+  /** @type {{ focus: string | undefined, scroll: number[] }} */
+  let beforeUpdate = { focus: undefined, scroll: [] };
+
+  // An update replaces elements, which would lose the keyboard focus and the scroll position of tables.
+  document.addEventListener("htmx:sseBeforeMessage", ({ target }) => {
+    if (!(target instanceof Element)) return;
+    const focused = document.activeElement;
+    beforeUpdate = {
+      focus: focused && target.contains(focused) ? identity(focused) : undefined,
+      scroll: [...target.querySelectorAll(".scroll")].map((element) => element.scrollLeft),
+    };
+  });
+
+  document.addEventListener("htmx:sseMessage", ({ target }) => {
+    if (!(target instanceof HTMLElement)) return;
+    // An element with `data-rows-max` receives its new rows at the top.
+    while (target.children.length > Number(target.dataset.rowsMax)) target.lastElementChild?.remove();
+    target.querySelectorAll(".scroll").forEach((element, index) => (element.scrollLeft = beforeUpdate.scroll[index] ?? 0));
+    if (beforeUpdate.focus === undefined || target.contains(document.activeElement)) return;
+    const successor = [...target.querySelectorAll(FOCUSABLE)].find((element) => identity(element) === beforeUpdate.focus);
+    if (successor instanceof HTMLElement) successor.focus({ preventScroll: true });
+  });
+
+  // A page that the browser restores from its cache would show old health.
+  window.addEventListener("pageshow", ({ persisted }) => persisted && location.reload());
+
+  showOutcomeOfLastChange();
+})();

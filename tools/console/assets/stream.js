@@ -1,0 +1,137 @@
+// The page's stream of server-sent events.
+//
+// An EventSource cannot pause, and it does not notice a server that has stopped sending. This wrapper does both. It also closes the
+// stream while the tab is hidden: the console then has no work, and browsers allow only six connections to one host.
+//
+// The attribute `data-stream` of the body holds the state. A button with `data-pause` toggles between paused and live, and one with
+// `data-step` opens the stream with the parameter `step=true`, for which the server sends one item and ends.
+(() => {
+  "use strict";
+
+  /** @typedef {"connecting" | "live" | "paused" | "ended" | "lost"} State */
+
+  /** The console sends an event at least every 4 seconds. */
+  const SILENCE_MS_MAX = 7000;
+  const RETRY_MS = 1500;
+  const LABELS = { connecting: "", live: "Live", paused: "Paused", ended: "", lost: "Disconnected" };
+
+  class PausableSource {
+    /** @type {EventSource | null} */
+    #source = null;
+    /** @type {[string, EventListener][]} */
+    #listeners = [];
+    #cursor = new URLSearchParams(location.search).get("cursor") ?? "";
+    #timer = 0;
+    #address;
+
+    /** @param {string} address */
+    constructor(address) {
+      this.#address = address;
+      document.addEventListener("visibilitychange", () => this.#followVisibility());
+      window.addEventListener("pagehide", () => this.close());
+      document.addEventListener("click", (event) => this.#onClick(event));
+      this.#setState(this.state);
+      this.#followVisibility();
+    }
+
+    get state() {
+      return /** @type {State} */ (document.body.dataset.stream);
+    }
+
+    /** @param {string} name @param {EventListener} listener */
+    addEventListener(name, listener) {
+      this.#listeners.push([name, listener]);
+      if (this.#source) this.#listen(this.#source, name, listener);
+    }
+
+    /** @param {string} _name @param {EventListener} listener */
+    removeEventListener(_name, listener) {
+      this.#listeners = this.#listeners.filter(([, other]) => other !== listener);
+    }
+
+    close() {
+      clearTimeout(this.#timer);
+      this.#source?.close();
+      this.#source = null;
+    }
+
+    #followVisibility() {
+      if (this.state === "paused" || this.state === "ended") return;
+      if (this.state === "live") this.#setState("connecting");
+      if (document.hidden) this.close();
+      else this.#open(false);
+    }
+
+    /** @param {MouseEvent} event */
+    #onClick({ target }) {
+      if (!(target instanceof Element) || this.state === "ended") return;
+      if (target.closest("[data-step]")) {
+        // A step that is still under way would be lost.
+        if (this.state === "paused" && this.#source) return;
+        this.#setState("paused");
+        this.#open(true);
+      } else if (target.closest("[data-pause]") && this.state === "paused") {
+        this.#setState("connecting");
+        this.#open(false);
+      } else if (target.closest("[data-pause]")) {
+        this.close();
+        this.#setState("paused");
+      }
+    }
+
+    /** @param {boolean} isStep */
+    #open(isStep) {
+      this.close();
+      const address = new URL(this.#address, location.href);
+      if (this.#cursor) address.searchParams.set("cursor", this.#cursor);
+      if (isStep) address.searchParams.set("step", "true");
+      const source = (this.#source = new EventSource(address));
+      const onLost = () => {
+        this.close();
+        this.#setState("lost");
+        this.#timer = setTimeout(() => this.#open(isStep), RETRY_MS);
+      };
+      const onAlive = () => {
+        clearTimeout(this.#timer);
+        this.#timer = setTimeout(onLost, SILENCE_MS_MAX);
+        this.#setState(isStep ? "paused" : "live");
+      };
+      this.#timer = setTimeout(onLost, SILENCE_MS_MAX);
+      source.addEventListener("error", onLost);
+      source.addEventListener("connection", onAlive);
+      source.addEventListener("end", () => {
+        this.close();
+        this.#setState(isStep ? "paused" : "ended");
+      });
+      for (const [name, listener] of this.#listeners) this.#listen(source, name, listener);
+    }
+
+    /** @param {EventSource} source @param {string} name @param {EventListener} listener */
+    #listen(source, name, listener) {
+      source.addEventListener(name, (event) => {
+        if (event.lastEventId && event.lastEventId !== this.#cursor) {
+          this.#cursor = event.lastEventId;
+          document.dispatchEvent(new CustomEvent("console:cursor", { detail: this.#cursor }));
+        }
+        listener(event);
+      });
+    }
+
+    /** @param {State} state */
+    #setState(state) {
+      const hasChanged = state !== this.state;
+      document.body.dataset.stream = state;
+      const label = document.getElementById("stream-state");
+      if (label) label.textContent = LABELS[state];
+      if (!hasChanged) return;
+      const banner = Object.assign(document.createElement("p"), {
+        className: "banner",
+        textContent: "The connection to the console is lost. If it was restarted, open the new link from its terminal.",
+      });
+      document.getElementById("console-lost")?.replaceChildren(...(state === "lost" ? [banner] : []));
+      document.dispatchEvent(new CustomEvent("console:stream", { detail: state }));
+    }
+  }
+
+  Object.assign(htmx, { createEventSource: (/** @type {string} */ address) => new PausableSource(address) });
+})();

@@ -1,0 +1,220 @@
+//! Decides whether a request is served.
+//!
+//! The console acts with the user's credentials, and both local programs and foreign web pages can reach its port:
+//!
+//! | threat | defence |
+//! |---|---|
+//! | another user of this machine | a session cookie, which only a one-time token buys |
+//! | a foreign name that resolves to this machine | `Host` must be an IP address, `localhost` or a configured name |
+//! | a foreign page, also one on another port of `localhost` | `Origin` must match `Host`, and changes must carry it |
+
+use std::collections::VecDeque;
+use std::net::IpAddr;
+use std::str::FromStr;
+
+use aws_lc_rs::constant_time::verify_slices_are_equal;
+use axum::http::uri::Authority;
+use axum::http::{HeaderMap, Method, header};
+
+/// The number of browsers that can be signed in. A further one signs out the oldest.
+const SESSIONS_MAX: usize = 64;
+
+/// Why a request is not served.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Refusal {
+    UnknownHost(String),
+    ForeignOrigin,
+    NotSignedIn,
+    ReadOnly,
+}
+
+/// The console's current token and sessions.
+pub struct Access {
+    hosts: Vec<String>,
+    is_read_only: bool,
+    /// Contains the port, because browsers share cookies among all ports of a host.
+    cookie_name: String,
+    token: String,
+    sessions: VecDeque<String>,
+}
+
+/// The random values that a sign-in needs.
+pub struct Secrets {
+    pub session: String,
+    pub next_token: String,
+}
+
+impl Access {
+    pub fn new(options: &crate::Options, port: u16, token: String) -> Access {
+        Access {
+            hosts: options.hosts.clone(),
+            is_read_only: options.is_read_only,
+            cookie_name: format!("quire-console-{port}"),
+            token,
+            sessions: VecDeque::new(),
+        }
+    }
+
+    pub fn token(&self) -> &str {
+        &self.token
+    }
+
+    /// Checks where a request is addressed to and where it comes from.
+    pub fn check_source(&self, method: &Method, headers: &HeaderMap) -> Result<(), Refusal> {
+        let value = |name: &str| headers.get(name).map(|value| value.to_str().unwrap_or_default());
+        let host = value("host").unwrap_or_default();
+        if !Authority::from_str(host).is_ok_and(|authority| self.is_own_host(authority.host())) {
+            return Err(Refusal::UnknownHost(host.to_owned()));
+        }
+        let is_own_origin = match value("origin") {
+            Some(origin) => origin.split_once("://").is_some_and(|(_, it)| it.eq_ignore_ascii_case(host)),
+            None => method.is_safe(),
+        };
+        // Browsers send no Origin when a page loads an image or a script. Foreign pages may only link here.
+        let is_embedded = matches!(value("sec-fetch-site"), Some("same-site" | "cross-site"))
+            && value("sec-fetch-dest") != Some("document");
+        if is_own_origin && !is_embedded { Ok(()) } else { Err(Refusal::ForeignOrigin) }
+    }
+
+    /// Checks that the browser is signed in and may use this method.
+    pub fn check_session(&self, method: &Method, headers: &HeaderMap) -> Result<(), Refusal> {
+        let is_signed_in = (headers.get_all(header::COOKIE).iter())
+            // Cookies of other local programs need not be ASCII.
+            .flat_map(|cookies| cookies.as_bytes().split(|byte| *byte == b';'))
+            .filter_map(|cookie| {
+                cookie.trim_ascii().strip_prefix(self.cookie_name.as_bytes())?.strip_prefix(b"=")
+            })
+            .any(|value| self.sessions.iter().any(|session| is_same_secret(session, value)));
+        if !is_signed_in {
+            return Err(Refusal::NotSignedIn);
+        }
+        if self.is_read_only && !method.is_safe() { Err(Refusal::ReadOnly) } else { Ok(()) }
+    }
+
+    /// Exchanges the current token for a session. Returns the value of `Set-Cookie`, or `None` for a wrong or used token.
+    pub fn sign_in(&mut self, token: &str, secrets: Secrets) -> Option<String> {
+        if !is_same_secret(&self.token, token.as_bytes()) {
+            return None;
+        }
+        let cookie = format!("{}={}; Path=/; HttpOnly; SameSite=Strict", self.cookie_name, secrets.session);
+        self.token = secrets.next_token;
+        self.sessions.truncate(SESSIONS_MAX - 1);
+        self.sessions.push_front(secrets.session);
+        Some(cookie)
+    }
+
+    /// Any IP address is accepted, because only a name can be rebound to this machine.
+    fn is_own_host(&self, host: &str) -> bool {
+        IpAddr::from_str(host.trim_start_matches('[').trim_end_matches(']')).is_ok()
+            || host.eq_ignore_ascii_case("localhost")
+            || self.hosts.iter().any(|name| name.eq_ignore_ascii_case(host))
+    }
+}
+
+fn is_same_secret(secret: &str, given: &[u8]) -> bool {
+    verify_slices_are_equal(secret.as_bytes(), given).is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::http::{HeaderName, HeaderValue};
+
+    use super::*;
+    use crate::Options;
+
+    fn access(is_read_only: bool) -> Access {
+        let options = Options { hosts: vec!["console.example".into()], is_read_only, ..Options::default() };
+        Access::new(&options, 9645, "token-0".into())
+    }
+
+    fn headers(lines: &str) -> HeaderMap {
+        let header = |line: &str| {
+            let (name, value) = line.split_once(": ").expect("a header");
+            (HeaderName::from_str(name).expect("a name"), HeaderValue::from_str(value).expect("a value"))
+        };
+        lines.lines().map(header).collect()
+    }
+
+    fn secrets(number: usize) -> Secrets {
+        Secrets { session: format!("session-{number}"), next_token: format!("token-{number}") }
+    }
+
+    #[test]
+    fn only_addresses_and_known_names_are_accepted_as_host() {
+        let check = |host: &str| access(false).check_source(&Method::GET, &headers(&format!("host: {host}")));
+        for host in ["127.0.0.1:9645", "LOCALHOST:8000", "[::1]:9645", "192.0.2.1", "console.example"] {
+            assert_eq!(check(host), Ok(()), "{host}");
+        }
+        for host in ["other.example:9645", "localhost.example", "127.0.0.1.example", "a b", ""] {
+            assert_eq!(check(host), Err(Refusal::UnknownHost(host.into())));
+        }
+    }
+
+    #[test]
+    fn foreign_pages_may_only_link_to_the_console() {
+        for (method, more, is_served) in [
+            (Method::POST, "origin: http://localhost:9645", true),
+            (Method::POST, "origin: https://localhost:9645", true),
+            (Method::POST, "origin: http://localhost:8000", false),
+            (Method::POST, "origin: null", false),
+            (Method::POST, "", false),
+            (Method::GET, "origin: http://other.example", false),
+            (Method::GET, "sec-fetch-site: same-site\nsec-fetch-dest: script", false),
+            (Method::GET, "sec-fetch-site: cross-site\nsec-fetch-dest: iframe", false),
+            (Method::GET, "sec-fetch-site: cross-site\nsec-fetch-dest: document", true),
+            (Method::GET, "sec-fetch-site: same-origin\nsec-fetch-dest: empty", true),
+        ] {
+            let outcome =
+                access(false).check_source(&method, &headers(&format!("host: localhost:9645\n{more}")));
+            assert_eq!(
+                outcome,
+                if is_served { Ok(()) } else { Err(Refusal::ForeignOrigin) },
+                "{method} {more}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_token_signs_in_one_browser() {
+        let mut access = access(false);
+        assert_eq!(access.sign_in("", secrets(1)), None);
+        let cookie = access.sign_in("token-0", secrets(1));
+        assert_eq!(
+            cookie.as_deref(),
+            Some("quire-console-9645=session-1; Path=/; HttpOnly; SameSite=Strict")
+        );
+        assert_eq!(access.sign_in("token-0", secrets(2)), None);
+        assert_eq!(access.token(), "token-1");
+
+        let check =
+            |cookie: &str| access.check_session(&Method::POST, &headers(&format!("cookie: {cookie}")));
+        assert_eq!(check("theme=grün; quire-console-9645=old; quire-console-9645=session-1"), Ok(()));
+        for wrong in ["quire-console-9645=", "quire-console-9645=token-1", "quire-console-96450=session-1"] {
+            assert_eq!(check(wrong), Err(Refusal::NotSignedIn), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn a_read_only_console_serves_no_post() {
+        let mut access = access(true);
+        access.sign_in("token-0", secrets(1)).expect("the current token");
+        let cookie = headers("cookie: quire-console-9645=session-1");
+        assert_eq!(access.check_session(&Method::GET, &cookie), Ok(()));
+        assert_eq!(access.check_session(&Method::POST, &cookie), Err(Refusal::ReadOnly));
+    }
+
+    #[test]
+    fn the_oldest_session_ends_at_the_limit() {
+        let mut access = access(false);
+        for number in 0..=SESSIONS_MAX {
+            access.sign_in(&format!("token-{number}"), secrets(number + 1)).expect("the current token");
+        }
+        let check = |number: usize| {
+            access.check_session(
+                &Method::GET,
+                &headers(&format!("cookie: quire-console-9645=session-{number}")),
+            )
+        };
+        assert_eq!((check(1), check(2)), (Err(Refusal::NotSignedIn), Ok(())));
+    }
+}

@@ -1,0 +1,67 @@
+//! The style sheets and scripts, which are compiled into the binary.
+
+use std::hash::{DefaultHasher, Hasher};
+use std::sync::LazyLock;
+
+use axum::http::header;
+use axum::routing::get;
+
+use crate::context::Routes;
+
+/// The path of every asset starts with this.
+pub const PREFIX: &str = "/assets/";
+
+const CSS: &str = "text/css; charset=utf-8";
+const SCRIPT: &str = "text/javascript; charset=utf-8";
+
+macro_rules! asset {
+    ($path:literal, $content_type:expr) => {
+        Asset {
+            path: $path,
+            content_type: $content_type,
+            content: include_str!(concat!("../assets/", $path)),
+        }
+    };
+}
+
+struct Asset {
+    path: &'static str,
+    content_type: &'static str,
+    content: &'static str,
+}
+
+/// Pages load these in this order.
+const ASSETS: &[Asset] = &[
+    asset!("icon.svg", "image/svg+xml"),
+    asset!("vendor/uplot-1.6.32/uPlot.min.css", CSS),
+    asset!("console.css", CSS),
+    asset!("vendor/htmx-2.0.11/htmx.min.js", SCRIPT),
+    asset!("vendor/htmx-ext-sse-2.2.4/sse.min.js", SCRIPT),
+    asset!("vendor/uplot-1.6.32/uPlot.iife.min.js", SCRIPT),
+    asset!("stream.js", SCRIPT),
+    asset!("charts.js", SCRIPT),
+    asset!("page.js", SCRIPT),
+];
+
+/// A hash of all assets. It is part of their addresses, so browsers may cache them forever.
+static VERSION: LazyLock<u64> = LazyLock::new(|| {
+    let mut hasher = DefaultHasher::new();
+    ASSETS.iter().for_each(|asset| hasher.write(asset.content.as_bytes()));
+    hasher.finish()
+});
+
+pub fn routes() -> Routes {
+    ASSETS.iter().fold(Routes::new(), |routes, asset| {
+        let headers = [
+            (header::CONTENT_TYPE, asset.content_type),
+            (header::CACHE_CONTROL, "max-age=31536000, immutable"),
+        ];
+        routes.route(&format!("{PREFIX}{}", asset.path), get(move || async move { (headers, asset.content) }))
+    })
+}
+
+/// Returns the addresses of the assets whose names end with `extension`.
+pub fn addresses(extension: &str) -> impl Iterator<Item = String> {
+    let matching = ASSETS.iter().filter(move |asset| asset.path.ends_with(extension));
+    matching.map(|asset| format!("{PREFIX}{}?v={:x}", asset.path, *VERSION))
+}

@@ -1,0 +1,130 @@
+//! Every change takes two requests: the first shows its effect and its command, and the second makes it.
+
+use std::sync::Arc;
+
+use axum::extract::State;
+use axum::extract::rejection::StringRejection;
+use axum::routing::{MethodRouter, post};
+use maud::{Markup, Render, html};
+use quire_command::failure::Failure;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::command_line::CommandLine;
+use crate::context::{Context, Routes};
+use crate::params;
+use crate::view::{self, Fragment, PageError};
+
+/// A change to the cluster. The type is a flat struct of its form's fields.
+pub trait Change: Serialize + DeserializeOwned + Send + 'static {
+    /// The address that the form posts to.
+    const PATH: &'static str;
+
+    /// Describes the change without making it. May replace relative values in `self`, so that `apply` does what was shown.
+    fn preview(&mut self, context: &Arc<Context>) -> impl Future<Output = Result<Preview, Failure>> + Send;
+
+    /// Makes the change.
+    fn apply(self, context: &Arc<Context>) -> impl Future<Output = Result<Outcome, Failure>> + Send;
+}
+
+/// The dialog that asks for confirmation.
+pub struct Preview {
+    /// A question, such as "Delete topic flights?".
+    pub title: String,
+    /// The effect: the result of a dry run, if the change has one.
+    pub effect: Markup,
+    /// The command that does the same. `None` only if the command line has none.
+    pub command: Option<CommandLine>,
+    pub confirmation: Confirmation,
+}
+
+/// The button that makes a change, with its label.
+pub enum Confirmation {
+    Normal(&'static str),
+    /// The change deletes or skips data.
+    Destructive(&'static str),
+    /// The change would have no effect, so the dialog has no such button.
+    NothingToDo,
+}
+
+/// The result of a change. The browser loads `address` and shows `message` there.
+pub struct Outcome {
+    pub message: String,
+    /// `None` loads the current page again.
+    pub address: Option<String>,
+}
+
+/// A confirmed form, encoded as one field. Browsers would alter line ends and NUL in separate hidden fields.
+#[derive(Deserialize)]
+struct Confirmed {
+    #[serde(default)]
+    form: String,
+}
+
+/// Returns the routes that preview and apply a change.
+pub fn routes<C: Change>() -> Routes {
+    let (preview, apply): (MethodRouter<_>, MethodRouter<_>) = (post(preview::<C>), post(apply::<C>));
+    Routes::new().route(C::PATH, preview).route(&format!("{}/confirm", C::PATH), apply)
+}
+
+/// Renders a form whose submission opens the preview of `C`. A read-only console shows no form.
+pub fn form<C: Change>(context: &Context, fields: Markup) -> Markup {
+    html! {
+        @if context.allows_changes() {
+            form.change hx-post=(C::PATH) hx-target="#dialog-body" hx-swap="innerHTML" { (fields) }
+        }
+    }
+}
+
+/// Renders a button that opens the preview of `change`. A read-only console shows no button.
+pub fn button<C: Change>(context: &Context, change: &C, label: impl Render) -> Markup {
+    html! {
+        @if context.allows_changes() {
+            button type="button" hx-post={ (C::PATH) "?" (encode(change)) } hx-params="none" hx-target="#dialog-body" hx-swap="innerHTML" { (label) }
+        }
+    }
+}
+
+async fn preview<C: Change>(
+    State(context): State<Arc<Context>>,
+    uri: axum::http::Uri,
+    body: Result<String, StringRejection>,
+) -> Result<Fragment, PageError> {
+    let mut change: C = params::parse(&format!("{}&{}", uri.query().unwrap_or_default(), read_form(body)?))?;
+    let Preview { title, effect, command, confirmation } = change.preview(&context).await?;
+    Ok(Fragment(html! {
+        h2 #dialog-title { (view::text(&title)) }
+        .effect { (effect) }
+        @if let Some(command) = command {
+            p.label { "The same on the command line" }
+            (command)
+        }
+        form.actions hx-post={ (C::PATH) "/confirm" } hx-target="#dialog-body" hx-disabled-elt="#dialog button" {
+            input type="hidden" name="form" value=(encode(&change));
+            @match confirmation {
+                Confirmation::Normal(label) => { button type="button" data-close { "Cancel" } button.primary autofocus { (label) } }
+                Confirmation::Destructive(label) => { button type="button" data-close autofocus { "Cancel" } button.danger { (label) } }
+                Confirmation::NothingToDo => button type="button" data-close autofocus { "Close" },
+            }
+        }
+    }))
+}
+
+async fn apply<C: Change>(
+    State(context): State<Arc<Context>>,
+    body: Result<String, StringRejection>,
+) -> Result<Fragment, PageError> {
+    let change: C = params::parse(&params::parse::<Confirmed>(&read_form(body)?)?.form)?;
+    // The task finishes the change even if the browser goes away.
+    let applied = tokio::spawn(async move { change.apply(&context).await }).await;
+    let Outcome { message, address } = applied.map_err(|error| Failure::failed(error.to_string()))??;
+    Ok(Fragment(html! { p data-outcome data-address=[address] { (view::text(&message)) } }))
+}
+
+fn read_form(body: Result<String, StringRejection>) -> Result<String, Failure> {
+    body.map_err(|rejection| Failure::usage(format!("the form cannot be read: {}", rejection.body_text())))
+}
+
+fn encode(change: &impl Serialize) -> String {
+    serde_urlencoded::to_string(change).expect("a form is flat")
+}

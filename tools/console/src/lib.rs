@@ -1,0 +1,63 @@
+//! Quire's web console: an HTTP server that renders pages from the data that a client may read, and makes changes through it.
+//!
+//! ```text
+//! request ─► access (host, origin, cookie, read-only) ─► pages/* ─► view ─► HTML
+//!                                                           ├─► live    server-sent events
+//!                                                           └─► change  preview with its command, then apply
+//! ```
+//!
+//! The console holds no connection of its own and no permission beyond the client's.
+#![forbid(unsafe_code)]
+
+mod access;
+mod address;
+mod assets;
+mod change;
+mod command_line;
+mod context;
+mod jobs;
+mod live;
+mod pages;
+mod params;
+mod server;
+mod view;
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use quire_client::BrokerId;
+use quire_command::choice::ClusterChoice;
+use quire_command::failure::Failure;
+
+pub use server::Console;
+
+/// The address that the console listens on by default. If its port is taken, the console uses a free one.
+pub const DEFAULT_ADDRESS: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 9645);
+
+/// How a console is served.
+#[derive(Default)]
+pub struct Options {
+    /// The address to listen on. `None` is [`DEFAULT_ADDRESS`].
+    pub listen: Option<SocketAddr>,
+    /// Host names that browsers may use besides `localhost`, such as that of a proxy.
+    pub hosts: Vec<String>,
+    /// Whether the console refuses every change.
+    pub is_read_only: bool,
+    /// The flags that select the cluster. The commands that the console shows repeat them.
+    pub choice: ClusterChoice,
+    /// The brokers of this process, if the console may stop and start them.
+    pub local_brokers: Option<Arc<dyn LocalBrokers>>,
+}
+
+/// The brokers of `quire dev`.
+pub trait LocalBrokers: Send + Sync {
+    /// Returns each broker's id, and whether it is running.
+    fn states(&self) -> Vec<(BrokerId, bool)>;
+
+    /// Stops a broker and keeps its data.
+    fn stop(&self, broker: BrokerId) -> BoxFuture<'_, Result<(), Failure>>;
+
+    /// Starts a stopped broker on its former addresses.
+    fn start(&self, broker: BrokerId) -> BoxFuture<'_, Result<(), Failure>>;
+}

@@ -1,0 +1,22 @@
+//! The pages. Each module has the routes of its views, streams and changes.
+
+mod cluster;
+mod groups;
+mod now;
+mod records;
+mod replay;
+mod topics;
+
+use crate::context::Routes;
+
+pub fn routes() -> Routes {
+    let pages = [
+        now::routes(),
+        topics::routes(),
+        records::routes(),
+        groups::routes(),
+        replay::routes(),
+        cluster::routes(),
+    ];
+    pages.into_iter().fold(Routes::new(), Routes::merge)
+}

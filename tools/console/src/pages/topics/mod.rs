@@ -1,0 +1,7 @@
+//! The page.
+
+use crate::context::Routes;
+
+pub fn routes() -> Routes {
+    Routes::new()
+}

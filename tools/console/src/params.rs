@@ -1,0 +1,58 @@
+//! Parses the parameters of an address or a form.
+
+use axum::extract::FromRequestParts;
+use axum::http::request::Parts;
+use quire_command::failure::Failure;
+use serde::de::DeserializeOwned;
+
+use crate::view::PageError;
+
+/// The parameters of an address. A parameter with an empty value counts as absent, because forms send their empty fields.
+pub struct Params<T>(pub T);
+
+impl<T: DeserializeOwned, S: Sync> FromRequestParts<S> for Params<T> {
+    type Rejection = PageError;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, PageError> {
+        Ok(Params(parse(parts.uri.query().unwrap_or_default())?))
+    }
+}
+
+/// Parses `name=value&…` without its empty values.
+pub fn parse<T: DeserializeOwned>(encoded: &str) -> Result<T, Failure> {
+    let has_value = |pair: &&str| pair.split_once('=').is_some_and(|(_, value)| !value.is_empty());
+    let pairs: Vec<_> = encoded.split('&').filter(has_value).collect();
+    serde_urlencoded::from_str(&pairs.join("&")).map_err(|error| {
+        let message = error.to_string();
+        // serde does not name the field of an invalid value. That field fails in the same way when it stands alone.
+        let fails_alone =
+            |pair: &&&str| serde_urlencoded::from_str::<T>(pair).is_err_and(|it| it.to_string() == message);
+        match (message.strip_prefix("missing field "), pairs.iter().find(fails_alone)) {
+            (Some(field), _) => Failure::usage(format!("the field {} is empty", field.replace('`', "\""))),
+            (None, Some(pair)) => Failure::usage(format!("{pair}: {message}")),
+            (None, None) => Failure::usage(message),
+        }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[derive(Debug, PartialEq, serde::Deserialize)]
+    struct Form {
+        name: String,
+        partition: Option<u32>,
+    }
+
+    #[test]
+    fn empty_values_are_absent_and_errors_name_the_field() {
+        let parsed = |encoded| parse::<Form>(encoded).map_err(|failure| failure.to_string());
+        assert_eq!(parsed("name=a=&partition="), Ok(Form { name: "a=".into(), partition: None }));
+        assert_eq!(parsed("name=&partition=1"), Err("error: the field \"name\" is empty".into()));
+        assert_eq!(
+            parsed("name=a&partition=x"),
+            Err("error: partition=x: invalid digit found in string".into())
+        );
+    }
+}

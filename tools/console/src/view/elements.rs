@@ -1,0 +1,100 @@
+//! Small elements of pages.
+
+use maud::{Markup, Render, html};
+use quire_client::Timestamp;
+use quire_command::failure::Failure;
+use quire_command::time;
+
+use super::text;
+
+/// The meaning of a colour. Text always carries the same meaning, so that colour is never the only sign.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Tone {
+    Neutral,
+    Good,
+    Warning,
+    Bad,
+}
+
+impl Tone {
+    pub fn class(self) -> &'static str {
+        match self {
+            Tone::Neutral => "neutral",
+            Tone::Good => "good",
+            Tone::Warning => "warning",
+            Tone::Bad => "bad",
+        }
+    }
+}
+
+/// A page's title, with its actions on the right.
+pub fn heading(title: impl Render, actions: Markup) -> Markup {
+    html! { .heading { h1 { (title) } .actions { (actions) } } }
+}
+
+/// Links to the views of one page: each a label and an address.
+pub fn tabs(current: &str, tabs: &[(&str, String)]) -> Markup {
+    html! {
+        nav.tabs aria-label="Views" {
+            @for (label, address) in tabs { a href=(address) aria-current=[(*label == current).then_some("page")] { (label) } }
+        }
+    }
+}
+
+/// A titled box. Tables fill it; other content goes into `.padded`.
+pub fn panel(title: impl Render, content: Markup) -> Markup {
+    html! { section.panel { header { h2 { (title) } } (content) } }
+}
+
+/// A figure with its label. Several go into `dl.stats`.
+pub fn stat(label: &str, value: impl Render) -> Markup {
+    html! { div { dt { (label) } dd { (value) } } }
+}
+
+/// A table that scrolls sideways if it must. Each column has a title and the classes that its cells have too: `number` aligns
+/// right, `wide` takes the remaining width, and `optional` is hidden on narrow screens.
+pub fn table(name: &str, columns: &[(&str, &str)], rows: Markup) -> Markup {
+    html! {
+        .scroll tabindex="0" role="group" aria-label=(name) {
+            table {
+                thead { tr { @for (title, class) in columns { th scope="col" class=(class) { (title) } } } }
+                tbody { (rows) }
+            }
+        }
+    }
+}
+
+pub fn badge(tone: Tone, label: impl Render) -> Markup {
+    html! { span.badge.(tone.class()) { (label) } }
+}
+
+/// An input with its label.
+pub fn field(label: &str, input: Markup) -> Markup {
+    html! { label.field { span { (label) } (input) } }
+}
+
+/// Stands where a table would have no rows.
+pub fn empty_state(content: impl Render) -> Markup {
+    html! { .empty { (content) } }
+}
+
+/// A failure with its hints.
+pub fn failure(failure: &Failure) -> Markup {
+    let Failure::Error { what, hints, .. } = failure else { return html! {} };
+    html! {
+        .notice.bad.failure role="alert" {
+            p { strong { (text(what)) } }
+            @for hint in hints { p { (text(hint)) } }
+        }
+    }
+}
+
+/// A time in UTC with milliseconds. All times have the same width, so they align in a column.
+pub fn timestamp(at: Timestamp) -> Markup {
+    let exact = time::show(at);
+    let Some((date, clock)) = exact.strip_suffix('Z').and_then(|it| it.split_once('T')) else {
+        return html! { (exact) };
+    };
+    let (clock, fraction) = clock.split_once('.').unwrap_or((clock, ""));
+    html! { time datetime=(exact) { span.date { (date) " " } (clock) span.fraction { (format!(".{fraction:0<3}")) } } }
+}

@@ -1,0 +1,121 @@
+//! The document around every page: its head, the navigation and the dialog.
+
+use maud::{DOCTYPE, Markup, html};
+
+use super::{Page, Tone, badge, is_invisible, text};
+use crate::assets;
+use crate::context::Context;
+
+/// The content policy forbids inline styles and `eval`. htmx must swap error responses too, and must not store pages.
+const HTMX_CONFIG: &str = r#"{"allowEval":false,"allowScriptTags":false,"includeIndicatorStyles":false,"historyEnabled":false,"attributesToSettle":[],"defaultSettleDelay":0,"responseHandling":[{"code":"...","swap":true}]}"#;
+
+/// An entry of the navigation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Section {
+    Now,
+    Topics,
+    Groups,
+    Replay,
+    Cluster,
+}
+
+const NAVIGATION: [(Section, &str, &str); 5] = [
+    (Section::Now, "Now", "/"),
+    (Section::Topics, "Topics", "/topics"),
+    (Section::Groups, "Groups", "/groups"),
+    (Section::Replay, "Replay", "/replay"),
+    (Section::Cluster, "Cluster", "/cluster"),
+];
+
+pub fn layout(context: &Context, page: &Page) -> Markup {
+    let head = html! {
+        meta name="htmx-config" content=(HTMX_CONFIG);
+        @for address in assets::addresses(".js") { script defer src=(address) {} }
+    };
+    let body = html! {
+        body hx-ext="sse" sse-connect=(page.stream) data-stream=(if page.is_paused { "paused" } else { "connecting" }) {
+            a.skip href="#main" { "Skip to content" }
+            (header(context, page.section))
+            .banners role="alert" {
+                #cluster-lost sse-swap="connection" {}
+                #console-lost {}
+            }
+            main #main tabindex="-1" {
+                p #outcome .notice.good role="status" hidden {}
+                @if !page.stream.starts_with("/jobs/") { (context.jobs.running_links()) }
+                (page.body)
+            }
+            dialog #dialog aria-label="Confirmation" {
+                button.quiet.close type="button" data-close aria-label="Close" { "×" }
+                #dialog-body {}
+            }
+        }
+    };
+    document(&page.title, head, body)
+}
+
+/// The page for a browser without a session. It leads to `target`, so a shared address survives the sign-in.
+pub fn sign_in_page(target: &str, has_wrong_token: bool) -> Markup {
+    let (path, query) = target.split_once('?').unwrap_or((target, ""));
+    let params: Vec<(String, String)> = serde_urlencoded::from_str(query).unwrap_or_default();
+    let body = html! {
+        body { main.narrow {
+            h1 { "Sign in to the Quire console" }
+            @if has_wrong_token { p.notice.warning { "This link has been used, or it belongs to another console." } }
+            p { "Paste the link that " code { "quire console" } " or " code { "quire dev" } " printed last. Each link signs in one browser, and the terminal then shows the next one." }
+            form.toolbar method="get" action=(path) {
+                @for (name, value) in params { input type="hidden" name=(name) value=(value); }
+                (super::field("Link", html! { input name="token" required autofocus autocomplete="off"; }))
+                button.primary { "Sign in" }
+            }
+            p.muted { "Browsers leave out the session when another site links here. If you are signed in already, " a href=(target) { "continue to the page" } "." }
+        } }
+    };
+    document("Sign in", html! {}, body)
+}
+
+/// A page that replaces itself with `target`, which removes the token from the address bar.
+pub fn forward_page(target: &str) -> Markup {
+    let head = html! { meta http-equiv="refresh" content={ "0; url=" (target) }; };
+    document("Signed in", head, html! { body { main.narrow { a href=(target) { "Continue" } } } })
+}
+
+fn document(title: &str, head: Markup, body: Markup) -> Markup {
+    html! {
+        (DOCTYPE)
+        html lang="en" {
+            head {
+                meta charset="utf-8";
+                meta name="viewport" content="width=device-width, initial-scale=1";
+                title { (title.replace(is_invisible, "\u{fffd}")) " · Quire" }
+                @for address in assets::addresses(".svg") { link rel="icon" href=(address); }
+                @for address in assets::addresses(".css") { link rel="stylesheet" href=(address); }
+                (head)
+            }
+            (body)
+        }
+    }
+}
+
+fn header(context: &Context, current: Option<Section>) -> Markup {
+    let choice = &context.options.choice;
+    let cluster = choice.broker_address.clone().or_else(|| choice.name().ok()).unwrap_or_default();
+    html! {
+        header.top {
+            a.brand href="/" {
+                @for address in assets::addresses(".svg") { img src=(address) alt="" width="20" height="20"; }
+                "Quire"
+            }
+            nav aria-label="Sections" {
+                @for (section, label, address) in NAVIGATION {
+                    a href=(address) aria-current=[(current == Some(section)).then_some("page")] { (label) }
+                }
+            }
+            .session {
+                @if !context.allows_changes() { (badge(Tone::Neutral, "read-only")) }
+                span.identity title="User and profile" { (text(context.client.principal())) " @ " (text(&cluster)) }
+                span #stream-state {}
+            }
+        }
+    }
+}

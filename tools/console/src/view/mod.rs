@@ -1,0 +1,15 @@
+//! The layout, and the elements that all pages use. `assets/console.css` styles them.
+
+mod chart;
+mod elements;
+mod layout;
+mod paging;
+mod response;
+mod text;
+
+pub use chart::{Chart, Series, Unit, sparkline};
+pub use elements::{Tone, badge, empty_state, failure, field, heading, panel, stat, table, tabs, timestamp};
+pub use layout::{Section, forward_page, layout, sign_in_page};
+pub use paging::Paging;
+pub use response::{Fragment, Page, PageError};
+pub use text::{is_invisible, line, lines, text};
