@@ -1,4 +1,8 @@
-//! The page.
+//! The list of topics, and a topic's partitions, settings and changes.
+
+mod header;
+
+pub use header::header;
 
 use crate::context::Routes;
 
