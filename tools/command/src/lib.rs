@@ -4,6 +4,7 @@
 
 pub mod admin;
 pub mod choice;
+pub mod cluster;
 pub mod connect;
 pub mod embedded;
 pub mod failure;

@@ -8,7 +8,6 @@ pub mod operations;
 pub mod ready;
 pub mod rebalance;
 pub mod recover;
-mod verdict;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -4,6 +4,7 @@ use clap::Args;
 use quire_client::{
     BrokerState, BrokerStatus, Client, ClusterReport, ClusterStatus, FeatureLevel, SuspectReplica, WrongClock,
 };
+use quire_command::cluster::verdict::{HealthSummary, summarize_health};
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::JsonArg;
 use quire_command::output::{self, Align, Palette, Table, counted, thousands};
@@ -11,7 +12,6 @@ use quire_protocol::BrokerId;
 use serde::Serialize;
 
 use super::details::{self, DetailsJson, FindingJson};
-use super::verdict::{HealthSummary, summarize_health};
 
 /// A broker to drain.
 #[derive(Debug, Args)]

@@ -1,16 +1,21 @@
 //! The first line of `quire cluster status`: whether the cluster is healthy, and if not, why.
 
 use quire_client::{BrokerState, ClusterReport, ClusterStatus};
-use quire_command::output::{counted, list};
 
+use crate::output::{counted, list};
+
+/// The verdict on a cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct HealthSummary {
-    pub(super) text: String,
+#[non_exhaustive]
+pub struct HealthSummary {
+    /// One sentence, without a capital letter or a full stop.
+    pub text: String,
     /// Whether no operator action is needed. Lagging replicas alone need none.
-    pub(super) is_well: bool,
+    pub is_well: bool,
 }
 
-pub(super) fn summarize_health(report: &ClusterReport) -> HealthSummary {
+/// Says whether the cluster is healthy, and names its problems, worst first.
+pub fn summarize_health(report: &ClusterReport) -> HealthSummary {
     let status = &report.status;
     let faults = list_problems(report);
     if let Some(answering) = voters_if_quorum_lost(status) {

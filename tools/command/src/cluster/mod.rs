@@ -1,0 +1,3 @@
+//! Verdicts and plans about a cluster, shared by `quire cluster` and the console.
+
+pub mod verdict;
