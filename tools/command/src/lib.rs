@@ -9,6 +9,7 @@ pub mod connect;
 pub mod embedded;
 pub mod failure;
 pub mod flags;
+pub mod group;
 pub mod output;
 pub mod printable;
 pub mod random;

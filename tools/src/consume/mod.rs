@@ -72,7 +72,7 @@ pub struct ConsumeArgs {
     /// Read as a member of this group: it assigns the partitions and stores committed offsets. --from applies to partitions
     /// without a committed offset
     #[arg(
-        short, long, value_name = "GROUP", value_parser = crate::group::parse_group_name,
+        short, long, value_name = "GROUP", value_parser = quire_command::group::parse_group_name,
         conflicts_with_all = ["partition", "until", "merge_by_time"]
     )]
     group: Option<String>,

@@ -1,10 +1,6 @@
 //! `quire group`: list, describe, explain, reset, delete.
 
-mod away;
-pub mod explain;
 mod reset;
-#[cfg(test)]
-mod sample;
 mod table;
 
 use std::collections::BTreeSet;
@@ -12,19 +8,18 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use futures_util::{StreamExt, stream};
-use quire_client::{Client, Error, ErrorCode, GroupState, GroupSummary, Groups};
+use quire_client::{Client, GroupSummary, Groups};
 use quire_command::choice::ClusterChoice;
 use quire_command::connect;
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::JsonArg;
+use quire_command::group::explain::{self, Finding, Severity, Snapshot};
+use quire_command::group::{compacted_topics, delete_failure, group_failure, snapshot, state_name};
 use quire_command::output::{self, Align, Palette, Table, counted, thousands};
-use quire_command::time;
 use serde::Serialize;
 use tokio::time::{Instant, timeout_at};
 
 use crate::question;
-
-use explain::{Finding, Severity, Snapshot};
 
 /// The time between the two snapshots that `explain` compares.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
@@ -78,17 +73,6 @@ pub struct DeleteArgs {
     yes: bool,
     #[command(flatten)]
     output: JsonArg,
-}
-
-/// Parses the name of a new group, which must not be empty or contain control characters.
-pub(crate) fn parse_group_name(text: &str) -> Result<String, String> {
-    if text.is_empty() {
-        return Err("a group needs a name".to_owned());
-    }
-    match text.chars().any(char::is_control) {
-        true => Err("a group's name has no line breaks or other control characters".to_owned()),
-        false => Ok(text.to_owned()),
-    }
 }
 
 /// Runs a `group` subcommand.
@@ -176,20 +160,6 @@ async fn describe(client: &Client, args: &DescribeArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Returns the group's compacted topics, in which offsets can have gaps.
-async fn compacted_topics(client: &Client, snapshot: &Snapshot) -> BTreeSet<String> {
-    let topics: BTreeSet<&str> = snapshot.progress.iter().map(|progress| progress.topic.as_str()).collect();
-    let mut compacted = BTreeSet::new();
-    for topic in topics {
-        // On an error, assume that the topic is not compacted.
-        let Ok(described) = client.admin().describe_topic_metadata(topic).await else { continue };
-        if described.config.get("cleanup.policy").is_some_and(|policy| policy.contains("compact")) {
-            compacted.insert(topic.to_owned());
-        }
-    }
-    compacted
-}
-
 async fn explain_group(client: &Client, args: &ExplainArgs) -> Result<(), Failure> {
     let earlier = snapshot(client, &args.group).await?;
     // Rates need a second snapshot, and matter only if there is lag.
@@ -206,21 +176,6 @@ async fn explain_group(client: &Client, args: &ExplainArgs) -> Result<(), Failur
         return output::print_json(&ExplanationJson::new(&now, &findings));
     }
     output::print(&format_findings(&now, &findings, Palette::stdout()))
-}
-
-async fn snapshot(client: &Client, name: &str) -> Result<Snapshot, Failure> {
-    let admin = client.admin();
-    let report = admin.group_report(name).await.map_err(|error| group_failure(name, error))?;
-    let progress = admin.group_progress(&report.description).await?;
-    Ok(Snapshot {
-        group: report.description,
-        unassigned: report.unassigned,
-        offsets_retention: report.offsets_retention,
-        removed: report.removed,
-        rewound: report.rewound,
-        progress,
-        at: time::now(),
-    })
 }
 
 async fn delete(client: &Client, args: &DeleteArgs) -> Result<(), Failure> {
@@ -251,36 +206,6 @@ async fn delete(client: &Client, args: &DeleteArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Explains a failed deletion, listing the members that prevent it.
-async fn delete_failure(client: &Client, name: &str, error: Error) -> Failure {
-    if error.code() == Some(ErrorCode::GroupNotEmpty)
-        && let Ok(group) = client.admin().describe_group(name).await
-        && !group.members.is_empty()
-    {
-        return away::not_empty_failure(&group, "delete it");
-    }
-    group_failure(name, error)
-}
-
-/// Converts an error into a failure, with a hint if the group is unknown.
-fn group_failure(group: &str, error: Error) -> Failure {
-    match error.code() {
-        Some(ErrorCode::UnknownGroup) => {
-            Failure::failed(format!("no group \"{group}\" (UNKNOWN_GROUP, not retriable)"))
-                .hint("see what there is: quire group list")
-        }
-        _ => error.into(),
-    }
-}
-
-fn state_name(state: GroupState) -> &'static str {
-    match state {
-        GroupState::Empty => "empty",
-        GroupState::Reconciling => "reconciling",
-        GroupState::Stable => "stable",
-    }
-}
-
 fn format_findings(snapshot: &Snapshot, findings: &[Finding], palette: Palette) -> String {
     let mut text = format!("{}\n", table::headline(snapshot, palette));
     if findings.is_empty() {
@@ -294,30 +219,6 @@ fn format_findings(snapshot: &Snapshot, findings: &[Finding], palette: Palette) 
             Severity::Note => palette.dim("·"),
         };
         text.push_str(&format!("{mark} {}\n    → {}\n", finding.what, finding.todo));
-    }
-    text
-}
-
-/// Formats the total lag, which is an upper bound for compacted topics.
-fn total_lag(snapshot: &Snapshot, compacted: &BTreeSet<String>) -> String {
-    if snapshot.progress.is_empty() {
-        return "lag unknown: it has committed nothing".to_owned();
-    }
-    if snapshot.progress.iter().any(explain::is_beyond_end) {
-        return "lag unknown: it has committed beyond the end".to_owned();
-    }
-    let logs = || snapshot.progress.iter().filter_map(|progress| progress.log.as_ref().ok());
-    let lag: u64 = logs().map(|log| log.lag).sum();
-    let is_exact = snapshot.progress.iter().all(|progress| !compacted.contains(&progress.topic));
-    let bound = match snapshot.progress.len() - logs().count() {
-        0 if is_exact || lag == 0 => "",
-        0 => "at most ",
-        _ if is_exact && lag > 0 => "at least ",
-        silent => return format!("lag unknown: no answer for {}", counted(silent as u64, "partition")),
-    };
-    let mut text = format!("lag {bound}{}", counted(lag, "record"));
-    if let Some(behind) = logs().filter_map(|log| log.behind).max() {
-        text.push_str(&format!(", {}", time::format_elapsed(behind)));
     }
     text
 }

@@ -9,13 +9,12 @@ use quire_client::{
 use quire_command::connect;
 use quire_command::failure::Failure;
 use quire_command::flags::JsonArg;
+use quire_command::group::{away, group_failure, parse_group_name};
 use quire_command::output::{self, Align, Palette, Table, counted, thousands};
 use serde::Serialize;
 
 use crate::position::{PositionArg, reject_time_as_offset};
 use crate::question;
-
-use super::{away, group_failure, parse_group_name};
 
 /// Where a group is to go on.
 #[derive(Debug, Args)]

@@ -4,12 +4,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quire_client::{GroupProgress, MemberPartition};
+use quire_command::group::explain::{Snapshot, explain, is_beyond_end, member_name};
+use quire_command::group::{state_name, total_lag};
 use quire_command::output::{self, Align, Palette, Table, counted, thousands};
 use quire_command::time;
 use serde::Serialize;
-
-use super::explain::{Snapshot, explain, member_name};
-use super::{state_name, total_lag};
 
 /// `billing   stable   generation 7   coordinator broker 2   sticky   protocol native`
 pub(super) fn headline(snapshot: &Snapshot, palette: Palette) -> String {
@@ -100,7 +99,7 @@ fn partition_row(snapshot: &Snapshot, progress: &GroupProgress) -> Vec<String> {
             cells.push(log.retention_in.map_or_else(dash, format_coarse_duration));
             if log.lost > 0 {
                 cells.push(format!("! {} removed unprocessed", counted(log.lost, "record")));
-            } else if super::explain::is_beyond_end(progress) {
+            } else if is_beyond_end(progress) {
                 cells.push("! committed beyond the end".to_owned());
             }
         }
@@ -245,9 +244,9 @@ fn millis(time: Duration) -> u64 {
 #[cfg(test)]
 mod tests {
     use quire_client::{GroupMember, Offset};
+    use quire_command::group::sample::{self, snapshot};
 
     use super::*;
-    use crate::group::sample::{self, snapshot};
 
     fn progress() -> GroupProgress {
         sample::progress(0, 30, 10, 0, None)

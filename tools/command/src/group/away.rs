@@ -2,20 +2,20 @@
 
 use std::time::Duration;
 
+use crate::failure::Failure;
+use crate::output::{self, counted};
+use crate::time;
 use quire_client::{GroupDescription, GroupMember};
-use quire_command::failure::Failure;
-use quire_command::output::{self, counted};
-use quire_command::time;
 
 use super::explain::member_name;
 
 /// Returns the time until a departed member's session expires.
-pub(super) fn session_remaining(member: &GroupMember) -> Duration {
+pub fn session_remaining(member: &GroupMember) -> Duration {
     member.session_timeout.saturating_sub(member.silent_for.unwrap_or_default())
 }
 
 /// Returns the error for a non-empty group. `then` names the rejected action, such as "reset it".
-pub(super) fn not_empty_failure(group: &GroupDescription, then: &str) -> Failure {
+pub fn not_empty_failure(group: &GroupDescription, then: &str) -> Failure {
     let name = output::one_line(&group.summary.name);
     let (away, present): (Vec<_>, Vec<_>) = group.members.iter().partition(|member| member.is_away);
     let mut failure = Failure::failed(format!(

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use crate::output::{counted, one_line, shell_quote, thousands};
+use crate::time;
 use quire_client::{
     GroupDescription, GroupMember, GroupProgress, GroupState, MemberPartition, ProgressLog, RemovedMember,
     RewoundOffset, Timestamp,
 };
-use quire_command::output::{counted, one_line, shell_quote, thousands};
-use quire_command::time;
 
 /// A member that is alive sends a heartbeat within this time.
 const HEARTBEAT_AGE_MAX: Duration = Duration::from_secs(8);
@@ -44,6 +44,7 @@ impl Severity {
 
 /// A diagnosed problem and its remedy.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Finding {
     /// How serious the problem is.
     pub weight: Severity,
@@ -55,6 +56,7 @@ pub struct Finding {
 
 /// A snapshot of a group.
 #[derive(Debug, Clone)]
+#[non_exhaustive]
 pub struct Snapshot {
     /// The group.
     pub group: GroupDescription,

@@ -1,4 +1,4 @@
-//! Test fixtures.
+//! Groups for the tests of this crate and of the crates that display groups.
 
 use std::time::Duration;
 
@@ -9,10 +9,12 @@ use quire_client::{
 
 use super::explain::Snapshot;
 
+/// A partition of the topic `flights`.
 pub fn id(partition: u32) -> TopicPartition {
     TopicPartition { topic: TopicId([7; 16]), partition: PartitionIndex(partition) }
 }
 
+/// A static member that reads `partitions`.
 pub fn member(name: &str, partitions: &[u32]) -> GroupMember {
     let assigned: Vec<_> =
         partitions.iter().map(|index| MemberPartition { topic: "flights".into(), id: id(*index) }).collect();
@@ -61,6 +63,7 @@ pub fn progress(
     }
 }
 
+/// The group `billing`.
 pub fn snapshot(members: Vec<GroupMember>, progress: Vec<GroupProgress>) -> Snapshot {
     let state = if members.is_empty() { GroupState::Empty } else { GroupState::Stable };
     let summary = GroupSummary {

@@ -1,0 +1,117 @@
+//! Consumer groups: snapshots, their diagnosis, and the errors of changes to a group.
+
+pub mod away;
+pub mod explain;
+#[doc(hidden)]
+pub mod sample;
+
+use std::collections::BTreeSet;
+
+use quire_client::{Client, Error, ErrorCode, GroupState};
+
+use crate::failure::Failure;
+use crate::output::counted;
+use crate::time;
+use explain::Snapshot;
+
+/// Parses the name of a new group, which must not be empty or contain control characters.
+///
+/// # Errors
+/// If the name is invalid.
+pub fn parse_group_name(text: &str) -> Result<String, String> {
+    if text.is_empty() {
+        return Err("a group needs a name".to_owned());
+    }
+    match text.chars().any(char::is_control) {
+        true => Err("a group's name has no line breaks or other control characters".to_owned()),
+        false => Ok(text.to_owned()),
+    }
+}
+
+/// Takes a snapshot of the group `name`.
+///
+/// # Errors
+/// If the group does not exist, or its coordinator does not respond.
+pub async fn snapshot(client: &Client, name: &str) -> Result<Snapshot, Failure> {
+    let admin = client.admin();
+    let report = admin.group_report(name).await.map_err(|error| group_failure(name, error))?;
+    let progress = admin.group_progress(&report.description).await?;
+    Ok(Snapshot {
+        group: report.description,
+        unassigned: report.unassigned,
+        offsets_retention: report.offsets_retention,
+        removed: report.removed,
+        rewound: report.rewound,
+        progress,
+        at: time::now(),
+    })
+}
+
+/// Returns the group's compacted topics, in which offsets can have gaps.
+pub async fn compacted_topics(client: &Client, snapshot: &Snapshot) -> BTreeSet<String> {
+    let topics: BTreeSet<&str> = snapshot.progress.iter().map(|progress| progress.topic.as_str()).collect();
+    let mut compacted = BTreeSet::new();
+    for topic in topics {
+        // On an error, assume that the topic is not compacted.
+        let Ok(described) = client.admin().describe_topic_metadata(topic).await else { continue };
+        if described.config.get("cleanup.policy").is_some_and(|policy| policy.contains("compact")) {
+            compacted.insert(topic.to_owned());
+        }
+    }
+    compacted
+}
+
+/// Formats the total lag, which is an upper bound for compacted topics.
+pub fn total_lag(snapshot: &Snapshot, compacted: &BTreeSet<String>) -> String {
+    if snapshot.progress.is_empty() {
+        return "lag unknown: it has committed nothing".to_owned();
+    }
+    if snapshot.progress.iter().any(explain::is_beyond_end) {
+        return "lag unknown: it has committed beyond the end".to_owned();
+    }
+    let logs = || snapshot.progress.iter().filter_map(|progress| progress.log.as_ref().ok());
+    let lag: u64 = logs().map(|log| log.lag).sum();
+    let is_exact = snapshot.progress.iter().all(|progress| !compacted.contains(&progress.topic));
+    let bound = match snapshot.progress.len() - logs().count() {
+        0 if is_exact || lag == 0 => "",
+        0 => "at most ",
+        _ if is_exact && lag > 0 => "at least ",
+        silent => return format!("lag unknown: no answer for {}", counted(silent as u64, "partition")),
+    };
+    let mut text = format!("lag {bound}{}", counted(lag, "record"));
+    if let Some(behind) = logs().filter_map(|log| log.behind).max() {
+        text.push_str(&format!(", {}", time::format_elapsed(behind)));
+    }
+    text
+}
+
+/// Returns the name of a state.
+pub fn state_name(state: GroupState) -> &'static str {
+    match state {
+        GroupState::Empty => "empty",
+        GroupState::Reconciling => "reconciling",
+        GroupState::Stable => "stable",
+    }
+}
+
+/// Explains a failed deletion, listing the members that prevent it.
+pub async fn delete_failure(client: &Client, name: &str, error: Error) -> Failure {
+    if error.code() == Some(ErrorCode::GroupNotEmpty)
+        && let Ok(group) = client.admin().describe_group(name).await
+        && !group.members.is_empty()
+    {
+        return away::not_empty_failure(&group, "delete it");
+    }
+    group_failure(name, error)
+}
+
+/// Converts an error into a failure, with a hint if the group is unknown.
+pub fn group_failure(group: &str, error: Error) -> Failure {
+    match error.code() {
+        Some(ErrorCode::UnknownGroup) => {
+            Failure::failed(format!("no group \"{group}\" (UNKNOWN_GROUP, not retriable)"))
+                .hint("see what there is: quire group list")
+        }
+        _ => error.into(),
+    }
+}
