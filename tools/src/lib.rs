@@ -10,7 +10,6 @@ pub mod flights;
 pub mod help;
 pub mod input_kind;
 pub mod input_source;
-pub mod position;
 pub mod progress;
 pub mod record_format;
 pub mod record_input;
@@ -43,7 +42,7 @@ mod question;
 mod stdout_buffer;
 
 pub use quire_bench as bench;
-pub use quire_command::{choice, embedded, failure, flags, output, random, schedule, signals, time};
+pub use quire_command::{choice, embedded, failure, flags, output, position, random, schedule, signals, time};
 pub use quire_drill as drill;
 
 use args::{Cli, Command};

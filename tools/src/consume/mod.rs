@@ -2,7 +2,6 @@
 
 mod at_end;
 mod ends;
-mod filter;
 mod group;
 mod skipped;
 mod sources;
@@ -19,6 +18,7 @@ use quire_command::failure::{Exit, Failure};
 use quire_command::flags::PartitionRange;
 use quire_command::output::{self, counted};
 use quire_command::printable;
+use quire_command::record::filter::FilterArgs;
 use quire_command::signals::StopSignals;
 use quire_command::time;
 use quire_protocol::limits;
@@ -28,7 +28,6 @@ use crate::position::PositionArg;
 use crate::record_format::{self, RecordView, Template};
 
 use at_end::CaughtUpNotice;
-use filter::FilterArgs;
 pub(crate) use skipped::SkippedBatches;
 use sources::{ConsumerSet, TopicWatch};
 

@@ -2,21 +2,24 @@
 
 use clap::Args;
 use quire_client::ConsumedRecord;
-use quire_command::flags::HeaderArg;
 
-/// As `quire replay` has it.
-#[derive(Debug, Default, Args)]
-pub(super) struct FilterArgs {
+use crate::flags::HeaderArg;
+
+/// The conditions that a record must meet.
+#[derive(Debug, Clone, Default, Args)]
+#[non_exhaustive]
+pub struct FilterArgs {
     /// Only records with this key; of several, any (in 'quire produce', -k is --key-separator)
     #[arg(short, long, value_name = "KEY")]
-    key: Vec<String>,
+    pub key: Vec<String>,
     /// Only records with this header; of several, all
     #[arg(short = 'H', long, value_name = "NAME=VALUE")]
-    header: Vec<HeaderArg>,
+    pub header: Vec<HeaderArg>,
 }
 
 impl FilterArgs {
-    pub(super) fn matches(&self, record: &ConsumedRecord) -> bool {
+    /// Returns whether `record` meets every condition.
+    pub fn matches(&self, record: &ConsumedRecord) -> bool {
         let has_key = |key: &String| record.key.as_deref() == Some(key.as_bytes());
         let has_header = |wanted: &HeaderArg| {
             let mut headers = record.headers.iter().filter(|header| header.key == wanted.name);

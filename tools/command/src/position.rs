@@ -3,8 +3,9 @@
 use std::str::FromStr;
 
 use quire_client::{Offset, Position, moment};
-use quire_command::failure::Failure;
-use quire_command::time;
+
+use crate::failure::Failure;
+use crate::time;
 
 /// A position from the command line. Ages are relative to the time of parsing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,0 +1,3 @@
+//! Selects, reads and formats records.
+
+pub mod filter;
