@@ -42,7 +42,9 @@ mod question;
 mod stdout_buffer;
 
 pub use quire_bench as bench;
-pub use quire_command::{choice, embedded, failure, flags, output, position, random, schedule, signals, time};
+pub use quire_command::{
+    choice, embedded, failure, flags, output, position, random, schedule, signals, time,
+};
 pub use quire_drill as drill;
 
 use args::{Cli, Command};

@@ -3,7 +3,7 @@
 mod cluster;
 mod groups;
 mod now;
-mod records;
+pub mod records;
 mod replay;
 mod topics;
 

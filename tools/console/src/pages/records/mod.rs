@@ -1,4 +1,10 @@
-//! The page.
+//! A topic's records: the newest ones, a search, a tail, and the page of one record.
+
+mod limiter;
+mod row;
+
+pub use limiter::RowLimiter;
+pub use row::{COLUMNS, row};
 
 use crate::context::Routes;
 
