@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quire_client::{GroupProgress, MemberPartition};
-use quire_command::group::explain::{Snapshot, explain, is_beyond_end, member_name};
-use quire_command::group::{state_name, total_lag};
+use quire_command::group::explain::{Snapshot, explain, member_name};
+use quire_command::group::{offset_problem, state_name, total_lag};
 use quire_command::output::{self, Align, Palette, Table, counted, thousands};
 use quire_command::time;
 use serde::Serialize;
@@ -97,11 +97,7 @@ fn partition_row(snapshot: &Snapshot, progress: &GroupProgress) -> Vec<String> {
             cells.push(thousands(log.lag));
             cells.push(log.behind.map_or_else(dash, time::format_elapsed));
             cells.push(log.retention_in.map_or_else(dash, format_coarse_duration));
-            if log.lost > 0 {
-                cells.push(format!("! {} removed unprocessed", counted(log.lost, "record")));
-            } else if is_beyond_end(progress) {
-                cells.push("! committed beyond the end".to_owned());
-            }
+            cells.extend(offset_problem(progress).map(|problem| format!("! {problem}")));
         }
         Err(error) => cells.extend([dash(), dash(), dash(), dash(), format!("! {error}")]),
     }

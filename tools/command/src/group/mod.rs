@@ -1,13 +1,14 @@
-//! Consumer groups: snapshots, their diagnosis, and the errors of changes to a group.
+//! Consumer groups: snapshots, their diagnosis, and resets.
 
 pub mod away;
 pub mod explain;
+pub mod reset;
 #[doc(hidden)]
 pub mod sample;
 
 use std::collections::BTreeSet;
 
-use quire_client::{Client, Error, ErrorCode, GroupState};
+use quire_client::{Client, Error, ErrorCode, GroupProgress, GroupState};
 
 use crate::failure::Failure;
 use crate::output::counted;
@@ -91,6 +92,14 @@ pub fn state_name(state: GroupState) -> &'static str {
         GroupState::Empty => "empty",
         GroupState::Reconciling => "reconciling",
         GroupState::Stable => "stable",
+    }
+}
+
+/// Describes a committed offset that lies outside its log.
+pub fn offset_problem(progress: &GroupProgress) -> Option<String> {
+    match progress.log.as_ref().ok()?.lost {
+        0 => explain::is_beyond_end(progress).then(|| "committed beyond the end".to_owned()),
+        lost => Some(format!("{} removed unprocessed", counted(lost, "record"))),
     }
 }
 

@@ -1,0 +1,242 @@
+//! Plans and commits a reset of a group's offsets.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quire_client::{Client, ErrorCode, Offset, PartitionIndex, PartitionOffset, Position, TopicPartition};
+
+use super::{away, group_failure};
+use crate::connect;
+use crate::failure::Failure;
+use crate::output::{self, counted, thousands};
+use crate::position::reject_time_as_offset;
+
+/// The position that a reset moves a group to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Target {
+    /// The same position in each partition.
+    To(Position),
+    /// This many records after each committed offset, or before it if negative.
+    Shift(i64),
+}
+
+/// A reset as the user requested it.
+#[derive(Debug, Clone)]
+pub struct Request {
+    group: String,
+    target: Target,
+    topics: Vec<String>,
+    partitions: Vec<u32>,
+}
+
+impl Request {
+    /// Moves all partitions of the topics that the group has committed.
+    pub fn new(group: &str, target: Target) -> Request {
+        Request { group: group.to_owned(), target, topics: Vec::new(), partitions: Vec::new() }
+    }
+
+    /// Limits the reset to these topics and partitions. An empty list sets no limit.
+    #[must_use]
+    pub fn only(self, topics: Vec<String>, partitions: Vec<u32>) -> Request {
+        Request { topics, partitions, ..self }
+    }
+}
+
+/// The result of a dry run.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct Plan {
+    /// One change for each partition, ordered by topic.
+    pub changes: Vec<OffsetChange>,
+    /// One sentence for each topic with partitions that the plan leaves out.
+    pub notes: Vec<String>,
+    /// Whether the reset creates the group.
+    pub is_new_group: bool,
+}
+
+impl Plan {
+    /// Returns the new offsets.
+    pub fn offsets(&self) -> BTreeMap<TopicPartition, Offset> {
+        self.changes.iter().map(|change| (change.id, change.to)).collect()
+    }
+
+    /// Returns `reads 5 records again and skips 2 records`, or `None` if no committed offset moves.
+    pub fn costs(&self) -> Option<String> {
+        let again: u64 = self.changes.iter().map(OffsetChange::read_again).sum();
+        let skipped: u64 = self.changes.iter().map(OffsetChange::skipped).sum();
+        let mut costs = Vec::new();
+        if again > 0 {
+            costs.push(format!("reads {} again", counted(again, "record")));
+        }
+        if skipped > 0 {
+            costs.push(format!("skips {}", counted(skipped, "record")));
+        }
+        (!costs.is_empty()).then(|| costs.join(" and "))
+    }
+}
+
+/// The old and the new offset of one partition.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct OffsetChange {
+    /// The topic's name.
+    pub topic: String,
+    /// The topic's id and the partition.
+    pub id: TopicPartition,
+    /// The committed offset, if there is one.
+    pub from: Option<Offset>,
+    /// The new offset.
+    pub to: Offset,
+    /// The requested offset, if it was out of range.
+    pub asked: Option<Offset>,
+}
+
+impl OffsetChange {
+    /// Counts the offsets that the group moves back.
+    pub fn read_again(&self) -> u64 {
+        self.from.map_or(0, |from| from.since(self.to))
+    }
+
+    /// Counts the offsets that the group moves forward.
+    pub fn skipped(&self) -> u64 {
+        self.from.map_or(0, |from| self.to.since(from))
+    }
+
+    /// Explains why the new offset is not the requested one.
+    pub fn remark(&self) -> Option<String> {
+        let asked = self.asked?;
+        let side = if asked > self.to { "beyond the end" } else { "before the beginning" };
+        Some(format!("{} is {side}", thousands(asked.0)))
+    }
+}
+
+/// Parses a shift, such as `-1000` or `+1`.
+///
+/// # Errors
+/// If the text is not a whole number.
+pub fn parse_shift(text: &str) -> Result<i64, String> {
+    let digits = text.strip_prefix('+').unwrap_or(text);
+    digits.parse().map_err(|_| "write a number of records, e.g. -1000 or +1".to_owned())
+}
+
+/// Works out the new offsets, and changes nothing.
+///
+/// # Errors
+/// If the group has members, a topic or partition does not exist, or the request selects no partition.
+pub async fn plan(client: &Client, request: &Request) -> Result<Plan, Failure> {
+    let group = match client.admin().describe_group(&request.group).await {
+        Ok(group) => Some(group),
+        Err(error) if error.code() == Some(ErrorCode::UnknownGroup) => None,
+        Err(error) => return Err(error.into()),
+    };
+    if let Some(group) = group.as_ref().filter(|group| !group.members.is_empty()) {
+        return Err(away::not_empty_failure(group, "reset it"));
+    }
+    let committed: BTreeMap<TopicPartition, Offset> =
+        group.iter().flat_map(|group| &group.offsets).map(|offset| (offset.id, offset.offset)).collect();
+    let mut topics: BTreeSet<String> = request.topics.iter().cloned().collect();
+    if topics.is_empty() {
+        topics = group.iter().flat_map(|group| &group.offsets).map(|offset| offset.topic.clone()).collect();
+    }
+    if topics.is_empty() && group.is_none() {
+        return Err(Failure::usage(format!("no group \"{}\" (UNKNOWN_GROUP, not retriable)", request.group))
+            .hint("see what there is: quire group list   or create it: --topic TOPIC"));
+    }
+    if topics.is_empty() {
+        let what = format!("group \"{}\" has committed nothing yet", request.group);
+        return Err(Failure::usage(what).hint("name its topic: --topic TOPIC"));
+    }
+    let mut plan = Plan { changes: Vec::new(), notes: Vec::new(), is_new_group: group.is_none() };
+    for topic in topics {
+        plan_topic(client, request, &topic, &committed, &mut plan).await?;
+    }
+    if let Target::To(to) = request.target {
+        reject_time_as_offset(to, |asked| plan.changes.iter().any(|planned| planned.to >= asked))?;
+    }
+    Ok(plan)
+}
+
+/// Commits `offsets` for the group.
+///
+/// # Errors
+/// If the group has members, or its coordinator does not respond.
+pub async fn commit(
+    client: &Client,
+    group: &str,
+    offsets: &BTreeMap<TopicPartition, Offset>,
+) -> Result<(), Failure> {
+    client
+        .admin()
+        .reset_group(group, offsets, &BTreeSet::new())
+        .await
+        .map_err(|error| group_failure(group, error))
+}
+
+async fn plan_topic(
+    client: &Client,
+    request: &Request,
+    topic: &str,
+    committed: &BTreeMap<TopicPartition, Offset>,
+    plan: &mut Plan,
+) -> Result<(), Failure> {
+    let about = |error| connect::existing_topic_failure(topic, error);
+    let described = client.admin().describe_topic_metadata(topic).await.map_err(about)?;
+    let all = described.partitions.iter().map(|partition| partition.partition);
+    let chosen: Vec<PartitionIndex> = match request.partitions.is_empty() {
+        true => all.collect(),
+        false => request.partitions.iter().copied().map(PartitionIndex).collect(),
+    };
+    // An out-of-range offset is clamped, so that it does not fail the whole reset.
+    let position = match request.target {
+        Target::To(Position::Offset(_)) | Target::Shift(_) => Position::End,
+        Target::To(position) => position,
+    };
+    let at = chosen.iter().map(|partition| (*partition, position));
+    let found = client.admin().list_offsets(topic, at).await.map_err(about)?;
+    let planned = found.iter().filter_map(|found| {
+        let id = TopicPartition { topic: described.id, partition: found.partition };
+        let from = committed.get(&id).copied();
+        let asked = match request.target {
+            Target::To(Position::Offset(offset)) => Some(offset),
+            Target::To(_) => None,
+            Target::Shift(shift) => Some(Offset(from?.0.saturating_add_signed(shift))),
+        };
+        let to = asked.map_or(found.offset, |asked| clamp_offset(asked, found));
+        let asked = asked.filter(|asked| *asked != to);
+        Some(OffsetChange { topic: topic.to_owned(), id, from, to, asked })
+    });
+    let planned: Vec<_> = planned.collect();
+    if planned.is_empty() {
+        let (group, topic_name) = (output::shell_quote(&request.group), output::shell_quote(topic));
+        return Err(Failure::failed(format!("group \"{}\" has committed nothing in {topic}", request.group))
+            .hint(format!("use --to: quire group reset {group} --topic {topic_name} --to beginning")));
+    }
+    if planned.len() < found.len() {
+        let left = counted((found.len() - planned.len()) as u64, "partition");
+        plan.notes.push(format!("nothing is committed in {left} of {topic}: not moved; --to does"));
+    }
+    plan.changes.extend(planned);
+    Ok(())
+}
+
+/// Clamps `offset` to the partition's log start and high watermark.
+fn clamp_offset(offset: Offset, partition: &PartitionOffset) -> Offset {
+    Offset(offset.0.clamp(partition.log_start.0, partition.high_watermark.0.max(partition.log_start.0)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn out_of_range_offset_is_clamped() {
+        let partition = PartitionOffset {
+            partition: PartitionIndex(0),
+            offset: Offset(3),
+            timestamp: None,
+            log_start: Offset(2),
+            high_watermark: Offset(9),
+        };
+        assert_eq!([0, 5, 9, 50].map(|at| clamp_offset(Offset(at), &partition).0), [2, 5, 9, 9]);
+    }
+}
