@@ -15,6 +15,7 @@ pub mod position;
 pub mod printable;
 pub mod random;
 pub mod record;
+pub mod replay;
 pub mod schedule;
 pub mod signals;
 pub mod time;

@@ -6,12 +6,9 @@
 //!                         └──position──► Status
 //! ```
 
-pub mod copy;
-pub mod dry_run;
 pub mod keyboard;
-mod next_offsets;
+mod origin_summary;
 pub mod status;
-pub mod to_origin;
 
 use std::io::{self, IsTerminal, Write};
 use std::time::{Duration, Instant};
@@ -26,20 +23,21 @@ use quire_command::choice::ClusterChoice;
 use quire_command::connect;
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::{HeaderArg, PartitionRange};
-use quire_command::output::{self, counted, thousands};
+use quire_command::output::{self, counted};
+use quire_command::replay::copy::{self, Copy};
+use quire_command::replay::dry_run::DryRun;
+use quire_command::replay::speed::{parse_speed, speed_factor};
+use quire_command::replay::to_origin::OriginSender;
 use quire_command::signals::StopSignals;
 use quire_command::time::{self, parse_duration};
-use quire_protocol::quantity;
 use serde::Serialize;
 
 use crate::consume::{self, OutputFormat, RECORDS_PER_STOP_CHECK, RecordWriter};
 use crate::position::PositionArg;
 use crate::record_format::Template;
 
-use copy::Copy;
 use keyboard::{Key, Keyboard};
 use status::{DRAW_INTERVAL, ReplayBounds, Status};
-use to_origin::OriginSender;
 
 /// The speeds that `+` and `-` step through, in each power of ten.
 const SPEED_STEPS: [f64; 3] = [1.0, 2.0, 5.0];
@@ -173,14 +171,6 @@ impl ReplayArgs {
     }
 }
 
-/// Parses a positive speed factor, with an optional `x` or `×` suffix.
-fn parse_speed(text: &str) -> Result<f64, String> {
-    match quantity::number(text.trim().trim_end_matches(['x', 'X', '×'])) {
-        Some(factor) if factor.is_finite() && factor > 0.0 => Ok(factor),
-        _ => Err("write how many times as fast, a number above 0: 10, or 0.5; or use --flat-out".into()),
-    }
-}
-
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum StopReason {
     End,
@@ -230,7 +220,14 @@ async fn replay(client: &Client, other: &Client, args: &ReplayArgs) -> Result<Ex
     };
     let builder = args.builder(client).await;
     if args.dry_run && !args.to_origin {
-        return dry_run::run(&builder, args).await.map_err(explain)?;
+        // Offsets do not show the effect of a filter, `--max-gap` or `--count`.
+        let dry_run = match args.is_filtered() || args.max_gap.is_some() || args.count.is_some() {
+            true => DryRun::exact(&args.topic, args.speed(), &builder.rehearse().await.map_err(explain)?),
+            false => DryRun::estimated(&args.topic, args.speed(), &builder.extent().await.map_err(explain)?),
+        };
+        let printed =
+            if args.json { output::print_json(&dry_run) } else { output::print(&dry_run.summary()) };
+        return printed.map(|()| Exit::Done);
     }
     let extent = match status::can_redraw_line() {
         true => builder.extent().await.map_err(explain)?,
@@ -238,11 +235,7 @@ async fn replay(client: &Client, other: &Client, args: &ReplayArgs) -> Result<Ex
     };
     let mut replay = builder.build().await.map_err(explain)?;
     if args.into.as_ref() == Some(&args.topic) && client.cluster_id() == other.cluster_id() {
-        output::note(&format!(
-            "\"{}\" is replayed into itself: at most the {} that it has now",
-            args.topic,
-            counted(replay.records_max(), "record")
-        ));
+        output::note(&copy::describe_copy_into_itself(&args.topic, replay.records_max()));
     }
     let bounds = ReplayBounds {
         extent,
@@ -481,7 +474,8 @@ impl<'a> ReplayRun<'a> {
                 let has_read_all = self.args.from.0 == Position::Beginning
                     && !self.args.is_filtered()
                     && self.skipped.is_empty();
-                let printed = sender.print_summary(&self.args.topic, self.args.json, how, has_read_all);
+                let sources = sender.next_offsets(has_read_all);
+                let printed = origin_summary::print(sender, &sources, self.args, how);
                 let exit = exit_code(ending?);
                 printed.map(|outcome| if exit == Exit::Done { outcome } else { exit })
             }
@@ -501,13 +495,7 @@ impl<'a> ReplayRun<'a> {
             () = stop.stop() => None,
         };
         let (acknowledged, failed, on_the_way) = (copy.acknowledged, copy.failed, copy.outstanding());
-        let mut summary = format!("{} acknowledged by \"{into}\"", counted(acknowledged, "record"));
-        if failed > 0 {
-            summary += &format!(", {} not", thousands(failed));
-        }
-        if on_the_way > 0 {
-            summary += &format!(", {} on the way may be written or not", thousands(on_the_way));
-        }
+        let summary = copy.summary();
         if args.json {
             output::print_json(&CopyJson {
                 topic: &args.topic,
@@ -559,7 +547,7 @@ fn apply_key(control: &ReplayControl, key: Key) {
 
 /// The next higher or lower speed: 1, 2, 5, 10, and so on either way.
 fn next_speed(speed: Speed, is_faster: bool) -> Speed {
-    let Some(factor) = status::speed_factor(speed) else {
+    let Some(factor) = speed_factor(speed) else {
         return if is_faster { speed } else { Speed::Times(1e6) };
     };
     let rungs = (-2..=6).flat_map(|tens| SPEED_STEPS.map(|rung| rung * 10f64.powi(tens)));

@@ -3,8 +3,9 @@
 use std::io::{self, IsTerminal, Write};
 use std::time::{Duration, Instant};
 
-use quire_client::{Extent, ReplayPosition, Speed, Timestamp};
+use quire_client::{Extent, ReplayPosition, Timestamp};
 use quire_command::output::{self, Palette, counted, thousands};
+use quire_command::replay::speed::{show_speed, speed_factor};
 use quire_command::time;
 
 /// How often the status line is redrawn.
@@ -163,18 +164,6 @@ fn format_record_time(position: &ReplayPosition) -> String {
     position.timestamp.map_or("the beginning".to_owned(), |timestamp| time::show(in_seconds(timestamp)))
 }
 
-/// Formats a replay speed: `3,600×`, `0.5×`, `flat out`.
-pub fn show_speed(speed: Speed) -> String {
-    match speed {
-        Speed::Recorded => "1×".to_owned(),
-        Speed::Times(factor) if factor >= 1000.0 && factor.fract() == 0.0 => {
-            format!("{}×", thousands(factor as u64))
-        }
-        Speed::Times(factor) => format!("{factor}×"),
-        Speed::FlatOut => "flat out".to_owned(),
-    }
-}
-
 /// Returns the progress from 0 to 1: by records with `--count`, otherwise by record time.
 fn progress_fraction(position: &ReplayPosition, bounds: &ReplayBounds) -> Option<f64> {
     if bounds.is_counted {
@@ -194,17 +183,10 @@ fn time_left(position: &ReplayPosition, bounds: &ReplayBounds) -> Option<Duratio
     Duration::try_from_secs_f64((recorded_ms / factor / 1000.0).ceil()).ok()
 }
 
-/// Returns the speed as a multiple of real time, or `None` for flat out.
-pub fn speed_factor(speed: Speed) -> Option<f64> {
-    match speed {
-        Speed::Recorded => Some(1.0),
-        Speed::Times(factor) => Some(factor),
-        Speed::FlatOut => None,
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use quire_client::Speed;
+
     use super::*;
 
     const MINUTE_MS: i64 = 60_000;
@@ -254,17 +236,5 @@ mod tests {
             status_line(&nothing, &ReplayBounds { extent: unknown, ..bounds() }),
             "▶ the beginning   60×   0 records"
         );
-    }
-
-    #[test]
-    fn speeds_read_well() {
-        for (speed, shown) in [
-            (Speed::Recorded, "1×"),
-            (Speed::Times(0.5), "0.5×"),
-            (Speed::Times(86_400.0), "86,400×"),
-            (Speed::FlatOut, "flat out"),
-        ] {
-            assert_eq!(show_speed(speed), shown);
-        }
     }
 }

@@ -4,9 +4,11 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use quire_client::{Client, ConsumedRecord, Delivery, Header, Producer, Record, RecordMetadata, SendError};
-use quire_command::connect;
-use quire_command::failure::Failure;
 use quire_protocol::limits;
+
+use crate::connect;
+use crate::failure::Failure;
+use crate::output::{counted, thousands};
 
 /// The source topic. These four headers are appended to a record's own each time it is replayed.
 pub const TOPIC_HEADER: &str = "quire.replay.topic";
@@ -88,6 +90,20 @@ impl Copy {
         self.outstanding.len() as u64
     }
 
+    /// Says how many records were acknowledged, failed, or are still in flight.
+    pub fn summary(&self) -> String {
+        let (into, acknowledged, failed, on_the_way) =
+            (&self.topic, self.acknowledged, self.failed, self.outstanding());
+        let mut summary = format!("{} acknowledged by \"{into}\"", counted(acknowledged, "record"));
+        if failed > 0 {
+            summary += &format!(", {} not", thousands(failed));
+        }
+        if on_the_way > 0 {
+            summary += &format!(", {} on the way may be written or not", thousands(on_the_way));
+        }
+        summary
+    }
+
     fn on_delivery(&mut self, arrived: Result<RecordMetadata, SendError>) -> Result<(), SendError> {
         match arrived {
             Ok(_) => self.acknowledged += 1,
@@ -95,6 +111,14 @@ impl Copy {
         }
         arrived.map(|_| ())
     }
+}
+
+/// Returns the warning for a replay into its own topic. Such a replay ends, because it never passes the end as of its start.
+pub fn describe_copy_into_itself(topic: &str, records_max: u64) -> String {
+    format!(
+        "\"{topic}\" is replayed into itself: at most the {} that it has now",
+        counted(records_max, "record")
+    )
 }
 
 /// Builds the record to produce. It gets a new timestamp.

@@ -2,13 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use quire_command::output::{Align, Table, thousands};
 use serde::Serialize;
 
 /// Where a record is in the replayed topic.
 #[derive(Debug, Clone, Copy, Serialize)]
-pub(super) struct SourcePosition {
+#[non_exhaustive]
+pub struct SourcePosition {
+    /// The record's partition.
     pub partition: u32,
+    /// The record's offset.
     pub offset: u64,
 }
 
@@ -30,12 +32,14 @@ struct PartitionProgress {
 
 /// One partition's row of the summary.
 #[derive(Debug, PartialEq, Eq, Serialize)]
-pub(super) struct NextOffset {
-    partition: u32,
+#[non_exhaustive]
+pub struct NextOffset {
+    /// The partition of the dead-letter topic.
+    pub partition: u32,
     /// Every chosen record below it was sent back or reported.
-    next_offset: u64,
+    pub next_offset: u64,
     /// Whether this run sent back every record below `next_offset`.
-    is_safe_to_trim: bool,
+    pub is_safe_to_trim: bool,
 }
 
 impl SourceProgress {
@@ -69,25 +73,6 @@ impl SourceProgress {
         };
         self.partitions.iter().map(row).collect()
     }
-}
-
-pub(super) fn build_table(topic: &str, rows: &[NextOffset]) -> Table {
-    let mut table = Table::new(&[
-        ("SOURCE", Align::Left),
-        ("PARTITION", Align::Right),
-        ("NEXT OFFSET", Align::Right),
-        ("SAFE TO TRIM", Align::Left),
-    ]);
-    for row in rows {
-        let is_safe = if row.is_safe_to_trim { "yes" } else { "no" };
-        table.row(vec![
-            topic.to_owned(),
-            row.partition.to_string(),
-            thousands(row.next_offset),
-            is_safe.into(),
-        ]);
-    }
-    table
 }
 
 #[cfg(test)]

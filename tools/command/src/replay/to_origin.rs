@@ -10,12 +10,12 @@ use quire_client::{
     Client, Compression, ConsumedRecord, DeadLetter, Delivery, ErrorCode, PartitionIndex, Producer, Record,
     SendError, Timestamp, TopicDescription,
 };
-use quire_command::failure::{Exit, Failure};
-use quire_command::output::{self, Align, Palette, Table, counted, thousands};
 use quire_protocol::limits;
 use serde::Serialize;
 
-use super::next_offsets::{self, NextOffset, SourcePosition, SourceProgress};
+use super::next_offsets::{NextOffset, SourcePosition, SourceProgress};
+use crate::failure::Failure;
+use crate::output::{self, counted, thousands};
 
 /// The most origins of one run. Headers name them, so their number has no other bound.
 const ORIGINS_MAX: usize = 100_000;
@@ -49,32 +49,16 @@ struct Producers {
     compressing: Producer,
 }
 
+/// The outcomes of the dead letters of one origin.
 #[derive(Debug, Default, Serialize)]
-struct OriginSummary {
+pub struct OriginSummary {
     records: u64,
     acknowledged: u64,
-    failed: u64,
+    /// The number of records that were rejected, or that the origin cannot take.
+    pub failed: u64,
     /// The error of the first record that failed.
     error: Option<String>,
     first_failed: Option<SourcePosition>,
-}
-
-/// The output of `--to-origin --json`.
-#[derive(Debug, Serialize)]
-struct SummaryJson<'a> {
-    topic: &'a str,
-    dry_run: bool,
-    origins: Vec<OriginJson<'a>>,
-    sources: &'a [NextOffset],
-    not_dead_letters: u64,
-}
-
-#[derive(Debug, Serialize)]
-struct OriginJson<'a> {
-    topic: &'a str,
-    partition: u32,
-    #[serde(flatten)]
-    summary: &'a OriginSummary,
 }
 
 impl OriginSender {
@@ -211,54 +195,53 @@ impl OriginSender {
         self.total(|origin| origin.records) + self.not_dead_letters
     }
 
-    /// Prints a row for each origin and each source partition, then the totals with `how`, the reason why the replay stopped.
-    /// `has_read_all` says that no position, filter or unreadable batch left a record out. Returns a failing exit code if a record
-    /// could not go back.
-    ///
-    /// # Errors
-    /// If the output cannot be written.
-    pub fn print_summary(
-        &mut self,
-        topic: &str,
-        is_json: bool,
-        how: &str,
-        has_read_all: bool,
-    ) -> Result<Exit, Failure> {
-        let is_dry_run = self.producers.is_none();
+    /// Returns whether the sender only checks the origins.
+    pub fn is_dry_run(&self) -> bool {
+        self.producers.is_none()
+    }
+
+    /// Returns each origin's topic, partition and outcomes, in this order.
+    pub fn origins(&self) -> impl Iterator<Item = (&str, u32, &OriginSummary)> {
+        self.origins.iter().map(|(origin, summary)| (&*origin.topic, origin.partition, summary))
+    }
+
+    /// Returns how far each source partition was sent back; nothing in a dry run. Records in flight count as not sent.
+    /// `has_read_all` says that no position, filter or unreadable batch left a record out.
+    pub fn next_offsets(&mut self, has_read_all: bool) -> Vec<NextOffset> {
         for (_, source, _) in &self.outstanding {
             self.progress.mark_in_doubt(*source);
         }
-        let sources = &if is_dry_run { Vec::new() } else { self.progress.next_offsets(has_read_all) };
-        if is_json {
-            let origins = self.origins.iter().map(|(origin, summary)| OriginJson {
-                topic: &origin.topic,
-                partition: origin.partition,
-                summary,
-            });
-            let (origins, not_dead_letters) = (origins.collect(), self.not_dead_letters);
-            output::print_json(&SummaryJson {
-                topic,
-                dry_run: is_dry_run,
-                origins,
-                sources,
-                not_dead_letters,
-            })?;
-        } else if !self.origins.is_empty() {
-            output::print(&self.origins_table(is_dry_run).render(Palette::stdout()))?;
-            if !sources.is_empty() {
-                let table = next_offsets::build_table(topic, sources);
-                output::print(&format!("\n{}", table.render(Palette::stdout())))?;
-            }
-        }
-        if let Some(SourcePosition { partition, offset }) = self.first_not_dead_letter {
-            output::note(&format!(
-                "warning: skipped {} without valid dead-letter headers, the first in partition {partition} at offset {offset}",
-                counted(self.not_dead_letters, "record")
-            ));
-        }
-        let (sent, failed) =
-            (self.total(|origin| origin.sent(is_dry_run)), self.total(|origin| origin.failed));
-        let verb = if is_dry_run { "would be sent" } else { "sent" };
+        if self.is_dry_run() { Vec::new() } else { self.progress.next_offsets(has_read_all) }
+    }
+
+    /// Returns the number of records that were sent back, or that would be in a dry run.
+    pub fn sent(&self) -> u64 {
+        self.total(|origin| origin.sent(self.is_dry_run()))
+    }
+
+    /// Returns the number of records that were skipped, because they are not dead letters.
+    pub fn not_dead_letters(&self) -> u64 {
+        self.not_dead_letters
+    }
+
+    /// Returns whether a record failed or was skipped.
+    pub fn has_unsent(&self) -> bool {
+        self.total(|origin| origin.failed) + self.not_dead_letters > 0
+    }
+
+    /// Returns the warning about records that are not dead letters, if there were any.
+    pub fn describe_skipped(&self) -> Option<String> {
+        let SourcePosition { partition, offset } = self.first_not_dead_letter?;
+        Some(format!(
+            "skipped {} without valid dead-letter headers, the first in partition {partition} at offset {offset}",
+            counted(self.not_dead_letters, "record")
+        ))
+    }
+
+    /// Says how many dead letters were sent back, failed, or are still in flight.
+    pub fn summary(&self) -> String {
+        let (sent, failed) = (self.sent(), self.total(|origin| origin.failed));
+        let verb = if self.is_dry_run() { "would be sent" } else { "sent" };
         let mut totals = format!("{} {verb} back", counted(sent, "dead letter"));
         if failed > 0 {
             totals += &format!(", {} not", thousands(failed));
@@ -266,32 +249,7 @@ impl OriginSender {
         if let unknown @ 1.. = self.total(|origin| origin.records) - sent - failed {
             totals += &format!(", {} on the way may be written or not", thousands(unknown));
         }
-        output::note(&format!("{totals}, {how}"));
-        Ok(if failed + self.not_dead_letters == 0 { Exit::Done } else { Exit::Failed })
-    }
-
-    fn origins_table(&self, is_dry_run: bool) -> Table {
-        let sent = if is_dry_run { "TO SEND" } else { "SENT" };
-        let mut table = Table::new(&[
-            ("ORIGIN", Align::Left),
-            ("PARTITION", Align::Right),
-            (sent, Align::Right),
-            ("FAILED", Align::Right),
-        ]);
-        for (origin, summary) in &self.origins {
-            let (sent, failed) = (thousands(summary.sent(is_dry_run)), thousands(summary.failed));
-            let mut cells = vec![origin.topic.to_string(), origin.partition.to_string(), sent, failed];
-            if let (Some(error), Some(SourcePosition { partition, offset })) =
-                (&summary.error, summary.first_failed)
-            {
-                cells.push(format!(
-                    "{} (first: partition {partition}, offset {offset})",
-                    output::one_line(error)
-                ));
-            }
-            table.row(cells);
-        }
-        table
+        totals
     }
 
     fn total(&self, count: impl Fn(&OriginSummary) -> u64) -> u64 {
@@ -328,8 +286,14 @@ impl OriginSender {
 
 impl OriginSummary {
     /// Returns the records that were sent, or that would be in a dry run.
-    fn sent(&self, is_dry_run: bool) -> u64 {
+    pub fn sent(&self, is_dry_run: bool) -> u64 {
         if is_dry_run { self.records - self.failed } else { self.acknowledged }
+    }
+
+    /// Says why the first record failed, and where it is.
+    pub fn describe_failure(&self) -> Option<String> {
+        let (error, SourcePosition { partition, offset }) = self.error.as_ref().zip(self.first_failed)?;
+        Some(format!("{} (first: partition {partition}, offset {offset})", output::one_line(error)))
     }
 
     fn count_failure(&mut self, source: SourcePosition, why: String) {

@@ -1,0 +1,7 @@
+//! The parts of a replay that the command line and the console share: its speed, its dry run and its two destinations.
+
+pub mod copy;
+pub mod dry_run;
+pub mod next_offsets;
+pub mod speed;
+pub mod to_origin;
