@@ -19,3 +19,4 @@ pub mod replay;
 pub mod schedule;
 pub mod signals;
 pub mod time;
+pub mod topic;

@@ -8,11 +8,10 @@ use quire_client::{Client, TopicDescription, TopicSummary};
 use quire_command::failure::Failure;
 use quire_command::flags::JsonArg;
 use quire_command::output::{self, Align, Palette, Table, counted, thousands};
+use quire_command::topic::partitions::{record_count_cell, total_records};
 use quire_protocol::is_internal_topic;
 use serde::Serialize;
 use tokio::time::{Instant, timeout_at};
-
-use super::{record_count_cell, total_records};
 
 const DESCRIBES_AT_ONCE: usize = 32;
 /// The time limit for describing all topics. Figures that arrive later are omitted.

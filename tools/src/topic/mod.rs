@@ -16,7 +16,11 @@ use quire_command::flags::JsonArg;
 pub use quire_command::flags::parse_key_value;
 use quire_command::output::{self, Align, Palette, Table, counted, thousands};
 use quire_command::time;
-use quire_protocol::topic_config::inert;
+use quire_command::topic::partitions::{
+    Remark, count_offline, count_under_replicated, has_known_offsets, record_count, remark,
+    unresponsive_warning,
+};
+use quire_command::topic::settings::{CLEANUP_POLICY_KEY, is_compacted, setting_note, setting_of};
 use quire_protocol::topic_config::kafka::REQUESTED;
 use quire_protocol::{BrokerId, PartitionIndex};
 use serde::Serialize;
@@ -26,8 +30,6 @@ use crate::question;
 
 /// Expert columns, shown only with `-v`.
 const EPOCH_COLUMNS: &[&str] = &["ELR", "EPOCH", "PART EPOCH"];
-
-const CLEANUP_POLICY_KEY: &str = "cleanup.policy";
 
 /// What to do with topics.
 #[derive(Debug, Subcommand)]
@@ -234,7 +236,7 @@ async fn describe(client: &Client, args: &DescribeArgs) -> Result<(), Failure> {
         let gap = if index == 0 { "" } else { "\n" };
         output::print(&format!("{gap}{}", format_topic(&topic, output::is_verbose(), Palette::stdout())))?;
         if let Some(warning) = unresponsive_warning(&topic) {
-            output::print(&format!(" {}\n", Palette::stdout().warning(&warning)))?;
+            output::print(&format!(" {}\n", Palette::stdout().warning(&format!("! {warning}"))))?;
         }
         if args.settings {
             output::print(&format!("\n{}", settings_table(&topic, Palette::stdout())))?;
@@ -373,14 +375,6 @@ fn headline(topic: &TopicDescription, palette: Palette) -> String {
     parts.join("   ")
 }
 
-fn is_compacted(topic: &TopicDescription) -> bool {
-    setting_of(topic, CLEANUP_POLICY_KEY).contains("compact")
-}
-
-fn setting_of<'a>(topic: &'a TopicDescription, key: &str) -> &'a str {
-    topic.config.get(key).map_or("-", String::as_str)
-}
-
 fn retention_text(topic: &TopicDescription) -> String {
     match setting_of(topic, "retention.ms") {
         "-1" => "forever".to_owned(),
@@ -410,43 +404,20 @@ fn format_topic(topic: &TopicDescription, is_verbose: bool, palette: Palette) ->
     if !is_verbose {
         table = EPOCH_COLUMNS.iter().fold(table, |table, column| table.without_column(column));
     }
-    let under_replicated =
-        topic.partitions.iter().filter(|p| p.in_sync_replicas.len() < p.replicas.len()).count() as u64;
-    let offline = topic.partitions.iter().filter(|p| p.leader.is_none()).count() as u64;
     format!(
         "{}\n{} {}   {} under-replicated   {} offline\n",
         headline(topic, palette),
         table.render(palette),
         record_count(topic),
-        thousands(under_replicated),
-        thousands(offline),
+        thousands(count_under_replicated(topic)),
+        thousands(count_offline(topic)),
     )
-}
-
-/// Warns of leaders and ISR members that did not respond. Without a quorum, metadata never shows their loss.
-fn unresponsive_warning(topic: &TopicDescription) -> Option<String> {
-    let is_doubtful = |partition: &&PartitionDescription| {
-        let has_answered = |id: &BrokerId| partition.logs.iter().any(|log| log.broker == *id);
-        partition.leader.is_some() && !partition.in_sync_replicas.iter().all(has_answered)
-    };
-    let doubtful = topic.partitions.iter().filter(is_doubtful).count() as u64;
-    let partitions = counted(doubtful, "partition");
-    (doubtful > 0).then(|| format!("! leaders or in-sync replicas of {partitions} do not answer, so this view may be old: quire cluster status"))
 }
 
 fn settings_table(topic: &TopicDescription, palette: Palette) -> String {
     let mut table = Table::new(&[("SETTING", Align::Left), ("VALUE", Align::Left), ("", Align::Left)]);
     for (key, value) in &topic.config {
-        let origin = if topic.overrides.contains_key(key) {
-            "set for this topic"
-        } else if key.ends_with(REQUESTED) {
-            "the nearest possible value is in effect"
-        } else if inert::find(key).is_some() {
-            "has no effect"
-        } else {
-            ""
-        };
-        table.row(vec![key.clone(), value.clone(), origin.to_owned()]);
+        table.row(vec![key.clone(), value.clone(), setting_note(topic, key).to_owned()]);
     }
     table.render(palette)
 }
@@ -464,68 +435,11 @@ fn partition_row(partition: &PartitionDescription, palette: Palette) -> Vec<Stri
         of_log(thousands(partition.high_watermark.0)),
         of_log(output::bytes(partition.size_bytes)),
     ];
-    let out_of_sync = partition.replicas.iter().filter(|id| !partition.in_sync_replicas.contains(id));
-    let behind = out_of_sync.map(|id| describe_lag(partition, *id)).collect::<Vec<_>>().join(", ");
-    match &partition.error {
-        Some(error) => cells.push(palette.warning(&format!("! {error}")).into_owned()),
-        None if partition.leader.is_none() => cells.push(palette.warning("! no leader").into_owned()),
-        None if partition.is_recovering => {
-            cells.push(
-                palette.warning("! records may be lost: no replica has followed its leader yet").into_owned(),
-            );
-        }
-        None if !partition.adding_replicas.is_empty() || !partition.removing_replicas.is_empty() => {
-            let (adding, removing) = (&partition.adding_replicas, &partition.removing_replicas);
-            let moves = format!("adding {}, removing {}", output::list(adding), output::list(removing));
-            cells.push(if behind.is_empty() { moves } else { format!("{moves}: {behind}") });
-        }
-        None if !behind.is_empty() => cells.push(palette.warning(&format!("! {behind}")).into_owned()),
-        None => {}
-    }
+    cells.extend(remark(partition).map(|remark| match remark {
+        Remark::Problem(text) => palette.warning(&format!("! {text}")).into_owned(),
+        Remark::Reassignment(text) => text,
+    }));
     cells
-}
-
-/// Describes the lag of an out-of-sync replica.
-fn describe_lag(partition: &PartitionDescription, broker: BrokerId) -> String {
-    match partition.behind(broker) {
-        Some(records) => format!("broker {broker} is {} behind", thousands(records)),
-        None => format!("broker {broker} does not answer"),
-    }
-}
-
-fn total_records(topic: &TopicDescription) -> u64 {
-    let known = topic.partitions.iter().filter(|partition| has_known_offsets(partition));
-    known.map(|partition| partition.high_watermark.since(partition.log_start)).sum()
-}
-
-/// Whether the partition's offsets and size are known. Only its leader reports them.
-fn has_known_offsets(partition: &PartitionDescription) -> bool {
-    let has_answered = |leader| partition.logs.iter().any(|log| log.broker == leader);
-    partition.leader.is_some_and(|leader| partition.error.is_none() || has_answered(leader))
-}
-
-/// Returns whether every partition's record count is known.
-fn is_count_known(topic: &TopicDescription) -> bool {
-    topic.partitions.iter().all(has_known_offsets)
-}
-
-/// Formats `78,504 records`, with "at most" or "at least" if the count is inexact.
-fn record_count(topic: &TopicDescription) -> String {
-    let records = total_records(topic);
-    let bound = match (is_count_known(topic), is_compacted(topic) && records > 0) {
-        (true, false) => "",
-        (true, true) => "at most ",
-        (false, false) if records > 0 => "at least ",
-        (false, _) => return "unknown number of records".to_owned(),
-    };
-    format!("{bound}{}", counted(records, "record"))
-}
-
-/// Formats the record count for a table: `~` marks an upper bound, `+` a lower one.
-fn record_count_cell(topic: &TopicDescription) -> String {
-    let records = total_records(topic);
-    let at_most = if is_compacted(topic) && records > 0 { "~" } else { "" };
-    format!("{at_most}{}{}", thousands(records), if is_count_known(topic) { "" } else { "+" })
 }
 
 #[derive(Serialize)]
@@ -638,6 +552,7 @@ impl From<&PartitionDescription> for PartitionJson {
 pub(crate) mod tests {
     use super::*;
     use quire_client::ReplicaLog;
+    use quire_command::topic::partitions::record_count_cell;
     use quire_protocol::topic_config::TopicConfig;
     use quire_protocol::{LeaderEpoch, Offset, TopicId};
 

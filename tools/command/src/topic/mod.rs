@@ -1,0 +1,6 @@
+//! Descriptions of topics, and plans for their changes.
+
+pub mod partitions;
+pub mod replicas;
+pub mod settings;
+pub mod trim;

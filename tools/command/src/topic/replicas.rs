@@ -1,0 +1,261 @@
+//! Changes a topic's replication factor, and adjusts `min.insync.replicas` to it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use quire_client::{
+    BrokerId, BrokerState, BrokerStatus, Client, Error, PartitionDescription, PartitionIndex,
+    TopicAlteration, TopicDescription,
+};
+
+use super::partitions::is_moving;
+use super::settings::{MIN_IN_SYNC, setting_of};
+use crate::connect;
+use crate::failure::Failure;
+
+/// From this replication factor on, `min.insync.replicas` becomes 2, as for new topics.
+const MIN_IN_SYNC_FROM_REPLICAS: usize = 3;
+/// How often to check whether new replicas are in sync.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The reassignments that give every partition of a topic the same number of replicas.
+#[derive(Debug)]
+pub struct ReplicaPlan {
+    topic: String,
+    wanted: usize,
+    changes: Vec<ReplicaChange>,
+    lowered_min_in_sync: Option<usize>,
+    raised_min_in_sync: Option<usize>,
+}
+
+/// The replicas of one partition before and after a [`ReplicaPlan`].
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct ReplicaChange {
+    /// The partition.
+    pub partition: PartitionIndex,
+    /// Its replicas after any reassignment that is already running.
+    pub before: Vec<BrokerId>,
+    /// Its new replicas.
+    pub after: Vec<BrokerId>,
+}
+
+impl ReplicaPlan {
+    /// Chooses `wanted` replicas for each partition.
+    ///
+    /// # Errors
+    /// If the cluster has too few brokers, or its status cannot be read.
+    pub async fn new(
+        client: &Client,
+        topic: &TopicDescription,
+        wanted: usize,
+    ) -> Result<ReplicaPlan, Failure> {
+        let brokers = client.admin().cluster_status().await?.brokers;
+        if wanted > brokers.len() {
+            let why =
+                format!("{wanted} replicas need {wanted} brokers, and the cluster has {}", brokers.len());
+            return Err(Failure::failed(why).hint("let more brokers join: quire cluster token"));
+        }
+        let mut placement = Placement::new(&brokers);
+        let changes = topic.partitions.iter().map(|partition| ReplicaChange {
+            partition: partition.partition,
+            before: target_replicas(partition),
+            after: placement.choose_replicas(partition, wanted),
+        });
+        let min_in_sync: usize = setting_of(topic, MIN_IN_SYNC).parse().unwrap_or(1);
+        let is_default = min_in_sync == 1 && !topic.overrides.contains_key(MIN_IN_SYNC);
+        Ok(ReplicaPlan {
+            topic: topic.name.clone(),
+            wanted,
+            changes: changes.filter(|change| change.before != change.after).collect(),
+            lowered_min_in_sync: (min_in_sync > wanted).then_some(wanted),
+            raised_min_in_sync: (wanted >= MIN_IN_SYNC_FROM_REPLICAS && is_default).then_some(2),
+        })
+    }
+
+    /// Returns the partitions that get other replicas.
+    pub fn changes(&self) -> &[ReplicaChange] {
+        &self.changes
+    }
+
+    /// Returns the new value of `min.insync.replicas`, if the plan changes it.
+    pub fn min_in_sync(&self) -> Option<usize> {
+        self.lowered_min_in_sync.or(self.raised_min_in_sync)
+    }
+
+    /// Reassigns the partitions, and waits until the replicas are in sync. Passes a sentence about each step to `report`.
+    ///
+    /// # Errors
+    /// If a request fails. Reassignments that have started continue.
+    pub async fn apply(&self, client: &Client, report: impl Fn(&str)) -> Result<(), Failure> {
+        let (admin, about) = (client.admin(), |error| connect::topic_failure(&self.topic, error));
+        if let Some(replicas) = self.lowered_min_in_sync {
+            report(&self.set_min_in_sync(client, replicas).await?);
+        }
+        let mut changed = BTreeSet::new();
+        for change in &self.changes {
+            admin.reassign(&self.topic, change.partition, Some(&change.after)).await.map_err(about)?;
+            changed.insert(change.partition);
+        }
+        if !changed.is_empty() {
+            report(
+                "waiting until all replicas have all records; if this is interrupted, they are copied anyway",
+            );
+            wait_in_sync(client, &self.topic, &changed, self.wanted).await.map_err(about)?;
+        }
+        // Raise the minimum only now, or appends would wait for replicas that are still copying.
+        if let Some(replicas) = self.raised_min_in_sync {
+            report(&self.set_min_in_sync(client, replicas).await?);
+        }
+        Ok(())
+    }
+
+    /// Returns the sentence that reports the change.
+    async fn set_min_in_sync(&self, client: &Client, replicas: usize) -> Result<String, Failure> {
+        let alteration = TopicAlteration::new(&self.topic);
+        let alteration = match replicas {
+            // Unset it, so that adding replicas later raises it again.
+            1 => alteration.unset(MIN_IN_SYNC),
+            _ => alteration.set(MIN_IN_SYNC, replicas.to_string()),
+        };
+        client.admin().alter_topic(alteration).await?;
+        Ok(format!("{MIN_IN_SYNC} is {replicas} now"))
+    }
+}
+
+/// Waits until the reassignments finish. Stale metadata shows none, so this also checks the replica count.
+async fn wait_in_sync(
+    client: &Client,
+    topic: &str,
+    changed: &BTreeSet<PartitionIndex>,
+    wanted: usize,
+) -> Result<(), Error> {
+    let is_done = |partition: &PartitionDescription| {
+        let is_known = partition.replicas.len() == wanted || !changed.contains(&partition.partition);
+        is_known && !is_moving(partition)
+    };
+    loop {
+        match client.admin().describe_topic_metadata(topic).await {
+            Ok(topic) if topic.partitions.iter().all(is_done) => return Ok(()),
+            Err(error) if !error.is_retriable() => return Err(error),
+            _ => tokio::time::sleep(POLL_INTERVAL).await,
+        }
+    }
+}
+
+/// Returns the replicas that a partition will have after its current reassignment.
+fn target_replicas(partition: &PartitionDescription) -> Vec<BrokerId> {
+    let stays = |id: &&BrokerId| !partition.removing_replicas.contains(id);
+    partition.replicas.iter().filter(stays).copied().collect()
+}
+
+/// Places replicas as the controller does: prefers unfenced brokers, then distinct racks, then low load.
+struct Placement<'a> {
+    brokers: &'a [BrokerStatus],
+    loads: BTreeMap<BrokerId, u32>,
+}
+
+impl<'a> Placement<'a> {
+    fn new(brokers: &'a [BrokerStatus]) -> Placement<'a> {
+        let loads = brokers.iter().map(|status| (status.broker.id, status.replicas)).collect();
+        Placement { brokers, loads }
+    }
+
+    /// Chooses `wanted` replicas, keeping the leader and as many current replicas as possible.
+    fn choose_replicas(&mut self, partition: &PartitionDescription, wanted: usize) -> Vec<BrokerId> {
+        let mut chosen = target_replicas(partition);
+        while chosen.len() > wanted {
+            let spare = (0..chosen.len()).filter(|at| Some(chosen[*at]) != partition.leader);
+            let Some(worst) = spare.max_by_key(|at| self.cost(&chosen, chosen[*at])) else { break };
+            self.loads.entry(chosen.remove(worst)).and_modify(|load| *load = load.saturating_sub(1));
+        }
+        while chosen.len() < wanted {
+            let free = self.brokers.iter().map(|status| status.broker.id).filter(|id| !chosen.contains(id));
+            let Some(best) = free.min_by_key(|id| self.cost(&chosen, *id)) else { break };
+            self.loads.entry(best).and_modify(|load| *load += 1);
+            chosen.push(best);
+        }
+        chosen
+    }
+
+    /// Ranks a broker as a host for another replica. Tuples compare in order, and lower is better.
+    fn cost(&self, chosen: &[BrokerId], id: BrokerId) -> (u8, usize, u32, BrokerId) {
+        let status = |id: BrokerId| self.brokers.iter().find(|status| status.broker.id == id);
+        let state = match status(id).map(|status| status.state) {
+            Some(BrokerState::Unfenced) => 0,
+            Some(BrokerState::Draining) => 1,
+            Some(BrokerState::Fenced) | None => 2,
+        };
+        let rack = |id| status(id).and_then(|status| status.broker.rack.clone());
+        let on_rack = chosen.iter().filter(|other| **other != id && rack(**other) == rack(id)).count();
+        (state, on_rack, self.loads.get(&id).copied().unwrap_or(0), id)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quire_client::{Broker, LeaderEpoch, Offset};
+
+    use super::*;
+
+    fn broker(id: u32, rack: &str, replicas: u32) -> BrokerStatus {
+        BrokerStatus {
+            broker: Broker { id: BrokerId(id), host: "h".into(), port: 1, rack: Some(rack.into()) },
+            epoch: 1,
+            state: BrokerState::Unfenced,
+            leads: 0,
+            preferred: 0,
+            replicas,
+            in_sync: replicas,
+        }
+    }
+
+    fn partition_on(replicas: &[u32], leader: u32) -> PartitionDescription {
+        let replicas: Vec<_> = replicas.iter().map(|id| BrokerId(*id)).collect();
+        PartitionDescription {
+            partition: PartitionIndex(0),
+            leader: Some(BrokerId(leader)),
+            leader_epoch: LeaderEpoch(0),
+            in_sync_replicas: replicas.clone(),
+            replicas,
+            eligible_leader_replicas: Vec::new(),
+            partition_epoch: 0,
+            adding_replicas: Vec::new(),
+            removing_replicas: Vec::new(),
+            is_recovering: false,
+            log_start: Offset(0),
+            high_watermark: Offset(0),
+            log_end: Offset(0),
+            size_bytes: 0,
+            error: None,
+            logs: Vec::new(),
+        }
+    }
+
+    fn chosen_replicas(
+        placement: &mut Placement<'_>,
+        partition: &PartitionDescription,
+        wanted: usize,
+    ) -> Vec<u32> {
+        placement.choose_replicas(partition, wanted).into_iter().map(|id| id.0).collect()
+    }
+
+    #[test]
+    fn new_replicas_go_to_other_racks_and_then_to_the_least_loaded() {
+        let brokers = [broker(1, "a", 1), broker(2, "a", 0), broker(3, "b", 5), broker(4, "b", 4)];
+        let mut placement = Placement::new(&brokers);
+        assert_eq!(chosen_replicas(&mut placement, &partition_on(&[1], 1), 3), [1, 4, 2]);
+        // Broker 4 now has as many replicas as broker 3.
+        assert_eq!(chosen_replicas(&mut placement, &partition_on(&[1], 1), 2), [1, 3]);
+        let fenced = BrokerStatus { state: BrokerState::Fenced, ..broker(2, "b", 0) };
+        let down = [broker(1, "a", 1), fenced, broker(3, "a", 9)];
+        assert_eq!(chosen_replicas(&mut Placement::new(&down), &partition_on(&[1], 1), 2), [1, 3]);
+    }
+
+    #[test]
+    fn the_leader_stays_when_replicas_go() {
+        let brokers = [broker(1, "a", 9), broker(2, "a", 1), broker(3, "b", 2)];
+        assert_eq!(chosen_replicas(&mut Placement::new(&brokers), &partition_on(&[1, 2, 3], 1), 2), [1, 3]);
+        assert_eq!(chosen_replicas(&mut Placement::new(&brokers), &partition_on(&[1, 2, 3], 1), 1), [1]);
+    }
+}
