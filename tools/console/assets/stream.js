@@ -89,14 +89,14 @@
       const onLost = () => {
         this.close();
         this.#setState("lost");
-        this.#timer = setTimeout(() => this.#open(isStep), RETRY_MS);
+        this.#timer = window.setTimeout(() => this.#open(isStep), RETRY_MS);
       };
       const onAlive = () => {
         clearTimeout(this.#timer);
-        this.#timer = setTimeout(onLost, SILENCE_MS_MAX);
+        this.#timer = window.setTimeout(onLost, SILENCE_MS_MAX);
         this.#setState(isStep ? "paused" : "live");
       };
-      this.#timer = setTimeout(onLost, SILENCE_MS_MAX);
+      this.#timer = window.setTimeout(onLost, SILENCE_MS_MAX);
       source.addEventListener("error", onLost);
       source.addEventListener("connection", onAlive);
       source.addEventListener("end", () => {

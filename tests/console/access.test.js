@@ -1,0 +1,71 @@
+// Signing in, the checks of each request, and lost connections.
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { createServer, request } from "node:http";
+import { test } from "node:test";
+
+import { Cluster, inspect, signIn, startBrowser } from "./harness.js";
+
+test("a link signs in one browser, and a shared address survives the next sign-in", async (t) => {
+  const cluster = await Cluster.start(t);
+  const { link, process: server } = await cluster.console();
+  const printed = once(server.stderr, "data");
+  const first = await signIn(t, link);
+  assert.equal(first.url(), new URL("/", link).href);
+  const [cookie] = await first.context().cookies();
+  assert.deepEqual([cookie.httpOnly, cookie.sameSite], [true, "Strict"]);
+
+  const second = await (await startBrowser(t)).newPage();
+  assert.equal((await second.goto(link))?.status(), 401);
+  await second.getByText("This link has been used").waitFor();
+  await inspect(second, "sign-in");
+
+  const shared = new URL("/group?name=a%26b", link).href;
+  await second.goto(shared);
+  await second.getByLabel("Link").fill(String(await printed).match(/http:\S+/)?.[0] ?? "");
+  await second.keyboard.press("Enter");
+  await second.locator("header.top").waitFor();
+  assert.equal(second.url(), shared);
+});
+
+test("another site, another host name and a read-only console change nothing", async (t) => {
+  const cluster = await Cluster.start(t);
+  const { link } = await cluster.console("--read-only");
+  const { origin } = new URL(link);
+  const page = await signIn(t, link);
+  const post = async () => {
+    const response = await fetch("/jobs/1/stop", { method: "POST" });
+    return `${response.status} ${await response.text()}`;
+  };
+  assert.match(await page.evaluate(post), /^403 .*--read-only/);
+
+  // The browser sends the cookie from another port of the same host.
+  const site = createServer((_, response) => response.setHeader("content-type", "text/html").end(`<form method="post" action="${origin}/jobs/1/stop"><button>Go</button></form>`));
+  await once(site.listen(0, "127.0.0.1"), "listening");
+  t.after(() => site.close());
+  await page.goto(`http://127.0.0.1:${/** @type {import("node:net").AddressInfo} */ (site.address()).port}`);
+  await page.getByText("Go").click();
+  await page.getByText("does not come from a page of this console").waitFor();
+
+  const [response] = await once(request(origin, { headers: { host: "other.example" } }).end(), "response");
+  assert.equal(response.resume().statusCode, 421);
+  assert.match(response.headers["content-security-policy"], /^default-src 'self';/);
+});
+
+test("a lost connection is said, and ends when the other side responds again", async (t) => {
+  const cluster = await Cluster.start(t);
+  const { link, process: server } = await cluster.console();
+  const page = await signIn(t, link);
+  for (const [paused, banner] of [
+    [cluster.dev.process, "The connection to the cluster is lost"],
+    [server, "The connection to the console is lost"],
+  ]) {
+    await page.getByText("Live", { exact: true }).waitFor();
+    paused.kill("SIGSTOP");
+    await page.getByText(banner).waitFor();
+    assert.equal(await page.locator(".health:visible").count(), 0);
+    await inspect(page, banner.split(" ")[4] + "-lost");
+    paused.kill("SIGCONT");
+    await page.getByText(banner).waitFor({ state: "hidden" });
+  }
+});
