@@ -65,6 +65,21 @@ services:
       quire-2: {condition: service_healthy}
       quire-3: {condition: service_healthy}
 
+  # The web console, with an administrator's profile. It starts only when it is named, and its log has the link that signs in.
+  console:
+    image: quire
+    pull_policy: never
+    profiles: [console]
+    command: [console, --listen, "0.0.0.0:9640", --broker, "quire-1:9440,quire-2:9440,quire-3:9440"]
+    read_only: true
+    cap_drop: [ALL]
+    security_opt: [no-new-privileges]
+    healthcheck: {disable: true}
+    ports: ["127.0.0.1:9640:9640"]
+    volumes: ["quire-1:/var/lib/quire:ro"]
+    depends_on:
+      quire-1: {condition: service_healthy}
+
 volumes:
   quire-1:
   quire-2:

@@ -25,7 +25,7 @@ port on loopback only.
 
 Ctrl-C stops it.")]
 pub struct ConsoleArgs {
-    /// Listen here; port 0 takes any free one [default: 127.0.0.1:9645 or a free port]
+    /// Listen here; port 0 takes any free one [default: 127.0.0.1:9640 or a free port]
     #[arg(long, value_name = "ADDRESS:PORT", value_parser = listen_address)]
     listen: Option<SocketAddr>,
     /// Also serve requests for this host name, such as that of a proxy; can be repeated
@@ -59,11 +59,7 @@ pub async fn run(choice: &ClusterChoice, args: &ConsoleArgs) -> Result<Exit, Fai
             local_brokers: None,
         })
         .await?;
-        if let Some(address) = args.listen.filter(|address| !address.ip().is_loopback()) {
-            output::note(&format!(
-                "warning: other machines can reach {address}, and the console does not encrypt"
-            ));
-        }
+        warn_if_exposed(args.listen);
         if args.output.json {
             output::print_json(&LinkJson { link: &console.link() })?;
         } else {
@@ -88,6 +84,15 @@ pub async fn serve(console: Console, client: Client) {
         ));
     };
     console.serve(client, print_link).await;
+}
+
+/// Prints a warning if the console listens on an address other than loopback.
+pub(crate) fn warn_if_exposed(listen: Option<SocketAddr>) {
+    if let Some(address) = listen.filter(|address| !address.ip().is_loopback()) {
+        output::note(&format!(
+            "warning: other machines can reach {address}, and the console does not encrypt"
+        ));
+    }
 }
 
 fn parse_host_name(name: &str) -> Result<String, String> {

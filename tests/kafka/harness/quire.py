@@ -95,7 +95,7 @@ class Dev(Quire):
 
     def start(self) -> None:
         ports = [word for option in ("--listen", "--admin", "--kafka") for word in (option, "127.0.0.1:0")]
-        command = [binary(), "dev", "--data", self.folder / "data", "--json", *ports]
+        command = [binary(), "dev", "--data", self.folder / "data", "--json", "--no-console", *ports]
         self.processes[1] = start(command, self.folder / "broker.log", env=self.env, stdout=subprocess.PIPE)
         assert self.processes[1].stdout
         ready = self.processes[1].stdout.readline()

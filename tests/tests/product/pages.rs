@@ -161,8 +161,8 @@ impl PageSandbox {
         if words[1] == "dev" {
             // Kafka's default port may be in use.
             words.push("--no-kafka");
-            // Pages run concurrently and would race for the default port.
-            words.extend(["--admin", "127.0.0.1:0"]);
+            // Pages run concurrently and would race for the default ports.
+            words.extend(["--admin", "127.0.0.1:0", "--console", "127.0.0.1:0"]);
         }
         let child = self.command(&words).env("NOTIFY_SOCKET", &socket).stderr(Stdio::piped()).spawn()?;
         let mut server = BackgroundBroker { child, place: format!("{}:{line}", self.page) };

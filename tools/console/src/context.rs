@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use quire_client::Client;
+use tokio::sync::watch;
 
 use crate::Options;
 use crate::jobs::Jobs;
@@ -12,11 +13,28 @@ pub struct Context {
     pub client: Client,
     pub options: Options,
     pub jobs: Jobs,
+    is_closed: watch::Sender<bool>,
 }
 
 impl Context {
     pub fn new(client: Client, options: Options) -> Arc<Context> {
-        Arc::new(Context { client, options, jobs: Jobs::default() })
+        Arc::new(Context { client, options, jobs: Jobs::default(), is_closed: watch::Sender::default() })
+    }
+
+    /// Ends all streams and jobs.
+    pub fn close(&self) {
+        self.is_closed.send_replace(true);
+        self.jobs.abort_all();
+    }
+
+    pub fn is_closed(&self) -> bool {
+        *self.is_closed.borrow()
+    }
+
+    /// Returns a future that completes when the console has stopped serving.
+    pub fn closed(&self) -> impl Future<Output = ()> + use<> {
+        let mut is_closed = self.is_closed.subscribe();
+        async move { drop(is_closed.wait_for(|is_closed| *is_closed).await) }
     }
 
     /// Whether pages offer forms and buttons that change the cluster.

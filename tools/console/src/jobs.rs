@@ -1,7 +1,7 @@
 //! Confirmed changes that take long, such as a replay into a topic. Like a command in a terminal, a job continues without
 //! its tab, until it ends or the user stops it.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use axum::extract::{Path, State};
@@ -10,6 +10,7 @@ use axum::routing::{get, post};
 use maud::{Markup, html};
 use quire_command::failure::Failure;
 use tokio::sync::watch;
+use tokio::task::AbortHandle;
 
 use crate::change::Outcome;
 use crate::context::{Context, Routes};
@@ -31,6 +32,7 @@ pub struct Job {
     section: Section,
     title: String,
     status: watch::Sender<Status>,
+    task: OnceLock<AbortHandle>,
 }
 
 #[derive(Default)]
@@ -63,14 +65,21 @@ impl Jobs {
         {
             jobs.remove(ended);
         }
-        let job = Arc::new(Job { id, section, title, status: watch::Sender::default() });
+        let job =
+            Arc::new(Job { id, section, title, status: watch::Sender::default(), task: OnceLock::new() });
         jobs.push(job.clone());
         let (task, address) = (tokio::spawn(work(job.clone())), Some(job.address()));
+        job.task.get_or_init(|| task.abort_handle());
         tokio::spawn(async move {
             let result = task.await.unwrap_or_else(|error| Err(Failure::failed(error.to_string())));
             job.status.send_modify(|status| status.result = Some(result));
         });
         Ok(Outcome { message: String::new(), address })
+    }
+
+    /// Ends all jobs at once, without their pending work.
+    pub fn abort_all(&self) {
+        self.lock().iter().filter_map(|job| job.task.get()).for_each(AbortHandle::abort);
     }
 
     /// Renders a link to each running job.

@@ -26,14 +26,15 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use quire_client::BrokerId;
+use quire_client::{BrokerId, ClusterStatus};
 use quire_command::choice::ClusterChoice;
 use quire_command::failure::Failure;
 
 pub use server::Console;
 
 /// The address that the console listens on by default. If its port is taken, the console uses a free one.
-pub const DEFAULT_ADDRESS: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 9645);
+/// The ports from 9644 on belong to the admin servers of the brokers of `quire dev`.
+pub const DEFAULT_ADDRESS: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 9640);
 
 /// How a console is served.
 #[derive(Default)]
@@ -55,8 +56,14 @@ pub trait LocalBrokers: Send + Sync {
     /// Returns each broker's id, and whether it is running.
     fn states(&self) -> Vec<(BrokerId, bool)>;
 
-    /// Stops a broker and keeps its data.
-    fn stop(&self, broker: BrokerId) -> BoxFuture<'_, Result<(), Failure>>;
+    /// Checks that the cluster can serve without this broker.
+    ///
+    /// # Errors
+    /// If the broker is not running, is the only one, or is needed for the quorum.
+    fn check_stop(&self, broker: BrokerId, status: &ClusterStatus) -> Result<(), Failure>;
+
+    /// Stops a broker in order, if [`LocalBrokers::check_stop`] allows it. The broker hands over its leaderships and keeps its data.
+    fn stop<'a>(&'a self, broker: BrokerId, status: &'a ClusterStatus) -> BoxFuture<'a, Result<(), Failure>>;
 
     /// Starts a stopped broker on its former addresses.
     fn start(&self, broker: BrokerId) -> BoxFuture<'_, Result<(), Failure>>;

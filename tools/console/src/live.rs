@@ -56,11 +56,11 @@ pub fn routes() -> Routes {
 
 /// Sends `updates` and the state of the connection to the cluster. When `updates` ends, the browser closes the stream.
 pub fn respond(context: &Arc<Context>, updates: impl Stream<Item = Update> + Send + 'static) -> Response {
-    let context = context.clone();
+    let (closed, context) = (context.closed(), context.clone());
     let connection = repeat(CHECK_INTERVAL, move || check_connection(context.clone()));
     let updates = updates.chain(stream::iter([Update::new("end", html! {})]));
     let events = stream::select(connection, updates).map(|update| Ok::<_, Infallible>(update.into_event()));
-    Sse::new(events).into_response()
+    Sse::new(events.take_until(closed)).into_response()
 }
 
 /// Calls `render` at once and then at each `interval`. Yields the updates whose content has changed.

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::os::fd::AsFd;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -15,6 +16,8 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use quire_client::Client;
 use quire_command::failure::{Exit, Failure, describe_io};
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
@@ -56,6 +59,15 @@ struct Gate {
     next_link: watch::Sender<String>,
 }
 
+/// Ends the work that axum and the jobs have spawned, which would otherwise reconnect a closed client.
+struct CloseOnDrop(Arc<Context>);
+
+impl Drop for CloseOnDrop {
+    fn drop(&mut self) {
+        self.0.close();
+    }
+}
+
 impl Console {
     /// Starts listening.
     ///
@@ -86,9 +98,19 @@ impl Console {
         self.gate.link()
     }
 
-    /// Serves until the future is dropped. After each sign-in, calls `on_next_link` with the link for a further browser.
+    /// Returns once a browser has connected, so that the caller can create the client only then.
+    pub async fn wait_for_connection(&self) {
+        let socket = self.listener.as_fd().try_clone_to_owned();
+        if let Ok(socket) = socket.and_then(|socket| AsyncFd::with_interest(socket, Interest::READABLE)) {
+            drop(socket.readable().await);
+        }
+    }
+
+    /// Serves until the future is dropped, which also ends all streams and jobs. After each sign-in, calls `on_next_link` with
+    /// the link for a further browser.
     pub async fn serve(self, client: Client, on_next_link: impl Fn(&str)) {
         let context = Context::new(client, self.options);
+        let _close = CloseOnDrop(context.clone());
         let mut next_link = self.gate.next_link.subscribe();
         let router = Router::new()
             .merge(pages::routes())
@@ -208,6 +230,9 @@ fn is_for_fragment(request: &Request) -> bool {
 
 /// Puts a [`Page`] or a [`PageError`] into the layout. htmx receives an error without the layout.
 async fn render_page(State(context): State<Arc<Context>>, request: Request, next: Next) -> Response {
+    if context.is_closed() {
+        return StatusCode::SERVICE_UNAVAILABLE.into_response();
+    }
     let is_fragment = is_for_fragment(&request);
     let mut response = match request.method().is_safe() {
         true => tokio::time::timeout(PAGE_TIMEOUT, next.run(request)).await.unwrap_or_else(|_| {

@@ -8,8 +8,8 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::path::Path;
 use std::time::Duration;
 
-use quire_broker::Builder;
 use quire_broker::config::HostPort;
+use quire_broker::{Broker, Builder};
 use quire_client::DEFAULT_PORT;
 use quire_command::embedded::{ADMIN_PORT, connect_address};
 use quire_command::failure::Failure;
@@ -90,6 +90,16 @@ impl Addresses {
             });
         }
         Ok(all)
+    }
+
+    /// Returns these addresses with the ports that `broker` has bound, which differ where port 0 was given.
+    pub(super) fn as_bound_by(&self, broker: &Broker) -> Addresses {
+        Addresses {
+            listen: broker.address(),
+            admin: broker.admin_address().unwrap_or(self.admin),
+            kafka: broker.kafka_address(),
+            ..self.clone()
+        }
     }
 
     pub(super) fn apply(&self, builder: Builder, is_cluster: bool) -> Builder {

@@ -4,6 +4,7 @@
 //! and so on. A standalone broker therefore grows into a cluster without moving a file.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -22,6 +23,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::addresses::{Addresses, host_port};
 use super::environment::Environment;
+use super::local::{Brokers, Member};
 use super::{DevArgs, abbreviate_home};
 
 /// The most brokers in one process. They share its file descriptors.
@@ -39,6 +41,8 @@ pub(super) struct Cluster {
     members: Vec<(Broker, PathBuf)>,
     /// The addresses of each broker, in the order of `members`.
     addresses: Vec<Addresses>,
+    /// The settings that all brokers have.
+    shared: Builder,
     /// How many brokers this start added to existing data.
     added: usize,
     ready_in: Duration,
@@ -97,7 +101,7 @@ impl Cluster {
                 () = stop.stop() => return Ok(report_early_stop()),
             }
         };
-        let mut cluster = Cluster { members, addresses, added, ready_in: Duration::ZERO };
+        let mut cluster = Cluster { members, addresses, shared, added, ready_in: Duration::ZERO };
         match cluster.join_and_wait_healthy(joining, stop).await {
             Ok(true) => cluster.ready_in = began.elapsed(),
             outcome => {
@@ -155,21 +159,22 @@ impl Cluster {
         }
     }
 
-    /// Stops all brokers at once. The report counts the connections and replicas of all of them.
-    pub(super) async fn shutdown(self) -> ShutdownReport {
-        let began = Instant::now();
-        let mut brokers = self.members.into_iter().map(|(broker, _)| broker);
-        let reports = match brokers.len() {
-            // Brokers in other processes may have joined, so hand leadership over.
-            1 => join_all(brokers.next().map(Broker::shutdown)).await,
-            _ => join_all(brokers.map(Broker::shutdown_without_handover)).await,
+    /// Returns the handle through which the console stops and starts the brokers, once it has adopted them.
+    pub(super) fn local_brokers(&self) -> Arc<Brokers> {
+        let member = |((broker, data), at): (&(Broker, PathBuf), &Addresses)| {
+            let builder = at.as_bound_by(broker).apply(self.shared.clone(), self.members.len() > 1);
+            Member::new(broker, builder, data.clone())
         };
-        ShutdownReport {
-            connections: reports.iter().map(|report| report.connections).sum(),
-            partitions: reports.iter().map(|report| report.partitions).sum(),
-            clean: reports.iter().all(|report| report.clean),
-            took: began.elapsed(),
-        }
+        Brokers::new(self.members.iter().zip(&self.addresses).map(member).collect(), self.profile())
+    }
+
+    pub(super) fn into_brokers(self) -> Vec<Broker> {
+        self.members.into_iter().map(|(broker, _)| broker).collect()
+    }
+
+    pub(super) async fn shutdown(self) -> ShutdownReport {
+        let members = self.members.len();
+        shutdown(self.into_brokers(), members).await
     }
 
     fn brokers(&self) -> impl Iterator<Item = &Broker> {
@@ -246,6 +251,22 @@ impl Cluster {
                 _ => sleep(CHECK_INTERVAL).await,
             }
         }
+    }
+}
+
+/// Stops the `running` ones of this process's `members` at once. The report counts the connections and replicas of all of them.
+pub(super) async fn shutdown(running: Vec<Broker>, members: usize) -> ShutdownReport {
+    let (began, brokers) = (Instant::now(), running.into_iter());
+    let reports = match members {
+        // Brokers in other processes may have joined, so hand leadership over.
+        1 => join_all(brokers.map(Broker::shutdown)).await,
+        _ => join_all(brokers.map(Broker::shutdown_without_handover)).await,
+    };
+    ShutdownReport {
+        connections: reports.iter().map(|report| report.connections).sum(),
+        partitions: reports.iter().map(|report| report.partitions).sum(),
+        clean: reports.iter().all(|report| report.clean),
+        took: began.elapsed(),
     }
 }
 

@@ -2,7 +2,9 @@
 
 mod addresses;
 mod cluster;
+mod console;
 mod environment;
+mod local;
 mod occupied;
 mod profile;
 mod written;
@@ -19,6 +21,7 @@ use quire_command::flags::{JsonArg, path_parser};
 use quire_command::output::{self, Palette};
 use quire_command::signals::{self, StopSignals};
 use quire_command::time;
+use quire_console::Console;
 use quire_storage::disk::{Disk, OsDisk};
 use serde::Serialize;
 
@@ -46,7 +49,8 @@ With --brokers, the other brokers take the next free ports and keep their data i
 higher number; a lower one is refused.
 
 --expose is meant for containers, and the image sets it. Kafka's clients on the host then use the published port 9092, and those
-in other containers use port 19092. Everybody who reaches one of these ports is an administrator.
+in other containers use port 19092. Everybody who reaches one of these ports is an administrator. The web console
+stays on loopback, unless --console names another address.
 
 Ctrl-C stops it cleanly.")]
 pub struct DevArgs {
@@ -80,6 +84,12 @@ pub struct DevArgs {
     /// Wait for this file, and read the value of --kafka-advertise from it
     #[arg(long, value_name = "FILE", conflicts_with_all = ["no_kafka", "kafka_advertise"], value_parser = path_parser())]
     kafka_advertise_file: Option<PathBuf>,
+    /// Serve the web console here; port 0 takes any free one [default: 127.0.0.1:9640 or a free port]
+    #[arg(long, value_name = "ADDRESS:PORT", value_parser = listen_address)]
+    console: Option<SocketAddr>,
+    /// Do not serve the web console
+    #[arg(long, conflicts_with = "console")]
+    no_console: bool,
     #[command(flatten)]
     output: JsonArg,
 }
@@ -107,21 +117,28 @@ pub async fn run(name: Option<&str>, args: &DevArgs) -> Result<Exit, Failure> {
     if name.map(Path::new) != Some(in_data.as_path()) {
         embedded::save_profile(&cluster.profile(), &in_data);
     }
-    let announced = WrittenProfile::write(name, &cluster, args.ephemeral)
-        .and_then(|profile| print_ready(args, &cluster, data.path(), is_new, &profile).map(|()| profile));
-    let profile = match announced {
-        Ok(profile) => profile,
+    let brokers = cluster.local_brokers();
+    let announce = async {
+        let profile = WrittenProfile::write(name, &cluster, args.ephemeral)?;
+        let console = console::bind(args, &profile, brokers.clone()).await?;
+        print_ready(args, &cluster, data.path(), is_new, &profile, console.as_ref().map(Console::link))?;
+        crate::console::warn_if_exposed(args.console);
+        Ok((profile, console))
+    };
+    let (profile, console) = match announce.await {
+        Ok(announced) => announced,
         Err(failure) => {
             // The brokers must stop writing before a temporary folder is removed.
             cluster.shutdown().await;
             return Err(failure);
         }
     };
-    stop.stop().await;
+    brokers.adopt(cluster.into_brokers()).await;
+    console::serve_until(console, &brokers, stop.stop()).await;
     // Restore the profiles before the shutdown, which a second Ctrl-C can cut short.
     drop(profile);
     stop.remove_and_exit_on_ctrl_c(args.ephemeral.then(|| data.path().to_owned()));
-    let report = cluster.shutdown().await;
+    let report = brokers.shutdown().await;
     output::note(&embedded::format_shutdown(&report));
     Ok(if report.clean { Exit::Done } else { Exit::Failed })
 }
@@ -169,6 +186,8 @@ struct ReadyJson {
     is_default: bool,
     ready_ms: u64,
     brokers: Vec<BrokerJson>,
+    /// The link that signs in one browser.
+    console: Option<String>,
 }
 
 fn print_ready(
@@ -177,6 +196,7 @@ fn print_ready(
     data: &Path,
     is_new: bool,
     profile: &WrittenProfile,
+    console: Option<String>,
 ) -> Result<(), Failure> {
     let broker = cluster.first();
     let address = format!("quire://{}", embedded::connect_address(broker.address()));
@@ -200,6 +220,7 @@ fn print_ready(
             is_default: profile.is_default,
             ready_ms,
             brokers: cluster.json(),
+            console,
         });
     }
     let palette = Palette::stderr();
@@ -218,6 +239,9 @@ fn print_ready(
     output::note(&format!("data {}{kept}   profile {path} ({how_to_use})", abbreviate_home(data)));
     let named = if profile.is_in_use() { String::new() } else { format!(" --profile {}", profile.name) };
     output::note(&format!("next: quire topic create flights --partitions 8{named}     Ctrl-C stops"));
+    if let Some(link) = console {
+        output::note(&format!("console {}   (the link signs in one browser)", palette.bold(&link)));
+    }
     Ok(())
 }
 

@@ -63,6 +63,11 @@ impl WrittenProfile {
         self.is_default || choice::profile_from_env().is_some_and(|name| name == self.name)
     }
 
+    /// Returns a value for `--profile` that does not depend on the working directory.
+    pub(super) fn name_in_any_directory(&self) -> String {
+        if profile::is_file(&self.name) { self.path.display().to_string() } else { self.name.clone() }
+    }
+
     pub(super) fn usage_hint(&self) -> String {
         match self.is_in_use() {
             true => "used by default".to_owned(),

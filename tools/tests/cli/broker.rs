@@ -79,8 +79,17 @@ fn a_configuration_is_checked_before_anything_starts() {
 #[test]
 fn dev_on_every_address_writes_a_profile_that_connects() {
     let home = Home::new();
-    let args =
-        ["dev", "--ephemeral", "--listen", "0.0.0.0:0", "--admin", "127.0.0.1:0", "--no-kafka", "--json"];
+    let args = [
+        "dev",
+        "--ephemeral",
+        "--listen",
+        "0.0.0.0:0",
+        "--admin",
+        "127.0.0.1:0",
+        "--no-kafka",
+        "--no-console",
+        "--json",
+    ];
     let mut dev = home.spawn(&args);
     let ready = dev.line();
     assert!(ready.contains("quire://127.0.0.1:"), "{ready}");

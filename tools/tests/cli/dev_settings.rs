@@ -7,8 +7,8 @@ use rustix::process::Signal;
 
 use crate::support::{Dev, Home, path, text};
 
-const DEV_ARGS: [&str; 7] =
-    ["dev", "--json", "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--no-kafka"];
+const DEV_ARGS: [&str; 8] =
+    ["dev", "--json", "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--no-kafka", "--no-console"];
 
 /// Regression: an ephemeral broker deleted the profile `dev` and left no default.
 #[test]

@@ -97,7 +97,8 @@ fn five_thousand_idle_connections_cost_little_memory_and_no_time() {
 #[test]
 fn idle_connections_leave_descriptors_for_the_logs() {
     let (home, free) = (Home::new(), "127.0.0.1:0");
-    let args = ["dev", "--json", "--ephemeral", "--listen", free, "--admin", free, "--kafka", free];
+    let args =
+        ["dev", "--json", "--ephemeral", "--listen", free, "--admin", free, "--kafka", free, "--no-console"];
     let mut broker = home.spawn_with_fd_limit(&args, 256);
     let ready = serde_json::from_str(&broker.line()).expect("it is ready");
     let dev = Dev { home, broker, ready };
@@ -261,7 +262,7 @@ fn client_config_names_every_broker() {
         .replace("quire://", "");
     let token = home.file("token", home.stdout(&["cluster", "token"]));
     let join = ["broker", "-v", "--join", &native, "--token-file", path(&token), "--data", path(&data)];
-    let ports = ["--no-admin", "--listen", free, "--peer-listen", free, "--kafka", free];
+    let ports = ["--no-admin", "--listen", free, "--peer-listen", free, "--kafka", free, "--no-console"];
     let mut second = home.spawn(&[&join[..], &ports].concat());
     let other = kafka_address(&mut second);
     let settings = |library| home.stdout(&["kafka", "client-config", &at, "--for", library]);
@@ -283,7 +284,18 @@ fn client_config_names_every_broker() {
 fn environment_controls_dev_topic_auto_creation() {
     for (creates, topics) in [("true", 1), ("false", 0)] {
         let (home, free) = (Home::new(), "127.0.0.1:0");
-        let args = ["dev", "--json", "--ephemeral", "--listen", free, "--admin", free, "--kafka", free];
+        let args = [
+            "dev",
+            "--json",
+            "--ephemeral",
+            "--listen",
+            free,
+            "--admin",
+            free,
+            "--kafka",
+            free,
+            "--no-console",
+        ];
         let mut broker = home.spawn_with(&args, &[("QUIRE_KAFKA_AUTO_CREATE_TOPICS", creates.as_ref())]);
         let ready = serde_json::from_str(&broker.line()).expect("it is ready");
         let dev = Dev { home, broker, ready };

@@ -254,7 +254,9 @@ impl Dev {
     pub fn spawn(home: &Home, flags: &[&str]) -> (ChildProcess, Value) {
         let mut args = vec!["dev", "--json"];
         args.extend(
-            ["--listen", "--admin", "--kafka"].into_iter().flat_map(|option| [option, "127.0.0.1:0"]),
+            ["--listen", "--admin", "--kafka", "--console"]
+                .into_iter()
+                .flat_map(|option| [option, "127.0.0.1:0"]),
         );
         args.extend(flags);
         let mut broker = home.spawn(&args);
@@ -297,9 +299,19 @@ pub fn sample_file() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../config/samples/flights.ndjson.gz")
 }
 
-/// Returns the arguments of a `quire dev` on `data`, with free ports and no Kafka listener.
-pub fn dev_args(data: &Path) -> [&str; 8] {
-    ["dev", "--data", path(data), "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--no-kafka"]
+/// Returns the arguments of a `quire dev` on `data`, with free ports and neither a Kafka listener nor a console.
+pub fn dev_args(data: &Path) -> [&str; 9] {
+    [
+        "dev",
+        "--data",
+        path(data),
+        "--listen",
+        "127.0.0.1:0",
+        "--admin",
+        "127.0.0.1:0",
+        "--no-kafka",
+        "--no-console",
+    ]
 }
 
 pub fn path(path: &Path) -> &str {

@@ -1,0 +1,65 @@
+//! The web console of `quire dev`.
+
+use std::sync::Arc;
+
+use quire_client::Client;
+use quire_command::choice::ClusterChoice;
+use quire_command::failure::Failure;
+use quire_command::output;
+use quire_console::{Console, Options};
+
+use super::DevArgs;
+use super::local::Brokers;
+use super::written::WrittenProfile;
+
+/// Starts listening, unless `--no-console` is given. A failure is only a warning if the user named no address.
+pub(super) async fn bind(
+    args: &DevArgs,
+    profile: &WrittenProfile,
+    brokers: Arc<Brokers>,
+) -> Result<Option<Console>, Failure> {
+    if args.no_console {
+        return Ok(None);
+    }
+    let bound = Console::bind(Options {
+        listen: args.console,
+        choice: ClusterChoice { profile: Some(profile.name_in_any_directory()), broker_address: None },
+        local_brokers: Some(brokers),
+        ..Options::default()
+    });
+    match bound.await {
+        Ok(console) => Ok(Some(console)),
+        Err(failure) if args.console.is_some() => {
+            Err(failure.replace_hints("choose another address with --console, or use --no-console"))
+        }
+        Err(failure) => {
+            tracing::warn!("{}", failure.replace_hints("'quire dev' runs without the console"));
+            Ok(None)
+        }
+    }
+}
+
+/// Serves the console until `stop` completes, and then closes its client.
+pub(super) async fn serve_until(console: Option<Console>, brokers: &Brokers, stop: impl Future<Output = ()>) {
+    let mut client = None;
+    let serve = async {
+        if let Some(console) = console {
+            // The brokers have no additional client while no browser uses the console.
+            console.wait_for_connection().await;
+            match Client::connect_with(brokers.profile().await).await {
+                Ok(connected) => crate::console::serve(console, client.insert(connected).clone()).await,
+                Err(error) => output::note(&format!(
+                    "warning: the console stopped: {error}; start another with: quire console"
+                )),
+            }
+        }
+        std::future::pending().await
+    };
+    tokio::select! {
+        () = serve => {}
+        () = stop => {}
+    }
+    if let Some(client) = client {
+        client.close().await;
+    }
+}
