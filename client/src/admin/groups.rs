@@ -14,7 +14,7 @@ use quire_protocol::{
 use tokio::time::timeout;
 
 use super::each_broker::{PER_BROKER_TIMEOUT, with_broker_timeout};
-use super::{Admin, unexpected_response};
+use super::{Admin, TopicDescription, unexpected_response};
 use crate::error::Error;
 use crate::group::coordinator::{Coordinator, wrong_response_error};
 use crate::group::{encode_offset, membership};
@@ -222,7 +222,19 @@ impl Admin {
     /// If no broker is reachable.
     pub async fn list_groups(&self) -> Result<Groups, Error> {
         let mut groups = Groups::default();
-        let coordinators = self.list_coordinators(&mut groups.unknown).await?;
+        let listed = self.list_groups_by_coordinator(&mut groups.unknown).await?;
+        groups.groups.extend(listed.into_values().flatten());
+        groups.groups.sort_by(|a, b| a.name.cmp(&b.name));
+        Ok(groups)
+    }
+
+    /// Returns the groups of each coordinator that responds, and notes in `unknown` why some may be missing.
+    pub(super) async fn list_groups_by_coordinator(
+        &self,
+        unknown: &mut Vec<String>,
+    ) -> Result<BTreeMap<BrokerId, Vec<GroupSummary>>, Error> {
+        let mut groups = BTreeMap::new();
+        let coordinators = self.list_coordinators(unknown).await?;
         let mut asked: FuturesUnordered<_> = (coordinators.into_iter())
             .map(|id| async move {
                 let answer = with_broker_timeout(self.client.metadata(), id, self.list_groups_at(id)).await;
@@ -232,17 +244,16 @@ impl Admin {
         while let Some((broker, answer)) = asked.next().await {
             match answer {
                 Ok(answer) => {
-                    groups.groups.extend(answer.groups.into_iter().map(decode_summary));
+                    groups.insert(broker, answer.groups.into_iter().map(decode_summary).collect());
                     if !answer.loading.is_empty() {
                         let why = "some of its groups are still being read, or wait for replicas";
-                        groups.unknown.push(format!("broker {broker}: {why}"));
+                        unknown.push(format!("broker {broker}: {why}"));
                     }
                 }
-                Err(error) => groups.unknown.push(format!("broker {broker}: {error}")),
+                Err(error) => unknown.push(format!("broker {broker}: {error}")),
             }
         }
-        groups.groups.sort_by(|a, b| a.name.cmp(&b.name));
-        groups.unknown.sort();
+        unknown.sort();
         Ok(groups)
     }
 
@@ -303,21 +314,7 @@ impl Admin {
     /// # Errors
     /// If no broker is reachable. An unreachable leader fails only its own partitions.
     pub async fn group_progress(&self, group: &GroupDescription) -> Result<Vec<GroupProgress>, Error> {
-        let mut progress: BTreeMap<TopicPartition, GroupProgress> = BTreeMap::new();
-        for offset in &group.offsets {
-            let known =
-                progress.entry(offset.id).or_insert_with(|| unknown_progress(&offset.topic, offset.id));
-            known.committed = Some(offset.offset);
-            known.committed_at = Some(offset.committed_at);
-        }
-        for (index, member) in group.members.iter().enumerate() {
-            for assigned in &member.assigned {
-                let known = progress
-                    .entry(assigned.id)
-                    .or_insert_with(|| unknown_progress(&assigned.topic, assigned.id));
-                known.member = Some(index);
-            }
-        }
+        let mut progress = committed_or_assigned(group);
         let mut by_topic: BTreeMap<(TopicId, String), Vec<TopicPartition>> = BTreeMap::new();
         for known in progress.values() {
             by_topic.entry((known.id.topic, known.topic.clone())).or_default().push(known.id);
@@ -466,14 +463,36 @@ impl Admin {
 
     /// Returns the topic's `retention.ms`; `None` if it has none, or the lookup fails.
     async fn topic_retention(&self, name: &str) -> Option<Duration> {
-        let topic = self.describe_topic_metadata(name).await.ok()?;
-        let deletes = topic.config.get("cleanup.policy").is_none_or(|policy| policy.contains("delete"));
-        let retention = topic.config.get("retention.ms").filter(|_| deletes)?;
-        retention.parse().ok().map(Duration::from_millis)
+        retention(&self.describe_topic_metadata(name).await.ok()?)
     }
 }
 
-fn decode_progress_log(
+/// Returns the partitions that the group has committed or reads, without the state of their logs.
+pub(super) fn committed_or_assigned(group: &GroupDescription) -> BTreeMap<TopicPartition, GroupProgress> {
+    let mut progress: BTreeMap<TopicPartition, GroupProgress> = BTreeMap::new();
+    for offset in &group.offsets {
+        let known = progress.entry(offset.id).or_insert_with(|| unknown_progress(&offset.topic, offset.id));
+        known.committed = Some(offset.offset);
+        known.committed_at = Some(offset.committed_at);
+    }
+    for (index, member) in group.members.iter().enumerate() {
+        for assigned in &member.assigned {
+            let known =
+                progress.entry(assigned.id).or_insert_with(|| unknown_progress(&assigned.topic, assigned.id));
+            known.member = Some(index);
+        }
+    }
+    progress
+}
+
+/// Returns the topic's `retention.ms`, if it deletes records by age.
+pub(super) fn retention(topic: &TopicDescription) -> Option<Duration> {
+    let deletes = topic.config.get("cleanup.policy").is_none_or(|policy| policy.contains("delete"));
+    let retention = topic.config.get("retention.ms").filter(|_| deletes)?;
+    retention.parse().ok().map(Duration::from_millis)
+}
+
+pub(super) fn decode_progress_log(
     answer: &control::PartitionOffset,
     committed: Option<Offset>,
     retention: Option<Duration>,
@@ -497,7 +516,7 @@ fn decode_progress_log(
     Ok(ProgressLog { log_start, end, lag, behind, retention_in, lost })
 }
 
-fn unknown_progress(topic: &str, id: TopicPartition) -> GroupProgress {
+pub(super) fn unknown_progress(topic: &str, id: TopicPartition) -> GroupProgress {
     GroupProgress {
         topic: topic.to_owned(),
         id,
@@ -516,7 +535,7 @@ fn error_for_partition(error: &Error, partition: PartitionIndex) -> Error {
     }
 }
 
-fn no_log_error() -> Error {
+pub(super) fn no_log_error() -> Error {
     let address = "the partition's leader".into();
     Error::TimedOut { address, what: "list offsets", after: PER_BROKER_TIMEOUT }
 }
@@ -544,7 +563,7 @@ fn decode_summary(group: control::GroupSummary) -> GroupSummary {
     }
 }
 
-fn decode_report(answer: control::DescribeGroupResponse) -> Result<GroupReport, Error> {
+pub(super) fn decode_report(answer: control::DescribeGroupResponse) -> Result<GroupReport, Error> {
     let group = answer.group.ok_or_else(|| wrong_response_error("describe group"))?;
     let description = GroupDescription {
         summary: decode_summary(group),

@@ -409,6 +409,39 @@ async fn a_group_is_listed_described_moved_and_deleted() {
     assert_eq!(refused.code(), Some(ErrorCode::UnknownGroup), "{refused}");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn the_progress_of_all_groups_equals_that_of_each() {
+    let rig = start_with_records(2, 20).await;
+    let admin = rig.client().admin();
+    let topic = admin.describe_topic_at_leaders("t").await.expect("it is there");
+    let first = &topic.partitions[0];
+    let id = TopicPartition { topic: topic.id, partition: first.partition };
+    for (name, offset) in [("behind", Offset(3)), ("done", first.high_watermark)] {
+        admin.reset_group(name, &BTreeMap::from([(id, offset)]), &BTreeSet::new()).await.expect("it is new");
+    }
+    let without_times = |mut all: Vec<quire_client::GroupProgress>| {
+        for log in all.iter_mut().flat_map(|progress| &mut progress.log) {
+            log.behind = log.behind.map(|_| Duration::ZERO);
+            log.retention_in = log.retention_in.map(|_| Duration::ZERO);
+        }
+        all
+    };
+    let mut ages = quire_client::RecordAges::default();
+    // The second round uses the ages of the first, and "done" has lag by then.
+    for _ in 0..2 {
+        let groups = admin.all_group_reports().await.expect("asked");
+        assert_eq!((groups.reports.len(), groups.unknown.len()), (2, 0));
+        let topics = admin.describe_all_topics().await.expect("asked");
+        assert!(topics.contains(&admin.describe_topic_at_leaders("t").await.expect("it is there")));
+        let all = admin.progress_of_groups(&groups.reports, &topics, &mut ages).await;
+        for (group, progress) in groups.reports.iter().zip(all) {
+            let alone = admin.group_progress(&group.description).await.expect("asked");
+            assert_eq!(without_times(progress), without_times(alone));
+        }
+        produce_records(rig.client(), 20).await;
+    }
+}
+
 /// The topic may be created after the group, grow, and be deleted.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_group_follows_its_topics() {
