@@ -119,13 +119,19 @@ pub fn parse() -> Cli {
 /// Returns the command's name if it would ignore `--profile`. A profile in the environment is no error.
 fn command_ignoring_profile(matches: &ArgMatches) -> Option<&str> {
     let is_given = matches.value_source("profile") == Some(ValueSource::CommandLine);
-    matches.subcommand_name().filter(|name| is_given && COMMANDS_WITHOUT_PROFILE.contains(name))
+    command_name_unless_loading(matches).filter(|name| is_given && COMMANDS_WITHOUT_PROFILE.contains(name))
 }
 
 /// Returns the command's name if it would ignore `--broker`.
 fn command_ignoring_broker(matches: &ArgMatches) -> Option<&str> {
     let is_local = |name: &&str| COMMANDS_WITHOUT_PROFILE.contains(name) || ["dev", "profile"].contains(name);
-    matches.subcommand_name().filter(is_local).filter(|_| matches.contains_id("broker_address"))
+    command_name_unless_loading(matches).filter(is_local).filter(|_| matches.contains_id("broker_address"))
+}
+
+/// Returns the command's name, except for `demo --load`, which connects like other clients.
+fn command_name_unless_loading(matches: &ArgMatches) -> Option<&str> {
+    let (name, args) = matches.subcommand()?;
+    (name != "demo" || !args.get_flag("load")).then_some(name)
 }
 
 #[cfg(test)]
@@ -163,7 +169,12 @@ mod tests {
         ] {
             assert!(ignoring(line).is_some(), "{line}");
         }
-        for line in ["quire topic list --profile p", "quire dev --profile p", "quire log verify /data"] {
+        for line in [
+            "quire topic list --profile p",
+            "quire dev --profile p",
+            "quire demo --load --profile p",
+            "quire log verify /data",
+        ] {
             assert_eq!(ignoring(line), None, "{line}");
         }
     }

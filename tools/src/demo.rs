@@ -1,35 +1,33 @@
 //! `quire demo`: produces, consumes and replays sample data on a temporary broker, and checks the totals.
 
-use std::io::{BufRead, BufReader};
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use flate2::read::GzDecoder;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use quire_broker::Broker;
-use quire_client::{Client, NewTopic, Position, Record, Timestamp};
-use quire_command::embedded;
+use quire_client::{Client, Position, Record, Timestamp};
+use quire_command::choice::ClusterChoice;
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::JsonArg;
 use quire_command::output::{self, Align, Palette, Table, thousands, thousands_signed};
+use quire_command::sample::{self, PARTITIONS, TOPIC};
 use quire_command::signals::StopSignals;
 use quire_command::time;
+use quire_command::{connect, embedded};
 use serde::Serialize;
 
 use crate::flights::{self, CarrierTotals, Tally};
 use crate::progress::{self, Progress};
-use crate::record_input::{LineFormat, RecordInput};
 
-/// 11,045 departures of January 2013; `config/samples/README.md` names the source.
-const SAMPLE: &[u8] = include_bytes!("demo/flights.ndjson.gz");
-const TOPIC: &str = "flights";
-const PARTITIONS: u32 = 8;
 const RECORDS_PER_STEP: u64 = 256;
 
 /// Produce, consume and replay 11,045 real departures on a throwaway broker.
 #[derive(Debug, Args)]
 pub struct DemoArgs {
+    /// Only load the departures into a new topic "flights" of your profile's cluster
+    #[arg(long)]
+    load: bool,
     #[command(flatten)]
     output: JsonArg,
 }
@@ -38,7 +36,10 @@ pub struct DemoArgs {
 ///
 /// # Errors
 /// If a step fails, or the totals do not match the sample.
-pub async fn run(args: &DemoArgs) -> Result<Exit, Failure> {
+pub async fn run(choice: &ClusterChoice, args: &DemoArgs) -> Result<Exit, Failure> {
+    if args.load {
+        return connect::with_client(choice, async |client| load(client, args).await).await;
+    }
     let mut stop = StopSignals::listen_with_hangup()?;
     let folder = embedded::temporary_folder()?;
     let builder = Broker::builder().data_dir(folder.path()).listen(([127, 0, 0, 1], 0).into());
@@ -52,9 +53,14 @@ pub async fn run(args: &DemoArgs) -> Result<Exit, Failure> {
     outcome
 }
 
-/// Returns the sample's lines, decompressed.
-pub fn sample() -> Box<dyn BufRead + Send> {
-    Box::new(BufReader::new(GzDecoder::new(SAMPLE)))
+async fn load(client: &Client, args: &DemoArgs) -> Result<Exit, Failure> {
+    let departures = sample::load(client).await?;
+    if args.output.json {
+        output::print_json(&LoadedJson { topic: TOPIC, departures })?;
+    } else {
+        output::print(&format!("loaded {} departures into {TOPIC}\n", thousands(departures)))?;
+    }
+    Ok(Exit::Done)
 }
 
 async fn run_steps(args: &DemoArgs, broker: &Broker) -> Result<Exit, Failure> {
@@ -67,11 +73,11 @@ async fn run_steps(args: &DemoArgs, broker: &Broker) -> Result<Exit, Failure> {
         ),
     );
     let client = Client::connect_with(embedded::profile(broker)).await?;
-    let topic = client.admin().create_topic(NewTopic::new(TOPIC).partitions(PARTITIONS)).await?;
+    let topic = client.admin().create_topic(sample::new_topic()).await?;
     let sync = topic.config.get("sync").map_or("-", String::as_str);
     print_step("topic", &format!("{TOPIC}, {PARTITIONS} partitions, sync = {sync}"));
 
-    let produced = produce(&client, sample_records()?).await?;
+    let produced = produce(&client, sample::records()?).await?;
     let all_on_disk = produced.replicas_on_disk_min > 0;
     let durability = if all_on_disk { "all on disk" } else { "NOT all on disk" };
     print_step_done("produce", produced.records, produced.took, durability);
@@ -114,13 +120,6 @@ fn print_step_done(name: &str, records: u64, took: Duration, remark: &str) {
     let bar = Palette::stderr().good(&progress::full_bar()).into_owned();
     let took = format!("{:.2} s", took.as_secs_f64());
     print_step(name, &format!("{bar} {} / {expected}   {took}   {remark}", thousands(records)));
-}
-
-fn sample_records() -> Result<Vec<Record>, Failure> {
-    let input = RecordInput::new("the sample".to_owned(), LineFormat::Ndjson, sample());
-    input
-        .map(|record| record.map(|record| record.record).map_err(|error| Failure::failed(error.to_string())))
-        .collect()
 }
 
 struct ProduceResult {
@@ -260,6 +259,12 @@ fn format_check_mark(as_expected: bool, palette: Palette) -> String {
 }
 
 #[derive(Serialize)]
+struct LoadedJson {
+    topic: &'static str,
+    departures: u64,
+}
+
+#[derive(Serialize)]
 struct DemoJson {
     departures: u64,
     delay_min: i64,
@@ -324,7 +329,7 @@ mod tests {
 
     fn sample_totals() -> CarrierTotals {
         let mut totals = CarrierTotals::default();
-        for record in sample_records().expect("the sample is well-formed") {
+        for record in sample::records().expect("the sample is well-formed") {
             totals.add(record.value.as_deref().expect("a value")).expect("a departure");
         }
         totals

@@ -122,9 +122,8 @@ impl ExpectedTotals {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::demo;
     use crate::record_input::{LineFormat, RecordInput};
-    use quire_command::time;
+    use quire_command::{sample, time};
 
     fn value(carrier: &str, delay: i64) -> String {
         format!(r#"{{"carrier":"{carrier}","flight":1,"delay_min":{delay}}}"#)
@@ -153,11 +152,17 @@ mod tests {
 
     #[test]
     fn the_embedded_sample_adds_up_to_what_the_demo_expects() {
-        let input = RecordInput::new("sample".into(), LineFormat::Ndjson, demo::sample());
+        let input = RecordInput::new("sample".into(), LineFormat::Ndjson, sample::lines());
         let day = time::parse(ONE_DAY).expect("a date").0;
         let (mut totals, mut on_the_day) = (CarrierTotals::default(), 0);
+        let mut records = sample::records().expect("the sample is well-formed").into_iter();
         for record in input {
             let record = record.expect("every line of the sample is a record").record;
+            assert_eq!(
+                records.next().as_ref(),
+                Some(&record),
+                "the demo loads the same records as `quire produce`"
+            );
             totals.add(record.value.as_deref().expect("a value")).expect("a departure");
             let timestamp = record.timestamp.expect("a timestamp").0;
             on_the_day += u64::from((day..day + 86_400_000).contains(&timestamp));

@@ -70,7 +70,7 @@ pub fn run(cli: Cli) -> Exit {
 
 async fn dispatch(choice: &ClusterChoice, command: Command) -> Result<Exit, Failure> {
     match command {
-        Command::Demo(args) => demo::run(&args).await,
+        Command::Demo(args) => demo::run(choice, &args).await,
         Command::Dev(args) => dev::run(choice.explicit_profile().as_deref(), &args).await,
         Command::Console(args) => console::run(choice, &args).await,
         Command::Broker(args) => broker::run(&args).await,

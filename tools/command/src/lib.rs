@@ -16,6 +16,7 @@ pub mod printable;
 pub mod random;
 pub mod record;
 pub mod replay;
+pub mod sample;
 pub mod schedule;
 pub mod signals;
 pub mod time;
