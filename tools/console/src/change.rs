@@ -116,7 +116,12 @@ async fn apply<C: Change>(
 ) -> Result<Fragment, PageError> {
     let change: C = params::parse(&params::parse::<Confirmed>(&read_form(body)?)?.form)?;
     // The task finishes the change even if the browser goes away.
-    let applied = tokio::spawn(async move { change.apply(&context).await }).await;
+    let applied = tokio::spawn(async move {
+        let outcome = change.apply(&context).await;
+        context.monitor.invalidate();
+        outcome
+    })
+    .await;
     let Outcome { message, address } = applied.map_err(|error| Failure::failed(error.to_string()))??;
     Ok(Fragment(html! { p data-outcome data-address=[address] { (view::text(&message)) } }))
 }

@@ -7,24 +7,34 @@ use tokio::sync::watch;
 
 use crate::Options;
 use crate::jobs::Jobs;
+use crate::monitor::Monitor;
 
 /// Handlers receive this as `State<Arc<Context>>`.
 pub struct Context {
     pub client: Client,
     pub options: Options,
     pub jobs: Jobs,
+    pub monitor: Monitor,
     is_closed: watch::Sender<bool>,
 }
 
 impl Context {
     pub fn new(client: Client, options: Options) -> Arc<Context> {
-        Arc::new(Context { client, options, jobs: Jobs::default(), is_closed: watch::Sender::default() })
+        let monitor = Monitor::new(&client);
+        Arc::new(Context {
+            client,
+            options,
+            jobs: Jobs::default(),
+            monitor,
+            is_closed: watch::Sender::default(),
+        })
     }
 
-    /// Ends all streams and jobs.
+    /// Ends all streams, jobs and sampling.
     pub fn close(&self) {
         self.is_closed.send_replace(true);
         self.jobs.abort_all();
+        self.monitor.stop();
     }
 
     pub fn is_closed(&self) -> bool {

@@ -17,6 +17,7 @@ mod command_line;
 mod context;
 mod jobs;
 mod live;
+mod monitor;
 mod pages;
 mod params;
 mod server;

@@ -37,15 +37,7 @@ pub async fn snapshot(client: &Client, name: &str) -> Result<Snapshot, Failure> 
     let admin = client.admin();
     let report = admin.group_report(name).await.map_err(|error| group_failure(name, error))?;
     let progress = admin.group_progress(&report.description).await?;
-    Ok(Snapshot {
-        group: report.description,
-        unassigned: report.unassigned,
-        offsets_retention: report.offsets_retention,
-        removed: report.removed,
-        rewound: report.rewound,
-        progress,
-        at: time::now(),
-    })
+    Ok(Snapshot::new(report, progress, time::now()))
 }
 
 /// Returns the group's compacted topics, in which offsets can have gaps.

@@ -2,6 +2,7 @@
 
 mod cluster;
 mod groups;
+mod list;
 mod now;
 pub mod records;
 mod replay;

@@ -5,8 +5,8 @@ use std::time::Duration;
 use crate::output::{counted, one_line, shell_quote, thousands};
 use crate::time;
 use quire_client::{
-    GroupDescription, GroupMember, GroupProgress, GroupState, MemberPartition, ProgressLog, RemovedMember,
-    RewoundOffset, Timestamp,
+    GroupDescription, GroupMember, GroupProgress, GroupReport, GroupState, MemberPartition, ProgressLog,
+    RemovedMember, RewoundOffset, Timestamp,
 };
 
 /// A member that is alive sends a heartbeat within this time.
@@ -72,6 +72,14 @@ pub struct Snapshot {
     pub progress: Vec<GroupProgress>,
     /// When the snapshot was taken.
     pub at: Timestamp,
+}
+
+impl Snapshot {
+    /// Combines a coordinator's report, which was received `at` this time, with the progress of its group.
+    pub fn new(report: GroupReport, progress: Vec<GroupProgress>, at: Timestamp) -> Snapshot {
+        let GroupReport { description, unassigned, offsets_retention, removed, rewound, .. } = report;
+        Snapshot { group: description, unassigned, offsets_retention, removed, rewound, progress, at }
+    }
 }
 
 /// Returns all findings, worst first. `earlier` is a previous snapshot, used to measure rates.

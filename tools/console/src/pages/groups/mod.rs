@@ -1,7 +1,9 @@
 //! The page.
 
+mod list;
+
 use crate::context::Routes;
 
 pub fn routes() -> Routes {
-    Routes::new()
+    Routes::new().merge(list::routes())
 }

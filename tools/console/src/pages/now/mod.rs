@@ -1,7 +1,122 @@
-//! The page.
+//! The first page: one sentence about the cluster, its figures and charts, and the findings that need a person.
 
-use crate::context::Routes;
+mod attention;
+mod figures;
+mod sample;
+mod sentence;
+
+use std::sync::Arc;
+
+use axum::extract::State;
+use axum::response::Response;
+use axum::routing::get;
+use futures_util::{StreamExt, stream};
+use maud::{Markup, html};
+use quire_command::failure::{Exit, Failure};
+
+use crate::change;
+use crate::context::{Context, Routes};
+use crate::live::{self, Update};
+use crate::monitor::{self, Charts, Health, Reading, Traffic};
+use crate::view::{self, Page, Section};
+
+const STREAM: &str = "/now/events";
+
+/// The readings that the page shows.
+struct Readings {
+    health: Reading<Health>,
+    traffic: Reading<Traffic>,
+}
+
+impl Readings {
+    /// Whether the user lacks the administrator's permission, which the brokers' health needs.
+    fn is_health_refused(&self) -> bool {
+        matches!(&self.health, Reading::Failed(failure) if failure.exit() == Exit::Refused)
+    }
+
+    fn failures(&self) -> Vec<&Failure> {
+        let mut failures = Vec::new();
+        if let (Reading::Failed(failure), false) = (&self.health, self.is_health_refused()) {
+            failures.push(failure);
+        }
+        if let Reading::Failed(failure) = &self.traffic {
+            failures.push(failure);
+        }
+        failures.dedup();
+        failures
+    }
+}
 
 pub fn routes() -> Routes {
     Routes::new()
+        .route("/", get(page))
+        .route(STREAM, get(events))
+        .merge(change::routes::<sample::LoadSample>())
+}
+
+async fn page(State(context): State<Arc<Context>>) -> Page {
+    let (health, traffic) = tokio::join!(context.monitor.health.read(), context.monitor.traffic.read());
+    let readings = Readings { health, traffic };
+    let [sentence, figures, offer, attention, disks] =
+        regions(&context, &readings).map(|(_, content)| content);
+    let no_charts = Charts::default();
+    let charts = readings.traffic.value().map_or(&no_charts, |traffic| &traffic.charts);
+    let body = html! {
+        h1.when-lost { "The state of the cluster is unknown" }
+        .now-sentence.health sse-swap="sentence" { (sentence) }
+        .health sse-swap="figures" { (figures) }
+        .now {
+            .now-side.stack {
+                (view::panel("Needs attention", html! { .health sse-swap="attention" { (attention) } }))
+                (view::panel("Disks", html! { .health sse-swap="disks" { (disks) } }))
+            }
+            .stack {
+                .health sse-swap="offer" { (offer) }
+                .now-charts {
+                    (charts.written.panel("Records written per second"))
+                    (charts.committed.panel("Records committed per second"))
+                    (charts.lag.panel("Lag in records"))
+                    (charts.behind.panel("Lag in time"))
+                }
+            }
+        }
+    };
+    Page::new(Section::Now, "Now", body).with_stream(STREAM.to_owned())
+}
+
+async fn events(State(context): State<Arc<Context>>) -> Response {
+    let ticks =
+        stream::select(context.monitor.health.watch().map(drop), context.monitor.traffic.watch().map(drop));
+    let render = {
+        let context = context.clone();
+        move |()| {
+            updates(
+                &context,
+                &Readings {
+                    health: context.monitor.health.current(),
+                    traffic: context.monitor.traffic.current(),
+                },
+            )
+        }
+    };
+    live::respond(&context, monitor::changes(ticks.map(render)))
+}
+
+fn updates(context: &Context, readings: &Readings) -> Vec<Update> {
+    let no_charts = Charts::default();
+    let Charts { written, committed, lag, behind } =
+        readings.traffic.value().map_or(&no_charts, |traffic| &traffic.charts);
+    let regions = regions(context, readings).map(|(name, content)| Update::new(name, content));
+    regions.into_iter().chain([written, committed, lag, behind].map(view::Chart::update)).collect()
+}
+
+fn regions(context: &Context, readings: &Readings) -> [(&'static str, Markup); 5] {
+    let findings = attention::collect(&context.options.choice, readings);
+    [
+        ("sentence", sentence::render(readings, findings.first().map(|finding| finding.tone))),
+        ("figures", figures::totals(readings)),
+        ("offer", sample::offer(context, readings.traffic.value())),
+        ("attention", attention::render(readings, &findings)),
+        ("disks", figures::disks(readings)),
+    ]
 }

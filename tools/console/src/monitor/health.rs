@@ -1,0 +1,49 @@
+//! Samples the brokers' report and their disks. Only administrators may read it.
+
+use std::collections::BTreeMap;
+
+use quire_client::{Admin, BrokerId, ClusterReport};
+use quire_command::failure::Failure;
+use quire_command::time;
+
+use super::disks::{Disk, time_until_full};
+use super::history::{Timeline, Track};
+use super::sampler::Source;
+
+/// The state of the brokers.
+pub struct Health {
+    pub report: ClusterReport,
+    /// The disks of the brokers that responded, ordered by broker.
+    pub disks: Vec<Disk>,
+}
+
+#[derive(Default)]
+pub struct HealthSource {
+    timeline: Timeline,
+    free_bytes: BTreeMap<BrokerId, Track>,
+}
+
+impl Source for HealthSource {
+    type Output = Health;
+
+    async fn sample(&mut self, admin: &Admin, follows_previous: bool) -> Result<Health, Failure> {
+        let report = admin.cluster_report().await?;
+        let step = self.timeline.advance(time::now(), follows_previous);
+        let (mut before, mut disks) = (std::mem::take(&mut self.free_bytes), Vec::new());
+        for details in report.details.iter().filter(|details| details.disk_size_bytes > 0) {
+            let (broker, size_bytes, free_bytes) =
+                (details.broker, details.disk_size_bytes, details.disk_free_bytes);
+            let mut track = before.remove(&broker).unwrap_or_default();
+            track.push(step, Some(free_bytes as f64));
+            disks.push(Disk {
+                broker,
+                size_bytes,
+                free_bytes,
+                full_in: time_until_full(&self.timeline.unbroken(&track)),
+            });
+            self.free_bytes.insert(broker, track);
+        }
+        disks.sort_by_key(|disk| disk.broker);
+        Ok(Health { report, disks })
+    }
+}

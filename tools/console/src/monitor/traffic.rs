@@ -1,0 +1,176 @@
+//! Samples all topics and groups.
+
+use std::collections::{BTreeSet, HashMap};
+
+use quire_client::{Admin, GroupReport, RecordAges, Timestamp, TopicDescription, TopicId};
+use quire_command::failure::Failure;
+use quire_command::group::explain::Snapshot;
+use quire_command::time;
+use quire_command::topic::settings::is_compacted;
+use quire_protocol::is_internal_topic;
+
+use super::groups::{GroupHistory, GroupRow};
+use super::history::{Timeline, Track};
+use super::sampler::Source;
+use super::topics::{TopicHistory, TopicRow};
+use crate::view::{Chart, Unit};
+
+/// The number of partitions, summed over the groups, whose lag one round measures. The lag of further groups is unknown.
+const MEASURED_PARTITIONS_MAX: usize = 200_000;
+
+/// The topics and groups that the user may see.
+pub struct Traffic {
+    pub at: Timestamp,
+    /// Ordered by name.
+    pub topics: Vec<TopicRow>,
+    /// Ordered by name.
+    pub groups: Vec<GroupRow>,
+    /// Why groups may be missing.
+    pub missing_groups: Vec<String>,
+    /// The number of groups beyond [`MEASURED_PARTITIONS_MAX`].
+    pub unmeasured_groups: usize,
+    pub charts: Charts,
+}
+
+/// The history of the topics and groups with the highest values.
+pub struct Charts {
+    pub written: Chart,
+    pub committed: Chart,
+    pub lag: Chart,
+    pub behind: Chart,
+}
+
+#[derive(Default)]
+pub struct TrafficSource {
+    ages: RecordAges,
+    history: History,
+}
+
+#[derive(Default)]
+struct History {
+    timeline: Timeline,
+    /// A topic that is created again has another id, and starts a new history.
+    topics: HashMap<TopicId, (String, TopicHistory)>,
+    groups: HashMap<String, GroupHistory>,
+}
+
+/// The responses of one round.
+struct Round {
+    at: Timestamp,
+    topics: Vec<TopicDescription>,
+    measured: Vec<Snapshot>,
+    unmeasured: Vec<Snapshot>,
+    missing_groups: Vec<String>,
+}
+
+impl Source for TrafficSource {
+    type Output = Traffic;
+
+    async fn sample(&mut self, admin: &Admin, follows_previous: bool) -> Result<Traffic, Failure> {
+        // Groups come first, so that no committed offset is newer than the end of its log.
+        let groups = admin.all_group_reports().await?;
+        let groups_at = time::now();
+        let topics = admin.describe_all_topics().await?;
+        let at = time::now();
+        let (measured, unmeasured) = split_at_limit(groups.reports, &topics);
+        let progress = admin.progress_of_groups(&measured, &topics, &mut self.ages).await;
+        let snapshot = |(report, progress)| Snapshot::new(report, progress, groups_at);
+        let round = Round {
+            at,
+            topics,
+            measured: measured.into_iter().zip(progress).map(snapshot).collect(),
+            unmeasured: unmeasured.into_iter().zip(std::iter::repeat(Vec::new())).map(snapshot).collect(),
+            missing_groups: groups.unknown,
+        };
+        // The diagnosis of thousands of groups would delay pages on the same thread.
+        let mut history = std::mem::take(&mut self.history);
+        let task = tokio::task::spawn_blocking(move || (history.update(round, follows_previous), history));
+        let (traffic, history) = task.await.map_err(|error| Failure::failed(error.to_string()))?;
+        self.history = history;
+        Ok(traffic)
+    }
+}
+
+impl Default for Charts {
+    fn default() -> Charts {
+        History::default().charts()
+    }
+}
+
+impl History {
+    fn update(&mut self, round: Round, follows_previous: bool) -> Traffic {
+        let step = self.timeline.advance(round.at, follows_previous);
+        let (mut before, mut topics) = (std::mem::take(&mut self.topics), Vec::new());
+        for topic in &round.topics {
+            let (name, mut history) =
+                before.remove(&topic.id).unwrap_or_else(|| (topic.name.clone(), TopicHistory::default()));
+            topics.push(history.update(step, topic));
+            self.topics.insert(topic.id, (name, history));
+        }
+        let compacted: BTreeSet<_> =
+            round.topics.iter().filter(|it| is_compacted(it)).map(|it| &it.name).collect();
+        let (mut before, mut groups) = (std::mem::take(&mut self.groups), Vec::new());
+        let (measured_groups, unmeasured_groups) = (round.measured.len(), round.unmeasured.len());
+        for snapshot in round.measured.into_iter().chain(round.unmeasured) {
+            let mut history = before.remove(&snapshot.group.summary.name).unwrap_or_default();
+            let mut row = history.update(&self.timeline, step, snapshot, groups.len() < measured_groups);
+            row.is_lag_inexact = row.topics.iter().any(|topic| compacted.contains(topic));
+            self.groups.insert(row.name.clone(), history);
+            groups.push(row);
+        }
+        groups.sort_by(|a, b| a.name.cmp(&b.name));
+        // A group keeps its history while its coordinator may be down.
+        if !round.missing_groups.is_empty() {
+            for (name, mut history) in before.into_iter().take(quire_protocol::limits::GROUPS_MAX) {
+                history.skip(step);
+                self.groups.insert(name, history);
+            }
+        }
+        Traffic {
+            at: round.at,
+            topics,
+            groups,
+            missing_groups: round.missing_groups,
+            unmeasured_groups,
+            charts: self.charts(),
+        }
+    }
+
+    fn charts(&self) -> Charts {
+        let topics = self.topics.values().filter(|(name, _)| !is_internal_topic(name));
+        let of_groups = |name, unit, track: fn(&GroupHistory) -> &Track| {
+            self.timeline.chart(
+                name,
+                unit,
+                self.groups.iter().map(|(name, group)| (name.as_str(), track(group))),
+            )
+        };
+        Charts {
+            written: self.timeline.chart(
+                "written",
+                Unit::Count,
+                topics.map(|(name, topic)| (name.as_str(), &topic.rates)),
+            ),
+            committed: of_groups("committed", Unit::Count, |group| &group.rates),
+            lag: of_groups("lag", Unit::Count, |group| &group.lags),
+            behind: of_groups("behind", Unit::Seconds, |group| &group.seconds_behind),
+        }
+    }
+}
+
+/// Returns the groups that fit into [`MEASURED_PARTITIONS_MAX`], and the others. Groups with members come first.
+fn split_at_limit(
+    mut groups: Vec<GroupReport>,
+    topics: &[TopicDescription],
+) -> (Vec<GroupReport>, Vec<GroupReport>) {
+    let partitions: HashMap<_, _> =
+        topics.iter().map(|topic| (&topic.name, topic.partitions.len())).collect();
+    groups.sort_by_key(|group| group.description.members.is_empty());
+    let mut left = MEASURED_PARTITIONS_MAX;
+    groups.into_iter().partition(|GroupReport { description, .. }| {
+        let names: BTreeSet<_> =
+            description.summary.topics.iter().chain(description.offsets.iter().map(|it| &it.topic)).collect();
+        let needed = names.into_iter().filter_map(|name| partitions.get(name)).sum();
+        left.checked_sub(needed).inspect(|rest| left = *rest).is_some()
+    })
+}

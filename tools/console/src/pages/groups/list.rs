@@ -1,0 +1,149 @@
+//! The list of consumer groups.
+
+use std::sync::Arc;
+
+use axum::extract::State;
+use axum::routing::get;
+use maud::{Markup, html};
+use quire_client::GroupState;
+use quire_command::group::explain::Severity;
+use quire_command::group::state_name;
+use quire_command::output::{counted, thousands};
+use quire_command::time::format_duration;
+
+use crate::address;
+use crate::context::{Context, Routes};
+use crate::monitor::{GroupRow, Traffic, Trend};
+use crate::pages::list::{Column, List, ListParams, figure};
+use crate::params::Params;
+use crate::view::{self, Section, Tone};
+
+const TOPICS_SHOWN_MAX: usize = 2;
+
+static LIST: List<GroupRow> = List {
+    section: Section::Groups,
+    title: "Groups",
+    path: "/groups",
+    stream: "/group-list/events",
+    columns: &[
+        Column {
+            key: "name",
+            title: "Group",
+            class: "wide",
+            compare: |a, b| a.name.cmp(&b.name),
+            cell: |group| html! { a href=(address::group(&group.name)) { (view::text(&group.name)) } },
+        },
+        Column {
+            key: "state",
+            title: "State",
+            class: "optional",
+            compare: |a, b| urgency(a).cmp(&urgency(b)),
+            cell: state,
+        },
+        Column {
+            key: "members",
+            title: "Members",
+            class: "number optional",
+            compare: |a, b| a.members.cmp(&b.members),
+            cell: |group| html! { (thousands(group.members.into())) },
+        },
+        Column {
+            key: "topics",
+            title: "Topics",
+            class: "clip optional",
+            compare: |a, b| a.topics.cmp(&b.topics),
+            cell: topics,
+        },
+        Column { key: "lag", title: "Lag", class: "number", compare: |a, b| a.lag.cmp(&b.lag), cell: lag },
+        Column {
+            key: "behind",
+            title: "Time behind",
+            class: "number",
+            compare: |a, b| a.behind.cmp(&b.behind),
+            cell: |group| {
+                figure(
+                    group.behind.map(|it| if it.is_zero() { "0 s".to_owned() } else { format_duration(it) }),
+                )
+            },
+        },
+        Column {
+            key: "trend",
+            title: "Trend",
+            class: "trend optional",
+            compare: |a, b| (a.is_behind(), a.trend).cmp(&(b.is_behind(), b.trend)),
+            cell: trend,
+        },
+    ],
+    rows: |traffic| &traffic.groups,
+    matches: |group, filter| {
+        group.topics.iter().chain([&group.name]).any(|name| name.to_lowercase().contains(filter))
+    },
+    is_last: |_| false,
+    notices,
+    empty: "The cluster has no groups yet, or none that you may join.",
+};
+
+pub fn routes() -> Routes {
+    let page = async |State(context): State<Arc<Context>>, Params(params): Params<ListParams>| {
+        LIST.page(&context, &params, html! {}).await
+    };
+    let events = async |State(context): State<Arc<Context>>, Params(params): Params<ListParams>| {
+        LIST.events(&context, params)
+    };
+    Routes::new().route(LIST.path, get(page)).route(LIST.stream, get(events))
+}
+
+fn notices(traffic: &Traffic) -> Markup {
+    html! {
+        @for cause in &traffic.missing_groups { p.notice.warning { "Groups may be missing: " (view::text(cause)) "." } }
+        @if traffic.unmeasured_groups > 0 {
+            p.notice {
+                "The groups read too many partitions to measure them all. The lag of " (counted(traffic.unmeasured_groups as u64, "group"))
+                " is only on each group's page."
+            }
+        }
+    }
+}
+
+fn urgency(group: &GroupRow) -> (Option<std::cmp::Reverse<Severity>>, &'static str) {
+    (group.finding.as_ref().map(|finding| std::cmp::Reverse(finding.weight)), state_name(group.state))
+}
+
+fn state(group: &GroupRow) -> Markup {
+    let tone = if group.state == GroupState::Reconciling { Tone::Warning } else { Tone::Neutral };
+    html! {
+        (view::badge(tone, state_name(group.state)))
+        @if let Some(finding) = &group.finding {
+            " " (view::badge(if finding.weight == Severity::Stuck { Tone::Bad } else { Tone::Warning }, finding.weight.name()))
+        }
+    }
+}
+
+fn topics(group: &GroupRow) -> Markup {
+    html! {
+        @for (index, topic) in group.topics.iter().take(TOPICS_SHOWN_MAX).enumerate() {
+            @if index > 0 { ", " }
+            (view::text(topic))
+        }
+        @if group.topics.len() > TOPICS_SHOWN_MAX { span.muted { " and " (group.topics.len() - TOPICS_SHOWN_MAX) " more" } }
+    }
+}
+
+fn lag(group: &GroupRow) -> Markup {
+    figure(
+        group.lag.map(|lag| {
+            format!("{}{}", if group.is_lag_inexact && lag > 0 { "~" } else { "" }, thousands(lag))
+        }),
+    )
+}
+
+fn trend(group: &GroupRow) -> Markup {
+    html! {
+        (view::sparkline(&group.recent_lags))
+        @match group.trend {
+            _ if group.behind.is_some() && !group.is_behind() => span.muted { "keeping up" },
+            Some(trend) => span class=(if trend == Trend::Rising { "warning" } else { "muted" }) { (trend.phrase()) },
+            None => {},
+        }
+    }
+}

@@ -1,0 +1,86 @@
+//! The totals of the cluster, and its disks.
+
+use maud::{Markup, html};
+use quire_client::BrokerState;
+use quire_command::output::{bytes, thousands};
+
+use super::Readings;
+use super::attention::DISK_WARNING_TIME;
+use super::sentence::rounded;
+use crate::monitor::{Disk, Health, Reading, TopicRow, Traffic};
+use crate::pages::list::{figure, format_rate};
+use crate::view;
+
+/// Internal topics do not count. A total is unknown if one of its parts is.
+pub fn totals(readings: &Readings) -> Markup {
+    let traffic = readings.traffic.value();
+    let topics: Option<Vec<_>> =
+        traffic.map(|it| it.topics.iter().filter(|topic| !topic.is_internal).collect());
+    let sum = |part: fn(&TopicRow) -> Option<u64>| {
+        topics.as_ref()?.iter().map(|topic| part(topic)).sum::<Option<u64>>()
+    };
+    let rate = topics.as_ref().and_then(|topics| topics.iter().map(|topic| topic.rate).sum::<Option<f64>>());
+    let complete = traffic.filter(|traffic| traffic.missing_groups.is_empty());
+    let has_no_groups = traffic.is_some_and(|traffic| traffic.charts.lag.series.is_empty());
+    html! {
+        dl.stats.no-groups[has_no_groups] {
+            @if !readings.is_health_refused() { (view::stat("Brokers up", figure(readings.health.value().map(brokers_up)))) }
+            (view::stat("Topics", figure(sum(|_| Some(1)).map(thousands))))
+            (view::stat("Partitions", figure(sum(|topic| Some(topic.partitions)).map(thousands))))
+            (view::stat("Size without replicas", figure(sum(|topic| topic.size_bytes).map(bytes))))
+            (view::stat("Records written/s", figure(rate.map(format_rate))))
+            (view::stat("Groups", figure(complete.map(|traffic| thousands(traffic.groups.len() as u64)))))
+            (view::stat("Lag in records", figure(complete.and_then(total_lag))))
+        }
+    }
+}
+
+pub fn disks(readings: &Readings) -> Markup {
+    const COLUMNS: [(&str, &str); 4] =
+        [("Broker", ""), ("Used", "used"), ("Free", "number"), ("Full in", "number")];
+    match &readings.health {
+        _ if readings.is_health_refused() => {
+            view::empty_state("Only administrators may see the brokers' health and disks.")
+        }
+        Reading::Pending => view::empty_state("Waiting for the cluster…"),
+        Reading::Current(health) if !health.disks.is_empty() => {
+            view::table("Disks", &COLUMNS, html! { @for disk in &health.disks { (disk_row(disk)) } })
+        }
+        _ => view::empty_state("No broker has reported its disk."),
+    }
+}
+
+fn brokers_up(Health { report, .. }: &Health) -> String {
+    let status = &report.status;
+    let up = status
+        .brokers
+        .iter()
+        .filter(|it| it.state != BrokerState::Fenced && !status.unasked.contains(&it.broker.id));
+    format!("{} of {}", up.count(), status.brokers.len())
+}
+
+fn total_lag(traffic: &Traffic) -> Option<String> {
+    let readers = || traffic.groups.iter().filter(|group| !group.topics.is_empty());
+    let lag: u64 = readers().map(|group| group.lag).sum::<Option<u64>>()?;
+    let is_inexact = readers().any(|group| group.is_lag_inexact && group.lag > Some(0));
+    Some(format!("{}{}", if is_inexact { "~" } else { "" }, thousands(lag)))
+}
+
+fn disk_row(disk: &Disk) -> Markup {
+    let percent =
+        (100.0 * disk.size_bytes.saturating_sub(disk.free_bytes) as f64 / disk.size_bytes as f64).round();
+    let is_urgent = disk.full_in.is_some_and(|left| left < DISK_WARNING_TIME);
+    html! {
+        tr {
+            td { (disk.broker) }
+            td.used { progress.warning[percent >= 90.0] max="100" value=(percent) aria-label={ "Disk of broker " (disk.broker) } {} " " (percent) "%" }
+            td.number { (bytes(disk.free_bytes)) }
+            td.number.warning[is_urgent] {
+                @match disk.full_in {
+                    Some(left) => (rounded(left)),
+                    None => span.muted title="A forecast needs two minutes of steady growth" { "–" },
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,106 @@
+//! The list of topics.
+
+use std::sync::Arc;
+
+use axum::extract::State;
+use axum::routing::get;
+use maud::{Markup, html};
+use quire_command::output::{bytes, thousands};
+
+use crate::address;
+use crate::context::{Context, Routes};
+use crate::monitor::TopicRow;
+use crate::pages::list::{Column, List, ListParams, figure, format_rate};
+use crate::params::Params;
+use crate::view::{self, Section, Tone};
+
+static LIST: List<TopicRow> = List {
+    section: Section::Topics,
+    title: "Topics",
+    path: "/topics",
+    // An address under `/topics` would hide a topic.
+    stream: "/topic-list/events",
+    columns: &[
+        Column {
+            key: "name",
+            title: "Topic",
+            class: "wide",
+            compare: |a, b| a.name.cmp(&b.name),
+            cell: name,
+        },
+        Column {
+            key: "partitions",
+            title: "Partitions",
+            class: "number optional",
+            compare: |a, b| a.partitions.cmp(&b.partitions),
+            cell: |topic| html! { (thousands(topic.partitions)) },
+        },
+        Column {
+            key: "replicas",
+            title: "Replicas",
+            class: "number optional",
+            compare: |a, b| a.replicas.cmp(&b.replicas),
+            cell: |topic| html! { (topic.replicas) },
+        },
+        Column {
+            key: "records",
+            title: "Records",
+            class: "number",
+            compare: |a, b| a.records.cmp(&b.records),
+            cell: |topic| html! { (topic.records_text) },
+        },
+        Column {
+            key: "size",
+            title: "Size",
+            class: "number optional",
+            compare: |a, b| a.size_bytes.cmp(&b.size_bytes),
+            cell: |topic| figure(topic.size_bytes.map(bytes)),
+        },
+        Column {
+            key: "rate",
+            title: "Records/s",
+            class: "number optional",
+            compare: |a, b| a.rate.unwrap_or(-1.0).total_cmp(&b.rate.unwrap_or(-1.0)),
+            cell: |topic| html! { (view::sparkline(&topic.recent_rates)) span.beside-sparkline { (figure(topic.rate.map(format_rate))) } },
+        },
+        Column {
+            key: "health",
+            title: "Health",
+            class: "",
+            compare: |a, b| (a.unavailable, a.under_replicated).cmp(&(b.unavailable, b.under_replicated)),
+            cell: health,
+        },
+    ],
+    rows: |traffic| &traffic.topics,
+    matches: |topic, filter| topic.name.to_lowercase().contains(filter),
+    is_last: |topic| topic.is_internal,
+    notices: |_| html! {},
+    empty: "The cluster has no topics yet, or none that you may see.",
+};
+
+pub fn routes() -> Routes {
+    let page = async |State(context): State<Arc<Context>>, Params(params): Params<ListParams>| {
+        let actions =
+            html! { @if context.allows_changes() { a.button.primary href="/new-topic" { "New topic" } } };
+        LIST.page(&context, &params, actions).await
+    };
+    let events = async |State(context): State<Arc<Context>>, Params(params): Params<ListParams>| {
+        LIST.events(&context, params)
+    };
+    Routes::new().route(LIST.path, get(page)).route(LIST.stream, get(events))
+}
+
+fn name(topic: &TopicRow) -> Markup {
+    html! {
+        a href=(address::topic(&topic.name)) { (view::text(&topic.name)) }
+        @if topic.is_internal { " " (view::badge(Tone::Neutral, "internal")) }
+    }
+}
+
+fn health(topic: &TopicRow) -> Markup {
+    match (topic.unavailable, topic.under_replicated) {
+        (0, 0) => view::badge(Tone::Good, "healthy"),
+        (0, count) => view::badge(Tone::Warning, format!("{} under-replicated", thousands(count))),
+        (count, _) => view::badge(Tone::Bad, format!("{} unavailable", thousands(count))),
+    }
+}
