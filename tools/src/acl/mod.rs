@@ -5,6 +5,7 @@ pub mod spelling;
 use clap::{Args, Subcommand, ValueEnum};
 use quire_client::{Acl, AclOperation, Client};
 use quire_command::choice::ClusterChoice;
+use quire_command::cluster::users::{describe_acl, describe_resources, operation_name, resource_kind};
 use quire_command::connect;
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::JsonArg;
@@ -205,43 +206,6 @@ async fn list(client: &Client, json: bool) -> Result<(), Failure> {
     output::print(&table.render(Palette::stdout()))
 }
 
-pub(crate) fn operation_name(operation: AclOperation) -> &'static str {
-    match operation {
-        AclOperation::Produce => "produce",
-        AclOperation::Consume => "consume",
-        AclOperation::Join => "join",
-        AclOperation::Manage => "manage",
-        AclOperation::Administer => "administer",
-    }
-}
-
-/// Describes the resources that a permission covers, for a table.
-fn describe_resources(acl: &Acl) -> String {
-    match (acl.operation, acl.prefix.as_str()) {
-        (AclOperation::Administer, _) => "everything".to_owned(),
-        (operation, "") => format!("all {}", resource_kind(operation)),
-        (operation, prefix) => format!("{} {prefix}*", resource_kind(operation)),
-    }
-}
-
-fn resource_kind(operation: AclOperation) -> &'static str {
-    if operation == AclOperation::Join { "groups" } else { "topics" }
-}
-
-pub(crate) fn describe_acl(acl: &Acl) -> String {
-    let names = match acl.prefix.as_str() {
-        "" => format!("all {}", resource_kind(acl.operation)),
-        prefix => format!("{} that begin with \"{prefix}\"", resource_kind(acl.operation)),
-    };
-    match acl.operation {
-        AclOperation::Produce => format!("produce to {names}"),
-        AclOperation::Consume => format!("consume {names}"),
-        AclOperation::Join => format!("join {names}"),
-        AclOperation::Manage => format!("create, alter and delete {names}"),
-        AclOperation::Administer => "do everything".to_owned(),
-    }
-}
-
 #[derive(Serialize)]
 struct AclJson<'a> {
     principal: &'a str,
@@ -262,22 +226,5 @@ impl<'a> From<&'a Acl> for AclJson<'a> {
             topic_prefix: of(!is_join),
             group_prefix: of(is_join),
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_permission_reads_as_a_sentence() {
-        let permission = |operation, prefix: &str| {
-            describe_acl(&Acl { principal: "billing".into(), operation, prefix: prefix.into() })
-        };
-        assert_eq!(permission(AclOperation::Produce, "bill."), "produce to topics that begin with \"bill.\"");
-        assert_eq!(permission(AclOperation::Consume, ""), "consume all topics");
-        assert_eq!(permission(AclOperation::Join, "bill"), "join groups that begin with \"bill\"");
-        assert_eq!(permission(AclOperation::Join, ""), "join all groups");
-        assert_eq!(permission(AclOperation::Administer, ""), "do everything");
     }
 }

@@ -1,6 +1,7 @@
 //! The second table of `quire cluster status`: brokers' quorum role, version, disk, clock and certificate.
 
-use quire_client::{BrokerDetails, BrokerId, ClusterReport, ClusterStatus, Finding};
+use quire_client::{BrokerDetails, ClusterReport, Finding};
+use quire_command::cluster::brokers::{broker_details, quorum_role};
 use quire_command::output::{self, Align, Palette, Table, counted};
 use quire_command::time;
 use quire_protocol::Timestamp;
@@ -24,10 +25,6 @@ pub(super) struct FindingJson<'a> {
     needs_action: bool,
 }
 
-pub(super) fn broker_details(report: &ClusterReport, broker: BrokerId) -> Option<&BrokerDetails> {
-    report.details.iter().find(|details| details.broker == broker)
-}
-
 pub(super) fn format_details(report: &ClusterReport, palette: Palette) -> String {
     let mut table = Table::new(&[
         ("BROKER", Align::Right),
@@ -49,16 +46,6 @@ pub(super) fn format_details(report: &ClusterReport, palette: Palette) -> String
         page.push_str(&format!(" {}\n", palette.warning(&format!("! {summary}: {detail}"))));
     }
     page
-}
-
-fn quorum_role(status: &ClusterStatus, broker: BrokerId) -> &'static str {
-    if status.controller == Some(broker) {
-        "controller"
-    } else if status.voters.contains(&broker) {
-        "voter"
-    } else {
-        "learner"
-    }
 }
 
 fn detail_cells(details: &BrokerDetails) -> [String; 6] {

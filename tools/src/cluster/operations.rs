@@ -1,9 +1,8 @@
 //! `quire cluster status`, `drain` and `remove`.
 
 use clap::Args;
-use quire_client::{
-    BrokerState, BrokerStatus, Client, ClusterReport, ClusterStatus, FeatureLevel, SuspectReplica, WrongClock,
-};
+use quire_client::{BrokerStatus, Client, ClusterReport, ClusterStatus, FeatureLevel, SuspectReplica};
+use quire_command::cluster::brokers::{self, StatusLine, state_name};
 use quire_command::cluster::verdict::{HealthSummary, summarize_health};
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::JsonArg;
@@ -72,13 +71,7 @@ pub(super) async fn drain(client: &Client, args: &DrainArgs) -> Result<(), Failu
     if left == 0 {
         return Ok(());
     }
-    Err(Failure::failed(format!(
-        "no other in-sync replica can lead: partitions go offline if broker {broker} stops"
-    ))
-    .hint("add a replica to topics that have only one: quire topic alter TOPIC --replicas 2")
-    .hint(format!("or move them: quire cluster rebalance --without {broker} --execute"))
-    .hint("if replicas are down or behind, drain again once they are in sync: quire cluster status")
-    .hint(format!("to cancel: quire cluster drain {broker} --undo")))
+    Err(brokers::incomplete_drain(broker))
 }
 
 pub(super) async fn remove(client: &Client, args: &RemoveArgs) -> Result<(), Failure> {
@@ -120,33 +113,11 @@ fn format_status(report: &ClusterReport, palette: Palette) -> String {
         thousands(status.unbalanced.into()),
     );
     page.extend(report.feature_level.as_ref().map(feature_level));
-    for broker in &report.unwritable {
-        let line = format!("! broker {} cannot write records: {}", broker.broker, broker.why);
-        page.push_str(&format!(" {}\n", palette.warning(&line)));
-    }
-    for WrongClock { broker, ahead_ms, .. } in &report.wrong_clocks {
-        let line = format!(
-            "! broker {broker}: its wall clock is {}: check NTP on its machine",
-            clock_offset(*ahead_ms)
-        );
-        page.push_str(&format!(" {}\n", palette.warning(&line)));
-    }
-    for suspect in &status.suspects {
-        let (broker, topic, partition) = (suspect.broker, &suspect.topic, suspect.partition);
-        let line = format!("! broker {broker}: {topic} partition {partition} is suspect: {}", suspect.why);
-        page.push_str(&format!(" {}\n", palette.warning(&line)));
-    }
-    let unshown = (status.suspect_count as usize).saturating_sub(status.suspects.len());
-    if unshown > 0 {
-        page.push_str(&format!(" and {} more suspect\n", thousands(unshown as u64)));
-    }
-    if !status.unasked.is_empty() {
-        let noun = if status.unasked.len() == 1 { "broker" } else { "brokers" };
-        let silent = output::list(&status.unasked);
-        page.push_str(&format!(" whether replicas of {noun} {silent} are suspect is not known: no answer\n"));
-    }
-    for (lost, successor) in replaced_brokers(&status.brokers) {
-        page.push_str(&format!(" {}\n", palette.warning(&describe_replacement(lost, successor))));
+    for line in brokers::status_lines(report) {
+        page.push_str(&match line {
+            StatusLine::Warning(text) => format!(" {}\n", palette.warning(&format!("! {text}"))),
+            StatusLine::Note(text) => format!(" {text}\n"),
+        });
     }
     page
 }
@@ -159,36 +130,6 @@ fn feature_level(level: &FeatureLevel) -> String {
         None => "a rollback is no longer possible".to_owned(),
     };
     format!(" feature level {}   {rollback}\n", level.supported)
-}
-
-/// Formats a clock offset, such as `2 hours behind`.
-fn clock_offset(ahead_ms: i64) -> String {
-    const UNITS: [(u64, &str); 4] = [(24 * 3600, "days"), (3600, "hours"), (60, "minutes"), (1, "seconds")];
-    let seconds = ahead_ms.unsigned_abs() / 1000;
-    let (unit, name) = UNITS.into_iter().find(|(unit, _)| seconds >= 2 * unit).unwrap_or((1, "seconds"));
-    format!("{} {name} {}", seconds / unit, if ahead_ms < 0 { "behind" } else { "ahead" })
-}
-
-/// Pairs each fenced broker with a live one at the same address. A broker that lost its data directory
-/// rejoins under a new id, and the old id keeps its replicas until it is removed.
-fn replaced_brokers(brokers: &[BrokerStatus]) -> impl Iterator<Item = (&BrokerStatus, &BrokerStatus)> {
-    let at = |status: &BrokerStatus| (status.broker.host.clone(), status.broker.port);
-    let is_lost = |status: &&BrokerStatus| status.state == BrokerState::Fenced;
-    brokers.iter().filter(is_lost).filter_map(move |lost| {
-        let mut serving = brokers.iter().filter(|status| status.state != BrokerState::Fenced);
-        serving.find(|status| at(status) == at(lost)).map(|successor| (lost, successor))
-    })
-}
-
-fn describe_replacement(lost: &BrokerStatus, successor: &BrokerStatus) -> String {
-    let (old, new) = (lost.broker.id, successor.broker.id);
-    let rebalance = match lost.replicas {
-        0 => String::new(),
-        _ => format!("quire cluster rebalance --without {old}, then "),
-    };
-    format!(
-        "! broker {new} serves at broker {old}'s address; if {old} is gone for good: {rebalance}quire cluster remove {old}"
-    )
 }
 
 fn format_controller(status: &ClusterStatus, palette: Palette) -> String {
@@ -213,23 +154,8 @@ fn broker_row(status: &BrokerStatus, is_silent: bool, palette: Palette) -> Vec<S
         thousands(status.in_sync.into()),
         thousands(status.replicas.into()),
     ];
-    if is_silent {
-        cells.push(palette.warning("! does not answer").into_owned());
-    } else if status.state == BrokerState::Fenced {
-        cells.push(palette.warning("! starting or cut off").into_owned());
-    } else if status.in_sync < status.replicas {
-        let behind = status.replicas - status.in_sync;
-        cells.push(palette.warning(&format!("! {} behind", thousands(behind.into()))).into_owned());
-    }
+    cells.extend(brokers::remark(status, is_silent).map(|it| palette.warning(&format!("! {it}")).into_owned()));
     cells
-}
-
-fn state_name(state: BrokerState) -> &'static str {
-    match state {
-        BrokerState::Unfenced => "serving",
-        BrokerState::Draining => "draining",
-        BrokerState::Fenced => "fenced",
-    }
 }
 
 #[derive(Serialize)]
@@ -314,7 +240,7 @@ impl<'a> StatusJson<'a> {
             replicas: status.replicas,
             cannot_write: why(status.broker.id),
             clock_ahead_ms: ahead_ms(status.broker.id),
-            details: details::broker_details(report, status.broker.id).map(DetailsJson::from),
+            details: brokers::broker_details(report, status.broker.id).map(DetailsJson::from),
         };
         let numbers = |ids: &[BrokerId]| ids.iter().map(|id| id.0).collect();
         let suspect = |suspect: &'a SuspectReplica| SuspectJson {
@@ -368,7 +294,7 @@ struct RemovedJson {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quire_client::Broker;
+    use quire_client::{Broker, BrokerState, WrongClock};
 
     fn test_broker(id: u32, state: BrokerState, in_sync: u32) -> BrokerStatus {
         let broker = Broker { id: BrokerId(id), host: "10.0.0.1".into(), port: 9440 + id as u16, rack: None };

@@ -4,15 +4,13 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use quire_bench::size;
-use quire_client::{
-    BrokerId, BrokerLoad, Client, ErrorCode, PartitionDescription, PartitionMove, RebalancePlan,
-};
+use quire_client::{BrokerId, BrokerLoad, Client, PartitionMove, RebalancePlan};
+use quire_command::cluster::rebalance::{self, Execution};
 use quire_command::failure::Failure;
 use quire_command::flags::JsonArg;
-use quire_command::output::{self, Align, Palette, Table, counted, thousands};
+use quire_command::output::{self, Align, Palette, Table, thousands};
 use serde::Serialize;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How to rebalance.
@@ -31,7 +29,7 @@ pub struct RebalanceArgs {
     #[arg(long)]
     execute: bool,
     /// Partitions whose records are copied at the same time
-    #[arg(long, value_name = "N", default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, value_name = "N", default_value_t = rebalance::AT_ONCE_DEFAULT, value_parser = clap::value_parser!(u32).range(1..))]
     at_once: u32,
     /// Bytes copied a second on average, e.g. 50MB, by pauses between copies [default: no pauses]
     #[arg(long, value_name = "BYTES", requires = "execute", value_parser = size::parse_bytes)]
@@ -60,121 +58,18 @@ pub(super) async fn run(client: &Client, args: &RebalanceArgs) -> Result<(), Fai
     Ok(())
 }
 
-/// Runs at most `--at-once` moves at a time, because each copies a whole partition alongside live traffic.
 async fn run_moves(client: &Client, plan: &[PartitionMove], args: &RebalanceArgs) -> Result<(), Failure> {
-    let admin = client.admin();
-    let mut done = CompletedMoves { of: plan.len(), ..CompletedMoves::default() };
-    let began = Instant::now();
-    let mut waiting = plan.iter();
-    let mut running: Vec<RunningMove<'_>> = Vec::new();
+    let mut execution = Execution::new(plan, args.at_once, args.pace);
     let mut reported_at = Instant::now();
-    loop {
-        let pause =
-            args.pace.map_or(Duration::ZERO, |pace| throttle_delay(done.bytes, pace, began.elapsed()));
-        while pause.is_zero() && running.len() < args.at_once as usize {
-            let Some(planned) = waiting.next() else { break };
-            match admin.reassign(&planned.topic, planned.partition, Some(&planned.to)).await {
-                Ok(_) => running.push(RunningMove { planned, bytes: 0, of: 0 }),
-                // The topic was deleted after planning.
-                Err(error) if error.code() == Some(ErrorCode::UnknownTopic) => done.moves += 1,
-                Err(error) => return Err(error.into()),
-            }
-        }
-        if running.is_empty() && waiting.len() == 0 {
-            break;
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-        let mut still = Vec::new();
-        for mut copying in running {
-            match copying.poll(client).await? {
-                true => still.push(copying),
-                false => done.add(&copying),
-            }
-        }
-        running = still;
+    while let Some(completed) = execution.advance(client).await? {
+        completed.iter().for_each(|line| output::note(line));
         if reported_at.elapsed() >= REPORT_INTERVAL {
             reported_at = Instant::now();
-            running.iter().for_each(|copying| output::note(&copying.progress_line()));
+            execution.progress_lines().iter().for_each(|line| output::note(line));
         }
     }
-    let elected = admin.elect_preferred_leaders(None).await?;
-    if elected > 0 {
-        output::note(&format!(
-            "{} led by their preferred leader again",
-            counted(elected.into(), "partition")
-        ));
-    }
-    if done.bytes > 0 {
-        let time = began.elapsed().as_secs_f64();
-        output::note(&format!("{} copied in {time:.1} s", output::bytes(done.bytes)));
-    }
+    execution.finish(client).await?.iter().for_each(|line| output::note(line));
     Ok(())
-}
-
-/// Returns how long to delay the next move so that the average rate stays within the limit.
-fn throttle_delay(bytes: u64, bytes_a_second: u64, taken: Duration) -> Duration {
-    let needed = Duration::from_secs_f64(bytes as f64 / bytes_a_second.max(1) as f64);
-    needed.saturating_sub(taken)
-}
-
-#[derive(Debug, Default)]
-struct CompletedMoves {
-    moves: usize,
-    of: usize,
-    bytes: u64,
-}
-
-impl CompletedMoves {
-    fn add(&mut self, copying: &RunningMove<'_>) {
-        self.moves += 1;
-        self.bytes += copying.bytes;
-        let PartitionMove { topic, partition, .. } = copying.planned;
-        let copied =
-            if copying.bytes == 0 { String::new() } else { format!(", {}", output::bytes(copying.bytes)) };
-        output::note(&format!("{} of {} moved: {topic} partition {partition}{copied}", self.moves, self.of));
-    }
-}
-
-/// A partition move in progress.
-#[derive(Debug)]
-struct RunningMove<'a> {
-    planned: &'a PartitionMove,
-    /// Bytes that the new replicas had at the last poll; `of` is the total to copy.
-    bytes: u64,
-    of: u64,
-}
-
-impl RunningMove<'_> {
-    /// Returns whether the move is still running. A move of a deleted topic counts as finished.
-    async fn poll(&mut self, client: &Client) -> Result<bool, Failure> {
-        let topic = match client.admin().describe_topic(&self.planned.topic).await {
-            Ok(topic) => topic,
-            Err(error) if error.code() == Some(ErrorCode::UnknownTopic) => return Ok(false),
-            // The reassignment continues through leader changes and broker restarts.
-            Err(error) if error.is_retriable() => return Ok(true),
-            Err(error) => return Err(error.into()),
-        };
-        let Some(partition) = topic.partitions.iter().find(|p| p.partition == self.planned.partition) else {
-            return Ok(false);
-        };
-        self.update_progress(partition);
-        Ok(!partition.adding_replicas.is_empty() || !partition.removing_replicas.is_empty())
-    }
-
-    fn update_progress(&mut self, partition: &PartitionDescription) {
-        let is_new =
-            |broker: &BrokerId| self.planned.to.contains(broker) && !self.planned.from.contains(broker);
-        let new: Vec<_> = partition.logs.iter().filter(|log| is_new(&log.broker)).collect();
-        self.bytes = self.bytes.max(new.iter().map(|log| log.size_bytes).sum());
-        let copies = self.planned.to.iter().filter(|id| is_new(id)).count() as u64;
-        self.of = partition.size_bytes * copies;
-    }
-
-    fn progress_line(&self) -> String {
-        let PartitionMove { topic, partition, .. } = self.planned;
-        let (bytes, of) = (output::bytes(self.bytes), output::bytes(self.of));
-        format!("copying {topic} partition {partition}: {bytes} of {of}")
-    }
 }
 
 fn format_plan(plan: &[PartitionMove], palette: Palette) -> String {
@@ -185,14 +80,10 @@ fn format_plan(plan: &[PartitionMove], palette: Palette) -> String {
         ("TO", Align::Left),
     ]);
     for planned in plan {
-        let to = output::list(&planned.to);
-        let what = if planned.copies() { to } else { format!("{to}  (leader only)") };
-        let from = output::list(&planned.from);
+        let (from, what) = (output::list(&planned.from), rebalance::describe_target(planned));
         table.row(vec![planned.topic.clone(), planned.partition.to_string(), from, what]);
     }
-    let copies = plan.iter().filter(|planned| planned.copies()).count() as u64;
-    let moves = counted(plan.len() as u64, "move");
-    format!("{} {moves}, {} copied\n", table.render(palette), thousands(copies))
+    format!("{} {}\n", table.render(palette), rebalance::summarize_plan(plan))
 }
 
 /// Empty for a broker of an older version, which reports no loads.
@@ -238,14 +129,6 @@ impl<'a> From<&'a PartitionMove> for MoveJson<'a> {
 mod tests {
     use super::*;
     use quire_client::PartitionIndex;
-
-    #[test]
-    fn pauses_bring_the_average_down_to_the_pace() {
-        let seconds = Duration::from_secs;
-        assert_eq!(throttle_delay(1000, 100, seconds(4)), seconds(6));
-        assert_eq!(throttle_delay(1000, 100, seconds(10)), Duration::ZERO);
-        assert_eq!(throttle_delay(0, 100, Duration::ZERO), Duration::ZERO);
-    }
 
     #[test]
     fn plan_distinguishes_copies_from_leader_moves() {

@@ -8,13 +8,14 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand, ValueEnum};
 use quire_client::{Acl, AclOperation, Client, Timestamp, User};
 use quire_command::choice::ClusterChoice;
+use quire_command::cluster::users;
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::{JsonArg, path_parser};
 use quire_command::output::{self, Align, Palette, Table};
 use quire_command::{connect, time};
 use serde::Serialize;
 
-use crate::acl::{self, PermissionOperation, spelling};
+use crate::acl::{PermissionOperation, spelling};
 use crate::question;
 use destination::Destination;
 use password::Password;
@@ -164,7 +165,7 @@ async fn create(client: &Client, args: &CreateArgs) -> Result<(), Failure> {
         added.map_err(|error| {
             Failure::from(error).hint(format!("the user exists; grant the rest with: quire acl add {name}"))
         })?;
-        output::note(&format!("{name} may {}", acl::describe_acl(permission)));
+        output::note(&format!("{name} may {}", users::describe_acl(permission)));
     }
     if permissions.is_empty() {
         output::note(&format!("next: quire acl add {name} consume --prefix TOPIC"));
@@ -197,7 +198,7 @@ fn parse_permission(user: &str, given: &str) -> Result<Acl, Failure> {
     let operation = PermissionOperation::from_str(operation, true).map(AclOperation::from);
     let operation = operation
         .map_err(|_| refuse("expected produce, consume, manage or join with :PREFIX, or administer"))?;
-    let all = format!("--may '{}:*'", acl::operation_name(operation));
+    let all = format!("--may '{}:*'", users::operation_name(operation));
     let prefix = match (operation, prefix) {
         (AclOperation::Administer, "") | (_, "*") => "",
         (AclOperation::Administer, _) => {
@@ -241,29 +242,17 @@ async fn list(client: &Client, json: bool) -> Result<(), Failure> {
     let mut table =
         Table::new(&["USER", "LAST SEEN", "EXPIRES", "PASSWORD", "MAY"].map(|name| (name, Align::Left)));
     for user in users {
-        let granted = acls.iter().filter(|acl| acl.principal == user.name).map(|acl| match acl.operation {
-            AclOperation::Administer => "administer".to_owned(),
-            operation => format!("{}:{}*", acl::operation_name(operation), acl.prefix),
-        });
+        let granted = acls.iter().filter(|acl| acl.principal == user.name).map(users::format_permission);
         let granted = granted.collect::<Vec<_>>().join(" ");
         table.row(vec![
-            user.name,
-            user.seen_at.map_or("never".to_owned(), |at| last_seen(at, time::now())),
-            user.expires_at.map_or("no certificate".to_owned(), time::format_relative),
+            user.name.clone(),
+            users::describe_last_seen(&user, time::now()),
+            users::describe_expiry(&user),
             if user.has_password { "yes" } else { "no" }.to_owned(),
             granted,
         ]);
     }
     output::print(&table.render(Palette::stdout()))
-}
-
-/// Brokers record a user's activity once an hour, so a count of minutes would be wrong for a user who is still connected.
-fn last_seen(at: Timestamp, now: Timestamp) -> String {
-    match now.0.saturating_sub(at.0) {
-        ..60_000 => "now".to_owned(),
-        60_000..3_600_000 => "in the last hour".to_owned(),
-        _ => time::format_relative(at),
-    }
 }
 
 #[cfg(test)]
@@ -280,16 +269,5 @@ mod tests {
         for given in ["consume", "consume:", "", "read:a", "administer:a", "consume:a,join:b"] {
             assert_eq!(read(given), None, "{given}");
         }
-    }
-
-    #[test]
-    fn the_last_login_is_as_exact_as_brokers_record_it() {
-        let now = time::now();
-        let shown =
-            [-5, 1, 60, 3599, 3600, 7200].map(|seconds| last_seen(Timestamp(now.0 - seconds * 1000), now));
-        assert_eq!(
-            shown,
-            ["now", "now", "in the last hour", "in the last hour", "under 2 hours ago", "2 hours ago"]
-        );
     }
 }

@@ -1,3 +1,6 @@
 //! Verdicts and plans about a cluster, shared by `quire cluster` and the console.
 
+pub mod brokers;
+pub mod rebalance;
+pub mod users;
 pub mod verdict;

@@ -1,0 +1,188 @@
+//! Carries out a rebalancing plan. Only a few moves run at a time, because each copies a whole partition alongside live traffic.
+
+use std::time::{Duration, Instant};
+
+use quire_client::{BrokerId, Client, ErrorCode, PartitionDescription, PartitionMove};
+
+use crate::failure::Failure;
+use crate::output::{self, counted, thousands};
+
+/// How many partitions are copied at the same time, unless the user chooses.
+pub const AT_ONCE_DEFAULT: u32 = 4;
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// A plan that is being carried out. If it is dropped, the moves under way finish, and no further move starts.
+#[derive(Debug)]
+pub struct Execution<'a> {
+    planned: usize,
+    waiting: std::slice::Iter<'a, PartitionMove>,
+    running: Vec<RunningMove<'a>>,
+    completed: usize,
+    copied_bytes: u64,
+    at_once: usize,
+    bytes_a_second_max: Option<u64>,
+    began: Instant,
+}
+
+/// A partition move in progress.
+#[derive(Debug)]
+struct RunningMove<'a> {
+    planned: &'a PartitionMove,
+    /// Bytes that the new replicas had at the last poll; `of` is the total to copy.
+    bytes: u64,
+    of: u64,
+}
+
+impl<'a> Execution<'a> {
+    /// Starts no move yet. Pauses between copies keep the average rate within `bytes_a_second_max`.
+    pub fn new(plan: &'a [PartitionMove], at_once: u32, bytes_a_second_max: Option<u64>) -> Execution<'a> {
+        Execution {
+            planned: plan.len(),
+            waiting: plan.iter(),
+            running: Vec::new(),
+            completed: 0,
+            copied_bytes: 0,
+            at_once: at_once.max(1) as usize,
+            bytes_a_second_max,
+            began: Instant::now(),
+        }
+    }
+
+    /// Starts the next moves and waits briefly. Returns a line for each move that has completed, or `None` once none is left.
+    ///
+    /// # Errors
+    /// If the cluster refuses a move, or a request fails permanently.
+    pub async fn advance(&mut self, client: &Client) -> Result<Option<Vec<String>>, Failure> {
+        let pause = |pace| throttle_delay(self.copied_bytes, pace, self.began.elapsed());
+        let is_paused = self.bytes_a_second_max.is_some_and(|pace| !pause(pace).is_zero());
+        while !is_paused && self.running.len() < self.at_once {
+            let Some(planned) = self.waiting.next() else { break };
+            match client.admin().reassign(&planned.topic, planned.partition, Some(&planned.to)).await {
+                Ok(_) => self.running.push(RunningMove { planned, bytes: 0, of: 0 }),
+                // The topic was deleted after planning.
+                Err(error) if error.code() == Some(ErrorCode::UnknownTopic) => self.completed += 1,
+                Err(error) => return Err(error.into()),
+            }
+        }
+        if self.running.is_empty() && self.waiting.len() == 0 {
+            return Ok(None);
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let mut lines = Vec::new();
+        for mut copying in std::mem::take(&mut self.running) {
+            match copying.poll(client).await? {
+                true => self.running.push(copying),
+                false => lines.push(self.complete(&copying)),
+            }
+        }
+        Ok(Some(lines))
+    }
+
+    /// The number of moves that have completed.
+    pub fn completed(&self) -> usize {
+        self.completed
+    }
+
+    /// Returns a line for each move under way.
+    pub fn progress_lines(&self) -> Vec<String> {
+        self.running.iter().map(RunningMove::progress_line).collect()
+    }
+
+    /// Returns partitions to their preferred leaders. Returns up to two lines about the result.
+    ///
+    /// # Errors
+    /// If the election fails.
+    pub async fn finish(self, client: &Client) -> Result<Vec<String>, Failure> {
+        let (elected, mut lines) = (client.admin().elect_preferred_leaders(None).await?, Vec::new());
+        if elected > 0 {
+            lines.push(format!("{} led by their preferred leader again", counted(elected.into(), "partition")));
+        }
+        if self.copied_bytes > 0 {
+            let time = self.began.elapsed().as_secs_f64();
+            lines.push(format!("{} copied in {time:.1} s", output::bytes(self.copied_bytes)));
+        }
+        Ok(lines)
+    }
+
+    fn complete(&mut self, copying: &RunningMove<'_>) -> String {
+        self.completed += 1;
+        self.copied_bytes += copying.bytes;
+        let PartitionMove { topic, partition, .. } = copying.planned;
+        let copied =
+            if copying.bytes == 0 { String::new() } else { format!(", {}", output::bytes(copying.bytes)) };
+        format!("{} of {} moved: {topic} partition {partition}{copied}", self.completed, self.planned)
+    }
+}
+
+impl RunningMove<'_> {
+    /// Returns whether the move is still running. A move of a deleted topic counts as finished.
+    async fn poll(&mut self, client: &Client) -> Result<bool, Failure> {
+        let topic = match client.admin().describe_topic(&self.planned.topic).await {
+            Ok(topic) => topic,
+            Err(error) if error.code() == Some(ErrorCode::UnknownTopic) => return Ok(false),
+            // The reassignment continues through leader changes and broker restarts.
+            Err(error) if error.is_retriable() => return Ok(true),
+            Err(error) => return Err(error.into()),
+        };
+        let Some(partition) = topic.partitions.iter().find(|p| p.partition == self.planned.partition) else {
+            return Ok(false);
+        };
+        self.update_progress(partition);
+        Ok(is_moving(partition))
+    }
+
+    fn update_progress(&mut self, partition: &PartitionDescription) {
+        let new: Vec<_> = self.planned.to.iter().copied().filter(|id| !self.planned.from.contains(id)).collect();
+        let (bytes, of) = copy_progress(partition, &new);
+        (self.bytes, self.of) = (self.bytes.max(bytes), of);
+    }
+
+    fn progress_line(&self) -> String {
+        let PartitionMove { topic, partition, .. } = self.planned;
+        let (bytes, of) = (output::bytes(self.bytes), output::bytes(self.of));
+        format!("copying {topic} partition {partition}: {bytes} of {of}")
+    }
+}
+
+/// Whether a partition is being reassigned.
+pub fn is_moving(partition: &PartitionDescription) -> bool {
+    !partition.adding_replicas.is_empty() || !partition.removing_replicas.is_empty()
+}
+
+/// Returns the bytes that the `new` replicas of a partition have, and the bytes that they need.
+pub fn copy_progress(partition: &PartitionDescription, new: &[BrokerId]) -> (u64, u64) {
+    let copies = partition.logs.iter().filter(|log| new.contains(&log.broker));
+    (copies.map(|log| log.size_bytes).sum(), partition.size_bytes * new.len() as u64)
+}
+
+/// Lists the replicas after a move, and says if it copies nothing.
+pub fn describe_target(planned: &PartitionMove) -> String {
+    let to = output::list(&planned.to);
+    if planned.copies() { to } else { format!("{to}  (leader only)") }
+}
+
+/// `2 moves, 1 copied`
+pub fn summarize_plan(plan: &[PartitionMove]) -> String {
+    let copies = plan.iter().filter(|planned| planned.copies()).count() as u64;
+    format!("{}, {} copied", counted(plan.len() as u64, "move"), thousands(copies))
+}
+
+/// Returns how long to delay the next move so that the average rate stays within the limit.
+fn throttle_delay(bytes: u64, bytes_a_second: u64, taken: Duration) -> Duration {
+    let needed = Duration::from_secs_f64(bytes as f64 / bytes_a_second.max(1) as f64);
+    needed.saturating_sub(taken)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pauses_bring_the_average_down_to_the_pace() {
+        let seconds = Duration::from_secs;
+        assert_eq!(throttle_delay(1000, 100, seconds(4)), seconds(6));
+        assert_eq!(throttle_delay(1000, 100, seconds(10)), Duration::ZERO);
+        assert_eq!(throttle_delay(0, 100, Duration::ZERO), Duration::ZERO);
+    }
+
+}
