@@ -39,7 +39,7 @@ export class Cluster {
   static async start(test, ...flags) {
     const cluster = new Cluster(await mkdtemp(join(tmpdir(), "quire-console-")));
     test.after(() => cluster.#remove());
-    cluster.dev = await cluster.serve("dev", "--listen", ANY_PORT, "--admin", ANY_PORT, "--kafka", ANY_PORT, ...flags);
+    cluster.dev = await cluster.serve("dev", "--listen", ANY_PORT, "--admin", ANY_PORT, "--kafka", ANY_PORT, "--console", ANY_PORT, ...flags);
     return cluster;
   }
 

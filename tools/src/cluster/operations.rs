@@ -154,7 +154,9 @@ fn broker_row(status: &BrokerStatus, is_silent: bool, palette: Palette) -> Vec<S
         thousands(status.in_sync.into()),
         thousands(status.replicas.into()),
     ];
-    cells.extend(brokers::remark(status, is_silent).map(|it| palette.warning(&format!("! {it}")).into_owned()));
+    cells.extend(
+        brokers::remark(status, is_silent).map(|it| palette.warning(&format!("! {it}")).into_owned()),
+    );
     cells
 }
 

@@ -9,6 +9,7 @@ mod cluster;
 mod conditions;
 mod demo;
 mod dev_cluster;
+mod dev_console;
 mod dev_settings;
 mod drill;
 mod elections;

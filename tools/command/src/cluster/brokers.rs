@@ -1,6 +1,8 @@
 //! The words for a broker's state, role and faults.
 
-use quire_client::{BrokerDetails, BrokerId, BrokerState, BrokerStatus, ClusterReport, ClusterStatus, WrongClock};
+use quire_client::{
+    BrokerDetails, BrokerId, BrokerState, BrokerStatus, ClusterReport, ClusterStatus, WrongClock,
+};
 
 use crate::failure::Failure;
 use crate::output::{list, thousands};
@@ -55,11 +57,16 @@ pub fn remark(status: &BrokerStatus, is_silent: bool) -> Option<String> {
 pub fn status_lines(report: &ClusterReport) -> Vec<StatusLine> {
     let (status, mut lines) = (&report.status, Vec::new());
     for broker in &report.unwritable {
-        lines.push(StatusLine::Warning(format!("broker {} cannot write records: {}", broker.broker, broker.why)));
+        lines.push(StatusLine::Warning(format!(
+            "broker {} cannot write records: {}",
+            broker.broker, broker.why
+        )));
     }
     for WrongClock { broker, ahead_ms, .. } in &report.wrong_clocks {
         let offset = clock_offset(*ahead_ms);
-        lines.push(StatusLine::Warning(format!("broker {broker}: its wall clock is {offset}: check NTP on its machine")));
+        lines.push(StatusLine::Warning(format!(
+            "broker {broker}: its wall clock is {offset}: check NTP on its machine"
+        )));
     }
     for suspect in &status.suspects {
         let (broker, topic, partition) = (suspect.broker, &suspect.topic, suspect.partition);
@@ -73,10 +80,13 @@ pub fn status_lines(report: &ClusterReport) -> Vec<StatusLine> {
     if !status.unasked.is_empty() {
         let noun = if status.unasked.len() == 1 { "broker" } else { "brokers" };
         let silent = list(&status.unasked);
-        lines.push(StatusLine::Note(format!("whether replicas of {noun} {silent} are suspect is not known: no answer")));
+        lines.push(StatusLine::Note(format!(
+            "whether replicas of {noun} {silent} are suspect is not known: no answer"
+        )));
     }
     let replaced = replaced_brokers(&status.brokers);
-    lines.extend(replaced.map(|(lost, successor)| StatusLine::Warning(describe_replacement(lost, successor))));
+    lines
+        .extend(replaced.map(|(lost, successor)| StatusLine::Warning(describe_replacement(lost, successor))));
     lines
 }
 
@@ -120,4 +130,3 @@ fn describe_replacement(lost: &BrokerStatus, successor: &BrokerStatus) -> String
         "broker {new} serves at broker {old}'s address; if {old} is gone for good: {rebalance}quire cluster remove {old}"
     )
 }
-

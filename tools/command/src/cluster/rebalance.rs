@@ -95,7 +95,10 @@ impl<'a> Execution<'a> {
     pub async fn finish(self, client: &Client) -> Result<Vec<String>, Failure> {
         let (elected, mut lines) = (client.admin().elect_preferred_leaders(None).await?, Vec::new());
         if elected > 0 {
-            lines.push(format!("{} led by their preferred leader again", counted(elected.into(), "partition")));
+            lines.push(format!(
+                "{} led by their preferred leader again",
+                counted(elected.into(), "partition")
+            ));
         }
         if self.copied_bytes > 0 {
             let time = self.began.elapsed().as_secs_f64();
@@ -132,7 +135,8 @@ impl RunningMove<'_> {
     }
 
     fn update_progress(&mut self, partition: &PartitionDescription) {
-        let new: Vec<_> = self.planned.to.iter().copied().filter(|id| !self.planned.from.contains(id)).collect();
+        let new: Vec<_> =
+            self.planned.to.iter().copied().filter(|id| !self.planned.from.contains(id)).collect();
         let (bytes, of) = copy_progress(partition, &new);
         (self.bytes, self.of) = (self.bytes.max(bytes), of);
     }
@@ -184,5 +188,4 @@ mod tests {
         assert_eq!(throttle_delay(1000, 100, seconds(10)), Duration::ZERO);
         assert_eq!(throttle_delay(0, 100, Duration::ZERO), Duration::ZERO);
     }
-
 }

@@ -1,0 +1,100 @@
+// The brokers of a cluster, the changes to them, and its users.
+import assert from "node:assert/strict";
+import { test } from "node:test";
+
+import { Cluster, HOSTILE, confirm, inspect, shownCommand, signIn } from "./harness.js";
+
+/** @param {import("playwright-core").Page} page @param {number} id */
+const broker = (page, id) => page.getByRole("group", { name: "Brokers" }).locator("tbody tr").nth(id - 1);
+
+/** @param {import("playwright-core").Page} page @param {number} id @param {string} name */
+const press = (page, id, name) => broker(page, id).getByRole("button", { name, exact: true }).click();
+
+test("brokers are drained, emptied, stopped under load and started", async (t) => {
+  const cluster = await Cluster.start(t, "--brokers", "3");
+  // The exit code is 1 while a broker is down.
+  const status = async () => JSON.parse(await cluster.shell("quire cluster status --json || true"));
+  await cluster.quire("topic", "create", "orders", "--partitions", "3", "--replicas", "2");
+  await cluster.shell("head -c 3000000 /dev/urandom | base64 --wrap 1000 | cat -n | quire produce orders");
+  const page = await signIn(t, cluster.dev.console);
+  await page.goto("/cluster");
+  await page.getByText("all well").waitFor();
+  await inspect(page, "cluster");
+
+  await press(page, 2, "Drain");
+  const drain = await shownCommand(page);
+  await confirm(page);
+  const { state, leads } = (await status()).brokers[1];
+  assert.deepEqual([state, leads], ["draining", 0]);
+  await press(page, 2, "Undo drain");
+  const undo = await shownCommand(page);
+  await confirm(page);
+  assert.equal((await status()).brokers[1].state, "serving");
+  assert.match(await cluster.shell(`${drain} && ${undo}`), /broker 2 leads nothing any more\nbroker 2 may lead again/);
+
+  await cluster.quire("topic", "alter", "orders", "--config", "catch.up.bytes.per.second=100000");
+  await page.getByLabel("Brokers to empty").fill("3");
+  await page.keyboard.press("Enter");
+  const rebalance = await shownCommand(page);
+  assert.equal(await page.getByRole("group", { name: "Planned moves" }).locator("tbody tr").count(), (await cluster.json("cluster", "rebalance", "--without", "3")).length);
+  await inspect(page, "cluster-plan");
+  await confirm(page);
+  const job = page.url();
+  await page.goto("/cluster");
+  await page.getByRole("group", { name: "Moves" }).getByText("broker 3").first().waitFor();
+  await inspect(page, "cluster-moves");
+  await cluster.quire("topic", "alter", "orders", "--unset", "catch.up.bytes.per.second");
+  await page.goto(job);
+  await page.getByText("done", { exact: true }).waitFor();
+  assert.equal((await status()).brokers[2].replicas, 0);
+  assert.match(await cluster.shell(rebalance), /nothing to move/);
+
+  await page.goto("/cluster");
+  await press(page, 2, "Stop under load");
+  assert.match(await cluster.shell(`${await shownCommand(page)} --help`), /kill -9/);
+  await inspect(page, "cluster-stop");
+  await confirm(page);
+  const result = await page.getByText("Nothing was lost").textContent();
+  assert.match(result ?? "", /([1-9][\d,]+) acknowledged, \1 read back, 0 lost.* were [\d ]*2[\d ]*, and then [13 ]+\./);
+  await inspect(page, "cluster-nothing-lost");
+  assert.deepEqual((await status()).not_asked, [2]);
+  assert.doesNotMatch(await cluster.quire("topic", "list"), /stop-under-load/);
+
+  await page.goto("/cluster");
+  await page.getByText("broker 2 does not answer").waitFor();
+  await broker(page, 2).getByText("stopped").waitFor();
+  await inspect(page, "cluster-stopped");
+  await press(page, 1, "Stop");
+  await page.getByText("would lose its quorum").waitFor();
+  await page.keyboard.press("Escape");
+  await press(page, 2, "Start");
+  await confirm(page);
+  await page.getByText("all well").waitFor();
+});
+
+test("administrators see users and permissions, and other users see only the brokers", async (t) => {
+  const cluster = await Cluster.start(t);
+  await cluster.quire("user", "create", "billing", "--may", "consume:orders", "--password", "--out", "billing.toml");
+  await cluster.quire("user", "create", "former");
+  await cluster.quire("user", "revoke", "former", "--yes");
+  // Brokers refuse control characters in a permission.
+  const hostile = HOSTILE.replace(/\p{Cc}/gu, "");
+  await cluster.quire("acl", "add", "*", "join", "--group", hostile);
+  const page = await signIn(t, cluster.dev.console);
+  await page.goto("/cluster/users");
+  assert.match(await page.getByRole("row", { name: "billing" }).first().innerText(), /never\s+in .*\s+yes\s+consume:orders\*/);
+  assert.match(await page.getByRole("row", { name: "former" }).innerText(), /no certificate revoked\s+no/);
+  await page.getByText("<script>alert(1)</script>").waitFor();
+  await inspect(page, "cluster-users");
+  const commands = (await page.locator(".command code").allTextContents()).join("\n");
+  await cluster.shell(`set -e\n${commands.replace("user revoke NAME", "$& --yes")}`);
+  assert.match(await cluster.quire("user", "list"), /NAME .*no certificate +no +consume:PREFIX\* join:PREFIX\*/);
+
+  const limited = await signIn(t, (await cluster.console("--profile", "./billing.toml")).link);
+  await limited.goto("/cluster");
+  await limited.getByText("Only administrators may see the health").waitFor();
+  await broker(limited, 1).getByText("controller").waitFor();
+  await inspect(limited, "cluster-limited");
+  await limited.getByRole("link", { name: "Users" }).click();
+  await limited.getByText("Only administrators may list users").waitFor();
+});

@@ -1,0 +1,154 @@
+//! Renders a cluster's report: the verdict, the figures, the brokers and the findings.
+
+use maud::{Markup, html};
+use quire_client::{BrokerDetails, BrokerState, BrokerStatus, ClusterDescription, ClusterReport};
+use quire_command::cluster::brokers::{self, StatusLine};
+use quire_command::cluster::verdict::summarize_health;
+use quire_command::output::{bytes, thousands};
+
+use super::drain::Drain;
+use super::local;
+use crate::change;
+use crate::context::Context;
+use crate::view::{self, Tone};
+
+const COLUMNS: [(&str, &str); 10] = [
+    ("Broker", "number"),
+    ("State", ""),
+    ("Quorum", "optional"),
+    ("Address", "optional"),
+    ("Rack", "optional"),
+    ("Version", "optional"),
+    ("Leads / preferred", "number"),
+    ("In sync / replicas", "number"),
+    ("Disk", "optional"),
+    ("Actions", "number"),
+];
+
+pub fn report(context: &Context, report: &ClusterReport) -> Markup {
+    let (verdict, status) = (summarize_health(report), &report.status);
+    let tone = if verdict.is_well { Tone::Good } else { Tone::Bad };
+    let count = |label, count: u32, tone: Tone| {
+        view::stat(
+            label,
+            html! { span class=[(count > 0).then_some(tone.class())] { (thousands(count.into())) } },
+        )
+    };
+    let columns = &COLUMNS[..COLUMNS.len() - usize::from(!context.allows_changes())];
+    let rows = html! { @for broker in &status.brokers { (row(context, report, broker)) } };
+    html! {
+        p.notice.cluster-verdict.(tone.class()) { (view::text(&verdict.text)) }
+        dl.stats {
+            (view::stat("Partitions", thousands(status.partitions.into())))
+            (count("Offline", status.offline, Tone::Bad))
+            (count("Under-replicated", status.under_replicated, Tone::Warning))
+            (count("Recovering", status.recovering, Tone::Warning))
+            (count("Moving", status.reassigning, Tone::Neutral))
+            (count("Not on preferred leader", status.unbalanced, Tone::Neutral))
+        }
+        (view::panel("Brokers", view::table("Brokers", columns, rows)))
+        (findings(report))
+    }
+}
+
+/// Renders the brokers as every user may see them.
+pub fn addresses(cluster: &ClusterDescription) -> Markup {
+    let rows = html! {
+        @for broker in &cluster.brokers {
+            tr {
+                td.number { (broker.id.0) }
+                td.mono { (view::text(&broker.host)) ":" (broker.port) }
+                td.clip { (view::text(broker.rack.as_deref().unwrap_or("–"))) }
+                td.wide { @if cluster.controller == Some(broker.id) { "controller" } }
+            }
+        }
+    };
+    let columns = [("Broker", "number"), ("Address", ""), ("Rack", ""), ("Quorum", "wide")];
+    html! {
+        p.notice { "Only administrators may see the health, leaders and disks of brokers, or change them." }
+        (view::panel("Brokers", view::table("Brokers", &columns, rows)))
+    }
+}
+
+fn row(context: &Context, report: &ClusterReport, status: &BrokerStatus) -> Markup {
+    let (broker, id) = (&status.broker, status.broker.id);
+    let (details, is_silent) = (brokers::broker_details(report, id), report.status.unasked.contains(&id));
+    let is_running = local::is_running(context, id);
+    let is_draining = status.state == BrokerState::Draining;
+    let may_drain = is_draining || (status.state == BrokerState::Unfenced && report.status.brokers.len() > 1);
+    let share = |part: u32, whole: u32| html! { (thousands(part.into())) span.muted { " / " (thousands(whole.into())) } };
+    html! {
+        tr {
+            td.number { strong { (id.0) } }
+            td { (state(status, is_silent, is_running == Some(false))) }
+            td.optional { (brokers::quorum_role(&report.status, id)) }
+            td.optional.mono { (view::text(&broker.host)) ":" (broker.port) }
+            td.optional.clip { (view::text(broker.rack.as_deref().unwrap_or("–"))) }
+            td.optional { (view::text(details.map_or("–", |details| &details.version))) }
+            td.number { (share(status.leads, status.preferred)) }
+            td.number { (share(status.in_sync, status.replicas)) }
+            td.optional { @if let Some(details) = details { (disk(details)) } @else { "–" } }
+            @if context.allows_changes() {
+                td { .actions.broker-actions {
+                    @if may_drain && is_running != Some(false) {
+                        (change::button(context, &Drain { broker: id.0, undo: is_draining }, if is_draining { "Undo drain" } else { "Drain" }))
+                    }
+                    @if let Some(is_running) = is_running { (local::buttons(context, id, is_running)) }
+                } }
+            }
+        }
+    }
+}
+
+/// A broker that does not respond is not shown as serving, although the metadata may still say so.
+fn state(status: &BrokerStatus, is_silent: bool, is_stopped: bool) -> Markup {
+    let remark = brokers::remark(status, is_silent);
+    let tone = match status.state {
+        BrokerState::Unfenced => Tone::Good,
+        BrokerState::Draining => Tone::Warning,
+        BrokerState::Fenced => Tone::Bad,
+    };
+    html! {
+        @if is_stopped { (view::badge(Tone::Bad, "stopped")) }
+        @else if is_silent { (view::badge(Tone::Bad, remark.unwrap_or_default())) }
+        @else {
+            (view::badge(tone, brokers::state_name(status.state)))
+            @if let Some(remark) = remark { " " span.warning { (remark) } }
+        }
+    }
+}
+
+fn disk(details: &BrokerDetails) -> Markup {
+    let (size, free) = (details.disk_size_bytes, details.disk_free_bytes);
+    // Whole percents keep the row unchanged between refreshes.
+    let used_percent = (size.saturating_sub(free) * 100).checked_div(size).unwrap_or(0);
+    html! {
+        progress.neutral max="100" value=(used_percent) aria-label="Used disk space" {}
+        " " (bytes(free)) span.muted { " free of " (bytes(size)) }
+    }
+}
+
+fn findings(report: &ClusterReport) -> Markup {
+    let lines = brokers::status_lines(report);
+    if lines.is_empty() && report.findings.is_empty() {
+        return html! {};
+    }
+    let list = html! {
+        ul.findings {
+            @for finding in &report.findings {
+                li {
+                    (if finding.needs_action { view::badge(Tone::Bad, "act now") } else { view::badge(Tone::Warning, "warning") })
+                    p { strong { (view::text(&finding.summary)) } }
+                    p.muted { (view::text(&finding.detail)) }
+                }
+            }
+            @for line in &lines {
+                @match line {
+                    StatusLine::Warning(text) => li { (view::badge(Tone::Warning, "warning")) p { (view::text(text)) } },
+                    StatusLine::Note(text) => li { (view::badge(Tone::Neutral, "note")) p { (view::text(text)) } },
+                }
+            }
+        }
+    };
+    view::panel("Findings", list)
+}

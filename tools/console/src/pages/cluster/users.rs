@@ -1,0 +1,130 @@
+//! Users and their permissions. The console only lists them, because a new user's key belongs in a file.
+
+use std::sync::Arc;
+
+use axum::extract::State;
+use maud::{Markup, html};
+use quire_client::{Acl, Timestamp, User};
+use quire_command::cluster::users;
+use quire_command::failure::{Exit, Failure};
+use quire_command::time;
+use serde::{Deserialize, Serialize};
+
+use crate::address;
+use crate::command_line::CommandLine;
+use crate::context::Context;
+use crate::params::Params;
+use crate::view::{self, Page, PageError, Paging, Section, Tone};
+
+/// The characters of a user's permissions that its row shows. The second table lists them all.
+const PERMISSION_CHARS_MAX: usize = 200;
+
+const USER_COMMANDS: [(&str, &str); 4] = [
+    ("Create a user and its profile", "user create NAME --may consume:PREFIX --out NAME.toml"),
+    ("Set a password for Kafka's clients", "user password NAME"),
+    ("Write a new profile", "user renew NAME --out NAME.toml"),
+    ("Revoke all profiles and the password", "user revoke NAME"),
+];
+const PERMISSION_COMMANDS: [(&str, &str); 3] = [
+    ("Grant a permission on topics", "acl add NAME produce --prefix PREFIX"),
+    ("Grant a permission on groups", "acl add NAME join --group PREFIX"),
+    ("Revoke a permission", "acl remove NAME produce --prefix PREFIX"),
+];
+
+/// The page of each table.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub struct Query {
+    users: Option<usize>,
+    permissions: Option<usize>,
+}
+
+pub async fn page(
+    State(context): State<Arc<Context>>,
+    Params(query): Params<Query>,
+) -> Result<Page, PageError> {
+    let admin = context.client.admin();
+    let content = match tokio::try_join!(admin.list_users(), admin.list_acls()).map_err(Failure::from) {
+        Ok((users, acls)) => html! {
+            (view::panel("Users", user_table(&users, &acls, query)))
+            (view::panel("Permissions", permission_table(&acls, query)))
+            .columns {
+                (commands(&context, "Change users", &USER_COMMANDS))
+                (commands(&context, "Change permissions", &PERMISSION_COMMANDS))
+            }
+        },
+        Err(failure) if failure.exit() == Exit::Refused => {
+            html! { p.notice { "Only administrators may list users and permissions." } }
+        }
+        Err(failure) => return Err(failure.into()),
+    };
+    Ok(Page::new(Section::Cluster, "Users", html! { (super::header("Users")) (content) }))
+}
+
+fn user_table(all: &[User], acls: &[Acl], query: Query) -> Markup {
+    if all.is_empty() {
+        return view::empty_state("There are no users besides the administrator.");
+    }
+    let (paging, now) = (Paging::new(query.users, all.len()), time::now());
+    let rows = html! { @for user in &all[paging.range()] { (user_row(user, acls, now)) } };
+    let columns = [
+        ("User", ""),
+        ("Last seen", "optional"),
+        ("Expires", ""),
+        ("Password", ""),
+        ("May", "wide optional"),
+    ];
+    html! {
+        (view::table("Users", &columns, rows))
+        (paging.links(|page| address::with_query("/cluster/users", &Query { users: Some(page), ..query })))
+    }
+}
+
+fn user_row(user: &User, acls: &[Acl], now: Timestamp) -> Markup {
+    let granted: Vec<_> =
+        acls.iter().filter(|acl| acl.principal == user.name).map(users::format_permission).collect();
+    html! {
+        tr {
+            td.clip { (view::text(&user.name)) }
+            td.optional { (users::describe_last_seen(user, now)) }
+            td.bad[user.expires_at.is_some_and(|end| end <= now)] {
+                (users::describe_expiry(user))
+                @if user.expires_at.is_none() && !user.has_password { " " (view::badge(Tone::Warning, "revoked")) }
+            }
+            td { (if user.has_password { "yes" } else { "no" }) }
+            td.wide.optional.mono { (view::line(granted.join(" ").as_bytes(), PERMISSION_CHARS_MAX)) }
+        }
+    }
+}
+
+fn permission_table(acls: &[Acl], query: Query) -> Markup {
+    if acls.is_empty() {
+        return view::empty_state(
+            "No permissions are granted: only the administrator's profile may do anything.",
+        );
+    }
+    let paging = Paging::new(query.permissions, acls.len());
+    let rows = html! {
+        @for acl in &acls[paging.range()] {
+            tr {
+                td.wrap { (view::text(&acl.principal)) @if acl.principal == "*" { span.muted { " all clients, anonymous ones included" } } }
+                td { (users::operation_name(acl.operation)) }
+                td.wrap { (view::text(&users::describe_resources(acl))) }
+            }
+        }
+    };
+    html! {
+        (view::table("Permissions", &[("Principal", ""), ("May", ""), ("With", "")], rows))
+        (paging.links(|page| address::with_query("/cluster/users", &Query { permissions: Some(page), ..query })))
+    }
+}
+
+fn commands(context: &Context, title: &str, commands: &[(&str, &str)]) -> Markup {
+    let list = html! {
+        .padded {
+            @for (purpose, command) in commands {
+                div { p.label { (purpose) } (CommandLine::new(&context.options.choice, command)) }
+            }
+        }
+    };
+    view::panel(title, list)
+}

@@ -1,0 +1,107 @@
+//! The console of `quire dev`: its link, and the brokers that it stops and starts.
+
+use std::io::{Read, Write};
+use std::net::{TcpListener, TcpStream, UdpSocket};
+
+use crate::support::{Dev, Home, wait_until, words};
+
+/// A signed-in HTTP client.
+struct Browser {
+    host: String,
+    cookie: String,
+}
+
+impl Browser {
+    fn sign_in(dev: &Dev) -> Browser {
+        let link = dev.ready["console"].as_str().expect("a link");
+        let (host, query) = link.trim_start_matches("http://").split_once('/').expect("a path");
+        let mut browser = Browser { host: host.to_owned(), cookie: String::new() };
+        let response = read_all(browser.send("GET", &format!("/{query}"), ""));
+        let cookie = response.lines().find_map(|line| line.strip_prefix("set-cookie: ")?.split(';').next());
+        browser.cookie = cookie.expect("the link signs in").to_owned();
+        browser
+    }
+
+    fn send(&self, method: &str, path: &str, form: &str) -> TcpStream {
+        let (Browser { host, cookie }, length) = (self, form.len());
+        let mut stream = TcpStream::connect(host).expect("the console listens");
+        let headers =
+            format!("host: {host}\r\norigin: http://{host}\r\ncookie: {cookie}\r\nconnection: close");
+        let request =
+            format!("{method} {path} HTTP/1.1\r\n{headers}\r\ncontent-length: {length}\r\n\r\n{form}");
+        stream.write_all(request.as_bytes()).expect("the console reads");
+        stream
+    }
+
+    /// Confirms `stop` or `start` without its preview.
+    fn change(&self, verb: &str, broker: u32) -> TcpStream {
+        self.send("POST", &format!("/changes/{verb}-broker/confirm"), &format!("form=broker%3D{broker}"))
+    }
+}
+
+fn read_all(mut stream: TcpStream) -> String {
+    let mut response = String::new();
+    stream.read_to_string(&mut response).expect("a response");
+    response
+}
+
+#[track_caller]
+fn assert_responds(stream: TcpStream, expected: &str) {
+    let response = read_all(stream);
+    assert!(response.contains(expected), "{response}");
+}
+
+#[test]
+fn the_only_broker_keeps_running_and_the_console_is_not_counted_as_a_client() {
+    let dev = Dev::start();
+    let browser = Browser::sign_in(&dev);
+    assert_responds(browser.change("stop", 1), "broker 1 is the only broker");
+    let mut events = browser.send("GET", "/cluster/events", "");
+    events.read_exact(&mut [0]).expect("the stream has begun");
+    let (_, last) = dev.stop();
+    assert!(last.contains("stopping: 0 clients told, 0 partitions synced, clean"), "{last}");
+}
+
+#[test]
+fn the_link_is_the_last_line_and_a_named_address_must_be_free() {
+    let (home, start) = (Home::new(), "dev --ephemeral --listen 127.0.0.1:0 --admin 127.0.0.1:0 --no-kafka");
+    let taken = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let line = format!("{start} --console {}", taken.local_addr().expect("it is bound"));
+    let refusal = home.expect_failure(&words(&line), 1);
+    assert!(refusal.contains("the console cannot listen") && refusal.contains("--no-console"), "{refusal}");
+
+    let without = home.spawn(&words(&format!("{start} --no-console --json"))).line();
+    assert!(without.ends_with(r#""console":null}"#), "{without}");
+
+    let mut dev = home.spawn(&words(&format!("{start} --console 127.0.0.1:0")));
+    let mut lines = std::iter::repeat_with(|| dev.error_line()).take_while(|line| !line.is_empty());
+    lines.find(|line| line.starts_with("next: ")).expect("it is ready");
+    assert!(lines.next().is_some_and(|line| line.starts_with("console http://127.0.0.1:")));
+}
+
+#[test]
+fn a_stopped_broker_returns_on_its_addresses_and_ctrl_c_is_clean_during_a_stop() {
+    let dev = Dev::start_in(Home::new(), &["--ephemeral", "--brokers", "3"]);
+    dev.home.stdout(&words("topic create orders --partitions 3 --replicas 3"));
+    let browser = Browser::sign_in(&dev);
+    let address =
+        |name: &str| dev.ready[name].as_str().and_then(|it| it.rsplit('/').next()).expect("an address");
+
+    assert_responds(browser.change("stop", 1), "Broker 1 has stopped.");
+    assert_responds(browser.change("stop", 2), "start broker 1 first");
+    assert_responds(browser.change("start", 2), "is running already");
+    assert_responds(browser.change("start", 7), "broker 7 does not run in this");
+    dev.home.run_with_stdin(&["produce", "orders"], "a\nb\n");
+
+    assert_responds(browser.change("start", 1), "Broker 1 has started.");
+    wait_until("all is well", || dev.home.status(&[])["is_well"] == true);
+    assert!(UdpSocket::bind(address("address")).is_err(), "the broker has its port again");
+    assert!(TcpStream::connect(address("admin")).is_ok() && TcpStream::connect(address("kafka")).is_ok());
+
+    let _stopping = browser.change("stop", 3);
+    wait_until("broker 3 stops", || dev.home.status(&[])["brokers"][2]["state"] != "serving");
+    let data = std::path::PathBuf::from(dev.ready["data"].as_str().expect("a path"));
+    let (_home, last) = dev.stop();
+    assert!(last.contains("console: broker 3 stopping: ") && !last.contains("NOT clean"), "{last}");
+    assert!(!data.exists());
+}
