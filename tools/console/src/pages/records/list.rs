@@ -1,0 +1,160 @@
+//! The page with a topic's records. Its rows arrive by the stream, so it appears at once for any topic.
+
+use std::sync::Arc;
+
+use axum::extract::{Path, State};
+use axum::http::StatusCode;
+use axum::response::Response;
+use futures_util::{FutureExt, StreamExt, stream};
+use maud::{Markup, html};
+use quire_command::connect::existing_topic_failure;
+use quire_command::output::thousands;
+use tokio::sync::mpsc;
+
+use super::query::Query;
+use super::{COLUMNS, search, tail};
+use crate::address;
+use crate::command_line::CommandLine;
+use crate::context::Context;
+use crate::live::{self, Update};
+use crate::pages::topics;
+use crate::params::Params;
+use crate::view::{self, Page, PageError, Section};
+
+const TAIL_ROWS_MAX: usize = 500;
+/// A topic with more partitions gets a number field instead of a menu.
+const MENU_PARTITIONS_MAX: usize = 100;
+/// One `quire consume` reads a few hundred partitions at most.
+const COMMAND_PARTITIONS_MAX: usize = 500;
+
+pub async fn page(
+    State(context): State<Arc<Context>>,
+    Path(name): Path<String>,
+    Params(mut query): Params<Query>,
+) -> Result<(StatusCode, Page), PageError> {
+    let described = context.client.admin().describe_topic_metadata(&name).await;
+    let partitions = described.map_err(|error| existing_topic_failure(&name, error))?.partitions.len();
+    if query.is_tail() {
+        (query.from, query.until, query.before) = (None, None, None);
+    }
+    let top = html! { (topics::header(&context, &name, "Records")) (form(&name, &query, partitions)) };
+    if let Err(failure) = query.check(partitions) {
+        let body = html! { (top) (view::failure(&failure)) };
+        return Ok((StatusCode::BAD_REQUEST, Page::new(Section::Topics, &name, body)));
+    }
+    let body = html! { (top) (results(&query)) (command(&context, &name, &query, partitions)) };
+    let stream = address::with_query(&format!("{}/records/events", address::topic(&name)), &query);
+    Ok((StatusCode::OK, Page::new(Section::Topics, &name, body).with_stream(stream)))
+}
+
+/// Sends the updates `rows`, `status` and `pager`. The stream itself polls the work, so closing it ends the work.
+pub async fn events(
+    State(context): State<Arc<Context>>,
+    Path(name): Path<String>,
+    Params(query): Params<Query>,
+) -> Response {
+    let (sender, mut receiver) = mpsc::channel(1);
+    let client = context.client.clone();
+    let work = async move {
+        let result = match query.is_tail() {
+            true => tail::run(&client, &name, &query, &sender).await,
+            false => search::run(&client, &name, &query, &sender).await,
+        };
+        if let Err(failure) = result {
+            drop(sender.send(Update::new("status", view::failure(&failure))).await);
+        }
+        None
+    };
+    let updates = stream::poll_fn(move |task| receiver.poll_recv(task));
+    let updates = stream::select(updates, work.boxed().into_stream().filter_map(std::future::ready));
+    live::respond(&context, updates)
+}
+
+fn form(name: &str, query: &Query, partitions: usize) -> Markup {
+    let input = |label, name, value: &Option<String>, placeholder| {
+        let key = (name == "text").then_some("/");
+        view::field(
+            label,
+            html! { input name=(name) value=[value] placeholder=(placeholder) data-key=[key] autocomplete="off" spellcheck="false"; },
+        )
+    };
+    let partition = html! {
+        @if partitions > MENU_PARTITIONS_MAX {
+            input name="partition" type="number" min="0" max=(partitions - 1) value=[query.partition] placeholder="All";
+        } @else {
+            select name="partition" {
+                option value="" { "All" }
+                @for partition in 0..partitions as u32 { option selected[query.partition == Some(partition)] { (partition) } }
+            }
+        }
+    };
+    html! {
+        form.toolbar.record-search role="search" action=(address::topic(name)) {
+            (view::field("Partition", partition))
+            (input("Text", "text", &query.text, "in the key or value"))
+            (input("Key", "key", &query.key, "the whole key"))
+            (input("Header", "header", &query.header, "name=value"))
+            @if !query.is_tail() {
+                (input("From", "from", &query.from, "2h, 2013-06-13T08:00"))
+                (input("Until", "until", &query.until, "end"))
+            }
+            .actions {
+                @if query.is_tail() {
+                    button.primary name="tail" value="true" { "Apply" }
+                    button { "Leave the tail" }
+                } @else {
+                    button.primary { "Search" }
+                    button name="tail" value="true" { "Tail" }
+                    @if query.is_search() { a.button href=(address::topic(name)) { "Clear" } }
+                }
+            }
+        }
+    }
+}
+
+fn results(query: &Query) -> Markup {
+    let (stop, resume) = if query.is_tail() { ("Pause", "Resume") } else { ("Cancel", "Continue") };
+    let (swap, rows_max) =
+        if query.is_tail() { ("afterbegin", Some(TAIL_ROWS_MAX)) } else { ("beforeend", None) };
+    html! {
+        section.panel.records {
+            .record-status {
+                #status sse-swap="status" { p { "Reading…" } }
+                span.when-paused { (view::badge(view::Tone::Warning, if query.is_tail() { "Paused" } else { "Cancelled" })) }
+                @if query.is_tail() || query.is_search() {
+                    button type="button" data-pause data-key="p" { span.when-running { (stop) } span.when-paused { (resume) } }
+                }
+            }
+            .scroll tabindex="0" role="group" aria-label="Records" {
+                table {
+                    thead { tr { @for (title, class) in COLUMNS { th scope="col" class=(class) { (title) } } } }
+                    tbody sse-swap="rows" hx-swap=(swap) data-rows-max=[rows_max] {}
+                }
+            }
+            div sse-swap="pager" {}
+        }
+    }
+}
+
+fn command(context: &Context, name: &str, query: &Query, partitions: usize) -> Markup {
+    let is_partial = query.partition.is_none() && partitions > COMMAND_PARTITIONS_MAX;
+    let line = CommandLine::new(&context.options.choice, "consume")
+        .argument(name)
+        .optional("--partition", query.partition)
+        .optional("--partition", is_partial.then(|| format!("0-{}", COMMAND_PARTITIONS_MAX - 1)))
+        .optional("--from", if query.is_tail() { Some("end") } else { query.from.as_deref() })
+        .optional("--until", query.until.as_ref())
+        .optional("--key", query.key.as_ref())
+        .optional("--header", query.header.as_ref())
+        .optional("--contains", query.text.as_ref())
+        .flag(if query.is_tail() { "--follow" } else { "--no-follow" }, true);
+    html! {
+        .record-command {
+            p.label {
+                "On the command line, oldest first"
+                @if is_partial { ", for " (COMMAND_PARTITIONS_MAX) " of the " (thousands(partitions as u64)) " partitions at a time" }
+            }
+            (line)
+        }
+    }
+}

@@ -1,0 +1,122 @@
+//! Reads several partitions at once, and keeps the newest records that match a filter.
+
+use std::collections::VecDeque;
+use std::fmt::{self, Display};
+use std::ops::ControlFlow;
+use std::str::FromStr;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use futures_util::{StreamExt, stream};
+use maud::{Markup, html};
+use quire_client::Bytes;
+use quire_command::failure::Failure;
+use quire_command::record::filter::FilterArgs;
+use serde::{Deserialize, Serialize};
+
+use super::row::Row;
+use super::source::{OffsetRange, Source};
+
+/// Each read holds its buffer and one batch, so this limits the memory of a page.
+const CONCURRENT_READS: usize = 8;
+
+/// A record's place in a list. The newest record has the greatest key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct SortKey {
+    /// The highest timestamp in the partition up to this record. `None` in a list that is ordered by partition and offset.
+    pub time: Option<i64>,
+    pub partition: u32,
+    pub offset: u64,
+}
+
+impl Display for SortKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}.{}", self.partition, self.offset)?;
+        self.time.map_or(Ok(()), |time| write!(f, ".{time}"))
+    }
+}
+
+impl FromStr for SortKey {
+    type Err = std::num::ParseIntError;
+
+    fn from_str(text: &str) -> Result<SortKey, Self::Err> {
+        let mut parts = text.splitn(3, '.');
+        let (partition, offset) =
+            (parts.next().unwrap_or_default().parse()?, parts.next().unwrap_or_default().parse()?);
+        Ok(SortKey { time: parts.next().map(str::parse).transpose()?, partition, offset })
+    }
+}
+
+/// One read of several ranges.
+pub struct MatchReader<'a, S> {
+    pub source: &'a S,
+    pub filter: &'a FilterArgs,
+    /// The lowest [`SortKey::time`] in the ranges.
+    pub time_min: Option<i64>,
+    pub rows_max: usize,
+    /// The read stops early after this many matches.
+    pub matches_max: u64,
+    /// The read stops early after this many records.
+    pub records_max: u64,
+    /// Counts the records of this read while it runs.
+    pub progress: &'a AtomicU64,
+}
+
+/// The result of a read.
+#[derive(Debug, Default)]
+pub struct Matches {
+    /// The newest matches, newest first.
+    pub rows: Vec<(SortKey, Row)>,
+    pub matched: u64,
+    pub records_read: u64,
+    pub bytes_read: u64,
+    /// The key of the oldest record that was read, matching or not.
+    pub oldest: Option<SortKey>,
+    /// Whether the read stopped early, so that newer matches may be missing.
+    pub is_partial: bool,
+}
+
+impl Matches {
+    pub fn render_rows(&self) -> Markup {
+        html! { @for (_, row) in &self.rows { (row) } }
+    }
+}
+
+impl<S: Source> MatchReader<'_, S> {
+    pub async fn read(&self, ranges: Vec<OffsetRange>) -> Result<Matches, Failure> {
+        self.progress.store(0, Relaxed);
+        let matched = AtomicU64::new(0);
+        let reads = stream::iter(ranges).map(|range| self.read_range(range, &matched));
+        let mut reads = reads.buffer_unordered(CONCURRENT_READS);
+        let mut all = Matches::default();
+        while let Some(one) = reads.next().await.transpose()? {
+            if one.is_partial {
+                return Ok(one);
+            }
+            all.rows.extend(one.rows);
+            all.rows.sort_by_key(|(key, _)| std::cmp::Reverse(*key));
+            all.rows.truncate(self.rows_max);
+            all.bytes_read += one.bytes_read;
+            all.oldest = all.oldest.into_iter().chain(one.oldest).min();
+        }
+        Ok(Matches { matched: matched.load(Relaxed), records_read: self.progress.swap(0, Relaxed), ..all })
+    }
+
+    async fn read_range(&self, range: OffsetRange, matched: &AtomicU64) -> Result<Matches, Failure> {
+        let (mut found, mut rows, mut time) = (Matches::default(), VecDeque::new(), self.time_min);
+        let read = self.source.read(range, |record| {
+            time = time.map(|time| time.max(record.timestamp.0));
+            let key = SortKey { time, partition: range.partition, offset: record.offset.0 };
+            found.oldest.get_or_insert(key);
+            found.bytes_read += record.value.as_ref().map_or(0, Bytes::len) as u64;
+            found.is_partial = self.progress.fetch_add(1, Relaxed) >= self.records_max;
+            if self.filter.matches(&record) {
+                found.is_partial |= matched.fetch_add(1, Relaxed) >= self.matches_max;
+                rows.push_front((key, Row::new(&record)));
+                rows.truncate(self.rows_max);
+            }
+            if found.is_partial { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        });
+        read.await?;
+        Ok(Matches { rows: rows.into(), ..found })
+    }
+}

@@ -1,0 +1,161 @@
+//! The parameters that select records.
+
+use maud::{Markup, html};
+use quire_client::{Offset, PartitionDescription, Position, TopicDescription};
+use quire_command::failure::Failure;
+use quire_command::output::{counted, list, thousands};
+use quire_command::position::{PositionArg, reject_reversed};
+use quire_command::record::filter::FilterArgs;
+use quire_command::time;
+use quire_command::topic::partitions::has_known_offsets;
+use serde::{Deserialize, Serialize};
+
+use super::matches::SortKey;
+use crate::view;
+
+/// The parameters as the user wrote them.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct Query {
+    pub partition: Option<u32>,
+    pub from: Option<String>,
+    pub until: Option<String>,
+    pub key: Option<String>,
+    pub header: Option<String>,
+    pub text: Option<String>,
+    /// The [`SortKey`] of the last row on the previous page.
+    pub before: Option<String>,
+    pub tail: Option<bool>,
+    /// The state of a stream that the browser opens again.
+    #[serde(skip_serializing)]
+    pub cursor: Option<String>,
+}
+
+/// The checked parameters.
+#[derive(Debug)]
+pub struct Selection {
+    pub partition: Option<u32>,
+    pub from: Position,
+    pub until: Position,
+    pub filter: FilterArgs,
+    pub before: Option<SortKey>,
+}
+
+impl Query {
+    pub fn is_tail(&self) -> bool {
+        self.tail == Some(true)
+    }
+
+    pub fn is_search(&self) -> bool {
+        [&self.from, &self.until, &self.key, &self.header, &self.text].iter().any(|it| it.is_some())
+    }
+
+    /// Checks the parameters for a topic with this number of partitions.
+    pub fn check(&self, partitions: usize) -> Result<Selection, Failure> {
+        if let Some(partition) = self.partition.filter(|partition| *partition as usize >= partitions) {
+            return Err(Failure::usage(format!(
+                "the topic has partitions 0 to {}, not {partition}",
+                partitions.saturating_sub(1)
+            )));
+        }
+        let from = parse("From", &self.from)?.unwrap_or(PositionArg(Position::Beginning));
+        let until = parse("Until", &self.until)?.unwrap_or(PositionArg(Position::End));
+        reject_reversed(from, Some(until))?;
+        // As on the command line, offset 0 means the log start.
+        let from = if from.0 == Position::Offset(Offset::ZERO) { Position::Beginning } else { from.0 };
+        let is_offset = |position| matches!(position, Position::Offset(_) | Position::BeforeEnd(_));
+        if (is_offset(from) || is_offset(until.0)) && self.partition.is_none() && partitions > 1 {
+            return Err(Failure::usage("an offset belongs to one partition")
+                .hint("choose a partition, or write a time (2013-06-13T08:00Z) or an age (2h)"));
+        }
+        let mut filter = FilterArgs::default();
+        filter.key.extend(self.key.clone());
+        filter.header.extend(parse("Header", &self.header)?);
+        filter.contains.clone_from(&self.text);
+        Ok(Selection {
+            partition: self.partition,
+            from,
+            until: until.0,
+            filter,
+            before: parse("before", &self.before)?,
+        })
+    }
+
+    /// Describes the filter as ` with the key “a” and the text “b”`. Renders nothing without a filter.
+    pub fn describe_filter(&self) -> Markup {
+        let conditions = [("key", &self.key), ("header", &self.header), ("text", &self.text)];
+        let conditions = conditions.into_iter().filter_map(|(name, value)| Some((name, value.as_ref()?)));
+        html! {
+            @for (index, (name, value)) in conditions.enumerate() {
+                (if index == 0 { " with the " } else { " and the " }) (name) " “" (view::line(value.as_bytes(), 80)) "”"
+            }
+        }
+    }
+}
+
+impl Selection {
+    pub fn partitions<'a>(&self, topic: &'a TopicDescription) -> Vec<&'a PartitionDescription> {
+        topic
+            .partitions
+            .iter()
+            .filter(|it| self.partition.is_none_or(|chosen| chosen == it.partition.0))
+            .collect()
+    }
+
+    /// Describes the range as `from the beginning until offset 5`.
+    pub fn describe_range(&self) -> String {
+        let describe = |position| match position {
+            Position::Beginning => "the beginning".to_owned(),
+            Position::End => "the end".to_owned(),
+            Position::Offset(offset) => format!("offset {}", thousands(offset.0)),
+            Position::BeforeEnd(count) => format!("{} before the end", counted(count, "offset")),
+            Position::Timestamp(at) => time::show(at),
+        };
+        format!("from {} until {}", describe(self.from), describe(self.until))
+    }
+}
+
+/// Names the partitions whose records are missing from the page. Renders nothing if all are readable.
+pub fn unreadable_notice(partitions: &[&PartitionDescription]) -> Markup {
+    let missing: Vec<_> = partitions.iter().filter(|it| !has_known_offsets(it)).collect();
+    let first: Vec<_> = missing.iter().take(8).map(|it| it.partition.0).collect();
+    html! {
+        @if let Some(partition) = missing.first() {
+            p.notice.warning {
+                "The records of " (counted(missing.len() as u64, "partition")) " (" (list(&first))
+                @if missing.len() > first.len() { ", …" } ") are missing: "
+                @if let Some(error) = &partition.error { (view::text(&error.to_string())) "." } @else { "there is no leader." }
+            }
+        }
+    }
+}
+
+fn parse<T: std::str::FromStr<Err: std::fmt::Display>>(
+    field: &str,
+    text: &Option<String>,
+) -> Result<Option<T>, Failure> {
+    let parsed = text.as_deref().map(str::parse::<T>).transpose();
+    parsed
+        .map_err(|error| Failure::usage(format!("the field \"{field}\" is invalid")).hint(error.to_string()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn invalid_parameters_are_rejected_with_their_cause() {
+        let check = |encoded: &str| crate::params::parse::<Query>(encoded).expect("a query").check(3);
+        for (encoded, cause) in [
+            ("partition=3", "partitions 0 to 2, not 3"),
+            ("from=begining", "did you mean"),
+            ("from=1h&until=2h", "ends before it begins"),
+            ("until=5", "belongs to one partition"),
+            ("header=carrier", "\"Header\" is invalid"),
+            ("before=1", "\"before\" is invalid"),
+        ] {
+            let message = check(encoded).expect_err(encoded).to_string();
+            assert!(message.contains(cause), "{message}");
+        }
+        assert!(check("partition=2&from=5&until=-1&before=2.7").is_ok() && check("from=0").is_ok());
+    }
+}

@@ -1,0 +1,202 @@
+//! The page of one record, and the download of its key or value.
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+
+use axum::extract::{Path, State};
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use maud::{Markup, html};
+use quire_client::{Bytes, ConsumedRecord, DeadLetter, PartitionIndex, Position};
+use quire_command::connect::existing_topic_failure;
+use quire_command::failure::Failure;
+use quire_command::output::{bytes, counted, thousands};
+use quire_command::record::filter::FilterArgs;
+use quire_command::time;
+
+use super::content::Content;
+use super::row::preview;
+use super::scan::Scan;
+use super::source::{OffsetRange, Source, TopicSource};
+use crate::address;
+use crate::command_line::CommandLine;
+use crate::context::Context;
+use crate::pages::topics;
+use crate::view::{self, Page, PageError, Section};
+
+const HEADERS_MAX: usize = 200;
+const HEADER_CHARS_MAX: usize = 1_000;
+
+/// An offset with its record and its partition's range.
+struct Lookup {
+    offset: u64,
+    log: OffsetRange,
+    record: Option<ConsumedRecord>,
+    /// The offset of the next record.
+    next: Option<u64>,
+}
+
+pub async fn page(
+    State(context): State<Arc<Context>>,
+    Path((name, partition, offset)): Path<(String, String, String)>,
+) -> Result<(StatusCode, Page), PageError> {
+    let found = look_up(&context, &name, &partition, &offset).await?;
+    let (partition, offset) = (found.log.partition, found.offset);
+    let previous = previous_offset(&TopicSource::new(&context.client, &name), &found).await?;
+    let link = |offset| address::record(&name, partition, offset);
+    let title = format!("Partition {partition}, offset {}", thousands(offset));
+    let command = CommandLine::new(&context.options.choice, "consume").argument(&name);
+    let command = command.option("--partition", partition).option("--from", offset).option("--count", 1);
+    let body = html! {
+        (topics::header(&context, &name, "Records"))
+        .heading {
+            h2 { (title) }
+            .actions {
+                @if let Some(offset) = previous { a.button href=(link(offset)) rel="prev" data-key="p" { "Previous" } }
+                @if let Some(offset) = found.next { a.button href=(link(offset)) rel="next" data-key="n" { "Next" } }
+            }
+        }
+        @if let Some(record) = &found.record {
+            (details(record))
+            .record-command { p.label { "On the command line" } (command) }
+        } @else {
+            p.notice.warning { (explain_absence(&found)) }
+        }
+    };
+    let status = if found.record.is_some() { StatusCode::OK } else { StatusCode::NOT_FOUND };
+    Ok((status, Page::new(Section::Topics, &format!("{title} · {name}"), body)))
+}
+
+/// Sends the bytes as an attachment, which no browser interprets.
+pub async fn download(
+    State(context): State<Arc<Context>>,
+    Path((name, partition, offset, part)): Path<(String, String, String, String)>,
+) -> Result<Response, PageError> {
+    let found = look_up(&context, &name, &partition, &offset).await?;
+    let record = found.record.as_ref().ok_or_else(|| PageError::not_found(explain_absence(&found)))?;
+    let content = match part.as_str() {
+        "key" => record.key.clone(),
+        "value" => record.value.clone(),
+        _ => None,
+    };
+    let content = content.ok_or_else(|| PageError::not_found(format!("the record has no {part}")))?;
+    let disposition =
+        format!("attachment; filename=\"{name}-{}-{}.{part}\"", record.partition, record.offset);
+    let headers = [
+        (header::CONTENT_TYPE, "application/octet-stream".to_owned()),
+        (header::CONTENT_DISPOSITION, disposition),
+    ];
+    Ok((headers, content).into_response())
+}
+
+async fn look_up(context: &Context, name: &str, partition: &str, offset: &str) -> Result<Lookup, PageError> {
+    let (Ok(partition), Ok(offset)) = (partition.parse::<u32>(), offset.parse::<u64>()) else {
+        return Err(PageError::not_found(format!("{partition}/{offset} is not a partition and an offset")));
+    };
+    let ends = context.client.admin().list_offsets(name, [(PartitionIndex(partition), Position::End)]).await;
+    let ends = ends.map_err(|error| existing_topic_failure(name, error))?;
+    let (start, end) = ends.first().map_or((0, 0), |it| (it.log_start.0, it.high_watermark.0));
+    let mut found = Lookup { offset, log: OffsetRange { partition, start, end }, record: None, next: None };
+    let source = TopicSource::new(&context.client, name);
+    let read = source.read(OffsetRange { partition, start: start.max(offset), end }, |record| {
+        if record.offset.0 == offset {
+            found.record = Some(record);
+            return ControlFlow::Continue(());
+        }
+        found.next = Some(record.offset.0);
+        ControlFlow::Break(())
+    });
+    read.await?;
+    Ok(found)
+}
+
+/// Finds the previous record, which compaction may have left far behind.
+async fn previous_offset(source: &TopicSource<'_>, found: &Lookup) -> Result<Option<u64>, Failure> {
+    let (filter, older) =
+        (FilterArgs::default(), OffsetRange { end: found.offset.min(found.log.end), ..found.log });
+    let mut scan = Scan::new(source, &filter, vec![older], false);
+    while scan.unread_offsets() > 0 {
+        if let Some((key, _)) = scan.read_slice(1, time::now(), &AtomicU64::new(0)).await?.rows.first() {
+            return Ok(Some(key.offset));
+        }
+    }
+    Ok(None)
+}
+
+fn explain_absence(found: &Lookup) -> String {
+    let OffsetRange { start, end, .. } = found.log;
+    match found.offset {
+        offset if offset < start => format!(
+            "Retention or a trim has removed this record. The partition starts at offset {}.",
+            thousands(start)
+        ),
+        offset if offset >= end => {
+            format!("This offset has no record yet. The next record will have offset {}.", thousands(end))
+        }
+        _ => "Compaction has removed this record, or its batch is malformed.".to_owned(),
+    }
+}
+
+fn details(record: &ConsumedRecord) -> Markup {
+    let address = address::record(&record.topic, record.partition.0, record.offset.0);
+    let size =
+        |content: &Option<Bytes>| content.as_ref().map_or("null".to_owned(), |it| bytes(it.len() as u64));
+    let headers = html! {
+        @for header in record.headers.iter().take(HEADERS_MAX) {
+            tr.record-header {
+                td.mono.wrap { (preview(Some(header.key.as_bytes()), HEADER_CHARS_MAX)) }
+                td.mono.wrap.wide { (preview(header.value.as_deref(), HEADER_CHARS_MAX)) }
+            }
+        }
+    };
+    html! {
+        @if let Some(origin) = DeadLetter::parse(record) { (dead_letter(&origin)) }
+        dl.stats.record-facts {
+            (view::stat("Time (UTC)", view::timestamp(record.timestamp)))
+            (view::stat("Key", size(&record.key)))
+            (view::stat("Value", size(&record.value)))
+            (view::stat("Headers", thousands(record.headers.len() as u64)))
+        }
+        (content_panel("Key", record.key.as_deref(), &format!("{address}/key")))
+        (content_panel("Value", record.value.as_deref(), &format!("{address}/value")))
+        @if !record.headers.is_empty() {
+            (view::panel("Headers", html! {
+                (view::table("Headers", &[("Name", ""), ("Value", "wide")], headers))
+                @if record.headers.len() > HEADERS_MAX { .pager { span { "The first " (HEADERS_MAX) " headers are shown. The command below prints all with --json." } } }
+            }))
+        }
+    }
+}
+
+fn content_panel(title: &str, data: Option<&[u8]>, download: &str) -> Markup {
+    let content = data.filter(|data| !data.is_empty()).map(|data| (Content::new(data), data.len()));
+    html! {
+        section.panel.record-content aria-label=(title) {
+            header {
+                h2 { (title) }
+                @if let Some((content, size)) = &content {
+                    (view::badge(view::Tone::Neutral, content.format))
+                    @if content.shown_bytes < *size { span.muted { "The first " (bytes(content.shown_bytes as u64)) " of " (bytes(*size as u64)) } }
+                    a href=(download) download { "Download" }
+                }
+            }
+            .padded { @if let Some((content, _)) = &content { (content.html) } @else { p { (preview(data, 0)) } } }
+        }
+    }
+}
+
+fn dead_letter(origin: &DeadLetter) -> Markup {
+    let short = |text: &str| view::line(text.as_bytes(), HEADER_CHARS_MAX);
+    let place = html! { (short(&origin.topic)) ", partition " (origin.partition.0) ", offset " (thousands(origin.offset.0)) };
+    // Any producer can write these headers, and other text could lead to another page.
+    let is_topic_name = origin.topic.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c))
+        && origin.topic.contains(|c| c != '.');
+    html! {
+        p.notice {
+            "This is a dead letter from "
+            @if is_topic_name { a href=(address::record(&origin.topic, origin.partition.0, origin.offset.0)) { (place) } } @else { (place) }
+            ". The group " (short(&origin.group)) " gave up after " (counted(origin.attempts.into(), "attempt")) ": " (short(&origin.error))
+        }
+    }
+}

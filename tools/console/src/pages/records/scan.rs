@@ -1,0 +1,308 @@
+//! Reads a topic backwards, slice by slice, although logs can only be read forwards.
+//!
+//! Records are ordered by [`SortKey`], whose time never decreases within a partition. A broker's lookup of a time returns the
+//! offset at which that time is reached. One key therefore stands for an offset in every partition, which keeps addresses short.
+//! A binary search over time finds the newest slice without reading records.
+
+use std::sync::atomic::AtomicU64;
+
+use quire_client::Timestamp;
+use quire_command::failure::Failure;
+use quire_command::record::filter::FilterArgs;
+
+use super::matches::{MatchReader, Matches, SortKey};
+use super::source::{OffsetRange, Source, count_offsets};
+
+/// Slices grow until one has this many records or bytes. Larger slices would delay the rows.
+const SLICE_RECORDS: u64 = 100_000;
+const SLICE_BYTES: u64 = 64 * 1024 * 1024;
+/// A slice with more matches is abandoned for a smaller one, because only its newest matches are needed.
+const SLICE_MATCHES_MAX: u64 = 2_000;
+
+/// The unread part of a topic.
+pub struct Scan<'a, S> {
+    source: &'a S,
+    filter: &'a FilterArgs,
+    /// In the order of their partitions.
+    unread: Vec<OffsetRange>,
+    /// No unread record has a later time. `None` orders by partition and offset.
+    time_max: Option<i64>,
+    /// The next slice has up to twice this number of offsets.
+    slice_offsets: u64,
+}
+
+impl<'a, S: Source> Scan<'a, S> {
+    /// Starts at the end of `ranges`. If `is_by_time`, each must start at the log start or at the offset of a time.
+    pub fn new(
+        source: &'a S,
+        filter: &'a FilterArgs,
+        mut ranges: Vec<OffsetRange>,
+        is_by_time: bool,
+    ) -> Scan<'a, S> {
+        ranges.retain(|range| range.count() > 0);
+        Scan { source, filter, unread: ranges, time_max: is_by_time.then_some(i64::MAX), slice_offsets: 1 }
+    }
+
+    /// Starts with one slice of all offsets. This suits a source that skips most records, such as the key index.
+    pub fn start_with_everything(&mut self) {
+        self.slice_offsets = self.unread_offsets();
+    }
+
+    pub fn unread_offsets(&self) -> u64 {
+        count_offsets(&self.unread)
+    }
+
+    /// Skips the record with `key` and all newer ones.
+    pub async fn skip_to(&mut self, key: SortKey) -> Result<(), Failure> {
+        let (mut from_time, mut after_time) = (self.unread.clone(), Vec::new());
+        if let Some(time) = key.time {
+            from_time = self.since(&self.unread, time).await?.0;
+            if let Some(next) = time.checked_add(1) {
+                after_time = self.since(&from_time, next).await?.0;
+            }
+        }
+        for range in &mut self.unread {
+            range.end = match range.partition.cmp(&key.partition) {
+                std::cmp::Ordering::Less => start_in(&after_time, range),
+                std::cmp::Ordering::Equal => range.end.min(key.offset),
+                std::cmp::Ordering::Greater => start_in(&from_time, range),
+            };
+        }
+        self.unread.retain(|range| range.count() > 0);
+        self.time_max = key.time;
+        Ok(())
+    }
+
+    /// Reads the newest unread slice, and returns up to `rows_max` of its matches. `progress` counts its records meanwhile.
+    pub async fn read_slice(
+        &mut self,
+        rows_max: usize,
+        now: Timestamp,
+        progress: &AtomicU64,
+    ) -> Result<Matches, Failure> {
+        // Opening a partition costs as much as reading hundreds of records.
+        let slice_records = SLICE_RECORDS.max(200 * self.unread.len() as u64);
+        loop {
+            self.slice_offsets = self.slice_offsets.max(rows_max as u64);
+            let (slice, time_min) = self.newest_slice(now).await?;
+            let (source, filter, records_max) = (self.source, self.filter, 16 * slice_records);
+            let reader = MatchReader {
+                source,
+                filter,
+                time_min,
+                rows_max,
+                matches_max: SLICE_MATCHES_MAX,
+                records_max,
+                progress,
+            };
+            let matches = reader.read(slice.clone()).await?;
+            if matches.is_partial {
+                self.slice_offsets /= 8;
+                continue;
+            }
+            self.unread.iter_mut().for_each(|range| range.end = start_in(&slice, range));
+            self.unread.retain(|range| range.count() > 0);
+            self.time_max = time_min;
+            if matches.records_read < slice_records && matches.bytes_read < SLICE_BYTES {
+                self.slice_offsets = self.slice_offsets.saturating_mul(4);
+            }
+            return Ok(matches);
+        }
+    }
+
+    /// Returns the newest unread offsets, and the lowest time that their records can have.
+    async fn newest_slice(&self, now: Timestamp) -> Result<(Vec<OffsetRange>, Option<i64>), Failure> {
+        let wanted = self.slice_offsets;
+        let Some(mut high) = self.time_max else { return Ok((fill_up(&[], &self.unread, wanted), None)) };
+        // `enough` has the offsets from the time `low` on, and `too_few` has those after the time `high`.
+        let (mut low, mut enough, mut too_few) = (i64::MIN, self.unread.clone(), Vec::new());
+        while count_offsets(&enough) > wanted.saturating_mul(2) {
+            if low >= high {
+                return Ok((fill_up(&too_few, &enough, wanted), Some(low)));
+            }
+            // Nearly all timestamps lie between 1970 and now, so these two probes save half of the lookups.
+            let likely_bounds =
+                [0, now.0.saturating_add(60_000)].into_iter().find(|time| low < *time && *time <= high);
+            let probe = likely_bounds.unwrap_or(low.midpoint(high).max(low + 1));
+            let (ranges, first_time) = self.since(&enough, probe).await?;
+            match count_offsets(&ranges) < wanted {
+                true => (high, too_few) = (probe - 1, ranges),
+                false => (low, enough) = (first_time, ranges),
+            }
+        }
+        Ok((enough, Some(low)))
+    }
+
+    /// Returns the parts of `ranges` from `time` on, and the lowest time that their records can have.
+    async fn since(&self, ranges: &[OffsetRange], time: i64) -> Result<(Vec<OffsetRange>, i64), Failure> {
+        let (mut parts, mut first_time) = (Vec::new(), i64::MAX);
+        for (range, found) in ranges.iter().zip(self.source.find_time(ranges, time).await?) {
+            if found.offset.0 < range.end {
+                parts.push(OffsetRange { start: range.start.max(found.offset.0), ..*range });
+                first_time = first_time.min(found.timestamp.map_or(time, |first| first.0.max(time)));
+            }
+        }
+        Ok((parts, first_time))
+    }
+}
+
+/// Returns where `parts` starts in the partition of `range`, or else the end of `range`.
+fn start_in(parts: &[OffsetRange], range: &OffsetRange) -> u64 {
+    parts
+        .binary_search_by_key(&range.partition, |part| part.partition)
+        .map_or(range.end, |index| parts[index].start)
+}
+
+/// Extends `newest` within `all` to `wanted` offsets. The added records have the same time, so higher partitions come first.
+fn fill_up(newest: &[OffsetRange], all: &[OffsetRange], wanted: u64) -> Vec<OffsetRange> {
+    let mut missing = wanted.saturating_sub(count_offsets(newest));
+    let mut slice = all.to_vec();
+    for range in slice.iter_mut().rev() {
+        let start = start_in(newest, range);
+        let added = missing.min(start.saturating_sub(range.start));
+        (range.start, missing) = (start - added, missing - added);
+    }
+    slice.retain(|range| range.count() > 0);
+    slice
+}
+
+#[cfg(test)]
+mod tests {
+    use std::ops::ControlFlow;
+    use std::sync::atomic::Ordering::Relaxed;
+
+    use futures_util::FutureExt;
+    use proptest::prelude::*;
+    use quire_client::{ConsumedRecord, Offset, PartitionIndex, PartitionOffset};
+
+    use super::*;
+
+    /// Each partition's offsets and timestamps, and a count of the records that were read.
+    struct Logs(Vec<Vec<(u64, i64)>>, AtomicU64);
+
+    impl Logs {
+        fn range(&self, partition: u32) -> OffsetRange {
+            OffsetRange {
+                partition,
+                start: 0,
+                end: self.0[partition as usize].last().map_or(0, |last| last.0 + 1),
+            }
+        }
+
+        /// Reads one page with a new scan, as a request does.
+        fn page(
+            &self,
+            filter: &FilterArgs,
+            is_by_time: bool,
+            before: Option<SortKey>,
+            rows: usize,
+        ) -> Vec<SortKey> {
+            let ranges = (0..self.0.len() as u32).map(|partition| self.range(partition)).collect();
+            let (mut scan, mut page) = (Scan::new(self, filter, ranges, is_by_time), Vec::new());
+            let read = async {
+                if let Some(before) = before {
+                    scan.skip_to(before.to_string().parse().expect("a key"))
+                        .await
+                        .expect("vectors do not fail");
+                }
+                while page.len() < rows && scan.unread_offsets() > 0 {
+                    let slice = scan.read_slice(rows - page.len(), Timestamp(10), &AtomicU64::new(0)).await;
+                    page.extend(slice.expect("vectors do not fail").rows.iter().map(|row| row.0));
+                }
+            };
+            read.now_or_never().expect("vectors are ready");
+            page
+        }
+    }
+
+    impl Source for Logs {
+        async fn find_time(
+            &self,
+            ranges: &[OffsetRange],
+            time: i64,
+        ) -> Result<Vec<PartitionOffset>, Failure> {
+            let find = |range: &OffsetRange| {
+                let found = self.0[range.partition as usize].iter().find(|record| record.1 >= time);
+                let end = Offset(self.range(range.partition).end);
+                PartitionOffset {
+                    partition: PartitionIndex(range.partition),
+                    offset: found.map_or(end, |record| Offset(record.0)),
+                    timestamp: found
+                        .map(|record| Timestamp(record.1))
+                        .filter(|time| *time != Timestamp::NONE),
+                    log_start: Offset::ZERO,
+                    high_watermark: end,
+                }
+            };
+            Ok(ranges.iter().map(find).collect())
+        }
+
+        async fn read(
+            &self,
+            range: OffsetRange,
+            mut visit: impl FnMut(ConsumedRecord) -> ControlFlow<()> + Send,
+        ) -> Result<(), Failure> {
+            let mut records =
+                self.0[range.partition as usize].iter().filter(|it| (range.start..range.end).contains(&it.0));
+            let _ = records.try_for_each(|&(offset, time)| {
+                self.1.fetch_add(1, Relaxed);
+                visit(ConsumedRecord {
+                    topic: "t".into(),
+                    partition: PartitionIndex(range.partition),
+                    offset: Offset(offset),
+                    timestamp: Timestamp(time),
+                    key: Some((offset % 3).to_string().into()),
+                    value: None,
+                    headers: Vec::new(),
+                })
+            });
+            Ok(())
+        }
+    }
+
+    fn any_log() -> impl Strategy<Value = Vec<(u64, i64)>> {
+        let gap = prop_oneof![9 => Just(1_u64), 1 => 1..1_000_000_u64];
+        let jitter = prop_oneof![60 => -4..4_i64, 1 => Just(i64::MAX), 1 => Just(i64::MIN)];
+        prop::collection::vec((gap, jitter), 0..25).prop_map(|steps| {
+            let records = steps.into_iter().enumerate().scan(0, |offset, (index, (gap, jitter))| {
+                *offset += gap;
+                Some((*offset - 1, jitter.saturating_add(index as i64 / 2)))
+            });
+            records.collect()
+        })
+    }
+
+    proptest! {
+        #[test]
+        fn pages_hold_every_match_once_and_in_order(
+            logs in prop::collection::vec(any_log(), 1..5), rows in 1..9_usize, is_by_time: bool, is_filtered: bool,
+        ) {
+            let mut expected = Vec::new();
+            for (partition, log) in (0..).zip(&logs) {
+                for (index, &(offset, _)) in log.iter().enumerate().filter(|(_, it)| !is_filtered || it.0 % 3 == 0) {
+                    let time = log[..=index].iter().map(|it| it.1).max().filter(|_| is_by_time);
+                    expected.push(SortKey { time, partition, offset });
+                }
+            }
+            expected.sort_by(|a, b| b.cmp(a));
+            let mut filter = FilterArgs::default();
+            filter.key.extend(is_filtered.then(|| "0".to_owned()));
+            let (logs, mut before) = (Logs(logs, AtomicU64::new(0)), None);
+            for page in expected.chunks(rows).chain([&[][..]]) {
+                prop_assert_eq!(logs.page(&filter, is_by_time, before, rows), page);
+                before = page.last().copied();
+            }
+        }
+    }
+
+    #[test]
+    fn a_page_reads_little_of_a_long_log_even_behind_a_gap() {
+        let dense: Vec<_> = (0..100_000).map(|offset| (offset, offset as i64)).collect();
+        let logs = Logs(vec![dense.clone(), dense.clone()], AtomicU64::new(0));
+        assert_eq!(logs.page(&FilterArgs::default(), true, None, 50)[49].offset, 99_975);
+        assert!(logs.1.into_inner() <= 100);
+        let logs = Logs(vec![[dense, vec![(1 << 30, 0)]].concat()], AtomicU64::new(0));
+        assert_eq!(logs.page(&FilterArgs::default(), false, None, 50)[49].offset, 99_951);
+        assert!(logs.1.into_inner() < 50_000);
+    }
+}

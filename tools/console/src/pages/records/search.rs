@@ -1,0 +1,184 @@
+//! Streams one page of records, newest first. The plain list is a search without conditions.
+
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use maud::{Markup, html};
+use quire_client::{Client, Position};
+use quire_command::failure::Failure;
+use quire_command::output::{counted, thousands};
+use quire_command::time;
+use quire_command::topic::partitions::has_known_offsets;
+use serde::{Deserialize, Serialize};
+use tokio::sync::mpsc::Sender;
+use tokio::time::{Instant, timeout_at};
+
+use super::matches::{Matches, SortKey};
+use super::query::{Query, Selection, unreadable_notice};
+use super::scan::Scan;
+use super::source::{OffsetRange, TopicSource};
+use crate::address;
+use crate::live::Update;
+
+const ROWS_PER_PAGE: usize = 50;
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The state of a search. It travels with the rows as the stream's cursor, so a reconnect repeats none.
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct SearchState {
+    /// This record and all newer ones are done.
+    before: Option<SortKey>,
+    shown: usize,
+    records_read: u64,
+}
+
+/// Sends the rows and the progress, and at the end a summary.
+pub async fn run(
+    client: &Client,
+    name: &str,
+    query: &Query,
+    updates: &Sender<Update>,
+) -> Result<(), Failure> {
+    let mut source = TopicSource::new(client, name);
+    let topic = source.describe().await?;
+    let selection = query.check(topic.partitions.len())?;
+    let resumed = query.cursor.as_deref().and_then(|cursor| serde_json::from_str(cursor).ok());
+    let mut state = resumed.unwrap_or(SearchState { before: selection.before, ..SearchState::default() });
+    // The index skips the records that an order by time depends on.
+    let is_indexed = topic.config.get("key.index.enable").is_some_and(|value| value == "true");
+    source.indexed_key =
+        query.key.as_deref().filter(|_| is_indexed && state.before.is_none_or(|key| key.time.is_none()));
+
+    let partitions = selection.partitions(&topic);
+    let readable = partitions.iter().filter(|it| has_known_offsets(it));
+    let ranges: Vec<_> = readable
+        .map(|it| OffsetRange { partition: it.partition.0, start: it.log_start.0, end: it.high_watermark.0 })
+        .collect();
+    let scope = match (&partitions[..], ranges.len()) {
+        ([only], 1) => format!("partition {}", only.partition),
+        (all, count) if all.len() == count => format!("all {}", counted(count as u64, "partition")),
+        (all, count) => format!("{} of {}", thousands(count as u64), counted(all.len() as u64, "partition")),
+    };
+    let is_by_time =
+        state.before.map_or(partitions.len() > 1 && source.indexed_key.is_none(), |key| key.time.is_some());
+    let mut scan =
+        Scan::new(&source, &selection.filter, narrow(&source, ranges, &selection).await?, is_by_time);
+    if let Some(before) = state.before {
+        scan.skip_to(before).await?;
+    }
+    if source.indexed_key.is_some() {
+        scan.start_with_everything();
+    }
+    let has_more = send_rows(&mut scan, &mut state, updates).await?;
+
+    let unreadable = source.unreadable_batches.load(Relaxed);
+    let status = html! {
+        @if query.is_search() {
+            p {
+                strong { "Found " (counted(state.shown as u64, "record")) } (query.describe_filter()) ". "
+                @if source.indexed_key.is_some() { "Searched the key index of " } @else { "Read " (counted(state.records_read, "record")) " in " }
+                (scope) ", " (selection.describe_range()) @if selection.before.is_some() { ", after the previous page" } ". "
+                @if has_more { "The search stopped at a full page; “Older” continues it." } @else { "The search is complete." }
+            }
+        } @else if state.shown > 0 {
+            p { strong { (counted(state.shown as u64, "record")) } " of " (scope) ", newest first." }
+        } @else {
+            p { "There are no " @if selection.before.is_some() { "older " } "records in " (scope) "." }
+        }
+        (unreadable_notice(&partitions))
+        @if unreadable > 0 { p.notice.warning { "Batches with malformed records were skipped: " (thousands(unreadable)) "." } }
+    };
+    let order = match (is_by_time, partitions.len()) {
+        (true, _) => {
+            "Ordered by time. A record with an earlier time than its predecessor keeps its place in its partition."
+        }
+        (false, 1) => "Ordered by offset.",
+        (false, _) => "Ordered by partition and offset.",
+    };
+    let pager = pager(name, query, order, state.before.filter(|_| has_more));
+    drop(
+        updates
+            .send(Update::new("pager", html! { @if state.shown > 0 || query.before.is_some() { (pager) } }))
+            .await,
+    );
+    drop(updates.send(Update::new("status", status)).await);
+    Ok(())
+}
+
+/// Limits `ranges` to the selection's positions, as `quire consume` does.
+async fn narrow(
+    source: &TopicSource<'_>,
+    mut ranges: Vec<OffsetRange>,
+    selection: &Selection,
+) -> Result<Vec<OffsetRange>, Failure> {
+    match selection.until {
+        Position::End => {}
+        // An end beyond the log is no error.
+        Position::Offset(offset) => ranges.iter_mut().for_each(|range| range.end = range.end.min(offset.0)),
+        until => {
+            let found = source.find(&ranges, until).await?;
+            ranges.iter_mut().zip(found).for_each(|(range, found)| range.end = found.offset.0);
+        }
+    }
+    if selection.from != Position::Beginning {
+        let found = source.find(&ranges, selection.from).await?;
+        ranges.iter_mut().zip(found).for_each(|(range, found)| range.start = found.offset.0);
+    }
+    Ok(ranges)
+}
+
+/// Scans until the page is full. Returns whether older records may match.
+async fn send_rows(
+    scan: &mut Scan<'_, TopicSource<'_>>,
+    state: &mut SearchState,
+    updates: &Sender<Update>,
+) -> Result<bool, Failure> {
+    let mut has_dropped_rows = false;
+    let mut next_report = Instant::now() + PROGRESS_INTERVAL;
+    while state.shown < ROWS_PER_PAGE && scan.unread_offsets() > 0 {
+        let (in_slice, total) = (AtomicU64::new(0), state.records_read.saturating_add(scan.unread_offsets()));
+        let mut slice = std::pin::pin!(scan.read_slice(ROWS_PER_PAGE - state.shown, time::now(), &in_slice));
+        let matches = loop {
+            if let Ok(matches) = timeout_at(next_report, &mut slice).await {
+                break matches?;
+            }
+            next_report = Instant::now() + PROGRESS_INTERVAL;
+            let read = state.records_read.saturating_add(in_slice.load(Relaxed));
+            drop(updates.send(Update::new("status", progress(read, total))).await);
+        };
+        has_dropped_rows = matches.matched > matches.rows.len() as u64;
+        state.advance(&matches);
+        let cursor = serde_json::to_string(&*state).expect("the state has only numbers");
+        drop(updates.send(Update::new("rows", matches.render_rows()).with_cursor(cursor)).await);
+    }
+    Ok(has_dropped_rows || scan.unread_offsets() > 0)
+}
+
+impl SearchState {
+    fn advance(&mut self, matches: &Matches) {
+        self.shown += matches.rows.len();
+        self.records_read = self.records_read.saturating_add(matches.records_read);
+        // A full page ends at its last row, because the slice may have further matches.
+        let last_row = matches.rows.last().map(|row| row.0).filter(|_| self.shown >= ROWS_PER_PAGE);
+        self.before = last_row.or(matches.oldest).or(self.before);
+    }
+}
+
+/// `total` counts offsets, and compaction may have removed some of their records.
+fn progress(read: u64, total: u64) -> Markup {
+    html! {
+        p { "Read " (thousands(read)) " of at most " (counted(total, "record")) "." }
+        progress value=(read) max=(total) aria-label="Progress" {}
+    }
+}
+
+fn pager(name: &str, query: &Query, order: &str, older: Option<SortKey>) -> Markup {
+    let address = |before| address::with_query(&address::topic(name), &Query { before, ..query.clone() });
+    html! {
+        .pager {
+            span { (order) }
+            @if query.before.is_some() { a.button href=(address(None)) { "Newest" } }
+            @if let Some(key) = older { a.button href=(address(Some(key.to_string()))) rel="next" data-key="n" { "Older" } }
+        }
+    }
+}
