@@ -41,6 +41,7 @@ const ASSETS: &[Asset] = &[
     asset!("stream.js", SCRIPT),
     asset!("charts.js", SCRIPT),
     asset!("page.js", SCRIPT),
+    asset!("replay.js", SCRIPT),
 ];
 
 /// A hash of all assets. It is part of their addresses, so browsers may cache them forever.

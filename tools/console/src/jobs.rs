@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
 use crate::change::Outcome;
+use crate::command_line::CommandLine;
 use crate::context::{Context, Routes};
 use crate::live::{self, Update};
 use crate::view::{self, Fragment, Page, PageError, Section, Tone};
@@ -40,6 +41,7 @@ struct Status {
     progress: String,
     fraction_done: Option<f64>,
     is_stop_requested: bool,
+    continuation: Option<CommandLine>,
     result: Option<Result<String, Failure>>,
 }
 
@@ -107,6 +109,11 @@ impl Job {
         self.status.send_modify(|status| (status.progress, status.fraction_done) = (progress, fraction_done));
     }
 
+    /// Sets the command that does the rest of a stopped job's work. The page shows it with the result.
+    pub fn set_continuation(&self, command: CommandLine) {
+        self.status.send_modify(|status| status.continuation = Some(command));
+    }
+
     /// Returns once the user has asked the job to stop. The task then finishes its pending work and returns.
     pub async fn stop_requested(&self) {
         drop(self.status.subscribe().wait_for(|status| status.is_stop_requested).await);
@@ -128,6 +135,7 @@ impl Job {
                 Some(Ok(sentence)) => p { (view::badge(Tone::Good, if status.is_stop_requested { "stopped" } else { "done" })) " " (view::text(sentence)) },
                 Some(Err(failure)) => { p { (view::text(&status.progress)) } (view::failure(failure)) }
             }
+            @if let Some(command) = &status.continuation { p.label { "This command continues the job" } (command) }
         };
         let controls = html! {
             @if status.result.is_none() {

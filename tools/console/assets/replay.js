@@ -1,0 +1,43 @@
+// The page Replay: the address follows the cursor, and a change of pace continues from the cursor.
+(() => {
+  "use strict";
+
+  /** Browsers limit how often a page may replace its address. */
+  const ADDRESS_INTERVAL_MS = 500;
+
+  document.addEventListener("htmx:afterSwap", () => {
+    const link = document.querySelector("a[data-follow]");
+    if (link instanceof HTMLAnchorElement) location.replace(link.href);
+  });
+
+  const form = document.getElementById("pace");
+  if (!(form instanceof HTMLFormElement)) return;
+  const field = (/** @type {string} */ name) => /** @type {HTMLInputElement} */ (form.elements.namedItem(name));
+  const isPlaying = () => !["paused", "ended"].includes(document.body.dataset.stream ?? "");
+  let timer = 0;
+
+  const writeAddress = () => {
+    clearTimeout(timer);
+    timer = 0;
+    history.replaceState(null, "", `${form.dataset.address}&cursor=${field("cursor").value}`);
+  };
+
+  document.addEventListener("console:cursor", (event) => {
+    field("cursor").value = /** @type {CustomEvent<string>} */ (event).detail;
+    if (isPlaying()) timer ||= setTimeout(writeAddress, ADDRESS_INTERVAL_MS);
+    else writeAddress();
+  });
+  document.addEventListener("console:stream", () => isPlaying() || writeAddress());
+
+  form.addEventListener("change", ({ target }) => {
+    sessionStorage.setItem("pace-focus", /** @type {HTMLInputElement} */ (target).name);
+    field("play").value = isPlaying() ? "true" : "";
+    const values = [...new FormData(form)].filter(([, value]) => value !== "");
+    location.replace(`/replay?${new URLSearchParams(/** @type {string[][]} */ (values))}`);
+  });
+
+  // The new page returns the keyboard focus to the field that was changed.
+  const focused = sessionStorage.getItem("pace-focus");
+  sessionStorage.removeItem("pace-focus");
+  if (focused) field(focused).focus();
+})();

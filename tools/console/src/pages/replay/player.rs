@@ -1,0 +1,197 @@
+//! Plays a window into the browser. All state is in the cursor, so a paused replay costs nothing.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::State;
+use axum::response::Response;
+use futures_util::stream::{self, StreamExt};
+use maud::{Markup, html};
+use quire_client::{Client, ConsumeError, ConsumedRecord, Position, Replay, Speed, Timestamp};
+use quire_command::failure::Failure;
+use quire_command::output::thousands;
+use quire_command::time;
+use tokio::task::coop::consume_budget;
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::cursor::{Cursor, MergePosition};
+use super::selection::{Query, Selection, Window};
+use super::timeline;
+use crate::context::Context;
+use crate::live::{self, Update};
+use crate::pages::records::{COLUMNS, RowLimiter, row};
+use crate::params::Params;
+use crate::view::{self, Fragment, PageError};
+
+const FRAME_INTERVAL: Duration = Duration::from_millis(100);
+/// The number of records before its cursor that a page shows when it opens.
+const PLAYED_ROWS: usize = 50;
+const PLAYED_ROWS_TIMEOUT: Duration = Duration::from_secs(6);
+/// The read-ahead of one tab. Each pause discards it.
+const MEMORY_BYTES: usize = 4 * 1024 * 1024;
+
+/// One stream, from a cursor to the end of the window, a failure, or the end of a step.
+struct Player {
+    client: Client,
+    selection: Selection,
+    cursor: Cursor,
+    is_step: bool,
+    /// Built in the first frame, so that the stream opens at once.
+    replay: Option<Replay>,
+    /// Whether the replay has passed the cursor. It runs flat out until then.
+    has_resumed: bool,
+    limiter: RowLimiter,
+    /// The newest records of the current frame.
+    due: VecDeque<ConsumedRecord>,
+    problem: Option<Failure>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Progress {
+    Playing,
+    Stopped,
+    EndOfWindow,
+}
+
+pub async fn events(State(context): State<Arc<Context>>, Params(query): Params<Query>) -> Result<Response, PageError> {
+    let selection = query.selection(time::now())?;
+    let player = Player {
+        client: context.client.clone(),
+        cursor: Cursor::parse(&query.cursor, selection.window)?,
+        selection,
+        is_step: query.step == Some(true),
+        replay: None,
+        has_resumed: false,
+        limiter: RowLimiter::default(),
+        due: VecDeque::new(),
+        problem: None,
+    };
+    let frames = stream::unfold(Some(player), |player| async move {
+        let mut player = player?;
+        let progress = player.play_frame().await.unwrap_or_else(|error| {
+            player.problem = Some(Failure::from(error).hint("reload the page to continue from here"));
+            Progress::Stopped
+        });
+        Some((player.draw(progress), (progress == Progress::Playing).then_some(player)))
+    });
+    Ok(live::respond(&context, live::without_repeats(frames.flat_map(stream::iter))))
+}
+
+/// The rows before the cursor, so that a shared moment and a change of speed keep their context.
+pub async fn played_rows(State(context): State<Arc<Context>>, Params(query): Params<Query>) -> Result<Fragment, PageError> {
+    let selection = query.selection(time::now())?;
+    let end = Cursor::parse(&query.cursor, selection.window)?.position;
+    let read = timeout(PLAYED_ROWS_TIMEOUT, read_before(&context.client, &selection, end)).await;
+    Ok(Fragment(match read.unwrap_or_else(|_| Err(Failure::failed("the earlier records could not be read in time"))) {
+        Ok(records) => html! { @for record in records.iter().rev() { (row(record)) } },
+        Err(failure) => html! { tr { td.wrap colspan=(COLUMNS.len()) { (view::failure(&failure)) } } },
+    }))
+}
+
+/// Renders the clock and the counts.
+pub fn figures(window: Window, cursor: Cursor, clock: Timestamp) -> Markup {
+    let percent = (window.fraction(clock) * 100.0).floor();
+    html! {
+        (view::stat("Replay clock (UTC)", view::timestamp(clock)))
+        (view::stat("Progress", html! { @if clock == window.until { "End of the window" } @else { (percent) " %" } }))
+        (view::stat("Records played", thousands(cursor.played)))
+        (view::stat(&format!("Left out (over {} a second)", RowLimiter::ROWS_PER_SECOND), thousands(cursor.left_out)))
+    }
+}
+
+/// Renders the mark on the histogram.
+pub fn playhead(window: Window, clock: Timestamp) -> Markup {
+    let x = format!("{:.2}%", window.fraction(clock) * 100.0);
+    html! { svg aria-hidden="true" { rect width=(x) height="100%" {} line x1=(x) x2=(x) y2="100%" {} } }
+}
+
+impl Player {
+    /// Collects the records that are due within one frame.
+    async fn play_frame(&mut self) -> Result<Progress, ConsumeError> {
+        let replay = match &mut self.replay {
+            Some(replay) => replay,
+            unbuilt => {
+                let builder = self.selection.builder(&self.client).from(Position::Timestamp(self.cursor.position.clock));
+                unbuilt.insert(builder.speed(Speed::FlatOut).memory_bytes(MEMORY_BYTES).build().await?)
+            }
+        };
+        let deadline = Instant::now() + FRAME_INTERVAL;
+        while Instant::now() < deadline {
+            consume_budget().await;
+            let record = match timeout_at(deadline, replay.next()).await {
+                Err(_) => break,
+                Ok(None) => return Ok(Progress::EndOfWindow),
+                Ok(Some(Err(error @ ConsumeError::UnreadableBatch { .. }))) => {
+                    self.problem = Some(Failure::failed(error.to_string()).hint("the replay skipped this batch"));
+                    continue;
+                }
+                Ok(Some(record)) => record?,
+            };
+            if !self.cursor.advance(&record) {
+                continue;
+            }
+            if push_bounded(&mut self.due, record, RowLimiter::ROWS_PER_SECOND) {
+                self.cursor.left_out += 1;
+            }
+            if self.is_step {
+                return Ok(Progress::Stopped);
+            }
+            if !std::mem::replace(&mut self.has_resumed, true) {
+                replay.control().set_speed(self.selection.pace.speed).expect("the speed was checked");
+            }
+        }
+        Ok(Progress::Playing)
+    }
+
+    /// Returns the frame's updates. The cursor travels with the rows, so the browser has both or neither.
+    fn draw(&mut self, progress: Progress) -> Vec<Update> {
+        let drawn = self.limiter.admit(self.due.len(), Instant::now().into_std());
+        self.cursor.left_out += (self.due.len() - drawn) as u64;
+        let rows = html! { @for record in self.due.iter().rev().take(drawn) { (row(record)) } };
+        self.due.clear();
+        let (window, cursor) = (self.selection.window, self.cursor);
+        let running = self.replay.as_ref().filter(|_| self.has_resumed).and_then(|it| it.control().position().timestamp);
+        let clock = match progress {
+            Progress::EndOfWindow => window.until,
+            _ => running.unwrap_or(cursor.position.clock).min(Timestamp(window.until.0 - 1)),
+        };
+        let updates = [
+            (drawn > 0).then(|| Update::new("rows", rows)),
+            Some(Update::new("figures", figures(window, cursor, clock))),
+            Some(Update::new("playhead", playhead(window, clock))),
+            self.problem.take().map(|problem| Update::new("problem", view::failure(&problem))),
+        ];
+        updates.into_iter().flatten().map(|update| update.with_cursor(cursor.to_string())).collect()
+    }
+}
+
+async fn read_before(client: &Client, selection: &Selection, end: MergePosition) -> Result<VecDeque<ConsumedRecord>, Failure> {
+    // Widens the span until it has enough records, so that a busy window is not read from its start.
+    let (mut from, mut span_ms) = (end.clock, 16);
+    while from > selection.window.from {
+        from = Timestamp(end.clock.0 - span_ms).max(selection.window.from);
+        if timeline::measure(client, &selection.topic, Window { from, until: end.clock }).await?.records >= PLAYED_ROWS as u64 {
+            break;
+        }
+        span_ms *= 16;
+    }
+    let builder = selection.with_window(Window { from, until: Timestamp(end.clock.0 + 1) }).builder(client);
+    let mut replay = builder.speed(Speed::FlatOut).memory_bytes(MEMORY_BYTES).build().await?;
+    let (mut position, mut records) = (MergePosition::before(from), VecDeque::new());
+    while let Some(record) = replay.next().await.transpose()? {
+        position = position.after(&record);
+        if position > end {
+            break;
+        }
+        push_bounded(&mut records, record, PLAYED_ROWS);
+        consume_budget().await;
+    }
+    Ok(records)
+}
+
+/// Appends `record`, and returns whether the oldest record had to make room.
+fn push_bounded(records: &mut VecDeque<ConsumedRecord>, record: ConsumedRecord, records_max: usize) -> bool {
+    records.push_back(record);
+    records.len() > records_max && records.pop_front().is_some()
+}
