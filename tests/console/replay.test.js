@@ -1,0 +1,138 @@
+// The page Replay: playing in the browser, into a topic, and back to the origin.
+import assert from "node:assert/strict";
+import { test } from "node:test";
+
+import { Cluster, HOSTILE, confirm, inspect, shownCommand, signIn } from "./harness.js";
+
+/** @typedef {import("playwright-core").Page} Page */
+
+const START = Date.parse("2013-06-13T08:00Z");
+
+/** @param {Cluster} cluster @param {string} topic @param {object[]} records */
+async function fill(cluster, topic, records) {
+  await cluster.quire("topic", "create", topic, "--partitions", "3");
+  await cluster.shell(`quire produce ${topic} --input ndjson`, records.map((record) => `${JSON.stringify(record)}\n`).join(""));
+}
+
+/** Returns "partition/offset" of each row, oldest first. @param {Page} page */
+async function rows(page) {
+  const links = await page.locator("tr.record a").evaluateAll((all) => all.map((link) => link.getAttribute("href") ?? ""));
+  return links.map((link) => link.split("/records/")[1]).reverse();
+}
+
+/** @param {Page} page @param {string} label */
+async function figure(page, label) {
+  return Number((await page.locator(`dt:has-text("${label}") + dd`).innerText()).replaceAll(",", ""));
+}
+
+/** @param {Page} page @param {number} count */
+const waitForRows = (page, count) => page.locator("tr.record").nth(count - 1).waitFor({ state: "attached" });
+
+test("a read-only console plays each record once, across steps, a shared address and a change of speed", async (t) => {
+  const cluster = await Cluster.start(t);
+  // Four records share each timestamp, and every seventh goes back in time.
+  const minute = (/** @type {number} */ index) => Math.floor(index / 4) * 6 - (index % 7 === 6 ? 5 : 0);
+  const hour = Array.from({ length: 40 }, (_, index) => ({ key: `N${index}`, value: index === 1 ? HOSTILE : { flight: index }, timestamp: START + minute(index) * 60_000 }));
+  const burst = Array.from({ length: 500 }, (_, index) => ({ key: `B${index}`, value: "early", timestamp: START - 1_800_000 }));
+  await fill(cluster, "flights", [...burst, ...hour]);
+  const page = await signIn(t, (await cluster.console("--read-only")).link);
+  await page.goto("/replay");
+  await inspect(page, "replay-start");
+  await page.getByLabel("Topic").fill("flights");
+  await page.keyboard.press("Enter");
+  await page.getByText("The topic has up to 540 records").waitFor();
+  assert.equal(await page.getByLabel("From (UTC)").inputValue(), "2013-06-13T07:55:00Z");
+  assert.equal(await page.locator("form.change").count(), 0);
+
+  await page.getByLabel("Speed").selectOption("1");
+  await page.waitForURL(/speed=1&/);
+  await waitForRows(page, 4);
+  await page.getByRole("button", { name: "Pause" }).click();
+  const command = await page.locator("main .command code").innerText();
+  const expected = (await cluster.shell(`${command.replace("--speed 1", "--flat-out")} --format '%p/%o\\n'`)).trim().split("\n");
+  assert.equal(expected.length, 40);
+  for (let count = (await rows(page)).length + 1; count <= 10; count++) {
+    const ended = page.waitForEvent("requestfailed", (request) => request.url().includes("step=true"));
+    await page.keyboard.press("n");
+    await Promise.all([ended, waitForRows(page, count)]);
+  }
+  assert.deepEqual(await rows(page), expected.slice(0, 10));
+
+  await page.goto(page.url());
+  await waitForRows(page, 10);
+  await page.getByText("up to 40 records").waitFor();
+  assert.deepEqual(await rows(page), expected.slice(0, 10));
+  await inspect(page, "replay-paused");
+  await page.getByLabel("Skip silences").click();
+  await page.waitForURL(/skip=true/);
+  await page.getByRole("button", { name: "Play" }).click();
+  await waitForRows(page, 16);
+  await page.getByLabel("Speed").selectOption("3600");
+  await page.waitForURL(/speed=3600/);
+  await page.getByText("End of the window").waitFor();
+  await waitForRows(page, 40);
+  assert.deepEqual(await rows(page), expected);
+  assert.deepEqual([await figure(page, "Records played"), await figure(page, "Left out")], [40, 0]);
+
+  await page.getByRole("link", { name: "Earlier" }).click();
+  await page.getByText("up to 500 records").waitFor();
+  await page.getByText("End of the window").waitFor();
+  const drawn = (await rows(page)).length;
+  assert.ok(drawn >= 50 && drawn <= 100, `${drawn} rows`);
+  assert.deepEqual([await figure(page, "Records played"), await figure(page, "Left out")], [500, 500 - drawn]);
+
+  await page.goto(`/replay?${new URLSearchParams({ topic: "flights", from: HOSTILE })}`);
+  await page.getByText("is not a time").waitFor();
+  await inspect(page, "replay-bad-time");
+});
+
+test("a stopped copy names the command that completes it, and dead letters return to their origin", async (t) => {
+  const cluster = await Cluster.start(t);
+  const values = async (/** @type {string} */ topic) => (await cluster.json("replay", topic, "--flat-out")).map(({ value }) => value).sort();
+  await fill(cluster, "orders", [0, 0, 0, 30, 30, 50].map((minute, index) => ({ key: `k${index}`, value: `v${index}`, timestamp: START + minute * 60_000 })));
+  await cluster.quire("topic", "create", "copy");
+  const page = await signIn(t, (await cluster.console()).link);
+  await page.goto("/replay?topic=orders&from=2013-06-13T08:00Z");
+  const copy = page.locator("form.change");
+  for (const [into, text] of [["cpoy", 'no topic "cpoy"'], ["orders", "is replayed into itself"]]) {
+    await copy.getByLabel("Destination").fill(into);
+    await page.keyboard.press("Enter");
+    await page.locator("dialog[open]").getByText(text).waitFor();
+    await page.keyboard.press("Escape");
+  }
+  assert.equal(await page.getByText("Send dead letters").count(), 0);
+  await copy.getByLabel("Destination").fill("copy");
+  await copy.getByLabel("Speed").selectOption("1");
+  await copy.getByRole("button").click();
+  await page.getByText("Replay orders into copy?").waitFor();
+  assert.equal(await page.locator(".effect pre").textContent(), (await cluster.shell(`${await shownCommand(page)} --dry-run`)).trimEnd());
+  await inspect(page, "replay-into");
+  await confirm(page);
+  await page.getByText('3 records acknowledged by "copy", of at most 6').waitFor();
+  await page.getByRole("button", { name: "Stop" }).click();
+  await page.getByText('stopped 3 records acknowledged by "copy".').waitFor();
+  await inspect(page, "replay-stopped");
+  await cluster.shell((await page.locator(".command code").innerText()).replace("--speed 1", "--flat-out"));
+  assert.deepEqual(await values("copy"), await values("orders"));
+
+  const letter = (/** @type {string} */ topic, /** @type {string} */ value) => {
+    const origin = { topic, partition: "2", offset: "0", timestamp: `${START}`, group: "billing", attempts: "3", error: HOSTILE };
+    return { value, headers: Object.fromEntries(Object.entries(origin).map(([name, text]) => [`quire.dead.${name}`, text])) };
+  };
+  await fill(cluster, "billing.dead", [letter("orders", "again"), letter(HOSTILE, "lost"), { value: "no letter" }]);
+  await page.goto("/replay?topic=billing.dead");
+  await page.getByRole("button", { name: "Send back" }).waitFor();
+  await inspect(page, "replay-dead-letters");
+  await page.getByRole("button", { name: "Send back" }).click();
+  await page.getByText("1 dead letter would be sent back, 1 not.").waitFor();
+  await inspect(page, "replay-to-origin");
+  const command = await shownCommand(page);
+  const returned = async () => (await values("orders")).filter((value) => value === "again").length;
+  assert.equal(await returned(), 0);
+  await confirm(page);
+  await page.getByText("1 dead letter sent back, 1 not.").waitFor();
+  await page.getByText("skipped 1 record without valid dead-letter headers").waitFor();
+  assert.equal(await returned(), 1);
+  await assert.rejects(cluster.shell(command), /1 dead letter sent back, 1 not/);
+  assert.equal(await returned(), 2);
+});
