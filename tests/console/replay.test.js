@@ -46,12 +46,12 @@ test("a read-only console plays each record once, across steps, a shared address
 
   await page.getByLabel("Speed").selectOption("1");
   await page.waitForURL(/speed=1&/);
-  await waitForRows(page, 4);
-  await page.getByRole("button", { name: "Pause" }).click();
+  await page.getByRole("link", { name: "Rewind" }).click();
+  await page.getByText("Paused").waitFor();
   const command = await page.locator("main .command code").innerText();
   const expected = (await cluster.shell(`${command.replace("--speed 1", "--flat-out")} --format '%p/%o\\n'`)).trim().split("\n");
   assert.equal(expected.length, 40);
-  for (let count = (await rows(page)).length + 1; count <= 10; count++) {
+  for (let count = 1; count <= 10; count++) {
     const ended = page.waitForEvent("requestfailed", (request) => request.url().includes("step=true"));
     await page.keyboard.press("n");
     await Promise.all([ended, waitForRows(page, count)]);
@@ -63,20 +63,24 @@ test("a read-only console plays each record once, across steps, a shared address
   await page.getByText("up to 40 records").waitFor();
   assert.deepEqual(await rows(page), expected.slice(0, 10));
   await inspect(page, "replay-paused");
+  await page.getByRole("button", { name: "Play" }).click();
+  await waitForRows(page, 12);
+  await page.getByRole("button", { name: "Pause" }).click();
+  assert.deepEqual(await rows(page), expected.slice(0, 12));
   await page.getByLabel("Skip silences").click();
   await page.waitForURL(/skip=true/);
   await page.getByRole("button", { name: "Play" }).click();
   await waitForRows(page, 16);
   await page.getByLabel("Speed").selectOption("3600");
   await page.waitForURL(/speed=3600/);
-  await page.getByText("End of the window").waitFor();
+  await page.getByText("Finished").waitFor();
   await waitForRows(page, 40);
   assert.deepEqual(await rows(page), expected);
   assert.deepEqual([await figure(page, "Records played"), await figure(page, "Left out")], [40, 0]);
 
   await page.getByRole("link", { name: "Earlier" }).click();
   await page.getByText("up to 500 records").waitFor();
-  await page.getByText("End of the window").waitFor();
+  await page.getByText("Finished").waitFor();
   const drawn = (await rows(page)).length;
   assert.ok(drawn >= 50 && drawn <= 100, `${drawn} rows`);
   assert.deepEqual([await figure(page, "Records played"), await figure(page, "Left out")], [500, 500 - drawn]);

@@ -24,7 +24,7 @@
 
   document.addEventListener("console:cursor", (event) => {
     field("cursor").value = /** @type {CustomEvent<string>} */ (event).detail;
-    if (isPlaying()) timer ||= setTimeout(writeAddress, ADDRESS_INTERVAL_MS);
+    if (isPlaying()) timer ||= window.setTimeout(writeAddress, ADDRESS_INTERVAL_MS);
     else writeAddress();
   });
   document.addEventListener("console:stream", () => isPlaying() || writeAddress());

@@ -46,7 +46,7 @@ pub struct ToOrigin {
 pub fn into_topic_panel(context: &Context, selection: &Selection) -> Markup {
     let fields = html! {
         (window_fields(selection))
-        .toolbar {
+        .toolbar.destination {
             (view::field("Destination", html! { input name="into" list=(TOPIC_LIST) required autocomplete="off" placeholder="An existing topic"; }))
             (Pace::FLAT_OUT.fields())
             button { "Replay into it…" }
@@ -64,13 +64,17 @@ pub fn to_origin_panel(context: &Context, selection: &Selection) -> Markup {
             label.check { input type="checkbox" name="overwrite_keys" value="true"; "Also to compacted and key-indexed topics" }
         }
     };
-    view::panel("Send dead letters back to their origin", html! { .padded { (change::form::<ToOrigin>(context, fields)) } })
+    view::panel(
+        "Send dead letters back to their origin",
+        html! { .padded { (change::form::<ToOrigin>(context, fields)) } },
+    )
 }
 
 impl IntoTopic {
     fn selection(&self) -> Result<Selection, Failure> {
         let (topic, from, length) = (self.topic.clone(), self.from.clone(), self.length.clone());
-        Query { topic, from, length, speed: self.speed.clone(), skip: self.skip, ..Query::default() }.selection(time::now())
+        Query { topic, from, length, speed: self.speed.clone(), skip: self.skip, ..Query::default() }
+            .selection(time::now())
     }
 
     fn command(&self, context: &Context, selection: &Selection) -> CommandLine {
@@ -89,8 +93,14 @@ impl Change for IntoTopic {
         let (builder, speed) = (selection.builder(client), selection.pace.speed);
         let (records, dry_run) = within_time_limit(async {
             Ok(match selection.pace.gap_max() {
-                Some(_) => builder.rehearse().await.map(|it| (it.records, DryRun::exact(&self.topic, speed, &it).summary()))?,
-                None => builder.extent().await.map(|it| (it.records_max, DryRun::estimated(&self.topic, speed, &it).summary()))?,
+                Some(_) => builder
+                    .rehearse()
+                    .await
+                    .map(|it| (it.records, DryRun::exact(&self.topic, speed, &it).summary()))?,
+                None => builder
+                    .extent()
+                    .await
+                    .map(|it| (it.records_max, DryRun::estimated(&self.topic, speed, &it).summary()))?,
             })
         })
         .await?;
@@ -103,21 +113,31 @@ impl Change for IntoTopic {
             title: format!("Replay {} into {}?", self.topic, self.into),
             effect,
             command: Some(self.command(context, &selection)),
-            confirmation: if records == 0 { Confirmation::NothingToDo } else { Confirmation::Normal("Replay") },
+            confirmation: if records == 0 {
+                Confirmation::NothingToDo
+            } else {
+                Confirmation::Normal("Replay")
+            },
         })
     }
 
     async fn apply(self, context: &Arc<Context>) -> Result<Outcome, Failure> {
         let destination = Destination::Topic(Copy::start(&context.client, &self.into).await?);
         let title = format!("Replay {} into {}", self.topic, self.into);
-        start_job(context, title, self.selection()?, destination, move |context, rest| self.command(context, rest)).await
+        start_job(context, title, self.selection()?, destination, move |context, rest| {
+            self.command(context, rest)
+        })
+        .await
     }
 }
 
 impl ToOrigin {
     fn selection(&self) -> Result<Selection, Failure> {
         let (topic, from, length) = (self.topic.clone(), self.from.clone(), self.length.clone());
-        Ok(Selection { pace: Pace::FLAT_OUT, ..Query { topic, from, length, ..Query::default() }.selection(time::now())? })
+        Ok(Selection {
+            pace: Pace::FLAT_OUT,
+            ..Query { topic, from, length, ..Query::default() }.selection(time::now())?
+        })
     }
 
     fn command(&self, context: &Context, selection: &Selection) -> CommandLine {
@@ -158,7 +178,10 @@ impl Change for ToOrigin {
     async fn apply(self, context: &Arc<Context>) -> Result<Outcome, Failure> {
         let destination = Destination::Origin(OriginSender::new(&context.client, false, self.overwrite_keys));
         let title = format!("Send the dead letters of {} back", self.topic);
-        start_job(context, title, self.selection()?, destination, move |context, rest| self.command(context, rest)).await
+        start_job(context, title, self.selection()?, destination, move |context, rest| {
+            self.command(context, rest)
+        })
+        .await
     }
 }
 
@@ -186,7 +209,13 @@ async fn within_time_limit<T>(dry_run: impl Future<Output = Result<T, Failure>>)
 }
 
 fn describe_origins(sender: &OriginSender) -> Markup {
-    let columns = [("Origin", ""), ("Partition", "number"), ("To send", "number"), ("Refused", "number"), ("Reason", "wide")];
+    let columns = [
+        ("Origin", ""),
+        ("Partition", "number"),
+        ("To send", "number"),
+        ("Refused", "number"),
+        ("Reason", "wide"),
+    ];
     let mut origins: Vec<_> = sender.origins().collect();
     origins.sort_by_key(|(_, _, summary)| summary.failed == 0);
     let rows = html! {

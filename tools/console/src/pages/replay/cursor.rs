@@ -39,7 +39,11 @@ impl MergePosition {
 
     /// Returns the point after `record`, which is the next record of the replay.
     pub fn after(self, record: &ConsumedRecord) -> MergePosition {
-        MergePosition { clock: self.clock.max(record.timestamp), partition: record.partition.0, next_offset: record.offset.0 + 1 }
+        MergePosition {
+            clock: self.clock.max(record.timestamp),
+            partition: record.partition.0,
+            next_offset: record.offset.0 + 1,
+        }
     }
 }
 
@@ -53,8 +57,11 @@ impl Cursor {
         if text.is_empty() {
             return Ok(Cursor::before(window.from, 0));
         }
-        let cursor = Cursor::parse_numbers(text).filter(|it| (window.from..window.until).contains(&it.position.clock));
-        cursor.ok_or_else(|| Failure::usage("the cursor is not a position in this window").hint("remove it from the address"))
+        let cursor =
+            Cursor::parse_numbers(text).filter(|it| (window.from..window.until).contains(&it.position.clock));
+        cursor.ok_or_else(|| {
+            Failure::usage("the cursor is not a position in this window").hint("remove it from the address")
+        })
     }
 
     /// Moves past `record` and returns true, unless the record was played before. The replay must start at the cursor's clock.
@@ -72,7 +79,11 @@ impl Cursor {
         let number = |text: &str| text.parse().ok().filter(|number| *number <= i64::MAX as u64);
         let numbers: Vec<u64> = text.split('-').map(number).collect::<Option<_>>()?;
         let [clock, partition, next_offset, played, left_out] = numbers[..] else { return None };
-        let position = MergePosition { clock: Timestamp(clock as i64), partition: partition.try_into().ok()?, next_offset };
+        let position = MergePosition {
+            clock: Timestamp(clock as i64),
+            partition: partition.try_into().ok()?,
+            next_offset,
+        };
         Some(Cursor { position, played, left_out })
     }
 }
@@ -97,10 +108,20 @@ mod tests {
         let lookup = |times: &Vec<i64>| times.iter().position(|time| *time >= from.0).unwrap_or(times.len());
         let mut next: Vec<usize> = partitions.iter().map(lookup).collect();
         let pop_oldest = || {
-            let (time, index) = (0..next.len()).filter_map(|index| Some((*partitions[index].get(next[index])?, index))).min()?;
+            let (time, index) = (0..next.len())
+                .filter_map(|index| Some((*partitions[index].get(next[index])?, index)))
+                .min()?;
             next[index] += 1;
             let (partition, offset) = (PartitionIndex(index as u32), Offset(next[index] as u64 - 1));
-            Some(ConsumedRecord { topic: "t".into(), partition, offset, timestamp: Timestamp(time), key: None, value: None, headers: Vec::new() })
+            Some(ConsumedRecord {
+                topic: "t".into(),
+                partition,
+                offset,
+                timestamp: Timestamp(time),
+                key: None,
+                value: None,
+                headers: Vec::new(),
+            })
         };
         std::iter::from_fn(pop_oldest).collect()
     }
@@ -122,7 +143,14 @@ mod tests {
 
     #[test]
     fn a_malformed_or_foreign_cursor_is_refused() {
-        for text in ["x", "10-0-0-0", "9-0-0-0-0", "20-0-0-0-0", "10-4294967296-0-0-0", "10-0-0-18446744073709551615-0"] {
+        for text in [
+            "x",
+            "10-0-0-0",
+            "9-0-0-0-0",
+            "20-0-0-0-0",
+            "10-4294967296-0-0-0",
+            "10-0-0-18446744073709551615-0",
+        ] {
             assert!(Cursor::parse(text, Window::new(10, 10)).is_err(), "{text}");
         }
     }

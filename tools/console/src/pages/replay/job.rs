@@ -49,15 +49,25 @@ pub async fn run(
     job.report(String::new(), None);
     let mut summary = format!("{}.", destination.summary());
     let ending = ending.and_then(|ending| Ok(finished.map(|()| ending)?));
-    if let Some(Continuation { from, repeated }) = ending.map_err(|failure| failure.hint(format!("before it, {summary}")))? {
+    if let Some(Continuation { from, repeated }) =
+        ending.map_err(|failure| failure.hint(format!("before it, {summary}")))?
+    {
         job.set_continuation(command(&selection.with_window(Window { from, ..selection.window })));
         if repeated > 0 {
-            summary += &format!(" The command below sends the last {} again, because it can start only at a new timestamp.", counted(repeated, "record"));
+            summary += &format!(
+                " The command below sends the last {} again, because it can start only at a new timestamp.",
+                counted(repeated, "record")
+            );
         }
     }
     let mut problems = destination.problems();
-    problems.extend((unreadable > 0).then(|| format!("unreadable batches skipped: {}", thousands(unreadable))));
-    if problems.is_empty() { Ok(summary) } else { Err(problems.into_iter().fold(Failure::failed(summary), Failure::hint)) }
+    problems
+        .extend((unreadable > 0).then(|| format!("unreadable batches skipped: {}", thousands(unreadable))));
+    if problems.is_empty() {
+        Ok(summary)
+    } else {
+        Err(problems.into_iter().fold(Failure::failed(summary), Failure::hint))
+    }
 }
 
 /// Returns where to continue if the job was stopped before the end.
@@ -70,7 +80,8 @@ async fn send_all(
 ) -> Result<Option<Continuation>, Failure> {
     let (control, records_max) = (replay.control(), replay.records_max());
     let mut continuation = Continuation { from, repeated: 0 };
-    let (mut reports, mut stopped_at, mut records_after_stop) = (interval(REPORT_INTERVAL), None::<Instant>, 0);
+    let (mut reports, mut stopped_at, mut records_after_stop) =
+        (interval(REPORT_INTERVAL), None::<Instant>, 0);
     loop {
         tokio::task::coop::consume_budget().await;
         let next = tokio::select! {
@@ -117,7 +128,8 @@ impl Continuation {
         if timestamp > self.from {
             *self = Continuation { from: timestamp, repeated: 0 };
         }
-        let is_admitted = records_after_stop == 0 || (self.repeated > 0 && records_after_stop <= RECORDS_AFTER_STOP_MAX);
+        let is_admitted =
+            records_after_stop == 0 || (self.repeated > 0 && records_after_stop <= RECORDS_AFTER_STOP_MAX);
         self.repeated += u64::from(is_admitted);
         is_admitted
     }
@@ -169,7 +181,9 @@ mod tests {
     /// Stops after `before_stop` records. Returns the number of sent records, and the continuation.
     fn stop(times: &[i64], before_stop: u64) -> (usize, i64, u64) {
         let mut continuation = Continuation { from: Timestamp(5), repeated: 0 };
-        let admitted = |(time, number): &(&i64, u64)| continuation.admit(Timestamp(**time), number.saturating_sub(before_stop));
+        let admitted = |(time, number): &(&i64, u64)| {
+            continuation.admit(Timestamp(**time), number.saturating_sub(before_stop))
+        };
         let sent = times.iter().zip(1..).take_while(admitted).count();
         (sent, continuation.from.0, continuation.repeated)
     }
@@ -177,7 +191,10 @@ mod tests {
     #[test]
     fn a_job_stops_before_the_next_higher_timestamp() {
         let times = [5, 7, 7, 2, 7, 9];
-        assert_eq!([0, 1, 2, 5].map(|before_stop| stop(&times, before_stop)), [(0, 5, 0), (1, 7, 0), (5, 9, 0), (5, 9, 0)]);
+        assert_eq!(
+            [0, 1, 2, 5].map(|before_stop| stop(&times, before_stop)),
+            [(0, 5, 0), (1, 7, 0), (5, 9, 0), (5, 9, 0)]
+        );
     }
 
     #[test]

@@ -49,10 +49,15 @@ pub fn routes() -> Routes {
         .merge(change::routes::<changes::ToOrigin>())
 }
 
-async fn page(State(context): State<Arc<Context>>, Params(query): Params<Query>) -> Result<Response, PageError> {
+async fn page(
+    State(context): State<Arc<Context>>,
+    Params(query): Params<Query>,
+) -> Result<Response, PageError> {
     let topics = context.client.admin().list_topics().await?;
     let title = format!("Replay {}", query.topic);
-    let page = |content: Markup| Page::new(Section::Replay, title.trim_end(), html! { (heading(&query.topic, &topics)) (content) });
+    let page = |content: Markup| {
+        Page::new(Section::Replay, title.trim_end(), html! { (heading(&query.topic, &topics)) (content) })
+    };
     if query.topic.is_empty() {
         return Ok(page(introduction(&topics)).into_response());
     }
@@ -72,19 +77,27 @@ async fn page(State(context): State<Arc<Context>>, Params(query): Params<Query>)
             .into_response(),
         });
     }
-    let checked = query.selection(time::now()).and_then(|it| Ok((Cursor::parse(&query.cursor, it.window)?, it)));
+    let checked =
+        query.selection(time::now()).and_then(|it| Ok((Cursor::parse(&query.cursor, it.window)?, it)));
     let page = match checked {
-        Ok((cursor, selection)) => page(html! { (window_form(&query, Some(&selection))) (player(&context, &selection, cursor)) })
-            .with_stream(selection.address("/replay/events", None))
-            .paused(!query.cursor.is_empty() && query.play != Some(true)),
+        Ok((cursor, selection)) => {
+            page(html! { (window_form(&query, Some(&selection))) (player(&context, &selection, cursor)) })
+                .with_stream(selection.address("/replay/events", None))
+                .paused(!query.cursor.is_empty() && query.play != Some(true))
+        }
         Err(failure) => page(html! { (window_form(&query, None)) (view::failure(&failure)) }),
     };
     Ok(page.into_response())
 }
 
 /// `assets/replay.js` follows this link.
-async fn link_to_last_window(State(context): State<Arc<Context>>, Params(query): Params<Query>) -> Result<Fragment, PageError> {
-    Ok(Fragment(html! { a href=(last_window_address(&context, &query).await?) data-follow { "Show the last records" } }))
+async fn link_to_last_window(
+    State(context): State<Arc<Context>>,
+    Params(query): Params<Query>,
+) -> Result<Fragment, PageError> {
+    Ok(Fragment(
+        html! { a href=(last_window_address(&context, &query).await?) data-follow { "Show the last records" } },
+    ))
 }
 
 async fn last_window_address(context: &Context, query: &Query) -> Result<String, Failure> {
@@ -103,7 +116,10 @@ fn heading(topic: &str, topics: &[TopicSummary]) -> Markup {
             datalist id=(TOPIC_LIST) { @for topic in topics.iter().take(TOPICS_SUGGESTED_MAX) { option value=(topic.name) {} } }
         }
     };
-    view::heading(html! { "Replay" @if is_known { " " a href=(address::topic(topic)) { (view::text(topic)) } } }, chooser)
+    view::heading(
+        html! { "Replay" @if is_known { " " a href=(address::topic(topic)) { (view::text(topic)) } } },
+        chooser,
+    )
 }
 
 fn introduction(topics: &[TopicSummary]) -> Markup {
@@ -151,7 +167,7 @@ fn player(context: &Context, selection: &Selection, cursor: Cursor) -> Markup {
                 (hidden_fields(&[("topic", &query.topic), ("from", &query.from), ("length", &query.length), ("cursor", &cursor.to_string()), ("play", "")]))
                 button.primary type="button" data-pause data-key="p" title="Key: p" { span.when-paused { "Play" } span.when-running { "Pause" } }
                 button type="button" data-step data-key="n" title="Key: n" { "Step" }
-                a.button href=(address("/replay")) { "Restart" }
+                a.button href=(selection.address("/replay", Some(Cursor::before(window.from, 0)))) { "Rewind" }
                 (selection.pace.fields())
             }
             .timeline {
@@ -170,6 +186,7 @@ fn player(context: &Context, selection: &Selection, cursor: Cursor) -> Markup {
                         @if cursor.played > 0 { tr hx-get=(selection.address("/replay/played", Some(cursor))) hx-trigger="load" hx-swap="outerHTML" {} }
                     }
                 }
+                (view::empty_state("Played records appear here, newest first."))
             }
         }
         @if context.allows_changes() {

@@ -21,11 +21,15 @@ const SAMPLED_RECORDS: u64 = 32;
 const SAMPLE_BYTES: usize = 256 * 1024;
 
 /// The histogram of the window.
-pub async fn histogram(State(context): State<Arc<Context>>, Params(query): Params<Query>) -> Result<Fragment, PageError> {
+pub async fn histogram(
+    State(context): State<Arc<Context>>,
+    Params(query): Params<Query>,
+) -> Result<Fragment, PageError> {
     let selection = query.selection(time::now())?;
     let size = timeline::measure(&context.client, &selection.topic, selection.window).await?;
     if size.records == 0 {
-        let next = size.next.map(|next| selection.with_window(Window::new(next.0, selection.window.length_ms())));
+        let next =
+            size.next.map(|next| selection.with_window(Window::new(next.0, selection.window.length_ms())));
         return Ok(Fragment(html! {
             p.empty-window { "This window has no records. " @if let Some(next) = next { a href=(next.address("/replay", None)) { "Go to the next record" } } }
         }));
@@ -38,10 +42,16 @@ pub async fn histogram(State(context): State<Arc<Context>>, Params(query): Param
 }
 
 /// The sentence about the whole topic.
-pub async fn extent(State(context): State<Arc<Context>>, Params(query): Params<Query>) -> Result<Fragment, PageError> {
+pub async fn extent(
+    State(context): State<Arc<Context>>,
+    Params(query): Params<Query>,
+) -> Result<Fragment, PageError> {
     let selection = query.selection(time::now())?;
-    let Extent { records_max, first, last } = context.client.replay().topic(&selection.topic).extent().await?;
-    let Some((first, last)) = first.zip(last) else { return Ok(Fragment(html! { "The topic has no records." })) };
+    let Extent { records_max, first, last } =
+        context.client.replay().topic(&selection.topic).extent().await?;
+    let Some((first, last)) = first.zip(last) else {
+        return Ok(Fragment(html! { "The topic has no records." }));
+    };
     let link = |window| selection.with_window(window).address("/replay", None);
     Ok(Fragment(html! {
         "The topic has up to " (counted(records_max, "record")) ", from " (view::timestamp(first)) " to " (view::timestamp(last)) " UTC. "
@@ -52,15 +62,24 @@ pub async fn extent(State(context): State<Arc<Context>>, Params(query): Params<Q
 }
 
 /// The form that sends dead letters back, if the window has some.
-pub async fn dead_letters(State(context): State<Arc<Context>>, Params(query): Params<Query>) -> Result<Fragment, PageError> {
+pub async fn dead_letters(
+    State(context): State<Arc<Context>>,
+    Params(query): Params<Query>,
+) -> Result<Fragment, PageError> {
     let selection = query.selection(time::now())?;
-    let mut partitions = timeline::measure(&context.client, &selection.topic, selection.window).await?.partitions;
+    let mut partitions =
+        timeline::measure(&context.client, &selection.topic, selection.window).await?.partitions;
     partitions.truncate(SAMPLED_PARTITIONS);
-    let has_some = !partitions.is_empty() && has_dead_letters(&context.client, &selection, partitions).await?;
+    let has_some =
+        !partitions.is_empty() && has_dead_letters(&context.client, &selection, partitions).await?;
     Ok(Fragment(if has_some { changes::to_origin_panel(&context, &selection) } else { Markup::default() }))
 }
 
-async fn has_dead_letters(client: &Client, selection: &Selection, partitions: Vec<PartitionIndex>) -> Result<bool, Failure> {
+async fn has_dead_letters(
+    client: &Client,
+    selection: &Selection,
+    partitions: Vec<PartitionIndex>,
+) -> Result<bool, Failure> {
     let builder = selection.builder(client).speed(Speed::FlatOut).partitions(partitions);
     let mut sample = builder.records_max(SAMPLED_RECORDS).memory_bytes(SAMPLE_BYTES).build().await?;
     while let Some(record) = sample.next().await {

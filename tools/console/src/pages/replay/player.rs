@@ -54,7 +54,10 @@ enum Progress {
     EndOfWindow,
 }
 
-pub async fn events(State(context): State<Arc<Context>>, Params(query): Params<Query>) -> Result<Response, PageError> {
+pub async fn events(
+    State(context): State<Arc<Context>>,
+    Params(query): Params<Query>,
+) -> Result<Response, PageError> {
     let selection = query.selection(time::now())?;
     let player = Player {
         client: context.client.clone(),
@@ -79,14 +82,19 @@ pub async fn events(State(context): State<Arc<Context>>, Params(query): Params<Q
 }
 
 /// The rows before the cursor, so that a shared moment and a change of speed keep their context.
-pub async fn played_rows(State(context): State<Arc<Context>>, Params(query): Params<Query>) -> Result<Fragment, PageError> {
+pub async fn played_rows(
+    State(context): State<Arc<Context>>,
+    Params(query): Params<Query>,
+) -> Result<Fragment, PageError> {
     let selection = query.selection(time::now())?;
     let end = Cursor::parse(&query.cursor, selection.window)?.position;
     let read = timeout(PLAYED_ROWS_TIMEOUT, read_before(&context.client, &selection, end)).await;
-    Ok(Fragment(match read.unwrap_or_else(|_| Err(Failure::failed("the earlier records could not be read in time"))) {
-        Ok(records) => html! { @for record in records.iter().rev() { (row(record)) } },
-        Err(failure) => html! { tr { td.wrap colspan=(COLUMNS.len()) { (view::failure(&failure)) } } },
-    }))
+    Ok(Fragment(
+        match read.unwrap_or_else(|_| Err(Failure::failed("the earlier records could not be read in time"))) {
+            Ok(records) => html! { @for record in records.iter().rev() { (row(record)) } },
+            Err(failure) => html! { tr { td.wrap colspan=(COLUMNS.len()) { (view::failure(&failure)) } } },
+        },
+    ))
 }
 
 /// Renders the clock and the counts.
@@ -94,9 +102,9 @@ pub fn figures(window: Window, cursor: Cursor, clock: Timestamp) -> Markup {
     let percent = (window.fraction(clock) * 100.0).floor();
     html! {
         (view::stat("Replay clock (UTC)", view::timestamp(clock)))
-        (view::stat("Progress", html! { @if clock == window.until { "End of the window" } @else { (percent) " %" } }))
+        (view::stat("Progress", html! { @if clock == window.until { "Finished" } @else { (percent) " %" } }))
         (view::stat("Records played", thousands(cursor.played)))
-        (view::stat(&format!("Left out (over {} a second)", RowLimiter::ROWS_PER_SECOND), thousands(cursor.left_out)))
+        (view::stat(&format!("Left out (over {}/s)", RowLimiter::ROWS_PER_SECOND), thousands(cursor.left_out)))
     }
 }
 
@@ -112,7 +120,10 @@ impl Player {
         let replay = match &mut self.replay {
             Some(replay) => replay,
             unbuilt => {
-                let builder = self.selection.builder(&self.client).from(Position::Timestamp(self.cursor.position.clock));
+                let builder = self
+                    .selection
+                    .builder(&self.client)
+                    .from(Position::Timestamp(self.cursor.position.clock));
                 unbuilt.insert(builder.speed(Speed::FlatOut).memory_bytes(MEMORY_BYTES).build().await?)
             }
         };
@@ -123,7 +134,8 @@ impl Player {
                 Err(_) => break,
                 Ok(None) => return Ok(Progress::EndOfWindow),
                 Ok(Some(Err(error @ ConsumeError::UnreadableBatch { .. }))) => {
-                    self.problem = Some(Failure::failed(error.to_string()).hint("the replay skipped this batch"));
+                    self.problem =
+                        Some(Failure::failed(error.to_string()).hint("the replay skipped this batch"));
                     continue;
                 }
                 Ok(Some(record)) => record?,
@@ -151,7 +163,11 @@ impl Player {
         let rows = html! { @for record in self.due.iter().rev().take(drawn) { (row(record)) } };
         self.due.clear();
         let (window, cursor) = (self.selection.window, self.cursor);
-        let running = self.replay.as_ref().filter(|_| self.has_resumed).and_then(|it| it.control().position().timestamp);
+        let running = self
+            .replay
+            .as_ref()
+            .filter(|_| self.has_resumed)
+            .and_then(|it| it.control().position().timestamp);
         let clock = match progress {
             Progress::EndOfWindow => window.until,
             _ => running.unwrap_or(cursor.position.clock).min(Timestamp(window.until.0 - 1)),
@@ -166,12 +182,18 @@ impl Player {
     }
 }
 
-async fn read_before(client: &Client, selection: &Selection, end: MergePosition) -> Result<VecDeque<ConsumedRecord>, Failure> {
+async fn read_before(
+    client: &Client,
+    selection: &Selection,
+    end: MergePosition,
+) -> Result<VecDeque<ConsumedRecord>, Failure> {
     // Widens the span until it has enough records, so that a busy window is not read from its start.
     let (mut from, mut span_ms) = (end.clock, 16);
     while from > selection.window.from {
         from = Timestamp(end.clock.0 - span_ms).max(selection.window.from);
-        if timeline::measure(client, &selection.topic, Window { from, until: end.clock }).await?.records >= PLAYED_ROWS as u64 {
+        if timeline::measure(client, &selection.topic, Window { from, until: end.clock }).await?.records
+            >= PLAYED_ROWS as u64
+        {
             break;
         }
         span_ms *= 16;

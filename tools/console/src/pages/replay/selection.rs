@@ -66,7 +66,10 @@ impl Query {
         if self.length.is_empty() {
             return Ok(HOUR_MS);
         }
-        match time::parse_duration(&self.length).map_err(|why| Failure::usage(why).context("length"))?.as_millis() {
+        match time::parse_duration(&self.length)
+            .map_err(|why| Failure::usage(why).context("length"))?
+            .as_millis()
+        {
             0 => Err(Failure::usage("length: a window lasts at least 1ms")),
             length => Ok(length.min(TIME_MS_MAX as u128) as i64),
         }
@@ -86,7 +89,11 @@ impl Query {
             return Err(Failure::usage(format!("from: \"{}\" is not a time", self.from))
                 .hint("write 2013-06-13T08:00Z or 2h ago, or leave it empty for the last records"));
         };
-        Ok(Selection { topic: self.topic.clone(), window: Window::new(from.0, self.length_ms()?), pace: self.pace()? })
+        Ok(Selection {
+            topic: self.topic.clone(),
+            window: Window::new(from.0, self.length_ms()?),
+            pace: self.pace()?,
+        })
     }
 }
 
@@ -94,7 +101,10 @@ impl Window {
     /// Moves and shortens the window as far as needed to lie between 1970 and [`TIME_MS_MAX`].
     pub fn new(from_ms: i64, length_ms: i64) -> Window {
         let from = from_ms.clamp(0, TIME_MS_MAX - 1);
-        Window { from: Timestamp(from), until: Timestamp(from.saturating_add(length_ms).clamp(from + 1, TIME_MS_MAX)) }
+        Window {
+            from: Timestamp(from),
+            until: Timestamp(from.saturating_add(length_ms).clamp(from + 1, TIME_MS_MAX)),
+        }
     }
 
     /// Returns the window that ends with the minute of `last`, or with `last` itself if it is shorter than a minute.
@@ -199,9 +209,16 @@ mod tests {
 
     #[test]
     fn every_selection_survives_its_own_address() {
-        for query in ["from=2h", "from=2013-06-13&length=1500ms&speed=0.5&skip=true", "from=1900-01-01&speed=flat-out", "from=9999-06-01&length=9999999d"] {
+        for query in [
+            "from=2h",
+            "from=2013-06-13&length=1500ms&speed=0.5&skip=true",
+            "from=1900-01-01&speed=flat-out",
+            "from=9999-06-01&length=9999999d",
+        ] {
             let selection = parse(&format!("topic=t&{query}")).expect(query);
-            for selection in [-1, 0, 1].map(|windows| selection.with_window(selection.window.shifted(windows))) {
+            for selection in
+                [-1, 0, 1].map(|windows| selection.with_window(selection.window.shifted(windows)))
+            {
                 assert_eq!(parse(&selection.address("", None)[1..]), Ok(selection), "{query}");
             }
         }

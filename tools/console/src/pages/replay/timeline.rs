@@ -44,10 +44,15 @@ pub async fn measure(client: &Client, topic: &str, window: Window) -> Result<Win
     Ok(size)
 }
 
-pub async fn count_bars(client: &Client, selection: &Selection, partitions: &[PartitionIndex]) -> Result<Vec<Bar>, Failure> {
+pub async fn count_bars(
+    client: &Client,
+    selection: &Selection,
+    partitions: &[PartitionIndex],
+) -> Result<Vec<Bar>, Failure> {
     let window = selection.window;
     let count = ((LOOKUPS_MAX / partitions.len().max(1)).clamp(1, BARS_MAX) as i64).min(window.length_ms());
-    let times: Vec<_> = (0..=count).map(|index| Timestamp(window.from.0 + window.length_ms() * index / count)).collect();
+    let times: Vec<_> =
+        (0..=count).map(|index| Timestamp(window.from.0 + window.length_ms() * index / count)).collect();
     let mut bars: Vec<_> = times.windows(2).map(|ends| Bar { from: ends[0], records: 0 }).collect();
     for offsets in look_up(client, &selection.topic, partitions, &times).await?.chunks_exact(times.len()) {
         bars.iter_mut().zip(offsets.windows(2)).for_each(|(bar, ends)| bar.records += count_between(ends));
@@ -58,7 +63,9 @@ pub async fn count_bars(client: &Client, selection: &Selection, partitions: &[Pa
 /// Draws the bars. Each links to its moment; by keyboard, the field "From" does the same.
 pub fn histogram(selection: &Selection, bars: &[Bar]) -> Markup {
     let highest = bars.iter().map(|bar| bar.records).fold(1, u64::max);
-    let cursors = bars.iter().scan(0, |played, bar| Some(Cursor::before(bar.from, std::mem::replace(played, *played + bar.records))));
+    let cursors = bars.iter().scan(0, |played, bar| {
+        Some(Cursor::before(bar.from, std::mem::replace(played, *played + bar.records)))
+    });
     html! {
         svg.histogram viewBox={ "0 0 " (bars.len()) " 100" } preserveAspectRatio="none" aria-hidden="true" {
             @for (index, (bar, cursor)) in bars.iter().zip(cursors).enumerate() {
@@ -74,8 +81,16 @@ pub fn histogram(selection: &Selection, bars: &[Bar]) -> Markup {
 }
 
 /// Returns the offset of each time, partition by partition.
-async fn look_up(client: &Client, topic: &str, partitions: &[PartitionIndex], times: &[Timestamp]) -> Result<Vec<PartitionOffset>, Failure> {
-    let positions: Vec<_> = partitions.iter().flat_map(|partition| times.iter().map(|time| (*partition, Position::Timestamp(*time)))).collect();
+async fn look_up(
+    client: &Client,
+    topic: &str,
+    partitions: &[PartitionIndex],
+    times: &[Timestamp],
+) -> Result<Vec<PartitionOffset>, Failure> {
+    let positions: Vec<_> = partitions
+        .iter()
+        .flat_map(|partition| times.iter().map(|time| (*partition, Position::Timestamp(*time))))
+        .collect();
     Ok(client.admin().list_offsets(topic, positions).await?)
 }
 
