@@ -5,7 +5,6 @@ mod list;
 mod trim;
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use quire_client::{Client, Error, ErrorCode, NewTopic, PartitionDescription, TopicDescription};
@@ -15,12 +14,11 @@ use quire_command::failure::{Exit, Failure};
 use quire_command::flags::JsonArg;
 pub use quire_command::flags::parse_key_value;
 use quire_command::output::{self, Align, Palette, Table, counted, thousands};
-use quire_command::time;
 use quire_command::topic::partitions::{
     Remark, count_offline, count_under_replicated, has_known_offsets, record_count, remark,
     unresponsive_warning,
 };
-use quire_command::topic::settings::{CLEANUP_POLICY_KEY, is_compacted, setting_note, setting_of};
+use quire_command::topic::settings::{CLEANUP_POLICY_KEY, format_value, is_compacted, setting_note, setting_of};
 use quire_protocol::topic_config::kafka::REQUESTED;
 use quire_protocol::{BrokerId, PartitionIndex};
 use serde::Serialize;
@@ -252,7 +250,7 @@ async fn delete(client: &Client, args: &DeleteArgs) -> Result<(), Failure> {
         let mut found = Vec::new();
         for name in &args.topics {
             match client.admin().describe_topic_at_leaders(name).await {
-                Ok(topic) => found.push(format!("{} and its {}", topic.name, record_count(&topic))),
+                Ok(topic) => found.push(format!("{} ({})", topic.name, record_count(&topic))),
                 Err(error) if args.if_exists && is_unknown_topic(&error) => {}
                 Err(error) => return Err(connect::existing_topic_failure(name, error)),
             }
@@ -376,12 +374,8 @@ fn headline(topic: &TopicDescription, palette: Palette) -> String {
 }
 
 fn retention_text(topic: &TopicDescription) -> String {
-    match setting_of(topic, "retention.ms") {
-        "-1" => "forever".to_owned(),
-        text => text
-            .parse()
-            .map_or_else(|_| text.to_owned(), |millis| time::format_exact(Duration::from_millis(millis))),
-    }
+    let value = setting_of(topic, "retention.ms");
+    format_value("retention.ms", value).unwrap_or_else(|| value.to_owned())
 }
 
 /// Formats the output of `quire topic describe`. `is_verbose` adds the ELR and epoch columns.
@@ -550,6 +544,8 @@ impl From<&PartitionDescription> for PartitionJson {
 
 #[cfg(test)]
 pub(crate) mod tests {
+    use std::time::Duration;
+
     use super::*;
     use quire_client::ReplicaLog;
     use quire_command::topic::partitions::record_count_cell;
@@ -605,7 +601,7 @@ pub(crate) mod tests {
              PART  LEADER  ISR    ELR  EPOCH  PART EPOCH  LOG START  HIGH WATERMARK     SIZE\n    \
              0       1  1,2,3  -        4           5         10          39,262  8.1 MiB\n    \
              1       -  -      -        4           5          -               -        -  ! no leader\n \
-             at least 39,252 records   1 under-replicated   1 offline\n"
+             at least 39,252 offsets   1 under-replicated   1 offline\n"
         );
         let brief = format_topic(&topic(), false, Palette::PLAIN);
         let headings = brief.lines().nth(1);
@@ -633,7 +629,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn compacted_record_count_is_an_upper_bound() {
+    fn the_record_count_is_an_upper_bound() {
         let with = |policy: &str| {
             let mut topic = topic();
             topic.partitions[1].leader = Some(BrokerId(2));
@@ -646,7 +642,7 @@ pub(crate) mod tests {
         assert_eq!(records, "at most 78,504 records");
         let (both, _) = with("compact,delete");
         assert!(both.ends_with("   sync always   compacted   retention 7d"), "{both}");
-        assert_eq!(with("delete").1, "78,504 records");
+        assert_eq!(with("delete").1, "at most 78,504 records", "it may have been compacted before");
     }
 
     #[test]

@@ -72,16 +72,15 @@ pub fn is_count_known(topic: &TopicDescription) -> bool {
     topic.partitions.iter().all(has_known_offsets)
 }
 
-/// Formats `78,504 records`, with "at most" or "at least" if the count is inexact.
+/// Formats `at most 78,504 records`. Brokers report only offsets, and offsets lose their records through an unclean election, or
+/// through compaction, which may have been turned off since.
 pub fn record_count(topic: &TopicDescription) -> String {
-    let records = total_records(topic);
-    let bound = match (is_count_known(topic), is_compacted(topic) && records > 0) {
-        (true, false) => "",
-        (true, true) => "at most ",
-        (false, false) if records > 0 => "at least ",
-        (false, _) => return "unknown number of records".to_owned(),
-    };
-    format!("{bound}{}", counted(records, "record"))
+    match (is_count_known(topic), total_records(topic)) {
+        (true, 0) => counted(0, "record"),
+        (true, offsets) => format!("at most {}", counted(offsets, "record")),
+        (false, 0) => "unknown number of records".to_owned(),
+        (false, offsets) => format!("at least {}", counted(offsets, "offset")),
+    }
 }
 
 /// Formats the record count for a table: `~` marks an upper bound, `+` a lower one.

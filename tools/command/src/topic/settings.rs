@@ -1,8 +1,15 @@
 //! Reads a topic's settings, and describes them.
 
+use std::collections::BTreeMap;
+use std::time::Duration;
+
 use quire_client::TopicDescription;
+use quire_protocol::quantity::Unit;
 use quire_protocol::topic_config::kafka::REQUESTED;
-use quire_protocol::topic_config::{KEY_INDEX, inert};
+use quire_protocol::topic_config::{KEY_INDEX, KEYS, TopicConfig, TopicConfigError, in_plain_numbers, inert};
+
+use crate::failure::Failure;
+use crate::{output, time};
 
 /// The setting that selects retention, compaction or both.
 pub const CLEANUP_POLICY_KEY: &str = "cleanup.policy";
@@ -37,4 +44,132 @@ pub fn key_index_warning(topic: &TopicDescription, key: &str, value: &str) -> Op
     (key == KEY_INDEX && value == "true" && topic.partitions.len() > 1).then_some(
         "a key is looked up in one partition: its records from before partitions were added may not be found",
     )
+}
+
+/// Returns a setting's description from the manual. Settings without effect have none.
+pub fn meaning(key: &str) -> Option<&'static str> {
+    KEYS.iter().find(|known| known.name == key).map(|known| known.doc)
+}
+
+/// Formats a time, size or rate for people: `7d`, `128.0 MiB`, `no limit`. Returns `None` for other values.
+pub fn format_value(key: &str, value: &str) -> Option<String> {
+    // In the settings without effect, negative numbers have other meanings.
+    meaning(key)?;
+    match (key, value, Unit::of(key)) {
+        ("retention.ms", "-1", _) => Some("forever".to_owned()),
+        (_, "-1", _) => Some("no limit".to_owned()),
+        ("catch.up.bytes.per.second", ..) => Some(format!("{}/s", output::bytes(value.parse().ok()?))),
+        (.., Some(Unit::Milliseconds)) => Some(time::format_exact(Duration::from_millis(value.parse().ok()?))),
+        (.., Some(Unit::Bytes)) => Some(output::bytes(value.parse().ok()?)),
+        _ => None,
+    }
+}
+
+/// Checks a new value with the broker's parser, because an alteration has no dry run. Returns the value as it would be stored.
+///
+/// # Errors
+/// If the setting does not exist, or the value is invalid or contradicts another setting.
+pub fn check_value(topic: &TopicDescription, key: &str, value: &str) -> Result<String, Failure> {
+    let invalid = |error: TopicConfigError| Failure::usage(error.to_string());
+    if let Some(inert) = inert::find(key) {
+        return inert.read(value).map_err(invalid);
+    }
+    let mut overrides = topic.overrides.clone();
+    // A newer broker may have settings that this version cannot parse.
+    overrides.retain(|other, _| meaning(other).is_some());
+    overrides.insert(key.to_owned(), value.to_owned());
+    let config = TopicConfig::with_overrides(&in_plain_numbers(overrides)).map_err(invalid)?;
+    config.check().map_err(invalid)?;
+    if key == MIN_IN_SYNC && config.min_insync_replicas > topic.replicas {
+        let replicas = output::counted(topic.replicas.into(), "replica");
+        return Err(Failure::usage(format!("{key} = {value} is more than the topic's {replicas}")).hint("add replicas first"));
+    }
+    Ok(value_in(&config, key).unwrap_or_else(|| value.to_owned()))
+}
+
+/// Returns the value that a reset gives: the cluster's default if it has one, or else the built-in one.
+pub fn value_after_reset(key: &str, cluster_default: Option<String>, replicas: u32) -> Option<String> {
+    let overrides = BTreeMap::from_iter(cluster_default.map(|value| (key.to_owned(), value)));
+    let mut config = TopicConfig::with_overrides(&overrides).ok()?;
+    config.min_insync_replicas = config.min_insync_replicas.min(replicas);
+    value_in(&config, key)
+}
+
+/// Whether changing a setting from `old` to `new` lets retention or compaction delete records that they keep now.
+/// `None` is an unknown new value.
+pub fn may_delete_records(key: &str, old: &str, new: Option<&str>) -> bool {
+    // -1 is no limit.
+    let limit = |value: &str| value.parse().unwrap_or(u64::MAX);
+    match key {
+        "retention.ms" | "retention.bytes" | "delete.retention.ms" | "min.compaction.lag.ms" => {
+            new.is_none_or(|new| limit(new) < limit(old))
+        }
+        CLEANUP_POLICY_KEY => new.is_none_or(|new| new.split(',').any(|policy| !old.contains(policy))),
+        _ => false,
+    }
+}
+
+fn value_in(config: &TopicConfig, key: &str) -> Option<String> {
+    config.entries().find(|(name, _)| *name == key).map(|(_, value)| value)
+}
+
+#[cfg(test)]
+mod tests {
+    use quire_protocol::TopicId;
+
+    use super::*;
+
+    #[test]
+    fn times_and_sizes_get_a_unit() {
+        for (key, value, expected) in [
+            ("retention.ms", "604800000", Some("7d")),
+            ("retention.ms", "-1", Some("forever")),
+            ("retention.bytes", "-1", Some("no limit")),
+            ("segment.bytes", "134217728", Some("128.0 MiB")),
+            ("catch.up.bytes.per.second", "65536", Some("64.0 KiB/s")),
+            ("min.insync.replicas", "2", None),
+            ("compression.gzip.level", "-1", None),
+        ] {
+            assert_eq!(format_value(key, value).as_deref(), expected, "{key}");
+        }
+    }
+
+    #[test]
+    fn a_value_is_checked_against_the_topics_other_settings() {
+        let topic = TopicDescription {
+            name: "t".into(),
+            id: TopicId([7; 16]),
+            replicas: 2,
+            partitions: Vec::new(),
+            overrides: BTreeMap::from([("max.compaction.lag.ms".into(), "1000".into())]),
+            config: BTreeMap::new(),
+        };
+        let checked = |key, value| check_value(&topic, key, value).ok();
+        assert_eq!(checked("retention.ms", "1h").as_deref(), Some("3600000"));
+        assert_eq!(checked(MIN_IN_SYNC, "2").as_deref(), Some("2"));
+        for (key, value) in [(MIN_IN_SYNC, "3"), ("min.compaction.lag.ms", "2s"), ("sync", "x"), ("flush.ms", "x"), ("x", "1")] {
+            assert_eq!(checked(key, value), None, "{key}");
+        }
+    }
+
+    #[test]
+    fn a_reset_prefers_the_clusters_default() {
+        assert_eq!(value_after_reset("sync", None, 1).as_deref(), Some("always"));
+        assert_eq!(value_after_reset(MIN_IN_SYNC, Some("3".into()), 2).as_deref(), Some("2"));
+    }
+
+    #[test]
+    fn only_tighter_limits_and_added_policies_delete_records() {
+        for (key, old, new, expected) in [
+            ("retention.ms", "-1", Some("1000"), true),
+            ("retention.ms", "1000", Some("-1"), false),
+            ("retention.bytes", "1000", Some("999"), true),
+            ("retention.bytes", "1000", None, true),
+            (CLEANUP_POLICY_KEY, "delete", Some("compact"), true),
+            (CLEANUP_POLICY_KEY, "compact,delete", Some("delete"), false),
+            ("segment.ms", "2000", Some("1000"), false),
+        ] {
+            assert_eq!(may_delete_records(key, old, new), expected, "{key} from {old} to {new:?}");
+        }
+    }
 }
