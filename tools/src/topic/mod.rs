@@ -18,7 +18,9 @@ use quire_command::topic::partitions::{
     Remark, count_offline, count_under_replicated, has_known_offsets, record_count, remark,
     unresponsive_warning,
 };
-use quire_command::topic::settings::{CLEANUP_POLICY_KEY, format_value, is_compacted, setting_note, setting_of};
+use quire_command::topic::settings::{
+    CLEANUP_POLICY_KEY, format_value, is_compacted, setting_note, setting_of,
+};
 use quire_protocol::topic_config::kafka::REQUESTED;
 use quire_protocol::{BrokerId, PartitionIndex};
 use serde::Serialize;

@@ -59,7 +59,9 @@ pub fn format_value(key: &str, value: &str) -> Option<String> {
         ("retention.ms", "-1", _) => Some("forever".to_owned()),
         (_, "-1", _) => Some("no limit".to_owned()),
         ("catch.up.bytes.per.second", ..) => Some(format!("{}/s", output::bytes(value.parse().ok()?))),
-        (.., Some(Unit::Milliseconds)) => Some(time::format_exact(Duration::from_millis(value.parse().ok()?))),
+        (.., Some(Unit::Milliseconds)) => {
+            Some(time::format_exact(Duration::from_millis(value.parse().ok()?)))
+        }
         (.., Some(Unit::Bytes)) => Some(output::bytes(value.parse().ok()?)),
         _ => None,
     }
@@ -82,7 +84,8 @@ pub fn check_value(topic: &TopicDescription, key: &str, value: &str) -> Result<S
     config.check().map_err(invalid)?;
     if key == MIN_IN_SYNC && config.min_insync_replicas > topic.replicas {
         let replicas = output::counted(topic.replicas.into(), "replica");
-        return Err(Failure::usage(format!("{key} = {value} is more than the topic's {replicas}")).hint("add replicas first"));
+        return Err(Failure::usage(format!("{key} = {value} is more than the topic's {replicas}"))
+            .hint("add replicas first"));
     }
     Ok(value_in(&config, key).unwrap_or_else(|| value.to_owned()))
 }
@@ -147,7 +150,13 @@ mod tests {
         let checked = |key, value| check_value(&topic, key, value).ok();
         assert_eq!(checked("retention.ms", "1h").as_deref(), Some("3600000"));
         assert_eq!(checked(MIN_IN_SYNC, "2").as_deref(), Some("2"));
-        for (key, value) in [(MIN_IN_SYNC, "3"), ("min.compaction.lag.ms", "2s"), ("sync", "x"), ("flush.ms", "x"), ("x", "1")] {
+        for (key, value) in [
+            (MIN_IN_SYNC, "3"),
+            ("min.compaction.lag.ms", "2s"),
+            ("sync", "x"),
+            ("flush.ms", "x"),
+            ("x", "1"),
+        ] {
             assert_eq!(checked(key, value), None, "{key}");
         }
     }

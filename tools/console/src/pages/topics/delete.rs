@@ -1,0 +1,62 @@
+//! Deletes a topic.
+
+use std::sync::Arc;
+
+use maud::{Markup, html};
+use quire_command::connect;
+use quire_command::failure::Failure;
+use quire_command::output::counted;
+use quire_command::topic::partitions::record_count;
+use serde::{Deserialize, Serialize};
+
+use super::lookup;
+use crate::change::{self, Change, Confirmation, Outcome, Preview};
+use crate::command_line::CommandLine;
+use crate::context::Context;
+use crate::view;
+
+#[derive(Serialize, Deserialize)]
+pub struct DeleteTopic {
+    topic: String,
+    #[serde(default)]
+    topic_id: String,
+}
+
+pub fn panel(context: &Context, topic: &str) -> Markup {
+    let fields = html! {
+        input type="hidden" name="topic" value=(topic);
+        p.muted { "Deletes the topic with all its records." }
+        button { "Delete the topic" }
+    };
+    view::panel("Delete", html! { .padded { (change::form::<DeleteTopic>(context, fields)) } })
+}
+
+impl Change for DeleteTopic {
+    const PATH: &'static str = "/changes/delete-topic";
+
+    async fn preview(&mut self, context: &Arc<Context>) -> Result<Preview, Failure> {
+        let described = context.client.admin().describe_topic_at_leaders(&self.topic).await;
+        let topic = described.map_err(|error| connect::existing_topic_failure(&self.topic, error))?;
+        self.topic_id = topic.id.to_string();
+        let command = CommandLine::new(&context.options.choice, "topic delete").argument(&self.topic);
+        Ok(Preview {
+            title: format!("Delete topic {}?", self.topic),
+            effect: html! {
+                p {
+                    "This deletes " (counted(topic.partitions.len() as u64, "partition")) " and all records ("
+                    strong { (record_count(&topic)) } "). They cannot be brought back."
+                }
+            },
+            command: Some(command.flag("--yes", true)),
+            confirmation: Confirmation::Destructive("Delete"),
+        })
+    }
+
+    async fn apply(self, context: &Arc<Context>) -> Result<Outcome, Failure> {
+        // The request names no id, so the check comes immediately before it.
+        lookup::describe_same(context, &self.topic, &self.topic_id).await?;
+        let deleted = context.client.admin().delete_topic(&self.topic).await;
+        deleted.map_err(|error| connect::existing_topic_failure(&self.topic, error))?;
+        Ok(Outcome { message: format!("Deleted topic {}.", self.topic), address: Some("/topics".to_owned()) })
+    }
+}

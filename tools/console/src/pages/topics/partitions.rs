@@ -1,0 +1,186 @@
+//! The tab Partitions: a topic's figures, and the leader, replicas and offsets of each partition.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::{Path, State};
+use axum::response::Response;
+use axum::routing::get;
+use maud::{Markup, html};
+use quire_client::{BrokerId, PartitionDescription, TopicDescription};
+use quire_command::connect;
+use quire_command::failure::Failure;
+use quire_command::output::{self, thousands};
+use quire_command::topic::partitions::{self, Remark, has_known_offsets, remark};
+use serde::{Deserialize, Serialize};
+
+use super::{header, lookup};
+use crate::address;
+use crate::context::{Context, Routes};
+use crate::live::{self, Update};
+use crate::params::Params;
+use crate::view::{self, Page, PageError, Paging, Section, Tone};
+
+const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
+/// The client waits 2 s for each broker's logs, and much longer for the metadata.
+const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(5);
+const COLUMNS: [(&str, &str); 7] = [
+    ("Partition", "number"),
+    ("Leader", "number"),
+    ("Replicas", ""),
+    ("Log start", "number optional"),
+    ("High watermark", "number optional"),
+    ("Size", "number optional"),
+    ("State", "wide"),
+];
+
+#[derive(Clone, Copy, Serialize, Deserialize)]
+struct Query {
+    page: Option<usize>,
+    /// Leaves out the partitions in their normal state.
+    problems: Option<bool>,
+}
+
+/// One rendering of the figures and the table.
+struct Overview<'a> {
+    topic: &'a TopicDescription,
+    query: Query,
+    /// False for the page itself, which has only metadata so that a stopped broker cannot delay it.
+    has_logs: bool,
+}
+
+pub fn routes() -> Routes {
+    Routes::new()
+        .route("/topics/{name}/partitions", get(page))
+        .route("/topics/{name}/partitions/events", get(events))
+}
+
+async fn page(
+    State(context): State<Arc<Context>>,
+    Path(name): Path<String>,
+    Params(query): Params<Query>,
+) -> Result<Page, PageError> {
+    let topic = lookup::describe(&context, &name).await?;
+    let body = html! {
+        (header(&context, &name, "Partitions"))
+        .stack sse-swap="partitions" { (Overview { topic: &topic, query, has_logs: false }.render()) }
+    };
+    let stream = address::with_query(&format!("{}/partitions/events", address::topic(&name)), &query);
+    Ok(Page::new(Section::Topics, &format!("Partitions of {name}"), body).with_stream(stream))
+}
+
+async fn events(
+    State(context): State<Arc<Context>>,
+    Path(name): Path<String>,
+    Params(query): Params<Query>,
+) -> Response {
+    let shared = context.clone();
+    let render = move || refresh(shared.clone(), name.clone(), query);
+    live::respond(&context, live::refresh(REFRESH_INTERVAL, render))
+}
+
+async fn refresh(context: Arc<Context>, name: String, query: Query) -> Vec<Update> {
+    let admin = context.client.admin();
+    let content = match tokio::time::timeout(DESCRIBE_TIMEOUT, admin.describe_topic(&name)).await {
+        Ok(Ok(topic)) => Overview { topic: &topic, query, has_logs: true }.render(),
+        Ok(Err(error)) => view::failure(&connect::existing_topic_failure(&name, error)),
+        Err(_) => {
+            let what =
+                format!("the cluster did not describe the topic within {} s", DESCRIBE_TIMEOUT.as_secs());
+            view::failure(&Failure::failed(what))
+        }
+    };
+    vec![Update::new("partitions", content)]
+}
+
+impl Overview<'_> {
+    fn render(&self) -> Markup {
+        let shows_all = self.query.problems != Some(true);
+        let shown: Vec<_> =
+            self.topic.partitions.iter().filter(|it| shows_all || remark(it).is_some()).collect();
+        let paging = Paging::new(self.query.page, shown.len());
+        let rows = html! { @for partition in &shown[paging.range()] { (self.row(partition)) } };
+        let warning = partitions::unresponsive_warning(self.topic).filter(|_| self.has_logs);
+        html! {
+            (self.figures())
+            @if let Some(warning) = warning { p.notice.warning.health { "The " (warning) } }
+            section.panel {
+                header.heading {
+                    h2 { @if shows_all { "Partitions" } @else { "Partitions with problems" } }
+                    a href=(self.address(Query { page: None, problems: shows_all.then_some(true) })) {
+                        @if shows_all { "Show only problems" } @else { "Show all" }
+                    }
+                }
+                .health {
+                    @match (shown.is_empty(), self.has_logs) {
+                        (true, true) => (view::empty_state("Every partition has a leader, and all replicas are in sync.")),
+                        (true, false) => (view::empty_state("Reading the partitions…")),
+                        (false, _) => (view::table("Partitions", &COLUMNS, rows)),
+                    }
+                    (paging.links(|page| self.address(Query { page: Some(page), ..self.query })))
+                }
+            }
+        }
+    }
+
+    fn figures(&self) -> Markup {
+        let topic = self.topic;
+        let of_logs = |figure: String| match (self.has_logs, partitions::is_count_known(topic)) {
+            (false, _) => html! { span.muted { "…" } },
+            (true, false) => html! { span.muted { "unknown" } },
+            (true, true) => html! { (figure) },
+        };
+        let alarm = |count, tone: Tone| html! { span class=[(count > 0).then_some(tone.class())] { (thousands(count)) } };
+        let size = topic.partitions.iter().map(|partition| partition.size_bytes).sum();
+        html! {
+            dl.stats.health {
+                (view::stat("Partitions", thousands(topic.partitions.len() as u64)))
+                (view::stat("Replicas of each", topic.replicas))
+                (view::stat("Records, at most", of_logs(thousands(partitions::total_records(topic)))))
+                (view::stat("Size on the leaders", of_logs(output::bytes(size))))
+                (view::stat("Under-replicated", alarm(partitions::count_under_replicated(topic), Tone::Warning)))
+                (view::stat("Offline", alarm(partitions::count_offline(topic), Tone::Bad)))
+            }
+        }
+    }
+
+    fn row(&self, partition: &PartitionDescription) -> Markup {
+        let is_known = self.has_logs && has_known_offsets(partition);
+        let of_log = |cell: String| if is_known { cell } else { "–".to_owned() };
+        let index = partition.partition.0;
+        let records = address::with_query(&address::topic(&self.topic.name), &[("partition", index)]);
+        html! {
+            tr {
+                td.number { a href=(records) aria-label={ "Records of partition " (index) } { (index) } }
+                td.number { @match partition.leader { Some(leader) => (leader.0), None => "–" } }
+                td { @for broker in &partition.replicas { (replica(partition, *broker, self.has_logs)) " " } }
+                td.number.optional { (of_log(thousands(partition.log_start.0))) }
+                td.number.optional { (of_log(thousands(partition.high_watermark.0))) }
+                td.number.optional { (of_log(output::bytes(partition.size_bytes))) }
+                @match remark(partition) {
+                    _ if !self.has_logs => td {},
+                    Some(Remark::Problem(text)) => td class={ "wrap " (if is_known { "warning" } else { "bad" }) } { (view::text(&text)) },
+                    Some(Remark::Reassignment(text)) => td.wrap { (text) },
+                    None if partition.logs.len() < partition.replicas.len() => td.warning { "not confirmed" },
+                    None => td.muted { "in sync" },
+                }
+            }
+        }
+    }
+
+    fn address(&self, query: Query) -> String {
+        address::with_query(&format!("{}/partitions", address::topic(&self.topic.name)), &query)
+    }
+}
+
+/// Renders a replica's broker, with its state unless it is in sync and has every record.
+fn replica(partition: &PartitionDescription, broker: BrokerId, has_logs: bool) -> Markup {
+    let is_silent = has_logs && !partition.logs.iter().any(|log| log.broker == broker);
+    let is_in_sync = partition.in_sync_replicas.contains(&broker);
+    let label = html! {
+        (broker.0)
+        @if !is_in_sync { " · out of sync" } @else if is_silent { " · no response" }
+        @if let Some(behind @ 1..) = partition.behind(broker) { " · " (thousands(behind)) " behind" }
+    };
+    view::badge(if is_in_sync && !is_silent { Tone::Neutral } else { Tone::Warning }, label)
+}

@@ -1,0 +1,226 @@
+//! The tab Produce: writes one record.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::{Path, State};
+use bytes::Bytes;
+use maud::html;
+use quire_client::{PartitionIndex, Position, Record, SendError};
+use quire_command::choice::ClusterChoice;
+use quire_command::failure::Failure;
+use quire_command::flags::HeaderArg;
+use quire_command::output;
+use quire_protocol::batch::Header;
+use quire_protocol::is_internal_topic;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::{header, lookup};
+use crate::address;
+use crate::change::{self, Change, Confirmation, Outcome, Preview};
+use crate::command_line::CommandLine;
+use crate::context::Context;
+use crate::view::{self, Page, PageError, Section};
+
+/// A larger record reaches the command through a pipe, because Linux limits an argument to 128 KiB.
+const ARGUMENT_BYTES_MAX: usize = 64 * 1024;
+const PREVIEW_CHARS_MAX: usize = 600;
+const METADATA_TIMEOUT: Duration = Duration::from_secs(2);
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(15);
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ProduceRecord {
+    topic: String,
+    key: Option<String>,
+    value: String,
+    /// One `NAME=VALUE` a line.
+    headers: String,
+    partition: Option<u32>,
+    tombstone: bool,
+}
+
+pub async fn page(State(context): State<Arc<Context>>, Path(name): Path<String>) -> Result<Page, PageError> {
+    let topic = lookup::describe(&context, &name).await?;
+    let last = topic.partitions.len().saturating_sub(1);
+    let fields = html! {
+        input type="hidden" name="topic" value=(name);
+        .toolbar {
+            (view::field("Key", html! { input name="key" placeholder="none" autocomplete="off" spellcheck="false"; }))
+            (view::field(&format!("Partition, 0 to {last}"), html! { input type="number" name="partition" min="0" max=(last) placeholder="chosen by the key"; }))
+        }
+        (view::field("Value", html! { textarea name="value" rows="12" spellcheck="false" autofocus {} }))
+        label.check { input type="checkbox" name="tombstone" value="true"; "Tombstone: a record without a value" }
+        (view::field("Headers, one NAME=VALUE a line", html! { textarea name="headers" rows="3" spellcheck="false" {} }))
+        button.primary { "Preview" }
+    };
+    let body = html! {
+        (header(&context, &name, "Produce"))
+        @if is_internal_topic(&name) {
+            p.notice { "Only brokers write to an internal topic." }
+        } @else if context.allows_changes() {
+            section.panel.padded.produce { (change::form::<ProduceRecord>(&context, fields)) }
+        } @else {
+            p.notice { "This console is read-only, so it cannot produce a record." }
+        }
+    };
+    Ok(Page::new(Section::Topics, &format!("Produce to {name}"), body))
+}
+
+impl ProduceRecord {
+    /// Returns the value as it was typed. A text area holds only line feeds, but a browser may send each as CR LF.
+    fn typed_value(&self) -> Result<Option<String>, Failure> {
+        if self.tombstone && !self.value.is_empty() {
+            return Err(
+                Failure::usage("a tombstone has no value").hint("clear the value, or uncheck Tombstone")
+            );
+        }
+        Ok((!self.tombstone).then(|| self.value.replace("\r\n", "\n")))
+    }
+
+    fn parsed_headers(&self) -> Result<Vec<HeaderArg>, Failure> {
+        let parse = |(index, line): (usize, &str)| {
+            line.parse().map_err(|why: String| {
+                Failure::usage(why).context(&format!("line {} of the headers", index + 1))
+            })
+        };
+        self.headers.lines().enumerate().filter(|(_, line)| !line.trim().is_empty()).map(parse).collect()
+    }
+
+    fn record(&self) -> Result<Record, Failure> {
+        let header = |it: HeaderArg| Header { key: it.name, value: Some(it.value.into()) };
+        Ok(Record {
+            key: self.key.clone().map(Bytes::from),
+            value: self.typed_value()?.map(Bytes::from),
+            timestamp: None,
+            headers: self.parsed_headers()?.into_iter().map(header).collect(),
+        })
+    }
+
+    fn command(&self, choice: &ClusterChoice) -> Result<CommandLine, Failure> {
+        let (value, headers) = (self.typed_value()?, self.parsed_headers()?);
+        let command = CommandLine::new(choice, "produce").argument(&self.topic);
+        let texts = [self.key.as_deref().unwrap_or_default(), &self.value, &self.headers];
+        let fits_arguments =
+            texts.iter().all(|text| text.len() <= ARGUMENT_BYTES_MAX && !text.contains('\0'));
+        let command = match value {
+            // The argument `-` means standard input.
+            Some(value) if fits_arguments && value != "-" => headers
+                .iter()
+                .fold(command.argument(value).optional("--key", self.key.as_ref()), |line, it| {
+                    line.option("--header", format!("{}={}", it.name, it.value))
+                }),
+            value => {
+                let headers: Vec<_> =
+                    headers.iter().map(|it| json!({ "key": it.name, "value": it.value })).collect();
+                let line = json!({ "key": self.key, "value": value, "headers": headers });
+                command.with_input(&line.to_string()).option("--input", "ndjson")
+            }
+        };
+        Ok(command.optional("--partition", self.partition))
+    }
+}
+
+impl Change for ProduceRecord {
+    const PATH: &'static str = "/changes/produce-record";
+
+    async fn preview(&mut self, context: &Arc<Context>) -> Result<Preview, Failure> {
+        let record = self.record()?;
+        let partitions = lookup::describe(context, &self.topic).await?.partitions.len() as u32;
+        if let Some(partition) =
+            self.partition.filter(|partition| *partition >= partitions).map(PartitionIndex)
+        {
+            return Err(
+                SendError::UnknownPartition { topic: self.topic.clone(), partition, partitions }.into()
+            );
+        }
+        let effect = html! {
+            dl.draft {
+                dt { "Partition" }
+                dd { @match (self.partition, &record.key) {
+                    (Some(partition), _) => (partition),
+                    (None, Some(_)) => span.muted { "chosen by the key" },
+                    (None, None) => span.muted { "any" },
+                } }
+                dt { "Key" }
+                dd { @match &record.key { Some(key) => code { (view::line(key, PREVIEW_CHARS_MAX)) }, None => span.muted { "none" } } }
+                dt { "Value" }
+                dd { @match &record.value {
+                    Some(value) => { pre { code { (view::lines(value, PREVIEW_CHARS_MAX)) } } span.muted { (output::bytes(value.len() as u64)) } }
+                    None => span.muted { "none: a tombstone. Compaction deletes the earlier records of its key." },
+                } }
+                @if !record.headers.is_empty() {
+                    dt { "Headers" }
+                    dd { pre { (view::lines(self.headers.replace("\r\n", "\n").as_bytes(), PREVIEW_CHARS_MAX)) } }
+                }
+            }
+        };
+        Ok(Preview {
+            title: format!("Produce a record to {}?", self.topic),
+            effect,
+            command: Some(self.command(&context.options.choice)?),
+            confirmation: if self.tombstone {
+                Confirmation::Destructive("Produce")
+            } else {
+                Confirmation::Normal("Produce")
+            },
+        })
+    }
+
+    async fn apply(self, context: &Arc<Context>) -> Result<Outcome, Failure> {
+        let record = self.record()?;
+        refresh_cached_topic(context, &self.topic).await?;
+        let producer = context.client.producer().delivery_timeout(DELIVERY_TIMEOUT).build();
+        let sent = match self.partition {
+            Some(partition) => producer.send_to(&self.topic, PartitionIndex(partition), record).await,
+            None => producer.send(&self.topic, record).await,
+        };
+        // `sent` has the result of the only record.
+        drop(producer.close().await);
+        let sent = sent.map_err(|error| Failure::from(error).context("the record was not acknowledged"))?;
+        Ok(Outcome {
+            message: format!(
+                "Produced offset {} of partition {}.",
+                output::thousands(sent.offset.0),
+                sent.partition
+            ),
+            address: Some(address::record(&self.topic, sent.partition.0, sent.offset.0)),
+        })
+    }
+}
+
+/// The client caches a topic for minutes, and an old partition count would send a key to another partition than the command does.
+/// Listing an offset of the last partition replaces a cached topic that has grown or was created again.
+async fn refresh_cached_topic(context: &Context, name: &str) -> Result<(), Failure> {
+    let last =
+        lookup::describe(context, name).await?.partitions.pop().map(|last| (last.partition, Position::End));
+    let admin = context.client.admin();
+    drop(tokio::time::timeout(METADATA_TIMEOUT, admin.list_offsets(name, last)).await);
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn form(encoded: &str) -> ProduceRecord {
+        crate::params::parse(&format!("topic=t&{encoded}")).expect("a form")
+    }
+
+    #[test]
+    fn the_line_ends_of_a_browser_become_line_feeds() {
+        let record =
+            form("value=%0D%0Aa%0D%0A+b%0D%0A&headers=x%3D1%3D2%0D%0A%0D%0Ax%3D").record().expect("a record");
+        assert_eq!((record.key, record.value), (None, Some("\na\n b\n".into())));
+        let header = |value: &'static str| Header { key: "x".into(), value: Some(value.into()) };
+        assert_eq!(record.headers, [header("1=2"), header("")]);
+    }
+
+    #[test]
+    fn a_tombstone_with_a_value_and_a_header_without_a_name_are_refused() {
+        let refusal = |encoded| form(encoded).record().expect_err("invalid").to_string();
+        assert!(refusal("value=v&tombstone=true").starts_with("error: a tombstone has no value"));
+        assert!(refusal("headers=a%3Db%0A%3Dc").starts_with("error: line 2 of the headers"));
+    }
+}
