@@ -1,5 +1,6 @@
 //! Diagnoses why a group is stuck or slow by comparing two snapshots of it. Does no I/O.
 
+use std::collections::HashMap;
 use std::time::Duration;
 
 use crate::output::{counted, one_line, shell_quote, thousands};
@@ -493,9 +494,9 @@ fn time_since_commit(progress: &GroupProgress, now: &Snapshot) -> Duration {
 fn check_lag_growth(earlier: &Snapshot, now: &Snapshot, findings: &mut Vec<Finding>) {
     let seconds = now.at.0.saturating_sub(earlier.at.0).max(1) as f64 / 1000.0;
     let (mut came, mut done, mut behind) = (0, 0, Vec::new());
+    let earlier: HashMap<_, _> = earlier.progress.iter().map(|progress| (progress.id, progress)).collect();
     for progress in &now.progress {
-        let before = earlier.progress.iter().find(|before| before.id == progress.id);
-        let (Some(before), Ok(log)) = (before, &progress.log) else { continue };
+        let (Some(before), Ok(log)) = (earlier.get(&progress.id), &progress.log) else { continue };
         let (Ok(log_before), Some(from), Some(to)) = (&before.log, before.committed, progress.committed)
         else {
             continue;
