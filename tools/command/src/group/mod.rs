@@ -7,6 +7,7 @@ pub mod reset;
 pub mod sample;
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use quire_client::{Client, Error, ErrorCode, GroupProgress, GroupState};
 
@@ -54,28 +55,52 @@ pub async fn compacted_topics(client: &Client, snapshot: &Snapshot) -> BTreeSet<
     compacted
 }
 
+/// The lag of a group in all its partitions.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TotalLag {
+    /// The sum over the partitions whose leaders responded.
+    pub records: u64,
+    /// The words before `records`: none, `at most ` for compacted topics, or `at least ` if partitions are missing.
+    pub bound: &'static str,
+    /// The age of the oldest unprocessed record.
+    pub behind: Option<Duration>,
+}
+
+impl TotalLag {
+    /// Adds up the lag of the partitions.
+    ///
+    /// # Errors
+    /// The reason why the lag is unknown.
+    pub fn of(snapshot: &Snapshot, compacted: &BTreeSet<String>) -> Result<TotalLag, String> {
+        if snapshot.progress.is_empty() {
+            return Err("it has committed nothing".to_owned());
+        }
+        if snapshot.progress.iter().any(explain::is_beyond_end) {
+            return Err("it has committed beyond the end".to_owned());
+        }
+        let logs = || snapshot.progress.iter().filter_map(|progress| progress.log.as_ref().ok());
+        let records: u64 = logs().map(|log| log.lag).sum();
+        let is_exact = snapshot.progress.iter().all(|progress| !compacted.contains(&progress.topic));
+        let bound = match snapshot.progress.len() - logs().count() {
+            0 if is_exact || records == 0 => "",
+            0 => "at most ",
+            _ if is_exact && records > 0 => "at least ",
+            silent => return Err(format!("no answer for {}", counted(silent as u64, "partition"))),
+        };
+        Ok(TotalLag { records, bound, behind: logs().filter_map(|log| log.behind).max() })
+    }
+}
+
 /// Formats the total lag, which is an upper bound for compacted topics.
 pub fn total_lag(snapshot: &Snapshot, compacted: &BTreeSet<String>) -> String {
-    if snapshot.progress.is_empty() {
-        return "lag unknown: it has committed nothing".to_owned();
+    match TotalLag::of(snapshot, compacted) {
+        Ok(TotalLag { records, bound, behind }) => {
+            let behind = behind.map(|behind| format!(", {}", time::format_elapsed(behind)));
+            format!("lag {bound}{}{}", counted(records, "record"), behind.unwrap_or_default())
+        }
+        Err(reason) => format!("lag unknown: {reason}"),
     }
-    if snapshot.progress.iter().any(explain::is_beyond_end) {
-        return "lag unknown: it has committed beyond the end".to_owned();
-    }
-    let logs = || snapshot.progress.iter().filter_map(|progress| progress.log.as_ref().ok());
-    let lag: u64 = logs().map(|log| log.lag).sum();
-    let is_exact = snapshot.progress.iter().all(|progress| !compacted.contains(&progress.topic));
-    let bound = match snapshot.progress.len() - logs().count() {
-        0 if is_exact || lag == 0 => "",
-        0 => "at most ",
-        _ if is_exact && lag > 0 => "at least ",
-        silent => return format!("lag unknown: no answer for {}", counted(silent as u64, "partition")),
-    };
-    let mut text = format!("lag {bound}{}", counted(lag, "record"));
-    if let Some(behind) = logs().filter_map(|log| log.behind).max() {
-        text.push_str(&format!(", {}", time::format_elapsed(behind)));
-    }
-    text
 }
 
 /// Returns the name of a state.

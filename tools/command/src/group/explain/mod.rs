@@ -15,7 +15,7 @@ const HEARTBEAT_AGE_MAX: Duration = Duration::from_secs(8);
 /// A lagging partition is reported if its member has not committed for this long.
 const COMMIT_AGE_MAX: Duration = Duration::from_secs(10);
 /// Retention is reported if it will reach the group's position within this time.
-const RETENTION_WARNING_TIME: Duration = Duration::from_secs(24 * 60 * 60);
+pub const RETENTION_WARNING_TIME: Duration = Duration::from_secs(24 * 60 * 60);
 /// How long a removed member or a rewound offset is reported.
 const RECENT_EVENT_WINDOW: Duration = Duration::from_secs(60 * 60);
 /// The most partitions listed in one message.
@@ -479,7 +479,8 @@ fn check_partitions(now: &Snapshot, findings: &mut Vec<Finding>) {
     }
 }
 
-fn is_heartbeat_overdue(member: &GroupMember) -> bool {
+/// Whether a member has left for a while, or has stopped sending heartbeats.
+pub fn is_heartbeat_overdue(member: &GroupMember) -> bool {
     member.is_away || member.silent_for.is_some_and(|silent| silent >= HEARTBEAT_AGE_MAX)
 }
 

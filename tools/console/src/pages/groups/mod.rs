@@ -1,9 +1,27 @@
-//! The page.
+//! Consumer groups: their list, the page of one group, and the changes to a group.
 
+mod delete;
+mod figures;
+mod findings;
+mod history;
 mod list;
+mod members;
+mod page;
+mod partitions;
+mod ranges;
+mod reset;
+mod watch;
 
+use axum::routing::get;
+
+use crate::change;
 use crate::context::Routes;
 
 pub fn routes() -> Routes {
-    Routes::new().merge(list::routes())
+    Routes::new()
+        .merge(list::routes())
+        .route("/group", get(page::page))
+        .route(page::STREAM_PATH, get(page::stream))
+        .merge(change::routes::<reset::ResetGroup>())
+        .merge(change::routes::<delete::DeleteGroup>())
 }

@@ -1,0 +1,46 @@
+//! The findings of `quire group explain`.
+
+use maud::{Markup, html};
+use quire_command::group::explain::{Finding, Severity};
+use quire_command::output::counted;
+
+use crate::view::{self, Tone};
+
+/// A stopped broker causes a finding for each of its partitions.
+const FINDINGS_MAX: usize = 10;
+
+pub fn list(findings: &[Finding]) -> Markup {
+    html! {
+        ul.findings {
+            @if findings.is_empty() { li { (view::badge(Tone::Good, "well")) p { "nothing is wrong" } } }
+            @for finding in findings.iter().take(FINDINGS_MAX) {
+                @let (advice, command) = split_command(&finding.todo);
+                li {
+                    (view::badge(tone(finding.weight), finding.weight.name()))
+                    p { (view::text(&finding.what)) }
+                    p.group-remedy { (view::text(advice)) @if !command.is_empty() { code { (view::text(command)) } } }
+                }
+            }
+            @if findings.len() > FINDINGS_MAX {
+                li {
+                    span {}
+                    p.group-remedy { code { "quire group explain" } " lists " (counted((findings.len() - FINDINGS_MAX) as u64, "more finding")) "." }
+                }
+            }
+        }
+    }
+}
+
+fn tone(severity: Severity) -> Tone {
+    match severity {
+        Severity::Stuck => Tone::Bad,
+        Severity::Slow => Tone::Warning,
+        Severity::Note => Tone::Neutral,
+    }
+}
+
+/// Splits a remedy before its command, which is always its end. The words before the command contain no user's text.
+fn split_command(remedy: &str) -> (&str, &str) {
+    let starts_word = |at: &usize| *at == 0 || remedy[..*at].ends_with(' ');
+    remedy.split_at(remedy.match_indices("quire ").map(|(at, _)| at).find(starts_word).unwrap_or(remedy.len()))
+}

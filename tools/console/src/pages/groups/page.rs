@@ -1,0 +1,143 @@
+//! The page of one group, and its stream.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::State;
+use axum::response::Response;
+use maud::{Markup, html};
+use quire_command::failure::{Exit, Failure};
+use serde::{Deserialize, Serialize};
+use tokio::sync::Mutex;
+use tokio::time::timeout;
+
+use super::delete::DeleteGroup;
+use super::watch::{Status, Watch};
+use super::{figures, findings, members, partitions, reset};
+use crate::context::Context;
+use crate::live::{self, Update};
+use crate::params::Params;
+use crate::view::{self, Page, PageError, Section};
+use crate::{address, change};
+
+pub const STREAM_PATH: &str = "/group/stream";
+/// If the first sample takes longer, the page appears without it and the stream brings it.
+const FIRST_SAMPLE_TIMEOUT: Duration = Duration::from_millis(120);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The parameters of the page and of its stream.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Query {
+    /// Kafka's clients may use the empty name.
+    #[serde(default)]
+    pub name: String,
+    /// The order of the partitions. `None` is by topic and partition.
+    pub sort: Option<Sort>,
+    /// The page of the partitions.
+    pub page: Option<usize>,
+    pub members_page: Option<usize>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Sort {
+    /// The highest lag first.
+    Lag,
+}
+
+impl Query {
+    pub fn address(&self) -> String {
+        address::with_query("/group", self)
+    }
+}
+
+/// The parts of the page that the stream replaces, apart from the charts.
+#[derive(Default)]
+struct Regions {
+    facts: Markup,
+    figures: Markup,
+    findings: Markup,
+    members: Markup,
+    partitions: Markup,
+    topics: Markup,
+}
+
+pub async fn page(State(context): State<Arc<Context>>, Params(query): Params<Query>) -> Result<Page, PageError> {
+    let mut watch = Watch::default();
+    let regions = match timeout(FIRST_SAMPLE_TIMEOUT, watch.sample(&context.client, &query.name)).await {
+        Ok(Err(failure)) if failure.exit() == Exit::Refused => return Err(failure.into()),
+        Ok(status) => Regions::new(&status, &query),
+        Err(_) => Regions::without_status(html! {}, "Loading…"),
+    };
+    let [lag_records, lag_time] = watch.history.charts();
+    let (other_sort, other_sort_label) = match query.sort {
+        None => (Some(Sort::Lag), "Sort by lag"),
+        Some(Sort::Lag) => (None, "Sort by partition"),
+    };
+    let delete = change::button(&context, &DeleteGroup { name: query.name.clone() }, "Delete group");
+    let body = html! {
+        (view::heading(view::text(&query.name), delete))
+        .group-facts.health sse-swap="facts" { (regions.facts) }
+        .stack.health sse-swap="figures" { (regions.figures) }
+        (view::panel("Explain", html! { .health sse-swap="findings" { (regions.findings) } }))
+        .columns { (lag_records.panel("Lag in records")) (lag_time.panel("Lag in time")) }
+        #members { (view::panel("Members", html! { .health sse-swap="members" { (regions.members) } })) }
+        (reset::panel(&context, &query.name, regions.topics))
+        section.panel #partitions {
+            header.heading {
+                h2 { "Partitions" }
+                a href={ (Query { sort: other_sort, page: None, ..query.clone() }.address()) "#partitions" } { (other_sort_label) }
+            }
+            .health sse-swap="partitions" { (regions.partitions) }
+        }
+    };
+    Ok(Page::new(Section::Groups, &query.name, body).with_stream(address::with_query(STREAM_PATH, &query)))
+}
+
+pub async fn stream(State(context): State<Arc<Context>>, Params(query): Params<Query>) -> Response {
+    let state = Arc::new((context.clone(), query, Mutex::new(Watch::default())));
+    let render = move || {
+        let state = state.clone();
+        async move {
+            let (context, query, watch) = &*state;
+            let mut watch = watch.lock().await;
+            let status = watch.sample(&context.client, &query.name).await;
+            let mut updates = Regions::new(&status, query).into_updates();
+            updates.extend(watch.history.charts().map(|chart| chart.update()));
+            updates
+        }
+    };
+    live::respond(&context, live::refresh(SAMPLE_INTERVAL, render))
+}
+
+impl Regions {
+    fn new(status: &Result<Status, Failure>, query: &Query) -> Regions {
+        match status {
+            Ok(status) => Regions {
+                facts: figures::facts(&status.snapshot.group),
+                figures: figures::lag(&status.lag, status.trend),
+                findings: findings::list(&status.findings),
+                members: members::table(&status.snapshot.group, query),
+                partitions: partitions::table(&status.snapshot, query),
+                topics: html! { @for topic in &status.topics { option value=(topic) {} } },
+            },
+            Err(failure) => Regions::without_status(view::failure(failure), "Unknown, because the group cannot be read."),
+        }
+    }
+
+    fn without_status(figures: Markup, sentence: &str) -> Regions {
+        let empty = || view::empty_state(sentence);
+        Regions { figures, findings: empty(), members: empty(), partitions: empty(), ..Regions::default() }
+    }
+
+    fn into_updates(self) -> Vec<Update> {
+        vec![
+            Update::new("facts", self.facts),
+            Update::new("figures", self.figures),
+            Update::new("findings", self.findings),
+            Update::new("members", self.members),
+            Update::new("partitions", self.partitions),
+            Update::new("topics", self.topics),
+        ]
+    }
+}

@@ -1,0 +1,95 @@
+//! The table of a group's partitions.
+
+use std::cmp::Reverse;
+
+use maud::{Markup, html};
+use quire_client::GroupProgress;
+use quire_command::group::explain::{RETENTION_WARNING_TIME, Snapshot, is_beyond_end, member_name};
+use quire_command::group::offset_problem;
+use quire_command::output::thousands;
+use quire_command::time::format_duration;
+
+use super::members::NAME_CHARS_MAX;
+use super::page::{Query, Sort};
+use crate::address;
+use crate::view::{self, Paging};
+
+const COLUMNS: [(&str, &str); 8] = [
+    ("Topic", ""),
+    ("Partition", "number"),
+    ("Owner", "optional"),
+    ("Committed", "number"),
+    ("End", "number optional"),
+    ("Lag", "number"),
+    ("Time behind", "number"),
+    ("Retention of unprocessed records", ""),
+];
+
+pub fn table(snapshot: &Snapshot, query: &Query) -> Markup {
+    if snapshot.progress.is_empty() {
+        return view::empty_state("The group has committed no offset and reads no partition.");
+    }
+    let mut sorted: Vec<_> = snapshot.progress.iter().collect();
+    if query.sort == Some(Sort::Lag) {
+        // A partition with an unknown lag comes first, because it may be the worst.
+        sorted.sort_by_key(|progress| Reverse(progress.log.as_ref().map_or(u64::MAX, |log| log.lag)));
+    }
+    let paging = Paging::new(query.page, sorted.len());
+    let rows = html! { @for progress in &sorted[paging.range()] { (row(snapshot, progress)) } };
+    html! {
+        (view::table("Partitions", &COLUMNS, rows))
+        (paging.links(|page| Query { page: Some(page), ..query.clone() }.address() + "#partitions"))
+    }
+}
+
+fn row(snapshot: &Snapshot, progress: &GroupProgress) -> Markup {
+    let owner = progress.member.and_then(|index| snapshot.group.members.get(index));
+    let none = || html! { span.muted { "–" } };
+    html! {
+        tr {
+            td.clip { a href=(address::topic(&progress.topic)) { (view::text(&progress.topic)) } }
+            td.number { (progress.id.partition.0) }
+            td.clip.mono.optional { (owner.map_or_else(none, |owner| view::line(member_name(owner).as_bytes(), NAME_CHARS_MAX))) }
+            td.number {
+                @match (progress.committed, next_record(progress)) {
+                    (Some(committed), Some(address)) => a href=(address) title="The next record to process" { (thousands(committed.0)) },
+                    (Some(committed), None) => (thousands(committed.0)),
+                    (None, _) => (none()),
+                }
+            }
+            @match &progress.log {
+                Ok(log) => {
+                    td.number.optional { (thousands(log.end.0)) }
+                    td.number { @if is_beyond_end(progress) { (none()) } @else { (thousands(log.lag)) } }
+                    td.number { (log.behind.map_or_else(none, |behind| html! { (format_duration(behind)) })) }
+                    @match (offset_problem(progress), log.retention_in) {
+                        (Some(problem), _) => td.bad { (problem) },
+                        (None, Some(left)) if left.is_zero() => td.warning { "can be removed now" },
+                        (None, Some(left)) => td.warning[left < RETENTION_WARNING_TIME] { (format_duration(left)) " left" },
+                        (None, None) => td { (none()) },
+                    }
+                }
+                Err(error) => { td.optional {} td.wrap.bad colspan="3" { (view::text(&error.to_string())) } }
+            }
+        }
+    }
+}
+
+/// Returns the address of the record at the committed offset, if the log has that offset.
+fn next_record(progress: &GroupProgress) -> Option<String> {
+    let (committed, log) = (progress.committed?, progress.log.as_ref().ok()?);
+    (log.log_start..log.end).contains(&committed).then(|| address::record(&progress.topic, progress.id.partition.0, committed.0))
+}
+
+#[cfg(test)]
+mod tests {
+    use quire_command::group::sample;
+
+    use super::*;
+
+    #[test]
+    fn a_committed_offset_links_only_to_a_record_that_exists() {
+        let link = |committed| next_record(&sample::progress(2, 10, committed, 0, None));
+        assert_eq!((link(9).as_deref(), link(10)), (Some("/topics/flights/records/2/9"), None));
+    }
+}

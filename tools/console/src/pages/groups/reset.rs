@@ -1,0 +1,261 @@
+//! Resets a group's offsets. The confirmation carries the offsets of the dry run, because the end of a log keeps moving.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use maud::{Markup, html};
+use quire_client::{GroupDescription, Offset, PartitionIndex, Position, Timestamp, TopicPartition};
+use quire_command::failure::Failure;
+use quire_command::group::reset::{self, OffsetChange, Plan, Request, Target};
+use quire_command::group::{away, group_failure};
+use quire_command::output::{counted, thousands};
+use quire_command::position::PositionError;
+use quire_command::time;
+use serde::{Deserialize, Serialize};
+
+use super::ranges;
+use crate::change::{self, Change, Confirmation, Outcome, Preview};
+use crate::command_line::CommandLine;
+use crate::context::Context;
+use crate::view;
+
+/// The most partitions that the dry run lists. Its totals count all partitions.
+const ROWS_MAX: usize = 1000;
+
+/// The fields of the form. Of `time`, `age`, `offset` and `shift`, only the one that `to` selects is used.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ResetGroup {
+    name: String,
+    to: TargetKind,
+    time: String,
+    age: String,
+    offset: String,
+    shift: String,
+    topic: Option<String>,
+    partitions: String,
+    /// The dry run, as [`encode_change`] writes it.
+    planned: String,
+}
+
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum TargetKind {
+    #[default]
+    Beginning,
+    End,
+    Time,
+    Age,
+    Offset,
+    Shift,
+}
+
+/// Renders the form in its panel. The stream fills the list of topics, because it must not replace an input.
+pub fn panel(context: &Context, name: &str, topics: Markup) -> Markup {
+    let kinds = [("beginning", "the beginning"), ("end", "the end"), ("time", "a time"), ("age", "an age"), ("offset", "an offset"), ("shift", "a shift from the committed offset")];
+    let values = [("time", "Time (UTC)", "2013-06-13T08:00"), ("age", "Age", "2h"), ("offset", "Offset", "18422"), ("shift", "Records back (-) or forward (+)", "-1000")];
+    let fields = html! {
+        input type="hidden" name="name" value=(name);
+        .toolbar.group-reset {
+            (view::field("Move to", html! { select name="to" { @for (value, label) in kinds { option value=(value) { (label) } } } }))
+            @for (name, label, example) in values {
+                div data-target=(name) { (view::field(label, html! { input name=(name) placeholder=(example) autocomplete="off"; })) }
+            }
+            (view::field("Topic", html! { input name="topic" list="group-topics" placeholder="all of the group" autocomplete="off"; }))
+            (view::field("Partitions", html! { input name="partitions" placeholder="all, or 0, 2, 5-7" autocomplete="off"; }))
+            button { "Dry run" }
+        }
+        datalist #group-topics sse-swap="topics" { (topics) }
+    };
+    html! {
+        @if context.allows_changes() {
+            (view::panel("Reset offsets", html! { .padded { (change::form::<ResetGroup>(context, fields)) } }))
+        }
+    }
+}
+
+impl Change for ResetGroup {
+    const PATH: &'static str = "/changes/reset-group";
+
+    async fn preview(&mut self, context: &Arc<Context>) -> Result<Preview, Failure> {
+        let (target, flag, value) = self.target(time::now())?;
+        let topic = self.topic.as_deref().map(str::trim);
+        let partitions: Vec<u32> = ranges::parse(&self.partitions)?.into_iter().collect();
+        let listed = partitions.iter().map(u32::to_string).collect::<Vec<_>>().join(",");
+        let request = Request::new(&self.name, target).only(topic.map(str::to_owned).into_iter().collect(), partitions);
+        let plan = reset::plan(&context.client, &request).await?;
+        if plan.is_new_group {
+            return Err(changed_failure("the group has been deleted").replace_hints("open the list of groups"));
+        }
+        let command = CommandLine::new(&context.options.choice, "group reset")
+            .argument(&self.name)
+            .optional("--topic", topic)
+            .optional("--partition", Some(listed).filter(|listed| !listed.is_empty()))
+            .option(flag, value);
+        self.planned = plan.changes.iter().map(encode_change).collect::<Vec<_>>().join("*");
+        let confirmation = if plan.changes.iter().all(|change| change.from == Some(change.to)) {
+            Confirmation::NothingToDo
+        } else if plan.changes.iter().any(|change| change.skipped() > 0 || change.from.is_none()) {
+            Confirmation::Destructive("Reset offsets")
+        } else {
+            Confirmation::Normal("Reset offsets")
+        };
+        let title = format!("Reset {} of group {}?", counted(plan.changes.len() as u64, "partition"), self.name);
+        Ok(Preview { title, effect: dry_run(&plan), command: Some(command), confirmation })
+    }
+
+    async fn apply(self, context: &Arc<Context>) -> Result<Outcome, Failure> {
+        let described = context.client.admin().describe_group(&self.name).await;
+        let group = described.map_err(|error| group_failure(&self.name, error))?;
+        let offsets = confirmed_offsets(&self.planned, &group)?;
+        reset::commit(&context.client, &self.name, &offsets).await?;
+        let message = format!("Reset the offsets of {}.", counted(offsets.len() as u64, "partition"));
+        Ok(Outcome { message, address: None })
+    }
+}
+
+impl ResetGroup {
+    /// Returns the target with its flag and value on the command line. An age becomes a time, so the command stays the same reset.
+    fn target(&self, now: Timestamp) -> Result<(Target, &'static str, String), Failure> {
+        let to = |position, value: String| Ok((Target::To(position), "--to", value));
+        let at = |moment| to(Position::Timestamp(moment), time::show(moment));
+        match self.to {
+            TargetKind::Beginning => to(Position::Beginning, "beginning".to_owned()),
+            TargetKind::End => to(Position::End, "end".to_owned()),
+            TargetKind::Time => at(time::parse(&self.time).ok_or_else(|| Failure::usage(PositionError::BadTime.to_string()))?),
+            TargetKind::Age => {
+                let age = time::parse_duration(self.age.trim()).map_err(|hint| Failure::usage("not an age").hint(hint))?;
+                at(Timestamp(now.0.saturating_sub(i64::try_from(age.as_millis()).unwrap_or(i64::MAX)).max(0)))
+            }
+            TargetKind::Offset => match Position::parse(&self.offset, now) {
+                Ok(Position::Offset(offset)) => to(Position::Offset(offset), offset.to_string()),
+                _ => Err(Failure::usage("not an offset").hint("write a whole number from 0, such as 18422")),
+            },
+            TargetKind::Shift => {
+                let shift = reset::parse_shift(self.shift.trim()).map_err(|hint| Failure::usage("not a shift").hint(hint))?;
+                Ok((Target::Shift(shift), "--shift", shift.to_string()))
+            }
+        }
+    }
+}
+
+fn dry_run(plan: &Plan) -> Markup {
+    let columns = [("Topic", ""), ("Partition", "number"), ("Committed", "number"), ("New offset", "number"), ("Effect", "")];
+    let uncommitted = plan.changes.iter().filter(|change| change.from.is_none()).count() as u64;
+    let rows = html! {
+        @for change in plan.changes.iter().take(ROWS_MAX) {
+            tr {
+                td.clip { (view::text(&change.topic)) }
+                td.number { (change.id.partition.0) }
+                td.number { (change.from.map_or_else(|| "–".to_owned(), |from| thousands(from.0))) }
+                td.number { (thousands(change.to.0)) }
+                td {
+                    @match (change.from, change.read_again(), change.skipped()) {
+                        (None, ..) => "first commit",
+                        (_, 0, 0) => span.muted { "unchanged" },
+                        (_, again, 0) => { "reads " (thousands(again)) " again" }
+                        (_, _, skipped) => span.warning { "skips " (thousands(skipped)) },
+                    }
+                    @if let Some(remark) = change.remark() { .muted { (remark) } }
+                }
+            }
+        }
+    };
+    html! {
+        p {
+            @match plan.costs() {
+                Some(costs) => { "The group " strong { (costs) } "." }
+                None => "No committed offset moves.",
+            }
+            @if uncommitted > 0 { " It gets its first committed offset in " (counted(uncommitted, "partition")) "." }
+        }
+        (view::table("Dry run", &columns, rows))
+        @if plan.changes.len() > ROWS_MAX {
+            p.muted { "The table has the first " (thousands(ROWS_MAX as u64)) " partitions. The command lists all with " code { "--dry-run" } "." }
+        }
+        @for note in &plan.notes { p.notice.warning { (view::text(note)) } }
+    }
+}
+
+/// Writes `TOPIC_ID.PARTITION.FROM.TO`, in characters that a form does not escape.
+fn encode_change(change: &OffsetChange) -> String {
+    let from = change.from.map(|from| from.0.to_string()).unwrap_or_default();
+    format!("{}.{}.{from}.{}", change.id.topic, change.id.partition.0, change.to.0)
+}
+
+fn decode_change(text: &str) -> Option<(TopicPartition, Option<Offset>, Offset)> {
+    let [topic, partition, from, to] = text.split('.').collect::<Vec<_>>()[..] else { return None };
+    let id = TopicPartition { topic: topic.parse().ok()?, partition: PartitionIndex(partition.parse().ok()?) };
+    let from = if from.is_empty() { None } else { Some(Offset(from.parse().ok()?)) };
+    Some((id, from, Offset(to.parse().ok()?)))
+}
+
+/// Returns the new offsets of the dry run, if the group still is as the dry run showed it.
+fn confirmed_offsets(planned: &str, group: &GroupDescription) -> Result<BTreeMap<TopicPartition, Offset>, Failure> {
+    if !group.members.is_empty() {
+        return Err(away::not_empty_failure(group, "reset it"));
+    }
+    let committed: BTreeMap<_, _> = group.offsets.iter().map(|offset| (offset.id, offset.offset)).collect();
+    let confirm = |text| match decode_change(text) {
+        Some((id, from, to)) if committed.get(&id).copied() == from => Ok((id, to)),
+        Some(_) => Err(changed_failure("the group's committed offsets have changed since the dry run")),
+        None => Err(changed_failure("the confirmation has no valid dry run")),
+    };
+    planned.split('*').map(confirm).collect()
+}
+
+fn changed_failure(cause: &str) -> Failure {
+    Failure::failed(format!("nothing was reset: {cause}")).hint("close this dialog and repeat the dry run")
+}
+
+#[cfg(test)]
+mod tests {
+    use quire_client::GroupOffset;
+    use quire_command::group::sample;
+
+    use super::*;
+    use crate::params;
+
+    fn flags(form: &str) -> Result<String, Failure> {
+        let (_, flag, value) = params::parse::<ResetGroup>(form)?.target(Timestamp(1_371_088_800_000))?;
+        Ok(format!("{flag} {value}"))
+    }
+
+    #[test]
+    fn only_the_selected_field_sets_the_target() {
+        let all = "time=2013-06-01&age=2h&offset=1,500&shift=%2B7";
+        for (to, expected) in [
+            ("end", "--to end"),
+            ("time", "--to 2013-06-01T00:00:00Z"),
+            ("age", "--to 2013-06-13T00:00:00Z"),
+            ("offset", "--to 1500"),
+            ("shift", "--shift 7"),
+        ] {
+            assert_eq!(flags(&format!("to={to}&{all}")).as_deref(), Ok(expected));
+        }
+        for form in ["to=time&time=20130601", "to=age&age=5", "to=offset&offset=-5", "to=offset&offset=2h", "to=shift"] {
+            assert!(flags(form).is_err(), "{form}");
+        }
+    }
+
+    #[test]
+    fn a_confirmation_needs_the_committed_offsets_of_its_dry_run() {
+        let planned = format!("{0}.0.10.3*{0}.1..8", sample::id(0).topic);
+        let confirm = |planned: &str, committed: &[(u32, u64)]| {
+            let mut group = sample::snapshot(Vec::new(), Vec::new()).group;
+            group.offsets.extend(committed.iter().map(|&(partition, offset)| GroupOffset {
+                topic: "flights".into(),
+                id: sample::id(partition),
+                offset: Offset(offset),
+                committed_at: Timestamp(0),
+            }));
+            confirmed_offsets(planned, &group).ok()
+        };
+        let shown = BTreeMap::from([(sample::id(0), Offset(3)), (sample::id(1), Offset(8))]);
+        assert_eq!(confirm(&planned, &[(0, 10), (2, 99)]), Some(shown));
+        for changed in [&[(0, 11)][..], &[(0, 10), (1, 0)], &[]] {
+            assert_eq!(confirm(&planned, changed), None, "{changed:?}");
+        }
+        assert_eq!(confirm("", &[]), None);
+    }
+}
