@@ -32,7 +32,9 @@ pub fn facts(group: &GroupDescription) -> Markup {
 /// `lag` is the total, or the reason why it is unknown.
 pub fn lag(lag: &Result<TotalLag, String>, trend: Trend) -> Markup {
     let (records, behind) = match lag {
-        Ok(lag) => (format!("{}{}", lag.bound, counted(lag.records, "record")), lag.behind.map(format_duration)),
+        Ok(lag) => {
+            (format!("{}{}", lag.bound, counted(lag.records, "record")), lag.behind.map(format_duration))
+        }
         Err(_) => ("unknown".to_owned(), None),
     };
     let (direction, change, done) = match trend {
@@ -40,10 +42,14 @@ pub fn lag(lag: &Result<TotalLag, String>, trend: Trend) -> Markup {
         Trend::Measuring => (html! { span.muted { "measuring…" } }, None, None),
         Trend::CaughtUp => (html! { span.good { "caught up" } }, None, None),
         Trend::Steady => (html! { "steady" }, None, None),
-        Trend::CatchingUp { rate, done_in } => {
-            (html! { span.good { "catching up" } }, Some(format_rate('−', rate)), Some(format_duration(done_in)))
+        Trend::CatchingUp { rate, done_in } => (
+            html! { span.good { "catching up" } },
+            Some(format_rate('−', rate)),
+            Some(format_duration(done_in)),
+        ),
+        Trend::FallingBehind { rate } => {
+            (html! { span.warning { "falling behind" } }, Some(format_rate('+', rate)), None)
         }
-        Trend::FallingBehind { rate } => (html! { span.warning { "falling behind" } }, Some(format_rate('+', rate)), None),
     };
     let optional = |value: Option<String>| html! { @if let Some(value) = value { (value) } @else { span.muted { (NO_VALUE) } } };
     html! {

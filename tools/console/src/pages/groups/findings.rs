@@ -42,5 +42,6 @@ fn tone(severity: Severity) -> Tone {
 /// Splits a remedy before its command, which is always its end. The words before the command contain no user's text.
 fn split_command(remedy: &str) -> (&str, &str) {
     let starts_word = |at: &usize| *at == 0 || remedy[..*at].ends_with(' ');
-    remedy.split_at(remedy.match_indices("quire ").map(|(at, _)| at).find(starts_word).unwrap_or(remedy.len()))
+    remedy
+        .split_at(remedy.match_indices("quire ").map(|(at, _)| at).find(starts_word).unwrap_or(remedy.len()))
 }

@@ -35,8 +35,13 @@ pub enum Trend {
     Measuring,
     CaughtUp,
     Steady,
-    CatchingUp { rate: f64, done_in: Duration },
-    FallingBehind { rate: f64 },
+    CatchingUp {
+        rate: f64,
+        done_in: Duration,
+    },
+    FallingBehind {
+        rate: f64,
+    },
 }
 
 /// The latest samples, oldest first.
@@ -65,8 +70,12 @@ impl History {
         if span_ms < TREND_SPAN_MS_MIN {
             return Trend::Measuring;
         }
-        let is_unchanged = recent.iter().take_while(|(_, earlier)| *earlier == lag).any(|(age_ms, _)| *age_ms >= UNCHANGED_MS);
-        let points: Vec<_> = recent.iter().map(|&(age_ms, lag)| (-age_ms as f64 / 1000.0, lag as f64)).collect();
+        let is_unchanged = recent
+            .iter()
+            .take_while(|(_, earlier)| *earlier == lag)
+            .any(|(age_ms, _)| *age_ms >= UNCHANGED_MS);
+        let points: Vec<_> =
+            recent.iter().map(|&(age_ms, lag)| (-age_ms as f64 / 1000.0, lag as f64)).collect();
         let (slope, scatter) = fit_line(&points);
         let change = slope.abs() * span_ms as f64 / 1000.0;
         if is_unchanged || change <= (SCATTER_FACTOR * scatter).max(1.0) || (slope < 0.0 && !has_members) {
@@ -85,18 +94,25 @@ impl History {
             name,
             unit,
             times: self.0.iter().map(|sample| sample.at).collect(),
-            series: vec![Series { label: label.to_owned(), values: self.0.iter().map(|sample| sample.lag.map(value)).collect() }],
+            series: vec![Series {
+                label: label.to_owned(),
+                values: self.0.iter().map(|sample| sample.lag.map(value)).collect(),
+            }],
         };
         [
             chart("lag-records", Unit::Count, "records", |(records, _)| records as f64),
-            chart("lag-time", Unit::Seconds, "age of the oldest unprocessed record", |(_, age)| age.as_secs_f64()),
+            chart("lag-time", Unit::Seconds, "age of the oldest unprocessed record", |(_, age)| {
+                age.as_secs_f64()
+            }),
         ]
     }
 }
 
 /// Returns the slope of the least-squares line, and the root mean square of the distances from it.
 fn fit_line(points: &[(f64, f64)]) -> (f64, f64) {
-    let mean = |term: &dyn Fn(f64, f64) -> f64| points.iter().map(|&(x, y)| term(x, y)).sum::<f64>() / points.len() as f64;
+    let mean = |term: &dyn Fn(f64, f64) -> f64| {
+        points.iter().map(|&(x, y)| term(x, y)).sum::<f64>() / points.len() as f64
+    };
     let (mean_x, mean_y) = (mean(&|x, _| x), mean(&|_, y| y));
     let slope = mean(&|x, y| (x - mean_x) * (y - mean_y)) / mean(&|x, _| (x - mean_x).powi(2));
     (slope, mean(&|x, y| (y - mean_y - slope * (x - mean_x)).powi(2)).sqrt())
@@ -110,7 +126,10 @@ mod tests {
     fn history(lags: impl IntoIterator<Item = Option<u64>>) -> History {
         let mut history = History::default();
         for (index, lag) in lags.into_iter().enumerate() {
-            history.push(Sample { at: Timestamp(2000 * index as i64), lag: lag.map(|lag| (lag, Duration::ZERO)) });
+            history.push(Sample {
+                at: Timestamp(2000 * index as i64),
+                lag: lag.map(|lag| (lag, Duration::ZERO)),
+            });
         }
         history
     }
@@ -123,7 +142,10 @@ mod tests {
     fn the_trend_has_a_direction_a_rate_and_an_end() {
         assert_eq!(trend(&[100, 300, 500]), Trend::Measuring);
         assert_eq!(trend(&[100, 300, 500, 700]), Trend::FallingBehind { rate: 100.0 });
-        assert_eq!(trend(&[900, 800, 700, 600]), Trend::CatchingUp { rate: 50.0, done_in: Duration::from_secs(12) });
+        assert_eq!(
+            trend(&[900, 800, 700, 600]),
+            Trend::CatchingUp { rate: 50.0, done_in: Duration::from_secs(12) }
+        );
         assert_eq!(trend(&[900, 0]), Trend::CaughtUp);
         assert_eq!(history([900, 800, 700, 600].map(Some)).trend(false), Trend::Steady);
     }
@@ -132,7 +154,8 @@ mod tests {
     fn periodic_commits_and_an_earlier_jump_are_no_trend() {
         for phase in 0..5 {
             let lags: Vec<u64> = (0..20).map(|index| 50 + (2 * index + phase) % 5 * 1000).collect();
-            (4..20).for_each(|count| assert_eq!(trend(&lags[..count]), Trend::Steady, "{:?}", &lags[..count]));
+            (4..20)
+                .for_each(|count| assert_eq!(trend(&lags[..count]), Trend::Steady, "{:?}", &lags[..count]));
         }
         assert_eq!(trend(&[[900; 7], [100; 7]].concat()), Trend::Steady);
     }

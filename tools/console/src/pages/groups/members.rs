@@ -18,7 +18,8 @@ const TOPICS_MAX: usize = 8;
 const RANGES_MAX: usize = 16;
 pub const NAME_CHARS_MAX: usize = 80;
 
-const COLUMNS: [(&str, &str); 5] = [("Member", ""), ("Client", "optional"), ("Host", "optional"), ("Status", ""), ("Assignment", "wide")];
+const COLUMNS: [(&str, &str); 5] =
+    [("Member", ""), ("Client", "optional"), ("Host", "optional"), ("Status", ""), ("Assignment", "wide")];
 
 pub fn table(group: &GroupDescription, query: &Query) -> Markup {
     if group.members.is_empty() {
@@ -60,7 +61,10 @@ fn status(member: &GroupMember) -> Markup {
     if member.is_away {
         view::badge(Tone::Warning, format!("away, {} left", format_duration(session_remaining(member))))
     } else if is_heartbeat_overdue(member) {
-        view::badge(Tone::Bad, format!("no heartbeat for {}", format_duration(member.silent_for.unwrap_or_default())))
+        view::badge(
+            Tone::Bad,
+            format!("no heartbeat for {}", format_duration(member.silent_for.unwrap_or_default())),
+        )
     } else {
         view::badge(Tone::Good, "alive")
     }

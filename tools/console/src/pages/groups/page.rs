@@ -62,7 +62,10 @@ struct Regions {
     topics: Markup,
 }
 
-pub async fn page(State(context): State<Arc<Context>>, Params(query): Params<Query>) -> Result<Page, PageError> {
+pub async fn page(
+    State(context): State<Arc<Context>>,
+    Params(query): Params<Query>,
+) -> Result<Page, PageError> {
     let mut watch = Watch::default();
     let regions = match timeout(FIRST_SAMPLE_TIMEOUT, watch.sample(&context.client, &query.name)).await {
         Ok(Err(failure)) if failure.exit() == Exit::Refused => return Err(failure.into()),
@@ -121,7 +124,9 @@ impl Regions {
                 partitions: partitions::table(&status.snapshot, query),
                 topics: html! { @for topic in &status.topics { option value=(topic) {} } },
             },
-            Err(failure) => Regions::without_status(view::failure(failure), "Unknown, because the group cannot be read."),
+            Err(failure) => {
+                Regions::without_status(view::failure(failure), "Unknown, because the group cannot be read.")
+            }
         }
     }
 

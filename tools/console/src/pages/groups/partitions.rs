@@ -78,7 +78,9 @@ fn row(snapshot: &Snapshot, progress: &GroupProgress) -> Markup {
 /// Returns the address of the record at the committed offset, if the log has that offset.
 fn next_record(progress: &GroupProgress) -> Option<String> {
     let (committed, log) = (progress.committed?, progress.log.as_ref().ok()?);
-    (log.log_start..log.end).contains(&committed).then(|| address::record(&progress.topic, progress.id.partition.0, committed.0))
+    (log.log_start..log.end)
+        .contains(&committed)
+        .then(|| address::record(&progress.topic, progress.id.partition.0, committed.0))
 }
 
 #[cfg(test)]

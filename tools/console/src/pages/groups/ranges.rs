@@ -30,7 +30,8 @@ pub fn parse(text: &str) -> Result<BTreeSet<u32>, Failure> {
         let range = match (first.trim().parse::<u32>(), last.trim().parse::<u32>()) {
             (Ok(first), Ok(last)) if first <= last => first..=last,
             _ => {
-                let invalid = Failure::usage(format!("\"{item}\" is not a partition or a range of partitions"));
+                let invalid =
+                    Failure::usage(format!("\"{item}\" is not a partition or a range of partitions"));
                 return Err(invalid.hint("write numbers and ranges with commas: 0, 2, 5-7"));
             }
         };

@@ -52,8 +52,20 @@ enum TargetKind {
 
 /// Renders the form in its panel. The stream fills the list of topics, because it must not replace an input.
 pub fn panel(context: &Context, name: &str, topics: Markup) -> Markup {
-    let kinds = [("beginning", "the beginning"), ("end", "the end"), ("time", "a time"), ("age", "an age"), ("offset", "an offset"), ("shift", "a shift from the committed offset")];
-    let values = [("time", "Time (UTC)", "2013-06-13T08:00"), ("age", "Age", "2h"), ("offset", "Offset", "18422"), ("shift", "Records back (-) or forward (+)", "-1000")];
+    let kinds = [
+        ("beginning", "the beginning"),
+        ("end", "the end"),
+        ("time", "a time"),
+        ("age", "an age"),
+        ("offset", "an offset"),
+        ("shift", "a shift from the committed offset"),
+    ];
+    let values = [
+        ("time", "Time (UTC)", "2013-06-13T08:00"),
+        ("age", "Age", "2h"),
+        ("offset", "Offset", "18422"),
+        ("shift", "Records back (-) or forward (+)", "-1000"),
+    ];
     let fields = html! {
         input type="hidden" name="name" value=(name);
         .toolbar.group-reset {
@@ -82,10 +94,13 @@ impl Change for ResetGroup {
         let topic = self.topic.as_deref().map(str::trim);
         let partitions: Vec<u32> = ranges::parse(&self.partitions)?.into_iter().collect();
         let listed = partitions.iter().map(u32::to_string).collect::<Vec<_>>().join(",");
-        let request = Request::new(&self.name, target).only(topic.map(str::to_owned).into_iter().collect(), partitions);
+        let request =
+            Request::new(&self.name, target).only(topic.map(str::to_owned).into_iter().collect(), partitions);
         let plan = reset::plan(&context.client, &request).await?;
         if plan.is_new_group {
-            return Err(changed_failure("the group has been deleted").replace_hints("open the list of groups"));
+            return Err(
+                changed_failure("the group has been deleted").replace_hints("open the list of groups")
+            );
         }
         let command = CommandLine::new(&context.options.choice, "group reset")
             .argument(&self.name)
@@ -100,7 +115,8 @@ impl Change for ResetGroup {
         } else {
             Confirmation::Normal("Reset offsets")
         };
-        let title = format!("Reset {} of group {}?", counted(plan.changes.len() as u64, "partition"), self.name);
+        let title =
+            format!("Reset {} of group {}?", counted(plan.changes.len() as u64, "partition"), self.name);
         Ok(Preview { title, effect: dry_run(&plan), command: Some(command), confirmation })
     }
 
@@ -122,9 +138,13 @@ impl ResetGroup {
         match self.to {
             TargetKind::Beginning => to(Position::Beginning, "beginning".to_owned()),
             TargetKind::End => to(Position::End, "end".to_owned()),
-            TargetKind::Time => at(time::parse(&self.time).ok_or_else(|| Failure::usage(PositionError::BadTime.to_string()))?),
+            TargetKind::Time => {
+                at(time::parse(&self.time)
+                    .ok_or_else(|| Failure::usage(PositionError::BadTime.to_string()))?)
+            }
             TargetKind::Age => {
-                let age = time::parse_duration(self.age.trim()).map_err(|hint| Failure::usage("not an age").hint(hint))?;
+                let age = time::parse_duration(self.age.trim())
+                    .map_err(|hint| Failure::usage("not an age").hint(hint))?;
                 at(Timestamp(now.0.saturating_sub(i64::try_from(age.as_millis()).unwrap_or(i64::MAX)).max(0)))
             }
             TargetKind::Offset => match Position::parse(&self.offset, now) {
@@ -132,7 +152,8 @@ impl ResetGroup {
                 _ => Err(Failure::usage("not an offset").hint("write a whole number from 0, such as 18422")),
             },
             TargetKind::Shift => {
-                let shift = reset::parse_shift(self.shift.trim()).map_err(|hint| Failure::usage("not a shift").hint(hint))?;
+                let shift = reset::parse_shift(self.shift.trim())
+                    .map_err(|hint| Failure::usage("not a shift").hint(hint))?;
                 Ok((Target::Shift(shift), "--shift", shift.to_string()))
             }
         }
@@ -140,7 +161,13 @@ impl ResetGroup {
 }
 
 fn dry_run(plan: &Plan) -> Markup {
-    let columns = [("Topic", ""), ("Partition", "number"), ("Committed", "number"), ("New offset", "number"), ("Effect", "")];
+    let columns = [
+        ("Topic", ""),
+        ("Partition", "number"),
+        ("Committed", "number"),
+        ("New offset", "number"),
+        ("Effect", ""),
+    ];
     let uncommitted = plan.changes.iter().filter(|change| change.from.is_none()).count() as u64;
     let rows = html! {
         @for change in plan.changes.iter().take(ROWS_MAX) {
@@ -185,13 +212,17 @@ fn encode_change(change: &OffsetChange) -> String {
 
 fn decode_change(text: &str) -> Option<(TopicPartition, Option<Offset>, Offset)> {
     let [topic, partition, from, to] = text.split('.').collect::<Vec<_>>()[..] else { return None };
-    let id = TopicPartition { topic: topic.parse().ok()?, partition: PartitionIndex(partition.parse().ok()?) };
+    let id =
+        TopicPartition { topic: topic.parse().ok()?, partition: PartitionIndex(partition.parse().ok()?) };
     let from = if from.is_empty() { None } else { Some(Offset(from.parse().ok()?)) };
     Some((id, from, Offset(to.parse().ok()?)))
 }
 
 /// Returns the new offsets of the dry run, if the group still is as the dry run showed it.
-fn confirmed_offsets(planned: &str, group: &GroupDescription) -> Result<BTreeMap<TopicPartition, Offset>, Failure> {
+fn confirmed_offsets(
+    planned: &str,
+    group: &GroupDescription,
+) -> Result<BTreeMap<TopicPartition, Offset>, Failure> {
     if !group.members.is_empty() {
         return Err(away::not_empty_failure(group, "reset it"));
     }
@@ -233,7 +264,13 @@ mod tests {
         ] {
             assert_eq!(flags(&format!("to={to}&{all}")).as_deref(), Ok(expected));
         }
-        for form in ["to=time&time=20130601", "to=age&age=5", "to=offset&offset=-5", "to=offset&offset=2h", "to=shift"] {
+        for form in [
+            "to=time&time=20130601",
+            "to=age&age=5",
+            "to=offset&offset=-5",
+            "to=offset&offset=2h",
+            "to=shift",
+        ] {
             assert!(flags(form).is_err(), "{form}");
         }
     }

@@ -52,8 +52,12 @@ impl Watch {
     fn add(&mut self, snapshot: Snapshot) -> Status {
         let lag = TotalLag::of(&snapshot, &self.compacted);
         // A sum that lacks partitions would look like progress.
-        let complete = lag.as_ref().ok().filter(|_| snapshot.progress.iter().all(|progress| progress.log.is_ok()));
-        self.history.push(Sample { at: snapshot.at, lag: complete.map(|lag| (lag.records, lag.behind.unwrap_or(Duration::ZERO))) });
+        let complete =
+            lag.as_ref().ok().filter(|_| snapshot.progress.iter().all(|progress| progress.log.is_ok()));
+        self.history.push(Sample {
+            at: snapshot.at,
+            lag: complete.map(|lag| (lag.records, lag.behind.unwrap_or(Duration::ZERO))),
+        });
         let findings = explain::explain(self.snapshots.front().unwrap_or(&snapshot), &snapshot);
         if self.snapshots.len() == SNAPSHOTS_MAX {
             self.snapshots.pop_front();
