@@ -38,7 +38,10 @@ test("the page of a group", async (t) => {
 
   await t.test("shows the lag, the findings of the command line, and the next record", async () => {
     await cluster.quire("group", "reset", GROUP, "--topic", "orders", "--to", "200");
-    await page.goto(address(GROUP));
+    await page.goto("/groups");
+    await page.getByText("3,000").first().waitFor();
+    const opened = Date.now();
+    await page.locator("main a[href^='/group?']").first().click();
     await page.locator(".stats").getByText("3,000 records").waitFor();
     const [{ findings: [finding] }] = await cluster.json("group", "explain", GROUP);
     const [severity, problem, remedy] = await page.locator(".findings li > *").allTextContents();
@@ -46,7 +49,8 @@ test("the page of a group", async (t) => {
 
     await produce(2, 50);
     await page.locator(".stats").getByText("3,050 records").waitFor();
-    assert.deepEqual(JSON.parse((await page.locator("[sse-swap=lag-records]").textContent()) ?? "").series[0].values.slice(0, 1), [3000]);
+    const chart = JSON.parse((await page.locator("[sse-swap=lag-records]").textContent()) ?? "");
+    assert.ok(chart.times[chart.series[0].values.indexOf(3000)] < opened, "the chart starts with the samples of the list");
     await inspect(page, "group");
     await page.getByText("Sort by lag").click();
     await page.getByText("Sort by partition").waitFor();
@@ -121,11 +125,14 @@ test("the page of a group", async (t) => {
   });
 
   await t.test("pages many partitions, and says that the shown command has deleted the group", async () => {
-    await cluster.quire("topic", "create", "wide", "--partitions", "101");
-    await cluster.quire("group", "reset", "--topic", "wide", "--to", "end", "--", "-/..");
+    // The page samples a group with more than eight topics in another way.
+    const topics = [..."abcdefgh"];
+    await Promise.all(topics.map((topic) => cluster.quire("topic", "create", topic, "--partitions", "13")));
+    await cluster.quire("group", "reset", ...[...topics, "orders"].map((topic) => `--topic=${topic}`), "--to", "beginning", "--", "-/..");
     await page.goto(address("-/.."));
     await page.getByRole("link", { name: "Next" }).click();
-    await page.getByText("101–101 of 101").waitFor();
+    await page.getByText("101–107 of 107").waitFor();
+    assert.deepEqual((await rows(page, "Partitions"))[6].slice(0, 6), ["orders", "2", "–", "0", "1,250", "1,250"]);
     await page.getByRole("button", { name: "Delete group" }).click();
     await cluster.shell(await shownCommand(page));
     await page.locator("main").getByText('no group "-/.."').waitFor();

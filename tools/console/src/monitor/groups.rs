@@ -30,6 +30,9 @@ pub struct GroupRow {
     /// How long the oldest waiting record has been in the log. Zero without lag.
     pub behind: Option<Duration>,
     pub recent_lags: Vec<f64>,
+    /// The history of `lag` and of `behind`, with which the page of the group starts.
+    pub lags: Track,
+    pub seconds_behind: Track,
     pub trend: Option<Trend>,
     /// The worst finding that needs a person.
     pub finding: Option<Finding>,
@@ -89,6 +92,8 @@ impl GroupHistory {
             is_lag_inexact: false,
             behind,
             recent_lags: self.lags.recent(),
+            lags: self.lags.clone(),
+            seconds_behind: self.seconds_behind.clone(),
             trend,
             finding: is_measured.then(|| self.diagnose(step, now)).flatten(),
         }

@@ -16,7 +16,7 @@ const RECENT_VALUES: usize = 30;
 const LINES_MAX: usize = 5;
 
 /// The times of the samples, oldest first. A gap has a time of its own.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Timeline(VecDeque<Timestamp>);
 
 /// A new sample's place in the timeline.
@@ -29,7 +29,7 @@ pub struct Step {
 }
 
 /// The values for the last times of the timeline. NaN means unknown, which takes half the memory of an `Option`.
-#[derive(Default)]
+#[derive(Debug, Clone, Default)]
 pub struct Track(VecDeque<f32>);
 
 impl Timeline {

@@ -20,6 +20,7 @@ use quire_client::Client;
 pub use disks::Disk;
 pub use groups::GroupRow;
 pub use health::Health;
+pub use history::{Timeline, Track};
 pub use sampler::Reading;
 pub use topics::TopicRow;
 pub use traffic::{Charts, Traffic};

@@ -86,6 +86,11 @@ impl<T: Send + Sync + 'static> Sampler<T> {
         reading(self.shared.latest.borrow().as_ref(), time::now())
     }
 
+    /// Returns the last sample, even if it is out of date. Only its history may be shown.
+    pub fn last(&self) -> Option<Arc<T>> {
+        self.shared.latest.borrow().as_ref()?.result.clone().ok()
+    }
+
     /// Yields the reading at once, after each round, and when it may have expired. Sampling continues until the stream is dropped.
     pub fn watch(&self) -> impl Stream<Item = Reading<T>> + use<T> {
         let mut latest = self.subscribe();

@@ -30,6 +30,8 @@ pub struct Traffic {
     /// The number of groups beyond [`MEASURED_PARTITIONS_MAX`].
     pub unmeasured_groups: usize,
     pub charts: Charts,
+    /// The times of the groups' tracks.
+    pub timeline: Timeline,
 }
 
 /// The history of the topics and groups with the highest values.
@@ -133,6 +135,7 @@ impl History {
             missing_groups: round.missing_groups,
             unmeasured_groups,
             charts: self.charts(),
+            timeline: self.timeline.clone(),
         }
     }
 

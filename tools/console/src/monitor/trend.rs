@@ -23,12 +23,7 @@ impl Trend {
     /// Compares the thirds of the last 30 seconds of `points`, which are ordered by time. The sawtooth of periodic commits is steady,
     /// and so is a single step, such as a trim. Returns `None` if the points are too few.
     pub fn of(points: &[(Timestamp, f64)]) -> Option<Trend> {
-        let (now, _) = *points.last()?;
-        let old = points.partition_point(|(at, _)| elapsed(*at, now) > WINDOW);
-        let points = &points[old.min(points.len().checked_sub(POINTS_MIN)?)..];
-        if elapsed(points[0].0, now) < SPAN_MIN {
-            return None;
-        }
+        let points = recent(points)?;
         let rises = |sign: f64| {
             let mut values: Vec<_> = points.iter().map(|(_, value)| sign * value).collect();
             let (first, rest) = values.split_at_mut(points.len() / 3);
@@ -46,6 +41,16 @@ impl Trend {
         })
     }
 
+    /// Returns the change per second: the slope of the least-squares line through the points that [`Trend::of`] compares.
+    pub fn slope(points: &[(Timestamp, f64)]) -> f64 {
+        let Some(points) = recent(points) else { return 0.0 };
+        let seconds = |at| elapsed(points[0].0, at).as_secs_f64();
+        let middle = points.iter().map(|(at, _)| seconds(*at)).sum::<f64>() / points.len() as f64;
+        let covariance: f64 =
+            points.iter().map(|(at, value)| (seconds(*at) - middle) * (value - points[0].1)).sum();
+        covariance / points.iter().map(|(at, _)| (seconds(*at) - middle).powi(2)).sum::<f64>()
+    }
+
     pub fn phrase(self) -> &'static str {
         match self {
             Trend::Falling => "catching up",
@@ -53,6 +58,14 @@ impl Trend {
             Trend::Rising => "falling further behind",
         }
     }
+}
+
+/// Returns the points of the last 30 seconds, or `None` if they are too few.
+fn recent(points: &[(Timestamp, f64)]) -> Option<&[(Timestamp, f64)]> {
+    let (now, _) = *points.last()?;
+    let old = points.partition_point(|(at, _)| elapsed(*at, now) > WINDOW);
+    let points = &points[old.min(points.len().checked_sub(POINTS_MIN)?)..];
+    (elapsed(points[0].0, now) >= SPAN_MIN).then_some(points)
 }
 
 #[cfg(test)]

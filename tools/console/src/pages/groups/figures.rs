@@ -6,7 +6,7 @@ use quire_command::group::{TotalLag, state_name};
 use quire_command::output::{counted, thousands};
 use quire_command::time::format_duration;
 
-use super::history::Trend;
+use super::history::Outlook;
 use super::members::NAME_CHARS_MAX;
 use crate::view::{self, Tone};
 
@@ -30,24 +30,24 @@ pub fn facts(group: &GroupDescription) -> Markup {
 }
 
 /// `lag` is the total, or the reason why it is unknown.
-pub fn lag(lag: &Result<TotalLag, String>, trend: Trend) -> Markup {
+pub fn lag(lag: &Result<TotalLag, String>, outlook: Outlook) -> Markup {
     let (records, behind) = match lag {
         Ok(lag) => {
             (format!("{}{}", lag.bound, counted(lag.records, "record")), lag.behind.map(format_duration))
         }
         Err(_) => ("unknown".to_owned(), None),
     };
-    let (direction, change, done) = match trend {
-        Trend::Unknown => (html! { "unknown" }, None, None),
-        Trend::Measuring => (html! { span.muted { "measuring…" } }, None, None),
-        Trend::CaughtUp => (html! { span.good { "caught up" } }, None, None),
-        Trend::Steady => (html! { "steady" }, None, None),
-        Trend::CatchingUp { rate, done_in } => (
+    let (direction, change, done) = match outlook {
+        Outlook::Unknown => (html! { "unknown" }, None, None),
+        Outlook::Measuring => (html! { span.muted { "measuring…" } }, None, None),
+        Outlook::CaughtUp => (html! { span.good { "caught up" } }, None, None),
+        Outlook::Steady => (html! { "steady" }, None, None),
+        Outlook::CatchingUp { rate, done_in } => (
             html! { span.good { "catching up" } },
             Some(format_rate('−', rate)),
             Some(format_duration(done_in)),
         ),
-        Trend::FallingBehind { rate } => {
+        Outlook::FallingBehind { rate } => {
             (html! { span.warning { "falling behind" } }, Some(format_rate('+', rate)), None)
         }
     };

@@ -66,7 +66,7 @@ pub async fn page(
     State(context): State<Arc<Context>>,
     Params(query): Params<Query>,
 ) -> Result<Page, PageError> {
-    let mut watch = Watch::default();
+    let mut watch = Watch::new(&context, &query.name);
     let regions = match timeout(FIRST_SAMPLE_TIMEOUT, watch.sample(&context.client, &query.name)).await {
         Ok(Err(failure)) if failure.exit() == Exit::Refused => return Err(failure.into()),
         Ok(status) => Regions::new(&status, &query),
@@ -98,7 +98,8 @@ pub async fn page(
 }
 
 pub async fn stream(State(context): State<Arc<Context>>, Params(query): Params<Query>) -> Response {
-    let state = Arc::new((context.clone(), query, Mutex::new(Watch::default())));
+    let watch = Mutex::new(Watch::new(&context, &query.name));
+    let state = Arc::new((context.clone(), query, watch));
     let render = move || {
         let state = state.clone();
         async move {
@@ -118,7 +119,7 @@ impl Regions {
         match status {
             Ok(status) => Regions {
                 facts: figures::facts(&status.snapshot.group),
-                figures: figures::lag(&status.lag, status.trend),
+                figures: figures::lag(&status.lag, status.outlook),
                 findings: findings::list(&status.findings),
                 members: members::table(&status.snapshot.group, query),
                 partitions: partitions::table(&status.snapshot, query),

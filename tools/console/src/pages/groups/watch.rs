@@ -1,27 +1,30 @@
 //! Samples one group for one page.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::time::Duration;
 
-use quire_client::Client;
+use quire_client::{Client, RecordAges};
 use quire_command::failure::Failure;
 use quire_command::group::explain::{self, Finding, Snapshot};
 use quire_command::group::{self, TotalLag};
 use quire_command::time;
+use quire_command::topic::settings::is_compacted;
 
-use super::history::{History, Sample, Trend};
+use super::history::{History, Outlook};
+use crate::context::Context;
 
 /// The findings measure rates across this many snapshots, so that the span includes a periodic commit.
 const SNAPSHOTS_MAX: usize = 5;
+/// Each topic costs several requests. For more topics, one description of all topics is faster.
+const SEPARATE_TOPICS_MAX: usize = 8;
 
 /// The state that a page keeps between samples.
 #[derive(Default)]
 pub struct Watch {
     pub history: History,
     snapshots: VecDeque<Snapshot>,
-    /// The group's topics when `compacted` was looked up.
     topics: BTreeSet<String>,
     compacted: BTreeSet<String>,
+    ages: RecordAges,
 }
 
 /// A group at one time, with the conclusions from its samples.
@@ -30,23 +33,49 @@ pub struct Status {
     pub topics: BTreeSet<String>,
     /// The total lag, or the reason why it is unknown.
     pub lag: Result<TotalLag, String>,
-    pub trend: Trend,
+    pub outlook: Outlook,
     pub findings: Vec<Finding>,
 }
 
 impl Watch {
+    pub fn new(context: &Context, name: &str) -> Watch {
+        let traffic = context.monitor.traffic.last();
+        let history = traffic.and_then(|traffic| History::from_monitor(&traffic, name, time::now()));
+        Watch { history: history.unwrap_or_default(), ..Watch::default() }
+    }
+
     /// Takes a sample. A failure leaves a gap in the history.
     pub async fn sample(&mut self, client: &Client, name: &str) -> Result<Status, Failure> {
-        let snapshot = group::snapshot(client, name).await.inspect_err(|_| {
-            self.history.push(Sample { at: time::now(), lag: None });
+        let snapshot = self.snapshot(client, name).await.inspect_err(|_| {
+            self.history.push(time::now(), None);
             self.snapshots.clear();
+            self.topics.clear();
         })?;
-        let topics: BTreeSet<_> = snapshot.progress.iter().map(|progress| progress.topic.clone()).collect();
-        if topics != self.topics {
-            self.compacted = group::compacted_topics(client, &snapshot).await;
-            self.topics = topics;
-        }
         Ok(self.add(snapshot))
+    }
+
+    /// Also updates `topics` and `compacted`.
+    async fn snapshot(&mut self, client: &Client, name: &str) -> Result<Snapshot, Failure> {
+        let admin = client.admin();
+        let report = admin.group_report(name).await.map_err(|error| group::group_failure(name, error))?;
+        let (description, at) = (&report.description, time::now());
+        let committed = description.offsets.iter().map(|offset| &offset.topic);
+        let topics: BTreeSet<_> = committed.chain(&description.summary.topics).cloned().collect();
+        let is_changed = std::mem::replace(&mut self.topics, topics) != self.topics;
+        if self.topics.len() > SEPARATE_TOPICS_MAX {
+            let all = admin.describe_all_topics().await?;
+            self.compacted =
+                all.iter().filter(|topic| is_compacted(topic)).map(|topic| topic.name.clone()).collect();
+            let progress =
+                admin.progress_of_groups(std::slice::from_ref(&report), &all, &mut self.ages).await;
+            return Ok(Snapshot::new(report, progress.concat(), at));
+        }
+        let progress = admin.group_progress(description).await?;
+        let snapshot = Snapshot::new(report, progress, at);
+        if is_changed {
+            self.compacted = group::compacted_topics(client, &snapshot).await;
+        }
+        Ok(snapshot)
     }
 
     fn add(&mut self, snapshot: Snapshot) -> Status {
@@ -54,17 +83,14 @@ impl Watch {
         // A sum that lacks partitions would look like progress.
         let complete =
             lag.as_ref().ok().filter(|_| snapshot.progress.iter().all(|progress| progress.log.is_ok()));
-        self.history.push(Sample {
-            at: snapshot.at,
-            lag: complete.map(|lag| (lag.records, lag.behind.unwrap_or(Duration::ZERO))),
-        });
+        self.history.push(snapshot.at, complete.map(|lag| (lag.records, lag.behind.unwrap_or_default())));
         let findings = explain::explain(self.snapshots.front().unwrap_or(&snapshot), &snapshot);
         if self.snapshots.len() == SNAPSHOTS_MAX {
             self.snapshots.pop_front();
         }
         self.snapshots.push_back(snapshot.clone());
-        let trend = self.history.trend(!snapshot.group.members.is_empty());
-        Status { snapshot, topics: self.topics.clone(), lag, trend, findings }
+        let outlook = self.history.outlook(!snapshot.group.members.is_empty());
+        Status { snapshot, topics: self.topics.clone(), lag, outlook, findings }
     }
 }
 
@@ -96,7 +122,7 @@ mod tests {
         partial.progress[1].log = Err(Error::InvalidRequest("no leader".into()));
         watch.add(snapshot_at(0, 30, 10));
         let status = watch.add(partial);
-        assert_eq!((status.lag.map(|lag| lag.bound), status.trend), (Ok("at least "), Trend::Unknown));
+        assert_eq!((status.lag.map(|lag| lag.bound), status.outlook), (Ok("at least "), Outlook::Unknown));
         assert_eq!(watch.history.charts()[0].series[0].values, [Some(40.0), None]);
     }
 }

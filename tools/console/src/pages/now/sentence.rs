@@ -146,6 +146,8 @@ mod tests {
 
     fn group(name: &str, members: u32, behind_s: Option<u64>, trend: Option<Trend>) -> GroupRow {
         GroupRow {
+            lags: Default::default(),
+            seconds_behind: Default::default(),
             name: name.into(),
             state: GroupState::Stable,
             members,
@@ -162,6 +164,7 @@ mod tests {
     fn traffic(groups: Vec<GroupRow>, missing_groups: Vec<String>) -> Reading<Traffic> {
         let (topics, charts) = (vec![TopicRow::default()], Charts::default());
         Reading::Current(Arc::new(Traffic {
+            timeline: Default::default(),
             at: Timestamp(0),
             topics,
             groups,
