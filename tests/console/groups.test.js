@@ -136,6 +136,7 @@ test("the page of a group", async (t) => {
     await page.getByRole("button", { name: "Delete group" }).click();
     await cluster.shell(await shownCommand(page));
     await page.locator("main").getByText('no group "-/.."').waitFor();
-    assert.equal(await page.locator("main :is(table, .stats)").count(), 0);
+    await page.getByRole("group", { name: "Partitions" }).waitFor({ state: "detached" });
+    assert.equal(await page.locator(".stats").count(), 0);
   });
 });
