@@ -141,7 +141,7 @@ fn trend(group: &GroupRow) -> Markup {
     html! {
         (view::sparkline(&group.recent_lags))
         @match group.trend {
-            _ if group.behind.is_some() && !group.is_behind() => span.muted { "keeping up" },
+            _ if group.behind.is_some() && !group.needs_attention() => span.muted { "keeping up" },
             Some(trend) => span class=(if trend == Trend::Rising { "warning" } else { "muted" }) { (trend.phrase()) },
             None => {},
         }

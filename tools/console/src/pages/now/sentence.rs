@@ -45,7 +45,8 @@ fn clauses(readings: &Readings) -> Vec<Clause<'_>> {
         Reading::Failed(_) => Some("the state of the cluster is unknown".to_owned()),
         Reading::Pending => None,
     };
-    let groups = readings.traffic.value().map(about_groups);
+    let groups =
+        readings.traffic.value().map(|traffic| about_groups(traffic, readings.health.value().is_some()));
     let mut clauses: Vec<_> = brokers.map(|words| (None, words)).into_iter().chain(groups).collect();
     match clauses.first_mut() {
         Some((None, words)) => words.get_mut(..1).into_iter().for_each(str::make_ascii_uppercase),
@@ -60,7 +61,12 @@ fn clauses(readings: &Readings) -> Vec<Clause<'_>> {
 fn about_brokers(report: &ClusterReport) -> String {
     let verdict = summarize_health(report).text;
     let verdict = verdict.split("; ").next().unwrap_or_default();
-    match (verdict.strip_prefix("all well"), report.status.brokers.len()) {
+    // Several warnings would fill lines. The findings list them.
+    let warnings = verdict.strip_prefix("all well").map(|warnings| match report.findings.len() {
+        0 | 1 => warnings.to_owned(),
+        count => format!(", apart from {count} warnings"),
+    });
+    match (warnings, report.status.brokers.len()) {
         (None, _) => verdict.to_owned(),
         (Some(warnings), 1) => format!("the broker is well{warnings}"),
         (Some(warnings), 2) => format!("both brokers are well{warnings}"),
@@ -68,7 +74,8 @@ fn about_brokers(report: &ClusterReport) -> String {
     }
 }
 
-fn about_groups(traffic: &Traffic) -> Clause<'_> {
+/// Only an administrator is sure to see all topics and groups.
+fn about_groups(traffic: &Traffic, is_administrator: bool) -> Clause<'_> {
     let troubled = || traffic.groups.iter().filter(|group| group.needs_attention());
     // A group that was abandoned long ago is furthest behind, but a running one matters more.
     if let Some(worst) = troubled().max_by_key(|group| (group.members > 0, group.behind)) {
@@ -83,6 +90,7 @@ fn about_groups(traffic: &Traffic) -> Clause<'_> {
     let words =
         match (readers.as_slice(), readers.iter().filter(|group| group.behind.is_none()).count() as u64) {
             _ if !traffic.missing_groups.is_empty() => "the state of some groups is unknown".to_owned(),
+            ([], _) if !is_administrator => "no group that you may see is consuming".to_owned(),
             ([], _) if traffic.topics.iter().all(|topic| topic.is_internal) => {
                 "there are no topics yet".to_owned()
             }
@@ -214,6 +222,11 @@ mod tests {
         assert_eq!(
             sentence(Reading::Pending, well(Vec::new())),
             "The health of the brokers is unknown; a is keeping up"
+        );
+        let nothing = traffic(Vec::new(), Vec::new());
+        assert_eq!(
+            sentence(Reading::Failed(refused.clone()), nothing),
+            "No group that you may see is consuming"
         );
         assert_eq!(sentence(Reading::Failed(refused), well(Vec::new())), "a is keeping up");
         assert_eq!(
