@@ -87,7 +87,7 @@ fn of_brokers(choice: &ClusterChoice, Health { report, disks }: &Health) -> Vec<
         let tone = if finding.needs_action { Tone::Bad } else { Tone::Warning };
         entries.push(entry(
             tone,
-            format!("Broker {}", finding.reported_by),
+            format!("Reported by broker {}", finding.reported_by),
             vec![finding.summary.clone(), finding.detail.clone()],
         ));
     }
