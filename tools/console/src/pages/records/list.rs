@@ -32,8 +32,7 @@ pub async fn page(
     Path(name): Path<String>,
     Params(mut query): Params<Query>,
 ) -> Result<(StatusCode, Page), PageError> {
-    let described = context.client.admin().describe_topic_metadata(&name).await;
-    let partitions = described.map_err(|error| existing_topic_failure(&name, error))?.partitions.len();
+    let partitions = count_partitions(&context, &name).await?;
     if query.is_tail() {
         (query.from, query.until, query.before) = (None, None, None);
     }
@@ -68,6 +67,16 @@ pub async fn events(
     let updates = stream::poll_fn(move |task| receiver.poll_recv(task));
     let updates = stream::select(updates, work.boxed().into_stream().filter_map(std::future::ready));
     live::respond(&context, updates)
+}
+
+/// The list of topics is much smaller than the description of a wide topic. The description explains why a topic is not listed.
+async fn count_partitions(context: &Context, name: &str) -> Result<usize, PageError> {
+    let admin = context.client.admin();
+    if let Some(topic) = admin.list_topics().await?.iter().find(|topic| topic.name == name) {
+        return Ok(topic.partitions as usize);
+    }
+    let described = admin.describe_topic_metadata(name).await;
+    Ok(described.map_err(|error| existing_topic_failure(name, error))?.partitions.len())
 }
 
 fn form(name: &str, query: &Query, partitions: usize) -> Markup {

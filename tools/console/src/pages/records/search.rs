@@ -54,6 +54,7 @@ pub async fn run(
     let ranges: Vec<_> = readable
         .map(|it| OffsetRange { partition: it.partition.0, start: it.log_start.0, end: it.high_watermark.0 })
         .collect();
+    let covers_topic = ranges.len() == topic.partitions.len();
     let scope = match (&partitions[..], ranges.len()) {
         ([only], 1) => format!("partition {}", only.partition),
         (all, count) if all.len() == count => format!("all {}", counted(count as u64, "partition")),
@@ -82,6 +83,8 @@ pub async fn run(
             }
         } @else if state.shown > 0 {
             p { strong { (counted(state.shown as u64, "record")) } " of " (scope) ", newest first." }
+        } @else if covers_topic {
+            p { "The topic has no " @if selection.before.is_some() { "older " } "records." }
         } @else {
             p { "There are no " @if selection.before.is_some() { "older " } "records in " (scope) "." }
         }
