@@ -54,8 +54,10 @@ test("brokers are drained, emptied, stopped under load and started", async (t) =
   assert.match(await cluster.shell(`${await shownCommand(page)} --help`), /kill -9/);
   await inspect(page, "cluster-stop");
   await confirm(page);
-  const result = await page.getByText("Nothing was lost").textContent();
-  assert.match(result ?? "", /([1-9][\d,]+) acknowledged, \1 read back, 0 lost.* were [\d ]*2[\d ]*, and then [13 ]+\./);
+  await page.getByText("Nothing was lost").waitFor();
+  await page.locator(".stats div", { hasText: /Read back\d/ }).waitFor();
+  assert.match(await page.locator(".stats").innerText(), /Acknowledged\s+([1-9][\d,]+)\s+Read back\s+\1\s+Lost\s+0/);
+  assert.match(await page.getByRole("group", { name: "Leaders" }).innerText(), /broker 2\s+broker [13] moved/);
   await inspect(page, "cluster-nothing-lost");
   assert.deepEqual((await status()).not_asked, [2]);
   assert.doesNotMatch(await cluster.quire("topic", "list"), /stop-under-load/);
@@ -78,8 +80,7 @@ test("administrators see users and permissions, and other users see only the bro
   await cluster.quire("user", "create", "former");
   await cluster.quire("user", "revoke", "former", "--yes");
   // Brokers refuse control characters in a permission.
-  const hostile = HOSTILE.replace(/\p{Cc}/gu, "");
-  await cluster.quire("acl", "add", "*", "join", "--group", hostile);
+  await cluster.quire("acl", "add", "*", "join", "--group", HOSTILE.replace(/\p{Cc}/gu, ""));
   const page = await signIn(t, cluster.dev.console);
   await page.goto("/cluster/users");
   assert.match(await page.getByRole("row", { name: "billing" }).first().innerText(), /never\s+in .*\s+yes\s+consume:orders\*/);
@@ -94,6 +95,7 @@ test("administrators see users and permissions, and other users see only the bro
   await limited.goto("/cluster");
   await limited.getByText("Only administrators may see the health").waitFor();
   await broker(limited, 1).getByText("controller").waitFor();
+  assert.equal(await limited.getByRole("button").count(), 0);
   await inspect(limited, "cluster-limited");
   await limited.getByRole("link", { name: "Users" }).click();
   await limited.getByText("Only administrators may list users").waitFor();

@@ -40,6 +40,7 @@ pub struct Job {
 struct Status {
     progress: String,
     fraction_done: Option<f64>,
+    details: Markup,
     is_stop_requested: bool,
     continuation: Option<CommandLine>,
     result: Option<Result<String, Failure>>,
@@ -114,6 +115,11 @@ impl Job {
         self.status.send_modify(|status| status.continuation = Some(command));
     }
 
+    /// Replaces the figures and tables below the progress. They remain after the job has ended.
+    pub fn show_details(&self, details: Markup) {
+        self.status.send_modify(|status| status.details = details);
+    }
+
     /// Returns once the user has asked the job to stop. The task then finishes its pending work and returns.
     pub async fn stop_requested(&self) {
         drop(self.status.subscribe().wait_for(|status| status.is_stop_requested).await);
@@ -127,7 +133,7 @@ impl Job {
         format!("/jobs/{}", self.id)
     }
 
-    fn updates(&self) -> [(&'static str, Markup); 2] {
+    fn updates(&self) -> [(&'static str, Markup); 3] {
         let status = self.status.borrow();
         let progress = html! {
             @match &status.result {
@@ -142,7 +148,7 @@ impl Job {
                 button type="button" hx-post={ (self.address()) "/stop" } hx-swap="none" disabled[status.is_stop_requested] { "Stop" }
             }
         };
-        [("progress", progress), ("controls", controls)]
+        [("progress", progress), ("controls", controls), ("details", status.details.clone())]
     }
 }
 
@@ -155,10 +161,11 @@ pub fn routes() -> Routes {
 
 async fn page(State(context): State<Arc<Context>>, Path(id): Path<String>) -> Result<Page, PageError> {
     let job = context.jobs.find(&id)?;
-    let [(_, progress), (_, controls)] = job.updates();
+    let [(_, progress), (_, controls), (_, details)] = job.updates();
     let body = html! {
         (view::heading(view::text(&job.title), html! { div sse-swap="controls" { (controls) } }))
         section.panel.padded sse-swap="progress" { (progress) }
+        .stack sse-swap="details" { (details) }
         p.muted { "A job continues when this tab is closed. It ends when the console stops." }
     };
     Ok(Page::new(job.section, &job.title, body).with_stream(format!("{}/events", job.address())))

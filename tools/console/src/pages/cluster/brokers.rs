@@ -19,15 +19,19 @@ const COLUMNS: [(&str, &str); 10] = [
     ("Address", "optional"),
     ("Rack", "optional"),
     ("Version", "optional"),
-    ("Leads / preferred", "number"),
-    ("In sync / replicas", "number"),
+    ("Leads / preferred", "number optional"),
+    ("In sync / replicas", "number optional"),
     ("Disk", "optional"),
     ("Actions", "number"),
 ];
 
 pub fn report(context: &Context, report: &ClusterReport) -> Markup {
     let (verdict, status) = (summarize_health(report), &report.status);
-    let tone = if verdict.is_well { Tone::Good } else { Tone::Bad };
+    let tone = match (verdict.is_well, report.findings.is_empty()) {
+        (true, true) => Tone::Good,
+        (true, false) => Tone::Warning,
+        (false, _) => Tone::Bad,
+    };
     let count = |label, count: u32, tone: Tone| {
         view::stat(
             label,
@@ -65,7 +69,7 @@ pub fn addresses(cluster: &ClusterDescription) -> Markup {
     };
     let columns = [("Broker", "number"), ("Address", ""), ("Rack", ""), ("Quorum", "wide")];
     html! {
-        p.notice { "Only administrators may see the health, leaders and disks of brokers, or change them." }
+        p.notice.not-administrator { "Only administrators may see the health, leaders and disks of brokers, or change them." }
         (view::panel("Brokers", view::table("Brokers", &columns, rows)))
     }
 }
@@ -85,8 +89,8 @@ fn row(context: &Context, report: &ClusterReport, status: &BrokerStatus) -> Mark
             td.optional.mono { (view::text(&broker.host)) ":" (broker.port) }
             td.optional.clip { (view::text(broker.rack.as_deref().unwrap_or("–"))) }
             td.optional { (view::text(details.map_or("–", |details| &details.version))) }
-            td.number { (share(status.leads, status.preferred)) }
-            td.number { (share(status.in_sync, status.replicas)) }
+            td.number.optional { (share(status.leads, status.preferred)) }
+            td.number.optional { (share(status.in_sync, status.replicas)) }
             td.optional { @if let Some(details) = details { (disk(details)) } @else { "–" } }
             @if context.allows_changes() {
                 td { .actions.broker-actions {
@@ -120,7 +124,6 @@ fn state(status: &BrokerStatus, is_silent: bool, is_stopped: bool) -> Markup {
 
 fn disk(details: &BrokerDetails) -> Markup {
     let (size, free) = (details.disk_size_bytes, details.disk_free_bytes);
-    // Whole percents keep the row unchanged between refreshes.
     let used_percent = (size.saturating_sub(free) * 100).checked_div(size).unwrap_or(0);
     html! {
         progress.neutral max="100" value=(used_percent) aria-label="Used disk space" {}

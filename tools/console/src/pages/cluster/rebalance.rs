@@ -30,7 +30,7 @@ pub fn form(context: &Context) -> Markup {
     let fields = html! {
         p.muted { "Evens out replicas and leaderships among the brokers. Nothing moves until you confirm the plan." }
         .toolbar.rebalance {
-            (view::field("Brokers to empty", html! { input name="without" placeholder="none, or numbers: 2, 3" autocomplete="off"; }))
+            (view::field("Brokers to empty", html! { input name="without" placeholder="such as 2, 3" autocomplete="off"; }))
             (view::field("Copies at once", html! { input name="at_once" type="number" min="1" placeholder=(AT_ONCE_DEFAULT); }))
             button { "Show the plan" }
         }
