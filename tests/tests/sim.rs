@@ -145,6 +145,9 @@ fn seeds_that_failed_once_are_clean() {
         0x3710_16cb,
         // A leader appended behind damage that it had not found. The check of retention counted those frames' age from their first copy.
         0x4c_665d,
+        // A replica's report of its damage arrived after its unclean election, and undid it (`cluster/election.rs` of the engine).
+        0x6b_00f9,
+        0x6c_058c,
     ];
     for seed in seeds {
         run_seed(seed);

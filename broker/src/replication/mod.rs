@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use quinn::{RecvStream, SendStream};
-use quire_protocol::{BrokerId, TopicPartition};
+use quire_protocol::{BrokerId, LeaderEpoch, TopicPartition};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
@@ -46,14 +46,21 @@ pub(crate) struct ReplicationTask {
 /// the damage may add the replica to the ISR as fast as it is removed.
 #[derive(Default)]
 struct SuspectReports {
-    /// Whether the report must be repeated when its task ends.
-    partitions: HashMap<TopicPartition, bool>,
+    /// The leader epoch of the report that must follow when the task ends, if one must.
+    partitions: HashMap<TopicPartition, Option<LeaderEpoch>>,
     tasks: JoinSet<TopicPartition>,
 }
 
 impl SuspectReports {
-    fn must_report_again(&mut self, partition: TopicPartition) -> bool {
-        self.partitions.remove(&partition).is_some_and(|is_wanted_again| is_wanted_again)
+    /// Returns whether the report can be sent now. Otherwise it waits, and of those that wait the latest epoch is kept.
+    fn admit(&mut self, partition: TopicPartition, found_in: LeaderEpoch) -> bool {
+        let next = self.partitions.entry(partition).and_modify(|next| *next = (*next).max(Some(found_in)));
+        next.or_default().is_none()
+    }
+
+    /// Ends a report, and returns the leader epoch of the one that waited for it.
+    fn finish(&mut self, partition: TopicPartition) -> Option<LeaderEpoch> {
+        self.partitions.remove(&partition).flatten()
     }
 }
 
@@ -72,9 +79,9 @@ impl ReplicationTask {
                 Some(_) = under_way.join_next(), if !under_way.is_empty() => continue,
                 Some(tasks) = reports.tasks.join_next(), if !reports.tasks.is_empty() => {
                     if let Ok(partition) = tasks
-                        && reports.must_report_again(partition)
+                        && let Some(found_in) = reports.finish(partition)
                     {
-                        self.report_suspect(&mut reports, partition);
+                        self.report_suspect(&mut reports, partition, found_in);
                     }
                     continue;
                 }
@@ -95,7 +102,9 @@ impl ReplicationTask {
                 Outgoing::Propose { partition, proposal } => {
                     under_way.spawn(propose_isr_change(metadata, router, self.broker, partition, proposal));
                 }
-                Outgoing::ReportSuspect { partition } => self.report_suspect(&mut reports, partition),
+                Outgoing::ReportSuspect { partition, found_in } => {
+                    self.report_suspect(&mut reports, partition, found_in)
+                }
                 Outgoing::ReportSuspectLeader { partition, leader, leader_epoch } => {
                     under_way.spawn(report_suspect_leader(metadata, partition, leader, leader_epoch));
                 }
@@ -103,12 +112,10 @@ impl ReplicationTask {
         }
     }
 
-    fn report_suspect(&self, reports: &mut SuspectReports, partition: TopicPartition) {
-        if let Some(is_wanted_again) = reports.partitions.get_mut(&partition) {
-            *is_wanted_again = true;
-            return;
+    fn report_suspect(&self, reports: &mut SuspectReports, partition: TopicPartition, found_in: LeaderEpoch) {
+        if reports.admit(partition, found_in) {
+            let metadata = Arc::clone(&self.metadata);
+            reports.tasks.spawn(proposals::report_suspect(metadata, self.broker, partition, found_in));
         }
-        reports.partitions.insert(partition, false);
-        reports.tasks.spawn(proposals::report_suspect(Arc::clone(&self.metadata), self.broker, partition));
     }
 }

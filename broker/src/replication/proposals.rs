@@ -64,8 +64,9 @@ pub(super) async fn report_suspect(
     metadata: Arc<dyn Metadata>,
     broker: BrokerId,
     partition: TopicPartition,
+    found_in: LeaderEpoch,
 ) -> TopicPartition {
-    while send_suspect_report(&*metadata, broker, partition).await {
+    while send_suspect_report(&*metadata, broker, partition, found_in).await {
         tokio::time::sleep(SUSPECT_REPORT_INTERVAL).await;
     }
     tokio::time::sleep(SUSPECT_REPORT_INTERVAL).await;
@@ -81,7 +82,7 @@ pub(super) async fn report_suspect_leader(
 ) {
     let Some(epoch) = metadata.image().broker(leader).map(|known| known.epoch) else { return };
     let leader_epoch = Some(leader_epoch);
-    let request = Request::ReportSuspect { broker: leader, epoch, partition, leader_epoch };
+    let request = Request::ReportSuspect { broker: leader, epoch, partition, leader_epoch, found_in: None };
     if let Err(error) = metadata.propose(request).await {
         let partition = metadata.image().partition_name(partition);
         tracing::warn!(partition, %leader, %error, "could not report to the controller that the leader lacks committed records; the report is repeated");
@@ -89,13 +90,20 @@ pub(super) async fn report_suspect_leader(
 }
 
 /// Reports to the controller that a replica may lack committed records. Returns whether to retry.
-async fn send_suspect_report(metadata: &dyn Metadata, broker: BrokerId, partition: TopicPartition) -> bool {
+async fn send_suspect_report(
+    metadata: &dyn Metadata,
+    broker: BrokerId,
+    partition: TopicPartition,
+    found_in: LeaderEpoch,
+) -> bool {
     let image = metadata.image();
     let is_counted = image.partition(partition).is_some_and(|known| known.relies_on_replica(broker));
     let Some(epoch) = image.broker(broker).map(|known| known.epoch).filter(|_| is_counted) else {
         return false;
     };
-    match metadata.propose(Request::ReportSuspect { broker, epoch, partition, leader_epoch: None }).await {
+    let request =
+        Request::ReportSuspect { broker, epoch, partition, leader_epoch: None, found_in: Some(found_in) };
+    match metadata.propose(request).await {
         Ok(_) => false,
         Err(ProposeError::Refused(error)) => {
             tracing::debug!(partition = image.partition_name(partition), %error, "the controller rejected the report of a suspect replica");

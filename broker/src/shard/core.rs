@@ -62,6 +62,8 @@ pub(super) struct PartitionCore {
     pub(super) producers: ProducerStates,
     pub(super) metrics: Arc<ShardMetrics>,
     pub(super) health: Health<RequestError, ResourceShortage>,
+    /// The leader epoch of the current role. The assignment is ahead of it while the next role waits for a truncation.
+    pub(super) role_epoch: LeaderEpoch,
     /// Messages for other brokers and the controller, sent at the end of each round.
     pub(super) outbound: Vec<Outbound>,
     /// The log start offset or the high watermark changed since they were last published.
@@ -94,7 +96,7 @@ pub(super) enum Outbound {
     /// Asks the controller to change the ISR.
     Propose(IsrProposal),
     /// Reports to the controller that this replica may lack committed records.
-    ReportSuspect,
+    ReportSuspect { found_in: LeaderEpoch },
     /// Reports to the controller that the leader's replica may lack committed records.
     ReportSuspectLeader { leader: BrokerId, leader_epoch: LeaderEpoch },
 }
@@ -152,6 +154,7 @@ impl PartitionCore {
             producers: ProducerStates::default(),
             metrics,
             health,
+            role_epoch: LeaderEpoch::default(),
             outbound: Vec::new(),
             offsets_changed: true,
             jobs_under_way: 0,
@@ -175,13 +178,22 @@ impl PartitionCore {
         !self.log.is_corrupt() && !self.log.is_poisoned()
     }
 
+    /// Reports this replica as suspect. The epoch is taken now, because an election may arrive before the report is sent.
+    pub(super) fn report_suspect(&mut self) {
+        self.outbound.push(Outbound::ReportSuspect { found_in: self.role_epoch });
+    }
+
     /// Handles the replica's election, unless the log has a later leader epoch.
     pub(super) fn on_elected(&mut self, assignment: &Assignment) {
         if assignment.leader_epoch < self.log.leader_epoch() {
             return;
         }
+        let may_lose_records = self.shared.accept_election(assignment);
+        let has_new_fault = self.shared.last_survey.take_missed_fault() && !self.is_intact();
         let mandate = match assignment.election {
-            _ if self.shared.accept_election(assignment) => ElectionKind::Unclean,
+            // The election was planned with an intact log. The replica keeps its records, and reports itself again.
+            _ if may_lose_records && has_new_fault => ElectionKind::Clean,
+            _ if may_lose_records => ElectionKind::Unclean,
             Election::Clean if assignment.membership.replicas.len() != 1 => ElectionKind::Clean,
             _ => ElectionKind::OnlyCopy,
         };
@@ -271,6 +283,7 @@ impl PartitionCore {
             ),
         }
         self.log.mark_corrupt();
+        self.shared.last_survey.on_fault();
         let is_first = self.health.on_damage(match self.shared.is_replicated() {
             true => damaged_replica_error(),
             false => RequestError::corrupt_log(&what),
@@ -313,6 +326,7 @@ impl PartitionCore {
         }
         let error = RequestError::storage_failed(&what);
         self.health.on_failure(error.clone(), lack);
+        self.shared.last_survey.on_fault();
         self.shared.publish_state(PartitionState::Failed { what });
         self.sync_due = None;
         error

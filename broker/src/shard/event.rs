@@ -172,6 +172,8 @@ pub enum Outgoing {
     ReportSuspect {
         /// The partition.
         partition: TopicPartition,
+        /// The leader epoch of the replica's role when it found the fault.
+        found_in: LeaderEpoch,
     },
     /// Report to the controller that the leader lacks committed records. Repeated while that is so.
     ReportSuspectLeader {

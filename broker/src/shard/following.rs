@@ -125,7 +125,7 @@ impl FollowerRole {
         self.log_wait(core, assignment);
         if is_counted && core.health.is_incomplete() {
             // The replica was added to the ISR by a leader that did not know yet that it is incomplete.
-            core.outbound.push(Outbound::ReportSuspect);
+            core.report_suspect();
         }
         let discardable_before = discardable_epoch_limit(core, assignment);
         self.handle_input(core, now, FollowerInput::Reconfigured { sync, is_counted, discardable_before });
@@ -457,7 +457,7 @@ impl FollowerRole {
             }
             FollowerAction::AdvanceLogStart { to } => core.log.advance_log_start(to),
             FollowerAction::Report(ends) => self.report = Some(ends),
-            FollowerAction::ReportSuspect => core.outbound.push(Outbound::ReportSuspect),
+            FollowerAction::ReportSuspect => core.report_suspect(),
             FollowerAction::LeaderLacks { from } => self.on_leader_missing_records(core, from),
             FollowerAction::Unfollow => {
                 self.cancel_follow(core);

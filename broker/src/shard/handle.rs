@@ -16,6 +16,7 @@ use tokio::time::timeout;
 
 use super::assignment::{Assignment, Election};
 use super::request::{ProduceRequest, Request};
+use super::salvage::LastSurvey;
 use crate::error::RequestError;
 
 /// The error number for an unreadable block.
@@ -140,6 +141,7 @@ pub struct SharedPartition {
     is_missing: AtomicBool,
     /// The last leader epoch in which this process found its replica elected.
     elected_in: AtomicU32,
+    pub(super) last_survey: LastSurvey,
     /// Set once, when the log is open.
     reader: OnceLock<LogReader>,
     watermarks: watch::Sender<Watermarks>,
@@ -290,6 +292,7 @@ impl SharedPartition {
             is_suspect: AtomicBool::new(false),
             is_missing: AtomicBool::new(false),
             elected_in: AtomicU32::new(0),
+            last_survey: LastSurvey::default(),
             reader: OnceLock::new(),
             watermarks: watch::Sender::new(Watermarks::default()),
         }

@@ -665,7 +665,7 @@ impl LeaderRole {
                 };
                 self.reject_writes(&error);
                 self.waiters.fail(&error);
-                core.outbound.push(Outbound::ReportSuspect);
+                core.report_suspect();
             }
             LeaderAction::Respond(_) => unreachable!("only a follow request gets a response"),
         }

@@ -489,7 +489,7 @@ impl Shard {
             return;
         }
         if assignment.is_counted && !salvages {
-            self.replication.report_suspect(id);
+            self.replication.report_suspect(id, assignment.leader_epoch);
         } else if recovery == OpenRecovery::Replace {
             if !shared.was_missing() {
                 tracing::warn!(partition = %shared, "replacing a log that cannot be opened: its segments are kept until the new log has passed them");

@@ -220,6 +220,7 @@ impl Partition {
         self.is_role_pending = false;
         self.has_new_role = true;
         let assignment = Arc::clone(&self.assignment);
+        self.core.role_epoch = assignment.leader_epoch;
         self.core.on_metadata(&assignment);
         let is_elected = assignment.leader == Some(self.core.broker);
         if is_elected {
@@ -235,7 +236,7 @@ impl Partition {
             Some(_) if leads => self.become_leader(now, &assignment, pending),
             Some(leader) if leader != self.core.broker && self.core.may_follow(&assignment) => {
                 if assignment.is_counted && self.core.health.is_incomplete() {
-                    self.core.outbound.push(Outbound::ReportSuspect);
+                    self.core.report_suspect();
                 }
                 let following = FollowerRole::start(&mut self.core, leader, &assignment);
                 Role::Following(Box::new(following))
@@ -243,7 +244,7 @@ impl Partition {
             // An elected replica that cannot lead reports itself, so that another is elected. One with
             // outdated metadata just waits.
             Some(leader) if leader == self.core.broker && !self.core.health.is_metadata_behind() => {
-                self.core.outbound.push(Outbound::ReportSuspect);
+                self.core.report_suspect();
                 Role::Idle
             }
             Some(_) | None => Role::Idle,
@@ -363,7 +364,7 @@ impl Partition {
     /// Reports a replica that neither leads nor follows, so that the next leader is another.
     fn report_suspect(&mut self) {
         if self.assignment.membership.replicas.len() > 1 {
-            self.core.outbound.push(Outbound::ReportSuspect);
+            self.core.report_suspect();
         }
     }
 

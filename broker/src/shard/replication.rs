@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quire_protocol::replicate::{Follow, FollowerMessage, LeaderMessage};
-use quire_protocol::{BrokerId, ErrorCode, TopicPartition, limits};
+use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, TopicPartition, limits};
 
 use super::core::Outbound;
 use super::event::{Event, FetchedFrames, Outgoing};
@@ -58,8 +58,8 @@ impl FollowedLeaders {
     }
 
     /// Reports to the controller that the local replica may lack committed records.
-    pub(super) fn report_suspect(&mut self, id: TopicPartition) {
-        self.outgoing.push(Outgoing::ReportSuspect { partition: id });
+    pub(super) fn report_suspect(&mut self, id: TopicPartition, found_in: LeaderEpoch) {
+        self.outgoing.push(Outgoing::ReportSuspect { partition: id, found_in });
     }
 
     /// Adds a partition to those that follow `leader`. Returns whether the leader is reachable.
@@ -231,7 +231,7 @@ impl Shard {
                 Outbound::Propose(proposal) => {
                     replication.outgoing.push(Outgoing::Propose { partition: id, proposal });
                 }
-                Outbound::ReportSuspect => replication.report_suspect(id),
+                Outbound::ReportSuspect { found_in } => replication.report_suspect(id, found_in),
                 Outbound::ReportSuspectLeader { leader, leader_epoch } => {
                     replication.outgoing.push(Outgoing::ReportSuspectLeader {
                         partition: id,

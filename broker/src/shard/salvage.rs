@@ -1,5 +1,7 @@
 //! A replica's part in an unclean election: it reports intact records and, if elected, rebuilds from them.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use quire_protocol::contents::LogContents;
 use quire_protocol::{ErrorCode, TopicPartition};
 
@@ -9,6 +11,35 @@ use super::task::Task;
 use super::{Shard, Slot, Store};
 use crate::error::RequestError;
 use crate::threads::blocking;
+
+/// Tracks whether a log that was surveyed as intact has had a fault since. An election by that survey does not cover the fault.
+#[derive(Debug, Default)]
+pub(super) struct LastSurvey {
+    /// A survey has started, and has found no damage.
+    is_intact: AtomicBool,
+    /// The shard has found damage, or a write has failed, since that survey started.
+    has_later_fault: AtomicBool,
+}
+
+impl LastSurvey {
+    fn on_start(&self) {
+        self.has_later_fault.store(false, Ordering::Release);
+        self.is_intact.store(true, Ordering::Release);
+    }
+
+    fn on_damage_found(&self) {
+        self.is_intact.store(false, Ordering::Release);
+    }
+
+    pub(super) fn on_fault(&self) {
+        self.has_later_fault.store(true, Ordering::Release);
+    }
+
+    /// Returns whether the survey missed a fault, and forgets the survey: it applies to one election.
+    pub(super) fn take_missed_fault(&self) -> bool {
+        self.is_intact.swap(false, Ordering::AcqRel) && self.has_later_fault.load(Ordering::Acquire)
+    }
+}
 
 impl Shard {
     /// Hands an idle partition's log to a thread that salvages it. It returns like a newly opened log.
@@ -58,11 +89,15 @@ impl SharedPartition {
                 ),
             ));
         }
+        self.last_survey.on_start();
         let end = reader.as_ref().map(|reader| reader.end_offset());
         let surveyed =
             quire_storage::survey_intact_ranges(&*store.disk, &store.partition_dir(self.id), self.id, end);
         let mut contents = surveyed.map_err(|error| RequestError::storage_failed(&error.to_string()))?;
         contents.is_damaged |= is_marked;
+        if contents.is_damaged {
+            self.last_survey.on_damage_found();
+        }
         let known = reader.map(|reader| reader.high_watermark());
         contents.high_watermark = contents.high_watermark.max(known.unwrap_or_default());
         Ok(contents)

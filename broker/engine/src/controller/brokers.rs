@@ -5,12 +5,21 @@ use std::collections::BTreeSet;
 use quire_protocol::{BrokerId, LeaderEpoch, TopicPartition};
 
 use super::image::apply::is_new_directory;
-use super::image::{Broker, BrokerState, Image, KafkaAddress, Partition};
+use super::image::{Broker, BrokerState, Image, KafkaAddress, Partition, Topic};
 use super::leadership::{self, ReconcileContext, reconcile_partition};
 use super::records::Record;
 use super::refusal::Result;
-use super::{Refusal, RegisterBroker, settings, topics};
+use super::{Feature, Refusal, RegisterBroker, settings, topics};
 use crate::mutant::{self, Mutant};
+
+/// The fields of [`Request::ReportSuspect`](super::Request::ReportSuspect).
+pub(super) struct SuspectReport {
+    pub broker: BrokerId,
+    pub epoch: u64,
+    pub partition: TopicPartition,
+    pub leader_epoch: Option<LeaderEpoch>,
+    pub found_in: Option<LeaderEpoch>,
+}
 
 /// Registers a broker and returns its new epoch. The first registration creates the cluster.
 ///
@@ -197,12 +206,11 @@ fn transfer_leadership(image: &Image, partition: &Partition, from: BrokerId) -> 
 
 /// Marks a replica as suspect until it has caught up. A follower's report about its leader is valid only in
 /// that leader epoch, because the broker may since have caught up and been elected again.
-pub(super) fn report_suspect(
-    image: &Image,
-    (broker, epoch): (BrokerId, u64),
-    id: TopicPartition,
-    leader_epoch: Option<LeaderEpoch>,
-) -> Result<Vec<Record>> {
+///
+/// A replica's own report does not undo an operator's later election of that replica. When the replica applies the election, it
+/// either repairs the fault or reports it again in the new leader epoch.
+pub(super) fn report_suspect(image: &Image, report: SuspectReport) -> Result<Vec<Record>> {
+    let SuspectReport { broker, epoch, partition: id, leader_epoch, found_in } = report;
     registered_broker(image, broker, epoch)?;
     let (topic, partition) = topics::find_partition(image, id)?;
     if let Some(given) = leader_epoch {
@@ -214,9 +222,24 @@ pub(super) fn report_suspect(
             return Err(Refusal::LeaderEpoch { partition: id, have, given });
         }
     }
+    if let Some(given) = found_in
+        && given < partition.leader_epoch
+        && leads_by_operator_election(image, topic, partition, broker)
+    {
+        return Err(Refusal::LeaderEpoch { partition: id, have: partition.leader_epoch, given });
+    }
     let context = ReconcileContext { suspect: Some(broker), ..ReconcileContext::new(image, topic) };
     let changed = reconcile_partition(context, partition, Partition::clone(partition));
     Ok(leadership::partitions_record(id.topic, changed.into_iter().collect()).into_iter().collect())
+}
+
+/// Whether an operator elected this broker uncleanly, in the current leader epoch. Automatic elections and those of a cluster with
+/// older brokers do not count, because they may choose a replica without reading its log.
+fn leads_by_operator_election(image: &Image, topic: &Topic, partition: &Partition, broker: BrokerId) -> bool {
+    partition.leader == Some(broker)
+        && partition.unclean_epoch == Some(partition.leader_epoch)
+        && !topic.config.is_unclean_election_enabled
+        && image.supports(Feature::ElectionByContents)
 }
 
 /// Returns the broker if it is registered with this epoch.

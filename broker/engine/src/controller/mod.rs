@@ -154,8 +154,9 @@ impl Controller {
             Request::RemoveBroker { broker } => {
                 empty_response(removal::remove_broker(image, random, broker)?)
             }
-            Request::ReportSuspect { broker, epoch, partition, leader_epoch } => {
-                empty_response(brokers::report_suspect(image, (broker, epoch), partition, leader_epoch)?)
+            Request::ReportSuspect { broker, epoch, partition, leader_epoch, found_in } => {
+                let report = brokers::SuspectReport { broker, epoch, partition, leader_epoch, found_in };
+                empty_response(brokers::report_suspect(image, report)?)
             }
             Request::ChangeInSync(request) => {
                 let id = request.partition;

@@ -62,6 +62,8 @@ pub enum Request {
         partition: TopicPartition,
         /// The leader epoch if a follower reports its leader; `None` if the broker reports itself.
         leader_epoch: Option<LeaderEpoch>,
+        /// If the broker reports itself: the leader epoch of the replica's role when it found the fault. Brokers up to 0.1.1 omit it.
+        found_in: Option<LeaderEpoch>,
     },
     /// Allocates a block of producer ids to a broker.
     AllocateProducerIds {

@@ -62,11 +62,12 @@ impl Request {
             Request::RelieveBroker { broker, epoch } => Body::RelieveBroker(wire_epoch(broker, epoch)),
             Request::RemoveBroker { broker } => Body::RemoveBroker(broker.0),
             Request::ChangeInSync(request) => Body::ChangeInSync(request.to_wire()),
-            Request::ReportSuspect { broker, epoch, partition, leader_epoch } => {
+            Request::ReportSuspect { broker, epoch, partition, leader_epoch, found_in } => {
                 Body::ReportSuspect(sent::ReportSuspect {
                     broker: Some(wire_epoch(broker, epoch)),
                     partition: Some(partition_to_wire(partition)),
                     leader_epoch: leader_epoch.map(|epoch| epoch.0),
+                    found_in_epoch: found_in.map(|epoch| epoch.0),
                 })
             }
             Request::AllocateProducerIds { broker, epoch } => {
@@ -170,6 +171,7 @@ impl Request {
                     epoch: broker.broker_epoch,
                     partition: partition_from_wire(sent.partition)?,
                     leader_epoch: sent.leader_epoch.map(LeaderEpoch),
+                    found_in: sent.found_in_epoch.map(LeaderEpoch),
                 }
             }
             Body::AllocateProducerIds(sent) => {

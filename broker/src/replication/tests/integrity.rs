@@ -311,3 +311,14 @@ fn append_batches(log: &mut Log, leader_epoch: LeaderEpoch, batches: impl Iterat
         log.set_high_watermark(log.end_offset());
     }
 }
+
+/// The controller may reject the report in flight as older than an election, so a later one must keep its own epoch.
+#[test]
+fn a_report_that_waits_for_another_keeps_the_latest_leader_epoch() {
+    let id = partition(TopicId([1; 16]), 0);
+    let mut reports = crate::replication::SuspectReports::default();
+    assert_eq!([2, 2, 3].map(|epoch| reports.admit(id, LeaderEpoch(epoch))), [true, false, false]);
+    assert_eq!(reports.finish(id), Some(LeaderEpoch(3)));
+    assert!(reports.admit(id, LeaderEpoch(3)));
+    assert_eq!(reports.finish(id), None);
+}

@@ -107,7 +107,7 @@ fn read_error_is_damage_only_if_replicated() {
         rig.scrub_round();
     }
     assert!(matches!(*rig.handle().state(), PartitionState::Corrupt { .. }));
-    assert!(matches!(rig.shard.take_outgoing()[..], [Outgoing::ReportSuspect { partition: PARTITION }]));
+    assert!(matches!(rig.shard.take_outgoing()[..], [Outgoing::ReportSuspect { partition: PARTITION, .. }]));
     let mut refused = Stream::new(Acks::All);
     rig.produce(&refused, "one more");
     assert_eq!(refused.take_offsets(), [Err(ErrorCode::NotLeader)], "another may take it");

@@ -6,6 +6,7 @@ use quire_protocol::topic_config::Sync;
 use quire_storage::disk::{CrashOptions, Fault, Survival};
 
 use super::*;
+use crate::shard::assignment::Election;
 
 pub(super) const OTHER: BrokerId = BrokerId(1);
 
@@ -157,4 +158,64 @@ fn log_failure_without_a_leader_is_reported() {
     rig.run_all();
     assert!(matches!(*rig.handle().state(), PartitionState::Failed { .. }), "{:?}", rig.handle().state());
     assert!(rig.shared.is_suspect() && rig.reports_suspect());
+}
+
+fn damage_found() -> Event {
+    Event::Damaged { partition: PARTITION, what: "a test says so".to_owned() }
+}
+
+fn unclean_election(leader_epoch: u32) -> Event {
+    let assignment = Arc::new(Assignment {
+        election: Election::Unclean,
+        unclean_epoch: Some(LeaderEpoch(leader_epoch)),
+        ..two_replicas(Some(BrokerId(0)), leader_epoch, true)
+    });
+    Event::Configure { partition: PARTITION, assignment, config: Arc::default() }
+}
+
+impl Rig {
+    /// Returns a replica with one record, which has no leader in leader epoch 2.
+    fn leaderless() -> Rig {
+        let mut rig = Rig::with_first_record(TopicConfig::default());
+        let assignment = Arc::new(two_replicas(None, 2, false));
+        rig.apply_and_run(Event::Configure { partition: PARTITION, assignment, config: Arc::default() });
+        rig
+    }
+
+    fn survey_finds_damage(&self) -> bool {
+        self.shared.survey(&test_store(&self.disk)).expect("it can be read").is_damaged
+    }
+
+    /// Applies the events in one round, and returns the leader epochs of the replica's reports.
+    fn reported_epochs(&mut self, events: impl IntoIterator<Item = Event>) -> Vec<u32> {
+        self.run_round(events);
+        self.run_all();
+        let epoch = |outgoing| match outgoing {
+            Outgoing::ReportSuspect { found_in, .. } => Some(found_in.0),
+            _ => None,
+        };
+        self.shard.take_outgoing().into_iter().filter_map(epoch).collect()
+    }
+}
+
+/// The controller rejects the first report, and must accept the second.
+#[test]
+fn a_report_names_the_leader_epoch_in_which_the_fault_was_found() {
+    let mut rig = Rig::leaderless();
+    assert_eq!(rig.reported_epochs([damage_found(), unclean_election(3)]), [2]);
+    assert!(rig.handle().role().is_leading);
+    assert_eq!(rig.reported_epochs([damage_found()]), [3]);
+}
+
+#[test]
+fn damage_that_the_survey_missed_is_reported_again_and_needs_another_election() {
+    let mut rig = Rig::leaderless();
+    assert!(!rig.survey_finds_damage());
+    assert_eq!(rig.reported_epochs([damage_found(), unclean_election(3)]), [2, 3]);
+    assert!(matches!(*rig.handle().state(), PartitionState::Corrupt { .. }), "the log is not rebuilt");
+
+    rig.configure(two_replicas(None, 4, false));
+    assert!(rig.survey_finds_damage());
+    assert_eq!(rig.reported_epochs([unclean_election(5)]), [0; 0]);
+    assert!(rig.handle().role().is_leading);
 }

@@ -248,7 +248,8 @@ pub struct RunningBroker {
     downs: BTreeMap<StreamId, StreamToFollower>,
     producing: BTreeMap<StreamId, ProduceStream>,
     pub events: Vec<Event>,
-    suspects: BTreeSet<TopicPartition>,
+    /// Replicas to report, with the leader epoch in which each last found a fault.
+    suspects: BTreeMap<TopicPartition, LeaderEpoch>,
     /// Suspect replicas that were reported again while their report was in flight.
     report_again: BTreeSet<TopicPartition>,
     /// [`Broker::closed`], of the logs that this process has not opened yet.
@@ -381,7 +382,7 @@ impl Broker {
             downs: BTreeMap::new(),
             producing: BTreeMap::new(),
             events: Vec::new(),
-            suspects: BTreeSet::new(),
+            suspects: BTreeMap::new(),
             report_again: BTreeSet::new(),
             closed: std::mem::take(&mut self.closed),
             reported: BTreeSet::new(),
@@ -699,13 +700,19 @@ impl RunningBroker {
             self.call_controller(CallPurpose::Register, Request::RegisterBroker(request), effects);
         }
         let image = Arc::clone(self.image());
-        for partition in std::mem::take(&mut self.suspects) {
+        for (partition, found_in) in std::mem::take(&mut self.suspects) {
             let is_counted = image.partition(partition).is_some_and(|known| known.relies_on_replica(self.id));
             let Some(epoch) = image.broker(self.id).map(|known| known.epoch).filter(|_| is_counted) else {
                 continue;
             };
-            self.suspects.insert(partition);
-            let request = Request::ReportSuspect { broker: self.id, epoch, partition, leader_epoch: None };
+            self.suspects.insert(partition, found_in);
+            let request = Request::ReportSuspect {
+                broker: self.id,
+                epoch,
+                partition,
+                leader_epoch: None,
+                found_in: Some(found_in),
+            };
             self.call_controller(CallPurpose::ReportSuspect(partition), request, effects);
         }
         self.report_logs(&image, effects);
@@ -740,7 +747,7 @@ impl RunningBroker {
             }
             (CallPurpose::ReportSuspect(partition), CallResult::Applied(_) | CallResult::Refused) => {
                 let is_wanted_again = self.report_again.remove(&partition);
-                self.suspects.retain(|other| *other != partition || is_wanted_again);
+                self.suspects.retain(|other, _| *other != partition || is_wanted_again);
             }
             (CallPurpose::Hold(topic, count), CallResult::Applied(_)) => {
                 self.logs_reported.insert((topic, count));
@@ -847,17 +854,18 @@ impl RunningBroker {
                 };
                 self.call_controller(purpose, Request::ChangeInSync(request), effects);
             }
-            Outgoing::ReportSuspect { partition } => {
+            Outgoing::ReportSuspect { partition, found_in } => {
                 effects.push(Effect::ReportsItself(partition));
                 if self.in_flight.contains(&CallPurpose::ReportSuspect(partition)) {
                     self.report_again.insert(partition);
                 }
-                self.suspects.insert(partition);
+                self.suspects.insert(partition, found_in);
             }
             Outgoing::ReportSuspectLeader { partition, leader, leader_epoch } => {
                 let Some(epoch) = self.image().broker(leader).map(|known| known.epoch) else { return };
                 let leader_epoch = Some(leader_epoch);
-                let request = Request::ReportSuspect { broker: leader, epoch, partition, leader_epoch };
+                let request =
+                    Request::ReportSuspect { broker: leader, epoch, partition, leader_epoch, found_in: None };
                 self.call_controller(CallPurpose::ReportSuspectLeader(partition), request, effects);
             }
         }

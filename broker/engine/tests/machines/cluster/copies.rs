@@ -75,7 +75,13 @@ fn follower_report_replaces_the_leader_only_in_the_same_leader_epoch() {
     let report = |cluster: &mut Cluster, leader_epoch: u32| {
         let (broker, epoch, leader_epoch) =
             (BrokerId(0), cluster.broker_epoch(0), Some(LeaderEpoch(leader_epoch)));
-        cluster.try_request(Request::ReportSuspect { broker, epoch, partition: id, leader_epoch })
+        cluster.try_request(Request::ReportSuspect {
+            broker,
+            epoch,
+            partition: id,
+            leader_epoch,
+            found_in: None,
+        })
     };
     let led = cluster.partition(id).leader_epoch.0;
     let late = report(&mut cluster, led - 1);

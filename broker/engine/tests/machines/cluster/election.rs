@@ -123,3 +123,61 @@ fn the_only_replica_is_elected_into_a_new_leader_epoch_each_time() {
         assert_eq!((after.leader, after.unclean_epoch), (leader, Some(LeaderEpoch(leader_epoch.0 + 1))));
     }
 }
+
+/// Elects the suspect replica of broker 2, and returns the leader epoch in which the logs were read.
+fn elect_suspect(cluster: &mut Cluster, partition: TopicPartition) -> LeaderEpoch {
+    let leader_epoch = cluster.partition(partition).leader_epoch;
+    cluster.request(Request::ElectReplica { partition, leader: BrokerId(2), leader_epoch });
+    leader_epoch
+}
+
+/// Sends a broker's report of its own replica, and returns whether the replica is suspect afterwards.
+fn report_own(
+    cluster: &mut Cluster,
+    partition: TopicPartition,
+    broker: u32,
+    found_in: Option<LeaderEpoch>,
+) -> bool {
+    let (broker, epoch) = (BrokerId(broker), cluster.broker_epoch(broker));
+    let request = Request::ReportSuspect { broker, epoch, partition, leader_epoch: None, found_in };
+    let result = cluster.try_request(Request::decode(&request.encode()).expect("a request"));
+    assert!(matches!(result, Ok(_) | Err(Refusal::LeaderEpoch { .. })), "{result:?}");
+    cluster.partition(partition).suspects.contains(&broker)
+}
+
+/// Regression: reading the logs for an election found damage. The replica's report arrived after its election, and the
+/// partition was offline again.
+#[test]
+fn a_report_from_before_an_operators_election_does_not_undo_it() {
+    let (mut cluster, id) = all_suspect_cluster(false);
+    let read_in = elect_suspect(&mut cluster, id);
+    let elected = cluster.partition(id);
+    assert!(!report_own(&mut cluster, id, 2, Some(read_in)));
+    assert_eq!(cluster.partition(id), elected);
+
+    assert!(report_own(&mut cluster, id, 2, Some(elected.leader_epoch)), "this fault is new");
+    assert_eq!(cluster.partition(id).leader, None);
+}
+
+#[test]
+fn a_late_report_counts_unless_an_operators_election_covers_it() {
+    let (mut cluster, id) = all_suspect_cluster(false);
+    elect_suspect(&mut cluster, id);
+    assert!(report_own(&mut cluster, id, 2, None), "the report names no epoch");
+
+    let read_in = Some(elect_suspect(&mut cluster, id));
+    cluster.change_in_sync(id, &[0, 1, 2]);
+    assert!(report_own(&mut cluster, id, 1, read_in), "another replica was elected");
+    cluster.fence(2);
+    assert_eq!(cluster.partition(id).leader, Some(BrokerId(0)));
+    assert!(report_own(&mut cluster, id, 0, read_in), "its election was clean");
+
+    let (mut cluster, id) = all_suspect_cluster(true);
+    let read_in = Some(elect_suspect(&mut cluster, id));
+    assert!(report_own(&mut cluster, id, 2, read_in), "the election may have been automatic");
+
+    let (mut cluster, id) = all_suspect_cluster(false);
+    cluster.start_broker(3);
+    let read_in = Some(elect_suspect(&mut cluster, id));
+    assert!(report_own(&mut cluster, id, 2, read_in), "with an older broker, logs are not read");
+}

@@ -261,7 +261,13 @@ fn suspect_replica_is_neither_in_sync_nor_eligible_until_it_catches_up() {
 
     // A disk sync fails on the running leader.
     let epoch = cluster.broker_epoch(2);
-    cluster.request(Request::ReportSuspect { broker: BrokerId(2), epoch, partition: id, leader_epoch: None });
+    cluster.request(Request::ReportSuspect {
+        broker: BrokerId(2),
+        epoch,
+        partition: id,
+        leader_epoch: None,
+        found_in: None,
+    });
     assert!(cluster.fmt_partition(id).starts_with("1@"), "{}", cluster.fmt_partition(id));
     cluster.assert_state_ends(id, " 1 ()");
 }
@@ -595,7 +601,13 @@ impl RandomRun {
                         if self.random.below(3) == 0 {
                             self.damage_replica(partition, id, epoch);
                         }
-                        Request::ReportSuspect { broker: id, epoch, partition, leader_epoch: None }
+                        Request::ReportSuspect {
+                            broker: id,
+                            epoch,
+                            partition,
+                            leader_epoch: None,
+                            found_in: None,
+                        }
                     }
                     15 => return self.logs.commit(self.cluster.controller.image(), partition),
                     _ => self.random_isr_change(partition),
@@ -609,7 +621,13 @@ impl RandomRun {
     fn damage_replica(&mut self, partition: TopicPartition, broker: BrokerId, epoch: u64) {
         let is_only = self.cluster.partition(partition).replicas.len() == 1;
         if self.cluster.broker_epoch(broker.0) == epoch && !is_only {
-            self.request(Request::ReportSuspect { broker, epoch, partition, leader_epoch: None });
+            self.request(Request::ReportSuspect {
+                broker,
+                epoch,
+                partition,
+                leader_epoch: None,
+                found_in: None,
+            });
             self.logs.lose_log(partition, broker);
         }
     }

@@ -43,7 +43,13 @@ fn unclean_election_prefers_intact_replicas_then_rotates_through_suspects() {
     let elect = |cluster: &mut Cluster| cluster.request(Request::ElectUnclean { partition: id });
     let report = |cluster: &mut Cluster, broker| {
         let (broker, epoch) = (BrokerId(broker), cluster.broker_epoch(broker));
-        cluster.request(Request::ReportSuspect { broker, epoch, partition: id, leader_epoch: None });
+        cluster.request(Request::ReportSuspect {
+            broker,
+            epoch,
+            partition: id,
+            leader_epoch: None,
+            found_in: None,
+        });
     };
     for broker in [0, 1, 2] {
         cluster.unfence(broker);
