@@ -62,6 +62,7 @@ test("the page of a group", async (t) => {
   await t.test("a reset commits the offsets of its dry run, although the log has grown", async () => {
     await dryRun(page, "end", { topic: "orders", partitions: "1-2" });
     assert.deepEqual(await rows(page, "Dry run"), [["orders", "1", "200", "1,200", "skips 1,000"], ["orders", "2", "200", "1,250", "skips 1,050"]]);
+    await dialog.getByText("The command can also skip").waitFor();
     await inspect(page, "group-reset");
     const command = await shownCommand(page);
     await produce(1, 5);
@@ -84,6 +85,7 @@ test("the page of a group", async (t) => {
     for (const [to, value, expected] of /** @type {const} */ ([["beginning", "", 0], ["time", "2099-01-01 08:00", 1205], ["age", "1h", 0], ["offset", "1,100", 1100]])) {
       await dryRun(page, to, { partitions: "1", ...(value && { [to]: value }) });
       const planned = JSON.parse(await cluster.shell(`${await shownCommand(page)} --dry-run --json`));
+      assert.equal(await dialog.getByText("The command can also skip").count(), to === "time" ? 1 : 0, to);
       assert.deepEqual([planned.to, (await rows(page, "Dry run"))[0][3]], [expected, expected.toLocaleString("en-US")], to);
     }
   });

@@ -119,24 +119,45 @@ test("a stopped copy names the command that completes it, and dead letters retur
   await cluster.shell((await page.locator(".command code").innerText()).replace("--speed 1", "--flat-out"));
   assert.deepEqual(await values("copy"), await values("orders"));
 
+  // The confirmation sends nothing if a late record has entered the window, or if the destination is another topic now.
+  await cluster.quire("topic", "create", "small", "--config", "max.message.bytes=2048");
+  const previewCopy = async (/** @type {string} */ into) => {
+    await page.goto("/replay?topic=orders&from=2013-06-13T08:00Z");
+    await copy.getByLabel("Destination").fill(into);
+    await copy.getByRole("button").click();
+    await page.getByText(`Replay orders into ${into}?`).waitFor();
+  };
+  const late = JSON.stringify({ value: "x".repeat(5000), timestamp: START + 55 * 60_000 });
+  await previewCopy("copy");
+  await cluster.shell("quire produce orders --input ndjson", `${late}\n`);
+  await assert.rejects(confirm(page), /nothing was sent/);
+  await previewCopy("copy");
+  await cluster.shell("quire topic delete copy && quire topic create copy");
+  await assert.rejects(confirm(page), /nothing was sent/);
+  assert.deepEqual(await values("copy"), []);
+  await previewCopy("small");
+  await confirm(page);
+  await page.getByText("had read the window up to 2013-06-13T08:55:00Z").waitFor();
+
   const letter = (/** @type {string} */ topic, /** @type {string} */ value) => {
     const origin = { topic, partition: "2", offset: "0", timestamp: `${START}`, group: "billing", attempts: "3", error: HOSTILE };
     return { value, headers: Object.fromEntries(Object.entries(origin).map(([name, text]) => [`quire.dead.${name}`, text])) };
   };
   await fill(cluster, "billing.dead", [letter("orders", "again"), letter(HOSTILE, "lost"), { value: "no letter" }]);
-  await page.goto("/replay?topic=billing.dead");
+  await page.goto(`/replay?topic=billing.dead&from=${new Date(Date.now() - 60_000).toISOString()}&speed=3600`);
+  await page.getByText("End of the log").waitFor();
   await page.getByRole("button", { name: "Send back" }).waitFor();
   await inspect(page, "replay-dead-letters");
   await page.getByRole("button", { name: "Send back" }).click();
-  await page.getByText("1 dead letter would be sent back, 1 not.").waitFor();
+  await page.getByText("1 dead letter would be sent back, 1 failed.").waitFor();
   await inspect(page, "replay-to-origin");
   const command = await shownCommand(page);
   const returned = async () => (await values("orders")).filter((value) => value === "again").length;
   assert.equal(await returned(), 0);
   await confirm(page);
-  await page.getByText("1 dead letter sent back, 1 not.").waitFor();
+  await page.getByText("1 dead letter sent back, 1 failed.").waitFor();
   await page.getByText("skipped 1 record without valid dead-letter headers").waitFor();
   assert.equal(await returned(), 1);
-  await assert.rejects(cluster.shell(command), /1 dead letter sent back, 1 not/);
+  await assert.rejects(cluster.shell(command), /1 dead letter sent back, 1 failed/);
   assert.equal(await returned(), 2);
 });

@@ -80,6 +80,8 @@ test("topics are created, changed, written, trimmed and deleted as the shown com
   await t.test("a trim deletes what its dry run showed", async () => {
     await page.goto("/topics/orders/settings");
     assert.match(await preview(page, { Before: "2h" }, "Preview the trim"), /no records[^]*--before \d{4}-\S+Z/);
+    assert.match(await preview(page, { Before: "1000", "Only partitions": "1-1, 1" }, "Preview the trim"), /12 records from 1 partition[^]*can delete more/);
+    assert.doesNotMatch(await preview(page, { Before: "5" }, "Preview the trim"), /can delete more/);
     await preview(page, { Before: "-10", "Only partitions": "0, 1" }, "Preview the trim");
     await cluster.shell(await shownCommand(page));
     assert.deepEqual(await logStarts(), [0, 2]);
@@ -92,6 +94,10 @@ test("topics are created, changed, written, trimmed and deleted as the shown com
 
   await t.test("partitions and replicas are added, and the table follows", async () => {
     await page.goto("/topics/orders/settings");
+    await preview(page, { "New replica count": "3" }, "Change replicas");
+    await cluster.quire("topic", "alter", "orders", "--replicas", "2");
+    await assert.rejects(confirm(page), /have changed since the preview/);
+    assert.equal((await describe()).replicas, 2);
     assert.match(await preview(page, { "New replica count": "3" }, "Change replicas"), /min.insync.replicas becomes 2/);
     await Promise.all([cluster.shell((await shownCommand(page)).replace("orders", "twin")), confirm(page)]);
     await page.getByText("Each partition of orders has 3 replicas").waitFor();

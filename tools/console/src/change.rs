@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::command_line::CommandLine;
 use crate::context::{Context, Routes};
 use crate::params;
+use crate::server::FORM_BYTES_MAX;
 use crate::view::{self, Fragment, PageError};
 
 /// A change to the cluster. The type is a flat struct of its form's fields.
@@ -92,6 +93,7 @@ async fn preview<C: Change>(
 ) -> Result<Fragment, PageError> {
     let mut change: C = params::parse(&format!("{}&{}", uri.query().unwrap_or_default(), read_form(body)?))?;
     let Preview { title, effect, command, confirmation } = change.preview(&context).await?;
+    let form = encode_for_confirmation(&change)?;
     Ok(Fragment(html! {
         h2 #dialog-title { (view::text(&title)) }
         .effect { (effect) }
@@ -100,7 +102,7 @@ async fn preview<C: Change>(
             (command)
         }
         form.actions hx-post={ (C::PATH) "/confirm" } hx-target="#dialog-body" hx-disabled-elt="#dialog button" {
-            input type="hidden" name="form" value=(encode(&change));
+            input type="hidden" name="form" value=(form);
             @match confirmation {
                 Confirmation::Normal(label) => { button type="button" data-close { "Cancel" } button.primary autofocus { (label) } }
                 Confirmation::Destructive(label) => { button type="button" data-close autofocus { "Cancel" } button.danger { (label) } }
@@ -130,6 +132,27 @@ fn read_form(body: Result<String, StringRejection>) -> Result<String, Failure> {
     body.map_err(|rejection| Failure::usage(format!("the form cannot be read: {}", rejection.body_text())))
 }
 
+/// Fails if the confirmation would be too large. The browser encodes the result a second time.
+fn encode_for_confirmation(change: &impl Serialize) -> Result<String, Failure> {
+    let form = encode(change);
+    if encode(&[("form", &form)]).len() > FORM_BYTES_MAX {
+        return Err(Failure::usage("the change is too large for the console").hint("use the command line"));
+    }
+    Ok(form)
+}
+
 fn encode(change: &impl Serialize) -> String {
     serde_urlencoded::to_string(change).expect("a form is flat")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_preview_fails_if_its_confirmation_would_be_too_large() {
+        let fits =
+            |text: &str| encode_for_confirmation(&[("value", text.repeat(FORM_BYTES_MAX / 8))]).is_ok();
+        assert_eq!((fits("ee"), fits("é")), (true, false));
+    }
 }

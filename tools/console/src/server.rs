@@ -29,7 +29,7 @@ use crate::{DEFAULT_ADDRESS, Options, assets, jobs, live, pages};
 /// How long a page waits for the cluster. The client alone would retry for much longer than a person waits.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(8);
 /// The size of a form. A percent-encoded value takes up to five times its size in a confirmation.
-const FORM_BYTES_MAX: usize = 8 * 1024 * 1024;
+pub(crate) const FORM_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 const SECURITY_HEADERS: [(&str, &str); 5] = [
     (

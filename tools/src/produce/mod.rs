@@ -412,7 +412,7 @@ impl<'a> ProduceRun<'a> {
     fn interruption_message(&self) -> String {
         let unknown = match self.outstanding.len() as u64 {
             0 => String::new(),
-            records => format!("; {} on the way may be written or not", counted(records, "record")),
+            records => format!("; {} in flight, with unknown outcome", counted(records, "record")),
         };
         let oldest = self.outstanding.front().map(|(line, _)| *line);
         let line = oldest.into_iter().chain(self.account.resume.failed_line).min().unwrap_or(self.next_line);

@@ -83,7 +83,7 @@ fn dry_run_estimates_records_and_duration() {
     assert_eq!(
         dry_run(&["--speed", "2"]),
         "t   at most 10 records   1970-01-01T00:00:00.007Z to 1970-01-01T00:00:09.007Z, 9 s\n\
-         at 2×: about 4.50 s   (from offsets and the ends of partitions; not every offset need hold a record)\n"
+         at 2×: about 4.50 s   (from offsets and the ends of partitions; some offsets may have no record)\n"
     );
     assert_eq!(
         dry_run(&["--max-gap", "100ms", "--key", "0"]),
@@ -188,7 +188,7 @@ fn unacknowledged_records_fail_the_replay() {
     }
     let failure = dev.home.expect_failure(&["replay", "t", "--into", "small", "--flat-out"], 1);
     assert!(failure.starts_with("error: "), "{failure}");
-    assert!(failure.contains("before it, 1 record acknowledged by \"small\", 1 not\n"), "{failure}");
+    assert!(failure.contains("before it, 1 record acknowledged by \"small\", 1 failed\n"), "{failure}");
 }
 
 #[test]

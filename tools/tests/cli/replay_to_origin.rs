@@ -104,7 +104,7 @@ fn records_that_cannot_go_back_are_reported_and_the_others_sent() {
     assert!(stderr.contains("skipped 2 records without valid dead-letter headers"), "{stderr}");
 
     let (out, stderr) = dev.home.output(&words("replay dead --to-origin --json"), 1);
-    assert!(stderr.ends_with("1 dead letter sent back, 3 not, reached the end\n"), "{stderr}");
+    assert!(stderr.ends_with("1 dead letter sent back, 3 failed, reached the end\n"), "{stderr}");
     let summary: Value = serde_json::from_str(&out).expect("one object");
     let fields =
         |origin: &Value| ["topic", "partition", "acknowledged", "failed"].map(|name| origin[name].clone());
@@ -138,7 +138,7 @@ fn records_that_fit_only_compressed_go_back_in_order() {
     let dev = dev_with_dead(&names.each_ref().map(|name| dead_letter(name, "small", 0, "e")));
     dev.home.stdout(&words("topic create small --partitions 1 --config max.message.bytes=1536"));
     let (out, stderr) = dev.home.output(&words("replay dead --to-origin"), 1);
-    assert_eq!(stderr, "5 dead letters sent back, 1 not, reached the end\n");
+    assert_eq!(stderr, "5 dead letters sent back, 1 failed, reached the end\n");
     assert!(out.contains("(first: partition 0, offset 3)"), "{out}");
     let values = dev.home.stdout(&words("replay small --flat-out"));
     assert_eq!(values.lines().collect::<Vec<_>>(), [0, 1, 2, 4, 5].map(|index| names[index].as_str()));
@@ -188,7 +188,7 @@ fn origins_that_keep_a_latest_record_per_key_need_a_flag() {
         let (out, stderr) = dev.home.output(&words(line), 1);
         assert!(out.contains("is compacted") && out.contains("has a key index"), "{out}");
         assert!(out.contains("--overwrite-keys"), "{out}");
-        assert!(stderr.ends_with("sent back, 2 not, reached the end\n"), "{stderr}");
+        assert!(stderr.ends_with("sent back, 2 failed, reached the end\n"), "{stderr}");
     }
     assert_eq!(values(), ["", ""]);
     dev.home.stdout(&words("replay dead --to-origin --overwrite-keys"));

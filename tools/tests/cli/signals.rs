@@ -125,7 +125,7 @@ fn interrupt_in_flight(pause: Duration) -> bool {
     let ended = produce.end();
     assert_eq!(ended.status.code(), Some(130));
     let (out, err) = (text(&ended.stdout), text(&ended.stderr));
-    let last = format!("interrupted; {on_the_way} on the way may be written or not\n");
+    let last = format!("interrupted; {on_the_way} in flight, with unknown outcome\n");
     match on_the_way {
         "1 record" => assert!(out.contains("1 record acknowledged") && err == last, "{out}{err}"),
         // The consumer received the first line, but the producer had no acknowledgement yet.

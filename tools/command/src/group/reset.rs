@@ -213,7 +213,7 @@ async fn plan_topic(
     }
     if planned.len() < found.len() {
         let left = counted((found.len() - planned.len()) as u64, "partition");
-        plan.notes.push(format!("nothing is committed in {left} of {topic}: not moved; --to does"));
+        plan.notes.push(format!("a shift does not move {left} of {topic} without a committed offset"));
     }
     plan.changes.extend(planned);
     Ok(())

@@ -96,10 +96,10 @@ impl Copy {
             (&self.topic, self.acknowledged, self.failed, self.outstanding());
         let mut summary = format!("{} acknowledged by \"{into}\"", counted(acknowledged, "record"));
         if failed > 0 {
-            summary += &format!(", {} not", thousands(failed));
+            summary += &format!(", {} failed", thousands(failed));
         }
         if on_the_way > 0 {
-            summary += &format!(", {} on the way may be written or not", thousands(on_the_way));
+            summary += &format!(", {} in flight, with unknown outcome", thousands(on_the_way));
         }
         summary
     }

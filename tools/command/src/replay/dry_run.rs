@@ -71,7 +71,7 @@ impl<'a> DryRun<'a> {
         };
         let how = match self.is_exact {
             true => "every record was read for this",
-            false => "from offsets and the ends of partitions; not every offset need hold a record",
+            false => "from offsets and the ends of partitions; some offsets may have no record",
         };
         format!("{}   {at_most}{records}   {first} to {last}, {recorded}\n{takes}   ({how})\n", self.topic)
     }

@@ -244,10 +244,10 @@ impl OriginSender {
         let verb = if self.is_dry_run() { "would be sent" } else { "sent" };
         let mut totals = format!("{} {verb} back", counted(sent, "dead letter"));
         if failed > 0 {
-            totals += &format!(", {} not", thousands(failed));
+            totals += &format!(", {} failed", thousands(failed));
         }
         if let unknown @ 1.. = self.total(|origin| origin.records) - sent - failed {
-            totals += &format!(", {} on the way may be written or not", thousands(unknown));
+            totals += &format!(", {} in flight, with unknown outcome", thousands(unknown));
         }
         totals
     }

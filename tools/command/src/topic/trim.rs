@@ -1,6 +1,6 @@
 //! Plans the deletion of a topic's oldest records.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quire_client::{Client, Offset, PartitionIndex, PartitionOffset, Position, TopicDescription};
 
@@ -28,6 +28,7 @@ pub struct PartitionTrim {
     /// The log start offset after the trim. It is below the requested one if that lies within a batch.
     pub new_log_start: Offset,
     requested: Offset,
+    high_watermark: Offset,
 }
 
 impl PartitionTrim {
@@ -53,6 +54,7 @@ impl TrimPlan {
             log_start: at.log_start,
             new_log_start: at.log_start,
             requested: at.offset,
+            high_watermark: at.high_watermark,
         };
         let partitions =
             resolve_offsets(client, topic, before, ranges).await?.into_iter().map(unchanged).collect();
@@ -87,6 +89,11 @@ impl TrimPlan {
         self.partitions.iter().map(PartitionTrim::deleted_records).sum()
     }
 
+    /// Returns whether the position is the end of a partition, so that a later trim can also delete records that arrive until then.
+    pub fn reaches_log_end(&self) -> bool {
+        self.partitions.iter().any(|at| at.requested >= at.high_watermark)
+    }
+
     /// Describes the records before the position that stay because they share a batch with later ones.
     pub fn kept_note(&self) -> Option<String> {
         let kept: u64 = self.partitions.iter().map(|at| at.requested.since(at.new_log_start)).sum();
@@ -114,7 +121,7 @@ async fn resolve_offsets(
     before: Position,
     ranges: &[PartitionRange],
 ) -> Result<Vec<PartitionOffset>, Failure> {
-    let partitions: Vec<PartitionIndex> = match ranges.is_empty() {
+    let partitions: BTreeSet<PartitionIndex> = match ranges.is_empty() {
         true => topic.partitions.iter().map(|partition| partition.partition).collect(),
         false => ranges.iter().flat_map(PartitionRange::partitions).collect(),
     };

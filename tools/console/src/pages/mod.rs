@@ -4,6 +4,7 @@ mod cluster;
 mod groups;
 mod list;
 mod now;
+mod ranges;
 pub mod records;
 mod replay;
 mod topics;

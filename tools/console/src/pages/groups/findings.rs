@@ -9,10 +9,11 @@ use crate::view::{self, Tone};
 /// A stopped broker causes a finding for each of its partitions.
 const FINDINGS_MAX: usize = 10;
 
-pub fn list(findings: &[Finding]) -> Markup {
+pub fn list(findings: &[Finding], is_measuring: bool) -> Markup {
     html! {
         ul.findings {
-            @if findings.is_empty() { li { (view::badge(Tone::Good, "well")) p { "nothing is wrong" } } }
+            @if findings.is_empty() && is_measuring { li { span {} p.muted { "Measuring…" } } }
+            @else if findings.is_empty() { li { (view::badge(Tone::Good, "well")) p { "nothing is wrong" } } }
             @for finding in findings.iter().take(FINDINGS_MAX) {
                 @let (advice, command) = split_command(&finding.todo);
                 li {

@@ -10,7 +10,7 @@ use quire_command::output::counted;
 use quire_command::time::format_duration;
 
 use super::page::Query;
-use super::ranges;
+use crate::pages::ranges;
 use crate::view::{self, Paging, Tone};
 
 /// The most topics, and ranges of a topic, in one assignment. The table of partitions names every owner.

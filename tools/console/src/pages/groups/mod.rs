@@ -8,7 +8,6 @@ mod list;
 mod members;
 mod page;
 mod partitions;
-mod ranges;
 mod reset;
 mod watch;
 

@@ -120,7 +120,7 @@ impl Regions {
             Ok(status) => Regions {
                 facts: figures::facts(&status.snapshot.group),
                 figures: figures::lag(&status.lag, status.outlook),
-                findings: findings::list(&status.findings),
+                findings: findings::list(&status.findings, status.is_measuring),
                 members: members::table(&status.snapshot.group, query),
                 partitions: partitions::table(&status.snapshot, query),
                 topics: html! { @for topic in &status.topics { option value=(topic) {} } },

@@ -13,10 +13,10 @@ use quire_command::position::PositionError;
 use quire_command::time;
 use serde::{Deserialize, Serialize};
 
-use super::ranges;
 use crate::change::{self, Change, Confirmation, Outcome, Preview};
 use crate::command_line::CommandLine;
 use crate::context::Context;
+use crate::pages::ranges;
 use crate::view;
 
 /// The most partitions that the dry run lists. Its totals count all partitions.
@@ -91,7 +91,12 @@ impl Change for ResetGroup {
     const PATH: &'static str = "/changes/reset-group";
 
     async fn preview(&mut self, context: &Arc<Context>) -> Result<Preview, Failure> {
-        let (target, flag, value) = self.target(time::now())?;
+        let now = time::now();
+        let (target, flag, value) = self.target(now)?;
+        let is_log_end = match target {
+            Target::To(Position::Timestamp(at)) => at > now,
+            _ => matches!(target, Target::To(Position::End)),
+        };
         let topic = self.topic.as_deref().map(str::trim);
         let partitions: Vec<u32> = ranges::parse(&self.partitions)?.into_iter().collect();
         let listed = partitions.iter().map(u32::to_string).collect::<Vec<_>>().join(",");
@@ -118,7 +123,13 @@ impl Change for ResetGroup {
         };
         let title =
             format!("Reset {} of group {}?", counted(plan.changes.len() as u64, "partition"), self.name);
-        Ok(Preview { title, effect: dry_run(&plan), command: Some(command), confirmation })
+        let effect = html! {
+            (dry_run(&plan))
+            @if is_log_end || plan.changes.iter().any(|change| change.asked > Some(change.to)) {
+                p.muted { "The button commits these offsets. The command can also skip records that arrive before it runs." }
+            }
+        };
+        Ok(Preview { title, effect, command: Some(command), confirmation })
     }
 
     async fn apply(self, context: &Arc<Context>) -> Result<Outcome, Failure> {

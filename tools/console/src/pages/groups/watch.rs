@@ -35,6 +35,8 @@ pub struct Status {
     pub lag: Result<TotalLag, String>,
     pub outlook: Outlook,
     pub findings: Vec<Finding>,
+    /// Whether the group has lag and only one sample, which cannot show that the lag grows.
+    pub is_measuring: bool,
 }
 
 impl Watch {
@@ -85,12 +87,13 @@ impl Watch {
             lag.as_ref().ok().filter(|_| snapshot.progress.iter().all(|progress| progress.log.is_ok()));
         self.history.push(snapshot.at, complete.map(|lag| (lag.records, lag.behind.unwrap_or_default())));
         let findings = explain::explain(self.snapshots.front().unwrap_or(&snapshot), &snapshot);
+        let is_measuring = self.snapshots.is_empty() && !lag.as_ref().is_ok_and(|lag| lag.records == 0);
         if self.snapshots.len() == SNAPSHOTS_MAX {
             self.snapshots.pop_front();
         }
         self.snapshots.push_back(snapshot.clone());
         let outlook = self.history.outlook(!snapshot.group.members.is_empty());
-        Status { snapshot, topics: self.topics.clone(), lag, outlook, findings }
+        Status { snapshot, topics: self.topics.clone(), lag, outlook, findings, is_measuring }
     }
 }
 
@@ -114,6 +117,15 @@ mod tests {
         assert_eq!(watch.add(snapshot_at(0, 1000, 100)).findings, []);
         let findings = watch.add(snapshot_at(2, 1100, 110)).findings;
         assert!(findings[0].what.contains("100 records/s come in and 10/s are processed"), "{findings:?}");
+    }
+
+    #[test]
+    fn one_sample_with_lag_does_not_say_that_the_group_is_well() {
+        let show = |status: Status| super::super::findings::list(&status.findings, status.is_measuring).0;
+        let mut watch = Watch::default();
+        assert!(show(watch.add(snapshot_at(0, 1000, 100))).contains("Measuring"));
+        assert!(show(watch.add(snapshot_at(2, 1000, 900))).contains("nothing is wrong"));
+        assert!(show(Watch::default().add(snapshot_at(0, 100, 100))).contains("nothing is wrong"));
     }
 
     #[test]

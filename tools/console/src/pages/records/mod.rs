@@ -19,7 +19,7 @@ mod tail;
 
 use axum::routing::get;
 pub use limiter::RowLimiter;
-pub use row::{COLUMNS, row};
+pub use row::{COLUMNS, Row};
 
 use crate::context::Routes;
 

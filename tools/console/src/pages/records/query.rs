@@ -129,6 +129,11 @@ pub fn unreadable_notice(partitions: &[&PartitionDescription]) -> Markup {
     }
 }
 
+/// Counts the batches that a read skipped. Renders nothing if there were none.
+pub fn skipped_batches_notice(batches: u64) -> Markup {
+    html! { @if batches > 0 { p.notice.warning { "Batches with malformed records were skipped: " (thousands(batches)) "." } } }
+}
+
 fn parse<T: std::str::FromStr<Err: std::fmt::Display>>(
     field: &str,
     text: &Option<String>,

@@ -134,7 +134,9 @@ fn explain_absence(found: &Lookup) -> String {
         offset if offset >= end => {
             format!("This offset has no record yet. The next record will have offset {}.", thousands(end))
         }
-        _ => "Compaction has removed this record, or its batch is malformed.".to_owned(),
+        _ => {
+            "Compaction or an unclean election has removed this record, or its batch is malformed.".to_owned()
+        }
     }
 }
 

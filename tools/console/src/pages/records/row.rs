@@ -6,7 +6,7 @@ use quire_command::output::{bytes, thousands};
 
 use crate::{address, view};
 
-/// The columns of a table of [`row`]s, for [`view::table`].
+/// The columns of a table of [`Row`]s, for [`view::table`].
 pub const COLUMNS: &[(&str, &str)] = &[
     ("Time (UTC)", ""),
     ("Partition", "number optional"),
@@ -18,7 +18,7 @@ pub const COLUMNS: &[(&str, &str)] = &[
 const KEY_CHARS_MAX: usize = 48;
 const VALUE_CHARS_MAX: usize = 160;
 
-/// The parts of a record that a row shows. They are copies, because a record keeps its whole batch in memory.
+/// A row that links to its record's page. It copies the parts that it shows, because a record keeps its whole batch in memory.
 #[derive(Debug)]
 pub struct Row {
     start: ConsumedRecord,
@@ -53,11 +53,6 @@ impl Render for Row {
             }
         }
     }
-}
-
-/// Renders a row that links to the record's page. Its size does not grow with the record's.
-pub fn row(record: &ConsumedRecord) -> Markup {
-    Row::new(record).render()
 }
 
 /// Renders the start of a key or value on one line. The marks for null and empty differ in style from the same words as data.

@@ -14,7 +14,7 @@ use tokio::sync::mpsc::Sender;
 use tokio::time::{Instant, timeout_at};
 
 use super::matches::{Matches, SortKey};
-use super::query::{Query, Selection, unreadable_notice};
+use super::query::{Query, Selection, skipped_batches_notice, unreadable_notice};
 use super::scan::Scan;
 use super::source::{OffsetRange, TopicSource};
 use crate::address;
@@ -89,7 +89,7 @@ pub async fn run(
             p { "There are no " @if selection.before.is_some() { "older " } "records in " (scope) "." }
         }
         (unreadable_notice(&partitions))
-        @if unreadable > 0 { p.notice.warning { "Batches with malformed records were skipped: " (thousands(unreadable)) "." } }
+        (skipped_batches_notice(unreadable))
     };
     let order = match (is_by_time, partitions.len()) {
         (true, _) => {

@@ -11,7 +11,7 @@ use quire_client::{
 use quire_command::connect::existing_topic_failure;
 use quire_command::failure::Failure;
 
-/// A page reports an unavailable partition after this time. The client's default would outlast a person's patience.
+/// A page reports an unavailable partition after this time. The client's default is too long for a page.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(4);
 const BUFFER_BYTES_MAX: u64 = 2 * 1024 * 1024;
 

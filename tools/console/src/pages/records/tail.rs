@@ -3,7 +3,7 @@
 //! The tail polls the ends of the partitions and counts new records by their offsets. Without a filter, it reads only those that
 //! it shows.
 
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use maud::{Markup, html};
@@ -16,7 +16,7 @@ use tokio::sync::mpsc::Sender;
 
 use super::RowLimiter;
 use super::matches::MatchReader;
-use super::query::{Query, unreadable_notice};
+use super::query::{Query, skipped_batches_notice, unreadable_notice};
 use super::source::{OffsetRange, TopicSource, count_offsets};
 use crate::live::Update;
 use crate::view;
@@ -38,6 +38,7 @@ struct TailState {
     unread: u64,
     matched: u64,
     shown: u64,
+    unreadable_batches: u64,
     /// Whether a pause could not be counted, because a partition was unavailable at its start or end.
     is_undercounted: bool,
 }
@@ -117,7 +118,9 @@ impl Tail<'_> {
             records_max: u64::MAX,
             progress,
         };
+        source.unreadable_batches.store(0, Relaxed);
         let matches = reader.read(ranges).await?;
+        state.unreadable_batches += source.unreadable_batches.load(Relaxed);
         state.matched += matches.matched;
         state.shown += self.limiter.admit(matches.rows.len(), Instant::now()) as u64;
         self.state = state;
@@ -189,6 +192,7 @@ impl TailState {
                 }
                 @if self.is_undercounted { " The records of one pause are not counted, because a partition was unavailable." }
             }
+            (skipped_batches_notice(self.unreadable_batches))
         }
     }
 }
@@ -197,7 +201,7 @@ impl TailState {
 fn newest(mut ranges: Vec<OffsetRange>, mut offsets_max: u64) -> Vec<OffsetRange> {
     ranges.sort_by_key(OffsetRange::count);
     for (ranges_left, range) in (1..=ranges.len() as u64).rev().zip(&mut ranges) {
-        let taken = range.count().min(offsets_max / ranges_left);
+        let taken = range.count().min(offsets_max.div_ceil(ranges_left));
         range.start = range.end - taken;
         offsets_max -= taken;
     }
@@ -247,10 +251,17 @@ mod tests {
     }
 
     #[test]
+    fn skipped_batches_are_still_reported_after_a_pause() {
+        let state = after_pause(&TailState { unreadable_batches: 2, ..TailState::default() });
+        let query = crate::params::parse("").expect("an empty query");
+        assert!(state.describe(&query).0.contains("malformed records were skipped: 2"));
+    }
+
+    #[test]
     fn partitions_share_the_rows() {
         let arrived = vec![range(0, 0, 1000), range(1, 5, 7), range(2, 0, 500)];
         assert_eq!(newest(arrived.clone(), 50), [range(1, 5, 7), range(2, 476, 500), range(0, 976, 1000)]);
-        assert_eq!(newest(arrived.clone(), 1), [range(0, 999, 1000)]);
+        assert_eq!(newest(arrived.clone(), 2), [range(1, 6, 7), range(2, 499, 500)]);
         assert_eq!(count_offsets(&newest(arrived, 9999)), 1502);
     }
 }

@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use maud::{Markup, html};
-use quire_client::{Client, ConsumeError, Timestamp};
+use quire_client::{Client, ConsumeError, Replay, Timestamp};
 use quire_command::failure::Failure;
 use quire_command::output::thousands;
 use quire_command::replay::copy::{Copy, describe_copy_into_itself};
 use quire_command::replay::dry_run::DryRun;
 use quire_command::replay::to_origin::OriginSender;
-use quire_command::time;
+use quire_command::{connect, time};
 use serde::{Deserialize, Serialize};
 
 use super::job::{self, Destination};
@@ -23,6 +23,8 @@ use crate::view::{self, Section};
 
 pub const ORIGINS_SHOWN_MAX: usize = 50;
 const DRY_RUN_TIMEOUT: Duration = Duration::from_secs(30);
+/// A timestamp that is less far ahead counts as the present: records keep arriving during a lookup, and clocks differ.
+const CLOCK_SKEW_MS: i64 = 5000;
 
 #[derive(Serialize, Deserialize)]
 pub struct IntoTopic {
@@ -32,6 +34,9 @@ pub struct IntoTopic {
     speed: String,
     skip: Option<bool>,
     into: String,
+    /// The [`fingerprint`] of the preview.
+    #[serde(default)]
+    previewed: String,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -41,6 +46,9 @@ pub struct ToOrigin {
     length: String,
     #[serde(default)]
     overwrite_keys: bool,
+    /// The [`fingerprint`] of the preview.
+    #[serde(default)]
+    previewed: String,
 }
 
 pub fn into_topic_panel(context: &Context, selection: &Selection) -> Markup {
@@ -90,6 +98,7 @@ impl Change for IntoTopic {
         Copy::start(client, &self.into).await?;
         let selection = end_in_the_past(client, self.selection()?).await?;
         Query { from: self.from, length: self.length, .. } = selection.query();
+        self.previewed = fingerprint(client, &[&self.topic, &self.into], &selection).await?.0;
         let (builder, speed) = (selection.builder(client), selection.pace.speed);
         let (records, dry_run) = within_time_limit(async {
             Ok(match selection.pace.gap_max() {
@@ -124,10 +133,12 @@ impl Change for IntoTopic {
     async fn apply(self, context: &Arc<Context>) -> Result<Outcome, Failure> {
         let destination = Destination::Topic(Copy::start(&context.client, &self.into).await?);
         let title = format!("Replay {} into {}", self.topic, self.into);
-        start_job(context, title, self.selection()?, destination, move |context, rest| {
+        let selection = self.selection()?;
+        let replay =
+            open_same(&context.client, &[&self.topic, &self.into], &selection, &self.previewed).await?;
+        start_job(context, title, selection, replay, destination, move |context, rest| {
             self.command(context, rest)
         })
-        .await
     }
 }
 
@@ -151,9 +162,10 @@ impl Change for ToOrigin {
     async fn preview(&mut self, context: &Arc<Context>) -> Result<Preview, Failure> {
         let selection = end_in_the_past(&context.client, self.selection()?).await?;
         Query { from: self.from, length: self.length, .. } = selection.query();
+        let (previewed, mut replay) = fingerprint(&context.client, &[&self.topic], &selection).await?;
+        self.previewed = previewed;
         let mut sender = OriginSender::new(&context.client, true, self.overwrite_keys);
         within_time_limit(async {
-            let mut replay = selection.builder(&context.client).build().await?;
             while let Some(record) = replay.next().await {
                 if !matches!(record, Err(ConsumeError::UnreadableBatch { .. })) {
                     sender.enqueue(&record?).await?;
@@ -178,10 +190,11 @@ impl Change for ToOrigin {
     async fn apply(self, context: &Arc<Context>) -> Result<Outcome, Failure> {
         let destination = Destination::Origin(OriginSender::new(&context.client, false, self.overwrite_keys));
         let title = format!("Send the dead letters of {} back", self.topic);
-        start_job(context, title, self.selection()?, destination, move |context, rest| {
+        let selection = self.selection()?;
+        let replay = open_same(&context.client, &[&self.topic], &selection, &self.previewed).await?;
+        start_job(context, title, selection, replay, destination, move |context, rest| {
             self.command(context, rest)
         })
-        .await
     }
 }
 
@@ -195,10 +208,45 @@ fn window_fields(selection: &Selection) -> Markup {
 async fn end_in_the_past(client: &Client, selection: Selection) -> Result<Selection, Failure> {
     let (window, now) = (selection.window, Timestamp(time::now().0 + 1));
     let is_open = window.from < now && now < window.until;
-    let rest = if is_open { Window { from: now, ..window } } else { window };
+    let rest = if is_open {
+        Window { from: Timestamp(now.0 + CLOCK_SKEW_MS).min(window.until), ..window }
+    } else {
+        window
+    };
     // This lookup also reports a missing topic.
     let has_rest = timeline::measure(client, &selection.topic, rest).await?.records > 0;
     Ok(if is_open && !has_rest { selection.with_window(Window { until: now, ..window }) } else { selection })
+}
+
+/// Opens the replay, which fixes its offsets. The text has their number and the ids of `topics`.
+async fn fingerprint(
+    client: &Client,
+    topics: &[&String],
+    selection: &Selection,
+) -> Result<(String, Replay), Failure> {
+    let replay = selection.builder(client).build().await?;
+    let mut text = replay.records_max().to_string();
+    for name in topics {
+        let described = client.admin().describe_topic_metadata(name).await;
+        text += &format!(".{}", described.map_err(|error| connect::existing_topic_failure(name, error))?.id);
+    }
+    Ok((text, replay))
+}
+
+/// Opens the replay, unless its records or topics differ from those of the preview.
+async fn open_same(
+    client: &Client,
+    topics: &[&String],
+    selection: &Selection,
+    previewed: &str,
+) -> Result<Replay, Failure> {
+    let (current, replay) = fingerprint(client, topics, selection).await?;
+    if current != previewed {
+        let what = "nothing was sent: since the preview, the window's records have changed or a topic was created again";
+        return Err(Failure::failed(what)
+            .hint("preview it again; if records keep arriving, choose a window that ends earlier"));
+    }
+    Ok(replay)
 }
 
 async fn within_time_limit<T>(dry_run: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
@@ -237,14 +285,15 @@ fn describe_origins(sender: &OriginSender) -> Markup {
     }
 }
 
-async fn start_job(
+fn start_job(
     context: &Arc<Context>,
     title: String,
     selection: Selection,
+    replay: Replay,
     destination: Destination,
     command: impl FnOnce(&Context, &Selection) -> CommandLine + Send + 'static,
 ) -> Result<Outcome, Failure> {
-    let (replay, shared) = (selection.builder(&context.client).build().await?, context.clone());
+    let shared = context.clone();
     context.jobs.start(Section::Replay, title, move |job| async move {
         job::run(&job, selection, replay, destination, move |rest| command(&shared, rest)).await
     })

@@ -43,15 +43,17 @@ pub async fn run(
     mut destination: Destination,
     command: impl FnOnce(&Selection) -> CommandLine,
 ) -> Result<String, Failure> {
-    let mut unreadable = 0;
-    let ending = send_all(job, &mut replay, &mut destination, selection.window.from, &mut unreadable).await;
+    let (mut reached, mut unreadable) = (Continuation { from: selection.window.from, repeated: 0 }, 0);
+    let ending = send_all(job, &mut replay, &mut destination, &mut reached, &mut unreadable).await;
     let finished = destination.finish().await;
     job.report(String::new(), None);
     let mut summary = format!("{}.", destination.summary());
     let ending = ending.and_then(|ending| Ok(finished.map(|()| ending)?));
-    if let Some(Continuation { from, repeated }) =
-        ending.map_err(|failure| failure.hint(format!("before it, {summary}")))?
-    {
+    let ending = ending.map_err(|failure| {
+        let hints = [format!("before it, {summary}"), destination.describe_reached(reached.from)];
+        hints.into_iter().fold(failure, Failure::hint)
+    });
+    if let Some(Continuation { from, repeated }) = ending? {
         job.set_continuation(command(&selection.with_window(Window { from, ..selection.window })));
         if repeated > 0 {
             summary += &format!(
@@ -75,11 +77,10 @@ async fn send_all(
     job: &Job,
     replay: &mut Replay,
     destination: &mut Destination,
-    from: Timestamp,
+    continuation: &mut Continuation,
     unreadable: &mut u64,
 ) -> Result<Option<Continuation>, Failure> {
     let (control, records_max) = (replay.control(), replay.records_max());
-    let mut continuation = Continuation { from, repeated: 0 };
     let (mut reports, mut stopped_at, mut records_after_stop) =
         (interval(REPORT_INTERVAL), None::<Instant>, 0);
     loop {
@@ -88,7 +89,7 @@ async fn send_all(
             biased;
             _ = reports.tick() => {
                 if stopped_at.is_some_and(|at| at.elapsed() > TIME_AFTER_STOP_MAX) {
-                    return Ok(Some(continuation));
+                    return Ok(Some(*continuation));
                 }
                 let (played, at) = (control.position().handed_out, time::show(continuation.from));
                 let progress = format!("{}, of at most {}; at {at}", destination.summary(), thousands(records_max));
@@ -116,7 +117,7 @@ async fn send_all(
         };
         records_after_stop += u64::from(stopped_at.is_some());
         if !continuation.admit(record.timestamp, records_after_stop) {
-            return Ok(Some(continuation));
+            return Ok(Some(*continuation));
         }
         destination.enqueue(record).await?;
     }
@@ -162,6 +163,20 @@ impl Destination {
             Destination::Topic(copy) => copy.summary(),
             Destination::Origin(sender) => sender.summary(),
         }
+    }
+
+    /// Says how far a failed job got. One `--from` cannot continue it, because partitions fail at different times.
+    fn describe_reached(&mut self, reached: Timestamp) -> String {
+        let mut text = format!(
+            "the job had read the window up to {}; records that failed can be earlier",
+            time::show(reached)
+        );
+        if let Destination::Origin(sender) = self {
+            for next in sender.next_offsets(false).iter().take(super::changes::ORIGINS_SHOWN_MAX) {
+                text += &format!("; partition {} continues at offset {}", next.partition, next.next_offset);
+            }
+        }
+        text
     }
 
     /// Says which records were not sent although the job went on.

@@ -175,7 +175,7 @@ fn player(context: &Context, selection: &Selection, cursor: Cursor) -> Markup {
                 .playhead sse-swap="playhead" { (player::playhead(window, clock)) }
                 .axis { (view::timestamp(window.from)) (view::timestamp(window.until)) }
             }
-            dl.stats sse-swap="figures" { (player::figures(window, cursor, clock)) }
+            dl.stats sse-swap="figures" { (player::figures(window, cursor, clock, false)) }
         }
         div sse-swap="problem" {}
         section.panel {

@@ -8,7 +8,7 @@ use axum::extract::State;
 use axum::response::Response;
 use futures_util::stream::{self, StreamExt};
 use maud::{Markup, html};
-use quire_client::{Client, ConsumeError, ConsumedRecord, Position, Replay, Speed, Timestamp};
+use quire_client::{Client, ConsumeError, Position, Replay, Speed, Timestamp};
 use quire_command::failure::Failure;
 use quire_command::output::thousands;
 use quire_command::time;
@@ -20,7 +20,7 @@ use super::selection::{Query, Selection, Window};
 use super::timeline;
 use crate::context::Context;
 use crate::live::{self, Update};
-use crate::pages::records::{COLUMNS, RowLimiter, row};
+use crate::pages::records::{COLUMNS, Row, RowLimiter};
 use crate::params::Params;
 use crate::view::{self, Fragment, PageError};
 
@@ -37,13 +37,15 @@ struct Player {
     selection: Selection,
     cursor: Cursor,
     is_step: bool,
+    /// Whether the window reached into the future when the stream opened. The replay then ends with the log.
+    is_window_open: bool,
     /// Built in the first frame, so that the stream opens at once.
     replay: Option<Replay>,
     /// Whether the replay has passed the cursor. It runs flat out until then.
     has_resumed: bool,
     limiter: RowLimiter,
     /// The newest records of the current frame.
-    due: VecDeque<ConsumedRecord>,
+    due: VecDeque<Row>,
     problem: Option<Failure>,
 }
 
@@ -62,6 +64,7 @@ pub async fn events(
     let player = Player {
         client: context.client.clone(),
         cursor: Cursor::parse(&query.cursor, selection.window)?,
+        is_window_open: selection.window.until > time::now(),
         selection,
         is_step: query.step == Some(true),
         replay: None,
@@ -91,18 +94,18 @@ pub async fn played_rows(
     let read = timeout(PLAYED_ROWS_TIMEOUT, read_before(&context.client, &selection, end)).await;
     Ok(Fragment(
         match read.unwrap_or_else(|_| Err(Failure::failed("the earlier records could not be read in time"))) {
-            Ok(records) => html! { @for record in records.iter().rev() { (row(record)) } },
+            Ok(rows) => html! { @for row in rows.iter().rev() { (row) } },
             Err(failure) => html! { tr { td.wrap colspan=(COLUMNS.len()) { (view::failure(&failure)) } } },
         },
     ))
 }
 
 /// Renders the clock and the counts.
-pub fn figures(window: Window, cursor: Cursor, clock: Timestamp) -> Markup {
+pub fn figures(window: Window, cursor: Cursor, clock: Timestamp, is_at_log_end: bool) -> Markup {
     let percent = (window.fraction(clock) * 100.0).floor();
     html! {
         (view::stat("Replay clock (UTC)", view::timestamp(clock)))
-        (view::stat("Progress", html! { @if clock == window.until { "Finished" } @else { (percent) " %" } }))
+        (view::stat("Progress", html! { @if is_at_log_end { "End of the log" } @else if clock == window.until { "Finished" } @else { (percent) " %" } }))
         (view::stat("Records played", thousands(cursor.played)))
         (view::stat(&format!("Left out (over {}/s)", RowLimiter::ROWS_PER_SECOND), thousands(cursor.left_out)))
     }
@@ -143,7 +146,7 @@ impl Player {
             if !self.cursor.advance(&record) {
                 continue;
             }
-            if push_bounded(&mut self.due, record, RowLimiter::ROWS_PER_SECOND) {
+            if push_bounded(&mut self.due, Row::new(&record), RowLimiter::ROWS_PER_SECOND) {
                 self.cursor.left_out += 1;
             }
             if self.is_step {
@@ -160,7 +163,7 @@ impl Player {
     fn draw(&mut self, progress: Progress) -> Vec<Update> {
         let drawn = self.limiter.admit(self.due.len(), Instant::now().into_std());
         self.cursor.left_out += (self.due.len() - drawn) as u64;
-        let rows = html! { @for record in self.due.iter().rev().take(drawn) { (row(record)) } };
+        let rows = html! { @for row in self.due.iter().rev().take(drawn) { (row) } };
         self.due.clear();
         let (window, cursor) = (self.selection.window, self.cursor);
         let running = self
@@ -168,13 +171,15 @@ impl Player {
             .as_ref()
             .filter(|_| self.has_resumed)
             .and_then(|it| it.control().position().timestamp);
+        let is_at_log_end = progress == Progress::EndOfWindow && self.is_window_open;
         let clock = match progress {
+            Progress::EndOfWindow if is_at_log_end => cursor.position.clock,
             Progress::EndOfWindow => window.until,
             _ => running.unwrap_or(cursor.position.clock).min(Timestamp(window.until.0 - 1)),
         };
         let updates = [
             (drawn > 0).then(|| Update::new("rows", rows)),
-            Some(Update::new("figures", figures(window, cursor, clock))),
+            Some(Update::new("figures", figures(window, cursor, clock, is_at_log_end))),
             Some(Update::new("playhead", playhead(window, clock))),
             self.problem.take().map(|problem| Update::new("problem", view::failure(&problem))),
         ];
@@ -186,7 +191,7 @@ async fn read_before(
     client: &Client,
     selection: &Selection,
     end: MergePosition,
-) -> Result<VecDeque<ConsumedRecord>, Failure> {
+) -> Result<VecDeque<Row>, Failure> {
     // Widens the span until it has enough records, so that a busy window is not read from its start.
     let (mut from, mut span_ms) = (end.clock, 16);
     while from > selection.window.from {
@@ -200,20 +205,24 @@ async fn read_before(
     }
     let builder = selection.with_window(Window { from, until: Timestamp(end.clock.0 + 1) }).builder(client);
     let mut replay = builder.speed(Speed::FlatOut).memory_bytes(MEMORY_BYTES).build().await?;
-    let (mut position, mut records) = (MergePosition::before(from), VecDeque::new());
-    while let Some(record) = replay.next().await.transpose()? {
+    let (mut position, mut rows) = (MergePosition::before(from), VecDeque::new());
+    while let Some(record) = replay.next().await {
+        let record = match record {
+            Err(ConsumeError::UnreadableBatch { .. }) => continue,
+            record => record?,
+        };
         position = position.after(&record);
         if position > end {
             break;
         }
-        push_bounded(&mut records, record, PLAYED_ROWS);
+        push_bounded(&mut rows, Row::new(&record), PLAYED_ROWS);
         consume_budget().await;
     }
-    Ok(records)
+    Ok(rows)
 }
 
-/// Appends `record`, and returns whether the oldest record had to make room.
-fn push_bounded(records: &mut VecDeque<ConsumedRecord>, record: ConsumedRecord, records_max: usize) -> bool {
-    records.push_back(record);
-    records.len() > records_max && records.pop_front().is_some()
+/// Appends `row`, and returns whether the oldest row had to make room.
+fn push_bounded(rows: &mut VecDeque<Row>, row: Row, rows_max: usize) -> bool {
+    rows.push_back(row);
+    rows.len() > rows_max && rows.pop_front().is_some()
 }

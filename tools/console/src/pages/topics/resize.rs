@@ -1,5 +1,6 @@
 //! Adds partitions to a topic, or changes its number of replicas.
 
+use std::hash::{DefaultHasher, Hasher};
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
@@ -9,7 +10,7 @@ use quire_command::connect;
 use quire_command::failure::Failure;
 use quire_command::output::{self, counted, thousands};
 use quire_command::topic::replicas::ReplicaPlan;
-use quire_command::topic::settings::MIN_IN_SYNC;
+use quire_command::topic::settings::{MIN_IN_SYNC, setting_of};
 use quire_protocol::limits;
 use serde::{Deserialize, Serialize};
 
@@ -35,6 +36,9 @@ pub struct ChangeReplicas {
     #[serde(default)]
     topic_id: String,
     replicas: NonZeroU32,
+    /// The [`fingerprint`] of the previewed plan.
+    #[serde(default)]
+    plan: u64,
 }
 
 pub fn partitions_panel(context: &Context, topic: &TopicDescription) -> Markup {
@@ -104,6 +108,7 @@ impl Change for ChangeReplicas {
         let topic = lookup::describe(context, &self.topic).await?;
         self.topic_id = topic.id.to_string();
         let plan = ReplicaPlan::new(&context.client, &topic, self.replicas.get() as usize).await?;
+        self.plan = fingerprint(&plan);
         let changes = plan.changes();
         let removes = changes.iter().any(|change| change.after.len() < change.before.len());
         let columns = [("Partition", "number"), ("Brokers now", ""), ("Brokers afterwards", "wide")];
@@ -132,14 +137,52 @@ impl Change for ChangeReplicas {
     async fn apply(self, context: &Arc<Context>) -> Result<Outcome, Failure> {
         let topic = lookup::describe_same(context, &self.topic, &self.topic_id).await?;
         let plan = ReplicaPlan::new(&context.client, &topic, self.replicas.get() as usize).await?;
+        if fingerprint(&plan) != self.plan {
+            let what = "nothing changed: the replicas or the brokers have changed since the preview";
+            return Err(Failure::failed(what).hint("close this dialog and preview the change again"));
+        }
+        let stopped = describe_stop(setting_of(&topic, MIN_IN_SYNC).parse().unwrap_or(1), plan.min_in_sync());
         let (client, replicas) = (context.client.clone(), counted(self.replicas.get().into(), "replica"));
         context.jobs.start(Section::Topics, format!("Give {} {replicas}", self.topic), |job| async move {
             job.report("reassigning the partitions".to_owned(), None);
             let report = |step: &str| job.report(step.to_owned(), None);
             tokio::select! {
                 applied = plan.apply(&client, report) => applied.map(|()| format!("Each partition of {} has {replicas}.", self.topic)),
-                () = job.stop_requested() => Ok("Reassignments that have started continue. Repeat the change to complete it.".to_owned()),
+                () = job.stop_requested() => Ok(stopped),
             }
         })
+    }
+}
+
+/// Hashes everything that a plan does. The plan itself can be too long for a form.
+fn fingerprint(plan: &ReplicaPlan) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    hasher.write(format!("{plan:?}").as_bytes());
+    hasher.finish()
+}
+
+/// Says in which state Stop leaves the topic, given `min.insync.replicas` before the change and in its plan.
+fn describe_stop(min_before: usize, min_planned: Option<usize>) -> String {
+    let setting = match min_planned {
+        Some(min) if min < min_before => {
+            format!(
+                " The first step lowers {MIN_IN_SYNC} from {min_before} to {min}, and Stop does not undo it."
+            )
+        }
+        Some(min) => format!(" Only the last step raises {MIN_IN_SYNC} from {min_before} to {min}."),
+        None => String::new(),
+    };
+    format!("Reassignments that have started continue.{setting} Repeat the change to complete it.")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stopped_change_names_the_minimum_that_it_changes() {
+        assert!(describe_stop(2, Some(1)).contains("lowers min.insync.replicas from 2 to 1"));
+        assert!(describe_stop(1, Some(2)).contains("raises min.insync.replicas from 1 to 2"));
+        assert!(!describe_stop(1, None).contains(MIN_IN_SYNC));
     }
 }

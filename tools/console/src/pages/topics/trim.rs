@@ -16,6 +16,7 @@ use super::{lookup, plan_table};
 use crate::change::{self, Change, Confirmation, Outcome, Preview};
 use crate::command_line::CommandLine;
 use crate::context::Context;
+use crate::pages::ranges;
 use crate::{address, view};
 
 const COLUMNS: [(&str, &str); 4] =
@@ -55,8 +56,10 @@ impl Change for TrimTopic {
         let parsed = self.before.parse::<PositionArg>();
         let PositionArg(before) =
             parsed.map_err(|error| Failure::usage(error.to_string()).context("Before"))?;
-        let selection = self.partitions.split(',').map(str::trim).collect::<Vec<_>>().join(",");
-        let selection = Some(selection).filter(|it| !it.is_empty() && it != "all");
+        let partitions =
+            ranges::parse(&self.partitions).map_err(|failure| failure.context("Only partitions"))?;
+        let selection = ranges::format(&partitions, usize::MAX).replace('–', "-").replace(' ', "");
+        let selection = Some(selection).filter(|it| !it.is_empty());
         let ranges: Result<Vec<PartitionRange>, _> =
             selection.iter().flat_map(|it| it.split(',')).map(str::parse).collect();
         let ranges = ranges.map_err(|error| Failure::usage(error).context("Only partitions"))?;
@@ -84,9 +87,9 @@ impl Change for TrimTopic {
                     (counted(changed.len() as u64, "partition")) ". They cannot be brought back."
                 }
                 (plan_table(&COLUMNS, rows))
-                @if matches!(before, Position::End | Position::BeforeEnd(_)) {
-                    p.muted { "The button deletes up to these offsets. The command counts from the end at the time that it runs." }
-                }
+            }
+            @if matches!(before, Position::BeforeEnd(_)) || plan.reaches_log_end() {
+                p.muted { "The command finds the position again when it runs, so it can delete more than this preview shows." }
             }
             @if let Some(note) = plan.kept_note() { p.muted { (note) "." } }
         };

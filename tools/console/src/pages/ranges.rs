@@ -22,8 +22,9 @@ pub fn format(partitions: &BTreeSet<u32>, ranges_max: usize) -> String {
     }
 }
 
-/// Parses numbers and ranges that commas separate. Accepts the output of [`format`].
+/// Parses numbers and ranges that commas separate. Accepts the output of [`format`]. The empty set means all partitions.
 pub fn parse(text: &str) -> Result<BTreeSet<u32>, Failure> {
+    let text = if text.trim() == "all" { "" } else { text };
     let (mut partitions, mut count) = (BTreeSet::new(), 0);
     for item in text.split(',').map(str::trim).filter(|item| !item.is_empty()) {
         let (first, last) = item.split_once(['-', '–']).unwrap_or((item, item));
@@ -61,6 +62,7 @@ mod tests {
     #[test]
     fn invalid_and_huge_ranges_are_rejected() {
         assert_eq!(parse(" 5 - 7,0,6,"), Ok(BTreeSet::from([0, 5, 6, 7])));
+        assert_eq!(parse(" all "), Ok(BTreeSet::new()));
         for text in ["x", "-1", "3-", "7-5", "1 2", "0-4294967295"] {
             assert!(parse(text).is_err(), "{text}");
         }
