@@ -1,5 +1,8 @@
 //! The runtime of a `quire` subcommand: [`flags`] that several commands take, the [`choice`] of a profile, connections, signals,
 //! terminal [`output`], and a [`failure`] with its exit code. This crate defines no command.
+//!
+//! It also holds the explanations and plans that the command line and the console share: [`cluster`], [`topic`], [`group`],
+//! [`record`] and [`replay`].
 #![forbid(unsafe_code)]
 
 pub mod admin;
