@@ -19,6 +19,8 @@ test("a link signs in one browser, and a shared address survives the next sign-i
   assert.equal((await second.goto(link))?.status(), 401);
   await second.getByText("This link has been used").waitFor();
   await inspect(second, "sign-in");
+  const statusOf = async (/** @type {string} */ path) => (await fetch(new URL(path, link))).status;
+  assert.deepEqual([await statusOf("/assets/console.css"), await statusOf("/assets/x")], [200, 401]);
 
   const shared = new URL("/group?name=a%26b", link).href;
   await second.goto(shared);
@@ -68,4 +70,22 @@ test("a lost connection is said, and ends when the other side responds again", a
     paused.kill("SIGCONT");
     await page.getByText(banner).waitFor({ state: "hidden" });
   }
+});
+
+test("a tab that was hidden shows its health only after the next update", async (t) => {
+  const cluster = await Cluster.start(t);
+  const page = await signIn(t, cluster.dev.console);
+  const setHidden = (/** @type {boolean} */ isHidden) =>
+    page.evaluate((value) => {
+      Object.defineProperty(document, "hidden", { value, configurable: true });
+      document.dispatchEvent(new Event("visibilitychange"));
+    }, isHidden);
+  await page.getByText("The broker is well").waitFor();
+  await setHidden(true);
+  cluster.dev.process.kill("SIGSTOP");
+  await setHidden(false);
+  assert.equal(await page.locator(".health:visible").count(), 0);
+  cluster.dev.process.kill("SIGCONT");
+  await page.getByText("The broker is well").waitFor();
+  await page.locator(".stale").first().waitFor({ state: "detached" });
 });

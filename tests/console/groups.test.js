@@ -139,6 +139,7 @@ test("the page of a group", async (t) => {
     await cluster.shell(await shownCommand(page));
     await page.locator("main").getByText('no group "-/.."').waitFor();
     await page.getByRole("group", { name: "Partitions" }).waitFor({ state: "detached" });
+    await page.locator("#group-topics option").first().waitFor({ state: "detached" });
     assert.equal(await page.locator(".stats").count(), 0);
   });
 });

@@ -57,9 +57,12 @@ test("an empty cluster offers the sample, and the page and the lists then follow
   assert.deepEqual(await names(), ["done", GROUP.replace("\u202e", "\\u{202e}")]);
   await inspect(page, "group-list");
   assert.equal((await page.goto("/groups?sort=colour"))?.status(), 400);
+  for (const unknown of ["/topics/x", "/topics/x/settings", "/replay?topic=x", "/group?name=x"]) {
+    assert.equal((await page.goto(unknown))?.status(), 404, unknown);
+  }
 });
 
-test("a user who is not an administrator gets no verdict on the brokers", async (t) => {
+test("a user who is not an administrator gets no verdict on the brokers, and a banner once revoked", async (t) => {
   const cluster = await Cluster.start(t);
   await cluster.quire("topic", "create", "orders");
   await cluster.quire("topic", "create", "private");
@@ -70,4 +73,10 @@ test("a user who is not an administrator gets no verdict on the brokers", async 
   await reader.goto("/topics");
   await reader.getByRole("link", { name: "orders" }).waitFor();
   assert.equal(await reader.getByRole("link", { name: "private" }).count(), 0);
+
+  await reader.goto("/topics/orders");
+  assert.match((await reader.locator(".command code").first().textContent()) ?? "", /--profile[ =]\/\S+\/reader\.toml /);
+  await reader.goto("/topics");
+  await cluster.quire("user", "revoke", "reader", "--yes");
+  await reader.locator(".banner", { hasText: "certificate" }).waitFor();
 });

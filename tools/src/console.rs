@@ -14,6 +14,8 @@ use quire_command::signals::StopSignals;
 use quire_console::{Console, Options};
 use serde::Serialize;
 
+use crate::dev::name_in_any_directory;
+
 /// Serve the web console: health, records, groups, replay and brokers.
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -55,7 +57,10 @@ pub async fn run(choice: &ClusterChoice, args: &ConsoleArgs) -> Result<Exit, Fai
             listen: args.listen,
             hosts: args.allow_host.clone(),
             is_read_only: args.read_only,
-            choice: ClusterChoice { profile: choice.name().ok(), ..choice.clone() },
+            choice: ClusterChoice {
+                profile: choice.name().ok().as_deref().map(name_in_any_directory),
+                ..choice.clone()
+            },
             local_brokers: None,
         })
         .await?;

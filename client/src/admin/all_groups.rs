@@ -1,7 +1,7 @@
 //! Describes all groups and their lag with few requests, for programs that monitor a cluster.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::time::{Duration, Instant};
+use std::time::{Duration, SystemTime};
 
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
@@ -34,7 +34,7 @@ pub struct GroupReports {
 
 /// The ages that [`Admin::progress_of_groups`] found last. With them, a group that has not moved costs no read of a log.
 #[derive(Debug, Default)]
-pub struct RecordAges(HashMap<RecordId, (Duration, Instant)>);
+pub struct RecordAges(HashMap<RecordId, (Duration, SystemTime)>);
 
 type RecordId = (TopicPartition, Offset);
 type Lookups = HashMap<RecordId, Result<control::PartitionOffset, Error>>;
@@ -78,7 +78,9 @@ impl Admin {
                     let record = (progress.id, Offset(log.offset));
                     let age = known_ages.get(&record).filter(|_| log.offset < log.high_watermark);
                     ages.0.extend(age.map(|age| (record, *age)));
-                    log.age_ms = age.map(|(age, at)| (*age + at.elapsed()).as_millis() as u64);
+                    // Records also age while this machine sleeps, which only the wall clock counts.
+                    log.age_ms =
+                        age.map(|(age, at)| (*age + at.elapsed().unwrap_or_default()).as_millis() as u64);
                     // The leader also confirms an offset beyond the end, because a new leader's high watermark may be too low.
                     if age.is_some() || log.offset == log.high_watermark {
                         lookups.insert(record, Ok(log));
@@ -97,7 +99,7 @@ impl Admin {
             wanted.into_iter().map(|(leader, records)| self.fetch_ages(leader, records)).collect();
         for (record, found) in join_all(asked).await.into_iter().flatten() {
             let age = found.as_ref().ok().and_then(|found| found.age_ms);
-            ages.0.extend(age.map(|age| (record, (Duration::from_millis(age), Instant::now()))));
+            ages.0.extend(age.map(|age| (record, (Duration::from_millis(age), SystemTime::now()))));
             lookups.insert(record, found);
         }
         let retentions: HashMap<_, _> = topics.iter().map(|(id, topic)| (*id, retention(topic))).collect();

@@ -2,7 +2,7 @@
 (() => {
   "use strict";
 
-  /** @typedef {"count" | "bytes" | "seconds"} Unit */
+  /** @typedef {"count" | "seconds"} Unit */
   /** @typedef {{ unit: Unit, times: number[], series: { label: string, values: (number | null)[] }[] }} ChartData */
 
   const HEIGHT = 168;
@@ -11,13 +11,11 @@
   /** @type {Record<Unit, [number, string][]>} */
   const SCALES = {
     count: [[1e9, "G"], [1e6, "M"], [1e3, "k"], [1, ""]],
-    bytes: [[2 ** 30, " GiB"], [2 ** 20, " MiB"], [2 ** 10, " KiB"], [1, " B"]],
     seconds: [[86400, " d"], [3600, " h"], [60, " min"], [1, " s"]],
   };
   /** Steps of the value axis that are round in the unit. */
   const STEPS = {
     count: Array.from({ length: 45 }, (_, index) => [1, 2, 5][index % 3] * 10 ** Math.floor(index / 3)),
-    bytes: Array.from({ length: 50 }, (_, index) => 2 ** index),
     seconds: [1, 2, 5, 10, 15, 30, 60, 120, 300, 600, 1800, 3600, 7200, 21600, 43200, ...[1, 2, 7, 30, 100, 1000, 10000].map((days) => days * 86400)],
   };
 

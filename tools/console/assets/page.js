@@ -78,12 +78,19 @@
 
   document.addEventListener("htmx:sseMessage", ({ target }) => {
     if (!(target instanceof HTMLElement)) return;
+    target.closest(".health")?.classList.remove("stale");
     // An element with `data-rows-max` receives its new rows at the top.
     while (target.children.length > Number(target.dataset.rowsMax)) target.lastElementChild?.remove();
     target.querySelectorAll(".scroll").forEach((element, index) => (element.scrollLeft = beforeUpdate.scroll[index] ?? 0));
     if (beforeUpdate.focus === undefined || target.contains(document.activeElement)) return;
     const successor = [...target.querySelectorAll(FOCUSABLE)].find((element) => identity(element) === beforeUpdate.focus);
     if (successor instanceof HTMLElement) successor.focus({ preventScroll: true });
+  });
+
+  // A hidden tab has no stream, so each statement of health is out of date until its next update.
+  document.addEventListener("visibilitychange", () => {
+    if (!document.hidden) return;
+    for (const region of document.querySelectorAll("[sse-swap]")) region.closest(".health")?.classList.add("stale");
   });
 
   // A page that the browser restores from its cache would show old health.

@@ -4,9 +4,12 @@
 //!
 //! | threat | defence |
 //! |---|---|
-//! | another user of this machine | a session cookie, which only a one-time token buys |
+//! | a local program that connects to the port | a session cookie, which requires a one-time token |
 //! | a foreign name that resolves to this machine | `Host` must be an IP address, `localhost` or a configured name |
 //! | a foreign page, also one on another port of `localhost` | `Origin` must match `Host`, and changes must carry it |
+//!
+//! Browsers send a host's cookies to all of its ports. If the signed-in browser opens another server under the console's host
+//! name, that server receives the session, and can act with the user's permissions until the console stops.
 
 use std::collections::VecDeque;
 use std::net::IpAddr;

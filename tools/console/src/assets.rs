@@ -9,7 +9,7 @@ use axum::routing::get;
 use crate::context::Routes;
 
 /// The path of every asset starts with this.
-pub const PREFIX: &str = "/assets/";
+const PREFIX: &str = "/assets/";
 
 const CSS: &str = "text/css; charset=utf-8";
 const SCRIPT: &str = "text/javascript; charset=utf-8";
@@ -59,6 +59,11 @@ pub fn routes() -> Routes {
         ];
         routes.route(&format!("{PREFIX}{}", asset.path), get(move || async move { (headers, asset.content) }))
     })
+}
+
+/// Whether `path` is exactly that of an asset.
+pub fn contains(path: &str) -> bool {
+    ASSETS.iter().any(|asset| path.strip_prefix(PREFIX) == Some(asset.path))
 }
 
 /// Returns the addresses of the assets whose names end with `extension`.

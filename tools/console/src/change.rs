@@ -1,6 +1,7 @@
 //! Every change takes two requests: the first shows its effect and its command, and the second makes it.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::extract::State;
 use axum::extract::rejection::StringRejection;
@@ -12,14 +13,16 @@ use serde::{Deserialize, Serialize};
 
 use crate::command_line::CommandLine;
 use crate::context::{Context, Routes};
-use crate::params;
 use crate::server::FORM_BYTES_MAX;
 use crate::view::{self, Fragment, PageError};
+use crate::{deadline, params};
 
 /// A change to the cluster. The type is a flat struct of its form's fields.
 pub trait Change: Serialize + DeserializeOwned + Send + 'static {
     /// The address that the form posts to.
     const PATH: &'static str;
+    /// How long the preview may take.
+    const PREVIEW_TIMEOUT: Duration = Duration::from_secs(15);
 
     /// Describes the change without making it. May replace relative values in `self`, so that `apply` does what was shown.
     fn preview(&mut self, context: &Arc<Context>) -> impl Future<Output = Result<Preview, Failure>> + Send;
@@ -72,7 +75,7 @@ pub fn routes<C: Change>() -> Routes {
 pub fn form<C: Change>(context: &Context, fields: Markup) -> Markup {
     html! {
         @if context.allows_changes() {
-            form.change hx-post=(C::PATH) hx-target="#dialog-body" hx-swap="innerHTML" { (fields) }
+            form.change hx-post=(C::PATH) hx-target="#dialog-body" hx-swap="innerHTML" hx-disinherit="*" { (fields) }
         }
     }
 }
@@ -92,7 +95,8 @@ async fn preview<C: Change>(
     body: Result<String, StringRejection>,
 ) -> Result<Fragment, PageError> {
     let mut change: C = params::parse(&format!("{}&{}", uri.query().unwrap_or_default(), read_form(body)?))?;
-    let Preview { title, effect, command, confirmation } = change.preview(&context).await?;
+    let Preview { title, effect, command, confirmation } =
+        deadline::within(C::PREVIEW_TIMEOUT, change.preview(&context)).await??;
     let form = encode_for_confirmation(&change)?;
     Ok(Fragment(html! {
         h2 #dialog-title { (view::text(&title)) }

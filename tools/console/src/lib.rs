@@ -15,7 +15,9 @@ mod assets;
 mod change;
 mod command_line;
 mod context;
+mod deadline;
 mod jobs;
+mod listener;
 mod live;
 mod monitor;
 mod pages;
@@ -63,7 +65,7 @@ pub trait LocalBrokers: Send + Sync {
     /// If the broker is not running, is the only one, or is needed for the quorum.
     fn check_stop(&self, broker: BrokerId, status: &ClusterStatus) -> Result<(), Failure>;
 
-    /// Stops a broker in order, if [`LocalBrokers::check_stop`] allows it. The broker hands over its leaderships and keeps its data.
+    /// Shuts a broker down cleanly, if [`LocalBrokers::check_stop`] allows it. The broker hands over its leaderships and keeps its data.
     fn stop<'a>(&'a self, broker: BrokerId, status: &'a ClusterStatus) -> BoxFuture<'a, Result<(), Failure>>;
 
     /// Starts a stopped broker on its former addresses.

@@ -19,7 +19,7 @@ use crate::view;
 
 /// The stream of a page that has no updates of its own.
 pub const CONNECTION_ONLY: &str = "/connection";
-/// How often a stream checks the connection to the cluster. The browser also takes these events as the console's heartbeat.
+/// How often a stream checks the connection to the cluster. The browser also treats these events as the console's heartbeat.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 const CHECK_TIMEOUT: Duration = Duration::from_secs(4);
 
@@ -89,7 +89,8 @@ fn repeat<F: Future>(interval: Duration, next: impl FnMut() -> F) -> impl Stream
 
 async fn check_connection(context: Arc<Context>) -> Update {
     let cause = match timeout(CHECK_TIMEOUT, context.client.admin().describe_cluster()).await {
-        Ok(Err(error)) if error.is_unreachable() => match Failure::from(error) {
+        // Only an error with a code has come over a working connection.
+        Ok(Err(error)) if error.code().is_none() => match Failure::from(error) {
             Failure::Error { what, .. } => what,
             Failure::OutputClosed => String::new(),
         },

@@ -2,7 +2,6 @@
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::os::fd::AsFd;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -11,22 +10,20 @@ use axum::extract::{DefaultBodyLimit, Request, State};
 use axum::http::{HeaderValue, StatusCode, Uri, header};
 use axum::middleware::{Next, from_fn_with_state, map_response};
 use axum::response::{Html, IntoResponse, Response};
-use axum::serve::ListenerExt;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use quire_client::Client;
-use quire_command::failure::{Exit, Failure, describe_io};
-use tokio::io::Interest;
-use tokio::io::unix::AsyncFd;
+use quire_command::failure::{Failure, describe_io};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 use crate::access::{Access, Refusal, Secrets};
 use crate::context::Context;
+use crate::listener::Listener;
 use crate::view::{self, Page, PageError};
-use crate::{DEFAULT_ADDRESS, Options, assets, jobs, live, pages};
+use crate::{DEFAULT_ADDRESS, Options, assets, deadline, jobs, live, pages};
 
-/// How long a page waits for the cluster. The client alone would retry for much longer than a person waits.
+/// How long a page waits for the cluster.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(8);
 /// The size of a form. A percent-encoded value takes up to five times its size in a confirmation.
 pub(crate) const FORM_BYTES_MAX: usize = 8 * 1024 * 1024;
@@ -45,7 +42,7 @@ const SECURITY_HEADERS: [(&str, &str); 5] = [
 
 /// A console that listens, but does not serve yet.
 pub struct Console {
-    listener: TcpListener,
+    listener: Listener,
     options: Options,
     gate: Arc<Gate>,
 }
@@ -90,7 +87,7 @@ impl Console {
         }
         let access = Mutex::new(Access::new(&options, address.port(), random_secret()));
         let gate = Arc::new(Gate { access, address, next_link: watch::Sender::default() });
-        Ok(Console { listener, options, gate })
+        Ok(Console { listener: Listener::new(listener), options, gate })
     }
 
     /// Returns the link that signs in one browser.
@@ -99,11 +96,8 @@ impl Console {
     }
 
     /// Returns once a browser has connected, so that the caller can create the client only then.
-    pub async fn wait_for_connection(&self) {
-        let socket = self.listener.as_fd().try_clone_to_owned();
-        if let Ok(socket) = socket.and_then(|socket| AsyncFd::with_interest(socket, Interest::READABLE)) {
-            drop(socket.readable().await);
-        }
+    pub async fn wait_for_connection(&mut self) {
+        self.listener.wait_for_connection().await;
     }
 
     /// Serves until the future is dropped, which also ends all streams and jobs. After each sign-in, calls `on_next_link` with
@@ -125,15 +119,12 @@ impl Console {
             .layer(from_fn_with_state(self.gate, admit))
             .layer(map_response(add_security_headers))
             .with_state(context);
-        // Nagle's algorithm would hold back small events.
-        let listener = self.listener.tap_io(|stream| drop(stream.set_nodelay(true)));
         let report_links = async {
             while next_link.changed().await.is_ok() {
                 on_next_link(&next_link.borrow_and_update());
             }
         };
-        // axum logs errors of `accept` and continues.
-        drop(tokio::join!(axum::serve(listener, router).into_future(), report_links));
+        drop(tokio::join!(axum::serve(self.listener, router).into_future(), report_links));
     }
 }
 
@@ -153,7 +144,7 @@ impl Gate {
             return Some(refuse(&refusal, request));
         }
         // The sign-in page needs the style sheet.
-        if uri.path().starts_with(assets::PREFIX) {
+        if assets::contains(uri.path()) {
             return None;
         }
         let session = self.access().check_session(method, headers);
@@ -235,11 +226,9 @@ async fn render_page(State(context): State<Arc<Context>>, request: Request, next
     }
     let is_fragment = is_for_fragment(&request);
     let mut response = match request.method().is_safe() {
-        true => tokio::time::timeout(PAGE_TIMEOUT, next.run(request)).await.unwrap_or_else(|_| {
-            let what = format!("the cluster did not respond within {} s", PAGE_TIMEOUT.as_secs());
-            let hints = vec!["check that its brokers run: quire ping".to_owned()];
-            PageError::from(Failure::Error { exit: Exit::Unreachable, what, hints }).into_response()
-        }),
+        true => {
+            deadline::within(PAGE_TIMEOUT, next.run(request)).await.map_err(PageError::from).into_response()
+        }
         false => next.run(request).await,
     };
     let html =

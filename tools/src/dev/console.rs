@@ -43,7 +43,7 @@ pub(super) async fn bind(
 pub(super) async fn serve_until(console: Option<Console>, brokers: &Brokers, stop: impl Future<Output = ()>) {
     let mut client = None;
     let serve = async {
-        if let Some(console) = console {
+        if let Some(mut console) = console {
             // The brokers have no additional client while no browser uses the console.
             console.wait_for_connection().await;
             match Client::connect_with(brokers.profile().await).await {

@@ -45,7 +45,7 @@ impl Member {
 }
 
 impl Brokers {
-    /// Returns the members without their brokers, which [`Brokers::adopt`] adds.
+    /// Creates the list without running brokers. [`Brokers::adopt`] adds them.
     pub(super) fn new(members: Vec<Member>, profile: Profile) -> Arc<Brokers> {
         let members = members.into_iter().map(Arc::new).collect();
         Arc::new(Brokers { members, profile, running: Arc::default() })
@@ -136,7 +136,7 @@ impl LocalBrokers for Brokers {
     }
 }
 
-/// Runs `work` as a task, so that a cancelled caller cannot leave a broker half stopped or half started.
+/// Runs `work` as a task, so that it continues if the caller is cancelled.
 async fn run_to_end(work: impl Future<Output = Result<(), Failure>> + Send + 'static) -> Result<(), Failure> {
     tokio::spawn(work).await.unwrap_or_else(|error| Err(Failure::failed(error.to_string())))
 }

@@ -65,7 +65,7 @@ impl WrittenProfile {
 
     /// Returns a value for `--profile` that does not depend on the working directory.
     pub(super) fn name_in_any_directory(&self) -> String {
-        if profile::is_file(&self.name) { self.path.display().to_string() } else { self.name.clone() }
+        profile::name_in_any_directory(&self.name)
     }
 
     pub(super) fn usage_hint(&self) -> String {

@@ -10,6 +10,8 @@ use crate::output::{counted, list};
 pub struct HealthSummary {
     /// One sentence, without a capital letter or a full stop.
     pub text: String,
+    /// The sentence without its advice and its warnings. `None` if all is well.
+    pub state: Option<String>,
     /// Whether no operator action is needed. Lagging replicas alone need none.
     pub is_well: bool,
 }
@@ -20,23 +22,23 @@ pub fn summarize_health(report: &ClusterReport) -> HealthSummary {
     let faults = list_problems(report);
     if let Some(answering) = voters_if_quorum_lost(status) {
         let (voters, verb) = (status.voters.len(), if answering == 1 { "answers" } else { "answer" });
-        let text = format!(
-            "no quorum: {answering} of {voters} controllers {verb}, so nothing can be changed, and what follows may be out of date; start the brokers that are down, or check the network"
+        let state = format!(
+            "no quorum: {answering} of {voters} controllers {verb}, so nothing can be changed, and what follows may be out of date"
         );
-        return HealthSummary { text, is_well: false };
+        let text = format!("{state}; start the brokers that are down, or check the network");
+        return HealthSummary { text, state: Some(state), is_well: false };
     }
     if !faults.is_empty() {
-        return HealthSummary { text: faults.join(", "), is_well: false };
+        let text = faults.join(", ");
+        return HealthSummary { state: Some(text.clone()), text, is_well: false };
     }
-    let text = match status.under_replicated {
-        0 => "all well".to_owned(),
-        behind => {
-            let catch = verb_form(behind, "catches", "catch");
-            format!("all brokers serve, and {} {catch} up", partition_count(behind))
-        }
-    };
+    let behind = status.under_replicated;
+    let catch = verb_form(behind, "catches", "catch");
+    let state =
+        (behind > 0).then(|| format!("all brokers serve, and {} {catch} up", partition_count(behind)));
+    let text = state.clone().unwrap_or_else(|| "all well".to_owned());
     let warnings = report.findings.iter().map(|finding| finding.summary.as_str());
-    HealthSummary { text: with_warnings(text, warnings), is_well: true }
+    HealthSummary { text: with_warnings(text, warnings), state, is_well: true }
 }
 
 /// Appends findings that need no action yet, so that the first line does not contradict the warnings below it.
@@ -129,7 +131,7 @@ mod tests {
     fn verdict_after(change: impl FnOnce(&mut ClusterReport)) -> (String, bool) {
         let mut report = healthy_cluster();
         change(&mut report);
-        let HealthSummary { text, is_well } = summarize_health(&report);
+        let HealthSummary { text, is_well, .. } = summarize_health(&report);
         (text, is_well)
     }
 

@@ -8,7 +8,7 @@ use super::elapsed;
 
 /// A forecast needs this much unbroken history.
 const SPAN_MIN: Duration = Duration::from_secs(2 * 60);
-/// Minutes of history say nothing about a later time.
+/// Minutes of history cannot predict a later time.
 const FORECAST_MAX: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 /// The factor by which the thirds of the history may differ in their rates.
 const RATE_SPREAD_MAX: f64 = 3.0;
@@ -21,6 +21,11 @@ pub struct Disk {
     pub free_bytes: u64,
     /// `None` unless the disk fills steadily.
     pub full_in: Option<Duration>,
+}
+
+/// Returns the used share of a disk, rounded down so that only a full disk has 100.
+pub fn used_percent(size_bytes: u64, free_bytes: u64) -> u64 {
+    size_bytes.saturating_sub(free_bytes).saturating_mul(100).checked_div(size_bytes).unwrap_or(0)
 }
 
 /// Extrapolates the free bytes in `points`, if they fall at a similar rate in each third of the time. A burst, or retention that

@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
-use quire_client::{GroupProgress, GroupState, ProgressLog};
+use quire_client::{GroupDescription, GroupProgress, GroupState, ProgressLog};
 use quire_command::group::explain::{Finding, Severity, Snapshot, explain, is_beyond_end};
 
 use super::elapsed;
@@ -58,6 +58,20 @@ impl GroupRow {
     pub fn needs_attention(&self) -> bool {
         self.is_behind() || self.finding.is_some()
     }
+
+    pub fn is_stuck(&self) -> bool {
+        self.finding.as_ref().is_some_and(|finding| finding.weight == Severity::Stuck)
+    }
+
+    /// Orders groups by their need for attention. An abandoned group is furthest behind, but a running one matters more.
+    pub fn urgency(&self) -> (bool, bool, Option<Duration>) {
+        (self.members > 0, self.is_stuck(), self.behind)
+    }
+}
+
+/// Returns the topics that a group reads or has committed.
+pub fn topics_of(group: &GroupDescription) -> BTreeSet<&String> {
+    group.summary.topics.iter().chain(group.offsets.iter().map(|offset| &offset.topic)).collect()
 }
 
 impl GroupHistory {
@@ -81,10 +95,8 @@ impl GroupHistory {
             trend => trend,
         });
         let summary = now.group.summary.clone();
-        let topics: BTreeSet<_> =
-            summary.topics.iter().chain(now.group.offsets.iter().map(|offset| &offset.topic)).collect();
         GroupRow {
-            topics: topics.into_iter().cloned().collect(),
+            topics: topics_of(&now.group).into_iter().cloned().collect(),
             name: summary.name,
             state: summary.state,
             members: summary.members,

@@ -1,6 +1,7 @@
 //! Samples the brokers' report and their disks. Only administrators may read it.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use quire_client::{Admin, BrokerId, ClusterReport};
 use quire_command::failure::Failure;
@@ -25,6 +26,8 @@ pub struct HealthSource {
 
 impl Source for HealthSource {
     type Output = Health;
+
+    const WORK_TIME_MAX: Duration = Duration::from_millis(500);
 
     async fn sample(&mut self, admin: &Admin, follows_previous: bool) -> Result<Health, Failure> {
         let report = admin.cluster_report().await?;

@@ -1,4 +1,4 @@
-//! Samples the cluster while a page watches it, and keeps 15 minutes of history. All pages share the samples.
+//! Samples the cluster while a page watches it, and keeps 15 minutes of history. Now, Cluster and the lists share the samples.
 //!
 //! The brokers' health and the traffic are sampled apart, so that thousands of groups do not delay the report of a failure.
 
@@ -17,7 +17,7 @@ use std::time::Duration;
 use futures_util::stream::{self, Stream, StreamExt};
 use quire_client::Client;
 
-pub use disks::Disk;
+pub use disks::{Disk, used_percent};
 pub use groups::GroupRow;
 pub use health::Health;
 pub use history::{Timeline, Track};
@@ -56,7 +56,7 @@ impl Monitor {
     }
 }
 
-/// Flattens the updates that each reading has produced, and drops those without news.
+/// Flattens the updates that each reading has produced, and drops those that are unchanged.
 pub fn changes(updates: impl Stream<Item = Vec<Update>>) -> impl Stream<Item = Update> {
     live::without_repeats(updates.flat_map(stream::iter))
 }

@@ -13,6 +13,7 @@ use tokio::task::AbortHandle;
 use tokio::time::{Instant, timeout};
 
 use super::elapsed;
+use crate::deadline;
 
 const PAUSE_MIN: Duration = Duration::from_secs(2);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
@@ -25,6 +26,9 @@ const PAGE_WAIT: Duration = Duration::from_millis(100);
 /// A measurement, with the history that it needs.
 pub trait Source: Send + 'static {
     type Output: Send + Sync + 'static;
+
+    /// A round that takes longer has waited for a broker, which is no load on the cluster.
+    const WORK_TIME_MAX: Duration = ROUND_TIMEOUT;
 
     /// Takes a sample. `follows_previous` is false after a failure, and after a time without watchers.
     fn sample(
@@ -59,7 +63,7 @@ struct Sample<T> {
     result: Result<Arc<T>, Failure>,
     /// Wall-clock time, which also passes while the machine sleeps.
     finished_at: Timestamp,
-    took: Duration,
+    lifetime: Duration,
 }
 
 impl<T: Send + Sync + 'static> Sampler<T> {
@@ -143,34 +147,39 @@ async fn run<S: Source>(shared: Arc<Shared<S::Output>>, admin: Admin, mut source
         let started = Instant::now();
         // A round that began before a change would show the state before it.
         let mut invalidated = std::pin::pin!(shared.invalidated.notified());
-        let result =
-            timeout(ROUND_TIMEOUT, source.sample(&admin, follows_previous)).await.unwrap_or_else(|_| {
-                let what = format!("the cluster did not respond within {} s", ROUND_TIMEOUT.as_secs());
-                Err(Failure::failed(what).hint("the console keeps trying"))
-            });
+        let result = deadline::within(ROUND_TIMEOUT, source.sample(&admin, follows_previous))
+            .await
+            .and_then(|result| result);
         has_previous = result.is_ok();
-        let took = started.elapsed();
+        let (pause, lifetime) = schedule(started.elapsed(), result.is_ok(), S::WORK_TIME_MAX);
         if invalidated.as_mut().now_or_never().is_some() {
             continue;
         }
         shared.latest.send_replace(Some(Sample {
             result: result.map(Arc::new),
             finished_at: time::now(),
-            took,
+            lifetime,
         }));
-        drop(timeout(pause_after(took), invalidated).await);
+        drop(timeout(pause, invalidated).await);
     }
 }
 
-/// Keeps the cluster busy with samples for at most a fifth of the time, unless a round takes many seconds.
-fn pause_after(took: Duration) -> Duration {
-    (4 * took).clamp(PAUSE_MIN, PAUSE_MAX)
+/// Returns the pause after a round, and how long its sample may be shown. Samples keep the cluster busy for at most a fifth of
+/// the time, unless a round takes many seconds.
+fn schedule(took: Duration, has_succeeded: bool, work_time_max: Duration) -> (Duration, Duration) {
+    let work = took.min(work_time_max);
+    let (pause, next_round) = match has_succeeded {
+        true => ((4 * work).clamp(PAUSE_MIN, PAUSE_MAX), work),
+        // A failure stays until the next attempt has ended.
+        false => (PAUSE_MIN, took),
+    };
+    (pause, pause + 2 * next_round + DELAY_MAX)
 }
 
 fn reading<T>(sample: Option<&Sample<T>>, now: Timestamp) -> Reading<T> {
     let is_recent = |sample: &&Sample<T>| {
         let age = elapsed(sample.finished_at, now).max(elapsed(now, sample.finished_at));
-        age <= pause_after(sample.took) + 2 * sample.took + DELAY_MAX
+        age <= sample.lifetime
     };
     match sample.filter(is_recent).map(|sample| sample.result.clone()) {
         None => Reading::Pending,
@@ -189,7 +198,7 @@ mod tests {
             let sample = Sample {
                 result: Ok(Arc::new(())),
                 finished_at: Timestamp(0),
-                took: Duration::from_secs(took_s),
+                lifetime: schedule(Duration::from_secs(took_s), true, ROUND_TIMEOUT).1,
             };
             reading(Some(&sample), Timestamp(now_s * 1000)).value().is_some()
         };
@@ -199,7 +208,16 @@ mod tests {
 
     #[test]
     fn slow_rounds_are_repeated_less_often() {
-        let pauses = [0, 3, 20].map(|took| pause_after(Duration::from_secs(took)).as_secs());
+        let pauses =
+            [0, 3, 20].map(|took| schedule(Duration::from_secs(took), true, ROUND_TIMEOUT).0.as_secs());
         assert_eq!(pauses, [2, 12, 30]);
+    }
+
+    #[test]
+    fn waiting_for_a_broker_delays_neither_the_health_nor_the_next_attempt() {
+        let seconds = Duration::from_secs;
+        let of_health = super::super::health::HealthSource::WORK_TIME_MAX;
+        assert_eq!(schedule(seconds(8), true, of_health), (seconds(2), seconds(8)));
+        assert_eq!(schedule(seconds(8), false, ROUND_TIMEOUT), (seconds(2), seconds(23)));
     }
 }

@@ -9,7 +9,7 @@ use quire_command::time;
 use quire_command::topic::settings::is_compacted;
 use quire_protocol::is_internal_topic;
 
-use super::groups::{GroupHistory, GroupRow};
+use super::groups::{GroupHistory, GroupRow, topics_of};
 use super::history::{Timeline, Track};
 use super::sampler::Source;
 use super::topics::{TopicHistory, TopicRow};
@@ -171,9 +171,7 @@ fn split_at_limit(
     groups.sort_by_key(|group| group.description.members.is_empty());
     let mut left = MEASURED_PARTITIONS_MAX;
     groups.into_iter().partition(|GroupReport { description, .. }| {
-        let names: BTreeSet<_> =
-            description.summary.topics.iter().chain(description.offsets.iter().map(|it| &it.topic)).collect();
-        let needed = names.into_iter().filter_map(|name| partitions.get(name)).sum();
+        let needed = topics_of(description).into_iter().filter_map(|name| partitions.get(name)).sum();
         left.checked_sub(needed).inspect(|rest| left = *rest).is_some()
     })
 }

@@ -6,6 +6,7 @@ use axum::response::Response;
 use futures_util::StreamExt;
 use maud::{Markup, html};
 use quire_command::failure::Failure;
+use quire_command::output::thousands;
 use serde::{Deserialize, Serialize};
 
 use crate::address::with_query;
@@ -149,10 +150,15 @@ pub fn figure(text: Option<String>) -> Markup {
     html! { @match text { Some(text) => (text), None => span.muted title="Unknown" { "–" } } }
 }
 
+/// Formats a lag, with `~` if it is an upper bound.
+pub fn format_lag(lag: u64, is_inexact: bool) -> String {
+    format!("{}{}", if is_inexact && lag > 0 { "~" } else { "" }, thousands(lag))
+}
+
 /// Formats records per second, with a decimal only for rates that would round to almost nothing.
 pub fn format_rate(rate: f64) -> String {
     match rate > 0.0 && rate < 9.95 {
         true => format!("{:.1}", rate.max(0.1)),
-        false => quire_command::output::thousands(rate.round() as u64),
+        false => thousands(rate.round() as u64),
     }
 }

@@ -11,7 +11,6 @@ use crate::live::Update;
 #[serde(rename_all = "snake_case")]
 pub enum Unit {
     Count,
-    Bytes,
     Seconds,
 }
 

@@ -3,11 +3,12 @@
 use maud::{Markup, Render, html};
 use quire_client::Timestamp;
 use quire_command::failure::Failure;
+use quire_command::group::explain::Severity;
 use quire_command::time;
 
 use super::text;
 
-/// The meaning of a colour. Text always carries the same meaning, so that colour is never the only sign.
+/// The meaning of a colour. A label always states it too, so that colour is never the only sign.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Tone {
     Neutral,
@@ -23,6 +24,16 @@ impl Tone {
             Tone::Good => "good",
             Tone::Warning => "warning",
             Tone::Bad => "bad",
+        }
+    }
+}
+
+impl From<Severity> for Tone {
+    fn from(severity: Severity) -> Tone {
+        match severity {
+            Severity::Stuck => Tone::Bad,
+            Severity::Slow => Tone::Warning,
+            Severity::Note => Tone::Neutral,
         }
     }
 }
@@ -73,7 +84,7 @@ pub fn field(label: &str, input: Markup) -> Markup {
     html! { label.field { span { (label) } (input) } }
 }
 
-/// Stands where a table would have no rows.
+/// Replaces a table without rows.
 pub fn empty_state(content: impl Render) -> Markup {
     html! { .empty { (content) } }
 }

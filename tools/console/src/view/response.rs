@@ -4,6 +4,7 @@ use axum::Extension;
 use axum::http::StatusCode;
 use axum::response::{Html, IntoResponse, Response};
 use maud::{Markup, html};
+use quire_client::ErrorCode;
 use quire_command::failure::{Exit, Failure};
 
 use super::{Section, failure, heading};
@@ -63,6 +64,10 @@ impl PageError {
         PageError { status: StatusCode::NOT_FOUND, failure: Failure::failed(what) }
     }
 
+    pub fn status(&self) -> StatusCode {
+        self.status
+    }
+
     pub fn failure(&self) -> &Failure {
         &self.failure
     }
@@ -86,6 +91,7 @@ impl<E: Into<Failure>> From<E> for PageError {
             Exit::Refused => StatusCode::FORBIDDEN,
             Exit::Unreachable => StatusCode::SERVICE_UNAVAILABLE,
             Exit::NoRecord => StatusCode::NOT_FOUND,
+            _ if is_unknown_topic_or_group(&failure) => StatusCode::NOT_FOUND,
             _ => StatusCode::UNPROCESSABLE_ENTITY,
         };
         PageError { status, failure }
@@ -96,4 +102,12 @@ impl IntoResponse for PageError {
     fn into_response(self) -> Response {
         (self.status, Extension(self)).into_response()
     }
+}
+
+/// A failure has the broker's error code only in its message.
+fn is_unknown_topic_or_group(failure: &Failure) -> bool {
+    let Failure::Error { what, .. } = failure else { return false };
+    [ErrorCode::UnknownTopic, ErrorCode::UnknownGroup]
+        .iter()
+        .any(|code| what.contains(&format!("({},", code.name())))
 }

@@ -10,6 +10,7 @@ use super::drain::Drain;
 use super::local;
 use crate::change;
 use crate::context::Context;
+use crate::monitor::used_percent;
 use crate::view::{self, Tone};
 
 const COLUMNS: [(&str, &str); 10] = [
@@ -124,9 +125,8 @@ fn state(status: &BrokerStatus, is_silent: bool, is_stopped: bool) -> Markup {
 
 fn disk(details: &BrokerDetails) -> Markup {
     let (size, free) = (details.disk_size_bytes, details.disk_free_bytes);
-    let used_percent = (size.saturating_sub(free) * 100).checked_div(size).unwrap_or(0);
     html! {
-        progress.neutral max="100" value=(used_percent) aria-label="Used disk space" {}
+        progress.neutral max="100" value=(used_percent(size, free)) aria-label="Used disk space" {}
         " " (bytes(free)) span.muted { " free of " (bytes(size)) }
     }
 }

@@ -60,7 +60,10 @@ impl Change for Drain {
             return Ok(Outcome { message: format!("Broker {broker} may lead again."), address: None });
         }
         match admin.drain_broker(broker).await? {
-            0 => Ok(Outcome { message: format!("Broker {broker} leads nothing any more."), address: None }),
+            0 => Ok(Outcome {
+                message: format!("Broker {broker} no longer leads any partition."),
+                address: None,
+            }),
             left => Err(incomplete_drain(broker)
                 .context(&format!("broker {broker} still leads {}", counted(left.into(), "partition")))),
         }

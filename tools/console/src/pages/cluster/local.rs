@@ -81,7 +81,7 @@ impl Change for Stop {
         let leads = status.brokers.iter().find(|it| it.broker.id == broker).map_or(0, |it| it.leads);
         let warnings = stop_warnings(context).await?;
         let effect = html! {
-            p { "Broker " (broker.0) " leads " (counted(leads.into(), "partition")) ". It stops in order, as on SIGTERM: it hands its leaderships to replicas that are in sync, and keeps its data." }
+            p { "Broker " (broker.0) " leads " (counted(leads.into(), "partition")) ". It shuts down cleanly, as on SIGTERM: it hands its leaderships to replicas that are in sync, and keeps its data." }
             (warnings)
             p.muted { (NO_COMMAND) }
         };

@@ -14,23 +14,22 @@ use std::time::Duration;
 use axum::extract::State;
 use axum::response::Response;
 use axum::routing::get;
-use futures_util::stream;
+use futures_util::{StreamExt, stream};
 use maud::{Markup, html};
 use quire_client::{Client, ClusterReport};
 use quire_command::failure::{Exit, Failure};
-use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
-use crate::change;
 use crate::context::{Context, Routes};
 use crate::live::{self, Update};
+use crate::monitor::{Health, Reading};
 use crate::view::{self, Page, Section};
+use crate::{change, deadline};
 
 /// How long the page waits for the brokers. A later report arrives by the stream.
 const FIRST_REPORT_TIMEOUT: Duration = Duration::from_millis(120);
 /// After this time a refresh shows a failure, because the previous state may no longer be true.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(6);
-const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
 pub fn routes() -> Routes {
     Routes::new()
@@ -45,11 +44,9 @@ pub fn routes() -> Routes {
 }
 
 async fn page(State(context): State<Arc<Context>>) -> Page {
-    let first = timeout(FIRST_REPORT_TIMEOUT, async {
-        let report = fetch_report(&context.client).await;
-        render(&context, &report).await
-    });
-    let state = first.await.unwrap_or_else(|_| html! { p.muted { "Waiting for the brokers…" } });
+    let first =
+        timeout(FIRST_REPORT_TIMEOUT, async { render(&context, context.monitor.health.read().await).await });
+    let state = first.await.unwrap_or_else(|_| waiting());
     let body = html! {
         (header("Brokers"))
         .stack.health sse-swap="brokers" { (state) }
@@ -62,23 +59,21 @@ async fn page(State(context): State<Arc<Context>>) -> Page {
 
 /// The moves have their own refresh, so that the search for them does not delay the state of the brokers.
 async fn events(State(context): State<Arc<Context>>) -> Response {
-    let (reassigning, for_brokers, client) = (watch::Sender::new(0), context.clone(), context.client.clone());
-    let changes = reassigning.subscribe();
-    let brokers = live::refresh(REFRESH_INTERVAL, move || {
-        let (context, reassigning) = (for_brokers.clone(), reassigning.clone());
-        async move {
-            let report = fetch_report(&context.client).await;
-            reassigning.send_replace(report.as_ref().map_or(0, |report| report.status.reassigning));
-            vec![Update::new("brokers", render(&context, &report).await)]
-        }
+    let (health, shared) = (&context.monitor.health, context.clone());
+    let brokers = health.watch().then(move |reading| {
+        let context = shared.clone();
+        async move { Update::new("brokers", render(&context, reading).await) }
     });
-    let moves = stream::unfold((client, changes), async |(client, mut changes)| {
-        changes.changed().await.ok()?;
-        let count = *changes.borrow_and_update();
+    let start = (context.client.clone(), health.watch().boxed(), Duration::ZERO);
+    let moves = stream::unfold(start, |(client, mut readings, pause)| async move {
+        sleep(pause).await;
+        let count = readings.next().await?.value().map_or(0, |health| health.report.status.reassigning);
+        let started = Instant::now();
         let update = Update::new("moves", moves::render(&client, count).await);
-        Some((update, (client, changes)))
+        // The search may describe every topic, so it runs for at most a fifth of the time.
+        Some((update, (client, readings, 4 * started.elapsed())))
     });
-    live::respond(&context, stream::select(brokers, live::without_repeats(moves)))
+    live::respond(&context, live::without_repeats(stream::select(brokers, moves)))
 }
 
 fn header(current_tab: &str) -> Markup {
@@ -88,27 +83,29 @@ fn header(current_tab: &str) -> Markup {
     }
 }
 
-async fn render(context: &Context, report: &Result<ClusterReport, Failure>) -> Markup {
-    match report {
-        Ok(report) => brokers::report(context, report),
-        Err(failure) if failure.exit() == Exit::Refused => {
+async fn render(context: &Context, reading: Reading<Health>) -> Markup {
+    match reading {
+        Reading::Pending => waiting(),
+        Reading::Current(health) => brokers::report(context, &health.report),
+        Reading::Failed(failure) if failure.exit() == Exit::Refused => {
             match in_time(context.client.admin().describe_cluster()).await {
                 Ok(cluster) => brokers::addresses(&cluster),
                 Err(failure) => view::failure(&failure),
             }
         }
-        Err(failure) => view::failure(failure),
+        Reading::Failed(failure) => view::failure(&failure),
     }
 }
 
+fn waiting() -> Markup {
+    html! { p.muted { "Waiting for the brokers…" } }
+}
+
+/// Returns a new report. A change must not rely on a sample.
 async fn fetch_report(client: &Client) -> Result<ClusterReport, Failure> {
     in_time(client.admin().cluster_report()).await
 }
 
 async fn in_time<T>(request: impl Future<Output = Result<T, quire_client::Error>>) -> Result<T, Failure> {
-    let late = |_| {
-        Failure::failed(format!("the cluster did not respond within {} s", REFRESH_TIMEOUT.as_secs()))
-            .hint("check that its brokers run: quire ping")
-    };
-    Ok(timeout(REFRESH_TIMEOUT, request).await.map_err(late)??)
+    Ok(deadline::within(REFRESH_TIMEOUT, request).await??)
 }

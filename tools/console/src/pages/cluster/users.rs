@@ -71,7 +71,7 @@ fn user_table(all: &[User], acls: &[Acl], query: Query) -> Markup {
         ("Last seen", "optional"),
         ("Expires", ""),
         ("Password", ""),
-        ("May", "wide optional"),
+        ("Permissions", "wide optional"),
     ];
     html! {
         (view::table("Users", &columns, rows))
@@ -113,7 +113,7 @@ fn permission_table(acls: &[Acl], query: Query) -> Markup {
         }
     };
     html! {
-        (view::table("Permissions", &[("Principal", ""), ("May", ""), ("With", "")], rows))
+        (view::table("Permissions", &[("Principal", ""), ("Operation", ""), ("Resource", "")], rows))
         (paging.links(|page| address::with_query("/cluster/users", &Query { permissions: Some(page), ..query })))
     }
 }

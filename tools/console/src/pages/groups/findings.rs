@@ -1,7 +1,7 @@
 //! The findings of `quire group explain`.
 
 use maud::{Markup, html};
-use quire_command::group::explain::{Finding, Severity};
+use quire_command::group::explain::Finding;
 use quire_command::output::counted;
 
 use crate::view::{self, Tone};
@@ -17,7 +17,7 @@ pub fn list(findings: &[Finding], is_measuring: bool) -> Markup {
             @for finding in findings.iter().take(FINDINGS_MAX) {
                 @let (advice, command) = split_command(&finding.todo);
                 li {
-                    (view::badge(tone(finding.weight), finding.weight.name()))
+                    (view::badge(finding.weight.into(), finding.weight.name()))
                     p { (view::text(&finding.what)) }
                     p.group-remedy { (view::text(advice)) @if !command.is_empty() { code { (view::text(command)) } } }
                 }
@@ -29,14 +29,6 @@ pub fn list(findings: &[Finding], is_measuring: bool) -> Markup {
                 }
             }
         }
-    }
-}
-
-fn tone(severity: Severity) -> Tone {
-    match severity {
-        Severity::Stuck => Tone::Bad,
-        Severity::Slow => Tone::Warning,
-        Severity::Note => Tone::Neutral,
     }
 }
 

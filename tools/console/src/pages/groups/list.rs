@@ -14,7 +14,7 @@ use quire_command::time::format_duration;
 use crate::address;
 use crate::context::{Context, Routes};
 use crate::monitor::{GroupRow, Traffic, Trend};
-use crate::pages::list::{Column, List, ListParams, figure};
+use crate::pages::list::{Column, List, ListParams, figure, format_lag};
 use crate::params::Params;
 use crate::view::{self, Section, Tone};
 
@@ -37,7 +37,7 @@ static LIST: List<GroupRow> = List {
             key: "state",
             title: "State",
             class: "optional",
-            compare: |a, b| urgency(a).cmp(&urgency(b)),
+            compare: |a, b| state_order(a).cmp(&state_order(b)),
             cell: state,
         },
         Column {
@@ -105,7 +105,7 @@ fn notices(traffic: &Traffic) -> Markup {
     }
 }
 
-fn urgency(group: &GroupRow) -> (Option<std::cmp::Reverse<Severity>>, &'static str) {
+fn state_order(group: &GroupRow) -> (Option<std::cmp::Reverse<Severity>>, &'static str) {
     (group.finding.as_ref().map(|finding| std::cmp::Reverse(finding.weight)), state_name(group.state))
 }
 
@@ -114,7 +114,7 @@ fn state(group: &GroupRow) -> Markup {
     html! {
         (view::badge(tone, state_name(group.state)))
         @if let Some(finding) = &group.finding {
-            " " (view::badge(if finding.weight == Severity::Stuck { Tone::Bad } else { Tone::Warning }, finding.weight.name()))
+            " " (view::badge(finding.weight.into(), finding.weight.name()))
         }
     }
 }
@@ -130,11 +130,7 @@ fn topics(group: &GroupRow) -> Markup {
 }
 
 fn lag(group: &GroupRow) -> Markup {
-    figure(
-        group.lag.map(|lag| {
-            format!("{}{}", if group.is_lag_inexact && lag > 0 { "~" } else { "" }, thousands(lag))
-        }),
-    )
+    figure(group.lag.map(|lag| format_lag(lag, group.is_lag_inexact)))
 }
 
 fn trend(group: &GroupRow) -> Markup {

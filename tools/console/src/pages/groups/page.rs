@@ -4,9 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::State;
+use axum::http::StatusCode;
 use axum::response::Response;
 use maud::{Markup, html};
-use quire_command::failure::{Exit, Failure};
+use quire_command::failure::Failure;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 use tokio::time::timeout;
@@ -68,7 +69,7 @@ pub async fn page(
 ) -> Result<Page, PageError> {
     let mut watch = Watch::new(&context, &query.name);
     let regions = match timeout(FIRST_SAMPLE_TIMEOUT, watch.sample(&context.client, &query.name)).await {
-        Ok(Err(failure)) if failure.exit() == Exit::Refused => return Err(failure.into()),
+        Ok(Err(failure)) if is_final(&failure) => return Err(failure.into()),
         Ok(status) => Regions::new(&status, &query),
         Err(_) => Regions::without_status(html! {}, "Loading…"),
     };
@@ -95,6 +96,11 @@ pub async fn page(
         }
     };
     Ok(Page::new(Section::Groups, &query.name, body).with_stream(address::with_query(STREAM_PATH, &query)))
+}
+
+/// Whether the failure replaces the page. After any other failure, the stream tries again.
+fn is_final(failure: &Failure) -> bool {
+    matches!(PageError::from(failure.clone()).status(), StatusCode::FORBIDDEN | StatusCode::NOT_FOUND)
 }
 
 pub async fn stream(State(context): State<Arc<Context>>, Params(query): Params<Query>) -> Response {

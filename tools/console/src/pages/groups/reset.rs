@@ -77,12 +77,11 @@ pub fn panel(context: &Context, name: &str, topics: Markup) -> Markup {
             (view::field("Partitions", html! { input name="partitions" placeholder="all, or 0, 2, 5-7" autocomplete="off"; }))
             button { "Dry run" }
         }
+        datalist #group-topics sse-swap="topics" { (topics) }
     };
     html! {
         @if context.allows_changes() {
             (view::panel("Reset offsets", html! { .padded { (change::form::<ResetGroup>(context, fields)) } }))
-            // Inside the form, updates would inherit its target.
-            datalist #group-topics sse-swap="topics" { (topics) }
         }
     }
 }

@@ -5,18 +5,18 @@ use std::time::Duration;
 
 use maud::{Markup, html};
 use quire_command::choice::ClusterChoice;
+use quire_command::cluster::brokers::{StatusLine, status_lines};
 use quire_command::cluster::verdict::summarize_health;
-use quire_command::group::explain::Severity;
 use quire_command::output::{counted, thousands};
 
 use super::Readings;
 use super::sentence::{predicate, rounded};
 use crate::address;
 use crate::command_line::CommandLine;
-use crate::monitor::{Health, Reading, Traffic};
+use crate::monitor::{GroupRow, Health, Reading, Traffic};
 use crate::view::{self, Tone};
 
-/// The number of topics, and of groups, that are named. A further entry counts the rest.
+/// The number of faults, of topics and of groups that are named. The rest is counted.
 const NAMED_MAX: usize = 4;
 /// A disk that will be full within this time is a finding.
 pub const DISK_WARNING_TIME: Duration = Duration::from_secs(24 * 60 * 60);
@@ -37,6 +37,10 @@ pub fn collect(choice: &ClusterChoice, readings: &Readings) -> Vec<Entry> {
     let mut entries = readings.health.value().map(|health| of_brokers(choice, health)).unwrap_or_default();
     if let Some(traffic) = readings.traffic.value() {
         entries.extend(of_topics(choice, traffic));
+        // The verdict on the brokers covers replicas, but only administrators get it.
+        if readings.health.value().is_none() {
+            entries.extend(of_replicas(choice, traffic));
+        }
         entries.extend(of_groups(choice, traffic));
     }
     entries.sort_by_key(|entry| Reverse(entry.tone));
@@ -76,12 +80,14 @@ fn of_brokers(choice: &ClusterChoice, Health { report, disks }: &Health) -> Vec<
     };
     let (verdict, mut entries) = (summarize_health(report), Vec::new());
     if !verdict.is_well {
-        let causes = report.unwritable.iter().map(|it| format!("broker {}: {}", it.broker, it.why));
-        entries.push(entry(
-            Tone::Bad,
-            "Cluster".to_owned(),
-            [verdict.text].into_iter().chain(causes).collect(),
-        ));
+        let mut lines = vec![verdict.text];
+        let mut causes = status_lines(report).into_iter().filter_map(|line| match line {
+            StatusLine::Warning(cause) => Some(cause),
+            StatusLine::Note(_) => None,
+        });
+        lines.extend(causes.by_ref().take(NAMED_MAX));
+        lines.extend(causes.next().map(|_| "the Cluster page lists more".to_owned()));
+        entries.push(entry(Tone::Bad, "Cluster".to_owned(), lines));
     }
     for finding in &report.findings {
         let tone = if finding.needs_action { Tone::Bad } else { Tone::Warning };
@@ -125,15 +131,23 @@ fn of_topics(choice: &ClusterChoice, traffic: &Traffic) -> Vec<Entry> {
     named.chain(rest).collect()
 }
 
+fn of_replicas(choice: &ClusterChoice, traffic: &Traffic) -> Option<Entry> {
+    let partitions: u64 = traffic.topics.iter().map(|topic| topic.under_replicated).sum();
+    (partitions > 0).then(|| Entry {
+        tone: Tone::Warning,
+        subject: "Topics".to_owned(),
+        address: "/topics?sort=-health".to_owned(),
+        lines: vec![format!("under-replicated: {}", counted(partitions, "partition"))],
+        command: CommandLine::new(choice, "topic list"),
+    })
+}
+
 fn of_groups(choice: &ClusterChoice, traffic: &Traffic) -> Vec<Entry> {
     let mut groups: Vec<_> = traffic.groups.iter().filter(|group| group.needs_attention()).collect();
-    groups.sort_by_key(|group| Reverse((group.members > 0, group.behind)));
+    groups.sort_by_key(|group| Reverse(group.urgency()));
+    let tone = |group: &&GroupRow| if group.is_stuck() { Tone::Bad } else { Tone::Warning };
     let named = groups.iter().take(NAMED_MAX).map(|group| Entry {
-        tone: if group.finding.as_ref().is_some_and(|it| it.weight == Severity::Stuck) {
-            Tone::Bad
-        } else {
-            Tone::Warning
-        },
+        tone: tone(group),
         subject: format!("Group {}", group.name),
         address: address::group(&group.name),
         lines: match &group.finding {
@@ -142,16 +156,74 @@ fn of_groups(choice: &ClusterChoice, traffic: &Traffic) -> Vec<Entry> {
         },
         command: CommandLine::new(choice, "group explain").argument(&group.name),
     });
-    let list = |subject, lines| Entry {
-        tone: Tone::Warning,
+    let list = |tone, subject, lines| Entry {
+        tone,
         subject,
         address: "/groups?sort=-behind".to_owned(),
         lines,
         command: CommandLine::new(choice, "group list"),
     };
-    let rest = (groups.len() > NAMED_MAX)
-        .then(|| list(counted((groups.len() - NAMED_MAX) as u64, "more group"), Vec::new()));
+    let worst_of_rest = groups.iter().skip(NAMED_MAX).map(tone).max();
+    let rest = worst_of_rest
+        .map(|tone| list(tone, counted((groups.len() - NAMED_MAX) as u64, "more group"), Vec::new()));
     let missing = (!traffic.missing_groups.is_empty())
-        .then(|| list("Groups may be missing".to_owned(), traffic.missing_groups.clone()));
-    named.chain(rest).chain(missing).collect()
+        .then(|| list(Tone::Warning, "Groups may be missing".to_owned(), traffic.missing_groups.clone()));
+    let unmeasured = (traffic.unmeasured_groups > 0).then(|| {
+        let cause =
+            "the groups read too many partitions to check them all; each group's page checks it".to_owned();
+        list(Tone::Warning, counted(traffic.unmeasured_groups as u64, "unchecked group"), vec![cause])
+    });
+    named.chain(rest).chain(missing).chain(unmeasured).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use quire_client::BrokerState;
+
+    use super::super::fixtures::{brokers, group, stuck, traffic};
+    use super::*;
+
+    fn changed<T>(mut reading: Reading<T>, change: impl FnOnce(&mut T)) -> Reading<T> {
+        let Reading::Current(value) = &mut reading else { panic!("the reading has no value") };
+        change(Arc::get_mut(value).expect("the value is not shared"));
+        reading
+    }
+
+    fn subjects(health: Reading<Health>, traffic: Reading<Traffic>) -> Vec<String> {
+        let entries = collect(&ClusterChoice::default(), &Readings { health, traffic });
+        entries.iter().map(|entry| format!("{}: {}", entry.tone.class(), entry.subject)).collect()
+    }
+
+    #[test]
+    fn slow_groups_do_not_hide_a_stuck_one() {
+        let first = |members| {
+            let slow = ["a", "b", "c", "d"].map(|name| group(name, 1, Some(10), None));
+            let groups = slow.into_iter().chain([stuck("e", members)]).collect();
+            subjects(brokers(&[]), traffic(groups, Vec::new())).remove(0)
+        };
+        assert_eq!([first(1), first(0)], ["bad: Group e", "bad: 1 more group"]);
+    }
+
+    #[test]
+    fn unchecked_groups_are_a_warning() {
+        let traffic = changed(traffic(Vec::new(), Vec::new()), |it| it.unmeasured_groups = 2);
+        assert_eq!(subjects(brokers(&[]), traffic), ["warning: 2 unchecked groups"]);
+    }
+
+    #[test]
+    fn missing_replicas_are_a_warning_without_a_verdict_on_the_brokers() {
+        let traffic = || changed(traffic(Vec::new(), Vec::new()), |it| it.topics[0].under_replicated = 1);
+        assert_eq!(subjects(Reading::Pending, traffic()), ["warning: Topics"]);
+        assert_eq!(subjects(brokers(&[3]), traffic()), ["bad: Cluster"]);
+    }
+
+    #[test]
+    fn a_replaced_broker_is_explained() {
+        // All brokers of the fixture have the same address.
+        let health = changed(brokers(&[]), |it| it.report.status.brokers[0].state = BrokerState::Fenced);
+        let entries = collect(&ClusterChoice::default(), &Readings { health, traffic: Reading::Pending });
+        assert!(entries[0].lines[1].contains("broker 2"), "{:?}", entries[0].lines);
+    }
 }

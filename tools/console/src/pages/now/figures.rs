@@ -7,8 +7,8 @@ use quire_command::output::{bytes, thousands};
 use super::Readings;
 use super::attention::DISK_WARNING_TIME;
 use super::sentence::rounded;
-use crate::monitor::{Disk, Health, Reading, TopicRow, Traffic};
-use crate::pages::list::{figure, format_rate};
+use crate::monitor::{Disk, Health, Reading, TopicRow, Traffic, used_percent};
+use crate::pages::list::{figure, format_lag, format_rate};
 use crate::view;
 
 /// Internal topics do not count. A total is unknown if one of its parts is.
@@ -63,17 +63,16 @@ fn total_lag(traffic: &Traffic) -> Option<String> {
     let readers = || traffic.groups.iter().filter(|group| !group.topics.is_empty());
     let lag: u64 = readers().map(|group| group.lag).sum::<Option<u64>>()?;
     let is_inexact = readers().any(|group| group.is_lag_inexact && group.lag > Some(0));
-    Some(format!("{}{}", if is_inexact { "~" } else { "" }, thousands(lag)))
+    Some(format_lag(lag, is_inexact))
 }
 
 fn disk_row(disk: &Disk) -> Markup {
-    let percent =
-        (100.0 * disk.size_bytes.saturating_sub(disk.free_bytes) as f64 / disk.size_bytes as f64).round();
+    let percent = used_percent(disk.size_bytes, disk.free_bytes);
     let is_urgent = disk.full_in.is_some_and(|left| left < DISK_WARNING_TIME);
     html! {
         tr {
             td { (disk.broker) }
-            td.used { progress.warning[percent >= 90.0] max="100" value=(percent) aria-label={ "Disk of broker " (disk.broker) } {} " " (percent) "%" }
+            td.used { progress.warning[percent >= 90] max="100" value=(percent) aria-label={ "Disk of broker " (disk.broker) } {} " " (percent) "%" }
             td.number { (bytes(disk.free_bytes)) }
             td.number.warning[is_urgent] {
                 @match disk.full_in {

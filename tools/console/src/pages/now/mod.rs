@@ -2,6 +2,8 @@
 
 mod attention;
 mod figures;
+#[cfg(test)]
+mod fixtures;
 mod sample;
 mod sentence;
 

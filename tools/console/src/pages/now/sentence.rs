@@ -1,4 +1,4 @@
-//! The page's title: one sentence about the brokers and the group that is furthest behind.
+//! The page's title: one sentence about the brokers and the group that needs attention most.
 
 use std::time::Duration;
 
@@ -59,26 +59,26 @@ fn clauses(readings: &Readings) -> Vec<Clause<'_>> {
 
 /// Returns the verdict of `quire cluster status`, without its advice.
 fn about_brokers(report: &ClusterReport) -> String {
-    let verdict = summarize_health(report).text;
-    let verdict = verdict.split("; ").next().unwrap_or_default();
-    // Several warnings would fill lines. The findings list them.
-    let warnings = verdict.strip_prefix("all well").map(|warnings| match report.findings.len() {
-        0 | 1 => warnings.to_owned(),
-        count => format!(", apart from {count} warnings"),
+    let verdict = summarize_health(report);
+    let state = verdict.state.unwrap_or_else(|| match report.status.brokers.len() {
+        1 => "the broker is well".to_owned(),
+        2 => "both brokers are well".to_owned(),
+        brokers => format!("all {brokers} brokers are well"),
     });
-    match (warnings, report.status.brokers.len()) {
-        (None, _) => verdict.to_owned(),
-        (Some(warnings), 1) => format!("the broker is well{warnings}"),
-        (Some(warnings), 2) => format!("both brokers are well{warnings}"),
-        (Some(warnings), brokers) => format!("all {brokers} brokers are well{warnings}"),
+    match report.findings.as_slice() {
+        [warning] if verdict.is_well => format!("{state}, but {}", warning.summary),
+        // Several warnings would fill lines. The findings list them.
+        warnings @ [_, _, ..] if verdict.is_well => {
+            format!("{state}, apart from {} warnings", warnings.len())
+        }
+        _ => state,
     }
 }
 
 /// Only an administrator is sure to see all topics and groups.
 fn about_groups(traffic: &Traffic, is_administrator: bool) -> Clause<'_> {
     let troubled = || traffic.groups.iter().filter(|group| group.needs_attention());
-    // A group that was abandoned long ago is furthest behind, but a running one matters more.
-    if let Some(worst) = troubled().max_by_key(|group| (group.members > 0, group.behind)) {
+    if let Some(worst) = troubled().max_by_key(|group| group.urgency()) {
         let others = match troubled().count() as u64 - 1 {
             0 => String::new(),
             1 => ", and 1 more group needs attention".to_owned(),
@@ -125,62 +125,11 @@ pub fn rounded(length: Duration) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
-    use quire_client::{Broker, BrokerId, BrokerState, BrokerStatus, ClusterStatus, GroupState, Timestamp};
     use quire_command::failure::{Exit, Failure};
 
+    use super::super::fixtures::{brokers, group, stuck, traffic};
     use super::*;
-    use crate::monitor::{Charts, Health, TopicRow};
-
-    fn brokers(unasked: &[u32]) -> Reading<Health> {
-        let broker = |id| BrokerStatus {
-            broker: Broker { id: BrokerId(id), host: "h".into(), port: 1, rack: None },
-            epoch: 1,
-            state: BrokerState::Unfenced,
-            leads: 1,
-            preferred: 1,
-            replicas: 1,
-            in_sync: 1,
-        };
-        let report = ClusterReport::from(ClusterStatus {
-            controller: Some(BrokerId(1)),
-            brokers: [1, 2, 3].map(broker).into(),
-            unasked: unasked.iter().copied().map(BrokerId).collect(),
-            ..ClusterStatus::default()
-        });
-        Reading::Current(Arc::new(Health { report, disks: Vec::new() }))
-    }
-
-    fn group(name: &str, members: u32, behind_s: Option<u64>, trend: Option<Trend>) -> GroupRow {
-        GroupRow {
-            lags: Default::default(),
-            seconds_behind: Default::default(),
-            name: name.into(),
-            state: GroupState::Stable,
-            members,
-            topics: vec!["flights".into()],
-            lag: behind_s,
-            is_lag_inexact: false,
-            behind: behind_s.map(Duration::from_secs),
-            recent_lags: Vec::new(),
-            trend,
-            finding: None,
-        }
-    }
-
-    fn traffic(groups: Vec<GroupRow>, missing_groups: Vec<String>) -> Reading<Traffic> {
-        let (topics, charts) = (vec![TopicRow::default()], Charts::default());
-        Reading::Current(Arc::new(Traffic {
-            timeline: Default::default(),
-            at: Timestamp(0),
-            topics,
-            groups,
-            missing_groups,
-            unmeasured_groups: 0,
-            charts,
-        }))
-    }
+    use crate::monitor::Health;
 
     fn sentence(health: Reading<Health>, traffic: Reading<Traffic>) -> String {
         let text =
@@ -197,6 +146,10 @@ mod tests {
             (
                 vec![billing(None), group("old", 0, Some(900_000), None)],
                 "billing is 4 minutes behind, and 1 more group needs attention",
+            ),
+            (
+                vec![billing(None), stuck("audit", 1)],
+                "audit needs attention, and 1 more group needs attention",
             ),
             (vec![group("old", 0, Some(900_000), None)], "old is 10 days behind and has no members"),
             (vec![group("a", 1, Some(3), Some(Trend::Rising))], "a is keeping up"),

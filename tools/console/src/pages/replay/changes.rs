@@ -92,6 +92,7 @@ impl IntoTopic {
 
 impl Change for IntoTopic {
     const PATH: &'static str = "/changes/replay-into-topic";
+    const PREVIEW_TIMEOUT: Duration = DRY_RUN_TIMEOUT.saturating_mul(2);
 
     async fn preview(&mut self, context: &Arc<Context>) -> Result<Preview, Failure> {
         let client = &context.client;
@@ -158,6 +159,7 @@ impl ToOrigin {
 
 impl Change for ToOrigin {
     const PATH: &'static str = "/changes/send-dead-letters-back";
+    const PREVIEW_TIMEOUT: Duration = DRY_RUN_TIMEOUT.saturating_mul(2);
 
     async fn preview(&mut self, context: &Arc<Context>) -> Result<Preview, Failure> {
         let selection = end_in_the_past(&context.client, self.selection()?).await?;

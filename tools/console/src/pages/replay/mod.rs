@@ -65,7 +65,8 @@ async fn page(
     if !topics.iter().any(|topic| topic.name == query.topic)
         && let Err(error) = context.client.admin().describe_topic_metadata(&query.topic).await
     {
-        return Ok(page(view::failure(&connect::existing_topic_failure(&query.topic, error))).into_response());
+        let error = PageError::from(connect::existing_topic_failure(&query.topic, error));
+        return Ok((error.status(), page(view::failure(error.failure()))).into_response());
     }
     if query.from.is_empty() {
         return Ok(match tokio::time::timeout(LAST_RECORD_WAIT, last_window_address(&context, &query)).await {

@@ -56,9 +56,10 @@ impl Change for StopUnderLoad {
         let effect = html! {
             ol.steps {
                 li { "Creates a topic with " (partitions) " partitions and " (REPLICAS) " replicas, and writes numbered records with the default acknowledgements." }
-                li { "Stops broker " (self.broker) " meanwhile. The stop is orderly, as on SIGTERM: the broker hands over its leaderships." }
+                li { "Stops broker " (self.broker) " meanwhile. It shuts down cleanly, as on SIGTERM, and hands over its leaderships." }
                 li { "Reads back every acknowledged record from the other brokers, and deletes the topic. The broker stays stopped." }
             }
+            p.muted { "If 'quire dev' stops during the test, the topic " code { "stop-under-load-…" } " remains." }
             (warnings)
             p.label { "A harder test on the command line: it kills leaders with kill -9, in a cluster of its own" }
             (CommandLine::new(&ClusterChoice::default(), "drill"))
