@@ -153,9 +153,10 @@ pub use admin::{
     Acl, AclOperation, Admin, Authority, Broker, BrokerDetails, BrokerLoad, BrokerState, BrokerStatus,
     ClusterDescription, ClusterReport, ClusterStatus, ElectionCandidate, ElectionPlan, FeatureLevel, Finding,
     GroupDescription, GroupMember, GroupOffset, GroupProgress, GroupReport, GroupReports, GroupState,
-    GroupSummary, Groups, InSyncCheck, MemberPartition, NewTopic, PartitionDescription, PartitionMove,
-    ProgressLog, RebalancePlan, RecordAges, RemovedMember, ReplicaLog, RewoundOffset, SuspectReplica,
-    TopicAlteration, TopicDefaults, TopicDescription, TopicSummary, UnwritableBroker, User, WrongClock,
+    GroupSummary, Groups, InSyncCheck, MemberDetails, MemberPartition, NewTopic, PartitionDescription,
+    PartitionMove, ProgressLog, RebalancePlan, RecordAges, RemovedMember, ReplicaLog, RewoundOffset,
+    SuspectReplica, TopicAlteration, TopicDefaults, TopicDescription, TopicSummary, UnwritableBroker, User,
+    WrongClock,
 };
 pub use client::Client;
 pub use client_builder::ClientBuilder;

@@ -394,8 +394,14 @@ pub const GROUP_MEMBERS_MAX: usize = 1000;
 /// Most partitions of one broker that a member can read at once, unless its heartbeats say otherwise. It is
 /// the clients' default, and the limit of older clients, which do not send it.
 pub const GROUP_MEMBER_READS_DEFAULT: usize = 3392;
-/// Most topics that one member subscribes to.
+/// Most topics that one native member subscribes to.
 pub const GROUP_TOPICS_MAX: usize = 256;
+/// Most topics that one member of Kafka's consumer protocol subscribes to, by name and by pattern.
+pub const GROUP_CONSUMER_TOPICS_MAX: usize = 4096;
+/// Longest pattern that a member subscribes to (bytes).
+pub const GROUP_PATTERN_BYTES_MAX: usize = 16 * 1024;
+/// Memory for a compiled pattern, and as much again for matching it (bytes).
+pub const GROUP_PATTERN_MEMORY_MAX: usize = 1024 * 1024;
 /// Most partitions in all topics that a group's members subscribe to, checked at each join or subscription.
 pub const GROUP_PARTITIONS_MAX: usize = 32 * 1024;
 /// Most partitions for which one group has committed offsets.
@@ -414,6 +420,8 @@ pub const GROUP_PENDING_MEMBER_IDS_MAX: usize = 4096;
 pub const COMMIT_METADATA_BYTES_MAX: usize = 4096;
 /// Default session timeout of a group member.
 pub const GROUP_SESSION_DEFAULT: Duration = Duration::from_secs(10);
+/// Session timeout of a member of Kafka's consumer protocol, whose requests have no field for it. It is Kafka's default.
+pub const GROUP_CONSUMER_SESSION: Duration = Duration::from_secs(45);
 /// Shortest session timeout that a member may request.
 pub const GROUP_SESSION_MIN: Duration = Duration::from_secs(1);
 /// Longest session timeout that a member may request.

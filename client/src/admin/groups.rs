@@ -67,7 +67,7 @@ pub struct GroupDescription {
     pub coordinator: BrokerId,
     /// The name of the group's partition assignor.
     pub assignor: String,
-    /// The protocol the group's members speak.
+    /// The protocol of the group's members: `native`, Kafka's `consumer` or `classic`, or `mixed` if they differ.
     pub protocol: String,
     /// The group's members, by id.
     pub members: Vec<GroupMember>,
@@ -91,6 +91,18 @@ pub struct GroupReport {
     pub removed: Vec<RemovedMember>,
     /// Committed offsets that members moved back lately, the latest last. Empty after another broker became the coordinator.
     pub rewound: Vec<RewoundOffset>,
+    /// The protocol and pattern of each member, by member id.
+    pub member_details: BTreeMap<String, MemberDetails>,
+}
+
+/// The protocol and pattern of a group's member.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct MemberDetails {
+    /// `native`, or Kafka's `consumer` or `classic`.
+    pub protocol: String,
+    /// The regular expression that the member subscribes to. [`GroupMember::topics`] includes its matches.
+    pub pattern: Option<String>,
 }
 
 /// A committed offset that a member moved back, usually because the log did not contain it.
@@ -565,6 +577,13 @@ fn decode_summary(group: control::GroupSummary) -> GroupSummary {
 
 pub(super) fn decode_report(answer: control::DescribeGroupResponse) -> Result<GroupReport, Error> {
     let group = answer.group.ok_or_else(|| wrong_response_error("describe group"))?;
+    let details = |member: &control::GroupMember| {
+        // An older broker has only groups of one protocol.
+        let protocol = if member.protocol.is_empty() { &answer.protocol } else { &member.protocol }.clone();
+        let pattern = Some(member.pattern.clone()).filter(|pattern| !pattern.is_empty());
+        (member.member.clone(), MemberDetails { protocol, pattern })
+    };
+    let member_details = answer.members.iter().map(details).collect();
     let description = GroupDescription {
         summary: decode_summary(group),
         coordinator: BrokerId(answer.broker_id),
@@ -584,6 +603,7 @@ pub(super) fn decode_report(answer: control::DescribeGroupResponse) -> Result<Gr
         },
         removed: answer.removed.into_iter().map(decode_removed_member).collect(),
         rewound: answer.rewound.into_iter().map(decode_rewound_offset).collect(),
+        member_details,
     })
 }
 

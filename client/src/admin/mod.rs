@@ -42,7 +42,7 @@ pub use defaults::TopicDefaults;
 pub use elections::{ElectionCandidate, ElectionPlan};
 pub use groups::{
     GroupDescription, GroupMember, GroupOffset, GroupProgress, GroupReport, GroupState, GroupSummary, Groups,
-    MemberPartition, ProgressLog, RemovedMember, RewoundOffset,
+    MemberDetails, MemberPartition, ProgressLog, RemovedMember, RewoundOffset,
 };
 
 use crate::client::Client;

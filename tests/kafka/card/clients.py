@@ -16,8 +16,11 @@ class Client(NamedTuple):
     lacks: dict[str, str] = {}  # names of checks, separated by spaces -> the reason on the client's side
     in_flight: int = 1  # unanswered batches that its idempotent producer sends to one partition
     config_for: str = "python"  # the form of `quire kafka client-config` that its driver takes
+    has_consumer_protocol: bool = False  # whether its driver takes the rows whose names start with consumer_
 
     def reason_to_omit(self, check: Callable[..., object]) -> str | None:
+        if check.__name__.startswith("consumer_") and not self.has_consumer_protocol:
+            return "uses only the classic protocol"
         return next((why for names, why in self.lacks.items() if check.__name__ in names.split()), None)
 
 
@@ -59,7 +62,13 @@ CLIENTS = [
         },
         config_for="librdkafka",
     ),
-    Client("confluent-kafka", "2.16.1 for Python, on librdkafka 2.16", python("drive_confluent.py"), in_flight=5),
+    Client(
+        "confluent-kafka",
+        "2.16.1 for Python, on librdkafka 2.16",
+        python("drive_confluent.py"),
+        in_flight=5,
+        has_consumer_protocol=True,
+    ),
     Client(
         "confluent-kafka-2.4",
         "2.4.0 for Python, on librdkafka 2.4, of 2024",
@@ -75,9 +84,9 @@ CLIENTS = [
     ),
     Client("aiokafka", "0.14.0", python("drive_aiokafka.py"), AIOKAFKA_LACKS),
     Client("aiokafka-0.11", "0.11.0, of 2024", python("drive_aiokafka.py", installs.older_python), AIOKAFKA_LACKS),
-    Client("java", "Apache's kafka-clients 4.4.0", java, in_flight=5, config_for="java"),
+    Client("java", "Apache's kafka-clients 4.4.0", java, in_flight=5, config_for="java", has_consumer_protocol=True),
     Client("java-3.7", "Apache's kafka-clients 3.7.1, of 2024", older_java, in_flight=5, config_for="java"),
-    Client("franz-go", "1.22.3", go("bin/franz")),
+    Client("franz-go", "1.22.3", go("bin/franz"), has_consumer_protocol=True),
     Client("franz-go-1.17", "1.17.1, of 2024", go("older/franz")),
     Client("sarama", "IBM's 1.62.0", go("bin/sarama"), SARAMA_LACKS),
     Client("sarama-1.43", "IBM's 1.43.3, of 2024", go("older/sarama"), OLDER_SARAMA_LACKS),

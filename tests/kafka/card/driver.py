@@ -12,8 +12,9 @@ Both directions carry one JSON object a line, with the `id` of the job. Bytes ar
     produce         acks, codec, idempotent         sends each record as it comes; the client id is the topic
     consume         partitions                      reads from the start without a group, until the input ends
     join            cooperative, instance, commit,  reads in the group named as the topic, until the input ends; then
-                    pattern                         commits its position, or the offset `commit` for partition 0. With a
-                                                    pattern, it reads the topics that match instead
+                    pattern, protocol               commits its position, or the offset `commit` for partition 0. With a
+                                                    pattern, it reads the topics that match instead. `protocol` is
+                                                    classic or consumer
     offset_at       time                            the first offset of partition 0 at or after that time
     create_topic    partitions, replicas, settings
     grow_topic      partitions
@@ -136,7 +137,8 @@ class Session:
         return self.start("produce", acks=acks, codec=codec, idempotent=idempotent, **more)
 
     def member(self, **options: Any) -> Job:
-        return self.start("join", **{"cooperative": False, "instance": None, "commit": None, "pattern": None} | options)
+        defaults = {"cooperative": False, "instance": None, "commit": None, "pattern": None, "protocol": "classic"}
+        return self.start("join", **defaults | options)
 
     def produce(self, records: list[Record], **options: Any) -> list[Record]:
         with self.producer(**options) as producer:

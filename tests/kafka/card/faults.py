@@ -100,5 +100,24 @@ def killed(cluster, client, topic):
         wait_for("the member's commits", lambda: sum(filter(None, cluster.committed(topic))) == len(stored))
 
 
+def consumer_killed(cluster, client, topic):
+    """group.protocol=consumer: coordinator killed"""
+    cluster.create(topic, 3)
+    with client.member(protocol="consumer") as member:
+
+        def pass_records(count):
+            cluster.produce(topic, numbered(count - 10, count))
+            assert_equal(sorted(contents(member.read(count))), sorted(contents(numbered(0, count))))
+            wait_for("the member's commits", lambda: sum(filter(None, cluster.committed(topic))) == count)
+
+        pass_records(10)
+        generation = cluster.group(topic)["generation"]
+        for number in cluster.BROKERS:  # one of them is the coordinator
+            yield lambda: cluster.kill(number)
+            pass_records(10 + 10 * number)
+            yield cluster.heal
+        assert_equal((cluster.group(topic)["generation"], member.events["revoked"]), (generation, []))
+
+
 RELAYED = [lost_answers, late_retry]
-KILLS = [killed_in_flight, killed]
+KILLS = [killed_in_flight, killed, consumer_killed]

@@ -4,11 +4,12 @@ from concurrent.futures import ThreadPoolExecutor
 
 from harness.quire import Cluster
 
-from .checks import CHECKS
+from . import checks, consumer_protocol
 from .driver import Driver, Session
 from .faults import KILLS, RELAYED
 from .security import SECURED, SecuredCluster
 
+CHECKS = checks.CHECKS + consumer_protocol.CHECKS
 ROWS = CHECKS + SECURED + RELAYED + KILLS
 # Checks mostly wait for the timers of clients.
 CHECKS_AT_ONCE = 10
@@ -53,8 +54,8 @@ class Grading:
         self.failed.add(cell)
         return None
 
-    def independently(self, quire, checks):
-        work = [(cell, check, *arguments) for check in checks for cell, arguments in self.cells(quire, check)]
+    def independently(self, quire, rows):
+        work = [(cell, check, *arguments) for check in rows for cell, arguments in self.cells(quire, check)]
         list(self.pool.map(lambda one: self.attempt(quire, *one), work))
 
     def in_step(self, cluster, check):

@@ -17,7 +17,7 @@ SETUPS = ["dev", "cluster"]
 HEAD = """# Kafka's clients and programs
 
 `tests/kafka/run` writes this page. ✓ works, ✗ fails, – is left out for a reason on the client's side, given below.
-Quire does not serve transactions or `group.protocol=consumer`.
+Quire does not serve transactions.
 
 ## Programs
 
@@ -28,6 +28,7 @@ CLIENTS_HEAD = """
 
 Each row runs against `quire dev` and a cluster of three; those from TLS on run against the cluster only.
 Java, confluent-kafka and rdkafka have five batches in flight when their leader is killed, the others one.
+The rows of `group.protocol=consumer` run with the newest Java, confluent-kafka and franz-go; the other drivers use only the classic protocol.
 """
 
 

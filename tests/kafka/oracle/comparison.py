@@ -10,10 +10,11 @@ from harness.quire import Dev, Standalone
 
 from .connection import offered
 from .dialogue import Dialogue
-from .scripts import batches, groups, logins, odd, records, settings, topics
+from .scripts import batches, consumer_groups, groups, logins, odd, records, settings, topics
 from .shapes import UNLISTED
 
 SCRIPTS = topics.SCRIPTS + settings.SCRIPTS + records.SCRIPTS + groups.SCRIPTS + batches.SCRIPTS
+SCRIPTS += consumer_groups.SCRIPTS
 SCRIPTS += odd.SCRIPTS + logins.SCRIPTS
 # Gives Kafka a second listener, with SASL.
 WITH_LOGINS = """

@@ -2,6 +2,7 @@
 import json
 import re
 
+from card.consumer_protocol import native_member
 from harness import processes
 from harness.installs import jars, java
 from harness.processes import assert_equal, wait_for
@@ -72,6 +73,25 @@ def consumer_groups(quire, topic):
     assert topic not in quire.names("group"), "the group is still there"
 
 
+def consumer_protocol(quire, topic):
+    """A console consumer with `group.protocol=consumer` and a native one share a group."""
+    quire.create(topic, 2)
+    options = ("--topic", topic, "--group", topic, "--command-property", "group.protocol=consumer")
+    command = [*java(f"{PACKAGE}.consumer.ConsoleConsumer"), "--bootstrap-server", quire.address, *options]
+    call = tool(quire, f"{PACKAGE}.consumer.group.ConsumerGroupCommand")
+    consumer = processes.start(command, quire.folder / "console-consumer.log")
+    try:
+        with native_member(quire, topic):
+            wait_for("a partition each", lambda: [len(one["assigned"]) for one in quire.group(topic)["members"]] == [1, 1])
+            assert_shows(call("--list", "--state", "--type", "consumer"), rf"^{topic} +Consumer +Stable")
+            assert_shows(call("--describe", "--group", topic, "--state"), r" uniform +Stable +2")
+            members = [rf"^{topic} +{re.escape(one['id'])} .* {topic}:\d .* {topic}:\d" for one in quire.group(topic)["members"]]
+            assert_shows(call("--describe", "--group", topic, "--members", "--verbose"), *members)
+            assert_shows(quire("group", "describe", topic), "protocol mixed", r"^ *\d +\S+ +consumer ", r"^ *\d +\S+ +native ")
+    finally:
+        processes.kill(consumer)
+
+
 def get_offsets(quire, topic):
     quire.create(topic)
     time = 1_357_000_000_000
@@ -99,7 +119,7 @@ def producer_perf_test(quire, topic):
 def run(setup, folder, report):
     jars()
     with setup(folder / "tools") as quire:
-        for check in (console, topics, configs, consumer_groups, get_offsets, log_dirs, producer_perf_test):
+        for check in (console, topics, configs, consumer_groups, consumer_protocol, get_offsets, log_dirs, producer_perf_test):
             name = check.__name__.replace("_", "-")
             with report.catching(f"tools: {name}"):
                 check(quire, name)

@@ -44,6 +44,9 @@ pub(super) fn format_group(snapshot: &Snapshot, compacted: &BTreeSet<String>, pa
         ("BEHIND", Align::Right),
         ("EXPIRES IN", Align::Right),
     ];
+    if is_mixed(snapshot) {
+        columns.insert(2, ("PROTOCOL", Align::Left));
+    }
     if several {
         columns.insert(0, ("TOPIC", Align::Left));
     }
@@ -73,13 +76,26 @@ pub(super) fn format_group(snapshot: &Snapshot, compacted: &BTreeSet<String>, pa
     // A static member that left for a while keeps its partitions.
     let idle = snapshot.group.members.iter().filter(|member| member.assigned.is_empty() && !member.is_away);
     for member in idle {
-        text.push_str(&format!(" {} at {} has no partition\n", member_name(member), member.host));
+        let protocol = match is_mixed(snapshot) {
+            true => format!(" ({})", output::one_line(snapshot.protocol_of(member))),
+            false => String::new(),
+        };
+        text.push_str(&format!(" {}{protocol} at {} has no partition\n", member_name(member), member.host));
+    }
+    let patterns = snapshot.group.members.iter().filter_map(|member| snapshot.pattern_of(member));
+    for pattern in patterns.collect::<BTreeSet<_>>() {
+        text.push_str(&format!(" subscribed to the pattern {}\n", output::one_line(pattern)));
     }
     if let Some(first) = explain(snapshot, snapshot).first() {
         let name = output::shell_quote(&output::one_line(&snapshot.group.summary.name));
         text.push_str(&format!(" {} → quire group explain {name}\n", first.what));
     }
     text
+}
+
+/// Returns whether the members use several protocols, so that each one's is shown.
+fn is_mixed(snapshot: &Snapshot) -> bool {
+    snapshot.group.protocol == "mixed"
 }
 
 fn partition_row(snapshot: &Snapshot, progress: &GroupProgress) -> Vec<String> {
@@ -91,6 +107,9 @@ fn partition_row(snapshot: &Snapshot, progress: &GroupProgress) -> Vec<String> {
         member.map_or_else(dash, |member| member.host.clone()),
         progress.committed.map_or_else(dash, |offset| thousands(offset.0)),
     ];
+    if is_mixed(snapshot) {
+        cells.insert(2, member.map_or_else(dash, |member| output::one_line(snapshot.protocol_of(member))));
+    }
     match &progress.log {
         Ok(log) => {
             cells.push(thousands(log.end.0));
@@ -142,6 +161,8 @@ struct MemberJson {
     client: String,
     host: String,
     generation: i32,
+    protocol: String,
+    pattern: Option<String>,
     topics: Vec<String>,
     assigned: Vec<MemberPartitionJson>,
     revoking: Vec<MemberPartitionJson>,
@@ -184,14 +205,14 @@ pub(super) fn json(snapshot: &Snapshot) -> GroupJson {
         protocol: group.protocol.clone(),
         since_ms: group.since.map(millis),
         offsets_retention_ms: snapshot.offsets_retention.map(millis),
-        members: group.members.iter().map(member_json).collect(),
+        members: group.members.iter().map(|member| member_json(snapshot, member)).collect(),
         partitions: snapshot.progress.iter().map(|progress| partition_json(snapshot, progress)).collect(),
         lag: (!snapshot.progress.is_empty()).then(|| logs().map(|log| log.lag).sum()),
         behind_ms: logs().filter_map(|log| log.behind).max().map(millis),
     }
 }
 
-fn member_json(member: &quire_client::GroupMember) -> MemberJson {
+fn member_json(snapshot: &Snapshot, member: &quire_client::GroupMember) -> MemberJson {
     let partitions = |partitions: &[MemberPartition]| {
         let json = |partition: &MemberPartition| MemberPartitionJson {
             topic: partition.topic.clone(),
@@ -206,6 +227,8 @@ fn member_json(member: &quire_client::GroupMember) -> MemberJson {
         client: member.client_name.clone(),
         host: member.host.clone(),
         generation: member.epoch,
+        protocol: snapshot.protocol_of(member).to_owned(),
+        pattern: snapshot.pattern_of(member).map(str::to_owned),
         topics: member.topics.clone(),
         assigned: partitions(&member.assigned),
         revoking: partitions(&member.revoking),

@@ -36,6 +36,8 @@ pub enum Feature {
     ElectionByContents,
     /// The topic setting `key.index.enable`. Older brokers stop at a setting that they cannot parse.
     KeyIndex,
+    /// Members of Kafka's consumer protocol (KIP-848), and groups that mix classic members with others.
+    ConsumerGroups,
 }
 
 impl Level {
@@ -66,7 +68,7 @@ impl Feature {
             | Feature::ClassicGroups
             | Feature::DecreasingAppendTimes
             | Feature::RelievedBrokers => Level(1),
-            Feature::ElectionByContents | Feature::KeyIndex => Level(2),
+            Feature::ElectionByContents | Feature::KeyIndex | Feature::ConsumerGroups => Level(2),
         }
     }
 }

@@ -11,7 +11,7 @@ use super::Groups;
 use super::assignment::Assignor;
 use super::classic::subscription;
 use super::records::{
-    ClassicMember, ClassicProtocol, CommittedOffset, Generation, MemberRecord, Phase, Protocol,
+    ClassicMember, ClassicProtocol, CommittedOffset, Generation, MemberKind, MemberRecord, Phase, Protocol,
 };
 use super::state::Group;
 use super::topics::{Partitions, Topics};
@@ -97,6 +97,29 @@ pub struct MemberDescription {
     pub silent_for: Option<Duration>,
     /// The protocol data of a classic member; `None` for a native member.
     pub classic: Option<ClassicDescription>,
+}
+
+impl GroupDescription {
+    /// Returns the protocol of all members as users see it, or `mixed`.
+    pub fn protocol_name(&self) -> &'static str {
+        let mut names = self.members.iter().map(MemberDescription::protocol_name);
+        match names.next() {
+            None => self.summary.protocol.name(),
+            Some(first) if names.all(|name| name == first) => first,
+            Some(_) => "mixed",
+        }
+    }
+}
+
+impl MemberDescription {
+    /// Returns the member's protocol as users see it.
+    pub fn protocol_name(&self) -> &'static str {
+        match (&self.classic, self.record.kind) {
+            (Some(_), _) => "classic",
+            (None, MemberKind::Consumer) => "consumer",
+            (None, MemberKind::Native) => "native",
+        }
+    }
 }
 
 /// The opaque protocol data that a classic member and its group leader exchanged.
@@ -226,6 +249,8 @@ impl Group {
                 session: member.session,
                 rebalance: member.rebalance,
                 principal: Some(member.principal.clone()),
+                kind: MemberKind::Consumer,
+                pattern: None,
             },
             epoch: self.generation(),
             target: assigned.clone(),

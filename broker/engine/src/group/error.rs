@@ -77,6 +77,17 @@ pub enum CoordinatorError {
         /// The member epoch or generation in the request.
         given: Generation,
     },
+    /// A member of Kafka's consumer protocol commits or fetches offsets in the wrong epoch. It may retry after
+    /// its next heartbeat.
+    #[error("member \"{member}\" is in epoch {have}, not in {given}")]
+    StaleConsumerEpoch {
+        /// The member's id.
+        member: Arc<str>,
+        /// The member's current epoch.
+        have: Generation,
+        /// The epoch in the request.
+        given: Generation,
+    },
     /// A classic member must repeat its join with this id.
     #[error("the member joins with a second request, as \"{member}\"")]
     MemberIdRequired {
@@ -165,9 +176,9 @@ impl CoordinatorError {
             CoordinatorError::UnknownMember { .. } => ErrorCode::UnknownMember,
             CoordinatorError::WrongPrincipal { .. } => ErrorCode::NotAuthorized,
             CoordinatorError::FencedMemberEpoch { .. } => ErrorCode::FencedMemberEpoch,
-            CoordinatorError::StaleMemberEpoch { .. } | CoordinatorError::Rebalancing { .. } => {
-                ErrorCode::StaleMemberEpoch
-            }
+            CoordinatorError::StaleMemberEpoch { .. }
+            | CoordinatorError::StaleConsumerEpoch { .. }
+            | CoordinatorError::Rebalancing { .. } => ErrorCode::StaleMemberEpoch,
             CoordinatorError::MemberIdRequired { .. } => ErrorCode::UnknownMember,
             CoordinatorError::OtherProtocol { .. } => ErrorCode::NotPossible,
             CoordinatorError::OlderBrokers => ErrorCode::Unavailable,

@@ -1,4 +1,4 @@
-//! Handles the heartbeats of native members, which also join and leave with them.
+//! Handles the heartbeats of native members and of Kafka's consumer protocol. Members also join and leave with them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -9,7 +9,9 @@ use quire_protocol::{Timestamp, limits};
 
 use super::assignment::assign;
 use super::error::Result;
-use super::records::{CurrentAssignment, Generation, GroupRecord, MemberRecord, Protocol, Record};
+use super::records::{
+    CurrentAssignment, Generation, GroupRecord, MemberKind, MemberRecord, Protocol, Record,
+};
 use super::request::{Heartbeat, HeartbeatResponse, Response};
 use super::state::GroupKind;
 use super::{CoordinatorError, GroupUpdate, Groups};
@@ -26,6 +28,7 @@ impl Groups {
         mut request: Heartbeat,
     ) -> HeartbeatResult {
         validate_heartbeat(&request)?;
+        self.check_instance(&request)?;
         match request.epoch {
             Generation::JOIN_EPOCH => {
                 if request.member.is_empty() {
@@ -40,13 +43,14 @@ impl Groups {
     }
 
     fn join(&mut self, now: Timestamp, request: Heartbeat) -> HeartbeatResult {
-        let Some(topics) = requested_topics(&request).filter(|topics| !topics.is_empty()) else {
+        let record = self.member_record(&request);
+        if request.kind == MemberKind::Native && record.topics.is_empty() {
             return Err(CoordinatorError::Invalid(
                 "a member that joins names the topics that it subscribes to",
             ));
-        };
-        let predecessor = self.check_join(&request, &topics)?;
-        let record = self.member_record(&request, topics);
+        }
+        record.check_topic_count()?;
+        let predecessor = self.check_join(&request, &record.topics)?;
         let known = predecessor.as_ref().unwrap_or(&request.member);
         self.check_growth_quota(&request.group, known, &record)?;
         let mut change = GroupUpdate::of(self, &request.group, now);
@@ -59,8 +63,9 @@ impl Groups {
         if change.update_reads_max(&request) || needs_reassignment {
             change.start_generation();
         }
-        // A member that joins has lost its partitions. Only its next heartbeat shows which ones it has.
-        change.reconcile(&request.member, false);
+        // A member that joins has lost its partitions. A native member's join may be a delayed one, so only its next
+        // heartbeat shows which ones it has. Kafka's clients report their partitions only when they change.
+        change.reconcile(&request.member, request.kind == MemberKind::Consumer);
         let response = change.heartbeat_response(&request, true);
         Ok((change.finish(), response))
     }
@@ -106,7 +111,12 @@ impl Groups {
         Ok(())
     }
 
-    fn check_growth_quota(&self, group: &Arc<str>, member: &Arc<str>, record: &MemberRecord) -> Result<()> {
+    pub(super) fn check_growth_quota(
+        &self,
+        group: &Arc<str>,
+        member: &Arc<str>,
+        record: &MemberRecord,
+    ) -> Result<()> {
         let known = self.groups.get(group).and_then(|state| state.native().members.get(member));
         let known = known.map_or(0, MemberRecord::stored_bytes);
         let principal = record.principal.as_deref().unwrap_or_default();
@@ -114,7 +124,7 @@ impl Groups {
     }
 
     /// Checks that the group has few enough partitions for its assignment to be stored and sent.
-    fn check_partitions(&self, request: &Heartbeat, topics: &BTreeSet<Arc<str>>) -> Result<()> {
+    pub(super) fn check_partitions(&self, request: &Heartbeat, topics: &BTreeSet<Arc<str>>) -> Result<()> {
         let members = self.groups.get(&request.group).map(|state| &state.native().members);
         let others = members.into_iter().flatten().filter(|(member, _)| **member != request.member);
         let names: BTreeSet<&Arc<str>> = others.flat_map(|(_, other)| &other.topics).chain(topics).collect();
@@ -126,22 +136,25 @@ impl Groups {
         Ok(())
     }
 
-    fn member_record(&self, request: &Heartbeat, topics: BTreeSet<Arc<str>>) -> MemberRecord {
+    fn member_record(&self, request: &Heartbeat) -> MemberRecord {
         let session = request.session.unwrap_or(self.settings.session);
         let session = whole_millis(session.clamp(limits::GROUP_SESSION_MIN, limits::GROUP_SESSION_MAX));
         let rebalance = request.rebalance.unwrap_or(self.settings.rebalance);
-        MemberRecord {
+        let record = MemberRecord {
             instance: request.instance.clone(),
             rack: request.rack.clone(),
             client: request.client.clone(),
             host: request.host.clone(),
-            topics,
+            topics: BTreeSet::new(),
             assignor: request.assignor,
             session,
             // A member that gets no responses considers itself fenced only after a session timeout.
             rebalance: whole_millis(rebalance.clamp(session, limits::GROUP_REBALANCE_MAX)),
             principal: Some(request.principal.clone()),
-        }
+            kind: request.kind,
+            pattern: None,
+        };
+        record.with_subscription(request.topics.as_deref(), request.pattern.as_ref())
     }
 
     fn on_heartbeat(&mut self, now: Timestamp, request: Heartbeat) -> HeartbeatResult {
@@ -149,13 +162,9 @@ impl Groups {
         let (before, current) = (before.clone(), current.clone());
         self.check_principal(&request.group, &request.member, &request.principal)?;
         check_epoch(&request, &current)?;
-        let record = requested_topics(&request).map(|topics| MemberRecord {
-            topics,
-            assignor: request.assignor,
-            principal: Some(request.principal.clone()),
-            ..before.clone()
-        });
+        let record = before.updated_by(&request);
         if let Some(record) = &record {
+            record.check_topic_count()?;
             self.check_partitions(&request, &record.topics)?;
             self.check_growth_quota(&request.group, &request.member, record)?;
         }
@@ -178,7 +187,8 @@ impl Groups {
         let knows_assigned = after.revision == current.revision
             && after.epoch == request.epoch
             && request.seen.is_none_or(|seen| seen == after.revision)
-            && request.owned.as_ref().is_none_or(|owned| *owned == after.assigned);
+            && request.owned.as_ref().is_none_or(|owned| *owned == after.assigned)
+            && !request.is_full_consumer_state();
         let response = change.heartbeat_response(&request, !knows_assigned);
         Ok((change.finish(), response))
     }
@@ -238,7 +248,12 @@ impl MemberRecord {
 }
 
 impl GroupUpdate<'_> {
-    fn put_member(&mut self, member: &Arc<str>, before: Option<MemberRecord>, record: MemberRecord) {
+    pub(super) fn put_member(
+        &mut self,
+        member: &Arc<str>,
+        before: Option<MemberRecord>,
+        record: MemberRecord,
+    ) {
         if before.as_ref() != Some(&record) || !self.state().native().members.contains_key(member) {
             let (group, member) = (self.id.clone(), member.clone());
             self.add(Record::Member { group, member, value: Some(record) });
@@ -379,8 +394,8 @@ impl GroupUpdate<'_> {
     fn heartbeat_response(&self, request: &Heartbeat, includes_assignment: bool) -> Response {
         let state = self.state();
         let current = state.current_assignment(&request.member);
-        let session =
-            state.native().members.get(&request.member).map_or(Duration::ZERO, |member| member.session);
+        let record = state.native().members.get(&request.member);
+        let session = record.map_or(Duration::ZERO, |member| member.session);
         let calm = self.groups.settings.heartbeat_interval.min(session / 3);
         let is_stable = self.groups.is_stable(&self.id);
         Response::Heartbeat(HeartbeatResponse {
@@ -391,6 +406,7 @@ impl GroupUpdate<'_> {
             revoke_within: None,
             session,
             interval: if is_stable { calm } else { calm.min(limits::GROUP_HEARTBEAT_INTERVAL_MIN) },
+            with_pattern: record.filter(|record| record.pattern.is_some()).cloned().map(Box::new),
         })
     }
 }
@@ -411,7 +427,10 @@ fn check_epoch(request: &Heartbeat, current: &CurrentAssignment) -> Result<()> {
 }
 
 fn validate_heartbeat(request: &Heartbeat) -> Result<()> {
-    group_name::check(&request.group)?;
+    match request.kind {
+        MemberKind::Consumer if !request.group.is_empty() => group_name::check_len(&request.group)?,
+        _ => group_name::check(&request.group)?,
+    }
     check_text("member id", &request.member, limits::GROUP_MEMBER_ID_BYTES_MAX)?;
     for (what, text) in [("instance id", &request.instance), ("rack", &request.rack)] {
         let text = text.as_deref().unwrap_or("none");
@@ -427,8 +446,9 @@ fn validate_heartbeat(request: &Heartbeat) -> Result<()> {
         return Err(CoordinatorError::Invalid("a member's epoch is at least -2"));
     }
     let topics = request.topics.as_deref().unwrap_or_default();
-    if topics.len() > limits::GROUP_TOPICS_MAX {
-        return Err(too_many_error("topics of one member", topics.len(), limits::GROUP_TOPICS_MAX));
+    request.kind.check_topic_count(topics.len())?;
+    if let Some(pattern) = &request.pattern {
+        check_text("pattern", &pattern.source, limits::GROUP_PATTERN_BYTES_MAX)?;
     }
     topics.iter().try_for_each(|topic| check_text("topic's name", topic, limits::TOPIC_NAME_BYTES_MAX))
 }
@@ -446,10 +466,6 @@ pub(super) fn check_text(what: &'static str, text: &str, max: usize) -> Result<(
 
 pub(super) fn too_many_error(what: &'static str, given: usize, max: usize) -> CoordinatorError {
     CoordinatorError::TooMany { what, given, max }
-}
-
-fn requested_topics(request: &Heartbeat) -> Option<BTreeSet<Arc<str>>> {
-    request.topics.as_ref().map(|topics| topics.iter().cloned().collect())
 }
 
 /// Truncates to whole milliseconds, as in the log.

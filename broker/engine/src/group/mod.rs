@@ -5,6 +5,7 @@
 //!
 //! - Native members send heartbeats, and the coordinator assigns partitions, as in KIP-848. A partition moves
 //!   to another member after its previous owner has revoked it. Other partitions are consumed meanwhile.
+//!   Kafka's clients with `group.protocol=consumer` are such members too; `consumer` has their own rules.
 //! - [`classic`] members, which are Kafka's clients, assign partitions among themselves.
 //!
 //! [`Groups`] is the replicated state. Membership is in `heartbeat`, offsets in `offsets`. [`assignment`]
@@ -16,6 +17,7 @@
 pub mod assignment;
 mod capacity;
 pub mod classic;
+mod consumer;
 pub mod coordinator;
 pub mod description;
 mod error;
@@ -29,6 +31,7 @@ pub mod request;
 mod sessions;
 mod state;
 mod subscriber;
+mod subscription;
 pub mod topics;
 
 use std::collections::BTreeMap;
@@ -226,6 +229,11 @@ impl ReplicatedMachine for Groups {
     ) -> Result<Decision<Record, Response>, CoordinatorError> {
         let (records, response) = match request {
             Request::Heartbeat(request) => self.heartbeat(now, random, request)?,
+            Request::Rematch(request) => (self.rematch(now, &request)?, Response::Done),
+            Request::CheckMember { group, sender } => {
+                self.check_offset_fetcher(&group, &sender)?;
+                (Vec::new(), Response::Done)
+            }
             Request::Classic(_) => {
                 unreachable!("`GroupMachine` handles classic requests, because they may be parked")
             }

@@ -28,13 +28,17 @@ impl Groups {
         check_offset_count(request.offsets.len())?;
         let is_classic =
             self.groups.get(&request.group).is_some_and(|state| matches!(state.kind, GroupKind::Classic(_)));
+        let is_consumer =
+            request.sender.as_ref().is_some_and(|it| self.is_consumer(&request.group, &it.member));
         match &request.sender {
             Some(sender) if is_classic => self.check_classic_sender(&request.group, sender)?,
+            Some(sender) if is_consumer => self.check_consumer_commit(&request, sender)?,
             Some(sender) => self.check_sender(&request.group, sender)?,
             None => self.check_empty_or_new(&request.group, &request.principal)?,
         }
-        // The coordinator does not track which classic member owns which partition.
-        let owner = request.sender.as_ref().filter(|_| !is_classic).map(|sender| &sender.member);
+        // Kafka's members may commit any partition.
+        let owner =
+            request.sender.as_ref().filter(|_| !is_classic && !is_consumer).map(|sender| &sender.member);
         let mut change = GroupUpdate::of(self, &request.group, now);
         let outcomes = request.offsets.iter();
         let outcomes =

@@ -1,5 +1,6 @@
 //! The requests to a group coordinator, and their responses.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,14 +10,23 @@ use super::assignment::Assignor;
 use super::classic::request::{ClassicRequest, ClassicResponse};
 use super::description::{GroupDescription, GroupSummary};
 pub use super::member_ref::MemberRef;
-use super::records::{CommittedOffset, Generation};
+use super::records::{CommittedOffset, Generation, MemberKind, MemberRecord};
 use super::topics::Partitions;
 
 /// A request to a group coordinator.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Request {
-    /// A native member's heartbeat. It also joins and leaves with one.
+    /// The heartbeat of a native member, or of one of Kafka's consumer protocol. It also joins and leaves with one.
     Heartbeat(Heartbeat),
+    /// Replaces the matches of a member's pattern.
+    Rematch(Rematch),
+    /// Checks the id and epoch of a member of Kafka's consumer protocol, before it fetches offsets.
+    CheckMember {
+        /// The group id.
+        group: Arc<str>,
+        /// The member.
+        sender: MemberRef,
+    },
     /// A request of a classic member.
     Classic(ClassicRequest),
     /// Commits offsets.
@@ -41,7 +51,7 @@ pub enum Request {
     },
 }
 
-/// A native member's heartbeat, with its subscription and its partitions.
+/// A member's heartbeat, with its subscription and its partitions.
 ///
 /// A member sends one heartbeat at a time. After a missing or late response, the next one repeats
 /// subscription, assignor and `owned`.
@@ -69,18 +79,46 @@ pub struct Heartbeat {
     pub session: Option<Duration>,
     /// The rebalance timeout, at least the session timeout; `None`: the default. Only joins set it.
     pub rebalance: Option<Duration>,
-    /// The names of the topics that it subscribes to, existing or not; `None`: as before. A join needs at least one.
+    /// The names of the topics that it subscribes to, existing or not; `None`: as before. A native join needs at least one.
     pub topics: Option<Vec<Arc<str>>>,
     /// The read limit: how many partitions of one broker the member can read at once. `None`:
     /// [`GROUP_MEMBER_READS_DEFAULT`](quire_protocol::limits::GROUP_MEMBER_READS_DEFAULT).
     pub reads_max: Option<u32>,
-    /// The preferred assignor. The majority of members decides. Only used together with `topics`.
+    /// The preferred assignor. The majority of members decides. A native member sets it only together with `topics`.
+    /// For other members `None` means as before.
     pub assignor: Option<Assignor>,
     /// All partitions that the member owns; `None`: those of the last response.
     pub owned: Option<Partitions>,
     /// The revision of the last response that the member applied. `owned` acknowledges only revocations up to
     /// that revision. Without it, heartbeats must arrive in order.
     pub seen: Option<u32>,
+    /// The member's protocol.
+    pub kind: MemberKind,
+    /// The pattern that it subscribes to; `None`: as before. An empty one removes it. Native members have none.
+    pub pattern: Option<PatternMatches>,
+}
+
+/// A pattern, and the topics that it matches. The broker matches outside the coordinator, where it knows the
+/// member's permissions and an expensive pattern delays no other member.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct PatternMatches {
+    /// The regular expression.
+    pub source: Arc<str>,
+    /// The names of the matching topics that the member may consume.
+    pub topics: BTreeSet<Arc<str>>,
+}
+
+/// New matches of a member's pattern, after topics or permissions have changed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Rematch {
+    /// The group.
+    pub group: Arc<str>,
+    /// The member id.
+    pub member: Arc<str>,
+    /// The principal that sends the request.
+    pub principal: Arc<str>,
+    /// The pattern and its matches. They are ignored if the member has another pattern by now.
+    pub pattern: PatternMatches,
 }
 
 /// An offset commit. Each offset is accepted or rejected separately.
@@ -99,7 +137,7 @@ pub struct Commit {
     pub group: Arc<str>,
     /// The member, in its current epoch; `None`: a consumer that is not a member, while the group has no members.
     pub sender: Option<MemberRef>,
-    /// The offsets. A native member can commit partitions that it owns or is revoking; a classic one, any.
+    /// The offsets. A native member can commit partitions that it owns or is revoking; Kafka's members, any.
     pub offsets: Vec<OffsetToCommit>,
     /// Whether lower offsets replace the committed ones. True for Kafka's clients.
     pub may_rewind: bool,
@@ -213,6 +251,8 @@ pub struct HeartbeatResponse {
     pub session: Duration,
     /// When to send the next heartbeat, if nothing changes before.
     pub interval: Duration,
+    /// The member's record if it subscribes to a pattern, so that the broker can match it again.
+    pub with_pattern: Option<Box<MemberRecord>>,
 }
 
 /// The outcome of an offset in a commit.
@@ -266,6 +306,7 @@ impl Request {
     pub(super) fn principal(&self) -> Option<&Arc<str>> {
         match self {
             Request::Heartbeat(Heartbeat { principal, .. })
+            | Request::Rematch(Rematch { principal, .. })
             | Request::Commit(Commit { principal, .. })
             | Request::ResetOffsets(ResetOffsets { principal, .. }) => Some(principal),
             Request::Classic(ClassicRequest::Join(join)) => Some(&join.principal),

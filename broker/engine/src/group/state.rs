@@ -433,7 +433,9 @@ impl MemberRecord {
     pub(super) fn stored_bytes(&self) -> usize {
         let texts = [&self.instance, &self.rack, &self.principal].into_iter().flatten();
         let texts = texts.chain([&self.client, &self.host]).map(|text| text.len()).sum::<usize>();
-        let topics = self.topics.iter().map(|topic| topic.len() + PARTITION_BYTES).sum::<usize>();
+        let pattern = self.pattern.iter().flat_map(|pattern| pattern.named.iter().chain([&pattern.source]));
+        let topics =
+            self.topics.iter().chain(pattern).map(|name| name.len() + PARTITION_BYTES).sum::<usize>();
         RECORD_OVERHEAD_BYTES + texts + topics
     }
 }

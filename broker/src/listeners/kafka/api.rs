@@ -10,8 +10,8 @@ use super::frames::{CloseReason, Request};
 use super::outcomes::{ErrorCodes, HasErrors};
 use super::schema::{self, Schema};
 use super::{
-    classic_group, configs, delete_records, epochs, fetch, group_admin, groups, isolation, offset_commit,
-    offsets, producers, replicas, sasl, schemas, topics, versions,
+    classic_group, configs, consumer_group, delete_records, epochs, fetch, group_admin, groups, isolation,
+    offset_commit, offsets, producers, replicas, sasl, schemas, topics, versions,
 };
 use crate::budget::Reservation;
 use crate::handlers::reading::ColdRead;
@@ -58,6 +58,8 @@ const INCREMENTAL_ALTER_CONFIGS: i16 = 44;
 const LIST_PARTITION_REASSIGNMENTS: i16 = 46;
 const OFFSET_DELETE: i16 = 47;
 const DESCRIBE_CLUSTER: i16 = 60;
+const CONSUMER_GROUP_HEARTBEAT: i16 = 68;
+const CONSUMER_GROUP_DESCRIBE: i16 = 69;
 
 const fn api(key: i16, name: &'static str, since: i16, until: i16, schema: &'static Schema) -> Api {
     Api { key, name, advertised_from: since, since, until, schema }
@@ -102,6 +104,8 @@ pub(super) static APIS: &[Api] = &[
     ),
     api(OFFSET_DELETE, "OffsetDelete", 0, 0, &schemas::OFFSET_DELETE),
     api(DESCRIBE_CLUSTER, "DescribeCluster", 0, 2, &schemas::DESCRIBE_CLUSTER),
+    api(CONSUMER_GROUP_HEARTBEAT, "ConsumerGroupHeartbeat", 0, 1, &schemas::CONSUMER_GROUP_HEARTBEAT),
+    api(CONSUMER_GROUP_DESCRIBE, "ConsumerGroupDescribe", 0, 1, &schemas::CONSUMER_GROUP_DESCRIBE),
 ];
 
 pub(super) fn find_api(key: i16) -> Option<&'static Api> {
@@ -260,6 +264,11 @@ async fn dispatch<'a>(client: &'a Client, request: &mut Request) -> Result<Encod
         }
         HEARTBEAT => head.encode(&classic_group::heartbeat(client, decode(request)?).await),
         LEAVE_GROUP => head.encode(&classic_group::leave(client, decode(request)?, head.version).await),
+        CONSUMER_GROUP_HEARTBEAT => {
+            let client_id = std::mem::take(&mut request.client_id);
+            head.encode(&consumer_group::heartbeat(client, &client_id, decode(request)?, head.version).await)
+        }
+        CONSUMER_GROUP_DESCRIBE => head.encode(&consumer_group::describe(client, decode(request)?).await),
         OFFSET_COMMIT if head.version == 1 => {
             let request = offset_commit::decode_v1(validated_body(request)?.freeze());
             let request =
@@ -271,7 +280,7 @@ async fn dispatch<'a>(client: &'a Client, request: &mut Request) -> Result<Encod
         OFFSET_FETCH => head.encode(&offset_commit::fetch(client, decode(request)?, head.version).await),
         INIT_PRODUCER_ID => head.encode(&producers::init_producer_id(client, &decode(request)?).await),
         DESCRIBE_GROUPS => head.encode(&group_admin::describe(client, decode(request)?, head.version).await),
-        LIST_GROUPS => head.encode(&group_admin::list(client, &decode(request)?).await),
+        LIST_GROUPS => head.encode(&group_admin::list(client, &decode(request)?, head.version).await),
         OFFSET_FOR_LEADER_EPOCH => head.encode(&epochs::epoch_end_offsets(client, decode(request)?)),
         DESCRIBE_CONFIGS => head.encode(&configs::describe(client, decode(request)?)),
         ALTER_CONFIGS => head.encode(&configs::alter_configs(client, decode(request)?).await),

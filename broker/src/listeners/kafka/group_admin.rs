@@ -1,5 +1,5 @@
-//! ListGroups, DescribeGroups, DeleteGroups and OffsetDelete. Native groups are shown as classic groups of consumers, so that
-//! Kafka's tools and monitors see them too.
+//! ListGroups, DescribeGroups, DeleteGroups and OffsetDelete. DescribeGroups shows groups of type `consumer` as classic
+//! ones, so that older tools and monitors see them too.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,16 +28,17 @@ use super::concurrently::concurrently;
 use super::errors::{self, RequestKind};
 use super::metadata::str_bytes;
 use super::partitions::{self, topic_partition};
-use super::{consumer_protocol, operations};
+use super::{consumer_group, consumer_protocol, operations};
 use crate::handlers::groups;
 
-const CLASSIC_GROUP_TYPE: &str = "classic";
+/// From this version of ListGroups on, groups have a type, and clients know the states of each type.
+const GROUP_TYPE_VERSION: i16 = 5;
 /// From this version on, an unknown group is an error, and errors have a message.
 const GROUP_NOT_FOUND_VERSION: i16 = 6;
 const GROUP_SUBSCRIBED_TO_TOPIC: i16 = 86;
 
 /// Lists the groups that this broker coordinates.
-pub(super) async fn list(client: &Client, request: &ListGroupsRequest) -> ListGroupsResponse {
+pub(super) async fn list(client: &Client, request: &ListGroupsRequest, version: i16) -> ListGroupsResponse {
     let (groups, loading) = groups::list(&client.caller).await;
     let lowered =
         |filter: &[StrBytes]| filter.iter().map(|word| word.to_ascii_lowercase()).collect::<BTreeSet<_>>();
@@ -45,16 +46,20 @@ pub(super) async fn list(client: &Client, request: &ListGroupsRequest) -> ListGr
     let passes = |filter: &BTreeSet<String>, word: &str| {
         filter.is_empty() || filter.contains(&word.to_ascii_lowercase())
     };
-    let listed = groups
-        .iter()
-        .filter(|group| passes(&types, CLASSIC_GROUP_TYPE) && passes(&states, group_state_name(group)))
-        .map(|group| {
+    let listed = groups.iter().filter_map(|group| {
+        let (group_type, state) =
+            match version >= GROUP_TYPE_VERSION && consumer_group::is_consumer_group(group) {
+                true => ("consumer", consumer_group::state_name(group.state)),
+                false => ("classic", group_state_name(group)),
+            };
+        (passes(&types, group_type) && passes(&states, state)).then(|| {
             ListedGroup::default()
                 .with_group_id(GroupId(str_bytes(&group.group)))
                 .with_protocol_type(str_bytes(protocol_type(group)))
-                .with_group_state(group_state_name(group).into())
-                .with_group_type(CLASSIC_GROUP_TYPE.into())
-        });
+                .with_group_state(state.into())
+                .with_group_type(group_type.into())
+        })
+    });
     let error = if loading.is_empty() { errors::NONE } else { errors::COORDINATOR_LOAD_IN_PROGRESS };
     ListGroupsResponse::default().with_error_code(error).with_groups(listed.collect())
 }

@@ -23,6 +23,7 @@ mod client;
 mod concurrently;
 mod configs;
 mod connection;
+mod consumer_group;
 mod consumer_protocol;
 mod delete_records;
 mod epochs;

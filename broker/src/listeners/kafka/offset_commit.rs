@@ -171,9 +171,7 @@ pub(super) async fn fetch(client: &Client, request: OffsetFetchRequest, version:
         // Drop duplicates, or a short request could cause a very long response.
         let mut seen = BTreeSet::new();
         let groups = request.groups.into_iter().filter(|group| seen.insert(group.group_id.clone())).collect();
-        let fetch =
-            |group: OffsetFetchRequestGroup| fetch_group_offsets(client, group.group_id, group.topics);
-        let groups = concurrently(groups, fetch).await;
+        let groups = concurrently(groups, |group| fetch_as_member(client, group)).await;
         return OffsetFetchResponse::default().with_groups(groups);
     }
     let named = |topic: OffsetFetchRequestTopic| {
@@ -199,6 +197,20 @@ pub(super) async fn fetch(client: &Client, request: OffsetFetchRequest, version:
     });
     let error = if version < TOP_LEVEL_ERROR_VERSION { errors::NONE } else { group.error_code };
     OffsetFetchResponse::default().with_topics(topics.collect()).with_error_code(error)
+}
+
+/// Members of the consumer protocol send their id and epoch, from version 9 on.
+async fn fetch_as_member(client: &Client, request: OffsetFetchRequestGroup) -> OffsetFetchResponseGroup {
+    let member = request.member_id.unwrap_or_default();
+    if !member.is_empty() || request.member_epoch >= 0 {
+        let sender = member_identity(client, &member, request.member_epoch, None);
+        let check = Request::CheckMember { group: request.group_id.as_str().into(), sender };
+        if let Err(rejected) = send_to_group(client, &request.group_id, check).await {
+            let failed = OffsetFetchResponseGroup::default().with_error_code(rejected.error_code());
+            return failed.with_group_id(request.group_id);
+        }
+    }
+    fetch_group_offsets(client, request.group_id, request.topics).await
 }
 
 async fn fetch_group_offsets(

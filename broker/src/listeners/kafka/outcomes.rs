@@ -53,6 +53,8 @@ macro_rules! error_codes {
 error_codes! {
     AlterConfigsResponse [responses];
     ApiVersionsResponse [];
+    ConsumerGroupDescribeResponse [groups];
+    ConsumerGroupHeartbeatResponse [];
     CreatePartitionsResponse [results];
     CreateTopicsResponse [topics];
     DeleteGroupsResponse [results];

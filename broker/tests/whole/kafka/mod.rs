@@ -3,6 +3,7 @@
 mod batches;
 mod cluster;
 mod configs;
+mod consumer_groups;
 mod delete_records;
 mod group_admin;
 mod groups;

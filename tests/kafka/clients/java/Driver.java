@@ -85,7 +85,9 @@ public class Driver {
 
     static Void join(Job job) throws Exception {
         var config = common(job);
-        config.putAll(Map.of("group.id", job.topic(), "heartbeat.interval.ms", 300, "auto.commit.interval.ms", 1000));
+        boolean isClassic = job.get("protocol").asText().equals("classic");
+        config.putAll(Map.of("group.id", job.topic(), "auto.commit.interval.ms", 1000));
+        config.putAll(isClassic ? Map.of("heartbeat.interval.ms", 300) : Map.of("group.protocol", "consumer"));
         config.put("enable.auto.commit", job.get("commit").isNull());
         if (job.get("instance").isTextual()) config.put("group.instance.id", job.get("instance").textValue());
         if (job.get("cooperative").asBoolean()) {
@@ -103,8 +105,9 @@ public class Driver {
                     job.emit("revoked", partitions.stream().map(TopicPartition::partition).toList());
                 }
             };
-            if (pattern != null) consumer.subscribe(Pattern.compile(pattern), listener);
-            else consumer.subscribe(List.of(job.topic()), listener);
+            if (pattern == null) consumer.subscribe(List.of(job.topic()), listener);
+            else if (isClassic) consumer.subscribe(Pattern.compile(pattern), listener);
+            else Version.subscribeOnBroker(consumer, pattern, listener);
             read(job, consumer);
             if (!job.get("commit").isNull()) {
                 var offset = new OffsetAndMetadata(job.get("commit").asLong());

@@ -51,12 +51,15 @@ def consume(job):
 
 def join(job):
     given = {
-        "heartbeat.interval.ms": 300,
         "auto.commit.interval.ms": 1000,
         "enable.auto.commit": job.commit is None,
-        "partition.assignment.strategy": "cooperative-sticky" if job.cooperative else "range",
         "group.instance.id": job.instance,
     }
+    if job.protocol == "classic":
+        given["heartbeat.interval.ms"] = 300
+        given["partition.assignment.strategy"] = "cooperative-sticky" if job.cooperative else "range"
+    else:
+        given["group.protocol"] = job.protocol
     if job.pattern:
         given["topic.metadata.refresh.interval.ms"] = 1000
     with new_consumer(job, given) as consumer:

@@ -87,6 +87,7 @@ pub fn snapshot(members: Vec<GroupMember>, progress: Vec<GroupProgress>) -> Snap
         group,
         unassigned,
         offsets_retention: None,
+        member_details: Default::default(),
         removed,
         rewound: Vec::new(),
         progress,

@@ -11,8 +11,9 @@
 //! ```
 //! Little-endian. A text is `u16` bytes of UTF-8, an optional field a byte 0 or 1 before it, a set a `u32` count before
 //! its elements, which ascend strictly. Partitions are a set of topics, each with the set of its partitions' numbers.
-//! A value's version is 1, with two exceptions. A member has had its last field, the principal, since version 2. A group with classic
-//! members has version 2, and more fields. Kind 7 is reserved.
+//! A value's version is 1, with these exceptions. A member has had a principal since version 2. A member of
+//! Kafka's consumer protocol has version 3: the principal is optional there, and an optional pattern follows it.
+//! A group with classic members has version 2, and more fields. Kind 7 is reserved.
 //! Two values can have a [`note`]: a group has its owner's name, and an offset that a Kafka client committed has `kafka`.
 //! Only a key's latest value counts, so compaction and a second replay change nothing.
 
@@ -36,6 +37,8 @@ const VERSION: u8 = 1;
 const CLASSIC_VERSION: u8 = 2;
 /// The version of a member record with a principal.
 const MEMBER_VERSION: u8 = 2;
+/// The version of a member record of [`MemberKind::Consumer`].
+const CONSUMER_VERSION: u8 = 3;
 
 /// The note of an offset that a Kafka client committed.
 const KAFKA_CLIENT_NOTE: &[u8] = b"kafka";
@@ -104,7 +107,26 @@ pub struct GroupRecord {
     pub owner: Option<Arc<str>>,
 }
 
-/// A native member's metadata and subscription.
+/// The protocol through which a member sends its heartbeats.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum MemberKind {
+    /// Quire's own protocol.
+    #[default]
+    Native,
+    /// Kafka's consumer protocol (KIP-848).
+    Consumer,
+}
+
+/// A subscription by regular expression.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Pattern {
+    /// The regular expression, as the member sent it.
+    pub source: Arc<str>,
+    /// The topics that the member also subscribes to by name. Its other topics are matches.
+    pub named: BTreeSet<Arc<str>>,
+}
+
+/// The metadata and subscription of a member whose partitions the coordinator assigns.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberRecord {
     /// The instance id of a static member.
@@ -115,7 +137,7 @@ pub struct MemberRecord {
     pub client: Arc<str>,
     /// The client's address.
     pub host: Arc<str>,
-    /// Names of the topics that it subscribes to, existing or not.
+    /// Names of the topics that it subscribes to, existing or not, with the matches of its pattern.
     pub topics: BTreeSet<Arc<str>>,
     /// The member's preferred assignor.
     pub assignor: Option<Assignor>,
@@ -125,6 +147,10 @@ pub struct MemberRecord {
     pub rebalance: Duration,
     /// The only principal that may send its requests; `None` if an older release wrote the record.
     pub principal: Option<Arc<str>>,
+    /// The member's protocol.
+    pub kind: MemberKind,
+    /// The pattern that it subscribes to. Native members have none.
+    pub pattern: Option<Pattern>,
 }
 
 /// A native member's current assignment.
@@ -324,7 +350,7 @@ impl Record {
             2 => Record::Member {
                 group,
                 member: key.read_member_id()?,
-                value: decode_value(value, MEMBER_VERSION, decode_member)?,
+                value: decode_value(value, CONSUMER_VERSION, decode_member)?,
             },
             3 => Record::Target {
                 group,
@@ -392,17 +418,23 @@ fn decode_group(fields: &mut FieldReader<'_>) -> Result<GroupRecord, DecodeError
 }
 
 fn encode_member(member: &MemberRecord) -> Vec<u8> {
-    let mut out = Writer(vec![if member.principal.is_some() { MEMBER_VERSION } else { VERSION }]);
+    let version = match (member.kind, &member.principal) {
+        (MemberKind::Consumer, _) => CONSUMER_VERSION,
+        (MemberKind::Native, Some(_)) => MEMBER_VERSION,
+        (MemberKind::Native, None) => VERSION,
+    };
+    let mut out = Writer(vec![version]);
     out.option(member.instance.as_ref(), |out, text| out.text(text));
     out.option(member.rack.as_ref(), |out, text| out.text(text));
-    out.text(&member.client).text(&member.host);
-    out.u32(member.topics.len() as u32);
-    for topic in &member.topics {
-        out.text(topic);
-    }
+    out.text(&member.client).text(&member.host).topic_names(&member.topics);
     out.option(member.assignor, |out, assignor| out.u8(assignor_number(assignor)));
     out.u32(member.session.as_millis() as u32).u32(member.rebalance.as_millis() as u32);
-    if let Some(principal) = &member.principal {
+    if version == CONSUMER_VERSION {
+        out.option(member.principal.as_ref(), |out, text| out.text(text));
+        out.option(member.pattern.as_ref(), |out, pattern| {
+            out.text(&pattern.source).topic_names(&pattern.named)
+        });
+    } else if let Some(principal) = &member.principal {
         out.text(principal);
     }
     out.0
@@ -413,20 +445,35 @@ fn decode_member(fields: &mut FieldReader<'_>) -> Result<MemberRecord, DecodeErr
     let rack = fields.option(|fields| fields.text(limits::GROUP_TEXT_BYTES_MAX))?;
     let client = fields.text(limits::GROUP_TEXT_BYTES_MAX)?;
     let host = fields.text(limits::GROUP_TEXT_BYTES_MAX)?;
-    let mut topics = BTreeSet::new();
-    for _ in 0..fields.u32()? {
-        let topic = fields.text(limits::TOPIC_NAME_BYTES_MAX)?;
-        if topics.last().is_some_and(|last| *last >= topic) {
-            return Err(DecodeError::Field("order of topics"));
-        }
-        topics.insert(topic);
-    }
+    let topics = fields.topic_names()?;
     let assignor = fields.option(FieldReader::read_assignor)?;
     let session = Duration::from_millis(fields.u32()?.into());
     let rebalance = Duration::from_millis(fields.u32()?.into());
-    let has_principal = fields.version >= MEMBER_VERSION;
-    let principal = has_principal.then(|| fields.text(limits::PRINCIPAL_BYTES_MAX)).transpose()?;
-    Ok(MemberRecord { instance, rack, client, host, topics, assignor, session, rebalance, principal })
+    let (kind, principal, pattern) = match fields.version {
+        VERSION => (MemberKind::Native, None, None),
+        MEMBER_VERSION => (MemberKind::Native, Some(fields.text(limits::PRINCIPAL_BYTES_MAX)?), None),
+        _ => {
+            let principal = fields.option(|fields| fields.text(limits::PRINCIPAL_BYTES_MAX))?;
+            (MemberKind::Consumer, principal, fields.option(decode_pattern)?)
+        }
+    };
+    Ok(MemberRecord {
+        instance,
+        rack,
+        client,
+        host,
+        topics,
+        assignor,
+        session,
+        rebalance,
+        principal,
+        kind,
+        pattern,
+    })
+}
+
+fn decode_pattern(fields: &mut FieldReader<'_>) -> Result<Pattern, DecodeError> {
+    Ok(Pattern { source: fields.text(limits::GROUP_PATTERN_BYTES_MAX)?, named: fields.topic_names()? })
 }
 
 fn encode_target(target: &Partitions) -> Vec<u8> {
@@ -525,6 +572,10 @@ impl Writer {
         self.bytes(&length.to_le_bytes()).bytes(text.as_bytes())
     }
 
+    fn topic_names(&mut self, names: &BTreeSet<Arc<str>>) -> &mut Writer {
+        names.iter().fold(self.u32(names.len() as u32), |out, name| out.text(name))
+    }
+
     /// Writes bytes with a `u32` length.
     fn blob(&mut self, bytes: &[u8]) -> &mut Writer {
         self.u32(bytes.len() as u32).bytes(bytes)
@@ -611,6 +662,18 @@ impl FieldReader<'_> {
         let (bytes, rest) = self.rest.split_at_checked(length).ok_or(DecodeError::Length(self.what))?;
         self.rest = rest;
         Ok(Bytes::copy_from_slice(bytes))
+    }
+
+    fn topic_names(&mut self) -> Result<BTreeSet<Arc<str>>, DecodeError> {
+        let mut names = BTreeSet::new();
+        for _ in 0..self.u32()? {
+            let name = self.text(limits::TOPIC_NAME_BYTES_MAX)?;
+            if names.last().is_some_and(|last| *last >= name) {
+                return Err(DecodeError::Field("order of topics"));
+            }
+            names.insert(name);
+        }
+        Ok(names)
     }
 
     fn read_member_id(&mut self) -> Result<Arc<str>, DecodeError> {

@@ -3,6 +3,7 @@
 mod assignment;
 mod classic;
 mod client;
+mod consumers;
 mod coordinator;
 mod log;
 mod members;

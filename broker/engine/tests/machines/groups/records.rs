@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use proptest::prelude::*;
 use quire_engine::group::records::{
-    ClassicMember, ClassicProtocol, CommittedOffset, CurrentAssignment, GroupRecord, KeyValue,
-    MemberProtocol, MemberRecord, Phase, Protocol,
+    ClassicMember, ClassicProtocol, CommittedOffset, CurrentAssignment, GroupRecord, KeyValue, MemberKind,
+    MemberProtocol, MemberRecord, Pattern, Phase, Protocol,
 };
+use quire_engine::group::request::PatternMatches;
 use quire_engine::group::request::{Commit, MemberRef, OffsetChange, OffsetToCommit, ResetOffsets};
 use quire_engine::group::{Assignor, Generation, Heartbeat, Partitions, Record, Request};
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, Timestamp};
@@ -82,16 +83,23 @@ fn any_member() -> impl Strategy<Value = MemberRecord> {
     let topics = proptest::collection::btree_set(any_text(), 0..4);
     let rest =
         (proptest::option::of(any_assignor()), any::<u32>(), any::<u32>(), proptest::option::of(any_text()));
-    (ids, topics, rest).prop_map(|((instance, rack, client, host), topics, rest)| MemberRecord {
-        instance,
-        rack,
-        client,
-        host,
-        topics,
-        assignor: rest.0,
-        session: Duration::from_millis(rest.1.into()),
-        rebalance: Duration::from_millis(rest.2.into()),
-        principal: rest.3,
+    let pattern = (any_text(), proptest::collection::btree_set(any_text(), 0..2))
+        .prop_map(|(source, named)| Pattern { source, named });
+    let consumer = proptest::option::of(proptest::option::of(pattern));
+    (ids, topics, rest, consumer).prop_map(|((instance, rack, client, host), topics, rest, consumer)| {
+        MemberRecord {
+            instance,
+            rack,
+            client,
+            host,
+            topics,
+            assignor: rest.0,
+            session: Duration::from_millis(rest.1.into()),
+            rebalance: Duration::from_millis(rest.2.into()),
+            principal: rest.3,
+            kind: if consumer.is_some() { MemberKind::Consumer } else { MemberKind::Native },
+            pattern: consumer.flatten(),
+        }
     })
 }
 
@@ -164,7 +172,10 @@ fn any_request() -> impl Strategy<Value = Request> {
     let topics = proptest::option::of(proptest::collection::vec(topic, 0..3));
     let rest =
         (-3..4i32, topics, proptest::option::of(any_assignor()), proptest::option::of(any_partitions()));
-    let heartbeat = (words, times, rest).prop_map(|(words, times, rest)| Heartbeat {
+    let kind = prop_oneof![Just(MemberKind::Native), Just(MemberKind::Consumer)];
+    let pattern = text().prop_map(|source| PatternMatches { source, topics: ["b".into()].into() });
+    let consumer = (kind, proptest::option::of(pattern));
+    let heartbeat = (words, times, rest, consumer).prop_map(|(words, times, rest, consumer)| Heartbeat {
         group: GROUP.into(),
         member: words.0,
         principal: words.4,
@@ -180,6 +191,8 @@ fn any_request() -> impl Strategy<Value = Request> {
         owned: rest.3,
         seen: None,
         reads_max: None,
+        kind: consumer.0,
+        pattern: consumer.1,
     });
     let sender = proptest::option::of((id(), -1..4i32, principal()));
     prop_oneof![
@@ -226,6 +239,8 @@ fn record_encoding_is_stable() {
         session: Duration::from_millis(2),
         rebalance: Duration::from_millis(3),
         principal: None,
+        kind: MemberKind::Native,
+        pattern: None,
     };
     let before = "000101007201006301006801000000010074000200000003000000";
     let named = |member: &MemberRecord| {
@@ -234,6 +249,9 @@ fn record_encoding_is_stable() {
     assert_eq!(named(&member), ("010201006701006d".to_owned(), format!("01{before}")));
     member.principal = Some("p".into());
     assert_eq!(named(&member), ("010201006701006d".to_owned(), format!("02{before}010070")));
+    member.kind = MemberKind::Consumer;
+    member.pattern = Some(Pattern { source: ".".into(), named: ["t".into()].into() });
+    assert_eq!(named(&member).1, format!("03{before}010100700101002e01000000010074"));
     let current = CurrentAssignment {
         epoch: Generation(-2),
         previous: Generation(1),

@@ -53,6 +53,7 @@ pub(super) const UNSUPPORTED_COMPRESSION_TYPE: i16 = 76;
 pub(super) const OFFSET_NOT_AVAILABLE: i16 = 78;
 pub(super) const MEMBER_ID_REQUIRED: i16 = 79;
 pub(super) const UNKNOWN_TOPIC_ID: i16 = 100;
+const STALE_MEMBER_EPOCH: i16 = 113;
 
 /// The kind of request that failed. Kafka's error code can depend on it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -232,6 +233,7 @@ pub(super) fn group_error_code(rejection: &CoordinatorError) -> i16 {
         CoordinatorError::FencedMemberEpoch { .. } | CoordinatorError::StaleMemberEpoch { .. } => {
             ILLEGAL_GENERATION
         }
+        CoordinatorError::StaleConsumerEpoch { .. } => STALE_MEMBER_EPOCH,
         CoordinatorError::MemberIdRequired { .. } => MEMBER_ID_REQUIRED,
         CoordinatorError::Rebalancing { .. } => 27,
         CoordinatorError::OtherProtocol { .. } => 23,

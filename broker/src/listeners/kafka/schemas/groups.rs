@@ -1,6 +1,7 @@
 //! Requests of the members of groups. The fields are those of Kafka's own message definitions.
 
 use kafka_protocol::messages::{
+    consumer_group_heartbeat_request::TopicPartitions,
     join_group_request::JoinGroupRequestProtocol,
     leave_group_request::MemberIdentity,
     offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic},
@@ -74,6 +75,28 @@ pub(crate) static LEAVE_GROUP: Schema = Schema {
         list::<MemberIdentity>("members", &Kind::Struct(MEMBER_IDENTITY)).since(3),
     ],
 };
+
+static OWNED_TOPIC_PARTITIONS: &[Field] = &[uuid("topic_id"), int32_list("partitions")];
+/// The fields of Kafka's ConsumerGroupHeartbeat request, versions 0-1.
+pub(crate) static CONSUMER_GROUP_HEARTBEAT: Schema = Schema {
+    flexible_from: 0,
+    fields: &[
+        text("group_id"),
+        text("member_id"),
+        int32("member_epoch"),
+        text("instance_id").nullable_from(0),
+        text("rack_id").nullable_from(0),
+        int32("rebalance_timeout_ms"),
+        text_list("subscribed_topic_names").nullable_from(0),
+        text("subscribed_topic_regex").since(1).nullable_from(1),
+        text("server_assignor").nullable_from(0),
+        list::<TopicPartitions>("topic_partitions", &Kind::Struct(OWNED_TOPIC_PARTITIONS)).nullable_from(0),
+    ],
+};
+
+/// The fields of Kafka's ConsumerGroupDescribe request, versions 0-1.
+pub(crate) static CONSUMER_GROUP_DESCRIBE: Schema =
+    Schema { flexible_from: 0, fields: &[text_list("group_ids"), int8("include_authorized_operations")] };
 
 static OFFSET_COMMIT_REQUEST_PARTITION: &[Field] = &[
     int32("partition_index"),

@@ -7,7 +7,7 @@ use quire_engine::controller::Image;
 use quire_engine::group::description::{
     GroupDescription, GroupState, GroupSummary, MemberDescription, MemberState,
 };
-use quire_engine::group::records::{CommittedOffset, Protocol};
+use quire_engine::group::records::{CommittedOffset, MemberKind, Protocol};
 use quire_engine::group::request::{
     Commit, FetchOffsets, Heartbeat, MemberRef, OffsetChange, OffsetToCommit, ResetOffsets,
 };
@@ -160,6 +160,8 @@ fn decode_heartbeat(caller: &Caller, request: control::GroupHeartbeatRequest) ->
         owned: request.has_owned.then(|| decode_partitions(&request.owned)).transpose()?,
         seen: request.seen_revision,
         reads_max: request.reads_max,
+        kind: MemberKind::Native,
+        pattern: None,
     })
 }
 
@@ -270,7 +272,7 @@ fn encode_description(
             Protocol::Native => group.assignor.name().to_owned(),
             Protocol::Classic(classic) => classic.protocol.to_string(),
         },
-        protocol: group.summary.protocol.name().to_owned(),
+        protocol: group.protocol_name().to_owned(),
         members: group.members.iter().map(|member| encode_member(image, member)).collect(),
         offsets: group.offsets.iter().map(|(id, committed)| encode_offset(image, *id, committed)).collect(),
         since_ms: rebalancing_for.or(empty_for),
@@ -339,6 +341,8 @@ fn encode_member(image: &Image, member: &MemberDescription) -> control::GroupMem
         rebalance_timeout_ms: to_millis(about.rebalance),
         awaited: awaited.collect(),
         is_away: member.state == MemberState::Away,
+        protocol: member.protocol_name().to_owned(),
+        pattern: about.pattern.as_ref().map(|pattern| pattern.source.to_string()).unwrap_or_default(),
     }
 }
 

@@ -36,7 +36,7 @@ type Job struct {
 	Acks, Replicas                      int16
 	Partitions                          int32
 	Idempotent, Cooperative             bool
-	Pattern                             string
+	Pattern, Protocol                   string
 	Time                                int64
 	Commit                              *int64
 	Settings                            map[string]*string

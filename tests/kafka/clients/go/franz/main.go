@@ -133,7 +133,16 @@ func join(job *Job) {
 	} else {
 		options = append(options, kgo.ConsumeTopics(job.Topic))
 	}
-	if !job.Cooperative {
+	if job.Protocol == "consumer" {
+		// A callback replaces the default one, which commits.
+		revoked := func(ctx context.Context, client *kgo.Client, topics map[string][]int32) {
+			if err := client.CommitUncommittedOffsets(ctx); err != nil && ctx.Err() == nil {
+				job.Emit("failed", err.Error())
+			}
+			report("revoked")(ctx, client, topics)
+		}
+		options = append(options, consumerProtocol(), kgo.OnPartitionsRevoked(revoked))
+	} else if !job.Cooperative {
 		options = append(options, kgo.Balancers(kgo.RangeBalancer()))
 	}
 	if job.Instance != "" {

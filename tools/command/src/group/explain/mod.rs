@@ -69,6 +69,8 @@ pub struct Snapshot {
     pub removed: Vec<RemovedMember>,
     /// Committed offsets that members recently moved back.
     pub rewound: Vec<RewoundOffset>,
+    /// The protocol and pattern of each member, by member id.
+    pub member_details: std::collections::BTreeMap<String, quire_client::MemberDetails>,
     /// The progress of the group's partitions.
     pub progress: Vec<GroupProgress>,
     /// When the snapshot was taken.
@@ -78,8 +80,29 @@ pub struct Snapshot {
 impl Snapshot {
     /// Combines a coordinator's report, which was received `at` this time, with the progress of its group.
     pub fn new(report: GroupReport, progress: Vec<GroupProgress>, at: Timestamp) -> Snapshot {
-        let GroupReport { description, unassigned, offsets_retention, removed, rewound, .. } = report;
-        Snapshot { group: description, unassigned, offsets_retention, removed, rewound, progress, at }
+        let GroupReport {
+            description, unassigned, offsets_retention, removed, rewound, member_details, ..
+        } = report;
+        Snapshot {
+            group: description,
+            unassigned,
+            offsets_retention,
+            removed,
+            rewound,
+            member_details,
+            progress,
+            at,
+        }
+    }
+
+    /// Returns a member's protocol: `native`, `consumer` or `classic`.
+    pub fn protocol_of(&self, member: &GroupMember) -> &str {
+        self.member_details.get(&member.id).map_or(&self.group.protocol, |details| &details.protocol)
+    }
+
+    /// Returns the pattern that a member subscribes to, if any.
+    pub fn pattern_of(&self, member: &GroupMember) -> Option<&str> {
+        self.member_details.get(&member.id)?.pattern.as_deref()
     }
 }
 
@@ -376,7 +399,7 @@ fn check_member(now: &Snapshot, member: &GroupMember, findings: &mut Vec<Finding
             now.group.members.iter().any(|other| other.id != member.id && !is_heartbeat_overdue(other));
         let next = match has_others {
             true => "the other members get its partitions".to_owned(),
-            false if now.group.protocol == "classic" => "its partitions wait for a new one".to_owned(),
+            false if now.protocol_of(member) == "classic" => "its partitions wait for a new one".to_owned(),
             false => format!(
                 "its partitions wait for a new one: quire consume {} --group {}",
                 member.topics.first().map_or("TOPIC", String::as_str),

@@ -22,7 +22,7 @@ pub fn facts(group: &GroupDescription) -> Markup {
     html! {
         (view::badge(tone, state_name(group.summary.state)))
         span { (counted(group.members.len() as u64, "member")) }
-        span { "protocol " (name(&group.protocol)) @if group.protocol == "classic" { " (Kafka)" } }
+        span { "protocol " (name(&group.protocol)) @if ["classic", "consumer"].contains(&group.protocol.as_str()) { " (Kafka)" } }
         @if !group.assignor.is_empty() { span { "assignor " (name(&group.assignor)) } }
         span { "generation " (group.summary.generation) }
         span { "coordinator " a href="/cluster" { "broker " (group.coordinator.0) } }

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use maud::{Markup, html};
-use quire_client::{GroupDescription, GroupMember, MemberPartition};
+use quire_client::{GroupMember, MemberPartition};
 use quire_command::group::away::session_remaining;
-use quire_command::group::explain::{is_heartbeat_overdue, member_name};
+use quire_command::group::explain::{Snapshot, is_heartbeat_overdue, member_name};
 use quire_command::output::counted;
 use quire_command::time::format_duration;
 
@@ -21,19 +21,20 @@ pub const NAME_CHARS_MAX: usize = 80;
 const COLUMNS: [(&str, &str); 5] =
     [("Member", ""), ("Client", "optional"), ("Host", "optional"), ("Status", ""), ("Assignment", "wide")];
 
-pub fn table(group: &GroupDescription, query: &Query) -> Markup {
+pub fn table(snapshot: &Snapshot, query: &Query) -> Markup {
+    let group = &snapshot.group;
     if group.members.is_empty() {
         return view::empty_state("The group has no members.");
     }
     let paging = Paging::new(query.members_page, group.members.len());
-    let rows = html! { @for member in &group.members[paging.range()] { (row(member)) } };
+    let rows = html! { @for member in &group.members[paging.range()] { (row(snapshot, member)) } };
     html! {
         (view::table("Members", &COLUMNS, rows))
         (paging.links(|page| Query { members_page: Some(page), ..query.clone() }.address() + "#members"))
     }
 }
 
-fn row(member: &GroupMember) -> Markup {
+fn row(snapshot: &Snapshot, member: &GroupMember) -> Markup {
     let name = |text: &str| view::line(text.as_bytes(), NAME_CHARS_MAX);
     let awaited: Vec<_> = member.awaited.iter().map(|(partition, _)| partition.clone()).collect();
     html! {
@@ -41,6 +42,7 @@ fn row(member: &GroupMember) -> Markup {
             td.clip {
                 span.mono { (name(&member_name(member))) }
                 @if member.instance_id.is_some() { " " (view::badge(Tone::Neutral, "static")) }
+                @if snapshot.group.protocol == "mixed" { " " (view::badge(Tone::Neutral, snapshot.protocol_of(member))) }
             }
             td.clip.optional { (name(&member.client_name)) }
             td.clip.optional {
@@ -52,6 +54,7 @@ fn row(member: &GroupMember) -> Markup {
                 @if member.assigned.is_empty() { span.muted { "no partition" } } @else { (assignment(&member.assigned)) }
                 @if !member.revoking.is_empty() { .muted { "gives up " (assignment(&member.revoking)) } }
                 @if !awaited.is_empty() { .muted { "waits for " (assignment(&awaited)) } }
+                @if let Some(pattern) = snapshot.pattern_of(member) { .muted { "pattern " span.mono { (name(pattern)) } } }
             }
         }
     }

@@ -127,7 +127,7 @@ impl Regions {
                 facts: figures::facts(&status.snapshot.group),
                 figures: figures::lag(&status.lag, status.outlook),
                 findings: findings::list(&status.findings, status.is_measuring),
-                members: members::table(&status.snapshot.group, query),
+                members: members::table(&status.snapshot, query),
                 partitions: partitions::table(&status.snapshot, query),
                 topics: html! { @for topic in &status.topics { option value=(topic) {} } },
             },

@@ -42,6 +42,8 @@ fn round_trip_for(api: &Api) -> RoundTrip {
         "Heartbeat" => round_trip::<HeartbeatRequest>,
         "LeaveGroup" => round_trip::<LeaveGroupRequest>,
         "SyncGroup" => round_trip::<SyncGroupRequest>,
+        "ConsumerGroupHeartbeat" => round_trip::<ConsumerGroupHeartbeatRequest>,
+        "ConsumerGroupDescribe" => round_trip::<ConsumerGroupDescribeRequest>,
         "ApiVersions" => round_trip::<ApiVersionsRequest>,
         "CreateTopics" => round_trip::<CreateTopicsRequest>,
         "DeleteTopics" => round_trip::<DeleteTopicsRequest>,

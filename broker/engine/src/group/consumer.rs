@@ -1,0 +1,77 @@
+//! The rules that only members of Kafka's consumer protocol (KIP-848) have. In all else they are native members.
+
+use std::sync::Arc;
+
+use super::error::Result;
+use super::records::{CurrentAssignment, Generation, MemberKind};
+use super::request::{Commit, Heartbeat, MemberRef};
+use super::{CoordinatorError, Groups};
+
+impl Groups {
+    /// Fences a static member whose instance id another member has taken over.
+    pub(super) fn check_instance(&self, request: &Heartbeat) -> Result<()> {
+        let applies = request.kind == MemberKind::Consumer && request.epoch != Generation::JOIN_EPOCH;
+        let Some(instance) = request.instance.as_ref().filter(|_| applies) else { return Ok(()) };
+        match self.group(&request.group).and_then(|state| state.instances.get(instance)) {
+            Some(holder) if *holder == request.member => Ok(()),
+            Some(holder) => {
+                Err(CoordinatorError::InstanceInUse { instance: instance.clone(), member: holder.clone() })
+            }
+            None => Err(CoordinatorError::UnknownMember {
+                group: request.group.clone(),
+                member: request.member.clone(),
+            }),
+        }
+    }
+
+    /// Returns whether a member exists and uses this protocol.
+    pub(super) fn is_consumer(&self, group: &str, member: &str) -> bool {
+        self.group(group).is_some_and(|state| {
+            let record = state.native().members.get(member);
+            record.is_some_and(|record| record.kind == MemberKind::Consumer)
+                && !state.classic().contains_key(member)
+        })
+    }
+
+    /// Checks the sender of a commit. A commit can cross the heartbeat response that raises the epoch, so the previous
+    /// epoch is accepted for partitions that the member still owns.
+    pub(super) fn check_consumer_commit(&self, request: &Commit, sender: &MemberRef) -> Result<()> {
+        let current = self.sender_assignment(&request.group, sender)?;
+        let has_crossed = sender.epoch == current.previous
+            && sender.epoch > Generation::JOIN_EPOCH
+            && request.offsets.iter().all(|offset| current.is_owner_of(&offset.partition));
+        if has_crossed { Ok(()) } else { check_current_epoch(sender, current) }
+    }
+
+    /// Checks a member that fetches offsets. As in Kafka, a classic or unknown group accepts any member.
+    pub(super) fn check_offset_fetcher(&self, group: &Arc<str>, sender: &MemberRef) -> Result<()> {
+        let has_epochs = self.group(group).is_some_and(|state| {
+            state.classic_protocol().is_none() && state.generation() != Generation::JOIN_EPOCH
+        });
+        if has_epochs { check_current_epoch(sender, self.sender_assignment(group, sender)?) } else { Ok(()) }
+    }
+
+    fn sender_assignment(&self, group: &Arc<str>, sender: &MemberRef) -> Result<&CurrentAssignment> {
+        let (_, current) = self.member(group, &sender.member)?;
+        self.check_principal(group, &sender.member, &sender.principal)?;
+        Ok(current)
+    }
+}
+
+impl Heartbeat {
+    /// Returns whether a Kafka client repeats all its fields. It does so after an error, and expects its assignment.
+    pub(super) fn is_full_consumer_state(&self) -> bool {
+        self.kind == MemberKind::Consumer
+            && self.rebalance.is_some()
+            && (self.topics.is_some() || self.pattern.is_some())
+            && self.owned.is_some()
+    }
+}
+
+fn check_current_epoch(sender: &MemberRef, current: &CurrentAssignment) -> Result<()> {
+    if sender.epoch == current.epoch {
+        return Ok(());
+    }
+    let (member, have, given) = (sender.member.clone(), current.epoch, sender.epoch);
+    Err(CoordinatorError::StaleConsumerEpoch { member, have, given })
+}

@@ -1,0 +1,98 @@
+//! A member's subscription: the topics that it names, and those that its pattern matches.
+//!
+//! The matches are stored with the member, so a new coordinator needs neither the pattern's meaning nor permissions.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use quire_protocol::{Timestamp, limits};
+
+use super::error::Result;
+use super::heartbeat::too_many_error;
+use super::records::{MemberKind, MemberRecord, Pattern, Record};
+use super::request::{Heartbeat, PatternMatches, Rematch};
+use super::{GroupUpdate, Groups};
+
+impl Groups {
+    pub(super) fn rematch(&mut self, now: Timestamp, request: &Rematch) -> Result<Vec<Record>> {
+        let Rematch { group, member, principal, pattern } = request;
+        let before = self.member(group, member)?.0.clone();
+        self.check_principal(group, member, principal)?;
+        let is_current = before.pattern.as_ref().is_some_and(|known| known.source == pattern.source);
+        if !is_current || before.has_matches(pattern) {
+            return Ok(Vec::new());
+        }
+        let record = before.clone().with_subscription(None, Some(pattern));
+        record.check_topic_count()?;
+        let heartbeat = Heartbeat { group: group.clone(), member: member.clone(), ..Heartbeat::default() };
+        self.check_partitions(&heartbeat, &record.topics)?;
+        self.check_growth_quota(group, member, &record)?;
+        let mut change = GroupUpdate::of(self, group, now);
+        change.put_member(member, Some(before), record);
+        change.start_generation();
+        Ok(change.finish())
+    }
+}
+
+impl MemberRecord {
+    /// Returns the topics that the member subscribes to by name.
+    pub fn named_topics(&self) -> &BTreeSet<Arc<str>> {
+        self.pattern.as_ref().map_or(&self.topics, |pattern| &pattern.named)
+    }
+
+    /// Returns whether the member subscribes to exactly its named topics and these matches.
+    pub fn has_matches(&self, pattern: &PatternMatches) -> bool {
+        self.named_topics().union(&pattern.topics).eq(&self.topics)
+    }
+
+    /// Returns the record after a heartbeat; `None` if the heartbeat has none of its fields.
+    pub(super) fn updated_by(&self, request: &Heartbeat) -> Option<MemberRecord> {
+        let assignor = match self.kind {
+            MemberKind::Native => request.topics.as_ref().map(|_| request.assignor)?,
+            MemberKind::Consumer => request.assignor.or(self.assignor),
+        };
+        if request.topics.is_none() && request.pattern.is_none() && assignor == self.assignor {
+            return None;
+        }
+        let record = MemberRecord { assignor, principal: Some(request.principal.clone()), ..self.clone() };
+        Some(record.with_subscription(request.topics.as_deref(), request.pattern.as_ref()))
+    }
+
+    /// Replaces the names, the pattern, or both.
+    pub(super) fn with_subscription(
+        self,
+        names: Option<&[Arc<str>]>,
+        pattern: Option<&PatternMatches>,
+    ) -> MemberRecord {
+        let named =
+            names.map_or_else(|| self.named_topics().clone(), |names| names.iter().cloned().collect());
+        let known = self.pattern.as_ref().map(|known| PatternMatches {
+            source: known.source.clone(),
+            topics: &self.topics - &known.named,
+        });
+        let applies =
+            |pattern: &&PatternMatches| self.kind == MemberKind::Consumer && !pattern.source.is_empty();
+        match pattern.or(known.as_ref()).filter(applies) {
+            Some(PatternMatches { source, topics }) => MemberRecord {
+                topics: &named | topics,
+                pattern: Some(Pattern { source: source.clone(), named }),
+                ..self
+            },
+            None => MemberRecord { topics: named, pattern: None, ..self },
+        }
+    }
+
+    pub(super) fn check_topic_count(&self) -> Result<()> {
+        self.kind.check_topic_count(self.topics.len())
+    }
+}
+
+impl MemberKind {
+    pub(super) fn check_topic_count(self, count: usize) -> Result<()> {
+        let max = match self {
+            MemberKind::Native => limits::GROUP_TOPICS_MAX,
+            MemberKind::Consumer => limits::GROUP_CONSUMER_TOPICS_MAX,
+        };
+        if count > max { Err(too_many_error("topics of one member", count, max)) } else { Ok(()) }
+    }
+}

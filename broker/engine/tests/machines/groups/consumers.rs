@@ -1,0 +1,153 @@
+//! Members of Kafka's consumer protocol: patterns, lost responses, static members and commits.
+
+use std::time::Duration;
+
+use quire_engine::group::records::MemberKind;
+use quire_engine::group::request::{CommitOutcome, MemberRef, PatternMatches, Rematch};
+use quire_engine::group::{Assignor, CoordinatorError, Generation, Heartbeat, Request};
+use quire_protocol::{ErrorCode, limits};
+
+use crate::groups::rig::{
+    GROUP, Rig, commit, commit_outcomes, error_code, heartbeat_owning, heartbeat_request, join_request,
+    offset, partition, partitions, static_join_request, topics,
+};
+
+fn consumer(heartbeat: Heartbeat) -> Heartbeat {
+    Heartbeat { kind: MemberKind::Consumer, ..heartbeat }
+}
+
+fn matches(source: &str, names: &[&str]) -> PatternMatches {
+    PatternMatches { source: source.into(), topics: names.iter().map(|name| (*name).into()).collect() }
+}
+
+fn rematch(source: &str, names: &[&str]) -> Request {
+    let principal = heartbeat_request("k", 0).principal;
+    Request::Rematch(Rematch {
+        group: GROUP.into(),
+        member: "k".into(),
+        principal,
+        pattern: matches(source, names),
+    })
+}
+
+fn subscribed(rig: &mut Rig) -> String {
+    Vec::from_iter(rig.describe().summary.topics).join(" ")
+}
+
+#[test]
+fn a_pattern_adds_its_matches_to_the_named_topics() {
+    let mut rig = Rig::with_topics(topics(&[("a", 1), ("b", 1), ("c", 1)]));
+    let join = Heartbeat { pattern: Some(matches("[bc]", &["b"])), ..join_request("k", &["a"]) };
+    assert_eq!(rig.join_group(consumer(join)), (1, &partitions("a", [0]) | &partitions("b", [0])));
+    for (source, names, generation, expected) in [
+        ("[bc]", &["b"][..], 1, "a b"),
+        ("an earlier pattern", &["c"], 1, "a b"),
+        ("[bc]", &["b", "c"], 2, "a b c"),
+        ("[bc]", &["c"], 3, "a c"),
+    ] {
+        rig.request(rematch(source, names)).expect("the member exists");
+        assert_eq!((rig.describe().summary.generation.0, &*subscribed(&mut rig)), (generation, expected));
+    }
+    let without_names = Heartbeat { topics: Some(Vec::new()), ..heartbeat_request("k", 1) };
+    let record = rig.expect_heartbeat(consumer(without_names)).with_pattern.expect("it has a pattern");
+    assert!(record.has_matches(&matches("[bc]", &["c"])) && record.named_topics().is_empty());
+    let without_pattern = Heartbeat { pattern: Some(matches("", &[])), ..heartbeat_request("k", 1) };
+    assert_eq!(rig.expect_heartbeat(consumer(without_pattern)).with_pattern, None);
+    assert_eq!(subscribed(&mut rig), "");
+}
+
+#[test]
+fn matches_are_limited() {
+    let mut rig = Rig::with_topics(topics(&[("a", 1)]));
+    rig.join_group(consumer(Heartbeat { pattern: Some(matches(".*", &[])), ..join_request("k", &[]) }));
+    let names: Vec<_> = (0..=limits::GROUP_CONSUMER_TOPICS_MAX).map(|number| number.to_string()).collect();
+    let names: Vec<_> = names.iter().map(String::as_str).collect();
+    assert_eq!(error_code(rig.request(rematch(".*", &names))), ErrorCode::LimitExceeded);
+    rig.request(rematch(".*", &names[1..])).expect("they are within the limit");
+}
+
+#[test]
+fn omitted_fields_keep_their_values() {
+    let mut rig = Rig::with_topics(topics(&[("a", 2), ("b", 1)]));
+    rig.join_group(consumer(join_request("k", &["a"])));
+    rig.expect_heartbeat(consumer(Heartbeat {
+        assignor: Some(Assignor::Range),
+        ..heartbeat_request("k", 1)
+    }));
+    assert_eq!((rig.describe().assignor, &*subscribed(&mut rig)), (Assignor::Range, "a"));
+    let both = Some(vec!["a".into(), "b".into()]);
+    rig.expect_heartbeat(consumer(Heartbeat { topics: both, ..heartbeat_request("k", 2) }));
+    assert_eq!((rig.describe().assignor, &*subscribed(&mut rig)), (Assignor::Range, "a b"));
+}
+
+#[test]
+fn a_heartbeat_with_all_fields_gets_the_assignment_again() {
+    let mut rig = Rig::with_topics(topics(&[("a", 2)]));
+    let join = consumer(Heartbeat { rebalance: Some(Duration::from_secs(60)), ..join_request("k", &["a"]) });
+    let (_, all) = rig.join_group(join.clone());
+    assert_eq!(rig.expect_heartbeat(consumer(heartbeat_owning("k", 1, all.clone()))).assignment, None);
+    let full = Heartbeat { epoch: Generation(1), owned: Some(all.clone()), ..join };
+    assert_eq!(rig.expect_heartbeat(full).assignment, Some(all));
+}
+
+#[test]
+fn a_rejoin_releases_revoked_partitions_to_a_native_member() {
+    let mut rig = Rig::with_topics(topics(&[("a", 2)]));
+    rig.join_group(consumer(join_request("k", &["a"])));
+    assert_eq!(rig.join("n", &["a"]), (2, partitions("a", [])));
+    let kept = rig.expect_heartbeat(consumer(heartbeat_request("k", 1))).assignment.expect("it must revoke");
+    assert_eq!(rig.expect_heartbeat(heartbeat_request("n", 2)).assignment, None);
+    assert_eq!(rig.join_group(consumer(join_request("k", &["a"]))), (2, kept.clone()));
+    assert_eq!(
+        rig.expect_heartbeat(heartbeat_request("n", 2)).assignment,
+        Some(&partitions("a", 0..2) - &kept)
+    );
+    assert_eq!(rig.describe().protocol_name(), "mixed");
+}
+
+#[test]
+fn a_replaced_static_member_is_fenced() {
+    let mut rig = Rig::with_topics(topics(&[("a", 2)]));
+    let of = |member, epoch| {
+        consumer(Heartbeat { instance: Some("i".into()), ..heartbeat_request(member, epoch) })
+    };
+    let first = rig.join_group(consumer(static_join_request("i", "old", &["a"])));
+    assert_eq!(rig.rejection(consumer(static_join_request("i", "new", &["a"]))), ErrorCode::InstanceInUse);
+    rig.request(Request::Heartbeat(of("old", -2))).expect("it leaves");
+    assert_eq!(rig.join_group(consumer(static_join_request("i", "new", &["a"]))), first);
+    assert_eq!(rig.rejection(of("old", 1)), ErrorCode::InstanceInUse);
+    assert_eq!(error_code(rig.request(Request::Heartbeat(of("old", -2)))), ErrorCode::InstanceInUse);
+    rig.expect_heartbeat(of("new", 1));
+}
+
+#[test]
+fn the_previous_epoch_commits_only_partitions_that_the_member_still_owns() {
+    let mut rig = Rig::with_topics(topics(&[("a", 2)]));
+    rig.join_group(consumer(join_request("k", &["a"])));
+    rig.join("n", &["a"]);
+    let kept = rig.expect_heartbeat(consumer(heartbeat_request("k", 1))).assignment.expect("it must revoke");
+    assert_eq!(rig.expect_heartbeat(consumer(heartbeat_owning("k", 1, kept.clone()))).epoch, Generation(2));
+    let own = *kept.first().expect("it keeps one");
+    let other = partition("a", 1 - own.partition.0);
+    for (epoch, id, is_accepted) in
+        [(1, own, true), (1, other, false), (2, other, true), (3, own, false), (0, own, false)]
+    {
+        match rig.request(commit("k", epoch, vec![offset(id, 5)])) {
+            Ok(response) => {
+                assert_eq!((commit_outcomes(response), is_accepted), (vec![CommitOutcome::Accepted], true))
+            }
+            Err(error) => assert!(
+                !is_accepted && matches!(error, CoordinatorError::StaleConsumerEpoch { .. }),
+                "{error}"
+            ),
+        }
+    }
+    let mut check = |member: &str, epoch| {
+        let sender = MemberRef { member: member.into(), epoch: Generation(epoch), ..MemberRef::default() };
+        rig.request(Request::CheckMember { group: GROUP.into(), sender }).err().map(|error| error.code())
+    };
+    assert_eq!(
+        [check("k", 2), check("k", 1), check("other", 2)],
+        [None, Some(ErrorCode::StaleMemberEpoch), Some(ErrorCode::UnknownMember)]
+    );
+}

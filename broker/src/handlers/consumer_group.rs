@@ -1,0 +1,110 @@
+//! Heartbeats of Kafka's consumer protocol (KIP-848): permissions, patterns and the feature level.
+//!
+//! A pattern is matched at each heartbeat of its member, against the topics that the member may consume. New topics and
+//! changed permissions therefore take effect within one heartbeat interval, also after a change of coordinator.
+
+use std::sync::Arc;
+
+use quire_engine::controller::image::Operation;
+use quire_engine::controller::{self, Feature, Image};
+use quire_engine::group::request::{
+    Heartbeat, HeartbeatResponse, PatternMatches, Rematch, Request, Response,
+};
+use quire_engine::group::{CoordinatorError, Generation};
+use quire_protocol::{ErrorCode, is_internal_topic, limits};
+
+use super::access;
+use super::caller::Caller;
+use super::groups::AuthorizedGroup;
+use super::topic_pattern::{PatternError, TopicPattern};
+use crate::error::RequestError;
+use crate::metadata_log::ProposeError;
+
+/// Why a heartbeat failed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum HeartbeatError {
+    #[error("{}", .0.message)]
+    GroupDenied(RequestError),
+    #[error("{}", .0.message)]
+    TopicDenied(RequestError),
+    #[error(transparent)]
+    Pattern(#[from] PatternError),
+    #[error("group.protocol=consumer is not available yet, use group.protocol=classic: {0}")]
+    OlderBroker(ProposeError),
+    #[error("the cluster's feature level could not be raised, try again: {0}")]
+    LevelNotRaised(ProposeError),
+    #[error(transparent)]
+    Rejected(#[from] CoordinatorError),
+}
+
+/// Handles a heartbeat, whose `pattern` has no matches yet. Returns `None` if the member left.
+pub(crate) async fn heartbeat(
+    caller: &Caller,
+    mut heartbeat: Heartbeat,
+) -> Result<Option<HeartbeatResponse>, HeartbeatError> {
+    let name = Arc::clone(&heartbeat.group);
+    let group = AuthorizedGroup::authorize(caller, "join", &name).map_err(HeartbeatError::GroupDenied)?;
+    for topic in heartbeat.topics.iter().flatten() {
+        access::authorize(caller, Operation::Consume, topic).map_err(HeartbeatError::TopicDenied)?;
+    }
+    if let Some(pattern) = heartbeat.pattern.as_mut().filter(|pattern| !pattern.source.is_empty()) {
+        *pattern = match_pattern(caller, &pattern.source).await?;
+    }
+    if heartbeat.epoch == Generation::JOIN_EPOCH {
+        enable_feature(caller).await?;
+    }
+    let (is_matched, principal) = (heartbeat.pattern.is_some(), Arc::clone(&heartbeat.principal));
+    let Response::Heartbeat(mut response) = group.send_raw(Request::Heartbeat(heartbeat)).await? else {
+        return Ok(None);
+    };
+    if let Some(record) = response.with_pattern.take().filter(|_| !is_matched)
+        && let Some(known) = &record.pattern
+    {
+        let pattern = match_pattern(caller, &known.source).await?;
+        if !record.has_matches(&pattern) {
+            let member = Arc::clone(&response.member);
+            group
+                .send_raw(Request::Rematch(Rematch { group: Arc::clone(&name), member, principal, pattern }))
+                .await?;
+            response.interval = response.interval.min(limits::GROUP_HEARTBEAT_INTERVAL_MIN);
+        }
+    }
+    Ok(Some(response))
+}
+
+/// Raises the feature level before the first member is stored, because older brokers cannot read its record.
+async fn enable_feature(caller: &Caller) -> Result<(), HeartbeatError> {
+    if caller.image().is_enabled(Feature::ConsumerGroups) {
+        return Ok(());
+    }
+    match caller.context.metadata.propose(controller::Request::enable_feature(Feature::ConsumerGroups)).await
+    {
+        Ok(_) => Ok(()),
+        // A controller on another broker reports an older broker by the code alone.
+        Err(ProposeError::Refused(refusal)) if refusal.code() == ErrorCode::NotPossible => {
+            Err(HeartbeatError::OlderBroker(refusal.into()))
+        }
+        Err(error) => Err(HeartbeatError::LevelNotRaised(error)),
+    }
+}
+
+/// Matches on a blocking thread, because a complex pattern takes milliseconds.
+async fn match_pattern(caller: &Caller, source: &Arc<str>) -> Result<PatternMatches, HeartbeatError> {
+    let (image, principal, source) = (caller.image(), caller.principal.clone(), Arc::clone(source));
+    let matching = tokio::task::spawn_blocking(move || matching_topics(&image, &principal, source));
+    Ok(matching.await.map_err(|_| CoordinatorError::NotCoordinator)??)
+}
+
+/// Internal topics never match, so that an administrator's `.*` does not read them.
+fn matching_topics(image: &Image, principal: &str, source: Arc<str>) -> Result<PatternMatches, PatternError> {
+    let mut pattern = TopicPattern::compile(&source)?;
+    let mut matches = PatternMatches { source, ..PatternMatches::default() };
+    for topic in image.topics().filter(|topic| !is_internal_topic(&topic.name)) {
+        if pattern.matches(&topic.name)?
+            && access::is_allowed(image, principal, Operation::Consume, &topic.name)
+        {
+            matches.topics.insert(Arc::clone(&topic.name));
+        }
+    }
+    Ok(matches)
+}
