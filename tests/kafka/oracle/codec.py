@@ -32,11 +32,11 @@ def encode(field, value, is_element=False):
         return length(value)
     if value is None:
         assert field.is_nullable, f"{field.name} cannot be null in this version"
-        return length(-1)
+        return b"\xff" if field.is_struct and not is_array else length(-1)
     if is_array:
         return length(len(value)) + b"".join(encode(field, element, True) for element in value)
     if field.is_struct:
-        return encode_struct(field, value)
+        return b"\1" * (field.is_nullable and not is_element) + encode_struct(field, value)
     if field.type in FIXED:
         return struct.pack(FIXED[field.type], value)
     data = value.encode() if isinstance(value, str) else value
@@ -75,7 +75,7 @@ class Reader(io.BytesIO):
     def value(self, field, is_element=False):
         is_array = field.is_array and not is_element
         if field.is_struct and not is_array:
-            return self.struct(field)
+            return None if field.is_nullable and not is_element and self.fixed("b") < 0 else self.struct(field)
         if field.type in FIXED and not is_array:
             return self.fixed(FIXED[field.type])
         length = self.varint() - 1 if field.is_flexible else self.fixed(length_format(field, is_array))

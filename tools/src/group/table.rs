@@ -309,6 +309,22 @@ mod tests {
     }
 
     #[test]
+    fn a_mixed_group_shows_each_members_protocol() {
+        let members = vec![sample::member("k", &[0]), sample::member("idle", &[])];
+        let mut mixed = snapshot(members, vec![GroupProgress { member: Some(0), ..progress() }]);
+        assert!(!format_group(&mixed, &BTreeSet::new(), Palette::PLAIN).contains("PROTOCOL"));
+        mixed.group.protocol = "mixed".into();
+        for (member, protocol, pattern) in [(0, "consumer", Some("fl.*")), (1, "classic", None)] {
+            let details = mixed.member_details.entry(mixed.group.members[member].id.clone()).or_default();
+            (details.protocol, details.pattern) = (protocol.into(), pattern.map(Into::into));
+        }
+        let page = format_group(&mixed, &BTreeSet::new(), Palette::PLAIN);
+        for shown in ["PROTOCOL", " consumer ", "idle (classic) at", "subscribed to the pattern fl.*\n"] {
+            assert!(page.contains(shown), "{page}");
+        }
+    }
+
+    #[test]
     fn departed_static_member_is_not_shown_as_idle() {
         let departed = snapshot(vec![departed_member()], vec![progress()]);
         let page = format_group(&departed, &BTreeSet::new(), Palette::PLAIN);

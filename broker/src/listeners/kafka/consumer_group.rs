@@ -12,7 +12,9 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::StrBytes;
 use quire_engine::controller::Image;
-use quire_engine::group::description::{GroupDescription, GroupState, GroupSummary, MemberDescription};
+use quire_engine::group::description::{
+    GroupDescription, GroupState, GroupSummary, MemberDescription, MemberState,
+};
 use quire_engine::group::records::{MemberKind, Protocol};
 use quire_engine::group::request::{Heartbeat, HeartbeatResponse, PatternMatches};
 use quire_engine::group::{Assignor, CoordinatorError, Generation, Partitions};
@@ -225,6 +227,12 @@ fn encode_member(image: &Image, member: &MemberDescription) -> described::Member
     let record = &member.record;
     // Kafka reports a member without a pattern as having the empty one.
     let pattern = record.pattern.as_ref().map_or("", |pattern| &pattern.source);
+    // Kafka also lists the partitions that no other member can get yet.
+    let held = match &member.state {
+        MemberState::Revoking { partitions, .. } => &member.assigned | partitions,
+        MemberState::Away => member.target.clone(),
+        _ => member.assigned.clone(),
+    };
     described::Member::default()
         .with_member_id(str_bytes(&member.member))
         .with_instance_id(record.instance.as_deref().map(str_bytes))
@@ -236,7 +244,7 @@ fn encode_member(image: &Image, member: &MemberDescription) -> described::Member
             record.named_topics().iter().map(|name| TopicName(str_bytes(name))).collect(),
         )
         .with_subscribed_topic_regex(Some(str_bytes(pattern)))
-        .with_assignment(encode_assignment(image, &member.assigned))
+        .with_assignment(encode_assignment(image, &held))
         .with_target_assignment(encode_assignment(image, &member.target))
         .with_member_type(if member.classic.is_some() { MEMBER_TYPE_CLASSIC } else { MEMBER_TYPE_CONSUMER })
 }
