@@ -1,4 +1,4 @@
-"""The rows of the card for `group.protocol=consumer`. Each checks the protocol too, because franz-go falls back to the classic one."""
+"""The rows of the card for `group.protocol=consumer`. Each checks the protocol, because franz-go can fall back to classic."""
 import contextlib
 import json
 import signal

@@ -28,7 +28,7 @@ CLIENTS_HEAD = """
 
 Each row runs against `quire dev` and a cluster of three; those from TLS on run against the cluster only.
 Java, confluent-kafka and rdkafka have five batches in flight when their leader is killed, the others one.
-The rows of `group.protocol=consumer` run with the newest Java, confluent-kafka and franz-go; the other drivers use only the classic protocol.
+The rows of `group.protocol=consumer` run with the newest Java, confluent-kafka and franz-go only.
 """
 
 

@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
-use anyhow::Result;
+use anyhow::{Context, Result, bail};
 use kafka_protocol::messages::{ConsumerGroupDescribeRequest, ConsumerGroupHeartbeatRequest};
 use quire_broker::{Broker, Config};
-use quire_protocol::rpc::control::{Acl, AclOperation, ChangeAclRequest, request};
+use quire_protocol::rpc::control::{Acl, AclOperation, ChangeAclRequest, ClusterStatusRequest, request, response};
 
 use super::groups::{connect_to_coordinator, group_id, start_with_coordinator};
 use super::records::TOPIC;
@@ -39,6 +39,13 @@ async fn change_acl(admin: &RawClient, operation: AclOperation, prefix: &str, re
     admin.rpc(request::Body::ChangeAcl(ChangeAclRequest { acl: Some(acl), remove })).await.map(|_| ())
 }
 
+async fn required_level(admin: &RawClient) -> Result<u32> {
+    match admin.rpc(request::Body::ClusterStatus(ClusterStatusRequest {})).await? {
+        response::Body::ClusterStatus(status) => Ok(status.feature_level.context("it is reported")?.required),
+        other => bail!("{other:?}"),
+    }
+}
+
 /// Sends a heartbeat without a subscription, and returns the topics of the member's target afterwards.
 async fn target_after_heartbeat(client: &mut Client, epoch: &mut i32) -> Result<Vec<String>> {
     let response = client.call(1, &heartbeat_request(*epoch)).await?;
@@ -68,7 +75,9 @@ async fn a_pattern_follows_topics_and_permissions_across_a_restart() -> Result<(
     let by_name = join_request().with_subscribed_topic_names(Some(vec![topic_name("us.orders")]));
     assert_eq!(client.call(1, &by_name).await?.error_code, 29);
     assert_eq!(client.call(1, &by_pattern("(")).await?.error_code, 128);
+    assert_eq!(required_level(&admin).await?, 0, "refused members leave a rollback possible");
     let mut epoch = client.call(1, &by_pattern(".*orders")).await?.member_epoch;
+    assert_eq!(required_level(&admin).await?, 2);
     assert_eq!(target_after_heartbeat(&mut client, &mut epoch).await?, ["eu.orders"]);
     admin.create_topic("eu.backorders", &[]).await?;
     assert_eq!(target_after_heartbeat(&mut client, &mut epoch).await?, ["eu.backorders", "eu.orders"]);

@@ -27,7 +27,7 @@ class ConsumerGroup(Group):
         return "positive" if name == "HeartbeatIntervalMs" and value > 0 else value
 
     def beat(self, step: str | None, member: str, epoch: int, owned: list[int] | None = None, **fields: Any) -> Any:
-        topics = owned and [dict(TopicId=self.ids[self.name], Partitions=owned)]
+        topics: Any = [dict(TopicId=self.ids[self.name], Partitions=owned)] if owned else owned
         body = dict(GroupId=self.name, MemberId=member, MemberEpoch=epoch, TopicPartitions=topics) | fields
         answer = self.talk.ask(HEARTBEAT, None, **body)
         self.talk.record(HEARTBEAT, step, self.relative(answer))
@@ -134,7 +134,8 @@ def consumer_patterns(talk: Dialogue) -> None:
     """Kafka matches in the background, so only the outcome is recorded."""
     talk.versions = talk.versions | {HEARTBEAT: 1}
     group = ConsumerGroup(talk)
-    for number, pattern in enumerate(["[", "a)|(b", "*", "(?=a)", r"(a)\1", "[b-a]", r"[\w-.]x", r"\Qa(", "a{,2}", r"\pLx", r"\p{Greek}"]):
+    patterns = ["[", "a)|(b", "*", "(?=a)", r"(a)\1", "[b-a]", r"[\w-.]x", r"\Qa(", "a{,2}", r"\pLx", r"\p{Greek}"]
+    for number, pattern in enumerate(patterns):
         answer = group.add(None, "p", GroupId=f"{group.name}-{number}", SubscribedTopicNames=None, SubscribedTopicRegex=pattern)
         talk.record(HEARTBEAT, f"pattern {pattern.replace('|', ' or ')}", {"ErrorCode": answer["ErrorCode"]})
     talk.create(f"{group.name}-longer")
