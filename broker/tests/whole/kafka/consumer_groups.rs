@@ -5,7 +5,9 @@ use std::path::Path;
 use anyhow::{Context, Result, bail};
 use kafka_protocol::messages::{ConsumerGroupDescribeRequest, ConsumerGroupHeartbeatRequest};
 use quire_broker::{Broker, Config};
-use quire_protocol::rpc::control::{Acl, AclOperation, ChangeAclRequest, ClusterStatusRequest, request, response};
+use quire_protocol::rpc::control::{
+    Acl, AclOperation, ChangeAclRequest, ClusterStatusRequest, request, response,
+};
 
 use super::groups::{connect_to_coordinator, group_id, start_with_coordinator};
 use super::records::TOPIC;
@@ -33,7 +35,7 @@ async fn change_acl(admin: &RawClient, operation: AclOperation, prefix: &str, re
     let acl = Acl {
         principal: "anonymous".into(),
         operation: operation.into(),
-        prefix: prefix.into(),
+        topic_prefix: prefix.into(),
         ..Acl::default()
     };
     admin.rpc(request::Body::ChangeAcl(ChangeAclRequest { acl: Some(acl), remove })).await.map(|_| ())
