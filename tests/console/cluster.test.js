@@ -66,6 +66,14 @@ test("brokers are drained, emptied, stopped under load and started", async (t) =
   await page.getByText("broker 2 does not answer").waitFor();
   await broker(page, 2).getByText("stopped").waitFor();
   await inspect(page, "cluster-stopped");
+  for (const width of [390, 800, 1280]) {
+    await page.setViewportSize({ width, height: 900 });
+    assert.equal(await page.getByRole("group", { name: "Brokers" }).evaluate((table) => table.scrollWidth - table.clientWidth), 0, `at ${width} pixels`);
+  }
+  await page.goto("/");
+  await page.locator(".findings li > a", { hasText: "the replicas of broker 2" }).waitFor();
+  await page.getByText("it can be written while it meets min.insync.replicas").waitFor();
+  await page.goto("/cluster");
   await press(page, 1, "Stop");
   await page.getByText("would lose its quorum").waitFor();
   await page.keyboard.press("Escape");

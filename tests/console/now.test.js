@@ -35,6 +35,8 @@ test("an empty cluster offers the sample, and the page and the lists then follow
   await figure("Lag in records", /^11,045$/);
   await figure("Records written/s", /^\d/);
   const finding = page.locator(".findings li", { hasText: "no member processes its 11,045 waiting records" });
+  await page.locator("h1.warning").waitFor();
+  await figure("Topics", /^3$/);
   const explained = cluster.shell(await finding.locator("code").innerText());
   assert.match(await explained, /11,045 waiting records/);
   await page.locator(".u-legend", { hasText: "flights" }).waitFor();
@@ -51,6 +53,25 @@ test("an empty cluster offers the sample, and the page and the lists then follow
   await cluster.quire("produce", "events", "one");
   await page.locator("tbody td:nth-child(4)", { hasText: /^1$/ }).waitFor();
   assert.deepEqual(await names(), ["events"]);
+
+  // A page without figures of its own keeps the monitor sampling.
+  await page.goto("/topics/flights");
+  const left = Date.now();
+  await page.waitForTimeout(7000);
+  const returned = Date.now();
+  await page.goto("/");
+  const samples = async () => JSON.parse((await page.locator(".chart .data").first().textContent()) ?? "").times;
+  while ((await samples()).length === 0) await page.waitForTimeout(100);
+  assert.ok((await samples()).some((/** @type {number} */ time) => time > left + 3000 && time < returned));
+
+  await page.goto("/topics/events");
+  await page.getByRole("link", { name: "Consumer groups" }).click();
+  await page.getByText("No name matches the filter.").waitFor();
+  await page.goto("/topics/flights");
+  await page.getByRole("link", { name: "Consumer groups" }).click();
+  await page.getByRole("row", { name: /^done .* caught up$/ }).waitFor();
+  await page.setViewportSize({ width: 390, height: 900 });
+  await page.getByText("idle", { exact: true }).waitFor();
 
   await page.goto("/groups?sort=lag");
   await page.getByRole("cell", { name: "11,045" }).waitFor();
@@ -74,6 +95,8 @@ test("a user who is not an administrator gets no verdict on the brokers, and a b
   await reader.getByRole("link", { name: "orders" }).waitFor();
   assert.equal(await reader.getByRole("link", { name: "private" }).count(), 0);
 
+  await reader.goto("/topics/orders/settings");
+  assert.deepEqual(await reader.getByRole("button", { name: /Change replicas|Add partitions/ }).allInnerTexts(), ["Add partitions"]);
   await reader.goto("/topics/orders");
   assert.match((await reader.locator(".command code").first().textContent()) ?? "", /--profile[ =]\/\S+\/reader\.toml /);
   await reader.goto("/topics");

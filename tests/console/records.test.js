@@ -9,7 +9,8 @@ const START = Date.parse("2013-06-13T08:00Z");
 
 test("the records of a topic", async (t) => {
   const cluster = await Cluster.start(t);
-  const page = await signIn(t, (await cluster.console()).link);
+  const { link, process: server } = await cluster.console();
+  const page = await signIn(t, link);
 
   /** @param {string} topic @param {object[]} records */
   const produce = (topic, records) => cluster.shell(`quire produce ${topic} --input ndjson`, records.map((it) => JSON.stringify(it)).join("\n"));
@@ -24,8 +25,8 @@ test("the records of a topic", async (t) => {
   const printed = async () => (await cluster.shell(`${await shownCommand()} --format '%p/%o\\n'`)).split("\n").filter(Boolean);
   /** @param {string} name */
   const follow = (name) => Promise.all([page.waitForEvent("load"), page.locator("main").locator("a, button").getByText(name, { exact: true }).click()]);
-  const rowsOfAllPages = async () => {
-    for (const all = []; ; await follow("Older")) {
+  const rowsOfAllPages = async (next = "Older") => {
+    for (const all = []; ; await follow(next)) {
       await page.locator("body[data-stream=ended]").waitFor();
       all.push(...(await rows()));
       if ((await page.locator("a[rel=next]").count()) === 0) return all;
@@ -52,6 +53,22 @@ test("the records of a topic", async (t) => {
     assert.deepEqual(await rowsOfAllPages(), (await printed()).reverse());
   });
 
+  await t.test("From alone shows the records at that position, and the replay starts there", async () => {
+    await page.goto("/topics/orders?from=2013-06-13T08:05");
+    await status("“Newer” continues it");
+    assert.match(await page.locator("tr.record").first().innerText(), /08:05:00/);
+    await page.setViewportSize({ width: 390, height: 900 });
+    assert.match(await page.locator("tr.record").first().innerText(), /2013-06-13/);
+    assert.deepEqual((await rowsOfAllPages("Newer")).sort(), (await printed()).sort());
+    await follow("Replay from here");
+    assert.equal(await page.getByLabel("From (UTC)").inputValue(), "2013-06-13T08:05:00Z");
+    await page.setViewportSize({ width: 1440, height: 900 });
+    await page.goto("/topics/orders?partition=1&from=5");
+    assert.deepEqual(await rowsOfAllPages("Newer"), await printed());
+    await page.goto("/topics/orders?key=customer-4&from=beginning");
+    assert.deepEqual(await rowsOfAllPages("Newer"), await printed());
+  });
+
   await t.test("a search finds the same records as its command", async () => {
     await page.goto("/topics/orders");
     await page.keyboard.press("/");
@@ -70,6 +87,8 @@ test("the records of a topic", async (t) => {
     await page.goto(`/topics/orders?${new URLSearchParams({ text: HOSTILE })}`);
     await status("Found 1 record");
     assert.deepEqual(await rows(), await printed());
+    await page.goto("/topics/orders?text=TEA");
+    await status(/Found 0 records.*case and spaces must match/);
     await page.goto("/topics/orders?from=begining");
     await page.getByText('did you mean "beginning"?').waitFor();
   });
@@ -107,7 +126,7 @@ test("the records of a topic", async (t) => {
     // A trim removes whole batches.
     await produce("parts", [{ value: "trimmed" }]);
     await produce("parts", [
-      { key_base64: "AAAABf88Yj4=", value: '{"b":1.10,"tags":["x",null],"b":12345678901234567890}', headers },
+      { key_base64: "AAAABf88Yj4=", value: '{"b":1.10,"tags":["\\u00e9",null],"b":12345678901234567890}', headers },
       { key: "", value: null },
       { value: large },
     ]);
@@ -117,7 +136,7 @@ test("the records of a topic", async (t) => {
     await page.goto("/topics/parts/records/0/0");
     await page.getByText("has removed this record. The partition starts at offset 1.").waitFor();
     await follow("Next");
-    assert.equal(await content("Value"), '{\n  "b": 1.10,\n  "tags": [\n    "x",\n    null\n  ],\n  "b": 12345678901234567890\n}');
+    assert.equal(await content("Value"), '{\n  "b": 1.10,\n  "tags": [\n    "é",\n    null\n  ],\n  "b": 12345678901234567890\n}');
     assert.match(await content("Key"), /^0000 +00 00 00 05 ff 3c 62 3e +\.{5}<b>/);
     assert.equal(await page.locator(".notice a").getAttribute("href"), "/topics/orders/records/1/3");
     await inspect(page, "record");
@@ -154,5 +173,17 @@ test("the records of a topic", async (t) => {
     await status("130 records arrived, 65 with the text “tea”: 50 shown, 15 left out.");
     assert.equal(await page.locator("tr.record", { hasText: "tea" }).count(), 50);
     assert.match(await shownCommand(), / consume orders --from end --contains tea --follow$/);
+  });
+
+  await t.test("a lost connection is reported after the last row, and while a tail is paused", async () => {
+    await page.getByRole("button", { name: "Pause" }).click();
+    const ended = await signIn(t, (await cluster.console()).link);
+    await ended.goto("/topics/orders");
+    await ended.getByText("Connected", { exact: true }).waitFor();
+    server.kill("SIGKILL");
+    cluster.dev.process.kill("SIGSTOP");
+    await page.getByText("The connection to the console is lost").waitFor();
+    await ended.getByText("The connection to the cluster is lost").waitFor();
+    assert.equal(await ended.locator("tr.record").count(), 50);
   });
 });

@@ -40,7 +40,7 @@ test("a read-only console plays each record once, across steps, a shared address
   await inspect(page, "replay-start");
   await page.getByLabel("Topic").fill("flights");
   await page.keyboard.press("Enter");
-  await page.getByText("The topic has up to 540 records").waitFor();
+  await page.getByText("The topic has at most 540 records").waitFor();
   assert.equal(await page.getByLabel("From (UTC)").inputValue(), "2013-06-13T07:55:00Z");
   assert.equal(await page.locator("form.change").count(), 0);
 
@@ -60,7 +60,7 @@ test("a read-only console plays each record once, across steps, a shared address
 
   await page.goto(page.url());
   await waitForRows(page, 10);
-  await page.getByText("up to 40 records").waitFor();
+  await page.getByText("at most 40 records in all").waitFor();
   assert.deepEqual(await rows(page), expected.slice(0, 10));
   await inspect(page, "replay-paused");
   await page.getByRole("button", { name: "Play" }).click();
@@ -79,11 +79,13 @@ test("a read-only console plays each record once, across steps, a shared address
   assert.deepEqual([await figure(page, "Records played"), await figure(page, "Left out")], [40, 0]);
 
   await page.getByRole("link", { name: "Earlier" }).click();
-  await page.getByText("up to 500 records").waitFor();
+  await page.getByText("at most 500 records in all").waitFor();
   await page.getByText("Finished").waitFor();
   const drawn = (await rows(page)).length;
   assert.ok(drawn >= 50 && drawn <= 100, `${drawn} rows`);
   assert.deepEqual([await figure(page, "Records played"), await figure(page, "Left out")], [500, 500 - drawn]);
+  const gaps = await page.locator("tr.left-out:visible").allInnerTexts();
+  assert.equal(gaps.reduce((sum, text) => sum + parseInt(text), 0), 500 - drawn);
 
   await page.goto(`/replay?${new URLSearchParams({ topic: "flights", from: HOSTILE })}`);
   await page.getByText("is not a time").waitFor();

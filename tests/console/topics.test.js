@@ -23,6 +23,8 @@ test("topics are created, changed, written, trimmed and deleted as the shown com
   await t.test("the broker checks a new topic", async () => {
     await page.goto("/new-topic");
     await inspect(page, "new-topic");
+    await page.getByLabel("Name", { exact: true }).fill("my orders");
+    assert.equal(await page.locator("input[name=name]:invalid").count(), 1);
     assert.match(await preview(page, { Name: "orders", Replicas: "4" }, "Preview"), /4 replicas: expected 1 to 3/);
     assert.match(await preview(page, { Partitions: "2", Replicas: "1", Retention: "30d", Further: "sync=interval\n" }, "Preview"), /2 partitions and 1 replica/);
     await cluster.shell((await shownCommand(page)).replace("orders", "twin"));
@@ -74,6 +76,7 @@ test("topics are created, changed, written, trimmed and deleted as the shown com
     assert.match(await preview(page, {}, "Reset to default"), /From interval to always/);
     await cluster.shell((await shownCommand(page)).replace("orders", "twin"));
     await confirm(page);
+    await page.locator("main:focus").waitFor();
     for (const name of ["orders", "twin"]) assert.equal((await describe(name)).config.sync, "always");
   });
 

@@ -159,11 +159,15 @@ fn describe_rebuild(broker: BrokerId, replicas: u32, wait: Duration, outlook: &P
         ),
         (_, false) => (
             format!(
-                "{} of the replicas of broker {broker} can be rebuilt",
-                if possible == 0 { "none" } else { "only some" }
+                "{} the replicas of broker {broker}",
+                if possible == 0 {
+                    "no other broker can take over"
+                } else {
+                    "other brokers can take over only some of"
+                }
             ),
             format!(
-                "{}; the rebuild is due in {}, unless the broker returns",
+                "start broker {broker}, or prepare the rebuild: {}; the first attempt is in {}",
                 obstacles.join("; "),
                 RoundedDuration(wait)
             ),
@@ -201,7 +205,7 @@ mod tests {
                 .summary
         };
         assert_eq!(summary(None), "the replicas of broker 2 will be rebuilt on other brokers");
-        assert_eq!(summary(Some(20)), "only some of the replicas of broker 2 can be rebuilt");
-        assert_eq!(summary(Some(21)), "none of the replicas of broker 2 can be rebuilt");
+        assert_eq!(summary(Some(20)), "other brokers can take over only some of the replicas of broker 2");
+        assert_eq!(summary(Some(21)), "no other broker can take over the replicas of broker 2");
     }
 }

@@ -180,7 +180,7 @@ async fn a_lost_brokers_replicas_are_rebuilt_once_a_broker_can_take_them() -> Re
     );
     let logs = fs::read_to_string(operator.node(1).log())? + &fs::read_to_string(operator.node(3).log())?;
     for line in [
-        "WARN none of the replicas of broker 2 can be rebuilt: for 3 of 3",
+        "WARN no other broker can take over the replicas of broker 2: start broker 2, or prepare the rebuild: for 3 of 3",
         "ERROR the rebuild of replicas has stalled",
         "ERROR replicas of broker 2 cannot be rebuilt",
         "INFO no longer reported: replicas of broker 2 cannot be rebuilt",

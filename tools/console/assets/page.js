@@ -21,7 +21,9 @@
   function showOutcomeOfLastChange() {
     const message = sessionStorage.getItem("outcome");
     sessionStorage.removeItem("outcome");
-    if (message) Object.assign(document.getElementById("outcome") ?? {}, { textContent: message, hidden: false });
+    if (!message) return;
+    Object.assign(document.getElementById("outcome") ?? {}, { textContent: message, hidden: false });
+    document.getElementById("main")?.focus({ preventScroll: true });
   }
 
   /** @param {HTMLElement} button */

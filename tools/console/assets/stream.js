@@ -5,15 +5,18 @@
 //
 // The attribute `data-stream` of the body holds the state. A button with `data-pause` toggles between paused and live, and one with
 // `data-step` opens the stream with the parameter `step=true`, for which the server sends one item and ends.
+// While the page's own stream is paused or has ended, another stream reports only the connection.
 (() => {
   "use strict";
 
   /** @typedef {"connecting" | "live" | "paused" | "ended" | "lost"} State */
+  /** @typedef {"updates" | "step" | "connection"} Purpose */
 
   /** The console sends an event at least every 4 seconds. */
   const SILENCE_MS_MAX = 7000;
   const RETRY_MS = 1500;
-  const LABELS = { connecting: "", live: "Live", paused: "Paused", ended: "", lost: "Disconnected" };
+  const LABELS = { connecting: "", live: "Live", paused: "Paused", ended: "Connected", lost: "Disconnected" };
+  const CONNECTION_ONLY = "/connection";
 
   class PausableSource {
     /** @type {EventSource | null} */
@@ -23,6 +26,9 @@
     #cursor = new URLSearchParams(location.search).get("cursor") ?? "";
     #timer = 0;
     #address;
+    /** @type {Purpose} */
+    #purpose = "updates";
+    #isLost = false;
 
     /** @param {string} address */
     constructor(address) {
@@ -30,6 +36,7 @@
       document.addEventListener("visibilitychange", () => this.#followVisibility());
       window.addEventListener("pagehide", () => this.close());
       document.addEventListener("click", (event) => this.#onClick(event));
+      if (this.state === "paused") this.#purpose = "connection";
       this.#setState(this.state);
       this.#followVisibility();
     }
@@ -56,10 +63,17 @@
     }
 
     #followVisibility() {
-      if (this.state === "paused" || this.state === "ended") return;
+      if (this.#purpose === "step") return;
       if (this.state === "live") this.#setState("connecting");
       if (document.hidden) this.close();
-      else this.#open(false);
+      else this.#open(this.#purpose);
+    }
+
+    /** @param {"paused" | "ended"} state */
+    #stop(state) {
+      this.#purpose = "connection";
+      this.#setState(state);
+      this.#followVisibility();
     }
 
     /** @param {MouseEvent} event */
@@ -67,42 +81,41 @@
       if (!(target instanceof Element) || this.state === "ended") return;
       if (target.closest("[data-step]")) {
         // A step that is still under way would be lost.
-        if (this.state === "paused" && this.#source) return;
+        if (this.#purpose === "step") return;
         this.#setState("paused");
-        this.#open(true);
+        this.#open("step");
       } else if (target.closest("[data-pause]") && this.state === "paused") {
         this.#setState("connecting");
-        this.#open(false);
+        this.#open("updates");
       } else if (target.closest("[data-pause]")) {
-        this.close();
-        this.#setState("paused");
+        this.#stop("paused");
       }
     }
 
-    /** @param {boolean} isStep */
-    #open(isStep) {
+    /** @param {Purpose} purpose */
+    #open(purpose) {
       this.close();
-      const address = new URL(this.#address, location.href);
+      this.#purpose = purpose;
+      const address = new URL(purpose === "connection" ? CONNECTION_ONLY : this.#address, location.href);
       if (this.#cursor) address.searchParams.set("cursor", this.#cursor);
-      if (isStep) address.searchParams.set("step", "true");
+      if (purpose === "step") address.searchParams.set("step", "true");
       const source = (this.#source = new EventSource(address));
       const onLost = () => {
         this.close();
-        this.#setState("lost");
-        this.#timer = window.setTimeout(() => this.#open(isStep), RETRY_MS);
+        this.#setLost(true);
+        this.#setState(purpose === "updates" ? "lost" : this.state);
+        this.#timer = window.setTimeout(() => this.#open(purpose), RETRY_MS);
       };
       const onAlive = () => {
         clearTimeout(this.#timer);
         this.#timer = window.setTimeout(onLost, SILENCE_MS_MAX);
-        this.#setState(isStep ? "paused" : "live");
+        this.#setLost(false);
+        this.#setState(purpose === "updates" ? "live" : this.state);
       };
       this.#timer = window.setTimeout(onLost, SILENCE_MS_MAX);
       source.addEventListener("error", onLost);
       source.addEventListener("connection", onAlive);
-      source.addEventListener("end", () => {
-        this.close();
-        this.#setState(isStep ? "paused" : "ended");
-      });
+      source.addEventListener("end", () => this.#stop(purpose === "step" ? "paused" : "ended"));
       for (const [name, listener] of this.#listeners) this.#listen(source, name, listener);
     }
 
@@ -122,14 +135,19 @@
       const hasChanged = state !== this.state;
       document.body.dataset.stream = state;
       const label = document.getElementById("stream-state");
-      if (label) label.textContent = LABELS[state];
-      if (!hasChanged) return;
+      if (label) label.textContent = LABELS[this.#isLost ? "lost" : state];
+      if (hasChanged) document.dispatchEvent(new CustomEvent("console:stream", { detail: state }));
+    }
+
+    /** @param {boolean} isLost */
+    #setLost(isLost) {
+      if (isLost === this.#isLost) return;
+      this.#isLost = isLost;
       const banner = Object.assign(document.createElement("p"), {
         className: "banner",
         textContent: "The connection to the console is lost. If it was restarted, open the new link from its terminal.",
       });
-      document.getElementById("console-lost")?.replaceChildren(...(state === "lost" ? [banner] : []));
-      document.dispatchEvent(new CustomEvent("console:stream", { detail: state }));
+      document.getElementById("console-lost")?.replaceChildren(...(isLost ? [banner] : []));
     }
   }
 

@@ -54,12 +54,15 @@ pub fn routes() -> Routes {
     Routes::new().route(CONNECTION_ONLY, get(connection_only))
 }
 
-/// Sends `updates` and the state of the connection to the cluster. When `updates` ends, the browser closes the stream.
+/// Sends `updates` and the state of the connection to the cluster. When `updates` ends, the browser changes to
+/// [`CONNECTION_ONLY`]. Every stream keeps the monitor sampling, so that a visit to another page leaves no gap in the charts.
 pub fn respond(context: &Arc<Context>, updates: impl Stream<Item = Update> + Send + 'static) -> Response {
     let (closed, context) = (context.closed(), context.clone());
+    let sampling = context.monitor.ticks().filter_map(|()| std::future::ready(None::<Update>));
     let connection = repeat(CHECK_INTERVAL, move || check_connection(context.clone()));
     let updates = updates.chain(stream::iter([Update::new("end", html! {})]));
-    let events = stream::select(connection, updates).map(|update| Ok::<_, Infallible>(update.into_event()));
+    let events = stream::select(stream::select(connection, sampling), updates)
+        .map(|update| Ok::<_, Infallible>(update.into_event()));
     Sse::new(events.take_until(closed)).into_response()
 }
 

@@ -344,7 +344,7 @@ mod tests {
              ! broker 1: its wall clock is 2 hours behind: check NTP on its machine\n \
              ! broker 1: flights partition 4 is suspect: a sync failed\n \
              and 2 more suspect\n \
-             whether replicas of broker 2 are suspect is not known: no answer\n"
+             the replicas of broker 2 could not be checked: no answer\n"
         );
         let clue = "broker 1 serves at broker 2's address; if 2 is gone for good: \
                     quire cluster rebalance --without 2, then quire cluster remove 2\n";

@@ -67,7 +67,7 @@ pub(super) async fn run(client: &Client, args: &ResetArgs) -> Result<(), Failure
     reset::commit(client, &args.group, &plan.offsets()).await?;
     let name = output::one_line(&args.group);
     output::note(&match plan.is_new_group {
-        false => format!("group {name} goes on there"),
+        false => format!("group {name} continues from the new offsets"),
         true => format!("there was no group {name}: it was made, and begins there"),
     });
     Ok(())

@@ -140,7 +140,7 @@ fn status_agrees_across_brokers_and_shows_dead_broker() {
     assert_eq!(numbers(&status["not_asked"]), [controller]);
     let profile = format!("broker-{other}");
     let (page, _) = three.home.output(&["--profile", &profile, "cluster", "status"], 1);
-    let verdict = format!("broker {dead} does not answer, 6 partitions lack replicas in sync\n");
+    let verdict = format!("broker {dead} does not answer, 6 partitions are under-replicated\n");
     assert!(page.starts_with(&verdict), "{page}");
     assert!(page.contains("! does not answer") && page.contains("6 under-replicated"), "{page}");
     let page = three.home.stdout(&["--profile", &profile, "topic", "describe", "flights"]);

@@ -81,7 +81,7 @@ pub fn status_lines(report: &ClusterReport) -> Vec<StatusLine> {
         let noun = if status.unasked.len() == 1 { "broker" } else { "brokers" };
         let silent = list(&status.unasked);
         lines.push(StatusLine::Note(format!(
-            "whether replicas of {noun} {silent} are suspect is not known: no answer"
+            "the replicas of {noun} {silent} could not be checked: no answer"
         )));
     }
     let replaced = replaced_brokers(&status.brokers);

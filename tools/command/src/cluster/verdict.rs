@@ -79,8 +79,8 @@ fn list_problems(report: &ClusterReport) -> Vec<String> {
         && !(silent.is_empty() && fenced.is_empty() && report.unwritable.is_empty())
     {
         let behind = status.under_replicated;
-        let lack = verb_form(behind, "lacks", "lack");
-        faults.push(format!("{} {lack} replicas in sync", partition_count(behind)));
+        let are = verb_form(behind, "is", "are");
+        faults.push(format!("{} {are} under-replicated", partition_count(behind)));
     }
     faults.extend(report.unwritable.iter().map(|it| format!("broker {} cannot write records", it.broker)));
     faults.extend(report.wrong_clocks.iter().map(|it| format!("the clock of broker {} is wrong", it.broker)));
@@ -183,7 +183,7 @@ mod tests {
         });
         assert_eq!(
             text,
-            "1 partition has no leader, broker 2 does not answer, 2 partitions lack replicas in sync, \
+            "1 partition has no leader, broker 2 does not answer, 2 partitions are under-replicated, \
              the clock of broker 1 is wrong, 2 replicas may lack acknowledged records"
         );
         assert!(!is_well);

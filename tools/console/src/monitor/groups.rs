@@ -4,7 +4,9 @@ use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use quire_client::{GroupDescription, GroupProgress, GroupState, ProgressLog};
-use quire_command::group::explain::{Finding, Severity, Snapshot, explain, is_beyond_end};
+use quire_command::group::explain::{
+    Finding, Severity, Snapshot, explain, is_beyond_end, retention_findings,
+};
 
 use super::elapsed;
 use super::history::{Step, Timeline, Track};
@@ -67,6 +69,21 @@ impl GroupRow {
     pub fn urgency(&self) -> (bool, bool, Option<Duration>) {
         (self.members > 0, self.is_stuck(), self.behind)
     }
+}
+
+/// Returns the findings of `quire group explain`, worst first. People often stop consumers on purpose, so a group without members
+/// is stuck only if it loses records.
+pub fn findings_of(earlier: &Snapshot, now: &Snapshot) -> Vec<Finding> {
+    let mut findings = explain(earlier, now);
+    if now.group.members.is_empty() {
+        let losses = retention_findings(now);
+        for finding in &mut findings {
+            finding.weight =
+                if losses.contains(finding) { Severity::Stuck } else { finding.weight.max(Severity::Slow) };
+        }
+        findings.sort_by_key(|finding| finding.weight);
+    }
+    findings
 }
 
 /// Returns the topics that a group reads or has committed.
@@ -152,7 +169,7 @@ impl GroupHistory {
         let without_progress = now.clone();
         now.progress = progress;
         let earlier = self.earlier.front().filter(|_| self.earlier.len() == 2).unwrap_or(&without_progress);
-        let finding = explain(earlier, &now).into_iter().find(|finding| finding.weight != Severity::Note);
+        let finding = findings_of(earlier, &now).into_iter().find(|finding| finding.weight != Severity::Note);
         if is_compared
             && self.earlier.back().is_none_or(|last| elapsed(last.at, now.at) >= COMPARISON_INTERVAL)
         {
@@ -198,6 +215,18 @@ mod tests {
         });
         assert_eq!((row.lag, row.behind, row.trend, rate), (Some(11_400), behind, Some(Trend::Rising), 40.0));
         assert!(row.finding.is_some_and(|it| it.what.contains("100 records/s come in and 40/s")));
+    }
+
+    #[test]
+    fn a_group_without_members_is_stuck_only_if_it_loses_records() {
+        let worst = |lost, retention_hours: u64| {
+            let times = (Some(Duration::from_secs(60)), Some(Duration::from_secs(3600 * retention_hours)));
+            let change = |log: &mut ProgressLog| (log.lost, (log.behind, log.retention_in)) = (lost, times);
+            let (row, _) = watch(false, |_| with_log(progress(0, 9000, 0, 0, None), change));
+            row.finding.map(|finding| (finding.weight, finding.what.contains("retention")))
+        };
+        assert_eq!(worst(0, 100), Some((Severity::Slow, false)));
+        assert_eq!([worst(0, 1), worst(5, 100)], [Some((Severity::Stuck, true)); 2]);
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Samples the cluster while a page watches it, and keeps 15 minutes of history. Now, Cluster and the lists share the samples.
+//! Samples the cluster while any page has a stream, and keeps 15 minutes of history. Now, Cluster and the lists share the samples.
 //!
 //! The brokers' health and the traffic are sampled apart, so that thousands of groups do not delay the report of a failure.
 
@@ -18,7 +18,7 @@ use futures_util::stream::{self, Stream, StreamExt};
 use quire_client::Client;
 
 pub use disks::{Disk, used_percent};
-pub use groups::GroupRow;
+pub use groups::{GroupRow, findings_of};
 pub use health::Health;
 pub use history::{Timeline, Track};
 pub use sampler::Reading;
@@ -41,6 +41,11 @@ impl Monitor {
             health: Sampler::start(client.admin(), health::HealthSource::default()),
             traffic: Sampler::start(client.admin(), traffic::TrafficSource::default()),
         }
+    }
+
+    /// Yields whenever a reading may have changed. Sampling continues until the stream is dropped.
+    pub fn ticks(&self) -> impl Stream<Item = ()> + use<> {
+        stream::select(self.health.watch().map(drop), self.traffic.watch().map(drop))
     }
 
     /// Withdraws the current samples, because the console has changed the cluster.

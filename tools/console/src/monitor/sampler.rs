@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::stream::{self, Stream};
 use quire_client::{Admin, Timestamp};
-use quire_command::failure::Failure;
+use quire_command::failure::{Exit, Failure};
 use quire_command::time;
 use tokio::sync::{Notify, watch};
 use tokio::task::AbortHandle;
@@ -132,6 +132,11 @@ impl<T> Reading<T> {
             Reading::Current(value) => Some(value),
             _ => None,
         }
+    }
+
+    /// Whether the user lacks the permission that the measurement needs.
+    pub fn is_refused(&self) -> bool {
+        matches!(self, Reading::Failed(failure) if failure.exit() == Exit::Refused)
     }
 }
 

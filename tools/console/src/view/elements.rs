@@ -63,7 +63,7 @@ pub fn stat(label: &str, value: impl Render) -> Markup {
 }
 
 /// A table that scrolls sideways if it must. Each column has a title and the classes that its cells have too: `number` aligns
-/// right, `wide` takes the remaining width, and `optional` is hidden on narrow screens.
+/// right, `wide` takes the remaining width, and `pinned` stays in view. `optional` is hidden on phones, and `detail` on tablets too.
 pub fn table(name: &str, columns: &[(&str, &str)], rows: Markup) -> Markup {
     html! {
         .scroll tabindex="0" role="group" aria-label=(name) {

@@ -79,7 +79,14 @@ impl PageError {
             StatusCode::SERVICE_UNAVAILABLE => "The cluster is unreachable",
             _ => "The page cannot be shown",
         };
-        Page::new(None, title, html! { (heading(title, html! {})) (failure(&self.failure)) })
+        Page::new(
+            None,
+            title,
+            html! {
+                (heading(title, html! {})) (failure(&self.failure))
+                @if self.status == StatusCode::NOT_FOUND { p { "See the lists of " a href="/topics" { "topics" } " and " a href="/groups" { "groups" } "." } }
+            },
+        )
     }
 }
 

@@ -123,6 +123,14 @@ pub fn explain(earlier: &Snapshot, now: &Snapshot) -> Vec<Finding> {
     findings
 }
 
+/// Returns those findings of [`explain`] which say that retention has deleted unprocessed records, or soon will.
+pub fn retention_findings(now: &Snapshot) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    check_lost_records(now, &mut findings);
+    check_retention(now, &mut findings);
+    findings
+}
+
 fn add_finding(findings: &mut Vec<Finding>, weight: Severity, what: String, todo: impl Into<String>) {
     findings.push(Finding { weight, what, todo: todo.into() });
 }

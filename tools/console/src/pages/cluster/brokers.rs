@@ -7,7 +7,7 @@ use quire_command::cluster::verdict::summarize_health;
 use quire_command::output::{bytes, thousands};
 
 use super::drain::Drain;
-use super::local;
+use super::{UNDER_REPLICATED_NOTE, local};
 use crate::change;
 use crate::context::Context;
 use crate::monitor::used_percent;
@@ -17,13 +17,13 @@ const COLUMNS: [(&str, &str); 10] = [
     ("Broker", "number"),
     ("State", ""),
     ("Quorum", "optional"),
-    ("Address", "optional"),
-    ("Rack", "optional"),
-    ("Version", "optional"),
+    ("Address", "detail"),
+    ("Rack", "detail"),
+    ("Version", "detail"),
     ("Leads / preferred", "number optional"),
     ("In sync / replicas", "number optional"),
-    ("Disk", "optional"),
-    ("Actions", "number"),
+    ("Disk", "detail"),
+    ("Actions", "number pinned"),
 ];
 
 pub fn report(context: &Context, report: &ClusterReport) -> Markup {
@@ -43,13 +43,14 @@ pub fn report(context: &Context, report: &ClusterReport) -> Markup {
     let rows = html! { @for broker in &status.brokers { (row(context, report, broker)) } };
     html! {
         p.notice.cluster-verdict.(tone.class()) { (view::text(&verdict.text)) }
+        @if status.under_replicated > 0 { p.muted.cluster-note { (UNDER_REPLICATED_NOTE) } }
         dl.stats {
             (view::stat("Partitions", thousands(status.partitions.into())))
             (count("Offline", status.offline, Tone::Bad))
             (count("Under-replicated", status.under_replicated, Tone::Warning))
             (count("Recovering", status.recovering, Tone::Warning))
             (count("Moving", status.reassigning, Tone::Neutral))
-            (count("Not on preferred leader", status.unbalanced, Tone::Neutral))
+            (count("Leaders to move back", status.unbalanced, Tone::Neutral))
         }
         (view::panel("Brokers", view::table("Brokers", columns, rows)))
         (findings(report))
@@ -87,14 +88,14 @@ fn row(context: &Context, report: &ClusterReport, status: &BrokerStatus) -> Mark
             td.number { strong { (id.0) } }
             td { (state(status, is_silent, is_running == Some(false))) }
             td.optional { (brokers::quorum_role(&report.status, id)) }
-            td.optional.mono { (view::text(&broker.host)) ":" (broker.port) }
-            td.optional.clip { (view::text(broker.rack.as_deref().unwrap_or("–"))) }
-            td.optional { (view::text(details.map_or("–", |details| &details.version))) }
+            td.detail.mono { (view::text(&broker.host)) ":" (broker.port) }
+            td.detail.clip { (view::text(broker.rack.as_deref().unwrap_or("–"))) }
+            td.detail { (view::text(details.map_or("–", |details| &details.version))) }
             td.number.optional { (share(status.leads, status.preferred)) }
             td.number.optional { (share(status.in_sync, status.replicas)) }
-            td.optional { @if let Some(details) = details { (disk(details)) } @else { "–" } }
+            td.detail { @if let Some(details) = details { (disk(details)) } @else { "–" } }
             @if context.allows_changes() {
-                td { .actions.broker-actions {
+                td.pinned { .actions.broker-actions {
                     @if may_drain && is_running != Some(false) {
                         (change::button(context, &Drain { broker: id.0, undo: is_draining }, if is_draining { "Undo drain" } else { "Drain" }))
                     }
@@ -127,7 +128,7 @@ fn disk(details: &BrokerDetails) -> Markup {
     let (size, free) = (details.disk_size_bytes, details.disk_free_bytes);
     html! {
         progress.neutral max="100" value=(used_percent(size, free)) aria-label="Used disk space" {}
-        " " (bytes(free)) span.muted { " free of " (bytes(size)) }
+        " " (bytes(free)) span.muted { " free" span.disk-size { " of " (bytes(size)) } }
     }
 }
 

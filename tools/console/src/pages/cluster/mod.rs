@@ -31,6 +31,9 @@ const FIRST_REPORT_TIMEOUT: Duration = Duration::from_millis(120);
 /// After this time a refresh shows a failure, because the previous state may no longer be true.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(6);
 
+/// Follows a verdict that counts under-replicated partitions, which a new user could read as a loss.
+pub const UNDER_REPLICATED_NOTE: &str = "an under-replicated partition has fewer copies in sync than planned; if it has a leader, it can be read, and it can be written while it meets min.insync.replicas";
+
 pub fn routes() -> Routes {
     Routes::new()
         .route("/cluster", get(page))

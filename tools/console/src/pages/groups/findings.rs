@@ -1,15 +1,17 @@
 //! The findings of `quire group explain`.
 
 use maud::{Markup, html};
-use quire_command::group::explain::Finding;
+use quire_command::group::explain::{Finding, Severity};
 use quire_command::output::counted;
 
+use super::watch::Status;
 use crate::view::{self, Tone};
 
 /// A stopped broker causes a finding for each of its partitions.
 const FINDINGS_MAX: usize = 10;
 
-pub fn list(findings: &[Finding], is_measuring: bool) -> Markup {
+pub fn list(status: &Status) -> Markup {
+    let (findings, is_measuring) = (&status.findings, status.is_measuring);
     html! {
         ul.findings {
             @if findings.is_empty() && is_measuring { li { span {} p.muted { "Measuring…" } } }
@@ -17,7 +19,7 @@ pub fn list(findings: &[Finding], is_measuring: bool) -> Markup {
             @for finding in findings.iter().take(FINDINGS_MAX) {
                 @let (advice, command) = split_command(&finding.todo);
                 li {
-                    (view::badge(finding.weight.into(), finding.weight.name()))
+                    (badge(finding, !status.snapshot.group.members.is_empty()))
                     p { (view::text(&finding.what)) }
                     p.group-remedy { (view::text(advice)) @if !command.is_empty() { code { (view::text(command)) } } }
                 }
@@ -30,6 +32,12 @@ pub fn list(findings: &[Finding], is_measuring: bool) -> Markup {
             }
         }
     }
+}
+
+/// Renders a finding's severity. A group without members is not called slow.
+pub fn badge(finding: &Finding, has_members: bool) -> Markup {
+    let is_idle = finding.weight == Severity::Slow && !has_members;
+    view::badge(finding.weight.into(), if is_idle { "idle" } else { finding.weight.name() })
 }
 
 /// Splits a remedy before its command, which is always its end. The words before the command contain no user's text.

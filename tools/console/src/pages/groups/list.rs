@@ -11,6 +11,7 @@ use quire_command::group::state_name;
 use quire_command::output::{counted, thousands};
 use quire_command::time::format_duration;
 
+use super::findings;
 use crate::address;
 use crate::context::{Context, Routes};
 use crate::monitor::{GroupRow, Traffic, Trend};
@@ -36,7 +37,7 @@ static LIST: List<GroupRow> = List {
         Column {
             key: "state",
             title: "State",
-            class: "optional",
+            class: "",
             compare: |a, b| state_order(a).cmp(&state_order(b)),
             cell: state,
         },
@@ -112,9 +113,9 @@ fn state_order(group: &GroupRow) -> (Option<std::cmp::Reverse<Severity>>, &'stat
 fn state(group: &GroupRow) -> Markup {
     let tone = if group.state == GroupState::Reconciling { Tone::Warning } else { Tone::Neutral };
     html! {
-        (view::badge(tone, state_name(group.state)))
+        span.optional { (view::badge(tone, state_name(group.state))) }
         @if let Some(finding) = &group.finding {
-            " " (view::badge(finding.weight.into(), finding.weight.name()))
+            " " (findings::badge(finding, group.members > 0))
         }
     }
 }
@@ -137,8 +138,9 @@ fn trend(group: &GroupRow) -> Markup {
     html! {
         (view::sparkline(&group.recent_lags))
         @match group.trend {
-            _ if group.behind.is_some() && !group.needs_attention() => span.muted { "keeping up" },
+            _ if group.behind.is_some() && !group.needs_attention() => span.muted { @if group.members > 0 { "keeping up" } @else { "caught up" } },
             Some(trend) => span class=(if trend == Trend::Rising { "warning" } else { "muted" }) { (trend.phrase()) },
+            None if group.lag.is_some() => span.muted { "measuring…" },
             None => {},
         }
     }

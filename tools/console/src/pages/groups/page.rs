@@ -126,7 +126,7 @@ impl Regions {
             Ok(status) => Regions {
                 facts: figures::facts(&status.snapshot.group),
                 figures: figures::lag(&status.lag, status.outlook),
-                findings: findings::list(&status.findings, status.is_measuring),
+                findings: findings::list(status),
                 members: members::table(&status.snapshot, query),
                 partitions: partitions::table(&status.snapshot, query),
                 topics: html! { @for topic in &status.topics { option value=(topic) {} } },

@@ -4,13 +4,14 @@ use std::collections::{BTreeSet, VecDeque};
 
 use quire_client::{Client, RecordAges};
 use quire_command::failure::Failure;
-use quire_command::group::explain::{self, Finding, Snapshot};
+use quire_command::group::explain::{Finding, Snapshot};
 use quire_command::group::{self, TotalLag};
 use quire_command::time;
 use quire_command::topic::settings::is_compacted;
 
 use super::history::{History, Outlook};
 use crate::context::Context;
+use crate::monitor::findings_of;
 
 /// The findings measure rates across this many snapshots, so that the span includes a periodic commit.
 const SNAPSHOTS_MAX: usize = 5;
@@ -86,7 +87,7 @@ impl Watch {
         let complete =
             lag.as_ref().ok().filter(|_| snapshot.progress.iter().all(|progress| progress.log.is_ok()));
         self.history.push(snapshot.at, complete.map(|lag| (lag.records, lag.behind.unwrap_or_default())));
-        let findings = explain::explain(self.snapshots.front().unwrap_or(&snapshot), &snapshot);
+        let findings = findings_of(self.snapshots.front().unwrap_or(&snapshot), &snapshot);
         let is_measuring = self.snapshots.is_empty() && !lag.as_ref().is_ok_and(|lag| lag.records == 0);
         if self.snapshots.len() == SNAPSHOTS_MAX {
             self.snapshots.pop_front();
@@ -121,7 +122,7 @@ mod tests {
 
     #[test]
     fn one_sample_with_lag_does_not_say_that_the_group_is_well() {
-        let show = |status: Status| super::super::findings::list(&status.findings, status.is_measuring).0;
+        let show = |status: Status| super::super::findings::list(&status).0;
         let mut watch = Watch::default();
         assert!(show(watch.add(snapshot_at(0, 1000, 100))).contains("Measuring"));
         assert!(show(watch.add(snapshot_at(2, 1000, 900))).contains("nothing is wrong"));

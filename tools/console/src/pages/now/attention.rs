@@ -14,6 +14,7 @@ use super::sentence::{predicate, rounded};
 use crate::address;
 use crate::command_line::CommandLine;
 use crate::monitor::{GroupRow, Health, Reading, Traffic};
+use crate::pages::cluster::UNDER_REPLICATED_NOTE;
 use crate::view::{self, Tone};
 
 /// The number of faults, of topics and of groups that are named. The rest is counted.
@@ -87,15 +88,13 @@ fn of_brokers(choice: &ClusterChoice, Health { report, disks }: &Health) -> Vec<
         });
         lines.extend(causes.by_ref().take(NAMED_MAX));
         lines.extend(causes.next().map(|_| "the Cluster page lists more".to_owned()));
+        lines.extend((report.status.under_replicated > 0).then(|| UNDER_REPLICATED_NOTE.to_owned()));
         entries.push(entry(Tone::Bad, "Cluster".to_owned(), lines));
     }
+    // The reporting broker is often not the one with the problem, so only the summary names a broker.
     for finding in &report.findings {
         let tone = if finding.needs_action { Tone::Bad } else { Tone::Warning };
-        entries.push(entry(
-            tone,
-            format!("Reported by broker {}", finding.reported_by),
-            vec![finding.summary.clone(), finding.detail.clone()],
-        ));
+        entries.push(entry(tone, finding.summary.clone(), vec![finding.detail.clone()]));
     }
     for disk in disks {
         let Some(left) = disk.full_in.filter(|left| *left < DISK_WARNING_TIME) else { continue };

@@ -11,15 +11,13 @@ use crate::monitor::{Disk, Health, Reading, TopicRow, Traffic, used_percent};
 use crate::pages::list::{figure, format_lag, format_rate};
 use crate::view;
 
-/// Internal topics do not count. A total is unknown if one of its parts is.
+/// Internal topics count as on the other pages, except in the rate. A total is unknown if one of its parts is.
 pub fn totals(readings: &Readings) -> Markup {
     let traffic = readings.traffic.value();
-    let topics: Option<Vec<_>> =
-        traffic.map(|it| it.topics.iter().filter(|topic| !topic.is_internal).collect());
-    let sum = |part: fn(&TopicRow) -> Option<u64>| {
-        topics.as_ref()?.iter().map(|topic| part(topic)).sum::<Option<u64>>()
-    };
-    let rate = topics.as_ref().and_then(|topics| topics.iter().map(|topic| topic.rate).sum::<Option<f64>>());
+    let sum = |part: fn(&TopicRow) -> Option<u64>| traffic?.topics.iter().map(part).sum::<Option<u64>>();
+    let rate = traffic.and_then(|it| {
+        it.topics.iter().filter(|topic| !topic.is_internal).map(|topic| topic.rate).sum::<Option<f64>>()
+    });
     let complete = traffic.filter(|traffic| traffic.missing_groups.is_empty());
     let has_no_groups = traffic.is_some_and(|traffic| traffic.charts.lag.series.is_empty());
     html! {

@@ -12,9 +12,9 @@ use std::sync::Arc;
 use axum::extract::State;
 use axum::response::Response;
 use axum::routing::get;
-use futures_util::{StreamExt, stream};
+use futures_util::StreamExt;
 use maud::{Markup, html};
-use quire_command::failure::{Exit, Failure};
+use quire_command::failure::Failure;
 
 use crate::change;
 use crate::context::{Context, Routes};
@@ -33,7 +33,7 @@ struct Readings {
 impl Readings {
     /// Whether the user lacks the administrator's permission, which the brokers' health needs.
     fn is_health_refused(&self) -> bool {
-        matches!(&self.health, Reading::Failed(failure) if failure.exit() == Exit::Refused)
+        self.health.is_refused()
     }
 
     fn failures(&self) -> Vec<&Failure> {
@@ -80,6 +80,7 @@ async fn page(State(context): State<Arc<Context>>) -> Page {
                     (charts.lag.panel("Lag in records"))
                     (charts.behind.panel("Lag in time"))
                 }
+                p.muted.now-gaps { "Gaps in the charts were not measured. The console measures only while one of its tabs is visible." }
             }
         }
     };
@@ -87,8 +88,6 @@ async fn page(State(context): State<Arc<Context>>) -> Page {
 }
 
 async fn events(State(context): State<Arc<Context>>) -> Response {
-    let ticks =
-        stream::select(context.monitor.health.watch().map(drop), context.monitor.traffic.watch().map(drop));
     let render = {
         let context = context.clone();
         move |()| {
@@ -101,7 +100,7 @@ async fn events(State(context): State<Arc<Context>>) -> Response {
             )
         }
     };
-    live::respond(&context, monitor::changes(ticks.map(render)))
+    live::respond(&context, monitor::changes(context.monitor.ticks().map(render)))
 }
 
 fn updates(context: &Context, readings: &Readings) -> Vec<Update> {

@@ -52,7 +52,7 @@ fn start_as_text(bytes: &[u8]) -> Option<&str> {
     text.ok().filter(|text| controls * 4 <= text.len())
 }
 
-/// Changes only the white space between tokens. `json` is valid, but its end may be cut off.
+/// Changes only the white space between tokens, and the escapes of visible characters. `json` is valid, but its end may be cut off.
 fn indent_json(json: &str) -> Markup {
     let mut rest = json;
     let tokens: Vec<_> = std::iter::from_fn(|| take_token(&mut rest)).collect();
@@ -79,9 +79,31 @@ fn indent_json(json: &str) -> Markup {
     html! {
         @for (space, class, token) in parts {
             (space)
-            @if let Some(class) = class { span class=(class) { (view::text(token)) } } @else { (token) }
+            @if let Some(class) = class { span class=(class) { (view::text(&decode_escapes(token))) } } @else { (token) }
         }
     }
+}
+
+/// Decodes the `\u` escapes of visible characters. Quotes and backslashes stay escaped, so the string remains valid.
+fn decode_escapes(mut token: &str) -> String {
+    let is_visible = |c: &char| !(view::is_invisible(*c) || c.is_whitespace() || matches!(c, '"' | '\\'));
+    let mut decoded = String::new();
+    while let Some(start) = token.find('\\') {
+        decoded.push_str(&token[..start]);
+        token = &token[start..];
+        let unit = |at: usize| u16::from_str_radix(token.get(at..at + 6)?.strip_prefix("\\u")?, 16).ok();
+        let character = char::decode_utf16([0, 6].into_iter().map_while(unit)).next().and_then(Result::ok);
+        let length = if let Some(character) = character.filter(is_visible) {
+            decoded.push(character);
+            6 * character.len_utf16()
+        } else {
+            let kept = if token.starts_with(r"\\") { 2 } else { 1 };
+            decoded.push_str(&token[..kept]);
+            kept
+        };
+        token = &token[length..];
+    }
+    decoded + token
 }
 
 fn take_token<'a>(rest: &mut &'a str) -> Option<&'a str> {
@@ -130,11 +152,18 @@ mod tests {
     }
 
     #[test]
-    fn json_keeps_its_numbers_escapes_and_duplicate_keys() {
+    fn json_keeps_its_numbers_and_duplicate_keys() {
         let json = br#" {"b":1.10, "a":[1e999,12345678901234567890123,{ },[]],"b":"\u0041\\\",{\\"}"#;
         let expected = "{\n  \"b\": 1.10,\n  \"a\": [\n    1e999,\n    12345678901234567890123,\n    {},\n    []\n  ],\n  \
-                        \"b\": \"\\u0041\\\\\\\",{\\\\\"\n}";
+                        \"b\": \"A\\\\\\\",{\\\\\"\n}";
         assert_eq!(shown(json), ("JSON", expected.to_owned()));
+    }
+
+    #[test]
+    fn only_the_escapes_of_visible_characters_are_decoded() {
+        assert_eq!(decode_escapes(r#""caf\u00e9 \ud83d\ude00\u0041""#), "\"café 😀A\"");
+        let kept = r#""\u202e\u0000\u00a0\n\u0022\u005c\\u0041\ud83d \ude00\u00"#;
+        assert_eq!(decode_escapes(kept), kept);
     }
 
     #[test]

@@ -11,7 +11,7 @@ use quire_command::connect::existing_topic_failure;
 use quire_command::output::thousands;
 use tokio::sync::mpsc;
 
-use super::query::Query;
+use super::query::{Query, Selection};
 use super::{COLUMNS, search, tail};
 use crate::address;
 use crate::command_line::CommandLine;
@@ -34,10 +34,12 @@ pub async fn page(
 ) -> Result<(StatusCode, Page), PageError> {
     let partitions = count_partitions(&context, &name).await?;
     if query.is_tail() {
-        (query.from, query.until, query.before) = (None, None, None);
+        (query.from, query.until, query.after) = (None, None, None);
     }
-    let top = html! { (topics::header(&context, &name, "Records")) (form(&name, &query, partitions)) };
-    if let Err(failure) = query.check(partitions) {
+    let selection = query.check(partitions);
+    let start = selection.as_ref().ok().and_then(Selection::start_time);
+    let top = html! { (topics::records_header(&context, &name, start)) (form(&name, &query, partitions)) };
+    if let Err(failure) = selection {
         let body = html! { (top) (view::failure(&failure)) };
         return Ok((StatusCode::BAD_REQUEST, Page::new(Section::Topics, &name, body)));
     }

@@ -1,5 +1,6 @@
-//! Reads several partitions at once, and keeps the newest records that match a filter.
+//! Reads several partitions at once, and keeps the newest or oldest records that match a filter.
 
+use std::cmp::Ordering;
 use std::collections::VecDeque;
 use std::fmt::{self, Display};
 use std::ops::ControlFlow;
@@ -46,10 +47,29 @@ impl FromStr for SortKey {
     }
 }
 
+/// The direction in which a list goes through the [`SortKey`]s.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Order {
+    NewestFirst,
+    OldestFirst,
+}
+
+impl Order {
+    fn compare(self, a: &SortKey, b: &SortKey) -> Ordering {
+        if self == Order::OldestFirst { a.cmp(b) } else { b.cmp(a) }
+    }
+
+    /// Returns the key that comes later in this order.
+    fn last(self, a: Option<SortKey>, b: Option<SortKey>) -> Option<SortKey> {
+        a.into_iter().chain(b).max_by(|a, b| self.compare(a, b))
+    }
+}
+
 /// One read of several ranges.
 pub struct MatchReader<'a, S> {
     pub source: &'a S,
     pub filter: &'a FilterArgs,
+    pub order: Order,
     /// The lowest [`SortKey::time`] in the ranges.
     pub time_min: Option<i64>,
     pub rows_max: usize,
@@ -64,14 +84,15 @@ pub struct MatchReader<'a, S> {
 /// The result of a read.
 #[derive(Debug, Default)]
 pub struct Matches {
-    /// The newest matches, newest first.
+    /// The first matches in the reader's order.
     pub rows: Vec<(SortKey, Row)>,
+    /// A read with the oldest first counts only as far as needed to show that `rows` is not all.
     pub matched: u64,
     pub records_read: u64,
     pub bytes_read: u64,
-    /// The key of the oldest record that was read, matching or not.
-    pub oldest: Option<SortKey>,
-    /// Whether the read stopped early, so that newer matches may be missing.
+    /// The last key in the reader's order that was read, matching or not.
+    pub last: Option<SortKey>,
+    /// Whether the read stopped early, so that `rows` may lack matches.
     pub is_partial: bool,
 }
 
@@ -93,10 +114,10 @@ impl<S: Source> MatchReader<'_, S> {
                 return Ok(one);
             }
             all.rows.extend(one.rows);
-            all.rows.sort_by_key(|(key, _)| std::cmp::Reverse(*key));
+            all.rows.sort_by(|a, b| self.order.compare(&a.0, &b.0));
             all.rows.truncate(self.rows_max);
             all.bytes_read += one.bytes_read;
-            all.oldest = all.oldest.into_iter().chain(one.oldest).min();
+            all.last = self.order.last(all.last, one.last);
         }
         Ok(Matches { matched: matched.load(Relaxed), records_read: self.progress.swap(0, Relaxed), ..all })
     }
@@ -106,12 +127,16 @@ impl<S: Source> MatchReader<'_, S> {
         let read = self.source.read(range, |record| {
             time = time.map(|time| time.max(record.timestamp.0));
             let key = SortKey { time, partition: range.partition, offset: record.offset.0 };
-            found.oldest.get_or_insert(key);
+            found.last = self.order.last(found.last, Some(key));
             found.bytes_read += record.value.as_ref().map_or(0, Bytes::len) as u64;
             found.is_partial = self.progress.fetch_add(1, Relaxed) >= self.records_max;
             if self.filter.matches(&record) {
                 found.is_partial |= matched.fetch_add(1, Relaxed) >= self.matches_max;
-                rows.push_front((key, Row::new(&record)));
+                match self.order {
+                    Order::NewestFirst => rows.push_front((key, Row::new(&record))),
+                    Order::OldestFirst if rows.len() == self.rows_max => return ControlFlow::Break(()),
+                    Order::OldestFirst => rows.push_back((key, Row::new(&record))),
+                }
                 rows.truncate(self.rows_max);
             }
             if found.is_partial { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }

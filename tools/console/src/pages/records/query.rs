@@ -1,7 +1,7 @@
 //! The parameters that select records.
 
 use maud::{Markup, html};
-use quire_client::{Offset, PartitionDescription, Position, TopicDescription};
+use quire_client::{Offset, PartitionDescription, Position, Timestamp, TopicDescription};
 use quire_command::failure::Failure;
 use quire_command::output::{counted, list, thousands};
 use quire_command::position::{PositionArg, reject_reversed};
@@ -10,7 +10,7 @@ use quire_command::time;
 use quire_command::topic::partitions::has_known_offsets;
 use serde::{Deserialize, Serialize};
 
-use super::matches::SortKey;
+use super::matches::{Order, SortKey};
 use crate::view;
 
 /// The parameters as the user wrote them.
@@ -23,7 +23,7 @@ pub struct Query {
     pub header: Option<String>,
     pub text: Option<String>,
     /// The [`SortKey`] of the last row on the previous page.
-    pub before: Option<String>,
+    pub after: Option<String>,
     pub tail: Option<bool>,
     /// The state of a stream that the browser opens again.
     #[serde(skip_serializing)]
@@ -37,7 +37,7 @@ pub struct Selection {
     pub from: Position,
     pub until: Position,
     pub filter: FilterArgs,
-    pub before: Option<SortKey>,
+    pub after: Option<SortKey>,
 }
 
 impl Query {
@@ -47,6 +47,11 @@ impl Query {
 
     pub fn is_search(&self) -> bool {
         [&self.from, &self.until, &self.key, &self.header, &self.text].iter().any(|it| it.is_some())
+    }
+
+    /// A range with only a start is shown from that start.
+    pub fn order(&self) -> Order {
+        if self.from.is_some() && self.until.is_none() { Order::OldestFirst } else { Order::NewestFirst }
     }
 
     /// Checks the parameters for a topic with this number of partitions.
@@ -59,7 +64,8 @@ impl Query {
         }
         let from = parse("From", &self.from)?.unwrap_or(PositionArg(Position::Beginning));
         let until = parse("Until", &self.until)?.unwrap_or(PositionArg(Position::End));
-        reject_reversed(from, Some(until))?;
+        reject_reversed(from, Some(until))
+            .map_err(|_| Failure::usage("the range ends before it begins: Until lies before From"))?;
         // As on the command line, offset 0 means the log start.
         let from = if from.0 == Position::Offset(Offset::ZERO) { Position::Beginning } else { from.0 };
         let is_offset = |position| matches!(position, Position::Offset(_) | Position::BeforeEnd(_));
@@ -76,7 +82,7 @@ impl Query {
             from,
             until: until.0,
             filter,
-            before: parse("before", &self.before)?,
+            after: parse("after", &self.after)?,
         })
     }
 
@@ -99,6 +105,11 @@ impl Selection {
             .iter()
             .filter(|it| self.partition.is_none_or(|chosen| chosen == it.partition.0))
             .collect()
+    }
+
+    /// Returns the start of the range, if it is a time.
+    pub fn start_time(&self) -> Option<Timestamp> {
+        if let Position::Timestamp(time) = self.from { Some(time) } else { None }
     }
 
     /// Describes the range as `from the beginning until offset 5`.
@@ -153,14 +164,14 @@ mod tests {
         for (encoded, cause) in [
             ("partition=3", "partitions 0 to 2, not 3"),
             ("from=begining", "did you mean"),
-            ("from=1h&until=2h", "ends before it begins"),
+            ("from=1h&until=2h", "Until lies before From"),
             ("until=5", "belongs to one partition"),
             ("header=carrier", "\"Header\" is invalid"),
-            ("before=1", "\"before\" is invalid"),
+            ("after=1", "\"after\" is invalid"),
         ] {
             let message = check(encoded).expect_err(encoded).to_string();
             assert!(message.contains(cause), "{message}");
         }
-        assert!(check("partition=2&from=5&until=-1&before=2.7").is_ok() && check("from=0").is_ok());
+        assert!(check("partition=2&from=5&until=-1&after=2.7").is_ok() && check("from=0").is_ok());
     }
 }

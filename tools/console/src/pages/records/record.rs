@@ -16,6 +16,7 @@ use quire_command::record::filter::FilterArgs;
 use quire_command::time;
 
 use super::content::Content;
+use super::matches::Order;
 use super::row::preview;
 use super::scan::Scan;
 use super::source::{OffsetRange, Source, TopicSource};
@@ -49,7 +50,7 @@ pub async fn page(
     let command = CommandLine::new(&context.options.choice, "consume").argument(&name);
     let command = command.option("--partition", partition).option("--from", offset).option("--count", 1);
     let body = html! {
-        (topics::header(&context, &name, "Records"))
+        (topics::records_header(&context, &name, found.record.as_ref().map(|record| record.timestamp)))
         .heading {
             h2 { (title) }
             .actions {
@@ -115,7 +116,7 @@ async fn look_up(context: &Context, name: &str, partition: &str, offset: &str) -
 async fn previous_offset(source: &TopicSource<'_>, found: &Lookup) -> Result<Option<u64>, Failure> {
     let (filter, older) =
         (FilterArgs::default(), OffsetRange { end: found.offset.min(found.log.end), ..found.log });
-    let mut scan = Scan::new(source, &filter, vec![older], false);
+    let mut scan = Scan::new(source, &filter, vec![older], Order::NewestFirst, false);
     while scan.unread_offsets() > 0 {
         if let Some((key, _)) = scan.read_slice(1, time::now(), &AtomicU64::new(0)).await?.rows.first() {
             return Ok(Some(key.offset));

@@ -1,8 +1,8 @@
-//! Reads a topic backwards, slice by slice, although logs can only be read forwards.
+//! Reads a topic slice by slice, also backwards, although logs can only be read forwards.
 //!
 //! Records are ordered by [`SortKey`], whose time never decreases within a partition. A broker's lookup of a time returns the
 //! offset at which that time is reached. One key therefore stands for an offset in every partition, which keeps addresses short.
-//! A binary search over time finds the newest slice without reading records.
+//! A binary search over time finds the next slice without reading records.
 
 use std::sync::atomic::AtomicU64;
 
@@ -10,13 +10,13 @@ use quire_client::Timestamp;
 use quire_command::failure::Failure;
 use quire_command::record::filter::FilterArgs;
 
-use super::matches::{MatchReader, Matches, SortKey};
+use super::matches::{MatchReader, Matches, Order, SortKey};
 use super::source::{OffsetRange, Source, count_offsets};
 
 /// Slices grow until one has this many records or bytes. Larger slices would delay the rows.
 const SLICE_RECORDS: u64 = 100_000;
 const SLICE_BYTES: u64 = 64 * 1024 * 1024;
-/// A slice with more matches is abandoned for a smaller one, because only its newest matches are needed.
+/// A slice with more matches is abandoned for a smaller one, because only its first matches are needed.
 const SLICE_MATCHES_MAX: u64 = 2_000;
 
 /// The unread part of a topic.
@@ -25,22 +25,34 @@ pub struct Scan<'a, S> {
     filter: &'a FilterArgs,
     /// In the order of their partitions.
     unread: Vec<OffsetRange>,
-    /// No unread record has a later time. `None` orders by partition and offset.
-    time_max: Option<i64>,
+    order: Order,
+    /// No unread record's time comes before this one in the order. `None` orders by partition and offset.
+    time_reached: Option<i64>,
     /// The next slice has up to twice this number of offsets.
     slice_offsets: u64,
 }
 
+/// The unread offsets in two parts.
+struct Split {
+    older: Vec<OffsetRange>,
+    newer: Vec<OffsetRange>,
+    /// No record of `older` has a later time, and none of `newer` has an earlier one.
+    time: Option<i64>,
+}
+
 impl<'a, S: Source> Scan<'a, S> {
-    /// Starts at the end of `ranges`. If `is_by_time`, each must start at the log start or at the offset of a time.
+    /// Starts at the newest or oldest end of `ranges`. If `is_by_time`, each must start at the log start or at the offset of a time.
     pub fn new(
         source: &'a S,
         filter: &'a FilterArgs,
         mut ranges: Vec<OffsetRange>,
+        order: Order,
         is_by_time: bool,
     ) -> Scan<'a, S> {
         ranges.retain(|range| range.count() > 0);
-        Scan { source, filter, unread: ranges, time_max: is_by_time.then_some(i64::MAX), slice_offsets: 1 }
+        let time_reached =
+            is_by_time.then_some(if order == Order::NewestFirst { i64::MAX } else { i64::MIN });
+        Scan { source, filter, unread: ranges, order, time_reached, slice_offsets: 1 }
     }
 
     /// Starts with one slice of all offsets. This suits a source that skips most records, such as the key index.
@@ -52,7 +64,7 @@ impl<'a, S: Source> Scan<'a, S> {
         count_offsets(&self.unread)
     }
 
-    /// Skips the record with `key` and all newer ones.
+    /// Skips the record with `key` and all before it in the order.
     pub async fn skip_to(&mut self, key: SortKey) -> Result<(), Failure> {
         let (mut from_time, mut after_time) = (self.unread.clone(), Vec::new());
         if let Some(time) = key.time {
@@ -62,18 +74,24 @@ impl<'a, S: Source> Scan<'a, S> {
             }
         }
         for range in &mut self.unread {
-            range.end = match range.partition.cmp(&key.partition) {
+            let boundary = match range.partition.cmp(&key.partition) {
                 std::cmp::Ordering::Less => start_in(&after_time, range),
-                std::cmp::Ordering::Equal => range.end.min(key.offset),
+                std::cmp::Ordering::Equal => {
+                    key.offset.saturating_add((self.order == Order::OldestFirst).into())
+                }
                 std::cmp::Ordering::Greater => start_in(&from_time, range),
             };
+            match self.order {
+                Order::NewestFirst => range.end = range.end.min(boundary),
+                Order::OldestFirst => range.start = range.start.max(boundary),
+            }
         }
         self.unread.retain(|range| range.count() > 0);
-        self.time_max = key.time;
+        self.time_reached = key.time;
         Ok(())
     }
 
-    /// Reads the newest unread slice, and returns up to `rows_max` of its matches. `progress` counts its records meanwhile.
+    /// Reads the next slice, and returns up to `rows_max` of its matches. `progress` counts its records meanwhile.
     pub async fn read_slice(
         &mut self,
         rows_max: usize,
@@ -84,25 +102,28 @@ impl<'a, S: Source> Scan<'a, S> {
         let slice_records = SLICE_RECORDS.max(200 * self.unread.len() as u64);
         loop {
             self.slice_offsets = self.slice_offsets.max(rows_max as u64);
-            let (slice, time_min) = self.newest_slice(now).await?;
+            let Split { older, newer, time } = self.split(now).await?;
+            let (slice, time_min, rest) = match self.order {
+                Order::NewestFirst => (newer, time, older),
+                Order::OldestFirst => (older, self.time_reached, newer),
+            };
             let (source, filter, records_max) = (self.source, self.filter, 16 * slice_records);
             let reader = MatchReader {
                 source,
                 filter,
+                order: self.order,
                 time_min,
                 rows_max,
                 matches_max: SLICE_MATCHES_MAX,
                 records_max,
                 progress,
             };
-            let matches = reader.read(slice.clone()).await?;
+            let matches = reader.read(slice).await?;
             if matches.is_partial {
                 self.slice_offsets /= 8;
                 continue;
             }
-            self.unread.iter_mut().for_each(|range| range.end = start_in(&slice, range));
-            self.unread.retain(|range| range.count() > 0);
-            self.time_max = time_min;
+            (self.unread, self.time_reached) = (rest, time);
             if matches.records_read < slice_records && matches.bytes_read < SLICE_BYTES {
                 self.slice_offsets = self.slice_offsets.saturating_mul(4);
             }
@@ -110,13 +131,33 @@ impl<'a, S: Source> Scan<'a, S> {
         }
     }
 
-    /// Returns the newest unread offsets, and the lowest time that their records can have.
-    async fn newest_slice(&self, now: Timestamp) -> Result<(Vec<OffsetRange>, Option<i64>), Failure> {
-        let wanted = self.slice_offsets;
-        let Some(mut high) = self.time_max else { return Ok((fill_up(&[], &self.unread, wanted), None)) };
+    /// Splits the unread offsets so that the part that comes first in the order has the size of a slice.
+    async fn split(&self, now: Timestamp) -> Result<Split, Failure> {
+        let (small, large) = (self.slice_offsets, self.slice_offsets.saturating_mul(2));
+        let (newer, time) = match (self.order, self.unread_offsets()) {
+            (Order::NewestFirst, _) => self.newest(small, large, now).await?,
+            (Order::OldestFirst, all) if all <= large => (Vec::new(), self.time_reached),
+            (Order::OldestFirst, all) => self.newest(all - large, all - small, now).await?,
+        };
+        let older = self.unread.iter().map(|range| OffsetRange { end: start_in(&newer, range), ..*range });
+        Ok(Split { older: older.filter(|range| range.count() > 0).collect(), newer, time })
+    }
+
+    /// Returns from `wanted` to `at_most` of the newest unread offsets, and the lowest time that their records can have.
+    async fn newest(
+        &self,
+        wanted: u64,
+        at_most: u64,
+        now: Timestamp,
+    ) -> Result<(Vec<OffsetRange>, Option<i64>), Failure> {
         // `enough` has the offsets from the time `low` on, and `too_few` has those after the time `high`.
-        let (mut low, mut enough, mut too_few) = (i64::MIN, self.unread.clone(), Vec::new());
-        while count_offsets(&enough) > wanted.saturating_mul(2) {
+        let (mut low, mut high) = match (self.time_reached, self.order) {
+            (None, _) => return Ok((fill_up(&[], &self.unread, wanted), None)),
+            (Some(time), Order::NewestFirst) => (i64::MIN, time),
+            (Some(time), Order::OldestFirst) => (time, i64::MAX),
+        };
+        let (mut enough, mut too_few) = (self.unread.clone(), Vec::new());
+        while count_offsets(&enough) > at_most {
             if low >= high {
                 return Ok((fill_up(&too_few, &enough, wanted), Some(low)));
             }
@@ -193,15 +234,15 @@ mod tests {
         fn page(
             &self,
             filter: &FilterArgs,
-            is_by_time: bool,
-            before: Option<SortKey>,
+            (order, is_by_time): (Order, bool),
+            after: Option<SortKey>,
             rows: usize,
         ) -> Vec<SortKey> {
             let ranges = (0..self.0.len() as u32).map(|partition| self.range(partition)).collect();
-            let (mut scan, mut page) = (Scan::new(self, filter, ranges, is_by_time), Vec::new());
+            let (mut scan, mut page) = (Scan::new(self, filter, ranges, order, is_by_time), Vec::new());
             let read = async {
-                if let Some(before) = before {
-                    scan.skip_to(before.to_string().parse().expect("a key"))
+                if let Some(after) = after {
+                    scan.skip_to(after.to_string().parse().expect("a key"))
                         .await
                         .expect("vectors do not fail");
                 }
@@ -276,6 +317,7 @@ mod tests {
         #[test]
         fn pages_hold_every_match_once_and_in_order(
             logs in prop::collection::vec(any_log(), 1..5), rows in 1..9_usize, is_by_time: bool, is_filtered: bool,
+            order in prop_oneof![Just(Order::NewestFirst), Just(Order::OldestFirst)],
         ) {
             let mut expected = Vec::new();
             for (partition, log) in (0..).zip(&logs) {
@@ -284,13 +326,16 @@ mod tests {
                     expected.push(SortKey { time, partition, offset });
                 }
             }
-            expected.sort_by(|a, b| b.cmp(a));
+            expected.sort();
+            if order == Order::NewestFirst {
+                expected.reverse();
+            }
             let mut filter = FilterArgs::default();
             filter.key.extend(is_filtered.then(|| "0".to_owned()));
-            let (logs, mut before) = (Logs(logs, AtomicU64::new(0)), None);
+            let (logs, mut after) = (Logs(logs, AtomicU64::new(0)), None);
             for page in expected.chunks(rows).chain([&[][..]]) {
-                prop_assert_eq!(logs.page(&filter, is_by_time, before, rows), page);
-                before = page.last().copied();
+                prop_assert_eq!(logs.page(&filter, (order, is_by_time), after, rows), page);
+                after = page.last().copied();
             }
         }
     }
@@ -299,10 +344,18 @@ mod tests {
     fn a_page_reads_little_of_a_long_log_even_behind_a_gap() {
         let dense: Vec<_> = (0..100_000).map(|offset| (offset, offset as i64)).collect();
         let logs = Logs(vec![dense.clone(), dense.clone()], AtomicU64::new(0));
-        assert_eq!(logs.page(&FilterArgs::default(), true, None, 50)[49].offset, 99_975);
+        assert_eq!(
+            logs.page(&FilterArgs::default(), (Order::NewestFirst, true), None, 50)[49].offset,
+            99_975
+        );
+        assert!(logs.1.swap(0, Relaxed) <= 100);
+        assert_eq!(logs.page(&FilterArgs::default(), (Order::OldestFirst, true), None, 50)[49].offset, 24);
         assert!(logs.1.into_inner() <= 100);
         let logs = Logs(vec![[dense, vec![(1 << 30, 0)]].concat()], AtomicU64::new(0));
-        assert_eq!(logs.page(&FilterArgs::default(), false, None, 50)[49].offset, 99_951);
+        assert_eq!(
+            logs.page(&FilterArgs::default(), (Order::NewestFirst, false), None, 50)[49].offset,
+            99_951
+        );
         assert!(logs.1.into_inner() < 50_000);
     }
 }

@@ -1,4 +1,4 @@
-//! Streams one page of records, newest first. The plain list is a search without conditions.
+//! Streams one page of records. The plain list is a search without conditions.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc::Sender;
 use tokio::time::{Instant, timeout_at};
 
-use super::matches::{Matches, SortKey};
+use super::matches::{Matches, Order, SortKey};
 use super::query::{Query, Selection, skipped_batches_notice, unreadable_notice};
 use super::scan::Scan;
 use super::source::{OffsetRange, TopicSource};
@@ -26,8 +26,8 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 /// The state of a search. It travels with the rows as the stream's cursor, so a reconnect repeats none.
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct SearchState {
-    /// This record and all newer ones are done.
-    before: Option<SortKey>,
+    /// This record and all before it in the order are done.
+    after: Option<SortKey>,
     shown: usize,
     records_read: u64,
 }
@@ -43,11 +43,11 @@ pub async fn run(
     let topic = source.describe().await?;
     let selection = query.check(topic.partitions.len())?;
     let resumed = query.cursor.as_deref().and_then(|cursor| serde_json::from_str(cursor).ok());
-    let mut state = resumed.unwrap_or(SearchState { before: selection.before, ..SearchState::default() });
+    let mut state = resumed.unwrap_or(SearchState { after: selection.after, ..SearchState::default() });
     // The index skips the records that an order by time depends on.
     let is_indexed = topic.config.get("key.index.enable").is_some_and(|value| value == "true");
     source.indexed_key =
-        query.key.as_deref().filter(|_| is_indexed && state.before.is_none_or(|key| key.time.is_none()));
+        query.key.as_deref().filter(|_| is_indexed && state.after.is_none_or(|key| key.time.is_none()));
 
     let partitions = selection.partitions(&topic);
     let readable = partitions.iter().filter(|it| has_known_offsets(it));
@@ -61,11 +61,16 @@ pub async fn run(
         (all, count) => format!("{} of {}", thousands(count as u64), counted(all.len() as u64, "partition")),
     };
     let is_by_time =
-        state.before.map_or(partitions.len() > 1 && source.indexed_key.is_none(), |key| key.time.is_some());
-    let mut scan =
-        Scan::new(&source, &selection.filter, narrow(&source, ranges, &selection).await?, is_by_time);
-    if let Some(before) = state.before {
-        scan.skip_to(before).await?;
+        state.after.map_or(partitions.len() > 1 && source.indexed_key.is_none(), |key| key.time.is_some());
+    let mut scan = Scan::new(
+        &source,
+        &selection.filter,
+        narrow(&source, ranges, &selection).await?,
+        query.order(),
+        is_by_time,
+    );
+    if let Some(after) = state.after {
+        scan.skip_to(after).await?;
     }
     if source.indexed_key.is_some() {
         scan.start_with_everything();
@@ -78,15 +83,18 @@ pub async fn run(
             p {
                 strong { "Found " (counted(state.shown as u64, "record")) } (query.describe_filter()) ". "
                 @if source.indexed_key.is_some() { "Searched the key index of " } @else { "Read " (counted(state.records_read, "record")) " in " }
-                (scope) ", " (selection.describe_range()) @if selection.before.is_some() { ", after the previous page" } ". "
-                @if has_more { "The search stopped at a full page; “Older” continues it." } @else { "The search is complete." }
+                (scope) ", " (selection.describe_range()) @if selection.after.is_some() { ", after the previous page" } ". "
+                @if has_more { "The search stopped at a full page; “" (page_names(query).1) "” continues it." } @else { "The search is complete." }
+            }
+            @if state.shown == 0 && [&query.key, &query.header, &query.text].iter().any(|it| it.is_some()) {
+                p.muted { "A search compares the stored bytes, so case and spaces must match. A record's page adds spaces to JSON, and decodes escapes such as \\u00e9." }
             }
         } @else if state.shown > 0 {
-            p { strong { (counted(state.shown as u64, "record")) } " of " (scope) ", newest first." }
+            p { "This page shows " strong { (counted(state.shown as u64, "record")) } " of " (scope) ", newest first." }
         } @else if covers_topic {
-            p { "The topic has no " @if selection.before.is_some() { "older " } "records." }
+            p { "The topic has no " @if selection.after.is_some() { "older " } "records." }
         } @else {
-            p { "There are no " @if selection.before.is_some() { "older " } "records in " (scope) "." }
+            p { "There are no " @if selection.after.is_some() { "older " } "records in " (scope) "." }
         }
         (unreadable_notice(&partitions))
         (skipped_batches_notice(unreadable))
@@ -98,10 +106,10 @@ pub async fn run(
         (false, 1) => "Ordered by offset.",
         (false, _) => "Ordered by partition and offset.",
     };
-    let pager = pager(name, query, order, state.before.filter(|_| has_more));
+    let pager = pager(name, query, order, state.after.filter(|_| has_more));
     drop(
         updates
-            .send(Update::new("pager", html! { @if state.shown > 0 || query.before.is_some() { (pager) } }))
+            .send(Update::new("pager", html! { @if state.shown > 0 || query.after.is_some() { (pager) } }))
             .await,
     );
     drop(updates.send(Update::new("status", status)).await);
@@ -130,7 +138,7 @@ async fn narrow(
     Ok(ranges)
 }
 
-/// Scans until the page is full. Returns whether older records may match.
+/// Scans until the page is full. Returns whether further records may match.
 async fn send_rows(
     scan: &mut Scan<'_, TopicSource<'_>>,
     state: &mut SearchState,
@@ -163,7 +171,7 @@ impl SearchState {
         self.records_read = self.records_read.saturating_add(matches.records_read);
         // A full page ends at its last row, because the slice may have further matches.
         let last_row = matches.rows.last().map(|row| row.0).filter(|_| self.shown >= ROWS_PER_PAGE);
-        self.before = last_row.or(matches.oldest).or(self.before);
+        self.after = last_row.or(matches.last).or(self.after);
     }
 }
 
@@ -175,13 +183,22 @@ fn progress(read: u64, total: u64) -> Markup {
     }
 }
 
-fn pager(name: &str, query: &Query, order: &str, older: Option<SortKey>) -> Markup {
-    let address = |before| address::with_query(&address::topic(name), &Query { before, ..query.clone() });
+/// Returns the labels of the links to the first page and to the next.
+fn page_names(query: &Query) -> (&'static str, &'static str) {
+    match query.order() {
+        Order::NewestFirst => ("Newest", "Older"),
+        Order::OldestFirst => ("Oldest", "Newer"),
+    }
+}
+
+fn pager(name: &str, query: &Query, order: &str, next: Option<SortKey>) -> Markup {
+    let (to_first, to_next) = page_names(query);
+    let address = |after| address::with_query(&address::topic(name), &Query { after, ..query.clone() });
     html! {
         .pager {
-            span { (order) }
-            @if query.before.is_some() { a.button href=(address(None)) { "Newest" } }
-            @if let Some(key) = older { a.button href=(address(Some(key.to_string()))) rel="next" data-key="n" { "Older" } }
+            span { (to_first) " first. " (order) }
+            @if query.after.is_some() { a.button href=(address(None)) { (to_first) } }
+            @if let Some(key) = next { a.button href=(address(Some(key.to_string()))) rel="next" data-key="n" { (to_next) } }
         }
     }
 }

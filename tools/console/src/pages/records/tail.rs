@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc::Sender;
 
 use super::RowLimiter;
-use super::matches::MatchReader;
+use super::matches::{MatchReader, Order};
 use super::query::{Query, skipped_batches_notice, unreadable_notice};
 use super::source::{OffsetRange, TopicSource, count_offsets};
 use crate::live::Update;
@@ -112,6 +112,7 @@ impl Tail<'_> {
         let reader = MatchReader {
             source,
             filter,
+            order: Order::NewestFirst,
             time_min: Some(i64::MIN),
             rows_max,
             matches_max: u64::MAX,

@@ -37,7 +37,7 @@ pub async fn histogram(
     let bars = timeline::count_bars(&context.client, &selection, &size.partitions).await?;
     Ok(Fragment(html! {
         (timeline::histogram(&selection, &bars))
-        p.total { "up to " (counted(size.records, "record")) }
+        p.total { "at most " (counted(size.records, "record")) " in all" }
     }))
 }
 
@@ -54,7 +54,7 @@ pub async fn extent(
     };
     let link = |window| selection.with_window(window).address("/replay", None);
     Ok(Fragment(html! {
-        "The topic has up to " (counted(records_max, "record")) ", from " (view::timestamp(first)) " to " (view::timestamp(last)) " UTC. "
+        "The topic has at most " (counted(records_max, "record")) ", from " (view::timestamp(first)) " to " (view::timestamp(last)) " UTC. "
         a href=(link(Window::new(first.0, selection.window.length_ms()))) { "First" } " · "
         a href=(link(Window::ending_with(last, selection.window.length_ms()))) { "Last" } " · "
         a href=(link(Window::covering(first, last))) { "Whole topic" }

@@ -10,7 +10,7 @@ use futures_util::stream::{self, StreamExt};
 use maud::{Markup, html};
 use quire_client::{Client, ConsumeError, Position, Replay, Speed, Timestamp};
 use quire_command::failure::Failure;
-use quire_command::output::thousands;
+use quire_command::output::{counted, thousands};
 use quire_command::time;
 use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -46,6 +46,10 @@ struct Player {
     limiter: RowLimiter,
     /// The newest records of the current frame.
     due: VecDeque<Row>,
+    /// The number of the frame's records that newer ones have pushed out of `due`.
+    displaced: u64,
+    /// The number of records that were left out since the last drawn row.
+    gap: u64,
     problem: Option<Failure>,
 }
 
@@ -71,6 +75,8 @@ pub async fn events(
         has_resumed: false,
         limiter: RowLimiter::default(),
         due: VecDeque::new(),
+        displaced: 0,
+        gap: 0,
         problem: None,
     };
     let frames = stream::unfold(Some(player), |player| async move {
@@ -147,7 +153,7 @@ impl Player {
                 continue;
             }
             if push_bounded(&mut self.due, Row::new(&record), RowLimiter::ROWS_PER_SECOND) {
-                self.cursor.left_out += 1;
+                self.displaced += 1;
             }
             if self.is_step {
                 return Ok(Progress::Stopped);
@@ -162,8 +168,16 @@ impl Player {
     /// Returns the frame's updates. The cursor travels with the rows, so the browser has both or neither.
     fn draw(&mut self, progress: Progress) -> Vec<Update> {
         let drawn = self.limiter.admit(self.due.len(), Instant::now().into_std());
-        self.cursor.left_out += (self.due.len() - drawn) as u64;
-        let rows = html! { @for row in self.due.iter().rev().take(drawn) { (row) } };
+        let left_out = std::mem::take(&mut self.displaced) + (self.due.len() - drawn) as u64;
+        self.cursor.left_out += left_out;
+        let rows = html! {
+            @for row in self.due.iter().rev().take(drawn) { (row) }
+            // A gap that has grown gets a new row, and the style sheet hides the previous one.
+            @if left_out > 0 {
+                tr.left-out.grown[self.gap > 0] { td.muted colspan=(COLUMNS.len()) { (counted(self.gap + left_out, "record")) " left out" } }
+            }
+        };
+        self.gap = if drawn > 0 { 0 } else { self.gap + left_out };
         self.due.clear();
         let (window, cursor) = (self.selection.window, self.cursor);
         let running = self
@@ -178,7 +192,7 @@ impl Player {
             _ => running.unwrap_or(cursor.position.clock).min(Timestamp(window.until.0 - 1)),
         };
         let updates = [
-            (drawn > 0).then(|| Update::new("rows", rows)),
+            (drawn > 0 || left_out > 0).then(|| Update::new("rows", rows)),
             Some(Update::new("figures", figures(window, cursor, clock, is_at_log_end))),
             Some(Update::new("playhead", playhead(window, clock))),
             self.problem.take().map(|problem| Update::new("problem", view::failure(&problem))),

@@ -43,7 +43,7 @@ pub async fn page(State(context): State<Arc<Context>>) -> Page {
     };
     let count = |name: &str| html! { input type="number" min="1" name=(name) placeholder=(default(name)); };
     let fields = html! {
-        (view::field("Name", html! { input name="name" required autofocus autocomplete="off" placeholder="letters, digits, dots, underscores and hyphens"; }))
+        (view::field("Name", html! { input name="name" pattern="[A-Za-z0-9._\\-]+" title="Letters, digits, dots, underscores and hyphens" required autofocus autocomplete="off" placeholder="letters, digits, dots, underscores and hyphens"; }))
         .toolbar { (view::field("Partitions", count("partitions"))) (view::field("Replicas", count("replicas"))) }
         .toolbar {
             (view::field("Cleanup policy", html! {

@@ -1,14 +1,26 @@
 //! The title and the tabs that all views of a topic share.
 
 use maud::{Markup, html};
+use quire_client::Timestamp;
+use quire_command::time;
 use quire_protocol::is_internal_topic;
 
 use crate::address;
 use crate::context::Context;
 use crate::view::{self, Tone};
 
-/// Renders the header of topic `name`. `current_tab` is "Records", "Partitions", "Settings" or "Produce".
+/// Renders the header of topic `name`. `current_tab` is "Partitions", "Settings" or "Produce".
 pub fn header(context: &Context, name: &str, current_tab: &str) -> Markup {
+    render(context, name, current_tab, None)
+}
+
+/// Renders the header above records. Its replay starts at `time`, if the page has one.
+pub fn records_header(context: &Context, name: &str, time: Option<Timestamp>) -> Markup {
+    render(context, name, "Records", time.filter(|time| *time != Timestamp::NONE))
+}
+
+fn render(context: &Context, name: &str, current_tab: &str, replay_from: Option<Timestamp>) -> Markup {
+    let from = replay_from.map(time::show).unwrap_or_default();
     let tab = |label, path: &str| (label, format!("{}{path}", address::topic(name)));
     let mut tabs = vec![tab("Records", ""), tab("Partitions", "/partitions"), tab("Settings", "/settings")];
     if context.allows_changes() && !is_internal_topic(name) {
@@ -16,7 +28,8 @@ pub fn header(context: &Context, name: &str, current_tab: &str) -> Markup {
     }
     let actions = html! {
         @if is_internal_topic(name) { (view::badge(Tone::Neutral, "internal")) }
-        a.button href=(address::with_query("/replay", &[("topic", name)])) { "Replay" }
+        a.button href=(address::with_query("/groups", &[("filter", name)])) { "Consumer groups" }
+        a.button href=(address::with_query("/replay", &[("topic", name), ("from", from.as_str())])) { "Replay" @if replay_from.is_some() { " from here" } }
     };
     html! { (view::heading(view::text(name), actions)) (view::tabs(current_tab, &tabs)) }
 }

@@ -16,7 +16,8 @@ use axum::routing::get;
 use maud::{Markup, html};
 use quire_command::output::counted;
 
-pub use header::header;
+use header::header;
+pub use header::records_header;
 
 use crate::context::Routes;
 use crate::{change, view};

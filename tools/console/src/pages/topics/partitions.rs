@@ -28,7 +28,7 @@ const COLUMNS: [(&str, &str); 7] = [
     ("Partition", "number"),
     ("Leader", "number"),
     ("Replicas", ""),
-    ("Log start", "number optional"),
+    ("Log start", "number detail"),
     ("High watermark", "number optional"),
     ("Size", "number optional"),
     ("State", "wide"),
@@ -137,7 +137,7 @@ impl Overview<'_> {
                 (view::stat("Partitions", thousands(topic.partitions.len() as u64)))
                 (view::stat("Replicas of each", topic.replicas))
                 (view::stat("Records, at most", of_logs(thousands(partitions::total_records(topic)))))
-                (view::stat("Size on the leaders", of_logs(output::bytes(size))))
+                (view::stat("Size without replicas", of_logs(output::bytes(size))))
                 (view::stat("Under-replicated", alarm(partitions::count_under_replicated(topic), Tone::Warning)))
                 (view::stat("Offline", alarm(partitions::count_offline(topic), Tone::Bad)))
             }
@@ -154,7 +154,7 @@ impl Overview<'_> {
                 td.number { a href=(records) aria-label={ "Records of partition " (index) } { (index) } }
                 td.number { @match partition.leader { Some(leader) => (leader.0), None => "–" } }
                 td { @for broker in &partition.replicas { (replica(partition, *broker, self.has_logs)) " " } }
-                td.number.optional { (of_log(thousands(partition.log_start.0))) }
+                td.number.detail { (of_log(thousands(partition.log_start.0))) }
                 td.number.optional { (of_log(thousands(partition.high_watermark.0))) }
                 td.number.optional { (of_log(output::bytes(partition.size_bytes))) }
                 @match remark(partition) {

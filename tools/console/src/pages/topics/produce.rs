@@ -44,11 +44,12 @@ pub struct ProduceRecord {
 pub async fn page(State(context): State<Arc<Context>>, Path(name): Path<String>) -> Result<Page, PageError> {
     let topic = lookup::describe(&context, &name).await?;
     let last = topic.partitions.len().saturating_sub(1);
+    let partition_label = if last == 0 { "Partition".to_owned() } else { format!("Partition, 0 to {last}") };
     let fields = html! {
         input type="hidden" name="topic" value=(name);
         .toolbar {
             (view::field("Key", html! { input name="key" placeholder="none" autocomplete="off" spellcheck="false"; }))
-            (view::field(&format!("Partition, 0 to {last}"), html! { input type="number" name="partition" min="0" max=(last) placeholder="chosen by the key"; }))
+            (view::field(&partition_label, html! { input type="number" name="partition" min="0" max=(last) placeholder="chosen by the key"; }))
         }
         (view::field("Value", html! { textarea name="value" rows="12" spellcheck="false" autofocus {} }))
         label.check { input type="checkbox" name="tombstone" value="true"; "Tombstone: a record without a value" }

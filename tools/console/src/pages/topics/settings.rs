@@ -33,6 +33,8 @@ pub async fn page(
     Params(query): Params<Query>,
 ) -> Result<Page, PageError> {
     let topic = lookup::describe(&context, &name).await?;
+    // Only administrators may reassign replicas. The other changes need the permission `manage`.
+    let may_reassign = !context.monitor.health.read().await.is_refused();
     let list = html! {
         ul.settings { @for (key, value) in &topic.config {
             (row(&context, &topic, (key, value), query.edit.as_ref() == Some(key)))
@@ -47,7 +49,7 @@ pub async fn page(
             (view::panel("Settings", list))
             @if context.allows_changes() {
                 .stack {
-                    (resize::replicas_panel(&context, &topic))
+                    @if may_reassign { (resize::replicas_panel(&context, &topic)) }
                     @if !is_internal_topic(&name) {
                         (resize::partitions_panel(&context, &topic))
                         (trim::panel(&context, &name))
