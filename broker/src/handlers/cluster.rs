@@ -7,13 +7,18 @@ use quire_engine::controller::image::{BrokerState, KafkaAddress, Operation, Part
 use quire_engine::controller::{Reassign, Refusal, Request, Response, rebalance, removal};
 use quire_protocol::{BrokerId, ErrorCode, PartitionIndex, TopicPartition, is_internal_topic, limits};
 
-use super::access;
 use super::caller::Caller;
 use super::context::Context;
+use super::{access, topics};
 use crate::cluster::announcing;
 use crate::error::{RequestError, Result, unexpected_response};
 use crate::metadata_log::ProposeError;
 use crate::threads::blocking;
+
+/// Fails unless the caller may administer the cluster. A request with many items is rejected as a whole with this.
+pub(crate) fn check_administrator(caller: &Caller) -> Result<()> {
+    access::authorize(caller, Operation::Administer, "")
+}
 
 /// Moves leaderships away from a broker. Returns how many partitions it still leads.
 pub(crate) async fn drain(caller: &Caller, broker: BrokerId) -> Result<u32> {
@@ -108,7 +113,7 @@ pub(crate) async fn reassign(
     let topic = find_topic(caller, topic)?;
     let partition = TopicPartition { topic: topic.id, partition };
     let request = Request::Reassign(Reassign { partition, replicas });
-    match caller.context.metadata.propose(request).await? {
+    match topics::propose(&caller.context, request).await? {
         Response::Partition { state, .. } => {
             tracing::info!(
                 topic = %topic.name, partition = %state.index, by = caller.principal, "the partition is reassigned"

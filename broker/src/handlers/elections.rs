@@ -7,9 +7,9 @@ use quire_engine::controller::{Feature, Refusal, Request, Response};
 use quire_protocol::{BrokerId, ErrorCode, PartitionIndex, TopicPartition};
 use tokio::time::{Instant, sleep};
 
-use super::access;
 use super::caller::Caller;
-use super::cluster::find_topic;
+use super::cluster::{check_administrator, find_topic};
+use super::{access, topics};
 use crate::cluster::elections::{ReplicaSurvey, Survey};
 use crate::error::{RequestError, unexpected_response};
 
@@ -27,6 +27,19 @@ pub(crate) async fn elect_preferred(caller: &Caller, topic: Option<&str>) -> Res
         Response::Elected { partitions } => Ok(partitions),
         other => Err(unexpected_response(&other)),
     }
+}
+
+/// Elects the preferred leaders of these partitions, where they are in sync and may lead.
+pub(crate) async fn elect_preferred_of(
+    caller: &Caller,
+    partitions: Vec<TopicPartition>,
+) -> Result<(), RequestError> {
+    check_administrator(caller)?;
+    // To the controller, no partitions mean all.
+    if !partitions.is_empty() {
+        caller.context.metadata.propose(Request::ElectPreferred { partitions }).await?;
+    }
+    Ok(())
 }
 
 /// Determines which replica an unclean election would choose, and which records would be lost. Returns `None`
@@ -111,7 +124,7 @@ pub(crate) async fn elect_unclean(
         );
         return Err(RequestError::new(ErrorCode::PartitionChanged, message));
     }
-    match caller.context.metadata.propose(request).await? {
+    match topics::propose(&caller.context, request).await? {
         Response::Partition { state, .. } => {
             tracing::warn!(
                 partition = name,

@@ -5,6 +5,7 @@ mod access;
 pub(crate) mod acl;
 pub(crate) mod authority;
 pub(crate) mod authorized;
+pub(crate) mod broker_config;
 pub(crate) mod caller;
 pub(crate) mod cluster;
 pub(crate) mod consumer_group;

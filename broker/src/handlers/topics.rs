@@ -141,13 +141,17 @@ pub(crate) fn reject_internal(name: &str, why: &str) -> Result<(), RequestError>
 }
 
 /// Runs a request on a copy of the metadata: an older controller would ignore a dry-run flag and apply it.
-fn dry_run(context: &Context, request: Request) -> Result<Arc<Topic>, RequestError> {
+pub(super) fn decide_on_copy(context: &Context, request: Request) -> Result<Response, RequestError> {
     let decided = Controller::with_image(context.metadata.image()).decide(
         Timestamp::NONE,
         &mut SplitMix64::new(0),
         request,
     );
-    match decided.map_err(ProposeError::Refused)?.response {
+    Ok(decided.map_err(ProposeError::Refused)?.response)
+}
+
+fn dry_run(context: &Context, request: Request) -> Result<Arc<Topic>, RequestError> {
+    match decide_on_copy(context, request)? {
         Response::Topic(topic) => Ok(topic),
         other => Err(unexpected_response(&other)),
     }
@@ -159,7 +163,8 @@ fn log_compression_note(topic: &Topic) {
     }
 }
 
-async fn propose(context: &Context, request: Request) -> Result<Response, ProposeError> {
+/// Proposes one of many changes that a request can have, leaving room for heartbeats and elections.
+pub(super) async fn propose(context: &Context, request: Request) -> Result<Response, ProposeError> {
     context.topic_changes.propose(&*context.metadata, request).await
 }
 

@@ -3,7 +3,7 @@
 //! Files are removed only after a grace period, and only for a committed record: the topic id's deletion, or
 //! a replica list without this broker. A directory or partition unknown to the metadata is left alone.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -51,12 +51,16 @@ pub(super) struct Assigner {
 struct AppliedImage {
     image: Arc<Image>,
     registration: Option<u64>,
+    /// The rate limit of each throttled local replica (bytes per second).
+    throttles: BTreeMap<TopicPartition, u64>,
 }
 
 impl AppliedImage {
-    /// Returns whether no broker joined, left, registered or changed state between the two.
+    /// Returns whether no broker joined, left, registered or changed state between the two, and no throttle changed.
     fn has_same_brokers(&self, before: &AppliedImage) -> bool {
-        self.registration == before.registration && self.image.brokers().eq(before.image.brokers())
+        self.registration == before.registration
+            && self.throttles == before.throttles
+            && self.image.brokers().eq(before.image.brokers())
     }
 }
 
@@ -99,15 +103,16 @@ impl Assigner {
         let mut leaving = MovedReplicas::default();
         under_way.spawn(assigner.clone().find_moved_dirs());
         loop {
+            let image = changes.borrow_and_update().clone();
             let now = AppliedImage {
-                image: changes.borrow_and_update().clone(),
+                throttles: image.throttled_replicas(assigner.broker),
+                image: image.clone(),
                 registration: *registration.borrow_and_update(),
             };
             let opened = assigner.open_and_configure(&now, assigned.as_ref(), &leaving);
             if !opened.is_empty() {
                 under_way.spawn(assigner.clone().report_missing(opened));
             }
-            let image = now.image.clone();
             if let Some(before) = &assigned {
                 assigner.forget_removed(&before.image, &image);
             }
@@ -232,15 +237,19 @@ impl Assigner {
     ) -> Arc<SharedPartition> {
         let requests = self.shard_sender(id).requests.clone();
         let is_held = topic.expects_log_on_disk(id.partition, self.broker);
-        let assignment = Arc::new(self.assignment(now, partition));
+        let assignment = Arc::new(self.assignment(now, topic, partition));
         Arc::new(
             SharedPartition::new(id, is_held, requests, assignment, topic.config.clone())
                 .with_topic_name(&topic.name),
         )
     }
 
-    fn assignment(&self, now: &AppliedImage, partition: &Partition) -> Assignment {
-        Assignment::of(&now.image, partition, self.broker, now.registration)
+    fn assignment(&self, now: &AppliedImage, topic: &Topic, partition: &Partition) -> Assignment {
+        let id = TopicPartition { topic: topic.id, partition: partition.index };
+        Assignment {
+            throttle: now.throttles.get(&id).copied(),
+            ..Assignment::of(&now.image, partition, self.broker, now.registration)
+        }
     }
 
     fn local_partitions<'a>(&self, topic: &'a Topic) -> impl Iterator<Item = &'a Partition> {
@@ -250,7 +259,7 @@ impl Assigner {
     }
 
     fn configure(&self, now: &AppliedImage, shared: &SharedPartition, topic: &Topic, partition: &Partition) {
-        let assignment = self.assignment(now, partition);
+        let assignment = self.assignment(now, topic, partition);
         if *shared.sent_assignment() == assignment && *shared.config() == *topic.config {
             return;
         }

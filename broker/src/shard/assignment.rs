@@ -28,6 +28,8 @@ pub struct Assignment {
     pub election: Election,
     /// The witnesses that this replica waits for, if all of them are down.
     pub absent_witnesses: Vec<BrokerId>,
+    /// This replica's share of the brokers' throttle rates while it catches up (bytes per second).
+    pub throttle: Option<u64>,
 }
 
 /// How a partition's leader was elected.
@@ -67,10 +69,12 @@ impl Assignment {
             unclean_epoch: None,
             election: Election::Clean,
             absent_witnesses: Vec::new(),
+            throttle: None,
         }
     }
 
-    /// A restarted broker neither leads nor follows until the image has its new `registration`.
+    /// A restarted broker neither leads nor follows until the image has its new `registration`. The throttle is
+    /// not set, because it depends on all partitions.
     pub fn of(
         image: &Image,
         partition: &Partition,
@@ -100,6 +104,7 @@ impl Assignment {
             unclean_epoch: partition.unclean_epoch,
             election: Election::of(image, partition),
             absent_witnesses: partition.awaited_witnesses().filter(|_| is_stuck).collect(),
+            throttle: None,
         }
     }
 }

@@ -39,8 +39,9 @@ pub(super) struct FollowerRole {
     credit: u32,
     /// Appended bytes that were not yet returned to the leader as credit.
     owed: u32,
-    /// The topic's catch-up rate limit. Applies only while the controller does not count on this replica.
+    /// The lower of the topic's catch-up rate and `throttle`. Applies only while the controller does not count on this replica.
     pace: Option<TokenBucket>,
+    throttle: Option<u64>,
     is_counted: bool,
     /// Frames not yet in the log, in order.
     queued: VecDeque<Bytes>,
@@ -84,6 +85,7 @@ impl FollowerRole {
             credit: 0,
             owed: 0,
             pace: None,
+            throttle: assignment.throttle,
             is_counted: assignment.is_counted,
             queued: VecDeque::new(),
             awaits_space: false,
@@ -122,6 +124,7 @@ impl FollowerRole {
     pub(super) fn configure(&mut self, core: &mut PartitionCore, now: Now, assignment: &Assignment) {
         let (sync, is_counted) = (core.config.sync, assignment.is_counted);
         self.is_counted = is_counted;
+        self.throttle = assignment.throttle;
         self.log_wait(core, assignment);
         if is_counted && core.health.is_incomplete() {
             // The replica was added to the ISR by a leader that did not know yet that it is incomplete.
@@ -263,7 +266,8 @@ impl FollowerRole {
     }
 
     fn throttle_catch_up(&mut self, core: &PartitionCore, now: Now) {
-        let wanted = core.config.catch_up_bytes_per_second.filter(|_| !self.is_counted);
+        let rates = core.config.catch_up_bytes_per_second.into_iter().chain(self.throttle);
+        let wanted = rates.min().filter(|_| !self.is_counted).map(|rate| rate.max(1));
         match (&mut self.pace, wanted) {
             (Some(pace), Some(wanted)) if pace.bytes_per_second() == wanted => pace.refill(now.time),
             (pace, wanted) => *pace = wanted.map(|wanted| TokenBucket::new(wanted, now.time)),

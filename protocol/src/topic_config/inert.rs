@@ -1,15 +1,24 @@
 //! Kafka's topic settings that have no effect in Quire. Programs set them routinely and compare what they
 //! read back, so they are validated, stored and described.
+//!
+//! The two lists of throttled replicas are stored with them, and have an effect only while a broker has a throttle rate.
 
 use super::TopicConfigError;
 use super::values::Values;
 
 /// Longest value (bytes).
-const VALUE_BYTES_MAX: usize = 1024;
+pub const VALUE_BYTES_MAX: usize = 1024;
+/// Longest list of throttled replicas (bytes): the longest text in Kafka's protocol.
+const REPLICA_LIST_BYTES_MAX: usize = i16::MAX as usize;
 const LONG_MAX: &str = "9223372036854775807";
 
 /// Kafka has this setting for tests, and describes it only where it is set.
 pub const INTERNAL_SEGMENT_BYTES: &str = "internal.segment.bytes";
+
+/// The replicas whose broker's leader throttle applies while they lead.
+pub const THROTTLED_LEADERS: &str = "leader.replication.throttled.replicas";
+/// The replicas whose broker's follower throttle applies while they catch up.
+pub const THROTTLED_FOLLOWERS: &str = "follower.replication.throttled.replicas";
 
 /// A topic setting without effect.
 #[derive(Debug, Clone, Copy)]
@@ -40,10 +49,10 @@ pub const KEYS: &[InertKey] = &[
     inert_key("file.delete.delay.ms", "60000", Values::Long(0)),
     inert_key("flush.messages", LONG_MAX, Values::Long(1)),
     inert_key("flush.ms", LONG_MAX, Values::Long(0)),
-    inert_key("follower.replication.throttled.replicas", "", Values::Replicas),
+    inert_key(THROTTLED_FOLLOWERS, "", Values::Replicas),
     inert_key("index.interval.bytes", "4096", Values::Int(0, i32::MAX)),
     inert_key(INTERNAL_SEGMENT_BYTES, "0", Values::Int(i32::MIN, i32::MAX)),
-    inert_key("leader.replication.throttled.replicas", "", Values::Replicas),
+    inert_key(THROTTLED_LEADERS, "", Values::Replicas),
     inert_key("local.retention.bytes", "-2", Values::Long(-2)),
     inert_key("local.retention.ms", "-2", Values::Long(-2)),
     inert_key("max.decompressed.message.bytes", "2147483639", Values::Int(1, 2_147_483_639)),
@@ -73,8 +82,9 @@ impl InertKey {
     /// # Errors
     /// If it is not of the setting's type, or too long.
     pub fn read(&self, value: &str) -> Result<String, TopicConfigError> {
+        let max = if self.values == Values::Replicas { REPLICA_LIST_BYTES_MAX } else { VALUE_BYTES_MAX };
         let expected = match self.values.read(value) {
-            _ if value.len() > VALUE_BYTES_MAX => format!("at most {VALUE_BYTES_MAX} bytes"),
+            _ if value.len() > max => format!("at most {max} bytes"),
             Some(read) => return Ok(read),
             None => self.values.describe_valid(),
         };

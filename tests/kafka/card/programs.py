@@ -4,6 +4,7 @@ from typing import NamedTuple
 
 from harness.quire import Quire
 from programs import builds, capturing, counting, invoicing, mirroring
+from tools import operators
 
 from .clients import Install
 
@@ -53,4 +54,11 @@ PROGRAMS = [
     ),
     Program("kafka-go", "kafka-go 0.4.51", INVOICES, builds.kafka_go, invoicing.invoice),
     Program("kafka-go-0.4.47", "kafka-go 0.4.47, of 2023", INVOICES, builds.older_kafka_go, invoicing.invoice),
+    Program(
+        "operators",
+        "kafka-reassign-partitions, -leader-election, -configs and -features of Kafka 4.4.0",
+        "changes defaults and lists features; on a cluster also throttles, cancels and verifies a move, and elects leaders",
+        operators.install,
+        operators.operate,
+    ),
 ]

@@ -34,6 +34,8 @@ pub enum Feature {
     RelievedBrokers,
     /// Brokers report what their logs hold intact, and salvage them when they are elected uncleanly. Nothing new is stored for it.
     ElectionByContents,
+    /// Throttle rates of brokers. Older brokers stop at their record.
+    Throttles,
     /// The topic setting `key.index.enable`. Older brokers stop at a setting that they cannot parse.
     KeyIndex,
     /// Members of Kafka's consumer protocol (KIP-848), and groups that mix classic members with others.
@@ -68,7 +70,10 @@ impl Feature {
             | Feature::ClassicGroups
             | Feature::DecreasingAppendTimes
             | Feature::RelievedBrokers => Level(1),
-            Feature::ElectionByContents | Feature::KeyIndex | Feature::ConsumerGroups => Level(2),
+            Feature::ElectionByContents
+            | Feature::Throttles
+            | Feature::KeyIndex
+            | Feature::ConsumerGroups => Level(2),
         }
     }
 }

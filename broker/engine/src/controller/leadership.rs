@@ -8,6 +8,7 @@
 //! - A replica with every committed record leads, if one is available.
 //! - The epochs reflect the change.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use quire_protocol::{BrokerId, LeaderEpoch, TopicId, TopicPartition};
@@ -199,6 +200,7 @@ pub(super) fn partitions_record(id: TopicId, partitions: Vec<Partition>) -> Opti
 
 /// Elects preferred leaders where possible. Also returns how many leaders changed.
 pub(super) fn elect_preferred(image: &Image, partitions: &[TopicPartition]) -> (u32, Vec<Record>) {
+    let partitions = BTreeSet::from_iter(partitions);
     let records = change_all_partitions(image, |topic, partition| {
         let id = TopicPartition { topic: topic.id, partition: partition.index };
         let is_requested = partitions.is_empty() || partitions.contains(&id);

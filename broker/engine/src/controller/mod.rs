@@ -4,7 +4,7 @@
 //! and pending state. The [`Image`] changes only by applying committed records.
 //!
 //! - Requests, by subject: `topics`, `settings`, `brokers`, `in_sync`, `reassignment`, `producers`, `access`,
-//!   `users`, `features`. `placement` assigns replicas, and `leadership` updates a partition's leader and ISR
+//!   `users`, `features`, [`throttles`]. `placement` assigns replicas, and `leadership` updates a partition's leader and ISR
 //!   after any change.
 //! - [`proposals`] runs the controller on a Raft log.
 //! - On the active controller only: [`liveness`] (broker sessions), [`presence`] (duplicate processes),
@@ -41,6 +41,7 @@ mod request;
 pub mod rolling;
 mod settings;
 mod successors;
+pub mod throttles;
 mod topics;
 pub mod usage;
 mod users;
@@ -221,6 +222,7 @@ impl Controller {
             Request::ChangeTopicDefaults { set, unset } => {
                 empty_response(settings::change_defaults(image, set, &unset)?)
             }
+            Request::ChangeThrottles(request) => empty_response(throttles::change(image, request)?),
             Request::AdvertiseKafka { broker, epoch, addresses } => {
                 empty_response(brokers::advertise_kafka(image, broker, epoch, addresses)?)
             }

@@ -11,6 +11,7 @@ use quire_protocol::{BrokerId, LeaderEpoch, PartitionIndex, Timestamp, TopicId};
 
 use super::image::{Acl, Broker, BrokerState, KafkaAddress, Operation, Partition};
 use super::logins::LoginRecord;
+use super::throttles::{self, Rates};
 use super::{ConfigNotes, Level, TopicDefaults};
 
 /// One committed change of the cluster's metadata.
@@ -70,6 +71,13 @@ pub enum Record {
         cluster_id: Arc<str>,
         /// Every topic default that is set after the change.
         defaults: TopicDefaults,
+    },
+    /// The throttle rates of one broker, or the defaults for all, from here on.
+    ThrottlesChanged {
+        /// The broker; `None` for the defaults.
+        broker: Option<BrokerId>,
+        /// Every rate that is set after the change.
+        rates: Rates,
     },
     /// A topic was created.
     TopicCreated {
@@ -229,6 +237,9 @@ impl Record {
                 Body::ClusterCreated(stored::ClusterCreated { cluster_id: cluster_id.to_string() })
             }
             Record::LevelRaised { level } => Body::LevelRaised(level.0),
+            Record::ThrottlesChanged { broker, rates } => {
+                Body::ThrottlesChanged(throttles::to_stored(broker, rates))
+            }
             Record::BrokerRegistered(broker) => Body::BrokerRegistered(broker.to_stored()),
             Record::BrokerStateChanged { broker, epoch, state } => {
                 Body::BrokerStateChanged(stored::BrokerStateChanged {
@@ -319,6 +330,9 @@ impl Record {
                 return Err(DecodeError::Level(Level(level)));
             }
             Body::LevelRaised(level) => Record::LevelRaised { level: Level(level) },
+            Body::ThrottlesChanged(record) => {
+                Record::ThrottlesChanged { broker: record.broker_id.map(BrokerId), rates: record.rates }
+            }
             Body::BrokerRegistered(record) => Record::BrokerRegistered(Broker::from_stored(record)?),
             Body::BrokerStateChanged(record) => Record::BrokerStateChanged {
                 broker: BrokerId(record.broker_id),

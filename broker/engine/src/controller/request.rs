@@ -8,6 +8,7 @@ use quire_protocol::{BrokerId, LeaderEpoch, PartitionIndex, Timestamp, TopicId, 
 use super::Level;
 use super::image::{Acl, KafkaAddress, Partition, Topic};
 use super::logins::LoginRequest;
+use super::throttles::ChangeThrottles;
 
 /// A request to the controller.
 ///
@@ -120,6 +121,8 @@ pub enum Request {
         /// Defaults to reset to the built-in values.
         unset: Vec<String>,
     },
+    /// Changes the throttle rates of one broker, or the defaults for all.
+    ChangeThrottles(ChangeThrottles),
     /// Repeats a broker's Kafka addresses, which brokers of level 0 drop from its registration.
     AdvertiseKafka {
         /// The broker.

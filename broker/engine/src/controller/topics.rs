@@ -12,7 +12,7 @@ use super::placement::Placement;
 use super::records::Record;
 use super::refusal::Result;
 use super::settings::{self, SettingsBuilder};
-use super::{AlterTopic, CreateTopic, Refusal};
+use super::{AlterTopic, CreateTopic, Refusal, throttles};
 use crate::Random;
 
 /// The default replication factor, if the cluster has enough brokers.
@@ -40,6 +40,7 @@ pub(super) fn create(
     let mut settings = SettingsBuilder::of_new_topic(image, &request.name, replicas);
     settings.set(request.config)?;
     let (config, notes) = settings.finish()?;
+    throttles::check_lists(&notes, request.partitions)?;
     let id = random_topic_id(image, random);
     let partitions = assign_replicas(image, random, 0..request.partitions, replicas, chosen)?;
     let name = request.name.into();
@@ -61,6 +62,7 @@ pub(super) fn alter(
     settings.unset(image, topic, &request.unset_config)?;
     settings.set(request.set_config)?;
     let (config, notes) = settings.finish()?;
+    throttles::check_lists(&notes, topic.partitions.len() as u32)?;
     let keeps_key_index = topic.config.has_key_index && config.contains_key(KEY_INDEX);
     if (&config, &notes) != (&topic.overrides, &topic.notes) {
         records.extend(settings::raise_level_for(image, &config)?);

@@ -13,6 +13,7 @@ use super::image::snapshot::SnapshotError;
 use super::image::{Acl, KafkaAddress, Partition, Topic};
 use super::logins::LoginRequest;
 use super::records::{DecodeError, decode_array, decode_id_or_zeros, decode_topic_id};
+use super::throttles::ChangeThrottles;
 use super::{
     AlterTopic, ChangeInSync, CreateTopic, Level, Reassign, Refusal, RegisterBroker, Request, Response,
 };
@@ -100,6 +101,9 @@ impl Request {
                     partitions,
                     replicas: replicas_to_wire(&replicas),
                 })
+            }
+            Request::ChangeThrottles(ChangeThrottles { broker, set, unset }) => {
+                Body::ChangeThrottles(sent::ChangeThrottles { broker_id: broker.map(|id| id.0), set, unset })
             }
             Request::ChangeTopicDefaults { set, unset } => {
                 Body::ChangeTopicDefaults(sent::ChangeTopicDefaults { set, unset })
@@ -204,6 +208,9 @@ impl Request {
                 partitions: sent.partitions,
                 replicas: replicas_from_wire(sent.replicas),
             },
+            Body::ChangeThrottles(sent::ChangeThrottles { broker_id, set, unset }) => {
+                Request::ChangeThrottles(ChangeThrottles { broker: broker_id.map(BrokerId), set, unset })
+            }
             Body::ChangeTopicDefaults(sent) => {
                 Request::ChangeTopicDefaults { set: sent.set, unset: sent.unset }
             }

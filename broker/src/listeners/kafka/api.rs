@@ -10,8 +10,8 @@ use super::frames::{CloseReason, Request};
 use super::outcomes::{ErrorCodes, HasErrors};
 use super::schema::{self, Schema};
 use super::{
-    classic_group, configs, consumer_group, delete_records, epochs, fetch, group_admin, groups, isolation,
-    offset_commit, offsets, producers, replicas, sasl, schemas, topics, versions,
+    classic_group, configs, consumer_group, delete_records, elections, epochs, fetch, group_admin, groups,
+    isolation, offset_commit, offsets, producers, reassignments, replicas, sasl, schemas, topics, versions,
 };
 use crate::budget::Reservation;
 use crate::handlers::reading::ColdRead;
@@ -54,12 +54,15 @@ const DESCRIBE_LOG_DIRS: i16 = 35;
 pub(super) const SASL_AUTHENTICATE: i16 = 36;
 const CREATE_PARTITIONS: i16 = 37;
 const DELETE_GROUPS: i16 = 42;
+const ELECT_LEADERS: i16 = 43;
 const INCREMENTAL_ALTER_CONFIGS: i16 = 44;
+const ALTER_PARTITION_REASSIGNMENTS: i16 = 45;
 const LIST_PARTITION_REASSIGNMENTS: i16 = 46;
 const OFFSET_DELETE: i16 = 47;
 const DESCRIBE_CLUSTER: i16 = 60;
 const CONSUMER_GROUP_HEARTBEAT: i16 = 68;
 const CONSUMER_GROUP_DESCRIBE: i16 = 69;
+const LIST_CONFIG_RESOURCES: i16 = 74;
 
 const fn api(key: i16, name: &'static str, since: i16, until: i16, schema: &'static Schema) -> Api {
     Api { key, name, advertised_from: since, since, until, schema }
@@ -94,7 +97,15 @@ pub(super) static APIS: &[Api] = &[
     api(SASL_AUTHENTICATE, "SaslAuthenticate", 0, 2, &schemas::SASL_AUTHENTICATE),
     api(CREATE_PARTITIONS, "CreatePartitions", 0, 3, &schemas::CREATE_PARTITIONS),
     api(DELETE_GROUPS, "DeleteGroups", 0, 2, &schemas::DELETE_GROUPS),
+    api(ELECT_LEADERS, "ElectLeaders", 0, 2, &schemas::ELECT_LEADERS),
     api(INCREMENTAL_ALTER_CONFIGS, "IncrementalAlterConfigs", 0, 1, &schemas::INCREMENTAL_ALTER_CONFIGS),
+    api(
+        ALTER_PARTITION_REASSIGNMENTS,
+        "AlterPartitionReassignments",
+        0,
+        1,
+        &schemas::ALTER_PARTITION_REASSIGNMENTS,
+    ),
     api(
         LIST_PARTITION_REASSIGNMENTS,
         "ListPartitionReassignments",
@@ -106,6 +117,7 @@ pub(super) static APIS: &[Api] = &[
     api(DESCRIBE_CLUSTER, "DescribeCluster", 0, 2, &schemas::DESCRIBE_CLUSTER),
     api(CONSUMER_GROUP_HEARTBEAT, "ConsumerGroupHeartbeat", 0, 1, &schemas::CONSUMER_GROUP_HEARTBEAT),
     api(CONSUMER_GROUP_DESCRIBE, "ConsumerGroupDescribe", 0, 1, &schemas::CONSUMER_GROUP_DESCRIBE),
+    api(LIST_CONFIG_RESOURCES, "ListConfigResources", 0, 1, &schemas::LIST_CONFIG_RESOURCES),
 ];
 
 pub(super) fn find_api(key: i16) -> Option<&'static Api> {
@@ -236,7 +248,7 @@ pub(super) async fn respond(
 async fn dispatch<'a>(client: &'a Client, request: &mut Request) -> Result<EncodedResponse<'a>, CloseReason> {
     let head = RequestHeader::of(request);
     match head.api.key {
-        API_VERSIONS => versions::respond(request),
+        API_VERSIONS => versions::respond_with_features(client, request),
         _ if !head.api.supports_version(head.version) => {
             Err(CloseReason::rejected(format!("{} version {} is not served", head.api.name, head.version)))
         }
@@ -289,6 +301,11 @@ async fn dispatch<'a>(client: &'a Client, request: &mut Request) -> Result<Encod
         DELETE_GROUPS => head.encode(&group_admin::delete(client, decode(request)?).await),
         INCREMENTAL_ALTER_CONFIGS => {
             head.encode(&configs::alter_incrementally(client, decode(request)?).await)
+        }
+        ELECT_LEADERS => head.encode(&elections::elect_leaders(client, decode(request)?, head.version).await),
+        ALTER_PARTITION_REASSIGNMENTS => head.encode(&reassignments::alter(client, decode(request)?).await),
+        LIST_CONFIG_RESOURCES => {
+            head.encode(&configs::list_resources(client, &decode(request)?, head.version))
         }
         LIST_PARTITION_REASSIGNMENTS => head.encode(&replicas::list_reassignments(client, decode(request)?)),
         OFFSET_DELETE => head.encode(&group_admin::delete_offsets(client, decode(request)?).await),

@@ -52,6 +52,7 @@ macro_rules! error_codes {
 
 error_codes! {
     AlterConfigsResponse [responses];
+    AlterPartitionReassignmentsResponse [] [responses partitions];
     ApiVersionsResponse [];
     ConsumerGroupDescribeResponse [groups];
     ConsumerGroupHeartbeatResponse [];
@@ -64,12 +65,14 @@ error_codes! {
     DescribeConfigsResponse [results];
     DescribeGroupsResponse [groups];
     DescribeLogDirsResponse [] [results];
+    ElectLeadersResponse [] [replica_election_results partition_result];
     FindCoordinatorResponse [] [coordinators];
     HeartbeatResponse [];
     IncrementalAlterConfigsResponse [responses];
     InitProducerIdResponse [];
     JoinGroupResponse [];
     LeaveGroupResponse [] [members];
+    ListConfigResourcesResponse [];
     ListGroupsResponse [];
     ListOffsetsResponse [topics partitions];
     ListPartitionReassignmentsResponse [];

@@ -1,11 +1,13 @@
 //! Gets authorized topics and partitions from the handlers, and maps failures to Kafka's error codes.
 
 use kafka_protocol::messages::TopicName;
+use quire_engine::controller::Image;
+use quire_engine::controller::image::Partition;
 use quire_protocol::{LeaderEpoch, PartitionIndex, TopicId, TopicPartition};
 use uuid::Uuid;
 
 use super::client::Client;
-use super::errors::{self, RequestKind};
+use super::errors::{self, Failure, RequestKind};
 use super::metadata::topic_id;
 use crate::handlers::authorized::{
     AuthorizedOperation, AuthorizedTopic, ReadablePartition, ToConsume, TopicDenial, TopicRef,
@@ -36,6 +38,20 @@ pub(super) fn authorize_consume<'a>(
 /// A negative index wraps to one that no topic has.
 pub(super) fn topic_partition(topic: TopicId, index: i32) -> TopicPartition {
     TopicPartition { topic, partition: PartitionIndex(index as u32) }
+}
+
+/// Finds a partition in the metadata. The message omits the name, because a request can pair one long name with many indexes.
+pub(super) fn find_in_image<'a>(
+    image: &'a Image,
+    name: &str,
+    index: i32,
+) -> Result<(TopicPartition, &'a Partition), Failure> {
+    let unknown = |why: &str| Failure::new(errors::UNKNOWN_TOPIC_OR_PARTITION, why);
+    let topic = image.topic_named(name).ok_or_else(|| unknown("no topic has this name"))?;
+    let id = topic_partition(topic.id, index);
+    let partition =
+        topic.partition(id.partition).ok_or_else(|| unknown("the topic has no such partition"))?;
+    Ok((id, &**partition))
 }
 
 /// Returns a partition that this broker leads, after checking the client's leader epoch.

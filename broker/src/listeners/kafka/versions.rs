@@ -1,13 +1,57 @@
-//! ApiVersions, the first request of every client.
+//! ApiVersions, the first request of every client. `kafka-features` reads the feature levels from it.
 
-use kafka_protocol::messages::api_versions_response::ApiVersion;
+use kafka_protocol::messages::api_versions_response::{ApiVersion, FinalizedFeatureKey, SupportedFeatureKey};
 use kafka_protocol::messages::{ApiVersionsRequest, ApiVersionsResponse};
+use quire_engine::controller::{Feature, Image, Level};
 
 use super::api::{self, API_VERSIONS, APIS, Api, EncodedResponse, RequestHeader};
+use super::client::Client;
 use super::errors;
 use super::frames::{CloseReason, Request};
 
+/// Clients of earlier versions cannot parse a feature whose lowest supported level is 0.
+const LEVEL_ZERO_SINCE: i16 = 4;
+
+/// Responds to a client that has not logged in. It learns nothing about the cluster.
 pub(super) fn respond(request: &mut Request) -> Result<EncodedResponse<'static>, CloseReason> {
+    respond_with(request, ApiVersionsResponse::default())
+}
+
+pub(super) fn respond_with_features(
+    client: &Client,
+    request: &mut Request,
+) -> Result<EncodedResponse<'static>, CloseReason> {
+    // Clients keep the levels with the highest epoch, so the image must be at least as new as the epoch.
+    let epoch = client.caller.context.metadata.quorum().applied;
+    let mut response = ApiVersionsResponse::default().with_finalized_features_epoch(epoch as i64);
+    for (name, supported, finalized) in features(&client.caller.image()) {
+        if request.version >= LEVEL_ZERO_SINCE {
+            let key = SupportedFeatureKey::default().with_name(name.into());
+            response.supported_features.push(key.with_max_version(supported));
+        }
+        if finalized > 0 {
+            let key = FinalizedFeatureKey::default().with_name(name.into());
+            response
+                .finalized_features
+                .push(key.with_min_version_level(finalized).with_max_version_level(finalized));
+        }
+    }
+    respond_with(request, response)
+}
+
+/// Returns each feature's name, its highest level in this broker, and its level in the cluster. Kafka's other features are
+/// absent, because clients would expect the requests that come with them.
+fn features(image: &Image) -> [(&'static str, i16, i16); 2] {
+    [
+        ("group.version", 1, image.supports(Feature::ConsumerGroups).into()),
+        ("quire.feature.level", Level::CURRENT.0 as i16, image.required_level().0 as i16),
+    ]
+}
+
+fn respond_with(
+    request: &mut Request,
+    response: ApiVersionsResponse,
+) -> Result<EncodedResponse<'static>, CloseReason> {
     let head = RequestHeader::of(request);
     if !head.api.supports_version(head.version) {
         return head.encode_as_version(0, &unsupported_response());
@@ -15,7 +59,7 @@ pub(super) fn respond(request: &mut Request) -> Result<EncodedResponse<'static>,
     let message: ApiVersionsRequest = api::decode(request)?;
     let (name, version) = (&*message.client_software_name, &*message.client_software_version);
     tracing::debug!(client = request.client_id, name, version, "a Kafka client asked for the API versions");
-    head.encode(&ApiVersionsResponse::default().with_api_keys(APIS.iter().map(version_range).collect()))
+    head.encode(&response.with_api_keys(APIS.iter().map(version_range).collect()))
 }
 
 /// Builds the response to an unsupported ApiVersions version. It is sent as version 0, which every client can

@@ -128,3 +128,21 @@ fn in_sync_or_unlimited_follower_grants_credit_at_once() {
         assert_eq!(follower.take_granted_credit(), sent);
     }
 }
+
+#[test]
+fn the_lower_of_the_throttle_and_the_topics_rate_applies() {
+    for (throttle, expected) in [(10_000, 10_000), (10 * BYTES_PER_SECOND, BYTES_PER_SECOND), (0, 1)] {
+        let mut follower = Follower::start(throttled_config());
+        let assignment =
+            Arc::new(Assignment { throttle: Some(throttle), ..two_replicas(Some(OTHER), 1, false) });
+        let config = Arc::new(throttled_config());
+        follower.rig.apply_and_run(Event::Configure { partition: PARTITION, assignment, config });
+        // The first round earns nothing, and the second one a second's worth.
+        for pause in [Duration::ZERO, Duration::from_secs(1)] {
+            follower.rig.advance(pause);
+            follower.rig.run_round([]);
+            follower.rig.run_all();
+        }
+        assert_eq!(follower.take_granted_credit(), expected, "{throttle}");
+    }
+}

@@ -23,7 +23,7 @@ use crate::embedded::EmbeddedCluster;
 use crate::support::{RawClient, TestBroker};
 
 /// A standalone broker that two others joined, in racks `a`, `b` and `c`, and a client of each. The first leads the topic.
-async fn start_three_brokers() -> Result<(Vec<TestBroker>, Vec<Client>, Uuid)> {
+pub(super) async fn start_three_brokers() -> Result<(Vec<TestBroker>, Vec<Client>, Uuid)> {
     let free = "127.0.0.1:0".parse()?;
     let EmbeddedCluster { brokers, dirs } = EmbeddedCluster::start(3, |index, builder| {
         let builder = builder.rack(["a", "b", "c"][index]).kafka(Some(free));

@@ -172,7 +172,7 @@ async fn incremental_alter_configs_changes_or_only_validates() -> Result<()> {
 }
 
 #[tokio::test]
-async fn broker_settings_are_readable_but_not_alterable() -> Result<()> {
+async fn topic_defaults_are_readable_but_not_alterable_for_one_broker() -> Result<()> {
     let (broker, mut client) = start_connected().await?;
     let set = [("partitions", "3"), ("retention.ms", "1h")]
         .map(|(key, value)| (key.to_owned(), value.to_owned()))

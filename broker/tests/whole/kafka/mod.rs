@@ -12,6 +12,7 @@ mod key_index;
 mod leniency;
 mod logins;
 mod malformed;
+mod operators;
 mod permissions;
 mod records;
 mod sharing;

@@ -32,6 +32,8 @@ pub fn setting_note(topic: &TopicDescription, key: &str) -> &'static str {
         "set for this topic"
     } else if key.ends_with(REQUESTED) {
         "the nearest possible value is in effect"
+    } else if [inert::THROTTLED_FOLLOWERS, inert::THROTTLED_LEADERS].contains(&key) {
+        "applies while brokers have a throttle rate"
     } else if inert::find(key).is_some() {
         "has no effect"
     } else {

@@ -30,6 +30,7 @@ impl Image {
             }
             Record::LevelRaised { level } => self.level = self.level.max(*level),
             Record::TopicDefaultsChanged { defaults, .. } => self.topic_defaults = defaults.clone(),
+            Record::ThrottlesChanged { broker, rates } => self.set_throttles(*broker, rates.clone()),
             Record::BrokerRemoved { broker } => self.remove_broker(*broker),
             Record::TopicCreated { id, name, replicas, partitions, config, notes, created_at } => {
                 let mut topic = Topic {
@@ -162,6 +163,7 @@ impl Image {
     fn remove_broker(&mut self, broker: BrokerId) {
         self.brokers.remove(&broker);
         self.removed_brokers.insert(broker);
+        self.throttles.remove(&Some(broker));
         for topic in self.topics.values_mut().filter(|topic| topic.held.contains_key(&broker)) {
             Arc::make_mut(topic).held.remove(&broker);
         }

@@ -14,6 +14,7 @@ use quire_protocol::{BrokerId, LeaderEpoch, PartitionIndex, Timestamp, TopicId, 
 
 use super::logins::Logins;
 use super::records::Record;
+use super::throttles::Rates;
 use super::{ConfigNotes, Level, TopicDefaults};
 
 /// The cluster's committed metadata.
@@ -33,6 +34,8 @@ pub struct Image {
     pub(super) logins: Arc<Logins>,
     pub(super) revoked: BTreeSet<Arc<[u8]>>,
     pub(super) topic_defaults: TopicDefaults,
+    /// By broker; `None` has the defaults for all. No entry is empty.
+    pub(super) throttles: BTreeMap<Option<BrokerId>, Rates>,
     pub(super) level: Level,
 }
 

@@ -13,7 +13,7 @@ use quire_protocol::{BrokerId, PartitionIndex, Timestamp, TopicId, limits};
 use super::{Acl, Broker, DeletedTopic, Image, LogsOnDisk, Partition, Token, Topic};
 use crate::controller::logins::Logins;
 use crate::controller::records::{DecodeError, decode_array, decode_topic_id};
-use crate::controller::{ConfigNotes, Level, TopicDefaults};
+use crate::controller::{ConfigNotes, Level, TopicDefaults, throttles};
 
 /// The lowest snapshot version. Once the cluster's feature level is raised, the version is that level, so
 /// older brokers reject the snapshot.
@@ -57,6 +57,11 @@ impl Image {
         let snapshot = stored::Snapshot {
             version: self.level.0.max(VERSION_MIN),
             topic_defaults: self.topic_defaults.0.clone(),
+            throttles: self
+                .throttles
+                .iter()
+                .map(|(id, rates)| throttles::to_stored(*id, rates.clone()))
+                .collect(),
             cluster_id: self.cluster_id.as_deref().unwrap_or_default().to_owned(),
             brokers: self.brokers.values().map(Broker::to_stored).collect(),
             topics: self.topics.values().map(|topic| topic.to_stored()).collect(),
@@ -102,6 +107,9 @@ impl Image {
             if image.brokers.insert(broker.id, broker).is_some() {
                 return Err(SnapshotError::Contradiction("brokers"));
             }
+        }
+        for stored in snapshot.throttles {
+            image.set_throttles(stored.broker_id.map(BrokerId), stored.rates);
         }
         for topic in snapshot.topics {
             image.insert_topic(Topic::from_stored(topic)?)?;

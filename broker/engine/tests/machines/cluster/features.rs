@@ -16,7 +16,7 @@ impl Cluster {
         self.try_request(Request::decode(&request.encode()).expect("a request"))
     }
 
-    fn with_upgraded_brokers() -> Cluster {
+    pub(super) fn with_upgraded_brokers() -> Cluster {
         let (mut cluster, _) = Cluster::with_three_brokers("2");
         for broker in 0..3 {
             assert!(!cluster.image().supports(GATED_FEATURE));

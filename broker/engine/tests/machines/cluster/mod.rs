@@ -11,6 +11,7 @@ mod relieved;
 mod rolling;
 mod settings;
 mod spreading;
+mod throttles;
 mod unclean;
 mod users;
 

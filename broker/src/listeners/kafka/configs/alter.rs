@@ -1,4 +1,4 @@
-//! AlterConfigs, which replaces all settings of a topic, and IncrementalAlterConfigs, which changes some.
+//! AlterConfigs, which replaces all settings of a topic or broker, and IncrementalAlterConfigs, which changes some.
 
 use std::collections::BTreeSet;
 
@@ -7,12 +7,14 @@ use kafka_protocol::messages::{
     AlterConfigsRequest, AlterConfigsResponse, IncrementalAlterConfigsRequest,
     IncrementalAlterConfigsResponse, alter_configs_response, incremental_alter_configs_response,
 };
-use quire_engine::controller::AlterTopic;
+use quire_engine::controller::{AlterTopic, throttles};
+use quire_protocol::BrokerId;
 use quire_protocol::topic_config::{kafka, values};
 
 use super::brokers;
 use super::entry::{self, BROKER, ConfigEntry, ConfigType, SOURCE_TOPIC, TOPIC};
-use crate::handlers::topics;
+use crate::handlers::broker_config::{self, AlterBrokerConfig};
+use crate::handlers::{cluster, topics};
 use crate::listeners::kafka::client::Client;
 use crate::listeners::kafka::concurrently::concurrently;
 use crate::listeners::kafka::errors::{self, Failure, reject_duplicates};
@@ -81,10 +83,45 @@ async fn alter_resource(
     mode: AlterOptions,
 ) -> Result<(), Failure> {
     match kind {
-        TOPIC => {}
-        BROKER => return changes.first().map_or(Ok(()), |first| Err(brokers::alter_rejection(&first.name))),
-        _ => return Err(entry::no_settings_error()),
+        TOPIC => alter_topic(client, name, changes, mode).await,
+        BROKER => alter_broker(client, name, changes, mode).await,
+        _ => Err(entry::no_settings_error()),
     }
+}
+
+/// Alters one broker or, for the empty name, the defaults of all.
+async fn alter_broker(
+    client: &Client,
+    name: &str,
+    changes: Vec<AlterableConfig>,
+    mode: AlterOptions,
+) -> Result<(), Failure> {
+    cluster::check_administrator(&client.caller).map_err(Failure::of_cluster)?;
+    let mut alter = AlterBrokerConfig { validate_only: mode.validate_only, ..AlterBrokerConfig::default() };
+    if !name.is_empty() {
+        let not_a_number = |_| Failure::new(errors::INVALID_REQUEST, "a broker is named by its number");
+        alter.throttles.broker = Some(BrokerId(name.parse().map_err(not_a_number)?));
+    }
+    let entries = brokers::topic_default_entries(&client.caller.image(), &client.caller.context.settings);
+    if mode.replaces {
+        let all = entries.iter().map(|entry| entry.name).chain(throttles::RATE_NAMES);
+        all.for_each(|key| brokers::unset(&mut alter, key));
+    }
+    for (key, change) in reject_duplicates(changes, |change| change.name.to_string()) {
+        match altered_value(&entries, &change?)? {
+            Some(value) => brokers::set(&mut alter, &key, &value)?,
+            None => brokers::unset(&mut alter, &key),
+        }
+    }
+    broker_config::alter(&client.caller, alter).await.map_err(Failure::of_cluster)
+}
+
+async fn alter_topic(
+    client: &Client,
+    name: &str,
+    changes: Vec<AlterableConfig>,
+    mode: AlterOptions,
+) -> Result<(), Failure> {
     let topic = topics::find_for_admin(&client.caller, name)?.ok_or_else(entry::unknown_topic_error)?;
     let (image, entries) = (client.caller.image(), entry::topic_entries(&topic));
     let mut alter = AlterTopic { name: name.to_owned(), ..AlterTopic::default() };

@@ -1,11 +1,16 @@
-//! Broker settings under Kafka's names. They are read-only through Kafka's protocol.
+//! Broker settings under Kafka's names. Clients can change the defaults for new topics, and the throttle rates.
 
+use quire_engine::controller::throttles::{FOLLOWER_RATE, LEADER_RATE, RATE_NAMES};
 use quire_engine::controller::{Image, TopicDefaults};
-use quire_protocol::topic_config::TopicConfig;
+use quire_protocol::topic_config::values::Values;
+use quire_protocol::topic_config::{TopicConfig, kafka};
 use quire_protocol::{BrokerId, limits};
 
-use super::entry::{self, ConfigEntry, ConfigType, SOURCE_CLUSTER, SOURCE_DEFAULT, SOURCE_FILE};
+use super::entry::{
+    self, ConfigEntry, ConfigType, SOURCE_BROKER, SOURCE_CLUSTER, SOURCE_DEFAULT, SOURCE_FILE,
+};
 use crate::config::Settings;
+use crate::handlers::broker_config::AlterBrokerConfig;
 use crate::listeners::kafka::client::Client;
 use crate::listeners::kafka::errors::{self, Failure};
 
@@ -55,6 +60,7 @@ pub(super) fn broker_entries(
 ) -> Result<Vec<ConfigEntry>, Failure> {
     let context = &client.caller.context;
     let (own, mut entries) = (context.identity.broker, topic_default_entries(image, &context.settings));
+    entries.extend(throttle_entries(image, Some(own).filter(|_| !name.is_empty())));
     if name.is_empty() {
         entries.retain(|entry| entry.source == SOURCE_CLUSTER);
     } else if name == own.to_string() {
@@ -75,20 +81,77 @@ pub(super) fn broker_entries(
     Ok(entries)
 }
 
-/// Returns the error for an attempt to alter a broker setting. It says where the setting can be changed.
-pub(super) fn alter_rejection(name: &str) -> Failure {
-    let message = if let Some((_, ours)) = TOPIC_DEFAULT_NAMES.iter().find(|(theirs, _)| *theirs == name) {
-        format!("{name} cannot be changed here; use: quire cluster defaults --set {ours}=VALUE")
+/// Whether a setting cannot be changed for this broker or, with the empty name, for all.
+pub(super) fn is_read_only(broker: &str, name: &str) -> bool {
+    !broker.is_empty() && !RATE_NAMES.contains(&name)
+}
+
+/// Adds a new value to the changes. The error says where else the setting can be changed.
+pub(super) fn set(alter: &mut AlterBrokerConfig, name: &str, value: &str) -> Result<(), Failure> {
+    let message = if RATE_NAMES.contains(&name) {
+        if let Some(rate) = Values::Long(0).read(value).and_then(|rate| rate.parse().ok()) {
+            alter.throttles.set.insert(name.to_owned(), rate);
+            return Ok(());
+        }
+        format!("{name} is a whole number of bytes per second, at least 0")
+    } else if let Some(ours) = topic_default_name(name) {
+        if alter.throttles.broker.is_none() {
+            let value = kafka::read(ours, value).unwrap_or_else(|_| value.trim().to_owned());
+            alter.set_defaults.insert(ours.to_owned(), value);
+            return Ok(());
+        }
+        format!(
+            "{name} is the same on all brokers; use --entity-default, or: quire cluster defaults --set {ours}=VALUE"
+        )
     } else if let Some((_, ours, ..)) = FILE_OPTIONS.iter().find(|(theirs, ..)| *theirs == name) {
         format!("{name} cannot be changed here; set {ours} in quire.toml")
     } else {
-        "brokers are configured in quire.toml, and defaults for topics with 'quire cluster defaults'"
-            .to_owned()
+        let name: String = name.chars().take(64).collect();
+        let defaults = Vec::from_iter(TOPIC_DEFAULT_NAMES.iter().map(|(theirs, _)| *theirs)).join(", ");
+        format!(
+            "{name} cannot be changed here: brokers are configured in quire.toml, except for throttle rates and {defaults}"
+        )
     };
-    Failure::new(errors::INVALID_CONFIG, message)
+    Err(Failure::new(errors::INVALID_CONFIG, message))
 }
 
-fn topic_default_entries(image: &Image, settings: &Settings) -> Vec<ConfigEntry> {
+/// Adds a setting's removal to the changes. A setting that [`set`] rejects has no value to remove.
+pub(super) fn unset(alter: &mut AlterBrokerConfig, name: &str) {
+    if RATE_NAMES.contains(&name) {
+        alter.throttles.unset.push(name.to_owned());
+    } else if alter.throttles.broker.is_none() {
+        alter.unset_defaults.extend(topic_default_name(name).map(str::to_owned));
+    }
+}
+
+fn topic_default_name(name: &str) -> Option<&'static str> {
+    TOPIC_DEFAULT_NAMES.iter().find(|(theirs, _)| *theirs == name).map(|(_, ours)| *ours)
+}
+
+/// Returns the rates of a broker or, with `None`, the defaults for all.
+fn throttle_entries(image: &Image, broker: Option<BrokerId>) -> [ConfigEntry; 3] {
+    RATE_NAMES.map(|name| {
+        let doc = match name {
+            FOLLOWER_RATE => {
+                "Bytes per second that the broker receives for throttled replicas that catch up."
+            }
+            LEADER_RATE => {
+                "Bytes per second that the broker sends from throttled replicas to those that catch up."
+            }
+            _ => "Kept and shown; it has no effect.",
+        };
+        let mut entry = new_entry(name, i64::MAX.to_string(), ConfigType::Long, SOURCE_DEFAULT, doc);
+        let own = broker.and_then(|id| image.throttle_rate(Some(id), name)).map(|rate| (rate, SOURCE_BROKER));
+        if let Some((rate, source)) = own.or_else(|| Some((image.throttle_rate(None, name)?, SOURCE_CLUSTER)))
+        {
+            entry.override_value(rate.to_string(), source);
+        }
+        entry
+    })
+}
+
+/// Returns the defaults for new topics. One that was set is shown as it was set, although a topic may get fewer replicas.
+pub(super) fn topic_default_entries(image: &Image, settings: &Settings) -> Vec<ConfigEntry> {
     let defaults = image.topic_defaults();
     let is_set = |name: &str| defaults.0.contains_key(name);
     let replicas = defaults.replicas(image.brokers().len());
@@ -105,7 +168,10 @@ fn topic_default_entries(image: &Image, settings: &Settings) -> Vec<ConfigEntry>
             "For topics that are created without a count.",
         ));
     }
-    let renamed = |entry: ConfigEntry| {
+    let renamed = |mut entry: ConfigEntry| {
+        if let Some(value) = defaults.0.get(entry.name) {
+            entry.value = kafka::describe(entry.name, value);
+        }
         TOPIC_DEFAULT_NAMES
             .iter()
             .find(|(_, ours)| *ours == entry.name)

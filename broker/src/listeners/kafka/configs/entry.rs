@@ -14,6 +14,7 @@ pub(super) const BROKER: i8 = 4;
 pub(super) const RESOURCES_WITHOUT_SETTINGS: [i8; 3] = [8, 16, 32];
 /// Kafka's config sources. Tools that compare a topic with a plan consider only `SOURCE_TOPIC`.
 pub(super) const SOURCE_TOPIC: i8 = 1;
+pub(super) const SOURCE_BROKER: i8 = 2;
 pub(super) const SOURCE_CLUSTER: i8 = 3;
 pub(super) const SOURCE_FILE: i8 = 4;
 pub(super) const SOURCE_DEFAULT: i8 = 5;
@@ -46,7 +47,7 @@ impl ConfigEntry {
         self.source != SOURCE_DEFAULT && !kafka::is_portable(self.name, &self.value)
     }
 
-    fn override_value(&mut self, value: String, source: i8) {
+    pub(super) fn override_value(&mut self, value: String, source: i8) {
         self.overridden = Some(std::mem::replace(&mut self.value, value));
         self.source = source;
     }
@@ -86,7 +87,10 @@ pub(in crate::listeners::kafka) fn topic_entries(topic: &Topic) -> Vec<ConfigEnt
             value: key.default.to_owned(),
             source: SOURCE_DEFAULT,
             kind: ConfigType::of(key.values),
-            doc: "Kept and shown; it has no effect.",
+            doc: match key.values {
+                Values::Replicas => "The replicas that their brokers' throttle rates apply to.",
+                _ => "Kept and shown; it has no effect.",
+            },
             overridden: None,
         };
         match topic.notes.inert.get(key.name) {

@@ -1,4 +1,4 @@
-//! DescribeConfigs for topics and brokers. Every described topic setting is accepted by AlterConfigs.
+//! DescribeConfigs and ListConfigResources for topics and brokers. Every described topic setting is accepted by AlterConfigs.
 
 mod alter;
 mod brokers;
@@ -10,7 +10,10 @@ use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use kafka_protocol::messages::describe_configs_response::{
     DescribeConfigsResourceResult, DescribeConfigsResult, DescribeConfigsSynonym,
 };
-use kafka_protocol::messages::{DescribeConfigsRequest, DescribeConfigsResponse};
+use kafka_protocol::messages::list_config_resources_response::ConfigResource;
+use kafka_protocol::messages::{
+    DescribeConfigsRequest, DescribeConfigsResponse, ListConfigResourcesRequest, ListConfigResourcesResponse,
+};
 use quire_engine::controller::check_topic_name;
 
 use super::client::Client;
@@ -34,7 +37,10 @@ pub(super) fn describe(client: &Client, request: DescribeConfigsRequest) -> Desc
             Ok(mut entries) => {
                 entries.retain(|entry| keys.is_empty() || keys.iter().any(|key| key.as_str() == entry.name));
                 let written = entries.into_iter().map(|entry| {
-                    let is_read_only = resource.resource_type == BROKER || entry.is_read_only();
+                    let is_read_only = match resource.resource_type {
+                        BROKER => brokers::is_read_only(&resource.resource_name, entry.name),
+                        _ => entry.is_read_only(),
+                    };
                     encode_entry(entry, &request).with_read_only(is_read_only)
                 });
                 result.with_error_message(None).with_configs(written.collect())
@@ -45,6 +51,35 @@ pub(super) fn describe(client: &Client, request: DescribeConfigsRequest) -> Desc
         }
     });
     DescribeConfigsResponse::default().with_results(results.collect())
+}
+
+/// Handles ListConfigResources: the topics that the client may describe, and the brokers that are up. No types mean all.
+pub(super) fn list_resources(
+    client: &Client,
+    request: &ListConfigResourcesRequest,
+    version: i16,
+) -> ListConfigResourcesResponse {
+    let (image, kinds) = (client.caller.image(), &request.resource_types);
+    let is_known =
+        |kind: &i8| [TOPIC, BROKER].contains(kind) || entry::RESOURCES_WITHOUT_SETTINGS.contains(kind);
+    if !kinds.iter().all(is_known) {
+        return ListConfigResourcesResponse::default().with_error_code(errors::UNSUPPORTED_VERSION);
+    }
+    // Version 0 lists only subscriptions to client metrics.
+    let is_wanted = |kind| version >= 1 && (kinds.is_empty() || kinds.contains(&kind));
+    let resource = |kind, name: String| {
+        ConfigResource::default().with_resource_type(kind).with_resource_name(name.into())
+    };
+    let mut resources = Vec::new();
+    if is_wanted(BROKER) {
+        let brokers = image.brokers().filter(|broker| broker.is_active());
+        resources.extend(brokers.map(|broker| resource(BROKER, broker.id.to_string())));
+    }
+    if is_wanted(TOPIC) {
+        let topics = describe::visible_topics(&client.caller, &image);
+        resources.extend(topics.map(|topic| resource(TOPIC, topic.name.to_string())));
+    }
+    ListConfigResourcesResponse::default().with_config_resources(resources)
 }
 
 fn resource_entries(

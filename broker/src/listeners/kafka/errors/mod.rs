@@ -52,6 +52,10 @@ pub(super) const UNKNOWN_LEADER_EPOCH: i16 = 75;
 pub(super) const UNSUPPORTED_COMPRESSION_TYPE: i16 = 76;
 pub(super) const OFFSET_NOT_AVAILABLE: i16 = 78;
 pub(super) const MEMBER_ID_REQUIRED: i16 = 79;
+pub(super) const PREFERRED_LEADER_NOT_AVAILABLE: i16 = 80;
+pub(super) const ELIGIBLE_LEADERS_NOT_AVAILABLE: i16 = 83;
+pub(super) const ELECTION_NOT_NEEDED: i16 = 84;
+pub(super) const NO_REASSIGNMENT_IN_PROGRESS: i16 = 85;
 pub(super) const UNKNOWN_TOPIC_ID: i16 = 100;
 const STALE_MEMBER_EPOCH: i16 = 113;
 
@@ -76,7 +80,7 @@ pub(super) enum RequestKind {
 }
 
 /// The error for one topic or resource of a request.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct Failure {
     pub(super) error_code: i16,
     pub(super) message: String,
@@ -85,6 +89,14 @@ pub(super) struct Failure {
 impl Failure {
     pub(super) fn new(error_code: i16, message: impl Into<String>) -> Failure {
         Failure { error_code, message: message.into() }
+    }
+
+    /// Converts the error of a request that needs a permission on the cluster.
+    pub(super) fn of_cluster(error: RequestError) -> Failure {
+        match error.code {
+            ErrorCode::NotAuthorized => Failure::new(CLUSTER_AUTHORIZATION_FAILED, error.message),
+            _ => error.into(),
+        }
     }
 
     /// Returns the error code and error message of a response.

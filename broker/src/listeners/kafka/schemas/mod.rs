@@ -2,6 +2,7 @@
 
 mod cluster;
 mod groups;
+mod operators;
 mod records;
 #[cfg(test)]
 mod tests;
@@ -9,5 +10,6 @@ mod tools;
 
 pub(super) use cluster::*;
 pub(super) use groups::*;
+pub(super) use operators::*;
 pub(super) use records::*;
 pub(super) use tools::*;

@@ -1,0 +1,49 @@
+//! Changes the brokers' settings that are stored in the metadata: the defaults for new topics, and throttle rates.
+
+use std::collections::BTreeMap;
+
+use quire_engine::controller::Feature;
+use quire_engine::controller::Request;
+use quire_engine::controller::throttles::ChangeThrottles;
+
+use super::caller::Caller;
+use super::{cluster, defaults, topics};
+use crate::error::Result;
+
+/// Changes to the settings of one broker, or of all.
+#[derive(Debug, Default)]
+pub(crate) struct AlterBrokerConfig {
+    pub(crate) set_defaults: BTreeMap<String, String>,
+    pub(crate) unset_defaults: Vec<String>,
+    pub(crate) throttles: ChangeThrottles,
+    pub(crate) validate_only: bool,
+}
+
+/// Validates all changes before it makes the first. Fails if the caller is not an administrator.
+pub(crate) async fn alter(caller: &Caller, alter: AlterBrokerConfig) -> Result<()> {
+    cluster::check_administrator(caller)?;
+    let AlterBrokerConfig { set_defaults: set, unset_defaults: unset, throttles, validate_only } = alter;
+    let context = &caller.context;
+    let changes_defaults = !set.is_empty() || !unset.is_empty();
+    if changes_defaults {
+        topics::decide_on_copy(
+            context,
+            Request::ChangeTopicDefaults { set: set.clone(), unset: unset.clone() },
+        )?;
+    }
+    topics::decide_on_copy(context, Request::ChangeThrottles(throttles.clone()))?;
+    if validate_only {
+        return Ok(());
+    }
+    if changes_defaults {
+        defaults::alter_topic_defaults(caller, set, unset).await?;
+    }
+    // A cluster with an older broker has no throttle to remove, and its controller may not know the request.
+    let may_remove = !throttles.unset.is_empty() && context.metadata.supports(Feature::Throttles);
+    if may_remove || !throttles.set.is_empty() {
+        let (broker, set) = (throttles.broker.map(|id| id.0), throttles.set.clone());
+        topics::propose(context, Request::ChangeThrottles(throttles)).await?;
+        tracing::info!(broker, ?set, by = caller.principal, "replication throttles changed");
+    }
+    Ok(())
+}
