@@ -53,6 +53,12 @@ pub const KAFKA_PRODUCE_BYTES_MAX: usize = 64 * 1024 * 1024;
 pub const KAFKA_FETCH_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Most array elements in one Kafka request. The response has about as many, each taking more memory.
 pub const KAFKA_REQUEST_ITEMS_MAX: usize = 64 * 1024;
+/// Most partitions in one DescribeTopicPartitions response. A cursor leads to the others.
+pub const KAFKA_DESCRIBED_PARTITIONS_MAX: usize = 2000;
+/// Most producers in one DescribeProducers response.
+pub const KAFKA_DESCRIBED_PRODUCERS_MAX: usize = 4 * PRODUCERS_PER_PARTITION;
+/// Bytes of `__consumer_offsets` that one Kafka Fetch converts to Kafka's format. Its last batch may exceed this.
+pub const KAFKA_CONVERTED_BYTES_MAX: usize = 256 * 1024;
 /// Topics or groups of one Kafka request that a broker processes concurrently.
 pub const KAFKA_ITEMS_AT_ONCE: usize = 192;
 /// Default connection limit of one Kafka listener, if there are enough file descriptors.

@@ -13,6 +13,7 @@ use super::isolation::Isolation;
 use super::peers::Peers;
 use super::usage;
 use crate::controller::raft::RaftMetadata;
+use crate::controller::raft::progress::{ProgressError, QuorumProgress};
 use crate::findings::{Finding, Findings, HealthCheck, RoundedDuration};
 use crate::metadata_log::Metadata;
 
@@ -55,6 +56,14 @@ impl ClusterView {
     /// The active controller, unless this broker has lost it.
     pub(crate) fn controller(&self) -> Option<BrokerId> {
         self.metadata.quorum().leader.map(|(_, broker)| broker).filter(|_| !self.has_lost_controller())
+    }
+
+    /// Asks the active controller how far each broker has replicated the metadata log.
+    pub(crate) async fn quorum_progress(&self) -> Result<QuorumProgress, ProgressError> {
+        if self.has_lost_controller() {
+            return Err(ProgressError::NoLeader("none answers its heartbeats".to_owned()));
+        }
+        self.metadata.progress().await
     }
 
     /// Reports a lost controller, with the age of this broker's metadata.

@@ -3,9 +3,11 @@
 use std::sync::Arc;
 
 use quire_engine::controller::image::{Image, Operation, Topic};
+use quire_engine::producer::ProducerDescription;
 use quire_protocol::{ErrorCode, Offset, TopicId, TopicPartition, limits};
 
 use super::access;
+use super::authorized::ReadablePartition;
 use super::caller::Caller;
 use super::context::Context;
 use crate::error::RequestError;
@@ -97,6 +99,13 @@ pub(crate) fn find_topics(
         }),
     });
     Ok(found.collect())
+}
+
+/// Describes the idempotent producers of this broker's replica, leader or follower.
+pub(crate) async fn producers(
+    partition: &ReadablePartition<'_>,
+) -> Result<Vec<ProducerDescription>, RequestError> {
+    partition.handle.producers().await
 }
 
 /// Whether a partition that this broker should lead is not available yet.

@@ -7,12 +7,13 @@ use std::sync::Arc;
 use quire_engine::controller::image::{Image, Operation};
 use quire_engine::controller::rolling;
 use quire_engine::controller::usage::DiskSpace;
-use quire_protocol::{BrokerId, PartitionIndex, TopicPartition};
+use quire_protocol::{BrokerId, ErrorCode, PartitionIndex, TopicPartition};
 
 use super::caller::Caller;
 use super::context::Context;
 use super::{access, resources};
-use crate::error::Result;
+use crate::controller::raft::progress::{ProgressError, QuorumProgress};
+use crate::error::{RequestError, Result};
 use crate::findings::Finding;
 use crate::metadata_log::Quorum;
 
@@ -74,6 +75,18 @@ pub(crate) async fn status(caller: &Caller) -> Result<Status> {
         disk,
         findings: context.cluster.findings.all(),
         image,
+    })
+}
+
+/// Describes the replication of the metadata log, from the active controller's point of view.
+pub(crate) async fn quorum_progress(caller: &Caller) -> Result<QuorumProgress> {
+    access::authorize(caller, Operation::Administer, "")?;
+    caller.context.cluster.quorum_progress().await.map_err(|error| {
+        let code = match error {
+            ProgressError::NoLeader(_) => ErrorCode::Unavailable,
+            ProgressError::Unserved(_) => ErrorCode::UnsupportedVersion,
+        };
+        RequestError::new(code, error.to_string())
     })
 }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quire_engine::producer::ProducerDescription;
 use quire_engine::replication::{IsrProposal, Membership, Progress};
 use quire_protocol::replicate::{Follow, LeaderMessage};
 use quire_protocol::topic_config::TopicConfig;
@@ -26,6 +27,13 @@ pub enum Event {
         partition: TopicPartition,
         /// The new log start.
         to: Offset,
+    },
+    /// Describe the idempotent producers of a replica.
+    DescribeProducers {
+        /// The partition.
+        partition: TopicPartition,
+        /// Receives the producers. Dropped if the replica is not open.
+        reply: oneshot::Sender<Vec<ProducerDescription>>,
     },
     /// A reader found damaged records.
     Damaged {
@@ -123,6 +131,7 @@ impl From<Request> for Event {
         match request {
             Request::Produce(partition, request) => Event::Produce(partition, request),
             Request::Trim { partition, to } => Event::Trim { partition, to },
+            Request::DescribeProducers { partition, reply } => Event::DescribeProducers { partition, reply },
             Request::Damaged { partition, what } => Event::Damaged { partition, what },
         }
     }

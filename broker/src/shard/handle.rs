@@ -8,10 +8,11 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use quire_engine::coordination::Leadership;
+use quire_engine::producer::ProducerDescription;
 use quire_protocol::topic_config::TopicConfig;
 use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, Offset, TopicPartition};
 use quire_storage::{LogReader, ReadError};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
 
 use super::assignment::{Assignment, Election};
@@ -227,6 +228,14 @@ impl PartitionHandle {
                 Err(_) => {}
             }
         }
+    }
+
+    /// Describes the replica's idempotent producers. Fails if the replica is not open.
+    pub(crate) async fn producers(&self) -> Result<Vec<ProducerDescription>, RequestError> {
+        let (reply, producers) = oneshot::channel();
+        let request = Request::DescribeProducers { partition: self.0.id, reply };
+        self.0.queue.send(request).await.map_err(|_| RequestError::shutting_down())?;
+        producers.await.map_err(|_| RequestError::unavailable("this broker's replica is not open; try again"))
     }
 
     /// Converts an error of [`PartitionHandle::reader`] for the client. Reports damage to the shard first, so

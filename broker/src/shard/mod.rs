@@ -215,6 +215,12 @@ impl Shard {
                     self.mark_dirty(partition);
                 }
             }
+            Event::DescribeProducers { partition, reply } => {
+                if let Some(Slot::Open { partition: open, end: None }) = self.slots.get(&partition) {
+                    // The client may have disconnected.
+                    let _ = reply.send(open.producers().describe());
+                }
+            }
             Event::Scrubbed(done) => self.on_scrubbed(now, done),
             Event::Open(shared) => self.open(shared, tasks),
             Event::Configure { partition, assignment, config } => match self.slots.get_mut(&partition) {

@@ -453,6 +453,10 @@ impl Partition {
         self.core.compact(now)
     }
 
+    pub(super) fn producers(&self) -> &ProducerStates {
+        &self.core.producers
+    }
+
     pub(super) fn is_compacting(&self) -> bool {
         self.core.log.is_compacting()
     }

@@ -4,12 +4,12 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use quire_engine::producer::UnknownProducerPolicy;
+use quire_engine::producer::{ProducerDescription, UnknownProducerPolicy};
 use quire_protocol::batch::BatchHeader;
 use quire_protocol::condition::ConditionalAttempt;
 use quire_protocol::stream::Acks;
 use quire_protocol::{LeaderEpoch, Offset, TopicPartition};
-use tokio::sync::OwnedSemaphorePermit;
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use super::reply::Reply;
 use crate::budget::Reservation;
@@ -19,6 +19,7 @@ use crate::budget::Reservation;
 pub enum Request {
     Produce(TopicPartition, ProduceRequest),
     Trim { partition: TopicPartition, to: Offset },
+    DescribeProducers { partition: TopicPartition, reply: oneshot::Sender<Vec<ProducerDescription>> },
     Damaged { partition: TopicPartition, what: String },
 }
 

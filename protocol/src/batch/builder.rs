@@ -151,7 +151,7 @@ impl BatchBuilder {
     }
 }
 
-fn body_len(record: &Record, timestamp_delta: i64, offset_delta: i64) -> usize {
+pub(super) fn body_len(record: &Record, timestamp_delta: i64, offset_delta: i64) -> usize {
     let field = |bytes: Option<usize>| match bytes {
         Some(length) => varint::len(length as i64) + length,
         None => varint::len(-1),
@@ -169,7 +169,7 @@ fn body_len(record: &Record, timestamp_delta: i64, offset_delta: i64) -> usize {
         + headers
 }
 
-fn put_body(out: &mut Vec<u8>, record: &Record, timestamp_delta: i64, offset_delta: i64) {
+pub(super) fn put_body(out: &mut Vec<u8>, record: &Record, timestamp_delta: i64, offset_delta: i64) {
     out.push(0);
     varint::put(out, timestamp_delta);
     varint::put(out, offset_delta);

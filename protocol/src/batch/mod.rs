@@ -17,6 +17,7 @@ mod numbering;
 mod raw;
 mod record;
 mod records;
+mod replacement;
 mod validation;
 mod varint;
 
@@ -31,4 +32,5 @@ pub use keyed::{KeyedRecord, scan_keyed_records};
 pub use numbering::{Numbering, ProducerIdentity, number};
 pub use record::{Header, Record};
 pub use records::{RecordView, Records, RecordsError};
+pub use replacement::replace_records;
 pub use validation::{RecordRules, ValidationError, validate};

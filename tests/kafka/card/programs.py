@@ -3,7 +3,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from harness.quire import Quire
-from programs import builds, capturing, counting, invoicing, mirroring
+from programs import builds, capturing, counting, describing, invoicing, mirroring
 from tools import operators
 
 from .clients import Install
@@ -28,6 +28,13 @@ PROGRAMS = [
         "copies records and settings from Apache Kafka and back, and a group's offsets from Apache Kafka",
         builds.mirror_maker,
         mirroring.mirror,
+    ),
+    Program(
+        "describing-tools",
+        "Apache's tools of Kafka 4.4.0",
+        "describe partitions in pages, the metadata quorum and producers; follow `__consumer_offsets` with both formatters",
+        describing.command,
+        describing.describe,
     ),
     Program(
         "debezium",

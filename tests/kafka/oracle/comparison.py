@@ -10,13 +10,13 @@ from harness.quire import Dev, Standalone
 
 from .connection import offered
 from .dialogue import Dialogue
-from .scripts import batches, consumer_groups, groups, logins, odd, operators, records, settings, topics
+from .scripts import batches, consumer_groups, descriptions, groups, logins, odd, operators, records, settings, topics
 from .shapes import UNLISTED
 
 SCRIPTS = topics.SCRIPTS + settings.SCRIPTS + records.SCRIPTS + groups.SCRIPTS + batches.SCRIPTS
 SCRIPTS += consumer_groups.SCRIPTS
 SCRIPTS += odd.SCRIPTS + logins.SCRIPTS
-SCRIPTS += operators.SCRIPTS
+SCRIPTS += operators.SCRIPTS + descriptions.SCRIPTS
 # Gives Kafka a second listener, with SASL.
 WITH_LOGINS = """
 listeners=PLAINTEXT://{{address}},CONTROLLER://{{controller}},SASL_PLAINTEXT://{sasl}

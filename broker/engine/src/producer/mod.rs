@@ -187,6 +187,20 @@ pub enum TruncationOutcome {
     Rebuild,
 }
 
+/// A producer as operators see it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ProducerDescription {
+    /// The producer.
+    pub id: ProducerId,
+    /// The producer's epoch.
+    pub epoch: ProducerEpoch,
+    /// The sequence number of its last record; `None` if a truncation removed its remembered batches.
+    pub last_sequence: Option<Sequence>,
+    /// When its last batch was appended.
+    pub appended_at: Timestamp,
+}
+
 /// One producer in its current epoch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Producer {
@@ -239,6 +253,17 @@ impl ProducerStates {
     /// Returns whether no producer is known.
     pub fn is_empty(&self) -> bool {
         self.producers.is_empty()
+    }
+
+    /// Describes the known producers, in the order of their ids.
+    pub fn describe(&self) -> Vec<ProducerDescription> {
+        let described = self.producers.iter().map(|(id, producer)| ProducerDescription {
+            id: *id,
+            epoch: producer.epoch,
+            last_sequence: (!producer.batches.is_empty()).then(|| producer.next.minus(1)),
+            appended_at: producer.appended_at,
+        });
+        described.collect()
     }
 
     /// Checks a batch that would be appended after those already admitted. The caller then calls

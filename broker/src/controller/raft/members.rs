@@ -17,7 +17,7 @@ use super::types::{Member, Types};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// A node that lags by at most this many entries counts as caught up.
-const LAG_ENTRIES_MAX: u64 = 64;
+pub(super) const LAG_ENTRIES_MAX: u64 = 64;
 /// A learner is removed if its broker has not registered with it within this time.
 const JOIN_TIME_MAX: Duration = Duration::from_secs(60);
 

@@ -22,6 +22,7 @@ mod machine;
 mod members;
 mod network;
 pub(crate) mod offline;
+pub(crate) mod progress;
 mod reserve;
 mod service;
 pub(crate) mod standalone;
@@ -341,6 +342,7 @@ impl RaftMetadata {
     }
 
     /// Whether the quorum has at most one voter.
+    #[cfg(test)]
     pub fn has_one_voter(&self) -> bool {
         self.node.metrics().membership_config.voter_ids().count() < 2
     }
@@ -378,15 +380,7 @@ impl RaftMetadata {
 
     /// Whether this node knows a leader or, as leader, has recently been acknowledged by a majority.
     pub fn has_quorum(&self) -> bool {
-        if self.has_one_voter() {
-            return true;
-        }
-        let metrics = self.node.metrics();
-        let is_acknowledged = || {
-            let acked = metrics.last_quorum_acked.as_ref();
-            acked.is_some_and(|acked| acked.elapsed() < 2 * self.node.timing.election_max)
-        };
-        metrics.current_leader.is_some_and(|leader| leader != self.node.id || is_acknowledged())
+        self.node.has_quorum(&self.node.metrics())
     }
 
     /// Transfers leadership to another voter, if this node leads and there is one. Waits for at most `time`.
@@ -475,6 +469,15 @@ impl Node {
 
     fn metrics(&self) -> RaftMetrics<Types> {
         self.raft.metrics().borrow_watched().clone()
+    }
+
+    fn has_quorum(&self, metrics: &RaftMetrics<Types>) -> bool {
+        let is_acknowledged = || {
+            let acked = metrics.last_quorum_acked.as_ref();
+            acked.is_some_and(|acked| acked.elapsed() < 2 * self.timing.election_max)
+        };
+        metrics.membership_config.voter_ids().count() < 2
+            || metrics.current_leader.is_some_and(|leader| leader != self.id || is_acknowledged())
     }
 
     /// Returns the current leader's node id and address, if known.

@@ -76,6 +76,7 @@ impl Node {
                 form::response::Body::Transfer(convert::from_transfer_response(&response))
             }
             Body::Propose(request) => form::response::Body::Propose(self.decide_forwarded(request).await?),
+            Body::Describe(_) => form::response::Body::Describe(self.describe()),
             Body::Join(request) => form::response::Body::Join(self.add_learner(request).await?),
         })
     }

@@ -11,7 +11,8 @@ use super::outcomes::{ErrorCodes, HasErrors};
 use super::schema::{self, Schema};
 use super::{
     classic_group, configs, consumer_group, delete_records, elections, epochs, fetch, group_admin, groups,
-    isolation, offset_commit, offsets, producers, reassignments, replicas, sasl, schemas, topics, versions,
+    isolation, offset_commit, offsets, producers, quorum, reassignments, replicas, sasl, schemas,
+    topic_partitions, topics, versions,
 };
 use crate::budget::Reservation;
 use crate::handlers::reading::ColdRead;
@@ -59,10 +60,13 @@ const INCREMENTAL_ALTER_CONFIGS: i16 = 44;
 const ALTER_PARTITION_REASSIGNMENTS: i16 = 45;
 const LIST_PARTITION_REASSIGNMENTS: i16 = 46;
 const OFFSET_DELETE: i16 = 47;
+const DESCRIBE_QUORUM: i16 = 55;
 const DESCRIBE_CLUSTER: i16 = 60;
+const DESCRIBE_PRODUCERS: i16 = 61;
 const CONSUMER_GROUP_HEARTBEAT: i16 = 68;
 const CONSUMER_GROUP_DESCRIBE: i16 = 69;
 const LIST_CONFIG_RESOURCES: i16 = 74;
+const DESCRIBE_TOPIC_PARTITIONS: i16 = 75;
 
 const fn api(key: i16, name: &'static str, since: i16, until: i16, schema: &'static Schema) -> Api {
     Api { key, name, advertised_from: since, since, until, schema }
@@ -114,10 +118,13 @@ pub(super) static APIS: &[Api] = &[
         &schemas::LIST_PARTITION_REASSIGNMENTS,
     ),
     api(OFFSET_DELETE, "OffsetDelete", 0, 0, &schemas::OFFSET_DELETE),
+    api(DESCRIBE_QUORUM, "DescribeQuorum", 0, 2, &schemas::DESCRIBE_QUORUM),
     api(DESCRIBE_CLUSTER, "DescribeCluster", 0, 2, &schemas::DESCRIBE_CLUSTER),
+    api(DESCRIBE_PRODUCERS, "DescribeProducers", 0, 0, &schemas::DESCRIBE_PRODUCERS),
     api(CONSUMER_GROUP_HEARTBEAT, "ConsumerGroupHeartbeat", 0, 1, &schemas::CONSUMER_GROUP_HEARTBEAT),
     api(CONSUMER_GROUP_DESCRIBE, "ConsumerGroupDescribe", 0, 1, &schemas::CONSUMER_GROUP_DESCRIBE),
     api(LIST_CONFIG_RESOURCES, "ListConfigResources", 0, 1, &schemas::LIST_CONFIG_RESOURCES),
+    api(DESCRIBE_TOPIC_PARTITIONS, "DescribeTopicPartitions", 0, 0, &schemas::DESCRIBE_TOPIC_PARTITIONS),
 ];
 
 pub(super) fn find_api(key: i16) -> Option<&'static Api> {
@@ -255,6 +262,9 @@ async fn dispatch<'a>(client: &'a Client, request: &mut Request) -> Result<Encod
         SASL_HANDSHAKE | SASL_AUTHENTICATE => sasl::illegal_state_response(request),
         METADATA => head.encode(&isolation::metadata(client, decode(request)?, head.version).await),
         DESCRIBE_CLUSTER => head.encode(&isolation::describe_cluster(client, &decode(request)?)),
+        DESCRIBE_QUORUM => head.encode(&quorum::describe(client, decode(request)?, head.version).await),
+        DESCRIBE_PRODUCERS => head.encode(&producers::describe(client, decode(request)?).await),
+        DESCRIBE_TOPIC_PARTITIONS => head.encode(&topic_partitions::describe(client, &decode(request)?)),
         CREATE_TOPICS => head.encode(&topics::create(client, decode(request)?).await),
         DELETE_TOPICS => head.encode(&topics::delete(client, decode(request)?, head.version).await),
         DELETE_RECORDS => head.encode(&delete_records::delete(client, decode(request)?).await),

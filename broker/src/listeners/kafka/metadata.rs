@@ -187,7 +187,7 @@ fn describe_existing_topic(client: &Client, image: &Image, topic: &Topic) -> Met
         .with_partitions(partitions.collect())
 }
 
-fn describe_partition(
+pub(super) fn describe_partition(
     client: &Client,
     image: &Image,
     topic: TopicId,

@@ -45,12 +45,14 @@ mod partitions;
 pub(crate) mod probe;
 mod produce;
 mod producers;
+mod quorum;
 mod reassignments;
 mod replicas;
 mod sasl;
 mod schema;
 mod schemas;
 mod scram;
+mod topic_partitions;
 mod topics;
 mod versions;
 

@@ -65,6 +65,9 @@ error_codes! {
     DescribeConfigsResponse [results];
     DescribeGroupsResponse [groups];
     DescribeLogDirsResponse [] [results];
+    DescribeProducersResponse [topics partitions];
+    DescribeQuorumResponse [] [topics partitions];
+    DescribeTopicPartitionsResponse [topics];
     ElectLeadersResponse [] [replica_election_results partition_result];
     FindCoordinatorResponse [] [coordinators];
     HeartbeatResponse [];

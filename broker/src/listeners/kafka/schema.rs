@@ -10,6 +10,7 @@
 //! |---|---|
 //! | ignores bytes after the last field | they are truncated |
 //! | reads any negative length as null | it is rewritten to -1 |
+//! | reads a structure behind any marker that is not negative | the marker is rewritten to 1 |
 //! | replaces invalid UTF-8 with U+FFFD | the text is rewritten |
 //! | reads tagged fields in any order, and ignores the length of a known one | the decoder does the same |
 
@@ -248,6 +249,7 @@ impl<'a> SchemaWalker<'a> {
     fn check_value(&mut self, kind: &'static Kind, is_nullable: bool) -> Result<(), Violation> {
         match kind {
             Kind::Fixed(len) => self.take(*len).map(|_| ()),
+            Kind::Struct(_) if is_nullable && !self.read_marker()? => Ok(()),
             Kind::Struct(fields) => self.check_fields(fields),
             Kind::Text => self.check_string(is_nullable),
             Kind::Bytes => {
@@ -271,6 +273,16 @@ impl<'a> SchemaWalker<'a> {
                 Ok(())
             }
         }
+    }
+
+    /// Reads the byte before a nullable structure, and returns whether the structure follows.
+    fn read_marker(&mut self) -> Result<bool, Violation> {
+        let start = self.position();
+        let marker = self.take(1)?[0] as i8;
+        if marker == 0 || marker > 1 {
+            self.replace_since(start, vec![1])?;
+        }
+        Ok(marker >= 0)
     }
 
     fn check_string(&mut self, is_nullable: bool) -> Result<(), Violation> {

@@ -176,6 +176,11 @@ async fn isolated_broker_redirects_clients_until_it_reconnects() -> Result<()> {
             .await;
     assert_eq!(newer??.topics[0].error_code, LEADER_NOT_AVAILABLE);
 
+    assert_eq!(connect().await?.describe_page(&["newer"], 1, None).await?.0, ["newer error 5"]);
+    assert_eq!(connect().await?.describe_first_partition().await?.leader_id.0, -1);
+    assert_eq!(connect().await?.describe_producers(&[0]).await?[0].error_code, NOT_LEADER);
+    assert_eq!(connect().await?.describe_quorum(2).await?.error_code, 7, "clients retry a timeout");
+
     // With acks=1 the record would be acknowledged, and truncated when the broker returns.
     let response = connect().await?.call(13, &produce_request(13, shared, 1, batch(1, &["lost"]))).await?;
     let rejected = &response.responses[0].partition_responses[0];

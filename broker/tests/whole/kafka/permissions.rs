@@ -43,6 +43,10 @@ async fn anonymous_clients_have_no_permissions_until_they_are_given() -> Result<
         client.delete_records(TOPIC, &[(0, -1)]).await?[0].0,
     ];
     assert_eq!(of_topic, [29; 9]);
+    assert_eq!(client.describe_page(&[TOPIC], 9, None).await?.0, [format!("{TOPIC} error 29")]);
+    assert_eq!(client.describe_page(&[], 9, None).await?.0, [""; 0]);
+    assert_eq!(client.describe_producers(&[0]).await?[0].error_code, 29);
+    assert_eq!(client.describe_quorum(2).await?.error_code, 31);
     let of_group = [
         client.call(5, &DescribeGroupsRequest::default().with_groups(vec![group_id()])).await?.groups[0]
             .error_code,
@@ -71,6 +75,9 @@ async fn anonymous_clients_have_no_permissions_until_they_are_given() -> Result<
         |remove| admin.rpc(request::Body::ChangeAcl(ChangeAclRequest { acl: Some(acl.clone()), remove }));
     change(false).await?;
     assert_eq!(client.fetch(0).await?.error_code, 0);
+    let mut internal = fetch_request(11, Uuid::nil(), 0);
+    internal.topics[0].topic = super::topic_name(quire_protocol::OFFSETS_TOPIC);
+    assert_eq!(client.call(11, &internal).await?.responses[0].partitions[0].error_code, 29);
     client.send(11, &fetch_request(11, Uuid::nil(), 0).with_max_wait_ms(30_000)).await?;
     change(true).await?;
     tokio::time::timeout(TIMEOUT, client.read::<FetchRequest>(11)).await??;

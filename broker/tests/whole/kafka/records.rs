@@ -371,13 +371,13 @@ async fn a_batch_that_compaction_emptied_is_left_out_while_records_follow() -> R
 }
 
 #[tokio::test]
-async fn only_the_offsets_topic_is_closed_to_clients() -> Result<()> {
+async fn only_the_offsets_topic_is_closed_to_producers() -> Result<()> {
     let broker = start().await?;
     let mut client = super::groups::connect_to_coordinator(&broker).await?;
     for (topic, expected) in [
         ("__debezium-heartbeat.orders", (0, 0)),
         ("__strimzi_canary", (0, 0)),
-        ("__consumer_offsets", (17, 29)),
+        ("__consumer_offsets", (17, 0)),
     ] {
         let id = client.call(12, &super::metadata_request(topic, true)).await?.topics[0].topic_id;
         let mut request = produce_request(9, id, -1, batch(1, &["a"]));

@@ -1,9 +1,10 @@
 //! Fetch: returns records of many partitions in one response, and long-polls until there are enough.
 //!
-//! Batches are sent as zero-copy slices of the log's memory maps, without our frame headers. Fetch sessions
-//! are not supported: every response lists every requested partition.
+//! Batches are sent as zero-copy slices of the log's memory maps, without our frame headers. Only those of
+//! `__consumer_offsets` are converted (`offsets_view.rs`). Fetch sessions are not supported: every response lists every requested partition.
 
 mod framing;
+mod offsets_view;
 mod part;
 pub(super) mod state;
 
@@ -46,11 +47,7 @@ pub(super) async fn respond<'a>(
     // Subscribe before authorizing: a poll ends when permissions change, and the next is authorized again.
     let access = client.caller.permission_changes();
     let mut parts = requested_partitions(&request, |topic| {
-        match partitions::authorize::<ToConsume>(client, &topic.topic, topic.topic_id)? {
-            // The records of internal topics are not in Kafka's format.
-            topic if topic.is_internal => Err(errors::TOPIC_AUTHORIZATION_FAILED),
-            topic => Ok(topic),
-        }
+        partitions::authorize::<ToConsume>(client, &topic.topic, topic.topic_id)
     });
     let mut state = client.fetch_state.lock().await;
     state.shrink_to(parts.iter().map(Vec::len).sum());
@@ -60,6 +57,7 @@ pub(super) async fn respond<'a>(
         rack: &request.rack_id,
         bytes: 0,
         bytes_max: usize::try_from(request.max_bytes).unwrap_or(0),
+        converted: 0,
         is_full: false,
         cold_read: None,
     };

@@ -6,6 +6,7 @@ use quire_protocol::batch::BatchHeader;
 use quire_protocol::frame::{self, FrameHeader};
 use quire_protocol::{BrokerId, Offset, TopicPartition, limits};
 
+use super::offsets_view::OffsetsView;
 use super::state::FetchState;
 use crate::error::RequestError;
 use crate::handlers::authorized::{AuthorizedTopic, ReadablePartition, ToConsume};
@@ -24,6 +25,8 @@ pub(super) struct FetchContext<'a, 'b> {
     /// The bytes of batches read so far, and the client's limit for them.
     pub(super) bytes: usize,
     pub(super) bytes_max: usize,
+    /// The bytes of `__consumer_offsets` converted so far; each batch counts in its longer form.
+    pub(super) converted: usize,
     /// Whether the response takes no more batches.
     pub(super) is_full: bool,
     /// The memory of a disk read. Its holder must not wait for more, so that read is the response's last.
@@ -88,7 +91,12 @@ impl<'a> PartitionRead<'a> {
             Ok(partition) if self.preferred.is_none() && self.next < self.readable_end && !fetch.is_full => {
                 let mut reading = FrameReader::new(partition);
                 reading.ahead = fetch.state.ahead.remove(&id).unwrap_or_default();
-                let outcome = self.read_batches(fetch, &mut reading).await.map_err(error_code);
+                let outcome = match topic.is_internal {
+                    // Boxed, to keep the future of every other fetch small.
+                    true => Box::pin(self.read_converted(fetch, &mut reading)).await,
+                    false => self.read_batches(fetch, &mut reading).await,
+                }
+                .map_err(error_code);
                 if !matches!(reading.ahead, ReadAheadState::Off) {
                     fetch.state.ahead.insert(id, reading.ahead);
                 }
@@ -128,6 +136,10 @@ impl<'a> PartitionRead<'a> {
         // An offset acknowledged with `acks=1` is valid, though not readable yet.
         if !(self.log_start..=partition.log_end().0 as i64).contains(&self.next) {
             return Err(errors::OFFSET_OUT_OF_RANGE);
+        }
+        // Only the leader converts an internal topic, because it coordinates the groups in it.
+        if topic.is_internal {
+            return if is_leading { Ok(partition) } else { Err(errors::NOT_LEADER_OR_FOLLOWER) };
         }
         if is_leading && self.batches.is_empty() && self.next <= self.readable_end {
             self.preferred = replica_in_rack(fetch, id);
@@ -171,14 +183,48 @@ impl<'a> PartitionRead<'a> {
         Ok(())
     }
 
-    /// Strips the frame headers and keeps the batches.
+    /// Like [`Self::read_batches`], for `__consumer_offsets`. The conversion copies, so it has a lower limit.
+    async fn read_converted(
+        &mut self,
+        fetch: &mut FetchContext<'a, '_>,
+        reading: &mut FrameReader<'a>,
+    ) -> Result<(), RequestError> {
+        let mut view = OffsetsView::new(fetch.client);
+        while self.next < self.readable_end && !fetch.is_full {
+            let room = limits::KAFKA_CONVERTED_BYTES_MAX.saturating_sub(fetch.converted);
+            let read = reading.read(Offset(self.next as u64), room).await?;
+            if read.slice.frames.is_empty() {
+                break;
+            }
+            for (stored, end) in read.slice.frames.into_iter().flat_map(split_batches) {
+                let batch = view.convert(&stored).await?;
+                fetch.converted += stored.len().max(batch.len());
+                // A batch without records stays only at the end, where it moves the client past the gap.
+                if let Some(empty) = self.batches.pop_if(|last| has_no_records(last)) {
+                    (self.len, fetch.bytes) = (self.len - empty.len(), fetch.bytes - empty.len());
+                }
+                let fits =
+                    self.len + batch.len() <= self.bytes_max && fetch.bytes + batch.len() <= fetch.bytes_max;
+                fetch.is_full = fetch.converted >= limits::KAFKA_CONVERTED_BYTES_MAX;
+                // Only the response's first batch may exceed the requested limits.
+                if !fits && fetch.bytes > 0 {
+                    return Ok(());
+                }
+                (self.len, fetch.bytes) = (self.len + batch.len(), fetch.bytes + batch.len());
+                self.batches.push(batch);
+                self.next = end.0 as i64;
+                self.readable_end = self.readable_end.max(self.next);
+                if fetch.is_full {
+                    break;
+                }
+            }
+        }
+        Ok(())
+    }
+
     fn push_batches(&mut self, frames: Bytes) {
-        let mut at = 0;
-        while at < frames.len() {
-            let header = FrameHeader::parse(&frames[at..]).expect("it was checked when it was read");
-            let batch = frames.slice(at + frame::HEADER_LEN..at + header.frame_len());
-            at += header.frame_len();
-            if should_send_batch(&batch, header.next_offset(), Offset(self.readable_end as u64)) {
+        for (batch, end) in split_batches(frames) {
+            if should_send_batch(&batch, end, Offset(self.readable_end as u64)) {
                 self.len += batch.len();
                 self.batches.push(batch);
             }
@@ -186,10 +232,27 @@ impl<'a> PartitionRead<'a> {
     }
 }
 
+/// Strips the frame headers, and returns each batch with the offset after it.
+fn split_batches(frames: Bytes) -> impl Iterator<Item = (Bytes, Offset)> {
+    let mut at = 0;
+    std::iter::from_fn(move || {
+        (at < frames.len()).then(|| {
+            let header = FrameHeader::parse(&frames[at..]).expect("it was checked when it was read");
+            let batch = frames.slice(at + frame::HEADER_LEN..at + header.frame_len());
+            at += header.frame_len();
+            (batch, header.next_offset())
+        })
+    })
+}
+
 /// Compaction leaves empty batches. Old clients advance past one only if nothing follows it, and others need
 /// the last one to see the log end. So only the last one is sent.
 fn should_send_batch(batch: &[u8], end: Offset, readable_end: Offset) -> bool {
-    end >= readable_end || !BatchHeader::parse(batch).is_ok_and(|header| header.record_count == 0)
+    end >= readable_end || !has_no_records(batch)
+}
+
+fn has_no_records(batch: &[u8]) -> bool {
+    BatchHeader::parse(batch).is_ok_and(|header| header.record_count == 0)
 }
 
 /// Returns an in-sync replica in the client's rack, if this broker is in another rack.

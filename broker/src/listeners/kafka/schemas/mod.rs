@@ -1,6 +1,7 @@
 //! The schema of every supported request.
 
 mod cluster;
+mod descriptions;
 mod groups;
 mod operators;
 mod records;
@@ -9,6 +10,7 @@ mod tests;
 mod tools;
 
 pub(super) use cluster::*;
+pub(super) use descriptions::*;
 pub(super) use groups::*;
 pub(super) use operators::*;
 pub(super) use records::*;

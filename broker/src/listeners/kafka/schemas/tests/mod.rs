@@ -50,6 +50,9 @@ fn round_trip_for(api: &Api) -> RoundTrip {
         "DeleteRecords" => round_trip::<DeleteRecordsRequest>,
         "InitProducerId" => round_trip::<InitProducerIdRequest>,
         "DescribeCluster" => round_trip::<DescribeClusterRequest>,
+        "DescribeQuorum" => round_trip::<DescribeQuorumRequest>,
+        "DescribeProducers" => round_trip::<DescribeProducersRequest>,
+        "DescribeTopicPartitions" => round_trip::<DescribeTopicPartitionsRequest>,
         "DescribeGroups" => round_trip::<DescribeGroupsRequest>,
         "ListGroups" => round_trip::<ListGroupsRequest>,
         "OffsetForLeaderEpoch" => round_trip::<OffsetForLeaderEpochRequest>,
@@ -90,6 +93,9 @@ impl RequestGenerator<'_> {
         let (tagged, plain): (Vec<_>, Vec<_>) = there().partition(|field| field.tag.is_some());
         for field in plain {
             let is_null = self.version >= field.nullable_from && self.random_below(4) == 0;
+            if matches!(field.kind, Kind::Struct(_)) && self.version >= field.nullable_from {
+                self.bytes.push(if is_null { 0xff } else { 1 });
+            }
             self.put_value(&field.kind, is_null);
         }
         if !self.is_flexible {
@@ -129,6 +135,7 @@ impl RequestGenerator<'_> {
                 let number = self.random.next_id();
                 self.bytes.extend(number[..*len].iter().map(|byte| byte & 0x7f | 1));
             }
+            Kind::Struct(_) if is_null => {}
             Kind::Struct(fields) => self.put_fields(fields),
             _ if is_null => self.put_length(-1, matches!(kind, Kind::Text)),
             Kind::Text => {
@@ -238,6 +245,7 @@ fn fields_that_only_kafkas_parser_reads_are_rewritten() {
         ("InitProducerId", 0, b"\x80\0wait", b"\xff\xffwait"),
         ("DeleteGroups", 0, b"\0\0\0\x02\0\x02a\xe9\0\x01b?", b"\0\0\0\x02\0\x04a\xef\xbf\xbd\0\x01b"),
         ("DeleteGroups", 2, b"\x03\x02\xff\x02\xfe\0", b"\x03\x04\xef\xbf\xbd\x04\xef\xbf\xbd\0"),
+        ("DescribeTopicPartitions", 0, b"\x01most\0\x02tfrom\0\0", b"\x01most\x01\x02tfrom\0\0"),
         // Tagged fields out of order, and twice.
         ("ListGroups", 3, b"\x03\x09\0\x08\0\x08\0", b"\x03\x09\0\x08\0\x08\0"),
     ];
