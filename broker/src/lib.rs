@@ -52,6 +52,7 @@ mod log_throttle;
 mod metadata_log;
 mod metrics;
 mod net;
+mod oauth;
 mod process;
 mod progress;
 mod random;

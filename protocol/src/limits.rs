@@ -293,6 +293,18 @@ pub const USERS_MAX: usize = 4096;
 pub const USER_NAME_BYTES_MAX: usize = 64;
 /// Longest password.
 pub const PASSWORD_BYTES_MAX: usize = 1024;
+/// Longest salt of a SCRAM credential.
+pub const SCRAM_SALT_BYTES_MAX: usize = 256;
+/// Fewest iterations of a SCRAM credential.
+pub const SCRAM_ITERATIONS_MIN: u32 = 4096;
+/// Most iterations of a SCRAM credential.
+pub const SCRAM_ITERATIONS_MAX: u32 = 16_384;
+/// Longest request that carries an OAuth token.
+pub const OAUTH_REQUEST_BYTES_MAX: usize = 32 * 1024;
+/// Longest key set of an OAuth issuer.
+pub const OAUTH_KEY_SET_BYTES_MAX: usize = 1024 * 1024;
+/// A client with an OAuth token authenticates again at least this often.
+pub const OAUTH_SESSION_TIME_MAX: Duration = Duration::from_secs(24 * 3600);
 /// A user's last-seen time is recorded at most this often.
 pub const USER_SEEN_INTERVAL: Duration = Duration::from_secs(3600);
 /// Warnings start this long before a certificate expires.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use quire_protocol::{BrokerId, limits};
 
-use super::{Config, HostPort, KafkaSecurity, Members};
+use super::{Config, HostPort, KafkaSecurity, Members, OAuthConfig};
 use crate::net::sockets::Sockets;
 use crate::tls::external::ExternalTls;
 
@@ -26,6 +26,8 @@ pub struct Additions {
     pub external_tls: ExternalTls,
     /// The settings for Kafka clients.
     pub kafka: KafkaConfig,
+    /// The issuer of the tokens that Kafka clients may log in with.
+    pub(crate) oauth: Option<OAuthConfig>,
     /// New addresses of brokers that moved while the whole cluster was down.
     pub moved_peers: Vec<(BrokerId, HostPort)>,
     /// Addresses to try when other brokers are unreachable at their known ones.
@@ -89,6 +91,7 @@ impl Default for Additions {
             external_tls: ExternalTls::default(),
             clock_offset_max: limits::CLOCK_OFFSET_MAX_DEFAULT,
             kafka: KafkaConfig::default(),
+            oauth: None,
             moved_peers: Vec::new(),
             peers: Vec::new(),
             round_trip_max: limits::ROUND_TRIP_MAX_DEFAULT,

@@ -25,7 +25,7 @@ pub(super) fn check_external_tls(tls: &Tls) -> Result<ExternalTls, ConfigError> 
 }
 
 /// Rejects a value that looks like a key instead of a path, because errors quote the path.
-fn parse_file_option(option: &'static str, given: &str) -> Result<Option<PathBuf>, ConfigError> {
+pub(super) fn parse_file_option(option: &'static str, given: &str) -> Result<Option<PathBuf>, ConfigError> {
     let is_base64 = given.len() >= 64
         && !given.starts_with('/')
         && given.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+/=".contains(&byte));

@@ -12,6 +12,7 @@ use super::budgets::{BATCHES_BYTES_MIN, Budgets};
 use super::cgroup::Cgroup;
 use super::kafka::Kafka;
 use super::load::ConfigError;
+use super::oauth::OAuth;
 use super::{
     Additions, ClusterConfig, FirstStart, HostPort, MemoryConfig, NetworkConfig, PEER_LISTEN_DEFAULT,
     ScrubConfig, TlsConfig,
@@ -28,6 +29,7 @@ pub(super) struct Config {
     pub(super) memory: Memory,
     pub(super) cluster: Cluster,
     pub(super) kafka: Kafka,
+    pub(super) oauth: OAuth,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -169,7 +171,7 @@ const REPLICA_LAG_MS_MAX: u64 = 3_600_000;
 impl Config {
     /// Checks every value against its range.
     pub(super) fn check(self) -> Result<super::Config, ConfigError> {
-        let Config { broker, network, tls, admin, memory, cluster, kafka } = self;
+        let Config { broker, network, tls, admin, memory, cluster, kafka, oauth } = self;
         if broker.data_dir.as_os_str().is_empty() {
             return Err(invalid_value("broker.data_dir", "", "a directory"));
         }
@@ -220,6 +222,7 @@ impl Config {
                 .map(|peer| parse_moved_broker(peer))
                 .collect::<Result<_, _>>()?,
             kafka: kafka.check()?,
+            oauth: oauth.check()?,
             ..Additions::default()
         };
         Ok(super::Config {

@@ -12,7 +12,7 @@ pub enum KafkaSecurity {
     Tls,
     /// Encrypted; clients present a certificate.
     Mtls,
-    /// Encrypted; clients log in with a password.
+    /// Encrypted; clients log in with a password or an OAuth token.
     SaslTls,
     /// Not encrypted; clients prove that they know a password.
     SaslPlaintext,
@@ -24,7 +24,7 @@ impl KafkaSecurity {
         matches!(self, Self::Tls | Self::Mtls | Self::SaslTls)
     }
 
-    /// Whether clients log in with a password.
+    /// Whether clients log in through SASL.
     pub fn has_sasl(self) -> bool {
         matches!(self, Self::SaslTls | Self::SaslPlaintext)
     }

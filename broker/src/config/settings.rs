@@ -9,8 +9,8 @@ use std::time::Duration;
 use quire_protocol::{BrokerId, limits};
 
 use super::{
-    Additions, Budgets, Config, ExternalTls, FirstStart, HostPort, KafkaConfig, Members, PEER_LISTEN_DEFAULT,
-    Passphrase, ScrubConfig, listen_address,
+    Additions, Budgets, Config, ExternalTls, FirstStart, HostPort, KafkaConfig, Members, OAuthConfig,
+    PEER_LISTEN_DEFAULT, Passphrase, ScrubConfig, listen_address,
 };
 use crate::net::sockets::Sockets;
 
@@ -24,6 +24,7 @@ pub(crate) struct Settings {
     pub(crate) memory: Budgets,
     pub(crate) cluster: ClusterSettings,
     pub(crate) kafka: KafkaConfig,
+    pub(crate) oauth: Option<OAuthConfig>,
 }
 
 #[derive(Debug)]
@@ -88,6 +89,7 @@ impl Settings {
             clock_offset_max,
             external_tls,
             kafka,
+            oauth,
             moved_peers,
             peers,
             round_trip_max,
@@ -149,6 +151,7 @@ impl Settings {
                 rebuild_after,
             },
             kafka,
+            oauth,
         }
     }
 

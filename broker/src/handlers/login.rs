@@ -1,9 +1,11 @@
-//! Authenticates clients. A login ends when its certificate or password is revoked.
+//! Authenticates clients. A login ends when its certificate, its password or its user is revoked.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use quire_engine::controller::logins::{IssuedCertificate, LoginRequest, Password, UserChange};
+use quire_engine::controller::logins::{
+    IssuedCertificate, LoginRequest, ScramCredential, ScramMechanism, Series, UserChange,
+};
 use quire_engine::controller::{Image, Request};
 use quire_protocol::{Timestamp, limits};
 use rustls_pki_types::{CertificateDer, UnixTime};
@@ -38,7 +40,9 @@ enum Credential {
     Cluster(Arc<CertificateInfo>),
     /// A certificate from an external certificate authority, with its expiry.
     External(Timestamp),
-    Password(Arc<Password>),
+    Password(ScramMechanism, Arc<ScramCredential>),
+    /// An OAuth token, with the series that its principal had at the login. The listener enforces its expiry.
+    Token(Series),
 }
 
 impl Login {
@@ -60,10 +64,7 @@ impl Login {
             holder.principal.ok_or("the certificate lacks the name that tls.principal asks for")?;
         if holder.is_external {
             // Any client of the external certificate authority could request a certificate with such a name.
-            if context.metadata.image().logins().user(&principal).is_some()
-                || [ADMINISTRATOR, ANONYMOUS].contains(&principal.as_str())
-                || parse_broker_name(&principal).is_some()
-            {
+            if context.metadata.image().logins().user(&principal).is_some() || is_reserved(&principal) {
                 return Err("only the cluster's authority may name its users, admin, anonymous and brokers");
             }
             return Ok(Login { principal, proof: Credential::External(holder.certificate.expires_at) });
@@ -79,14 +80,38 @@ impl Login {
     }
 
     /// Creates the login of a client that has proven this password. `None` if the password has changed since.
-    pub(crate) fn by_password(image: &Image, user: &str, password: Arc<Password>) -> Option<Login> {
-        Some(Login { principal: user.to_owned(), proof: Credential::Password(password) })
+    pub(crate) fn by_password(
+        image: &Image,
+        user: &str,
+        mechanism: ScramMechanism,
+        credential: ScramCredential,
+    ) -> Option<Login> {
+        Some(Login {
+            principal: user.to_owned(),
+            proof: Credential::Password(mechanism, Arc::new(credential)),
+        })
+        .filter(|login| login.is_valid(image))
+    }
+
+    /// Creates the login of a client whose verified token names this principal. The error is the message for the client.
+    pub(crate) fn by_token(image: &Image, principal: String) -> Result<Login, &'static str> {
+        if !(1..=limits::PRINCIPAL_BYTES_MAX).contains(&principal.len())
+            || principal.contains(char::is_control)
+        {
+            return Err("the token's principal is empty, too long, or has control characters");
+        }
+        if is_reserved(&principal) || principal == "*" {
+            return Err("a token cannot name admin, anonymous, a broker or *");
+        }
+        let proof = Credential::Token(image.logins().series(&principal));
+        Some(Login { principal, proof })
             .filter(|login| login.is_valid(image))
+            .ok_or("the token names a user that is revoked")
     }
 
     pub(crate) fn expires_at(&self) -> Option<Timestamp> {
         match &self.proof {
-            Credential::None | Credential::Password(_) => None,
+            Credential::None | Credential::Password(..) | Credential::Token(_) => None,
             Credential::Cluster(certificate) => Some(certificate.expires_at),
             Credential::External(expires_at) => Some(*expires_at),
         }
@@ -107,10 +132,10 @@ impl Login {
             changes.mark_unchanged();
             let image = context.metadata.image();
             if !self.is_valid(&image) {
-                return if matches!(self.proof, Credential::Password(_)) {
-                    "the password was changed or revoked"
-                } else {
-                    REVOKED_MESSAGE
+                return match self.proof {
+                    Credential::Password(..) => "the password was changed or revoked",
+                    Credential::Token(_) => "the user that the token names was revoked, deleted or created",
+                    _ => REVOKED_MESSAGE,
                 };
             }
             if image
@@ -159,10 +184,14 @@ impl Login {
         match &self.proof {
             Credential::None => true,
             Credential::External(_) => !self.has_expired() && image.logins().user(&self.principal).is_none(),
-            Credential::Password(password) => image
-                .logins()
-                .user(&self.principal)
-                .is_some_and(|user| user.password.as_ref() == Some(password)),
+            Credential::Password(mechanism, credential) => {
+                image.logins().user(&self.principal).and_then(|user| user.credential(*mechanism))
+                    == Some(&**credential)
+            }
+            Credential::Token(series) => {
+                *series == image.logins().series(&self.principal)
+                    && !image.logins().user(&self.principal).is_some_and(|user| user.is_revoked())
+            }
             Credential::Cluster(certificate) => {
                 certificate.series() == image.logins().series(&self.principal)
                     && !image.is_revoked(&certificate.serial)
@@ -184,6 +213,11 @@ impl Login {
             });
         }
     }
+}
+
+/// Whether only the cluster itself may give a client this name.
+fn is_reserved(principal: &str) -> bool {
+    [ADMINISTRATOR, ANONYMOUS].contains(&principal) || parse_broker_name(principal).is_some()
 }
 
 /// Forwards only images that can revoke a login or a permission, as each wakes every connection and stream.

@@ -1,10 +1,14 @@
 //! Users, their certificates and their passwords. Only administrators change and list them.
 
+use std::num::NonZeroU32;
 use std::sync::Arc;
 
+use quire_engine::controller::Feature;
 use quire_engine::controller::image::Operation;
-use quire_engine::controller::logins::{IssuedCertificate, LoginRequest, Series, User, UserChange};
-use quire_protocol::limits;
+use quire_engine::controller::logins::{
+    IssuedCertificate, LoginRequest, ScramCredential, ScramMechanism, Series, User, UserChange,
+};
+use quire_protocol::{ErrorCode, limits};
 
 use super::access;
 use super::caller::Caller;
@@ -14,6 +18,14 @@ use crate::random::random;
 use crate::threads::blocking;
 use crate::tls::authority::{PublicKey, Subject};
 use crate::tls::password;
+
+/// A password that the client has salted for one mechanism.
+pub(crate) struct SaltedPassword<'a> {
+    pub(crate) mechanism: ScramMechanism,
+    pub(crate) salt: &'a [u8],
+    pub(crate) iterations: u32,
+    pub(crate) salted: &'a [u8],
+}
 
 pub(crate) async fn create(caller: &Caller, name: &str, key: &[u8]) -> Result<SignedCert> {
     let (signed, issued) = sign_certificate(caller, name, new_certificate_series(), key).await?;
@@ -40,6 +52,48 @@ pub(crate) async fn set_password(caller: &Caller, name: &str, password: String) 
     }
     let derived = blocking(move || password::derive(password.as_bytes())).await;
     update_user(caller, name, UserChange::SetPassword(Arc::new(derived)), "password set").await
+}
+
+/// Sets the credential of one mechanism, and creates the user if it does not exist.
+pub(crate) async fn set_credential(caller: &Caller, name: &str, given: SaltedPassword<'_>) -> Result<()> {
+    authorize_credential_change(caller)?;
+    let SaltedPassword { mechanism, salt, iterations, salted } = given;
+    let (min, max, salt_max) =
+        (limits::SCRAM_ITERATIONS_MIN, limits::SCRAM_ITERATIONS_MAX, limits::SCRAM_SALT_BYTES_MAX);
+    let iterations = NonZeroU32::new(iterations)
+        .filter(|count| (min..=max).contains(&count.get()))
+        .ok_or_else(|| RequestError::invalid(format!("a credential has {min} to {max} iterations")))?;
+    if salt.len() > salt_max || salted.is_empty() {
+        return Err(RequestError::invalid(format!(
+            "a credential has a salted password, and a salt of at most {salt_max} bytes"
+        )));
+    }
+    let credential =
+        ScramCredential { salt: salt.to_vec(), iterations, keys: password::keys(mechanism, salted).1 };
+    let change = UserChange::SetCredential(mechanism, credential, new_certificate_series());
+    update_user(caller, name, change, "SCRAM credential set").await
+}
+
+pub(crate) async fn delete_credential(caller: &Caller, name: &str, mechanism: ScramMechanism) -> Result<()> {
+    authorize_credential_change(caller)?;
+    update_user(caller, name, UserChange::DeleteCredential(mechanism), "SCRAM credential deleted").await
+}
+
+/// Checks the caller's permission and the brokers' level: an older controller cannot decode the change.
+pub(crate) fn authorize_credential_change(caller: &Caller) -> Result<()> {
+    access::authorize(caller, Operation::Administer, "")?;
+    if caller.context.metadata.supports(Feature::ScramCredentials) {
+        return Ok(());
+    }
+    Err(RequestError::new(
+        ErrorCode::UnsupportedVersion,
+        "a broker of the cluster runs an older version: upgrade it, or use 'quire user password'",
+    ))
+}
+
+/// Checks that the caller may see the quotas of users, of which there are none.
+pub(crate) fn authorize_describe_quotas(caller: &Caller) -> Result<()> {
+    access::authorize(caller, Operation::Administer, "")
 }
 
 /// Invalidates a user's certificates and password.

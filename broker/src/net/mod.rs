@@ -1,5 +1,6 @@
-//! Sockets, and the QUIC endpoints on them.
+//! Sockets, the QUIC endpoints on them, and a client for HTTP.
 
 pub(crate) mod endpoint;
+pub(crate) mod http;
 pub(crate) mod reset;
 pub(crate) mod sockets;

@@ -3,9 +3,9 @@
 pub(crate) mod authority;
 pub(crate) mod certificates;
 pub(crate) mod clients;
-pub(crate) mod collector;
 pub(crate) mod external;
 mod folder;
+pub(crate) mod https;
 pub(crate) mod issuers;
 pub(crate) mod join_secret;
 pub(crate) mod member;

@@ -3,7 +3,7 @@
 use std::num::NonZeroU32;
 
 use aws_lc_rs::{digest, hmac, pbkdf2};
-use quire_engine::controller::logins::{Password, ScramKeys};
+use quire_engine::controller::logins::{Password, ScramCredential, ScramKeys, ScramMechanism};
 
 use crate::random::random;
 
@@ -11,49 +11,44 @@ use crate::random::random;
 pub(crate) const ITERATIONS: NonZeroU32 = NonZeroU32::new(8192).expect("not zero");
 pub(crate) const SALT_LEN: usize = 24;
 
-/// The hash function of a SCRAM mechanism.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Hash {
-    Sha256,
-    Sha512,
-}
-
-/// Derives credentials with a new salt. Takes some milliseconds.
+/// Derives the credentials of both mechanisms, with one new salt. Takes some milliseconds.
 pub(crate) fn derive(password: &[u8]) -> Password {
-    let salt = random::<SALT_LEN>().to_vec();
-    let [sha256, sha512] = [Hash::Sha256, Hash::Sha512].map(|hash| hash.keys(password, &salt, ITERATIONS));
-    Password { salt, iterations: ITERATIONS, sha256, sha512 }
+    let salt = random::<SALT_LEN>();
+    let credential = |mechanism| {
+        let (_, keys) = keys(mechanism, &salted(mechanism, password, &salt, ITERATIONS));
+        (mechanism, ScramCredential { salt: salt.to_vec(), iterations: ITERATIONS, keys })
+    };
+    Password(ScramMechanism::ALL.map(credential).into())
 }
 
-impl Hash {
-    pub(crate) fn hmac(self) -> hmac::Algorithm {
-        match self {
-            Hash::Sha256 => hmac::HMAC_SHA256,
-            Hash::Sha512 => hmac::HMAC_SHA512,
-        }
+pub(crate) fn hmac_algorithm(mechanism: ScramMechanism) -> hmac::Algorithm {
+    match mechanism {
+        ScramMechanism::Sha256 => hmac::HMAC_SHA256,
+        ScramMechanism::Sha512 => hmac::HMAC_SHA512,
     }
+}
 
-    pub(crate) fn keys(self, password: &[u8], salt: &[u8], iterations: NonZeroU32) -> ScramKeys {
-        self.client_keys(password, salt, iterations).1
-    }
+/// Returns SCRAM's SaltedPassword. Takes some milliseconds.
+pub(crate) fn salted(
+    mechanism: ScramMechanism,
+    password: &[u8],
+    salt: &[u8],
+    iterations: NonZeroU32,
+) -> Vec<u8> {
+    let stretch = match mechanism {
+        ScramMechanism::Sha256 => pbkdf2::PBKDF2_HMAC_SHA256,
+        ScramMechanism::Sha512 => pbkdf2::PBKDF2_HMAC_SHA512,
+    };
+    let mut salted = vec![0; hmac_algorithm(mechanism).digest_algorithm().output_len()];
+    pbkdf2::derive(stretch, iterations, salt, password, &mut salted);
+    salted
+}
 
-    /// Returns the ClientKey along with the stored keys.
-    pub(crate) fn client_keys(
-        self,
-        password: &[u8],
-        salt: &[u8],
-        iterations: NonZeroU32,
-    ) -> (hmac::Tag, ScramKeys) {
-        let stretch = match self {
-            Hash::Sha256 => pbkdf2::PBKDF2_HMAC_SHA256,
-            Hash::Sha512 => pbkdf2::PBKDF2_HMAC_SHA512,
-        };
-        let function = self.hmac().digest_algorithm();
-        let mut salted = vec![0; function.output_len()];
-        pbkdf2::derive(stretch, iterations, salt, password, &mut salted);
-        let salted = hmac::Key::new(self.hmac(), &salted);
-        let client = hmac::sign(&salted, b"Client Key");
-        let stored = digest::digest(function, client.as_ref()).as_ref().to_vec();
-        (client, ScramKeys { stored, server: hmac::sign(&salted, b"Server Key").as_ref().to_vec() })
-    }
+/// Returns the ClientKey of a salted password, along with the stored keys.
+pub(crate) fn keys(mechanism: ScramMechanism, salted: &[u8]) -> (hmac::Tag, ScramKeys) {
+    let algorithm = hmac_algorithm(mechanism);
+    let salted = hmac::Key::new(algorithm, salted);
+    let client = hmac::sign(&salted, b"Client Key");
+    let stored = digest::digest(algorithm.digest_algorithm(), client.as_ref()).as_ref().to_vec();
+    (client, ScramKeys { stored, server: hmac::sign(&salted, b"Server Key").as_ref().to_vec() })
 }

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::http::{Collector, Url};
+use super::http::Collector;
 use crate::hex::unhex;
-use crate::tls::collector;
+use crate::net::http::Url;
+use crate::tls::https;
 
 /// Largest count, and longest time (ms), that a variable may give.
 const NUMBER_MAX: u64 = 1_000_000;
@@ -72,7 +73,13 @@ impl OtelVariables<'_> {
         let authority = authority.or_else(|| self.text("SSL_CERT_FILE"));
         let tls = url
             .is_secure
-            .then(|| collector::client_config(authority.as_deref(), certificate.zip(key)))
+            .then(|| {
+                https::client_config(
+                    authority.as_deref(),
+                    "OTEL_EXPORTER_OTLP_CERTIFICATE",
+                    certificate.zip(key),
+                )
+            })
             .transpose()?;
         let is_gzip = self.one_of(&self.exporter_variable("COMPRESSION"), &["none", "gzip"])? == "gzip";
         let variable = self.exporter_variable("HEADERS");

@@ -21,7 +21,7 @@ Quire does not serve transactions.
 
 ## Programs
 
-Each program runs against `quire dev` and a cluster of three.
+Each program runs against `quire dev` and a cluster of three. `quire dev` has no logins, so those that log in have no mark there.
 """
 CLIENTS_HEAD = """
 ## Clients

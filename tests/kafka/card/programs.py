@@ -6,7 +6,9 @@ from harness.quire import Quire
 from programs import builds, capturing, counting, describing, invoicing, mirroring
 from tools import operators
 
+from . import clients, logins
 from .clients import Install
+from .security import SecuredCluster
 
 
 class Program(NamedTuple):
@@ -15,10 +17,12 @@ class Program(NamedTuple):
     job: str
     command: Install
     check: Callable[[Quire, list[object]], None]
+    only_on: type[Quire] | None = None  # a cluster with logins, in place of both setups
 
 
 COUNTS = "counts by a new key, and restores the counts from its changelog"
 INVOICES = "lists all topics, creates one, copies records to it in a group, and restarts with an offset out of range"
+TOKENS = "produces and consumes with client credentials, while tokens expire and the issuer changes its key"
 
 PROGRAMS = [
     Program("streams", "Kafka Streams 4.4.0", f"{COUNTS}; its repartition topic shrinks", builds.streams, counting.count_and_purge),
@@ -67,5 +71,22 @@ PROGRAMS = [
         "changes defaults and lists features; on a cluster also throttles, cancels and verifies a move, and elects leaders",
         operators.install,
         operators.operate,
+    ),
+    Program("oauth-java", "Apache's kafka-clients 4.4.0", TOKENS, clients.java, logins.with_java, logins.OAuthCluster),
+    Program(
+        "oauth-librdkafka",
+        "confluent-kafka 2.16.1 on librdkafka 2.16",
+        TOKENS,
+        clients.python("drive_confluent.py"),
+        logins.with_librdkafka,
+        logins.OAuthCluster,
+    ),
+    Program(
+        "scram-users",
+        "kafka-configs of Kafka 4.4.0",
+        "adds, describes and deletes a user, who logs in meanwhile",
+        logins.config_command,
+        logins.manage_user,
+        SecuredCluster,
     ),
 ]

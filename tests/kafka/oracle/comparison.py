@@ -10,18 +10,20 @@ from harness.quire import Dev, Standalone
 
 from .connection import offered
 from .dialogue import Dialogue
-from .scripts import batches, consumer_groups, descriptions, groups, logins, odd, operators, records, settings, topics
+from .scripts import batches, consumer_groups, descriptions, groups, logins, odd, operators, records, settings, topics, users
 from .shapes import UNLISTED
 
 SCRIPTS = topics.SCRIPTS + settings.SCRIPTS + records.SCRIPTS + groups.SCRIPTS + batches.SCRIPTS
 SCRIPTS += consumer_groups.SCRIPTS
-SCRIPTS += odd.SCRIPTS + logins.SCRIPTS
+SCRIPTS += odd.SCRIPTS + logins.SCRIPTS + users.SCRIPTS
 SCRIPTS += operators.SCRIPTS + descriptions.SCRIPTS
 # Gives Kafka a second listener, with SASL.
 WITH_LOGINS = """
 listeners=PLAINTEXT://{{address}},CONTROLLER://{{controller}},SASL_PLAINTEXT://{sasl}
 listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,SASL_PLAINTEXT:SASL_PLAINTEXT
-sasl.enabled.mechanisms=SCRAM-SHA-256
+sasl.enabled.mechanisms=SCRAM-SHA-256,OAUTHBEARER
+listener.name.sasl_plaintext.oauthbearer.sasl.jaas.config=org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule \
+    required;
 listener.name.sasl_plaintext.scram-sha-256.sasl.jaas.config=org.apache.kafka.common.security.scram.ScramLoginModule required;
 """
 
@@ -29,6 +31,8 @@ listener.name.sasl_plaintext.scram-sha-256.sasl.jaas.config=org.apache.kafka.com
 class QuireWithLogins(Standalone):
     def start(self) -> None:
         self.env["QUIRE_KAFKA_SECURITY"] = "sasl_plaintext"
+        (keys := self.folder / "keys.json").write_text('{"keys": []}')
+        self.env |= {"QUIRE_OAUTH_ISSUER": "issuer", "QUIRE_OAUTH_AUDIENCES": "oracle", "QUIRE_OAUTH_JWKS": str(keys)}
         super().start()
 
 

@@ -13,7 +13,7 @@ const MODULE_LAYERS: &[&[&str]] = &[
     &["listeners"],
     &["handlers"],
     &["cluster"],
-    &["coordinator", "replication", "traces"],
+    &["coordinator", "oauth", "replication", "traces"],
     &["config"],
     &["shard", "tls"],
     &["controller"],

@@ -40,6 +40,8 @@ pub enum Feature {
     KeyIndex,
     /// Members of Kafka's consumer protocol (KIP-848), and groups that mix classic members with others.
     ConsumerGroups,
+    /// Users with one SCRAM credential, or two with different salts. Older brokers cannot decode them.
+    ScramCredentials,
 }
 
 impl Level {
@@ -72,6 +74,7 @@ impl Feature {
             | Feature::RelievedBrokers => Level(1),
             Feature::ElectionByContents
             | Feature::Throttles
+            | Feature::ScramCredentials
             | Feature::KeyIndex
             | Feature::ConsumerGroups => Level(2),
         }

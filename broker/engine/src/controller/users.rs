@@ -5,8 +5,11 @@ use std::sync::Arc;
 use quire_protocol::{Timestamp, limits};
 
 use super::Refusal;
+use super::features::{self, Feature};
 use super::image::{Acl, Image};
-use super::logins::{LoginRecord, LoginRequest, Rotation, Series, User, UserChange};
+use super::logins::{
+    LoginRecord, LoginRequest, Password, Rotation, ScramCredential, ScramMechanism, Series, User, UserChange,
+};
 use super::records::Record;
 use super::refusal::Result;
 
@@ -14,6 +17,13 @@ pub(super) fn decide_login(image: &Image, now: Timestamp, request: LoginRequest)
     let set = |rotation| Record::Login(LoginRecord::RotationSet(rotation));
     let rotation = image.logins().rotation();
     match request {
+        LoginRequest::User(
+            name,
+            change @ (UserChange::SetCredential(..) | UserChange::DeleteCredential(_)),
+        ) => {
+            let changed = change_user(image, now, &name, change)?;
+            Ok([features::raise_level(image, Feature::ScramCredentials.level())?, changed].concat())
+        }
         LoginRequest::User(name, change) => change_user(image, now, &name, change),
         LoginRequest::BeginRotation(_) if rotation.is_some() => Err(Refusal::Rotating),
         LoginRequest::BeginRotation(other)
@@ -66,6 +76,10 @@ fn change_user(image: &Image, now: Timestamp, name: &str, change: UserChange) ->
             check_new_user(image, name)?;
             User { series: issued.series, expires_at: Some(issued.expires_at), ..new() }
         }
+        (None, UserChange::SetCredential(mechanism, credential, series)) => {
+            check_new_user(image, name)?;
+            with_credential(User { series, ..new() }, mechanism, credential)
+        }
         (None, _) => return Err(Refusal::UnknownUser { name: shown() }),
         (Some(_), UserChange::Create(_)) => return Err(Refusal::UserExists { name: shown() }),
         (Some(user), UserChange::Certify(issued)) if issued.series != user.series => {
@@ -75,6 +89,17 @@ fn change_user(image: &Image, now: Timestamp, name: &str, change: UserChange) ->
             User { expires_at: Some(issued.expires_at), certified_at: now, ..user }
         }
         (Some(user), UserChange::SetPassword(password)) => User { password: Some(password), ..user },
+        (Some(user), UserChange::SetCredential(mechanism, credential, _)) => {
+            with_credential(user, mechanism, credential)
+        }
+        (Some(user), UserChange::DeleteCredential(mechanism)) => {
+            let user = without_credential(user, mechanism)?;
+            // The administrator keeps its record, because its revoked certificates have the default series.
+            if user.is_revoked() && !is_administrator {
+                return Ok(vec![Record::Login(LoginRecord::UserRemoved(user.name))]);
+            }
+            user
+        }
         (Some(user), UserChange::Seen) if !user.is_last_seen_stale(now) => return Ok(Vec::new()),
         (Some(user), UserChange::Seen) => User { seen_at: Some(now), ..user },
         (Some(user), UserChange::Revoke(series)) => User { series, expires_at: None, password: None, ..user },
@@ -90,6 +115,20 @@ fn change_user(image: &Image, now: Timestamp, name: &str, change: UserChange) ->
         }
     };
     Ok(vec![Record::Login(LoginRecord::UserSet(Arc::new(user)))])
+}
+
+fn with_credential(user: User, mechanism: ScramMechanism, credential: ScramCredential) -> User {
+    let mut password = user.password.as_deref().cloned().unwrap_or_default();
+    password.0.insert(mechanism, credential);
+    User { password: Some(Arc::new(password)), ..user }
+}
+
+fn without_credential(user: User, mechanism: ScramMechanism) -> Result<User> {
+    let Password(mut credentials) = user.password.as_deref().cloned().unwrap_or_default();
+    credentials
+        .remove(&mechanism)
+        .ok_or(Refusal::InvalidUser { why: "the user has no credential for this mechanism" })?;
+    Ok(User { password: (!credentials.is_empty()).then(|| Arc::new(Password(credentials))), ..user })
 }
 
 fn check_new_user(image: &Image, name: &str) -> Result<()> {

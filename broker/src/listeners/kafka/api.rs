@@ -12,7 +12,7 @@ use super::schema::{self, Schema};
 use super::{
     classic_group, configs, consumer_group, delete_records, elections, epochs, fetch, group_admin, groups,
     isolation, offset_commit, offsets, producers, quorum, reassignments, replicas, sasl, schemas,
-    topic_partitions, topics, versions,
+    topic_partitions, topics, users, versions,
 };
 use crate::budget::Reservation;
 use crate::handlers::reading::ColdRead;
@@ -60,6 +60,9 @@ const INCREMENTAL_ALTER_CONFIGS: i16 = 44;
 const ALTER_PARTITION_REASSIGNMENTS: i16 = 45;
 const LIST_PARTITION_REASSIGNMENTS: i16 = 46;
 const OFFSET_DELETE: i16 = 47;
+const DESCRIBE_CLIENT_QUOTAS: i16 = 48;
+const DESCRIBE_USER_SCRAM_CREDENTIALS: i16 = 50;
+const ALTER_USER_SCRAM_CREDENTIALS: i16 = 51;
 const DESCRIBE_QUORUM: i16 = 55;
 const DESCRIBE_CLUSTER: i16 = 60;
 const DESCRIBE_PRODUCERS: i16 = 61;
@@ -118,6 +121,21 @@ pub(super) static APIS: &[Api] = &[
         &schemas::LIST_PARTITION_REASSIGNMENTS,
     ),
     api(OFFSET_DELETE, "OffsetDelete", 0, 0, &schemas::OFFSET_DELETE),
+    api(DESCRIBE_CLIENT_QUOTAS, "DescribeClientQuotas", 0, 1, &schemas::DESCRIBE_CLIENT_QUOTAS),
+    api(
+        DESCRIBE_USER_SCRAM_CREDENTIALS,
+        "DescribeUserScramCredentials",
+        0,
+        0,
+        &schemas::DESCRIBE_USER_SCRAM_CREDENTIALS,
+    ),
+    api(
+        ALTER_USER_SCRAM_CREDENTIALS,
+        "AlterUserScramCredentials",
+        0,
+        0,
+        &schemas::ALTER_USER_SCRAM_CREDENTIALS,
+    ),
     api(DESCRIBE_QUORUM, "DescribeQuorum", 0, 2, &schemas::DESCRIBE_QUORUM),
     api(DESCRIBE_CLUSTER, "DescribeCluster", 0, 2, &schemas::DESCRIBE_CLUSTER),
     api(DESCRIBE_PRODUCERS, "DescribeProducers", 0, 0, &schemas::DESCRIBE_PRODUCERS),
@@ -260,6 +278,13 @@ async fn dispatch<'a>(client: &'a Client, request: &mut Request) -> Result<Encod
             Err(CloseReason::rejected(format!("{} version {} is not served", head.api.name, head.version)))
         }
         SASL_HANDSHAKE | SASL_AUTHENTICATE => sasl::illegal_state_response(request),
+        DESCRIBE_USER_SCRAM_CREDENTIALS => {
+            head.encode(&users::describe_credentials(client, decode(request)?))
+        }
+        ALTER_USER_SCRAM_CREDENTIALS => {
+            head.encode(&users::alter_credentials(client, decode(request)?).await)
+        }
+        DESCRIBE_CLIENT_QUOTAS => head.encode(&users::describe_quotas(client, &decode(request)?)),
         METADATA => head.encode(&isolation::metadata(client, decode(request)?, head.version).await),
         DESCRIBE_CLUSTER => head.encode(&isolation::describe_cluster(client, &decode(request)?)),
         DESCRIBE_QUORUM => head.encode(&quorum::describe(client, decode(request)?, head.version).await),

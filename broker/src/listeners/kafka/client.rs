@@ -18,12 +18,15 @@ use crate::handlers::caller::Caller;
 use crate::handlers::context::Context;
 use crate::log_throttle::LogThrottle;
 use crate::metrics::KafkaApiMetrics;
+use crate::oauth::Issuer;
 
 /// State shared by the connections of one listener.
 pub(super) struct ListenerState {
     pub(super) listen: KafkaListen,
     pub(super) advertised: KafkaAddress,
     pub(super) tls: Option<TlsAcceptor>,
+    /// Verifies tokens, if the listener offers OAUTHBEARER.
+    pub(super) issuer: Option<Arc<Issuer>>,
     /// Limits concurrent PLAIN password checks across all listeners, by client address.
     pub(super) plain_checks: Arc<Budget>,
     /// Memory for requests without records (bytes). Each listener has its own, so that its clients cannot delay those of another.

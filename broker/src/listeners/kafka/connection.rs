@@ -21,7 +21,8 @@ use tokio::time::{Instant, sleep_until, timeout};
 use super::api::{self, Api, EncodedResponse};
 use super::client::Client;
 use super::frames::{CloseReason, Request, RequestMemory, RequestReader};
-use super::produce;
+use super::oauthbearer::TokenSession;
+use super::{produce, sasl};
 use crate::budget::{Account, StallDetector};
 use crate::handlers::producer_ids::is_producer;
 use crate::listeners::slots::{BusyGuard, Slot};
@@ -54,6 +55,7 @@ pub(super) async fn serve(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     client: &Client,
     slot: &Slot,
+    session: Option<&TokenSession>,
 ) -> Result<(), CloseReason> {
     let share = client.caller.context.memory.produce.connection_max();
     let memory = RequestMemory {
@@ -62,13 +64,14 @@ pub(super) async fn serve(
         control: &client.requests,
         may_produce: &|| is_producer(&client.caller),
     };
-    serve_requests(stream, client, slot, RequestReader::new(memory)).await
+    serve_requests(stream, client, slot, session, RequestReader::new(memory)).await
 }
 
 async fn serve_requests(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     client: &Client,
     slot: &Slot,
+    session: Option<&TokenSession>,
     mut requests: RequestReader<'_>,
 ) -> Result<(), CloseReason> {
     let mut queue = VecDeque::new();
@@ -77,6 +80,14 @@ async fn serve_requests(
     let mut last = Instant::now();
     let accounts = [&client.caller.produce, &client.caller.cold_read, &client.requests, &client.responses];
     loop {
+        if let Some(session) = session
+            && let Some(handshake) =
+                waiting.take_if(|request| request.api.key == api::SASL_HANDSHAKE && queue.is_empty())
+        {
+            // `requests` never reads ahead, so the exchange can use the stream. Boxed, to keep the future of an idle connection small.
+            Box::pin(sasl::reauthenticate(stream, client, session, handshake)).await?;
+            tracing::debug!(address = %client.address, "Kafka client re-authenticated");
+        }
         if let Some(request) =
             waiting.take_if(|request| PipelineAdmission::behind_queue(&queue).admits_api(request.api))
         {

@@ -11,6 +11,7 @@ use tokio::time::{Instant, timeout};
 
 use super::client::{Client, ListenerState};
 use super::frames::CloseReason;
+use super::oauthbearer::TokenSession;
 use super::{connection, sasl};
 use crate::config::KafkaSecurity;
 use crate::handlers::context::Context;
@@ -31,11 +32,12 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 struct AuthenticatedStream {
     stream: Box<dyn Stream>,
     login: Login,
+    session: Option<TokenSession>,
     /// The host name or address that the client connected to.
     host: String,
 }
 
-/// Serves a client until it disconnects, its login is revoked, or the broker stops or is removed.
+/// Serves a client until it disconnects, its login is revoked or its token ends, or the broker stops or is removed.
 pub(super) async fn serve(
     socket: TcpStream,
     address: SocketAddr,
@@ -78,7 +80,7 @@ async fn log_in_and_serve(
         context.metrics.handshake_failed(address, &format!("Kafka listener {}: {why}", listener.listen.name));
         return Ok(());
     }
-    let AuthenticatedStream { mut stream, login, host } = authenticated?;
+    let AuthenticatedStream { mut stream, login, session, host } = authenticated?;
     if !slot.log_in(&login.principal, Instant::now()) {
         context.metrics.connections_refused.increment(1);
         return Err(CloseReason::rejected(LISTENER_FULL_REASON));
@@ -87,7 +89,12 @@ async fn log_in_and_serve(
     let client =
         Client::new(Arc::clone(context), Arc::clone(listener), login.principal.clone(), address, host);
     let ended = tokio::select! {
-        ended = connection::serve(&mut stream, &client, slot) => ended,
+        ended = connection::serve(&mut stream, &client, slot, session.as_ref()) => ended,
+        () = TokenSession::wait_until_ended(session.as_ref()) => {
+            // This is no rejection: Java's client renews a session only when it has a request to send.
+            tracing::debug!(%address, principal = login.principal, "the client's token has ended");
+            Ok(())
+        }
         () = context.cluster.wait_until_removed() => Ok(()),
         () = client.wait_for_close_deadline() => Ok(()),
         why = login.wait_until_revoked(context) => Err(CloseReason::rejected(why)),
@@ -127,8 +134,9 @@ async fn authenticate(
             Box::new(stream)
         }
     };
+    let mut session = None;
     if security.has_sasl() {
-        login = sasl::log_in(&mut stream, peer, listener, context).await?;
+        (login, session) = sasl::log_in(&mut stream, peer, listener, context).await?;
     }
     if login.has_expired() {
         return Err(CloseReason::rejected(format!(
@@ -139,7 +147,7 @@ async fn authenticate(
     if parse_broker_name(&login.principal).is_some() {
         return Err(CloseReason::rejected("a broker's certificate is not that of a user"));
     }
-    Ok(AuthenticatedStream { stream, login, host })
+    Ok(AuthenticatedStream { stream, login, session, host })
 }
 
 /// Rejects a client without TLS. It gets no TLS alert, which it would read as the length of a huge response.

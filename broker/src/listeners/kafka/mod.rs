@@ -3,7 +3,7 @@
 //! | file | |
 //! |---|---|
 //! | `listener.rs` | accepts connections |
-//! | `handshake.rs`, `sasl.rs`, `scram.rs` | TLS and logins |
+//! | `handshake.rs`, `sasl.rs`, `scram.rs`, `oauthbearer.rs` | TLS and logins |
 //! | `probe.rs` | the client of `quire kafka check` |
 //! | `connection.rs` | pipelines requests and writes responses in order |
 //! | `frames.rs` | reads requests, within limits and memory budgets |
@@ -37,6 +37,7 @@ mod handshake;
 mod isolation;
 mod listener;
 mod metadata;
+mod oauthbearer;
 mod offset_commit;
 mod offsets;
 mod operations;
@@ -54,6 +55,7 @@ mod schemas;
 mod scram;
 mod topic_partitions;
 mod topics;
+mod users;
 mod versions;
 
 use std::io;
@@ -72,6 +74,7 @@ use crate::config::{KafkaListen, KafkaSecurity, Settings};
 use crate::handlers::cluster;
 use crate::handlers::context::Context;
 use crate::log_throttle::LogThrottle;
+use crate::oauth::Issuer;
 use crate::tls::tcp;
 use crate::{descriptors, threads};
 
@@ -113,6 +116,10 @@ pub(crate) fn serve(
     context: &Arc<Context>,
     disk: &Arc<dyn Disk>,
 ) -> Vec<KafkaServer> {
+    let issuer = context.settings.oauth.clone().map(Issuer::new);
+    if issuer.is_some() && !listeners.iter().any(|listener| may_carry_tokens(&listener.listen)) {
+        tracing::warn!("oauth.issuer is set, but no client can send a token: set kafka.security to sasl_tls");
+    }
     if listeners.is_empty() {
         return Vec::new();
     }
@@ -121,6 +128,7 @@ pub(crate) fn serve(
         "kafka-addresses",
         cluster::advertise_kafka(Arc::clone(context), advertised),
     )];
+    tasks.extend(issuer.clone().map(|issuer| threads::spawn_task("oauth-keys", issuer.refresh_keys())));
     let (own, plain_checks) = (&context.certificates.tls, Budget::new(sasl::PLAIN_CHECKS_MAX, 1));
     let connections_max =
         descriptors::connections_max(context.settings.kafka.connections_max, listeners.len());
@@ -133,6 +141,7 @@ pub(crate) fn serve(
             .has_tls()
             .then(|| tcp::server_config(&own.trust, &own.certificate, is_mutual).into());
         let listener = Arc::new(client::ListenerState {
+            issuer: issuer.clone().filter(|_| may_carry_tokens(&listen)),
             listen,
             advertised,
             tls,
@@ -151,6 +160,11 @@ pub(crate) fn serve(
         ));
     }
     tasks.into_iter().map(KafkaServer).collect()
+}
+
+/// A copied token logs in like the original, so it must not cross a network without TLS.
+fn may_carry_tokens(listen: &KafkaListen) -> bool {
+    listen.security.has_sasl() && (listen.security.has_tls() || listen.address.ip().is_loopback())
 }
 
 impl KafkaServer {

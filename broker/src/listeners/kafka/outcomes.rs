@@ -53,6 +53,7 @@ macro_rules! error_codes {
 error_codes! {
     AlterConfigsResponse [responses];
     AlterPartitionReassignmentsResponse [] [responses partitions];
+    AlterUserScramCredentialsResponse [results];
     ApiVersionsResponse [];
     ConsumerGroupDescribeResponse [groups];
     ConsumerGroupHeartbeatResponse [];
@@ -61,6 +62,7 @@ error_codes! {
     DeleteGroupsResponse [results];
     DeleteRecordsResponse [topics partitions];
     DeleteTopicsResponse [responses];
+    DescribeClientQuotasResponse [];
     DescribeClusterResponse [];
     DescribeConfigsResponse [results];
     DescribeGroupsResponse [groups];
@@ -69,6 +71,7 @@ error_codes! {
     DescribeQuorumResponse [] [topics partitions];
     DescribeTopicPartitionsResponse [topics];
     ElectLeadersResponse [] [replica_election_results partition_result];
+    DescribeUserScramCredentialsResponse [] [results];
     FindCoordinatorResponse [] [coordinators];
     HeartbeatResponse [];
     IncrementalAlterConfigsResponse [responses];

@@ -3,6 +3,7 @@
 use std::io;
 
 use bytes::{Buf, Bytes};
+use quire_engine::controller::logins::ScramMechanism;
 use quire_protocol::limits;
 use rustls::{CertificateError, Error as RustlsError};
 use rustls_pki_types::ServerName;
@@ -14,7 +15,6 @@ use tokio_rustls::TlsConnector;
 use super::handshake::Stream;
 use super::{api, errors, scram};
 use crate::config::HostPort;
-use crate::tls::password::Hash;
 use crate::tls::roots::Bundle;
 use crate::tls::tcp;
 
@@ -138,9 +138,13 @@ async fn log_in(stream: &mut Box<dyn Stream>, user: &str, password: &str) -> Res
         return Err("the listener takes no password".to_owned());
     }
     let first = scram::client_first(user);
-    let (last, expected) =
-        scram::client_final(Hash::Sha512, password, &first, &exchange_sasl_token(stream, &first).await?)
-            .ok_or(NOT_KAFKA_MESSAGE)?;
+    let (last, expected) = scram::client_final(
+        ScramMechanism::Sha512,
+        password,
+        &first,
+        &exchange_sasl_token(stream, &first).await?,
+    )
+    .ok_or(NOT_KAFKA_MESSAGE)?;
     if exchange_sasl_token(stream, &last).await? != expected {
         return Err("the broker does not know the password that it accepted".to_owned());
     }

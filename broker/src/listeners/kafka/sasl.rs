@@ -1,5 +1,5 @@
-//! SaslHandshake and SaslAuthenticate: a login with user name and password. Until it completes, only these
-//! and ApiVersions are served, one at a time, and none may exceed `HELLO_BYTES_MAX`.
+//! SaslHandshake and SaslAuthenticate: a login with a password or an OAuth token. Until it completes, only these
+//! and ApiVersions are served, one at a time, and only a token may exceed `HELLO_BYTES_MAX`.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -10,29 +10,37 @@ use bytes::{Buf, Bytes};
 use kafka_protocol::messages::{
     SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest, SaslHandshakeResponse,
 };
-use quire_engine::controller::logins::{Password, ScramKeys};
+use quire_engine::controller::logins::{ScramCredential, ScramKeys, ScramMechanism};
 use quire_protocol::limits;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
+use tokio::time::{Instant, timeout};
 
 use super::api::{self, EncodedResponse, RequestHeader};
-use super::client::ListenerState;
+use super::client::{Client, ListenerState};
 use super::connection::write_response;
 use super::frames::{self, CloseReason, Request};
+use super::oauthbearer::{self, ClientResponse, SessionTimes, TokenSession};
 use super::scram::{self, Challenge, ClientFirst};
 use super::{errors, versions};
 use crate::handlers::context::Context;
 use crate::handlers::login::Login;
+use crate::oauth::{Issuer, TokenError};
 use crate::threads::blocking;
-use crate::tls::password::{Hash, ITERATIONS, SALT_LEN};
+use crate::tls::authority;
+use crate::tls::password::{self, ITERATIONS, SALT_LEN};
 
 /// The maximum number of concurrent PLAIN password checks. Each takes milliseconds of CPU time.
 pub(super) const PLAIN_CHECKS_MAX: usize = 4;
 /// The delay before a failure is reported. It slows password guessing, and clients that retry at once.
 const FAILURE_DELAY: Duration = Duration::from_millis(100);
-/// Each mechanism with its hash function, if it is SCRAM.
-const MECHANISMS: [(&str, Option<Hash>); 3] =
-    [("SCRAM-SHA-512", Some(Hash::Sha512)), ("SCRAM-SHA-256", Some(Hash::Sha256)), ("PLAIN", None)];
 const NO_LOGIN_MESSAGE: &str = "this listener needs a login: set security.protocol to SASL_SSL or SASL_PLAINTEXT, a mechanism, a user and a password";
+
+#[derive(Clone, Copy)]
+enum Mechanism<'a> {
+    Scram(ScramMechanism),
+    Plain,
+    OAuthBearer(&'a Issuer),
+}
 
 enum LoginError {
     /// The client gets this message.
@@ -64,73 +72,128 @@ struct SaslExchange<'a, S> {
     head: Option<RequestHeader>,
     /// The name for the log, only if such a user exists: an unknown name may be a misplaced password.
     user: Option<Arc<str>>,
+    frame_bytes_max: usize,
 }
 
+/// Returns the login, and its session if the client has logged in with a token.
 pub(super) async fn log_in(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     peer: IpAddr,
     listener: &ListenerState,
     context: &Context,
-) -> Result<Login, CloseReason> {
-    let mut exchange =
-        SaslExchange { stream, peer, listener, context, is_bare: false, head: None, user: None };
-    let outcome = match exchange.negotiate_mechanism().await? {
-        Some(hash) => exchange.log_in_scram(hash).await,
-        None => exchange.log_in_plain().await,
-    };
-    let why = match outcome {
-        Ok(login) => return Ok(login),
-        Err(LoginError::Closed(close)) => return Err(close),
-        Err(LoginError::Reported(why)) => why,
-    };
-    tokio::time::sleep(FAILURE_DELAY).await;
-    if let Some(head) = exchange.head {
-        let response = SaslAuthenticateResponse::default()
-            .with_error_code(errors::SASL_AUTHENTICATION_FAILED)
-            .with_error_message(Some(why.into()));
-        // The failure is logged even if the client has disconnected.
-        let _ = exchange.respond(head.api.name, head.encode(&response)?).await;
+) -> Result<(Login, Option<TokenSession>), CloseReason> {
+    let mut exchange = SaslExchange::new(stream, peer, listener, context);
+    let mut request = exchange.read_request().await?;
+    while request.api.key == api::API_VERSIONS {
+        exchange.respond(request.api.name, versions::respond(&mut request)?).await?;
+        request = exchange.read_request().await?;
     }
-    Err(CloseReason::rejected(format!(
-        "the login of {} failed: {why}",
-        exchange.user.as_deref().unwrap_or("an unknown user")
-    )))
+    let outcome = match exchange.negotiate_mechanism(request).await? {
+        Mechanism::Scram(mechanism) => exchange.log_in_scram(mechanism).await.map(|login| (login, None)),
+        Mechanism::Plain => exchange.log_in_plain().await.map(|login| (login, None)),
+        Mechanism::OAuthBearer(issuer) => {
+            let outcome = exchange.log_in_bearer(issuer, None).await;
+            outcome.map(|(login, ends_at)| (login, Some(TokenSession::new(ends_at))))
+        }
+    };
+    exchange.report_failure(outcome).await
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> SaslExchange<'_, S> {
-    /// Negotiates the mechanism. PLAIN exposes the password, so it needs TLS.
-    async fn negotiate_mechanism(&mut self) -> Result<Option<Hash>, CloseReason> {
-        let mut request = self.read_request().await?;
-        while request.api.key == api::API_VERSIONS {
-            self.respond(request.api.name, versions::respond(&mut request)?).await?;
-            request = self.read_request().await?;
+/// Renews a session with another token for the same principal. `handshake` has been read, and no request is in flight.
+pub(super) async fn reauthenticate(
+    stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    client: &Client,
+    session: &TokenSession,
+    handshake: Request,
+) -> Result<(), CloseReason> {
+    let principal = client.caller.principal.as_str();
+    let mut exchange =
+        SaslExchange::new(stream, client.address.ip(), &client.listener, &client.caller.context);
+    exchange.user = Some(principal.into());
+    let renewing = async {
+        let outcome = match exchange.negotiate_mechanism(handshake).await? {
+            Mechanism::OAuthBearer(issuer) => exchange.log_in_bearer(issuer, Some(principal)).await,
+            _ => exchange.read_token().await.and(Err("a connection cannot change its mechanism".into())),
+        };
+        exchange.report_failure(outcome).await.map(|(_, ends_at)| session.renew(ends_at))
+    };
+    let renewed = timeout(limits::HELLO_TIME_MAX, renewing).await;
+    renewed.unwrap_or_else(|_| {
+        Err(CloseReason::rejected("the client did not finish its re-authentication in time"))
+    })
+}
+
+impl<'a, S: AsyncRead + AsyncWrite + Unpin> SaslExchange<'a, S> {
+    fn new(stream: &'a mut S, peer: IpAddr, listener: &'a ListenerState, context: &'a Context) -> Self {
+        let frame_bytes_max = limits::HELLO_BYTES_MAX;
+        SaslExchange {
+            stream,
+            peer,
+            listener,
+            context,
+            is_bare: false,
+            head: None,
+            user: None,
+            frame_bytes_max,
         }
+    }
+
+    /// Negotiates the mechanism. PLAIN exposes the password, so it needs TLS.
+    async fn negotiate_mechanism(&mut self, mut request: Request) -> Result<Mechanism<'a>, CloseReason> {
         let head = expect_api_key(&request, api::SASL_HANDSHAKE)?;
         let message: SaslHandshakeRequest = api::decode(&mut request)?;
-        let offered: Vec<_> = MECHANISMS
-            .into_iter()
-            .filter(|(_, hash)| hash.is_some() || self.listener.tls.is_some())
-            .collect();
-        let chosen =
-            offered.iter().find(|(name, _)| *name == message.mechanism.as_str()).map(|(_, hash)| *hash);
+        let listener = self.listener;
+        let mut offered = vec![
+            ("SCRAM-SHA-512", Mechanism::Scram(ScramMechanism::Sha512)),
+            ("SCRAM-SHA-256", Mechanism::Scram(ScramMechanism::Sha256)),
+        ];
+        offered.extend(listener.tls.is_some().then_some(("PLAIN", Mechanism::Plain)));
+        offered
+            .extend(listener.issuer.as_deref().map(|issuer| ("OAUTHBEARER", Mechanism::OAuthBearer(issuer))));
+        let chosen = offered
+            .iter()
+            .find(|(name, _)| *name == message.mechanism.as_str())
+            .map(|(_, mechanism)| *mechanism);
         let response = SaslHandshakeResponse::default()
             .with_error_code(if chosen.is_some() { errors::NONE } else { errors::UNSUPPORTED_SASL_MECHANISM })
             .with_mechanisms(offered.into_iter().map(|(name, _)| name.into()).collect());
         self.respond(head.api.name, head.encode(&response)?).await?;
         self.is_bare = head.version == 0;
-        chosen.ok_or_else(|| CloseReason::rejected("the client's SASL mechanism is not offered: use SCRAM-SHA-512, SCRAM-SHA-256, or PLAIN over TLS"))
+        chosen.ok_or_else(|| CloseReason::rejected("the client's SASL mechanism is not offered: use SCRAM-SHA-512 or SCRAM-SHA-256; PLAIN needs TLS, and OAUTHBEARER also oauth.issuer"))
     }
 
-    async fn log_in_scram(&mut self, hash: Hash) -> Result<Login, LoginError> {
+    /// Sends the message of a failed login to the client.
+    async fn report_failure<T>(&mut self, outcome: Result<T, LoginError>) -> Result<T, CloseReason> {
+        let why = match outcome {
+            Ok(login) => return Ok(login),
+            Err(LoginError::Closed(close)) => return Err(close),
+            Err(LoginError::Reported(why)) => why,
+        };
+        tokio::time::sleep(FAILURE_DELAY).await;
+        if let Some(head) = self.head {
+            let response = SaslAuthenticateResponse::default()
+                .with_error_code(errors::SASL_AUTHENTICATION_FAILED)
+                .with_error_message(Some(why.into()));
+            // The failure is logged even if the client has disconnected.
+            let _ = self.respond(head.api.name, head.encode(&response)?).await;
+        }
+        Err(CloseReason::rejected(format!(
+            "the login of {} failed: {why}",
+            self.user.as_deref().unwrap_or("an unknown user")
+        )))
+    }
+
+    async fn log_in_scram(&mut self, mechanism: ScramMechanism) -> Result<Login, LoginError> {
         let token = self.read_token().await?;
         let first = ClientFirst::parse(&token)?;
-        let password = self.password_of(&first.user);
-        let challenge = Challenge::new(&first, &password, &scram::nonce());
-        self.send_token(challenge.message.clone()).await?;
-        let signature = challenge.verify(hash, &self.read_token().await?)?;
-        self.accept_login(&first.user, password, signature).await
+        let credential = self.credential_of(&first.user, mechanism);
+        let challenge = Challenge::new(&first, &credential, &scram::nonce());
+        self.send_token(challenge.message.clone(), Duration::ZERO).await?;
+        let signature = challenge.verify(mechanism, &self.read_token().await?)?;
+        self.accept_login(&first.user, (mechanism, credential), signature).await
     }
 
+    /// Accepts the password of either credential, as SCRAM does.
     async fn log_in_plain(&mut self) -> Result<Login, LoginError> {
         let token = self.read_token().await?;
         let [acts_as, user, given] = token.split('\0').collect::<Vec<_>>()[..] else {
@@ -139,45 +202,101 @@ impl<S: AsyncRead + AsyncWrite + Unpin> SaslExchange<'_, S> {
         if !acts_as.is_empty() && acts_as != user {
             return Err(scram::AUTHZID_MISMATCH.into());
         }
-        let password = self.password_of(user);
+        let credentials =
+            ScramMechanism::ALL.map(|mechanism| (mechanism, self.credential_of(user, mechanism)));
         let permit = self.listener.plain_checks.open_account(&self.peer.to_string()).reserve(1).await;
-        let (given, known) = (given.to_owned(), Arc::clone(&password));
-        let keys = blocking(move || {
+        let given = given.to_owned();
+        let matching = blocking(move || {
             // The check holds the permit, because it continues if the client disconnects.
             let _permit = permit;
-            Hash::Sha256.keys(given.as_bytes(), &known.salt, known.iterations)
+            credentials.into_iter().find(|(mechanism, known)| {
+                let salted = password::salted(*mechanism, given.as_bytes(), &known.salt, known.iterations);
+                verify_slices_are_equal(&password::keys(*mechanism, &salted).1.stored, &known.keys.stored)
+                    .is_ok()
+            })
         });
-        verify_slices_are_equal(&keys.await.stored, &password.sha256.stored)
-            .map_err(|_| scram::WRONG_CREDENTIALS)?;
-        self.accept_login(user, password, String::new()).await
+        let proven = matching.await.ok_or(scram::WRONG_CREDENTIALS)?;
+        self.accept_login(user, proven, String::new()).await
+    }
+
+    /// Returns the login and the end of its session. `previous` is the principal of a connection that authenticates again.
+    async fn log_in_bearer(
+        &mut self,
+        issuer: &Issuer,
+        previous: Option<&str>,
+    ) -> Result<(Login, Instant), LoginError> {
+        self.frame_bytes_max = limits::OAUTH_REQUEST_BYTES_MAX;
+        let message = self.read_token().await?;
+        let ClientResponse { acts_as, token } = ClientResponse::parse(&message)?;
+        let token = match issuer.verify(token, authority::now).await {
+            Ok(token) => token,
+            Err(TokenError::Invalid(why)) => return Err(self.challenge_with_error(why).await),
+            Err(TokenError::UnknownKey) => {
+                return Err(self
+                    .challenge_with_error("the token is not signed by a key in the broker's oauth.jwks")
+                    .await);
+            }
+            // Clients retry after a closed connection, but not after an error.
+            Err(TokenError::KeysUnavailable) => {
+                return Err(CloseReason::rejected(
+                    "the token's key is unknown, and oauth.jwks cannot be loaded",
+                )
+                .into());
+            }
+        };
+        let times = SessionTimes::of(&token, authority::now());
+        let ends_at = Instant::now() + times.enforced;
+        let login = Login::by_token(&self.context.image(), token.principal)?;
+        if acts_as.is_some_and(|name| name != login.principal) {
+            return Err(scram::AUTHZID_MISMATCH.into());
+        }
+        if previous.is_some_and(|name| name != login.principal) {
+            return Err("a connection cannot change its principal".into());
+        }
+        self.send_token(String::new(), times.reported).await?;
+        Ok((login, ends_at))
+    }
+
+    /// OAUTHBEARER reports an invalid token in a challenge, and fails once the client has acknowledged that.
+    async fn challenge_with_error(&mut self, why: &'static str) -> LoginError {
+        if self.send_token(oauthbearer::ERROR_CHALLENGE.to_owned(), Duration::ZERO).await.is_err()
+            || self.read_token().await.is_err()
+        {
+            self.head = None;
+        }
+        why.into()
     }
 
     async fn accept_login(
         &mut self,
         user: &str,
-        password: Arc<Password>,
+        (mechanism, credential): (ScramMechanism, ScramCredential),
         last: String,
     ) -> Result<Login, LoginError> {
-        let login =
-            Login::by_password(&self.context.image(), user, password).ok_or(scram::WRONG_CREDENTIALS)?;
-        self.send_token(last).await?;
+        let login = Login::by_password(&self.context.image(), user, mechanism, credential)
+            .ok_or(scram::WRONG_CREDENTIALS)?;
+        self.send_token(last, Duration::ZERO).await?;
         Ok(login)
     }
 
-    /// Returns a user's stored password. A name without one gets a decoy that nothing matches, with a salt
-    /// that is equal each time and on all brokers. So neither responses nor timing reveal which users exist.
-    fn password_of(&mut self, name: &str) -> Arc<Password> {
+    /// Returns a user's stored credential. A name without one gets a decoy that nothing matches, with a salt that is equal each time
+    /// and on all brokers. So neither responses nor timing tell it from a user with a password of `quire user password`.
+    fn credential_of(&mut self, name: &str, mechanism: ScramMechanism) -> ScramCredential {
         let image = self.context.image();
         let secret = blake3::derive_key(
             "quire salts of unknown users",
             image.authority().map_or(&[], |sealed| sealed),
         );
         let salt = blake3::keyed_hash(&secret, name.as_bytes()).as_bytes()[..SALT_LEN].to_vec();
-        let [sha256, sha512] = [32, 64].map(|len| ScramKeys { stored: vec![0; len], server: vec![0; len] });
-        let decoy = Arc::new(Password { salt, iterations: ITERATIONS, sha256, sha512 });
+        let zeros = vec![0; password::hmac_algorithm(mechanism).digest_algorithm().output_len()];
+        let decoy = ScramCredential {
+            salt,
+            iterations: ITERATIONS,
+            keys: ScramKeys { stored: zeros.clone(), server: zeros },
+        };
         let user = image.logins().user(name);
         self.user = user.map(|user| Arc::clone(&user.name));
-        user.and_then(|user| user.password.clone()).unwrap_or(decoy)
+        user.and_then(|user| user.credential(mechanism).cloned()).unwrap_or(decoy)
     }
 
     async fn read_token(&mut self) -> Result<String, LoginError> {
@@ -191,10 +310,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> SaslExchange<'_, S> {
         Ok(String::from_utf8(bytes.into()).map_err(|_| "the SASL message is not UTF-8")?)
     }
 
-    async fn send_token(&mut self, token: String) -> Result<(), CloseReason> {
+    /// A `session_lifetime` of zero is unlimited.
+    async fn send_token(&mut self, token: String, session_lifetime: Duration) -> Result<(), CloseReason> {
         let response = match self.head {
             Some(head) => head.encode(
-                &SaslAuthenticateResponse::default().with_error_message(None).with_auth_bytes(token.into()),
+                &SaslAuthenticateResponse::default()
+                    .with_error_message(None)
+                    .with_auth_bytes(token.into())
+                    .with_session_lifetime_ms(session_lifetime.as_millis() as i64),
             )?,
             None => EncodedResponse::of([&[0; 4], token.as_bytes()].concat()[..].into()),
         };
@@ -218,8 +341,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> SaslExchange<'_, S> {
     async fn read_frame(&mut self) -> Result<Bytes, CloseReason> {
         let length = self.stream.read_u32().await?;
         frames::reject_tls_or_http(&length.to_be_bytes())?;
-        if length as usize > limits::HELLO_BYTES_MAX {
-            return Err(CloseReason::rejected(NO_LOGIN_MESSAGE));
+        if length as usize > self.frame_bytes_max {
+            return Err(CloseReason::rejected(match self.frame_bytes_max {
+                limits::HELLO_BYTES_MAX => NO_LOGIN_MESSAGE.to_owned(),
+                max => format!(
+                    "the request with the token has more than {max} bytes: let the issuer add fewer claims"
+                ),
+            }));
         }
         let mut frame = vec![0; length as usize];
         self.stream.read_exact(&mut frame).await?;
@@ -237,7 +365,7 @@ fn expect_api_key(request: &Request, key: i16) -> Result<RequestHeader, CloseRea
     )))
 }
 
-/// Responds to a SASL request on a listener without SASL, or after the login.
+/// Responds to a SASL request on a listener without SASL, or after a login without a token.
 pub(super) fn illegal_state_response(request: &mut Request) -> Result<EncodedResponse<'static>, CloseReason> {
     api::validated_body(request)?;
     let (head, error) = (RequestHeader::of(request), errors::ILLEGAL_SASL_STATE);

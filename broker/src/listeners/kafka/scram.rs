@@ -13,16 +13,15 @@ use aws_lc_rs::constant_time::verify_slices_are_equal;
 use aws_lc_rs::{digest, hmac};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use quire_engine::controller::logins::Password;
+use quire_engine::controller::logins::{ScramCredential, ScramMechanism};
+use quire_protocol::limits;
 
 use crate::random::random;
-use crate::tls::password::Hash;
+use crate::tls::password;
 
 pub(super) const WRONG_CREDENTIALS: &str = "the user name or the password is wrong";
 pub(super) const AUTHZID_MISMATCH: &str = "a user cannot act as another one";
 const MALFORMED_TEXT: &str = "the SCRAM message is malformed";
-/// The maximum iteration count that our client accepts from a broker.
-const ITERATIONS_MAX: u32 = 16_384;
 
 #[derive(Debug)]
 pub(super) struct ClientFirst<'a> {
@@ -37,7 +36,7 @@ pub(super) struct ClientFirst<'a> {
 pub(super) struct Challenge<'a> {
     pub(super) message: String,
     first: &'a ClientFirst<'a>,
-    password: &'a Password,
+    credential: &'a ScramCredential,
     nonce: String,
 }
 
@@ -57,31 +56,33 @@ impl<'a> ClientFirst<'a> {
 }
 
 impl<'a> Challenge<'a> {
-    pub(super) fn new(first: &'a ClientFirst<'a>, password: &'a Password, own_nonce: &str) -> Challenge<'a> {
+    pub(super) fn new(
+        first: &'a ClientFirst<'a>,
+        credential: &'a ScramCredential,
+        own_nonce: &str,
+    ) -> Challenge<'a> {
         let nonce = format!("{}{own_nonce}", first.nonce);
-        let message = format!("r={nonce},s={},i={}", STANDARD.encode(&password.salt), password.iterations);
-        Challenge { message, first, password, nonce }
+        let message =
+            format!("r={nonce},s={},i={}", STANDARD.encode(&credential.salt), credential.iterations);
+        Challenge { message, first, credential, nonce }
     }
 
     /// Checks the client's last message, and returns the broker's.
-    pub(super) fn verify(&self, hash: Hash, last: &str) -> Result<String, &'static str> {
+    pub(super) fn verify(&self, mechanism: ScramMechanism, last: &str) -> Result<String, &'static str> {
         let (proven, proof) = last.rsplit_once(",p=").ok_or(MALFORMED_TEXT)?;
         let [binding, nonce] = parse_attributes(proven, ["c=", "r="]).ok_or(MALFORMED_TEXT)?;
         let proof = STANDARD.decode(proof).map_err(|_| MALFORMED_TEXT)?;
-        let keys = match hash {
-            Hash::Sha256 => &self.password.sha256,
-            Hash::Sha512 => &self.password.sha512,
-        };
+        let keys = &self.credential.keys;
         // librdkafka before 2.6.1 prepends its own nonce a second time.
         let is_ours = nonce == self.nonce || nonce.strip_prefix(self.first.nonce) == Some(&self.nonce);
         if !is_ours || binding != STANDARD.encode(self.first.header) || proof.len() != keys.stored.len() {
             return Err(MALFORMED_TEXT);
         }
         let auth_message = [self.first.bare, &self.message, proven].join(",");
-        let client_key = xor(&proof, sign(hash, &keys.stored, &auth_message).as_ref());
-        let stored = digest::digest(hash.hmac().digest_algorithm(), &client_key);
+        let client_key = xor(&proof, sign(mechanism, &keys.stored, &auth_message).as_ref());
+        let stored = digest::digest(password::hmac_algorithm(mechanism).digest_algorithm(), &client_key);
         verify_slices_are_equal(stored.as_ref(), &keys.stored).map_err(|_| WRONG_CREDENTIALS)?;
-        Ok(format!("v={}", STANDARD.encode(sign(hash, &keys.server, &auth_message))))
+        Ok(format!("v={}", STANDARD.encode(sign(mechanism, &keys.server, &auth_message))))
     }
 }
 
@@ -91,7 +92,7 @@ pub(super) fn client_first(user: &str) -> String {
 
 /// Returns a client's last message and the reply that it expects, or `None` if the challenge is malformed.
 pub(super) fn client_final(
-    hash: Hash,
+    mechanism: ScramMechanism,
     password: &str,
     first: &str,
     challenge: &str,
@@ -99,14 +100,17 @@ pub(super) fn client_final(
     let first = ClientFirst::parse(first).ok()?;
     let [nonce, salt, iterations] = parse_attributes(challenge, ["r=", "s=", "i="])
         .filter(|[nonce, ..]| nonce.starts_with(first.nonce))?;
-    let iterations = iterations.parse().ok().filter(|count: &NonZeroU32| count.get() <= ITERATIONS_MAX)?;
-    let (client_key, keys) = hash.client_keys(password.as_bytes(), &STANDARD.decode(salt).ok()?, iterations);
+    let iterations =
+        iterations.parse().ok().filter(|count: &NonZeroU32| count.get() <= limits::SCRAM_ITERATIONS_MAX)?;
+    let salted = password::salted(mechanism, password.as_bytes(), &STANDARD.decode(salt).ok()?, iterations);
+    let (client_key, keys) = password::keys(mechanism, &salted);
     let proven = format!("c={},r={nonce}", STANDARD.encode(first.header));
     let auth_message = [first.bare, challenge, &proven].join(",");
-    let proof = STANDARD.encode(xor(client_key.as_ref(), sign(hash, &keys.stored, &auth_message).as_ref()));
+    let proof =
+        STANDARD.encode(xor(client_key.as_ref(), sign(mechanism, &keys.stored, &auth_message).as_ref()));
     Some((
         format!("{proven},p={proof}"),
-        format!("v={}", STANDARD.encode(sign(hash, &keys.server, &auth_message))),
+        format!("v={}", STANDARD.encode(sign(mechanism, &keys.server, &auth_message))),
     ))
 }
 
@@ -123,8 +127,8 @@ fn parse_attributes<'a, const N: usize>(message: &'a str, names: [&str; N]) -> O
     values.collect::<Option<Vec<_>>>()?.try_into().ok()
 }
 
-fn sign(hash: Hash, key: &[u8], auth_message: &str) -> hmac::Tag {
-    hmac::sign(&hmac::Key::new(hash.hmac(), key), auth_message.as_bytes())
+fn sign(mechanism: ScramMechanism, key: &[u8], auth_message: &str) -> hmac::Tag {
+    hmac::sign(&hmac::Key::new(password::hmac_algorithm(mechanism), key), auth_message.as_bytes())
 }
 
 fn xor(one: &[u8], other: &[u8]) -> Vec<u8> {

@@ -5,7 +5,13 @@ use std::sync::Arc;
 use anyhow::{Context, Result, ensure};
 use aws_lc_rs::{digest, hmac, pbkdf2};
 use base64::prelude::{BASE64_STANDARD as BASE64, Engine};
-use kafka_protocol::messages::{ApiVersionsRequest, SaslAuthenticateRequest, SaslHandshakeRequest};
+use kafka_protocol::messages::alter_user_scram_credentials_request::{
+    ScramCredentialDeletion, ScramCredentialUpsertion,
+};
+use kafka_protocol::messages::{
+    AlterUserScramCredentialsRequest, ApiVersionsRequest, DescribeClientQuotasRequest,
+    DescribeUserScramCredentialsRequest, SaslAuthenticateRequest, SaslHandshakeRequest,
+};
 use quire_broker::{Broker, Config, KafkaProbe};
 use quire_protocol::rpc::control::{
     CertifyUserRequest, ChangeUserRequest, change_user_request::Change, request, response,
@@ -20,9 +26,14 @@ use crate::support::{RawClient, TestBroker};
 
 /// Starts a broker whose administrator and user `billing` (no permissions) have the password `pencil`.
 async fn start(security: &str) -> Result<TestBroker> {
+    start_with_sections(security, "").await
+}
+
+/// Like [`start`], with more sections in the configuration.
+pub(super) async fn start_with_sections(security: &str, sections: &str) -> Result<TestBroker> {
     let dir = tempfile::tempdir()?;
     let mut config = Config::parse(
-        &format!("[kafka]\nlisten = ['127.0.0.1:0']\nsecurity = ['{security}']"),
+        &format!("[kafka]\nlisten = ['127.0.0.1:0']\nsecurity = ['{security}']\n{sections}"),
         "a test",
         [],
     )?;
@@ -42,7 +53,7 @@ async fn start(security: &str) -> Result<TestBroker> {
     Ok(broker)
 }
 
-async fn send_admin_request(broker: &TestBroker, request: request::Body) -> Result<()> {
+pub(super) async fn send_admin_request(broker: &TestBroker, request: request::Body) -> Result<()> {
     let response = RawClient::connect(&broker.broker).await?.rpc(request).await?;
     ensure!(!matches!(response, response::Body::Error(_)), "{response:?}");
     Ok(())
@@ -79,7 +90,7 @@ async fn connect_tls(broker: &TestBroker) -> Result<Client> {
 }
 
 impl Client {
-    async fn handshake(&mut self, version: i16, mechanism: &str) -> Result<i16> {
+    pub(super) async fn handshake(&mut self, version: i16, mechanism: &str) -> Result<i16> {
         self.call(0, &ApiVersionsRequest::default()).await?;
         Ok(self
             .call(version, &SaslHandshakeRequest::default().with_mechanism(str_bytes(mechanism)))
@@ -97,6 +108,38 @@ impl Client {
             .call(2, &SaslAuthenticateRequest::default().with_auth_bytes(token.to_owned().into()))
             .await?;
         Ok((response.error_code, String::from_utf8(response.auth_bytes.into())?))
+    }
+
+    /// Sets the credential of `audit` for a mechanism (1 or 2), or deletes it. Returns the error code.
+    async fn alter_credential(&mut self, mechanism: i8, password: Option<&str>) -> Result<i16> {
+        let mut request = AlterUserScramCredentialsRequest::default();
+        if let Some(password) = password {
+            let stretch = [pbkdf2::PBKDF2_HMAC_SHA256, pbkdf2::PBKDF2_HMAC_SHA512][mechanism as usize - 1];
+            let (salt, mut salted) = (vec![mechanism as u8; 16], vec![0; 32 * mechanism as usize]);
+            pbkdf2::derive(stretch, 5000.try_into()?, &salt, password.as_bytes(), &mut salted);
+            let set =
+                ScramCredentialUpsertion::default().with_name(str_bytes("audit")).with_mechanism(mechanism);
+            request
+                .upsertions
+                .push(set.with_iterations(5000).with_salt(salt.into()).with_salted_password(salted.into()));
+        } else {
+            request.deletions.push(
+                ScramCredentialDeletion::default().with_name(str_bytes("audit")).with_mechanism(mechanism),
+            );
+        }
+        Ok(self.call(0, &request).await?.results[0].error_code)
+    }
+
+    /// Returns the error code, and a line for each credential.
+    async fn describe_credentials(&mut self) -> Result<(i16, Vec<String>)> {
+        let response = self.call(0, &DescribeUserScramCredentialsRequest::default()).await?;
+        let lines = response.results.iter().flat_map(|result| {
+            result
+                .credential_infos
+                .iter()
+                .map(|info| format!("{} {} {}", &*result.user, info.mechanism, info.iterations))
+        });
+        Ok((response.error_code, lines.collect()))
     }
 
     /// Logs in, with `before` prepended to the last nonce. Returns the error code, and salt and iterations.
@@ -237,5 +280,40 @@ async fn mutual_tls_accepts_only_users_of_this_cluster() -> Result<()> {
     assert_eq!(probe.look(&at).await.map(|view| view.brokers), Ok(vec![(1, at.clone())]));
     probe.authority = Some(foreign.authority_pem);
     assert!(probe.look(&at).await.is_err_and(|why| why.contains("the profile is of another cluster")));
+    Ok(())
+}
+
+#[tokio::test]
+async fn each_scram_credential_is_set_and_deleted_by_itself() -> Result<()> {
+    let broker = start("sasl_tls").await?;
+    let log_in = async |bits, user, password| -> Result<(i16, Client)> {
+        let mut client = connect_tls(&broker).await?;
+        Ok((client.log_in_scram(1, bits, (user, password), "").await?.0, client))
+    };
+    let (_, mut admin) = log_in(256, "admin", "pencil").await?;
+    assert_eq!(admin.alter_credential(2, Some("first")).await?, 0);
+    let listed = ["admin 1 8192", "admin 2 8192", "audit 2 5000", "billing 1 8192", "billing 2 8192"];
+    assert_eq!(admin.describe_credentials().await?.1, listed);
+    assert_eq!(log_in(256, "audit", "first").await?.0, 58);
+    let (error, mut audit) = log_in(512, "audit", "first").await?;
+    assert_eq!(error, 0);
+
+    assert_eq!(admin.alter_credential(1, Some("second")).await?, 0);
+    for (password, error) in [("first", 0), ("second", 0), ("third", 58)] {
+        let mut client = connect_tls(&broker).await?;
+        client.handshake(1, "PLAIN").await?;
+        assert_eq!(client.exchange_token(1, &format!("\0audit\0{password}")).await?.0, error, "{password}");
+    }
+    // The connection has outlasted the other credential's change, and its user is no administrator.
+    assert_eq!(audit.describe_credentials().await?, (31, Vec::new()));
+    assert_eq!(
+        [audit.alter_credential(1, Some("mine")).await?, audit.alter_credential(1, None).await?],
+        [31, 31]
+    );
+    assert_eq!(audit.call(1, &DescribeClientQuotasRequest::default()).await?.error_code, 31);
+
+    assert_eq!([admin.alter_credential(2, None).await?, admin.alter_credential(2, None).await?], [0, 91]);
+    ensure!(audit.is_closed().await);
+    assert_eq!(log_in(256, "audit", "second").await?.0, 0);
     Ok(())
 }

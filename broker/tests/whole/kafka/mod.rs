@@ -13,6 +13,7 @@ mod key_index;
 mod leniency;
 mod logins;
 mod malformed;
+mod oauth;
 mod offsets_topic;
 mod operators;
 mod permissions;

@@ -1,5 +1,7 @@
-"""The order of requests before a login, on listeners with SASL. Only the last answer's error code is compared."""
+"""The order of requests before a login, on listeners with SASL, and tokens that are refused."""
 from typing import Any
+
+from harness.issuer import base64url
 
 from ..connection import Connection
 from ..dialogue import Dialogue
@@ -8,6 +10,7 @@ Request = tuple[str, dict[str, Any]]
 
 
 def order_of_a_login(talk: Dialogue) -> None:
+    """Only the last answer's error code is compared."""
     versions: Request = "ApiVersions", dict(ClientSoftwareName="oracle", ClientSoftwareVersion="1")
     handshake: Request = "SaslHandshake", dict(Mechanism="SCRAM-SHA-256")
     first: Request = "SaslAuthenticate", dict(AuthBytes=b"n,,n=user,r=nonce")
@@ -37,4 +40,24 @@ def order_of_a_login(talk: Dialogue) -> None:
     send("malformed token", handshake, ("SaslAuthenticate", dict(AuthBytes=b"\xff")))
 
 
-SCRIPTS = [order_of_a_login]
+def refused_tokens(talk: Dialogue) -> None:
+    """Compares whole answers, because the challenge is in the bytes."""
+    token = "".join(base64url(part) + "." for part in (b'{"alg":"none"}', b'{"sub":"user","iat":1,"exp":2}'))
+    for step, messages in {
+        "invalid token": [f"n,,|auth=Bearer {token}||", "|"],
+        "invalid token with extensions": [f"n,a=user,|auth=bearer {token}|team=billing||", "|"],
+        "no token": ["n,,|team=billing||"],
+        "acknowledgement without a challenge": ["|"],
+    }.items():
+        with Connection(talk.address) as connection:
+            connection.call("SaslHandshake", 1, Mechanism="OAUTHBEARER")
+            for number, message in enumerate(messages):
+                sent = message.replace("|", "\x01").encode()
+                try:
+                    answer = connection.call("SaslAuthenticate", talk.versions["SaslAuthenticate"], AuthBytes=sent)
+                except ConnectionError:
+                    answer = "closed"
+                talk.record("SaslAuthenticate", f"{step} {number}", answer)
+
+
+SCRIPTS = [order_of_a_login, refused_tokens]

@@ -25,14 +25,14 @@ pub struct Logins {
     pub(super) rotation: Option<Rotation>,
 }
 
-/// A principal to which the cluster has issued a certificate.
+/// A principal that has or had a certificate of the cluster, or a password.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct User {
     /// The principal.
     pub name: Arc<str>,
     /// The random tag that the user's valid certificates carry; each revocation replaces the tag.
     pub series: Series,
-    /// When the newest certificate expires; `None` if all are revoked.
+    /// When the newest certificate expires; `None` if the user has none, or all are revoked.
     pub expires_at: Option<Timestamp>,
     /// When the newest certificate was signed.
     pub certified_at: Timestamp,
@@ -47,17 +47,28 @@ pub struct User {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Series(pub u64);
 
-/// The stored SCRAM credentials of a password (RFC 5802).
+/// A user's SCRAM credentials, at least one. Kafka's clients set each by itself, so they may stand for different passwords.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Password(pub BTreeMap<ScramMechanism, ScramCredential>);
+
+/// A SCRAM mechanism, with the number that it has in Kafka's protocol and in the metadata log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ScramMechanism {
+    /// SCRAM-SHA-256.
+    Sha256 = 1,
+    /// SCRAM-SHA-512.
+    Sha512 = 2,
+}
+
+/// The stored form of a password for one mechanism (RFC 5802).
 #[derive(Clone, PartialEq, Eq)]
-pub struct Password {
+pub struct ScramCredential {
     /// A random salt.
     pub salt: Vec<u8>,
     /// The PBKDF2 iteration count.
     pub iterations: NonZeroU32,
-    /// The stored keys for SCRAM-SHA-256.
-    pub sha256: ScramKeys,
-    /// The stored keys for SCRAM-SHA-512.
-    pub sha512: ScramKeys,
+    /// The keys that are derived from the salted password.
+    pub keys: ScramKeys,
 }
 
 /// The keys of one hash function.
@@ -111,6 +122,10 @@ pub enum UserChange {
     Certify(IssuedCertificate),
     /// Sets or replaces the password.
     SetPassword(Arc<Password>),
+    /// Sets or replaces the credential of one mechanism. A user that does not exist is created with this series.
+    SetCredential(ScramMechanism, ScramCredential, Series),
+    /// Deletes the credential of one mechanism. A user that is left without credentials and certificates is removed; its permissions stay.
+    DeleteCredential(ScramMechanism),
     /// Records that the user is connected.
     Seen,
     /// Its certificates and its password become invalid; later certificates carry this series.
@@ -161,6 +176,16 @@ impl Logins {
 }
 
 impl User {
+    /// The user's credential for this mechanism.
+    pub fn credential(&self, mechanism: ScramMechanism) -> Option<&ScramCredential> {
+        self.password.as_ref()?.0.get(&mechanism)
+    }
+
+    /// Whether the user was revoked, and has got neither a certificate nor a password since.
+    pub fn is_revoked(&self) -> bool {
+        self.expires_at.is_none() && self.password.is_none()
+    }
+
     /// Whether `seen_at` is old enough to write a new record.
     pub fn is_last_seen_stale(&self, now: Timestamp) -> bool {
         self.seen_at
@@ -168,8 +193,18 @@ impl User {
     }
 }
 
-impl fmt::Debug for Password {
+impl ScramMechanism {
+    /// Both mechanisms.
+    pub const ALL: [ScramMechanism; 2] = [ScramMechanism::Sha256, ScramMechanism::Sha512];
+
+    /// The mechanism with this number.
+    pub fn from_number(number: i32) -> Option<ScramMechanism> {
+        ScramMechanism::ALL.into_iter().find(|mechanism| *mechanism as i32 == number)
+    }
+}
+
+impl fmt::Debug for ScramCredential {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Password").finish_non_exhaustive()
+        f.debug_struct("ScramCredential").finish_non_exhaustive()
     }
 }

@@ -8,8 +8,8 @@ use quire_protocol::rpc::controller::{self as sent, login_request::Body as Asked
 use quire_protocol::rpc::metadata::{self as stored, login_record::Body};
 
 use super::{
-    IssuedCertificate, LoginRecord, LoginRequest, Logins, Password, Rotation, ScramKeys, Series, User,
-    UserChange,
+    IssuedCertificate, LoginRecord, LoginRequest, Logins, Password, Rotation, ScramCredential, ScramKeys,
+    ScramMechanism, Series, User, UserChange,
 };
 use crate::controller::records::DecodeError;
 
@@ -97,6 +97,13 @@ impl LoginRequest {
             Asked::Create(issued) => of_user(UserChange::Create(read(issued))),
             Asked::Certify(issued) => of_user(UserChange::Certify(read(issued))),
             Asked::SetPassword(password) => of_user(UserChange::SetPassword(decode_password(password)?)),
+            Asked::SetCredential(sent::SetScramCredential { credential, series }) => {
+                let (mechanism, credential) = decode_credential(credential.unwrap_or_default())?;
+                of_user(UserChange::SetCredential(mechanism, credential, Series(series)))
+            }
+            Asked::DeleteCredential(number) => {
+                of_user(UserChange::DeleteCredential(decode_mechanism(number)?))
+            }
             Asked::Seen(_) => of_user(UserChange::Seen),
             Asked::Revoke(series) => of_user(UserChange::Revoke(Series(series))),
             Asked::Delete(_) => of_user(UserChange::Delete),
@@ -116,29 +123,80 @@ fn encode_user_change(change: &UserChange) -> Asked {
         UserChange::Create(issued) => Asked::Create(write(issued)),
         UserChange::Certify(issued) => Asked::Certify(write(issued)),
         UserChange::SetPassword(password) => Asked::SetPassword(encode_password(password)),
+        UserChange::SetCredential(mechanism, credential, series) => {
+            let credential = Some(encode_credential((mechanism, credential)));
+            Asked::SetCredential(sent::SetScramCredential { credential, series: series.0 })
+        }
+        UserChange::DeleteCredential(mechanism) => Asked::DeleteCredential(*mechanism as i32),
         UserChange::Seen => Asked::Seen(true),
         UserChange::Revoke(series) => Asked::Revoke(series.0),
         UserChange::Delete => Asked::Delete(true),
     }
 }
 
+/// Writes the form of feature level 1 if it can hold the password, as it can for each one of `quire user password`.
 fn encode_password(password: &Password) -> stored::Password {
-    let Password { salt, iterations, sha256, sha512 } = password.clone();
-    stored::Password {
-        salt,
-        iterations: iterations.get(),
-        stored_key_256: sha256.stored,
-        server_key_256: sha256.server,
-        stored_key_512: sha512.stored,
-        server_key_512: sha512.server,
+    match ScramMechanism::ALL.map(|mechanism| password.0.get(&mechanism).cloned()) {
+        [Some(sha256), Some(sha512)]
+            if sha256.salt == sha512.salt && sha256.iterations == sha512.iterations =>
+        {
+            stored::Password {
+                salt: sha256.salt,
+                iterations: sha256.iterations.get(),
+                stored_key_256: sha256.keys.stored,
+                server_key_256: sha256.keys.server,
+                stored_key_512: sha512.keys.stored,
+                server_key_512: sha512.keys.server,
+                credentials: Vec::new(),
+            }
+        }
+        _ => stored::Password {
+            credentials: password.0.iter().map(encode_credential).collect(),
+            ..stored::Password::default()
+        },
     }
 }
 
 fn decode_password(password: stored::Password) -> Result<Arc<Password>, DecodeError> {
-    Ok(Arc::new(Password {
-        salt: password.salt,
-        iterations: NonZeroU32::new(password.iterations).ok_or(DecodeError::Field("iteration count"))?,
-        sha256: ScramKeys { stored: password.stored_key_256, server: password.server_key_256 },
-        sha512: ScramKeys { stored: password.stored_key_512, server: password.server_key_512 },
-    }))
+    let shared = |mechanism: ScramMechanism, stored_key, server_key| stored::ScramCredential {
+        mechanism: mechanism as i32,
+        salt: password.salt.clone(),
+        iterations: password.iterations,
+        stored_key,
+        server_key,
+    };
+    let credentials = match password.credentials.is_empty() {
+        true => vec![
+            shared(ScramMechanism::Sha256, password.stored_key_256, password.server_key_256),
+            shared(ScramMechanism::Sha512, password.stored_key_512, password.server_key_512),
+        ],
+        false => password.credentials,
+    };
+    Ok(Arc::new(Password(credentials.into_iter().map(decode_credential).collect::<Result<_, _>>()?)))
+}
+
+fn encode_credential(
+    (mechanism, credential): (&ScramMechanism, &ScramCredential),
+) -> stored::ScramCredential {
+    let ScramCredential { salt, iterations, keys } = credential.clone();
+    stored::ScramCredential {
+        mechanism: *mechanism as i32,
+        salt,
+        iterations: iterations.get(),
+        stored_key: keys.stored,
+        server_key: keys.server,
+    }
+}
+
+fn decode_credential(
+    credential: stored::ScramCredential,
+) -> Result<(ScramMechanism, ScramCredential), DecodeError> {
+    let stored::ScramCredential { mechanism, salt, iterations, stored_key, server_key } = credential;
+    let iterations = NonZeroU32::new(iterations).ok_or(DecodeError::Field("iteration count"))?;
+    let keys = ScramKeys { stored: stored_key, server: server_key };
+    Ok((decode_mechanism(mechanism)?, ScramCredential { salt, iterations, keys }))
+}
+
+fn decode_mechanism(number: i32) -> Result<ScramMechanism, DecodeError> {
+    ScramMechanism::from_number(number).ok_or(DecodeError::Field("SCRAM mechanism"))
 }

@@ -4,9 +4,10 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use quire_engine::controller::logins::{
-    IssuedCertificate, LoginRequest, Password, ScramKeys, Series, UserChange,
+    IssuedCertificate, LoginRequest, Password, ScramCredential, ScramKeys, ScramMechanism, Series, User,
+    UserChange,
 };
-use quire_engine::controller::{Image, Refusal, Request};
+use quire_engine::controller::{Image, Level, Refusal, Request};
 use quire_protocol::{BrokerId, Timestamp};
 
 use super::Cluster;
@@ -22,6 +23,62 @@ fn submit(cluster: &mut Cluster, request: LoginRequest) -> Result<(), Refusal> {
     Ok(())
 }
 
+fn credential(salt: u8, key: u8) -> ScramCredential {
+    let keys = ScramKeys { stored: vec![key], server: vec![key + 10] };
+    ScramCredential { salt: vec![salt], iterations: NonZeroU32::MIN, keys }
+}
+
+#[test]
+fn credentials_are_set_and_deleted_one_at_a_time() {
+    use ScramMechanism::{Sha256, Sha512};
+    let mut cluster = Cluster::with_upgraded_brokers();
+    let mut change = |name: &str, change| -> Result<_, Refusal> {
+        submit(&mut cluster, LoginRequest::User(name.into(), change))?;
+        let user = cluster.image().logins().user(name);
+        let salts =
+            |user: &User| ScramMechanism::ALL.map(|one| user.credential(one).map(|found| found.salt[0]));
+        Ok(user.map(|user| (user.series.0, salts(user))))
+    };
+    let set =
+        |mechanism, salt| UserChange::SetCredential(mechanism, credential(salt, salt), Series(salt.into()));
+    assert_eq!(change("billing", set(Sha512, 1)), Ok(Some((1, [None, Some(1)]))));
+    assert!(change("billing", UserChange::DeleteCredential(Sha256)).is_err());
+    assert_eq!(change("billing", set(Sha256, 2)), Ok(Some((1, [Some(2), Some(1)]))));
+    assert_eq!(change("billing", UserChange::DeleteCredential(Sha512)), Ok(Some((1, [Some(2), None]))));
+    assert_eq!(change("billing", UserChange::DeleteCredential(Sha256)), Ok(None));
+
+    let issued = IssuedCertificate { series: Series(7), expires_at: Timestamp(100) };
+    assert!(change("certified", UserChange::Create(issued)).is_ok());
+    assert!(change("admin", UserChange::Revoke(Series(7))).is_ok());
+    for name in ["certified", "admin"] {
+        assert_eq!(change(name, set(Sha256, 3)), Ok(Some((7, [Some(3), None]))));
+        assert_eq!(change(name, UserChange::DeleteCredential(Sha256)), Ok(Some((7, [None, None]))), "{name}");
+    }
+    for name in ["", "*", "anonymous", "broker-1"] {
+        assert!(matches!(change(name, set(Sha256, 1)), Err(Refusal::InvalidUser { .. })), "{name}");
+    }
+}
+
+#[test]
+fn only_a_single_credential_raises_the_level() {
+    let of_admin = |change| LoginRequest::User("admin".into(), change);
+    let single = of_admin(UserChange::SetCredential(ScramMechanism::Sha256, credential(1, 1), Series(1)));
+    let (mut older, _) = Cluster::with_three_brokers("2");
+    assert!(matches!(submit(&mut older, single.clone()), Err(Refusal::OlderBroker { .. })));
+
+    let mut cluster = Cluster::with_upgraded_brokers();
+    let password = Password(ScramMechanism::ALL.map(|mechanism| (mechanism, credential(1, 2))).into());
+    assert_eq!(submit(&mut cluster, of_admin(UserChange::SetPassword(Arc::new(password)))), Ok(()));
+    assert_eq!(cluster.image().required_level(), Level(1));
+    // Fields 1 to 6 of the stored password, which are those that level 1 reads.
+    let released_form = [10, 1, 1, 16, 1, 26, 1, 2, 34, 1, 12, 42, 1, 2, 50, 1, 12];
+    assert!(
+        cluster.image().encode_snapshot().windows(released_form.len()).any(|bytes| bytes == released_form)
+    );
+    assert_eq!(submit(&mut cluster, single), Ok(()));
+    assert_eq!(cluster.image().level(), Level(2));
+}
+
 #[test]
 fn renewal_that_races_with_a_revocation_is_rejected() {
     let (mut cluster, _) = Cluster::with_three_brokers("2");
@@ -31,8 +88,8 @@ fn renewal_that_races_with_a_revocation_is_rejected() {
         Ok(user.map(|user| (user.series.0, user.expires_at.map(|at| at.0), user.password.is_some())))
     };
     let issued = |series, at| IssuedCertificate { series: Series(series), expires_at: Timestamp(at) };
-    let keys = |byte| ScramKeys { stored: vec![byte], server: vec![byte + 1] };
-    let password = Password { salt: vec![1], iterations: NonZeroU32::MIN, sha256: keys(2), sha512: keys(4) };
+    let password =
+        Password(ScramMechanism::ALL.map(|mechanism| (mechanism, credential(1, mechanism as u8))).into());
     assert_eq!(change(UserChange::Create(issued(7, 100))), Ok(Some((7, Some(100), false))));
     assert_eq!(change(UserChange::SetPassword(Arc::new(password))), Ok(Some((7, Some(100), true))));
     assert_eq!(change(UserChange::Seen), Ok(Some((7, Some(100), true))));

@@ -8,6 +8,7 @@ mod records;
 #[cfg(test)]
 mod tests;
 mod tools;
+mod users;
 
 pub(super) use cluster::*;
 pub(super) use descriptions::*;
@@ -15,3 +16,4 @@ pub(super) use groups::*;
 pub(super) use operators::*;
 pub(super) use records::*;
 pub(super) use tools::*;
+pub(super) use users::*;

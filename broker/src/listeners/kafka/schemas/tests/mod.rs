@@ -69,6 +69,9 @@ fn round_trip_for(api: &Api) -> RoundTrip {
         "OffsetDelete" => round_trip::<OffsetDeleteRequest>,
         "SaslHandshake" => round_trip::<SaslHandshakeRequest>,
         "SaslAuthenticate" => round_trip::<SaslAuthenticateRequest>,
+        "DescribeClientQuotas" => round_trip::<DescribeClientQuotasRequest>,
+        "DescribeUserScramCredentials" => round_trip::<DescribeUserScramCredentialsRequest>,
+        "AlterUserScramCredentials" => round_trip::<AlterUserScramCredentialsRequest>,
         other => panic!("no codec for {other}"),
     }
 }

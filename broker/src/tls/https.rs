@@ -1,4 +1,4 @@
-//! TLS for connections to a trace collector, whose certificate is not from the cluster's authority.
+//! TLS for connections to a trace collector or an OAuth issuer, whose certificates are not from the cluster's authority.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -8,9 +8,11 @@ use rustls::{ClientConfig, RootCertStore};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
-/// Trusts the authorities in a file, or else the system's. `identity` names the files of a certificate and its key. Blocking.
+/// Trusts the authorities in a file, or else the system's. `option` is the setting for that file.
+/// `identity` names the files of a certificate and its key. Blocking.
 pub(crate) fn client_config(
     authority: Option<&str>,
+    option: &str,
     identity: Option<(String, String)>,
 ) -> Result<Arc<ClientConfig>, String> {
     let mut roots = RootCertStore::empty();
@@ -21,7 +23,7 @@ pub(crate) fn client_config(
     if roots.is_empty() {
         return Err(match authority {
             Some(path) => format!("{path} holds no certificate"),
-            None => "this system has no trusted authorities: set OTEL_EXPORTER_OTLP_CERTIFICATE".to_owned(),
+            None => format!("this system has no trusted authorities: set {option}"),
         });
     }
     let builder = ClientConfig::builder_with_provider(super::tcp::provider())

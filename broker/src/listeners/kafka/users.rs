@@ -1,0 +1,170 @@
+//! DescribeUserScramCredentials and AlterUserScramCredentials, on the users of `quire user`; and DescribeClientQuotas, which tools
+//! send along with them.
+
+use std::collections::BTreeMap;
+
+use kafka_protocol::messages::alter_user_scram_credentials_request::{
+    ScramCredentialDeletion, ScramCredentialUpsertion,
+};
+use kafka_protocol::messages::alter_user_scram_credentials_response::AlterUserScramCredentialsResult;
+use kafka_protocol::messages::describe_user_scram_credentials_response::{
+    CredentialInfo, DescribeUserScramCredentialsResult,
+};
+use kafka_protocol::messages::{
+    AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse, DescribeClientQuotasRequest,
+    DescribeClientQuotasResponse, DescribeUserScramCredentialsRequest, DescribeUserScramCredentialsResponse,
+};
+use kafka_protocol::protocol::StrBytes;
+use quire_engine::controller::logins::{Password, ScramMechanism};
+use quire_protocol::ErrorCode;
+
+use super::client::Client;
+use super::concurrently::concurrently;
+use super::errors::{self, Failure};
+use crate::error::RequestError;
+use crate::handlers::caller::Caller;
+use crate::handlers::users::{self, SaltedPassword};
+
+const RESOURCE_NOT_FOUND: i16 = 91;
+const DUPLICATE_RESOURCE: i16 = 92;
+const UNACCEPTABLE_CREDENTIAL: i16 = 93;
+
+enum CredentialChange {
+    Set(ScramCredentialUpsertion),
+    Delete(ScramCredentialDeletion),
+}
+
+/// A request that names no user describes all users that have a password.
+pub(super) fn describe_credentials(
+    client: &Client,
+    request: DescribeUserScramCredentialsRequest,
+) -> DescribeUserScramCredentialsResponse {
+    let asked = errors::reject_duplicates(request.users.unwrap_or_default(), |user| user.name.clone());
+    let response = DescribeUserScramCredentialsResponse::default();
+    let users = match users::list(&client.caller) {
+        Ok(users) => users,
+        Err(error) => {
+            let (code, message) = Failure::code_and_message(Some(cluster_failure(error)));
+            let refused = asked.into_iter().map(|(name, _)| described(name, Err(Failure::new(code, ""))));
+            return response
+                .with_error_code(code)
+                .with_error_message(message)
+                .with_results(refused.collect());
+        }
+    };
+    let passwords: BTreeMap<&str, &Password> =
+        users.iter().filter_map(|user| Some((&*user.name, user.password.as_deref()?))).collect();
+    let results = if asked.is_empty() {
+        passwords
+            .iter()
+            .map(|(name, password)| described(StrBytes::from_string((*name).to_owned()), Ok(password)))
+            .collect()
+    } else {
+        let find = |name: &str| {
+            passwords
+                .get(name)
+                .copied()
+                .ok_or_else(|| Failure::new(RESOURCE_NOT_FOUND, "the user has no password"))
+        };
+        let one = |(name, once): (StrBytes, Result<_, Failure>)| {
+            let found = once.map_err(duplicate).and_then(|_| find(&name));
+            described(name, found)
+        };
+        asked.into_iter().map(one).collect()
+    };
+    response.with_error_message(None).with_results(results)
+}
+
+/// As in Kafka, one request makes at most one change to a user.
+pub(super) async fn alter_credentials(
+    client: &Client,
+    request: AlterUserScramCredentialsRequest,
+) -> AlterUserScramCredentialsResponse {
+    let deletions = request.deletions.into_iter().map(CredentialChange::Delete);
+    let changes = deletions.chain(request.upsertions.into_iter().map(CredentialChange::Set)).collect();
+    let changes = errors::reject_duplicates(changes, |change| match change {
+        CredentialChange::Set(set) => set.name.clone(),
+        CredentialChange::Delete(delete) => delete.name.clone(),
+    });
+    let results = concurrently(changes, |(name, change)| async move {
+        let (code, message) = Failure::code_and_message(alter(&client.caller, &name, change).await.err());
+        AlterUserScramCredentialsResult::default()
+            .with_user(name)
+            .with_error_code(code)
+            .with_error_message(message)
+    });
+    AlterUserScramCredentialsResponse::default().with_results(results.await)
+}
+
+/// Quire has no quotas, so no filter matches one.
+pub(super) fn describe_quotas(
+    client: &Client,
+    _: &DescribeClientQuotasRequest,
+) -> DescribeClientQuotasResponse {
+    let failure = users::authorize_describe_quotas(&client.caller).err().map(cluster_failure);
+    let entries = failure.is_none().then(Vec::new);
+    let (code, message) = Failure::code_and_message(failure);
+    DescribeClientQuotasResponse::default()
+        .with_error_code(code)
+        .with_error_message(message)
+        .with_entries(entries)
+}
+
+fn described(name: StrBytes, password: Result<&Password, Failure>) -> DescribeUserScramCredentialsResult {
+    let infos = password.iter().flat_map(|password| &password.0).map(|(mechanism, credential)| {
+        CredentialInfo::default()
+            .with_mechanism(*mechanism as i8)
+            .with_iterations(credential.iterations.get() as i32)
+    });
+    let result =
+        DescribeUserScramCredentialsResult::default().with_user(name).with_credential_infos(infos.collect());
+    let (code, message) = Failure::code_and_message(password.err());
+    result.with_error_code(code).with_error_message(message)
+}
+
+async fn alter(
+    caller: &Caller,
+    name: &str,
+    change: Result<CredentialChange, Failure>,
+) -> Result<(), Failure> {
+    users::authorize_credential_change(caller).map_err(cluster_failure)?;
+    let change = change.map_err(duplicate)?;
+    if name.is_empty() {
+        return Err(Failure::new(UNACCEPTABLE_CREDENTIAL, "the user's name is empty"));
+    }
+    let (outcome, refusal_code) = match change {
+        CredentialChange::Set(set) => {
+            let password = SaltedPassword {
+                mechanism: parse_mechanism(set.mechanism)?,
+                salt: &set.salt,
+                iterations: set.iterations.try_into().unwrap_or(0),
+                salted: &set.salted_password,
+            };
+            (users::set_credential(caller, name, password).await, UNACCEPTABLE_CREDENTIAL)
+        }
+        CredentialChange::Delete(delete) => (
+            users::delete_credential(caller, name, parse_mechanism(delete.mechanism)?).await,
+            RESOURCE_NOT_FOUND,
+        ),
+    };
+    outcome.map_err(|error| match error.code {
+        ErrorCode::InvalidRequest | ErrorCode::NotPossible => Failure::new(refusal_code, error.message),
+        _ => cluster_failure(error),
+    })
+}
+
+fn parse_mechanism(number: i8) -> Result<ScramMechanism, Failure> {
+    ScramMechanism::from_number(number.into())
+        .ok_or_else(|| Failure::new(errors::UNSUPPORTED_SASL_MECHANISM, "use SCRAM-SHA-256 or SCRAM-SHA-512"))
+}
+
+fn duplicate(_: Failure) -> Failure {
+    Failure::new(DUPLICATE_RESOURCE, "the request names the user twice: send one request for each mechanism")
+}
+
+fn cluster_failure(error: RequestError) -> Failure {
+    match error.code {
+        ErrorCode::NotAuthorized => Failure::new(errors::CLUSTER_AUTHORIZATION_FAILED, error.message),
+        _ => error.into(),
+    }
+}

@@ -1,0 +1,134 @@
+//! A client for HTTP/1.1, with one connection per request. Redirects and proxies are not supported.
+
+use std::error::Error;
+use std::io;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http_body_util::{BodyExt, Full, Limited};
+use hyper::client::conn::http1;
+use hyper::http::request::Builder;
+use hyper::{Method, Request, header};
+use hyper_util::rt::TokioIo;
+use rustls::ClientConfig;
+use rustls_pki_types::ServerName;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+
+/// The limit for the head of a response.
+const HEAD_BYTES_MAX: usize = 64 * 1024;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Url {
+    pub(crate) is_secure: bool,
+    /// Host and port, as they were given.
+    pub(crate) authority: String,
+    host: ServerName<'static>,
+    port: u16,
+    /// Path and query.
+    pub(crate) target: String,
+}
+
+pub(crate) struct HttpResponse {
+    pub(crate) status: u16,
+    pub(crate) retry_after: Duration,
+    /// Empty if the request failed, or the body is truncated or too long.
+    pub(crate) body: Bytes,
+}
+
+impl Url {
+    pub(crate) fn parse(text: &str) -> Option<Url> {
+        let text = text.split('#').next().filter(|text| text.bytes().all(|byte| byte.is_ascii_graphic()))?;
+        let (scheme, rest) = text.split_once("://")?;
+        let (is_secure, port) = match scheme.to_ascii_lowercase().as_str() {
+            "http" => (false, 80),
+            "https" => (true, 443),
+            _ => return None,
+        };
+        let (authority, target) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
+        let (host, port) = match authority.rsplit_once(':').filter(|_| !authority.ends_with(']')) {
+            Some((host, port)) => (host, port.parse().ok()?),
+            None => (authority, port),
+        };
+        let host = ServerName::try_from(host.trim_matches(['[', ']']).to_owned()).ok()?;
+        let target = format!("/{}", target.strip_prefix('/').unwrap_or(target));
+        Some(Url { is_secure, authority: authority.to_owned(), host, port, target })
+    }
+
+    pub(crate) fn is_loopback(&self) -> bool {
+        let host = self.host.to_str();
+        host.eq_ignore_ascii_case("localhost")
+            || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
+    }
+
+    /// Starts a request to this URL, with the headers that every request has.
+    pub(crate) fn request(&self, method: Method) -> Builder {
+        Request::builder()
+            .method(method)
+            .uri(&self.target)
+            .header(header::HOST, &self.authority)
+            .header(header::USER_AGENT, concat!("quire/", env!("CARGO_PKG_VERSION")))
+            .header(header::CONNECTION, "close")
+    }
+
+    /// Sends a request on a new connection. A response that is not HTTP gives [`io::ErrorKind::Unsupported`].
+    pub(crate) async fn send(
+        &self,
+        tls: Option<Arc<ClientConfig>>,
+        request: Request<Full<Bytes>>,
+        body_bytes_max: usize,
+    ) -> io::Result<HttpResponse> {
+        let stream = TcpStream::connect((&*self.host.to_str(), self.port)).await?;
+        stream.set_nodelay(true)?;
+        let Some(tls) = tls else { return exchange(stream, request, body_bytes_max).await };
+        exchange(TlsConnector::from(tls).connect(self.host.clone(), stream).await?, request, body_bytes_max)
+            .await
+    }
+
+    pub(crate) fn append_path(&mut self, relative: &str) {
+        let (path, query) = self.target.split_at(self.target.find('?').unwrap_or(self.target.len()));
+        self.target = format!("{}/{relative}{query}", path.trim_end_matches('/'));
+    }
+}
+
+async fn exchange(
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send,
+    request: Request<Full<Bytes>>,
+    body_bytes_max: usize,
+) -> io::Result<HttpResponse> {
+    let handshake = http1::Builder::new().max_buf_size(HEAD_BYTES_MAX).handshake(TokioIo::new(stream));
+    let (mut sender, connection) = handshake.await.map_err(to_io_error)?;
+    let sent = sender.send_request(request);
+    let mut response = std::pin::pin!(async {
+        let (head, body) = sent.await.map_err(to_io_error)?.into_parts();
+        let seconds =
+            head.headers.get(header::RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
+        let (status, retry_after) = (head.status.as_u16(), Duration::from_secs(seconds.unwrap_or(0)));
+        // The status counts even if the body is truncated or too long.
+        let body = match head.status.is_success() {
+            true => Limited::new(body, body_bytes_max).collect().await.unwrap_or_default().to_bytes(),
+            false => Bytes::new(),
+        };
+        Ok(HttpResponse { status, retry_after, body })
+    });
+    tokio::select! {
+        response = &mut response => response,
+        // A failed connection also fails the request.
+        _ = connection => response.await,
+    }
+}
+
+fn to_io_error(error: hyper::Error) -> io::Error {
+    // An error that comes before the request is written, such as a gRPC server's first frame, is wrapped in a cancellation.
+    let error = error.source().and_then(|source| source.downcast_ref::<hyper::Error>()).unwrap_or(&error);
+    match error.source().and_then(|source| source.downcast_ref::<io::Error>()) {
+        Some(source) => io::Error::new(source.kind(), source.to_string()),
+        None if error.is_incomplete_message() || error.is_canceled() => {
+            io::Error::other("it closed the connection without a whole answer")
+        }
+        None => io::Error::new(io::ErrorKind::Unsupported, "it does not answer in HTTP/1.1"),
+    }
+}

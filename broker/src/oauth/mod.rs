@@ -1,0 +1,119 @@
+//! OAuth tokens, and the keys of their issuer.
+//!
+//! One task loads the keys: periodically, and when a login meets a key that it does not know. Loads are at least [`LOAD_PAUSE`] apart,
+//! so clients cannot make the broker flood the issuer. A load that fails keeps the known keys.
+
+mod source;
+#[cfg(test)]
+mod tests;
+mod token;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quire_protocol::Timestamp;
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+
+use crate::config::OAuthConfig;
+use crate::log_throttle::LogThrottle;
+use token::KeySet;
+pub(crate) use token::{TokenError, VerifiedToken};
+
+/// The shortest time between the starts of two loads.
+const LOAD_PAUSE: Duration = Duration::from_secs(3);
+/// With the pause it stays below `HELLO_TIME_MAX`, so that a login can wait for a load.
+const LOAD_TIME_MAX: Duration = Duration::from_secs(5);
+/// A failed load is repeated after this time at the latest.
+const RETRY_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Verifies the tokens of one issuer.
+pub(crate) struct Issuer {
+    config: OAuthConfig,
+    loaded: watch::Sender<LoadedKeys>,
+    load_wanted: Notify,
+}
+
+#[derive(Default)]
+struct LoadedKeys {
+    keys: Arc<KeySet>,
+    /// When the last finished load started.
+    started_at: Option<Instant>,
+    has_failed: bool,
+}
+
+impl Issuer {
+    /// The issuer has no keys until [`Issuer::refresh_keys`] runs.
+    pub(crate) fn new(config: OAuthConfig) -> Arc<Issuer> {
+        Arc::new(Issuer { config, loaded: watch::Sender::default(), load_wanted: Notify::new() })
+    }
+
+    /// Loads the keys from their configured location, forever.
+    pub(crate) async fn refresh_keys(self: Arc<Issuer>) {
+        self.refresh_keys_with(|| source::load(&self.config)).await;
+    }
+
+    /// A token with an unknown key waits for the next load, because Kafka's clients give up after a failed login.
+    pub(crate) async fn verify(
+        &self,
+        token: &str,
+        now: impl Fn() -> Timestamp,
+    ) -> Result<VerifiedToken, TokenError> {
+        let (asked_at, mut loads) = (Instant::now(), self.loaded.subscribe());
+        loop {
+            let (keys, is_fresh, has_failed) = {
+                let loaded = loads.borrow_and_update();
+                (Arc::clone(&loaded.keys), loaded.started_at >= Some(asked_at), loaded.has_failed)
+            };
+            match keys.verify(token, &self.config, now()) {
+                Err(TokenError::UnknownKey) if !is_fresh => self.load_wanted.notify_one(),
+                Err(TokenError::UnknownKey) if has_failed => return Err(TokenError::KeysUnavailable),
+                outcome => return outcome,
+            }
+            let load = timeout_at(asked_at + LOAD_PAUSE + LOAD_TIME_MAX, loads.changed()).await;
+            if !matches!(load, Ok(Ok(()))) {
+                return Err(TokenError::KeysUnavailable);
+            }
+        }
+    }
+
+    async fn refresh_keys_with<F: Future<Output = Result<KeySet, String>>>(&self, load: impl Fn() -> F) {
+        let warnings = LogThrottle::default();
+        loop {
+            let started_at = Instant::now();
+            let outcome =
+                timeout(LOAD_TIME_MAX, load()).await.unwrap_or_else(|_| Err("it timed out".to_owned()));
+            self.log_load(&outcome, &warnings);
+            let has_failed = outcome.is_err();
+            self.loaded.send_modify(|loaded| {
+                let keys = outcome.map_or_else(|_| Arc::clone(&loaded.keys), Arc::new);
+                *loaded = LoadedKeys { keys, started_at: Some(started_at), has_failed };
+            });
+            let interval =
+                if has_failed { self.config.refresh.min(RETRY_INTERVAL) } else { self.config.refresh };
+            sleep_until(started_at + LOAD_PAUSE).await;
+            let _ = timeout_at(started_at + interval, self.load_wanted.notified()).await;
+        }
+    }
+
+    fn log_load(&self, outcome: &Result<KeySet, String>, warnings: &LogThrottle) {
+        let (known, had_failed) = {
+            let loaded = self.loaded.borrow();
+            (loaded.keys.count(), loaded.has_failed)
+        };
+        match outcome.as_ref().map(KeySet::count) {
+            Err(why) if warnings.try_log().is_some() => {
+                tracing::warn!(
+                    why,
+                    known,
+                    "cannot load the keys of oauth.jwks; only tokens with known keys are accepted"
+                );
+            }
+            Ok(0) if warnings.try_log().is_some() => {
+                tracing::warn!("oauth.jwks has no public key for signatures; no token is accepted");
+            }
+            Ok(keys) if had_failed || keys != known => tracing::info!(keys, "loaded the keys of oauth.jwks"),
+            _ => {}
+        }
+    }
+}

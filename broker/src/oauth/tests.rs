@@ -1,0 +1,203 @@
+//! Tokens are signed here without the crate that verifies them. Time is paused, and the issuer is a closure.
+
+use std::cell::{Cell, RefCell};
+
+use aws_lc_rs::hmac;
+use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair};
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD as BASE64, Engine};
+use futures_util::future::join_all;
+use quire_engine::rng::{Random, SplitMix64};
+use serde_json::{Value, json};
+use tokio::time::sleep;
+
+use super::*;
+use crate::config::KeySource;
+
+const NOW: Timestamp = Timestamp(1_000_000);
+
+fn config() -> OAuthConfig {
+    OAuthConfig {
+        issuer: "issuer".into(),
+        audiences: vec!["quire".into()],
+        jwks: KeySource::File("unused".into()),
+        authorities: None,
+        principal_claim: "azp".into(),
+        refresh: Duration::from_secs(300),
+        leeway: Duration::from_secs(30),
+    }
+}
+
+fn key(number: u8) -> Ed25519KeyPair {
+    Ed25519KeyPair::from_seed_unchecked(&[number; 32]).expect("every seed is a key")
+}
+
+fn jwk(number: u8) -> Value {
+    json!({"kty": "OKP", "crv": "Ed25519", "kid": number.to_string(), "x": BASE64.encode(key(number).public_key())})
+}
+
+fn key_set(keys: &[Value]) -> KeySet {
+    KeySet::parse(json!({"keys": keys}).to_string().as_bytes()).expect("a key set")
+}
+
+/// Replaces fields of an object; `null` removes one.
+fn changed(mut object: Value, changes: &Value) -> Value {
+    let fields = object.as_object_mut().expect("an object");
+    fields.extend(changes.as_object().cloned().expect("an object"));
+    fields.retain(|_, value| !value.is_null());
+    object
+}
+
+fn unsigned(header: &Value, changes: &Value) -> String {
+    let claims = changed(
+        json!({"iss": "issuer", "aud": "quire", "azp": "billing", "sub": "other", "exp": 1060}),
+        changes,
+    );
+    [header, &claims].map(|part| BASE64.encode(part.to_string())).join(".")
+}
+
+fn signed(number: u8, message: &str) -> String {
+    format!("{message}.{}", BASE64.encode(key(number).sign(message.as_bytes())))
+}
+
+fn token(number: u8, changes: &Value) -> String {
+    signed(number, &unsigned(&json!({"alg": "EdDSA", "kid": number.to_string()}), changes))
+}
+
+#[test]
+fn every_claim_is_checked() {
+    let verify = |changes: &Value| key_set(&[jwk(1)]).verify(&token(1, changes), &config(), NOW);
+    let expected = VerifiedToken {
+        principal: "billing".into(),
+        expires_at: Timestamp(1_060_000),
+        accepted_until: Timestamp(1_090_000),
+    };
+    assert_eq!(verify(&json!({})), Ok(expected));
+    for changes in [
+        json!({"aud": ["other", "quire"]}),
+        json!({"exp": 970.5}),
+        json!({"nbf": 1030}),
+        json!({"exp": 1e300}),
+    ] {
+        assert!(verify(&changes).is_ok(), "{changes}");
+    }
+    for (changes, expected) in [
+        (json!({"iss": "issuer/"}), "oauth.issuer"),
+        (json!({"iss": null}), "lacks the claim"),
+        (json!({"aud": ["other"]}), "oauth.audiences"),
+        (json!({"aud": []}), "oauth.audiences"),
+        (json!({"aud": null}), "lacks the claim"),
+        (json!({"exp": 970}), "has expired"),
+        (json!({"exp": null}), "claim exp"),
+        (json!({"exp": "1060"}), "claim exp"),
+        (json!({"nbf": 1031}), "not valid yet"),
+        (json!({"nbf": "0"}), "not valid yet"),
+        (json!({"azp": null}), "principal_claim"),
+        (json!({"azp": ["billing"]}), "principal_claim"),
+    ] {
+        let outcome = verify(&changes);
+        assert!(
+            matches!(outcome, Err(TokenError::Invalid(why)) if why.contains(expected)),
+            "{changes}: {outcome:?}"
+        );
+    }
+}
+
+#[test]
+fn only_the_issuers_public_signature_keys_verify() {
+    let keys = key_set(&[
+        json!({"kty": "oct", "kid": "shared", "k": BASE64.encode("secret")}),
+        json!({"kty": "future"}),
+        json!(7),
+        jwk(1),
+        jwk(2),
+        changed(jwk(3), &json!({"use": "enc"})),
+        changed(jwk(4), &json!({"alg": "ES256"})),
+    ]);
+    assert_eq!(keys.count(), 3);
+    let verify = |token: &str| keys.verify(token, &config(), NOW).map(drop);
+    let with_header = |number, header: Value| signed(number, &unsigned(&header, &json!({})));
+    assert_eq!(verify(&with_header(2, json!({"alg": "EdDSA"}))), Ok(()), "the key id is optional");
+    for token in [
+        token(3, &json!({})),
+        token(4, &json!({})),
+        with_header(2, json!({"alg": "EdDSA", "kid": "1"})),
+        with_header(1, json!({"alg": "RS256", "kid": "1"})),
+        with_header(5, json!({"alg": "EdDSA", "jwk": jwk(5)})),
+    ] {
+        assert_eq!(verify(&token), Err(TokenError::UnknownKey), "{token}");
+    }
+    let shared = unsigned(&json!({"alg": "HS256", "kid": "shared"}), &json!({}));
+    let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, b"secret"), shared.as_bytes());
+    for token in [
+        format!("{shared}.{}", BASE64.encode(tag)),
+        format!("{}.", unsigned(&json!({"alg": "none"}), &json!({}))),
+        with_header(1, json!({"alg": "EdDSA", "crit": ["future"], "future": 1})),
+    ] {
+        assert!(matches!(verify(&token), Err(TokenError::Invalid(_))), "{token}");
+    }
+}
+
+#[test]
+fn damaged_tokens_are_rejected_and_damaged_keys_cause_no_panic() {
+    let mut random = SplitMix64::new(1);
+    let mut damage = |text: &str| {
+        let mut bytes = text.as_bytes().to_vec();
+        let (at, letter) =
+            (random.next_u64() as usize % bytes.len(), b"AZaz09-_.\"}"[random.next_u64() as usize % 11]);
+        match random.next_u64() % 3 {
+            0 => bytes.truncate(at),
+            1 => bytes.insert(at, letter),
+            _ => _ = bytes.remove(at),
+        }
+        String::from_utf8(bytes).expect("ASCII")
+    };
+    let (valid, listed, keys) =
+        (token(1, &json!({})), json!({"keys": [jwk(1)]}).to_string(), key_set(&[jwk(1)]));
+    for _ in 0..2000 {
+        let damaged = damage(&valid);
+        assert!(keys.verify(&damaged, &config(), NOW).is_err(), "{damaged}");
+        let _ = KeySet::parse(damage(&listed).as_bytes()).map(|keys| keys.verify(&valid, &config(), NOW));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn keys_follow_the_issuer_and_outlast_its_outage() {
+    let (issuer, published, loads) = (Issuer::new(config()), RefCell::new(Some(vec![jwk(1)])), Cell::new(0));
+    let load = || async {
+        loads.set(loads.get() + 1);
+        let keys = published.borrow().as_deref().map(key_set);
+        sleep(Duration::from_millis(10)).await;
+        keys.ok_or_else(|| "it is down".to_owned())
+    };
+    let verify = async |number| issuer.verify(&token(number, &json!({})), || NOW).await.map(drop);
+    let script = async {
+        assert_eq!(verify(1).await, Ok(()), "the first login waits for the first load");
+        published.replace(Some(vec![jwk(1), jwk(2)]));
+        assert_eq!((verify(2).await, loads.get()), (Ok(()), 2));
+
+        let start = Instant::now();
+        for _ in 0..5 {
+            assert_eq!(join_all([3, 4, 5].map(&verify)).await, [Err(TokenError::UnknownKey); 3]);
+        }
+        assert_eq!(
+            (loads.get(), start.elapsed()),
+            (7, 5 * LOAD_PAUSE),
+            "logins share loads, which keep their distance"
+        );
+
+        published.replace(None);
+        assert_eq!(verify(3).await, Err(TokenError::KeysUnavailable));
+        sleep(2 * config().refresh).await;
+        assert_eq!(verify(1).await, Ok(()));
+
+        for (kept, withdrawn, wait) in [(2, 1, RETRY_INTERVAL), (1, 2, config().refresh)] {
+            published.replace(Some(vec![jwk(kept)]));
+            sleep(wait + Duration::from_secs(1)).await;
+            assert_eq!(verify(withdrawn).await, Err(TokenError::UnknownKey));
+        }
+    };
+    tokio::select! {
+        () = issuer.refresh_keys_with(load) => unreachable!("it runs forever"),
+        () = script => {}
+    }
+}
