@@ -149,14 +149,19 @@ mod streams;
 mod traces;
 mod transport;
 
+/// Access control entries in Kafka's model, for [`Admin::add_acl_bindings`].
+pub mod acl {
+    pub use quire_protocol::acl::{AclBinding, Operation, PatternType, PermissionType, ResourceType};
+}
+
 pub use admin::{
-    Acl, AclOperation, Admin, Authority, Broker, BrokerDetails, BrokerLoad, BrokerState, BrokerStatus,
-    ClusterDescription, ClusterReport, ClusterStatus, ElectionCandidate, ElectionPlan, FeatureLevel, Finding,
-    GroupDescription, GroupMember, GroupOffset, GroupProgress, GroupReport, GroupReports, GroupState,
-    GroupSummary, Groups, InSyncCheck, MemberDetails, MemberPartition, NewTopic, PartitionDescription,
-    PartitionMove, ProgressLog, RebalancePlan, RecordAges, RemovedMember, ReplicaLog, RewoundOffset,
-    SuspectReplica, TopicAlteration, TopicDefaults, TopicDescription, TopicSummary, UnwritableBroker, User,
-    WrongClock,
+    Acl, AclCheck, AclOperation, Admin, Authority, Broker, BrokerDetails, BrokerLoad, BrokerState,
+    BrokerStatus, ClusterDescription, ClusterReport, ClusterStatus, ElectionCandidate, ElectionPlan,
+    FeatureLevel, Finding, GroupDescription, GroupMember, GroupOffset, GroupProgress, GroupReport,
+    GroupReports, GroupState, GroupSummary, Groups, InSyncCheck, MemberDetails, MemberPartition, NewTopic,
+    PartitionDescription, PartitionMove, Permissions, ProgressLog, RebalancePlan, RecordAges, RemovedMember,
+    ReplicaLog, RewoundOffset, SuspectReplica, TopicAlteration, TopicDefaults, TopicDescription,
+    TopicSummary, UnwritableBroker, User, WrongClock,
 };
 pub use client::Client;
 pub use client_builder::ClientBuilder;

@@ -285,8 +285,12 @@ pub const FORWARDED_PROPOSAL_WEIGHT: u32 = 3;
 pub const METADATA_SNAPSHOT_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// Longest principal in a permission (bytes).
 pub const PRINCIPAL_BYTES_MAX: usize = 256;
-/// Most permissions that a cluster stores.
+/// Most permissions that a cluster stores, and most filters in one DeleteAcls request.
 pub const ACLS_MAX: usize = 4096;
+/// Longest resource name in a permission (bytes).
+pub const ACL_NAME_BYTES_MAX: usize = 255;
+/// Most entries in one DeleteAcls response, which lists an entry for each filter that matches it.
+pub const ACL_MATCHES_MAX: usize = 8 * ACLS_MAX;
 /// Most users of a cluster.
 pub const USERS_MAX: usize = 4096;
 /// Longest user name: the limit of a certificate's common name.

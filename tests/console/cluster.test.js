@@ -101,10 +101,10 @@ test("administrators see users and permissions, and other users see only the bro
 
   const limited = await signIn(t, (await cluster.console("--profile", "./billing.toml")).link);
   await limited.goto("/cluster");
-  await limited.getByText("Only administrators may see the health").waitFor();
+  await limited.getByText("Only administrators and viewers may see the health").waitFor();
   await broker(limited, 1).getByText("controller").waitFor();
   assert.equal(await limited.getByRole("button").count(), 0);
   await inspect(limited, "cluster-limited");
   await limited.getByRole("link", { name: "Users" }).click();
-  await limited.getByText("Only administrators may list users").waitFor();
+  await limited.getByText("Only administrators and viewers may list users").waitFor();
 });

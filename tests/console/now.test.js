@@ -89,7 +89,7 @@ test("a user who is not an administrator gets no verdict on the brokers, and a b
   await cluster.quire("topic", "create", "private");
   await cluster.quire("user", "create", "reader", "--may", "consume:orders", "--out", "reader.toml");
   const reader = await signIn(t, (await cluster.console("--profile", "./reader.toml")).link);
-  await reader.getByText("Only administrators may see the brokers' health and disks.").waitFor();
+  await reader.getByText("Only administrators and viewers may see the brokers' health and disks.").waitFor();
   await reader.getByRole("heading", { level: 1, name: /^No group .*is consuming$/ }).waitFor();
   await reader.goto("/topics");
   await reader.getByRole("link", { name: "orders" }).waitFor();

@@ -2,10 +2,9 @@
 
 use std::sync::Arc;
 
-use quire_engine::controller::image::Operation;
 use quire_protocol::Timestamp;
 
-use super::access;
+use super::access::{self, Operation, Resource};
 use super::caller::Caller;
 use super::login::PROPAGATION_TIME;
 use crate::error::RequestError;
@@ -24,7 +23,7 @@ pub(crate) struct AuthorityStatus {
 }
 
 pub(crate) fn describe(caller: &Caller) -> Result<AuthorityStatus, RequestError> {
-    access::authorize(caller, Operation::Administer, "")?;
+    access::authorize(caller, Operation::Describe, Resource::Cluster)?;
     let (image, certificates) = (caller.image(), &caller.context.certificates);
     let authorities = certificates.authorities()?;
     let started_at =
@@ -44,7 +43,7 @@ pub(crate) fn describe(caller: &Caller) -> Result<AuthorityStatus, RequestError>
 /// Takes one step of a rotation. Then waits for one broker session timeout (at most ten seconds), so that
 /// every broker has applied the step or is fenced before the next step.
 pub(crate) async fn rotate(caller: &Caller, step: Step) -> Result<(), RequestError> {
-    access::authorize(caller, Operation::Administer, "")?;
+    access::authorize(caller, Operation::Alter, Resource::Cluster)?;
     caller.context.certificates.rotate_authority(step).await?;
     tokio::time::sleep(PROPAGATION_TIME + caller.context.settings.cluster.session.min(10 * PROPAGATION_TIME))
         .await;

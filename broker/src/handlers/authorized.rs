@@ -2,18 +2,18 @@
 //!
 //! ```text
 //! Caller ─► AuthorizedTopic<ToProduce> ─► WritablePartition ─► Appender     (produce.rs)
-//!        ─► AuthorizedTopic<ToConsume> ─► ReadablePartition ─► FrameReader  (reading/, offsets.rs, keys.rs)
+//!        ─► AuthorizedTopic<ToConsume> ─► ReadablePartition ─► FrameReader  (reading/, keys.rs)
+//!        ─► AuthorizedTopic<ToDescribe> ─► offsets and epochs               (offsets.rs)
 //!        ─► Group                                                           (groups.rs)
 //! ```
 
 use std::marker::PhantomData;
 use std::sync::Arc;
 
-use quire_engine::controller::image::Operation;
 use quire_protocol::topic_config::TopicConfig;
 use quire_protocol::{LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition, is_internal_topic};
 
-use super::access;
+use super::access::{self, Operation, Resource};
 use super::caller::Caller;
 use crate::error::Result;
 use crate::shard::PartitionHandle;
@@ -28,12 +28,19 @@ pub(crate) enum ToProduce {}
 #[derive(Clone, Copy)]
 pub(crate) enum ToConsume {}
 
+#[derive(Clone, Copy)]
+pub(crate) enum ToDescribe {}
+
+impl AuthorizedOperation for ToDescribe {
+    const OPERATION: Operation = Operation::Describe;
+}
+
 impl AuthorizedOperation for ToProduce {
-    const OPERATION: Operation = Operation::Produce;
+    const OPERATION: Operation = Operation::Write;
 }
 
 impl AuthorizedOperation for ToConsume {
-    const OPERATION: Operation = Operation::Consume;
+    const OPERATION: Operation = Operation::Read;
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -82,9 +89,11 @@ impl<'a, P: AuthorizedOperation> AuthorizedTopic<'a, P> {
                 (&*found.name, Some(found))
             }
         };
-        access::authorize(caller, P::OPERATION, name).map_err(|_| TopicDenial::NotAuthorized)?;
+        if !access::is_allowed(&image, &caller.principal, P::OPERATION, Resource::Topic(name)) {
+            return Err(TopicDenial::NotAuthorized);
+        }
         let (id, is_internal) = (found.ok_or(TopicDenial::UnknownName)?.id, is_internal_topic(name));
-        if is_internal && P::OPERATION == Operation::Produce {
+        if is_internal && P::OPERATION == Operation::Write {
             return Err(TopicDenial::Internal);
         }
         Ok(AuthorizedTopic { caller, id, is_internal, purpose: PhantomData })

@@ -6,8 +6,9 @@ use quire_engine::controller::Feature;
 use quire_engine::controller::Request;
 use quire_engine::controller::throttles::ChangeThrottles;
 
+use super::access::{self, Operation, Resource};
 use super::caller::Caller;
-use super::{cluster, defaults, topics};
+use super::{defaults, topics};
 use crate::error::Result;
 
 /// Changes to the settings of one broker, or of all.
@@ -19,9 +20,14 @@ pub(crate) struct AlterBrokerConfig {
     pub(crate) validate_only: bool,
 }
 
-/// Validates all changes before it makes the first. Fails if the caller is not an administrator.
+/// Fails unless the caller may change the brokers' settings.
+pub(crate) fn check_may_alter(caller: &Caller) -> Result<()> {
+    access::authorize(caller, Operation::AlterConfigs, Resource::Cluster)
+}
+
+/// Validates all changes before it makes the first. Fails if the caller has no permission.
 pub(crate) async fn alter(caller: &Caller, alter: AlterBrokerConfig) -> Result<()> {
-    cluster::check_administrator(caller)?;
+    check_may_alter(caller)?;
     let AlterBrokerConfig { set_defaults: set, unset_defaults: unset, throttles, validate_only } = alter;
     let context = &caller.context;
     let changes_defaults = !set.is_empty() || !unset.is_empty();

@@ -3,13 +3,14 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use quire_engine::controller::image::{BrokerState, KafkaAddress, Operation, Partition, Topic};
+use quire_engine::controller::image::{BrokerState, KafkaAddress, Partition, Topic};
 use quire_engine::controller::{Reassign, Refusal, Request, Response, rebalance, removal};
 use quire_protocol::{BrokerId, ErrorCode, PartitionIndex, TopicPartition, is_internal_topic, limits};
 
+use super::access::{self, Operation, Resource};
 use super::caller::Caller;
 use super::context::Context;
-use super::{access, topics};
+use super::topics;
 use crate::cluster::announcing;
 use crate::error::{RequestError, Result, unexpected_response};
 use crate::metadata_log::ProposeError;
@@ -17,12 +18,12 @@ use crate::threads::blocking;
 
 /// Fails unless the caller may administer the cluster. A request with many items is rejected as a whole with this.
 pub(crate) fn check_administrator(caller: &Caller) -> Result<()> {
-    access::authorize(caller, Operation::Administer, "")
+    access::authorize(caller, Operation::Alter, Resource::Cluster)
 }
 
 /// Moves leaderships away from a broker. Returns how many partitions it still leads.
 pub(crate) async fn drain(caller: &Caller, broker: BrokerId) -> Result<u32> {
-    access::authorize(caller, Operation::Administer, "")?;
+    access::authorize(caller, Operation::Alter, Resource::Cluster)?;
     let metadata = &caller.context.metadata;
     let epoch = metadata.image().broker(broker).ok_or(Refusal::UnknownBroker { broker })?.epoch;
     match metadata.propose(Request::DrainBroker { broker, epoch }).await? {
@@ -36,7 +37,7 @@ pub(crate) async fn drain(caller: &Caller, broker: BrokerId) -> Result<u32> {
 
 /// Lets a drained broker lead again. A fenced one stays fenced, because only its heartbeats show it is alive.
 pub(crate) async fn undrain(caller: &Caller, broker: BrokerId) -> Result<()> {
-    access::authorize(caller, Operation::Administer, "")?;
+    access::authorize(caller, Operation::Alter, Resource::Cluster)?;
     let metadata = &caller.context.metadata;
     let image = metadata.image();
     let known = image.broker(broker).ok_or(Refusal::UnknownBroker { broker })?;
@@ -49,7 +50,7 @@ pub(crate) async fn undrain(caller: &Caller, broker: BrokerId) -> Result<()> {
 
 /// Removes a broker from the cluster. Fails if it still holds replicas.
 pub(crate) async fn remove_broker(caller: &Caller, broker: BrokerId) -> Result<()> {
-    access::authorize(caller, Operation::Administer, "")?;
+    access::authorize(caller, Operation::Alter, Resource::Cluster)?;
     if broker == caller.context.identity.broker {
         let message = format!("broker {broker} answers this request; ask another one to remove it");
         return Err(RequestError::new(ErrorCode::NotPossible, message));
@@ -69,7 +70,7 @@ pub(crate) async fn remove_broker(caller: &Caller, broker: BrokerId) -> Result<(
 
 /// Returns a plan that empties the brokers in `without`. Fails if the others cannot take their replicas.
 pub(crate) async fn plan_rebalance(caller: &Caller, without: BTreeSet<BrokerId>) -> Result<rebalance::Plan> {
-    access::authorize(caller, Operation::Administer, "")?;
+    access::authorize(caller, Operation::Describe, Resource::Cluster)?;
     let image = caller.image();
     if let Some(unknown) = without.iter().find(|id| image.broker(**id).is_none()) {
         return Err(Refusal::UnknownBroker { broker: *unknown }.into());
@@ -105,7 +106,7 @@ pub(crate) async fn reassign(
     partition: PartitionIndex,
     replicas: Option<Vec<BrokerId>>,
 ) -> Result<Arc<Partition>> {
-    access::authorize(caller, Operation::Administer, "")?;
+    access::authorize(caller, Operation::Alter, Resource::Cluster)?;
     if replicas.as_ref().is_some_and(|replicas| replicas.len() > limits::REPLICAS_MAX) {
         let message = format!("a partition has at most {} replicas", limits::REPLICAS_MAX);
         return Err(RequestError::new(ErrorCode::InvalidReplicaCount, message));

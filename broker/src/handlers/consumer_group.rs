@@ -5,7 +5,6 @@
 
 use std::sync::Arc;
 
-use quire_engine::controller::image::Operation;
 use quire_engine::controller::{self, Feature, Image};
 use quire_engine::group::request::{
     Heartbeat, HeartbeatResponse, PatternMatches, Rematch, Request, Response,
@@ -13,7 +12,7 @@ use quire_engine::group::request::{
 use quire_engine::group::{CoordinatorError, Generation};
 use quire_protocol::{ErrorCode, is_internal_topic, limits};
 
-use super::access;
+use super::access::{self, GroupAction, Operation, Resource};
 use super::caller::Caller;
 use super::groups::AuthorizedGroup;
 use super::topic_pattern::{PatternError, TopicPattern};
@@ -43,9 +42,11 @@ pub(crate) async fn heartbeat(
     mut heartbeat: Heartbeat,
 ) -> Result<Option<HeartbeatResponse>, HeartbeatError> {
     let name = Arc::clone(&heartbeat.group);
-    let group = AuthorizedGroup::authorize(caller, "join", &name).map_err(HeartbeatError::GroupDenied)?;
+    let group =
+        AuthorizedGroup::authorize(caller, GroupAction::Join, &name).map_err(HeartbeatError::GroupDenied)?;
     for topic in heartbeat.topics.iter().flatten() {
-        access::authorize(caller, Operation::Consume, topic).map_err(HeartbeatError::TopicDenied)?;
+        access::authorize(caller, Operation::Describe, Resource::Topic(topic))
+            .map_err(HeartbeatError::TopicDenied)?;
     }
     if let Some(pattern) = heartbeat.pattern.as_mut().filter(|pattern| !pattern.source.is_empty()) {
         *pattern = match_pattern(caller, &pattern.source).await?;
@@ -101,7 +102,7 @@ fn matching_topics(image: &Image, principal: &str, source: Arc<str>) -> Result<P
     let mut matches = PatternMatches { source, ..PatternMatches::default() };
     for topic in image.topics().filter(|topic| !is_internal_topic(&topic.name)) {
         if pattern.matches(&topic.name)?
-            && access::is_allowed(image, principal, Operation::Consume, &topic.name)
+            && access::is_allowed(image, principal, Operation::Read, Resource::Topic(&topic.name))
         {
             matches.topics.insert(Arc::clone(&topic.name));
         }

@@ -1,13 +1,12 @@
-//! The cluster's defaults for new topics. Every client may read them; administrators change them.
+//! The cluster's defaults for new topics. Every client may read them; changing them needs AlterConfigs on the cluster.
 
 use std::collections::BTreeMap;
 
-use quire_engine::controller::image::Operation;
 use quire_engine::controller::{Feature, Image, Request, TopicDefaults};
 use quire_protocol::ErrorCode;
 use quire_protocol::topic_config::TopicConfig;
 
-use super::access;
+use super::access::{self, Operation, Resource};
 use super::caller::Caller;
 use crate::error::RequestError;
 
@@ -24,14 +23,14 @@ pub(crate) fn topic_defaults(image: &Image) -> BTreeMap<String, String> {
     all.map(|(name, value)| (name.to_owned(), value)).collect()
 }
 
-/// Fails if the caller is not an admin, an older broker could ignore the defaults, or the controller refuses.
+/// Fails if the caller has no permission, an older broker could ignore the defaults, or the controller refuses.
 pub(crate) async fn alter_topic_defaults(
     caller: &Caller,
     set: BTreeMap<String, String>,
     unset: Vec<String>,
 ) -> Result<(), RequestError> {
     let context = &caller.context;
-    access::authorize(caller, Operation::Administer, "")?;
+    access::authorize(caller, Operation::AlterConfigs, Resource::Cluster)?;
     if !context.metadata.supports(Feature::TopicDefaults) {
         let message =
             "defaults can be changed once every broker of the cluster runs a version that knows them";

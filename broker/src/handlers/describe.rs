@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use quire_engine::controller::image::{Image, Operation, Topic};
+use quire_engine::controller::image::{Image, Topic};
 use quire_engine::producer::ProducerDescription;
 use quire_protocol::{ErrorCode, Offset, TopicId, TopicPartition, limits};
 
-use super::access;
+use super::access::{self, Operation, Resource};
 use super::authorized::ReadablePartition;
 use super::caller::Caller;
 use super::context::Context;
@@ -33,14 +33,14 @@ pub(crate) struct LogState {
     pub(crate) error: Option<RequestError>,
 }
 
-/// Returns the topics that the caller has any permission on, sorted by name.
+/// Returns the topics that the caller may describe, sorted by name.
 pub(crate) fn list_topics(caller: &Caller) -> Vec<Arc<Topic>> {
     let mut topics: Vec<_> = visible_topics(caller, &caller.image()).cloned().collect();
     topics.sort_by(|a, b| a.name.cmp(&b.name));
     topics
 }
 
-/// Returns the topics that the caller has any permission on, in the image's order.
+/// Returns the topics that the caller may describe, in the image's order.
 pub(crate) fn visible_topics<'a>(
     caller: &'a Caller,
     image: &'a Image,
@@ -48,27 +48,24 @@ pub(crate) fn visible_topics<'a>(
     image.topics().filter(|topic| access::may_describe(image, &caller.principal, &topic.name))
 }
 
-/// Returns the topic with this id, if the caller has any permission on it.
+/// Returns the topic with this id, if the caller may describe it.
 pub(crate) fn topic_by_id<'a>(caller: &Caller, image: &'a Image, id: TopicId) -> Option<&'a Arc<Topic>> {
     image.topic(id).filter(|topic| access::may_describe(image, &caller.principal, &topic.name))
 }
 
-/// Returns the topic with this name, if it exists. Fails if the caller has no permission on the name.
+/// Returns the topic with this name, if it exists. Fails if the caller may not describe the name.
 pub(crate) fn topic_by_name<'a>(
     caller: &Caller,
     image: &'a Image,
     name: &str,
 ) -> Result<Option<&'a Arc<Topic>>, RequestError> {
-    match access::may_describe(image, &caller.principal, name) {
-        true => Ok(image.topic_named(name)),
-        false => Err(access::describe_denied(&caller.principal, name)),
-    }
+    access::check(image, &caller.principal, Operation::Describe, Resource::Topic(name))?;
+    Ok(image.topic_named(name))
 }
 
-/// Lists the caller's permissions on a topic, for display. The empty name means the cluster.
-pub(crate) fn permissions(caller: &Caller, image: &Image, name: &str) -> impl Iterator<Item = Operation> {
-    let all = [Operation::Consume, Operation::Produce, Operation::Manage, Operation::Administer];
-    all.into_iter().filter(move |operation| access::is_allowed(image, &caller.principal, *operation, name))
+/// Whether the caller may perform an operation. Listeners ask this for data that the metadata image holds.
+pub(crate) fn is_permitted(caller: &Caller, image: &Image, operation: Operation, resource: Resource) -> bool {
+    access::is_allowed(image, &caller.principal, operation, resource)
 }
 
 /// Finds each topic; an unknown one does not fail the others. Fails if their partitions exceed one response.

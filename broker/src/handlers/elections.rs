@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use quire_engine::controller::image::Operation;
 use quire_engine::controller::{Feature, Refusal, Request, Response};
 use quire_protocol::{BrokerId, ErrorCode, PartitionIndex, TopicPartition};
 use tokio::time::{Instant, sleep};
 
+use super::access::{self, Operation, Resource};
 use super::caller::Caller;
 use super::cluster::{check_administrator, find_topic};
-use super::{access, topics};
+use super::topics;
 use crate::cluster::elections::{ReplicaSurvey, Survey};
 use crate::error::{RequestError, unexpected_response};
 
@@ -19,7 +19,7 @@ const SURVEY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Elects the preferred leaders of one topic or of all. Returns how many were elected.
 pub(crate) async fn elect_preferred(caller: &Caller, topic: Option<&str>) -> Result<u32, RequestError> {
-    access::authorize(caller, Operation::Administer, "")?;
+    access::authorize(caller, Operation::Alter, Resource::Cluster)?;
     let topic = topic.map(|name| find_topic(caller, name)).transpose()?;
     let partitions = topic.iter().flat_map(|topic| topic.partitions.iter().map(|it| (topic.id, it.index)));
     let partitions = partitions.map(|(topic, partition)| TopicPartition { topic, partition }).collect();
@@ -52,7 +52,7 @@ pub(crate) async fn plan_unclean(
     topic: &str,
     partition: PartitionIndex,
 ) -> Result<Option<Survey>, RequestError> {
-    access::authorize(caller, Operation::Administer, "")?;
+    access::authorize(caller, Operation::Alter, Resource::Cluster)?;
     let topic = find_topic(caller, topic)?;
     let id = TopicPartition { topic: topic.id, partition };
     let image = caller.image();

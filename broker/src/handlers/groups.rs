@@ -1,6 +1,6 @@
 //! Group requests from members and operators: authorized here, decided by the group's coordinator.
 //!
-//! Every operation needs `join` on the group and `consume` on the topics involved. Leaving is the exception:
+//! Each [`GroupAction`] needs a permission on the group, and one on the topics involved. Leaving is the exception:
 //! it needs no permission. Only the principal that a member joined as may act for that member.
 
 use std::collections::BTreeSet;
@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use quire_engine::controller::Image;
-use quire_engine::controller::image::Operation;
 use quire_engine::group::description::{GroupDescription, GroupSummary};
 use quire_engine::group::records::CommittedOffset;
 use quire_engine::group::request::{
@@ -17,25 +16,25 @@ use quire_engine::group::request::{
 use quire_engine::group::{CoordinatorError, Generation};
 use quire_protocol::{ErrorCode, OFFSETS_TOPIC, PartitionIndex, TopicId, TopicPartition, group_name};
 
-use super::access;
+pub(crate) use super::access::GroupAction;
+use super::access::{self, Operation, Resource};
 use super::caller::Caller;
 use crate::coordinator::{CoordinatorLocation, MemberTimeout, OffsetRewind, topic};
 use crate::error::{RequestError, Result};
 
-/// A group that the caller may join.
+/// A group that the caller may use for one action.
 pub(crate) struct AuthorizedGroup<'a> {
     caller: &'a Caller,
     name: &'a str,
 }
 
 impl<'a> AuthorizedGroup<'a> {
-    /// `action` is the verb for the error message, such as "delete".
-    pub(crate) fn authorize(caller: &'a Caller, action: &str, name: &'a str) -> Result<Self> {
+    pub(crate) fn authorize(caller: &'a Caller, action: GroupAction, name: &'a str) -> Result<Self> {
         access::check_group(caller, action, name).map(|()| AuthorizedGroup { caller, name })
     }
 
-    /// Validates the group's name, and returns the group if the caller may join it.
-    fn open(caller: &'a Caller, action: &str, name: &'a str) -> Result<Self> {
+    /// Validates the group's name, and returns the group if the caller may use it.
+    fn open(caller: &'a Caller, action: GroupAction, name: &'a str) -> Result<Self> {
         check_group_name(name)?;
         AuthorizedGroup::authorize(caller, action, name)
     }
@@ -45,15 +44,15 @@ impl<'a> AuthorizedGroup<'a> {
     }
 
     /// Sends a request to the coordinator and keeps its rejection untranslated. Partitions in the request must come from an
-    /// [`AuthorizedTopic`](super::authorized::AuthorizedTopic). A fetch of all offsets returns only those of topics that the caller may consume.
+    /// [`AuthorizedTopic`](super::authorized::AuthorizedTopic). A fetch of all offsets returns only those of topics that the caller may describe.
     pub(crate) async fn send_raw(&self, request: Request) -> Result<Response, CoordinatorError> {
         let Caller { context, principal, .. } = self.caller;
         let fetches_all = matches!(request, Request::FetchOffsets(FetchOffsets { partitions: None, .. }));
         let mut response = context.coordinators.send_raw(principal, self.name, request).await?;
         if fetches_all && let Response::Offsets(offsets) = &mut response {
             let image = context.image();
-            let may_consume = |name: &str| access::is_allowed(&image, principal, Operation::Consume, name);
-            offsets.retain(|(id, _)| image.topic(id.topic).is_some_and(|topic| may_consume(&topic.name)));
+            let may_describe = |name: &str| access::may_describe(&image, principal, name);
+            offsets.retain(|(id, _)| image.topic(id.topic).is_some_and(|topic| may_describe(&topic.name)));
         }
         Ok(response)
     }
@@ -79,7 +78,7 @@ pub(crate) fn partition_of(caller: &Caller, group: &str) -> Result<TopicPartitio
 
 /// Finds a group's coordinator. The first call creates the internal offsets topic.
 pub(crate) async fn coordinator_of(caller: &Caller, group: &str) -> Result<CoordinatorLocation> {
-    AuthorizedGroup::open(caller, "join", group)?;
+    AuthorizedGroup::open(caller, GroupAction::Locate, group)?;
     topic::ensure_offsets_topic(&*caller.context.metadata).await?;
     caller.context.coordinators.locate(group)
 }
@@ -90,9 +89,9 @@ pub(crate) async fn heartbeat(caller: &Caller, heartbeat: Heartbeat) -> Result<O
     let group = Arc::clone(&heartbeat.group);
     check_group_name(&group)?;
     if heartbeat.epoch >= Generation::JOIN_EPOCH {
-        access::check_group(caller, "join", &group)?;
+        access::check_group(caller, GroupAction::Join, &group)?;
         for topic in heartbeat.topics.iter().flatten() {
-            access::authorize(caller, Operation::Consume, topic)?;
+            access::authorize(caller, Operation::Read, Resource::Topic(topic))?;
         }
     }
     if heartbeat.member.is_empty() {
@@ -109,8 +108,9 @@ pub(crate) async fn heartbeat(caller: &Caller, heartbeat: Heartbeat) -> Result<O
 /// Commits offsets, one outcome for each. Fails if the member is unknown or belongs to another principal.
 pub(crate) async fn commit(caller: &Caller, commit: Commit) -> Result<Vec<(TopicPartition, CommitOutcome)>> {
     let group = Arc::clone(&commit.group);
-    let authorized = AuthorizedGroup::open(caller, "commit offsets of", &group)?;
-    check_partitions(caller, commit.offsets.iter().map(|offset| offset.partition))?;
+    let action = if commit.sender.is_some() { GroupAction::Commit } else { GroupAction::CommitFromOutside };
+    let authorized = AuthorizedGroup::open(caller, action, &group)?;
+    check_partitions(caller, Operation::Read, commit.offsets.iter().map(|offset| offset.partition))?;
     let offsets: Vec<_> = commit.offsets.iter().map(|offset| offset.offset).collect();
     let coordinators = &caller.context.coordinators;
     let Response::Commit(outcomes) = authorized.send(Request::Commit(commit)).await? else {
@@ -132,8 +132,8 @@ pub(crate) async fn fetch(
     fetch: FetchOffsets,
 ) -> Result<Vec<(TopicPartition, CommittedOffset)>> {
     let group = Arc::clone(&fetch.group);
-    let group = AuthorizedGroup::open(caller, "look at", &group)?;
-    check_partitions(caller, fetch.partitions.iter().flatten().copied())?;
+    let group = AuthorizedGroup::open(caller, GroupAction::Describe, &group)?;
+    check_partitions(caller, Operation::Describe, fetch.partitions.iter().flatten().copied())?;
     match group.send(Request::FetchOffsets(fetch)).await? {
         Response::Offsets(mut offsets) => {
             let image = caller.image();
@@ -144,7 +144,7 @@ pub(crate) async fn fetch(
     }
 }
 
-/// Lists the groups that this broker coordinates and the caller may join, omitting topics that it may not
+/// Lists the groups that this broker coordinates and the caller may describe, omitting topics that it may not
 /// describe. Also returns the partitions of the offsets topic that are still loading.
 pub(crate) async fn list(caller: &Caller) -> (Vec<GroupSummary>, Vec<PartitionIndex>) {
     let (responses, loading) =
@@ -154,7 +154,11 @@ pub(crate) async fn list(caller: &Caller) -> (Vec<GroupSummary>, Vec<PartitionIn
         Response::Groups(groups) => groups,
         _ => Vec::new(),
     });
-    let visible = groups.filter(|group| access::may_join(&image, &caller.principal, &group.group));
+    let may_describe =
+        |resource: Resource| access::is_allowed(&image, &caller.principal, Operation::Describe, resource);
+    // As in Kafka, Describe on the cluster lists all groups.
+    let lists_all = may_describe(Resource::Cluster);
+    let visible = groups.filter(|group| lists_all || may_describe(Resource::Group(&group.group)));
     let shown = |mut group: GroupSummary| {
         group.topics.retain(|topic| access::may_describe(&image, &caller.principal, topic));
         group
@@ -167,18 +171,28 @@ pub(crate) async fn describe<'a>(
     caller: &'a Caller,
     group: &'a str,
 ) -> Result<(AuthorizedGroup<'a>, Box<GroupDescription>)> {
-    let group = AuthorizedGroup::open(caller, "look at", group)?;
+    let group = AuthorizedGroup::open(caller, GroupAction::Describe, group)?;
     let description = group.description().await?;
     check_may_describe(caller, &caller.image(), &description)?;
     Ok((group, description))
 }
 
+/// Describes a group without its offsets. Like Kafka's DescribeGroups this needs no permission on topics, except with the role `join`.
+pub(crate) async fn describe_members(caller: &Caller, group: &str) -> Result<Box<GroupDescription>> {
+    let mut description = AuthorizedGroup::open(caller, GroupAction::Describe, group)?.description().await?;
+    if access::is_granted_by_join(caller, Operation::Describe, group) {
+        check_may_describe(caller, &caller.image(), &description)?;
+    }
+    description.offsets.clear();
+    Ok(description)
+}
+
 /// Resets the offsets of a group that has no members.
 pub(crate) async fn reset(caller: &Caller, reset: ResetOffsets) -> Result<()> {
     let group = Arc::clone(&reset.group);
-    let authorized = AuthorizedGroup::open(caller, "reset", &group)?;
+    let authorized = AuthorizedGroup::open(caller, GroupAction::Reset, &group)?;
     let moved = reset.offsets.iter().map(|offset| offset.partition);
-    check_partitions(caller, moved.chain(reset.forget.iter().copied()))?;
+    check_partitions(caller, Operation::Read, moved.chain(reset.forget.iter().copied()))?;
     topic::ensure_offsets_topic(&*caller.context.metadata).await?;
     tracing::info!(%group, principal = caller.principal, "resetting a group's offsets");
     match authorized.send(Request::ResetOffsets(reset)).await? {
@@ -187,11 +201,13 @@ pub(crate) async fn reset(caller: &Caller, reset: ResetOffsets) -> Result<()> {
     }
 }
 
-/// Deletes a group without members. The caller must be allowed to consume every topic it has offsets for.
+/// Deletes a group without members. With the role `join`, the caller must also be allowed to consume every topic it has offsets for.
 pub(crate) async fn delete(caller: &Caller, group: &str) -> Result<()> {
-    let authorized = AuthorizedGroup::open(caller, "delete", group)?;
-    let description = authorized.description().await?;
-    check_partitions(caller, description.offsets.iter().map(|(id, _)| *id))?;
+    let authorized = AuthorizedGroup::open(caller, GroupAction::Delete, group)?;
+    if access::is_granted_by_join(caller, Operation::Delete, group) {
+        let description = authorized.description().await?;
+        check_partitions(caller, Operation::Read, description.offsets.iter().map(|(id, _)| *id))?;
+    }
     match authorized.send(Request::DeleteGroup { group: group.into() }).await? {
         Response::Done => {
             tracing::info!(group, principal = caller.principal, "group deleted");
@@ -207,11 +223,15 @@ fn check_group_name(group: &str) -> Result<()> {
     group_name::check_len(group).map_err(|error| RequestError::invalid(error.to_string()))
 }
 
-fn check_partitions(caller: &Caller, partitions: impl IntoIterator<Item = TopicPartition>) -> Result<()> {
+fn check_partitions(
+    caller: &Caller,
+    operation: Operation,
+    partitions: impl IntoIterator<Item = TopicPartition>,
+) -> Result<()> {
     let mut seen = BTreeSet::new();
     for id in partitions {
         if seen.insert(id.topic) {
-            access::check_partition(caller, Operation::Consume, id)?;
+            access::check_partition(caller, operation, id)?;
         }
     }
     Ok(())
@@ -221,10 +241,9 @@ fn check_partitions(caller: &Caller, partitions: impl IntoIterator<Item = TopicP
 fn check_may_describe(caller: &Caller, image: &Image, group: &GroupDescription) -> Result<()> {
     let committed = group.offsets.iter().filter_map(|(id, _)| image.topic(id.topic)).map(|topic| &topic.name);
     let mut names = group.summary.topics.iter().chain(committed);
-    match names.find(|name| !access::may_describe(image, &caller.principal, name)) {
-        Some(name) => Err(access::describe_denied(&caller.principal, name)),
-        None => Ok(()),
-    }
+    names.try_for_each(|name| {
+        access::check(image, &caller.principal, Operation::Describe, Resource::Topic(name))
+    })
 }
 
 fn may_describe_id(caller: &Caller, image: &Image, topic: TopicId) -> bool {

@@ -2,21 +2,16 @@
 
 use std::time::Duration;
 
-use quire_engine::controller::image::Operation;
 use quire_protocol::ErrorCode;
 
 use super::caller::Caller;
 use crate::cluster;
 use crate::error::RequestError;
-use crate::tls::certificates::ADMINISTRATOR;
 use crate::tls::token::JoinToken;
 
 pub(crate) async fn create_token(caller: &Caller, age: Duration) -> Result<JoinToken, RequestError> {
     let (context, principal) = (&caller.context, &caller.principal);
-    let image = context.metadata.image();
-    let is_given =
-        image.acls().any(|acl| acl.operation == Operation::Administer && acl.principal == *principal);
-    if principal != ADMINISTRATOR && !is_given {
+    if !context.metadata.image().acls().is_named_administrator(principal) {
         let message = format!("{principal} is no administrator, and may not let brokers into the cluster");
         return Err(RequestError::new(ErrorCode::NotAuthorized, message));
     }

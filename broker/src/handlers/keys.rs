@@ -2,12 +2,11 @@
 
 use std::num::NonZeroU32;
 
-use quire_engine::controller::image::Operation;
 use quire_protocol::batch::{Header, RecordView};
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, TopicPartition, limits};
 use quire_storage::{KeyLookupError, KeyRecords};
 
-use super::access;
+use super::access::{self, Operation};
 use super::authorized::ReadablePartition;
 use super::caller::Caller;
 use super::reading::readable_end;
@@ -40,7 +39,7 @@ pub(crate) struct KeyPage {
 
 /// Fails if the caller may not consume the topic, the topic has no key index, or this broker may lack acknowledged records.
 pub(crate) async fn read_key(caller: &Caller, query: KeyQuery) -> Result<KeyPage, RequestError> {
-    access::check_partition(caller, Operation::Consume, query.partition)?;
+    access::check_partition(caller, Operation::Read, query.partition)?;
     if query.key.len() > limits::LOOKUP_KEY_BYTES_MAX {
         let (length, limit) = (query.key.len(), limits::LOOKUP_KEY_BYTES_MAX);
         return Err(RequestError::invalid(format!("a key of {length} bytes exceeds the limit of {limit}")));

@@ -249,6 +249,6 @@ fn has_same_access(before: &Image, now: &Image) -> bool {
     let [users_before, users_now] = [before, now]
         .map(|image| image.logins().users().map(|user| (&user.name, user.series, &user.password)));
     (Arc::ptr_eq(before.logins(), now.logins()) || users_before.eq(users_now))
-        && before.acls().eq(now.acls())
+        && before.acls() == now.acls()
         && before.revoked_serials().eq(now.revoked_serials())
 }

@@ -4,8 +4,8 @@ use quire_protocol::frame::FrameHeader;
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition};
 use quire_storage::Residency;
 
-use super::access;
-use super::authorized::ReadablePartition;
+use super::access::{self, Operation, Resource};
+use super::authorized::AuthorizedPartition;
 use super::caller::Caller;
 use super::reading::readable_end;
 use crate::clock::{Clock, SystemClock};
@@ -43,7 +43,7 @@ pub(crate) struct OffsetFinder<'a> {
 }
 
 impl<'a> OffsetFinder<'a> {
-    /// Fails if the caller has no permission on the topic.
+    /// Fails if the caller may not describe the topic.
     pub(crate) fn open(caller: &'a Caller, topic: TopicId) -> Result<OffsetFinder<'a>> {
         check_topic_exists(caller, topic)?;
         Ok(OffsetFinder { caller, topic })
@@ -67,7 +67,8 @@ impl<'a> OffsetFinder<'a> {
     }
 }
 
-impl ReadablePartition<'_> {
+/// Every permission on a topic reveals its offsets.
+impl<P> AuthorizedPartition<'_, P> {
     /// Fails on a follower, and on a new leader whose high watermark is not confirmed yet.
     pub(crate) fn check_end_known(&self) -> Result<()> {
         check_end_known(&self.handle)
@@ -124,10 +125,10 @@ impl From<RequestError> for ListedOffset {
 fn check_topic_exists(caller: &Caller, topic: TopicId) -> Result<()> {
     let image = caller.image();
     match image.topic(topic) {
-        Some(known) if !access::may_describe(&image, &caller.principal, &known.name) => {
-            Err(access::describe_denied(&caller.principal, &known.name))
+        Some(known) => {
+            access::check(&image, &caller.principal, Operation::Describe, Resource::Topic(&known.name))
         }
-        _ => Ok(()),
+        None => Ok(()),
     }
 }
 

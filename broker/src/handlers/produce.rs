@@ -2,7 +2,6 @@
 
 use bytes::BytesMut;
 use metrics::Counter;
-use quire_engine::controller::image::Operation;
 use quire_engine::producer::UnknownProducerPolicy;
 use quire_protocol::batch::{BatchError, BatchHeader, HEADER_LEN, Numbering, TimestampType};
 use quire_protocol::condition::{AppendCondition, ConditionalAttempt};
@@ -11,6 +10,7 @@ use quire_protocol::{ErrorCode, LeaderEpoch, limits};
 use tokio::io::AsyncRead;
 use tokio::time::timeout;
 
+use super::access::Operation;
 pub(crate) use super::access::StreamPermission;
 use super::authorized::WritablePartition;
 use super::caller::Caller;
@@ -46,7 +46,7 @@ pub(crate) fn open_stream<'a>(
     to: &ProduceHeader,
     condition: Option<Box<ConditionalAttempt>>,
 ) -> Result<(Appender<'a>, StreamPermission<'a>, Opened), RequestError> {
-    let permission = StreamPermission::acquire(caller, Operation::Produce, to.partition)?;
+    let permission = StreamPermission::acquire(caller, Operation::Write, to.partition)?;
     let partition = caller.context.partitions.leader_replica(to.partition)?;
     let mut opened = admit(&partition, to)?;
     if let Some(attempt) = &condition {

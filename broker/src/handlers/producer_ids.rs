@@ -3,11 +3,11 @@
 
 use std::ops::Range;
 
-use quire_engine::controller::image::{Acl, Operation};
 use quire_engine::controller::{Request, Response};
 use quire_protocol::{ErrorCode, ProducerId};
 use tokio::sync::Mutex;
 
+use super::access::{self, Operation, Resource};
 use super::caller::Caller;
 use super::context::Context;
 use crate::error::RequestError;
@@ -24,9 +24,11 @@ pub(crate) async fn next_id(caller: &Caller) -> Result<ProducerId, RequestError>
     caller.context.producer_ids.next(&caller.context).await
 }
 
-/// As [`next_id`], but only for a caller that may produce to some topic, as Kafka requires.
+/// As [`next_id`], but only for a caller that may produce to some topic or has IdempotentWrite, as Kafka requires.
 pub(crate) async fn next_id_if_producer(caller: &Caller) -> Result<ProducerId, RequestError> {
-    match is_producer(caller) {
+    match is_producer(caller)
+        || access::authorize(caller, Operation::IdempotentWrite, Resource::Cluster).is_ok()
+    {
         true => next_id(caller).await,
         false => Err(RequestError::new(ErrorCode::NotAuthorized, "no permission to produce")),
     }
@@ -34,12 +36,7 @@ pub(crate) async fn next_id_if_producer(caller: &Caller) -> Result<ProducerId, R
 
 /// Whether the caller may produce to at least one topic.
 pub(crate) fn is_producer(caller: &Caller) -> bool {
-    let (image, principal) = (caller.image(), caller.principal.as_str());
-    let is_granted = |acl: &Acl| {
-        acl.operation == Operation::Produce
-            && [principal, Acl::WILDCARD_PRINCIPAL].contains(&acl.principal.as_str())
-    };
-    image.is_allowed(principal, Operation::Produce, "") || image.acls().any(is_granted)
+    caller.image().acls().may_write_some_topic(&caller.principal)
 }
 
 impl ProducerIds {

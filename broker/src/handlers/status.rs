@@ -4,14 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use quire_engine::controller::image::{Image, Operation};
+use quire_engine::controller::image::Image;
 use quire_engine::controller::rolling;
 use quire_engine::controller::usage::DiskSpace;
 use quire_protocol::{BrokerId, ErrorCode, PartitionIndex, TopicPartition};
 
+use super::access::{self, Operation, Resource};
 use super::caller::Caller;
 use super::context::Context;
-use super::{access, resources};
+use super::resources;
 use crate::controller::raft::progress::{ProgressError, QuorumProgress};
 use crate::error::{RequestError, Result};
 use crate::findings::Finding;
@@ -59,7 +60,7 @@ pub(crate) struct SuspectReplica {
 }
 
 pub(crate) async fn status(caller: &Caller) -> Result<Status> {
-    access::authorize(caller, Operation::Administer, "")?;
+    access::authorize(caller, Operation::Describe, Resource::Cluster)?;
     let context = &caller.context;
     let disk = resources::disk_space(context).await;
     resources::update_findings(context, disk);
@@ -80,7 +81,7 @@ pub(crate) async fn status(caller: &Caller) -> Result<Status> {
 
 /// Describes the replication of the metadata log, from the active controller's point of view.
 pub(crate) async fn quorum_progress(caller: &Caller) -> Result<QuorumProgress> {
-    access::authorize(caller, Operation::Administer, "")?;
+    access::authorize(caller, Operation::Describe, Resource::Cluster)?;
     caller.context.cluster.quorum_progress().await.map_err(|error| {
         let code = match error {
             ProgressError::NoLeader(_) => ErrorCode::Unavailable,
@@ -90,15 +91,15 @@ pub(crate) async fn quorum_progress(caller: &Caller) -> Result<QuorumProgress> {
     })
 }
 
-/// Returns the path of the data directory. Only administrators may see it.
+/// Returns the path of the data directory. It needs Describe on the cluster.
 pub(crate) fn data_dir(caller: &Caller) -> Result<PathBuf> {
-    access::authorize(caller, Operation::Administer, "")
+    access::authorize(caller, Operation::Describe, Resource::Cluster)
         .map(|()| caller.context.settings.broker.data_dir.clone())
 }
 
 /// Returns any reason why a rolling restart must wait, and warnings about what any stop would interrupt.
 pub(crate) async fn check_safe_to_stop(caller: &Caller) -> Result<(Option<String>, Vec<String>)> {
-    access::authorize(caller, Operation::Administer, "")?;
+    access::authorize(caller, Operation::Describe, Resource::Cluster)?;
     let Context { cluster, metadata, .. } = &*caller.context;
     let waiting_for = cluster.check_safe_to_stop().await.err();
     Ok((waiting_for, rolling::restart_warnings(&metadata.image(), &metadata.quorum().voters)))

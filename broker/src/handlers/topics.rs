@@ -4,14 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quire_engine::SplitMix64;
-use quire_engine::controller::image::{Operation, Topic};
+use quire_engine::controller::image::Topic;
 use quire_engine::controller::{AlterTopic, Controller, CreateTopic, Image, Request, Response};
 use quire_engine::machine::ReplicatedMachine;
 use quire_protocol::topic_config::kafka::REQUESTED;
 use quire_protocol::{BrokerId, ErrorCode, Timestamp, TopicId, is_internal_topic, limits};
 use tokio::time::timeout;
 
-use super::access;
+use super::access::{self, Operation, Resource};
 use super::caller::Caller;
 use super::context::Context;
 use crate::error::{RequestError, unexpected_response};
@@ -20,9 +20,14 @@ use crate::metadata_log::ProposeError;
 /// How long to wait for other brokers to open new partitions. A broker that has just died never does.
 const OPEN_WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// Returns the topic that the caller wants to change, if it exists. Fails if the caller may not manage this name.
-pub(crate) fn find_for_admin(caller: &Caller, name: &str) -> Result<Option<Arc<Topic>>, RequestError> {
-    access::authorize(caller, Operation::Manage, name).map(|()| caller.image().topic_named(name).cloned())
+/// Returns the topic that the caller wants to change, if it exists. Fails if the caller may not perform the operation on this name.
+pub(crate) fn find_for_admin(
+    caller: &Caller,
+    operation: Operation,
+    name: &str,
+) -> Result<Option<Arc<Topic>>, RequestError> {
+    access::authorize(caller, operation, Resource::Topic(name))
+        .map(|()| caller.image().topic_named(name).cloned())
 }
 
 /// Creates a topic; returns when its partitions can be used.
@@ -37,7 +42,7 @@ pub(crate) async fn create_with_replicas(
     chosen: Option<Vec<Vec<BrokerId>>>,
 ) -> Result<Arc<Topic>, RequestError> {
     let context = &caller.context;
-    access::authorize(caller, Operation::Manage, &topic.name)?;
+    access::authorize(caller, Operation::Create, Resource::Topic(&topic.name))?;
     reject_internal(&topic.name, "is made by the brokers when it is needed")?;
     let validate_only = topic.validate_only;
     let request = match chosen {
@@ -86,8 +91,13 @@ pub(crate) async fn add_partitions(
 }
 
 fn check_alteration(caller: &Caller, alter: &AlterTopic) -> Result<(), RequestError> {
-    access::authorize(caller, Operation::Manage, &alter.name)?;
+    let topic = Resource::Topic(&alter.name);
+    // An empty alteration also returns the topic, so it needs a permission too.
+    if alter.partitions.is_none() || !alter.set_config.is_empty() || !alter.unset_config.is_empty() {
+        access::authorize(caller, Operation::AlterConfigs, topic)?;
+    }
     if alter.partitions.is_some() {
+        access::authorize(caller, Operation::Alter, topic)?;
         reject_internal(&alter.name, "cannot get more partitions: groups are placed by their number")?;
     }
     let altered = alter.set_config.keys().chain(&alter.unset_config);
@@ -108,7 +118,7 @@ async fn propose_and_open(caller: &Caller, request: Request) -> Result<Arc<Topic
 
 /// Deletes a topic. Its records are unreadable when this returns; its files are removed later.
 pub(crate) async fn delete(caller: &Caller, name: &str) -> Result<(), RequestError> {
-    access::authorize(caller, Operation::Manage, name)?;
+    access::authorize(caller, Operation::Delete, Resource::Topic(name))?;
     reject_internal(name, "holds every group's offsets; delete groups by themselves: quire group delete")?;
     let response = propose(&caller.context, Request::DeleteTopic { name: name.to_owned() }).await?;
     match response {

@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 
 use futures_util::future::join_all;
-use quire_engine::controller::image::Operation;
 use quire_protocol::{ErrorCode, Offset, PartitionIndex, TopicId, TopicPartition, limits};
 use tokio::time::timeout;
 
+use super::access::{self, Operation, Resource};
 use super::caller::Caller;
-use super::{access, offsets, topics};
+use super::{offsets, topics};
 use crate::error::{RequestError, Result};
 use crate::shard::PartitionHandle;
 
@@ -27,14 +27,14 @@ pub(crate) enum TrimPoint {
 }
 
 /// Returns the new log starts after the local deletion; partitions fail independently. With `validate_only`
-/// nothing is deleted. Fails if the topic is unknown or internal, or the caller may not manage it.
+/// nothing is deleted. Fails if the topic is unknown or internal, or the caller may not delete it.
 pub(crate) async fn trim(caller: &Caller, request: TrimRequest) -> Result<Vec<Result<Offset, RequestError>>> {
     let topic = request.topic;
     let image = caller.image();
     let Some(known) = image.topic(topic) else {
         return Err(RequestError::new(ErrorCode::UnknownTopic, format!("no topic has the id {topic}")));
     };
-    access::authorize(caller, Operation::Manage, &known.name)?;
+    access::authorize(caller, Operation::Delete, Resource::Topic(&known.name))?;
     topics::reject_internal(&known.name, "cannot be trimmed: committed offsets would be lost")?;
     reject_duplicates(&request.before)?;
     if !request.validate_only {

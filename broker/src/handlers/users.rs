@@ -4,13 +4,12 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use quire_engine::controller::Feature;
-use quire_engine::controller::image::Operation;
 use quire_engine::controller::logins::{
     IssuedCertificate, LoginRequest, ScramCredential, ScramMechanism, Series, User, UserChange,
 };
 use quire_protocol::{ErrorCode, limits};
 
-use super::access;
+use super::access::{self, Operation, Resource};
 use super::caller::Caller;
 use crate::cluster::certificates::SignedCert;
 use crate::error::{RequestError, Result};
@@ -40,7 +39,7 @@ pub(crate) async fn certify_key(caller: &Caller, name: &str, key: &[u8]) -> Resu
 }
 
 pub(crate) async fn set_password(caller: &Caller, name: &str, password: String) -> Result<()> {
-    access::authorize(caller, Operation::Administer, "")?;
+    access::authorize(caller, Operation::Alter, Resource::Cluster)?;
     if password.is_empty()
         || password.len() > limits::PASSWORD_BYTES_MAX
         || password.contains(char::is_control)
@@ -81,7 +80,7 @@ pub(crate) async fn delete_credential(caller: &Caller, name: &str, mechanism: Sc
 
 /// Checks the caller's permission and the brokers' level: an older controller cannot decode the change.
 pub(crate) fn authorize_credential_change(caller: &Caller) -> Result<()> {
-    access::authorize(caller, Operation::Administer, "")?;
+    access::authorize(caller, Operation::Alter, Resource::Cluster)?;
     if caller.context.metadata.supports(Feature::ScramCredentials) {
         return Ok(());
     }
@@ -93,7 +92,7 @@ pub(crate) fn authorize_credential_change(caller: &Caller) -> Result<()> {
 
 /// Checks that the caller may see the quotas of users, of which there are none.
 pub(crate) fn authorize_describe_quotas(caller: &Caller) -> Result<()> {
-    access::authorize(caller, Operation::Administer, "")
+    access::authorize(caller, Operation::Alter, Resource::Cluster)
 }
 
 /// Invalidates a user's certificates and password.
@@ -107,7 +106,7 @@ pub(crate) async fn delete(caller: &Caller, name: &str) -> Result<()> {
 
 /// Lists all users, sorted by name.
 pub(crate) fn list(caller: &Caller) -> Result<Vec<Arc<User>>> {
-    access::authorize(caller, Operation::Administer, "")?;
+    access::authorize(caller, Operation::Describe, Resource::Cluster)?;
     Ok(caller.image().logins().users().cloned().collect())
 }
 
@@ -119,7 +118,7 @@ async fn sign_certificate(
     series: Series,
     key: &[u8],
 ) -> Result<(SignedCert, IssuedCertificate)> {
-    access::authorize(caller, Operation::Administer, "")?;
+    access::authorize(caller, Operation::Alter, Resource::Cluster)?;
     let key =
         PublicKey::from_bytes(key).ok_or_else(|| RequestError::invalid("the key is not a point of P-256"))?;
     let signed = caller.context.certificates.sign_client(Subject::client(name, series), key).await?;
@@ -128,7 +127,7 @@ async fn sign_certificate(
 }
 
 async fn update_user(caller: &Caller, name: &str, change: UserChange, done: &str) -> Result<()> {
-    access::authorize(caller, Operation::Administer, "")?;
+    access::authorize(caller, Operation::Alter, Resource::Cluster)?;
     caller.context.certificates.propose_login_change(LoginRequest::User(name.to_owned(), change)).await?;
     tracing::info!(user = name, by = caller.principal, "{done}");
     Ok(())

@@ -117,7 +117,7 @@ async fn permission_covers_its_operation_and_prefix_until_revoked() -> Result<()
     assert_eq!(
         rejected.message,
         "\"anonymous\" may not produce to topic \"flights\"; an administrator grants the permission with: \
-         quire acl add anonymous produce --prefix flights"
+         quire acl add anonymous produce --topic flights"
     );
     admin.rpc(change_acl_request(AclOperation::Manage, "own.", false)).await?;
     anonymous.create_topic("own.things", &[]).await?;

@@ -254,16 +254,16 @@ async fn every_group_request_needs_join_permission() -> Result<()> {
     let reset = control::ResetOffsetsRequest { group: GROUP.into(), ..Default::default() };
     let reset = request::Body::ResetOffsets(reset);
     let delete = request::Body::DeleteGroup(control::DeleteGroupRequest { group: GROUP.into() });
-    for (body, what) in [
-        (find_coordinator_request(GROUP), "join"),
-        (request::Body::GroupHeartbeat(join_heartbeat("m2", &[TOPIC])), "join"),
-        (request::Body::GroupHeartbeat(member_heartbeat("m1", joined.member_epoch)), "join"),
-        (simple(), "commit offsets of"),
-        (commit_request(topic, "m1", joined.member_epoch), "commit offsets of"),
-        (fetch.clone(), "look at"),
-        (describe_request(), "look at"),
-        (reset, "reset"),
-        (delete.clone(), "delete"),
+    for (body, what, permission) in [
+        (find_coordinator_request(GROUP), "join", "member"),
+        (request::Body::GroupHeartbeat(join_heartbeat("m2", &[TOPIC])), "join", "member"),
+        (request::Body::GroupHeartbeat(member_heartbeat("m1", joined.member_epoch)), "join", "member"),
+        (simple(), "commit offsets of", "read"),
+        (commit_request(topic, "m1", joined.member_epoch), "commit offsets of", "member"),
+        (fetch.clone(), "look at", "describe"),
+        (describe_request(), "look at", "describe"),
+        (reset, "reset", "read"),
+        (delete.clone(), "delete", "delete"),
     ] {
         let response::Body::Error(error) = anonymous.rpc(body.clone()).await? else {
             bail!("{body:?} is accepted")
@@ -271,7 +271,7 @@ async fn every_group_request_needs_join_permission() -> Result<()> {
         ensure!(error.error_code() == ErrorCode::NotAuthorized, "{body:?}");
         let reported = format!(
             "\"anonymous\" may not {what} group \"billing\"; an administrator grants the permission with: \
-             quire acl add anonymous join --group billing"
+             quire acl add anonymous {permission} --exact-group billing"
         );
         ensure!(error.message == reported, "{}", error.message);
     }
@@ -312,7 +312,7 @@ async fn joining_needs_group_and_topic_permissions() -> Result<()> {
     ensure!(
         rejected.message
             == "\"anonymous\" may not consume topic \"flights\"; an administrator grants the permission with: \
-                quire acl add anonymous consume --prefix flights",
+                quire acl add anonymous consume --topic flights",
         "{}",
         rejected.message
     );

@@ -423,14 +423,12 @@ impl Admin {
         Ok(())
     }
 
-    /// Lists all permissions.
+    /// Lists the permissions on prefixes. [`Admin::list_permissions`] also has the other entries, such as denials.
     ///
     /// # Errors
-    /// If the principal is not an administrator, or the request fails.
+    /// If the client may not describe the cluster, or the request fails.
     pub async fn list_acls(&self) -> Result<Vec<Acl>, Error> {
-        let (answer, _) = ask!(self, "list permissions", ListAcls, control::ListAclsRequest {});
-        // Skips operations that this version does not know.
-        Ok(answer.acls.into_iter().filter_map(decode_acl).collect())
+        Ok(self.list_permissions().await?.acls)
     }
 }
 
@@ -528,7 +526,7 @@ impl From<Acl> for control::Acl {
     }
 }
 
-fn decode_acl(acl: control::Acl) -> Option<Acl> {
+pub(super) fn decode_acl(acl: control::Acl) -> Option<Acl> {
     let operation = match acl.operation() {
         control::AclOperation::Produce => AclOperation::Produce,
         control::AclOperation::Consume => AclOperation::Consume,

@@ -11,6 +11,7 @@ macro_rules! ask {
     }};
 }
 
+mod acls;
 mod all_groups;
 mod cluster;
 mod defaults;
@@ -29,6 +30,7 @@ use quire_protocol::rpc::control::{self, request, response};
 use quire_protocol::topic_config::KEY_INDEX;
 use quire_protocol::{BrokerId, LeaderEpoch, Offset, PartitionIndex, TopicId};
 
+pub use acls::{AclCheck, Permissions};
 pub use all_groups::{GroupReports, RecordAges};
 pub use cluster::{
     Acl, AclOperation, BrokerState, BrokerStatus, ClusterReport, ClusterStatus, PartitionMove,

@@ -52,7 +52,7 @@ pub(super) async fn create_or_check(
                 created => created.map(drop),
             };
         }
-        // The broker's message advises the permission to consume.
+        // The broker's message advises a permission that does not allow producing.
         Err(error) if error.code() == Some(ErrorCode::NotAuthorized) => {
             let user = client.principal();
             let message = format!(

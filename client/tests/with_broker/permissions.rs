@@ -68,7 +68,7 @@ async fn joining_needs_join_and_consume_permissions() {
     two.grant(AclOperation::Consume, "t").await;
     let message = join_error(&two.guest, "billing").await;
     let missing = "\"anonymous\" may not join group \"billing\"; an administrator grants the permission with: \
-                   quire acl add anonymous join --group billing";
+                   quire acl add anonymous member --exact-group billing";
     assert!(message.contains(missing), "{message}");
     let described = two.guest.admin().describe_group("billing").await.expect_err("it may not know");
     assert_eq!(described.code(), Some(ErrorCode::NotAuthorized), "{described}");
@@ -77,7 +77,7 @@ async fn joining_needs_join_and_consume_permissions() {
     two.admin.admin().remove_acl(AdminAndGuest::acl(AclOperation::Consume, "t")).await.expect("taken away");
     let message = join_error(&two.guest, "billing").await;
     let missing = "\"anonymous\" may not consume topic \"t\"; an administrator grants the permission with: \
-                   quire acl add anonymous consume --prefix t";
+                   quire acl add anonymous consume --topic t";
     assert!(message.contains(missing), "{message}");
 
     two.grant(AclOperation::Consume, "t").await;
@@ -143,9 +143,9 @@ async fn worker_pool_needs_its_permissions_at_the_start_and_ends_without_them() 
     two.grant(AclOperation::Join, "").await;
     let member = member_builder(&two.guest, "g").session_timeout(Duration::from_secs(3));
     let start = || member.clone().workers(1).start(async |_| Ok(()));
-    for operation in [AclOperation::Manage, AclOperation::Produce] {
+    for (operation, flag) in [(AclOperation::Manage, "--prefix"), (AclOperation::Produce, "--topic")] {
         let message = start().await.expect_err("it may not produce").to_string();
-        assert!(message.contains("quire acl add anonymous produce --prefix g.dead"), "{message}");
+        assert!(message.contains(&format!("quire acl add anonymous produce {flag} g.dead")), "{message}");
         two.grant(operation, "g.dead").await;
     }
     let pool = start().await.expect("it starts");

@@ -3,7 +3,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from harness.quire import Quire
-from programs import builds, capturing, counting, describing, invoicing, mirroring
+from programs import builds, capturing, counting, describing, invoicing, mirroring, permitting
 from tools import operators
 
 from . import clients, logins
@@ -53,6 +53,13 @@ PROGRAMS = [
         "copies records in a group; with `modify-topic-configs`, a restart alters only the changed setting",
         builds.spring,
         invoicing.invoice_and_declare,
+    ),
+    Program(
+        "kafka-acls",
+        "kafka-acls of Kafka 4.4.0",
+        "adds, lists and removes entries together with `quire acl`; on the cluster, a consumer reads with them and is refused a reset",
+        permitting.tool,
+        permitting.manage,
     ),
     Program("quix", "Quix Streams 3.28.1 on librdkafka 2.12", COUNTS, builds.quix, counting.count),
     Program("faststream", "FastStream 0.7.8 on librdkafka 2.16", INVOICES, builds.faststream, invoicing.invoice),

@@ -10,13 +10,19 @@ from harness.quire import Dev, Standalone
 
 from .connection import offered
 from .dialogue import Dialogue
-from .scripts import batches, consumer_groups, descriptions, groups, logins, odd, operators, records, settings, topics, users
+from .scripts import acls, batches, consumer_groups, descriptions, groups, logins, odd, operators, records, settings, topics, users
 from .shapes import UNLISTED
 
 SCRIPTS = topics.SCRIPTS + settings.SCRIPTS + records.SCRIPTS + groups.SCRIPTS + batches.SCRIPTS
 SCRIPTS += consumer_groups.SCRIPTS
 SCRIPTS += odd.SCRIPTS + logins.SCRIPTS + users.SCRIPTS
 SCRIPTS += operators.SCRIPTS + descriptions.SCRIPTS
+SCRIPTS += acls.SCRIPTS
+# Lets Kafka store ACLs. The scripts' client may do everything, as with `quire dev`.
+WITH_ACLS = """
+authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer
+super.users=User:ANONYMOUS
+"""
 # Gives Kafka a second listener, with SASL.
 WITH_LOGINS = """
 listeners=PLAINTEXT://{{address}},CONTROLLER://{{controller}},SASL_PLAINTEXT://{sasl}
@@ -105,7 +111,7 @@ def explains(row, difference):
 def run(_, folder, report):
     sasl = tcp_address()
     with (
-        apache_kafka(folder / "apache", more_properties=WITH_LOGINS.format(sasl=sasl)) as kafka,
+        apache_kafka(folder / "apache", more_properties=WITH_ACLS + WITH_LOGINS.format(sasl=sasl)) as kafka,
         Dev(folder / "oracle") as quire,
         QuireWithLogins(folder / "oracle-logins") as second,
     ):

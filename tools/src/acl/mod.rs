@@ -1,209 +1,152 @@
-//! `quire acl`: grants, lists and revokes permissions.
+//! `quire acl`: grants, denies, lists, checks and revokes permissions.
 
+mod check;
+mod operation;
+mod permission;
 pub mod spelling;
 
-use clap::{Args, Subcommand, ValueEnum};
+use clap::Subcommand;
+use quire_client::acl::{AclBinding, PermissionType, ResourceType};
 use quire_client::{Acl, AclOperation, Client};
 use quire_command::choice::ClusterChoice;
-use quire_command::cluster::users::{describe_acl, describe_resources, operation_name, resource_kind};
+use quire_command::cluster::users::{operation_name, permission_rows};
 use quire_command::connect;
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::JsonArg;
-use quire_command::output::{self, Align, Palette, Table, shell_quote};
+use quire_command::output::{self, Align, Palette, Table};
 use serde::Serialize;
+
+pub use check::CheckArgs;
+pub use operation::PermissionOperation;
+pub use permission::{Permission, PermissionArgs};
 
 /// What to do with permissions.
 #[derive(Debug, Subcommand)]
 pub enum AclCommand {
-    /// Grant a permission
+    /// Grant a permission, or deny it
     Add(PermissionArgs),
     /// List all permissions
     List(JsonArg),
-    /// Revoke a permission
+    /// Show why a user is allowed or refused an operation
+    Check(CheckArgs),
+    /// Revoke a permission, or lift a denial
     Remove(PermissionArgs),
-}
-
-/// A permission.
-#[derive(Debug, Args)]
-pub struct PermissionArgs {
-    /// A user's name, or '*' for all clients, anonymous ones included
-    principal: String,
-    /// What it may do
-    operation: PermissionOperation,
-    /// With topics whose names begin with this [default: all topics]
-    #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
-    prefix: Option<String>,
-    /// With groups whose names begin with this, where the operation is 'join' [default: all groups]
-    #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
-    group: Option<String>,
-    /// With all topics
-    #[arg(long, conflicts_with_all = ["prefix", "group", "all_groups"])]
-    all_topics: bool,
-    /// With all groups, where the operation is 'join'
-    #[arg(long, conflicts_with_all = ["prefix", "group"])]
-    all_groups: bool,
-    #[command(flatten)]
-    output: JsonArg,
-}
-
-/// What a permission allows.
-#[derive(Debug, Clone, Copy, ValueEnum)]
-pub enum PermissionOperation {
-    /// Append records
-    Produce,
-    /// Read records
-    Consume,
-    /// Join groups, commit their offsets, describe, reset and delete them; members also need 'consume' on the topics
-    Join,
-    /// Create, alter and delete topics
-    Manage,
-    /// Everything, including cluster operations
-    Administer,
-}
-
-impl From<PermissionOperation> for AclOperation {
-    fn from(operation: PermissionOperation) -> AclOperation {
-        match operation {
-            PermissionOperation::Produce => AclOperation::Produce,
-            PermissionOperation::Consume => AclOperation::Consume,
-            PermissionOperation::Join => AclOperation::Join,
-            PermissionOperation::Manage => AclOperation::Manage,
-            PermissionOperation::Administer => AclOperation::Administer,
-        }
-    }
-}
-
-impl PermissionArgs {
-    /// Returns the permission with its principal validated and its prefix normalized.
-    fn acl(&self) -> Result<Acl, Failure> {
-        let typed = self.verbatim_acl()?;
-        spelling::check_principal(&typed.principal)?;
-        let prefix = match (&self.prefix, &self.group) {
-            (Some(given), _) => spelling::parse_prefix(given, "--prefix", "--all-topics")?,
-            (_, Some(given)) => spelling::parse_prefix(given, "--group", "--all-groups")?,
-            (None, None) => "",
-        };
-        Ok(Acl { prefix: prefix.to_owned(), ..typed })
-    }
-
-    /// Returns the permission to remove. A misspelled one, added through the API or an older version, matches
-    /// verbatim.
-    async fn find_existing_acl(&self, client: &Client, typed: Acl) -> Result<Acl, Failure> {
-        let is_empty = self.prefix.as_ref().or(self.group.as_ref()).is_some_and(String::is_empty);
-        let meant = self.acl();
-        if !is_empty && meant.as_ref() != Ok(&typed) && client.admin().list_acls().await?.contains(&typed) {
-            return Ok(typed);
-        }
-        meant
-    }
-
-    fn verbatim_acl(&self) -> Result<Acl, Failure> {
-        let operation = AclOperation::from(self.operation);
-        let is_all_of_other = if operation == AclOperation::Join { self.all_topics } else { self.all_groups };
-        if is_all_of_other {
-            let (operation, names) = (operation_name(operation), resource_kind(operation));
-            return Err(Failure::usage(format!("'{operation}' is a permission on {names}"))
-                .hint(format!("use --all-{names}")));
-        }
-        let (prefix, other) = match operation {
-            AclOperation::Join => (&self.group, &self.prefix),
-            _ => (&self.prefix, &self.group),
-        };
-        match other {
-            Some(other) => Err(self.wrong_prefix_flag(operation, other)),
-            None => Ok(Acl {
-                principal: self.principal.clone(),
-                operation,
-                prefix: prefix.clone().unwrap_or_default(),
-            }),
-        }
-    }
-
-    /// Returns the error for `--group` on a topic permission, or `--prefix` on a group permission.
-    fn wrong_prefix_flag(&self, operation: AclOperation, prefix: &str) -> Failure {
-        let (given, permission) = (shell_quote(prefix), operation_name(operation));
-        match operation {
-            AclOperation::Join => {
-                Failure::usage("'join' is a permission on groups, and --prefix selects topics")
-                    .hint(format!("name the groups: --group {given}"))
-            }
-            AclOperation::Administer => {
-                Failure::usage("'administer' is a permission on everything, and --group selects groups")
-                    .hint("leave out --group, or grant 'join'")
-            }
-            _ => Failure::usage(format!(
-                "'{permission}' is a permission on topics, and --group selects groups"
-            ))
-            .hint(format!("name the topics: --prefix {given}   or grant 'join'")),
-        }
-    }
 }
 
 /// Runs an `acl` subcommand.
 ///
 /// # Errors
-/// If the prefix flag does not fit the operation, a request fails, or the output cannot be written.
+/// If the flags do not fit the operation, a request fails, or the output cannot be written.
 pub async fn run(choice: &ClusterChoice, command: &AclCommand) -> Result<Exit, Failure> {
     let done = match command {
         AclCommand::Add(args) => {
-            let acl = args.acl()?;
-            let work = async |client: &Client| add(client, &acl, args.output.json).await;
+            let permission = args.permission()?;
+            let work = async |client: &Client| add(client, &permission, args.output.json).await;
             connect::with_client(choice, work).await
         }
         AclCommand::List(args) => {
             connect::with_client(choice, async |client: &Client| list(client, args.json).await).await
         }
+        AclCommand::Check(args) => {
+            let operations = args.operations()?;
+            let work = async |client: &Client| check::run(client, args, &operations).await;
+            return connect::with_client(choice, work).await;
+        }
         AclCommand::Remove(args) => {
-            let typed = args.verbatim_acl()?;
-            let work = async |client: &Client| {
-                remove(client, &args.find_existing_acl(client, typed).await?, args.output.json).await
-            };
-            connect::with_client(choice, work).await
+            args.check_flags()?;
+            connect::with_client(choice, async |client: &Client| remove(client, args).await).await
         }
     };
     done.map(|()| Exit::Done)
 }
 
-async fn add(client: &Client, acl: &Acl, json: bool) -> Result<(), Failure> {
-    client.admin().add_acl(acl.clone()).await?;
-    if json {
-        return output::print_json(&AclJson::from(acl));
-    }
-    output::print(&format!("{} may {}\n", acl.principal, describe_acl(acl)))
+async fn add(client: &Client, permission: &Permission, json: bool) -> Result<(), Failure> {
+    permission.grant(client).await?;
+    print_permission(permission, "", json)
 }
 
-async fn remove(client: &Client, acl: &Acl, json: bool) -> Result<(), Failure> {
-    client.admin().remove_acl(acl.clone()).await?;
-    if json {
-        return output::print_json(&AclJson::from(acl));
-    }
-    output::print(&format!("revoked: {} may {}\n", acl.principal, describe_acl(acl)))?;
-    output::note(match acl.operation {
-        AclOperation::Join => {
-            "members are refused at their next heartbeat, unless another permission allows it"
+async fn remove(client: &Client, args: &PermissionArgs) -> Result<(), Failure> {
+    let permission = args.find_existing(&client.admin().list_permissions().await?)?;
+    let (on_groups, only_denials) = match &permission {
+        Permission::Role(acl) => {
+            client.admin().remove_acl(acl.clone()).await?;
+            (acl.operation == AclOperation::Join, false)
         }
-        _ => "open streams end now, unless another permission allows them",
-    });
+        Permission::Entries(entries) => {
+            client.admin().remove_acl_bindings(entries).await?;
+            (
+                entries.iter().all(|entry| entry.resource_type == ResourceType::Group),
+                entries.iter().all(|entry| entry.permission == PermissionType::Deny),
+            )
+        }
+    };
+    print_permission(&permission, if only_denials { "lifted: " } else { "revoked: " }, args.output.json)?;
+    if !args.output.json && !only_denials {
+        output::note(match on_groups {
+            true => "members are refused at their next heartbeat, unless another permission allows it",
+            false => "open streams end now, unless another permission allows them",
+        });
+    }
     Ok(())
 }
 
-async fn list(client: &Client, json: bool) -> Result<(), Failure> {
-    let acls = client.admin().list_acls().await?;
-    if json {
-        return acls.iter().try_for_each(|acl| output::print_json(&AclJson::from(acl)));
+fn print_permission(permission: &Permission, label: &str, json: bool) -> Result<(), Failure> {
+    match permission {
+        _ if !json => permission
+            .sentences()
+            .iter()
+            .try_for_each(|sentence| output::print(&format!("{label}{sentence}\n"))),
+        Permission::Role(acl) => output::print_json(&AclJson::from(acl)),
+        Permission::Entries(entries) => {
+            entries.iter().try_for_each(|entry| output::print_json(&EntryJson::from(entry)))
+        }
     }
-    if acls.is_empty() {
+}
+
+async fn list(client: &Client, json: bool) -> Result<(), Failure> {
+    let permissions = client.admin().list_permissions().await?;
+    if json {
+        permissions.acls.iter().try_for_each(|acl| output::print_json(&AclJson::from(acl)))?;
+        return permissions.bindings.iter().try_for_each(|entry| output::print_json(&EntryJson::from(entry)));
+    }
+    let rows = permission_rows(&permissions);
+    if rows.is_empty() {
         output::note(
             "no permissions granted: only the administrator's profile may do anything   next: quire acl add",
         );
         return Ok(());
     }
     let mut table = Table::new(&[("PRINCIPAL", Align::Left), ("MAY", Align::Left), ("WITH", Align::Left)]);
-    for acl in &acls {
-        let operation = operation_name(acl.operation).to_owned();
-        table.row(vec![acl.principal.clone(), operation, describe_resources(acl)]);
+    for row in rows {
+        table.row(vec![row.principal, row.may, row.with]);
     }
     output::print(&table.render(Palette::stdout()))
+}
+
+/// An entry in Kafka's form. It has no `topic_prefix` or `group_prefix`, so that no script mistakes it for an allowed prefix.
+#[derive(Serialize)]
+struct EntryJson<'a> {
+    principal: &'a str,
+    principal_type: &'a str,
+    permission: &'static str,
+    operation: &'static str,
+    resource_type: &'static str,
+    pattern_type: &'static str,
+    name: &'a str,
+}
+
+impl<'a> From<&'a AclBinding> for EntryJson<'a> {
+    fn from(entry: &'a AclBinding) -> EntryJson<'a> {
+        EntryJson {
+            principal: &entry.principal,
+            principal_type: &entry.principal_type,
+            permission: entry.permission.name(),
+            operation: entry.operation.name(),
+            resource_type: entry.resource_type.name(),
+            pattern_type: entry.pattern_type.name(),
+            name: &entry.name,
+        }
+    }
 }
 
 #[derive(Serialize)]

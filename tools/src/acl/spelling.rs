@@ -34,6 +34,18 @@ pub fn parse_prefix<'a>(given: &'a str, flag: &str, all: &str) -> Result<&'a str
     }
 }
 
+/// Checks the exact name given to `flag`. `wider` names the flags that select several names.
+///
+/// # Errors
+/// If it is empty, or ends with `*` like a pattern.
+pub fn parse_name<'a>(given: &'a str, flag: &str, wider: &str) -> Result<&'a str, Failure> {
+    if given.is_empty() || given.ends_with('*') {
+        return Err(Failure::usage(format!("{flag} takes one exact name, not {}", shell_quote(given)))
+            .hint(format!("for several names: {wider}")));
+    }
+    Ok(given)
+}
+
 fn strip_label<'a>(label: &str, text: &'a str) -> Option<&'a str> {
     let (start, rest) = text.trim_start().split_at_checked(label.len())?;
     start.eq_ignore_ascii_case(label).then_some(rest)

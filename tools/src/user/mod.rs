@@ -6,7 +6,7 @@ pub(crate) mod password;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
-use quire_client::{Acl, AclOperation, Client, Timestamp, User};
+use quire_client::{Acl, Client, Timestamp, User};
 use quire_command::choice::ClusterChoice;
 use quire_command::cluster::users;
 use quire_command::failure::{Exit, Failure};
@@ -15,7 +15,7 @@ use quire_command::output::{self, Align, Palette, Table};
 use quire_command::{connect, time};
 use serde::Serialize;
 
-use crate::acl::{PermissionOperation, spelling};
+use crate::acl::{Permission, PermissionOperation, spelling};
 use crate::question;
 use destination::Destination;
 use password::Password;
@@ -56,7 +56,7 @@ Examples:
 pub struct CreateArgs {
     #[command(flatten)]
     user: NameArg,
-    /// A permission: produce, consume or manage with a prefix of topics, join with one of groups ('*' is all), or administer
+    /// A permission: produce, consume or manage with a prefix of topics, join or member with one of groups ('*' is all), view, or administer
     #[arg(long, value_name = "WHAT:PREFIX")]
     may: Vec<String>,
     /// Also set a password for Kafka's clients: asked for in a terminal, otherwise generated and shown once
@@ -161,11 +161,11 @@ async fn create(client: &Client, args: &CreateArgs) -> Result<(), Failure> {
     })?;
     output::note(&format!("created user {name}"));
     for permission in &permissions {
-        let added = client.admin().add_acl(permission.clone()).await;
+        let added = permission.grant(client).await;
         added.map_err(|error| {
             Failure::from(error).hint(format!("the user exists; grant the rest with: quire acl add {name}"))
         })?;
-        output::note(&format!("{name} may {}", users::describe_acl(permission)));
+        permission.sentences().iter().for_each(|sentence| output::note(sentence));
     }
     if permissions.is_empty() {
         output::note(&format!("next: quire acl add {name} consume --prefix TOPIC"));
@@ -192,17 +192,21 @@ async fn set_password(client: &Client, name: &str, password: Password) -> Result
 }
 
 /// Parses `consume:flights`. Rejects a missing prefix, or an empty shell variable would grant every topic.
-fn parse_permission(user: &str, given: &str) -> Result<Acl, Failure> {
+fn parse_permission(user: &str, given: &str) -> Result<Permission, Failure> {
+    use PermissionOperation::{Administer, Member, View};
     let refuse = |why: &str| Failure::usage(format!("--may {}: {why}", output::shell_quote(given)));
     let (operation, prefix) = given.split_once(':').unwrap_or((given, ""));
-    let operation = PermissionOperation::from_str(operation, true).map(AclOperation::from);
-    let operation = operation
-        .map_err(|_| refuse("expected produce, consume, manage or join with :PREFIX, or administer"))?;
-    let all = format!("--may '{}:*'", users::operation_name(operation));
-    let prefix = match (operation, prefix) {
-        (AclOperation::Administer, "") | (_, "*") => "",
-        (AclOperation::Administer, _) => {
-            return Err(refuse("administer covers everything and has no prefix"));
+    let is_role = |role: &PermissionOperation| role.prefix_role().is_some() || matches!(role, Member | View);
+    let role = PermissionOperation::from_str(operation, true).ok().filter(is_role);
+    let role = role.ok_or_else(|| {
+        refuse("expected produce, consume, manage, join or member with :PREFIX, view, or administer")
+    })?;
+    let operation = operation.to_ascii_lowercase();
+    let all = format!("--may '{operation}:*'");
+    let prefix = match (role, prefix) {
+        (Administer | View, "") | (_, "*") => "",
+        (Administer | View, _) => {
+            return Err(refuse(&format!("{operation} covers everything and has no prefix")));
         }
         (_, "") => return Err(refuse("the prefix is missing").hint(format!("for all: {all}"))),
         (_, prefix) if prefix.contains(',') => {
@@ -210,7 +214,12 @@ fn parse_permission(user: &str, given: &str) -> Result<Acl, Failure> {
         }
         (_, prefix) => spelling::parse_prefix(prefix, "--may", &all)?,
     };
-    Ok(Acl { principal: user.to_owned(), operation, prefix: prefix.to_owned() })
+    Ok(match role.prefix_role() {
+        Some(operation) => {
+            Permission::Role(Acl { principal: user.to_owned(), operation, prefix: prefix.to_owned() })
+        }
+        None => Permission::of_role(user, role, prefix),
+    })
 }
 
 #[derive(Serialize)]
@@ -238,12 +247,11 @@ async fn list(client: &Client, json: bool) -> Result<(), Failure> {
         output::note("no users beside the administrator   next: quire user create NAME");
         return Ok(());
     }
-    let acls = client.admin().list_acls().await?;
+    let permissions = client.admin().list_permissions().await?;
     let mut table =
         Table::new(&["USER", "LAST SEEN", "EXPIRES", "PASSWORD", "MAY"].map(|name| (name, Align::Left)));
     for user in users {
-        let granted = acls.iter().filter(|acl| acl.principal == user.name).map(users::format_permission);
-        let granted = granted.collect::<Vec<_>>().join(" ");
+        let granted = users::summarize_permissions(&permissions, &user.name);
         table.row(vec![
             user.name.clone(),
             users::describe_last_seen(&user, time::now()),
@@ -257,16 +265,23 @@ async fn list(client: &Client, json: bool) -> Result<(), Failure> {
 
 #[cfg(test)]
 mod tests {
+    use quire_client::AclOperation;
+
     use super::*;
 
     #[test]
     fn a_permission_covers_everything_only_where_that_was_typed() {
-        let read = |given| parse_permission("u", given).ok().map(|acl| (acl.operation, acl.prefix));
+        let read = |given| match parse_permission("u", given).ok()? {
+            Permission::Role(acl) => Some((acl.operation, acl.prefix)),
+            entries => panic!("{entries:?}"),
+        };
         assert_eq!(read("Consume:orders*"), Some((AclOperation::Consume, "orders".into())));
         assert_eq!(read("join:a:b"), Some((AclOperation::Join, "a:b".into())));
         assert_eq!(read("produce:*"), Some((AclOperation::Produce, String::new())));
         assert_eq!(read("administer"), Some((AclOperation::Administer, String::new())));
-        for given in ["consume", "consume:", "", "read:a", "administer:a", "consume:a,join:b"] {
+        for given in
+            ["consume", "consume:", "", "read:a", "view:a", "member", "administer:a", "consume:a,join:b"]
+        {
             assert_eq!(read(given), None, "{given}");
         }
     }

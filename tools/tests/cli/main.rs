@@ -1,6 +1,7 @@
 //! Tests the `quire` binary against real brokers, each on free ports and in its own home directory.
 #![cfg(unix)]
 
+mod acls;
 mod bench;
 mod bench_compare;
 mod broker;

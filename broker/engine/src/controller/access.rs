@@ -2,19 +2,23 @@
 
 use std::sync::Arc;
 
+use quire_protocol::acl::{AclBinding, PermissionType, ResourceType};
 use quire_protocol::group_name::control_character;
 use quire_protocol::{BrokerId, Timestamp, is_internal_topic, limits};
 
-use super::Refusal;
-use super::image::{Acl, Image, Operation};
+use super::acls::AclChange;
+use super::image::{Acl, Image, Role};
 use super::records::Record;
+use super::{Feature, Refusal, features};
+
+const PRINCIPAL_TYPE_BYTES_MAX: usize = 64;
 
 pub(super) fn add_acl(image: &Image, acl: Acl) -> Result<Vec<Record>, Refusal> {
     check_acl(&acl)?;
-    if image.acls.contains(&acl) {
+    if image.acls.roles().contains(&acl) {
         return Ok(Vec::new());
     }
-    if image.acls.len() >= limits::ACLS_MAX {
+    if image.acls.count() >= limits::ACLS_MAX {
         return Err(Refusal::TooMany { what: "permissions", max: limits::ACLS_MAX });
     }
     Ok(vec![Record::AclAdded(acl)])
@@ -26,16 +30,16 @@ fn check_acl(acl: &Acl) -> Result<(), Refusal> {
         return refuse("a principal has 1 to 256 bytes");
     }
     match acl.operation {
-        Operation::Administer if !acl.prefix.is_empty() => {
+        Role::Administer if !acl.prefix.is_empty() => {
             refuse("an administrator is one of the whole cluster: leave the prefix away")
         }
-        Operation::Join if acl.prefix.len() > limits::GROUP_ID_BYTES_MAX => {
+        Role::Join if acl.prefix.len() > limits::GROUP_ID_BYTES_MAX => {
             refuse("no group's name is as long as this prefix")
         }
-        Operation::Join if control_character(&acl.prefix).is_some() => {
+        Role::Join if control_character(&acl.prefix).is_some() => {
             refuse("no group's name has control characters, as this prefix does")
         }
-        Operation::Join => Ok(()),
+        Role::Join => Ok(()),
         _ if acl.prefix.len() > limits::TOPIC_NAME_BYTES_MAX => {
             refuse("no topic's name is as long as this prefix")
         }
@@ -48,10 +52,61 @@ fn check_acl(acl: &Acl) -> Result<(), Refusal> {
 }
 
 pub(super) fn remove_acl(image: &Image, acl: Acl) -> Result<Vec<Record>, Refusal> {
-    if !image.acls.contains(&acl) {
+    if !image.acls.roles().contains(&acl) {
         return Err(Refusal::UnknownAcl);
     }
     Ok(vec![Record::AclRemoved(acl)])
+}
+
+/// Stores and removes entries. Only storing one raises the feature level.
+pub(super) fn change_acls(image: &Image, change: AclChange) -> Result<Vec<Record>, Refusal> {
+    let AclChange { mut add, mut remove, mut remove_roles } = change;
+    add.iter().try_for_each(check_acl_binding)?;
+    let (wanted_entries, wanted_roles) = (remove.len(), remove_roles.len());
+    remove.retain(|binding| image.acls.bindings().contains(binding));
+    remove_roles.retain(|acl| image.acls.roles().contains(acl));
+    let removed = remove.len() + remove_roles.len();
+    // The remainder of a role must not be stored after another request has revoked the role.
+    let is_stale = !add.is_empty() && remove_roles.len() < wanted_roles;
+    if is_stale || (removed == 0 && wanted_entries + wanted_roles > 0) {
+        return Err(Refusal::UnknownAcl);
+    }
+    add.retain(|binding| !image.acls.bindings().contains(binding));
+    let mut records = Vec::new();
+    if !add.is_empty() {
+        if image.acls.count() + add.len() - removed > limits::ACLS_MAX {
+            return Err(Refusal::TooMany { what: "permissions", max: limits::ACLS_MAX });
+        }
+        records = features::raise_level(image, Feature::AclBindings.level())?;
+    }
+    // Denials are added first and removed last, so that no state between the records allows more than the result or the start.
+    let is_denial = |binding: &AclBinding| binding.permission == PermissionType::Deny;
+    let (denials, grants): (Vec<_>, Vec<_>) = add.into_iter().partition(is_denial);
+    records.extend(denials.into_iter().chain(grants).map(Record::AclBindingAdded));
+    records.extend(remove_roles.into_iter().map(Record::AclRemoved));
+    let (denials, grants): (Vec<_>, Vec<_>) = remove.into_iter().partition(is_denial);
+    records.extend(grants.into_iter().chain(denials).map(Record::AclBindingRemoved));
+    Ok(records)
+}
+
+/// Checks an entry before it is stored. Like Kafka, this accepts entries that can have no effect.
+///
+/// # Errors
+/// If the principal or the name is too long, or the name is empty or not the cluster's.
+pub fn check_acl_binding(binding: &AclBinding) -> Result<(), Refusal> {
+    let why = if binding.principal.len() > limits::PRINCIPAL_BYTES_MAX {
+        "a principal has at most 256 bytes"
+    } else if binding.principal_type.len() > PRINCIPAL_TYPE_BYTES_MAX || binding.principal_type.contains(':')
+    {
+        "a principal's type has at most 64 bytes, and no colon"
+    } else if binding.name.is_empty() || binding.name.len() > limits::ACL_NAME_BYTES_MAX {
+        "a resource's name has 1 to 255 bytes; the literal name * matches all"
+    } else if binding.resource_type == ResourceType::Cluster && binding.name != AclBinding::CLUSTER_NAME {
+        "the cluster's name in a permission is kafka-cluster"
+    } else {
+        return Ok(());
+    };
+    Err(Refusal::InvalidAcl { why })
 }
 
 /// Issues a join token, and removes expired ones.

@@ -42,6 +42,8 @@ pub enum Feature {
     ConsumerGroups,
     /// Users with one SCRAM credential, or two with different salts. Older brokers cannot decode them.
     ScramCredentials,
+    /// Permissions in Kafka's form: exact names, single operations and denials.
+    AclBindings,
 }
 
 impl Level {
@@ -76,7 +78,8 @@ impl Feature {
             | Feature::Throttles
             | Feature::ScramCredentials
             | Feature::KeyIndex
-            | Feature::ConsumerGroups => Level(2),
+            | Feature::ConsumerGroups
+            | Feature::AclBindings => Level(2),
         }
     }
 }

@@ -6,6 +6,7 @@
 //! - Requests, by subject: `topics`, `settings`, `brokers`, `in_sync`, `reassignment`, `producers`, `access`,
 //!   `users`, `features`, [`throttles`]. `placement` assigns replicas, and `leadership` updates a partition's leader and ISR
 //!   after any change.
+//! - [`acls`] evaluates permissions.
 //! - [`proposals`] runs the controller on a Raft log.
 //! - On the active controller only: [`liveness`] (broker sessions), [`presence`] (duplicate processes),
 //!   [`clocks`] (wrong wall clocks), [`preferred`] (preferred leader election), [`internal_topics`] (their
@@ -14,6 +15,7 @@
 //!   (from one surviving broker).
 
 mod access;
+pub mod acls;
 mod brokers;
 pub mod clocks;
 pub mod election;
@@ -54,6 +56,7 @@ use quire_protocol::{Timestamp, TopicId, TopicPartition};
 
 use crate::Random;
 use crate::machine::{Decision, ReplicatedMachine};
+pub use access::check_acl_binding;
 pub use features::{Feature, Level};
 pub use image::{Conflict, Image};
 pub use records::Record;
@@ -188,6 +191,7 @@ impl Controller {
             }
             Request::AddAcl(acl) => empty_response(access::add_acl(image, acl)?),
             Request::RemoveAcl(acl) => empty_response(access::remove_acl(image, acl)?),
+            Request::ChangeAcls(change) => empty_response(access::change_acls(image, change)?),
             Request::IssueToken { hash, expires_at } => {
                 empty_response(access::issue_token(image, now, hash, expires_at)?)
             }

@@ -6,10 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use prost::Message;
+use quire_protocol::acl::AclBinding;
 use quire_protocol::rpc::metadata::{self as stored, metadata_record::Body};
 use quire_protocol::{BrokerId, LeaderEpoch, PartitionIndex, Timestamp, TopicId};
 
-use super::image::{Acl, Broker, BrokerState, KafkaAddress, Operation, Partition};
+use super::image::{Acl, Broker, BrokerState, KafkaAddress, Partition, Role};
 use super::logins::LoginRecord;
 use super::throttles::{self, Rates};
 use super::{ConfigNotes, Level, TopicDefaults};
@@ -155,6 +156,10 @@ pub enum Record {
     AclAdded(Acl),
     /// A permission was revoked.
     AclRemoved(Acl),
+    /// An access control entry was stored.
+    AclBindingAdded(AclBinding),
+    /// An access control entry was removed.
+    AclBindingRemoved(AclBinding),
     /// A join token was issued.
     TokenIssued {
         /// The hash of the token's secret.
@@ -299,6 +304,8 @@ impl Record {
             Record::ProducerIdsAllocated { broker, next } => {
                 Body::ProducerIdsAllocated(stored::ProducerIdsAllocated { broker_id: broker.0, next })
             }
+            Record::AclBindingAdded(binding) => Body::AclBindingAdded((&binding).into()),
+            Record::AclBindingRemoved(binding) => Body::AclBindingRemoved((&binding).into()),
             Record::AclAdded(acl) => Body::AclAdded(stored::AclAdded { acl: Some(acl.to_stored()) }),
             Record::AclRemoved(acl) => Body::AclRemoved(stored::AclRemoved { acl: Some(acl.to_stored()) }),
             Record::TokenIssued { hash, expires_at } => Body::TokenIssued(stored::TokenIssued {
@@ -379,6 +386,8 @@ impl Record {
             Body::ProducerIdsAllocated(record) => {
                 Record::ProducerIdsAllocated { broker: BrokerId(record.broker_id), next: record.next }
             }
+            Body::AclBindingAdded(binding) => Record::AclBindingAdded(decode_acl_binding(binding)?),
+            Body::AclBindingRemoved(binding) => Record::AclBindingRemoved(decode_acl_binding(binding)?),
             Body::AclAdded(record) => Record::AclAdded(Acl::from_stored(record.acl)?),
             Body::AclRemoved(record) => Record::AclRemoved(Acl::from_stored(record.acl)?),
             Body::TokenIssued(record) => Record::TokenIssued {
@@ -527,7 +536,7 @@ impl Partition {
 impl Acl {
     pub(super) fn to_stored(&self) -> stored::Acl {
         let (topic_prefix, group_prefix) = match self.operation {
-            Operation::Join => (String::new(), self.prefix.clone()),
+            Role::Join => (String::new(), self.prefix.clone()),
             _ => (self.prefix.clone(), String::new()),
         };
         let (principal, operation) = (self.principal.clone(), self.operation.to_stored().into());
@@ -536,9 +545,9 @@ impl Acl {
 
     pub(super) fn from_stored(stored: Option<stored::Acl>) -> Result<Acl, DecodeError> {
         let stored = stored.ok_or(DecodeError::Field("right"))?;
-        let operation = Operation::from_stored(stored.operation)?;
+        let operation = Role::from_stored(stored.operation)?;
         let (prefix, other) = match operation {
-            Operation::Join => (stored.group_prefix, stored.topic_prefix),
+            Role::Join => (stored.group_prefix, stored.topic_prefix),
             _ => (stored.topic_prefix, stored.group_prefix),
         };
         if !other.is_empty() {
@@ -548,27 +557,31 @@ impl Acl {
     }
 }
 
-impl Operation {
+impl Role {
     fn to_stored(self) -> stored::AclOperation {
         match self {
-            Operation::Produce => stored::AclOperation::Produce,
-            Operation::Consume => stored::AclOperation::Consume,
-            Operation::Join => stored::AclOperation::Join,
-            Operation::Manage => stored::AclOperation::Manage,
-            Operation::Administer => stored::AclOperation::Administer,
+            Role::Produce => stored::AclOperation::Produce,
+            Role::Consume => stored::AclOperation::Consume,
+            Role::Join => stored::AclOperation::Join,
+            Role::Manage => stored::AclOperation::Manage,
+            Role::Administer => stored::AclOperation::Administer,
         }
     }
 
-    fn from_stored(stored: i32) -> Result<Operation, DecodeError> {
+    fn from_stored(stored: i32) -> Result<Role, DecodeError> {
         match stored::AclOperation::try_from(stored) {
-            Ok(stored::AclOperation::Produce) => Ok(Operation::Produce),
-            Ok(stored::AclOperation::Consume) => Ok(Operation::Consume),
-            Ok(stored::AclOperation::Join) => Ok(Operation::Join),
-            Ok(stored::AclOperation::Manage) => Ok(Operation::Manage),
-            Ok(stored::AclOperation::Administer) => Ok(Operation::Administer),
+            Ok(stored::AclOperation::Produce) => Ok(Role::Produce),
+            Ok(stored::AclOperation::Consume) => Ok(Role::Consume),
+            Ok(stored::AclOperation::Join) => Ok(Role::Join),
+            Ok(stored::AclOperation::Manage) => Ok(Role::Manage),
+            Ok(stored::AclOperation::Administer) => Ok(Role::Administer),
             Ok(stored::AclOperation::None) | Err(_) => Err(DecodeError::Field("operation")),
         }
     }
+}
+
+pub(super) fn decode_acl_binding(stored: stored::AclBinding) -> Result<AclBinding, DecodeError> {
+    stored.try_into().map_err(|_| DecodeError::Field("access control entry"))
 }
 
 pub(super) fn decode_topic_id(bytes: &[u8]) -> Result<TopicId, DecodeError> {

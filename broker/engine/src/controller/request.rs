@@ -6,6 +6,7 @@ use std::sync::Arc;
 use quire_protocol::{BrokerId, LeaderEpoch, PartitionIndex, Timestamp, TopicId, TopicPartition};
 
 use super::Level;
+use super::acls::AclChange;
 use super::image::{Acl, KafkaAddress, Partition, Topic};
 use super::logins::LoginRequest;
 use super::throttles::ChangeThrottles;
@@ -173,6 +174,8 @@ pub enum Request {
     AddAcl(Acl),
     /// Revoke a permission.
     RemoveAcl(Acl),
+    /// Store and remove access control entries, all at once.
+    ChangeAcls(AclChange),
     /// Store a token with which one broker can join.
     IssueToken {
         /// The hash of the token's secret.

@@ -109,8 +109,12 @@ fn change_user(image: &Image, now: Timestamp, name: &str, change: UserChange) ->
             });
         }
         (Some(user), UserChange::Delete) => {
-            let permissions =
-                image.acls().filter(|acl| acl.principal == name).cloned().map(Record::AclRemoved);
+            let roles = image.acls.roles().iter().filter(|acl| acl.principal == name);
+            let bindings = image.acls.bindings().iter().filter(|binding| binding.is_of_user(name));
+            let permissions = roles
+                .cloned()
+                .map(Record::AclRemoved)
+                .chain(bindings.cloned().map(Record::AclBindingRemoved));
             return Ok(permissions.chain([Record::Login(LoginRecord::UserRemoved(user.name))]).collect());
         }
     };

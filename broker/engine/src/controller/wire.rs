@@ -9,10 +9,11 @@ use quire_protocol::topic_config::inert;
 use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, PartitionIndex, Timestamp, TopicPartition, limits};
 use std::sync::Arc;
 
+use super::acls::AclChange;
 use super::image::snapshot::SnapshotError;
 use super::image::{Acl, KafkaAddress, Partition, Topic};
 use super::logins::LoginRequest;
-use super::records::{DecodeError, decode_array, decode_id_or_zeros, decode_topic_id};
+use super::records::{DecodeError, decode_acl_binding, decode_array, decode_id_or_zeros, decode_topic_id};
 use super::throttles::ChangeThrottles;
 use super::{
     AlterTopic, ChangeInSync, CreateTopic, Level, Reassign, Refusal, RegisterBroker, Request, Response,
@@ -136,6 +137,11 @@ impl Request {
                 partitions,
                 missing: missing.into_iter().map(|index| index.0).collect(),
             }),
+            Request::ChangeAcls(change) => Body::ChangeAcls(sent::ChangeAcls {
+                add: change.add.iter().map(Into::into).collect(),
+                remove: change.remove.iter().map(Into::into).collect(),
+                remove_roles: change.remove_roles.iter().map(Acl::to_stored).collect(),
+            }),
             Request::AddAcl(acl) => Body::AddAcl(acl.to_stored()),
             Request::RemoveAcl(acl) => Body::RemoveAcl(acl.to_stored()),
             Request::IssueToken { hash, expires_at } => {
@@ -242,6 +248,16 @@ impl Request {
                 partitions: sent.partitions,
                 missing: sent.missing.into_iter().map(PartitionIndex).collect(),
             },
+            Body::ChangeAcls(sent) => Request::ChangeAcls(AclChange {
+                add: sent.add.into_iter().map(decode_acl_binding).collect::<Result<_, _>>()?,
+                remove: sent.remove.into_iter().map(decode_acl_binding).collect::<Result<_, _>>()?,
+                remove_roles: sent
+                    .remove_roles
+                    .into_iter()
+                    .map(Some)
+                    .map(Acl::from_stored)
+                    .collect::<Result<_, _>>()?,
+            }),
             Body::AddAcl(acl) => Request::AddAcl(Acl::from_stored(Some(acl))?),
             Body::RemoveAcl(acl) => Request::RemoveAcl(Acl::from_stored(Some(acl))?),
             Body::IssueToken(sent) => Request::IssueToken {

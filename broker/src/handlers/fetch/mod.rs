@@ -2,13 +2,12 @@
 
 mod divergence;
 
-use quire_engine::controller::image::Operation;
 use quire_protocol::stream::{Diverging, Start};
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, TopicPartition};
 use quire_storage::LogReader;
 use tokio::sync::watch;
 
-use super::access::StreamPermission;
+use super::access::{Operation, StreamPermission};
 use super::authorized::ReadablePartition;
 use super::caller::Caller;
 use super::context::Context;
@@ -38,7 +37,7 @@ pub(crate) async fn open(
     start: Start,
 ) -> Result<Result<Reader<'_>, Diverging>> {
     let context = &caller.context;
-    let permission = StreamPermission::acquire(caller, Operation::Consume, id)?;
+    let permission = StreamPermission::acquire(caller, Operation::Read, id)?;
     // In-sync followers serve reads too, up to their high watermark.
     let partition = ReadablePartition::new(caller, context.partitions.find_replica(id)?);
     partition.check_readable()?;

@@ -11,7 +11,7 @@ use quire_storage::{ReadError, Residency, Slice};
 use tokio::sync::{SemaphorePermit, watch};
 
 pub(crate) use self::ahead::ReadAheadState;
-use super::authorized::ReadablePartition;
+use super::authorized::{AuthorizedPartition, ReadablePartition};
 use crate::budget::Reservation;
 use crate::error::{RequestError, Result};
 use crate::shard::{PartitionHandle, PartitionState, Watermarks, not_leader_error};
@@ -100,7 +100,7 @@ impl<'a> FrameReader<'a> {
     }
 }
 
-impl ReadablePartition<'_> {
+impl<P> AuthorizedPartition<'_, P> {
     pub(crate) fn readable_end(&self) -> Offset {
         readable_end(&self.handle)
     }

@@ -10,8 +10,8 @@ use super::frames::{CloseReason, Request};
 use super::outcomes::{ErrorCodes, HasErrors};
 use super::schema::{self, Schema};
 use super::{
-    classic_group, configs, consumer_group, delete_records, elections, epochs, fetch, group_admin, groups,
-    isolation, offset_commit, offsets, producers, quorum, reassignments, replicas, sasl, schemas,
+    acls, classic_group, configs, consumer_group, delete_records, elections, epochs, fetch, group_admin,
+    groups, isolation, offset_commit, offsets, producers, quorum, reassignments, replicas, sasl, schemas,
     topic_partitions, topics, users, versions,
 };
 use crate::budget::Reservation;
@@ -49,6 +49,9 @@ const DELETE_TOPICS: i16 = 20;
 const DELETE_RECORDS: i16 = 21;
 const INIT_PRODUCER_ID: i16 = 22;
 const OFFSET_FOR_LEADER_EPOCH: i16 = 23;
+const DESCRIBE_ACLS: i16 = 29;
+const CREATE_ACLS: i16 = 30;
+const DELETE_ACLS: i16 = 31;
 const DESCRIBE_CONFIGS: i16 = 32;
 const ALTER_CONFIGS: i16 = 33;
 const DESCRIBE_LOG_DIRS: i16 = 35;
@@ -98,6 +101,9 @@ pub(super) static APIS: &[Api] = &[
     api(DELETE_RECORDS, "DeleteRecords", 0, 2, &schemas::DELETE_RECORDS),
     api(INIT_PRODUCER_ID, "InitProducerId", 0, 5, &schemas::INIT_PRODUCER_ID),
     api(OFFSET_FOR_LEADER_EPOCH, "OffsetForLeaderEpoch", 2, 4, &schemas::OFFSET_FOR_LEADER_EPOCH),
+    api(DESCRIBE_ACLS, "DescribeAcls", 1, 3, &schemas::DESCRIBE_ACLS),
+    api(CREATE_ACLS, "CreateAcls", 1, 3, &schemas::CREATE_ACLS),
+    api(DELETE_ACLS, "DeleteAcls", 1, 3, &schemas::DELETE_ACLS),
     api(DESCRIBE_CONFIGS, "DescribeConfigs", 1, 4, &schemas::DESCRIBE_CONFIGS),
     api(ALTER_CONFIGS, "AlterConfigs", 0, 2, &schemas::ALTER_CONFIGS),
     api(DESCRIBE_LOG_DIRS, "DescribeLogDirs", 1, 4, &schemas::DESCRIBE_LOG_DIRS),
@@ -329,6 +335,9 @@ async fn dispatch<'a>(client: &'a Client, request: &mut Request) -> Result<Encod
         DESCRIBE_GROUPS => head.encode(&group_admin::describe(client, decode(request)?, head.version).await),
         LIST_GROUPS => head.encode(&group_admin::list(client, &decode(request)?, head.version).await),
         OFFSET_FOR_LEADER_EPOCH => head.encode(&epochs::epoch_end_offsets(client, decode(request)?)),
+        DESCRIBE_ACLS => head.encode(&acls::describe(client, decode(request)?)),
+        CREATE_ACLS => head.encode(&acls::create(client, decode(request)?).await),
+        DELETE_ACLS => head.encode(&acls::delete(client, decode(request)?).await),
         DESCRIBE_CONFIGS => head.encode(&configs::describe(client, decode(request)?)),
         ALTER_CONFIGS => head.encode(&configs::alter_configs(client, decode(request)?).await),
         DESCRIBE_LOG_DIRS => head.encode(&replicas::describe_log_dirs(client, decode(request)?).await),

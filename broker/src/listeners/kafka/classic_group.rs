@@ -23,7 +23,7 @@ use quire_protocol::limits;
 use super::client::Client;
 use super::errors;
 use super::metadata::str_bytes;
-use crate::handlers::groups::AuthorizedGroup;
+use crate::handlers::groups::{AuthorizedGroup, GroupAction};
 
 /// The first JoinGroup version that has each of the features named below.
 const REBALANCE_TIMEOUT_VERSION: i16 = 1;
@@ -189,7 +189,7 @@ pub(super) async fn leave(client: &Client, message: LeaveGroupRequest, version: 
 
 /// Why a group request failed.
 pub(super) enum GroupError {
-    /// The client may not join the group.
+    /// The client has no permission on the group.
     NotAuthorized,
     Rejected(CoordinatorError),
 }
@@ -227,14 +227,14 @@ async fn send_classic_request(
     }
 }
 
-/// Sends a request to the group's coordinator, if the client may join the group.
+/// Sends a request to the group's coordinator, if the client has the permission that the request needs.
 pub(super) async fn send_to_group(
     client: &Client,
     group: &str,
     request: Request,
 ) -> Result<Response, GroupError> {
-    let authorized =
-        AuthorizedGroup::authorize(&client.caller, "join", group).map_err(|_| GroupError::NotAuthorized)?;
+    let authorized = AuthorizedGroup::authorize(&client.caller, GroupAction::of(&request), group)
+        .map_err(|_| GroupError::NotAuthorized)?;
     client
         .check_coordinator_known(group)
         .map_err(|_| GroupError::Rejected(CoordinatorError::NotCoordinator))?;

@@ -192,7 +192,8 @@ pub(super) async fn describe(
             Err(error) => failed(errors::error_code(error.code, RequestKind::Group), error.message),
         };
         if with_operations && response.error_code == errors::NONE {
-            response.authorized_operations = operations::GROUP_OPERATIONS;
+            response.authorized_operations =
+                operations::allowed_on_group(client, &client.caller.image(), &group);
         }
         response.with_group_id(group)
     });

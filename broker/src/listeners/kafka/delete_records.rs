@@ -6,6 +6,7 @@ use kafka_protocol::messages::delete_records_response::{
     DeleteRecordsPartitionResult, DeleteRecordsTopicResult,
 };
 use kafka_protocol::messages::{DeleteRecordsRequest, DeleteRecordsResponse, TopicName};
+use quire_protocol::acl::Operation;
 use quire_protocol::{Offset, is_internal_topic};
 
 use super::client::Client;
@@ -46,7 +47,7 @@ async fn delete_in_topic(
     name: &str,
     offsets: &BTreeMap<i32, i64>,
 ) -> Result<Vec<Result<Offset, i16>>, i16> {
-    let topic = topics::find_for_admin(&client.caller, name).map_err(error_code)?;
+    let topic = topics::find_for_admin(&client.caller, Operation::Delete, name).map_err(error_code)?;
     let topic = topic.ok_or(errors::UNKNOWN_TOPIC_OR_PARTITION)?.id;
     if is_internal_topic(name) {
         return Err(errors::INVALID_TOPIC);

@@ -14,7 +14,7 @@ pub(super) fn epoch_end_offsets(
     request: OffsetForLeaderEpochRequest,
 ) -> OffsetForLeaderEpochResponse {
     let topics = request.topics.into_iter().map(|topic| {
-        let found = partitions::authorize_consume(client, &topic.topic);
+        let found = partitions::authorize_describe(client, &topic.topic);
         let ends = topic.partitions.iter().map(|request| {
             let response = EpochEndOffset::default().with_partition(request.partition);
             let led = found.and_then(|topic| {

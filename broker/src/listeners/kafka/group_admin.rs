@@ -77,7 +77,7 @@ pub(super) async fn describe(
         let mut response = DescribedGroup::default();
         let describing = async {
             client.check_coordinator_known(&group)?;
-            groups::describe(&client.caller, &group).await.map(|(_, description)| description)
+            groups::describe_members(&client.caller, &group).await
         };
         match describing.await {
             Ok(description) => response = encode_group(&client.caller.image(), &description),
@@ -93,7 +93,8 @@ pub(super) async fn describe(
             }
         }
         if with_operations && response.error_code == errors::NONE {
-            response.authorized_operations = operations::GROUP_OPERATIONS;
+            response.authorized_operations =
+                operations::allowed_on_group(client, &client.caller.image(), &group);
         }
         response.with_group_id(group)
     });

@@ -17,6 +17,7 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::StrBytes;
 use quire_engine::controller::image::{self, Image, Topic};
 use quire_engine::controller::{CreateTopic, check_topic_name};
+use quire_protocol::acl::Operation;
 use quire_protocol::{BrokerId, ErrorCode, OFFSETS_TOPIC, TopicId, TopicPartition};
 use uuid::Uuid;
 
@@ -157,7 +158,7 @@ async fn describe_topic(
         return failed(errors::INVALID_TOPIC);
     }
     let is_wanted = may_create && client.caller.context.settings.kafka.auto_create_topics;
-    if !is_wanted || find_for_admin(&client.caller, &name).is_err() {
+    if !is_wanted || find_for_admin(&client.caller, Operation::Create, &name).is_err() {
         return failed(errors::UNKNOWN_TOPIC_OR_PARTITION);
     }
     let create = CreateTopic {

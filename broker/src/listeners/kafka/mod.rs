@@ -16,6 +16,7 @@
 //! | `concurrently.rs` | processes the topics or groups of one request concurrently |
 //! | all others | one kind of request each |
 
+mod acls;
 mod addresses;
 mod api;
 mod classic_group;

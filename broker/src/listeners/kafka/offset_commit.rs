@@ -223,7 +223,7 @@ async fn fetch_group_offsets(
         topic.partition_indexes.retain(|index| seen.insert((topic.name.clone(), *index)));
     }
     let found = |topic: &OffsetFetchRequestTopics| {
-        partitions::authorize_consume(client, &topic.name).map(|topic| topic.id())
+        partitions::authorize_describe(client, &topic.name).map(|topic| topic.id())
     };
     let request =
         topics.map(|topics| topics.into_iter().map(|topic| (found(&topic), topic)).collect::<Vec<_>>());

@@ -11,7 +11,7 @@ use super::client::Client;
 use super::errors::{self, RequestKind};
 use super::partitions;
 use crate::error::RequestError;
-use crate::handlers::authorized::{AuthorizedTopic, ReadablePartition, ToConsume};
+use crate::handlers::authorized::{AuthorizedPartition, AuthorizedTopic, ToDescribe};
 use crate::handlers::offsets::FoundOffset;
 
 /// The first version whose responses have a leader epoch.
@@ -29,7 +29,7 @@ const LATEST_TIERED: i64 = -5;
 pub(super) async fn list(client: &Client, request: ListOffsetsRequest, version: i16) -> ListOffsetsResponse {
     let mut topics = Vec::with_capacity(request.topics.len());
     for ListOffsetsTopic { name, partitions, .. } in request.topics {
-        let found = partitions::authorize_consume(client, &name);
+        let found = partitions::authorize_describe(client, &name);
         let mut results = Vec::with_capacity(partitions.len());
         for partition in partitions {
             results.push(match found {
@@ -58,7 +58,7 @@ fn empty_response(request: &ListOffsetsPartition, error_code: i16) -> ListOffset
 
 async fn partition_response(
     client: &Client,
-    topic: AuthorizedTopic<'_, ToConsume>,
+    topic: AuthorizedTopic<'_, ToDescribe>,
     request: &ListOffsetsPartition,
 ) -> ListOffsetsPartitionResponse {
     let partition =
@@ -78,7 +78,10 @@ async fn partition_response(
 }
 
 /// Looks up the offset for a ListOffsets timestamp; `None` if no record matches.
-async fn find_offset(partition: &ReadablePartition<'_>, time: i64) -> Result<Option<FoundOffset>, i16> {
+async fn find_offset(
+    partition: &AuthorizedPartition<'_, ToDescribe>,
+    time: i64,
+) -> Result<Option<FoundOffset>, i16> {
     let at = |offset: Offset| Ok(Some(FoundOffset { offset, timestamp: Timestamp::NONE }));
     let error_code = |error: RequestError| errors::error_code(error.code, RequestKind::Offsets);
     if matches!(time, EARLIEST_TIMESTAMP | EARLIEST_LOCAL) {

@@ -57,11 +57,14 @@ error_codes! {
     ApiVersionsResponse [];
     ConsumerGroupDescribeResponse [groups];
     ConsumerGroupHeartbeatResponse [];
+    CreateAclsResponse [results];
     CreatePartitionsResponse [results];
     CreateTopicsResponse [topics];
+    DeleteAclsResponse [filter_results];
     DeleteGroupsResponse [results];
     DeleteRecordsResponse [topics partitions];
     DeleteTopicsResponse [responses];
+    DescribeAclsResponse [];
     DescribeClientQuotasResponse [];
     DescribeClusterResponse [];
     DescribeConfigsResponse [results];

@@ -10,7 +10,7 @@ use super::client::Client;
 use super::errors::{self, Failure, RequestKind};
 use super::metadata::topic_id;
 use crate::handlers::authorized::{
-    AuthorizedOperation, AuthorizedTopic, ReadablePartition, ToConsume, TopicDenial, TopicRef,
+    AuthorizedOperation, AuthorizedPartition, AuthorizedTopic, ToConsume, ToDescribe, TopicDenial, TopicRef,
 };
 
 /// Authorizes a topic that a request names by name or, in later versions, by id. Fails with Kafka's error code.
@@ -35,6 +35,13 @@ pub(super) fn authorize_consume<'a>(
     authorize(client, name, Uuid::nil())
 }
 
+pub(super) fn authorize_describe<'a>(
+    client: &'a Client,
+    name: &TopicName,
+) -> Result<AuthorizedTopic<'a, ToDescribe>, i16> {
+    authorize(client, name, Uuid::nil())
+}
+
 /// A negative index wraps to one that no topic has.
 pub(super) fn topic_partition(topic: TopicId, index: i32) -> TopicPartition {
     TopicPartition { topic, partition: PartitionIndex(index as u32) }
@@ -55,12 +62,12 @@ pub(super) fn find_in_image<'a>(
 }
 
 /// Returns a partition that this broker leads, after checking the client's leader epoch.
-pub(super) fn led_partition<'a>(
+pub(super) fn led_partition<'a, P: AuthorizedOperation>(
     client: &Client,
-    topic: AuthorizedTopic<'a, ToConsume>,
+    topic: AuthorizedTopic<'a, P>,
     index: i32,
     known_epoch: i32,
-) -> Result<ReadablePartition<'a>, i16> {
+) -> Result<AuthorizedPartition<'a, P>, i16> {
     let id = topic_partition(topic.id(), index);
     client.check_leader_known(id).map_err(|_| errors::NOT_LEADER_OR_FOLLOWER)?;
     let partition = topic
@@ -73,7 +80,7 @@ pub(super) fn led_partition<'a>(
 ///
 /// A negative epoch is not checked. Neither is 0, which no leader has here: a client that leaves the field
 /// unset sends it, and Kafka accepts that for a new partition.
-pub(super) fn check_epoch(partition: &ReadablePartition<'_>, known: i32) -> Result<(), i16> {
+pub(super) fn check_epoch<P>(partition: &AuthorizedPartition<'_, P>, known: i32) -> Result<(), i16> {
     let Ok(known @ 1..) = u32::try_from(known) else { return Ok(()) };
     match LeaderEpoch(known).cmp(&partition.leader_epoch()) {
         std::cmp::Ordering::Less => Err(errors::FENCED_LEADER_EPOCH),

@@ -16,6 +16,7 @@ use kafka_protocol::messages::{
 };
 use quire_engine::controller::CreateTopic;
 use quire_engine::controller::image::Topic;
+use quire_protocol::acl::Operation;
 use quire_protocol::topic_config::kafka;
 use quire_protocol::{BrokerId, ErrorCode, limits};
 use tokio::time::timeout;
@@ -179,7 +180,7 @@ async fn add_topic_partitions(
     request: CreatePartitionsTopic,
     validate_only: bool,
 ) -> Result<(), Failure> {
-    let known = topics::find_for_admin(&client.caller, &request.name)?;
+    let known = topics::find_for_admin(&client.caller, Operation::Alter, &request.name)?;
     let count = request.count.max(0) as u32;
     if known.is_some_and(|topic| topic.partitions.len() == count as usize) {
         return Err(Failure::new(

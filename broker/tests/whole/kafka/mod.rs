@@ -1,5 +1,6 @@
 //! Kafka's protocol through raw requests: those of old and new clients, and invalid ones.
 
+mod acls;
 mod batches;
 mod cluster;
 mod configs;

@@ -1,8 +1,106 @@
 //! The words for users and their permissions.
 
-use quire_client::{Acl, AclOperation, Timestamp, User};
+use quire_client::acl::{AclBinding, Operation, PatternType, PermissionType, ResourceType};
+use quire_client::{Acl, AclOperation, Permissions, Timestamp, User};
 
 use crate::time;
+
+/// One permission as a row of a table.
+#[derive(Debug)]
+pub struct PermissionRow {
+    /// The principal.
+    pub principal: String,
+    /// The role or operation; a denial begins with "not".
+    pub may: String,
+    /// The resources.
+    pub with: String,
+    /// Whether the row is a denial.
+    pub is_denial: bool,
+}
+
+/// Returns a row for each permission, ordered by principal.
+pub fn permission_rows(permissions: &Permissions) -> Vec<PermissionRow> {
+    let roles = permissions.acls.iter().map(|acl| PermissionRow {
+        principal: acl.principal.clone(),
+        may: operation_name(acl.operation).to_owned(),
+        with: describe_resources(acl),
+        is_denial: false,
+    });
+    let entries = permissions.bindings.iter().map(|entry| PermissionRow {
+        principal: principal_of(entry),
+        may: format!("{}{}", negation(entry, " "), entry.operation.name()),
+        with: binding_resources(
+            entry,
+            |kind, name| format!("{kind} {name}"),
+            |kind, name| format!("{kind}s {name}*"),
+        ),
+        is_denial: entry.permission == PermissionType::Deny,
+    });
+    let mut rows: Vec<_> = roles.chain(entries).collect();
+    rows.sort_by(|a, b| a.principal.cmp(&b.principal));
+    rows
+}
+
+/// Returns a user's permissions on one line.
+pub fn summarize_permissions(permissions: &Permissions, user: &str) -> String {
+    let roles = permissions.acls.iter().filter(|acl| acl.principal == user).map(format_permission);
+    let entries = permissions.bindings.iter().filter(|entry| entry.is_of_user(user)).map(|entry| {
+        let may =
+            format!("{}{}:{}", negation(entry, "-"), entry.operation.name(), entry.resource_type.name());
+        match (entry.resource_type, entry.pattern_type) {
+            (ResourceType::Cluster, _) => may,
+            (_, PatternType::Prefixed) => format!("{may}:{}*", entry.name.escape_debug()),
+            _ => format!("{may}:{}", entry.name.escape_debug()),
+        }
+    });
+    roles.chain(entries).collect::<Vec<_>>().join(" ")
+}
+
+/// Returns an entry's principal, with its type unless that is a user.
+pub fn principal_of(entry: &AclBinding) -> String {
+    match entry.principal_type.as_str() {
+        AclBinding::USER_TYPE => entry.principal.clone(),
+        other => format!("{other}:{}", entry.principal),
+    }
+}
+
+/// Describes an entry in the words that follow "may".
+pub fn describe_binding(entry: &AclBinding) -> String {
+    let verb = match (entry.operation, entry.resource_type) {
+        (Operation::All, _) => "do anything with",
+        (Operation::Write, _) => "write to",
+        (Operation::Read, ResourceType::Group) => "read in",
+        (Operation::Alter, ResourceType::Group) => "reset",
+        (Operation::DescribeConfigs, _) => "describe the settings of",
+        (Operation::AlterConfigs, _) => "alter the settings of",
+        (other, _) => other.name(),
+    };
+    let resources = binding_resources(
+        entry,
+        |kind, name| format!("{kind} \"{name}\""),
+        |kind, name| format!("{kind}s that begin with \"{name}\""),
+    );
+    format!("{}{verb} {resources}", negation(entry, " "))
+}
+
+/// Describes an entry's resources. `exact` and `prefixed` get the resource type and the escaped name.
+fn binding_resources(
+    entry: &AclBinding,
+    exact: fn(&str, &str) -> String,
+    prefixed: fn(&str, &str) -> String,
+) -> String {
+    let (kind, name) = (entry.resource_type.name(), entry.name.escape_debug().to_string());
+    match entry.pattern_type {
+        _ if entry.resource_type == ResourceType::Cluster => "the cluster".to_owned(),
+        _ if entry.is_wildcard() => format!("all {kind}s"),
+        PatternType::Prefixed => prefixed(kind, &name),
+        _ => exact(kind, &name),
+    }
+}
+
+fn negation(entry: &AclBinding, separator: &str) -> String {
+    if entry.permission == PermissionType::Deny { format!("not{separator}") } else { String::new() }
+}
 
 /// Names an operation as `quire acl add` takes it.
 pub fn operation_name(operation: AclOperation) -> &'static str {
@@ -16,7 +114,7 @@ pub fn operation_name(operation: AclOperation) -> &'static str {
 }
 
 /// Describes the resources that a permission covers, for a table.
-pub fn describe_resources(acl: &Acl) -> String {
+fn describe_resources(acl: &Acl) -> String {
     match (acl.operation, acl.prefix.as_str()) {
         (AclOperation::Administer, _) => "everything".to_owned(),
         (operation, "") => format!("all {}", resource_kind(operation)),
@@ -55,7 +153,7 @@ pub fn describe_expiry(user: &User) -> String {
 }
 
 /// Formats a permission as `quire user create --may` takes it.
-pub fn format_permission(acl: &Acl) -> String {
+fn format_permission(acl: &Acl) -> String {
     match acl.operation {
         AclOperation::Administer => "administer".to_owned(),
         operation => format!("{}:{}*", operation_name(operation), acl.prefix),

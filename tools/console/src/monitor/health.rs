@@ -1,4 +1,4 @@
-//! Samples the brokers' report and their disks. Only administrators may read it.
+//! Samples the brokers' report and their disks. It needs Describe on the cluster.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

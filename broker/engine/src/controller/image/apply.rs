@@ -67,8 +67,10 @@ impl Image {
                 self.record_logs_on_disk(*id, *broker, *partitions, missing);
             }
             Record::ProducerIdsAllocated { broker: _, next } => return self.allocate_producer_ids(*next),
-            Record::AclAdded(acl) => _ = self.acls.insert(acl.clone()),
-            Record::AclRemoved(acl) => _ = self.acls.remove(acl),
+            Record::AclAdded(acl) => Arc::make_mut(&mut self.acls).add_role(acl),
+            Record::AclRemoved(acl) => Arc::make_mut(&mut self.acls).remove_role(acl),
+            Record::AclBindingAdded(binding) => Arc::make_mut(&mut self.acls).add_binding(binding),
+            Record::AclBindingRemoved(binding) => Arc::make_mut(&mut self.acls).remove_binding(binding),
             Record::TokenIssued { hash, expires_at } => {
                 self.tokens.insert(*hash, Token { expires_at: *expires_at, redeemed: None });
             }

@@ -12,6 +12,8 @@ use quire_protocol::nearest::nearest;
 use quire_protocol::topic_config::{TopicConfig, TopicConfigError};
 use quire_protocol::{BrokerId, LeaderEpoch, PartitionIndex, Timestamp, TopicId, TopicPartition};
 
+use super::acls::Acls;
+pub use super::acls::{Acl, Role};
 use super::logins::Logins;
 use super::records::Record;
 use super::throttles::Rates;
@@ -28,7 +30,7 @@ pub struct Image {
     pub(super) names: BTreeMap<Arc<str>, TopicId>,
     pub(super) deleted: BTreeMap<TopicId, DeletedTopic>,
     pub(super) next_producer_id: u64,
-    pub(super) acls: BTreeSet<Acl>,
+    pub(super) acls: Arc<Acls>,
     pub(super) tokens: BTreeMap<[u8; 32], Token>,
     pub(super) authority: Option<Arc<[u8]>>,
     pub(super) logins: Arc<Logins>,
@@ -181,32 +183,6 @@ pub struct DeletedTopic {
     pub unconfirmed: BTreeSet<BrokerId>,
 }
 
-/// A permission for a principal to perform an operation on topics or groups.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Acl {
-    /// The name in the client's certificate, or `*` for every authenticated client.
-    pub principal: String,
-    /// The allowed operation.
-    pub operation: Operation,
-    /// The prefix of the topic names, or with [`Operation::Join`] of the group names. Empty matches all.
-    pub prefix: String,
-}
-
-/// An operation that an ACL allows.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Operation {
-    /// Append records.
-    Produce,
-    /// Read records.
-    Consume,
-    /// Join and describe groups, and commit offsets. Reading topics also needs [`Operation::Consume`].
-    Join,
-    /// Create, alter and delete topics.
-    Manage,
-    /// Every operation, including those on the cluster.
-    Administer,
-}
-
 /// A single-use token with which a broker joins the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Token {
@@ -282,13 +258,6 @@ pub enum Conflict {
     /// Settings that this version does not know or accept.
     #[error(transparent)]
     Config(#[from] TopicConfigError),
-}
-
-impl Acl {
-    /// The superuser principal, whose profile is created with the cluster.
-    pub const ADMINISTRATOR: &'static str = "admin";
-    /// The wildcard principal, which matches every authenticated client.
-    pub const WILDCARD_PRINCIPAL: &'static str = "*";
 }
 
 impl Broker {
@@ -469,18 +438,6 @@ impl Image {
         self.next_producer_id.max(1)
     }
 
-    /// Whether a principal may perform the operation on the named topic or group; with an empty name, on all
-    /// of them. Administrators may do everything.
-    pub fn is_allowed(&self, principal: &str, operation: Operation, name: &str) -> bool {
-        let is_given = |acl: &Acl| {
-            let is_enough = acl.operation == operation || acl.operation == Operation::Administer;
-            is_enough
-                && (acl.principal == principal || acl.principal == Acl::WILDCARD_PRINCIPAL)
-                && name.starts_with(&acl.prefix)
-        };
-        principal == Acl::ADMINISTRATOR || self.acls.iter().any(is_given)
-    }
-
     /// Whether a broker is registered and not fenced.
     pub fn is_active(&self, id: BrokerId) -> bool {
         self.brokers.get(&id).is_some_and(Broker::is_active)
@@ -496,9 +453,9 @@ impl Image {
         self.removed_brokers.contains(&id)
     }
 
-    /// The ACLs, ordered by principal, operation and prefix.
-    pub fn acls(&self) -> impl ExactSizeIterator<Item = &Acl> {
-        self.acls.iter()
+    /// The permissions.
+    pub fn acls(&self) -> &Arc<Acls> {
+        &self.acls
     }
 
     /// The join tokens, by the hash of their secret. Expired ones stay until the next token is issued.

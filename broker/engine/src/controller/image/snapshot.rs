@@ -12,7 +12,7 @@ use quire_protocol::{BrokerId, PartitionIndex, Timestamp, TopicId, limits};
 
 use super::{Acl, Broker, DeletedTopic, Image, LogsOnDisk, Partition, Token, Topic};
 use crate::controller::logins::Logins;
-use crate::controller::records::{DecodeError, decode_array, decode_topic_id};
+use crate::controller::records::{DecodeError, decode_acl_binding, decode_array, decode_topic_id};
 use crate::controller::{ConfigNotes, Level, TopicDefaults, throttles};
 
 /// The lowest snapshot version. Once the cluster's feature level is raised, the version is that level, so
@@ -69,7 +69,8 @@ impl Image {
             removed_brokers: self.removed_brokers.iter().map(|id| id.0).collect(),
             next_broker_id: self.next_broker.0,
             next_producer_id: self.next_producer_id,
-            acls: self.acls.iter().map(Acl::to_stored).collect(),
+            acls: self.acls.roles().iter().map(Acl::to_stored).collect(),
+            acl_bindings: self.acls.bindings().iter().map(Into::into).collect(),
             tokens: self.tokens.iter().map(token).collect(),
             authority: self.authority.as_deref().unwrap_or_default().to_vec(),
             logins: self.logins.to_stored(),
@@ -118,8 +119,12 @@ impl Image {
             let topic = DeletedTopic::from_stored(topic)?;
             image.deleted.insert(topic.id, topic);
         }
+        let acls = Arc::make_mut(&mut image.acls);
         for acl in snapshot.acls {
-            image.acls.insert(Acl::from_stored(Some(acl))?);
+            acls.add_role(&Acl::from_stored(Some(acl))?);
+        }
+        for binding in snapshot.acl_bindings {
+            acls.add_binding(&decode_acl_binding(binding)?);
         }
         for token in snapshot.tokens {
             let hash = decode_array(&token.secret_hash, "secret hash")?;

@@ -1,56 +1,110 @@
 //! ACLs: prefix matching for topics and groups, and a stable encoding.
 
 use prost::Message;
-use quire_engine::controller::image::{Acl, Operation};
-use quire_engine::controller::{Record, Refusal, Request};
+use quire_engine::controller::acls::{AclChange, Resource};
+use quire_engine::controller::image::{Acl, Role};
+use quire_engine::controller::{Image, Record, Refusal, Request};
+use quire_protocol::acl::{AclBinding, Operation, ResourceType};
 use quire_protocol::{limits, rpc::metadata as stored};
 
 use super::Cluster;
 
-fn acl(principal: &str, operation: Operation, prefix: &str) -> Acl {
+fn acl(principal: &str, operation: Role, prefix: &str) -> Acl {
     Acl { principal: principal.into(), operation, prefix: prefix.into() }
+}
+
+/// Whether a principal may perform every operation of a role on this name.
+fn has_role(image: &Image, principal: &str, role: Role, name: &str) -> bool {
+    acl(principal, role, name).bindings().all(|binding| {
+        let resource = match binding.resource_type {
+            ResourceType::Topic => Resource::Topic(name),
+            ResourceType::Group => Resource::Group(name),
+            _ => Resource::Cluster,
+        };
+        image.acls().authorize(principal, binding.operation, resource).is_allowed()
+    })
+}
+
+#[test]
+fn entries_raise_the_level_and_survive_snapshots_and_roles_do_not_raise_it() {
+    let read = AclBinding::new("billing", Operation::Read, ResourceType::Group, "g").prefixed();
+    let change = |change| Request::decode(&Request::ChangeAcls(change).encode()).expect("a request");
+    let add = change(AclChange { add: [read.clone().denied()].into(), ..AclChange::default() });
+    let (mut older, _) = Cluster::with_three_brokers("2");
+    assert!(matches!(older.try_request(add.clone()), Err(Refusal::OlderBroker { .. })));
+
+    let mut cluster = Cluster::with_upgraded_brokers();
+    let join = acl("billing", Role::Join, "g");
+    cluster.request(Request::AddAcl(join.clone()));
+    let split = change(cluster.image().acls().plan_deletion(&[read].into()));
+    cluster.request(change(cluster.image().acls().plan_deletion(&join.bindings().collect())));
+    assert_eq!((cluster.image().level().0, cluster.image().acls().all_bindings().len()), (0, 0));
+    assert_eq!(cluster.try_request(split.clone()), Err(Refusal::UnknownAcl), "the role is revoked");
+
+    cluster.request(Request::AddAcl(join));
+    cluster.request(split);
+    cluster.request(add);
+    let image = cluster.image();
+    assert_eq!((image.level().0, image.acls().roles().len(), image.acls().bindings().len()), (2, 0, 2));
+    assert_eq!(Image::decode_snapshot(&image.encode_snapshot()).expect("a snapshot").acls(), image.acls());
+}
+
+#[test]
+fn entries_and_roles_share_one_limit() {
+    let entry =
+        |index: usize| AclBinding::new("billing", Operation::Read, ResourceType::Topic, index.to_string());
+    let add = |indexes: std::ops::Range<usize>| {
+        Request::ChangeAcls(AclChange { add: indexes.map(entry).collect(), ..AclChange::default() })
+    };
+    let mut cluster = Cluster::with_upgraded_brokers();
+    cluster.request(Request::AddAcl(acl("billing", Role::Join, "g")));
+    cluster.request(add(1..limits::ACLS_MAX));
+    cluster.request(add(1..3));
+    for request in [add(0..2), Request::AddAcl(acl("billing", Role::Join, "h"))] {
+        assert!(matches!(cluster.try_request(request), Err(Refusal::TooMany { .. })));
+    }
 }
 
 #[test]
 fn acls_match_by_prefix_and_the_administrator_may_do_everything() {
     let mut cluster = Cluster::empty(5);
-    cluster.request(Request::AddAcl(acl("billing", Operation::Produce, "bill.")));
-    cluster.request(Request::AddAcl(acl("*", Operation::Consume, "public.")));
-    cluster.request(Request::AddAcl(acl("ops", Operation::Administer, "")));
+    cluster.request(Request::AddAcl(acl("billing", Role::Produce, "bill.")));
+    cluster.request(Request::AddAcl(acl("*", Role::Consume, "public.")));
+    cluster.request(Request::AddAcl(acl("ops", Role::Administer, "")));
     let image = cluster.image();
-    assert!(image.is_allowed("billing", Operation::Produce, "bill.eu"));
-    assert!(!image.is_allowed("billing", Operation::Produce, "bills"));
-    assert!(!image.is_allowed("billing", Operation::Consume, "bill.eu"));
-    assert!(image.is_allowed("anyone", Operation::Consume, "public.news"));
-    assert!(image.is_allowed("ops", Operation::Produce, "bill.eu"));
-    assert!(image.is_allowed("admin", Operation::Administer, ""));
-    assert!(!image.is_allowed("billing", Operation::Administer, ""));
-    cluster.request(Request::RemoveAcl(acl("ops", Operation::Administer, "")));
-    assert!(!cluster.image().is_allowed("ops", Operation::Produce, "bill.eu"));
-    let again = cluster.try_request(Request::RemoveAcl(acl("ops", Operation::Administer, "")));
+    assert!(has_role(image, "billing", Role::Produce, "bill.eu"));
+    assert!(!has_role(image, "billing", Role::Produce, "bills"));
+    assert!(!has_role(image, "billing", Role::Consume, "bill.eu"));
+    assert!(has_role(image, "anyone", Role::Consume, "public.news"));
+    assert!(has_role(image, "ops", Role::Produce, "bill.eu"));
+    assert!(has_role(image, "admin", Role::Administer, ""));
+    assert!(!has_role(image, "billing", Role::Administer, ""));
+    cluster.request(Request::RemoveAcl(acl("ops", Role::Administer, "")));
+    assert!(!has_role(cluster.image(), "ops", Role::Produce, "bill.eu"));
+    let again = cluster.try_request(Request::RemoveAcl(acl("ops", Role::Administer, "")));
     assert_eq!(again, Err(Refusal::UnknownAcl));
-    let odd = cluster.try_request(Request::AddAcl(acl("ops", Operation::Administer, "bill.")));
+    let odd = cluster.try_request(Request::AddAcl(acl("ops", Role::Administer, "bill.")));
     assert!(matches!(odd, Err(Refusal::InvalidAcl { .. })), "{odd:?}");
 }
 
 #[test]
 fn join_acl_covers_groups_and_not_topics() {
     let mut cluster = Cluster::empty(5);
-    cluster.request(Request::AddAcl(acl("billing", Operation::Join, "bill")));
-    cluster.request(Request::AddAcl(acl("ops", Operation::Administer, "")));
+    cluster.request(Request::AddAcl(acl("billing", Role::Join, "bill")));
+    cluster.request(Request::AddAcl(acl("ops", Role::Administer, "")));
     let image = cluster.image();
-    assert!(image.is_allowed("billing", Operation::Join, "billing"));
-    assert!(!image.is_allowed("billing", Operation::Join, "audit"));
-    assert!(!image.is_allowed("other", Operation::Join, "billing"));
-    assert!(image.is_allowed("ops", Operation::Join, "billing"));
-    assert!(image.is_allowed("admin", Operation::Join, "billing"));
-    for operation in [Operation::Produce, Operation::Consume, Operation::Manage, Operation::Administer] {
-        assert!(!image.is_allowed("billing", operation, "billing"), "{operation:?}");
+    assert!(has_role(image, "billing", Role::Join, "billing"));
+    assert!(!has_role(image, "billing", Role::Join, "audit"));
+    assert!(!has_role(image, "other", Role::Join, "billing"));
+    assert!(has_role(image, "ops", Role::Join, "billing"));
+    assert!(has_role(image, "admin", Role::Join, "billing"));
+    for operation in [Role::Produce, Role::Consume, Role::Manage, Role::Administer] {
+        assert!(!has_role(image, "billing", operation, "billing"), "{operation:?}");
     }
-    cluster.request(Request::AddAcl(acl("reader", Operation::Consume, "")));
-    assert!(!cluster.image().is_allowed("reader", Operation::Join, "billing"), "nor do topics of groups");
-    cluster.request(Request::RemoveAcl(acl("billing", Operation::Join, "bill")));
-    assert!(!cluster.image().is_allowed("billing", Operation::Join, "billing"));
+    cluster.request(Request::AddAcl(acl("reader", Role::Consume, "")));
+    assert!(!has_role(cluster.image(), "reader", Role::Join, "billing"), "nor do topics of groups");
+    cluster.request(Request::RemoveAcl(acl("billing", Role::Join, "bill")));
+    assert!(!has_role(cluster.image(), "billing", Role::Join, "billing"));
 }
 
 #[test]
@@ -58,19 +112,19 @@ fn acl_prefix_that_can_match_no_name_is_rejected() {
     let mut cluster = Cluster::empty(5);
     let topic = "t".repeat(limits::TOPIC_NAME_BYTES_MAX);
     let group = "g".repeat(limits::GROUP_ID_BYTES_MAX);
-    cluster.request(Request::AddAcl(acl("billing", Operation::Consume, &topic)));
-    cluster.request(Request::AddAcl(acl("billing", Operation::Join, &group)));
+    cluster.request(Request::AddAcl(acl("billing", Role::Consume, &topic)));
+    cluster.request(Request::AddAcl(acl("billing", Role::Join, &group)));
     let mut why = |acl| match cluster.try_request(Request::AddAcl(acl)) {
         Err(Refusal::InvalidAcl { why }) => why,
         other => panic!("{other:?}"),
     };
     let long = format!("{topic}t");
-    assert_eq!(why(acl("billing", Operation::Consume, &long)), "no topic's name is as long as this prefix");
+    assert_eq!(why(acl("billing", Role::Consume, &long)), "no topic's name is as long as this prefix");
     let long = format!("{group}g");
-    assert_eq!(why(acl("billing", Operation::Join, &long)), "no group's name is as long as this prefix");
-    let message = why(acl("billing", Operation::Join, "two\nlines"));
+    assert_eq!(why(acl("billing", Role::Join, &long)), "no group's name is as long as this prefix");
+    let message = why(acl("billing", Role::Join, "two\nlines"));
     assert_eq!(message, "no group's name has control characters, as this prefix does");
-    let message = why(acl("billing", Operation::Consume, "__consumer_offsets"));
+    let message = why(acl("billing", Role::Consume, "__consumer_offsets"));
     assert_eq!(message, "this topic is the brokers' own, for administrators alone");
 }
 
@@ -78,9 +132,9 @@ fn acl_prefix_that_can_match_no_name_is_rejected() {
 #[test]
 fn acl_encoding_is_stable() {
     let hex = |record: &Record| record.encode().iter().map(|byte| format!("{byte:02x}")).collect::<String>();
-    let consume = Record::AclAdded(acl("billing", Operation::Consume, "bill."));
+    let consume = Record::AclAdded(acl("billing", Role::Consume, "bill."));
     assert_eq!(hex(&consume), "6a140a120a0762696c6c696e6710021a0562696c6c2e");
-    let join = Record::AclRemoved(acl("billing", Operation::Join, "bill"));
+    let join = Record::AclRemoved(acl("billing", Role::Join, "bill"));
     assert_eq!(hex(&join), "72130a110a0762696c6c696e671005220462696c6c");
     for record in [consume, join] {
         assert_eq!(Record::decode(&record.encode()), Ok(record));

@@ -18,7 +18,7 @@ mod users;
 use std::collections::{BTreeMap, BTreeSet};
 
 use quire_engine::SplitMix64;
-use quire_engine::controller::image::{Acl, BrokerState, Operation, Partition};
+use quire_engine::controller::image::{Acl, BrokerState, Partition, Role};
 use quire_engine::controller::rebalance;
 use quire_engine::controller::usage::Usage;
 use quire_engine::controller::{
@@ -860,7 +860,7 @@ fn frozen_image() -> Image {
     cluster.request(Request::RemoveBroker { broker: BrokerId(9) });
     let epoch = cluster.broker_epoch(2);
     cluster.request(Request::AllocateProducerIds { broker: BrokerId(2), epoch });
-    let acl = Acl { principal: "billing".into(), operation: Operation::Consume, prefix: "bill.".into() };
+    let acl = Acl { principal: "billing".into(), operation: Role::Consume, prefix: "bill.".into() };
     cluster.request(Request::AddAcl(acl));
     for hash in [[1; 32], [2; 32]] {
         cluster.request(Request::IssueToken { hash, expires_at: Timestamp(NOW.0 + 5) });

@@ -9,12 +9,13 @@ use kafka_protocol::messages::{
 };
 use quire_engine::controller::{AlterTopic, throttles};
 use quire_protocol::BrokerId;
+use quire_protocol::acl::Operation;
 use quire_protocol::topic_config::{kafka, values};
 
 use super::brokers;
 use super::entry::{self, BROKER, ConfigEntry, ConfigType, SOURCE_TOPIC, TOPIC};
 use crate::handlers::broker_config::{self, AlterBrokerConfig};
-use crate::handlers::{cluster, topics};
+use crate::handlers::topics;
 use crate::listeners::kafka::client::Client;
 use crate::listeners::kafka::concurrently::concurrently;
 use crate::listeners::kafka::errors::{self, Failure, reject_duplicates};
@@ -96,7 +97,7 @@ async fn alter_broker(
     changes: Vec<AlterableConfig>,
     mode: AlterOptions,
 ) -> Result<(), Failure> {
-    cluster::check_administrator(&client.caller).map_err(Failure::of_cluster)?;
+    broker_config::check_may_alter(&client.caller).map_err(Failure::of_cluster)?;
     let mut alter = AlterBrokerConfig { validate_only: mode.validate_only, ..AlterBrokerConfig::default() };
     if !name.is_empty() {
         let not_a_number = |_| Failure::new(errors::INVALID_REQUEST, "a broker is named by its number");
@@ -122,7 +123,8 @@ async fn alter_topic(
     changes: Vec<AlterableConfig>,
     mode: AlterOptions,
 ) -> Result<(), Failure> {
-    let topic = topics::find_for_admin(&client.caller, name)?.ok_or_else(entry::unknown_topic_error)?;
+    let topic = topics::find_for_admin(&client.caller, Operation::AlterConfigs, name)?
+        .ok_or_else(entry::unknown_topic_error)?;
     let (image, entries) = (client.caller.image(), entry::topic_entries(&topic));
     let mut alter = AlterTopic { name: name.to_owned(), ..AlterTopic::default() };
     let mut deleted = BTreeSet::new();

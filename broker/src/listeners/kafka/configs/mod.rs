@@ -14,7 +14,9 @@ use kafka_protocol::messages::list_config_resources_response::ConfigResource;
 use kafka_protocol::messages::{
     DescribeConfigsRequest, DescribeConfigsResponse, ListConfigResourcesRequest, ListConfigResourcesResponse,
 };
+use quire_engine::controller::acls::Resource;
 use quire_engine::controller::check_topic_name;
+use quire_protocol::acl::Operation;
 
 use super::client::Client;
 use super::errors::{self, Failure};
@@ -60,6 +62,9 @@ pub(super) fn list_resources(
     version: i16,
 ) -> ListConfigResourcesResponse {
     let (image, kinds) = (client.caller.image(), &request.resource_types);
+    if !describe::is_permitted(&client.caller, &image, Operation::DescribeConfigs, Resource::Cluster) {
+        return ListConfigResourcesResponse::default().with_error_code(errors::CLUSTER_AUTHORIZATION_FAILED);
+    }
     let is_known =
         |kind: &i8| [TOPIC, BROKER].contains(kind) || entry::RESOURCES_WITHOUT_SETTINGS.contains(kind);
     if !kinds.iter().all(is_known) {
@@ -87,14 +92,23 @@ fn resource_entries(
     resource: &DescribeConfigsResource,
 ) -> Result<Vec<ConfigEntry>, Failure> {
     let (image, name) = (client.caller.image(), resource.resource_name.as_str());
+    let may_describe =
+        |resource| describe::is_permitted(&client.caller, &image, Operation::DescribeConfigs, resource);
     match resource.resource_type {
-        TOPIC => match describe::topic_by_name(&client.caller, &image, name) {
-            Err(_) => Err(Failure::new(errors::TOPIC_AUTHORIZATION_FAILED, "no permission on this topic")),
-            Ok(_) if check_topic_name(name).is_err() => {
-                Err(Failure::new(errors::INVALID_TOPIC, "no topic can have this name"))
-            }
-            Ok(topic) => topic.map(|topic| topic_entries(topic)).ok_or_else(entry::unknown_topic_error),
-        },
+        TOPIC if !may_describe(Resource::Topic(name)) => Err(Failure::new(
+            errors::TOPIC_AUTHORIZATION_FAILED,
+            "no permission to describe this topic's settings",
+        )),
+        TOPIC if check_topic_name(name).is_err() => {
+            Err(Failure::new(errors::INVALID_TOPIC, "no topic can have this name"))
+        }
+        TOPIC => {
+            image.topic_named(name).map(|topic| topic_entries(topic)).ok_or_else(entry::unknown_topic_error)
+        }
+        BROKER if !may_describe(Resource::Cluster) => Err(Failure::new(
+            errors::CLUSTER_AUTHORIZATION_FAILED,
+            "no permission to describe the brokers' settings",
+        )),
         BROKER => brokers::broker_entries(client, &image, name),
         kind if entry::RESOURCES_WITHOUT_SETTINGS.contains(&kind) => Ok(Vec::new()),
         _ => Err(entry::no_settings_error()),

@@ -1,5 +1,6 @@
 //! The schema of every supported request.
 
+mod acls;
 mod cluster;
 mod descriptions;
 mod groups;
@@ -10,6 +11,7 @@ mod tests;
 mod tools;
 mod users;
 
+pub(super) use acls::*;
 pub(super) use cluster::*;
 pub(super) use descriptions::*;
 pub(super) use groups::*;

@@ -1,10 +1,12 @@
 //! Messages about permissions.
 
-use quire_engine::controller::image::{Acl, Operation};
-use quire_protocol::ErrorCode;
+use quire_engine::controller::acls::{Acl, Resource, Role};
+use quire_protocol::acl::{AclBinding, Operation, ResourceType, UnknownAclCode, decode};
 use quire_protocol::rpc::control::{
-    self, AclOperation, ChangeAclRequest, ChangeAclResponse, ListAclsResponse,
+    self, AclOperation, ChangeAclBindingsRequest, ChangeAclRequest, ChangeAclResponse, CheckAclRequest,
+    CheckAclResponse, ListAclsResponse,
 };
+use quire_protocol::{ErrorCode, limits};
 
 use crate::error::{RequestError, Result};
 use crate::handlers::acl;
@@ -20,22 +22,62 @@ pub(super) async fn change(caller: &Caller, request: ChangeAclRequest) -> Result
 }
 
 pub(super) fn list(caller: &Caller) -> Result<ListAclsResponse> {
-    Ok(ListAclsResponse { acls: acl::list(caller)?.iter().map(encode_acl).collect() })
+    let acls = acl::list(caller)?;
+    Ok(ListAclsResponse {
+        acls: acls.roles().iter().map(encode_acl).collect(),
+        bindings: acls.bindings().iter().map(Into::into).collect(),
+    })
+}
+
+pub(super) async fn change_bindings(
+    caller: &Caller,
+    request: ChangeAclBindingsRequest,
+) -> Result<ChangeAclResponse> {
+    let bindings = request.bindings.into_iter().map(AclBinding::try_from);
+    let bindings = bindings.collect::<Result<_, _>>().map_err(unknown_code_error)?;
+    match request.remove {
+        true => acl::remove_bindings(caller, bindings).await?,
+        false => acl::add_bindings(caller, bindings).await?,
+    }
+    Ok(ChangeAclResponse {})
+}
+
+pub(super) fn check(caller: &Caller, request: &CheckAclRequest) -> Result<CheckAclResponse> {
+    if request.principal.len() > limits::PRINCIPAL_BYTES_MAX {
+        return Err(RequestError::invalid("no principal is as long as this one"));
+    }
+    let operation = decode(request.operation, Operation::from_code).map_err(unknown_code_error)?;
+    let resource = match decode(request.resource_type, ResourceType::from_code).map_err(unknown_code_error)? {
+        ResourceType::Topic => Resource::Topic(&request.name),
+        ResourceType::Group => Resource::Group(&request.name),
+        ResourceType::Cluster => Resource::Cluster,
+        _ => {
+            return Err(RequestError::invalid(
+                "only permissions on topics, groups and the cluster have an effect",
+            ));
+        }
+    };
+    let (allowed, reason) = acl::check(caller, &request.principal, operation, resource)?;
+    Ok(CheckAclResponse { allowed, reason })
+}
+
+fn unknown_code_error(error: UnknownAclCode) -> RequestError {
+    RequestError::invalid(error.to_string())
 }
 
 fn decode_acl(acl: Option<control::Acl>) -> Result<Acl> {
     let missing = |what| RequestError::new(ErrorCode::InvalidRequest, format!("the permission lacks {what}"));
     let acl = acl.ok_or_else(|| missing("everything"))?;
     let operation = match acl.operation() {
-        AclOperation::Produce => Operation::Produce,
-        AclOperation::Consume => Operation::Consume,
-        AclOperation::Join => Operation::Join,
-        AclOperation::Manage => Operation::Manage,
-        AclOperation::Administer => Operation::Administer,
+        AclOperation::Produce => Role::Produce,
+        AclOperation::Consume => Role::Consume,
+        AclOperation::Join => Role::Join,
+        AclOperation::Manage => Role::Manage,
+        AclOperation::Administer => Role::Administer,
         AclOperation::None => return Err(missing("an operation")),
     };
     let (prefix, other) = match operation {
-        Operation::Join => (acl.group_prefix, acl.topic_prefix),
+        Role::Join => (acl.group_prefix, acl.topic_prefix),
         _ => (acl.topic_prefix, acl.group_prefix),
     };
     if !other.is_empty() {
@@ -48,14 +90,14 @@ fn decode_acl(acl: Option<control::Acl>) -> Result<Acl> {
 
 fn encode_acl(acl: &Acl) -> control::Acl {
     let operation = match acl.operation {
-        Operation::Produce => AclOperation::Produce,
-        Operation::Consume => AclOperation::Consume,
-        Operation::Join => AclOperation::Join,
-        Operation::Manage => AclOperation::Manage,
-        Operation::Administer => AclOperation::Administer,
+        Role::Produce => AclOperation::Produce,
+        Role::Consume => AclOperation::Consume,
+        Role::Join => AclOperation::Join,
+        Role::Manage => AclOperation::Manage,
+        Role::Administer => AclOperation::Administer,
     };
     let (topic_prefix, group_prefix) = match acl.operation {
-        Operation::Join => (String::new(), acl.prefix.clone()),
+        Role::Join => (String::new(), acl.prefix.clone()),
         _ => (acl.prefix.clone(), String::new()),
     };
     control::Acl { principal: acl.principal.clone(), operation: operation.into(), topic_prefix, group_prefix }

@@ -59,6 +59,10 @@ pub(super) async fn respond(caller: &Caller, request: Request) -> Result<Respons
         Request::ChangeUser(request) => Response::ChangeUser(users::change(caller, request).await?),
         Request::ListUsers(_) => Response::ListUsers(users::list(caller)?),
         Request::Authority(request) => Response::Authority(users::manage_authority(caller, request).await?),
+        Request::ChangeAclBindings(request) => {
+            Response::ChangeAclBindings(acl::change_bindings(caller, request).await?)
+        }
+        Request::CheckAcl(request) => Response::CheckAcl(acl::check(caller, &request)?),
         Request::ListAcls(_) => Response::ListAcls(acl::list(caller)?),
         Request::FindCoordinator(request) => {
             Response::FindCoordinator(groups::find_coordinator(caller, request).await?)
@@ -111,6 +115,8 @@ pub(super) fn request_label(request: Option<&Request>) -> &'static str {
         Request::ChangeUser(_) => "change_user",
         Request::ListUsers(_) => "list_users",
         Request::Authority(_) => "authority",
+        Request::ChangeAclBindings(_) => "change_acl_bindings",
+        Request::CheckAcl(_) => "check_acl",
         Request::ListAcls(_) => "list_acls",
         Request::FindCoordinator(_) => "find_coordinator",
         Request::GroupHeartbeat(_) => "group_heartbeat",

@@ -71,7 +71,7 @@ pub fn addresses(cluster: &ClusterDescription) -> Markup {
     };
     let columns = [("Broker", "number"), ("Address", ""), ("Rack", ""), ("Quorum", "wide")];
     html! {
-        p.notice.not-administrator { "Only administrators may see the health, leaders and disks of brokers, or change them." }
+        p.notice.not-administrator { "Only administrators and viewers may see the health, leaders and disks of brokers." }
         (view::panel("Brokers", view::table("Brokers", &columns, rows)))
     }
 }

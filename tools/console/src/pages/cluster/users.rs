@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::extract::State;
 use maud::{Markup, html};
-use quire_client::{Acl, Timestamp, User};
+use quire_client::{Permissions, Timestamp, User};
 use quire_command::cluster::users;
 use quire_command::failure::{Exit, Failure};
 use quire_command::time;
@@ -25,9 +25,12 @@ const USER_COMMANDS: [(&str, &str); 4] = [
     ("Write a new profile", "user renew NAME --out NAME.toml"),
     ("Revoke all profiles and the password", "user revoke NAME"),
 ];
-const PERMISSION_COMMANDS: [(&str, &str); 3] = [
+const PERMISSION_COMMANDS: [(&str, &str); 6] = [
     ("Grant a permission on topics", "acl add NAME produce --prefix PREFIX"),
     ("Grant a permission on groups", "acl add NAME join --group PREFIX"),
+    ("Let a user look at everything", "acl add NAME view"),
+    ("Deny an operation", "acl add NAME consume --topic TOPIC --deny"),
+    ("See why something is allowed or refused", "acl check NAME consume --topic TOPIC"),
     ("Revoke a permission", "acl remove NAME produce --prefix PREFIX"),
 ];
 
@@ -43,29 +46,30 @@ pub async fn page(
     Params(query): Params<Query>,
 ) -> Result<Page, PageError> {
     let admin = context.client.admin();
-    let content = match tokio::try_join!(admin.list_users(), admin.list_acls()).map_err(Failure::from) {
-        Ok((users, acls)) => html! {
-            (view::panel("Users", user_table(&users, &acls, query)))
-            (view::panel("Permissions", permission_table(&acls, query)))
+    let content = match tokio::try_join!(admin.list_users(), admin.list_permissions()).map_err(Failure::from)
+    {
+        Ok((users, permissions)) => html! {
+            (view::panel("Users", user_table(&users, &permissions, query)))
+            (view::panel("Permissions", permission_table(&permissions, query)))
             .columns {
                 (commands(&context, "Change users", &USER_COMMANDS))
                 (commands(&context, "Change permissions", &PERMISSION_COMMANDS))
             }
         },
         Err(failure) if failure.exit() == Exit::Refused => {
-            html! { p.notice { "Only administrators may list users and permissions." } }
+            html! { p.notice { "Only administrators and viewers may list users and permissions." } }
         }
         Err(failure) => return Err(failure.into()),
     };
     Ok(Page::new(Section::Cluster, "Users", html! { (super::header("Users")) (content) }))
 }
 
-fn user_table(all: &[User], acls: &[Acl], query: Query) -> Markup {
+fn user_table(all: &[User], permissions: &Permissions, query: Query) -> Markup {
     if all.is_empty() {
         return view::empty_state("There are no users besides the administrator.");
     }
     let (paging, now) = (Paging::new(query.users, all.len()), time::now());
-    let rows = html! { @for user in &all[paging.range()] { (user_row(user, acls, now)) } };
+    let rows = html! { @for user in &all[paging.range()] { (user_row(user, permissions, now)) } };
     let columns = [
         ("User", ""),
         ("Last seen", "optional"),
@@ -79,9 +83,8 @@ fn user_table(all: &[User], acls: &[Acl], query: Query) -> Markup {
     }
 }
 
-fn user_row(user: &User, acls: &[Acl], now: Timestamp) -> Markup {
-    let granted: Vec<_> =
-        acls.iter().filter(|acl| acl.principal == user.name).map(users::format_permission).collect();
+fn user_row(user: &User, permissions: &Permissions, now: Timestamp) -> Markup {
+    let granted = users::summarize_permissions(permissions, &user.name);
     html! {
         tr {
             td.clip { (view::text(&user.name)) }
@@ -91,24 +94,25 @@ fn user_row(user: &User, acls: &[Acl], now: Timestamp) -> Markup {
                 @if user.expires_at.is_none() && !user.has_password { " " (view::badge(Tone::Warning, "revoked")) }
             }
             td { (if user.has_password { "yes" } else { "no" }) }
-            td.wide.optional.mono { (view::line(granted.join(" ").as_bytes(), PERMISSION_CHARS_MAX)) }
+            td.wide.optional.mono { (view::line(granted.as_bytes(), PERMISSION_CHARS_MAX)) }
         }
     }
 }
 
-fn permission_table(acls: &[Acl], query: Query) -> Markup {
-    if acls.is_empty() {
+fn permission_table(permissions: &Permissions, query: Query) -> Markup {
+    let all = users::permission_rows(permissions);
+    if all.is_empty() {
         return view::empty_state(
             "No permissions are granted: only the administrator's profile may do anything.",
         );
     }
-    let paging = Paging::new(query.permissions, acls.len());
+    let paging = Paging::new(query.permissions, all.len());
     let rows = html! {
-        @for acl in &acls[paging.range()] {
+        @for row in &all[paging.range()] {
             tr {
-                td.wrap { (view::text(&acl.principal)) @if acl.principal == "*" { span.muted { " all clients, anonymous ones included" } } }
-                td { (users::operation_name(acl.operation)) }
-                td.wrap { (view::text(&users::describe_resources(acl))) }
+                td.wrap { (view::text(&row.principal)) @if row.principal == "*" { span.muted { " all clients, anonymous ones included" } } }
+                td.bad[row.is_denial] { (row.may) }
+                td.wrap { (view::text(&row.with)) }
             }
         }
     };

@@ -38,7 +38,7 @@ pub fn disks(readings: &Readings) -> Markup {
         [("Broker", ""), ("Used", "used"), ("Free", "number"), ("Full in", "number")];
     match &readings.health {
         _ if readings.is_health_refused() => {
-            view::empty_state("Only administrators may see the brokers' health and disks.")
+            view::empty_state("Only administrators and viewers may see the brokers' health and disks.")
         }
         Reading::Pending => view::empty_state("Waiting for the cluster…"),
         Reading::Current(health) if !health.disks.is_empty() => {

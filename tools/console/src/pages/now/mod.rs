@@ -31,7 +31,7 @@ struct Readings {
 }
 
 impl Readings {
-    /// Whether the user lacks the administrator's permission, which the brokers' health needs.
+    /// Whether the user lacks Describe on the cluster, which the brokers' health needs.
     fn is_health_refused(&self) -> bool {
         self.health.is_refused()
     }

@@ -1,0 +1,107 @@
+//! Explains a decision about a permission in the words of `quire acl`.
+
+use std::borrow::Cow;
+
+use quire_engine::controller::acls::{Authorization, Entry, Role};
+use quire_engine::controller::{Feature, Image};
+use quire_protocol::acl::{AclBinding, PatternType, PermissionType, ResourceType};
+use quire_protocol::limits;
+
+use super::{Operation, Resource};
+
+const NEEDS_ADMINISTRATOR: &str = "that takes an administrator";
+
+/// Names the entry that decides, or the narrowest command that grants the operation.
+pub(in crate::handlers) fn explain(
+    image: &Image,
+    principal: &str,
+    operation: Operation,
+    resource: Resource,
+    found: Authorization,
+) -> String {
+    match found {
+        Authorization::Administrator => "the built-in administrator may do everything".to_owned(),
+        Authorization::Public => "every client may do that unless an entry denies it".to_owned(),
+        Authorization::Allowed(entry) => format!("granted by: quire acl add {}", arguments_of(entry)),
+        Authorization::Denied(entry) => {
+            format!("an administrator lifts the denial with: quire acl remove {}", arguments_of(entry))
+        }
+        Authorization::InternalTopic => NEEDS_ADMINISTRATOR.to_owned(),
+        Authorization::NotGranted => suggest_grant(image, principal, operation, resource),
+    }
+}
+
+/// Suggests an exact name, or a role on a prefix while an older broker rules out exact names.
+fn suggest_grant(image: &Image, principal: &str, operation: Operation, resource: Resource) -> String {
+    let has_bindings = image.supports(Feature::AclBindings);
+    let (exact_flag, prefix_flag, name) = match resource {
+        Resource::Cluster if operation == Operation::Alter || !has_bindings => {
+            return NEEDS_ADMINISTRATOR.to_owned();
+        }
+        Resource::Cluster => return grant_command(principal, operation.name(), "--cluster", ""),
+        Resource::Topic(name) => ("--topic", "--prefix", name),
+        Resource::Group(name) => ("--exact-group", "--group", name),
+    };
+    // A command contains no control characters, and never an empty name or the wildcard, which match everything.
+    let printable = name.split(char::is_control).next().unwrap_or_default();
+    if printable.is_empty() || printable.len() > limits::ACL_NAME_BYTES_MAX {
+        return "no such name exists".to_owned();
+    }
+    if printable == AclBinding::WILDCARD {
+        return "only a permission on all names covers this one".to_owned();
+    }
+    let permission = match (resource, operation, has_bindings) {
+        (Resource::Group(_), _, false) => "join",
+        (Resource::Group(_), Operation::Read, true) => "member",
+        (Resource::Group(_), Operation::Alter, true) => "read",
+        (_, Operation::Write, _) => "produce",
+        (_, Operation::Read, _) | (_, Operation::Describe | Operation::DescribeConfigs, false) => "consume",
+        (_, _, false) => "manage",
+        (_, _, true) => operation.name(),
+    };
+    let flag = if has_bindings && printable == name { exact_flag } else { prefix_flag };
+    let note =
+        if permission == "describe" && flag == "--topic" { " (produce and consume include it)" } else { "" };
+    grant_command(principal, permission, &format!("{flag} {}", shell_quote(printable)), note)
+}
+
+fn grant_command(principal: &str, permission: &str, scope: &str, note: &str) -> String {
+    let principal = shell_quote(principal);
+    format!(
+        "an administrator grants the permission{note} with: quire acl add {principal} {permission} {scope}"
+    )
+}
+
+/// Returns the arguments with which `quire acl` adds or removes an entry.
+fn arguments_of(entry: Entry) -> String {
+    let binding = entry.to_binding();
+    let (principal, name) = (shell_quote(&binding.principal), shell_quote(&binding.name));
+    let permission = match entry.role() {
+        Some(Role::Administer) => return format!("{principal} administer"),
+        Some(Role::Produce) => "produce",
+        Some(Role::Consume) => "consume",
+        Some(Role::Join) => "join",
+        Some(Role::Manage) => "manage",
+        None => binding.operation.name(),
+    };
+    let scope = match (binding.resource_type, binding.pattern_type) {
+        (ResourceType::Topic, _) if binding.is_wildcard() => "--all-topics".to_owned(),
+        (ResourceType::Group, _) if binding.is_wildcard() => "--all-groups".to_owned(),
+        (ResourceType::Topic, PatternType::Literal) => format!("--topic {name}"),
+        (ResourceType::Topic, _) => format!("--prefix {name}"),
+        (ResourceType::Group, PatternType::Literal) => format!("--exact-group {name}"),
+        (ResourceType::Group, _) => format!("--group {name}"),
+        (_, PatternType::Literal) => "--cluster".to_owned(),
+        _ => format!("--resource 'cluster:{name}*'"),
+    };
+    let deny = if binding.permission == PermissionType::Deny { " --deny" } else { "" };
+    format!("{principal} {permission} {scope}{deny}")
+}
+
+fn shell_quote(text: &str) -> Cow<'_, str> {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./:,@%+=".contains(c);
+    match !text.is_empty() && text.chars().all(is_plain) {
+        true => text.into(),
+        false => format!("'{}'", text.replace('\'', "'\\''")).into(),
+    }
+}

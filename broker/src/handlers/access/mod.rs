@@ -1,0 +1,187 @@
+//! Authorization. Every request and every stream passes [`authorize`] before any work is done for it.
+//!
+//! Permissions are stored in the metadata, and the engine's `acls` evaluates them. Each handler asks for the operation that Kafka
+//! asks for. Principals that may alter the cluster are its administrators.
+
+mod advice;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+
+use quire_engine::controller::Image;
+pub(super) use quire_engine::controller::acls::Resource;
+use quire_engine::controller::acls::{Authorization, Role};
+use quire_engine::group::request::Request;
+pub(super) use quire_protocol::acl::Operation;
+use quire_protocol::{ErrorCode, TopicPartition, is_internal_topic};
+use tokio::sync::watch;
+
+use super::caller::Caller;
+use crate::error::{RequestError, Result};
+pub(super) use advice::explain;
+
+/// The purpose for which a caller uses a group.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum GroupAction {
+    /// Finding the coordinator, which every other action starts with.
+    Locate,
+    Join,
+    /// A member's commit.
+    Commit,
+    /// A commit without a membership. Kafka's tools reset offsets this way.
+    CommitFromOutside,
+    Describe,
+    Reset,
+    /// Deleting the group, or some of its offsets.
+    Delete,
+}
+
+/// The permission of an open stream. It is checked again whenever permissions change.
+pub(crate) struct StreamPermission<'a> {
+    caller: &'a Caller,
+    operation: Operation,
+    partition: TopicPartition,
+    changes: watch::Receiver<Arc<Image>>,
+}
+
+impl<'a> StreamPermission<'a> {
+    pub(super) fn acquire(
+        caller: &'a Caller,
+        operation: Operation,
+        partition: TopicPartition,
+    ) -> Result<StreamPermission<'a>> {
+        let changes = caller.permission_changes();
+        check_partition(caller, operation, partition)?;
+        Ok(StreamPermission { caller, operation, partition, changes })
+    }
+
+    /// Fails if the permission was revoked. Costs one atomic load while nothing has changed.
+    pub(crate) fn check(&mut self) -> Result<()> {
+        if self.changes.has_changed().unwrap_or(false) {
+            *self = StreamPermission::acquire(self.caller, self.operation, self.partition)?;
+        }
+        Ok(())
+    }
+
+    /// Waits until the permission is revoked, and returns the error to send. Cancel-safe.
+    pub(crate) async fn wait_until_revoked(&mut self) -> RequestError {
+        while self.changes.changed().await.is_ok() {
+            if let Err(error) = check_partition(self.caller, self.operation, self.partition) {
+                return error;
+            }
+        }
+        // The broker is stopping; streams detect that separately.
+        std::future::pending().await
+    }
+}
+
+impl GroupAction {
+    pub(crate) fn of(request: &Request) -> GroupAction {
+        match request {
+            Request::Heartbeat(_) | Request::Classic(_) | Request::Rematch(_) => GroupAction::Join,
+            Request::Commit(commit) if commit.sender.is_some() => GroupAction::Commit,
+            Request::Commit(_) => GroupAction::CommitFromOutside,
+            Request::FetchOffsets(_)
+            | Request::CheckMember { .. }
+            | Request::Describe { .. }
+            | Request::List => GroupAction::Describe,
+            Request::ResetOffsets(_) => GroupAction::Reset,
+            Request::DeleteOffsets(_) | Request::DeleteGroup { .. } => GroupAction::Delete,
+        }
+    }
+
+    fn operation(self) -> Operation {
+        match self {
+            GroupAction::Locate | GroupAction::Describe => Operation::Describe,
+            GroupAction::Join | GroupAction::Commit => Operation::Read,
+            GroupAction::CommitFromOutside | GroupAction::Reset => Operation::Alter,
+            GroupAction::Delete => Operation::Delete,
+        }
+    }
+}
+
+/// Fails unless the caller may perform the operation.
+pub(super) fn authorize(caller: &Caller, operation: Operation, resource: Resource) -> Result<()> {
+    check(&caller.image(), &caller.principal, operation, resource)
+}
+
+pub(super) fn is_allowed(image: &Image, principal: &str, operation: Operation, resource: Resource) -> bool {
+    image.acls().authorize(principal, operation, resource).is_allowed()
+}
+
+/// Fails unless the caller may use the group for this purpose.
+pub(super) fn check_group(caller: &Caller, action: GroupAction, group: &str) -> Result<()> {
+    let (image, principal, resource) = (caller.image(), &caller.principal, Resource::Group(group));
+    let found = image.acls().authorize(principal, action.operation(), resource);
+    if found.is_allowed() {
+        return Ok(());
+    }
+    // Most clients that look for a coordinator are members.
+    let wanted = if action == GroupAction::Locate { Operation::Read } else { action.operation() };
+    let what = match action {
+        GroupAction::Commit | GroupAction::CommitFromOutside => format!("commit offsets of group {group:?}"),
+        _ => describe_operation(wanted, resource),
+    };
+    Err(refusal(principal, &what, &explain(&image, principal, wanted, resource, found)))
+}
+
+/// Whether only the role `join` allows an operation on a group. That role is limited to groups whose topics its holder may use.
+pub(super) fn is_granted_by_join(caller: &Caller, operation: Operation, group: &str) -> bool {
+    let image = caller.image();
+    let found = image.acls().authorize(&caller.principal, operation, Resource::Group(group));
+    matches!(found, Authorization::Allowed(entry) if entry.role() == Some(Role::Join))
+}
+
+/// Authorizes an operation on a partition's topic. An unknown topic id passes here and is rejected later.
+pub(super) fn check_partition(caller: &Caller, operation: Operation, id: TopicPartition) -> Result<()> {
+    let image = caller.image();
+    match image.topic(id.topic) {
+        Some(topic) if operation == Operation::Write && is_internal_topic(&topic.name) => {
+            let message = format!("only brokers write to \"{}\"", topic.name);
+            Err(RequestError::new(ErrorCode::NotAuthorized, message))
+        }
+        Some(topic) => check(&image, &caller.principal, operation, Resource::Topic(&topic.name)),
+        // A client that knows the id may learn that the topic was deleted.
+        None => Ok(()),
+    }
+}
+
+/// Whether a principal may describe a topic.
+pub(super) fn may_describe(image: &Image, principal: &str, topic: &str) -> bool {
+    is_allowed(image, principal, Operation::Describe, Resource::Topic(topic))
+}
+
+/// Fails unless the principal may perform the operation. The error is the same whether or not the resource exists.
+pub(super) fn check(image: &Image, principal: &str, operation: Operation, resource: Resource) -> Result<()> {
+    let found = image.acls().authorize(principal, operation, resource);
+    if found.is_allowed() {
+        return Ok(());
+    }
+    let advice = explain(image, principal, operation, resource, found);
+    Err(refusal(principal, &describe_operation(operation, resource), &advice))
+}
+
+fn refusal(principal: &str, what: &str, advice: &str) -> RequestError {
+    RequestError::new(ErrorCode::NotAuthorized, format!("{principal:?} may not {what}; {advice}"))
+}
+
+/// Returns the words that follow "may not".
+fn describe_operation(operation: Operation, resource: Resource) -> String {
+    let verb = match (operation, resource) {
+        (Operation::Alter, Resource::Cluster) => "administer",
+        (Operation::Alter, Resource::Group(_)) => "reset",
+        (Operation::Read, Resource::Group(_)) => "join",
+        (Operation::Read, _) => "consume",
+        (Operation::Write, _) => "produce to",
+        (Operation::Describe, _) => "look at",
+        (Operation::DescribeConfigs, _) => "look at the settings of",
+        (Operation::AlterConfigs, _) => "change the settings of",
+        _ => operation.name(),
+    };
+    match resource {
+        Resource::Cluster => format!("{verb} the cluster"),
+        Resource::Topic(name) => format!("{verb} topic {name:?}"),
+        Resource::Group(name) => format!("{verb} group {name:?}"),
+    }
+}

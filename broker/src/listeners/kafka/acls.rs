@@ -1,0 +1,244 @@
+//! DescribeAcls, CreateAcls and DeleteAcls. A role of `quire acl` is shown as the entries that it stands for.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kafka_protocol::messages::create_acls_request::AclCreation;
+use kafka_protocol::messages::create_acls_response::AclCreationResult;
+use kafka_protocol::messages::delete_acls_request::DeleteAclsFilter;
+use kafka_protocol::messages::delete_acls_response::{DeleteAclsFilterResult, DeleteAclsMatchingAcl};
+use kafka_protocol::messages::describe_acls_response::{AclDescription, DescribeAclsResource};
+use kafka_protocol::messages::{
+    CreateAclsRequest, CreateAclsResponse, DeleteAclsRequest, DeleteAclsResponse, DescribeAclsRequest,
+    DescribeAclsResponse,
+};
+use kafka_protocol::protocol::StrBytes;
+use quire_engine::controller::check_acl_binding;
+use quire_protocol::acl::{AclBinding, Operation, PatternType, PermissionType, ResourceType};
+use quire_protocol::{ErrorCode, limits};
+
+use super::client::Client;
+use super::errors::{self, Failure};
+use super::metadata::str_bytes;
+use crate::error::RequestError;
+use crate::handlers::acl;
+use crate::threads::blocking;
+
+/// In a filter, the number that every resource type, pattern type, operation and permission type matches.
+const ANY: i8 = 1;
+/// In a filter, the pattern type that selects the entries that cover the filter's name.
+const MATCH: i8 = 2;
+/// The only host of entries.
+const ANY_HOST: &str = "*";
+
+/// Selects entries. `None` matches every value.
+struct Filter {
+    resource_type: Option<ResourceType>,
+    pattern_type: Option<PatternType>,
+    name: Option<StrBytes>,
+    /// Whether `name` selects the entries that cover it, and not those that have it.
+    is_by_coverage: bool,
+    principal: Option<StrBytes>,
+    host: Option<StrBytes>,
+    operation: Option<Operation>,
+    permission: Option<PermissionType>,
+}
+
+/// Lists the matching entries, grouped by resource.
+pub(super) fn describe(client: &Client, request: DescribeAclsRequest) -> DescribeAclsResponse {
+    let filter = DeleteAclsFilter::default()
+        .with_resource_type_filter(request.resource_type_filter)
+        .with_resource_name_filter(request.resource_name_filter)
+        .with_pattern_type_filter(request.pattern_type_filter)
+        .with_principal_filter(request.principal_filter)
+        .with_host_filter(request.host_filter)
+        .with_operation(request.operation)
+        .with_permission_type(request.permission_type);
+    let listed = acl::list(&client.caller).map_err(to_failure);
+    let (acls, filter) = match listed.and_then(|acls| Ok((acls, Filter::parse(filter)?))) {
+        Ok(found) => found,
+        Err(Failure { error_code, message }) => {
+            return DescribeAclsResponse::default()
+                .with_error_code(error_code)
+                .with_error_message(Some(message.into()));
+        }
+    };
+    let mut resources = BTreeMap::<_, Vec<_>>::new();
+    for entry in acls.all_bindings().into_iter().filter(|entry| filter.matches(entry)) {
+        let description = AclDescription::default()
+            .with_principal(principal_of(&entry))
+            .with_host(ANY_HOST.into())
+            .with_operation(entry.operation.code())
+            .with_permission_type(entry.permission.code());
+        resources.entry((entry.resource_type, entry.name, entry.pattern_type)).or_default().push(description);
+    }
+    let resources = resources.into_iter().map(|((resource_type, name, pattern_type), acls)| {
+        DescribeAclsResource::default()
+            .with_resource_type(resource_type.code())
+            .with_resource_name(name.into())
+            .with_pattern_type(pattern_type.code())
+            .with_acls(acls)
+    });
+    DescribeAclsResponse::default().with_resources(resources.collect())
+}
+
+/// Stores the valid entries together, and returns one result for each entry.
+pub(super) async fn create(client: &Client, request: CreateAclsRequest) -> CreateAclsResponse {
+    let parsed: Vec<_> = request.creations.iter().map(parse_creation).collect();
+    let valid: BTreeSet<_> = parsed.iter().flatten().cloned().collect();
+    let failure = acl::add_bindings(&client.caller, valid).await.err().map(to_failure);
+    let is_denied = failure.as_ref().is_some_and(|it| it.error_code == errors::CLUSTER_AUTHORIZATION_FAILED);
+    let mut shared = SharedFailure(failure);
+    let results = parsed.into_iter().map(|entry| {
+        let (error_code, message) = match entry {
+            Err(why) if !is_denied => (errors::INVALID_REQUEST, Some(why.into())),
+            _ => shared.code_and_message(),
+        };
+        AclCreationResult::default().with_error_code(error_code).with_error_message(message)
+    });
+    CreateAclsResponse::default().with_results(results.collect())
+}
+
+/// Removes the entries that match any filter together, and returns the matches of each filter.
+pub(super) async fn delete(client: &Client, request: DeleteAclsRequest) -> DeleteAclsResponse {
+    let count = request.filters.len();
+    let results = delete_matching(client, request.filters).await.unwrap_or_else(|failure| {
+        let mut shared = SharedFailure(Some(failure));
+        (0..count).map(|_| filter_result(shared.code_and_message())).collect()
+    });
+    DeleteAclsResponse::default().with_filter_results(results)
+}
+
+async fn delete_matching(
+    client: &Client,
+    filters: Vec<DeleteAclsFilter>,
+) -> Result<Vec<DeleteAclsFilterResult>, Failure> {
+    let acls = acl::list_to_change(&client.caller).map_err(to_failure)?;
+    let (results, deleted) = blocking(move || find_matches(&acls.all_bindings(), filters)).await?;
+    acl::delete_bindings(&client.caller, &deleted).await.map_err(to_failure)?;
+    Ok(results)
+}
+
+/// Returns the result of each filter, and all entries that matched.
+fn find_matches(
+    all: &BTreeSet<AclBinding>,
+    filters: Vec<DeleteAclsFilter>,
+) -> Result<(Vec<DeleteAclsFilterResult>, BTreeSet<AclBinding>), Failure> {
+    let too_many = |what: &str, max: usize| {
+        Failure::new(
+            errors::INVALID_REQUEST,
+            format!("a request has at most {max} {what}: send fewer filters"),
+        )
+    };
+    if filters.len() > limits::ACLS_MAX {
+        return Err(too_many("filters", limits::ACLS_MAX));
+    }
+    let (mut results, mut deleted, mut matches) = (Vec::new(), BTreeSet::new(), 0);
+    for filter in filters.into_iter().map(Filter::parse) {
+        let matching: Vec<_> =
+            filter.iter().flat_map(|filter| all.iter().filter(|entry| filter.matches(entry))).collect();
+        matches += matching.len();
+        if matches > limits::ACL_MATCHES_MAX {
+            return Err(too_many("matches", limits::ACL_MATCHES_MAX));
+        }
+        let result = filter_result(Failure::code_and_message(filter.err()));
+        results.push(result.with_matching_acls(matching.iter().copied().map(encode_match).collect()));
+        deleted.extend(matching);
+    }
+    Ok((results, deleted.into_iter().cloned().collect()))
+}
+
+fn filter_result((error_code, message): (i16, Option<StrBytes>)) -> DeleteAclsFilterResult {
+    DeleteAclsFilterResult::default().with_error_code(error_code).with_error_message(message)
+}
+
+fn encode_match(entry: &AclBinding) -> DeleteAclsMatchingAcl {
+    DeleteAclsMatchingAcl::default()
+        .with_error_message(None)
+        .with_resource_type(entry.resource_type.code())
+        .with_resource_name(str_bytes(&entry.name))
+        .with_pattern_type(entry.pattern_type.code())
+        .with_principal(principal_of(entry))
+        .with_host(ANY_HOST.into())
+        .with_operation(entry.operation.code())
+        .with_permission_type(entry.permission.code())
+}
+
+/// Fails with the reason why the entry cannot be stored.
+fn parse_creation(creation: &AclCreation) -> Result<AclBinding, String> {
+    let resource_type = ResourceType::from_code(creation.resource_type).ok_or("invalid resource type")?;
+    let operation = Operation::from_code(creation.operation).ok_or("invalid operation")?;
+    let (principal_type, principal) =
+        creation.principal.split_once(':').ok_or("write the principal as User:NAME")?;
+    let mut entry = AclBinding::new(principal, operation, resource_type, creation.resource_name.as_str());
+    entry.principal_type = principal_type.to_owned();
+    entry.pattern_type =
+        PatternType::from_code(creation.resource_pattern_type).ok_or("invalid pattern type")?;
+    entry.permission =
+        PermissionType::from_code(creation.permission_type).ok_or("invalid permission type")?;
+    if creation.host.as_str() != ANY_HOST {
+        return Err("permissions do not depend on the client's address: use the host *".to_owned());
+    }
+    check_acl_binding(&entry).map_err(|refusal| refusal.to_string())?;
+    Ok(entry)
+}
+
+fn principal_of(entry: &AclBinding) -> StrBytes {
+    format!("{}:{}", entry.principal_type, entry.principal).into()
+}
+
+fn to_failure(error: RequestError) -> Failure {
+    match error.code {
+        ErrorCode::NotAuthorized => Failure::new(errors::CLUSTER_AUTHORIZATION_FAILED, error.message),
+        _ => error.into(),
+    }
+}
+
+/// The outcome of a whole request, which each of its results repeats.
+struct SharedFailure(Option<Failure>);
+
+impl SharedFailure {
+    /// Only the first result gets the message, or a request of short filters would cause a long response.
+    fn code_and_message(&mut self) -> (i16, Option<StrBytes>) {
+        let Some(Failure { error_code, message }) = &mut self.0 else { return (errors::NONE, None) };
+        (*error_code, Some(std::mem::take(message)).filter(|text| !text.is_empty()).map(Into::into))
+    }
+}
+
+impl Filter {
+    fn parse(filter: DeleteAclsFilter) -> Result<Filter, Failure> {
+        fn optional<T>(code: i8, from_code: fn(i8) -> Option<T>) -> Result<Option<T>, Failure> {
+            match from_code(code) {
+                None if code != ANY => {
+                    Err(Failure::new(errors::INVALID_REQUEST, "the filter has an unknown number"))
+                }
+                known => Ok(known),
+            }
+        }
+        let is_by_coverage = filter.pattern_type_filter == MATCH;
+        let pattern_type = if is_by_coverage { ANY } else { filter.pattern_type_filter };
+        Ok(Filter {
+            resource_type: optional(filter.resource_type_filter, ResourceType::from_code)?,
+            pattern_type: optional(pattern_type, PatternType::from_code)?,
+            name: filter.resource_name_filter,
+            is_by_coverage,
+            principal: filter.principal_filter,
+            host: filter.host_filter,
+            operation: optional(filter.operation, Operation::from_code)?,
+            permission: optional(filter.permission_type, PermissionType::from_code)?,
+        })
+    }
+
+    fn matches(&self, entry: &AclBinding) -> bool {
+        let has_name = |name: &str| if self.is_by_coverage { entry.covers(name) } else { entry.name == name };
+        let has_principal = |principal: &str| {
+            principal.split_once(':') == Some((entry.principal_type.as_str(), entry.principal.as_str()))
+        };
+        self.resource_type.is_none_or(|wanted| wanted == entry.resource_type)
+            && self.pattern_type.is_none_or(|wanted| wanted == entry.pattern_type)
+            && self.operation.is_none_or(|wanted| wanted == entry.operation)
+            && self.permission.is_none_or(|wanted| wanted == entry.permission)
+            && self.host.as_deref().is_none_or(|host| host == ANY_HOST)
+            && self.name.as_deref().is_none_or(has_name)
+            && self.principal.as_deref().is_none_or(has_principal)
+    }
+}

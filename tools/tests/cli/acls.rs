@@ -1,0 +1,112 @@
+//! `quire acl` with exact names, denials, `view`, `member` and `check`.
+
+use crate::support::{Dev, Home, path, words};
+
+/// Creates the user `billing`, and returns the flag that selects its profile.
+fn create_user(home: &Home, flags: &str) -> String {
+    let profile = home.file("billing.toml", "");
+    home.stdout(&words(format!("user create billing --out {} {flags}", path(&profile)).trim_end()));
+    format!("--profile {}", path(&profile))
+}
+
+#[test]
+fn an_exact_name_opens_one_topic_and_a_denial_wins_and_ends_streams() {
+    let dev = Dev::with_topic("flights");
+    dev.create_topic("flights-again", "1");
+    let (home, billing) = (&dev.home, create_user(&dev.home, ""));
+    let run = |line: &str| home.stdout(&words(line));
+    run("produce flights one");
+    assert_eq!(run("acl add billing consume --topic flights"), "billing may read topic \"flights\"\n");
+    home.expect_failure(&words(&format!("consume flights-again --no-follow {billing}")), 4);
+    assert_eq!(
+        run("acl check billing consume --topic flights"),
+        "billing may read topic \"flights\"; granted by: quire acl add billing read --topic flights\n"
+    );
+
+    let mut consumer = home.spawn(&words(&format!("consume flights --from beginning --follow {billing}")));
+    assert_eq!(consumer.line().trim_end(), "one");
+    run("acl add * consume --prefix fl --deny");
+    assert_eq!(consumer.end().status.code(), Some(4));
+    let (reason, _) = home.output(&words(&format!("acl check billing consume --topic flights {billing}")), 1);
+    assert!(reason.ends_with("quire acl remove '*' read --prefix fl --deny\n"), "{reason}");
+    home.expect_failure(&words(&format!("acl check other consume --topic flights {billing}")), 4);
+    let denial = &home.json(&words("acl list --json"))[0];
+    assert!(denial["permission"] == "deny" && denial["topic_prefix"].is_null(), "{denial}");
+    assert!(run("acl list").contains("not read"));
+    assert!(run("acl remove * read --prefix fl --deny").starts_with("lifted: "));
+    assert_eq!(run(&format!("consume flights --no-follow {billing}")), "one\n");
+
+    assert!(run("user list").contains("read:topic:flights"));
+    run("user delete billing --yes");
+    assert_eq!(run("acl list"), "");
+}
+
+#[test]
+fn a_member_reads_in_its_group_but_neither_resets_nor_deletes_it() {
+    let dev = Dev::with_topic("flights");
+    let (home, billing) = (&dev.home, create_user(&dev.home, "--may consume:flights --may member:bill"));
+    home.stdout(&words("produce flights one"));
+    assert_eq!(home.stdout(&words(&format!("consume flights --group bill --no-follow {billing}"))), "one\n");
+    let reset = format!("group reset bill --to beginning {billing}");
+    let refused = home.expect_failure(&words(&reset), 4);
+    assert!(refused.contains("quire acl remove billing alter --group bill --deny"), "{refused}");
+    home.expect_failure(&words(&format!("group delete bill {billing}")), 4);
+    home.output(&words("acl check billing reset --group bill"), 1);
+    home.stdout(&words("acl remove billing reset --group bill --deny"));
+    home.stdout(&words(&reset));
+    // The role's name also removes the entries that it stands for.
+    home.stdout(&words("acl remove billing join --group bill"));
+    assert_eq!(home.json(&words("acl list --json")).len(), 1);
+}
+
+#[test]
+fn a_viewer_sees_everything_but_records_and_changes_nothing() {
+    let dev = Dev::with_topic("flights");
+    let (home, billing) = (&dev.home, create_user(&dev.home, "--may view"));
+    home.stdout(&words("produce flights one"));
+    home.stdout(&words("consume flights --group audit --no-follow"));
+    for (line, shown) in [
+        ("topic describe flights", "flights"),
+        ("group list", "audit"),
+        ("group describe audit", "flights"),
+        ("cluster status", "BROKER"),
+        ("acl list", "describe"),
+    ] {
+        assert!(home.stdout(&words(&format!("{line} {billing}"))).contains(shown), "{line}");
+    }
+    for line in [
+        "consume flights --no-follow",
+        "produce flights two",
+        "topic create other",
+        "topic delete flights --yes",
+        "group reset audit --to beginning",
+        "group delete audit",
+        "acl add billing administer",
+        "user renew admin",
+        "cluster token",
+    ] {
+        home.expect_failure(&words(&format!("{line} {billing}")), 4);
+    }
+    home.stdout(&words("acl remove billing view"));
+    assert_eq!(home.stdout(&words("acl list")), "");
+}
+
+#[test]
+fn flags_that_do_not_fit_are_usage_errors() {
+    let home = Home::new();
+    for (line, message) in [
+        ("add billing read", "needs a resource"),
+        ("add billing produce --exact-group g", "not a permission on a group"),
+        ("add billing administer --topic t", "not a permission on a topic"),
+        ("add billing consume --topic *", "one exact name"),
+        ("add billing member --group g --deny", "cannot be denied"),
+        ("add billing reset --group g", "not granted by itself"),
+        ("add billing read --prefix t --group g", "on topics or on groups"),
+        ("add billing write --resource t", "not TYPE:NAME"),
+        ("add billing read --topic t --cluster", "cannot be used with"),
+        ("check billing consume", "needs a resource"),
+    ] {
+        let error = home.expect_failure(&words(&format!("acl {line}")), 2);
+        assert!(error.contains(message), "{line}: {error}");
+    }
+}
