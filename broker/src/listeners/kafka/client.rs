@@ -10,6 +10,7 @@ use quire_storage::disk::Disk;
 use tokio::sync::{Mutex, Notify};
 use tokio_rustls::TlsAcceptor;
 
+use super::fetch::session::SessionSlot;
 use super::fetch::state::FetchState;
 use super::produce::first_batches::RejectedFirstBatches;
 use crate::budget::{Account, Budget};
@@ -35,6 +36,8 @@ pub(super) struct ListenerState {
     pub(super) responses: Arc<Budget>,
     /// Memory for long responses that wait for `responses` (bytes).
     pub(super) waiting_responses: Arc<Budget>,
+    /// Memory for fetch sessions (bytes).
+    pub(super) fetch_sessions: Arc<Budget>,
     /// Keeps rejected connections from flooding the log.
     pub(super) rejections: LogThrottle,
     /// The request metrics of each Kafka API, by API key.
@@ -71,6 +74,7 @@ pub(super) struct Client {
     /// Notified when the client must switch to another broker.
     pub(super) close_soon: Notify,
     pub(super) fetch_state: Mutex<FetchState>,
+    pub(super) fetch_session: Mutex<SessionSlot>,
     pub(super) first_batches: Mutex<RejectedFirstBatches>,
 }
 
@@ -87,6 +91,9 @@ impl Client {
             requests: listener.requests.open_account(&caller.principal),
             responses: listener.responses.open_account(&caller.principal),
             waiting_responses: listener.waiting_responses.open_account(&caller.principal),
+            fetch_session: Mutex::new(SessionSlot::new(
+                listener.fetch_sessions.open_account(&caller.principal),
+            )),
             caller,
             listener,
             address,

@@ -150,6 +150,7 @@ pub(crate) fn serve(
             requests: memory(),
             responses: memory(),
             waiting_responses: memory(),
+            fetch_sessions: memory(),
             rejections: LogThrottle::default(),
             metrics,
             disk: Arc::clone(disk),

@@ -7,6 +7,7 @@ mod configs;
 mod consumer_groups;
 mod delete_records;
 mod descriptions;
+mod fetch_sessions;
 mod group_admin;
 mod groups;
 mod isolation;

@@ -1,4 +1,6 @@
 """Producing, fetching and offsets."""
+from typing import Any
+
 from harness.processes import wait_for
 
 from ..batches import TIME, batch
@@ -105,6 +107,45 @@ def fetch(talk):
     unknown_log(talk).fetch("unknown topic")
 
 
+def sessions(talk: Dialogue) -> None:
+    def fetch(step: str, epoch: int, offsets: dict[int, int] = {}, forget: list[int] = [], aside: bool = False) -> None:
+        nonlocal session
+        topic = dict(Topic=log.name, TopicId=log.id)
+        wanted = [dict(Partition=index, FetchOffset=offset, PartitionMaxBytes=1 << 20) for index, offset in offsets.items()]
+        body: dict[str, Any] = dict(SessionId=session, SessionEpoch=epoch)
+        body["Topics"] = [topic | dict(Partitions=wanted)] if wanted else []
+        body["ForgottenTopicsData"] = [topic | dict(Partitions=forget)] if forget else []
+        answer = (talk.probe if aside else talk.ask)("Fetch", step, **body)
+        session = answer["SessionId"] if epoch == 0 else session
+
+    log, session = new_log(talk), 0
+    if talk.versions["Fetch"] < 7:
+        log.fetch("before sessions")
+        return
+    fetch("session starts", 0, {0: 0, 1: 0})
+    fetch("session without news", 1)
+    log.produce(None, batch())
+    fetch("session with records", 2)
+    fetch("session repeats records", 3)
+    fetch("session moves on", 4, {0: 1})
+    fetch("session with an old epoch", 4)
+    fetch("session forgets a partition", 5, forget=[0])
+    log.produce(None, batch())
+    fetch("session ignores that partition", 6)
+    fetch("session adds it again", 7, {0: 2})
+    fetch("session adds an unknown partition", 8, {2: 0})
+    fetch("session repeats the error", 9)
+    fetch("session forgets everything", 10, forget=[0, 1, 2])
+    fetch("session has ended", 11)
+    fetch("session starts again", 0, {1: 0})
+    fetch("session closes", -1)
+    fetch("session is closed", 1)
+    fetch("third session", 0, {1: 0})
+    if talk.versions["Fetch"] >= 13:
+        talk.record("Fetch", "session without topic ids", talk.connection.call("Fetch", 12, SessionId=session, SessionEpoch=1))
+    fetch("session on another connection", 1, aside=True)
+
+
 def offsets(talk):
     log = filled_log(talk)
     times = {"before all": TIME - 1, "exact time": TIME + 10, "out of order": TIME + 35, "after all": TIME + 91}
@@ -158,4 +199,4 @@ def log_dirs(talk):
     talk.ask("DescribeLogDirs", "unknown topic", Topics=[dict(Topic="unknown", Partitions=[0])])
 
 
-SCRIPTS = [produce, append_time, idempotence, fetch, offsets, epochs, delete_records, log_dirs]
+SCRIPTS = [produce, append_time, idempotence, fetch, sessions, offsets, epochs, delete_records, log_dirs]

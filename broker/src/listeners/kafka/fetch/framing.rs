@@ -22,7 +22,7 @@ const STORAGE_ERROR_VERSION: i16 = 6;
 /// The first Fetch version whose response has each of the fields named below.
 const TOP_LEVEL_ERROR_VERSION: i16 = 7;
 const PREFERRED_REPLICA_VERSION: i16 = 11;
-const TOPIC_ID_VERSION: i16 = 13;
+pub(super) const TOPIC_ID_VERSION: i16 = 13;
 const LEADER_HINT_VERSION: i16 = 16;
 /// Tag numbers: in a partition, and in the top-level response.
 const TAG_CURRENT_LEADER: u8 = 1;
@@ -43,7 +43,7 @@ pub(super) struct FetchEncoder {
 }
 
 impl FetchEncoder {
-    pub(super) fn new(head: RequestHeader, error: i16) -> FetchEncoder {
+    pub(super) fn new(head: RequestHeader, error: i16, session_id: i32) -> FetchEncoder {
         let mut bytes = head.start_response(1024);
         // Reserve the length field, which is filled in at the end.
         let length = bytes.split_to(4).freeze();
@@ -51,8 +51,7 @@ impl FetchEncoder {
         bytes.put_i32(0);
         if head.version >= TOP_LEVEL_ERROR_VERSION {
             bytes.put_i16(error);
-            // Session id 0: no fetch session was created.
-            bytes.put_i32(0);
+            bytes.put_i32(session_id);
         }
         let (version, is_flexible) = (head.version, head.is_flexible());
         let mut errors = ErrorCodes::default();

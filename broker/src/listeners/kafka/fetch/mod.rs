@@ -1,13 +1,15 @@
 //! Fetch: returns records of many partitions in one response, and long-polls until there are enough.
 //!
 //! Batches are sent as zero-copy slices of the log's memory maps, without our frame headers. Only those of
-//! `__consumer_offsets` are converted (`offsets_view.rs`). Fetch sessions are not supported: every response lists every requested partition.
+//! `__consumer_offsets` are converted (`offsets_view.rs`). A fetch session (`session.rs`) shortens requests and responses.
 
 mod framing;
 mod offsets_view;
 mod part;
+pub(super) mod session;
 pub(super) mod state;
 
+use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,26 +26,28 @@ use super::errors;
 use super::partitions;
 use crate::budget::StallDetector;
 use crate::handlers::authorized::{AuthorizedTopic, ToConsume};
-use framing::FetchEncoder;
+use framing::{FetchEncoder, TOPIC_ID_VERSION};
 use part::{FetchContext, PartitionRead};
-
-const FETCH_SESSION_ID_NOT_FOUND: i16 = 70;
+use session::NO_SESSION;
 
 /// Responds once there are `min_bytes`, `max_wait_ms` has passed, or an error or redirect must be reported.
 pub(super) async fn respond<'a>(
     client: &'a Client,
     head: RequestHeader,
-    request: FetchRequest,
+    mut request: FetchRequest,
 ) -> EncodedResponse<'a> {
-    // Session epochs 0 and -1 close the session and request a full fetch.
-    if request.session_id != 0 && request.session_epoch > 0 {
-        return FetchEncoder::new(head, FETCH_SESSION_ID_NOT_FOUND).encode_response(&[], Vec::new(), None);
-    }
     if request.replica_id.0 >= 0 || request.replica_state.replica_id.0 >= 0 {
         let parts = requested_partitions(&request, |_| Err(errors::INVALID_REQUEST));
-        let encoder = FetchEncoder::new(head, errors::INVALID_REQUEST);
+        let encoder = FetchEncoder::new(head, errors::INVALID_REQUEST, NO_SESSION);
         return encoder.encode_response(&request.topics, parts, None);
     }
+    let mut session = client.fetch_session.lock().await;
+    let kind = match session.open(&mut request, head.version >= TOPIC_ID_VERSION, new_session_id) {
+        Ok(kind) => kind,
+        Err(error) => {
+            return FetchEncoder::new(head, error, NO_SESSION).encode_response(&[], Vec::new(), None);
+        }
+    };
     // Subscribe before authorizing: a poll ends when permissions change, and the next is authorized again.
     let access = client.caller.permission_changes();
     let mut parts = requested_partitions(&request, |topic| {
@@ -63,7 +67,14 @@ pub(super) async fn respond<'a>(
     };
     long_poll(&mut fetch, &mut parts, &request, access).await;
     client.caller.context.metrics.consume_bytes.increment(fetch.bytes as u64);
-    FetchEncoder::new(head, errors::NONE).encode_response(&request.topics, parts, fetch.cold_read)
+    let cold_read = fetch.cold_read;
+    let session_id = session.finish(kind, &mut request.topics, &mut parts);
+    FetchEncoder::new(head, errors::NONE, session_id).encode_response(&request.topics, parts, cold_read)
+}
+
+/// Ids are random, so that a proxy that moves a client to another connection cannot put it into another's session.
+fn new_session_id() -> i32 {
+    ((RandomState::new().hash_one(()) >> 33) as i32).max(1)
 }
 
 fn requested_partitions<'a>(
@@ -111,6 +122,8 @@ async fn long_poll<'a>(
 }
 
 fn has_min_bytes(parts: &[Vec<PartitionRead<'_>>], bytes_min: usize) -> bool {
-    parts.iter().flatten().any(PartitionRead::must_respond_now)
+    // A request without partitions closes a session, and its client waits for the response.
+    parts.iter().all(Vec::is_empty)
+        || parts.iter().flatten().any(PartitionRead::must_respond_now)
         || parts.iter().flatten().map(PartitionRead::available_bytes).sum::<usize>() >= bytes_min
 }

@@ -1,0 +1,128 @@
+//! Fetch sessions: incremental requests and responses.
+
+use anyhow::Result;
+use kafka_protocol::messages::FetchRequest;
+use kafka_protocol::messages::fetch_request::{FetchPartition, ForgottenTopic};
+use quire_engine::rng::{Random, SplitMix64};
+use uuid::Uuid;
+
+use super::configs::create_partitions_request;
+use super::records::{TOPIC, batch, fetch_request, produce_request, record_values};
+use super::{Client, start_with_topic, topic_name};
+
+/// A request of version 11 that lists these partitions with their offsets.
+fn session_request(id: i32, epoch: i32, offsets: impl IntoIterator<Item = (i32, i64)>) -> FetchRequest {
+    let mut request = fetch_request(11, Uuid::nil(), 0).with_session_id(id).with_session_epoch(epoch);
+    let partition = |(index, offset)| {
+        FetchPartition::default()
+            .with_partition(index)
+            .with_fetch_offset(offset)
+            .with_partition_max_bytes(1 << 20)
+    };
+    request.topics[0].partitions = offsets.into_iter().map(partition).collect();
+    request
+}
+
+impl Client {
+    async fn produce_to(&mut self, partition: i32) -> Result<()> {
+        let mut request = produce_request(9, Uuid::nil(), -1, batch(1, &["a"]));
+        request.topic_data[0].partition_data[0].index = partition;
+        assert_eq!(self.call(9, &request).await?.responses[0].partition_responses[0].error_code, 0);
+        Ok(())
+    }
+
+    /// Returns the error code, the session id, and each listed partition with its number of records.
+    async fn fetch_in_session(&mut self, request: &FetchRequest) -> Result<(i16, i32, Vec<(i32, usize)>)> {
+        let response = self.call(11, request).await?;
+        let partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
+        let listed = partitions.map(|data| Ok((data.partition_index, record_values(data)?.len())));
+        Ok((response.error_code, response.session_id, listed.collect::<Result<_>>()?))
+    }
+}
+
+#[tokio::test]
+async fn a_session_lists_exactly_the_partitions_with_news() -> Result<()> {
+    let (_broker, mut client) = start_with_topic(&[]).await?;
+    client.call(3, &create_partitions_request(4)).await?;
+    let (_, id, listed) =
+        client.fetch_in_session(&session_request(0, 0, (0..4).map(|index| (index, 0)))).await?;
+    assert_eq!(listed, [(0, 0), (1, 0), (2, 0), (3, 0)]);
+    // Partition 0 stays, because an empty session ends.
+    let (mut ends, mut positions, mut is_member) = ([0; 4], [0; 4], [true; 4]);
+    let (mut random, mut moved) = (SplitMix64::new(1), Vec::new());
+    for epoch in 1..150 {
+        let [written, toggled] = [6, 8].map(|count| (random.next_u64() % count) as usize);
+        if written < 4 {
+            client.produce_to(written as i32).await?;
+            ends[written] += 1;
+        }
+        let mut forgotten = ForgottenTopic::default().with_topic(topic_name(TOPIC));
+        let is_toggled = (1..4).contains(&toggled);
+        if is_toggled {
+            is_member[toggled] ^= true;
+            if is_member[toggled] { &mut moved } else { &mut forgotten.partitions }.push(toggled as i32);
+        }
+        let request = session_request(
+            id,
+            epoch,
+            moved.drain(..).map(|index| (index, positions[index as usize] as i64)),
+        );
+        let (error, same, mut listed) =
+            client.fetch_in_session(&request.with_forgotten_topics_data(vec![forgotten])).await?;
+        listed.sort_unstable();
+        let has_news = |index: &usize| {
+            is_member[*index] && (ends[*index] > positions[*index] || *index == toggled && is_toggled)
+        };
+        let expected = (0..4).filter(has_news).map(|index| (index as i32, ends[index] - positions[index]));
+        assert_eq!((error, same, &listed), (0, id, &expected.collect()), "epoch {epoch}");
+        for (index, records) in listed.into_iter().filter(|(_, records)| *records > 0) {
+            positions[index as usize] += records;
+            moved.push(index);
+        }
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn partitions_take_turns_and_errors_are_repeated() -> Result<()> {
+    let (_broker, mut client) = start_with_topic(&[]).await?;
+    client.call(3, &create_partitions_request(3)).await?;
+    for partition in 0..3 {
+        client.produce_to(partition).await?;
+    }
+    let first = session_request(0, 0, [(0, 0), (1, 0), (2, 0), (9, 0)]).with_max_bytes(1);
+    let (_, id, listed) = client.fetch_in_session(&first).await?;
+    assert_eq!(listed, [(0, 1), (1, 0), (2, 0), (9, 0)]);
+    for (epoch, served) in [(1, 1), (2, 2), (3, 0)] {
+        let (_, _, mut listed) =
+            client.fetch_in_session(&session_request(id, epoch, []).with_max_bytes(1)).await?;
+        listed.sort_unstable();
+        assert_eq!(listed, [(served, 1), (9, 0)]);
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_poll_wakes_for_a_partition_that_its_request_omits() -> Result<()> {
+    let (broker, mut client) = start_with_topic(&[]).await?;
+    let (_, id, _) = client.fetch_in_session(&session_request(0, 0, [(0, 0)])).await?;
+    let (poll, mut other) =
+        (session_request(id, 1, []).with_max_wait_ms(30_000), Client::connect(&broker).await?);
+    assert_eq!(other.fetch_in_session(&poll).await?.0, 70, "a session belongs to its connection");
+    let (fetched, produced) = tokio::join!(client.fetch_in_session(&poll), other.produce_to(0));
+    assert_eq!((fetched?, produced?), ((0, id, vec![(0, 1)]), ()));
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_session_that_exceeds_its_memory_falls_back_to_full_requests() -> Result<()> {
+    let (_broker, mut client) = start_with_topic(&[]).await?;
+    let many = |from| (from..from + 6000).map(|index| (index, 0));
+    let (_, id, _) = client.fetch_in_session(&session_request(0, 0, many(0))).await?;
+    assert_ne!(id, 0);
+    assert_eq!(client.fetch_in_session(&session_request(id, 1, many(6000))).await?, (70, 0, Vec::new()));
+    let (error, id, listed) =
+        client.fetch_in_session(&session_request(0, 0, many(0).chain(many(6000)))).await?;
+    assert_eq!((error, id, listed.len()), (0, 0, 12_000));
+    Ok(())
+}
