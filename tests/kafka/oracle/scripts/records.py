@@ -108,6 +108,8 @@ def fetch(talk):
 
 
 def sessions(talk: Dialogue) -> None:
+    log, session = new_log(talk), 0
+
     def fetch(step: str, epoch: int, offsets: dict[int, int] = {}, forget: list[int] = [], aside: bool = False) -> None:
         nonlocal session
         topic = dict(Topic=log.name, TopicId=log.id)
@@ -118,7 +120,6 @@ def sessions(talk: Dialogue) -> None:
         answer = (talk.probe if aside else talk.ask)("Fetch", step, **body)
         session = answer["SessionId"] if epoch == 0 else session
 
-    log, session = new_log(talk), 0
     if talk.versions["Fetch"] < 7:
         log.fetch("before sessions")
         return
