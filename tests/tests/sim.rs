@@ -63,6 +63,7 @@ fn nothing_acknowledged_is_lost_whatever_fails() {
         sum.members_removed,
         sum.stale_commits,
         sum.classic_assignments,
+        sum.conversions,
     ];
     assert!(rare.iter().all(|count| *count >= seeds / 10), "something hardly ever happens: {sum:?}");
     assert!(sum.with_groups * 3 >= seeds, "too few groups: {sum:?}");
@@ -148,6 +149,8 @@ fn seeds_that_failed_once_are_clean() {
         // A replica's report of its damage arrived after its unclean election, and undid it (`cluster/election.rs` of the engine).
         0x6b_00f9,
         0x6c_058c,
+        // A static member changed its protocol during a rebalance, and partitions stayed unassigned (`groups/classic/conversion.rs` of the engine).
+        0x2788,
     ];
     for seed in seeds {
         run_seed(seed);

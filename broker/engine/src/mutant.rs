@@ -99,6 +99,8 @@ pub enum Mutant {
     StoreGeneration,
     /// Sync requests that wait for the group leader's assignment are rejected when the group rebalances.
     RefuseParkedAssignments,
+    /// Classic members keep their partitions when their group is converted.
+    ConvertWithOwners,
 }
 
 impl Mutant {
@@ -121,6 +123,9 @@ impl Mutant {
         Mutant::StoreGeneration,
         Mutant::RefuseParkedAssignments,
     ];
+
+    /// The rules of groups that have both classic and other members.
+    pub const MIXED_GROUP_MUTANTS: &'static [Mutant] = &[Mutant::ConvertWithOwners];
 
     /// The rules of replication and of the controller.
     pub const ALL: &'static [Mutant] = &[

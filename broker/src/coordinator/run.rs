@@ -157,7 +157,14 @@ impl<M: HostedCoordinator> Runner<M> {
     async fn handle_event(&mut self, handle: &PartitionHandle, event: Event<M>) {
         let now = self.clock.now();
         let has_older_brokers = !self.metadata.supports(Feature::ClassicGroups);
-        let now = Now { time: now.time, wall: now.timestamp, is_trusted: now.is_trusted, has_older_brokers };
+        let supports_mixed_groups = self.metadata.supports(Feature::MixedGroups);
+        let now = Now {
+            time: now.time,
+            wall: now.timestamp,
+            is_trusted: now.is_trusted,
+            has_older_brokers,
+            supports_mixed_groups,
+        };
         let had_failed = self.driver.coordinator().load_error().is_some();
         let mut next = Some(event);
         while let Some(event) = next.take() {

@@ -3,9 +3,12 @@
 //! A pattern is matched at each heartbeat of its member, against the topics that the member may consume. New topics and
 //! changed permissions therefore take effect within one heartbeat interval, also after a change of coordinator.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use quire_engine::controller::{self, Feature, Image};
+use quire_engine::group::classic::request::JoinGroup;
+use quire_engine::group::classic::subscription::decode_topics;
 use quire_engine::group::request::{
     Heartbeat, HeartbeatResponse, PatternMatches, Rematch, Request, Response,
 };
@@ -71,6 +74,19 @@ pub(crate) async fn heartbeat(
         }
     }
     Ok(Some(response))
+}
+
+/// Returns the topics of a classic member's subscription that it may not consume. They matter if the coordinator assigns, which
+/// refuses a subscription with more topics than are checked here.
+pub(crate) fn denied_topics(caller: &Caller, join: &JoinGroup) -> BTreeSet<Arc<str>> {
+    let image = caller.image();
+    let topics = join.protocols.first().and_then(|first| decode_topics(&first.metadata)).unwrap_or_default();
+    let topics = topics.into_iter().take(limits::GROUP_CONSUMER_TOPICS_MAX);
+    topics
+        .filter(|topic| {
+            !access::is_allowed(&image, &caller.principal, Operation::Read, Resource::Topic(topic))
+        })
+        .collect()
 }
 
 /// Raises the feature level before the first member is stored, because older brokers cannot read its record.

@@ -5,6 +5,7 @@ and the native client verifies the results.
 """
 import random
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 
 from harness.processes import assert_equal, wait_for
 from harness.quire import Quire
@@ -267,6 +268,23 @@ def mixed(quire: Quire, client: Session, topic: str) -> None:
     wait_for("an empty group", lambda: not quire.group(topic)["members"])
     quire.produce(topic, numbered(10, 12))
     assert_equal(contents(quire.consume(topic, "--group", topic, "-n", 2)), contents(numbered(10, 12)))
+
+
+@check
+def beside_native(quire: Quire, client: Session, topic: str) -> None:
+    """a classic group that a native member joins and leaves"""
+    quire.create(topic, 4)
+    with client.member() as member, ThreadPoolExecutor(1) as pool:
+        member.wait("all partitions", lambda: len(member.owned) == 4)
+        native = pool.submit(quire.consume, topic, "--group", topic, "-n", 20)
+        wait_for("two partitions each", lambda: [len(one["assigned"]) for one in quire.group(topic)["members"]] == [2, 2])
+        client.produce(by_partition(numbered(0, 40, 4)))
+        read = native.result()
+        wait_for("a classic group", lambda: quire.group(topic)["protocol"] == "classic" and len(member.owned) == 4)
+        client.produce(by_partition(numbered(40, 80, 4)))
+        expected = set(quire.consume(topic)) - set(read)
+        member.wait("all other records", lambda: set(member.records) >= expected)
+        assert_equal((len(read), set(member.records)), (20, expected))
 
 
 @check

@@ -12,9 +12,9 @@ Both directions carry one JSON object a line, with the `id` of the job. Bytes ar
     produce         acks, codec, idempotent         sends each record as it comes; the client id is the topic
     consume         partitions                      reads from the start without a group, until the input ends
     join            cooperative, instance, commit,  reads in the group named as the topic, until the input ends; then
-                    pattern, protocol               commits its position, or the offset `commit` for partition 0. With a
-                                                    pattern, it reads the topics that match instead. `protocol` is
-                                                    classic or consumer
+                    pattern, protocol,              commits its position, or the offset `commit` for partition 0. With a
+                    commit_revoked                  pattern, it reads the topics that match instead. `protocol` is
+                                                    classic or consumer. With `commit_revoked`, it commits before it revokes
     offset_at       time                            the first offset of partition 0 at or after that time
     create_topic    partitions, replicas, settings
     grow_topic      partitions

@@ -5,6 +5,7 @@
 //! - `sweep mutants [RULE]...` prints how many seeds it takes to detect each disabled rule.
 //! - `sweep copies FROM COUNT` runs only seeds that may roll a disk back unnoticed.
 //! - `sweep writers FROM COUNT` runs only seeds with conditional appends.
+//! - `sweep mixed FROM COUNT` runs only seeds whose groups have classic and native members.
 //! - `sweep days COUNT` simulates days, and prints resource use and failover costs.
 #![forbid(unsafe_code)]
 
@@ -26,6 +27,9 @@ fn main() -> ExitCode {
     }
     let numbers: Vec<u64> = std::env::args().skip(1).filter_map(|word| parse_number(&word)).collect();
     match numbers[..] {
+        [from, count] if std::env::args().nth(1).as_deref() == Some("mixed") => {
+            sweep_seeds(from, count, |seed| Options::from_seed(*seed).mixes_protocols())
+        }
         [from, count] if std::env::args().nth(1).as_deref() == Some("copies") => {
             sweep_seeds(from, count, |seed| Options::from_seed(*seed).allows_hidden_rollback())
         }
@@ -37,7 +41,7 @@ fn main() -> ExitCode {
         [seed] => run_one_seed(seed),
         _ => {
             eprintln!(
-                "usage: sweep [copies|writers] FROM COUNT, or: sweep SEED (decimal, or hexadecimal after 0x), or: sweep days COUNT, or: sweep mutants [RULE]..."
+                "usage: sweep [copies|writers|mixed] FROM COUNT, or: sweep SEED (decimal, or hexadecimal after 0x), or: sweep days COUNT, or: sweep mutants [RULE]..."
             );
             ExitCode::from(2)
         }
@@ -89,7 +93,9 @@ fn check_mutants(names: &[String]) -> ExitCode {
         [] => !matches!(**mutant, Mutant::ConfirmBeforeAnswer | Mutant::ReadableAssignment),
         names => names.contains(&format!("{mutant:?}")),
     };
-    for mutant in Mutant::ALL.iter().chain(Mutant::GROUP_MUTANTS).filter(is_wanted) {
+    for mutant in
+        Mutant::ALL.iter().chain(Mutant::GROUP_MUTANTS).chain(Mutant::MIXED_GROUP_MUTANTS).filter(is_wanted)
+    {
         match mutants::find_killing_seed(*mutant, SEEDS_TO_KILL_MAX) {
             Some(killed) => println!("| {mutant:?} | {} | {} |", killed.seeds, killed.how.replace('|', "/")),
             None => {

@@ -141,7 +141,13 @@ impl SimCoordinator {
 
     fn handle_event(&mut self, now: Now, event: Event<GroupMachine>) {
         let Now { time, timestamp: wall, is_trusted, .. } = now;
-        let present = coordination::Now { time, wall, is_trusted, has_older_brokers: false };
+        let present = coordination::Now {
+            time,
+            wall,
+            is_trusted,
+            has_older_brokers: false,
+            supports_mixed_groups: true,
+        };
         let deciding = self.driver.coordinator().active_epoch();
         for command in self.driver.handle(present, event, &mut self.random) {
             match command {

@@ -38,6 +38,7 @@ struct GroupState {
     generation: Generation,
     /// Whether the group's members may commit lower offsets.
     is_classic: bool,
+    conversions: u64,
     offsets: Offsets,
     /// The offsets that a coordinator reported as committed.
     reported: Offsets,
@@ -77,7 +78,10 @@ impl GroupLog {
                 Record::Current { member, value: None, .. } => drop(state.members.remove(&member)),
                 Record::Group { group, value } => {
                     let is_classic = |value: &GroupRecord| matches!(value.protocol, Protocol::Classic(_));
-                    state.is_classic = value.as_ref().is_some_and(is_classic);
+                    let was_classic =
+                        std::mem::replace(&mut state.is_classic, value.as_ref().is_some_and(is_classic));
+                    state.conversions +=
+                        u64::from(was_classic != state.is_classic && !state.members.is_empty());
                     let generation = value.map_or(Generation::JOIN_EPOCH, |value| value.generation);
                     let before = std::mem::replace(&mut state.generation, generation);
                     if generation < before && generation != Generation::JOIN_EPOCH {
@@ -113,9 +117,20 @@ impl GroupLog {
         Some(self.groups.get(group)?.generation)
     }
 
-    /// A member's epoch.
+    /// Whether the group's members assign the partitions themselves.
+    pub fn is_classic(&self, group: &str) -> bool {
+        self.groups.get(group).is_some_and(|state| state.is_classic)
+    }
+
+    /// How often a group with members changed its protocol.
+    pub fn conversions(&self) -> u64 {
+        self.groups.values().map(|state| state.conversions).sum()
+    }
+
+    /// A member's epoch; in a classic group, the generation.
     pub fn member_epoch(&self, group: &str, member: &str) -> Option<Generation> {
-        Some(self.groups.get(group)?.members.get(member)?.epoch)
+        let state = self.groups.get(group)?;
+        if state.is_classic { Some(state.generation) } else { Some(state.members.get(member)?.epoch) }
     }
 
     /// The assignments of a group, by member id.

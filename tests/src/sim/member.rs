@@ -5,8 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quire_engine::Time;
+use quire_engine::group::classic::request::{ClassicRequest, ClassicResponse};
 use quire_engine::group::request::HeartbeatResponse;
-use quire_engine::group::{Generation, Heartbeat, Partitions};
+use quire_engine::group::{Generation, Heartbeat, Partitions, Topics};
+
+use super::classic_member::{ClassicConfig, ClassicState, Stage};
 
 /// The node number of the first member.
 pub const FIRST_MEMBER_NODE: u32 = 401;
@@ -33,6 +36,10 @@ pub struct Member {
     pub sends_full_state: bool,
     /// The offset fetch in flight, and when it was sent.
     pub fetching: Option<(u64, Time)>,
+    /// The state of a process that uses the classic protocol.
+    pub classic: Option<ClassicState>,
+    /// How often it may still be restarted in order to convert its group.
+    pub conversions_left: u32,
 }
 
 /// A member's view of its membership.
@@ -69,12 +76,17 @@ impl Member {
             commits_at: Time::ZERO,
             sends_full_state: true,
             fetching: None,
+            classic: None,
+            conversions_left: 2,
         }
     }
 
     /// The member id of the current process.
     pub fn id(&self) -> Arc<str> {
-        format!("m{}-{}", self.number, self.incarnation).into()
+        match &self.classic {
+            Some(classic) => classic.id.clone(),
+            None => format!("m{}-{}", self.number, self.incarnation).into(),
+        }
     }
 
     pub fn is_running(&self, now: Time) -> bool {
@@ -102,7 +114,8 @@ impl Member {
             member.owned = &member.owned & &member.assigned;
             self.beats_at = now;
         }
-        if self.pending_heartbeat.is_some_and(|(_, sent)| now.since(sent) >= TIMEOUT) {
+        let deadline = |sent| self.classic.as_ref().map_or(sent + TIMEOUT, |it| it.deadline(sent, TIMEOUT));
+        if self.pending_heartbeat.is_some_and(|(_, sent)| now >= deadline(sent)) {
             self.pending_heartbeat = None;
             self.sends_full_state = true;
             self.beats_at = now;
@@ -118,6 +131,9 @@ impl Member {
         self.pending_heartbeat = None;
         self.fetching = None;
         self.sends_full_state = true;
+        if let Some(classic) = &mut self.classic {
+            classic.stage = Stage::Joins;
+        }
         self.membership.take().map(|member| member.owned).unwrap_or_default()
     }
 
@@ -151,6 +167,57 @@ impl Member {
             seen: member.map(|member| member.revision),
             ..Heartbeat::default()
         }
+    }
+
+    /// Builds a classic process's next request, and revokes partitions before a join. Returns the revoked ones too.
+    pub fn classic_request(&mut self, known: &Topics) -> Option<(ClassicRequest, Partitions)> {
+        let instance = self.heartbeat().instance;
+        let config =
+            ClassicConfig { group: &self.group, topics: &self.topics, instance, session: self.session };
+        let classic = self.classic.as_mut()?;
+        classic.watch_topics(&config, known);
+        let mut revoked = Partitions::new();
+        if let Some(member) = self.membership.as_mut().filter(|_| classic.stage == Stage::Joins) {
+            revoked =
+                if classic.is_cooperative { &member.owned - &classic.assigned } else { member.owned.clone() };
+            member.owned = &member.owned - &revoked;
+        }
+        let owned = self.membership.as_ref().map(|member| member.owned.clone()).unwrap_or_default();
+        Some((classic.request(&config, &owned, known), revoked))
+    }
+
+    /// Handles a response to a classic process. Returns the added partitions.
+    pub fn on_classic_response(
+        &mut self,
+        now: Time,
+        sent: Time,
+        response: &ClassicResponse,
+        known: &Topics,
+    ) -> Partitions {
+        let instance = self.heartbeat().instance;
+        let config =
+            ClassicConfig { group: &self.group, topics: &self.topics, instance, session: self.session };
+        let classic = self.classic.as_mut().expect("only classic processes get these responses");
+        let owned = self.membership.as_ref().map(|member| member.owned.clone()).unwrap_or_default();
+        classic.on_response(response, &config, &owned, known);
+        let (epoch, assigned) = (classic.generation, classic.assigned.clone());
+        if *response != ClassicResponse::Alive {
+            self.membership.iter_mut().for_each(|member| member.epoch = epoch);
+            return Partitions::new();
+        }
+        let (session, interval) = (self.session, self.session / 4);
+        let (member, assignment) = (self.id(), Some(assigned));
+        let lease = HeartbeatResponse {
+            with_pattern: None,
+            member,
+            epoch,
+            revision: 0,
+            assignment,
+            revoke_within: None,
+            session,
+            interval,
+        };
+        self.on_heartbeat(now, sent, &lease, Duration::ZERO)
     }
 
     /// The epoch of its leave request; a static member may leave temporarily.

@@ -6,6 +6,7 @@
 //! `bin/sweep.rs` run it.
 
 mod broker;
+mod classic_member;
 mod conditions;
 mod coordinator;
 mod group_log;

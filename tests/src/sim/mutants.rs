@@ -30,6 +30,7 @@ pub fn find_killing_seed(mutant: Mutant, seeds_max: u64) -> Option<KilledMutant>
 fn can_matter(mutant: Mutant, options: &Options) -> bool {
     match mutant {
         Mutant::WitnessFirst => options.allows_hidden_rollback(),
+        Mutant::ConvertWithOwners => options.mixes_protocols(),
         Mutant::ResetForNewChain => options.has_short_retention(),
         Mutant::ConditionOnWholeLog
         | Mutant::ConflictWhenCommitted

@@ -28,6 +28,9 @@ pub enum Feature {
     TopicDefaults,
     /// Groups of Kafka's classic protocol.
     ClassicGroups,
+    /// Groups with both classic and other members. Their records are those of level 1, so the level is not raised: after a rollback,
+    /// the coordinator rejects the classic members until the others have left.
+    MixedGroups,
     /// Append times that decrease after a wrong clock is corrected.
     DecreasingAppendTimes,
     /// The broker state `Relieved`. A controller of level 0 treats it as draining, and never ends it.
@@ -75,6 +78,7 @@ impl Feature {
             | Feature::DecreasingAppendTimes
             | Feature::RelievedBrokers => Level(1),
             Feature::ElectionByContents
+            | Feature::MixedGroups
             | Feature::Throttles
             | Feature::ScramCredentials
             | Feature::KeyIndex

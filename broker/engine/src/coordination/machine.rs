@@ -121,6 +121,8 @@ pub struct Now {
     pub is_trusted: bool,
     /// Whether some broker of the cluster cannot read the newest kinds of records: then none are written.
     pub has_older_brokers: bool,
+    /// Whether every broker of the cluster can coordinate a group that has both classic and other members.
+    pub supports_mixed_groups: bool,
 }
 
 /// An input of a coordinator.

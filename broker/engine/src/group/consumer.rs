@@ -43,10 +43,12 @@ impl Groups {
         if has_crossed { Ok(()) } else { check_current_epoch(sender, current) }
     }
 
-    /// Checks a member that fetches offsets. As in Kafka, a classic or unknown group accepts any member.
+    /// Checks a member that fetches offsets. As in Kafka, a classic or unknown group accepts any member. Classic members are not checked.
     pub(super) fn check_offset_fetcher(&self, group: &Arc<str>, sender: &MemberRef) -> Result<()> {
         let has_epochs = self.group(group).is_some_and(|state| {
-            state.classic_protocol().is_none() && state.generation() != Generation::JOIN_EPOCH
+            state.classic_protocol().is_none()
+                && state.generation() != Generation::JOIN_EPOCH
+                && !state.classic().contains_key(&sender.member)
         });
         if has_epochs { check_current_epoch(sender, self.sender_assignment(group, sender)?) } else { Ok(()) }
     }

@@ -4,15 +4,14 @@
 //! monotonic clock. Stored times are wall-clock times, which may go back.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::slice;
 use std::sync::Arc;
 
 use quire_protocol::{Offset, TopicId, limits};
 
 use super::classic::{ClassicTimers, TransitionOutput};
 use super::description::{GroupDescription, GroupState, MemberState};
-use super::records::{DecodeError, NO_OP_KEY, Record};
-use super::request::Request;
+use super::records::{DecodeError, Generation, NO_OP_KEY, Record};
+use super::request::{Heartbeat, Request};
 use super::sessions::Sessions;
 use super::topics::{AddedPartitions, TopicGrowth};
 use super::{CoordinatorError, EvictedGroup, GroupSettings, Groups, RemovalReason, Response, Topics};
@@ -150,9 +149,20 @@ impl StateMachine for GroupMachine {
             Request::Classic(request) => {
                 let group = request.group().clone();
                 let outcome = self.classic.decide(&mut self.groups, now, random, id, request);
-                return self.emit_classic_output(now, &group, principal.as_ref(), outcome, output);
+                let may_convert_back = outcome.is_atomic && !outcome.records.is_empty();
+                self.emit_classic_output(now, &group, principal.as_ref(), outcome, output);
+                if may_convert_back {
+                    let outcome = self.classic.convert_back(&mut self.groups, now, &group);
+                    self.emit_classic_output(now, &group, None, outcome, output);
+                }
+                return;
             }
-            Request::Heartbeat(ref heartbeat) => (Some(heartbeat.group.clone()), None),
+            Request::Heartbeat(ref heartbeat) => {
+                if let Err(error) = self.convert_for_join(now, heartbeat, output) {
+                    return output.respond(id, Err(error), false);
+                }
+                (Some(heartbeat.group.clone()), None)
+            }
             Request::Commit(ref commit) => (Some(commit.group.clone()), commit.sender.clone()),
             _ => (None, None),
         };
@@ -166,6 +176,9 @@ impl StateMachine for GroupMachine {
         }
         if let (Ok(_), Some(group), Some(committer)) = (&result, &group, committer) {
             self.classic.keep_alive(now.time, group, &committer.member);
+            if self.groups.group(group).is_some_and(|state| state.classic().contains_key(&committer.member)) {
+                self.sessions.keep_alive(now.time, group, &committer.member);
+            }
         }
         match &mut result {
             Ok(Response::Heartbeat(response)) => {
@@ -256,7 +269,27 @@ impl GroupMachine {
         }
     }
 
+    /// Converts the group if this heartbeat joins a classic one.
+    fn convert_for_join(
+        &mut self,
+        now: Now,
+        request: &Heartbeat,
+        output: &mut Output,
+    ) -> Result<(), CoordinatorError> {
+        let is_classic = self.groups.group(&request.group).is_some_and(|state| state.is_classic());
+        if is_classic && request.epoch == Generation::JOIN_EPOCH {
+            let outcome = self.classic.convert(&mut self.groups, now, request)?;
+            self.emit_classic_output(now, &request.group, None, outcome, output);
+        }
+        Ok(())
+    }
+
     fn append(&mut self, now: Now, records: &[Record], output: &mut Output) {
+        self.append_in_chunks(now, records, records.len(), output);
+    }
+
+    /// Queues the records of one group. Each `chunk` of them is committed atomically.
+    fn append_in_chunks(&mut self, now: Now, records: &[Record], chunk: usize, output: &mut Output) {
         let Some(first) = records.first() else { return };
         if records.iter().any(|record| !matches!(record, Record::Offset { .. })) {
             let id = first.group().clone();
@@ -265,7 +298,7 @@ impl GroupMachine {
                 self.reassigned.insert(id);
             }
         }
-        output.append(records.iter().map(Record::encode));
+        records.chunks(chunk).for_each(|records| output.append(records.iter().map(Record::encode)));
     }
 
     /// Queues the outcome of a classic group's event. `principal` is set if the request can make the group larger.
@@ -274,12 +307,13 @@ impl GroupMachine {
         now: Now,
         group: &Arc<str>,
         principal: Option<&Arc<str>>,
-        TransitionOutput { records, responses, removed }: TransitionOutput,
+        TransitionOutput { records, responses, removed, is_atomic, alive }: TransitionOutput,
         output: &mut Output,
     ) {
-        // One by one, because a group's assignments together may not fit into one append.
-        for record in &records {
-            self.append(now, slice::from_ref(record), output);
+        // One by one where possible, because the records of all members together may not fit into one append.
+        self.append_in_chunks(now, &records, if is_atomic { records.len() } else { 1 }, output);
+        if let Some(member) = alive {
+            self.sessions.keep_alive(now.time, group, &member);
         }
         if let Some(principal) = principal.filter(|_| !records.is_empty()) {
             self.enforce_quota(now, group, principal, output);
@@ -302,10 +336,10 @@ impl GroupMachine {
         description.rebalancing_for =
             self.sessions.rebalance_age(now, group).or(classic_since.map(|since| now.since(since)));
         for member in &mut description.members {
-            member.silent_for = match member.classic {
-                Some(_) => self.classic.last_seen(now, group, &member.member).map(|at| now.since(at)),
-                None => self.sessions.time_since_heartbeat(now, group, &member.member),
-            };
+            member.silent_for = self
+                .sessions
+                .time_since_heartbeat(now, group, &member.member)
+                .or_else(|| self.classic.last_seen(now, group, &member.member).map(|at| now.since(at)));
             if let MemberState::Revoking { revoking_for, .. } = &mut member.state {
                 *revoking_for = self.sessions.revocation_age(now, group, &member.member);
             }

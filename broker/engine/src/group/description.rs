@@ -155,6 +155,11 @@ pub enum MemberState {
 }
 
 impl Groups {
+    /// Returns the summary of a group, if it exists.
+    pub fn summary(&self, group: &str) -> Option<GroupSummary> {
+        self.groups.get_key_value(group).map(|(id, state)| state.summary(id))
+    }
+
     /// Returns the committed offsets of the first groups by id: at most `limit` groups and `limit` offsets.
     pub fn committed_offsets(&self, limit: usize) -> Vec<GroupOffsets> {
         let mut left = limit;
@@ -193,7 +198,8 @@ impl Group {
 
     pub(super) fn describe(&self, group: &Arc<str>, topics: &Topics) -> GroupDescription {
         let record = self.record.as_ref();
-        let native = self.native().members.iter().map(|(id, record)| self.describe_member(id, record));
+        let native =
+            self.native().members.iter().map(|(id, record)| self.describe_member(id, record, topics));
         let classic = self.classic_protocol().into_iter().flat_map(|protocol| {
             self.classic().iter().map(|(id, member)| self.describe_classic(id, member, protocol, topics))
         });
@@ -210,8 +216,17 @@ impl Group {
         }
     }
 
-    fn describe_member(&self, member: &Arc<str>, record: &MemberRecord) -> MemberDescription {
+    fn describe_member(
+        &self,
+        member: &Arc<str>,
+        record: &MemberRecord,
+        topics: &Topics,
+    ) -> MemberDescription {
         let current = self.current_assignment(member);
+        let classic = self.classic().get(member).map(|classic| ClassicDescription {
+            metadata: classic.protocols.first().map(|first| first.metadata.clone()).unwrap_or_default(),
+            assignment: classic.encode_assignment(&current.assigned, topics),
+        });
         MemberDescription {
             member: member.clone(),
             record: record.clone(),
@@ -220,7 +235,7 @@ impl Group {
             target: self.target_assignment(member).clone(),
             state: self.member_state(member),
             silent_for: None,
-            classic: None,
+            classic,
         }
     }
 

@@ -108,8 +108,20 @@ pub enum CoordinatorError {
         /// The members' protocol.
         have: Arc<str>,
     },
-    /// A broker of the cluster cannot read the records of classic groups.
-    #[error("Kafka's consumers can join groups once every broker of the cluster has the new version")]
+    /// The coordinator cannot take over the assignment of a classic group.
+    #[error(
+        "group \"{group}\" has members of the classic protocol that cannot share it with others: {why}; stop them first, or use another group"
+    )]
+    NotConvertible {
+        /// The group.
+        group: Arc<str>,
+        /// The reason, as a clause.
+        why: String,
+    },
+    /// A broker of the cluster cannot coordinate classic groups, or mixed ones.
+    #[error(
+        "Kafka's consumers can join groups, and share them with other members, once every broker of the cluster has the new version"
+    )]
     OlderBrokers,
     /// The request is only possible for a group without members.
     #[error("group \"{group}\" has {members} member{}", if *members == 1 { "" } else { "s" })]
@@ -180,7 +192,9 @@ impl CoordinatorError {
             | CoordinatorError::StaleConsumerEpoch { .. }
             | CoordinatorError::Rebalancing { .. } => ErrorCode::StaleMemberEpoch,
             CoordinatorError::MemberIdRequired { .. } => ErrorCode::UnknownMember,
-            CoordinatorError::OtherProtocol { .. } => ErrorCode::NotPossible,
+            CoordinatorError::OtherProtocol { .. } | CoordinatorError::NotConvertible { .. } => {
+                ErrorCode::NotPossible
+            }
             CoordinatorError::OlderBrokers => ErrorCode::Unavailable,
             CoordinatorError::GroupNotEmpty { .. } => ErrorCode::GroupNotEmpty,
             CoordinatorError::InstanceInUse { .. } => ErrorCode::InstanceInUse,

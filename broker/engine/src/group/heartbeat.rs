@@ -13,7 +13,6 @@ use super::records::{
     CurrentAssignment, Generation, GroupRecord, MemberKind, MemberRecord, Protocol, Record,
 };
 use super::request::{Heartbeat, HeartbeatResponse, Response};
-use super::state::GroupKind;
 use super::{CoordinatorError, GroupUpdate, Groups};
 use crate::Random;
 use crate::mutant::{self, Mutant};
@@ -43,24 +42,20 @@ impl Groups {
     }
 
     fn join(&mut self, now: Timestamp, request: Heartbeat) -> HeartbeatResult {
-        let record = self.member_record(&request);
-        if request.kind == MemberKind::Native && record.topics.is_empty() {
-            return Err(CoordinatorError::Invalid(
-                "a member that joins names the topics that it subscribes to",
-            ));
-        }
-        record.check_topic_count()?;
+        let record = self.joining_member(&request)?;
         let predecessor = self.check_join(&request, &record.topics)?;
         let known = predecessor.as_ref().unwrap_or(&request.member);
         self.check_growth_quota(&request.group, known, &record)?;
         let mut change = GroupUpdate::of(self, &request.group, now);
+        // The targets may be those of a conversion, which copies the assignments even if the group was rebalancing.
+        let replaces_classic = change.state().classic().contains_key(known);
         let before = match predecessor {
             Some(predecessor) => change.replace_member(&predecessor, &request.member),
             None => change.state().native().members.get(&request.member).cloned(),
         };
         let needs_reassignment = before.as_ref().is_none_or(|before| before.needs_reassignment_for(&record));
         change.put_member(&request.member, before, record);
-        if change.update_reads_max(&request) || needs_reassignment {
+        if change.update_reads_max(&request) || needs_reassignment || replaces_classic {
             change.start_generation();
         }
         // A member that joins has lost its partitions. A native member's join may be a delayed one, so only its next
@@ -70,24 +65,40 @@ impl Groups {
         Ok((change.finish(), response))
     }
 
+    /// Returns the record of a member that joins, if its subscription is valid.
+    pub(super) fn joining_member(&self, request: &Heartbeat) -> Result<MemberRecord> {
+        let record = self.member_record(request);
+        if request.kind == MemberKind::Native && record.topics.is_empty() {
+            return Err(CoordinatorError::Invalid(
+                "a member that joins names the topics that it subscribes to",
+            ));
+        }
+        record.check_topic_count()?;
+        Ok(record)
+    }
+
     /// Validates a join, and returns the static member that it replaces, if any.
     fn check_join(&self, request: &Heartbeat, topics: &BTreeSet<Arc<str>>) -> Result<Option<Arc<str>>> {
         let Some(state) = self.groups.get(&request.group) else {
             self.check_can_create_group(&request.principal)?;
-            self.check_partitions(request, topics)?;
+            self.check_partitions(&request.group, &request.member, topics)?;
             return Ok(None);
         };
-        if let GroupKind::Classic(_) = state.kind {
+        if state.is_classic() || state.classic().contains_key(&request.member) {
             let have = "classic".into();
             return Err(CoordinatorError::OtherProtocol { group: request.group.clone(), have });
         }
-        self.check_partitions(request, topics)?;
+        self.check_partitions(&request.group, &request.member, topics)?;
         self.check_principal(&request.group, &request.member, &request.principal)?;
         let holder = request.instance.as_ref().and_then(|instance| state.instances.get(instance));
         let predecessor = holder.filter(|holder| **holder != request.member);
+        // A static classic member sends nothing when it stops.
+        let is_away = |member: &Arc<str>| {
+            state.current_assignment(member).epoch == Generation::STATIC_LEAVE_EPOCH
+                || state.classic().contains_key(member)
+        };
         if let (Some(instance), Some(member)) = (&request.instance, predecessor)
-            && (state.current_assignment(member).epoch != Generation::STATIC_LEAVE_EPOCH
-                || !state.native().members[member].accepts_principal(&request.principal))
+            && (!is_away(member) || !state.native().members[member].accepts_principal(&request.principal))
         {
             return Err(CoordinatorError::InstanceInUse {
                 instance: instance.clone(),
@@ -124,9 +135,14 @@ impl Groups {
     }
 
     /// Checks that the group has few enough partitions for its assignment to be stored and sent.
-    pub(super) fn check_partitions(&self, request: &Heartbeat, topics: &BTreeSet<Arc<str>>) -> Result<()> {
-        let members = self.groups.get(&request.group).map(|state| &state.native().members);
-        let others = members.into_iter().flatten().filter(|(member, _)| **member != request.member);
+    pub(super) fn check_partitions(
+        &self,
+        group: &str,
+        member: &Arc<str>,
+        topics: &BTreeSet<Arc<str>>,
+    ) -> Result<()> {
+        let members = self.groups.get(group).map(|state| &state.native().members);
+        let others = members.into_iter().flatten().filter(|(other, _)| *other != member);
         let names: BTreeSet<&Arc<str>> = others.flat_map(|(_, other)| &other.topics).chain(topics).collect();
         let known = names.into_iter().filter_map(|name| self.topics.by_name(name));
         let count = known.map(|topic| topic.partitions as usize).sum();
@@ -165,7 +181,7 @@ impl Groups {
         let record = before.updated_by(&request);
         if let Some(record) = &record {
             record.check_topic_count()?;
-            self.check_partitions(&request, &record.topics)?;
+            self.check_partitions(&request.group, &request.member, &record.topics)?;
             self.check_growth_quota(&request.group, &request.member, record)?;
         }
         let mut change = GroupUpdate::of(self, &request.group, now);
@@ -225,7 +241,7 @@ impl Groups {
         group: &Arc<str>,
         member: &Arc<str>,
     ) -> Result<(&MemberRecord, &CurrentAssignment)> {
-        let state = self.groups.get(group);
+        let state = self.groups.get(group).filter(|state| !state.classic().contains_key(member));
         let known = state
             .and_then(|state| Some((state.native().members.get(member)?, state.current_assignment(member))));
         known.ok_or_else(|| CoordinatorError::UnknownMember { group: group.clone(), member: member.clone() })
@@ -239,7 +255,7 @@ impl MemberRecord {
     }
 
     /// Returns whether the difference between two records may require a new assignment.
-    fn needs_reassignment_for(&self, other: &MemberRecord) -> bool {
+    pub(super) fn needs_reassignment_for(&self, other: &MemberRecord) -> bool {
         self.topics != other.topics
             || self.assignor != other.assignor
             || self.rack != other.rack
@@ -273,7 +289,7 @@ impl GroupUpdate<'_> {
     }
 
     /// Replaces a static member by another one, which gets the same target.
-    fn replace_member(&mut self, before: &Arc<str>, after: &Arc<str>) -> Option<MemberRecord> {
+    pub(super) fn replace_member(&mut self, before: &Arc<str>, after: &Arc<str>) -> Option<MemberRecord> {
         let state = self.state();
         let (record, target) =
             (state.native().members.get(before).cloned(), state.target_assignment(before).clone());
@@ -292,7 +308,10 @@ impl GroupUpdate<'_> {
         let (group, member) = (self.id.clone(), member.clone());
         self.add(Record::Current { group: group.clone(), member: member.clone(), value: None });
         self.add(Record::Target { group: group.clone(), member: member.clone(), value: None });
-        self.add(Record::Member { group, member, value: None });
+        self.add(Record::Member { group: group.clone(), member: member.clone(), value: None });
+        if !self.state().is_classic() && self.state().classic().contains_key(&member) {
+            self.add(Record::Classic { group, member, value: None });
+        }
     }
 
     /// Removes records of members that do not exist. The log has such records only if a change was written incompletely.
@@ -306,8 +325,8 @@ impl GroupUpdate<'_> {
         }
     }
 
-    /// Removes members whose protocol differs from the group's. They exist only if this replica missed their
-    /// tombstones. Returns whether the group is a classic one.
+    /// Removes the records that the group's protocol does not use. A conversion leaves them, and so do tombstones that this
+    /// replica missed. Returns whether the group is a classic one.
     pub(super) fn drop_other_protocol(&mut self) -> bool {
         let state = self.state();
         let is_classic = state.classic_protocol().is_some();
@@ -318,7 +337,12 @@ impl GroupUpdate<'_> {
             .chain(state.native().targets.keys())
             .chain(state.native().currents.keys());
         let native: BTreeSet<Arc<str>> = native.filter(|_| is_classic).cloned().collect();
-        let classic: Vec<Arc<str>> = state.classic().keys().filter(|_| !is_classic).cloned().collect();
+        let classic: Vec<Arc<str>> = state
+            .classic()
+            .keys()
+            .filter(|member| !is_classic && !state.native().members.contains_key(*member))
+            .cloned()
+            .collect();
         native.iter().for_each(|member| self.remove_member(member));
         for member in classic {
             self.add(Record::Classic { group: self.id.clone(), member, value: None });
@@ -378,7 +402,7 @@ impl GroupUpdate<'_> {
     }
 
     /// Takes a member one step closer to its target.
-    fn reconcile(&mut self, member: &Arc<str>, has_revoked: bool) {
+    pub(super) fn reconcile(&mut self, member: &Arc<str>, has_revoked: bool) {
         let state = self.state();
         let is_free = |partition: &_| {
             let owner = state.native().owners.get(partition);
@@ -426,7 +450,7 @@ fn check_epoch(request: &Heartbeat, current: &CurrentAssignment) -> Result<()> {
     })
 }
 
-fn validate_heartbeat(request: &Heartbeat) -> Result<()> {
+pub(super) fn validate_heartbeat(request: &Heartbeat) -> Result<()> {
     match request.kind {
         MemberKind::Consumer if !request.group.is_empty() => group_name::check_len(&request.group)?,
         _ => group_name::check(&request.group)?,

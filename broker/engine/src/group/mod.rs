@@ -1,12 +1,13 @@
 //! Consumer groups: their members, assignments and committed offsets.
 //!
 //! A group is stored as keyed records in one partition of `__consumer_offsets`, whose leader is the group's
-//! coordinator. All members of a group use the same protocol:
+//! coordinator. There are two ways to assign partitions:
 //!
 //! - Native members send heartbeats, and the coordinator assigns partitions, as in KIP-848. A partition moves
 //!   to another member after its previous owner has revoked it. Other partitions are consumed meanwhile.
 //!   Kafka's clients with `group.protocol=consumer` are such members too; `consumer` has their own rules.
-//! - [`classic`] members, which are Kafka's clients, assign partitions among themselves.
+//! - [`classic`] members, which are Kafka's clients, assign partitions among themselves. While their group has other
+//!   members too, the coordinator assigns for all.
 //!
 //! [`Groups`] is the replicated state. Membership is in `heartbeat`, offsets in `offsets`. [`assignment`]
 //! computes target assignments, and `member` reconciles towards them. [`coordinator`] adds the timers.

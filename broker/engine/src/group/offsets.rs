@@ -15,7 +15,6 @@ use super::request::{
     Commit, CommitOutcome, DeleteOffsets, DeleteOutcome, FetchOffsets, MemberRef, OffsetChange,
     OffsetToCommit, ResetOffsets, Response,
 };
-use super::state::GroupKind;
 use super::{AddedPartitions, CoordinatorError, GroupUpdate, Groups};
 use crate::mutant::{self, Mutant};
 
@@ -27,7 +26,10 @@ impl Groups {
         }
         check_offset_count(request.offsets.len())?;
         let is_classic =
-            self.groups.get(&request.group).is_some_and(|state| matches!(state.kind, GroupKind::Classic(_)));
+            self.groups.get(&request.group).zip(request.sender.as_ref()).is_some_and(|(state, sender)| {
+                state.classic().contains_key(&sender.member)
+                    || !state.native().members.contains_key(&sender.member)
+            });
         let is_consumer =
             request.sender.as_ref().is_some_and(|it| self.is_consumer(&request.group, &it.member));
         match &request.sender {
@@ -160,7 +162,7 @@ impl Groups {
     fn check_classic_sender(&self, group: &Arc<str>, sender: &MemberRef) -> Result<()> {
         self.check_classic_member(group, sender)?;
         let state = self.existing_group(group)?;
-        let (have, given) = (state.generation(), sender.epoch);
+        let (have, given) = (state.classic_generation(&sender.member), sender.epoch);
         if have != given && !mutant::is_on(Mutant::GenerationOnCommit) {
             return Err(CoordinatorError::StaleMemberEpoch { member: sender.member.clone(), have, given });
         }

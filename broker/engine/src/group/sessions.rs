@@ -1,4 +1,4 @@
-//! The session and revocation timers of native members.
+//! The session and revocation timers of native members, and of the classic members of mixed groups.
 //!
 //! They are not in the log. After a load, every member gets full session and rebalance timeouts.
 
@@ -30,7 +30,9 @@ struct GroupSessions {
 struct Session {
     last_seen: Time,
     session: Duration,
+    /// A classic member has the same time to rejoin, whether or not it has partitions to revoke.
     revoking: Option<PendingRevocation>,
+    is_classic: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -58,13 +60,14 @@ impl Sessions {
         let Some(group) = group.filter(|group| !group.native().members.is_empty()) else { return };
         sessions.members.retain(|member, _| group.native().members.contains_key(member));
         for (member, record) in &group.native().members {
-            let fresh = Session { last_seen: now, session: record.session, revoking: None };
+            let is_classic = group.classic().contains_key(member);
+            let fresh = Session { last_seen: now, session: record.session, revoking: None, is_classic };
             let session = sessions.members.entry(member.clone()).or_insert(fresh);
             session.session = record.session;
             let current = group.current_assignment(member);
             let (revision, since, until) = (current.revision, now, now + record.rebalance);
             let known = session.revoking.filter(|revoking| revoking.revision == revision);
-            session.revoking = (!current.revoking.is_empty())
+            session.revoking = (!current.revoking.is_empty() || group.must_rejoin(member))
                 .then(|| known.unwrap_or(PendingRevocation { revision, since, until }));
             self.due.insert((session.deadline(), id.clone(), member.clone()));
         }
@@ -94,7 +97,8 @@ impl Sessions {
         let (_, group, _) = self.due.first().filter(|(due, _, _)| *due <= now)?;
         let overdue = |(member, session): (&Arc<str>, &Session)| {
             let is_silent = session.last_seen + session.session <= now;
-            (member.clone(), if is_silent { RemovalReason::Silent } else { RemovalReason::Revoking })
+            let slow = if session.is_classic { RemovalReason::Late } else { RemovalReason::Revoking };
+            (member.clone(), if is_silent { RemovalReason::Silent } else { slow })
         };
         let members = self.groups.get(group)?.members.iter().filter(|(_, session)| session.deadline() <= now);
         Some((group.clone(), members.map(overdue).collect()))

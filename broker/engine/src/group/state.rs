@@ -71,8 +71,9 @@ pub(super) enum GroupKind {
     Empty,
     Native(NativeMembers),
     Classic(ClassicMembers),
-    /// The log has records of both protocols, because it is being replayed twice or this replica missed tombstones.
-    /// [`Groups::on_topics_changed`](super::Groups::on_topics_changed) repairs that before any request is decided.
+    /// The coordinator assigns, and each classic member has a native member's records too. Other combinations are left by an
+    /// interrupted conversion, a second replay or missed tombstones.
+    /// [`Groups::on_topics_changed`](super::Groups::on_topics_changed) repairs those before any request is decided.
     Mixed(NativeMembers, ClassicMembers),
 }
 
@@ -165,11 +166,9 @@ impl Group {
             Record::Target { member, .. } => {
                 self.native().targets.get(member).map(|target| partitions(target.len()))
             }
-            Record::Current { member, .. } => self
-                .native()
-                .currents
-                .get(member)
-                .map(|current| partitions(current.assigned.len() + current.revoking.len())),
+            Record::Current { member, .. } => {
+                self.native().currents.get(member).map(CurrentAssignment::stored_bytes)
+            }
             Record::Classic { member, .. } => self.classic().get(member).map(ClassicMember::stored_bytes),
             Record::Offset { partition, .. } => {
                 self.offsets.get(partition).map(CommittedOffset::stored_bytes)
@@ -180,23 +179,26 @@ impl Group {
 
     fn apply_member(&mut self, member: &Arc<str>, value: Option<&MemberRecord>) {
         let before = self.native().members.get(member).and_then(|before| before.instance.clone());
-        self.update_instance_id(member, before, value.and_then(|value| value.instance.clone()));
         self.kind.update(|native, _| {
             if value.is_none() {
                 native.reads_max.0.remove(member);
             }
             insert_or_remove(&mut native.members, member, value);
         });
+        self.update_instance_id(member, before, value.and_then(|value| value.instance.clone()));
     }
 
     fn apply_classic_member(&mut self, member: &Arc<str>, value: Option<&ClassicMember>) {
         let before = self.classic().get(member).and_then(|before| before.instance.clone());
-        self.update_instance_id(member, before, value.and_then(|value| value.instance.clone()));
         self.kind.update(|_, classic| insert_or_remove(classic, member, value));
+        self.update_instance_id(member, before, value.and_then(|value| value.instance.clone()));
     }
 
+    /// Updates the index after a change of one record. A member of a mixed group has its instance id in two records.
     fn update_instance_id(&mut self, member: &Arc<str>, before: Option<Arc<str>>, after: Option<Arc<str>>) {
-        if let Some(instance) = before
+        let is_kept = self.native().members.get(member).is_some_and(|record| record.instance == before)
+            || self.classic().get(member).is_some_and(|record| record.instance == before);
+        if let Some(instance) = before.filter(|_| !is_kept)
             && self.instances.get(&instance) == Some(member)
         {
             self.instances.remove(&instance);
@@ -250,8 +252,19 @@ impl Group {
         self.record.as_ref()?.owner.as_ref()
     }
 
+    /// Returns the number of members. The classic members of a mixed group are among its native ones.
     pub(super) fn member_count(&self) -> usize {
-        self.native().members.len() + self.classic().len()
+        self.native().members.len().max(self.classic().len())
+    }
+
+    /// Returns whether the group has members, and they assign the partitions themselves.
+    pub(super) fn is_classic(&self) -> bool {
+        self.classic_protocol().is_some() && !self.classic().is_empty()
+    }
+
+    /// Returns the generation that a classic member must send: in a mixed group, its member epoch.
+    pub(super) fn classic_generation(&self, member: &str) -> Generation {
+        if self.is_classic() { self.generation() } else { self.current_assignment(member).epoch }
     }
 
     /// Returns the classic protocol's state if the group record is a classic one.
@@ -317,13 +330,16 @@ impl Group {
     /// Returns a member's read limit. Until its first heartbeat at this coordinator, the limit is assumed to
     /// cover its target: otherwise the member would lose partitions only to get them back.
     fn read_limit(&self, member: &str) -> usize {
+        if self.classic().contains_key(member) {
+            return limits::GROUP_PARTITIONS_MAX;
+        }
         let assumed = || limits::GROUP_MEMBER_READS_DEFAULT.max(self.target_assignment(member).len());
         self.native().reads_max.0.get(member).copied().unwrap_or_else(assumed)
     }
 
     pub(super) fn set_read_limit(&mut self, member: &Arc<str>, given: usize) -> bool {
         let before = self.read_limit(member);
-        if let GroupKind::Native(native) = &mut self.kind {
+        if let GroupKind::Native(native) | GroupKind::Mixed(native, _) = &mut self.kind {
             native.reads_max.0.insert(member.clone(), given);
         }
         before != given
@@ -437,6 +453,13 @@ impl MemberRecord {
         let topics =
             self.topics.iter().chain(pattern).map(|name| name.len() + PARTITION_BYTES).sum::<usize>();
         RECORD_OVERHEAD_BYTES + texts + topics
+    }
+}
+
+impl CurrentAssignment {
+    /// Returns an estimate of the memory that this value uses, in bytes.
+    pub(super) fn stored_bytes(&self) -> usize {
+        RECORD_OVERHEAD_BYTES + (self.assigned.len() + self.revoking.len()) * PARTITION_BYTES
     }
 }
 

@@ -24,8 +24,7 @@ impl Groups {
         }
         let record = before.clone().with_subscription(None, Some(pattern));
         record.check_topic_count()?;
-        let heartbeat = Heartbeat { group: group.clone(), member: member.clone(), ..Heartbeat::default() };
-        self.check_partitions(&heartbeat, &record.topics)?;
+        self.check_partitions(group, member, &record.topics)?;
         self.check_growth_quota(group, member, &record)?;
         let mut change = GroupUpdate::of(self, group, now);
         change.put_member(member, Some(before), record);

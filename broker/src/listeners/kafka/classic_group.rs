@@ -23,6 +23,7 @@ use quire_protocol::limits;
 use super::client::Client;
 use super::errors;
 use super::metadata::str_bytes;
+use crate::handlers::consumer_group;
 use crate::handlers::groups::{AuthorizedGroup, GroupAction};
 
 /// The first JoinGroup version that has each of the features named below.
@@ -45,7 +46,7 @@ pub(super) async fn join(
     let member = str_bytes(&message.member_id);
     let session = duration_from_ms(message.session_timeout_ms);
     let protocols = std::mem::take(&mut message.protocols).into_iter();
-    let request = JoinGroup {
+    let mut request = JoinGroup {
         group: to_arc_str(&message.group_id),
         member: to_arc_str(&message.member_id),
         instance: message.group_instance_id.as_ref().map(to_arc_str),
@@ -61,6 +62,7 @@ pub(super) async fn join(
         protocols: protocols
             .map(|protocol| MemberProtocol { name: to_arc_str(&protocol.name), metadata: protocol.metadata })
             .collect(),
+        denied_topics: Default::default(),
         needs_id: version >= MEMBER_ID_REQUIRED_VERSION,
         can_skip_assignment: version >= SKIP_ASSIGNMENT_VERSION,
     };
@@ -80,6 +82,7 @@ pub(super) async fn join(
     if request.protocol_type.is_empty() || request.protocols.is_empty() {
         return failed(INCONSISTENT_GROUP_PROTOCOL, member);
     }
+    request.denied_topics = consumer_group::denied_topics(&client.caller, &request);
     // Any field would keep the whole request buffer alive while the join waits.
     drop(message);
     match send_classic_request(client, &Arc::clone(&request.group), ClassicRequest::Join(request)).await {

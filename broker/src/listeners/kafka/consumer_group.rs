@@ -29,6 +29,8 @@ use super::partitions::topic_partition;
 use crate::handlers::consumer_group::{self, HeartbeatError};
 use crate::handlers::groups;
 
+/// librdkafka uses the interval as the heartbeat's timeout, and then closes the connection with the commits that are in flight.
+const HEARTBEAT_INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// From this version on, a member chooses its own id.
 const OWN_MEMBER_ID_VERSION: i16 = 1;
 const FENCED_MEMBER_EPOCH: i16 = 110;
@@ -139,7 +141,7 @@ fn encode_response(response: &HeartbeatResponse) -> ConsumerGroupHeartbeatRespon
     ConsumerGroupHeartbeatResponse::default()
         .with_member_id(Some(str_bytes(&response.member)))
         .with_member_epoch(response.epoch.0)
-        .with_heartbeat_interval_ms(response.interval.as_millis() as i32)
+        .with_heartbeat_interval_ms(response.interval.max(HEARTBEAT_INTERVAL_MIN).as_millis() as i32)
         .with_assignment(assignment)
 }
 

@@ -102,6 +102,11 @@ public class Driver {
                 }
 
                 public void onPartitionsRevoked(Collection<TopicPartition> partitions) {
+                    try {
+                        if (job.arguments().path("commit_revoked").asBoolean()) consumer.commitSync();
+                    } catch (org.apache.kafka.common.errors.RebalanceInProgressException error) {
+                        // The consumer closes during a rebalance. The check notices records that are then read again.
+                    }
                     job.emit("revoked", partitions.stream().map(TopicPartition::partition).toList());
                 }
             };

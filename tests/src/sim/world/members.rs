@@ -6,13 +6,18 @@ use std::time::Duration;
 
 use quire_engine::Time;
 use quire_engine::coordination::RequestId;
+use quire_engine::group::classic::request::{ClassicRequest, ClassicResponse};
+use quire_engine::group::records::CurrentAssignment;
 use quire_engine::group::request::{
     Commit, CommitOutcome, FetchOffsets, MemberRef, OffsetChange, OffsetToCommit,
 };
-use quire_engine::group::{Generation, GroupSettings, Heartbeat, Partitions, Request, Response, Topics};
+use quire_engine::group::{
+    CoordinatorError, Generation, GroupSettings, Heartbeat, Partitions, Request, Response, Topics,
+};
 use quire_engine::machine::ReplicatedMachine;
 use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, OFFSETS_TOPIC, Offset, Timestamp, TopicPartition};
 
+use super::super::classic_member::{ClassicState, Stage};
 use super::super::coordinator::GroupResult;
 use super::super::group_log::{Offsets, partition_of, read_batches, replay_groups};
 use super::super::invariants::Violation;
@@ -56,6 +61,26 @@ pub(super) fn draw_groups(rng: &mut Rng) -> Vec<u32> {
     std::iter::once(first).chain(second).collect()
 }
 
+/// Draws whether the members of a run with groups use the classic protocol in some of their processes.
+pub(super) fn draw_mixed_protocols(seed: u64, groups: &[u32]) -> bool {
+    !groups.is_empty() && Rng::new(seed ^ 0x6d69_7865).chance(350)
+}
+
+/// Draws the protocol of a member's process; `None` is the native one.
+fn draw_protocol(seed: u64, member: &Member) -> Option<ClassicState> {
+    let mut rng = Rng::new(seed ^ (u64::from(member.number) << 48) ^ (u64::from(member.incarnation) << 32));
+    rng.chance(800).then(|| ClassicState::new(rng.chance(500)))
+}
+
+/// Creates the members of a run that mixes protocols.
+///
+/// They subscribe to permanent topics only: the classic protocol cannot tell a deleted topic from a new one with its name.
+pub(super) fn mixed_members_of(seed: u64, groups: &[u32], permanent_topics: usize) -> Vec<Member> {
+    let mut members = members_of(groups, permanent_topics);
+    members.iter_mut().for_each(|member| member.classic = draw_protocol(seed, member));
+    members
+}
+
 impl World {
     pub(super) fn member_nodes(&self) -> impl Iterator<Item = Node> + use<> {
         (0..self.members.len()).map(member_node)
@@ -74,11 +99,51 @@ impl World {
         self.stop_reading(number, &given_up);
         let member = &self.members[number];
         if member.pending_heartbeat.is_none() && member.beats_at <= now {
-            let heartbeat = Request::Heartbeat(member.heartbeat());
-            let id = self.send_to_coordinator(number, heartbeat);
+            let request = self.membership_request(number);
+            let id = self.send_to_coordinator(number, request);
             self.members[number].pending_heartbeat = Some((id, now));
         }
         self.process_and_commit(number);
+    }
+
+    /// Returns a native member's heartbeat, or a classic member's join, sync or heartbeat.
+    fn membership_request(&mut self, number: usize) -> Request {
+        let known =
+            self.members[number].classic.is_some().then(|| Topics::from_image(self.metadata.0.image()));
+        match known.and_then(|known| self.members[number].classic_request(&known)) {
+            Some((request, revoked)) => {
+                self.stop_reading(number, &revoked);
+                Request::Classic(request)
+            }
+            None => Request::Heartbeat(self.members[number].heartbeat()),
+        }
+    }
+
+    /// Ends a member's process. The next one starts at `at`, perhaps with another protocol.
+    fn restart_member(&mut self, number: usize, at: Time) {
+        let lost = self.members[number].restart(at);
+        self.stop_reading(number, &lost);
+        if self.options.mixes_protocols {
+            self.members[number].classic = draw_protocol(self.options.seed, &self.members[number]);
+        }
+    }
+
+    /// Whether a request is a join that its member no longer waits for. The classic protocol relies on the order of one
+    /// connection, and lets any join take over a static member, so such joins do not arrive in runs that mix protocols.
+    fn is_abandoned_join(&self, id: u64) -> bool {
+        let Some(asked) = self.group_requests.get(&id).filter(|_| self.options.mixes_protocols) else {
+            return false;
+        };
+        let member = &self.members[asked.member];
+        match &asked.request {
+            Request::Classic(ClassicRequest::Join(_)) => {
+                member.pending_heartbeat.is_none_or(|(join, _)| join != id)
+            }
+            Request::Heartbeat(beat) => {
+                beat.epoch == Generation::JOIN_EPOCH && asked.incarnation != member.incarnation
+            }
+            _ => false,
+        }
     }
 
     /// Sometimes sends a stale heartbeat and commit from a member whose session has expired.
@@ -219,6 +284,9 @@ impl World {
         if self.is_classic_request(id) {
             return self.deliver_classic_request(broker, id);
         }
+        if self.is_abandoned_join(id) {
+            return Ok(());
+        }
         let Some(asked) = self.group_requests.get_mut(&id) else { return Ok(()) };
         let group = self.members[asked.member].group.clone();
         if let Request::Commit(Commit { sender: Some(sender), .. }) = &asked.request {
@@ -321,7 +389,7 @@ impl World {
                 );
                 Ok(())
             }
-            (answer, Request::Heartbeat(_))
+            (answer, Request::Heartbeat(_) | Request::Classic(_))
                 if member.pending_heartbeat.is_some_and(|(beat, _)| beat == id) =>
             {
                 self.on_heartbeat_response(asked.member, asked.sent, answer)
@@ -354,6 +422,10 @@ impl World {
             return Ok(());
         }
         match answer {
+            Ok(Response::Classic(response)) => self.on_classic_member_response(number, sent, &response),
+            Err(refusal) if self.members[number].classic.is_some() => {
+                self.on_classic_member_error(number, &refusal)
+            }
             Ok(Response::Heartbeat(answer)) if sent + answer.session > now => {
                 let is_slow = !self.is_healing && self.member_rng.chance(250);
                 let slowness = if is_slow { (300, 3000) } else { (1, 200) };
@@ -383,6 +455,58 @@ impl World {
         }
     }
 
+    fn on_classic_member_response(
+        &mut self,
+        number: usize,
+        sent: Time,
+        response: &ClassicResponse,
+    ) -> Result<(), Violation> {
+        let (now, known) = (self.schedule.now(), Topics::from_image(self.metadata.0.image()));
+        let added = self.members[number].on_classic_response(now, sent, response, &known);
+        // The response may have taken longer than a session.
+        let is_in_time = self.members[number].owned_partitions(now).is_some();
+        if is_in_time && !added.is_empty() {
+            self.check_single_owner(number, &added)?;
+            self.provoke_conversion(number);
+        }
+        Ok(())
+    }
+
+    /// Restarts another member with the protocol that converts the group, just after member `number` got partitions. Random restarts
+    /// rarely meet a group that has settled.
+    fn provoke_conversion(&mut self, number: usize) {
+        let group = self.members[number].group.clone();
+        let is_classic = self.group_log.is_classic(&group);
+        let can_convert = |member: &Member| {
+            let is_other = member.group == group && member.number as usize != number;
+            is_other && member.conversions_left > 0 && member.classic.is_some() == is_classic
+        };
+        let Some(other) = self.members.iter().rposition(can_convert) else { return };
+        self.log(format_args!("member {other}: changes its protocol"));
+        self.restart_member(other, self.schedule.now());
+        self.members[other].classic = (!is_classic).then(|| ClassicState::new(self.member_rng.chance(500)));
+        self.members[other].conversions_left -= 1;
+    }
+
+    fn on_classic_member_error(
+        &mut self,
+        number: usize,
+        refusal: &CoordinatorError,
+    ) -> Result<(), Violation> {
+        self.log(format_args!("member {number}: is refused: {refusal}"));
+        let member = &mut self.members[number];
+        member.beats_at = self.schedule.now() + Duration::from_millis(50);
+        let Some(is_fenced) = member.classic.as_mut().and_then(|classic| classic.on_error(refusal)) else {
+            return Err(Violation::Group { what: format!("a classic member was refused: {refusal}") });
+        };
+        if is_fenced {
+            self.coverage.members_fenced += 1;
+            let lost = member.drop_membership();
+            self.stop_reading(number, &lost);
+        }
+        Ok(())
+    }
+
     // Faults.
 
     /// Pauses or kills a member, or makes it leave.
@@ -401,8 +525,7 @@ impl World {
             2 | 3 => {
                 self.log(format_args!("member {number}: ends"));
                 self.delay_past_exit(number, 1);
-                let lost = self.members[number].restart(now + pause / 2);
-                self.stop_reading(number, &lost);
+                self.restart_member(number, now + pause / 2);
             }
             _ => self.leave_and_restart(number, now + pause / 2),
         }
@@ -419,10 +542,10 @@ impl World {
         self.log(format_args!("member {number}: leaves"));
         let member = &self.members[number];
         let heartbeat = Heartbeat { epoch: member.leave_epoch(is_back), ..member.heartbeat() };
-        self.send_to_coordinator(number, Request::Heartbeat(heartbeat));
+        let classic = member.classic.as_ref().map(|classic| classic.leave_request(&member.group));
+        self.send_to_coordinator(number, classic.map_or(Request::Heartbeat(heartbeat), Request::Classic));
         self.delay_past_exit(number, 3);
-        let lost = self.members[number].restart(starts_at);
-        self.stop_reading(number, &lost);
+        self.restart_member(number, starts_at);
     }
 
     /// Ends a member without a restart.
@@ -457,6 +580,7 @@ impl World {
         }
         let now = self.schedule.now();
         self.coverage.rebalances += 1;
+        self.coverage.conversions = self.group_log.conversions();
         let (id, count) = (self.members[number].id(), added.len());
         self.log(format_args!("member {number}: as {id} owns {count} partitions more"));
         let group = &self.members[number].group;
@@ -543,9 +667,15 @@ impl World {
             if self.needs_unclean_election(place) {
                 continue;
             }
-            let known = self.group_log.members(group);
             let mut free: Partitions = self.consumable_partitions().into_iter().collect();
             let own = self.members.iter().filter(|member| member.group == *group);
+            let known = match self.options.mixes_protocols {
+                true => match self.assignments_of_mixed_group(group, &mut free) {
+                    Ok(known) => known,
+                    Err(why) => return Some(why),
+                },
+                false => self.group_log.members(group),
+            };
             if known.len() != own.clone().count() {
                 return Some(format!("{group} has members {:?}", known.keys()));
             }
@@ -570,6 +700,31 @@ impl World {
             }
         }
         None
+    }
+
+    /// Returns the assignments of a group that mixes protocols, and removes unsubscribed partitions from `free`. The members of a
+    /// classic group are asked, because their assignments are opaque in the log.
+    fn assignments_of_mixed_group(
+        &self,
+        group: &Arc<str>,
+        free: &mut Partitions,
+    ) -> Result<BTreeMap<Arc<str>, CurrentAssignment>, String> {
+        let own: Vec<&Member> = self.members.iter().filter(|member| member.group == *group).collect();
+        let image = self.metadata.0.image();
+        free.retain(|id| image.topic(id.topic).is_some_and(|topic| own[0].topics.contains(&topic.name)));
+        let is_classic = self.group_log.is_classic(group);
+        if is_classic != own.iter().all(|member| member.classic.is_some()) {
+            return Err(format!("{group} has the wrong protocol for its members"));
+        }
+        if !is_classic {
+            return Ok(self.group_log.members(group));
+        }
+        let generation = self.group_log.generation(group);
+        let classic = own.iter().filter_map(|member| member.classic.as_ref());
+        let settled = classic.filter(|it| it.stage == Stage::Beats && Some(it.generation) == generation);
+        let current =
+            |it: &ClassicState| CurrentAssignment { assigned: it.assigned.clone(), ..Default::default() };
+        Ok(settled.map(|it| (it.id.clone(), current(it))).collect())
     }
 
     /// Whether a member has read a partition to its end, and that commit is acknowledged.

@@ -90,6 +90,8 @@ pub struct Options {
     damaged: Option<BrokerId>,
     /// How many members each group has.
     groups: Vec<u32>,
+    /// Whether the processes of those members are classic or native by turns.
+    mixes_protocols: bool,
     /// Faults in addition to those of every run.
     extra_faults: Vec<ExtraFault>,
     /// A broker is fenced after so long without a heartbeat.
@@ -121,6 +123,7 @@ impl Options {
             topics,
             fault_every,
             damaged,
+            mixes_protocols: members::draw_mixed_protocols(seed, &groups),
             groups,
             extra_faults,
             session: SESSION_TIMEOUT,
@@ -131,6 +134,11 @@ impl Options {
     /// Whether writers race with conditional appends.
     pub fn has_writers(&self) -> bool {
         self.writers > 0
+    }
+
+    /// Whether classic and native members share groups.
+    pub fn mixes_protocols(&self) -> bool {
+        self.mixes_protocols
     }
 
     /// Whether retention can empty the log of a permanent topic.
@@ -257,6 +265,8 @@ pub struct Coverage {
     pub stale_commits: u64,
     /// Assignments that members of the classic group got.
     pub classic_assignments: u64,
+    /// Times that a group with members changed its protocol.
+    pub conversions: u64,
     /// Times that a broker's wall clock was set wrong, or right again.
     pub clock_jumps: u64,
     /// Times that a leader allowed a follower to drop tombstones.
@@ -282,7 +292,7 @@ impl Coverage {
             power_losses, wipes, put_back, put_back_unnoticed, beyond_promise, second_processes, rolls, disk_faults, disk_troubles, reliefs, flips, replicas_damaged, malformed_found, unclean_elections, cuts, in_sync_changes, controller_elections, snapshots,
             topic_changes, reassignments, id_blocks, with_groups, with_coordinator_move, with_fenced_member,
             with_rebalance, coordinator_moves, members_fenced, members_removed, rebalances, commits, stale_commits, classic_assignments,
-            conditions_met, conflicts, abandoned_attempts, clock_jumps, tombstone_releases, truncations, ended_offline, partitions, partitions_offline);
+            conversions, conditions_met, conflicts, abandoned_attempts, clock_jumps, tombstone_releases, truncations, ended_offline, partitions, partitions_offline);
     }
 }
 
@@ -548,7 +558,10 @@ impl World {
             (101..101 + CONTROLLER_COUNT).map(|id| (Node(id), Controller::new(rng.split()))).collect();
         let clients = (0..options.clients).map(Client::new).collect();
         let operator = Operator::new(&options.topics);
-        let members = members::members_of(&options.groups, operator.topics_max());
+        let members = match options.mixes_protocols {
+            true => members::mixed_members_of(options.seed, &options.groups, options.topics.len()),
+            false => members::members_of(&options.groups, operator.topics_max()),
+        };
         World {
             disks: DiskFaults::new(seed, &options.extra_faults),
             clocks: WallClocks::new(&options),

@@ -35,6 +35,7 @@ impl World {
             fault_every: Duration::MAX,
             damaged: None,
             groups: Vec::new(),
+            mixes_protocols: false,
             extra_faults: Vec::new(),
             session: limits::BROKER_SESSION_DEFAULT,
             drifts: false,

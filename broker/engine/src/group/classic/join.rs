@@ -14,16 +14,15 @@ use crate::group::CoordinatorError;
 use crate::group::error::Result;
 use crate::group::heartbeat::{check_text, too_many_error, whole_millis};
 use crate::group::records::{ClassicMember, ClassicProtocol, MemberProtocol, Phase};
-use crate::group::state::GroupKind;
 use crate::mutant::{self, Mutant};
 
 /// The length of a member id's random suffix, with its hyphen.
 const MEMBER_ID_SUFFIX_LEN: usize = 33;
 
-struct JoiningMember {
-    member: Arc<str>,
+pub(super) struct JoiningMember {
+    pub(super) member: Arc<str>,
     /// The member that had the instance id before.
-    replaces: Option<Arc<str>>,
+    pub(super) replaces: Option<Arc<str>>,
 }
 
 impl GroupTransition<'_> {
@@ -83,9 +82,6 @@ impl GroupTransition<'_> {
     fn check_group(&self, request: &JoinGroup) -> Result<()> {
         let state = self.change.state();
         let group = &request.group;
-        if let GroupKind::Native(_) = state.kind {
-            return Err(CoordinatorError::OtherProtocol { group: group.clone(), have: "native".into() });
-        }
         let Some(protocol) = self.protocol() else {
             if self.now.has_older_brokers {
                 return Err(CoordinatorError::OlderBrokers);
@@ -102,7 +98,11 @@ impl GroupTransition<'_> {
         Ok(())
     }
 
-    fn resolve_member_id(&mut self, random: &mut dyn Random, request: &JoinGroup) -> Result<JoiningMember> {
+    pub(super) fn resolve_member_id(
+        &mut self,
+        random: &mut dyn Random,
+        request: &JoinGroup,
+    ) -> Result<JoiningMember> {
         let JoinGroup { member, instance, .. } = request;
         let holder =
             instance.as_ref().and_then(|instance| self.change.state().instances.get(instance)).cloned();
@@ -130,7 +130,10 @@ impl GroupTransition<'_> {
             Some(false) => {
                 Err(CoordinatorError::WrongPrincipal { group: request.group.clone(), member: member.clone() })
             }
-            None if instance.is_some() || !self.ids.remove_if_valid(self.now.time, member) => {
+            None if instance.is_some()
+                || self.change.state().native().members.contains_key(member)
+                || !self.ids.remove_if_valid(self.now.time, member) =>
+            {
                 Err(self.unknown_member_error(member))
             }
             _ => Ok(JoiningMember { member: member.clone(), replaces: None }),
@@ -138,7 +141,7 @@ impl GroupTransition<'_> {
     }
 
     /// Checks that the member supports a protocol that all others support.
-    fn check_protocols(&self, member: &str, request: &JoinGroup) -> Result<()> {
+    pub(super) fn check_protocols(&self, member: &str, request: &JoinGroup) -> Result<()> {
         let others =
             || self.members().iter().filter(|(other, _)| ***other != *member).map(|(_, other)| other);
         let is_common = |name: &str| others().all(|other| other.metadata(name).is_some());
@@ -257,7 +260,7 @@ impl GroupTransition<'_> {
 }
 
 /// Selects the protocol: each member votes for its favourite among those that all support.
-fn select_protocol<'a>(members: impl Iterator<Item = &'a ClassicMember>) -> Option<Arc<str>> {
+pub(super) fn select_protocol<'a>(members: impl Iterator<Item = &'a ClassicMember>) -> Option<Arc<str>> {
     let members: Vec<&ClassicMember> = members.collect();
     let is_common = |name: &str| members.iter().all(|member| member.metadata(name).is_some());
     let preferred = |member: &&ClassicMember| {
@@ -273,7 +276,7 @@ fn session_timeout(request: &JoinGroup) -> Duration {
     whole_millis(request.session.clamp(limits::GROUP_SESSION_MIN, limits::GROUP_SESSION_MAX))
 }
 
-fn member_record(request: &JoinGroup) -> ClassicMember {
+pub(super) fn member_record(request: &JoinGroup) -> ClassicMember {
     let protocols = request.protocols.iter();
     let protocols = protocols.map(|protocol| MemberProtocol {
         name: protocol.name.clone(),
@@ -292,7 +295,7 @@ fn member_record(request: &JoinGroup) -> ClassicMember {
     }
 }
 
-fn validate_join(request: &JoinGroup) -> Result<()> {
+pub(super) fn validate_join(request: &JoinGroup) -> Result<()> {
     if request.group.is_empty() {
         return Err(group_name::GroupNameError::Empty.into());
     }

@@ -18,8 +18,13 @@
 //!
 //! A large assignment is stored in several appends. Records are in such an order that every prefix of them is safe: a group starts
 //! rebalancing before a member is removed, and is stable after the last assignment.
+//!
+//! A group of consumers can also have native and KIP-848 members. `convert` changes its protocol, and `mixed` serves its classic
+//! members meanwhile.
 
+mod convert;
 mod join;
+mod mixed;
 pub mod request;
 pub mod subscription;
 mod sync;
@@ -34,7 +39,7 @@ use quire_protocol::limits;
 use super::member_ref::MemberRef;
 use super::records::{ClassicMember, ClassicProtocol, Generation, GroupRecord, Phase, Protocol, Record};
 use super::state::ClassicMembers;
-use super::{CoordinatorError, GroupUpdate, Groups, RemovalReason};
+use super::{CoordinatorError, GroupUpdate, Groups, Heartbeat, RemovalReason};
 use crate::coordination::{Now, RequestId};
 use crate::group::error::Result;
 use crate::mutant::{self, Mutant};
@@ -50,6 +55,10 @@ pub(super) struct TransitionOutput {
     pub(super) responses: Vec<(RequestId, Result<ClassicResponse>)>,
     /// Members that missed a deadline.
     pub(super) removed: Vec<(Arc<str>, RemovalReason)>,
+    /// Whether the records must be committed together. Otherwise every prefix of them is safe.
+    pub(super) is_atomic: bool,
+    /// The member of a mixed group whose session the request extends.
+    pub(super) alive: Option<Arc<str>>,
 }
 
 /// The timers and parked requests of one coordinator's classic groups. They are not in the log.
@@ -107,6 +116,7 @@ impl ClassicTimers {
         let mut transition = GroupTransition::of(self, groups, now, &group);
         transition.may_be_due_earlier = matches!(request, ClassicRequest::Join(_));
         let response = match request {
+            request if transition.is_mixed() => transition.decide_mixed(random, request).map(Some),
             ClassicRequest::Join(request) => transition.join(random, id, request),
             ClassicRequest::Sync(request) => transition.sync(id, request),
             ClassicRequest::Heartbeat(request) => transition.on_heartbeat(&request).map(Some),
@@ -115,6 +125,31 @@ impl ClassicTimers {
         if let Some(response) = response.transpose() {
             transition.outcome.responses.push((id, response));
         }
+        transition.finish()
+    }
+
+    /// Converts a classic group with members, before the native or KIP-848 member of `request` joins it.
+    pub(super) fn convert(
+        &mut self,
+        groups: &mut Groups,
+        now: Now,
+        request: &Heartbeat,
+    ) -> Result<TransitionOutput> {
+        let mut transition = GroupTransition::of(self, groups, now, &request.group);
+        let result = transition.convert(request);
+        let outcome = transition.finish();
+        result.map(|()| outcome)
+    }
+
+    /// Converts a mixed group back to a classic one, if it is ready.
+    pub(super) fn convert_back(
+        &mut self,
+        groups: &mut Groups,
+        now: Now,
+        group: &Arc<str>,
+    ) -> TransitionOutput {
+        let mut transition = GroupTransition::of(self, groups, now, group);
+        transition.convert_back_if_ready();
         transition.finish()
     }
 
@@ -203,7 +238,7 @@ impl<'a> GroupTransition<'a> {
         }
     }
 
-    /// Stores the group's timers again, unless it has no classic members left.
+    /// Stores the group's timers again, unless it is no longer a classic group with members.
     fn finish(mut self) -> TransitionOutput {
         let state = self.change.state();
         // Heartbeats only postpone deadlines, so the stored one remains a lower bound.
@@ -211,7 +246,7 @@ impl<'a> GroupTransition<'a> {
             self.timers.members.retain(|member, _| state.classic().contains_key(member));
             self.timers.due = self.timers.next_deadline(self.now.time, state.classic(), self.phase());
         }
-        if !state.classic().is_empty() {
+        if state.is_classic() {
             let id = self.change.id.clone();
             self.due.extend(self.timers.due.map(|due| (due, id.clone())));
             self.timers_by_group.insert(id, self.timers);

@@ -1,5 +1,6 @@
 //! The requests of classic members, and their responses.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -55,6 +56,8 @@ pub struct JoinGroup {
     pub protocol_type: Arc<str>,
     /// The protocols that the member supports, the preferred one first.
     pub protocols: Vec<MemberProtocol>,
+    /// The subscribed topics that the principal may not consume. The coordinator assigns none of their partitions to the member.
+    pub denied_topics: BTreeSet<Arc<str>>,
     /// Whether a new dynamic member must repeat its request with the id from
     /// [`CoordinatorError::MemberIdRequired`]. True from request version 4 on.
     pub needs_id: bool,

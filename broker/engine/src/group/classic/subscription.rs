@@ -1,16 +1,18 @@
-//! Decodes the subscriptions and assignments of Kafka's `consumer` protocol type. Those of other protocol types stay opaque.
+//! The subscriptions and assignments of Kafka's `consumer` protocol type. Those of other protocol types stay opaque.
 //!
 //! ```text
-//! metadata     version | n | topic … | …
-//!              i16     | i32 text
-//! assignment   version | n | topic | n | partition … | …
-//!              i16     | i32 text   i32 i32
+//! metadata     version | n | topic … | user data | owned partitions | generation | rack
+//!              i16     | i32 text    | bytes     | from version 1   | i32, from 2 | text, from 3
+//! assignment   version | partitions | user data
+//! partitions   n | topic | n | partition …
+//!              i32 text   i32 i32
 //! ```
-//! Big-endian; a text has an `i16` length before it.
+//! Big-endian. A text has an `i16` length before it, bytes an `i32` one; -1 is null. Later versions only append fields.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use quire_protocol::{PartitionIndex, TopicPartition, limits};
 
 use crate::group::records::{ClassicMember, ClassicProtocol};
@@ -19,36 +21,97 @@ use crate::group::topics::{Partitions, Topics};
 /// The protocol type of consumers.
 pub const CONSUMER_PROTOCOL_TYPE: &str = "consumer";
 
+/// The highest version of subscriptions and assignments that Kafka defines.
+const VERSION_MAX: i16 = 3;
+
+/// A consumer's metadata.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Subscription {
+    /// The names of the topics that it subscribes to.
+    pub topics: BTreeSet<Arc<str>>,
+    /// The partitions of known topics that it keeps while it joins; none for an eager consumer.
+    pub owned: Partitions,
+    /// The consumer's rack.
+    pub rack: Option<Arc<str>>,
+}
+
+/// A consumer's assignment.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Assignment {
+    /// The partitions of known topics.
+    pub partitions: Partitions,
+    /// Whether the assignor added data of its own.
+    pub has_user_data: bool,
+}
+
+/// Decodes a member's metadata; `None` if it is not a subscription.
+pub fn decode_subscription(metadata: &[u8], known: &Topics) -> Option<Subscription> {
+    let mut fields = FieldReader(metadata);
+    let version = fields.read_version()?;
+    let topics = fields.read_topics()?;
+    fields.read_user_data()?;
+    let owned = if version >= 1 { fields.read_partitions(known)? } else { Partitions::new() };
+    // Some clients announce a version without writing its last fields. The assignment does not depend on them.
+    let rack = (version >= 3).then(|| fields.read_array::<4>().and_then(|_| fields.read_string())).flatten();
+    Some(Subscription { topics, owned, rack: rack.map(Arc::from) })
+}
+
+/// Decodes an assignment; `None` if it is not a consumer's. A leader sends no bytes for a member that gets nothing.
+pub fn decode_assignment(assignment: &[u8], known: &Topics) -> Option<Assignment> {
+    if assignment.is_empty() {
+        return Some(Assignment::default());
+    }
+    let mut fields = FieldReader(assignment);
+    fields.read_version()?;
+    let partitions = fields.read_partitions(known)?;
+    Some(Assignment {
+        partitions,
+        has_user_data: fields.read_user_data().is_some_and(|data| !data.is_empty()),
+    })
+}
+
+/// Encodes an assignment without user data, skipping unknown topics.
+pub fn encode_assignment(version: i16, partitions: &Partitions, known: &Topics) -> Bytes {
+    let partitions: Vec<&TopicPartition> = partitions.iter().collect();
+    let by_topic = partitions.chunk_by(|one, next| one.topic == next.topic);
+    let by_name: Vec<_> = by_topic.filter_map(|all| Some((&known.topic(all[0].topic)?.name, all))).collect();
+    let mut out = version.to_be_bytes().to_vec();
+    out.extend((by_name.len() as u32).to_be_bytes());
+    for (name, partitions) in by_name {
+        out.extend((name.len() as u16).to_be_bytes());
+        out.extend(name.as_bytes());
+        out.extend((partitions.len() as u32).to_be_bytes());
+        out.extend(partitions.iter().flat_map(|id| id.partition.0.to_be_bytes()));
+    }
+    // The user data is empty, not null, because some clients decode it without checking.
+    out.extend(0_u32.to_be_bytes());
+    out.into()
+}
+
 /// Decodes the topics of a member's metadata; `None` if it is not a subscription.
 pub fn decode_topics(metadata: &[u8]) -> Option<BTreeSet<Arc<str>>> {
     let mut fields = FieldReader(metadata);
     fields.read_version()?;
-    let mut topics = BTreeSet::new();
-    for _ in 0..fields.read_count()? {
-        topics.insert(fields.read_string()?.into());
-    }
-    Some(topics)
+    fields.read_topics()
 }
 
 /// Decodes an assignment's partitions, skipping unknown topics; `None` if it is not a consumer's.
 pub fn decode_partitions(assignment: &[u8], topics: &Topics) -> Option<Partitions> {
     let mut fields = FieldReader(assignment);
     fields.read_version()?;
-    let mut partitions = Partitions::new();
-    for _ in 0..fields.read_count()? {
-        let topic = topics.by_name(fields.read_string()?);
-        for _ in 0..fields.read_count()? {
-            let partition = PartitionIndex(u32::from_be_bytes(fields.read_array()?));
-            partitions.extend(topic.map(|topic| TopicPartition { topic: topic.id, partition }));
-        }
-    }
-    Some(partitions)
+    fields.read_partitions(topics)
 }
 
 impl ClassicMember {
     /// Returns the member's metadata for a protocol.
-    pub fn metadata(&self, protocol: &str) -> Option<&bytes::Bytes> {
+    pub fn metadata(&self, protocol: &str) -> Option<&Bytes> {
         self.protocols.iter().find(|known| &*known.name == protocol).map(|known| &known.metadata)
+    }
+
+    /// Encodes an assignment for this consumer, in the version of its subscription.
+    pub(in crate::group) fn encode_assignment(&self, partitions: &Partitions, known: &Topics) -> Bytes {
+        let version = self.protocols.first().and_then(|first| FieldReader(&first.metadata).read_version());
+        encode_assignment(version.unwrap_or_default().min(VERSION_MAX), partitions, known)
     }
 
     /// Returns the topics that the member subscribes to; none if it is not a consumer.
@@ -76,6 +139,33 @@ impl<'a> FieldReader<'a> {
 
     fn read_count(&mut self) -> Option<u32> {
         u32::try_from(i32::from_be_bytes(self.read_array()?)).ok()
+    }
+
+    fn read_topics(&mut self) -> Option<BTreeSet<Arc<str>>> {
+        let mut topics = BTreeSet::new();
+        for _ in 0..self.read_count()? {
+            topics.insert(self.read_string()?.into());
+        }
+        Some(topics)
+    }
+
+    fn read_partitions(&mut self, known: &Topics) -> Option<Partitions> {
+        let mut partitions = Partitions::new();
+        for _ in 0..self.read_count()? {
+            let topic = known.by_name(self.read_string()?);
+            for _ in 0..self.read_count()? {
+                let partition = PartitionIndex(u32::from_be_bytes(self.read_array()?));
+                partitions.extend(topic.map(|topic| TopicPartition { topic: topic.id, partition }));
+            }
+        }
+        Some(partitions)
+    }
+
+    fn read_user_data(&mut self) -> Option<&'a [u8]> {
+        let length = usize::try_from(i32::from_be_bytes(self.read_array()?)).unwrap_or(0);
+        let (data, rest) = self.0.split_at_checked(length)?;
+        self.0 = rest;
+        Some(data)
     }
 
     fn read_string(&mut self) -> Option<&'a str> {

@@ -117,10 +117,18 @@ impl GroupTransition<'_> {
             }
         });
         let outcomes = outcomes.collect();
-        if !gone.is_empty() {
-            self.remove_members(&gone);
+        match gone.is_empty() {
+            true => {}
+            false if self.is_mixed() => self.remove_mixed_members(&gone),
+            false => self.remove_members(&gone),
         }
         Ok(ClassicResponse::Left(outcomes))
+    }
+
+    /// Returns whether `LeaveGroup` can remove a member. Operators remove members of the consumer protocol with it too, but not native
+    /// members, which may process their partitions until their session ends.
+    pub(super) fn can_remove(&self, member: &str) -> bool {
+        self.members().contains_key(member) || self.change.groups.is_consumer(&self.change.id, member)
     }
 
     /// Resolves a leaving member to its id; `None` if it was issued an id but has not joined yet.
@@ -128,7 +136,7 @@ impl GroupTransition<'_> {
         let LeavingMember { member, instance } = leaver;
         if let Some(instance) = instance {
             let holder = self.change.state().instances.get(instance);
-            let holder = holder.filter(|holder| self.members().contains_key(*holder)).cloned();
+            let holder = holder.filter(|holder| self.can_remove(holder)).cloned();
             return match holder {
                 Some(holder) if member.is_empty() || holder == *member => Ok(Some(holder)),
                 Some(holder) => {
@@ -140,7 +148,7 @@ impl GroupTransition<'_> {
         if self.ids.remove_if_valid(self.now.time, member) {
             return Ok(None);
         }
-        match self.members().contains_key(member) {
+        match self.can_remove(member) {
             true => Ok(Some(member.clone())),
             false => Err(self.unknown_member_error(member)),
         }

@@ -146,6 +146,7 @@ impl Rig {
             wall: Timestamp(1_700_000_000_000),
             is_trusted: true,
             has_older_brokers: false,
+            supports_mixed_groups: true,
         };
         let mut rig = Rig {
             driver: Driver::new(GroupMachine::new(settings)),
@@ -177,7 +178,7 @@ impl Rig {
         self.handle_event(Event::Input(input))
     }
 
-    fn handle_event(&mut self, event: Event<GroupMachine>) -> Vec<ResponseWithId> {
+    pub fn handle_event(&mut self, event: Event<GroupMachine>) -> Vec<ResponseWithId> {
         let mut responses = Vec::new();
         let mut events = VecDeque::from([event]);
         while let Some(event) = events.pop_front() {

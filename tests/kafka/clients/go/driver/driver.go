@@ -37,6 +37,7 @@ type Job struct {
 	Partitions                          int32
 	Idempotent, Cooperative             bool
 	Pattern, Protocol                   string
+	CommitRevoked                       bool `json:"commit_revoked"`
 	Time                                int64
 	Commit                              *int64
 	Settings                            map[string]*string

@@ -133,7 +133,7 @@ func join(job *Job) {
 	} else {
 		options = append(options, kgo.ConsumeTopics(job.Topic))
 	}
-	if job.Protocol == "consumer" {
+	if job.Protocol == "consumer" || job.CommitRevoked {
 		// A callback replaces the default one, which commits.
 		revoked := func(ctx context.Context, client *kgo.Client, topics map[string][]int32) {
 			if err := client.CommitUncommittedOffsets(ctx); err != nil && ctx.Err() == nil {
@@ -141,7 +141,10 @@ func join(job *Job) {
 			}
 			report("revoked")(ctx, client, topics)
 		}
-		options = append(options, consumerProtocol(), kgo.OnPartitionsRevoked(revoked))
+		options = append(options, kgo.OnPartitionsRevoked(revoked))
+	}
+	if job.Protocol == "consumer" {
+		options = append(options, consumerProtocol())
 	} else if !job.Cooperative {
 		options = append(options, kgo.Balancers(kgo.RangeBalancer()))
 	}

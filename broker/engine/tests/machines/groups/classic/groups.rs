@@ -19,18 +19,17 @@ use crate::groups::rig::{
 };
 
 #[test]
-fn a_group_has_members_of_one_protocol_and_keeps_its_offsets() {
+fn an_empty_group_changes_its_protocol_and_keeps_its_offsets() {
     let (mut classic, members, generation) = stable_group(1);
     let at = vec![offset(partition("a", 0), 5)];
     classic.commit(Some(member_ref(&members[0], generation)), at).expect("it is a member");
-    let native =
-        classic.rig.heartbeat(join_request("m1", &["a"])).expect_err("the group has a classic member");
+    let native = classic.rig.heartbeat(join_request("m1", &["a"])).expect_err("the assignment is opaque");
     assert_eq!(native.code(), ErrorCode::NotPossible);
     classic.leave(vec![leaving_member(&members[0])]);
     let (epoch, has) = classic.rig.join("m1", &["a"]);
     assert_eq!((epoch, has), (generation + 1, partitions("a", 0..2)), "generations go on");
     let refused = classic
-        .request(ClassicRequest::Join(consumer_join("c1")))
+        .request(ClassicRequest::Join(JoinGroup { protocol_type: "connect".into(), ..consumer_join("c1") }))
         .expect_err("the group has a native member");
     assert!(matches!(refused, CoordinatorError::OtherProtocol { .. }));
     assert_eq!(classic.rig.offsets(), [(partition("a", 0), 5)].into());

@@ -1,6 +1,8 @@
-//! Classic groups: their state table, static members, offsets, and coordinator failover.
+//! Classic groups: their state table, static members, offsets, coordinator failover, and members of other protocols.
 
+mod conversion;
 mod groups;
+mod mixed;
 mod moves;
 mod offsets;
 mod rig;

@@ -22,25 +22,33 @@ pub const SESSION_TIMEOUT: Duration = Duration::from_secs(10);
 pub const REBALANCE_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub fn subscription(topics: &[&str]) -> Bytes {
+    subscription_owning(topics, &[])
+}
+
+pub fn subscription_owning(topics: &[&str], owned: &[(&str, &[u32])]) -> Bytes {
     let mut bytes = vec![0, 1];
     bytes.extend((topics.len() as u32).to_be_bytes());
     topics.iter().for_each(|topic| put_string(&mut bytes, topic));
-    // No user data, and no partitions owned.
+    // No user data.
     bytes.extend([0xff; 4]);
-    bytes.extend([0; 4]);
+    put_partitions(&mut bytes, owned);
     bytes.into()
 }
 
 pub fn assignment(partitions: &[(&str, &[u32])]) -> Bytes {
     let mut bytes = vec![0, 1];
+    put_partitions(&mut bytes, partitions);
+    bytes.extend([0xff; 4]);
+    bytes.into()
+}
+
+fn put_partitions(bytes: &mut Vec<u8>, partitions: &[(&str, &[u32])]) {
     bytes.extend((partitions.len() as u32).to_be_bytes());
     for (topic, indexes) in partitions {
-        put_string(&mut bytes, topic);
+        put_string(bytes, topic);
         bytes.extend((indexes.len() as u32).to_be_bytes());
         indexes.iter().for_each(|index| bytes.extend(index.to_be_bytes()));
     }
-    bytes.extend([0xff; 4]);
-    bytes.into()
 }
 
 fn put_string(bytes: &mut Vec<u8>, text: &str) {
