@@ -57,7 +57,7 @@ PROGRAMS = [
     Program(
         "kafka-acls",
         "kafka-acls of Kafka 4.4.0",
-        "adds, lists and removes entries together with `quire acl`; on the cluster, a consumer reads with them and is refused a reset",
+        "adds, lists and removes entries together with `quire acl`; on the cluster, they let a consumer read but not reset",
         permitting.tool,
         permitting.manage,
     ),
