@@ -20,12 +20,17 @@ pub(super) fn reassign(image: &Image, request: Reassign) -> Result<Vec<Record>> 
     };
     let changed = reconcile_partition(ReconcileContext::new(image, topic), before, draft);
     if let Some(after) = &changed
-        && before.leader.is_some()
         && after.leader.is_none()
+        && (before.leader.is_some() || may_lose_records(before, after))
     {
         return Err(Refusal::NobodyToLead { partition: image.partition_name(request.partition) });
     }
     Ok(partitions_record(topic.id, changed.into_iter().collect()).into_iter().collect())
+}
+
+/// Whether a partition without a leader loses a replica and keeps no eligible one. The removed log may be the most complete.
+fn may_lose_records(before: &Partition, after: &Partition) -> bool {
+    after.eligible.is_empty() && before.replicas.iter().any(|id| !after.replicas.contains(id))
 }
 
 /// Completes a reassignment if all target replicas are in sync.

@@ -37,6 +37,10 @@ impl Groups {
     /// epoch is accepted for partitions that the member still owns.
     pub(super) fn check_consumer_commit(&self, request: &Commit, sender: &MemberRef) -> Result<()> {
         let current = self.sender_assignment(&request.group, sender)?;
+        if sender.epoch == Generation::STATIC_LEAVE_EPOCH {
+            let (group, member) = (request.group.clone(), sender.member.clone());
+            return Err(CoordinatorError::UnknownMember { group, member });
+        }
         let has_crossed = sender.epoch == current.previous
             && sender.epoch > Generation::JOIN_EPOCH
             && request.offsets.iter().all(|offset| current.is_owner_of(&offset.partition));

@@ -61,6 +61,10 @@ impl Groups {
         // A member that joins has lost its partitions. A native member's join may be a delayed one, so only its next
         // heartbeat shows which ones it has. Kafka's clients report their partitions only when they change.
         change.reconcile(&request.member, request.kind == MemberKind::Consumer);
+        if request.kind == MemberKind::Consumer {
+            // The first step may have started a revocation, which such a member would never acknowledge.
+            change.reconcile(&request.member, true);
+        }
         let response = change.heartbeat_response(&request, true);
         Ok((change.finish(), response))
     }

@@ -26,10 +26,42 @@ impl Groups {
         record.check_topic_count()?;
         self.check_partitions(group, member, &record.topics)?;
         self.check_growth_quota(group, member, &record)?;
+        let others =
+            self.rematch_others(request, record.stored_bytes().saturating_sub(before.stored_bytes()));
         let mut change = GroupUpdate::of(self, group, now);
         change.put_member(member, Some(before), record);
+        for (other, record) in others {
+            change.put_member(&other, None, record);
+        }
         change.start_generation();
         Ok(change.finish())
+    }
+
+    /// Returns new records for the other members with the same pattern and principal, so that one generation serves them all.
+    /// Members that exceed a limit or do not fit into the append are left to their own heartbeats. The sender's record grows
+    /// by `growth` bytes.
+    fn rematch_others(&self, request: &Rematch, mut growth: usize) -> Vec<(Arc<str>, MemberRecord)> {
+        let Rematch { group, member, principal, pattern } = request;
+        let is_outdated = |(other, record): &(&Arc<str>, &MemberRecord)| {
+            *other != member
+                && record.principal.as_ref() == Some(principal)
+                && record.pattern.as_ref().is_some_and(|known| known.source == pattern.source)
+                && !record.has_matches(pattern)
+        };
+        let members = self.group(group).into_iter().flat_map(|state| &state.native().members);
+        let (mut others, mut bytes) = (Vec::new(), 0);
+        for (other, before) in members.filter(is_outdated) {
+            let record = before.clone().with_subscription(None, Some(pattern));
+            bytes += record.stored_bytes();
+            growth += record.stored_bytes().saturating_sub(before.stored_bytes());
+            if bytes > limits::RPC_BYTES_MAX || self.check_quota(group, principal, growth).is_err() {
+                break;
+            }
+            if record.check_topic_count().is_ok() {
+                others.push((other.clone(), record));
+            }
+        }
+        others
     }
 }
 

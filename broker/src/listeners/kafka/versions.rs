@@ -12,7 +12,7 @@ use super::frames::{CloseReason, Request};
 /// Clients of earlier versions cannot parse a feature whose lowest supported level is 0.
 const LEVEL_ZERO_SINCE: i16 = 4;
 
-/// Responds to a client that has not logged in. It learns nothing about the cluster.
+/// Responds to a client that has not logged in. The response has no feature levels.
 pub(super) fn respond(request: &mut Request) -> Result<EncodedResponse<'static>, CloseReason> {
     respond_with(request, ApiVersionsResponse::default())
 }

@@ -72,3 +72,25 @@ fn unclean_election_prefers_intact_replicas_then_rotates_through_suspects() {
     cluster.change_in_sync(id, &[0, 1]);
     assert_eq!(cluster.partition(id).suspects, broker_ids(&[2]));
 }
+
+/// Regression: the cancellation removed the only replica that had every committed record.
+#[test]
+fn a_cancellation_without_a_leader_must_keep_an_eligible_replica() {
+    for (last, is_suspect, is_accepted) in [(3, false, false), (3, true, false), (0, false, true)] {
+        let (mut cluster, id) = Cluster::with_three_brokers("1");
+        [3, 4].into_iter().for_each(|broker| cluster.start_broker(broker));
+        cluster.request(Request::Reassign(Reassign { partition: id, replicas: Some(broker_ids(&[3, 4])) }));
+        cluster.change_in_sync(id, &[0, 3]);
+        [1, 2, 3 - last, last].into_iter().for_each(|broker| cluster.fence(broker));
+        if is_suspect {
+            let registration = RegisterBroker { suspects: vec![id], ..cluster.registration(last) };
+            cluster.request(Request::RegisterBroker(registration));
+        }
+        assert_eq!(cluster.partition(id).leader, None);
+        match cluster.try_request(Request::Reassign(Reassign { partition: id, replicas: None })) {
+            Ok(_) => assert!(is_accepted, "{}", cluster.fmt_partition(id)),
+            Err(refusal) => assert!(!is_accepted && matches!(refusal, Refusal::NobodyToLead { .. })),
+        }
+        assert!(cluster.partition(id).replicas.contains(&BrokerId(last)));
+    }
+}

@@ -57,6 +57,25 @@ fn a_pattern_adds_its_matches_to_the_named_topics() {
 }
 
 #[test]
+fn new_matches_reach_the_members_with_the_same_pattern_and_principal_in_one_generation() {
+    let mut rig = Rig::with_topics(topics(&[("a", 4)]));
+    let own = heartbeat_request("k", 0).principal;
+    let members =
+        [("k", ".*", own.clone()), ("l", ".*", own.clone()), ("m", "b", own), ("n", ".*", "other".into())];
+    for (member, source, principal) in members.clone() {
+        let pattern = Some(matches(source, &[]));
+        rig.join_group(consumer(Heartbeat { pattern, principal, ..join_request(member, &[]) }));
+    }
+    rig.request(rematch(".*", &["a"])).expect("the member exists");
+    assert_eq!(rig.describe().summary.generation, Generation(5));
+    let counts = members.into_iter().zip(1..).map(|((member, _, principal), epoch)| {
+        let heartbeat = consumer(Heartbeat { principal, ..heartbeat_request(member, epoch) });
+        rig.expect_heartbeat(heartbeat).assignment.map_or(0, |assigned| assigned.len())
+    });
+    assert_eq!(Vec::from_iter(counts), [2, 2, 0, 0]);
+}
+
+#[test]
 fn matches_are_limited() {
     let mut rig = Rig::with_topics(topics(&[("a", 1)]));
     rig.join_group(consumer(Heartbeat { pattern: Some(matches(".*", &[])), ..join_request("k", &[]) }));
@@ -103,6 +122,25 @@ fn a_rejoin_releases_revoked_partitions_to_a_native_member() {
         Some(&partitions("a", 0..2) - &kept)
     );
     assert_eq!(rig.describe().protocol_name(), "mixed");
+}
+
+#[test]
+fn a_rejoin_starts_no_revocation() {
+    let mut rig = Rig::with_topics(topics(&[("a", 2)]));
+    rig.join_group(consumer(join_request("k", &["a"])));
+    rig.join("n", &["a"]);
+    let (epoch, kept) = rig.join_group(consumer(join_request("k", &["a"])));
+    let released = rig.expect_heartbeat(heartbeat_request("n", 2)).assignment;
+    assert_eq!((epoch, released), (2, Some(&partitions("a", 0..2) - &kept)));
+}
+
+#[test]
+fn a_static_member_that_has_left_cannot_commit() {
+    let mut rig = Rig::with_topics(topics(&[("a", 1)]));
+    rig.join_group(consumer(static_join_request("i", "k", &["a"])));
+    rig.request(Request::Heartbeat(consumer(heartbeat_request("k", -2)))).expect("it leaves");
+    let late = commit("k", -2, vec![offset(partition("a", 0), 5)]);
+    assert_eq!(error_code(rig.request(late)), ErrorCode::UnknownMember);
 }
 
 #[test]

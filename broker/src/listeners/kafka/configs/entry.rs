@@ -88,7 +88,7 @@ pub(in crate::listeners::kafka) fn topic_entries(topic: &Topic) -> Vec<ConfigEnt
             source: SOURCE_DEFAULT,
             kind: ConfigType::of(key.values),
             doc: match key.values {
-                Values::Replicas => "The replicas that their brokers' throttle rates apply to.",
+                Values::Replicas => "The replicas to which the brokers' throttle rates apply.",
                 _ => "Kept and shown; it has no effect.",
             },
             overridden: None,
