@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use clap::Args;
 use quire_broker::config::listen_address;
 use quire_client::Client;
-use quire_command::choice::ClusterChoice;
+use quire_command::choice::{ClusterChoice, name_in_any_directory};
 use quire_command::connect;
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::JsonArg;
@@ -13,8 +13,6 @@ use quire_command::output::{self, Palette};
 use quire_command::signals::StopSignals;
 use quire_console::{Console, Options};
 use serde::Serialize;
-
-use crate::dev::name_in_any_directory;
 
 /// Serve the web console: health, records, groups, replay and brokers.
 #[derive(Debug, Args)]

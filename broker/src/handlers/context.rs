@@ -77,6 +77,11 @@ impl Context {
     pub(crate) fn image(&self) -> Arc<Image> {
         self.metadata.image()
     }
+
+    /// Returns how far this broker has applied the metadata log. A later [`Context::image`] is at least as new.
+    pub(crate) fn applied_metadata_index(&self) -> u64 {
+        self.metadata.quorum().applied
+    }
 }
 
 impl MemoryBudgets {

@@ -77,3 +77,19 @@ fn parse_addresses(text: &str) -> Result<String, String> {
     let addresses = Address::parse_list(text).map_err(|error| error.to_string())?;
     Ok(format!("quire://{}", addresses.iter().map(Address::to_string).collect::<Vec<_>>().join(",")))
 }
+
+/// Whether `--profile` names a file, by the rule of [`Profile::load_name_or_file`].
+pub fn is_profile_file(given: &str) -> bool {
+    let is_name = Profile::path(given).is_ok_and(|path| path.exists());
+    // Errors echo a path, so a profile's contents must not be treated as one.
+    let is_contents = given.contains('\n') || given.contains("-----BEGIN");
+    !is_name && !is_contents && (given.contains(std::path::is_separator) || given.ends_with(".toml"))
+}
+
+/// Returns a value for `--profile` that does not depend on the working directory.
+pub fn name_in_any_directory(given: &str) -> String {
+    match std::path::absolute(quire_broker::config::from_home(given.into())) {
+        Ok(path) if is_profile_file(given) => path.display().to_string(),
+        _ => given.to_owned(),
+    }
+}

@@ -28,7 +28,6 @@ use serde::Serialize;
 use addresses::{Addresses, KAFKA_ADDRESS};
 use cluster::{BrokerJson, Cluster};
 use environment::Environment;
-pub(crate) use profile::name_in_any_directory;
 use written::WrittenProfile;
 
 const DEFAULT_PROFILE_NAME: &str = "dev";

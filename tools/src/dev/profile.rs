@@ -31,22 +31,6 @@ pub(super) fn profile_name(given: Option<&str>, ours: SocketAddr) -> Result<Stri
     choose_name(given, |name| profile_target(name, ours))
 }
 
-/// Whether `--profile` names a file, by the rule of [`Profile::load_name_or_file`].
-pub(super) fn is_file(given: &str) -> bool {
-    let is_name = Profile::path(given).is_ok_and(|path| path.exists());
-    // Errors echo a path, so a profile's contents must not be treated as one.
-    let is_contents = given.contains('\n') || given.contains("-----BEGIN");
-    !is_name && !is_contents && (given.contains(std::path::is_separator) || given.ends_with(".toml"))
-}
-
-/// Returns a value for `--profile` that does not depend on the working directory.
-pub(crate) fn name_in_any_directory(given: &str) -> String {
-    match std::path::absolute(quire_broker::config::from_home(given.into())) {
-        Ok(path) if is_file(given) => path.display().to_string(),
-        _ => given.to_owned(),
-    }
-}
-
 /// Returns the profile file for the broker at `ours`. Fails if the file must not be replaced.
 pub(super) fn profile_file(given: &str, ours: SocketAddr) -> Result<PathBuf, Failure> {
     let path = quire_broker::config::from_home(given.into());

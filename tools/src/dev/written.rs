@@ -36,7 +36,7 @@ impl WrittenProfile {
         is_ephemeral: bool,
     ) -> Result<WrittenProfile, Failure> {
         let ours = embedded::connect_address(cluster.first().address());
-        let file = given.filter(|given| profile::is_file(given));
+        let file = given.filter(|given| choice::is_profile_file(given));
         let (name, path, is_default) = match file {
             Some(file) => (file.to_owned(), profile::profile_file(file, ours)?, false),
             None => {
@@ -65,7 +65,7 @@ impl WrittenProfile {
 
     /// Returns a value for `--profile` that does not depend on the working directory.
     pub(super) fn name_in_any_directory(&self) -> String {
-        profile::name_in_any_directory(&self.name)
+        choice::name_in_any_directory(&self.name)
     }
 
     pub(super) fn usage_hint(&self) -> String {

@@ -22,7 +22,7 @@ pub(super) fn respond_with_features(
     request: &mut Request,
 ) -> Result<EncodedResponse<'static>, CloseReason> {
     // Clients keep the levels with the highest epoch, so the image must be at least as new as the epoch.
-    let epoch = client.caller.context.metadata.quorum().applied;
+    let epoch = client.caller.context.applied_metadata_index();
     let mut response = ApiVersionsResponse::default().with_finalized_features_epoch(epoch as i64);
     for (name, supported, finalized) in features(&client.caller.image()) {
         if request.version >= LEVEL_ZERO_SINCE {
