@@ -7,6 +7,7 @@ use quire_engine::controller::Image;
 use quire_protocol::limits;
 use tokio::sync::{Semaphore, watch};
 
+use super::consumer_group::MatchCache;
 use super::context::Context;
 use super::validation::Validator;
 use crate::budget::Account;
@@ -27,6 +28,7 @@ pub(crate) struct Caller {
     /// Bounds the total announced length of batches that are still arriving (bytes). Together they must fit
     /// the connection's share of produce memory, or they could deadlock.
     pub(crate) receiving: Semaphore,
+    pub(super) matches: MatchCache,
 }
 
 impl Caller {
@@ -38,6 +40,7 @@ impl Caller {
             time_lookups: context.memory.time_lookups.open_account(&principal),
             key_reads: context.memory.key_reads.open_account(&principal),
             receiving: Semaphore::new(context.memory.produce.connection_max()),
+            matches: MatchCache::default(),
             context,
             principal,
             host,

@@ -1,10 +1,11 @@
 //! Heartbeats of Kafka's consumer protocol (KIP-848): permissions, patterns and the feature level.
 //!
-//! A pattern is matched at each heartbeat of its member, against the topics that the member may consume. New topics and
-//! changed permissions therefore take effect within one heartbeat interval, also after a change of coordinator.
+//! A pattern is matched at its member's first heartbeat after each change of the metadata, against the topics that the member
+//! may consume. New topics and changed permissions therefore take effect within one heartbeat interval, also after a change of
+//! coordinator.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use quire_engine::controller::{self, Feature, Image};
 use quire_engine::group::classic::request::JoinGroup;
@@ -21,6 +22,27 @@ use super::groups::AuthorizedGroup;
 use super::topic_pattern::{PatternError, TopicPattern};
 use crate::error::RequestError;
 use crate::metadata_log::ProposeError;
+
+/// Patterns that a broker matches at once.
+pub(super) const PATTERN_MATCHERS: usize = 2;
+
+/// A connection's latest matches. They are valid until the metadata changes.
+#[derive(Default)]
+pub(super) struct MatchCache(Mutex<Option<(Weak<Image>, PatternMatches)>>);
+
+impl MatchCache {
+    fn get(&self, image: &Arc<Image>, source: &str) -> Option<PatternMatches> {
+        let cached = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let (matched_in, matches) = cached.as_ref()?;
+        (matched_in.as_ptr() == Arc::as_ptr(image) && *matches.source == *source).then(|| matches.clone())
+    }
+
+    /// Stores no more matches than a member may have.
+    fn put(&self, image: Weak<Image>, matches: &PatternMatches) {
+        let fits = matches.topics.len() <= limits::GROUP_CONSUMER_TOPICS_MAX;
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = fits.then(|| (image, matches.clone()));
+    }
+}
 
 /// Why a heartbeat failed.
 #[derive(Debug, thiserror::Error)]
@@ -55,6 +77,7 @@ pub(crate) async fn heartbeat(
         *pattern = match_pattern(caller, &pattern.source).await?;
     }
     if heartbeat.epoch == Generation::JOIN_EPOCH {
+        heartbeat.validate_join()?;
         enable_feature(caller).await?;
     }
     let (is_matched, principal) = (heartbeat.pattern.is_some(), Arc::clone(&heartbeat.principal));
@@ -107,9 +130,19 @@ async fn enable_feature(caller: &Caller) -> Result<(), HeartbeatError> {
 
 /// Matches on a blocking thread, because a complex pattern takes milliseconds.
 async fn match_pattern(caller: &Caller, source: &Arc<str>) -> Result<PatternMatches, HeartbeatError> {
+    if let Some(matches) = caller.matches.get(&caller.image(), source) {
+        return Ok(matches);
+    }
+    let permit = Arc::clone(&caller.context.memory.pattern_matchers).acquire_owned().await;
     let (image, principal, source) = (caller.image(), caller.principal.clone(), Arc::clone(source));
-    let matching = tokio::task::spawn_blocking(move || matching_topics(&image, &principal, source));
-    Ok(matching.await.map_err(|_| CoordinatorError::NotCoordinator)??)
+    let matched_in = Arc::downgrade(&image);
+    let matching = tokio::task::spawn_blocking(move || {
+        let _permit = permit;
+        matching_topics(&image, &principal, source)
+    });
+    let matches = matching.await.map_err(|_| CoordinatorError::NotCoordinator)??;
+    caller.matches.put(matched_in, &matches);
+    Ok(matches)
 }
 
 /// Internal topics never match, so that an administrator's `.*` does not read them.
@@ -124,4 +157,21 @@ fn matching_topics(image: &Image, principal: &str, source: Arc<str>) -> Result<P
         }
     }
     Ok(matches)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn matches_are_cached_for_one_image_and_pattern() {
+        let new_image = Arc::<Image>::default;
+        let (cache, image) = (MatchCache::default(), new_image());
+        let matches = PatternMatches { source: "a.*".into(), topics: ["ab".into()].into() };
+        cache.put(Arc::downgrade(&image), &matches);
+        assert_eq!(cache.get(&image, "a.*"), Some(matches));
+        assert_eq!(cache.get(&image, "b.*"), None);
+        drop(image);
+        assert_eq!(cache.get(&new_image(), "a.*"), None);
+    }
 }

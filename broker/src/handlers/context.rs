@@ -7,6 +7,7 @@ use quire_engine::controller::Image;
 use quire_protocol::limits;
 use tokio::sync::{Semaphore, watch};
 
+use super::consumer_group::PATTERN_MATCHERS;
 use super::producer_ids::ProducerIds;
 use super::validation::ValidationPool;
 use crate::budget::Budget;
@@ -67,6 +68,8 @@ pub(crate) struct MemoryBudgets {
     pub(crate) time_lookups: Arc<Budget>,
     /// Permits for reads of a key.
     pub(crate) key_reads: Arc<Budget>,
+    /// One permit for each subscription pattern being matched.
+    pub(crate) pattern_matchers: Arc<Semaphore>,
     /// Threads and memory for validating produced records.
     pub(crate) validation: ValidationPool,
     /// Control requests being read, and responses being written.
@@ -97,6 +100,7 @@ impl MemoryBudgets {
             read_aheads: Arc::new(Semaphore::new(limits::READ_AHEADS)),
             time_lookups: Budget::new(limits::TIME_LOOKUPS_MAX, 1),
             key_reads: Budget::new(limits::KEY_READS_MAX, limits::KEY_READS_PER_CONNECTION),
+            pattern_matchers: Arc::new(Semaphore::new(PATTERN_MATCHERS)),
             validation: ValidationPool::new(budgets.threads),
             rpc: Budget::new(budgets.rpc_bytes, limits::RPC_CONNECTION_BYTES),
         }

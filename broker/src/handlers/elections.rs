@@ -17,6 +17,15 @@ use crate::error::{RequestError, unexpected_response};
 const SURVEY_WAIT_MAX: Duration = Duration::from_secs(8);
 const SURVEY_INTERVAL: Duration = Duration::from_millis(200);
 
+/// The partitions to which an unclean election applies.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum UncleanScope {
+    /// Only those without a leader.
+    Leaderless,
+    /// Also those whose leader waits for a witness, or is the only replica.
+    IncludingLed,
+}
+
 /// Elects the preferred leaders of one topic or of all. Returns how many were elected.
 pub(crate) async fn elect_preferred(caller: &Caller, topic: Option<&str>) -> Result<u32, RequestError> {
     access::authorize(caller, Operation::Alter, Resource::Cluster)?;
@@ -51,6 +60,7 @@ pub(crate) async fn plan_unclean(
     caller: &Caller,
     topic: &str,
     partition: PartitionIndex,
+    scope: UncleanScope,
 ) -> Result<Option<Survey>, RequestError> {
     access::authorize(caller, Operation::Alter, Resource::Cluster)?;
     let topic = find_topic(caller, topic)?;
@@ -63,6 +73,8 @@ pub(crate) async fn plan_unclean(
     })?;
     let has_leader = |leader| Refusal::HasLeader { partition: image.partition_name(id), leader }.into();
     match known.leader {
+        // The survey has this image's leader epoch, so the controller rejects its plan if a leader returns later.
+        Some(leader) if scope == UncleanScope::Leaderless => return Err(has_leader(leader)),
         Some(_) if known.lacks_witness(&image) => return Ok(None),
         // The only replica leads even while it is damaged.
         Some(leader) if known.replicas.len() > 1 => return Err(has_leader(leader)),
@@ -99,13 +111,14 @@ pub(crate) async fn elect_unclean(
     caller: &Caller,
     topic: &str,
     partition: PartitionIndex,
+    scope: UncleanScope,
     expected: Option<BrokerId>,
 ) -> Result<(), RequestError> {
     let deadline = Instant::now() + SURVEY_WAIT_MAX;
-    let mut survey = plan_unclean(caller, topic, partition).await?;
+    let mut survey = plan_unclean(caller, topic, partition, scope).await?;
     while survey.as_ref().is_some_and(Survey::is_pending) && Instant::now() < deadline {
         sleep(SURVEY_INTERVAL).await;
-        survey = plan_unclean(caller, topic, partition).await?;
+        survey = plan_unclean(caller, topic, partition, scope).await?;
     }
     let id = TopicPartition { topic: find_topic(caller, topic)?.id, partition };
     let name = caller.image().partition_name(id);

@@ -1,8 +1,10 @@
 //! The rules that only members of Kafka's consumer protocol (KIP-848) have. In all else they are native members.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::error::Result;
+use super::heartbeat::validate_heartbeat;
 use super::records::{CurrentAssignment, Generation, MemberKind};
 use super::request::{Commit, Heartbeat, MemberRef};
 use super::{CoordinatorError, Groups};
@@ -65,6 +67,16 @@ impl Groups {
 }
 
 impl Heartbeat {
+    /// Makes the checks of a join that do not depend on the group.
+    ///
+    /// # Errors
+    /// If a field is invalid, or the names and the matches together are too many topics.
+    pub fn validate_join(&self) -> Result<()> {
+        validate_heartbeat(self)?;
+        let matches = self.pattern.iter().flat_map(|pattern| &pattern.topics);
+        self.kind.check_topic_count(BTreeSet::from_iter(self.topics.iter().flatten().chain(matches)).len())
+    }
+
     /// Returns whether a Kafka client repeats all its fields. It does so after an error, and expects its assignment.
     pub(super) fn is_full_consumer_state(&self) -> bool {
         self.kind == MemberKind::Consumer

@@ -13,7 +13,8 @@ use super::concurrently::concurrently;
 use super::errors::{self, Failure};
 use super::metadata::str_bytes;
 use super::partitions::find_in_image;
-use crate::handlers::{cluster, elections};
+use crate::handlers::cluster;
+use crate::handlers::elections::{self, UncleanScope};
 
 const PREFERRED: i8 = 0;
 const UNCLEAN: i8 = 1;
@@ -96,18 +97,20 @@ async fn elect_preferred(client: &Client, before: &Image, wanted: &[Named<'_>]) 
 
 /// Never touches a partition that has a leader, although `quire topic elect` can: this request cannot show what would be lost.
 async fn elect_unclean(client: &Client, name: &str, index: i32) -> Outcome {
-    let find_leaderless = || match find_in_image(&client.caller.image(), name, index)? {
-        (id, Partition { leader: None, .. }) => Ok(id),
+    let check_leaderless = || match find_in_image(&client.caller.image(), name, index)? {
+        (_, Partition { leader: None, .. }) => Ok(()),
         _ => Err(Failure::new(errors::ELECTION_NOT_NEEDED, "the partition has a leader")),
     };
-    let id = find_leaderless()?;
-    match elections::elect_unclean(&client.caller, name, id.partition, None).await {
+    let (id, _) = find_in_image(&client.caller.image(), name, index)?;
+    match elections::elect_unclean(&client.caller, name, id.partition, UncleanScope::Leaderless, None).await {
         Ok(()) => Ok(()),
         Err(error) if error.code == ErrorCode::NotEnoughReplicas => {
             Err(Failure::new(errors::ELIGIBLE_LEADERS_NOT_AVAILABLE, error.message))
         }
-        // A leader may have returned meanwhile.
-        Err(error) if error.code == ErrorCode::NotPossible => find_leaderless().and(Err(error.into())),
+        // The partition has a leader, or had one during the election.
+        Err(error) if matches!(error.code, ErrorCode::NotPossible | ErrorCode::FencedLeaderEpoch) => {
+            check_leaderless().and(Err(error.into()))
+        }
         Err(error) => Err(Failure::of_cluster(error)),
     }
 }

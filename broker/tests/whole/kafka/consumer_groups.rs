@@ -77,6 +77,8 @@ async fn a_pattern_follows_topics_and_permissions_across_a_restart() -> Result<(
     let by_name = join_request().with_subscribed_topic_names(Some(vec![topic_name("us.orders")]));
     assert_eq!(client.call(1, &by_name).await?.error_code, 29);
     assert_eq!(client.call(1, &by_pattern("(")).await?.error_code, 128);
+    let invalid = by_pattern(".*").with_rack_id(Some(str_bytes("")));
+    assert_eq!(client.call(1, &invalid).await?.error_code, 42);
     assert_eq!(required_level(&admin).await?, 0, "refused members leave a rollback possible");
     let mut epoch = client.call(1, &by_pattern(".*orders")).await?.member_epoch;
     assert_eq!(required_level(&admin).await?, 2);

@@ -105,6 +105,18 @@ async fn a_throttle_holds_a_reassignment_back_until_it_is_removed() -> Result<()
 }
 
 #[tokio::test]
+async fn an_unclean_election_leaves_a_sole_replica_that_leads_alone() -> Result<()> {
+    let (_broker, mut client) = start_connected().await?;
+    client.create_topic(TOPIC, &[]).await?;
+    let before = client.topic_metadata(TOPIC).await?.partitions;
+    assert_eq!(client.elect(1, 0).await?, 84);
+    assert_eq!(client.topic_metadata(TOPIC).await?.partitions, before);
+    let all = ElectLeadersRequest::default().with_election_type(1).with_topic_partitions(None);
+    assert_eq!(client.call(2, &all).await?.replica_election_results, []);
+    Ok(())
+}
+
+#[tokio::test]
 async fn the_brokers_defaults_are_listed_as_they_were_set() -> Result<()> {
     let (_broker, mut client) = start_connected().await?;
     let settings = [

@@ -11,7 +11,7 @@ use quire_protocol::{BrokerId, ErrorCode, Offset, PartitionIndex};
 use crate::cluster::elections::ReplicaSurvey;
 use crate::error::{RequestError, Result};
 use crate::handlers::caller::Caller;
-use crate::handlers::elections;
+use crate::handlers::elections::{self, UncleanScope};
 
 pub(super) async fn elect(caller: &Caller, request: ElectLeadersRequest) -> Result<ElectLeadersResponse> {
     let topic = Some(request.topic.as_str()).filter(|name| !name.is_empty());
@@ -22,6 +22,7 @@ pub(super) async fn elect(caller: &Caller, request: ElectLeadersRequest) -> Resu
                 caller,
                 topic,
                 PartitionIndex(partition),
+                UncleanScope::IncludingLed,
                 request.expected_leader.map(BrokerId),
             )
             .await?;
@@ -38,8 +39,13 @@ pub(super) async fn plan_unclean_election(
     caller: &Caller,
     request: PlanElectionRequest,
 ) -> Result<PlanElectionResponse> {
-    let Some(survey) =
-        elections::plan_unclean(caller, &request.topic, PartitionIndex(request.partition)).await?
+    let Some(survey) = elections::plan_unclean(
+        caller,
+        &request.topic,
+        PartitionIndex(request.partition),
+        UncleanScope::IncludingLed,
+    )
+    .await?
     else {
         return Ok(PlanElectionResponse::default());
     };
