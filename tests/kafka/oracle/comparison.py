@@ -96,7 +96,7 @@ def compare(plain, with_logins, served, report):
 
 
 def known_differences():
-    lines = (HERE / "DIFFERENCES.md").read_text("utf-8").splitlines()
+    lines = (HERE / "DIFFERENCES.md").read_text("utf-8").split("\n## ")[0].splitlines()
     rows = [line.replace("`", "").split("|")[1:6] for line in lines if line.startswith("|")]
     return [Difference(*map(str.strip, row)) for row in rows[2:]]
 

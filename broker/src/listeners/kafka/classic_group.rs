@@ -75,6 +75,10 @@ pub(super) async fn join(
             .with_protocol_name(no_protocol.clone())
             .with_member_id(member)
     };
+    // Kafka reports an empty group id before any other invalid field.
+    if request.group.is_empty() {
+        return failed(errors::INVALID_GROUP_ID, member);
+    }
     // The response has no field for an adjusted session timeout.
     if !(limits::GROUP_SESSION_MIN..=limits::GROUP_SESSION_MAX).contains(&session) {
         return failed(INVALID_SESSION_TIMEOUT, member);
