@@ -70,7 +70,8 @@ pub(crate) async fn remove_broker(caller: &Caller, broker: BrokerId) -> Result<(
 
 /// Returns a plan that empties the brokers in `without`. Fails if the others cannot take their replicas.
 pub(crate) async fn plan_rebalance(caller: &Caller, without: BTreeSet<BrokerId>) -> Result<rebalance::Plan> {
-    access::authorize(caller, Operation::Describe, Resource::Cluster)?;
+    // A plan names topics that Describe on the cluster does not show.
+    access::authorize(caller, Operation::Alter, Resource::Cluster)?;
     let image = caller.image();
     if let Some(unknown) = without.iter().find(|id| image.broker(**id).is_none()) {
         return Err(Refusal::UnknownBroker { broker: *unknown }.into());

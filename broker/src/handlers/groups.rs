@@ -187,10 +187,13 @@ pub(crate) async fn describe_members(caller: &Caller, group: &str) -> Result<Box
     Ok(description)
 }
 
-/// Resets the offsets of a group that has no members.
+/// Resets the offsets of a group that has no members. A reset that deletes offsets also needs Delete on the group.
 pub(crate) async fn reset(caller: &Caller, reset: ResetOffsets) -> Result<()> {
     let group = Arc::clone(&reset.group);
     let authorized = AuthorizedGroup::open(caller, GroupAction::Reset, &group)?;
+    if !reset.forget.is_empty() {
+        access::check_group(caller, GroupAction::Delete, &group)?;
+    }
     let moved = reset.offsets.iter().map(|offset| offset.partition);
     check_partitions(caller, Operation::Read, moved.chain(reset.forget.iter().copied()))?;
     topic::ensure_offsets_topic(&*caller.context.metadata).await?;
@@ -201,13 +204,13 @@ pub(crate) async fn reset(caller: &Caller, reset: ResetOffsets) -> Result<()> {
     }
 }
 
-/// Deletes a group without members. With the role `join`, the caller must also be allowed to consume every topic it has offsets for.
+/// Deletes a group without members. The caller must also be allowed to consume every topic it has offsets for.
+///
+/// Kafka asks only for Delete. Under that rule, removing Read from the role `join` would let its holder delete more groups.
 pub(crate) async fn delete(caller: &Caller, group: &str) -> Result<()> {
     let authorized = AuthorizedGroup::open(caller, GroupAction::Delete, group)?;
-    if access::is_granted_by_join(caller, Operation::Delete, group) {
-        let description = authorized.description().await?;
-        check_partitions(caller, Operation::Read, description.offsets.iter().map(|(id, _)| *id))?;
-    }
+    let description = authorized.description().await?;
+    check_partitions(caller, Operation::Read, description.offsets.iter().map(|(id, _)| *id))?;
     match authorized.send(Request::DeleteGroup { group: group.into() }).await? {
         Response::Done => {
             tracing::info!(group, principal = caller.principal, "group deleted");

@@ -23,7 +23,10 @@ pub(crate) struct Status {
     pub(crate) image: Arc<Image>,
     pub(crate) quorum: Quorum,
     pub(crate) counts: PartitionCounts,
+    /// The suspect replicas of the topics that the caller may describe.
     pub(crate) suspects: Vec<SuspectReplica>,
+    /// Counts the suspect replicas of all topics.
+    pub(crate) suspect_count: usize,
     /// Why this broker cannot write records.
     pub(crate) cannot_write: Option<String>,
     /// How far this broker's clock is ahead, if it is wrong.
@@ -66,10 +69,17 @@ pub(crate) async fn status(caller: &Caller) -> Result<Status> {
     resources::update_findings(context, disk);
     let image = context.metadata.image();
     let write_blocker = context.partitions.health().write_blocker();
+    let mut suspects = suspect_replicas(context, &image);
+    let suspect_count = suspects.len();
+    // Administrators see all of them, because they repair them.
+    if !access::is_allowed(&image, &caller.principal, Operation::Alter, Resource::Cluster) {
+        suspects.retain(|suspect| access::may_describe(&image, &caller.principal, &suspect.topic));
+    }
     Ok(Status {
         quorum: context.metadata.quorum(),
         counts: count_partitions(&image),
-        suspects: suspect_replicas(context, &image),
+        suspects,
+        suspect_count,
         cannot_write: write_blocker
             .map(|why| format!("{why}: {}", context.settings.broker.data_dir.display())),
         clock_ahead_ms: context.clock.wrong_by_ms(),
@@ -99,7 +109,8 @@ pub(crate) fn data_dir(caller: &Caller) -> Result<PathBuf> {
 
 /// Returns any reason why a rolling restart must wait, and warnings about what any stop would interrupt.
 pub(crate) async fn check_safe_to_stop(caller: &Caller) -> Result<(Option<String>, Vec<String>)> {
-    access::authorize(caller, Operation::Describe, Resource::Cluster)?;
+    // The answer names topics that Describe on the cluster does not show.
+    access::authorize(caller, Operation::Alter, Resource::Cluster)?;
     let Context { cluster, metadata, .. } = &*caller.context;
     let waiting_for = cluster.check_safe_to_stop().await.err();
     Ok((waiting_for, rolling::restart_warnings(&metadata.image(), &metadata.quorum().voters)))

@@ -3,6 +3,7 @@
 use anyhow::{Context, Result, bail};
 use quire_broker::Broker;
 use quire_protocol::ErrorCode;
+use quire_protocol::acl::{AclBinding, Operation, ResourceType};
 use quire_protocol::rpc::control::{
     self, AclOperation, ClusterStatusRequest, CreateTopicRequest, DescribeTopicsRequest, HelloRequest,
     ListTopicsRequest, request, response,
@@ -128,5 +129,57 @@ async fn permission_covers_its_operation_and_prefix_until_revoked() -> Result<()
     assert_eq!(expect_failure(rejected)?.code, ErrorCode::NotAuthorized);
     let code = admin.rpc_error(change_acl_request(AclOperation::Consume, "fl", true)).await?;
     assert_eq!(code, ErrorCode::InvalidRequest);
+    Ok(())
+}
+
+async fn grant(
+    admin: &RawClient,
+    operation: Operation,
+    resource_type: ResourceType,
+    name: &str,
+) -> Result<()> {
+    let entry = AclBinding::new("anonymous", operation, resource_type, name);
+    let request = control::ChangeAclBindingsRequest { bindings: vec![(&entry).into()], remove: false };
+    match admin.rpc(request::Body::ChangeAclBindings(request)).await? {
+        response::Body::ChangeAclBindings(_) => Ok(()),
+        other => bail!("unexpected response {other:?}"),
+    }
+}
+
+#[tokio::test]
+async fn describe_on_the_cluster_shows_the_status_but_no_plan_or_restart_warnings() -> Result<()> {
+    let (_broker, _dir, admin, anonymous) = start_with_anonymous().await?;
+    grant(&admin, Operation::Describe, ResourceType::Cluster, AclBinding::CLUSTER_NAME).await?;
+    let status = anonymous.rpc(request::Body::ClusterStatus(ClusterStatusRequest {})).await?;
+    assert!(matches!(status, response::Body::ClusterStatus(_)), "{status:?}");
+    for body in [
+        request::Body::PlanRebalance(control::PlanRebalanceRequest::default()),
+        request::Body::CheckInSync(control::CheckInSyncRequest::default()),
+    ] {
+        assert_eq!(anonymous.rpc_error(body.clone()).await?, ErrorCode::NotAuthorized, "{body:?}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_reset_that_deletes_offsets_needs_delete_on_the_group() -> Result<()> {
+    let (_broker, _dir, admin, anonymous) = start_with_anonymous().await?;
+    let flights = admin.create_topic("flights", &[]).await?;
+    grant(&admin, Operation::Read, ResourceType::Topic, "flights").await?;
+    grant(&admin, Operation::Read, ResourceType::Group, "billing").await?;
+    let forget = vec![control::TopicPartitions {
+        topic_id: flights.topic.as_bytes().to_vec(),
+        partitions: vec![0],
+        ..Default::default()
+    }];
+    let reset = control::ResetOffsetsRequest { group: "billing".into(), offsets: Vec::new(), forget };
+    let reset = request::Body::ResetOffsets(reset);
+    assert_eq!(anonymous.rpc_error(reset.clone()).await?, ErrorCode::NotAuthorized);
+    grant(&admin, Operation::Delete, ResourceType::Group, "billing").await?;
+    // The coordinator may still be loading.
+    match anonymous.rpc(reset).await? {
+        response::Body::Error(error) => assert_ne!(error.error_code(), ErrorCode::NotAuthorized),
+        done => assert!(matches!(done, response::Body::ResetOffsets(_)), "{done:?}"),
+    }
     Ok(())
 }

@@ -423,7 +423,10 @@ impl Admin {
         Ok(())
     }
 
-    /// Lists the permissions on prefixes. [`Admin::list_permissions`] also has the other entries, such as denials.
+    /// Lists the permissions on prefixes.
+    ///
+    /// The list is incomplete if the cluster has exact names, single operations or denials: a principal may have more or fewer
+    /// permissions than it shows. Use [`Admin::list_permissions`] for an audit.
     ///
     /// # Errors
     /// If the client may not describe the cluster, or the request fails.

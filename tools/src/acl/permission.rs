@@ -107,6 +107,10 @@ impl PermissionArgs {
             return self.acl(role).map(Permission::Role);
         }
         let entries = self.entries()?;
+        if self.deny && self.operation == PermissionOperation::Administer {
+            return Err(Failure::usage("a denial of 'administer' would deny every operation")
+                .hint("deny only administration with: alter --cluster --deny"));
+        }
         let is_reset = |entry: &AclBinding| {
             (entry.resource_type, entry.operation) == (ResourceType::Group, Operation::Alter)
         };

@@ -100,6 +100,7 @@ fn flags_that_do_not_fit_are_usage_errors() {
         ("add billing administer --topic t", "not a permission on a topic"),
         ("add billing consume --topic *", "one exact name"),
         ("add billing member --group g --deny", "cannot be denied"),
+        ("add billing administer --deny", "would deny every operation"),
         ("add billing reset --group g", "not granted by itself"),
         ("add billing read --prefix t --group g", "on topics or on groups"),
         ("add billing write --resource t", "not TYPE:NAME"),

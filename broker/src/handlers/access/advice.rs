@@ -9,7 +9,7 @@ use quire_protocol::limits;
 
 use super::{Operation, Resource};
 
-const NEEDS_ADMINISTRATOR: &str = "that takes an administrator";
+const NEEDS_ADMINISTRATOR: &str = "only administrators may do that";
 
 /// Names the entry that decides, or the narrowest command that grants the operation.
 pub(in crate::handlers) fn explain(

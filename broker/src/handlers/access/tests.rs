@@ -45,7 +45,7 @@ fn refusal_names_principal_operation_and_fix() {
 fn refusal_never_suggests_a_permission_on_everything() {
     let message_of = |operation, resource| refusal(&Image::default(), "ops", operation, resource);
     let message = message_of(Operation::Alter, Resource::Cluster);
-    assert_eq!(message, "\"ops\" may not administer the cluster; that takes an administrator");
+    assert_eq!(message, "\"ops\" may not administer the cluster; only administrators may do that");
     let message = message_of(Operation::Read, Resource::Topic("\n"));
     assert_eq!(message, "\"ops\" may not consume topic \"\\n\"; no such name exists");
     let message = message_of(Operation::Read, Resource::Group("*"));
@@ -67,7 +67,7 @@ fn only_administrators_read_internal_topics() {
     assert!(is_allowed(&image, "all", Operation::Read, Resource::Group(own)), "a group is no topic");
     assert_eq!(
         refusal(&image, "all", Operation::Read, Resource::Topic(own)),
-        "\"all\" may not consume topic \"__consumer_offsets\"; that takes an administrator"
+        "\"all\" may not consume topic \"__consumer_offsets\"; only administrators may do that"
     );
     assert!(check(&image, "ops", Operation::Read, Resource::Topic(own)).is_ok());
 }

@@ -165,21 +165,23 @@ fn encode_match(entry: &AclBinding) -> DeleteAclsMatchingAcl {
 
 /// Fails with the reason why the entry cannot be stored.
 fn parse_creation(creation: &AclCreation) -> Result<AclBinding, String> {
-    let resource_type = ResourceType::from_code(creation.resource_type).ok_or("invalid resource type")?;
-    let operation = Operation::from_code(creation.operation).ok_or("invalid operation")?;
+    let resource_type = decode("resource type", creation.resource_type, ResourceType::from_code)?;
+    let operation = decode("operation", creation.operation, Operation::from_code)?;
     let (principal_type, principal) =
         creation.principal.split_once(':').ok_or("write the principal as User:NAME")?;
     let mut entry = AclBinding::new(principal, operation, resource_type, creation.resource_name.as_str());
     entry.principal_type = principal_type.to_owned();
-    entry.pattern_type =
-        PatternType::from_code(creation.resource_pattern_type).ok_or("invalid pattern type")?;
-    entry.permission =
-        PermissionType::from_code(creation.permission_type).ok_or("invalid permission type")?;
+    entry.pattern_type = decode("pattern type", creation.resource_pattern_type, PatternType::from_code)?;
+    entry.permission = decode("permission type", creation.permission_type, PermissionType::from_code)?;
     if creation.host.as_str() != ANY_HOST {
         return Err("permissions do not depend on the client's address: use the host *".to_owned());
     }
     check_acl_binding(&entry).map_err(|refusal| refusal.to_string())?;
     Ok(entry)
+}
+
+fn decode<T>(field: &str, code: i8, from_code: fn(i8) -> Option<T>) -> Result<T, String> {
+    from_code(code).ok_or_else(|| format!("an entry cannot have the {field} {code}: name a specific {field}"))
 }
 
 fn principal_of(entry: &AclBinding) -> StrBytes {
@@ -208,9 +210,10 @@ impl Filter {
     fn parse(filter: DeleteAclsFilter) -> Result<Filter, Failure> {
         fn optional<T>(code: i8, from_code: fn(i8) -> Option<T>) -> Result<Option<T>, Failure> {
             match from_code(code) {
-                None if code != ANY => {
-                    Err(Failure::new(errors::INVALID_REQUEST, "the filter has an unknown number"))
-                }
+                None if code != ANY => Err(Failure::new(
+                    errors::INVALID_REQUEST,
+                    format!("the filter has the unknown code {code}: use ANY or a value that Kafka defines"),
+                )),
                 known => Ok(known),
             }
         }

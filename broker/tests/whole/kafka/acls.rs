@@ -171,7 +171,7 @@ async fn read_on_a_group_commits_from_outside_unless_alter_is_denied() -> Result
     assert_eq!(commit(&mut client, 3).await?, 30);
     assert_eq!(fetch_committed(&mut client, 7, TOPIC).await?.1, 2);
 
-    // Describing and deleting need no permission on the group's topics.
+    // Describing needs no permission on the group's topics.
     setup.change(&entry(Read, ResourceType::Topic, TOPIC), true).await?;
     let describe = DescribeGroupsRequest::default()
         .with_groups(vec![group_id()])
@@ -180,7 +180,38 @@ async fn read_on_a_group_commits_from_outside_unless_alter_is_denied() -> Result
     assert_eq!((described.error_code, described.authorized_operations), (0, (1 << 3) | (1 << 8)));
     let delete = DeleteGroupsRequest::default().with_groups_names(vec![group_id()]);
     assert_eq!(client.call(2, &delete).await?.results[0].error_code, 30);
+    setup.change(&entry(Read, ResourceType::Topic, TOPIC), false).await?;
+    assert_eq!(client.call(2, &delete).await?.results[0].error_code, 30);
     setup.change(&on_group(Delete), false).await?;
+    assert_eq!(client.call(2, &delete).await?.results[0].error_code, 0);
+    Ok(())
+}
+
+#[tokio::test]
+async fn removing_read_from_join_does_not_allow_deleting_more_groups() -> Result<()> {
+    let setup = Setup::start().await?;
+    let join = Acl {
+        principal: "anonymous".into(),
+        operation: AclOperation::Join.into(),
+        group_prefix: GROUP.into(),
+        ..Acl::default()
+    };
+    setup.admin.rpc(request::Body::ChangeAcl(ChangeAclRequest { acl: Some(join), remove: false })).await?;
+    let consume = entry(Read, ResourceType::Topic, TOPIC);
+    setup.change(&consume, false).await?;
+    let mut client = connect_to_coordinator(&setup.broker).await?;
+    assert_eq!(client.call(7, &commit_request(1)).await?.topics[0].partitions[0].error_code, 0);
+    setup.change(&consume, true).await?;
+
+    let administer = entry(Alter, ResourceType::Cluster, AclBinding::CLUSTER_NAME);
+    setup.change(&administer, false).await?;
+    let remove = DeleteAclsRequest::default().with_filters(vec![filter("User:anonymous", Read.code())]);
+    assert_eq!(client.call(3, &remove).await?.filter_results[0].matching_acls.len(), 1);
+    setup.change(&administer, true).await?;
+
+    let delete = DeleteGroupsRequest::default().with_groups_names(vec![group_id()]);
+    assert_eq!(client.call(2, &delete).await?.results[0].error_code, 30);
+    setup.change(&consume, false).await?;
     assert_eq!(client.call(2, &delete).await?.results[0].error_code, 0);
     Ok(())
 }

@@ -54,7 +54,8 @@ impl Entry<'_> {
 }
 
 impl Index {
-    /// Returns a denial if one applies, or else an entry that allows. `join` is the last choice, because handlers ask more of it.
+    /// Returns a denial if one applies, or else an entry that allows. `join` is the last choice, because handlers also
+    /// check the topics of a group for it.
     pub(super) fn find<'a>(
         &'a self,
         principals: &[&str],

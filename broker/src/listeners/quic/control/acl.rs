@@ -44,7 +44,8 @@ pub(super) async fn change_bindings(
 
 pub(super) fn check(caller: &Caller, request: &CheckAclRequest) -> Result<CheckAclResponse> {
     if request.principal.len() > limits::PRINCIPAL_BYTES_MAX {
-        return Err(RequestError::invalid("no principal is as long as this one"));
+        let message = format!("a principal has at most {} bytes", limits::PRINCIPAL_BYTES_MAX);
+        return Err(RequestError::invalid(message));
     }
     let operation = decode(request.operation, Operation::from_code).map_err(unknown_code_error)?;
     let resource = match decode(request.resource_type, ResourceType::from_code).map_err(unknown_code_error)? {

@@ -37,8 +37,17 @@ pub(super) fn describe(context: &Context) -> DescribeClusterResponse {
 }
 
 pub(super) async fn status(caller: &Caller) -> Result<ClusterStatusResponse> {
-    let Status { image, quorum, counts, suspects, cannot_write, clock_ahead_ms, disk, findings } =
-        status::status(caller).await?;
+    let Status {
+        image,
+        quorum,
+        counts,
+        suspects,
+        suspect_count,
+        cannot_write,
+        clock_ahead_ms,
+        disk,
+        findings,
+    } = status::status(caller).await?;
     let brokers_of = |nodes: &BTreeMap<u64, BrokerId>| {
         let brokers: BTreeSet<_> = nodes.values().map(|broker| broker.0).collect();
         brokers.into_iter().collect()
@@ -67,7 +76,7 @@ pub(super) async fn status(caller: &Caller) -> Result<ClusterStatusResponse> {
         recovering: counts.recovering,
         reassigning: counts.reassigning,
         unbalanced: counts.unbalanced,
-        suspect_count: suspects.len() as u32,
+        suspect_count: suspect_count as u32,
         suspects: shown.collect(),
         answered_by: caller.context.identity.broker.0,
         cannot_write: cannot_write.unwrap_or_default(),

@@ -38,7 +38,7 @@ pub fn collect(choice: &ClusterChoice, readings: &Readings) -> Vec<Entry> {
     let mut entries = readings.health.value().map(|health| of_brokers(choice, health)).unwrap_or_default();
     if let Some(traffic) = readings.traffic.value() {
         entries.extend(of_topics(choice, traffic));
-        // The verdict on the brokers covers replicas, but only administrators get it.
+        // The verdict on the brokers covers replicas, but it needs Describe on the cluster.
         if readings.health.value().is_none() {
             entries.extend(of_replicas(choice, traffic));
         }

@@ -75,8 +75,8 @@ fn about_brokers(report: &ClusterReport) -> String {
     }
 }
 
-/// Only an administrator is sure to see all topics and groups.
-fn about_groups(traffic: &Traffic, is_administrator: bool) -> Clause<'_> {
+/// Only a user with Describe on the cluster is sure to see all groups.
+fn about_groups(traffic: &Traffic, sees_all_groups: bool) -> Clause<'_> {
     let troubled = || traffic.groups.iter().filter(|group| group.needs_attention());
     if let Some(worst) = troubled().max_by_key(|group| group.urgency()) {
         let others = match troubled().count() as u64 - 1 {
@@ -90,7 +90,7 @@ fn about_groups(traffic: &Traffic, is_administrator: bool) -> Clause<'_> {
     let words =
         match (readers.as_slice(), readers.iter().filter(|group| group.behind.is_none()).count() as u64) {
             _ if !traffic.missing_groups.is_empty() => "the state of some groups is unknown".to_owned(),
-            ([], _) if !is_administrator => "no group that you may see is consuming".to_owned(),
+            ([], _) if !sees_all_groups => "no group that you may see is consuming".to_owned(),
             ([], _) if traffic.topics.iter().all(|topic| topic.is_internal) => {
                 "there are no topics yet".to_owned()
             }

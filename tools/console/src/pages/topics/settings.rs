@@ -5,6 +5,7 @@ use std::sync::Arc;
 use axum::extract::{Path, State};
 use maud::{Markup, html};
 use quire_client::TopicDescription;
+use quire_client::acl::{Operation, ResourceType};
 use quire_command::topic::settings::{check_value, format_value, meaning, setting_note};
 use quire_protocol::is_internal_topic;
 use quire_protocol::topic_config::kafka::REQUESTED;
@@ -34,7 +35,7 @@ pub async fn page(
 ) -> Result<Page, PageError> {
     let topic = lookup::describe(&context, &name).await?;
     // Only administrators may reassign replicas. The other changes need the permission `manage`.
-    let may_reassign = !context.monitor.health.read().await.is_refused();
+    let may_reassign = context.allows_changes() && is_administrator(&context).await;
     let list = html! {
         ul.settings { @for (key, value) in &topic.config {
             (row(&context, &topic, (key, value), query.edit.as_ref() == Some(key)))
@@ -60,6 +61,15 @@ pub async fn page(
         }
     };
     Ok(Page::new(Section::Topics, &format!("Settings of {name}"), body))
+}
+
+async fn is_administrator(context: &Context) -> bool {
+    let client = &context.client;
+    match client.admin().check_acl(client.principal(), Operation::Alter, ResourceType::Cluster, "").await {
+        Ok(check) => check.is_allowed,
+        // An older broker has no such check, and shows its health only to administrators.
+        Err(_) => !context.monitor.health.read().await.is_refused(),
+    }
 }
 
 /// Renders a value in human form, followed by the stored one if that differs.
