@@ -1,8 +1,8 @@
 //! Fetch sessions: incremental requests and responses.
 
 use anyhow::Result;
-use kafka_protocol::messages::FetchRequest;
 use kafka_protocol::messages::fetch_request::{FetchPartition, ForgottenTopic};
+use kafka_protocol::messages::{DeleteTopicsRequest, FetchRequest};
 use quire_engine::rng::{Random, SplitMix64};
 use uuid::Uuid;
 
@@ -41,7 +41,7 @@ impl Client {
 }
 
 #[tokio::test]
-async fn a_session_lists_exactly_the_partitions_with_news() -> Result<()> {
+async fn a_session_lists_exactly_the_changed_partitions() -> Result<()> {
     let (_broker, mut client) = start_with_topic(&[]).await?;
     client.call(3, &create_partitions_request(4)).await?;
     let (_, id, listed) =
@@ -70,10 +70,10 @@ async fn a_session_lists_exactly_the_partitions_with_news() -> Result<()> {
         let (error, same, mut listed) =
             client.fetch_in_session(&request.with_forgotten_topics_data(vec![forgotten])).await?;
         listed.sort_unstable();
-        let has_news = |index: &usize| {
+        let has_changed = |index: &usize| {
             is_member[*index] && (ends[*index] > positions[*index] || *index == toggled && is_toggled)
         };
-        let expected = (0..4).filter(has_news).map(|index| (index as i32, ends[index] - positions[index]));
+        let expected = (0..4).filter(has_changed).map(|index| (index as i32, ends[index] - positions[index]));
         assert_eq!((error, same, &listed), (0, id, &expected.collect()), "epoch {epoch}");
         for (index, records) in listed.into_iter().filter(|(_, records)| *records > 0) {
             positions[index as usize] += records;
@@ -124,5 +124,25 @@ async fn a_session_that_exceeds_its_memory_falls_back_to_full_requests() -> Resu
     let (error, id, listed) =
         client.fetch_in_session(&session_request(0, 0, many(0).chain(many(6000)))).await?;
     assert_eq!((error, id, listed.len()), (0, 0, 12_000));
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_session_tells_a_recreated_topic_from_the_deleted_one() -> Result<()> {
+    let (_broker, mut client) = super::start_connected().await?;
+    let old = client.create_topic(TOPIC, &[]).await?.topic_id;
+    let id = client.call(13, &fetch_request(13, old, 0).with_session_epoch(0)).await?.session_id;
+    client.call(5, &DeleteTopicsRequest::default().with_topic_names(vec![topic_name(TOPIC)])).await?;
+    let new = client.create_topic(TOPIC, &[]).await?.topic_id;
+    let adding = fetch_request(13, new, 0).with_session_id(id);
+    let unchanged = adding.clone().with_topics(Vec::new());
+    let forgotten = ForgottenTopic::default().with_topic_id(old).with_partitions(vec![0]);
+    let forgetting = unchanged.clone().with_forgotten_topics_data(vec![forgotten]);
+    let steps = [(unchanged, vec![(old, 100)]), (adding, vec![(old, 100), (new, 0)]), (forgetting, vec![])];
+    for ((request, expected), epoch) in steps.into_iter().zip(1..) {
+        let response = client.call(13, &request.with_session_epoch(epoch)).await?;
+        let listed = response.responses.iter().map(|topic| (topic.topic_id, topic.partitions[0].error_code));
+        assert_eq!((response.session_id, listed.collect()), (id, expected), "epoch {epoch}");
+    }
     Ok(())
 }

@@ -38,7 +38,10 @@ use tokio::time::timeout;
 use crate::support::{TIMEOUT, TestBroker};
 
 async fn start() -> Result<TestBroker> {
-    let dir = tempfile::tempdir()?;
+    start_in(tempfile::tempdir()?).await
+}
+
+async fn start_in(dir: tempfile::TempDir) -> Result<TestBroker> {
     let broker = Broker::builder().data_dir(dir.path()).shards(1).kafka(Some("127.0.0.1:0".parse()?));
     Ok(TestBroker { broker: broker.start().await?, dir })
 }

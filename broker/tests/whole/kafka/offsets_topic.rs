@@ -1,18 +1,26 @@
 //! `__consumer_offsets` in Kafka's format. Apache's formatters check the bytes in `tests/kafka`.
 
-use anyhow::{Result, ensure};
+use std::fs;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
 use bytes::{Buf, Bytes};
 use kafka_protocol::messages::sync_group_request::SyncGroupRequestAssignment;
 use kafka_protocol::messages::{
-    DeleteGroupsRequest, DeleteTopicsRequest, LeaveGroupRequest, SyncGroupRequest,
+    DeleteGroupsRequest, DeleteTopicsRequest, DescribeGroupsRequest, LeaveGroupRequest, SyncGroupRequest,
 };
-use quire_protocol::batch::{BatchHeader, Records};
-use quire_protocol::{OFFSETS_TOPIC, limits};
+use quire_protocol::batch::{BatchBuilder, BatchHeader, Compression, Record, Records};
+use quire_protocol::frame::{FrameHeader, FrameSeed, Placement};
+use quire_protocol::{OFFSETS_TOPIC, PartitionIndex, TopicId, TopicPartition, limits};
+use tokio::time::{sleep, timeout};
 use uuid::Uuid;
 
 use super::groups::{GROUP, commit_request, group_id, join_request, start_with_coordinator};
 use super::records::{TOPIC, fetch_request, only_partition};
-use super::{Client, str_bytes, topic_name};
+use super::{Client, start_in, str_bytes, topic_name};
+use crate::support::{TIMEOUT, TestBroker};
 
 impl Client {
     /// Reads all partitions to their ends. Returns a summary of each record, and the length of the longest response.
@@ -44,6 +52,21 @@ impl Client {
             }
         }
         Ok((summaries, longest))
+    }
+
+    /// Waits until the group's description has this many members.
+    async fn wait_for_members(&mut self, members: usize) -> Result<()> {
+        let describe = DescribeGroupsRequest::default().with_groups(vec![group_id()]);
+        let mut last = None;
+        let waiting = async {
+            while last != Some((0, members)) {
+                sleep(Duration::from_millis(20)).await;
+                let group = self.call(0, &describe).await?.groups.remove(0);
+                last = Some((group.error_code, group.members.len()));
+            }
+            Ok(())
+        };
+        timeout(TIMEOUT, waiting).await.with_context(|| format!("the group stays at {last:?}"))?
     }
 
     /// Joins, or rejoins as the leader, and assigns the same bytes as always. Returns the member id.
@@ -118,5 +141,88 @@ async fn responses_are_bounded_and_lead_past_the_commits_of_a_deleted_topic() ->
     client.call(5, &DeleteTopicsRequest::default().with_topic_names(vec![topic_name(TOPIC)])).await?;
     client.create_topic(TOPIC, &[]).await?;
     assert_eq!(client.read_offsets_topic(1 << 20).await?.0, [""; 0]);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_group_that_exceeds_the_limit_of_a_response_is_a_gap() -> Result<()> {
+    let (broker, mut client) = start_with_coordinator().await?;
+    client.call(5, &commit_request(5)).await?;
+    let leader = client.complete_rebalance("").await?;
+    let (mut join, mut others) = (join_request(""), Vec::new());
+    join.protocols[0].metadata = vec![0; limits::KAFKA_FETCH_BYTES_MAX / 9 + 1].into();
+    for _ in 0..9 {
+        let mut other = Client::connect(&broker).await?;
+        other.send(0, &join).await?;
+        others.push(other);
+    }
+    client.wait_for_members(10).await?;
+    client.complete_rebalance(&leader).await?;
+    let (records, longest) = client.read_offsets_topic(1 << 20).await?;
+    assert_eq!(records, [format!("{TOPIC}-0 at 5")]);
+    assert!(longest < 1000, "{longest}");
+    Ok(())
+}
+
+/// Appends a record of an unknown version to the group's log, as if the broker had crashed afterwards.
+fn append_unknown_record(data: &Path) -> Result<()> {
+    let name = |path: &Path| path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+    for topic in fs::read_dir(data.join("topics"))? {
+        let topic = topic?.path();
+        for log in fs::read_dir(&topic)? {
+            let log = log?.path();
+            let mut files = fs::read_dir(&log)?.flatten().map(|file| file.path());
+            let Some(segment) = files.find(|file| file.extension() == Some("log".as_ref())) else { continue };
+            let (bytes, mut end, mut last) = (fs::read(&segment)?, 0, None);
+            while let Ok(frame) = FrameHeader::parse(&bytes[end..]) {
+                (end, last) = (end + frame.frame_len(), Some(frame));
+            }
+            let has_group = bytes[..end].windows(GROUP.len()).any(|window| window == GROUP.as_bytes());
+            let Some(last) = last.filter(|_| has_group) else { continue };
+            let seed = FrameSeed::new(TopicPartition {
+                topic: TopicId(u128::from_str_radix(&name(&topic), 16)?.to_be_bytes()),
+                partition: PartitionIndex(name(&log).parse()?),
+            });
+            let mut builder = BatchBuilder::new(Compression::None);
+            builder.push(&Record::new("unknown", "unknown"), last.append_time)?;
+            let mut batch = builder.finish()?.to_vec();
+            let header = BatchHeader::parse(&batch)?;
+            let FrameHeader { leader_epoch, append_time, durable_floor, digest, .. } = last;
+            let placement = Placement {
+                base_offset: last.next_offset(),
+                leader_epoch,
+                append_time,
+                durable_floor,
+                digest,
+            };
+            let frame = FrameHeader::seal(seed, &last.chain, placement, &header, &mut batch);
+            let file = fs::File::options().write(true).open(&segment)?;
+            file.write_all_at(&[&frame.encode()[..], &batch].concat(), end as u64)?;
+            return Ok(fs::remove_file(log.join("clean"))?);
+        }
+    }
+    bail!("no log has the group's records")
+}
+
+#[tokio::test]
+async fn commits_are_readable_while_their_coordinator_cannot_load() -> Result<()> {
+    let (TestBroker { broker, dir }, mut client) = start_with_coordinator().await?;
+    client.call(5, &commit_request(5)).await?;
+    client.complete_rebalance("").await?;
+    drop(client);
+    broker.shutdown().await;
+    append_unknown_record(dir.path())?;
+    let broker = start_in(dir).await?;
+    let mut client = Client::connect(&broker).await?;
+    // A partition has a retriable error until it has a leader and its coordinator has read the log.
+    let reading = async {
+        loop {
+            match client.read_offsets_topic(1 << 20).await {
+                Ok((records, _)) => return records,
+                Err(_) => sleep(Duration::from_millis(20)).await,
+            }
+        }
+    };
+    assert_eq!(timeout(TIMEOUT, reading).await?, [format!("{TOPIC}-0 at 5")]);
     Ok(())
 }

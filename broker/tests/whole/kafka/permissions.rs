@@ -78,10 +78,13 @@ async fn anonymous_clients_have_no_permissions_until_they_are_given() -> Result<
     let mut internal = fetch_request(11, Uuid::nil(), 0);
     internal.topics[0].topic = super::topic_name(quire_protocol::OFFSETS_TOPIC);
     assert_eq!(client.call(11, &internal).await?.responses[0].partitions[0].error_code, 29);
+    let session = client.call(11, &fetch_request(11, Uuid::nil(), 0).with_session_epoch(0)).await?.session_id;
     client.send(11, &fetch_request(11, Uuid::nil(), 0).with_max_wait_ms(30_000)).await?;
     change(true).await?;
     tokio::time::timeout(TIMEOUT, client.read::<FetchRequest>(11)).await??;
     assert_eq!(client.fetch(0).await?.error_code, 29);
+    let incremental = FetchRequest::default().with_session_id(session).with_session_epoch(1);
+    assert_eq!(client.call(11, &incremental).await?.responses[0].partitions[0].error_code, 29);
 
     // Kafka Streams purges the topics that it may create.
     for (operation, error) in

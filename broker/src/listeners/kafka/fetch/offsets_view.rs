@@ -8,7 +8,8 @@
 //! | any other record | a gap |
 //!
 //! Kafka's group metadata contains the members, which are separate records here. They come from the coordinator, which has
-//! only those of the current generation. Earlier generations are gaps, as if they had been compacted.
+//! only those of the current generation. Earlier generations are gaps, as if they had been compacted. So is group
+//! metadata that needs a coordinator that cannot load its log, or that exceeds the limit for its batch.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,7 +19,7 @@ use quire_engine::controller::Image;
 use quire_engine::group::description::{GroupDescription, MemberDescription};
 use quire_engine::group::records::{ClassicProtocol, CommittedOffset, GroupRecord, Phase, Protocol, Record};
 use quire_protocol::batch::{BatchHeader, RecordView, Records, replace_records};
-use quire_protocol::{ErrorCode, Timestamp, TopicPartition};
+use quire_protocol::{ErrorCode, Timestamp, TopicPartition, limits};
 
 use crate::error::{RequestError, Result};
 use crate::handlers::groups;
@@ -44,11 +45,13 @@ impl<'a> OffsetsView<'a> {
         OffsetsView { client, current: BTreeMap::new() }
     }
 
-    /// Fails if the batch is malformed, or the coordinator is needed and not available.
+    /// Fails if the batch is malformed, or the coordinator is needed and not available yet.
     pub(super) async fn convert(&mut self, batch: &Bytes) -> Result<Bytes> {
         let header = BatchHeader::parse(batch).map_err(malformed)?;
         let (image, mut converted) = (self.client.caller.image(), Vec::new());
         let stored: Vec<_> = Records::open(&header, batch).and_then(Iterator::collect).map_err(malformed)?;
+        // A short group record expands to all members, and a batch can hold many such records.
+        let mut room = limits::KAFKA_FETCH_BYTES_MAX;
         for RecordView { offset, timestamp, key, value, .. } in stored {
             // The no-op record has no counterpart, and neither have kinds that this release cannot decode.
             let record = match Record::decode(&key.unwrap_or_default(), value.as_deref()) {
@@ -57,7 +60,8 @@ impl<'a> OffsetsView<'a> {
                 }
                 Ok(Record::Group { group, value: None }) => Some((group_key(&group), None)),
                 Ok(Record::Group { group, value: Some(record) }) => {
-                    let value = self.group_value(&group, &record, timestamp).await?;
+                    let value = self.group_value(&group, &record, timestamp, room).await?;
+                    room = room.saturating_sub(value.as_ref().map_or(0, Vec::len));
                     value.map(|value| (group_key(&group), Some(value)))
                 }
                 _ => None,
@@ -73,11 +77,13 @@ impl<'a> OffsetsView<'a> {
         Ok(replace_records(&header, batch, converted))
     }
 
+    /// Returns `None` for a gap. The members' subscriptions and assignments may take `room` bytes.
     async fn group_value(
         &mut self,
         group: &Arc<str>,
         record: &GroupRecord,
         time: Timestamp,
+        room: usize,
     ) -> Result<Option<Vec<u8>>> {
         let Protocol::Classic(classic @ ClassicProtocol { phase: Phase::Stable, .. }) = &record.protocol
         else {
@@ -96,7 +102,7 @@ impl<'a> OffsetsView<'a> {
         }
         let description = self.describe(group).await?;
         let current = description.as_ref().map(|it| (it.summary.generation.0, it.summary.protocol.clone()));
-        let description = description.filter(|_| is_current(&current));
+        let description = description.filter(|it| is_current(&current) && member_bytes(&it.members) <= room);
         self.current.insert(Arc::clone(group), current);
         Ok(description.map(|description| encode_group(record, classic, time, &description.members)))
     }
@@ -107,6 +113,8 @@ impl<'a> OffsetsView<'a> {
             Err(error) if matches!(error.code, ErrorCode::UnknownGroup | ErrorCode::NotAuthorized) => {
                 Ok(None)
             }
+            // The committed offsets stay readable while the coordinator cannot load them.
+            Err(error) if error.code == ErrorCode::CorruptLog => Ok(None),
             Err(error) => Err(error),
         }
     }
@@ -142,6 +150,11 @@ fn group_key(group: &str) -> Vec<u8> {
     let mut key = GROUP_KEY.to_be_bytes().to_vec();
     put_text(&mut key, Some(group));
     key
+}
+
+fn member_bytes(members: &[MemberDescription]) -> usize {
+    let classic = members.iter().filter_map(|member| member.classic.as_ref());
+    classic.map(|classic| classic.metadata.len() + classic.assignment.len()).sum()
 }
 
 /// An empty group has neither a protocol nor a leader.

@@ -1,7 +1,7 @@
 //! Fetch sessions (KIP-227): the broker remembers a consumer's partitions, so requests and responses list only changes.
 //!
 //! ```text
-//! request ─► open: adds the partitions that it omits ─► the read ─► finish: drops those without news ─► response
+//! request ─► open: adds the partitions that it omits ─► the read ─► finish: drops the unchanged ones ─► response
 //! ```
 //! A connection has at most one session, which ends with it. No session is ever needed: without memory for one, the
 //! response has the session id 0, and the client keeps sending full requests.
@@ -124,7 +124,7 @@ impl SessionSlot {
         Ok(if closed.is_some() { FetchKind::Sessionless } else { FetchKind::Incremental })
     }
 
-    /// Records what the response reports, and drops the partitions that an incremental one omits. Returns its session id.
+    /// Stores the reported offsets, and drops unchanged partitions from an incremental response. Returns its session id.
     pub(super) fn finish(
         &mut self,
         kind: FetchKind,
@@ -149,8 +149,8 @@ impl SessionSlot {
         }
         session.partitions.extend(served);
         if kind == FetchKind::Incremental {
-            let mut has_news = parts.iter().map(|parts| !parts.is_empty());
-            topics.retain(|_| has_news.next() == Some(true));
+            let mut has_changed = parts.iter().map(|parts| !parts.is_empty());
+            topics.retain(|_| has_changed.next() == Some(true));
             parts.retain(|parts| !parts.is_empty());
         }
         session.id
