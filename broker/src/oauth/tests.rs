@@ -84,6 +84,8 @@ fn every_claim_is_checked() {
         (json!({"iss": "issuer/"}), "oauth.issuer"),
         (json!({"iss": null}), "lacks the claim"),
         (json!({"aud": ["other"]}), "oauth.audiences"),
+        (json!({"aud": 7}), "wrong type"),
+        (json!({"iss": 7}), "wrong type"),
         (json!({"aud": []}), "oauth.audiences"),
         (json!({"aud": null}), "lacks the claim"),
         (json!({"exp": 970}), "has expired"),

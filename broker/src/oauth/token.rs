@@ -99,7 +99,9 @@ impl KeySet {
                 Err(ErrorKind::InvalidAudience) => {
                     "the token's claim aud has none of the broker's oauth.audiences"
                 }
-                Err(ErrorKind::MissingRequiredClaim(_)) => "the token lacks the claim iss or aud",
+                Err(ErrorKind::MissingRequiredClaim(_)) => {
+                    "the token lacks the claim iss or aud, or it has the wrong type"
+                }
                 Err(_) => return Err(MALFORMED),
             };
             return Err(TokenError::Invalid(why));
@@ -133,6 +135,6 @@ fn check_claims(
     }
     let principal = claims.get(&config.principal_claim).and_then(Value::as_str);
     let principal = principal
-        .ok_or("the token lacks a text in the claim that the broker's oauth.principal_claim names")?;
+        .ok_or("the claim that the broker's oauth.principal_claim names is missing or not a string")?;
     Ok(VerifiedToken { principal: principal.to_owned(), expires_at, accepted_until })
 }

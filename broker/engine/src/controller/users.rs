@@ -95,7 +95,8 @@ fn change_user(image: &Image, now: Timestamp, name: &str, change: UserChange) ->
         (Some(user), UserChange::DeleteCredential(mechanism)) => {
             let user = without_credential(user, mechanism)?;
             // The administrator keeps its record, because its revoked certificates have the default series.
-            if user.is_revoked() && !is_administrator {
+            // A user with permissions keeps it, or an external certificate with its name would get them.
+            if user.is_revoked() && !is_administrator && permission_removals(image, name).next().is_none() {
                 return Ok(vec![Record::Login(LoginRecord::UserRemoved(user.name))]);
             }
             user
@@ -109,16 +110,18 @@ fn change_user(image: &Image, now: Timestamp, name: &str, change: UserChange) ->
             });
         }
         (Some(user), UserChange::Delete) => {
-            let roles = image.acls.roles().iter().filter(|acl| acl.principal == name);
-            let bindings = image.acls.bindings().iter().filter(|binding| binding.is_of_user(name));
-            let permissions = roles
-                .cloned()
-                .map(Record::AclRemoved)
-                .chain(bindings.cloned().map(Record::AclBindingRemoved));
-            return Ok(permissions.chain([Record::Login(LoginRecord::UserRemoved(user.name))]).collect());
+            let removal = Record::Login(LoginRecord::UserRemoved(user.name));
+            return Ok(permission_removals(image, name).chain([removal]).collect());
         }
     };
     Ok(vec![Record::Login(LoginRecord::UserSet(Arc::new(user)))])
+}
+
+/// Returns a record that removes each permission of the user.
+fn permission_removals(image: &Image, name: &str) -> impl Iterator<Item = Record> {
+    let roles = image.acls.roles().iter().filter(move |acl| acl.principal == name);
+    let bindings = image.acls.bindings().iter().filter(move |binding| binding.is_of_user(name));
+    roles.cloned().map(Record::AclRemoved).chain(bindings.cloned().map(Record::AclBindingRemoved))
 }
 
 fn with_credential(user: User, mechanism: ScramMechanism, credential: ScramCredential) -> User {

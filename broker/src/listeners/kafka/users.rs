@@ -86,14 +86,24 @@ pub(super) async fn alter_credentials(
         CredentialChange::Set(set) => set.name.clone(),
         CredentialChange::Delete(delete) => delete.name.clone(),
     });
-    let results = concurrently(changes, |(name, change)| async move {
-        let (code, message) = Failure::code_and_message(alter(&client.caller, &name, change).await.err());
+    let result = |name, (code, message)| {
         AlterUserScramCredentialsResult::default()
             .with_user(name)
             .with_error_code(code)
             .with_error_message(message)
+    };
+    let response = AlterUserScramCredentialsResponse::default();
+    if let Err(error) = users::authorize_credential_change(&client.caller) {
+        // Only the first result gets the message, or a request of short names would cause a long response.
+        let (code, mut message) = Failure::code_and_message(Some(cluster_failure(error)));
+        let refused = changes.into_iter().map(|(name, _)| result(name, (code, message.take())));
+        return response.with_results(refused.collect());
+    }
+    let results = concurrently(changes, |(name, change)| async move {
+        let failure = alter(&client.caller, &name, change).await.err();
+        result(name, Failure::code_and_message(failure))
     });
-    AlterUserScramCredentialsResponse::default().with_results(results.await)
+    response.with_results(results.await)
 }
 
 /// Quire has no quotas, so no filter matches one.
@@ -127,7 +137,6 @@ async fn alter(
     name: &str,
     change: Result<CredentialChange, Failure>,
 ) -> Result<(), Failure> {
-    users::authorize_credential_change(caller).map_err(cluster_failure)?;
     let change = change.map_err(duplicate)?;
     if name.is_empty() {
         return Err(Failure::new(UNACCEPTABLE_CREDENTIAL, "the user's name is empty"));

@@ -111,7 +111,7 @@ impl Client {
     }
 
     /// Sets the credential of `audit` for a mechanism (1 or 2), or deletes it. Returns the error code.
-    async fn alter_credential(&mut self, mechanism: i8, password: Option<&str>) -> Result<i16> {
+    pub(super) async fn alter_credential(&mut self, mechanism: i8, password: Option<&str>) -> Result<i16> {
         let mut request = AlterUserScramCredentialsRequest::default();
         if let Some(password) = password {
             let stretch = [pbkdf2::PBKDF2_HMAC_SHA256, pbkdf2::PBKDF2_HMAC_SHA512][mechanism as usize - 1];
@@ -310,6 +310,11 @@ async fn each_scram_credential_is_set_and_deleted_by_itself() -> Result<()> {
         [audit.alter_credential(1, Some("mine")).await?, audit.alter_credential(1, None).await?],
         [31, 31]
     );
+    let deletions = ["a", "b"].map(|name| ScramCredentialDeletion::default().with_name(str_bytes(name)));
+    let request = AlterUserScramCredentialsRequest::default().with_deletions(deletions.into());
+    let results = audit.call(0, &request).await?.results;
+    let refusals: Vec<_> = results.iter().map(|it| (it.error_code, it.error_message.is_some())).collect();
+    assert_eq!(refusals, [(31, true), (31, false)]);
     assert_eq!(audit.call(1, &DescribeClientQuotasRequest::default()).await?.error_code, 31);
 
     assert_eq!([admin.alter_credential(2, None).await?, admin.alter_credential(2, None).await?], [0, 91]);

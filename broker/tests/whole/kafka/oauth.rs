@@ -40,13 +40,17 @@ async fn start(has_keys: bool) -> Result<(TestBroker, NamedTempFile)> {
         file.path().display()
     );
     let broker = start_with_sections("sasl_plaintext", &section).await?;
+    make_administrator(&broker, "billing").await?;
+    Ok((broker, file))
+}
+
+async fn make_administrator(broker: &TestBroker, principal: &str) -> Result<()> {
     let acl = Some(Acl {
-        principal: "billing".into(),
+        principal: principal.into(),
         operation: AclOperation::Administer.into(),
         ..Acl::default()
     });
-    send_admin_request(&broker, request::Body::ChangeAcl(ChangeAclRequest { acl, remove: false })).await?;
-    Ok((broker, file))
+    send_admin_request(broker, request::Body::ChangeAcl(ChangeAclRequest { acl, remove: false })).await
 }
 
 /// Returns a client's first message, with an extension and a token that is longer than other login requests may be.
@@ -76,6 +80,23 @@ impl Client {
         ensure!(!reported.is_zero() && reported <= lifetime + Duration::from_millis(1), "{reported:?}");
         Ok(client)
     }
+}
+
+#[tokio::test]
+async fn user_with_permissions_outlasts_its_last_credential() -> Result<()> {
+    let (broker, _keys) = start(true).await?;
+    let mut billing = Client::with_token(&broker, "billing", LONG_LIFETIME).await?;
+    assert_eq!(billing.alter_credential(2, Some("first")).await?, 0);
+    make_administrator(&broker, "audit").await?;
+    assert_eq!(billing.alter_credential(2, None).await?, 0);
+    let token = message("audit", LONG_LIFETIME)?;
+    assert_eq!(Client::connect(&broker).await?.present(&token).await?.error_code, 58);
+
+    let delete = ChangeUserRequest { name: "audit".into(), change: Some(Change::Delete(true)) };
+    send_admin_request(&broker, request::Body::ChangeUser(delete)).await?;
+    let mut audit = Client::with_token(&broker, "audit", LONG_LIFETIME).await?;
+    assert_eq!(audit.topic_metadata(TOPIC).await?.error_code, 29);
+    Ok(())
 }
 
 #[tokio::test]
