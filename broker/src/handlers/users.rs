@@ -92,7 +92,7 @@ pub(crate) fn authorize_credential_change(caller: &Caller) -> Result<()> {
 
 /// Checks that the caller may see the quotas of users, of which there are none.
 pub(crate) fn authorize_describe_quotas(caller: &Caller) -> Result<()> {
-    access::authorize(caller, Operation::DescribeConfigs, Resource::Cluster)
+    access::require_grant(caller, Operation::DescribeConfigs, Resource::Cluster)
 }
 
 /// Invalidates a user's certificates and password.

@@ -106,6 +106,16 @@ pub(super) fn authorize(caller: &Caller, operation: Operation, resource: Resourc
     check(&caller.image(), &caller.principal, operation, resource)
 }
 
+/// Like [`authorize`], but also needs a permission where every client has the operation by default.
+pub(super) fn require_grant(caller: &Caller, operation: Operation, resource: Resource) -> Result<()> {
+    let (image, principal) = (caller.image(), &caller.principal);
+    if matches!(image.acls().authorize(principal, operation, resource), Authorization::Public) {
+        let advice = explain(&image, principal, operation, resource, Authorization::NotGranted);
+        return Err(refusal(principal, &describe_operation(operation, resource), &advice));
+    }
+    check(&image, principal, operation, resource)
+}
+
 pub(super) fn is_allowed(image: &Image, principal: &str, operation: Operation, resource: Resource) -> bool {
     image.acls().authorize(principal, operation, resource).is_allowed()
 }
