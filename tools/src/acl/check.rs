@@ -22,7 +22,7 @@ Examples:
 pub struct CheckArgs {
     /// A user's name
     principal: String,
-    /// What it wants to do
+    /// The operation to check
     operation: PermissionOperation,
     /// With the topic of this name
     #[arg(long, value_name = "NAME", allow_hyphen_values = true, group = "resource")]

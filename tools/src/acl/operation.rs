@@ -4,7 +4,7 @@ use clap::ValueEnum;
 use quire_client::AclOperation;
 use quire_client::acl::{Operation, ResourceType};
 
-/// What a permission allows.
+/// A role or an operation that a permission allows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum PermissionOperation {
     /// Append records

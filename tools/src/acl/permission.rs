@@ -20,7 +20,7 @@ const PREFIX_FLAGS: [&str; 4] = ["prefix", "group", "all_topics", "all_groups"];
 pub struct PermissionArgs {
     /// A user's name, or '*' for all clients, anonymous ones included
     principal: String,
-    /// What it may do
+    /// The role or operation
     operation: PermissionOperation,
     /// With the topic of exactly this name
     #[arg(long, value_name = "NAME", allow_hyphen_values = true, group = "named", conflicts_with_all = PREFIX_FLAGS)]
