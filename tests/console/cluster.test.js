@@ -96,7 +96,9 @@ test("administrators see users and permissions, and other users see only the bro
   await page.getByText("<script>alert(1)</script>").waitFor();
   await inspect(page, "cluster-users");
   const commands = (await page.locator(".command code").allTextContents()).join("\n");
-  await cluster.shell(`set -e\n${commands.replace("user revoke NAME", "$& --yes")}`);
+  // The shown check follows a denial, so it must exit with 1.
+  const script = commands.replace("user revoke NAME", "$& --yes").replace(/.* acl check .*/, (check) => `test "$(${check} >&2 || echo $?)" = 1`);
+  await cluster.shell(`set -e\n${script}`);
   assert.match(await cluster.quire("user", "list"), /NAME .*no certificate +no +consume:PREFIX\* join:PREFIX\*/);
 
   const limited = await signIn(t, (await cluster.console("--profile", "./billing.toml")).link);

@@ -12,8 +12,8 @@ use quire_command::output::{self, counted};
 use quire_command::signals::StopSignals;
 use quire_protocol::ErrorCode;
 
-use crate::position::reject_time_as_offset;
 use crate::stdout_buffer::StdoutBuffer;
+use quire_command::position::reject_time_as_offset;
 
 use super::at_end::CaughtUpNotice;
 use super::ends::EndOffsets;

@@ -24,8 +24,8 @@ use quire_command::time;
 use quire_protocol::limits;
 use tokio::time::timeout;
 
-use crate::position::PositionArg;
 use crate::record_format::{self, RecordView, Template};
+use quire_command::position::PositionArg;
 
 use at_end::CaughtUpNotice;
 pub(crate) use skipped::SkippedBatches;
@@ -126,7 +126,7 @@ fn parse_session_timeout(text: &str) -> Result<Duration, String> {
 impl ConsumeArgs {
     /// Rejects `--until` before `--from`.
     fn check_range(&self) -> Result<(), Failure> {
-        crate::position::reject_reversed(self.from, self.until)
+        quire_command::position::reject_reversed(self.from, self.until)
     }
 
     fn should_follow(&self, on_terminal: bool) -> bool {

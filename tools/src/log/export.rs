@@ -13,8 +13,8 @@ use quire_storage::disk::Disk;
 use super::directory::{self, FoundLog, Logs};
 use super::records::LogRecords;
 use crate::consume::{OutputFormat, RecordWriter};
-use crate::position::{PositionArg, reject_reversed, reject_time_as_offset};
 use crate::record_format::Template;
+use quire_command::position::{PositionArg, reject_reversed, reject_time_as_offset};
 
 /// Which records to write.
 #[derive(Debug, Args)]

@@ -33,8 +33,8 @@ use quire_command::time::{self, parse_duration};
 use serde::Serialize;
 
 use crate::consume::{self, OutputFormat, RECORDS_PER_STOP_CHECK, RecordWriter};
-use crate::position::PositionArg;
 use crate::record_format::Template;
+use quire_command::position::PositionArg;
 
 use keyboard::{Key, Keyboard};
 use status::{DRAW_INTERVAL, ReplayBounds, Status};
@@ -196,7 +196,7 @@ struct CopyJson<'a> {
 /// If the topic or position does not exist, a request fails, fetched data is corrupt, or a record produced
 /// with `--into` is not acknowledged.
 pub async fn run(choice: &ClusterChoice, args: &ReplayArgs) -> Result<Exit, Failure> {
-    crate::position::reject_reversed(args.from, args.until)?;
+    quire_command::position::reject_reversed(args.from, args.until)?;
     connect::with_client(choice, async |client| match &args.into_profile {
         Some(other) => {
             let other = ClusterChoice { profile: Some(other.clone()), broker_address: None };

@@ -10,6 +10,7 @@ Usage: quire <COMMAND>
 Start here
   demo         produce, consume and replay 11,045 real departures on a throwaway broker
   dev          run a broker on this machine, everything made for you
+  console      open the cluster in a browser
 
 Events
   produce      write one record, or those of standard input or a file

@@ -262,7 +262,7 @@ fn client_config_names_every_broker() {
         .replace("quire://", "");
     let token = home.file("token", home.stdout(&["cluster", "token"]));
     let join = ["broker", "-v", "--join", &native, "--token-file", path(&token), "--data", path(&data)];
-    let ports = ["--no-admin", "--listen", free, "--peer-listen", free, "--kafka", free, "--no-console"];
+    let ports = ["--no-admin", "--listen", free, "--peer-listen", free, "--kafka", free];
     let mut second = home.spawn(&[&join[..], &ports].concat());
     let other = kafka_address(&mut second);
     let settings = |library| home.stdout(&["kafka", "client-config", &at, "--for", library]);

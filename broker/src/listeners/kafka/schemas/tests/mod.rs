@@ -72,6 +72,9 @@ fn round_trip_for(api: &Api) -> RoundTrip {
         "DescribeClientQuotas" => round_trip::<DescribeClientQuotasRequest>,
         "DescribeUserScramCredentials" => round_trip::<DescribeUserScramCredentialsRequest>,
         "AlterUserScramCredentials" => round_trip::<AlterUserScramCredentialsRequest>,
+        "DescribeAcls" => round_trip::<DescribeAclsRequest>,
+        "CreateAcls" => round_trip::<CreateAclsRequest>,
+        "DeleteAcls" => round_trip::<DeleteAclsRequest>,
         other => panic!("no codec for {other}"),
     }
 }
