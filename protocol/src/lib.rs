@@ -16,6 +16,7 @@ pub mod ids;
 pub mod limits;
 pub mod nearest;
 pub mod quantity;
+pub mod quota;
 pub mod replicate;
 pub mod rng;
 pub mod rpc;

@@ -291,6 +291,8 @@ pub const ACLS_MAX: usize = 4096;
 pub const ACL_NAME_BYTES_MAX: usize = 255;
 /// Most entries in one DeleteAcls response, which lists an entry for each filter that matches it.
 pub const ACL_MATCHES_MAX: usize = 8 * ACLS_MAX;
+/// Most entities with quotas that a cluster stores, and most entities in one AlterClientQuotas request.
+pub const QUOTA_ENTITIES_MAX: usize = 4096;
 /// Most users of a cluster.
 pub const USERS_MAX: usize = 4096;
 /// Longest user name: the limit of a certificate's common name.

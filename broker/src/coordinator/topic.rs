@@ -40,6 +40,7 @@ pub(crate) async fn ensure_offsets_topic(metadata: &dyn Metadata) -> Result<std:
         replicas: None,
         config: offsets_topic_config(),
         validate_only: false,
+        creator: None,
     };
     match metadata.propose(Request::CreateTopic(create)).await {
         Ok(Response::Topic(topic)) => {

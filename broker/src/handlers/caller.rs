@@ -52,7 +52,7 @@ impl Caller {
         self.context.image()
     }
 
-    /// Subscribes to later changes of permissions, users and revocations.
+    /// Subscribes to later changes of permissions, quotas, users and revocations.
     pub(crate) fn permission_changes(&self) -> watch::Receiver<Arc<Image>> {
         let mut changes = self.context.access.clone();
         changes.mark_unchanged();

@@ -50,7 +50,7 @@ pub(crate) struct Context {
     pub(crate) certificates: Arc<Certificates>,
     /// Users whose login (`true`) or certificate renewal (`false`) is being proposed to the controller.
     pub(crate) recording: Arc<Mutex<BTreeSet<(String, bool)>>>,
-    /// Changes when permissions, users or revocations do.
+    /// Changes when permissions, quotas, users or revocations do.
     pub(crate) access: watch::Receiver<Arc<Image>>,
 }
 

@@ -220,7 +220,7 @@ fn is_reserved(principal: &str) -> bool {
     [ADMINISTRATOR, ANONYMOUS].contains(&principal) || parse_broker_name(principal).is_some()
 }
 
-/// Forwards only images that can revoke a login or a permission, as each wakes every connection and stream.
+/// Forwards only images that can revoke a login or a permission, or that change a quota, as each wakes every connection and stream.
 pub(crate) fn watch_access(
     mut images: watch::Receiver<Arc<Image>>,
     mut stopping: Stopping,
@@ -250,5 +250,6 @@ fn has_same_access(before: &Image, now: &Image) -> bool {
         .map(|image| image.logins().users().map(|user| (&user.name, user.series, &user.password)));
     (Arc::ptr_eq(before.logins(), now.logins()) || users_before.eq(users_now))
         && before.acls() == now.acls()
+        && before.quotas() == now.quotas()
         && before.revoked_serials().eq(now.revoked_serials())
 }

@@ -21,6 +21,7 @@ pub(crate) mod login;
 pub(crate) mod offsets;
 pub(crate) mod produce;
 pub(crate) mod producer_ids;
+pub(crate) mod quotas;
 pub(crate) mod reading;
 pub(crate) mod resources;
 pub(crate) mod status;

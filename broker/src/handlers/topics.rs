@@ -45,6 +45,7 @@ pub(crate) async fn create_with_replicas(
     access::authorize(caller, Operation::Create, Resource::Topic(&topic.name))?;
     reject_internal(&topic.name, "is made by the brokers when it is needed")?;
     let validate_only = topic.validate_only;
+    let topic = CreateTopic { creator: Some(caller.principal.as_str().into()), ..topic };
     let request = match chosen {
         Some(replicas) => Request::CreateTopicOn { topic, replicas },
         None => Request::CreateTopic(topic),

@@ -456,6 +456,7 @@ fn metadata_records_are_frozen() {
             config: [("retention.ms".to_owned(), "-1".to_owned()), ("sync".into(), "always".into())].into(),
             created_at: 1_357_034_400_000,
             notes: None,
+            creator: String::new(),
         })),
     };
     let encoded = created.encode_to_vec();

@@ -47,6 +47,8 @@ pub enum Feature {
     ScramCredentials,
     /// Permissions in Kafka's form: exact names, single operations and denials.
     AclBindings,
+    /// Client quotas. Older brokers stop at their record.
+    Quotas,
 }
 
 impl Level {
@@ -83,6 +85,7 @@ impl Feature {
             | Feature::ScramCredentials
             | Feature::KeyIndex
             | Feature::ConsumerGroups
+            | Feature::Quotas
             | Feature::AclBindings => Level(2),
         }
     }

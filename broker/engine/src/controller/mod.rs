@@ -4,7 +4,7 @@
 //! and pending state. The [`Image`] changes only by applying committed records.
 //!
 //! - Requests, by subject: `topics`, `settings`, `brokers`, `in_sync`, `reassignment`, `producers`, `access`,
-//!   `users`, `features`, [`throttles`]. `placement` assigns replicas, and `leadership` updates a partition's leader and ISR
+//!   `users`, `features`, [`throttles`], [`quotas`]. `placement` assigns replicas, and `leadership` updates a partition's leader and ISR
 //!   after any change.
 //! - [`acls`] evaluates permissions.
 //! - [`proposals`] runs the controller on a Raft log.
@@ -32,6 +32,7 @@ pub mod preferred;
 pub mod presence;
 mod producers;
 pub mod proposals;
+pub mod quotas;
 mod reassignment;
 pub mod rebalance;
 pub mod rebuild;
@@ -192,6 +193,7 @@ impl Controller {
             Request::AddAcl(acl) => empty_response(access::add_acl(image, acl)?),
             Request::RemoveAcl(acl) => empty_response(access::remove_acl(image, acl)?),
             Request::ChangeAcls(change) => empty_response(access::change_acls(image, change)?),
+            Request::ChangeQuotas(changes) => empty_response(quotas::change(image, changes)?),
             Request::IssueToken { hash, expires_at } => {
                 empty_response(access::issue_token(image, now, hash, expires_at)?)
             }

@@ -7,13 +7,14 @@ use std::sync::Arc;
 
 use prost::Message;
 use quire_protocol::acl::AclBinding;
+use quire_protocol::quota::{QuotaEntity, QuotaValues};
 use quire_protocol::rpc::metadata::{self as stored, metadata_record::Body};
 use quire_protocol::{BrokerId, LeaderEpoch, PartitionIndex, Timestamp, TopicId};
 
 use super::image::{Acl, Broker, BrokerState, KafkaAddress, Partition, Role};
 use super::logins::LoginRecord;
 use super::throttles::{self, Rates};
-use super::{ConfigNotes, Level, TopicDefaults};
+use super::{ConfigNotes, Level, TopicDefaults, quotas};
 
 /// One committed change of the cluster's metadata.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -96,6 +97,8 @@ pub enum Record {
         notes: ConfigNotes,
         /// The creation time.
         created_at: Timestamp,
+        /// The user whose quota the partitions count against.
+        creator: Option<Arc<str>>,
     },
     /// Partitions were added to a topic.
     TopicPartitionsAdded {
@@ -160,6 +163,13 @@ pub enum Record {
     AclBindingAdded(AclBinding),
     /// An access control entry was removed.
     AclBindingRemoved(AclBinding),
+    /// The quotas of one entity from here on.
+    QuotasChanged {
+        /// The entity.
+        entity: QuotaEntity,
+        /// Every value that is set after the change.
+        values: QuotaValues,
+    },
     /// A join token was issued.
     TokenIssued {
         /// The hash of the token's secret.
@@ -257,7 +267,7 @@ impl Record {
             Record::BrokerRemoved { broker } => {
                 Body::BrokerRemoved(stored::BrokerRemoved { broker_id: broker.0 })
             }
-            Record::TopicCreated { id, name, replicas, partitions, config, notes, created_at } => {
+            Record::TopicCreated { id, name, replicas, partitions, config, notes, created_at, creator } => {
                 Body::TopicCreated(stored::TopicCreated {
                     topic_id: id.0.to_vec(),
                     name: name.to_string(),
@@ -266,6 +276,7 @@ impl Record {
                     config,
                     notes: notes.to_stored(),
                     created_at: created_at.0,
+                    creator: creator.as_deref().unwrap_or_default().to_owned(),
                 })
             }
             Record::TopicPartitionsAdded { id, partitions } => {
@@ -306,6 +317,9 @@ impl Record {
             }
             Record::AclBindingAdded(binding) => Body::AclBindingAdded((&binding).into()),
             Record::AclBindingRemoved(binding) => Body::AclBindingRemoved((&binding).into()),
+            Record::QuotasChanged { entity, values } => {
+                Body::QuotasChanged(quotas::to_stored(&entity, &values))
+            }
             Record::AclAdded(acl) => Body::AclAdded(stored::AclAdded { acl: Some(acl.to_stored()) }),
             Record::AclRemoved(acl) => Body::AclRemoved(stored::AclRemoved { acl: Some(acl.to_stored()) }),
             Record::TokenIssued { hash, expires_at } => Body::TokenIssued(stored::TokenIssued {
@@ -355,6 +369,7 @@ impl Record {
                 config: record.config,
                 notes: ConfigNotes::from_stored(record.notes),
                 created_at: Timestamp(record.created_at),
+                creator: decode_creator(record.creator),
             },
             Body::TopicPartitionsAdded(record) => Record::TopicPartitionsAdded {
                 id: decode_topic_id(&record.topic_id)?,
@@ -388,6 +403,10 @@ impl Record {
             }
             Body::AclBindingAdded(binding) => Record::AclBindingAdded(decode_acl_binding(binding)?),
             Body::AclBindingRemoved(binding) => Record::AclBindingRemoved(decode_acl_binding(binding)?),
+            Body::QuotasChanged(record) => {
+                let (entity, values) = quotas::from_stored(record);
+                Record::QuotasChanged { entity, values }
+            }
             Body::AclAdded(record) => Record::AclAdded(Acl::from_stored(record.acl)?),
             Body::AclRemoved(record) => Record::AclRemoved(Acl::from_stored(record.acl)?),
             Body::TokenIssued(record) => Record::TokenIssued {
@@ -582,6 +601,10 @@ impl Role {
 
 pub(super) fn decode_acl_binding(stored: stored::AclBinding) -> Result<AclBinding, DecodeError> {
     stored.try_into().map_err(|_| DecodeError::Field("access control entry"))
+}
+
+pub(super) fn decode_creator(stored: String) -> Option<Arc<str>> {
+    (!stored.is_empty()).then(|| stored.into())
 }
 
 pub(super) fn decode_topic_id(bytes: &[u8]) -> Result<TopicId, DecodeError> {

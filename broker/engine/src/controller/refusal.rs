@@ -273,6 +273,27 @@ pub enum Refusal {
         /// Why the ACL is invalid.
         why: &'static str,
     },
+    /// An invalid change of quotas.
+    #[error("{why}")]
+    InvalidQuota {
+        /// Why the change is invalid.
+        why: String,
+    },
+    /// The topics that a user has created would have more partitions than its quota allows.
+    #[error(
+        "user {user:?} has a quota of {limit} partitions, and its topics have {used}, so {added} more cannot be added: delete one of its \
+         topics, or raise max_partitions with 'quire quota set'"
+    )]
+    PartitionQuota {
+        /// The creator of the topic.
+        user: String,
+        /// The user's quota.
+        limit: u64,
+        /// The partitions of the user's topics.
+        used: u64,
+        /// The partitions that the request adds.
+        added: u32,
+    },
     /// The ACL does not exist.
     #[error("no such permission was granted; see: quire acl list")]
     UnknownAcl,
@@ -352,9 +373,10 @@ impl Refusal {
             Refusal::PartitionCount { .. } | Refusal::PartitionsWithKeyIndex { .. } => {
                 ErrorCode::InvalidPartitionCount
             }
-            Refusal::BrokerPartitions { .. } | Refusal::TooMany { .. } | Refusal::ProducerIdsExhausted => {
-                ErrorCode::LimitExceeded
-            }
+            Refusal::BrokerPartitions { .. }
+            | Refusal::PartitionQuota { .. }
+            | Refusal::TooMany { .. }
+            | Refusal::ProducerIdsExhausted => ErrorCode::LimitExceeded,
             Refusal::ReplicaCount { .. }
             | Refusal::ReplicaTwice { .. }
             | Refusal::ChosenReplicas { .. }
@@ -379,6 +401,7 @@ impl Refusal {
             | Refusal::LevelTooLow { .. }
             | Refusal::NoIncarnation { .. }
             | Refusal::InvalidAcl { .. }
+            | Refusal::InvalidQuota { .. }
             | Refusal::UnknownAcl
             | Refusal::TokenAge
             | Refusal::AuthorityLength { .. }

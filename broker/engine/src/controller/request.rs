@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use quire_protocol::quota::QuotaChange;
 use quire_protocol::{BrokerId, LeaderEpoch, PartitionIndex, Timestamp, TopicId, TopicPartition};
 
 use super::Level;
@@ -176,6 +177,8 @@ pub enum Request {
     RemoveAcl(Acl),
     /// Store and remove access control entries, all at once.
     ChangeAcls(AclChange),
+    /// Change the quotas of some entities, all at once.
+    ChangeQuotas(Vec<QuotaChange>),
     /// Store a token with which one broker can join.
     IssueToken {
         /// The hash of the token's secret.
@@ -280,6 +283,8 @@ pub struct CreateTopic {
     pub config: BTreeMap<String, String>,
     /// Validate the request without creating the topic.
     pub validate_only: bool,
+    /// The user whose quota the partitions count against; `None` for the brokers' own topics.
+    pub creator: Option<Arc<str>>,
 }
 
 /// Changes to a topic.

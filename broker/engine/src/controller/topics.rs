@@ -12,7 +12,7 @@ use super::placement::Placement;
 use super::records::Record;
 use super::refusal::Result;
 use super::settings::{self, SettingsBuilder};
-use super::{AlterTopic, CreateTopic, Refusal, throttles};
+use super::{AlterTopic, CreateTopic, Feature, Refusal, quotas, throttles};
 use crate::Random;
 
 /// The default replication factor, if the cluster has enough brokers.
@@ -41,11 +41,23 @@ pub(super) fn create(
     settings.set(request.config)?;
     let (config, notes) = settings.finish()?;
     throttles::check_lists(&notes, request.partitions)?;
+    // Older brokers drop the creator, so it is stored only once every broker keeps it. That needs no higher feature level.
+    let creator = request.creator.filter(|_| image.supports(Feature::Quotas));
+    quotas::check_partitions(image, creator.as_deref(), request.partitions)?;
     let id = random_topic_id(image, random);
     let partitions = assign_replicas(image, random, 0..request.partitions, replicas, chosen)?;
     let name = request.name.into();
     let mut records = settings::raise_level_for(image, &config)?;
-    records.push(Record::TopicCreated { id, name, replicas, partitions, config, notes, created_at: now });
+    records.push(Record::TopicCreated {
+        id,
+        name,
+        replicas,
+        partitions,
+        config,
+        notes,
+        created_at: now,
+        creator,
+    });
     Ok((id, records))
 }
 
@@ -76,6 +88,7 @@ pub(super) fn alter(
         if keeps_key_index {
             return Err(Refusal::PartitionsWithKeyIndex { topic: topic.name.clone() });
         }
+        quotas::check_partitions(image, topic.creator.as_deref(), wanted - have)?;
         let partitions = assign_replicas(image, random, have..wanted, topic.replicas, chosen)?;
         records.push(Record::TopicPartitionsAdded { id: topic.id, partitions });
     }

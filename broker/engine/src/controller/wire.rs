@@ -13,7 +13,9 @@ use super::acls::AclChange;
 use super::image::snapshot::SnapshotError;
 use super::image::{Acl, KafkaAddress, Partition, Topic};
 use super::logins::LoginRequest;
-use super::records::{DecodeError, decode_acl_binding, decode_array, decode_id_or_zeros, decode_topic_id};
+use super::records::{
+    DecodeError, decode_acl_binding, decode_array, decode_creator, decode_id_or_zeros, decode_topic_id,
+};
 use super::throttles::ChangeThrottles;
 use super::{
     AlterTopic, ChangeInSync, CreateTopic, Level, Reassign, Refusal, RegisterBroker, Request, Response,
@@ -142,6 +144,9 @@ impl Request {
                 remove: change.remove.iter().map(Into::into).collect(),
                 remove_roles: change.remove_roles.iter().map(Acl::to_stored).collect(),
             }),
+            Request::ChangeQuotas(changes) => {
+                Body::ChangeQuotas(sent::ChangeQuotas { changes: changes.iter().map(Into::into).collect() })
+            }
             Request::AddAcl(acl) => Body::AddAcl(acl.to_stored()),
             Request::RemoveAcl(acl) => Body::RemoveAcl(acl.to_stored()),
             Request::IssueToken { hash, expires_at } => {
@@ -258,6 +263,9 @@ impl Request {
                     .map(Acl::from_stored)
                     .collect::<Result<_, _>>()?,
             }),
+            Body::ChangeQuotas(sent) => {
+                Request::ChangeQuotas(sent.changes.into_iter().map(Into::into).collect())
+            }
             Body::AddAcl(acl) => Request::AddAcl(Acl::from_stored(Some(acl))?),
             Body::RemoveAcl(acl) => Request::RemoveAcl(Acl::from_stored(Some(acl))?),
             Body::IssueToken(sent) => Request::IssueToken {
@@ -323,15 +331,17 @@ impl RegisterBroker {
 
 impl CreateTopic {
     fn into_wire(self) -> sent::CreateTopic {
-        let CreateTopic { name, partitions, replicas, config, validate_only } = self;
+        let CreateTopic { name, partitions, replicas, config, validate_only, creator } = self;
+        let creator = creator.as_deref().unwrap_or_default().to_owned();
         let (inert, config) = config.into_iter().partition(|(key, _)| inert::find(key).is_some());
-        sent::CreateTopic { name, partitions, replicas, config, validate_only, inert }
+        sent::CreateTopic { name, partitions, replicas, config, validate_only, inert, creator }
     }
 
     fn from_wire(sent: sent::CreateTopic) -> CreateTopic {
-        let sent::CreateTopic { name, partitions, replicas, mut config, validate_only, inert } = sent;
+        let sent::CreateTopic { name, partitions, replicas, mut config, validate_only, inert, creator } =
+            sent;
         config.extend(inert);
-        CreateTopic { name, partitions, replicas, config, validate_only }
+        CreateTopic { name, partitions, replicas, config, validate_only, creator: decode_creator(creator) }
     }
 }
 

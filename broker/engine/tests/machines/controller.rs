@@ -53,7 +53,14 @@ fn script_output_matches_the_recording() {
 fn script_requests() -> Vec<(&'static str, Request)> {
     let create_with = |name: &str, partitions, replicas, config| {
         let name = name.into();
-        Request::CreateTopic(CreateTopic { name, partitions, replicas, config, validate_only: false })
+        Request::CreateTopic(CreateTopic {
+            name,
+            partitions,
+            replicas,
+            config,
+            validate_only: false,
+            creator: None,
+        })
     };
     let alter = |partitions, set: &[(&str, &str)], unset: &[&str]| {
         Request::AlterTopic(AlterTopic {
@@ -287,7 +294,7 @@ fn any_request() -> impl Strategy<Value = Request> {
         2 => (0..3u32, 1..9u8).prop_map(|(broker, start)| register_request(broker, "", start)),
         4 => (name.clone(), 0..4u32, prop::option::of(0..4u32), config.clone()).prop_map(
             |(name, partitions, replicas, config)| Request::CreateTopic(CreateTopic {
-                name, partitions, replicas, config, validate_only: false,
+                name, partitions, replicas, config, validate_only: false, creator: None,
             })
         ),
         3 => (name.clone(), prop::option::of(0..6u32), config).prop_map(|(name, partitions, set_config)| {

@@ -82,7 +82,14 @@ async fn create_one(
     let image = client.caller.image();
     let count = replicas.unwrap_or_else(|| image.topic_defaults().replicas(image.brokers().len()));
     let config = config.into_iter().map(|(key, value)| kafka::to_request(key, value, count)).collect();
-    let create = CreateTopic { name: request.name.to_string(), partitions, replicas, config, validate_only };
+    let create = CreateTopic {
+        name: request.name.to_string(),
+        partitions,
+        replicas,
+        config,
+        validate_only,
+        creator: None,
+    };
     let is_chosen = chosen.is_some();
     create_and_wait(client, create, chosen).await.map_err(|error| creation_failure(error, is_chosen))
 }

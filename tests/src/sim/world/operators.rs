@@ -85,6 +85,7 @@ impl World {
             replicas: Some(3),
             config,
             validate_only: false,
+            creator: None,
         }));
     }
 
@@ -96,6 +97,7 @@ impl World {
             replicas: Some(3),
             config: offsets_topic_config(),
             validate_only: false,
+            creator: None,
         }));
     }
 

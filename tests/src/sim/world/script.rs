@@ -124,7 +124,14 @@ impl World {
         replicas: u32,
     ) -> Result<(), Violation> {
         let (name, replicas, config) = (topic_name(topic), Some(replicas), BTreeMap::new());
-        let create = CreateTopic { name: name.clone(), partitions, replicas, config, validate_only: false };
+        let create = CreateTopic {
+            name: name.clone(),
+            partitions,
+            replicas,
+            config,
+            validate_only: false,
+            creator: None,
+        };
         self.submit_until(&Request::CreateTopic(create), |image| image.topic_named(&name).is_some())
     }
 

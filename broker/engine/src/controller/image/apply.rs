@@ -32,7 +32,7 @@ impl Image {
             Record::TopicDefaultsChanged { defaults, .. } => self.topic_defaults = defaults.clone(),
             Record::ThrottlesChanged { broker, rates } => self.set_throttles(*broker, rates.clone()),
             Record::BrokerRemoved { broker } => self.remove_broker(*broker),
-            Record::TopicCreated { id, name, replicas, partitions, config, notes, created_at } => {
+            Record::TopicCreated { id, name, replicas, partitions, config, notes, created_at, creator } => {
                 let mut topic = Topic {
                     id: *id,
                     name: name.clone(),
@@ -42,6 +42,7 @@ impl Image {
                     notes: notes.clone(),
                     config: Arc::new(TopicConfig::with_overrides(config)?),
                     created_at: *created_at,
+                    creator: creator.clone(),
                     held: BTreeMap::new(),
                 };
                 topic.add_partitions(partitions)?;
@@ -71,6 +72,9 @@ impl Image {
             Record::AclRemoved(acl) => Arc::make_mut(&mut self.acls).remove_role(acl),
             Record::AclBindingAdded(binding) => Arc::make_mut(&mut self.acls).add_binding(binding),
             Record::AclBindingRemoved(binding) => Arc::make_mut(&mut self.acls).remove_binding(binding),
+            Record::QuotasChanged { entity, values } => {
+                Arc::make_mut(&mut self.quotas).replace(entity.clone(), values.clone());
+            }
             Record::TokenIssued { hash, expires_at } => {
                 self.tokens.insert(*hash, Token { expires_at: *expires_at, redeemed: None });
             }

@@ -15,6 +15,7 @@ use quire_protocol::{BrokerId, LeaderEpoch, PartitionIndex, Timestamp, TopicId, 
 use super::acls::Acls;
 pub use super::acls::{Acl, Role};
 use super::logins::Logins;
+use super::quotas::Quotas;
 use super::records::Record;
 use super::throttles::Rates;
 use super::{ConfigNotes, Level, TopicDefaults};
@@ -31,6 +32,7 @@ pub struct Image {
     pub(super) deleted: BTreeMap<TopicId, DeletedTopic>,
     pub(super) next_producer_id: u64,
     pub(super) acls: Arc<Acls>,
+    pub(super) quotas: Arc<Quotas>,
     pub(super) tokens: BTreeMap<[u8; 32], Token>,
     pub(super) authority: Option<Arc<[u8]>>,
     pub(super) logins: Arc<Logins>,
@@ -119,6 +121,8 @@ pub struct Topic {
     pub config: Arc<TopicConfig>,
     /// When the topic was created.
     pub created_at: Timestamp,
+    /// The user whose quota the partitions count against. Internal topics have none, nor have those from older releases.
+    pub creator: Option<Arc<str>>,
     /// The partition logs that each broker has reported on its disk.
     pub held: BTreeMap<BrokerId, LogsOnDisk>,
 }
@@ -456,6 +460,11 @@ impl Image {
     /// The permissions.
     pub fn acls(&self) -> &Arc<Acls> {
         &self.acls
+    }
+
+    /// The client quotas. Records that change other metadata keep this `Arc`.
+    pub fn quotas(&self) -> &Arc<Quotas> {
+        &self.quotas
     }
 
     /// The join tokens, by the hash of their secret. Expired ones stay until the next token is issued.

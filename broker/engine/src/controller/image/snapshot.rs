@@ -12,8 +12,10 @@ use quire_protocol::{BrokerId, PartitionIndex, Timestamp, TopicId, limits};
 
 use super::{Acl, Broker, DeletedTopic, Image, LogsOnDisk, Partition, Token, Topic};
 use crate::controller::logins::Logins;
-use crate::controller::records::{DecodeError, decode_acl_binding, decode_array, decode_topic_id};
-use crate::controller::{ConfigNotes, Level, TopicDefaults, throttles};
+use crate::controller::records::{
+    DecodeError, decode_acl_binding, decode_array, decode_creator, decode_topic_id,
+};
+use crate::controller::{ConfigNotes, Level, TopicDefaults, quotas, throttles};
 
 /// The lowest snapshot version. Once the cluster's feature level is raised, the version is that level, so
 /// older brokers reject the snapshot.
@@ -71,6 +73,12 @@ impl Image {
             next_producer_id: self.next_producer_id,
             acls: self.acls.roles().iter().map(Acl::to_stored).collect(),
             acl_bindings: self.acls.bindings().iter().map(Into::into).collect(),
+            quotas: self
+                .quotas
+                .entries()
+                .iter()
+                .map(|(entity, values)| quotas::to_stored(entity, values))
+                .collect(),
             tokens: self.tokens.iter().map(token).collect(),
             authority: self.authority.as_deref().unwrap_or_default().to_vec(),
             logins: self.logins.to_stored(),
@@ -126,6 +134,9 @@ impl Image {
         for binding in snapshot.acl_bindings {
             acls.add_binding(&decode_acl_binding(binding)?);
         }
+        for (entity, values) in snapshot.quotas.into_iter().map(quotas::from_stored) {
+            Arc::make_mut(&mut image.quotas).replace(entity, values);
+        }
         for token in snapshot.tokens {
             let hash = decode_array(&token.secret_hash, "secret hash")?;
             image.tokens.insert(hash, Token::from_stored(&token)?);
@@ -158,6 +169,7 @@ impl Topic {
             config: self.overrides.clone(),
             notes: self.notes.to_stored(),
             created_at: self.created_at.0,
+            creator: self.creator.as_deref().unwrap_or_default().to_owned(),
             held: self.held.iter().map(held).collect(),
         }
     }
@@ -186,6 +198,7 @@ impl Topic {
             overrides: config,
             notes: ConfigNotes::from_stored(stored.notes),
             created_at: Timestamp(stored.created_at),
+            creator: decode_creator(stored.creator),
             held: stored.held.into_iter().map(held).collect(),
         })
     }

@@ -6,6 +6,7 @@ mod elections;
 mod groups;
 mod keys;
 mod offsets;
+mod quotas;
 mod topics;
 mod users;
 mod values;
@@ -64,6 +65,9 @@ pub(super) async fn respond(caller: &Caller, request: Request) -> Result<Respons
         }
         Request::CheckAcl(request) => Response::CheckAcl(acl::check(caller, &request)?),
         Request::ListAcls(_) => Response::ListAcls(acl::list(caller)?),
+        Request::ChangeQuota(request) => Response::ChangeQuota(quotas::change(caller, request).await?),
+        Request::ListQuotas(_) => Response::ListQuotas(quotas::list(caller)?),
+        Request::ResolveQuotas(request) => Response::ResolveQuotas(quotas::resolve(caller, request)?),
         Request::FindCoordinator(request) => {
             Response::FindCoordinator(groups::find_coordinator(caller, request).await?)
         }
@@ -118,6 +122,9 @@ pub(super) fn request_label(request: Option<&Request>) -> &'static str {
         Request::ChangeAclBindings(_) => "change_acl_bindings",
         Request::CheckAcl(_) => "check_acl",
         Request::ListAcls(_) => "list_acls",
+        Request::ChangeQuota(_) => "change_quota",
+        Request::ListQuotas(_) => "list_quotas",
+        Request::ResolveQuotas(_) => "resolve_quotas",
         Request::FindCoordinator(_) => "find_coordinator",
         Request::GroupHeartbeat(_) => "group_heartbeat",
         Request::CommitOffsets(_) => "commit_offsets",

@@ -45,6 +45,7 @@ pub(super) async fn create(caller: &Caller, request: CreateTopicRequest) -> Resu
         replicas: Some(request.replicas).filter(|replicas| *replicas != 0),
         config: request.config.into_iter().collect(),
         validate_only: request.validate_only,
+        creator: None,
     };
     let topic = topics::create(caller, wanted).await?;
     Ok(CreateTopicResponse { topic: Some(encode_topic(&topic, logs)) })

@@ -1,0 +1,222 @@
+//! Client quotas: the stored entries, the entry that applies to a client, and changes of entries.
+//!
+//! The controller enforces the quota on partitions. Each broker enforces the others by itself.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quire_protocol::limits;
+use quire_protocol::quota::{
+    self, CLIENT_KEYS_WITHOUT_EFFECT, IP_KEY, QuotaChange, QuotaEntity, QuotaKind, QuotaName, QuotaValues,
+};
+use quire_protocol::rpc::metadata as stored;
+
+use super::acls::Acl;
+use super::refusal::Result;
+use super::{Feature, Image, Record, Refusal, features};
+
+/// Kafka takes a value for a whole number if its fraction is at most this.
+const FRACTION_MAX: f64 = 1e-6;
+/// An error message repeats at most this many characters of an unknown key.
+const SHOWN_KEY_CHARS_MAX: usize = 64;
+
+/// All quotas of a cluster.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Quotas {
+    /// No entry is empty.
+    entries: BTreeMap<QuotaEntity, QuotaValues>,
+}
+
+/// The quota that applies to a client. The two flags say which names identify the meter that it shares with other clients.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Quota {
+    /// Bytes per second, or a count. At least 1.
+    pub limit: u64,
+    /// Whether only clients of the same user share the meter.
+    pub shares_user: bool,
+    /// Whether only clients with the same client id share the meter.
+    pub shares_client_id: bool,
+}
+
+impl Quotas {
+    /// Whether no quota is set.
+    pub fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    /// The entries, ordered by user and then by client id.
+    pub fn entries(&self) -> &BTreeMap<QuotaEntity, QuotaValues> {
+        &self.entries
+    }
+
+    /// Returns the quota of this kind that applies to a client, as [`Quotas::find`] chooses it.
+    pub fn resolve(&self, user: &str, client_id: &str, kind: QuotaKind) -> Option<Quota> {
+        let (entity, limit) = self.find(user, client_id, kind)?;
+        Some(Quota {
+            limit,
+            shares_user: entity.user.is_some(),
+            shares_client_id: entity.client_id.is_some(),
+        })
+    }
+
+    /// Returns the most specific entity that has a quota of this kind for a client, and its limit.
+    ///
+    /// The order is Kafka's: the user's name, the default user, no user; and within each of these the client id, the default client
+    /// id, no client id. Only its own entries limit the connections and partitions of the built-in administrator.
+    pub fn find(&self, user: &str, client_id: &str, kind: QuotaKind) -> Option<(&QuotaEntity, u64)> {
+        if self.is_empty() {
+            return None;
+        }
+        let candidates = |name: &str| [Some(QuotaName::from(name)), Some(QuotaName::Default), None];
+        let (users, client_ids) = (candidates(user), candidates(client_id));
+        let is_count = matches!(kind, QuotaKind::Connections | QuotaKind::Partitions);
+        let users = if is_count && user == Acl::ADMINISTRATOR { &users[..1] } else { &users[..] };
+        let mut entities = users.iter().flat_map(|user| {
+            client_ids.iter().map(move |client_id| QuotaEntity::new(user.clone(), client_id.clone()))
+        });
+        entities.find_map(|entity| {
+            let (entity, values) = self.entries.get_key_value(&entity)?;
+            Some((entity, values.get(kind.key())?.limit()))
+        })
+    }
+
+    /// Replaces all values of an entity.
+    pub(super) fn replace(&mut self, entity: QuotaEntity, values: QuotaValues) {
+        if values.is_empty() {
+            self.entries.remove(&entity);
+        } else {
+            self.entries.insert(entity, values);
+        }
+    }
+}
+
+impl Image {
+    /// Counts the partitions of the topics that a user has created.
+    pub fn partitions_created_by(&self, user: &str) -> u64 {
+        let created = self.topics.values().filter(|topic| topic.creator.as_deref() == Some(user));
+        created.map(|topic| topic.partitions.len() as u64).sum()
+    }
+}
+
+/// Checks a change without regard to the stored quotas. Like Kafka, this accepts the removal of any key.
+///
+/// # Errors
+/// If the entity is invalid, it cannot have one of the keys, or a value is out of range.
+pub fn check_change(change: &QuotaChange) -> Result<()> {
+    check_entity(&change.entity)?;
+    for (key, value) in &change.set {
+        check_key(&change.entity, key)?;
+        check_value(key, value.as_f64())?;
+        if change.unset.contains(key) {
+            return invalid(format!("{key} is both set and removed: leave one of the two out"));
+        }
+    }
+    Ok(())
+}
+
+/// Applies all changes, or none. Only storing a value raises the feature level.
+pub(super) fn change(image: &Image, changes: Vec<QuotaChange>) -> Result<Vec<Record>> {
+    let mut count = image.quotas.entries.len();
+    let mut seen = BTreeSet::new();
+    let mut records = Vec::new();
+    for change in changes {
+        check_change(&change)?;
+        let QuotaChange { entity, set, unset, .. } = change;
+        if !seen.insert(entity.clone()) {
+            return invalid(format!("{entity} is changed twice in one request: combine the changes"));
+        }
+        let before = image.quotas.entries.get(&entity).cloned().unwrap_or_default();
+        let mut values = before.clone();
+        values.retain(|key, _| !unset.contains(key));
+        values.extend(set);
+        if values != before {
+            count = count + usize::from(before.is_empty()) - usize::from(values.is_empty());
+            records.push(Record::QuotasChanged { entity, values });
+        }
+    }
+    if records.is_empty() {
+        return Ok(records);
+    }
+    if count > limits::QUOTA_ENTITIES_MAX {
+        return Err(Refusal::TooMany { what: "quota entries", max: limits::QUOTA_ENTITIES_MAX });
+    }
+    Ok(features::raise_level(image, Feature::Quotas.level())?.into_iter().chain(records).collect())
+}
+
+/// Checks that the topics of `creator` may get `added` more partitions. Topics without a creator have no quota.
+pub(super) fn check_partitions(image: &Image, creator: Option<&str>, added: u32) -> Result<()> {
+    let Some(user) = creator else { return Ok(()) };
+    let Some((_, limit)) = image.quotas.find(user, "", QuotaKind::Partitions) else { return Ok(()) };
+    let used = image.partitions_created_by(user);
+    if used + u64::from(added) > limit {
+        return Err(Refusal::PartitionQuota { user: user.to_owned(), limit, used, added });
+    }
+    Ok(())
+}
+
+pub(super) fn to_stored(entity: &QuotaEntity, values: &QuotaValues) -> stored::QuotaEntry {
+    stored::QuotaEntry { entity: Some(entity.into()), values: quota::encode_values(values) }
+}
+
+pub(super) fn from_stored(stored: stored::QuotaEntry) -> (QuotaEntity, QuotaValues) {
+    (stored.entity.unwrap_or_default().into(), quota::decode_values(stored.values))
+}
+
+fn check_entity(entity: &QuotaEntity) -> Result<()> {
+    match (entity.user.is_some() || entity.client_id.is_some(), entity.ip.is_some()) {
+        (false, false) => return invalid("a quota needs a user, a client id or both"),
+        (true, true) => return invalid("a quota for an IP address cannot also name a user or a client id"),
+        _ => {}
+    }
+    for (entity_type, name) in entity.parts() {
+        let max =
+            if entity_type == "user" { limits::PRINCIPAL_BYTES_MAX } else { limits::CLIENT_ID_BYTES_MAX };
+        if name.as_str().is_some_and(|name| name.is_empty() || name.len() > max) {
+            return invalid(format!("the {entity_type} of a quota has 1 to {max} bytes"));
+        }
+    }
+    // Kafka also accepts host names that it can resolve. The controller resolves no names, so it checks only the characters.
+    let is_legal = |c: char| c.is_ascii_alphanumeric() || ".-_:%[]".contains(c);
+    match entity.ip.as_ref().and_then(QuotaName::as_str) {
+        Some(ip) if !ip.chars().all(is_legal) => {
+            invalid(format!("{ip:?} is not an IP address or a host name"))
+        }
+        _ => Ok(()),
+    }
+}
+
+fn check_key(entity: &QuotaEntity, key: &str) -> Result<()> {
+    let client_keys = QuotaKind::ALL.iter().map(|kind| kind.key()).chain(CLIENT_KEYS_WITHOUT_EFFECT);
+    let keys: Vec<_> = if entity.ip.is_some() { vec![IP_KEY] } else { client_keys.collect() };
+    if !keys.contains(&key) {
+        let key: String = key.chars().take(SHOWN_KEY_CHARS_MAX).collect();
+        return invalid(format!("{key:?} is not a quota of {entity}: expected {}", keys.join(", ")));
+    }
+    let user = entity.user.as_ref().and_then(QuotaName::as_str);
+    match QuotaKind::from_key(key) {
+        Some(QuotaKind::Partitions) if entity.client_id.is_some() => {
+            invalid(format!("{key} counts the topics of a user: set it without a client id"))
+        }
+        Some(QuotaKind::Connections) if user == Some(Acl::ADMINISTRATOR) => invalid(format!(
+            "{key} cannot be set for the built-in administrator, which must always be able to connect: give the application its own user"
+        )),
+        _ => Ok(()),
+    }
+}
+
+fn check_value(key: &str, value: f64) -> Result<()> {
+    if value.is_nan() || value <= 0.0 {
+        return invalid(format!("{key} = {value}: expected more than 0; to lift a quota, delete it"));
+    }
+    if CLIENT_KEYS_WITHOUT_EFFECT.contains(&key) {
+        return Ok(());
+    }
+    let max = if key == IP_KEY { i32::MAX.into() } else { i64::MAX };
+    if value > max as f64 || value.fract() > FRACTION_MAX {
+        return invalid(format!("{key} = {value}: expected a whole number of at most {max}"));
+    }
+    Ok(())
+}
+
+fn invalid<T>(why: impl Into<String>) -> Result<T> {
+    Err(Refusal::InvalidQuota { why: why.into() })
+}

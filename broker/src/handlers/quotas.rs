@@ -1,0 +1,53 @@
+//! Client quotas. As in Kafka, changing them needs AlterConfigs on the cluster, and listing them DescribeConfigs.
+
+use std::sync::Arc;
+
+use quire_engine::controller::quotas::Quotas;
+use quire_engine::controller::{Feature, Image, Request};
+use quire_protocol::quota::{self, QuotaChange};
+
+use super::access::{self, Operation, Resource};
+use super::caller::Caller;
+use super::topics;
+use crate::error::Result;
+
+/// Makes all changes, or none.
+pub(crate) async fn change(caller: &Caller, changes: Vec<QuotaChange>) -> Result<()> {
+    check_may_change(caller)?;
+    if !caller.context.metadata.supports(Feature::Quotas) {
+        // An older controller could not decode the request. No quota exists yet, so only a removal passes, and it changes nothing.
+        return validate(caller, changes);
+    }
+    topics::propose(&caller.context, Request::ChangeQuotas(changes.clone())).await?;
+    for QuotaChange { entity, set, unset, .. } in changes {
+        let set = quota::encode_values(&set);
+        tracing::info!(%entity, ?set, ?unset, by = caller.principal, "quota changed");
+    }
+    Ok(())
+}
+
+/// Returns the error that [`change`] would return, and changes nothing.
+pub(crate) fn validate(caller: &Caller, changes: Vec<QuotaChange>) -> Result<()> {
+    check_may_change(caller)?;
+    topics::decide_on_copy(&caller.context, Request::ChangeQuotas(changes)).map(drop)
+}
+
+pub(crate) fn list(caller: &Caller) -> Result<Arc<Quotas>> {
+    check_may_list(caller).map(|()| Arc::clone(caller.image().quotas()))
+}
+
+/// Returns the metadata to a caller that may see the quotas of this user. Every client may see its own.
+pub(crate) fn image_for(caller: &Caller, user: &str) -> Result<Arc<Image>> {
+    if user != caller.principal {
+        check_may_list(caller)?;
+    }
+    Ok(caller.image())
+}
+
+pub(crate) fn check_may_change(caller: &Caller) -> Result<()> {
+    access::authorize(caller, Operation::AlterConfigs, Resource::Cluster)
+}
+
+fn check_may_list(caller: &Caller) -> Result<()> {
+    access::require_grant(caller, Operation::DescribeConfigs, Resource::Cluster)
+}
