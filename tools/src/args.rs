@@ -79,6 +79,9 @@ pub enum Command {
     /// who may do what
     #[command(subcommand)]
     Acl(acl::AclCommand),
+    /// set, list, show, delete: limit users and client ids
+    #[command(subcommand)]
+    Quota(crate::quota::QuotaCommand),
     /// client-config, check: connect Kafka's clients
     #[command(subcommand)]
     Kafka(crate::kafka::KafkaCommand),

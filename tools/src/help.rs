@@ -27,6 +27,7 @@ const COMMAND_GROUPS: &[(&str, &[&str])] = &[
             "health",
             "user",
             "acl",
+            "quota",
             "kafka",
             "completions",
             "man-pages",

@@ -32,6 +32,7 @@ pub mod man_pages;
 pub mod ping;
 pub mod produce;
 pub mod profile;
+pub mod quota;
 pub mod replay;
 pub mod topic;
 pub mod user;
@@ -81,6 +82,7 @@ async fn dispatch(choice: &ClusterChoice, command: Command) -> Result<Exit, Fail
         Command::User(command) => user::run(choice, &command).await,
         Command::Kafka(command) => kafka::run(choice, &command).await,
         Command::Acl(command) => acl::run(choice, &command).await,
+        Command::Quota(command) => quota::run(choice, &command).await,
         Command::Topic(command) => topic::run(choice, &command).await,
         Command::Group(command) => group::run(choice, &command).await,
         Command::Produce(args) => produce::run(choice, &args).await,

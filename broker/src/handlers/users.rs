@@ -90,11 +90,6 @@ pub(crate) fn authorize_credential_change(caller: &Caller) -> Result<()> {
     ))
 }
 
-/// Checks that the caller may see the quotas of users, of which there are none.
-pub(crate) fn authorize_describe_quotas(caller: &Caller) -> Result<()> {
-    access::require_grant(caller, Operation::DescribeConfigs, Resource::Cluster)
-}
-
 /// Invalidates a user's certificates and password.
 pub(crate) async fn revoke(caller: &Caller, name: &str) -> Result<()> {
     update_user(caller, name, UserChange::Revoke(new_certificate_series()), "user revoked").await

@@ -108,7 +108,7 @@ impl Admin {
     }
 }
 
-fn explain_unsupported(error: Error, connection: &Connection, feature: &str) -> Error {
+pub(super) fn explain_unsupported(error: Error, connection: &Connection, feature: &str) -> Error {
     match error {
         Error::Broker { code: ErrorCode::InvalidRequest, message, .. }
             if message.contains(UNKNOWN_REQUEST_TEXT) =>

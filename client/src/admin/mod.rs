@@ -19,6 +19,7 @@ mod each_broker;
 mod elections;
 mod groups;
 mod logs;
+mod quotas;
 mod reports;
 mod trim;
 mod users;
@@ -36,6 +37,7 @@ pub use cluster::{
     Acl, AclOperation, BrokerState, BrokerStatus, ClusterReport, ClusterStatus, PartitionMove,
     SuspectReplica, UnwritableBroker, WrongClock,
 };
+pub use quotas::{AppliedQuota, AppliedQuotas, QuotaEntry};
 pub use reports::{BrokerDetails, BrokerLoad, FeatureLevel, Finding, InSyncCheck, RebalancePlan};
 
 pub use users::{Authority, User};

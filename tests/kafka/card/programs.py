@@ -3,7 +3,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from harness.quire import Quire
-from programs import builds, capturing, counting, describing, invoicing, mirroring, permitting
+from programs import builds, capturing, counting, describing, invoicing, mirroring, permitting, quotas
 from tools import operators
 
 from . import clients, logins
@@ -60,6 +60,13 @@ PROGRAMS = [
         "adds, lists and removes entries together with `quire acl`; on the cluster, they let a consumer read but not reset",
         permitting.tool,
         permitting.manage,
+    ),
+    Program(
+        "kafka-quotas",
+        "kafka-configs of Kafka 4.4.0",
+        "sets, lists and removes client quotas together with `quire quota`",
+        quotas.tool,
+        quotas.manage,
     ),
     Program("quix", "Quix Streams 3.28.1 on librdkafka 2.12", COUNTS, builds.quix, counting.count),
     Program("faststream", "FastStream 0.7.8 on librdkafka 2.16", INVOICES, builds.faststream, invoicing.invoice),

@@ -10,14 +10,28 @@ from harness.quire import Dev, Standalone
 
 from .connection import offered
 from .dialogue import Dialogue
-from .scripts import acls, batches, consumer_groups, descriptions, groups, logins, odd, operators, records, settings, topics, users
+from .scripts import (
+    acls,
+    batches,
+    consumer_groups,
+    descriptions,
+    groups,
+    logins,
+    odd,
+    operators,
+    quotas,
+    records,
+    settings,
+    topics,
+    users,
+)
 from .shapes import UNLISTED
 
 SCRIPTS = topics.SCRIPTS + settings.SCRIPTS + records.SCRIPTS + groups.SCRIPTS + batches.SCRIPTS
 SCRIPTS += consumer_groups.SCRIPTS
 SCRIPTS += odd.SCRIPTS + logins.SCRIPTS + users.SCRIPTS
 SCRIPTS += operators.SCRIPTS + descriptions.SCRIPTS
-SCRIPTS += acls.SCRIPTS
+SCRIPTS += acls.SCRIPTS + quotas.SCRIPTS
 # Lets Kafka store ACLs. The scripts' client may do everything, as with `quire dev`.
 WITH_ACLS = """
 authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer

@@ -269,6 +269,11 @@ fn every_command_of_the_security_page_works() -> Result<()> {
 }
 
 #[test]
+fn every_command_of_the_quotas_page_works() -> Result<()> {
+    run_page_commands("docs/quotas.md")
+}
+
+#[test]
 fn the_commands_for_kafkas_clients_work() -> Result<()> {
     run_page_commands("docs/kafka-clients.md")
 }

@@ -28,6 +28,7 @@ Operations
   health       check that the broker on this machine is ready
   user         who may log in
   acl          who may do what
+  quota        set, list, show, delete: limit users and client ids
   kafka        client-config, check: connect Kafka's clients
   completions  print completions for a shell
   man-pages    write a manual page for each command

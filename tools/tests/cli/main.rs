@@ -24,6 +24,7 @@ mod logs;
 mod operations;
 mod outages;
 mod profiles;
+mod quotas;
 mod records;
 mod recover;
 mod replay;

@@ -17,7 +17,7 @@ use quire_protocol::acl::{AclBinding, Operation, PatternType, PermissionType, Re
 use quire_protocol::{ErrorCode, limits};
 
 use super::client::Client;
-use super::errors::{self, Failure};
+use super::errors::{self, Failure, SharedFailure};
 use super::metadata::str_bytes;
 use crate::error::RequestError;
 use crate::handlers::acl;
@@ -192,17 +192,6 @@ fn to_failure(error: RequestError) -> Failure {
     match error.code {
         ErrorCode::NotAuthorized => Failure::new(errors::CLUSTER_AUTHORIZATION_FAILED, error.message),
         _ => error.into(),
-    }
-}
-
-/// The outcome of a whole request, which each of its results repeats.
-struct SharedFailure(Option<Failure>);
-
-impl SharedFailure {
-    /// Only the first result gets the message, or a request of short filters would cause a long response.
-    fn code_and_message(&mut self) -> (i16, Option<StrBytes>) {
-        let Some(Failure { error_code, message }) = &mut self.0 else { return (errors::NONE, None) };
-        (*error_code, Some(std::mem::take(message)).filter(|text| !text.is_empty()).map(Into::into))
     }
 }
 

@@ -10,9 +10,9 @@ use super::frames::{CloseReason, Request};
 use super::outcomes::{ErrorCodes, HasErrors};
 use super::schema::{self, Schema};
 use super::{
-    acls, classic_group, configs, consumer_group, delete_records, elections, epochs, fetch, group_admin,
-    groups, isolation, offset_commit, offsets, producers, quorum, reassignments, replicas, sasl, schemas,
-    topic_partitions, topics, users, versions,
+    acls, classic_group, client_quotas, configs, consumer_group, delete_records, elections, epochs, fetch,
+    group_admin, groups, isolation, offset_commit, offsets, producers, quorum, reassignments, replicas, sasl,
+    schemas, topic_partitions, topics, users, versions,
 };
 use crate::budget::Reservation;
 use crate::handlers::reading::ColdRead;
@@ -64,6 +64,7 @@ const ALTER_PARTITION_REASSIGNMENTS: i16 = 45;
 const LIST_PARTITION_REASSIGNMENTS: i16 = 46;
 const OFFSET_DELETE: i16 = 47;
 const DESCRIBE_CLIENT_QUOTAS: i16 = 48;
+const ALTER_CLIENT_QUOTAS: i16 = 49;
 const DESCRIBE_USER_SCRAM_CREDENTIALS: i16 = 50;
 const ALTER_USER_SCRAM_CREDENTIALS: i16 = 51;
 const DESCRIBE_QUORUM: i16 = 55;
@@ -128,6 +129,7 @@ pub(super) static APIS: &[Api] = &[
     ),
     api(OFFSET_DELETE, "OffsetDelete", 0, 0, &schemas::OFFSET_DELETE),
     api(DESCRIBE_CLIENT_QUOTAS, "DescribeClientQuotas", 0, 1, &schemas::DESCRIBE_CLIENT_QUOTAS),
+    api(ALTER_CLIENT_QUOTAS, "AlterClientQuotas", 0, 1, &schemas::ALTER_CLIENT_QUOTAS),
     api(
         DESCRIBE_USER_SCRAM_CREDENTIALS,
         "DescribeUserScramCredentials",
@@ -290,7 +292,8 @@ async fn dispatch<'a>(client: &'a Client, request: &mut Request) -> Result<Encod
         ALTER_USER_SCRAM_CREDENTIALS => {
             head.encode(&users::alter_credentials(client, decode(request)?).await)
         }
-        DESCRIBE_CLIENT_QUOTAS => head.encode(&users::describe_quotas(client, &decode(request)?)),
+        DESCRIBE_CLIENT_QUOTAS => head.encode(&client_quotas::describe(client, decode(request)?)),
+        ALTER_CLIENT_QUOTAS => head.encode(&client_quotas::alter(client, decode(request)?).await),
         METADATA => head.encode(&isolation::metadata(client, decode(request)?, head.version).await),
         DESCRIBE_CLUSTER => head.encode(&isolation::describe_cluster(client, &decode(request)?)),
         DESCRIBE_QUORUM => head.encode(&quorum::describe(client, decode(request)?, head.version).await),

@@ -21,6 +21,7 @@ mod addresses;
 mod api;
 mod classic_group;
 mod client;
+mod client_quotas;
 mod concurrently;
 mod configs;
 mod connection;

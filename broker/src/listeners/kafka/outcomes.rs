@@ -51,6 +51,7 @@ macro_rules! error_codes {
 }
 
 error_codes! {
+    AlterClientQuotasResponse [entries];
     AlterConfigsResponse [responses];
     AlterPartitionReassignmentsResponse [] [responses partitions];
     AlterUserScramCredentialsResponse [results];

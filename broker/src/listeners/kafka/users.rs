@@ -1,5 +1,4 @@
-//! DescribeUserScramCredentials and AlterUserScramCredentials, on the users of `quire user`; and DescribeClientQuotas, which tools
-//! send along with them.
+//! DescribeUserScramCredentials and AlterUserScramCredentials, on the users of `quire user`.
 
 use std::collections::BTreeMap;
 
@@ -11,8 +10,8 @@ use kafka_protocol::messages::describe_user_scram_credentials_response::{
     CredentialInfo, DescribeUserScramCredentialsResult,
 };
 use kafka_protocol::messages::{
-    AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse, DescribeClientQuotasRequest,
-    DescribeClientQuotasResponse, DescribeUserScramCredentialsRequest, DescribeUserScramCredentialsResponse,
+    AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse, DescribeUserScramCredentialsRequest,
+    DescribeUserScramCredentialsResponse,
 };
 use kafka_protocol::protocol::StrBytes;
 use quire_engine::controller::logins::{Password, ScramMechanism};
@@ -104,20 +103,6 @@ pub(super) async fn alter_credentials(
         result(name, Failure::code_and_message(failure))
     });
     response.with_results(results.await)
-}
-
-/// Quire has no quotas, so no filter matches one.
-pub(super) fn describe_quotas(
-    client: &Client,
-    _: &DescribeClientQuotasRequest,
-) -> DescribeClientQuotasResponse {
-    let failure = users::authorize_describe_quotas(&client.caller).err().map(cluster_failure);
-    let entries = failure.is_none().then(Vec::new);
-    let (code, message) = Failure::code_and_message(failure);
-    DescribeClientQuotasResponse::default()
-        .with_error_code(code)
-        .with_error_message(message)
-        .with_entries(entries)
 }
 
 fn described(name: StrBytes, password: Result<&Password, Failure>) -> DescribeUserScramCredentialsResult {

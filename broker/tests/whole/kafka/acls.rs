@@ -26,13 +26,13 @@ use super::{Client, str_bytes, topic_name};
 use crate::support::{RawClient, TIMEOUT, TestBroker};
 
 /// A broker with a topic, whose Kafka clients are `anonymous`, and its native administrator.
-struct Setup {
-    broker: TestBroker,
+pub(super) struct Setup {
+    pub(super) broker: TestBroker,
     admin: RawClient,
 }
 
 impl Setup {
-    async fn start() -> Result<Setup> {
+    pub(super) async fn start() -> Result<Setup> {
         let dir = tempfile::tempdir()?;
         let (mut config, free) = (Config::new(dir.path()), "127.0.0.1:0".parse()?);
         (config.network.listen, config.cluster.peer_listen, config.admin_listen) = (free, free, None);
@@ -43,7 +43,7 @@ impl Setup {
         Ok(Setup { broker, admin })
     }
 
-    async fn change(&self, entry: &AclBinding, remove: bool) -> Result<()> {
+    pub(super) async fn change(&self, entry: &AclBinding, remove: bool) -> Result<()> {
         let request = ChangeAclBindingsRequest { bindings: vec![entry.into()], remove };
         let response = self.admin.rpc(request::Body::ChangeAclBindings(request)).await?;
         anyhow::ensure!(matches!(response, response::Body::ChangeAclBindings(_)), "{response:?}");

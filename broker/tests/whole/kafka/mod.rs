@@ -2,6 +2,7 @@
 
 mod acls;
 mod batches;
+mod client_quotas;
 mod cluster;
 mod configs;
 mod consumer_groups;

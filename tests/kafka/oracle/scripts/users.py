@@ -1,4 +1,4 @@
-"""SCRAM credentials, and the quotas that tools describe along with them."""
+"""SCRAM credentials."""
 from typing import Any
 
 from ..dialogue import Dialogue
@@ -42,10 +42,4 @@ def scram_credentials(talk: Dialogue) -> None:
         talk.ask("AlterUserScramCredentials", None, Deletions=[dict(Name=name, Mechanism=2)])
 
 
-def no_quotas(talk: Dialogue) -> None:
-    talk.ask("DescribeClientQuotas", "all", Components=[])
-    talk.ask("DescribeClientQuotas", "one user", Components=[dict(EntityType="user", MatchType=0, Match="user")], Strict=True)
-    talk.ask("DescribeClientQuotas", "any client", Components=[dict(EntityType="client-id", MatchType=2, Match=None)])
-
-
-SCRIPTS = [scram_credentials, no_quotas]
+SCRIPTS = [scram_credentials]

@@ -5,6 +5,7 @@ mod copies;
 mod election;
 mod features;
 mod membership;
+mod quotas;
 mod rebalance_plans;
 mod recovery;
 mod relieved;

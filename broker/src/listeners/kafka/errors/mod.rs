@@ -113,6 +113,17 @@ impl From<RequestError> for Failure {
     }
 }
 
+/// The outcome of a whole request, which each of its results repeats.
+pub(super) struct SharedFailure(pub(super) Option<Failure>);
+
+impl SharedFailure {
+    /// Only the first result gets the message, or a request of short elements would cause a long response.
+    pub(super) fn code_and_message(&mut self) -> (i16, Option<StrBytes>) {
+        let Some(Failure { error_code, message }) = &mut self.0 else { return (NONE, None) };
+        (*error_code, Some(std::mem::take(message)).filter(|text| !text.is_empty()).map(Into::into))
+    }
+}
+
 /// Pairs each change with its key, in request order. A key that occurs more than once yields one error.
 pub(super) fn reject_duplicates<T, K: Ord>(
     changes: Vec<T>,

@@ -5,6 +5,7 @@ mod cluster;
 mod descriptions;
 mod groups;
 mod operators;
+mod quotas;
 mod records;
 #[cfg(test)]
 mod tests;
@@ -16,6 +17,7 @@ pub(super) use cluster::*;
 pub(super) use descriptions::*;
 pub(super) use groups::*;
 pub(super) use operators::*;
+pub(super) use quotas::*;
 pub(super) use records::*;
 pub(super) use tools::*;
 pub(super) use users::*;

@@ -3,17 +3,9 @@
 use kafka_protocol::messages::alter_user_scram_credentials_request::{
     ScramCredentialDeletion, ScramCredentialUpsertion,
 };
-use kafka_protocol::messages::describe_client_quotas_request::ComponentData;
 use kafka_protocol::messages::describe_user_scram_credentials_request::UserName;
 
 use super::super::schema::{Field, Kind, Schema, bytes, int8, int32, list, text};
-
-static COMPONENT_DATA: &[Field] = &[text("entity_type"), int8("match_type"), text("match").nullable_from(0)];
-/// The fields of Kafka's DescribeClientQuotas request, versions 0-1.
-pub(crate) static DESCRIBE_CLIENT_QUOTAS: Schema = Schema {
-    flexible_from: 1,
-    fields: &[list::<ComponentData>("components", &Kind::Struct(COMPONENT_DATA)), int8("strict")],
-};
 
 static USER_NAME: &[Field] = &[text("name")];
 /// The fields of Kafka's DescribeUserScramCredentials request, version 0.

@@ -70,6 +70,7 @@ fn round_trip_for(api: &Api) -> RoundTrip {
         "SaslHandshake" => round_trip::<SaslHandshakeRequest>,
         "SaslAuthenticate" => round_trip::<SaslAuthenticateRequest>,
         "DescribeClientQuotas" => round_trip::<DescribeClientQuotasRequest>,
+        "AlterClientQuotas" => round_trip::<AlterClientQuotasRequest>,
         "DescribeUserScramCredentials" => round_trip::<DescribeUserScramCredentialsRequest>,
         "AlterUserScramCredentials" => round_trip::<AlterUserScramCredentialsRequest>,
         "DescribeAcls" => round_trip::<DescribeAclsRequest>,

@@ -1,0 +1,101 @@
+//! Client quotas: sets them, lists them, and finds those that apply to a client.
+
+use std::collections::BTreeMap;
+
+use quire_protocol::quota::{self, QuotaChange, QuotaEntity, QuotaKind, QuotaValues};
+use quire_protocol::rpc::control::{self, request, response};
+
+use super::acls::explain_unsupported;
+use super::{Admin, unexpected_response};
+use crate::error::Error;
+
+/// Like `ask!`, but names the cause if the broker is too old for quotas.
+macro_rules! ask_about_quotas {
+    ($admin:expr, $what:literal, $kind:ident, $request:expr) => {{
+        let connection = $admin.client.brokers().any_connection().await?;
+        match connection.rpc($what, request::Body::$kind($request)).await {
+            Ok(response::Body::$kind(answer)) => answer,
+            Ok(_) => return Err(unexpected_response(&connection, $what)),
+            Err(error) => return Err(explain_unsupported(error, &connection, "quotas")),
+        }
+    }};
+}
+
+/// The quotas that are set for one entity.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct QuotaEntry {
+    /// The entity.
+    pub entity: QuotaEntity,
+    /// The values by key, including those without effect that Kafka's tools have set.
+    pub values: QuotaValues,
+}
+
+/// The quotas that apply to one client.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct AppliedQuotas {
+    /// The client's user.
+    pub user: String,
+    /// Kinds that are missing have no limit.
+    pub quotas: BTreeMap<QuotaKind, AppliedQuota>,
+    /// The partitions of the topics that the user has created.
+    pub partitions: u64,
+}
+
+/// A client's limit, and the entry that it comes from.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct AppliedQuota {
+    /// Bytes per second, or a count.
+    pub limit: u64,
+    /// The most specific entity that has this kind of quota for the client.
+    pub entity: QuotaEntity,
+}
+
+impl QuotaEntry {
+    /// Returns the entry's limit of this kind, if it has one.
+    pub fn limit(&self, kind: QuotaKind) -> Option<u64> {
+        self.values.get(kind.key()).map(|value| value.limit())
+    }
+}
+
+impl Admin {
+    /// Sets and removes quotas of one entity. The first quota raises the cluster's feature level to 2.
+    ///
+    /// # Errors
+    /// If the client may not alter the cluster's settings, the change is invalid, a broker is too old, or the request fails.
+    pub async fn alter_quota(&self, change: &QuotaChange) -> Result<(), Error> {
+        ask_about_quotas!(self, "alter quota", ChangeQuota, change.into());
+        Ok(())
+    }
+
+    /// Lists all quotas, ordered by user and then by client id.
+    ///
+    /// # Errors
+    /// If the client has no permission to describe the cluster's settings, the broker is too old, or the request fails.
+    pub async fn list_quotas(&self) -> Result<Vec<QuotaEntry>, Error> {
+        let answer = ask_about_quotas!(self, "list quotas", ListQuotas, control::ListQuotasRequest {});
+        let entries = answer.entries.into_iter().map(|entry| QuotaEntry {
+            entity: entry.entity.unwrap_or_default().into(),
+            values: quota::decode_values(entry.values),
+        });
+        Ok(entries.collect())
+    }
+
+    /// Returns the quotas that apply to a client of `user` with this client id. `None` is this client's own user.
+    ///
+    /// # Errors
+    /// If the client asks about another user and may not list quotas, the broker is too old, or the request fails.
+    pub async fn applied_quotas(&self, user: Option<&str>, client_id: &str) -> Result<AppliedQuotas, Error> {
+        let request =
+            control::ResolveQuotasRequest { user: user.map(str::to_owned), client_id: client_id.to_owned() };
+        let answer = ask_about_quotas!(self, "find quotas", ResolveQuotas, request);
+        // Skips kinds that this version does not know.
+        let quotas = answer.quotas.into_iter().filter_map(|quota| {
+            let applied = AppliedQuota { limit: quota.limit, entity: quota.entity?.into() };
+            Some((QuotaKind::from_key(&quota.key)?, applied))
+        });
+        Ok(AppliedQuotas { user: answer.user, quotas: quotas.collect(), partitions: answer.partitions })
+    }
+}

@@ -1,0 +1,77 @@
+//! `quire quota`, and the quota on partitions as the command line reports it.
+
+use serde_json::json;
+
+use crate::support::{Dev, Home, path, words};
+
+#[test]
+fn quotas_are_set_listed_shown_and_deleted() {
+    let dev = Dev::with_topic("flights");
+    let home = &dev.home;
+    let run = |line: &str| home.stdout(&words(line));
+    assert_eq!(run("quota list"), "");
+    run("quota set --default-user --produce 1MB --connections 20");
+    run("quota set --user billing --produce 10MiB/s");
+    assert!(run("quota set --user billing --consume 2KiB").contains("10.0 MiB/s"), "other quotas stay");
+    run("quota set --user billing --client-id backfill --consume 1KiB");
+    let listed = home.json(&words("quota list --json"));
+    let default = json!({
+        "entity": {"user": null}, "produce": 1_000_000, "consume": null, "connections": 20, "partitions": null, "without_effect": {}
+    });
+    assert_eq!((listed.len(), &listed[0]), (3, &default));
+
+    let shown = home.json(&words("quota show --user billing --client-id backfill --json"));
+    let shown: Vec<_> = shown.iter().map(|one| json!([one["quota"], one["limit"], one["entity"]])).collect();
+    let expected = [
+        json!(["produce", 10 << 20, {"user": "billing"}]),
+        json!(["consume", 1024, {"user": "billing", "client-id": "backfill"}]),
+        json!(["connections", 20, {"user": null}]),
+        json!(["partitions", null, null]),
+    ];
+    assert_eq!(shown, expected);
+
+    assert_eq!(run("quota delete --user billing produce"), "deleted for user \"billing\": produce\n");
+    assert!(home.expect_failure(&words("quota delete --user billing produce"), 1).contains("no such quota"));
+    assert_eq!(home.json(&words("quota delete --user billing --json"))[0]["deleted"], json!(["consume"]));
+    assert_eq!(home.json(&words("quota list --json")).len(), 2);
+    assert!(
+        home.expect_failure(&words("quota set --user admin --connections 1"), 1).contains("administrator")
+    );
+}
+
+#[test]
+fn a_user_sees_only_its_own_quotas_and_cannot_exceed_its_partitions() {
+    let dev = Dev::with_topic("flights");
+    let (home, profile) = (&dev.home, dev.home.file("billing.toml", ""));
+    home.stdout(&words(&format!("user create billing --may manage:b --out {}", path(&profile))));
+    let billing =
+        |line: &str, code| home.output(&words(&format!("{line} --profile {}", path(&profile))), code);
+    billing("topic create before --partitions 2", 0);
+    home.stdout(&words("quota set --default-user --partitions 3"));
+    for line in ["topic create big --partitions 2", "topic alter before --partitions 4"] {
+        let (_, error) = billing(line, 1);
+        assert!(error.contains("quota of 3 partitions, and its topics have 2"), "{error}");
+    }
+    billing("topic create bit --partitions 1", 0);
+    let (shown, _) = billing("quota show", 0);
+    assert!(shown.contains("default user") && shown.contains("3 in use"), "{shown}");
+    for line in ["quota list", "quota show --user other", "quota set --user billing --partitions 9"] {
+        billing(line, 4);
+    }
+    home.stdout(&words("topic create of-admin --partitions 4"));
+}
+
+#[test]
+fn a_quota_needs_an_entity_and_a_limit_above_zero() {
+    for line in [
+        "quota set --produce 1MiB",
+        "quota set --user billing",
+        "quota set --user billing --produce 0",
+        "quota set --user billing --consume fast",
+        "quota set --user billing --default-user --connections 1",
+        "quota set --user billing --client-id app --partitions 1",
+        "quota delete",
+    ] {
+        assert!(Home::new().expect_failure(&words(line), 2).contains("--help"), "{line}");
+    }
+}
