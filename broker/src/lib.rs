@@ -36,6 +36,7 @@ pub mod traces;
 #[doc(hidden)]
 pub mod whole_file;
 
+mod audit;
 mod budget;
 mod clock;
 mod cluster;

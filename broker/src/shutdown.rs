@@ -135,6 +135,7 @@ mod tests {
             closing_message,
             closing_message,
             closing_message,
+            closing_message,
         ] {
             let time = wait(budget);
             budget.started -= time;

@@ -27,14 +27,17 @@ pub mod window;
 /// The internal topic that stores groups and their offsets.
 pub const OFFSETS_TOPIC: &str = "__consumer_offsets";
 
+/// The internal topic that stores the audit log.
+pub const AUDIT_TOPIC: &str = "__audit";
+
 /// The name prefix of every certificate authority that a cluster creates.
 pub const AUTHORITY_NAME: &str = "Quire authority";
 
 /// Returns whether only brokers may write to this topic. Other names may start with two underscores too,
 /// because programs written for Kafka use such topics.
 pub fn is_internal_topic(name: &str) -> bool {
-    // The second name is reserved.
-    matches!(name, OFFSETS_TOPIC | "__transaction_state")
+    // The last name is reserved.
+    matches!(name, OFFSETS_TOPIC | AUDIT_TOPIC | "__transaction_state")
 }
 
 pub use error_code::ErrorCode;

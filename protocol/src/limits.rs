@@ -311,6 +311,10 @@ pub const OAUTH_REQUEST_BYTES_MAX: usize = 32 * 1024;
 pub const OAUTH_KEY_SET_BYTES_MAX: usize = 1024 * 1024;
 /// A client with an OAuth token authenticates again at least this often.
 pub const OAUTH_SESSION_TIME_MAX: Duration = Duration::from_secs(24 * 3600);
+/// The `retention.ms` with which the audit topic is created.
+pub const AUDIT_RETENTION_DEFAULT: Duration = Duration::from_secs(90 * 24 * 3600);
+/// The lowest `retention.ms` of the audit topic.
+pub const AUDIT_RETENTION_MIN: Duration = Duration::from_secs(7 * 24 * 3600);
 /// A user's last-seen time is recorded at most this often.
 pub const USER_SEEN_INTERVAL: Duration = Duration::from_secs(3600);
 /// Warnings start this long before a certificate expires.

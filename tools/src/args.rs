@@ -82,6 +82,8 @@ pub enum Command {
     /// set, list, show, delete: limit users and client ids
     #[command(subcommand)]
     Quota(crate::quota::QuotaCommand),
+    /// who did what: changes, logins and refusals
+    Audit(crate::audit::AuditArgs),
     /// client-config, check: connect Kafka's clients
     #[command(subcommand)]
     Kafka(crate::kafka::KafkaCommand),

@@ -5,6 +5,7 @@
 //! `controller/raft/active`. All of it runs on a separate runtime, so that data traffic cannot delay it.
 
 pub(crate) mod announcing;
+mod audit;
 mod bootstrap;
 mod broken_links;
 pub(crate) mod certificates;

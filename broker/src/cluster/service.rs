@@ -23,7 +23,7 @@ use super::elections::LocalSurveys;
 use super::heartbeat::HeartbeatHandle;
 use super::join::admit::{JoinStore, RedeemError, check_host_names};
 use super::peers::PeerService;
-use super::usage;
+use super::{audit, usage};
 use crate::clock::Clock;
 use crate::config::HostPort;
 use crate::controller::raft::{Heartbeat, HeartbeatOutcome, RaftMetadata};
@@ -98,6 +98,9 @@ impl PeerService for Service {
                 let (surveys, image) = (Arc::clone(&self.surveys), self.metadata.image());
                 let partitions = self.partitions.get().cloned();
                 async move { surveys.respond(&image, partitions, survey).await }.boxed()
+            }
+            request::Body::Audit(request) => {
+                audit::respond(self.metadata.clone(), self.partitions.get().cloned(), request).boxed()
             }
             request::Body::Hello(_) => {
                 let failure = Failure::new(ErrorCode::InvalidRequest, "hello was already sent");

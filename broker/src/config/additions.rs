@@ -28,6 +28,8 @@ pub struct Additions {
     pub kafka: KafkaConfig,
     /// The issuer of the tokens that Kafka clients may log in with.
     pub(crate) oauth: Option<OAuthConfig>,
+    /// Whether the broker records changes, logins and refusals in the topic `__audit`.
+    pub is_audit_enabled: bool,
     /// New addresses of brokers that moved while the whole cluster was down.
     pub moved_peers: Vec<(BrokerId, HostPort)>,
     /// Addresses to try when other brokers are unreachable at their known ones.
@@ -92,6 +94,7 @@ impl Default for Additions {
             clock_offset_max: limits::CLOCK_OFFSET_MAX_DEFAULT,
             kafka: KafkaConfig::default(),
             oauth: None,
+            is_audit_enabled: false,
             moved_peers: Vec::new(),
             peers: Vec::new(),
             round_trip_max: limits::ROUND_TRIP_MAX_DEFAULT,

@@ -30,6 +30,13 @@ pub(super) struct Config {
     pub(super) cluster: Cluster,
     pub(super) kafka: Kafka,
     pub(super) oauth: OAuth,
+    pub(super) audit: Audit,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct Audit {
+    pub(super) enabled: bool,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -171,7 +178,7 @@ const REPLICA_LAG_MS_MAX: u64 = 3_600_000;
 impl Config {
     /// Checks every value against its range.
     pub(super) fn check(self) -> Result<super::Config, ConfigError> {
-        let Config { broker, network, tls, admin, memory, cluster, kafka, oauth } = self;
+        let Config { broker, network, tls, admin, memory, cluster, kafka, oauth, audit } = self;
         if broker.data_dir.as_os_str().is_empty() {
             return Err(invalid_value("broker.data_dir", "", "a directory"));
         }
@@ -223,6 +230,7 @@ impl Config {
                 .collect::<Result<_, _>>()?,
             kafka: kafka.check()?,
             oauth: oauth.check()?,
+            is_audit_enabled: audit.enabled,
             ..Additions::default()
         };
         Ok(super::Config {

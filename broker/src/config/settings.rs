@@ -25,6 +25,7 @@ pub(crate) struct Settings {
     pub(crate) cluster: ClusterSettings,
     pub(crate) kafka: KafkaConfig,
     pub(crate) oauth: Option<OAuthConfig>,
+    pub(crate) is_audit_enabled: bool,
 }
 
 #[derive(Debug)]
@@ -90,6 +91,7 @@ impl Settings {
             external_tls,
             kafka,
             oauth,
+            is_audit_enabled,
             moved_peers,
             peers,
             round_trip_max,
@@ -152,6 +154,7 @@ impl Settings {
             },
             kafka,
             oauth,
+            is_audit_enabled,
         }
     }
 

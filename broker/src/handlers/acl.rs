@@ -9,20 +9,21 @@ use quire_protocol::ErrorCode;
 use quire_protocol::acl::AclBinding;
 
 use super::access::{self, Operation, Resource};
+use super::audit;
 use super::caller::Caller;
 use crate::error::{RequestError, Result};
 use crate::metadata_log::ProposeError;
 
 pub(crate) async fn add(caller: &Caller, acl: Acl) -> Result<()> {
     check_may_change(caller)?;
-    caller.context.metadata.propose(Request::AddAcl(acl.clone())).await?;
+    audit::propose(caller, Request::AddAcl(acl.clone())).await?;
     tracing::info!(acl.principal, ?acl.operation, acl.prefix, by = caller.principal, "permission added");
     Ok(())
 }
 
 pub(crate) async fn remove(caller: &Caller, acl: Acl) -> Result<()> {
     check_may_change(caller)?;
-    caller.context.metadata.propose(Request::RemoveAcl(acl.clone())).await?;
+    audit::propose(caller, Request::RemoveAcl(acl.clone())).await?;
     tracing::info!(acl.principal, ?acl.operation, acl.prefix, by = caller.principal, "permission removed");
     Ok(())
 }
@@ -111,7 +112,7 @@ async fn propose(caller: &Caller, change: AclChange) -> Result<(), ProposeError>
     if change == AclChange::default() {
         return Ok(());
     }
-    caller.context.metadata.propose(Request::ChangeAcls(change.clone())).await?;
+    audit::propose(caller, Request::ChangeAcls(change.clone())).await?;
     let by = &caller.principal;
     change.add.iter().for_each(|entry| tracing::info!(?entry, by, "permission added"));
     change.remove.iter().for_each(|entry| tracing::info!(?entry, by, "permission removed"));

@@ -5,8 +5,10 @@ use std::sync::Arc;
 use quire_protocol::Timestamp;
 
 use super::access::{self, Operation, Resource};
+use super::audit::PendingChange;
 use super::caller::Caller;
 use super::login::PROPAGATION_TIME;
+use crate::audit::Event;
 use crate::error::RequestError;
 use crate::tls::renewal::Step;
 
@@ -44,7 +46,13 @@ pub(crate) fn describe(caller: &Caller) -> Result<AuthorityStatus, RequestError>
 /// every broker has applied the step or is fenced before the next step.
 pub(crate) async fn rotate(caller: &Caller, step: Step) -> Result<(), RequestError> {
     access::authorize(caller, Operation::Alter, Resource::Cluster)?;
-    caller.context.certificates.rotate_authority(step).await?;
+    let name = match step {
+        Step::Begin => "begin",
+        Step::Switch => "switch",
+        Step::End => "end",
+    };
+    let change = PendingChange::begin(caller, || Event::change("authority.rotate").detail("step", name));
+    change.finish(caller.context.certificates.rotate_authority(step).await)?;
     tokio::time::sleep(PROPAGATION_TIME + caller.context.settings.cluster.session.min(10 * PROPAGATION_TIME))
         .await;
     Ok(())

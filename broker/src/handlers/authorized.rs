@@ -11,9 +11,12 @@ use std::marker::PhantomData;
 use std::sync::Arc;
 
 use quire_protocol::topic_config::TopicConfig;
-use quire_protocol::{LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition, is_internal_topic};
+use quire_protocol::{
+    LeaderEpoch, OFFSETS_TOPIC, Offset, PartitionIndex, TopicId, TopicPartition, is_internal_topic,
+};
 
 use super::access::{self, Operation, Resource};
+use super::audit::record_refusal;
 use super::caller::Caller;
 use crate::error::Result;
 use crate::shard::PartitionHandle;
@@ -64,7 +67,7 @@ pub(crate) enum TopicDenial {
 pub(crate) struct AuthorizedTopic<'a, P> {
     caller: &'a Caller,
     id: TopicId,
-    pub(crate) is_internal: bool,
+    pub(crate) is_offsets_topic: bool,
     purpose: PhantomData<P>,
 }
 
@@ -90,13 +93,15 @@ impl<'a, P: AuthorizedOperation> AuthorizedTopic<'a, P> {
             }
         };
         if !access::is_allowed(&image, &caller.principal, P::OPERATION, Resource::Topic(name)) {
+            record_refusal(caller, P::OPERATION, Resource::Topic(name));
             return Err(TopicDenial::NotAuthorized);
         }
-        let (id, is_internal) = (found.ok_or(TopicDenial::UnknownName)?.id, is_internal_topic(name));
-        if is_internal && P::OPERATION == Operation::Write {
+        let id = found.ok_or(TopicDenial::UnknownName)?.id;
+        if P::OPERATION == Operation::Write && is_internal_topic(name) {
+            record_refusal(caller, P::OPERATION, Resource::Topic(name));
             return Err(TopicDenial::Internal);
         }
-        Ok(AuthorizedTopic { caller, id, is_internal, purpose: PhantomData })
+        Ok(AuthorizedTopic { caller, id, is_offsets_topic: name == OFFSETS_TOPIC, purpose: PhantomData })
     }
 
     pub(crate) fn id(self) -> TopicId {

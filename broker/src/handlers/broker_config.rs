@@ -48,7 +48,7 @@ pub(crate) async fn alter(caller: &Caller, alter: AlterBrokerConfig) -> Result<(
     let may_remove = !throttles.unset.is_empty() && context.metadata.supports(Feature::Throttles);
     if may_remove || !throttles.set.is_empty() {
         let (broker, set) = (throttles.broker.map(|id| id.0), throttles.set.clone());
-        topics::propose(context, Request::ChangeThrottles(throttles)).await?;
+        topics::propose(caller, Request::ChangeThrottles(throttles)).await?;
         tracing::info!(broker, ?set, by = caller.principal, "replication throttles changed");
     }
     Ok(())

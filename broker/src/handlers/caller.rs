@@ -10,6 +10,7 @@ use tokio::sync::{Semaphore, watch};
 use super::consumer_group::MatchCache;
 use super::context::Context;
 use super::validation::Validator;
+use crate::audit::{Origin, Protocol};
 use crate::budget::Account;
 
 /// One client connection: its principal and its shares of the broker's resources.
@@ -17,6 +18,7 @@ pub(crate) struct Caller {
     pub(crate) context: Arc<Context>,
     pub(crate) principal: String,
     pub(crate) host: IpAddr,
+    protocol: Protocol,
     pub(crate) validator: Validator,
     /// One permit for each disk read that the connection's consumers hold.
     pub(crate) cold_reads: Semaphore,
@@ -32,7 +34,7 @@ pub(crate) struct Caller {
 }
 
 impl Caller {
-    pub(crate) fn new(context: Arc<Context>, principal: String, host: IpAddr) -> Caller {
+    pub(crate) fn new(context: Arc<Context>, principal: String, host: IpAddr, protocol: Protocol) -> Caller {
         Caller {
             validator: context.memory.validation.validator(&principal),
             produce: context.memory.produce.open_account(&principal),
@@ -44,12 +46,18 @@ impl Caller {
             context,
             principal,
             host,
+            protocol,
             cold_reads: Semaphore::new(limits::COLD_READS_PER_CONNECTION),
         }
     }
 
     pub(crate) fn image(&self) -> Arc<Image> {
         self.context.image()
+    }
+
+    /// Identifies the caller in the audit log.
+    pub(crate) fn origin(&self) -> Origin {
+        Origin::unknown(self.host, self.protocol).named(&self.principal)
     }
 
     /// Subscribes to later changes of permissions, quotas, users and revocations.

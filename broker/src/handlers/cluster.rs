@@ -10,7 +10,7 @@ use quire_protocol::{BrokerId, ErrorCode, PartitionIndex, TopicPartition, is_int
 use super::access::{self, Operation, Resource};
 use super::caller::Caller;
 use super::context::Context;
-use super::topics;
+use super::{audit, topics};
 use crate::cluster::announcing;
 use crate::error::{RequestError, Result, unexpected_response};
 use crate::metadata_log::ProposeError;
@@ -26,7 +26,7 @@ pub(crate) async fn drain(caller: &Caller, broker: BrokerId) -> Result<u32> {
     access::authorize(caller, Operation::Alter, Resource::Cluster)?;
     let metadata = &caller.context.metadata;
     let epoch = metadata.image().broker(broker).ok_or(Refusal::UnknownBroker { broker })?.epoch;
-    match metadata.propose(Request::DrainBroker { broker, epoch }).await? {
+    match audit::propose(caller, Request::DrainBroker { broker, epoch }).await? {
         Response::Draining { leaderships } => {
             tracing::info!(%broker, leaderships, by = caller.principal, "draining the broker: other brokers take over its leaderships");
             Ok(leaderships)
@@ -42,7 +42,7 @@ pub(crate) async fn undrain(caller: &Caller, broker: BrokerId) -> Result<()> {
     let image = metadata.image();
     let known = image.broker(broker).ok_or(Refusal::UnknownBroker { broker })?;
     if known.state == BrokerState::Draining {
-        metadata.propose(Request::UnfenceBroker { broker, epoch: known.epoch }).await?;
+        audit::propose(caller, Request::UnfenceBroker { broker, epoch: known.epoch }).await?;
         tracing::info!(%broker, by = caller.principal, "the broker may lead again");
     }
     Ok(())
@@ -56,7 +56,7 @@ pub(crate) async fn remove_broker(caller: &Caller, broker: BrokerId) -> Result<(
         return Err(RequestError::new(ErrorCode::NotPossible, message));
     }
     let metadata = &caller.context.metadata;
-    let removed = metadata.propose(Request::RemoveBroker { broker }).await;
+    let removed = audit::propose(caller, Request::RemoveBroker { broker }).await;
     if matches!(removed, Err(ProposeError::Refused(_)))
         && matches!(removal::check_removable(&metadata.image(), broker), Err(Refusal::BrokerInUse { .. }))
     {
@@ -115,7 +115,7 @@ pub(crate) async fn reassign(
     let topic = find_topic(caller, topic)?;
     let partition = TopicPartition { topic: topic.id, partition };
     let request = Request::Reassign(Reassign { partition, replicas });
-    match topics::propose(&caller.context, request).await? {
+    match topics::propose(caller, request).await? {
         Response::Partition { state, .. } => {
             tracing::info!(
                 topic = %topic.name, partition = %state.index, by = caller.principal, "the partition is reassigned"

@@ -17,6 +17,7 @@ use quire_engine::group::{CoordinatorError, Generation};
 use quire_protocol::{ErrorCode, is_internal_topic, limits};
 
 use super::access::{self, GroupAction, Operation, Resource};
+use super::audit;
 use super::caller::Caller;
 use super::groups::AuthorizedGroup;
 use super::topic_pattern::{PatternError, TopicPattern};
@@ -117,8 +118,7 @@ async fn enable_feature(caller: &Caller) -> Result<(), HeartbeatError> {
     if caller.image().is_enabled(Feature::ConsumerGroups) {
         return Ok(());
     }
-    match caller.context.metadata.propose(controller::Request::enable_feature(Feature::ConsumerGroups)).await
-    {
+    match audit::propose(caller, controller::Request::enable_feature(Feature::ConsumerGroups)).await {
         Ok(_) => Ok(()),
         // A controller on another broker reports an older broker by the code alone.
         Err(ProposeError::Refused(refusal)) if refusal.code() == ErrorCode::NotPossible => {

@@ -10,6 +10,7 @@ use tokio::sync::{Semaphore, watch};
 use super::consumer_group::PATTERN_MATCHERS;
 use super::producer_ids::ProducerIds;
 use super::validation::ValidationPool;
+use crate::audit::{AuditLog, Event};
 use crate::budget::Budget;
 use crate::clock::SystemClock;
 use crate::cluster::ClusterView;
@@ -36,6 +37,8 @@ pub(crate) struct Context {
     pub(crate) metrics: Metrics,
     /// `None` while tracing is off.
     pub(crate) tracer: Option<Tracer>,
+    /// `None` while auditing is off.
+    pub(crate) audit: Option<AuditLog>,
     pub(crate) memory: MemoryBudgets,
     /// Streams being served.
     pub(crate) streams: ActiveCount,
@@ -79,6 +82,13 @@ pub(crate) struct MemoryBudgets {
 impl Context {
     pub(crate) fn image(&self) -> Arc<Image> {
         self.metadata.image()
+    }
+
+    /// Records an event in the audit log. The event is not built while auditing is off.
+    pub(crate) fn audit(&self, event: impl FnOnce() -> Event) {
+        if let Some(log) = &self.audit {
+            log.record(event());
+        }
     }
 
     /// Returns how far this broker has applied the metadata log. A later [`Context::image`] is at least as new.

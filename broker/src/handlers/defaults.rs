@@ -7,6 +7,7 @@ use quire_protocol::ErrorCode;
 use quire_protocol::topic_config::TopicConfig;
 
 use super::access::{self, Operation, Resource};
+use super::audit;
 use super::caller::Caller;
 use crate::error::RequestError;
 
@@ -36,7 +37,7 @@ pub(crate) async fn alter_topic_defaults(
             "defaults can be changed once every broker of the cluster runs a version that knows them";
         return Err(RequestError::new(ErrorCode::NotPossible, message));
     }
-    context.metadata.propose(Request::ChangeTopicDefaults { set, unset }).await?;
+    audit::propose(caller, Request::ChangeTopicDefaults { set, unset }).await?;
     tracing::info!(principal = caller.principal, "defaults for new topics changed");
     Ok(())
 }

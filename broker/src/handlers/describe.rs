@@ -50,7 +50,7 @@ pub(crate) fn visible_topics<'a>(
 
 /// Returns the topic with this id, if the caller may describe it.
 pub(crate) fn topic_by_id<'a>(caller: &Caller, image: &'a Image, id: TopicId) -> Option<&'a Arc<Topic>> {
-    image.topic(id).filter(|topic| access::may_describe(image, &caller.principal, &topic.name))
+    image.topic(id).filter(|topic| admits(caller, image, Operation::Describe, Resource::Topic(&topic.name)))
 }
 
 /// Returns the topic with this name, if it exists. Fails if the caller may not describe the name.
@@ -59,11 +59,16 @@ pub(crate) fn topic_by_name<'a>(
     image: &'a Image,
     name: &str,
 ) -> Result<Option<&'a Arc<Topic>>, RequestError> {
-    access::check(image, &caller.principal, Operation::Describe, Resource::Topic(name))?;
+    access::authorize_in(caller, image, Operation::Describe, Resource::Topic(name))?;
     Ok(image.topic_named(name))
 }
 
-/// Whether the caller may perform an operation. Listeners ask this for data that the metadata image holds.
+/// Authorizes a request for data that the metadata image holds. A refusal is recorded in the audit log.
+pub(crate) fn admits(caller: &Caller, image: &Image, operation: Operation, resource: Resource) -> bool {
+    access::authorize_in(caller, image, operation, resource).is_ok()
+}
+
+/// Whether the caller could perform an operation. This refuses no request, so nothing is recorded.
 pub(crate) fn is_permitted(caller: &Caller, image: &Image, operation: Operation, resource: Resource) -> bool {
     access::is_allowed(image, &caller.principal, operation, resource)
 }

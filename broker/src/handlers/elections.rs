@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 use super::access::{self, Operation, Resource};
 use super::caller::Caller;
 use super::cluster::{check_administrator, find_topic};
-use super::topics;
+use super::{audit, topics};
 use crate::cluster::elections::{ReplicaSurvey, Survey};
 use crate::error::{RequestError, unexpected_response};
 
@@ -32,7 +32,7 @@ pub(crate) async fn elect_preferred(caller: &Caller, topic: Option<&str>) -> Res
     let topic = topic.map(|name| find_topic(caller, name)).transpose()?;
     let partitions = topic.iter().flat_map(|topic| topic.partitions.iter().map(|it| (topic.id, it.index)));
     let partitions = partitions.map(|(topic, partition)| TopicPartition { topic, partition }).collect();
-    match caller.context.metadata.propose(Request::ElectPreferred { partitions }).await? {
+    match audit::propose(caller, Request::ElectPreferred { partitions }).await? {
         Response::Elected { partitions } => Ok(partitions),
         other => Err(unexpected_response(&other)),
     }
@@ -46,7 +46,7 @@ pub(crate) async fn elect_preferred_of(
     check_administrator(caller)?;
     // To the controller, no partitions mean all.
     if !partitions.is_empty() {
-        caller.context.metadata.propose(Request::ElectPreferred { partitions }).await?;
+        audit::propose(caller, Request::ElectPreferred { partitions }).await?;
     }
     Ok(())
 }
@@ -137,7 +137,7 @@ pub(crate) async fn elect_unclean(
         );
         return Err(RequestError::new(ErrorCode::PartitionChanged, message));
     }
-    match topics::propose(&caller.context, request).await? {
+    match topics::propose(caller, request).await? {
         Response::Partition { state, .. } => {
             tracing::warn!(
                 partition = name,

@@ -18,6 +18,7 @@ use quire_protocol::{ErrorCode, OFFSETS_TOPIC, PartitionIndex, TopicId, TopicPar
 
 pub(crate) use super::access::GroupAction;
 use super::access::{self, Operation, Resource};
+use super::audit::PendingChange;
 use super::caller::Caller;
 use crate::coordinator::{CoordinatorLocation, MemberTimeout, OffsetRewind, topic};
 use crate::error::{RequestError, Result};
@@ -40,7 +41,10 @@ impl<'a> AuthorizedGroup<'a> {
     }
 
     async fn send(&self, request: Request) -> Result<Response> {
-        self.caller.context.coordinators.send(&self.caller.principal, self.name, request).await
+        let change = PendingChange::of_group(self.caller, &request);
+        change.finish_in_group(
+            self.caller.context.coordinators.send(&self.caller.principal, self.name, request).await,
+        )
     }
 
     /// Sends a request to the coordinator and keeps its rejection untranslated. Partitions in the request must come from an
@@ -48,7 +52,9 @@ impl<'a> AuthorizedGroup<'a> {
     pub(crate) async fn send_raw(&self, request: Request) -> Result<Response, CoordinatorError> {
         let Caller { context, principal, .. } = self.caller;
         let fetches_all = matches!(request, Request::FetchOffsets(FetchOffsets { partitions: None, .. }));
-        let mut response = context.coordinators.send_raw(principal, self.name, request).await?;
+        let change = PendingChange::of_group(self.caller, &request);
+        let mut response =
+            change.finish_in_group(context.coordinators.send_raw(principal, self.name, request).await)?;
         if fetches_all && let Response::Offsets(offsets) = &mut response {
             let image = context.image();
             let may_describe = |name: &str| access::may_describe(&image, principal, name);
@@ -244,9 +250,7 @@ fn check_partitions(
 fn check_may_describe(caller: &Caller, image: &Image, group: &GroupDescription) -> Result<()> {
     let committed = group.offsets.iter().filter_map(|(id, _)| image.topic(id.topic)).map(|topic| &topic.name);
     let mut names = group.summary.topics.iter().chain(committed);
-    names.try_for_each(|name| {
-        access::check(image, &caller.principal, Operation::Describe, Resource::Topic(name))
-    })
+    names.try_for_each(|name| access::authorize_in(caller, image, Operation::Describe, Resource::Topic(name)))
 }
 
 fn may_describe_id(caller: &Caller, image: &Image, topic: TopicId) -> bool {

@@ -12,7 +12,9 @@ use rustls_pki_types::{CertificateDer, UnixTime};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use super::audit::record_login;
 use super::context::Context;
+use crate::audit::Origin;
 use crate::cluster::certificates::SignedCert;
 use crate::error::Result;
 use crate::shutdown::Stopping;
@@ -26,6 +28,9 @@ use crate::tls::peers::parse_broker_name;
 pub(super) const PROPAGATION_TIME: Duration = Duration::from_secs(1);
 
 pub(crate) const REVOKED_MESSAGE: &str = "the certificate is revoked; an administrator makes a new profile with 'quire user renew', and gets its own with 'quire cluster profile --data DIR'";
+
+/// The name in the audit log for a login by TLS.
+pub(crate) const CERTIFICATE_MECHANISM: &str = "certificate";
 
 #[derive(Debug, Clone)]
 pub(crate) struct Login {
@@ -51,21 +56,29 @@ impl Login {
     }
 
     /// Authenticates the certificate chain of a TLS handshake. The client must not be served while the login
-    /// [has expired](Login::has_expired). The error is the message for the client.
+    /// [has expired](Login::has_expired). The error is the message for the client, and is recorded in the audit log.
     pub(crate) async fn by_certificate(
         context: &Context,
+        client: &Origin,
         chain: &[CertificateDer<'_>],
     ) -> Result<Login, &'static str> {
-        let (leaf, rest) =
-            chain.split_first().ok_or("a client certificate of the cluster's authority is needed")?;
+        let refuse = |principal: Option<&str>, why: &'static str| {
+            record_login(context, client, principal, CERTIFICATE_MECHANISM, Err(why));
+            why
+        };
+        let (leaf, rest) = chain
+            .split_first()
+            .ok_or_else(|| refuse(None, "a client certificate of the cluster's authority is needed"))?;
         let holder = context.certificates.tls.trust.verify_client(leaf, rest, UnixTime::now());
-        let holder = holder.map_err(|_| "the certificate's authority is not trusted")?;
-        let principal =
-            holder.principal.ok_or("the certificate lacks the name that tls.principal asks for")?;
+        let holder = holder.map_err(|_| refuse(None, "the certificate's authority is not trusted"))?;
+        let principal = holder
+            .principal
+            .ok_or_else(|| refuse(None, "the certificate lacks the name that tls.principal asks for"))?;
         if holder.is_external {
             // Any client of the external certificate authority could request a certificate with such a name.
             if context.metadata.image().logins().user(&principal).is_some() || is_reserved(&principal) {
-                return Err("only the cluster's authority may name its users, admin, anonymous and brokers");
+                let why = "only the cluster's authority may name its users, admin, anonymous and brokers";
+                return Err(refuse(Some(&principal), why));
             }
             return Ok(Login { principal, proof: Credential::External(holder.certificate.expires_at) });
         }
@@ -76,7 +89,17 @@ impl Login {
             timeout(PROPAGATION_TIME, images.wait_for(|image| login.is_valid(image))).await,
             Ok(Ok(_))
         );
-        if is_valid { Ok(login) } else { Err(REVOKED_MESSAGE) }
+        if is_valid {
+            return Ok(login);
+        }
+        let has_controller = *context.is_alive.borrow();
+        let why = if has_controller {
+            "the certificate is revoked"
+        } else {
+            "the certificate is revoked, or newer than the metadata of this isolated broker"
+        };
+        refuse(Some(&login.principal), why);
+        Err(REVOKED_MESSAGE)
     }
 
     /// Creates the login of a client that has proven this password. `None` if the password has changed since.
@@ -107,6 +130,12 @@ impl Login {
         Some(Login { principal, proof })
             .filter(|login| login.is_valid(image))
             .ok_or("the token names a user that is revoked")
+    }
+
+    /// Records in the audit log that a login without SASL is complete, or why it is refused after all.
+    pub(crate) fn record(&self, context: &Context, client: &Origin, result: Result<(), &'static str>) {
+        let mechanism = if matches!(self.proof, Credential::None) { "none" } else { CERTIFICATE_MECHANISM };
+        record_login(context, client, Some(&self.principal), mechanism, result);
     }
 
     pub(crate) fn expires_at(&self) -> Option<Timestamp> {
@@ -212,6 +241,14 @@ impl Login {
                 recording.lock().expect("the lock is not poisoned").remove(&key);
             });
         }
+    }
+}
+
+/// Returns the mechanism's name in SASL.
+pub(crate) fn scram_name(mechanism: ScramMechanism) -> &'static str {
+    match mechanism {
+        ScramMechanism::Sha256 => "SCRAM-SHA-256",
+        ScramMechanism::Sha512 => "SCRAM-SHA-512",
     }
 }
 

@@ -3,6 +3,7 @@
 
 mod access;
 pub(crate) mod acl;
+pub(crate) mod audit;
 pub(crate) mod authority;
 pub(crate) mod authorized;
 pub(crate) mod broker_config;
@@ -15,6 +16,7 @@ pub(crate) mod describe;
 pub(crate) mod elections;
 pub(crate) mod fetch;
 pub(crate) mod groups;
+pub(crate) mod internal_topics;
 pub(crate) mod join;
 pub(crate) mod keys;
 pub(crate) mod login;

@@ -126,7 +126,7 @@ fn check_topic_exists(caller: &Caller, topic: TopicId) -> Result<()> {
     let image = caller.image();
     match image.topic(topic) {
         Some(known) => {
-            access::check(&image, &caller.principal, Operation::Describe, Resource::Topic(&known.name))
+            access::authorize_in(caller, &image, Operation::Describe, Resource::Topic(&known.name))
         }
         None => Ok(()),
     }

@@ -41,7 +41,7 @@ pub(crate) fn is_producer(caller: &Caller) -> bool {
 
 impl ProducerIds {
     /// Returns an unused id. Fails if the block is exhausted and the controller allocates no other.
-    async fn next(&self, context: &Context) -> Result<ProducerId, RequestError> {
+    pub(crate) async fn next(&self, context: &Context) -> Result<ProducerId, RequestError> {
         let (metadata, broker) = (&context.metadata, context.identity.broker);
         let mut block = self.block.lock().await;
         if let Some(id) = block.next() {

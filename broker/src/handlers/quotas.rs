@@ -18,7 +18,7 @@ pub(crate) async fn change(caller: &Caller, changes: Vec<QuotaChange>) -> Result
         // An older controller could not decode the request. No quota exists yet, so only a removal passes, and it changes nothing.
         return validate(caller, changes);
     }
-    topics::propose(&caller.context, Request::ChangeQuotas(changes.clone())).await?;
+    topics::propose(caller, Request::ChangeQuotas(changes.clone())).await?;
     for QuotaChange { entity, set, unset, .. } in changes {
         let set = quota::encode_values(&set);
         tracing::info!(%entity, ?set, ?unset, by = caller.principal, "quota changed");

@@ -101,10 +101,10 @@ pub(crate) async fn quorum_progress(caller: &Caller) -> Result<QuorumProgress> {
     })
 }
 
-/// Returns the path of the data directory. It needs Describe on the cluster.
-pub(crate) fn data_dir(caller: &Caller) -> Result<PathBuf> {
-    access::authorize(caller, Operation::Describe, Resource::Cluster)
-        .map(|()| caller.context.settings.broker.data_dir.clone())
+/// Returns the path of the data directory. It is hidden from callers without Describe on the cluster.
+pub(crate) fn data_dir(caller: &Caller) -> Option<PathBuf> {
+    access::is_allowed(&caller.image(), &caller.principal, Operation::Describe, Resource::Cluster)
+        .then(|| caller.context.settings.broker.data_dir.clone())
 }
 
 /// Returns any reason why a rolling restart must wait, and warnings about what any stop would interrupt.

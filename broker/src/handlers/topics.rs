@@ -7,13 +7,14 @@ use quire_engine::SplitMix64;
 use quire_engine::controller::image::Topic;
 use quire_engine::controller::{AlterTopic, Controller, CreateTopic, Image, Request, Response};
 use quire_engine::machine::ReplicatedMachine;
-use quire_protocol::topic_config::kafka::REQUESTED;
-use quire_protocol::{BrokerId, ErrorCode, Timestamp, TopicId, is_internal_topic, limits};
+use quire_protocol::{BrokerId, Timestamp, TopicId, limits};
 use tokio::time::timeout;
 
 use super::access::{self, Operation, Resource};
+use super::audit::PendingChange;
 use super::caller::Caller;
 use super::context::Context;
+use super::internal_topics::{self, TopicChange};
 use crate::error::{RequestError, unexpected_response};
 use crate::metadata_log::ProposeError;
 
@@ -43,14 +44,14 @@ pub(crate) async fn create_with_replicas(
 ) -> Result<Arc<Topic>, RequestError> {
     let context = &caller.context;
     access::authorize(caller, Operation::Create, Resource::Topic(&topic.name))?;
-    reject_internal(&topic.name, "is made by the brokers when it is needed")?;
+    internal_topics::check(caller, &topic.name, TopicChange::Create)?;
     let validate_only = topic.validate_only;
     let topic = CreateTopic { creator: Some(caller.principal.as_str().into()), ..topic };
     let request = match chosen {
         Some(replicas) => Request::CreateTopicOn { topic, replicas },
         None => Request::CreateTopic(topic),
     };
-    let topic = propose_topic(context, request).await?;
+    let topic = propose_topic(caller, request).await?;
     if !validate_only {
         log_compression_note(&topic);
         tracing::info!(
@@ -99,18 +100,16 @@ fn check_alteration(caller: &Caller, alter: &AlterTopic) -> Result<(), RequestEr
     }
     if alter.partitions.is_some() {
         access::authorize(caller, Operation::Alter, topic)?;
-        reject_internal(&alter.name, "cannot get more partitions: groups are placed by their number")?;
+        internal_topics::check(caller, &alter.name, TopicChange::AddPartitions)?;
     }
-    let altered = alter.set_config.keys().chain(&alter.unset_config);
-    let altered = altered.map(|key| key.strip_suffix(REQUESTED).unwrap_or(key));
-    for key in altered.filter(|key| INTERNAL_TOPIC_FIXED_SETTINGS.contains(key)) {
-        reject_internal(&alter.name, &format!("keeps its {key}: committed offsets would be lost"))?;
-    }
-    Ok(())
+    let set = alter.set_config.iter().map(|(key, value)| (key, Some(value.as_str())));
+    set.chain(alter.unset_config.iter().map(|key| (key, None))).try_for_each(|(key, value)| {
+        internal_topics::check(caller, &alter.name, TopicChange::Setting(key, value))
+    })
 }
 
 async fn propose_and_open(caller: &Caller, request: Request) -> Result<Arc<Topic>, RequestError> {
-    let topic = propose_topic(&caller.context, request).await?;
+    let topic = propose_topic(caller, request).await?;
     log_compression_note(&topic);
     tracing::info!(topic = %topic.name, id = %topic.id, principal = caller.principal, "topic altered");
     wait_until_open(&caller.context, &topic).await;
@@ -120,8 +119,8 @@ async fn propose_and_open(caller: &Caller, request: Request) -> Result<Arc<Topic
 /// Deletes a topic. Its records are unreadable when this returns; its files are removed later.
 pub(crate) async fn delete(caller: &Caller, name: &str) -> Result<(), RequestError> {
     access::authorize(caller, Operation::Delete, Resource::Topic(name))?;
-    reject_internal(name, "holds every group's offsets; delete groups by themselves: quire group delete")?;
-    let response = propose(&caller.context, Request::DeleteTopic { name: name.to_owned() }).await?;
+    internal_topics::check(caller, name, TopicChange::Delete)?;
+    let response = propose(caller, Request::DeleteTopic { name: name.to_owned() }).await?;
     match response {
         Response::TopicDeleted { id } => {
             tracing::info!(topic = name, %id, principal = caller.principal, "topic deleted");
@@ -129,26 +128,6 @@ pub(crate) async fn delete(caller: &Caller, name: &str) -> Result<(), RequestErr
         }
         other => Err(unexpected_response(&other)),
     }
-}
-
-/// Settings of internal topics that cannot be changed, because other values could lose committed offsets.
-const INTERNAL_TOPIC_FIXED_SETTINGS: &[&str] = &[
-    "cleanup.policy",
-    "delete.retention.ms",
-    "retention.bytes",
-    "retention.ms",
-    "sync",
-    "sync.interval.ms",
-    "unclean.leader.election.enable",
-];
-
-/// Fails if the topic is internal; `why` completes the error message.
-pub(crate) fn reject_internal(name: &str, why: &str) -> Result<(), RequestError> {
-    if !is_internal_topic(name) {
-        return Ok(());
-    }
-    let message = format!("the internal topic \"{name}\" {why}");
-    Err(RequestError::new(ErrorCode::NotPossible, message))
 }
 
 /// Runs a request on a copy of the metadata: an older controller would ignore a dry-run flag and apply it.
@@ -174,13 +153,14 @@ fn log_compression_note(topic: &Topic) {
     }
 }
 
-/// Proposes one of many changes that a request can have, leaving room for heartbeats and elections.
-pub(super) async fn propose(context: &Context, request: Request) -> Result<Response, ProposeError> {
-    context.topic_changes.propose(&*context.metadata, request).await
+/// Proposes and records one of many changes that a request can have, leaving room for heartbeats and elections.
+pub(super) async fn propose(caller: &Caller, request: Request) -> Result<Response, ProposeError> {
+    let (context, change) = (&caller.context, PendingChange::of_metadata(caller, &request));
+    change.finish(context.topic_changes.propose(&*context.metadata, request).await)
 }
 
-async fn propose_topic(context: &Context, request: Request) -> Result<Arc<Topic>, RequestError> {
-    match propose(context, request).await? {
+async fn propose_topic(caller: &Caller, request: Request) -> Result<Arc<Topic>, RequestError> {
+    match propose(caller, request).await? {
         Response::Topic(topic) => Ok(topic),
         other => Err(unexpected_response(&other)),
     }

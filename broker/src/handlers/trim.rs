@@ -7,8 +7,11 @@ use quire_protocol::{ErrorCode, Offset, PartitionIndex, TopicId, TopicPartition,
 use tokio::time::timeout;
 
 use super::access::{self, Operation, Resource};
+use super::audit::PendingChange;
 use super::caller::Caller;
-use super::{offsets, topics};
+use super::internal_topics::{self, TopicChange};
+use super::offsets;
+use crate::audit::Event;
 use crate::error::{RequestError, Result};
 use crate::shard::PartitionHandle;
 
@@ -35,7 +38,7 @@ pub(crate) async fn trim(caller: &Caller, request: TrimRequest) -> Result<Vec<Re
         return Err(RequestError::new(ErrorCode::UnknownTopic, format!("no topic has the id {topic}")));
     };
     access::authorize(caller, Operation::Delete, Resource::Topic(&known.name))?;
-    topics::reject_internal(&known.name, "cannot be trimmed: committed offsets would be lost")?;
+    internal_topics::check(caller, &known.name, TopicChange::Trim)?;
     reject_duplicates(&request.before)?;
     if !request.validate_only {
         let partitions = request.before.len();
@@ -49,7 +52,13 @@ pub(crate) async fn trim(caller: &Caller, request: TrimRequest) -> Result<Vec<Re
     }
     let trimmed = found.into_iter().map(async |found| match found {
         Ok((_, to)) if request.validate_only => Ok(to),
-        Ok((handle, to)) => delete_before(&handle, to).await,
+        Ok((handle, to)) => {
+            let change = PendingChange::begin(caller, || {
+                let event = Event::change("topic.trim").on(&known.name);
+                event.detail("partition", handle.id().partition.0).detail("before", to.0)
+            });
+            change.finish(delete_before(&handle, to).await)
+        }
         Err(error) => Err(error),
     });
     Ok(join_all(trimmed).await)

@@ -3,13 +3,14 @@
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
-use quire_engine::controller::Feature;
 use quire_engine::controller::logins::{
     IssuedCertificate, LoginRequest, ScramCredential, ScramMechanism, Series, User, UserChange,
 };
+use quire_engine::controller::{Feature, Request};
 use quire_protocol::{ErrorCode, limits};
 
 use super::access::{self, Operation, Resource};
+use super::audit::PendingChange;
 use super::caller::Caller;
 use crate::cluster::certificates::SignedCert;
 use crate::error::{RequestError, Result};
@@ -123,7 +124,9 @@ async fn sign_certificate(
 
 async fn update_user(caller: &Caller, name: &str, change: UserChange, done: &str) -> Result<()> {
     access::authorize(caller, Operation::Alter, Resource::Cluster)?;
-    caller.context.certificates.propose_login_change(LoginRequest::User(name.to_owned(), change)).await?;
+    let request = LoginRequest::User(name.to_owned(), change);
+    let change = PendingChange::of_metadata(caller, &Request::Login(request.clone()));
+    change.finish(caller.context.certificates.propose_login_change(request).await)?;
     tracing::info!(user = name, by = caller.principal, "{done}");
     Ok(())
 }

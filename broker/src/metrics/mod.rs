@@ -142,6 +142,17 @@ const START_TIME: Metric = seconds_metric("quire_start_time_seconds", "When the 
 const READY_SECONDS: Metric =
     seconds_metric("quire_ready_seconds", "Time from the start of the broker until it served.");
 
+const AUDIT_RECORDS: Metric = count_metric(
+    "quire_audit_records_total",
+    "Audit records of this broker that the topic `__audit` has committed.",
+);
+const AUDIT_EVENTS_DROPPED: Metric = count_metric(
+    "quire_audit_events_dropped_total",
+    "Audit events that were lost, because their queue was full.",
+);
+const AUDIT_QUEUE_RECORDS: Metric =
+    count_metric("quire_audit_queue_records", "Audit records that wait in memory. A crash loses them.");
+
 const SPANS_EXPORTED: Metric =
     count_metric("quire_spans_exported_total", "Spans that the collector of traces accepted.");
 const SPANS_DROPPED: Metric = count_metric(
@@ -205,6 +216,9 @@ pub(crate) struct Metrics {
     pub(crate) produce_errors: KeyedCounters<&'static str>,
     /// By Kafka API and error code; `None` if the request closed its connection.
     pub(crate) kafka_responses: KeyedCounters<(&'static str, Option<i16>)>,
+    pub(crate) audit_records: Counter,
+    pub(crate) audit_events_dropped: Counter,
+    pub(crate) audit_queue_records: Gauge,
     pub(crate) spans_exported: Counter,
     pub(crate) spans_dropped: Counter,
     pub(crate) trace_batches_skipped: Counter,
@@ -278,6 +292,9 @@ impl Metrics {
             responses: KeyedCounters::new(),
             produce_errors: KeyedCounters::new(),
             kafka_responses: KeyedCounters::new(),
+            audit_records: registry.counter(&AUDIT_RECORDS),
+            audit_events_dropped: registry.counter(&AUDIT_EVENTS_DROPPED),
+            audit_queue_records: registry.gauge(&AUDIT_QUEUE_RECORDS),
             spans_exported: registry.counter(&SPANS_EXPORTED),
             spans_dropped: registry.counter(&SPANS_DROPPED),
             trace_batches_skipped: registry.counter(&TRACE_BATCHES_SKIPPED),

@@ -3,6 +3,7 @@
 //! Steps that can fail for external reasons come first, so that a locked directory, a port in use or a
 //! damaged certificate is reported before any log is opened.
 
+mod audit;
 mod credentials;
 mod error;
 mod listening;
@@ -23,6 +24,7 @@ use quire_storage::disk::Disk;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use crate::audit::{AuditLog, Event};
 use crate::clock::{Clock, SystemClock};
 use crate::config::{Settings, local_connect_address};
 use crate::coordinator::Coordinators;
@@ -41,6 +43,7 @@ use crate::tls::clients;
 use crate::tls::token::JoinToken;
 use crate::traces::{Exporter, Tracer};
 use crate::{cluster, descriptors, threads};
+use audit::AuditWriter;
 use credentials::{open_data_directory, set_up_tls};
 use listening::{bind_admin, bind_kafka};
 use opening::{ClosedLogs, LogOpener, OpenStorage};
@@ -76,6 +79,7 @@ struct Components {
     admin: Option<AdminServer>,
     kafka: Vec<KafkaServer>,
     exporter: Option<Exporter>,
+    audit: Option<AuditWriter>,
 }
 
 impl Running {
@@ -165,6 +169,7 @@ impl Running {
                 admin,
                 kafka,
                 exporter,
+                audit: AuditWriter::start(&context),
             }),
             address,
             admin_address,
@@ -223,7 +228,11 @@ impl Running {
     pub(crate) async fn join_token(&self, age: Duration) -> Result<JoinToken, TokenError> {
         let cluster = &self.components().logs.cluster;
         let issued = cluster::issue_token(&cluster.metadata, age).await;
-        issued.map_err(|error| TokenError::NotKept(error.to_string()))
+        let token = issued.map_err(|error| TokenError::NotKept(error.to_string()))?;
+        self.components()
+            .context
+            .audit(|| Event::change("token.create").detail("valid_seconds", age.as_secs()));
+        Ok(token)
     }
 
     pub(crate) async fn wait_for_failure(&self) -> String {
@@ -237,7 +246,7 @@ impl Running {
     /// Rejects new requests, finishes accepted ones, closes the connections, then the logs.
     pub(crate) async fn shutdown(mut self, handover: Handover) -> ShutdownReport {
         let started = Instant::now();
-        let Components { context, endpoint, socket, stop, logs, admin, kafka, exporter } =
+        let Components { context, endpoint, socket, stop, logs, admin, kafka, exporter, audit } =
             self.parts.take().expect("a broker is shut down once");
         let budget = StopBudget::start(context.settings.broker.drain);
         let connections = context.connections.count();
@@ -260,6 +269,10 @@ impl Running {
         // Bounded, because a disconnected client never acknowledges the close.
         let _ = timeout(budget.closing_message_timeout(), endpoint.wait_idle()).await;
         drop(endpoint);
+        // After the last request, and before the logs and the connections to other brokers close.
+        if let Some(audit) = audit {
+            audit.finish(budget).await;
+        }
         let ClosedLogs { partitions, is_clean: clean, socket_for_brokers, directory } =
             logs.close(budget).await;
         if let Some(admin) = admin {
@@ -337,6 +350,7 @@ fn handler_context(
     );
     let access = login::watch_access(metadata.changes(), stopping.clone());
     Context {
+        audit: settings.is_audit_enabled.then(|| AuditLog::start(broker, logs.clock.clone(), &metrics)),
         topic_changes: ProposalThrottle::new(limits::PROPOSE_TIME_MAX),
         memory: MemoryBudgets::new(&settings),
         settings,

@@ -93,6 +93,26 @@ fn modules_import_only_lower_layers() {
     );
 }
 
+/// The handlers that may reach the controller or a coordinator directly. They record the change, or make none for a client.
+const AUDITING_HANDLERS: &[(&str, &[&str])] = &[
+    (".propose(", &["audit/mod.rs", "topics.rs", "login.rs", "producer_ids.rs"]),
+    (".propose_login_change(", &["users.rs"]),
+    ("coordinators.send", &["groups.rs"]),
+];
+
+#[test]
+fn handlers_make_changes_through_the_audit_log() {
+    let mut found = Vec::new();
+    for file in shipped_files("broker/src/handlers/") {
+        let code: String = file.code_lines().flat_map(|(_, line)| line.split_whitespace()).collect();
+        let name = file.path.trim_start_matches("broker/src/handlers/");
+        let used =
+            AUDITING_HANDLERS.iter().filter(|(call, files)| code.contains(call) && !files.contains(&name));
+        found.extend(used.map(|(call, _)| (file.path.clone(), call)));
+    }
+    assert!(found.is_empty(), "these handlers must use audit::propose or topics::propose: {found:#?}");
+}
+
 #[test]
 fn listeners_use_authorized_handles_only() {
     let mut found = Vec::new();

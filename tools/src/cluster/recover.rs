@@ -14,7 +14,7 @@ use quire_command::failure::Failure;
 use quire_command::flags::{JsonArg, path_parser};
 use quire_command::output::{self, Align, Palette, Table, counted, thousands};
 use quire_command::time;
-use quire_protocol::OFFSETS_TOPIC;
+use quire_protocol::is_internal_topic;
 use quire_storage::disk::OsDisk;
 use serde::Serialize;
 use tokio::time::timeout;
@@ -76,8 +76,8 @@ pub(super) async fn run(args: &RecoverArgs) -> Result<(), Failure> {
         false => output::print(&format!("broker {broker} is the cluster now\n"))?,
     }
     output::note("next: start the broker as before, then add others: quire cluster token");
-    // The offsets topic regains its replicas automatically.
-    let mut topics = report.topics.iter().filter(|topic| topic.topic != OFFSETS_TOPIC);
+    // Internal topics regain their replicas automatically.
+    let mut topics = report.topics.iter().filter(|topic| !is_internal_topic(&topic.topic));
     if let Some(topic) = topics.find(|topic| topic.replicas_before > 1) {
         let alter = format!("quire topic alter {}", output::shell_quote(&topic.topic));
         output::note("once they have joined, restore each topic:");

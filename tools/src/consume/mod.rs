@@ -29,6 +29,7 @@ use quire_command::position::PositionArg;
 
 use at_end::CaughtUpNotice;
 pub(crate) use skipped::SkippedBatches;
+pub(crate) use sources::RETRY_TIMEOUT;
 use sources::{ConsumerSet, TopicWatch};
 
 /// How long to wait for log start offsets, which are only used for a notice.
@@ -200,7 +201,7 @@ async fn start_consumer(
         consumer = consumer.rack(rack);
     }
     consumer = match follows {
-        true => consumer.retry_timeout(sources::RETRY_TIMEOUT),
+        true => consumer.retry_timeout(RETRY_TIMEOUT),
         false => consumer.until(args.until.map_or(Position::End, |until| until.0)),
     };
     consumer.build().await

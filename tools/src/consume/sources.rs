@@ -18,7 +18,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(3);
 /// Brokers that do not respond in this time are reported as unreachable.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The retry timeout: one year, so in effect forever.
-pub(super) const RETRY_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3600);
+pub(crate) const RETRY_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// One consumer, and one more for each time that partitions were added.
 pub(super) struct ConsumerSet {

@@ -29,6 +29,7 @@ Operations
   user         who may log in
   acl          who may do what
   quota        set, list, show, delete: limit users and client ids
+  audit        who did what: changes, logins and refusals
   kafka        client-config, check: connect Kafka's clients
   completions  print completions for a shell
   man-pages    write a manual page for each command
@@ -59,6 +60,7 @@ fn every_command_has_help() {
         "produce",
         "consume",
         "get",
+        "audit",
         "replay",
         "topic",
         "broker",

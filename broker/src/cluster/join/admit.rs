@@ -117,9 +117,13 @@ impl JoinServer {
         JoinServer { cluster_id, seal_key, secret, store, budget, members_budget }
     }
 
-    /// Serves a connection of a broker that wants to join.
-    pub(crate) async fn serve(&self, connection: Connection) {
-        let served = timeout(limits::JOIN_TIME_MAX, self.respond(&connection)).await;
+    /// Serves a connection of a broker that wants to join. `report` gets the decision before the response is sent.
+    pub(crate) async fn serve(
+        &self,
+        connection: Connection,
+        report: impl FnOnce(Result<BrokerId, ErrorCode>),
+    ) {
+        let served = timeout(limits::JOIN_TIME_MAX, self.respond(&connection, report)).await;
         if served.is_err() {
             connection.close(close_code(ErrorCode::TimedOut), b"it took too long");
         }
@@ -128,7 +132,7 @@ impl JoinServer {
         connection.close(close_code(ErrorCode::TimedOut), b"answered");
     }
 
-    async fn respond(&self, connection: &Connection) {
+    async fn respond(&self, connection: &Connection, report: impl FnOnce(Result<BrokerId, ErrorCode>)) {
         let address = connection.remote_address();
         let Ok((mut send, mut recv)) = connection.accept_bi().await else { return };
         let mut proof = Vec::new();
@@ -145,9 +149,12 @@ impl JoinServer {
         };
         match &admitted {
             Ok(admission) => {
+                report(Ok(BrokerId(admission.broker_id)));
                 tracing::info!(%address, broker = admission.broker_id, "a broker joins the cluster")
             }
             Err(refusal) => {
+                let code = u16::try_from(refusal.code).ok().and_then(ErrorCode::from_number);
+                report(Err(code.unwrap_or(ErrorCode::Internal)));
                 tracing::warn!(%address, why = refusal.message, "refused to let a broker join the cluster")
             }
         }

@@ -111,7 +111,7 @@ impl Cluster {
                     tokio::spawn(async move {
                         let Ok(connection) = incoming.await else { return };
                         assert!(clients::is_joining(&connection), "no other broker returns");
-                        gate.serve(connection).await;
+                        gate.serve(connection, |_| ()).await;
                     });
                 }
             }

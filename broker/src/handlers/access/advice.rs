@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use quire_engine::controller::acls::{Authorization, Entry, Role};
 use quire_engine::controller::{Feature, Image};
 use quire_protocol::acl::{AclBinding, PatternType, PermissionType, ResourceType};
-use quire_protocol::limits;
+use quire_protocol::{AUDIT_TOPIC, limits};
 
 use super::{Operation, Resource};
 
@@ -25,6 +25,12 @@ pub(in crate::handlers) fn explain(
         Authorization::Allowed(entry) => format!("granted by: quire acl add {}", arguments_of(entry)),
         Authorization::Denied(entry) => {
             format!("an administrator lifts the denial with: quire acl remove {}", arguments_of(entry))
+        }
+        Authorization::InternalTopic
+            if resource == Resource::Topic(AUDIT_TOPIC)
+                && matches!(operation, Operation::Read | Operation::Describe) =>
+        {
+            grant_command(principal, "consume", &format!("--topic {AUDIT_TOPIC}"), "")
         }
         Authorization::InternalTopic => NEEDS_ADMINISTRATOR.to_owned(),
         Authorization::NotGranted => suggest_grant(image, principal, operation, resource),

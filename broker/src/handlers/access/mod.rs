@@ -2,6 +2,8 @@
 //!
 //! Permissions are stored in the metadata, and the engine's `acls` evaluates them. Each handler asks for the operation that Kafka
 //! asks for. Principals that may alter the cluster are its administrators.
+//!
+//! The functions that fail record the refusal in the audit log. Those that return a `bool` do not: they filter lists.
 
 mod advice;
 #[cfg(test)]
@@ -17,6 +19,7 @@ pub(super) use quire_protocol::acl::Operation;
 use quire_protocol::{ErrorCode, TopicPartition, is_internal_topic};
 use tokio::sync::watch;
 
+use super::audit::record_refusal;
 use super::caller::Caller;
 use crate::error::{RequestError, Result};
 pub(super) use advice::explain;
@@ -103,7 +106,18 @@ impl GroupAction {
 
 /// Fails unless the caller may perform the operation.
 pub(super) fn authorize(caller: &Caller, operation: Operation, resource: Resource) -> Result<()> {
-    check(&caller.image(), &caller.principal, operation, resource)
+    authorize_in(caller, &caller.image(), operation, resource)
+}
+
+/// Like [`authorize`], by the permissions of this image.
+pub(super) fn authorize_in(
+    caller: &Caller,
+    image: &Image,
+    operation: Operation,
+    resource: Resource,
+) -> Result<()> {
+    check(image, &caller.principal, operation, resource)
+        .inspect_err(|_| record_refusal(caller, operation, resource))
 }
 
 /// Like [`authorize`], but also needs a permission where every client has the operation by default.
@@ -111,9 +125,10 @@ pub(super) fn require_grant(caller: &Caller, operation: Operation, resource: Res
     let (image, principal) = (caller.image(), &caller.principal);
     if matches!(image.acls().authorize(principal, operation, resource), Authorization::Public) {
         let advice = explain(&image, principal, operation, resource, Authorization::NotGranted);
+        record_refusal(caller, operation, resource);
         return Err(refusal(principal, &describe_operation(operation, resource), &advice));
     }
-    check(&image, principal, operation, resource)
+    authorize_in(caller, &image, operation, resource)
 }
 
 pub(super) fn is_allowed(image: &Image, principal: &str, operation: Operation, resource: Resource) -> bool {
@@ -129,6 +144,7 @@ pub(super) fn check_group(caller: &Caller, action: GroupAction, group: &str) -> 
     }
     // Most clients that look for a coordinator are members.
     let wanted = if action == GroupAction::Locate { Operation::Read } else { action.operation() };
+    record_refusal(caller, wanted, resource);
     let what = match action {
         GroupAction::Commit | GroupAction::CommitFromOutside => format!("commit offsets of group {group:?}"),
         _ => describe_operation(wanted, resource),
@@ -148,10 +164,11 @@ pub(super) fn check_partition(caller: &Caller, operation: Operation, id: TopicPa
     let image = caller.image();
     match image.topic(id.topic) {
         Some(topic) if operation == Operation::Write && is_internal_topic(&topic.name) => {
+            record_refusal(caller, operation, Resource::Topic(&topic.name));
             let message = format!("only brokers write to \"{}\"", topic.name);
             Err(RequestError::new(ErrorCode::NotAuthorized, message))
         }
-        Some(topic) => check(&image, &caller.principal, operation, Resource::Topic(&topic.name)),
+        Some(topic) => authorize_in(caller, &image, operation, Resource::Topic(&topic.name)),
         // A client that knows the id may learn that the topic was deleted.
         None => Ok(()),
     }
@@ -163,7 +180,7 @@ pub(super) fn may_describe(image: &Image, principal: &str, topic: &str) -> bool 
 }
 
 /// Fails unless the principal may perform the operation. The error is the same whether or not the resource exists.
-pub(super) fn check(image: &Image, principal: &str, operation: Operation, resource: Resource) -> Result<()> {
+fn check(image: &Image, principal: &str, operation: Operation, resource: Resource) -> Result<()> {
     let found = image.acls().authorize(principal, operation, resource);
     if found.is_allowed() {
         return Ok(());

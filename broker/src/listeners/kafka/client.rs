@@ -13,6 +13,7 @@ use tokio_rustls::TlsAcceptor;
 use super::fetch::session::SessionSlot;
 use super::fetch::state::FetchState;
 use super::produce::first_batches::RejectedFirstBatches;
+use crate::audit::Protocol;
 use crate::budget::{Account, Budget};
 use crate::config::KafkaListen;
 use crate::handlers::caller::Caller;
@@ -86,7 +87,7 @@ impl Client {
         address: SocketAddr,
         arrived_at: String,
     ) -> Client {
-        let caller = Caller::new(context, principal, address.ip());
+        let caller = Caller::new(context, principal, address.ip(), Protocol::Kafka);
         Client {
             requests: listener.requests.open_account(&caller.principal),
             responses: listener.responses.open_account(&caller.principal),

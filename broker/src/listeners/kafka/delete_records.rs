@@ -6,14 +6,15 @@ use kafka_protocol::messages::delete_records_response::{
     DeleteRecordsPartitionResult, DeleteRecordsTopicResult,
 };
 use kafka_protocol::messages::{DeleteRecordsRequest, DeleteRecordsResponse, TopicName};
+use quire_protocol::Offset;
 use quire_protocol::acl::Operation;
-use quire_protocol::{Offset, is_internal_topic};
 
 use super::client::Client;
 use super::concurrently::concurrently;
 use super::errors::{self, RequestKind};
 use super::partitions;
 use crate::error::RequestError;
+use crate::handlers::internal_topics::{self, TopicChange};
 use crate::handlers::topics;
 use crate::handlers::trim::{self, TrimPoint, TrimRequest};
 
@@ -49,9 +50,7 @@ async fn delete_in_topic(
 ) -> Result<Vec<Result<Offset, i16>>, i16> {
     let topic = topics::find_for_admin(&client.caller, Operation::Delete, name).map_err(error_code)?;
     let topic = topic.ok_or(errors::UNKNOWN_TOPIC_OR_PARTITION)?.id;
-    if is_internal_topic(name) {
-        return Err(errors::INVALID_TOPIC);
-    }
+    internal_topics::check(&client.caller, name, TopicChange::Trim).map_err(|_| errors::INVALID_TOPIC)?;
     for index in offsets.keys() {
         client.check_leader_known(partitions::topic_partition(topic, *index)).map_err(error_code)?;
     }

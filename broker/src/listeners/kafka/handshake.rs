@@ -13,9 +13,11 @@ use super::client::{Client, ListenerState};
 use super::frames::CloseReason;
 use super::oauthbearer::TokenSession;
 use super::{connection, sasl};
+use crate::audit::{Origin, Protocol};
 use crate::config::KafkaSecurity;
+use crate::handlers::audit::record_login;
 use crate::handlers::context::Context;
-use crate::handlers::login::Login;
+use crate::handlers::login::{CERTIFICATE_MECHANISM, Login};
 use crate::listeners::slots::{EVICTED_REASON, Slot};
 use crate::tls::peers::parse_broker_name;
 
@@ -113,23 +115,33 @@ async fn authenticate(
     socket.set_nodelay(true)?;
     let mut host = socket.local_addr()?.ip().to_canonical().to_string();
     let peer = socket.peer_addr()?.ip();
+    let client = Origin::unknown(peer, Protocol::Kafka);
     let (security, mut login) =
         (listener.listen.security, Login::without_credentials(&listener.listen.principal));
     let mut stream: Box<dyn Stream> = match &listener.tls {
         None => Box::new(socket),
         Some(acceptor) => {
             expect_tls(&socket).await?;
-            let stream = acceptor
-                .accept(socket)
-                .await
-                .map_err(|error| CloseReason::rejected(format!("the TLS handshake failed: {error}")))?;
+            let stream = acceptor.accept(socket).await.map_err(|error| {
+                if security == KafkaSecurity::Mtls {
+                    record_login(
+                        context,
+                        &client,
+                        None,
+                        CERTIFICATE_MECHANISM,
+                        Err("the TLS handshake failed"),
+                    );
+                }
+                CloseReason::rejected(format!("the TLS handshake failed: {error}"))
+            })?;
             let session = stream.get_ref().1;
             // Prefer the SNI name: the client accepts the certificate for it, but may not for an address.
             host = session.server_name().map_or(host, str::to_owned);
             if security == KafkaSecurity::Mtls {
-                login = Login::by_certificate(context, session.peer_certificates().unwrap_or_default())
-                    .await
-                    .map_err(CloseReason::rejected)?;
+                login =
+                    Login::by_certificate(context, &client, session.peer_certificates().unwrap_or_default())
+                        .await
+                        .map_err(CloseReason::rejected)?;
             }
             Box::new(stream)
         }
@@ -139,13 +151,20 @@ async fn authenticate(
         (login, session) = sasl::log_in(&mut stream, peer, listener, context).await?;
     }
     if login.has_expired() {
+        login.record(context, &client, Err("the certificate has expired"));
         return Err(CloseReason::rejected(format!(
             "the certificate of {:?} has expired; 'quire user renew' makes a new one",
             login.principal
         )));
     }
     if parse_broker_name(&login.principal).is_some() {
-        return Err(CloseReason::rejected("a broker's certificate is not that of a user"));
+        let why = "a broker's certificate is not that of a user";
+        login.record(context, &client, Err(why));
+        return Err(CloseReason::rejected(why));
+    }
+    // SASL has recorded its login.
+    if !security.has_sasl() {
+        login.record(context, &client, Ok(()));
     }
     Ok(AuthenticatedStream { stream, login, session, host })
 }

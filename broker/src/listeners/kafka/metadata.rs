@@ -18,7 +18,7 @@ use kafka_protocol::protocol::StrBytes;
 use quire_engine::controller::image::{self, Image, Topic};
 use quire_engine::controller::{CreateTopic, check_topic_name};
 use quire_protocol::acl::Operation;
-use quire_protocol::{BrokerId, ErrorCode, OFFSETS_TOPIC, TopicId, TopicPartition};
+use quire_protocol::{BrokerId, ErrorCode, TopicId, TopicPartition, is_internal_topic};
 use uuid::Uuid;
 
 use super::addresses::Endpoint;
@@ -184,7 +184,7 @@ fn describe_existing_topic(client: &Client, image: &Image, topic: &Topic) -> Met
     MetadataResponseTopic::default()
         .with_name(Some(TopicName(str_bytes(&topic.name))))
         .with_topic_id(topic_uuid(topic.id))
-        .with_is_internal(&*topic.name == OFFSETS_TOPIC)
+        .with_is_internal(is_internal_topic(&topic.name))
         .with_partitions(partitions.collect())
 }
 

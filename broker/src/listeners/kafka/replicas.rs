@@ -26,7 +26,7 @@ pub(super) async fn describe_log_dirs(
     client: &Client,
     request: DescribeLogDirsRequest,
 ) -> DescribeLogDirsResponse {
-    let (disk, dir) = (Arc::clone(&client.listener.disk), status::data_dir(&client.caller).ok());
+    let (disk, dir) = (Arc::clone(&client.listener.disk), status::data_dir(&client.caller));
     let shown = dir.as_ref().and_then(|dir| std::path::absolute(dir).ok()).unwrap_or_else(|| "data".into());
     let space =
         blocking(move || dir.map(|dir| [disk.total_bytes(&dir).ok(), disk.free_bytes(&dir).ok()])).await;

@@ -22,8 +22,10 @@ use super::frames::{self, CloseReason, Request};
 use super::oauthbearer::{self, ClientResponse, SessionTimes, TokenSession};
 use super::scram::{self, Challenge, ClientFirst};
 use super::{errors, versions};
+use crate::audit::{Origin, Protocol};
+use crate::handlers::audit::record_login;
 use crate::handlers::context::Context;
-use crate::handlers::login::Login;
+use crate::handlers::login::{Login, scram_name};
 use crate::oauth::{Issuer, TokenError};
 use crate::threads::blocking;
 use crate::tls::authority;
@@ -70,8 +72,10 @@ struct SaslExchange<'a, S> {
     is_bare: bool,
     /// The request that carried the last token.
     head: Option<RequestHeader>,
-    /// The name for the log, only if such a user exists: an unknown name may be a misplaced password.
+    /// The name for the logs, only if such a user exists or a valid token has it: an unknown name may be a misplaced password.
     user: Option<Arc<str>>,
+    /// The name of the negotiated mechanism, for the audit log.
+    mechanism: &'static str,
     frame_bytes_max: usize,
 }
 
@@ -88,15 +92,16 @@ pub(super) async fn log_in(
         exchange.respond(request.api.name, versions::respond(&mut request)?).await?;
         request = exchange.read_request().await?;
     }
-    let outcome = match exchange.negotiate_mechanism(request).await? {
-        Mechanism::Scram(mechanism) => exchange.log_in_scram(mechanism).await.map(|login| (login, None)),
-        Mechanism::Plain => exchange.log_in_plain().await.map(|login| (login, None)),
-        Mechanism::OAuthBearer(issuer) => {
+    let outcome = match exchange.negotiate_mechanism(request).await {
+        Err(close) => Err(close.into()),
+        Ok(Mechanism::Scram(mechanism)) => exchange.log_in_scram(mechanism).await.map(|login| (login, None)),
+        Ok(Mechanism::Plain) => exchange.log_in_plain().await.map(|login| (login, None)),
+        Ok(Mechanism::OAuthBearer(issuer)) => {
             let outcome = exchange.log_in_bearer(issuer, None).await;
             outcome.map(|(login, ends_at)| (login, Some(TokenSession::new(ends_at))))
         }
     };
-    exchange.report_failure(outcome).await
+    exchange.conclude(outcome).await
 }
 
 /// Renews a session with another token for the same principal. `handshake` has been read, and no request is in flight.
@@ -115,7 +120,7 @@ pub(super) async fn reauthenticate(
             Mechanism::OAuthBearer(issuer) => exchange.log_in_bearer(issuer, Some(principal)).await,
             _ => exchange.read_token().await.and(Err("a connection cannot change its mechanism".into())),
         };
-        exchange.report_failure(outcome).await.map(|(_, ends_at)| session.renew(ends_at))
+        exchange.conclude(outcome).await.map(|(_, ends_at)| session.renew(ends_at))
     };
     let renewed = timeout(limits::HELLO_TIME_MAX, renewing).await;
     renewed.unwrap_or_else(|_| {
@@ -134,6 +139,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> SaslExchange<'a, S> {
             is_bare: false,
             head: None,
             user: None,
+            mechanism: "none",
             frame_bytes_max,
         }
     }
@@ -144,16 +150,15 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> SaslExchange<'a, S> {
         let message: SaslHandshakeRequest = api::decode(&mut request)?;
         let listener = self.listener;
         let mut offered = vec![
-            ("SCRAM-SHA-512", Mechanism::Scram(ScramMechanism::Sha512)),
-            ("SCRAM-SHA-256", Mechanism::Scram(ScramMechanism::Sha256)),
+            (scram_name(ScramMechanism::Sha512), Mechanism::Scram(ScramMechanism::Sha512)),
+            (scram_name(ScramMechanism::Sha256), Mechanism::Scram(ScramMechanism::Sha256)),
         ];
         offered.extend(listener.tls.is_some().then_some(("PLAIN", Mechanism::Plain)));
         offered
             .extend(listener.issuer.as_deref().map(|issuer| ("OAUTHBEARER", Mechanism::OAuthBearer(issuer))));
-        let chosen = offered
-            .iter()
-            .find(|(name, _)| *name == message.mechanism.as_str())
-            .map(|(_, mechanism)| *mechanism);
+        let found = offered.iter().find(|(name, _)| *name == message.mechanism.as_str());
+        let chosen = found.map(|(_, mechanism)| *mechanism);
+        self.mechanism = found.map_or(self.mechanism, |(name, _)| *name);
         let response = SaslHandshakeResponse::default()
             .with_error_code(if chosen.is_some() { errors::NONE } else { errors::UNSUPPORTED_SASL_MECHANISM })
             .with_mechanisms(offered.into_iter().map(|(name, _)| name.into()).collect());
@@ -162,8 +167,21 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> SaslExchange<'a, S> {
         chosen.ok_or_else(|| CloseReason::rejected("the client's SASL mechanism is not offered: use SCRAM-SHA-512 or SCRAM-SHA-256; PLAIN needs TLS, and OAUTHBEARER also oauth.issuer"))
     }
 
-    /// Sends the message of a failed login to the client.
-    async fn report_failure<T>(&mut self, outcome: Result<T, LoginError>) -> Result<T, CloseReason> {
+    /// Records the login in the audit log, and sends the message of a failed one to the client.
+    async fn conclude<T>(&mut self, outcome: Result<T, LoginError>) -> Result<T, CloseReason> {
+        let result = match &outcome {
+            Ok(_) => Some(Ok(())),
+            Err(LoginError::Reported(why)) => Some(Err(*why)),
+            // The reason may quote the client's bytes.
+            Err(LoginError::Closed(CloseReason::Rejected(_))) => {
+                Some(Err("the broker ended the SASL exchange; its log says why"))
+            }
+            Err(LoginError::Closed(CloseReason::Gone)) => None,
+        };
+        if let Some(result) = result {
+            let client = Origin::unknown(self.peer, Protocol::Kafka);
+            record_login(self.context, &client, self.user.as_deref(), self.mechanism, result);
+        }
         let why = match outcome {
             Ok(login) => return Ok(login),
             Err(LoginError::Closed(close)) => return Err(close),
@@ -179,7 +197,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> SaslExchange<'a, S> {
         }
         Err(CloseReason::rejected(format!(
             "the login of {} failed: {why}",
-            self.user.as_deref().unwrap_or("an unknown user")
+            self.user.as_deref().unwrap_or("an unknown user").escape_debug()
         )))
     }
 
@@ -246,6 +264,8 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> SaslExchange<'a, S> {
         };
         let times = SessionTimes::of(&token, authority::now());
         let ends_at = Instant::now() + times.enforced;
+        // The issuer has signed this name, so it is no misplaced password.
+        self.user.get_or_insert_with(|| token.principal.as_str().into());
         let login = Login::by_token(&self.context.image(), token.principal)?;
         if acts_as.is_some_and(|name| name != login.principal) {
             return Err(scram::AUTHZID_MISMATCH.into());

@@ -24,11 +24,13 @@ use tokio::time::{Instant, timeout};
 
 use super::session::Session;
 use super::{consume, message, produce};
+use crate::audit::{Origin, Protocol};
 use crate::budget::{Budget, Reservation};
 use crate::error::{RequestError, Result};
 use crate::handlers::caller::Caller;
 use crate::handlers::context::Context;
-use crate::handlers::login::{Login, REVOKED_MESSAGE};
+use crate::handlers::login::{CERTIFICATE_MECHANISM, Login, REVOKED_MESSAGE};
+use crate::handlers::{audit, join};
 use crate::listeners::slots::{EVICTED_REASON, Slot, Slots};
 use crate::net::endpoint::{self, close_code};
 use crate::tls::clients;
@@ -98,7 +100,8 @@ async fn serve_connection(connection: Connection, context: Arc<Context>, slot: &
         return close_as_removed(&connection, &context);
     }
     if clients::is_joining(&connection) {
-        return context.gate.serve(connection).await;
+        let client = Origin::unknown(address.ip(), Protocol::Native);
+        return context.gate.serve(connection, |result| join::record_join(&context, client, result)).await;
     }
     let login = match authenticate(&connection, &context).await {
         Ok(login) => login,
@@ -120,7 +123,7 @@ async fn serve_connection(connection: Connection, context: Arc<Context>, slot: &
     }
     tracing::debug!(%address, login.principal, "client connected");
     let _alive = context.connections.enter();
-    let caller = Caller::new(Arc::clone(&context), login.principal.clone(), address.ip());
+    let caller = Caller::new(Arc::clone(&context), login.principal.clone(), address.ip(), Protocol::Native);
     let session = Arc::new(Session::new(caller, login.clone(), connection.clone()));
     tokio::select! {
         () = serve_streams(&session, &connection, slot) => {}
@@ -145,9 +148,10 @@ fn close_as_removed(connection: &Connection, context: &Context) {
 async fn authenticate(connection: &Connection, context: &Context) -> Result<Login, &'static str> {
     // The handshake requires no certificate, because joining brokers have none yet.
     let chain = clients::peer_certificates(connection);
+    let client = Origin::unknown(connection.remote_address().ip(), Protocol::Native);
     match chain.is_empty() && context.settings.tls.anonymous {
         true => Ok(Login::without_credentials(clients::ANONYMOUS)),
-        false => Login::by_certificate(context, &chain).await,
+        false => Login::by_certificate(context, &client, &chain).await,
     }
 }
 
@@ -165,6 +169,20 @@ async fn shake_hands(incoming: Incoming, server: &ServerConfig, context: &Contex
             if closed.error_code == TransportErrorCode::APPLICATION_ERROR =>
         {
             return None;
+        }
+        // QUIC maps the alerts of TLS to these codes.
+        Ok(Err(ConnectionError::TransportError(error)))
+            if (0x100..0x200).contains(&u64::from(error.code)) =>
+        {
+            let client = Origin::unknown(address.ip(), Protocol::Native);
+            audit::record_login(
+                context,
+                &client,
+                None,
+                CERTIFICATE_MECHANISM,
+                Err("the TLS handshake failed"),
+            );
+            error.to_string()
         }
         Ok(Err(error)) => error.to_string(),
         Err(_) => "it took too long".to_owned(),

@@ -5,7 +5,9 @@ use quire_protocol::rpc::PROTOCOL_VERSION;
 use quire_protocol::rpc::control::{HelloRequest, HelloResponse};
 
 use super::session::Session;
+use crate::audit::Event;
 use crate::error::RequestError;
+use crate::handlers::audit;
 
 /// Negotiates the protocol version, and enables all other requests. Fails if there is no common version, or
 /// the client's certificate has expired and is not renewed.
@@ -22,6 +24,17 @@ pub(super) async fn hello(session: &Session, request: &HelloRequest) -> Result<H
         true => login.renew_certificate(&session.caller.context).await,
         false => Ok(None),
     };
+    let caller = &session.caller;
+    if !session.has_hello() {
+        let result = if login.has_expired() { Err("the certificate has expired") } else { Ok(()) };
+        login.record(&caller.context, &caller.origin(), result);
+    }
+    if let Ok(Some(signed)) = &renewed {
+        let expires_at = signed.certificate.expires_at.0;
+        audit::record(caller, || {
+            Event::change("user.renew").on(&caller.principal).detail("expires_at", expires_at)
+        });
+    }
     if login.has_expired() && !session.has_hello() {
         let why = renewed.err().map_or("this client does not renew it".to_owned(), |error| error.message);
         let message =

@@ -71,7 +71,7 @@ async fn set_password(broker: &TestBroker, name: &str, password: &str) -> Result
 }
 
 /// Connects through TLS 1.2, with the server name `localhost`.
-async fn connect_tls(broker: &TestBroker) -> Result<Client> {
+pub(super) async fn connect_tls(broker: &TestBroker) -> Result<Client> {
     let mut roots = rustls::RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(broker.broker.credentials().authority_pem.as_bytes())?)?;
     let config =
@@ -99,7 +99,7 @@ impl Client {
     }
 
     /// Sends a token in the framing of this handshake version. Returns the error code and the broker's token.
-    async fn exchange_token(&mut self, version: i16, token: &str) -> Result<(i16, String)> {
+    pub(super) async fn exchange_token(&mut self, version: i16, token: &str) -> Result<(i16, String)> {
         if version == 0 {
             self.stream.write_all(&[&(token.len() as u32).to_be_bytes(), token.as_bytes()].concat()).await?;
             return Ok((0, String::from_utf8(self.read_bytes().await?.into())?));
@@ -143,7 +143,7 @@ impl Client {
     }
 
     /// Logs in, with `before` prepended to the last nonce. Returns the error code, and salt and iterations.
-    async fn log_in_scram(
+    pub(super) async fn log_in_scram(
         &mut self,
         version: i16,
         bits: u32,

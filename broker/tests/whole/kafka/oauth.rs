@@ -24,7 +24,7 @@ use crate::support::{TIMEOUT, TestBroker};
 const SHORT_LIFETIME: Duration = Duration::from_secs(2);
 const LONG_LIFETIME: Duration = Duration::from_secs(600);
 
-fn key() -> Result<Ed25519KeyPair> {
+pub(super) fn key() -> Result<Ed25519KeyPair> {
     Ok(Ed25519KeyPair::from_seed_unchecked(&[1; 32])?)
 }
 
@@ -54,7 +54,7 @@ async fn make_administrator(broker: &TestBroker, principal: &str) -> Result<()> 
 }
 
 /// Returns a client's first message, with an extension and a token that is longer than other login requests may be.
-fn message(principal: &str, lifetime: Duration) -> Result<String> {
+pub(super) fn message(principal: &str, lifetime: Duration) -> Result<String> {
     let expiry = (SystemTime::UNIX_EPOCH.elapsed()? + lifetime).as_millis() as f64 / 1000.0;
     let claims = json!({"iss": "i", "aud": "a", "sub": principal, "exp": expiry, "roles": "r".repeat(8000)});
     let signed = [json!({"alg": "EdDSA"}), claims].map(|part| BASE64.encode(part.to_string())).join(".");
@@ -67,7 +67,7 @@ fn authenticate(message: &str) -> SaslAuthenticateRequest {
 }
 
 impl Client {
-    async fn present(&mut self, message: &str) -> Result<SaslAuthenticateResponse> {
+    pub(super) async fn present(&mut self, message: &str) -> Result<SaslAuthenticateResponse> {
         ensure!(self.handshake(1, "OAUTHBEARER").await? == 0);
         self.call(2, &authenticate(message)).await
     }

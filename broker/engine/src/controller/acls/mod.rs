@@ -10,7 +10,7 @@ mod tests;
 use std::collections::BTreeSet;
 
 use quire_protocol::acl::{AclBinding, Operation, ResourceType};
-use quire_protocol::is_internal_topic;
+use quire_protocol::{AUDIT_TOPIC, is_internal_topic};
 
 pub use index::Entry;
 use index::Index;
@@ -135,9 +135,10 @@ impl Acls {
         }
         let find =
             |operation, resource| self.index.find(&[principal, AclBinding::WILDCARD], operation, resource);
-        // Internal topics hold every group's offsets.
+        // Internal topics hold every group's offsets, and every user's actions.
         if matches!(resource, Resource::Topic(name) if is_internal_topic(name))
             && !find(Operation::Alter, Resource::Cluster).is_allowed()
+            && !self.is_audit_reader(principal, operation, resource)
         {
             return Authorization::InternalTopic;
         }
@@ -158,6 +159,17 @@ impl Acls {
             }
             (_, _, found) => found,
         }
+    }
+
+    /// Whether the operation only reads the audit topic, and an entry names both the principal and that topic. Wildcards and prefixes
+    /// do not count.
+    fn is_audit_reader(&self, principal: &str, operation: Operation, resource: Resource) -> bool {
+        let has_entry = |granted| {
+            self.bindings.contains(&AclBinding::new(principal, granted, ResourceType::Topic, AUDIT_TOPIC))
+        };
+        resource == Resource::Topic(AUDIT_TOPIC)
+            && matches!(operation, Operation::Read | Operation::Describe | Operation::DescribeConfigs)
+            && (has_entry(Operation::Read) || has_entry(Operation::All))
     }
 
     /// Whether a principal administers the cluster by an entry of its own, rather than by one for all clients.

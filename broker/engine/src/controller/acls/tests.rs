@@ -146,3 +146,21 @@ fn the_index_agrees_with_a_scan_of_all_entries() {
         !acls_of(&[], &[on_topic(Write, "t"), on_topic(All, "*").denied()]).may_write_some_topic("billing")
     );
 }
+
+#[test]
+fn only_an_exact_entry_opens_the_audit_topic_and_only_for_reading() {
+    let allowed = |roles: &[Acl], bindings: &[AclBinding]| {
+        let acls = acls_of(roles, bindings);
+        [Read, Describe, Write, Delete, AlterConfigs]
+            .map(|operation| acls.authorize("billing", operation, Topic(AUDIT_TOPIC)).is_allowed())
+    };
+    let for_all = AclBinding::new("*", Read, ResourceType::Topic, AUDIT_TOPIC);
+    let broad = [on_topic(All, "*"), on_topic(All, AUDIT_TOPIC).prefixed(), for_all];
+    assert_eq!(allowed(&[role(Role::Consume, "")], &broad), [false; 5]);
+    for granted in [Read, All] {
+        assert_eq!(allowed(&[], &[on_topic(granted, AUDIT_TOPIC)]), [true, true, false, false, false]);
+    }
+    assert_eq!(allowed(&[], &[on_topic(Read, AUDIT_TOPIC), on_topic(All, "*").denied()]), [false; 5]);
+    let both = acls_of(&[], &[on_topic(Read, AUDIT_TOPIC), on_topic(Read, OFFSETS_TOPIC)]);
+    assert!(!both.authorize("billing", Read, Topic(OFFSETS_TOPIC)).is_allowed());
+}

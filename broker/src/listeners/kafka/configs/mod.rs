@@ -62,7 +62,7 @@ pub(super) fn list_resources(
     version: i16,
 ) -> ListConfigResourcesResponse {
     let (image, kinds) = (client.caller.image(), &request.resource_types);
-    if !describe::is_permitted(&client.caller, &image, Operation::DescribeConfigs, Resource::Cluster) {
+    if !describe::admits(&client.caller, &image, Operation::DescribeConfigs, Resource::Cluster) {
         return ListConfigResourcesResponse::default().with_error_code(errors::CLUSTER_AUTHORIZATION_FAILED);
     }
     let is_known =
@@ -93,7 +93,7 @@ fn resource_entries(
 ) -> Result<Vec<ConfigEntry>, Failure> {
     let (image, name) = (client.caller.image(), resource.resource_name.as_str());
     let may_describe =
-        |resource| describe::is_permitted(&client.caller, &image, Operation::DescribeConfigs, resource);
+        |resource| describe::admits(&client.caller, &image, Operation::DescribeConfigs, resource);
     match resource.resource_type {
         TOPIC if !may_describe(Resource::Topic(name)) => Err(Failure::new(
             errors::TOPIC_AUTHORIZATION_FAILED,

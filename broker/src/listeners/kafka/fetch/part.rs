@@ -91,7 +91,7 @@ impl<'a> PartitionRead<'a> {
             Ok(partition) if self.preferred.is_none() && self.next < self.readable_end && !fetch.is_full => {
                 let mut reading = FrameReader::new(partition);
                 reading.ahead = fetch.state.ahead.remove(&id).unwrap_or_default();
-                let outcome = match topic.is_internal {
+                let outcome = match topic.is_offsets_topic {
                     // Boxed, to keep the future of every other fetch small.
                     true => Box::pin(self.read_converted(fetch, &mut reading)).await,
                     false => self.read_batches(fetch, &mut reading).await,
@@ -137,8 +137,8 @@ impl<'a> PartitionRead<'a> {
         if !(self.log_start..=partition.log_end().0 as i64).contains(&self.next) {
             return Err(errors::OFFSET_OUT_OF_RANGE);
         }
-        // Only the leader converts an internal topic, because it coordinates the groups in it.
-        if topic.is_internal {
+        // Only the leader converts the offsets topic, because it coordinates the groups in it.
+        if topic.is_offsets_topic {
             return if is_leading { Ok(partition) } else { Err(errors::NOT_LEADER_OR_FOLLOWER) };
         }
         if is_leading && self.batches.is_empty() && self.next <= self.readable_end {

@@ -1,0 +1,124 @@
+//! The audit log's events, from the moment they happen until the topic `__audit` has them.
+//!
+//! ```text
+//! handlers/audit ─► AuditLog::record ─► FloodFilter ─► Queue ─► running/audit.rs ─► cluster/audit.rs ─► the leader's shard
+//! ```
+//! Recording takes a lock for a moment and never waits, so a request does not depend on the topic.
+
+mod event;
+mod flood;
+mod queue;
+#[cfg(test)]
+mod tests;
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use metrics::{Counter, Gauge};
+use quire_protocol::BrokerId;
+use tokio::sync::Notify;
+use tokio::time::timeout;
+
+use crate::clock::{Clock, SystemClock};
+use crate::log_throttle::LogThrottle;
+use crate::metrics::Metrics;
+pub(crate) use event::{Event, Kind, Origin, Outcome, Protocol};
+use queue::Queue;
+pub(crate) use queue::QueuedRecord;
+
+/// A handle to this broker's queue of audit records. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct AuditLog(Arc<AuditState>);
+
+struct AuditState {
+    queue: Mutex<Queue>,
+    changed: Notify,
+    clock: SystemClock,
+    written: Counter,
+    dropped: Counter,
+    queued: Gauge,
+    drop_warnings: LogThrottle,
+}
+
+impl AuditLog {
+    /// Creates the queue, with the record that auditing has started.
+    pub(crate) fn start(broker: BrokerId, clock: SystemClock, metrics: &Metrics) -> AuditLog {
+        let log = AuditLog(Arc::new(AuditState {
+            queue: Mutex::new(Queue::new(broker)),
+            changed: Notify::new(),
+            clock,
+            written: metrics.audit_records.clone(),
+            dropped: metrics.audit_events_dropped.clone(),
+            queued: metrics.audit_queue_records.clone(),
+            drop_warnings: LogThrottle::default(),
+        }));
+        log.record(Event::change("audit.start").detail("version", env!("CARGO_PKG_VERSION")));
+        log
+    }
+
+    pub(crate) fn record(&self, event: Event) {
+        let now = self.0.clock.now();
+        self.update(|queue| queue.record(now.time, now.timestamp, event));
+        self.0.changed.notify_one();
+    }
+
+    /// Queues the open counts and the record that auditing stops.
+    pub(crate) fn stop(&self) {
+        let now = self.0.clock.now().timestamp;
+        self.update(|queue| queue.stop(now));
+        self.0.changed.notify_one();
+    }
+
+    /// Waits for records, and returns the oldest. They stay queued until [`AuditLog::confirm`]. Returns `None` once auditing has
+    /// stopped and the queue is empty.
+    pub(crate) async fn next_batch(&self) -> Option<Vec<QueuedRecord>> {
+        loop {
+            let now = self.0.clock.now().time;
+            let (batch, is_stopped, deadline) = self.update(|queue| {
+                queue.advance(now);
+                (queue.next_batch(), queue.is_stopped(), queue.deadline())
+            });
+            match deadline {
+                _ if !batch.is_empty() => return Some(batch),
+                _ if is_stopped => return None,
+                Some(deadline) => drop(timeout(deadline.since(now), self.0.changed.notified()).await),
+                None => self.0.changed.notified().await,
+            }
+        }
+    }
+
+    /// Removes the oldest records, which the topic has committed.
+    pub(crate) fn confirm(&self, records: usize) {
+        let now = self.0.clock.now().timestamp;
+        self.update(|queue| queue.confirm(now, records));
+        self.0.written.increment(records as u64);
+    }
+
+    /// Returns the records that are not confirmed, oldest first.
+    pub(crate) fn unconfirmed(&self) -> Vec<QueuedRecord> {
+        self.lock().records().cloned().collect()
+    }
+
+    /// Changes the queue, and reports its length and the events that it has dropped.
+    fn update<T>(&self, change: impl FnOnce(&mut Queue) -> T) -> T {
+        let mut queue = self.lock();
+        let before = queue.dropped_total();
+        let result = change(&mut queue);
+        let total = queue.dropped_total();
+        self.0.queued.set(queue.records().len() as f64);
+        drop(queue);
+        if total > before {
+            self.0.dropped.increment(total - before);
+            if self.0.drop_warnings.try_log().is_some() {
+                tracing::error!(
+                    total,
+                    "audit events are dropped, because their queue is full: check the topic __audit"
+                );
+            }
+        }
+        result
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Queue> {
+        self.0.queue.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,240 @@
+//! Describes changes for the audit log.
+//!
+//! The matches are exhaustive, so a new request does not compile until it is described. Each detail is picked by name, and none comes
+//! from `Debug`, so credentials, keys and the hashes of tokens stay out.
+
+use std::collections::BTreeMap;
+
+use quire_engine::controller::acls::{Acl, AclChange, Role};
+use quire_engine::controller::logins::{LoginRequest, ScramMechanism, UserChange};
+use quire_engine::controller::throttles::ChangeThrottles;
+use quire_engine::controller::{AlterTopic, CreateTopic, Image, Reassign, Request, TopicDefaults};
+use quire_engine::group::request::{
+    self as group, CommitOutcome, DeleteOutcome, OffsetChange, OffsetToCommit,
+};
+use quire_protocol::acl::AclBinding;
+use quire_protocol::quota::{CLIENT_KEYS_WITHOUT_EFFECT, IP_KEY, QuotaChange, QuotaKind};
+use quire_protocol::topic_config::kafka::REQUESTED;
+use quire_protocol::topic_config::{self, inert};
+use quire_protocol::{BrokerId, TopicPartition};
+use serde_json::{Value, json};
+
+use crate::audit::{Event, Kind};
+use crate::handlers::context::Context;
+use crate::handlers::login::scram_name;
+
+/// Returns the events of a client's request to the controller: one for each permission or quota entity, otherwise at most one.
+pub(super) fn of_metadata(image: &Image, request: &Request) -> Vec<Event> {
+    let on_broker = |action, broker: &BrokerId| Event::change(action).on(&broker.to_string());
+    vec![match request {
+        Request::CreateTopic(topic) | Request::CreateTopicOn { topic, .. } if topic.validate_only => {
+            return Vec::new();
+        }
+        Request::CreateTopic(topic) => topic_creation(topic),
+        Request::CreateTopicOn { topic, replicas } => with_assignment(topic_creation(topic), replicas),
+        Request::AlterTopic(AlterTopic { name, partitions, set_config, unset_config }) => {
+            let event = Event::change("topic.alter").on(name).detail("partitions", *partitions);
+            with_settings(event, set_config, unset_config)
+        }
+        Request::AddPartitionsOn { name, partitions, replicas } => {
+            with_assignment(Event::change("topic.alter").on(name).detail("partitions", *partitions), replicas)
+        }
+        Request::DeleteTopic { name } => Event::change("topic.delete").on(name),
+        Request::Reassign(Reassign { partition, replicas }) => match replicas {
+            Some(replicas) => {
+                on_partition("topic.reassign", image, *partition).detail("replicas", ids(replicas))
+            }
+            None => on_partition("topic.reassign", image, *partition).detail("cancel", true),
+        },
+        Request::ElectPreferred { partitions } => Event::change("cluster.elect")
+            .list("partitions", partitions.iter().map(|id| image.partition_name(*id))),
+        Request::ElectUnclean { partition } => on_partition("topic.elect-unclean", image, *partition),
+        Request::ElectReplica { partition, leader, .. } => {
+            on_partition("topic.elect-unclean", image, *partition).detail("leader", leader.0)
+        }
+        Request::ChangeTopicDefaults { set, unset } => {
+            with_settings(Event::change("cluster.defaults"), set, unset)
+        }
+        Request::ChangeThrottles(ChangeThrottles { broker, set, unset }) => Event::change("cluster.throttle")
+            .detail("broker", broker.map(|id| id.0))
+            .list("set", set.iter().map(|(name, rate)| format!("{name}={rate}")))
+            .list("unset", unset.iter().map(String::as_str)),
+        Request::RaiseLevel { level } => Event::change("cluster.raise-level").detail("level", level.0),
+        Request::DrainBroker { broker, .. } => on_broker("broker.drain", broker),
+        Request::UnfenceBroker { broker, .. } => on_broker("broker.undrain", broker),
+        Request::RemoveBroker { broker } => on_broker("broker.remove", broker),
+        Request::AddAcl(acl) => role_change("acl.add", acl),
+        Request::RemoveAcl(acl) => role_change("acl.remove", acl),
+        Request::ChangeAcls(AclChange { add, remove, remove_roles }) => {
+            let roles = remove_roles.iter().map(|acl| role_change("acl.remove", acl));
+            let removed = remove.iter().map(|entry| binding_change("acl.remove", entry));
+            return roles
+                .chain(removed)
+                .chain(add.iter().map(|entry| binding_change("acl.add", entry)))
+                .collect();
+        }
+        Request::ChangeQuotas(changes) => return changes.iter().map(quota_change).collect(),
+        Request::Login(LoginRequest::User(name, change)) => return Vec::from_iter(user_change(name, change)),
+        // `cluster` builds these from secrets. Their handlers record them.
+        Request::Login(
+            LoginRequest::BeginRotation(_) | LoginRequest::SwitchAuthority | LoginRequest::EndRotation,
+        )
+        | Request::IssueToken { .. }
+        | Request::RedeemToken { .. } => return Vec::new(),
+        // Only brokers send these.
+        Request::RegisterBroker(_)
+        | Request::SetAuthority { .. }
+        | Request::RevokeCertificate { .. }
+        | Request::FenceBroker { .. }
+        | Request::RelieveBroker { .. }
+        | Request::ChangeInSync(_)
+        | Request::ReportSuspect { .. }
+        | Request::AllocateProducerIds { .. }
+        | Request::AdvertiseKafka { .. }
+        | Request::AnnounceLevel { .. }
+        | Request::ConfirmTopicDeletion { .. }
+        | Request::HoldTopic { .. } => return Vec::new(),
+    }]
+}
+
+/// Returns the event of a request that changes a group from outside.
+pub(super) fn of_group(context: &Context, request: &group::Request) -> Option<Event> {
+    match request {
+        group::Request::Commit(commit) if commit.sender.is_none() => {
+            let event = Event::new(Kind::Commit, "group.commit").on(&commit.group);
+            Some(with_offsets(event, &context.image(), &commit.offsets))
+        }
+        group::Request::ResetOffsets(reset) => {
+            let image = context.image();
+            let event = with_offsets(Event::change("group.reset").on(&reset.group), &image, &reset.offsets);
+            Some(event.list("deleted", reset.forget.iter().map(|id| image.partition_name(*id))))
+        }
+        group::Request::DeleteOffsets(delete) => {
+            let (event, image) = (Event::change("group.delete-offsets").on(&delete.group), context.image());
+            Some(event.list("partitions", delete.partitions.iter().map(|id| image.partition_name(*id))))
+        }
+        group::Request::DeleteGroup { group } => Some(Event::change("group.delete").on(group)),
+        group::Request::Commit(_)
+        | group::Request::Heartbeat(_)
+        | group::Request::Rematch(_)
+        | group::Request::CheckMember { .. }
+        | group::Request::Classic(_)
+        | group::Request::FetchOffsets(_)
+        | group::Request::Describe { .. }
+        | group::Request::List => None,
+    }
+}
+
+/// Lists the partitions whose offsets a successful request did not change.
+pub(super) fn with_unchanged(event: Event, image: &Image, response: &group::Response) -> Event {
+    match response {
+        group::Response::Commit(outcomes) => {
+            let is_stored = |it| matches!(it, CommitOutcome::Accepted | CommitOutcome::Rewound { .. });
+            let rejected = outcomes.iter().filter(|(_, outcome)| !is_stored(*outcome));
+            event.list("unchanged", rejected.map(|(id, _)| image.partition_name(*id)))
+        }
+        group::Response::OffsetsDeleted(outcomes) => {
+            let kept = outcomes.iter().filter(|(_, outcome)| *outcome != DeleteOutcome::Deleted);
+            event.list("unchanged", kept.map(|(id, _)| image.partition_name(*id)))
+        }
+        _ => event,
+    }
+}
+
+fn topic_creation(topic: &CreateTopic) -> Event {
+    let event = Event::change("topic.create").on(&topic.name).detail("partitions", topic.partitions);
+    with_settings(event.detail("replicas", topic.replicas), &topic.config, &[])
+}
+
+fn on_partition(action: &'static str, image: &Image, id: TopicPartition) -> Event {
+    let topic = image.topic(id.topic).map_or_else(|| id.topic.to_string(), |topic| topic.name.to_string());
+    Event::change(action).on(&topic).detail("partition", id.partition.0)
+}
+
+fn with_assignment(event: Event, replicas: &[Vec<BrokerId>]) -> Event {
+    event.list("assignment", replicas.iter().map(|replicas| ids(replicas)))
+}
+
+fn ids(brokers: &[BrokerId]) -> Value {
+    brokers.iter().map(|id| id.0).collect()
+}
+
+/// Omits unknown settings. The controller rejects them, and they may be a client's settings with its password.
+fn with_settings(event: Event, set: &BTreeMap<String, String>, unset: &[String]) -> Event {
+    let set = set.iter().filter_map(|(name, value)| Some((known_setting(name)?, value.as_str())));
+    event
+        .detail("set", set.collect::<Value>())
+        .list("unset", unset.iter().filter_map(|name| known_setting(name)))
+}
+
+fn known_setting(name: &str) -> Option<&str> {
+    let name = name.strip_suffix(REQUESTED).unwrap_or(name);
+    let is_known = topic_config::KEYS.iter().any(|key| key.name == name)
+        || inert::find(name).is_some()
+        || [TopicDefaults::PARTITIONS, TopicDefaults::REPLICAS].contains(&name);
+    is_known.then_some(name)
+}
+
+/// Omits the text that a client may commit beside an offset.
+fn with_offsets(event: Event, image: &Image, offsets: &[OffsetToCommit]) -> Event {
+    let described = offsets.iter().map(|it| {
+        let offset = (it.change != OffsetChange::Remove).then_some(it.offset.0);
+        json!({"partition": image.partition_name(it.partition), "offset": offset})
+    });
+    event.list("offsets", described)
+}
+
+fn role_change(action: &'static str, acl: &Acl) -> Event {
+    let role = match acl.operation {
+        Role::Produce => "produce",
+        Role::Consume => "consume",
+        Role::Join => "join",
+        Role::Manage => "manage",
+        Role::Administer => "administer",
+    };
+    Event::change(action).on(&acl.principal).detail("role", role).detail("prefix", acl.prefix.as_str())
+}
+
+fn binding_change(action: &'static str, entry: &AclBinding) -> Event {
+    let other_type = Some(entry.principal_type.as_str()).filter(|it| *it != AclBinding::USER_TYPE);
+    Event::change(action)
+        .on(&entry.principal)
+        .detail("principal_type", other_type)
+        .detail("permission", entry.permission.name())
+        .detail("operation", entry.operation.name())
+        .detail("resource_type", entry.resource_type.name())
+        .detail("pattern_type", entry.pattern_type.name())
+        .detail("name", entry.name.as_str())
+}
+
+/// Omits unknown keys, as [`with_settings`] does.
+fn quota_change(change: &QuotaChange) -> Event {
+    let is_known = |key: &str| {
+        QuotaKind::from_key(key).is_some() || CLIENT_KEYS_WITHOUT_EFFECT.contains(&key) || key == IP_KEY
+    };
+    let set =
+        change.set.iter().filter(|(key, _)| is_known(key)).map(|(key, value)| (key.as_str(), value.as_f64()));
+    Event::change("quota.alter")
+        .on(&change.entity.to_string())
+        .detail("set", set.collect::<Value>())
+        .list("unset", change.unset.iter().map(String::as_str).filter(|key| is_known(key)))
+}
+
+fn user_change(name: &str, change: &UserChange) -> Option<Event> {
+    let with_mechanism = |action, mechanism: &ScramMechanism| {
+        Event::change(action).detail("mechanism", scram_name(*mechanism))
+    };
+    let event = match change {
+        UserChange::Create(issued) => Event::change("user.create").detail("expires_at", issued.expires_at.0),
+        UserChange::Certify(issued) => {
+            Event::change("user.certify").detail("expires_at", issued.expires_at.0)
+        }
+        UserChange::SetPassword(_) => Event::change("user.set-password"),
+        UserChange::SetCredential(mechanism, ..) => with_mechanism("user.set-password", mechanism),
+        UserChange::DeleteCredential(mechanism) => with_mechanism("user.delete-password", mechanism),
+        UserChange::Revoke(_) => Event::change("user.revoke"),
+        UserChange::Delete => Event::change("user.delete"),
+        UserChange::Seen => return None,
+    };
+    Some(event.on(name))
+}

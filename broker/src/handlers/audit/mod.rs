@@ -1,0 +1,130 @@
+//! Records changes, logins and refusals in the audit log. While auditing is off, each function is one branch.
+//!
+//! Handlers do not call these one by one. Changes of the metadata pass [`propose`], requests to a group pass
+//! [`PendingChange::of_group`], and refusals come from `access`.
+
+mod changes;
+
+use quire_engine::controller::{Request, Response};
+use quire_engine::group::request as group;
+use quire_protocol::ErrorCode;
+
+use super::access::{Operation, Resource};
+use super::caller::Caller;
+use super::context::Context;
+use crate::audit::{Event, Kind, Origin, Outcome};
+use crate::error::RequestError;
+use crate::metadata_log::ProposeError;
+
+/// A change in progress. If it is dropped, as when its client disconnects, it is recorded with an unknown result.
+#[must_use]
+pub(super) struct PendingChange<'a> {
+    caller: &'a Caller,
+    events: Vec<Event>,
+}
+
+/// Proposes a client's change to the controller, and records it.
+pub(super) async fn propose(caller: &Caller, request: Request) -> Result<Response, ProposeError> {
+    let change = PendingChange::of_metadata(caller, &request);
+    change.finish(caller.context.metadata.propose(request).await)
+}
+
+/// Records that the caller lacks a permission.
+pub(super) fn record_refusal(caller: &Caller, operation: Operation, resource: Resource) {
+    record(caller, || {
+        let event = |noun| Event::new(Kind::Rejection, format!("{noun}.{}", operation.name()));
+        let event = match resource {
+            Resource::Cluster => event("cluster"),
+            Resource::Topic(name) => event("topic").on(name),
+            Resource::Group(name) => event("group").on(name),
+        };
+        event.ended(Outcome::Refused, ErrorCode::NotAuthorized.name())
+    });
+}
+
+/// Records an event that the caller caused.
+pub(crate) fn record(caller: &Caller, event: impl FnOnce() -> Event) {
+    caller.context.audit(|| event().by(caller.origin()));
+}
+
+/// Records a login. `principal` must be verified, or the name of a user: any other name may be a misplaced password.
+pub(crate) fn record_login(
+    context: &Context,
+    client: &Origin,
+    principal: Option<&str>,
+    mechanism: &'static str,
+    result: Result<(), &'static str>,
+) {
+    context.audit(|| {
+        let origin = principal.map_or_else(|| client.clone(), |name| client.named(name));
+        let event = Event::new(Kind::Login, "login").by(origin).detail("mechanism", mechanism);
+        match result {
+            Ok(()) => event,
+            Err(why) => event.ended(Outcome::Refused, why),
+        }
+    });
+}
+
+/// Gives an event the result of a request that failed with this code.
+pub(crate) fn failed(event: Event, code: ErrorCode) -> Event {
+    let outcome = match code {
+        ErrorCode::NotAuthorized => Outcome::Refused,
+        // A broker that stops does not wait for the controller's response.
+        _ if code.is_outcome_unknown() || code == ErrorCode::ShuttingDown => Outcome::Unknown,
+        _ => Outcome::Failed,
+    };
+    event.ended(outcome, code.name())
+}
+
+impl<'a> PendingChange<'a> {
+    pub(super) fn begin(caller: &'a Caller, event: impl FnOnce() -> Event) -> PendingChange<'a> {
+        PendingChange::begin_all(caller, || vec![event()])
+    }
+
+    pub(super) fn of_metadata(caller: &'a Caller, request: &Request) -> PendingChange<'a> {
+        PendingChange::begin_all(caller, || changes::of_metadata(&caller.image(), request))
+    }
+
+    /// Records nothing for members' requests and for reads.
+    pub(super) fn of_group(caller: &'a Caller, request: &group::Request) -> PendingChange<'a> {
+        PendingChange::begin_all(caller, || Vec::from_iter(changes::of_group(&caller.context, request)))
+    }
+
+    fn begin_all(caller: &'a Caller, events: impl FnOnce() -> Vec<Event>) -> PendingChange<'a> {
+        PendingChange { caller, events: if caller.context.audit.is_some() { events() } else { Vec::new() } }
+    }
+
+    /// Records the change with its result, and returns the result.
+    pub(super) fn finish<T, E: Clone + Into<RequestError>>(mut self, result: Result<T, E>) -> Result<T, E> {
+        for event in std::mem::take(&mut self.events) {
+            record(self.caller, || match &result {
+                Ok(_) => event,
+                Err(error) => failed(event, error.clone().into().code),
+            });
+        }
+        result
+    }
+
+    /// Like [`PendingChange::finish`], and lists the partitions that the coordinator left unchanged.
+    pub(super) fn finish_in_group<E: Clone + Into<RequestError>>(
+        mut self,
+        result: Result<group::Response, E>,
+    ) -> Result<group::Response, E> {
+        if let Ok(response) = &result
+            && let Some(event) = self.events.pop()
+        {
+            self.events.push(changes::with_unchanged(event, &self.caller.image(), response));
+        }
+        self.finish(result)
+    }
+}
+
+impl Drop for PendingChange<'_> {
+    fn drop(&mut self) {
+        for event in std::mem::take(&mut self.events) {
+            record(self.caller, || {
+                event.ended(Outcome::Unknown, "the request ended before its result was known")
+            });
+        }
+    }
+}
