@@ -35,7 +35,7 @@ pub struct ClientConfig {
     pub partition_streams: usize,
     /// The only cipher to offer, for measurements or policy. Default `None`: all, the fastest first.
     pub cipher: Option<Cipher>,
-    /// Name that the broker's log shows for this client.
+    /// The client id, like Kafka's `client.id`: quotas and the broker's log name the client by it. Default `quire-client`.
     pub client_name: String,
     /// Where UDP sockets come from, for tests with a network of their own. Default: the operating system.
     #[doc(hidden)]

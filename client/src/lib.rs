@@ -146,6 +146,7 @@ mod retry;
 mod slow_warning;
 mod sockets;
 mod streams;
+mod throttle;
 mod traces;
 mod transport;
 
@@ -163,7 +164,7 @@ pub mod quota {
     pub use crate::admin::{AppliedQuota, AppliedQuotas, QuotaEntry};
 }
 
-pub use admin::{
+pub use admin::{QuotaMeter, QuotaUsage, 
     Acl, AclCheck, AclOperation, Admin, Authority, Broker, BrokerDetails, BrokerLoad, BrokerState,
     BrokerStatus, ClusterDescription, ClusterReport, ClusterStatus, ElectionCandidate, ElectionPlan,
     FeatureLevel, Finding, GroupDescription, GroupMember, GroupOffset, GroupProgress, GroupReport,

@@ -69,7 +69,15 @@ pub const KAFKA_IDLE_TIME_MAX: Duration = Duration::from_secs(600);
 pub const KAFKA_ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// How long a large Kafka response waits for memory before its connection is closed.
 pub const KAFKA_RESPONSE_WAIT_MAX: Duration = Duration::from_secs(10);
-/// A Kafka client id is truncated to this length (bytes).
+/// The longest throttle time that a Kafka response reports. A longer debt still holds the next request back.
+pub const KAFKA_THROTTLE_TIME_MAX: Duration = Duration::from_secs(10);
+/// How often a broker reports that it holds a native produce stream back.
+pub const THROTTLE_NOTICE_INTERVAL: Duration = Duration::from_secs(1);
+/// Quota meters on one broker, beyond which further client ids share a meter.
+pub const QUOTA_METERS_MAX: usize = 16_384;
+/// Most quota meters that one broker reports to a client.
+pub const QUOTA_METERS_REPORTED_MAX: usize = 1024;
+/// A client id is truncated to this length (bytes).
 pub const CLIENT_ID_BYTES_MAX: usize = 255;
 
 /// Longest topic name (bytes), as in Kafka.

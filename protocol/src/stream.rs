@@ -469,6 +469,15 @@ impl Frames {
         if frame::LEN_MAX > limits::READ_BYTES_MAX { frame::LEN_MAX } else { limits::READ_BYTES_MAX };
 }
 
+/// Reports the quota of a produce stream. Only clients that announce it in their hello receive this message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Throttled {
+    /// If not 0, the broker holds the stream back, and reports again after this time if it still does.
+    pub hold_ms: u32,
+    /// The most unacknowledged bytes that the connection's streams with a quota should have together; 0 if the stream has no quota.
+    pub in_flight_bytes_max: u32,
+}
+
 /// A broker's message on a produce or consume stream: a tag byte, then a body whose length the tag sets.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Answer {
@@ -484,6 +493,8 @@ pub enum Answer {
     Diverging(Diverging),
     /// Tag 6: replaces the acknowledgement of a conditional batch that was not appended.
     Conflict(Conflict),
+    /// Tag 7: reports a quota, on produce streams with acknowledgements and without a condition.
+    Throttled(Throttled),
 }
 
 const TAG_OPENED: u8 = 1;
@@ -492,6 +503,7 @@ const TAG_FRAMES: u8 = 3;
 const TAG_FAILURE: u8 = 4;
 const TAG_DIVERGING: u8 = 5;
 const TAG_CONFLICT: u8 = 6;
+const TAG_THROTTLED: u8 = 7;
 
 impl Answer {
     /// Longest body (bytes), a failure's text excluded.
@@ -502,6 +514,7 @@ impl Answer {
     const FAILURE_LEN: usize = 20;
     const DIVERGING_LEN: usize = 40;
     const CONFLICT_LEN: usize = 8;
+    const THROTTLED_LEN: usize = 8;
 
     /// Returns the body length for this tag. A failure's body ends with the length of the text after it.
     ///
@@ -515,6 +528,7 @@ impl Answer {
             TAG_FAILURE => Ok(Self::FAILURE_LEN),
             TAG_DIVERGING => Ok(Self::DIVERGING_LEN),
             TAG_CONFLICT => Ok(Self::CONFLICT_LEN),
+            TAG_THROTTLED => Ok(Self::THROTTLED_LEN),
             _ => Err(StreamError::Field("answer tag")),
         }
     }
@@ -578,6 +592,7 @@ impl Answer {
                 log_start: Offset(fields.u64()?),
                 high_watermark: Offset(fields.u64()?),
             }),
+            TAG_THROTTLED => Answer::Throttled(Throttled { hold_ms: fields.u32()?, in_flight_bytes_max: fields.u32()? }),
             TAG_CONFLICT => Answer::Conflict(Conflict { current: fields.optional_offset()? }),
             _ => return Err(StreamError::Field("answer tag")),
         })
@@ -611,6 +626,11 @@ impl Answer {
                 out.extend_from_slice(&frames.log_start.0.to_le_bytes());
             }
             Answer::Failure(failure) => encode_failure(failure, out),
+            Answer::Throttled(throttled) => {
+                out.push(TAG_THROTTLED);
+                out.extend_from_slice(&throttled.hold_ms.to_le_bytes());
+                out.extend_from_slice(&throttled.in_flight_bytes_max.to_le_bytes());
+            }
             Answer::Conflict(conflict) => {
                 out.push(TAG_CONFLICT);
                 out.extend_from_slice(&offset_or_none(conflict.current).to_le_bytes());

@@ -10,6 +10,7 @@
 //! - [`controller`]: the cluster's metadata.
 //! - [`group`]: consumer groups and their offsets.
 //! - [`coordination`]: runs a machine on a partition.
+//! - [`token_bucket`]: how long a client with a quota waits.
 //! - [`wall_clock`]: whether a broker can trust its own clock.
 #![forbid(unsafe_code)]
 
@@ -22,6 +23,7 @@ pub mod mutant;
 pub mod producer;
 pub mod replication;
 pub mod time;
+pub mod token_bucket;
 pub mod wall_clock;
 
 pub use quire_protocol::rng::{self, Random, SplitMix64};

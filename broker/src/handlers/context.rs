@@ -9,6 +9,7 @@ use tokio::sync::{Semaphore, watch};
 
 use super::consumer_group::PATTERN_MATCHERS;
 use super::producer_ids::ProducerIds;
+use super::throttle::{ConnectionCounts, Meters};
 use super::validation::ValidationPool;
 use crate::audit::{AuditLog, Event};
 use crate::budget::Budget;
@@ -40,6 +41,9 @@ pub(crate) struct Context {
     /// `None` while auditing is off.
     pub(crate) audit: Option<AuditLog>,
     pub(crate) memory: MemoryBudgets,
+    /// The use of quotas on bytes, and on connections.
+    pub(crate) meters: Arc<Meters>,
+    pub(crate) connection_counts: Arc<ConnectionCounts>,
     /// Streams being served.
     pub(crate) streams: ActiveCount,
     /// Connections being served.

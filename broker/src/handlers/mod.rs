@@ -27,6 +27,7 @@ pub(crate) mod quotas;
 pub(crate) mod reading;
 pub(crate) mod resources;
 pub(crate) mod status;
+pub(crate) mod throttle;
 mod topic_pattern;
 pub(crate) mod topics;
 pub(crate) mod trim;

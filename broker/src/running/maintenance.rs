@@ -9,7 +9,7 @@ use crate::handlers::resources;
 
 const INTERVAL: Duration = Duration::from_secs(5);
 
-/// Prunes metrics and refreshes health warnings until the broker stops.
+/// Prunes metrics and meters, and refreshes health warnings until the broker stops.
 pub(super) async fn run(context: Arc<Context>) {
     let mut stopping = context.stopping.clone();
     let mut outages = Outages::default();
@@ -20,6 +20,7 @@ pub(super) async fn run(context: Arc<Context>) {
         }
         let (metrics, image) = (&context.metrics, context.metadata.image());
         metrics.run_upkeep();
+        context.meters.evict_unused();
         metrics.principal_produce_bytes.evict_unused();
         for counters in [&metrics.topic_produce_bytes, &metrics.topic_consume_bytes] {
             counters.retain(|topic| image.topic(*topic).is_some());

@@ -31,6 +31,7 @@ use crate::coordinator::Coordinators;
 use crate::handlers::context::{Context, MemoryBudgets};
 use crate::handlers::login;
 use crate::handlers::producer_ids::ProducerIds;
+use crate::handlers::throttle::Meters;
 use crate::listeners::http::AdminServer;
 use crate::listeners::kafka::{self, KafkaServer};
 use crate::listeners::quic::connection;
@@ -361,6 +362,8 @@ fn handler_context(
         producer_ids: ProducerIds::default(),
         metrics,
         tracer,
+        meters: Meters::new(),
+        connection_counts: Arc::default(),
         streams: ActiveCount::new(),
         connections: ActiveCount::new(),
         stopping,

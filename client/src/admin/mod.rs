@@ -20,6 +20,7 @@ mod elections;
 mod groups;
 mod logs;
 mod quotas;
+mod quota_usage;
 mod reports;
 mod trim;
 mod users;
@@ -38,6 +39,7 @@ pub use cluster::{
     SuspectReplica, UnwritableBroker, WrongClock,
 };
 pub use quotas::{AppliedQuota, AppliedQuotas, QuotaEntry};
+pub use quota_usage::{QuotaMeter, QuotaUsage};
 pub use reports::{BrokerDetails, BrokerLoad, FeatureLevel, Finding, InSyncCheck, RebalancePlan};
 
 pub use users::{Authority, User};

@@ -25,6 +25,7 @@ use crate::error::Error;
 use crate::profile::Profile;
 use crate::retry::{Jitter, Retry};
 use crate::streams::{StreamPermit, StreamPool};
+use crate::throttle::{HeldUntil, InFlightLimit};
 use crate::transport::{ConnectError, Transport};
 
 /// How long a new client looks for another broker if the first one has lost the controller.
@@ -41,6 +42,9 @@ pub(crate) struct Connection {
     pub(crate) streams: Arc<StreamPool>,
     /// Whether the broker is too old to check a consumer's leader epoch for divergence.
     pub(crate) lacks_epoch_check: AtomicBool,
+    /// The state of the produce quota, which all streams of a connection share.
+    pub(crate) held_until: HeldUntil,
+    pub(crate) in_flight: InFlightLimit,
 }
 
 impl Connection {
@@ -208,7 +212,8 @@ impl BrokerLink {
         quire_quic::fit_send_window(&quic);
         let (config, streams) = (Arc::clone(&self.config), StreamPool::new(&self.config));
         let lacks_epoch_check = AtomicBool::new(false);
-        Ok(Connection { quic, address, config, greeting, streams, lacks_epoch_check })
+        let (held_until, in_flight) = Default::default();
+        Ok(Connection { quic, address, config, greeting, streams, lacks_epoch_check, held_until, in_flight })
     }
 }
 

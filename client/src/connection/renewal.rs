@@ -23,9 +23,10 @@ pub(super) fn hello_request(config: &ClientConfig) -> request::Body {
     request::Body::Hello(control::HelloRequest {
         version_min: PROTOCOL_VERSION,
         version_max: PROTOCOL_VERSION,
-        client_name: config.client_name.chars().take(100).collect(),
+        client_name: config.client_name.chars().take(limits::CLIENT_ID_BYTES_MAX).collect(),
         client_version: env!("CARGO_PKG_VERSION").into(),
         renews_certificate: true,
+        accepts_throttled: true,
     })
 }
 

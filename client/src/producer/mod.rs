@@ -51,6 +51,7 @@ use crate::error::Error;
 use crate::metadata::TopicMetadata;
 use crate::retry::{Jitter, Retry};
 use crate::slow_warning::{self, LastError};
+use crate::throttle::HeldUntil;
 use crate::traces::{self, Injector};
 
 use accumulator::{Accumulator, BatchPolicy, OpenBatch};
@@ -150,7 +151,8 @@ impl ProducerBuilder {
         self
     }
 
-    /// Longest time from accepting a record to its acknowledgement, retries included. Default 30 s.
+    /// Longest time from accepting a record to its acknowledgement, retries included. Default 30 s. While the partition's
+    /// leader holds the client back because of a quota, the time starts again, except for [`Producer::send_if`].
     #[must_use]
     pub fn delivery_timeout(mut self, timeout: Duration) -> ProducerBuilder {
         self.options.delivery_timeout = timeout;
@@ -194,6 +196,7 @@ impl ProducerBuilder {
             memory: Semaphore::new(self.options.memory_bytes),
             first_failure: Mutex::new(None),
             counters: ProducerCounters::default(),
+            held_until: HeldUntil::default(),
         };
         let shared = ProducerInner {
             client: self.client,
@@ -606,11 +609,17 @@ impl ProducerInner {
             self.seal_all();
         }
         let after = self.options.delivery_timeout;
-        let room = tokio::time::timeout(after, self.delivered.memory.acquire_many(bytes as u32));
-        match room.await {
-            Ok(Ok(permit)) => Ok(permit),
-            Ok(Err(_)) => Err(SendError::Closed),
-            Err(_) => Err(SendError::BufferFull { memory_bytes: self.options.memory_bytes, after }),
+        let mut room = std::pin::pin!(self.delivered.memory.acquire_many(bytes as u32));
+        let mut time_left = after;
+        loop {
+            if let Ok(room) = tokio::time::timeout(time_left, &mut room).await {
+                return room.map_err(|_| SendError::Closed);
+            }
+            let held_until = self.delivered.held_until.get();
+            time_left = held_until.map_or(Duration::ZERO, |until| after.saturating_sub(until.elapsed()));
+            if time_left.is_zero() {
+                return Err(SendError::BufferFull { memory_bytes: self.options.memory_bytes, after });
+            }
         }
     }
 

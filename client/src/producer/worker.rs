@@ -8,11 +8,12 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::{Buf, Bytes};
+use futures_util::future::BoxFuture;
 use quinn::SendStream;
 use quire_protocol::batch::ProducerIdentity;
-use quire_protocol::stream::{Acks, Answer, ProduceHeader};
+use quire_protocol::stream::{Acks, Answer, ProduceHeader, Throttled};
 use quire_protocol::{ErrorCode, PartitionIndex};
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
 use crate::answers::{self, Refused, ResponseStream};
@@ -22,6 +23,7 @@ use crate::error::Error;
 use crate::leadership::{self, StreamActivity};
 use crate::metadata::TopicMetadata;
 use crate::streams::{PendingRelease, StreamPermit};
+use crate::throttle::HeldUntil;
 
 use super::SendError;
 use super::accumulator::{Accumulator, SealedBatch};
@@ -68,6 +70,8 @@ pub(super) struct DeliveryState {
     /// The first failure that no flush has reported yet.
     pub first_failure: Mutex<Option<SendError>>,
     pub counters: ProducerCounters,
+    /// The latest hold by any broker's quota.
+    pub held_until: HeldUntil,
 }
 
 struct ProduceStream {
@@ -81,6 +85,44 @@ struct ProduceStream {
     known: Arc<TopicMetadata>,
     /// Set when the stream is being released for another partition.
     promise: Option<PendingRelease>,
+    quota: StreamQuota,
+}
+
+/// A stream's share of its connection's in-flight limit, which applies under a quota.
+#[derive(Default)]
+struct StreamQuota {
+    /// The limit as last reported; 0 without a quota.
+    in_flight_bytes_max: u32,
+    /// Waits for room for the first outgoing batch. It is kept between events, so that it keeps its place in line.
+    reserving: Option<BoxFuture<'static, Option<OwnedSemaphorePermit>>>,
+    /// Whether the first outgoing batch may be written.
+    is_admitted: bool,
+    /// How many batches were admitted, and how many acknowledged.
+    admitted: u64,
+    acknowledged: u64,
+    /// The room that batches hold, each with the batch's number.
+    reserved: VecDeque<(u64, OwnedSemaphorePermit)>,
+}
+
+impl StreamQuota {
+    /// Waits until a batch may be written. Cancel-safe.
+    async fn admit(&mut self, connection: &Connection, bytes: usize) {
+        if self.is_admitted {
+            return;
+        }
+        if self.in_flight_bytes_max > 0 {
+            let reserve = || Box::pin(connection.in_flight.reserve(bytes, self.in_flight_bytes_max)) as BoxFuture<'_, _>;
+            let room = self.reserving.get_or_insert_with(reserve).await;
+            self.reserved.extend(room.map(|room| (self.admitted, room)));
+        }
+        (self.reserving, self.is_admitted) = (None, true);
+        self.admitted += 1;
+    }
+
+    fn on_ack(&mut self) {
+        self.reserved.pop_front_if(|(batch, _)| *batch == self.acknowledged);
+        self.acknowledged += 1;
+    }
 }
 
 type OpenStreamFuture = Pin<Box<dyn Future<Output = Result<(ProduceStream, AcceptedStream), Error>> + Send>>;
@@ -205,6 +247,8 @@ impl Worker {
                 // The pipeline drops a new stream at once only if it leads to a deleted topic.
                 io.metadata_state =
                     if io.stream.is_some() { MetadataState::None } else { MetadataState::Deleted(known) };
+                // A notice of a quota arrives with the opening, and must apply to the first batch.
+                self.read_responses(io);
             }
             Event::Opened(Err(error)) => {
                 io.metadata_state = MetadataState::Stale;
@@ -278,7 +322,18 @@ impl Worker {
         while let Some(stream) = &mut io.stream {
             match stream.answers.inbox.next_message() {
                 Ok(None) => return,
-                Ok(Some(Answer::Ack(ack))) => self.handle(Input::Acked(ack), io),
+                Ok(Some(Answer::Ack(ack))) => {
+                    stream.quota.on_ack();
+                    self.handle(Input::Acked(ack), io);
+                }
+                Ok(Some(Answer::Throttled(Throttled { hold_ms, in_flight_bytes_max }))) => {
+                    stream.quota.in_flight_bytes_max = in_flight_bytes_max;
+                    if hold_ms > 0 {
+                        let until = Instant::now() + Duration::from_millis(hold_ms.into());
+                        stream.connection.held_until.extend(until);
+                        self.on_held(until);
+                    }
+                }
                 Ok(Some(Answer::Failure(failure))) => {
                     self.fail_stream(answers::failure_to_error(failure), io);
                 }
@@ -297,11 +352,26 @@ impl Worker {
     fn fail_stream(&mut self, error: Error, io: &mut WorkerIo) {
         tracing::debug!(topic = %self.topic, partition = %self.partition, %error, "produce stream failed");
         io.metadata_state = MetadataState::Stale;
+        self.adopt_holds(io);
         self.handle(Input::Failed(error), io);
     }
 
+    fn on_held(&mut self, until: Instant) {
+        self.pipeline.hold_until(until);
+        self.delivered.held_until.extend(until);
+    }
+
+    /// Adopts the holds of the connection's other streams, behind which this one may wait for room.
+    fn adopt_holds(&mut self, io: &WorkerIo) {
+        if let Some(until) = io.stream.as_ref().and_then(|stream| stream.connection.held_until.get()) {
+            self.on_held(until);
+        }
+    }
+
     fn on_deadline(&mut self, io: &mut WorkerIo) {
-        let begun_until = Instant::now().checked_sub(self.delivery_timeout);
+        self.adopt_holds(io);
+        let now = Instant::now();
+        let begun_until = now.checked_sub(self.delivery_timeout).filter(|_| !self.pipeline.is_held(now));
         let expired = begun_until.map(|time| lock(&self.queue.accumulator).take_created_until(time));
         self.fail_batches(expired.unwrap_or_default(), &self.pipeline.timeout_error());
         self.handle(Input::Tick, io);
@@ -312,7 +382,7 @@ impl Worker {
 
     fn next_deadline(&self) -> Option<Instant> {
         let accumulator = lock(&self.queue.accumulator);
-        let delivery = accumulator.oldest_record_time().map(|created_at| created_at + self.delivery_timeout);
+        let delivery = accumulator.oldest_record_time().map(|created_at| self.pipeline.expiry(created_at));
         let linger = accumulator.linger_end().filter(|_| self.pipeline.wants_batch());
         let deadlines = [delivery, linger, self.pipeline.deadline(), self.health.deadline()];
         deadlines.into_iter().flatten().min()
@@ -480,9 +550,10 @@ impl ProduceStream {
 
     /// Writes pending batches and reads responses, until there is an event to return. Cancel-safe.
     async fn write_and_read(&mut self) -> Event {
-        let ProduceStream { connection, send, answers, outgoing, .. } = self;
+        let ProduceStream { connection, send, answers, outgoing, quota, .. } = self;
         let write = async {
             let Some(batch) = outgoing.front_mut() else { return std::future::pending().await };
+            quota.admit(connection, batch.len()).await;
             while let Some(piece) = quire_quic::pieces(batch.clone()).next() {
                 batch.advance(send.write_chunks(&mut [piece]).await?.bytes);
             }
@@ -499,6 +570,7 @@ impl ProduceStream {
             written = write => match written {
                 Ok(()) => {
                     outgoing.pop_front();
+                    quota.is_admitted = false;
                     Event::Written
                 }
                 // The broker stopped reading, and sends the reason on its side of the stream.
@@ -572,7 +644,7 @@ async fn open_at_leader(
             let outgoing = VecDeque::new();
             let established =
                 AcceptedStream { opened, topic: known.id, producer: producer.map(|producer| producer.id) };
-            let stream = ProduceStream { connection, send, answers, outgoing, permit, known, promise: None };
+            let stream = ProduceStream { connection, send, answers, outgoing, permit, known, promise: None, quota: StreamQuota::default() };
             Ok((stream, established))
         }
         Err(Refused::Failure(failure)) => Err(answers::failure_to_error(failure)),

@@ -15,7 +15,7 @@ use quire_protocol::condition::{AppendCondition, ConditionalAttempt, Conflict};
 use quire_protocol::frame::{self, Chain, Digest, FrameHeader, FrameSeed, Placement};
 use quire_protocol::replicate::{Follow, FollowerMessage, LeaderMessage, Progress};
 use quire_protocol::rpc::{control, decode_request, metadata};
-use quire_protocol::stream::{
+use quire_protocol::stream::{Throttled, 
     Ack, Acks, Answer, CONSUME_VERSION_AFTER, ConditionHeader, ConsumeHeader, Diverging, Failure, Frames,
     Opened, PRODUCE_VERSION_CONDITIONAL, PRODUCE_VERSION_NUMBERED, ProduceHeader, Start, StreamKind,
 };
@@ -315,6 +315,7 @@ fn stream_responses_are_frozen() {
     let answers = [
         ("answer-diverging", diverging),
         ("answer-conflict", Answer::Conflict(Conflict { current: Some(Offset(18_421)) })),
+        ("answer-throttled", Answer::Throttled(Throttled { hold_ms: 1000, in_flight_bytes_max: 8 << 20 })),
         ("answer-opened", opened),
         ("answer-ack", ack),
         ("answer-frames", frames),

@@ -4,7 +4,7 @@ use proptest::prelude::*;
 use quire_protocol::batch::ProducerIdentity;
 use quire_protocol::condition::{AppendCondition, ConditionalAttempt, Conflict};
 use quire_protocol::frame::Chain;
-use quire_protocol::stream::{
+use quire_protocol::stream::{Throttled, 
     Ack, Acks, Answer, ConditionHeader, ConsumeHeader, Diverging, Failure, Frames, Opened,
     PRODUCE_VERSION_NUMBERED, ProduceHeader, Start, StreamError, StreamKind, VERSION,
 };
@@ -72,7 +72,9 @@ fn any_broker_message() -> impl Strategy<Value = Answer> {
         },
     );
     let conflict = any_optional_offset().prop_map(|current| Answer::Conflict(Conflict { current }));
-    prop_oneof![opened, ack, frames, failure, diverging, conflict]
+    let throttled = any::<(u32, u32)>()
+        .prop_map(|(hold_ms, in_flight_bytes_max)| Answer::Throttled(Throttled { hold_ms, in_flight_bytes_max }));
+    prop_oneof![opened, ack, frames, failure, diverging, conflict, throttled]
 }
 
 fn any_optional_offset() -> impl Strategy<Value = Option<Offset>> {

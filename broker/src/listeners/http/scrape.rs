@@ -9,11 +9,13 @@ use quire_engine::controller::Image;
 use quire_engine::controller::image::{Partition, Topic};
 use quire_engine::group::description::GroupOffsets;
 use quire_protocol::limits;
+use quire_protocol::quota::QuotaKind;
 use quire_storage::LogReader;
 
 use crate::clock::Clock;
 use crate::handlers::context::Context;
 use crate::handlers::resources::user_expiries;
+use crate::handlers::throttle::{self, Usage};
 use crate::listeners::kafka::outcomes::code_name;
 use crate::metrics::Page;
 use crate::process;
@@ -29,6 +31,7 @@ pub(super) async fn scrape(context: Arc<Context>) -> Page {
         write_broker_metrics(&mut page, &context);
         write_resource_metrics(&mut page, &context);
         write_traffic_metrics(&mut page, &context, &image);
+        write_quota_metrics(&mut page, &context);
         write_replica_metrics(&mut page, &context, &image);
         write_group_metrics(&mut page, &coordinated, &image);
         if context.cluster.is_controller() {
@@ -188,6 +191,30 @@ fn write_traffic_metrics(page: &mut Page, context: &Context, image: &Image) {
     for (code, count) in metrics.produce_errors.values() {
         family.add(&[("code", &code)], count);
     }
+}
+
+/// The throttled meters come first, because the last series may be omitted. A label is empty if several names share the meter.
+fn write_quota_metrics(page: &mut Page, context: &Context) {
+    let all = throttle::usage(context);
+    let mut each = |name, help, value: fn(&Usage) -> Option<f64>| {
+        let mut family = page.family(name, help);
+        // An empty client id would have the labels of its user's shared meter.
+        for usage in &all {
+            let user = usage.key.user.as_deref().unwrap_or_default();
+            let client_id = usage.key.client_id.as_deref().map_or("", |id| if id.is_empty() { "(empty)" } else { id });
+            if let Some(value) = value(usage) {
+                family.add(&[("quota", &usage.key.kind.key()), ("principal", &user), ("client_id", &client_id)], value);
+            }
+        }
+    };
+    each("quire_quota_limit", "A quota that is in use: bytes per second, or connections.", |it| Some(it.limit as f64));
+    each("quire_quota_used", "Bytes per second over the last five seconds, or open connections.", |it| Some(it.used as f64));
+    each("quire_quota_throttled_seconds_total", "Time that the clients of a quota were over their rate.", |it| {
+        (it.key.kind != QuotaKind::Connections).then_some(it.throttled_time.as_secs_f64())
+    });
+    each("quire_quota_refused_connections_total", "Connections refused because of a quota.", |it| {
+        (it.key.kind == QuotaKind::Connections).then_some(it.refused_connections as f64)
+    });
 }
 
 fn write_replica_metrics(page: &mut Page, context: &Context, image: &Image) {

@@ -356,7 +356,10 @@ async fn dispatch<'a>(client: &'a Client, request: &mut Request) -> Result<Encod
         }
         LIST_PARTITION_REASSIGNMENTS => head.encode(&replicas::list_reassignments(client, decode(request)?)),
         OFFSET_DELETE => head.encode(&group_admin::delete_offsets(client, decode(request)?).await),
-        FETCH => Ok(fetch::respond(client, head, decode(request)?).await),
+        FETCH => {
+            let client_id = std::mem::take(&mut request.client_id);
+            Ok(fetch::respond(client, head, &client_id, decode(request)?).await)
+        }
         _ => Err(CloseReason::rejected(format!("{} is not served", head.api.name))),
     }
 }

@@ -22,6 +22,7 @@ use super::api::{self, Api, EncodedResponse};
 use super::client::Client;
 use super::frames::{CloseReason, Request, RequestMemory, RequestReader};
 use super::oauthbearer::TokenSession;
+use super::throttle::ConnectionQuotas;
 use super::{produce, sasl};
 use crate::budget::{Account, StallDetector};
 use crate::handlers::producer_ids::is_producer;
@@ -78,6 +79,7 @@ async fn serve_requests(
     let mut waiting: Option<Request> = None;
     let mut stopping = client.caller.context.stopping.clone();
     let mut last = Instant::now();
+    let mut quotas = ConnectionQuotas::default();
     let accounts = [&client.caller.produce, &client.caller.cold_read, &client.requests, &client.responses];
     loop {
         if let Some(session) = session
@@ -92,6 +94,7 @@ async fn serve_requests(
             waiting.take_if(|request| PipelineAdmission::behind_queue(&queue).admits_api(request.api))
         {
             client.fetch_interrupt.set(false);
+            let throttle_time = quotas.start_request(client, &request)?;
             let is_produce = request.api.key == api::PRODUCE;
             let (metrics, at) = (&client.listener.metrics[&request.api.key], Instant::now());
             let (len, api, totals) = (request.body.len(), request.api.name, &client.caller.context.metrics);
@@ -100,7 +103,7 @@ async fn serve_requests(
                 (![api::API_VERSIONS, api::METADATA].contains(&request.api.key)).then(|| slot.mark_busy());
             let response: PendingResponse<'_> = match is_produce {
                 true => Box::pin(
-                    produce::start_produce(client, request)
+                    produce::start_produce(client, request, throttle_time)
                         .await
                         .inspect_err(|_| totals.count_kafka_response(api, None))?,
                 ),
@@ -122,10 +125,11 @@ async fn serve_requests(
             return Ok(());
         }
         let admission = PipelineAdmission::behind_queue(&queue);
+        let is_muted = quotas.is_muted();
         let can_start = |api: &Api| {
             // A long-polling fetch would delay this request.
             client.fetch_interrupt.set(admission != PipelineAdmission::Any && api.key != api::FETCH);
-            admission.admits_api(api)
+            admission.admits_api(api) && !(is_muted && api.key == api::PRODUCE)
         };
         tokio::select! {
             response = next_response(&mut queue) => {
@@ -137,8 +141,9 @@ async fn serve_requests(
                 can_start(request.api);
                 waiting = Some(request);
             }
+            () = quotas.wait_until_unmuted(), if is_muted => last = Instant::now(),
             () = stopping.wait_for_stop(), if is_idle => {}
-            () = sleep_until(last + limits::KAFKA_IDLE_TIME_MAX), if is_idle => return Ok(()),
+            () = sleep_until(last + limits::KAFKA_IDLE_TIME_MAX), if is_idle && !is_muted => return Ok(()),
         }
     }
 }

@@ -14,6 +14,7 @@ use tokio::time::{Instant, timeout_at};
 use super::api::{self, Api};
 use super::schema;
 use crate::budget::{Account, Reservation, Stalled, Upload, UploadError};
+use crate::handlers::throttle::sanitize_client_id;
 
 /// Length, API key and version.
 const REQUEST_PREFIX_LEN: usize = 8;
@@ -258,11 +259,4 @@ pub(super) fn parse_header(
         body.advance(tags);
     }
     Ok(Request { api, version, correlation, client_id, body, memory })
-}
-
-/// Sanitizes a client id for display: truncates it and replaces control characters.
-fn sanitize_client_id(bytes: &[u8]) -> String {
-    let text = String::from_utf8_lossy(&bytes[..bytes.len().min(limits::CLIENT_ID_BYTES_MAX)]);
-    // Replacement characters are longer than the bytes that they replace.
-    text[..text.floor_char_boundary(limits::CLIENT_ID_BYTES_MAX)].replace(char::is_control, "?")
 }

@@ -7,6 +7,7 @@
 //! | `probe.rs` | the client of `quire kafka check` |
 //! | `connection.rs` | pipelines requests and writes responses in order |
 //! | `frames.rs` | reads requests, within limits and memory budgets |
+//! | `throttle.rs` | holds back clients that exceed a quota |
 //! | `api.rs` | the table of supported APIs, and the dispatch |
 //! | `schema.rs`, `schemas/` | check untrusted bytes before they are decoded |
 //! | `errors/` | maps our errors to Kafka's codes |
@@ -55,6 +56,7 @@ mod sasl;
 mod schema;
 mod schemas;
 mod scram;
+mod throttle;
 mod topic_partitions;
 mod topics;
 mod users;

@@ -283,14 +283,14 @@ async fn dispatch_stream(session: &Arc<Session>, send: &mut SendStream, recv: &m
                 let Some(attempt) = Box::pin(read_condition(recv)).await? else { return Ok(()) };
                 condition = Some(Box::new(attempt));
             }
-            Box::pin(produce::serve(&session.caller, header, condition, send, recv)).await
+            Box::pin(produce::serve(session, header, condition, send, recv)).await
         }
         StreamKind::Replicate => Err(RequestError::new(
             ErrorCode::NotAuthorized,
             "only brokers replicate, over their own connections",
         )),
         StreamKind::Consume | StreamKind::Rpc => match read_consume_header(recv, version).await? {
-            Some(header) => Box::pin(consume::serve(&session.caller, header, send, recv)).await,
+            Some(header) => Box::pin(consume::serve(session, header, send, recv)).await,
             None => Ok(()),
         },
     }

@@ -1,36 +1,45 @@
-//! One consume stream: receives credit, and sends frames as far as credit and the readable end allow.
+//! One consume stream: receives credit, and sends frames as far as credit, quota and the readable end allow.
 //!
 //! Frames are sent as slices of the log's memory maps. A waiting consumer is one small future: it sleeps
 //! until the partition changes, credit arrives, or either side closes.
 
+use std::pin::pin;
+
 use bytes::Bytes;
 use quinn::{RecvStream, SendStream};
+use quire_protocol::quota::QuotaKind;
 use quire_protocol::stream::{Answer, ConsumeHeader, Frames, Opened};
 use quire_protocol::{ErrorCode, Offset, limits};
 use tokio::time::timeout;
 
 use super::message::{StreamEnd, write_or_evict};
+use super::session::Session;
 use crate::budget::Account;
 use crate::error::RequestError;
 use crate::handlers::caller::Caller;
 use crate::handlers::fetch::{self, Reader};
 use crate::handlers::reading::Read;
+use crate::handlers::throttle::Throttle;
 use crate::net::endpoint::close_code;
 
 const CREDIT_MESSAGE_LEN: usize = 8;
+/// One read takes at most this fraction of a second's quota, so that the streams of a quota take short turns.
+const READS_PER_SECOND: u64 = 10;
 
 /// Serves a stream to its end. The client receives an error instead of further frames.
 pub(super) async fn serve(
-    caller: &Caller,
+    session: &Session,
     header: ConsumeHeader,
     send: &mut SendStream,
     recv: &mut RecvStream,
 ) -> Result<(), RequestError> {
+    let caller = &session.caller;
     let served = match fetch::open(caller, header.partition, header.start).await? {
         Ok(reader) => {
             let mut credit = Credit::default();
             credit.grant(header.credit)?;
-            ConsumeStream { sent_range: reader.readable_range(), reader, credit, send, caller }
+            let throttle = session.throttle(QuotaKind::ConsumeBytes);
+            ConsumeStream { sent_range: reader.readable_range(), reader, credit, throttle, send, caller }
                 .run(recv)
                 .await
         }
@@ -89,17 +98,23 @@ impl Credit {
 struct ConsumeStream<'a> {
     reader: Reader<'a>,
     credit: Credit,
+    throttle: Throttle,
     /// Log start and high watermark, as last sent.
     sent_range: (Offset, Offset),
     send: &'a mut SendStream,
     caller: &'a Caller,
 }
 
-impl ConsumeStream<'_> {
+impl<'a> ConsumeStream<'a> {
     async fn run(&mut self, recv: &mut RecvStream) -> Result<(), StreamEnd> {
         self.open().await?;
         loop {
-            if let Some(Read { slice, memory }) = self.reader.next(self.credit.available()).await? {
+            let read = match self.throttle.limit() {
+                None => self.reader.next(self.credit.available()).await?,
+                // Boxed, to keep the future of a stream without a quota small.
+                Some(_) => Box::pin(self.read_within_quota(recv)).await?,
+            };
+            if let Some(Read { slice, memory }) = read {
                 self.credit.spend(slice.bytes);
                 self.send_frames(slice.frames, slice.bytes, memory.is_some()).await?;
                 // A consumer that always finds frames never waits, and must still yield to other tasks.
@@ -116,6 +131,32 @@ impl ConsumeStream<'_> {
                 _ = self.send.stopped() => return Err(StreamEnd::Gone),
             }
         }
+    }
+
+    /// Like [`Reader::next`], but waits for the quota if there are frames and credit.
+    async fn read_within_quota(&mut self, recv: &mut RecvStream) -> Result<Option<Read<'a>>, StreamEnd> {
+        // A read of no bytes only checks that the partition is still served.
+        self.reader.next(0).await?;
+        if self.credit.available() == 0 || self.reader.position() >= self.reader.readable_range().1 {
+            return Ok(None);
+        }
+        {
+            let mut turn = pin!(self.throttle.wait_for_turn(0));
+            loop {
+                tokio::select! {
+                    biased;
+                    () = &mut turn => break,
+                    changed = self.reader.wait_for_change() => changed?,
+                    received = self.credit.receive_grant(recv) => received?,
+                    _ = self.send.stopped() => return Err(StreamEnd::Gone),
+                }
+                self.reader.next(0).await?;
+            }
+        }
+        let share = self.throttle.limit().map_or(u64::MAX, |limit| limit.div_ceil(READS_PER_SECOND));
+        let read = self.reader.next(share.min(self.credit.available() as u64) as usize).await?;
+        self.throttle.charge(read.as_ref().map_or(0, |read| read.slice.bytes));
+        Ok(read)
     }
 
     async fn open(&mut self) -> Result<(), StreamEnd> {

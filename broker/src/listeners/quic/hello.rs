@@ -9,8 +9,8 @@ use crate::audit::Event;
 use crate::error::RequestError;
 use crate::handlers::audit;
 
-/// Negotiates the protocol version, and enables all other requests. Fails if there is no common version, or
-/// the client's certificate has expired and is not renewed.
+/// Negotiates the protocol version, and enables all other requests. Fails if there is no common version,
+/// the client's certificate has expired and is not renewed, or the connection exceeds its quota.
 pub(super) async fn hello(session: &Session, request: &HelloRequest) -> Result<HelloResponse, RequestError> {
     if request.version_min > PROTOCOL_VERSION || request.version_max < PROTOCOL_VERSION {
         let message = format!(
@@ -41,6 +41,7 @@ pub(super) async fn hello(session: &Session, request: &HelloRequest) -> Result<H
             format!("the certificate has expired, and {why}; 'quire ping' with the same profile renews it");
         return Err(RequestError::new(ErrorCode::NotAuthorized, message));
     }
+    session.admit(request)?;
     session.finish_hello();
     let identity = &session.caller.context.identity;
     tracing::debug!(

@@ -9,3 +9,4 @@ mod permits;
 mod produce;
 mod rpc;
 mod session;
+mod throttle;

@@ -10,8 +10,10 @@
 //! A stream with a condition carries one batch, and ends after its acknowledgement or its conflict.
 
 use std::collections::VecDeque;
+use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::{Mutex, PoisonError};
+use std::task::Poll;
 use std::time::Instant;
 
 use quinn::{RecvStream, SendStream};
@@ -24,8 +26,9 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::time::timeout;
 
 use super::message::{self, StreamEnd};
+use super::session::Session;
+use super::throttle::{PendingNotice, ProduceThrottle};
 use crate::error::RequestError;
-use crate::handlers::caller::Caller;
 use crate::handlers::context::Context;
 use crate::handlers::produce::{self, Appender, Batch, StreamPermission, check_batch, check_batch_len};
 use crate::handlers::validation::{UnvalidatedBatch, Validator};
@@ -38,24 +41,20 @@ const BATCH_PREFIX_LEN: usize = 12;
 
 /// Serves a stream to its end. The client receives an error instead of further acknowledgements.
 pub(super) async fn serve(
-    caller: &Caller,
+    session: &Session,
     header: ProduceHeader,
     condition: Option<Box<ConditionalAttempt>>,
     send: &mut SendStream,
     recv: &mut RecvStream,
 ) -> Result<(), RequestError> {
-    let metrics = &caller.context.metrics;
+    let (caller, metrics) = (&session.caller, &session.caller.context.metrics);
     let count = |error: &RequestError| {
         metrics.produce_refused.increment(1);
         metrics.produce_errors.for_key(&error.code.name()).increment(1);
     };
     let (appender, permission, opened) =
         produce::open_stream(caller, &header, condition).inspect_err(count)?;
-    let served = match send_opened(opened, send).await {
-        Ok(()) => serve_batches(caller, &appender, permission, &header, send, recv).await,
-        Err(end) => Err(end),
-    };
-    match served {
+    match serve_batches(session, &appender, permission, &header, opened, send, recv).await {
         Ok(()) | Err(StreamEnd::Gone) => Ok(()),
         Err(StreamEnd::Rejected(error)) => {
             count(&error);
@@ -64,20 +63,30 @@ pub(super) async fn serve(
     }
 }
 
-async fn send_opened(opened: Opened, send: &mut SendStream) -> Result<(), StreamEnd> {
+/// Sends a notice of a quota in the same write, so that the client knows of it before its first batch.
+async fn send_opened(opened: Opened, notice: &PendingNotice, send: &mut SendStream) -> Result<(), StreamEnd> {
     let mut bytes = Vec::with_capacity(64);
     Answer::Opened(opened).encode(&mut bytes);
+    if let Some(throttled) = notice.take() {
+        Answer::Throttled(throttled).encode(&mut bytes);
+    }
     send.write_all(&bytes).await.map_err(|_| StreamEnd::Gone)
 }
 
 async fn serve_batches(
-    caller: &Caller,
+    session: &Session,
     appender: &Appender<'_>,
     mut permission: StreamPermission<'_>,
     header: &ProduceHeader,
+    opened: Opened,
     send: &mut SendStream,
     recv: &mut RecvStream,
 ) -> Result<(), StreamEnd> {
+    let (caller, notice) = (&session.caller, PendingNotice::new(session));
+    // Without acknowledgements a client may stop reading, and a failed write would end the stream before its last batches.
+    let is_notified = !appender.is_conditional() && header.acks != Acks::None;
+    let throttle = ProduceThrottle::new(session, is_notified.then_some(&notice));
+    send_opened(opened, &notice, send).await?;
     // One more than the window, because a failure can arrive even with `acks=none`.
     let (reply, replies) = mpsc::channel(IN_FLIGHT_BATCHES_MAX + 1);
     let in_flight = InFlightBatches::default();
@@ -88,10 +97,10 @@ async fn serve_batches(
         tokio::select! {
             biased;
             error = permission.wait_until_revoked() => Err(error.into()),
-            received = batches.receive_all(recv, reply) => received,
+            received = batches.receive_all(recv, throttle, reply) => received,
         }
     };
-    let answered = write_replies(context, &in_flight, replies, send);
+    let answered = write_replies(context, &in_flight, replies, &notice, send);
     tokio::pin!(received, answered);
     tokio::select! {
         // The shard rejected a batch, or the client is gone: stop receiving.
@@ -152,6 +161,7 @@ impl BatchReceiver<'_> {
     async fn receive_all(
         &self,
         recv: &mut RecvStream,
+        mut throttle: ProduceThrottle<'_>,
         reply: mpsc::Sender<ProduceReply>,
     ) -> Result<(), StreamEnd> {
         let mut stopping = self.context.stopping.clone();
@@ -165,7 +175,18 @@ impl BatchReceiver<'_> {
                 () = &mut stop => return Err(RequestError::shutting_down().into()),
                 first = read_batch_prefix(recv) => first?,
             };
-            let Some(first) = first else { return Ok(()) };
+            let Some(mut first) = first else { return Ok(()) };
+            if throttle.has_quota() {
+                let len = timeout(limits::MESSAGE_TIME_MAX, self.receive_len(recv, &mut first)).await;
+                let len = len.map_err(|_| message::read_timeout_error("a batch"))??;
+                tokio::select! {
+                    biased;
+                    // Boxed, to keep the future of a stream without a quota small.
+                    () = Box::pin(throttle.admit(len)) => {}
+                    () = &mut stop => return Err(RequestError::shutting_down().into()),
+                    Ok(Some(_)) | Err(_) = recv.received_reset() => return Err(StreamEnd::Gone),
+                }
+            }
             let received = timeout(limits::MESSAGE_TIME_MAX, self.receive(recv, first)).await;
             let batch = received.map_err(|_| message::read_timeout_error("a batch"))??;
             // The native protocol allows records without a key in a compacted topic.
@@ -183,10 +204,16 @@ impl BatchReceiver<'_> {
         }
     }
 
+    /// Completes the prefix, and returns the batch's length.
+    async fn receive_len(&self, recv: &mut RecvStream, prefix: &mut BatchPrefix) -> Result<usize, StreamEnd> {
+        recv.read_exact(&mut prefix.bytes[prefix.filled..]).await.map_err(|_| StreamEnd::Gone)?;
+        prefix.filled = BATCH_PREFIX_LEN;
+        Ok(batch_len(&prefix.bytes, self.appender.partition.config().message_bytes_max)?)
+    }
+
     /// Receives the rest of a batch and checks its header. Its memory is accounted for before it is allocated.
     async fn receive(&self, recv: &mut RecvStream, mut prefix: BatchPrefix) -> Result<Batch, StreamEnd> {
-        recv.read_exact(&mut prefix.bytes[prefix.filled..]).await.map_err(|_| StreamEnd::Gone)?;
-        let len = batch_len(&prefix.bytes, self.appender.partition.config().message_bytes_max)?;
+        let len = self.receive_len(recv, &mut prefix).await?;
         let (batch, permit) = self.appender.receive(len, &mut (&prefix.bytes[..]).chain(recv)).await?;
         let header = check_stream_batch(&batch, self.header.producer)?;
         Ok(Batch { header, bytes: batch, permit })
@@ -230,11 +257,22 @@ async fn write_replies(
     context: &Context,
     in_flight: &InFlightBatches,
     mut replies: mpsc::Receiver<ProduceReply>,
+    notice: &PendingNotice,
     send: &mut SendStream,
 ) -> Result<(), StreamEnd> {
     let mut ready = Vec::with_capacity(IN_FLIGHT_BATCHES_MAX);
     let mut bytes = Vec::new();
-    while replies.recv_many(&mut ready, IN_FLIGHT_BATCHES_MAX).await > 0 {
+    loop {
+        let has_more = poll_fn(|cx| match notice.take() {
+            Some(throttled) => {
+                Answer::Throttled(throttled).encode(&mut bytes);
+                Poll::Ready(true)
+            }
+            None => replies.poll_recv_many(cx, &mut ready, IN_FLIGHT_BATCHES_MAX).map(|count| count > 0),
+        });
+        if !has_more.await {
+            return Ok(());
+        }
         let mut rejected = None;
         for reply in ready.drain(..) {
             let since = in_flight.complete_oldest(&reply);
@@ -258,7 +296,6 @@ async fn write_replies(
             return Err(error.into());
         }
     }
-    Ok(())
 }
 
 #[cfg(test)]

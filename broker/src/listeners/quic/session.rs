@@ -1,8 +1,11 @@
 //! State shared by the streams of one connection.
 
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use quinn::{Connection, VarInt};
+use quire_protocol::quota::QuotaKind;
+use quire_protocol::rpc::control::HelloRequest;
 use quire_protocol::{ErrorCode, limits};
 use tokio::sync::{Mutex, Semaphore};
 
@@ -11,6 +14,7 @@ use crate::budget::Account;
 use crate::error::RequestError;
 use crate::handlers::caller::Caller;
 use crate::handlers::login::{Login, REVOKED_MESSAGE};
+use crate::handlers::throttle::{self, ConnectionPermit, Throttle};
 
 pub(super) struct Session {
     pub(super) caller: Caller,
@@ -23,7 +27,15 @@ pub(super) struct Session {
     pub(super) rpc_memory: Account,
     /// Holds the client's newest certificate.
     pub(super) login: Mutex<Login>,
+    admitted: OnceLock<AdmittedClient>,
     hello_done: AtomicBool,
+}
+
+/// The client as its first hello describes it.
+struct AdmittedClient {
+    client_id: String,
+    accepts_throttled: bool,
+    _permit: ConnectionPermit,
 }
 
 impl Session {
@@ -36,6 +48,7 @@ impl Session {
             login: Mutex::new(login),
             connection,
             permits: StreamPermits::new(),
+            admitted: OnceLock::new(),
             hello_done: AtomicBool::new(false),
         }
     }
@@ -46,6 +59,25 @@ impl Session {
             true => Ok(()),
             false => Err(RequestError::new(ErrorCode::NotAuthorized, REVOKED_MESSAGE)),
         }
+    }
+
+    /// Counts the connection against its quota at its first hello. Fails if it exceeds that.
+    pub(super) fn admit(&self, hello: &HelloRequest) -> Result<(), RequestError> {
+        if self.admitted.get().is_none() {
+            let client_id = throttle::sanitize_client_id(hello.client_name.as_bytes());
+            let _permit = throttle::admit_connection(&self.caller, &client_id)?;
+            let _ = self.admitted.set(AdmittedClient { client_id, accepts_throttled: hello.accepts_throttled, _permit });
+        }
+        Ok(())
+    }
+
+    /// Returns a throttle for a new stream.
+    pub(super) fn throttle(&self, kind: QuotaKind) -> Throttle {
+        Throttle::new(&self.caller, kind, self.admitted.get().map_or("", |client| &client.client_id))
+    }
+
+    pub(super) fn accepts_throttled(&self) -> bool {
+        self.admitted.get().is_some_and(|client| client.accepts_throttled)
     }
 
     /// Marks the hello exchange as done, which enables all other requests.

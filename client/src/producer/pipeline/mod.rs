@@ -134,6 +134,8 @@ pub(super) struct Pipeline {
     sequences: Option<ProducerSequence>,
     /// Records resent since [`Pipeline::take_retried_records`].
     retried_records: u64,
+    /// The end of the latest hold by a quota.
+    held_until: Option<Instant>,
 }
 
 impl Pipeline {
@@ -149,6 +151,7 @@ impl Pipeline {
             unsent: VecDeque::new(),
             last_failure: None,
             retried_records: 0,
+            held_until: None,
         }
     }
 
@@ -209,8 +212,23 @@ impl Pipeline {
             StreamState::Open { used_at, .. } if self.is_empty() => Some(used_at + IDLE_STREAM_TIME_MAX),
             _ => None,
         };
-        let oldest = self.queued_batches().next().map(|batch| batch.created_at + self.policy.timeout);
+        let oldest = self.queued_batches().next().map(|batch| self.expiry(batch.created_at));
         stream.into_iter().chain(oldest).min()
+    }
+
+    /// Records that a quota holds the leader's connection back. No batch's delivery timeout starts before `until`.
+    pub(super) fn hold_until(&mut self, until: Instant) {
+        self.held_until = self.held_until.max(Some(until));
+    }
+
+    /// Returns when a batch that was created at this time expires.
+    pub(super) fn expiry(&self, created_at: Instant) -> Instant {
+        self.held_until.map_or(created_at, |until| until.max(created_at)) + self.policy.timeout
+    }
+
+    /// Whether a hold has ended less than the delivery timeout ago, so that no batch expires.
+    pub(super) fn is_held(&self, now: Instant) -> bool {
+        self.held_until.is_some_and(|until| now < until + self.policy.timeout)
     }
 
     /// Returns the last error since the last acknowledgement.
@@ -446,6 +464,9 @@ impl Pipeline {
     /// Fails expired batches. If one is in flight, the stream is reset: its bytes must not be sent after its
     /// failure was reported and its memory freed.
     fn expire_batches(&mut self, now: Instant, actions: &mut Vec<Action>) {
+        if self.is_held(now) {
+            return;
+        }
         let error = self.timeout_error();
         let timeout = self.policy.timeout;
         let is_over = |batch: &ReadyBatch| batch.created_at + timeout <= now;

@@ -17,6 +17,7 @@ use kafka_protocol::messages::FetchRequest;
 use kafka_protocol::messages::fetch_request::FetchTopic;
 use quire_engine::controller::Image;
 use quire_protocol::limits;
+use quire_protocol::quota::QuotaKind;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
@@ -24,8 +25,10 @@ use super::api::{EncodedResponse, RequestHeader};
 use super::client::Client;
 use super::errors;
 use super::partitions;
+use super::throttle::{hold_fetch, throttle_time_ms};
 use crate::budget::StallDetector;
 use crate::handlers::authorized::{AuthorizedTopic, ToConsume};
+use crate::handlers::throttle::Throttle;
 use framing::{FetchEncoder, TOPIC_ID_VERSION};
 use part::{FetchContext, PartitionRead};
 use session::NO_SESSION;
@@ -34,42 +37,53 @@ use session::NO_SESSION;
 pub(super) async fn respond<'a>(
     client: &'a Client,
     head: RequestHeader,
+    client_id: &str,
     mut request: FetchRequest,
 ) -> EncodedResponse<'a> {
     if request.replica_id.0 >= 0 || request.replica_state.replica_id.0 >= 0 {
         let parts = requested_partitions(&request, |_| Err(errors::INVALID_REQUEST));
-        let encoder = FetchEncoder::new(head, errors::INVALID_REQUEST, NO_SESSION);
+        let encoder = FetchEncoder::new(head, errors::INVALID_REQUEST, NO_SESSION, 0);
         return encoder.encode_response(&request.topics, parts, None);
     }
     let mut session = client.fetch_session.lock().await;
     let kind = match session.open(&mut request, head.version >= TOPIC_ID_VERSION, new_session_id) {
         Ok(kind) => kind,
         Err(error) => {
-            return FetchEncoder::new(head, error, NO_SESSION).encode_response(&[], Vec::new(), None);
+            return FetchEncoder::new(head, error, NO_SESSION, 0).encode_response(&[], Vec::new(), None);
         }
     };
+    let mut state = client.fetch_state.lock().await;
+    let mut throttle =
+        state.throttle.take().unwrap_or_else(|| Throttle::new(&client.caller, QuotaKind::ConsumeBytes, client_id));
+    throttle.set_client_id(client_id);
+    // Boxed, to keep the future of a fetch without a quota small.
+    let may_read =
+        throttle.limit().is_none() || Box::pin(hold_fetch(client, &mut throttle, &mut request.max_wait_ms)).await;
     // Subscribe before authorizing: a poll ends when permissions change, and the next is authorized again.
     let access = client.caller.permission_changes();
     let mut parts = requested_partitions(&request, |topic| {
         partitions::authorize::<ToConsume>(client, &topic.topic, topic.topic_id)
     });
-    let mut state = client.fetch_state.lock().await;
     state.shrink_to(parts.iter().map(Vec::len).sum());
     let mut fetch = FetchContext {
         client,
         state: &mut state,
         rack: &request.rack_id,
         bytes: 0,
-        bytes_max: usize::try_from(request.max_bytes).unwrap_or(0),
+        // A response holds at most a second's quota, so that throttle times stay short.
+        bytes_max: u64::try_from(request.max_bytes).unwrap_or(0).min(throttle.limit().unwrap_or(u64::MAX)) as usize,
         converted: 0,
-        is_full: false,
+        // A throttled fetch still reports offsets and errors, which keeps its session up to date.
+        is_full: !may_read,
         cold_read: None,
     };
     long_poll(&mut fetch, &mut parts, &request, access).await;
     client.caller.context.metrics.consume_bytes.increment(fetch.bytes as u64);
-    let cold_read = fetch.cold_read;
+    throttle.charge(fetch.bytes);
+    let (cold_read, throttle_time) = (fetch.cold_read, throttle_time_ms(throttle.delay()));
+    state.throttle = Some(throttle);
     let session_id = session.finish(kind, &mut request.topics, &mut parts);
-    FetchEncoder::new(head, errors::NONE, session_id).encode_response(&request.topics, parts, cold_read)
+    FetchEncoder::new(head, errors::NONE, session_id, throttle_time).encode_response(&request.topics, parts, cold_read)
 }
 
 /// Ids are random, so that a proxy that moves a client to another connection cannot put it into another's session.

@@ -1,4 +1,4 @@
-//! State that a connection keeps between fetches: its subscriptions to partition changes, and its read-ahead.
+//! State that a connection keeps between fetches: its subscriptions to partition changes, its read-ahead and its quota.
 //!
 //! A subscription lasts until its partition changes. A poll of a thousand idle partitions therefore registers
 //! only its timer, and a change costs one check of one partition.
@@ -12,6 +12,7 @@ use quire_protocol::TopicPartition;
 
 use crate::handlers::authorized::ReadablePartition;
 use crate::handlers::reading::ReadAheadState;
+use crate::handlers::throttle::Throttle;
 
 /// State is kept for twice the partitions of a fetch plus this many, because clients omit partitions whose
 /// records they still buffer.
@@ -23,13 +24,15 @@ pub(in crate::listeners::kafka) struct FetchState {
     /// One future for each watched partition; it completes at the partition's next change.
     changes: FuturesUnordered<BoxFuture<'static, TopicPartition>>,
     pub(super) ahead: HashMap<TopicPartition, ReadAheadState>,
+    /// `None` before the first fetch, and during a fetch.
+    pub(super) throttle: Option<Throttle>,
 }
 
 impl FetchState {
     /// Clears the state once most of it concerns partitions that are no longer fetched.
     pub(super) fn shrink_to(&mut self, partitions: usize) {
         if self.watched.len().max(self.ahead.len()) > 2 * partitions + SPARE_PARTITIONS {
-            *self = FetchState::default();
+            *self = FetchState { throttle: self.throttle.take(), ..FetchState::default() };
         }
     }
 

@@ -27,6 +27,7 @@ use super::errors;
 use super::frames::{CloseReason, Request};
 use super::metadata::str_bytes;
 use super::partitions;
+use super::throttle::throttle_time_ms;
 use crate::error::RequestError;
 use crate::handlers::authorized::{AuthorizedTopic, ToProduce};
 use crate::handlers::produce::{self, Appender, Batch};
@@ -55,6 +56,7 @@ struct PartitionWrite {
 pub(super) async fn start_produce<'a>(
     client: &'a Client,
     mut request: Request,
+    throttle_time: Duration,
 ) -> Result<
     impl Future<Output = Result<Option<EncodedResponse<'a>>, CloseReason>> + Send + use<'a>,
     CloseReason,
@@ -114,11 +116,13 @@ pub(super) async fn start_produce<'a>(
         metrics
             .produce_batches
             .increment(replies.iter().flatten().filter(|reply| reply.is_ok()).count() as u64);
-        metrics.produce_seconds.record(received.elapsed());
+        let elapsed = received.elapsed();
+        metrics.produce_seconds.record(elapsed);
         if acks == Some(Acks::None) {
             return close_if_acks0_failed(&topics, &replies).map(|()| None);
         }
-        head.encode(&build_response(client, head.version, topics, replies)).map(Some)
+        let response = build_response(client, head.version, topics, replies);
+        head.encode(&response.with_throttle_time_ms(throttle_time_ms(throttle_time.saturating_sub(elapsed)))).map(Some)
     })
 }
 

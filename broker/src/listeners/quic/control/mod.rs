@@ -7,6 +7,7 @@ mod groups;
 mod keys;
 mod offsets;
 mod quotas;
+mod throttle;
 mod topics;
 mod users;
 mod values;
@@ -37,6 +38,7 @@ pub(super) async fn respond(caller: &Caller, request: Request) -> Result<Respons
         Request::CreateJoinToken(request) => {
             Response::CreateJoinToken(cluster::create_join_token(caller, request).await?)
         }
+        Request::QuotaUsage(_) => Response::QuotaUsage(throttle::usage(caller)?),
         Request::ListOffsets(request) => Response::ListOffsets(offsets::list(caller, request).await?),
         Request::ReadKey(request) => Response::ReadKey(keys::read(caller, request).await?),
         Request::ClusterStatus(_) => Response::ClusterStatus(cluster::status(caller).await?),
@@ -104,6 +106,7 @@ pub(super) fn request_label(request: Option<&Request>) -> &'static str {
         Request::DeleteTopic(_) => "delete_topic",
         Request::TrimTopic(_) => "trim_topic",
         Request::CreateJoinToken(_) => "create_join_token",
+        Request::QuotaUsage(_) => "quota_usage",
         Request::ListOffsets(_) => "list_offsets",
         Request::ReadKey(_) => "read_key",
         Request::ClusterStatus(_) => "cluster_status",

@@ -1,0 +1,223 @@
+//! Enforces the quotas on bytes and connections. Each broker does so by itself.
+//!
+//! Clients that share a quota share a meter (`meters.rs`). A [`Throttle`] connects one stream or connection to its meter. Listeners
+//! decide how their clients wait.
+
+mod connections;
+mod meters;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quire_engine::controller::Image;
+use quire_engine::controller::quotas::{Quota, Quotas};
+use quire_engine::token_bucket::Ticket;
+use quire_protocol::{ErrorCode, limits};
+use quire_protocol::quota::{QuotaEntity, QuotaKind};
+use tokio::sync::watch;
+
+use super::access::{self, Operation, Resource};
+use super::caller::Caller;
+use super::context::Context;
+use super::quotas;
+use crate::error::{RequestError, Result};
+pub(crate) use connections::{ConnectionCounts, ConnectionPermit};
+use meters::Meter;
+pub(crate) use meters::Meters;
+
+/// Stands for any name in a lookup. It matches only defaults, because the names of quotas are not empty.
+const ANY_NAME: &str = "";
+
+/// The names that the clients of one meter have in common.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct MeterKey {
+    pub(crate) kind: QuotaKind,
+    pub(crate) user: Option<Arc<str>>,
+    pub(crate) client_id: Option<Arc<str>>,
+}
+
+/// The state of one meter.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Usage {
+    pub(crate) key: MeterKey,
+    pub(crate) limit: u64,
+    /// Recent bytes per second, or open connections.
+    pub(crate) used: u64,
+    pub(crate) throttled_time: Duration,
+    pub(crate) refused_connections: u64,
+    /// Whether clients had to wait in the last seconds, or the next connection would be refused.
+    pub(crate) is_throttled: bool,
+}
+
+/// One stream's or connection's use of a quota on bytes. Without such a quota, each call costs at most one atomic load.
+pub(crate) struct Throttle {
+    meters: Arc<Meters>,
+    changes: watch::Receiver<Arc<Image>>,
+    kind: QuotaKind,
+    user: String,
+    client_id: String,
+    applied: Option<AppliedQuota>,
+}
+
+struct AppliedQuota {
+    limit: u64,
+    meter: Arc<Meter>,
+    /// Follows this throttle's last charge. A new throttle inherits the meter's debt, so that reconnecting gains nothing.
+    ticket: Ticket,
+}
+
+impl MeterKey {
+    fn new(kind: QuotaKind, quota: Quota, user: &str, client_id: &str) -> MeterKey {
+        MeterKey {
+            kind,
+            user: quota.shares_user.then(|| user.into()),
+            client_id: quota.shares_client_id.then(|| client_id.into()),
+        }
+    }
+
+    /// Returns the meter's limit; `None` if the quotas no longer lead to this meter.
+    fn limit(&self, quotas: &Quotas) -> Option<u64> {
+        let [user, client_id] = [&self.user, &self.client_id].map(|name| name.as_deref().unwrap_or(ANY_NAME));
+        let quota = quotas.resolve(user, client_id, self.kind)?;
+        (MeterKey::new(self.kind, quota, user, client_id) == *self).then_some(quota.limit)
+    }
+
+    fn entity(&self) -> QuotaEntity {
+        QuotaEntity::new(self.user.as_deref().map(Into::into), self.client_id.as_deref().map(Into::into))
+    }
+}
+
+impl Throttle {
+    pub(crate) fn new(caller: &Caller, kind: QuotaKind, client_id: &str) -> Throttle {
+        let mut throttle = Throttle {
+            meters: Arc::clone(&caller.context.meters),
+            changes: caller.permission_changes(),
+            kind,
+            user: caller.principal.clone(),
+            client_id: client_id.to_owned(),
+            applied: None,
+        };
+        throttle.resolve();
+        throttle
+    }
+
+    /// Switches to the quota of another client id.
+    pub(crate) fn set_client_id(&mut self, client_id: &str) {
+        if self.client_id != client_id {
+            client_id.clone_into(&mut self.client_id);
+            self.resolve();
+        }
+    }
+
+    /// Applies changed quotas, and returns the limit in bytes per second.
+    pub(crate) fn limit(&mut self) -> Option<u64> {
+        if self.changes.has_changed().unwrap_or(false) {
+            self.resolve();
+        }
+        self.applied.as_ref().map(|applied| applied.limit)
+    }
+
+    /// Charges bytes to the quota that was last applied.
+    pub(crate) fn charge(&mut self, bytes: usize) {
+        if let Some(applied) = &mut self.applied
+            && bytes > 0
+        {
+            applied.ticket = applied.meter.charge(self.meters.now(), bytes as u64);
+        }
+    }
+
+    /// Returns the time until this throttle's last charge is repaid.
+    pub(crate) fn delay(&mut self) -> Duration {
+        self.limit();
+        let delay = |applied: &AppliedQuota| applied.meter.delay(self.meters.now(), applied.ticket);
+        self.applied.as_ref().map_or(Duration::ZERO, delay)
+    }
+
+    /// Waits until [`Throttle::delay`] is zero. Cancel-safe.
+    pub(crate) async fn wait(&mut self) {
+        loop {
+            let delay = self.delay();
+            if delay.is_zero() {
+                return;
+            }
+            tokio::select! {
+                () = tokio::time::sleep(delay) => {}
+                Ok(()) = self.changes.changed() => self.resolve(),
+            }
+        }
+    }
+
+    /// Waits in line until the meter's debt is repaid, then charges `bytes`. Many streams thus overdraw a quota by one batch,
+    /// and not by one each. A cancelled call loses its place and charges nothing.
+    pub(crate) async fn wait_for_turn(&mut self, bytes: usize) {
+        while let Some(meter) = self.applied.as_ref().map(|applied| Arc::clone(&applied.meter)) {
+            let _turn = tokio::select! {
+                biased;
+                Ok(()) = self.changes.changed() => {
+                    self.resolve();
+                    continue;
+                }
+                turn = meter.line.lock() => turn,
+            };
+            if let Some(applied) = &mut self.applied {
+                applied.ticket = meter.ticket();
+            }
+            self.wait().await;
+            return self.charge(bytes);
+        }
+    }
+
+    fn resolve(&mut self) {
+        let quota = self.changes.borrow_and_update().quotas().resolve(&self.user, &self.client_id, self.kind);
+        let before = self.applied.take();
+        self.applied = quota.map(|quota| {
+            let key = MeterKey::new(self.kind, quota, &self.user, &self.client_id);
+            let meter = self.meters.meter(key, quota.limit);
+            let kept = before.filter(|before| Arc::ptr_eq(&before.meter, &meter));
+            let ticket = kept.map_or_else(|| meter.ticket(), |kept| kept.ticket);
+            AppliedQuota { limit: quota.limit, meter, ticket }
+        });
+    }
+}
+
+/// Counts a connection until the permit is dropped. Fails if it exceeds its quota, unless the caller could lift that.
+pub(crate) fn admit_connection(caller: &Caller, client_id: &str) -> Result<ConnectionPermit> {
+    let (context, image) = (&caller.context, caller.image());
+    let is_exempt = || {
+        [Operation::Alter, Operation::AlterConfigs]
+            .into_iter()
+            .any(|operation| access::is_allowed(&image, &caller.principal, operation, Resource::Cluster))
+    };
+    let admitted = context.connection_counts.admit(image.quotas(), &caller.principal, client_id, is_exempt);
+    admitted.map_err(|(key, limit)| {
+        context.metrics.connections_refused.increment(1);
+        let message = format!(
+            "{} has reached its quota {} = {limit} on broker {}: close a connection, or raise the quota with 'quire quota set'",
+            key.entity(),
+            key.kind.key(),
+            context.identity.broker
+        );
+        RequestError::new(ErrorCode::LimitExceeded, message)
+    })
+}
+
+/// Returns this broker's meters to a caller that may list quotas.
+pub(crate) fn report(caller: &Caller) -> Result<Vec<Usage>> {
+    quotas::list(caller).map(|_| usage(&caller.context))
+}
+
+/// Returns the meters that are in use, the throttled ones first.
+pub(crate) fn usage(context: &Context) -> Vec<Usage> {
+    let image = context.image();
+    let mut all = context.meters.usage(image.quotas());
+    all.extend(context.connection_counts.usage(image.quotas()));
+    all.sort_by(|a, b| (!a.is_throttled, &a.key).cmp(&(!b.is_throttled, &b.key)));
+    all
+}
+
+/// Sanitizes a client id for display and for quotas: truncates it and replaces control characters.
+pub(crate) fn sanitize_client_id(bytes: &[u8]) -> String {
+    let text = String::from_utf8_lossy(&bytes[..bytes.len().min(limits::CLIENT_ID_BYTES_MAX)]);
+    // Replacement characters are longer than the bytes that they replace.
+    text[..text.floor_char_boundary(limits::CLIENT_ID_BYTES_MAX)].replace(char::is_control, "?")
+}

@@ -1,0 +1,85 @@
+//! Quotas for Kafka's clients (KIP-219): a response reports a throttle time, and the broker enforces it on the next request.
+//!
+//! Only Produce and Fetch are held back. A held Produce request stays in the socket. A held Fetch request uses up its own
+//! `max_wait_ms`, and then gets a response without records, so that it never times out.
+
+use std::time::Duration;
+
+use quire_protocol::limits;
+use quire_protocol::quota::QuotaKind;
+use tokio::time::{Instant, sleep};
+
+use super::api;
+use super::client::Client;
+use super::frames::{CloseReason, Request};
+use crate::budget::StallDetector;
+use crate::handlers::throttle::{self, ConnectionPermit, Throttle};
+
+/// A throttled fetch is held for at least this long, so that a client that ignores throttle times cannot spin.
+const FETCH_HOLD_MIN: Duration = Duration::from_millis(100);
+
+/// The quotas of a connection on connections and on produced bytes.
+#[derive(Default)]
+pub(super) struct ConnectionQuotas(Option<(Throttle, ConnectionPermit)>);
+
+impl ConnectionQuotas {
+    /// Charges a request, and returns its throttle time. The first request names the client id under which the connection counts.
+    /// Kafka's protocol has no error for a connection beyond its quota, so that is closed.
+    pub(super) fn start_request(&mut self, client: &Client, request: &Request) -> Result<Duration, CloseReason> {
+        let (produce, _) = match &mut self.0 {
+            Some(admitted) => admitted,
+            none => {
+                let permit = throttle::admit_connection(&client.caller, &request.client_id)
+                    .map_err(|error| CloseReason::rejected(error.message))?;
+                none.insert((Throttle::new(&client.caller, QuotaKind::ProduceBytes, &request.client_id), permit))
+            }
+        };
+        if request.api.key != api::PRODUCE {
+            return Ok(Duration::ZERO);
+        }
+        produce.set_client_id(&request.client_id);
+        if produce.limit().is_none() {
+            return Ok(Duration::ZERO);
+        }
+        produce.charge(request.body.len());
+        Ok(produce.delay())
+    }
+
+    /// Whether the next Produce request must wait.
+    pub(super) fn is_muted(&mut self) -> bool {
+        self.0.as_mut().is_some_and(|(produce, _)| !produce.delay().is_zero())
+    }
+
+    /// Cancel-safe.
+    pub(super) async fn wait_until_unmuted(&mut self) {
+        if let Some((produce, _)) = &mut self.0 {
+            produce.wait().await;
+        }
+    }
+}
+
+/// Holds a fetch back while its connection is in debt, and takes that time from `max_wait_ms`. Returns whether it may read.
+pub(super) async fn hold_fetch(client: &Client, throttle: &mut Throttle, max_wait_ms: &mut i32) -> bool {
+    if throttle.delay().is_zero() {
+        return true;
+    }
+    let (started, max_wait) = (Instant::now(), Duration::from_millis((*max_wait_ms).max(0) as u64));
+    let (pace, memory) = (StallDetector::new(0), [&client.requests]);
+    let mut stopping = client.caller.context.stopping.clone();
+    let may_read = tokio::select! {
+        biased;
+        () = throttle.wait() => true,
+        () = sleep(max_wait.clamp(FETCH_HOLD_MIN, limits::KAFKA_THROTTLE_TIME_MAX)) => false,
+        () = client.fetch_interrupt.wait_until_set() => false,
+        // Other requests are waiting for the memory that this request holds.
+        () = pace.wait_for_stall(&memory), if memory[0].held() > 0 => false,
+        () = stopping.wait_for_stop() => false,
+    };
+    *max_wait_ms = max_wait.saturating_sub(started.elapsed()).as_millis() as i32;
+    may_read
+}
+
+/// Returns `throttle_time_ms`. It is capped, because clients that obey it would not notice a raised quota any sooner.
+pub(super) fn throttle_time_ms(delay: Duration) -> i32 {
+    delay.min(limits::KAFKA_THROTTLE_TIME_MAX).as_micros().div_ceil(1000) as i32
+}
