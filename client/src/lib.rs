@@ -155,16 +155,16 @@ pub mod acl {
     pub use quire_protocol::acl::{AclBinding, Operation, PatternType, PermissionType, ResourceType};
 }
 
-/// Client quotas, for [`Admin::alter_quota`], [`Admin::list_quotas`] and [`Admin::applied_quotas`].
+/// Client quotas, for [`Admin::alter_quota`], [`Admin::list_quotas`], [`Admin::applied_quotas`] and [`Admin::quota_usage`].
 pub mod quota {
     pub use quire_protocol::quota::{
         QuotaChange, QuotaEntity, QuotaKind, QuotaName, QuotaValue, QuotaValues,
     };
 
-    pub use crate::admin::{AppliedQuota, AppliedQuotas, QuotaEntry};
+    pub use crate::admin::{AppliedQuota, AppliedQuotas, QuotaEntry, QuotaMeter, QuotaUsage};
 }
 
-pub use admin::{QuotaMeter, QuotaUsage, 
+pub use admin::{
     Acl, AclCheck, AclOperation, Admin, Authority, Broker, BrokerDetails, BrokerLoad, BrokerState,
     BrokerStatus, ClusterDescription, ClusterReport, ClusterStatus, ElectionCandidate, ElectionPlan,
     FeatureLevel, Finding, GroupDescription, GroupMember, GroupOffset, GroupProgress, GroupReport,

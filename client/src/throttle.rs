@@ -35,7 +35,8 @@ impl InFlightLimit {
         bytes: usize,
         bytes_max: u32,
     ) -> impl Future<Output = Option<OwnedSemaphorePermit>> + Send + use<> {
-        let (room, bytes_max) = self.0.get_or_init(|| (Arc::new(Semaphore::new(bytes_max as usize)), bytes_max));
+        let (room, bytes_max) =
+            self.0.get_or_init(|| (Arc::new(Semaphore::new(bytes_max as usize)), bytes_max));
         let reserved = Arc::clone(room).acquire_many_owned(bytes.min(*bytes_max as usize) as u32);
         async { reserved.await.ok() }
     }

@@ -592,7 +592,9 @@ impl Answer {
                 log_start: Offset(fields.u64()?),
                 high_watermark: Offset(fields.u64()?),
             }),
-            TAG_THROTTLED => Answer::Throttled(Throttled { hold_ms: fields.u32()?, in_flight_bytes_max: fields.u32()? }),
+            TAG_THROTTLED => {
+                Answer::Throttled(Throttled { hold_ms: fields.u32()?, in_flight_bytes_max: fields.u32()? })
+            }
             TAG_CONFLICT => Answer::Conflict(Conflict { current: fields.optional_offset()? }),
             _ => return Err(StreamError::Field("answer tag")),
         })

@@ -79,7 +79,7 @@ pub enum Command {
     /// who may do what
     #[command(subcommand)]
     Acl(acl::AclCommand),
-    /// set, list, show, delete: limit users and client ids
+    /// set, list, show, usage, delete: limit users and client ids
     #[command(subcommand)]
     Quota(crate::quota::QuotaCommand),
     /// who did what: changes, logins and refusals

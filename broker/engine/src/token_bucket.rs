@@ -93,7 +93,8 @@ impl TokenBucket {
             bytes_per_second: self.charged[1..].iter().fold(0_u64, |sum, bytes| sum.saturating_add(*bytes))
                 / window.as_secs(),
             throttled_time: self.time_in_debt,
-            is_throttled: self.spent > self.earned || self.in_debt_until.is_some_and(|end| now.since(end) < window),
+            is_throttled: self.spent > self.earned
+                || self.in_debt_until.is_some_and(|end| now.since(end) < window),
         }
     }
 

@@ -19,8 +19,8 @@ mod each_broker;
 mod elections;
 mod groups;
 mod logs;
-mod quotas;
 mod quota_usage;
+mod quotas;
 mod reports;
 mod trim;
 mod users;
@@ -38,8 +38,8 @@ pub use cluster::{
     Acl, AclOperation, BrokerState, BrokerStatus, ClusterReport, ClusterStatus, PartitionMove,
     SuspectReplica, UnwritableBroker, WrongClock,
 };
-pub use quotas::{AppliedQuota, AppliedQuotas, QuotaEntry};
 pub use quota_usage::{QuotaMeter, QuotaUsage};
+pub use quotas::{AppliedQuota, AppliedQuotas, QuotaEntry};
 pub use reports::{BrokerDetails, BrokerLoad, FeatureLevel, Finding, InSyncCheck, RebalancePlan};
 
 pub use users::{Authority, User};

@@ -62,7 +62,9 @@ impl Admin {
             match report {
                 Ok(report) => {
                     usage.omitted += report.omitted;
-                    usage.meters.extend(report.meters.into_iter().filter_map(|meter| QuotaMeter::new(broker, meter)));
+                    usage.meters.extend(
+                        report.meters.into_iter().filter_map(|meter| QuotaMeter::decode(broker, meter)),
+                    );
                 }
                 Err(error) if error.code() == Some(ErrorCode::NotAuthorized) => return Err(error),
                 Err(error) => usage.failures.push((broker, error)),
@@ -71,7 +73,9 @@ impl Admin {
         if let Some((_, error)) = usage.failures.first().filter(|_| usage.failures.len() == brokers.len()) {
             return Err(error.clone());
         }
-        usage.meters.sort_by_cached_key(|it| (!it.is_throttled, it.user.clone(), it.client_id.clone(), it.kind));
+        usage
+            .meters
+            .sort_by_cached_key(|it| (!it.is_throttled, it.user.clone(), it.client_id.clone(), it.kind));
         Ok(usage)
     }
 
@@ -94,8 +98,24 @@ impl Admin {
 }
 
 impl QuotaMeter {
+    /// Creates an unused meter that names no clients, for tests of programs that show meters.
+    #[doc(hidden)]
+    pub fn new(broker: BrokerId, kind: QuotaKind, limit: u64) -> QuotaMeter {
+        QuotaMeter {
+            broker,
+            kind,
+            user: None,
+            client_id: None,
+            limit,
+            used: 0,
+            throttled_time: Duration::ZERO,
+            refused_connections: 0,
+            is_throttled: false,
+        }
+    }
+
     /// Returns `None` for a kind of quota that this version does not know.
-    fn new(broker: BrokerId, meter: control::QuotaMeter) -> Option<QuotaMeter> {
+    fn decode(broker: BrokerId, meter: control::QuotaMeter) -> Option<QuotaMeter> {
         Some(QuotaMeter {
             broker,
             kind: QuotaKind::from_key(&meter.key)?,

@@ -111,7 +111,9 @@ impl StreamQuota {
             return;
         }
         if self.in_flight_bytes_max > 0 {
-            let reserve = || Box::pin(connection.in_flight.reserve(bytes, self.in_flight_bytes_max)) as BoxFuture<'_, _>;
+            let reserve = || {
+                Box::pin(connection.in_flight.reserve(bytes, self.in_flight_bytes_max)) as BoxFuture<'_, _>
+            };
             let room = self.reserving.get_or_insert_with(reserve).await;
             self.reserved.extend(room.map(|room| (self.admitted, room)));
         }
@@ -644,7 +646,16 @@ async fn open_at_leader(
             let outgoing = VecDeque::new();
             let established =
                 AcceptedStream { opened, topic: known.id, producer: producer.map(|producer| producer.id) };
-            let stream = ProduceStream { connection, send, answers, outgoing, permit, known, promise: None, quota: StreamQuota::default() };
+            let stream = ProduceStream {
+                connection,
+                send,
+                answers,
+                outgoing,
+                permit,
+                known,
+                promise: None,
+                quota: StreamQuota::default(),
+            };
             Ok((stream, established))
         }
         Err(Refused::Failure(failure)) => Err(answers::failure_to_error(failure)),

@@ -17,5 +17,6 @@ mod producing;
 mod rack;
 mod replaying;
 mod support;
+mod throttling;
 mod users;
 mod workers;

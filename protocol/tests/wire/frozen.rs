@@ -15,9 +15,10 @@ use quire_protocol::condition::{AppendCondition, ConditionalAttempt, Conflict};
 use quire_protocol::frame::{self, Chain, Digest, FrameHeader, FrameSeed, Placement};
 use quire_protocol::replicate::{Follow, FollowerMessage, LeaderMessage, Progress};
 use quire_protocol::rpc::{control, decode_request, metadata};
-use quire_protocol::stream::{Throttled, 
+use quire_protocol::stream::{
     Ack, Acks, Answer, CONSUME_VERSION_AFTER, ConditionHeader, ConsumeHeader, Diverging, Failure, Frames,
     Opened, PRODUCE_VERSION_CONDITIONAL, PRODUCE_VERSION_NUMBERED, ProduceHeader, Start, StreamKind,
+    Throttled,
 };
 use quire_protocol::{
     ErrorCode, LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, Sequence, Timestamp, TopicId,

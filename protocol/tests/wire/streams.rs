@@ -4,9 +4,9 @@ use proptest::prelude::*;
 use quire_protocol::batch::ProducerIdentity;
 use quire_protocol::condition::{AppendCondition, ConditionalAttempt, Conflict};
 use quire_protocol::frame::Chain;
-use quire_protocol::stream::{Throttled, 
+use quire_protocol::stream::{
     Ack, Acks, Answer, ConditionHeader, ConsumeHeader, Diverging, Failure, Frames, Opened,
-    PRODUCE_VERSION_NUMBERED, ProduceHeader, Start, StreamError, StreamKind, VERSION,
+    PRODUCE_VERSION_NUMBERED, ProduceHeader, Start, StreamError, StreamKind, Throttled, VERSION,
 };
 use quire_protocol::{
     ErrorCode, LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, Timestamp, TopicId,
@@ -72,8 +72,9 @@ fn any_broker_message() -> impl Strategy<Value = Answer> {
         },
     );
     let conflict = any_optional_offset().prop_map(|current| Answer::Conflict(Conflict { current }));
-    let throttled = any::<(u32, u32)>()
-        .prop_map(|(hold_ms, in_flight_bytes_max)| Answer::Throttled(Throttled { hold_ms, in_flight_bytes_max }));
+    let throttled = any::<(u32, u32)>().prop_map(|(hold_ms, in_flight_bytes_max)| {
+        Answer::Throttled(Throttled { hold_ms, in_flight_bytes_max })
+    });
     prop_oneof![opened, ack, frames, failure, diverging, conflict, throttled]
 }
 

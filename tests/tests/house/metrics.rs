@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use quire_broker::config::HostPort;
 use quire_broker::{Broker, KafkaProbe};
+use quire_client::quota::{QuotaChange, QuotaEntity, QuotaKind};
 use quire_client::{Client, NewTopic, Record};
 use quire_tests::embedded::EmbeddedCluster;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -32,6 +33,11 @@ async fn the_manual_has_each_metric() -> Result<()> {
     let any_port = Some(SocketAddr::from(([127, 0, 0, 1], 0)));
     let mut cluster = EmbeddedCluster::start(3, |_, builder| builder.admin(any_port).kafka(any_port)).await?;
     let client = timeout(TIMEOUT, exercise_cluster(&cluster.brokers[0])).await??;
+    let _limited = Client::connect_with(client.admin().create_user("limited").await?).await?;
+    client
+        .admin()
+        .alter_quota(&QuotaChange::new(QuotaEntity::user("limited")).set(QuotaKind::Connections, 9))
+        .await?;
     cluster.brokers.pop().context("three were started")?.shutdown().await;
     // The leader rejects this producer's stream, because a replica is missing.
     let producer = client.producer().build();
@@ -65,6 +71,8 @@ async fn the_manual_has_each_metric() -> Result<()> {
 async fn exercise_cluster(broker: &Broker) -> Result<Client> {
     let client = Client::connect_with(quire::embedded::profile(broker)).await?;
     client.admin().create_user("billing").await?;
+    let quota = QuotaChange::new(QuotaEntity::user("admin")).set(QuotaKind::ProduceBytes, 1 << 30);
+    client.admin().alter_quota(&quota).await?;
     // With three partitions, each broker leads one.
     let topic = NewTopic::new("strict").partitions(3).replicas(3).config("min.insync.replicas", "3");
     client.admin().create_topic(topic).await?;

@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use quire_client::{Address, Client, ConsumeError, DEFAULT_PORT, Error, Profile, ProfileError, SendError};
+use quire_client::{
+    Address, Client, ClientConfig, ConsumeError, DEFAULT_PORT, Error, Profile, ProfileError, SendError,
+};
 use quire_protocol::ErrorCode;
 
 use crate::choice::{ClusterChoice, IN_USE_PREFIX};
@@ -12,6 +14,8 @@ use crate::failure::{Exit, Failure};
 
 /// The data directory of a broker that runs as a service.
 const SERVICE_DATA_DIR: &str = "/var/lib/quire";
+/// The environment variable that sets the client id.
+const CLIENT_ID_VARIABLE: &str = "QUIRE_CLIENT_ID";
 /// The usual TCP ports of Kafka's listeners.
 const KAFKA_PORTS: &[u16] = &[9092, 9093, 9094, 19092, 29092];
 
@@ -34,7 +38,11 @@ pub async fn with_client<T>(
 /// # Errors
 /// If its brokers are unreachable or reject the client.
 pub async fn open(choice: &ClusterChoice, profile: &Profile) -> Result<Client, Failure> {
-    Client::connect_with(profile.clone())
+    let mut config = ClientConfig::default();
+    if let Some(client_id) = std::env::var(CLIENT_ID_VARIABLE).ok().filter(|id| !id.is_empty()) {
+        config.client_name = client_id;
+    }
+    Client::connect_configured(profile.clone(), config)
         .await
         .map_err(|error| connect_failure(profile, error).hint(choice.profile_hint()))
 }

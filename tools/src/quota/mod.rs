@@ -1,6 +1,7 @@
 //! `quire quota`: sets, lists and deletes quotas, and shows which apply to a client.
 
 mod args;
+mod usage;
 
 use std::collections::BTreeMap;
 
@@ -26,6 +27,8 @@ pub enum QuotaCommand {
     List(JsonArg),
     /// Show which quotas apply to a client, and from which entry
     Show(ShowArgs),
+    /// Show how much of their quotas clients use, and which are throttled
+    Usage(JsonArg),
     /// Delete an entry, or some of its quotas
     Delete(DeleteArgs),
 }
@@ -67,6 +70,7 @@ pub async fn run(choice: &ClusterChoice, command: &QuotaCommand) -> Result<Exit,
         QuotaCommand::Set(args) => set(client, args).await,
         QuotaCommand::List(args) => list(client, args.json).await,
         QuotaCommand::Show(args) => show(client, args).await,
+        QuotaCommand::Usage(args) => usage::run(client, args.json).await,
         QuotaCommand::Delete(args) => delete(client, args).await,
     };
     connect::with_client(choice, work).await.map(|()| Exit::Done)

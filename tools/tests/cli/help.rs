@@ -28,7 +28,7 @@ Operations
   health       check that the broker on this machine is ready
   user         who may log in
   acl          who may do what
-  quota        set, list, show, delete: limit users and client ids
+  quota        set, list, show, usage, delete: limit users and client ids
   audit        who did what: changes, logins and refusals
   kafka        client-config, check: connect Kafka's clients
   completions  print completions for a shell

@@ -75,3 +75,18 @@ fn a_quota_needs_an_entity_and_a_limit_above_zero() {
         assert!(Home::new().expect_failure(&words(line), 2).contains("--help"), "{line}");
     }
 }
+
+#[test]
+fn usage_shows_the_client_id_that_is_throttled() {
+    let dev = Dev::with_topic("flights");
+    let home = &dev.home;
+    assert_eq!(home.stdout(&words("quota usage")), "");
+    home.stdout(&words("quota set --default-client-id --produce 1"));
+    home.quire(&words("produce flights value")).env("QUIRE_CLIENT_ID", "backfill").assert().success();
+    let usage = home.json(&words("quota usage --json"));
+    let shown: Vec<_> =
+        usage.iter().map(|it| json!([it["client_id"], it["quota"], it["limit"], it["throttled"]])).collect();
+    assert_eq!(shown, [json!(["backfill", "produce", 1, true])]);
+    let table = home.stdout(&words("quota usage"));
+    assert!(table.contains("backfill") && table.contains("throttled"), "{table}");
+}

@@ -50,7 +50,8 @@ impl ConnectionCounts {
         let (client, mut counts): (ClientKey, _) = ((user.into(), client_id.into()), self.lock());
         counts.apply(quotas);
         if let Some((key, limit)) = meter_of(quotas, &client) {
-            let count = counts.by_meter.entry(key.clone()).or_insert(MeterCount { limit, ..MeterCount::default() });
+            let count =
+                counts.by_meter.entry(key.clone()).or_insert(MeterCount { limit, ..MeterCount::default() });
             if count.open >= limit && !is_exempt() {
                 count.refused += 1;
                 return Err((key, limit));

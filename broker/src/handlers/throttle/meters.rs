@@ -44,7 +44,8 @@ impl Meters {
     /// Removes the meters that have no clients and no debt: the idle ones, or all of them once half of the limit is reached.
     pub(crate) fn evict_unused(&self) {
         let (now, mut meters) = (self.now(), self.lock());
-        let idle_time_max = if meters.len() < limits::QUOTA_METERS_MAX / 2 { IDLE_TIME_MAX } else { Duration::ZERO };
+        let idle_time_max =
+            if meters.len() < limits::QUOTA_METERS_MAX / 2 { IDLE_TIME_MAX } else { Duration::ZERO };
         meters.retain(|_, meter| {
             let is_recent = meter.lock().charged_at.is_some_and(|at| now.since(at) < idle_time_max);
             Arc::strong_count(meter) > 1 || is_recent || !meter.delay(now, meter.ticket()).is_zero()

@@ -12,8 +12,8 @@ use std::time::Duration;
 use quire_engine::controller::Image;
 use quire_engine::controller::quotas::{Quota, Quotas};
 use quire_engine::token_bucket::Ticket;
-use quire_protocol::{ErrorCode, limits};
 use quire_protocol::quota::{QuotaEntity, QuotaKind};
+use quire_protocol::{ErrorCode, limits};
 use tokio::sync::watch;
 
 use super::access::{self, Operation, Resource};

@@ -201,17 +201,27 @@ fn write_quota_metrics(page: &mut Page, context: &Context) {
         // An empty client id would have the labels of its user's shared meter.
         for usage in &all {
             let user = usage.key.user.as_deref().unwrap_or_default();
-            let client_id = usage.key.client_id.as_deref().map_or("", |id| if id.is_empty() { "(empty)" } else { id });
+            let client_id =
+                usage.key.client_id.as_deref().map_or("", |id| if id.is_empty() { "(empty)" } else { id });
             if let Some(value) = value(usage) {
-                family.add(&[("quota", &usage.key.kind.key()), ("principal", &user), ("client_id", &client_id)], value);
+                family.add(
+                    &[("quota", &usage.key.kind.key()), ("principal", &user), ("client_id", &client_id)],
+                    value,
+                );
             }
         }
     };
-    each("quire_quota_limit", "A quota that is in use: bytes per second, or connections.", |it| Some(it.limit as f64));
-    each("quire_quota_used", "Bytes per second over the last five seconds, or open connections.", |it| Some(it.used as f64));
-    each("quire_quota_throttled_seconds_total", "Time that the clients of a quota were over their rate.", |it| {
-        (it.key.kind != QuotaKind::Connections).then_some(it.throttled_time.as_secs_f64())
+    each("quire_quota_limit", "A quota that is in use: bytes per second, or connections.", |it| {
+        Some(it.limit as f64)
     });
+    each("quire_quota_used", "Bytes per second over the last five seconds, or open connections.", |it| {
+        Some(it.used as f64)
+    });
+    each(
+        "quire_quota_throttled_seconds_total",
+        "Time that the clients of a quota were over their rate.",
+        |it| (it.key.kind != QuotaKind::Connections).then_some(it.throttled_time.as_secs_f64()),
+    );
     each("quire_quota_refused_connections_total", "Connections refused because of a quota.", |it| {
         (it.key.kind == QuotaKind::Connections).then_some(it.refused_connections as f64)
     });

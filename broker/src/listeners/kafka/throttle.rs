@@ -25,13 +25,20 @@ pub(super) struct ConnectionQuotas(Option<(Throttle, ConnectionPermit)>);
 impl ConnectionQuotas {
     /// Charges a request, and returns its throttle time. The first request names the client id under which the connection counts.
     /// Kafka's protocol has no error for a connection beyond its quota, so that is closed.
-    pub(super) fn start_request(&mut self, client: &Client, request: &Request) -> Result<Duration, CloseReason> {
+    pub(super) fn start_request(
+        &mut self,
+        client: &Client,
+        request: &Request,
+    ) -> Result<Duration, CloseReason> {
         let (produce, _) = match &mut self.0 {
             Some(admitted) => admitted,
             none => {
                 let permit = throttle::admit_connection(&client.caller, &request.client_id)
                     .map_err(|error| CloseReason::rejected(error.message))?;
-                none.insert((Throttle::new(&client.caller, QuotaKind::ProduceBytes, &request.client_id), permit))
+                none.insert((
+                    Throttle::new(&client.caller, QuotaKind::ProduceBytes, &request.client_id),
+                    permit,
+                ))
             }
         };
         if request.api.key != api::PRODUCE {

@@ -66,7 +66,11 @@ impl Session {
         if self.admitted.get().is_none() {
             let client_id = throttle::sanitize_client_id(hello.client_name.as_bytes());
             let _permit = throttle::admit_connection(&self.caller, &client_id)?;
-            let _ = self.admitted.set(AdmittedClient { client_id, accepts_throttled: hello.accepts_throttled, _permit });
+            let _ = self.admitted.set(AdmittedClient {
+                client_id,
+                accepts_throttled: hello.accepts_throttled,
+                _permit,
+            });
         }
         Ok(())
     }

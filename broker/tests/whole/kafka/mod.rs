@@ -23,6 +23,7 @@ mod operators;
 mod permissions;
 mod records;
 mod sharing;
+mod throttling;
 mod topics;
 
 use std::time::Duration;

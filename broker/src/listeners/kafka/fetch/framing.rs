@@ -43,7 +43,12 @@ pub(super) struct FetchEncoder {
 }
 
 impl FetchEncoder {
-    pub(super) fn new(head: RequestHeader, error: i16, session_id: i32, throttle_time_ms: i32) -> FetchEncoder {
+    pub(super) fn new(
+        head: RequestHeader,
+        error: i16,
+        session_id: i32,
+        throttle_time_ms: i32,
+    ) -> FetchEncoder {
         let mut bytes = head.start_response(1024);
         // Reserve the length field, which is filled in at the end.
         let length = bytes.split_to(4).freeze();

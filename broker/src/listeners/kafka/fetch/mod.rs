@@ -53,12 +53,14 @@ pub(super) async fn respond<'a>(
         }
     };
     let mut state = client.fetch_state.lock().await;
-    let mut throttle =
-        state.throttle.take().unwrap_or_else(|| Throttle::new(&client.caller, QuotaKind::ConsumeBytes, client_id));
+    let mut throttle = state
+        .throttle
+        .take()
+        .unwrap_or_else(|| Throttle::new(&client.caller, QuotaKind::ConsumeBytes, client_id));
     throttle.set_client_id(client_id);
     // Boxed, to keep the future of a fetch without a quota small.
-    let may_read =
-        throttle.limit().is_none() || Box::pin(hold_fetch(client, &mut throttle, &mut request.max_wait_ms)).await;
+    let may_read = throttle.limit().is_none()
+        || Box::pin(hold_fetch(client, &mut throttle, &mut request.max_wait_ms)).await;
     // Subscribe before authorizing: a poll ends when permissions change, and the next is authorized again.
     let access = client.caller.permission_changes();
     let mut parts = requested_partitions(&request, |topic| {
@@ -71,7 +73,8 @@ pub(super) async fn respond<'a>(
         rack: &request.rack_id,
         bytes: 0,
         // A response holds at most a second's quota, so that throttle times stay short.
-        bytes_max: u64::try_from(request.max_bytes).unwrap_or(0).min(throttle.limit().unwrap_or(u64::MAX)) as usize,
+        bytes_max: u64::try_from(request.max_bytes).unwrap_or(0).min(throttle.limit().unwrap_or(u64::MAX))
+            as usize,
         converted: 0,
         // A throttled fetch still reports offsets and errors, which keeps its session up to date.
         is_full: !may_read,
@@ -83,7 +86,11 @@ pub(super) async fn respond<'a>(
     let (cold_read, throttle_time) = (fetch.cold_read, throttle_time_ms(throttle.delay()));
     state.throttle = Some(throttle);
     let session_id = session.finish(kind, &mut request.topics, &mut parts);
-    FetchEncoder::new(head, errors::NONE, session_id, throttle_time).encode_response(&request.topics, parts, cold_read)
+    FetchEncoder::new(head, errors::NONE, session_id, throttle_time).encode_response(
+        &request.topics,
+        parts,
+        cold_read,
+    )
 }
 
 /// Ids are random, so that a proxy that moves a client to another connection cannot put it into another's session.

@@ -122,7 +122,8 @@ pub(super) async fn start_produce<'a>(
             return close_if_acks0_failed(&topics, &replies).map(|()| None);
         }
         let response = build_response(client, head.version, topics, replies);
-        head.encode(&response.with_throttle_time_ms(throttle_time_ms(throttle_time.saturating_sub(elapsed)))).map(Some)
+        head.encode(&response.with_throttle_time_ms(throttle_time_ms(throttle_time.saturating_sub(elapsed))))
+            .map(Some)
     })
 }
 

@@ -1,9 +1,10 @@
-//! The cluster: its brokers and the moves under way, the changes to them, and its users.
+//! The cluster: its brokers and the moves under way, the changes to them, its users and their quotas.
 
 mod brokers;
 mod drain;
 mod local;
 mod moves;
+mod quotas;
 mod rebalance;
 mod under_load;
 mod users;
@@ -38,6 +39,8 @@ pub fn routes() -> Routes {
     Routes::new()
         .route("/cluster", get(page))
         .route("/cluster/events", get(events))
+        .route("/cluster/quotas", get(quotas::page))
+        .route("/cluster/quotas/events", get(quotas::events))
         .route("/cluster/users", get(users::page))
         .merge(change::routes::<drain::Drain>())
         .merge(change::routes::<rebalance::Rebalance>())
@@ -82,7 +85,7 @@ async fn events(State(context): State<Arc<Context>>) -> Response {
 fn header(current_tab: &str) -> Markup {
     html! {
         (view::heading("Cluster", html! {}))
-        (view::tabs(current_tab, &[("Brokers", "/cluster".to_owned()), ("Users", "/cluster/users".to_owned())]))
+        (view::tabs(current_tab, &[("Brokers", "/cluster".to_owned()), ("Users", "/cluster/users".to_owned()), ("Quotas", "/cluster/quotas".to_owned())]))
     }
 }
 

@@ -1,0 +1,64 @@
+//! `quire quota usage`: how much of their quotas clients use on each broker, and which are throttled.
+
+use quire_client::Client;
+use quire_command::cluster::quotas;
+use quire_command::failure::Failure;
+use quire_command::output::{self, Align, Palette, Table};
+use serde::Serialize;
+
+#[derive(Serialize)]
+struct MeterJson<'a> {
+    broker: u32,
+    user: Option<&'a str>,
+    client_id: Option<&'a str>,
+    quota: &'static str,
+    limit: u64,
+    used: u64,
+    throttled: bool,
+    throttled_ms: u128,
+    refused_connections: u64,
+}
+
+pub(super) async fn run(client: &Client, json: bool) -> Result<(), Failure> {
+    let usage = client.admin().quota_usage().await?;
+    quotas::describe_gaps(&usage).iter().for_each(|gap| output::note(gap));
+    if json {
+        return usage.meters.iter().try_for_each(|meter| {
+            output::print_json(&MeterJson {
+                broker: meter.broker.0,
+                user: meter.user.as_deref(),
+                client_id: meter.client_id.as_deref(),
+                quota: quotas::kind_name(meter.kind),
+                limit: meter.limit,
+                used: meter.used,
+                throttled: meter.is_throttled,
+                throttled_ms: meter.throttled_time.as_millis(),
+                refused_connections: meter.refused_connections,
+            })
+        });
+    }
+    if usage.meters.is_empty() {
+        output::note(&format!("{}   see: quire quota list", quotas::NO_METERS));
+        return Ok(());
+    }
+    let mut table = Table::new(&[
+        ("USER", Align::Left),
+        ("CLIENT ID", Align::Left),
+        ("QUOTA", Align::Left),
+        ("BROKER", Align::Right),
+        ("USED", Align::Right),
+        ("LIMIT", Align::Right),
+        ("HELD BACK", Align::Right),
+    ]);
+    for meter in &usage.meters {
+        let names =
+            [&meter.user, &meter.client_id].map(|name| output::one_line(name.as_deref().unwrap_or("-")));
+        let mut cells = Vec::from(names);
+        cells.extend([quotas::kind_name(meter.kind).to_owned(), meter.broker.to_string()]);
+        cells.extend(quotas::describe_amounts(meter));
+        cells.push(quotas::describe_total(meter));
+        cells.extend(quotas::describe_state(meter).map(str::to_owned));
+        table.row(cells);
+    }
+    output::print(&table.render(Palette::stdout()))
+}
