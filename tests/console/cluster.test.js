@@ -82,6 +82,17 @@ test("brokers are drained, emptied, stopped under load and started", async (t) =
   await page.getByText("all well").waitFor();
 });
 
+test("the use of quotas follows a throttled client", async (t) => {
+  const cluster = await Cluster.start(t);
+  await cluster.quire("quota", "set", "--default-client-id", "--produce", "1");
+  const page = await signIn(t, cluster.dev.console);
+  await page.goto("/cluster/quotas");
+  await page.getByText("There is nothing to show").waitFor();
+  await cluster.shell("quire topic create limited && QUIRE_CLIENT_ID=backfill quire produce limited value");
+  await page.getByRole("row", { name: /backfill.*produce throttled/ }).waitFor();
+  await inspect(page, "cluster-quotas");
+});
+
 test("administrators see users and permissions, and other users see only the brokers", async (t) => {
   const cluster = await Cluster.start(t);
   await cluster.quire("user", "create", "billing", "--may", "consume:orders", "--password", "--out", "billing.toml");

@@ -3,7 +3,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from harness.quire import Quire
-from programs import builds, capturing, counting, describing, invoicing, mirroring, permitting, quotas
+from programs import builds, capturing, counting, describing, invoicing, mirroring, permitting, quotas, throttling
 from tools import operators
 
 from . import clients, logins
@@ -67,6 +67,20 @@ PROGRAMS = [
         "sets, lists and removes client quotas together with `quire quota`",
         quotas.tool,
         quotas.manage,
+    ),
+    Program(
+        "throttled-librdkafka",
+        "confluent-kafka 2.16.1 on librdkafka 2.16",
+        "produces and consumes at the rate of its quota, and reports the throttling",
+        clients.python("throttled.py"),
+        throttling.with_librdkafka,
+    ),
+    Program(
+        "throttled-java",
+        "kafka-producer-perf-test of Kafka 4.4.0",
+        "produces under a quota without an error or a retry, and reports the throttling",
+        throttling.performance_tool,
+        throttling.with_java,
     ),
     Program("quix", "Quix Streams 3.28.1 on librdkafka 2.12", COUNTS, builds.quix, counting.count),
     Program("faststream", "FastStream 0.7.8 on librdkafka 2.16", INVOICES, builds.faststream, invoicing.invoice),

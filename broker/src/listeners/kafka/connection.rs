@@ -79,7 +79,7 @@ async fn serve_requests(
     let mut waiting: Option<Request> = None;
     let mut stopping = client.caller.context.stopping.clone();
     let mut last = Instant::now();
-    let mut quotas = ConnectionQuotas::default();
+    let mut quotas = ConnectionQuotas::new(client);
     let accounts = [&client.caller.produce, &client.caller.cold_read, &client.requests, &client.responses];
     loop {
         if let Some(session) = session

@@ -19,10 +19,18 @@ use crate::handlers::throttle::{self, ConnectionPermit, Throttle};
 const FETCH_HOLD_MIN: Duration = Duration::from_millis(100);
 
 /// The quotas of a connection on connections and on produced bytes.
-#[derive(Default)]
-pub(super) struct ConnectionQuotas(Option<(Throttle, ConnectionPermit)>);
+pub(super) struct ConnectionQuotas {
+    produce: Throttle,
+    /// `None` before the first request.
+    permit: Option<ConnectionPermit>,
+}
 
 impl ConnectionQuotas {
+    /// The client id is not known yet, but the user's debt already holds a first Produce request back.
+    pub(super) fn new(client: &Client) -> ConnectionQuotas {
+        ConnectionQuotas { produce: Throttle::new(&client.caller, QuotaKind::ProduceBytes, ""), permit: None }
+    }
+
     /// Charges a request, and returns its throttle time. The first request names the client id under which the connection counts.
     /// Kafka's protocol has no error for a connection beyond its quota, so that is closed.
     pub(super) fn start_request(
@@ -30,38 +38,30 @@ impl ConnectionQuotas {
         client: &Client,
         request: &Request,
     ) -> Result<Duration, CloseReason> {
-        let (produce, _) = match &mut self.0 {
-            Some(admitted) => admitted,
-            none => {
-                let permit = throttle::admit_connection(&client.caller, &request.client_id)
-                    .map_err(|error| CloseReason::rejected(error.message))?;
-                none.insert((
-                    Throttle::new(&client.caller, QuotaKind::ProduceBytes, &request.client_id),
-                    permit,
-                ))
-            }
-        };
+        if self.permit.is_none() {
+            let permit = throttle::admit_connection(&client.caller, &request.client_id);
+            self.permit = Some(permit.map_err(|error| CloseReason::rejected(error.message))?);
+            self.produce.set_client_id(&request.client_id);
+        }
         if request.api.key != api::PRODUCE {
             return Ok(Duration::ZERO);
         }
-        produce.set_client_id(&request.client_id);
-        if produce.limit().is_none() {
+        self.produce.set_client_id(&request.client_id);
+        if self.produce.limit().is_none() {
             return Ok(Duration::ZERO);
         }
-        produce.charge(request.body.len());
-        Ok(produce.delay())
+        self.produce.charge(request.body.len());
+        Ok(self.produce.delay())
     }
 
     /// Whether the next Produce request must wait.
     pub(super) fn is_muted(&mut self) -> bool {
-        self.0.as_mut().is_some_and(|(produce, _)| !produce.delay().is_zero())
+        !self.produce.delay().is_zero()
     }
 
     /// Cancel-safe.
     pub(super) async fn wait_until_unmuted(&mut self) {
-        if let Some((produce, _)) = &mut self.0 {
-            produce.wait().await;
-        }
+        self.produce.wait().await;
     }
 }
 
