@@ -1,4 +1,4 @@
-"""Produces or consumes as fast as librdkafka can, and prints the seconds from the first record to the last, and the throttle reports."""
+"""Produces or consumes at full speed, and prints the seconds from the first record to the last, and the throttle reports."""
 import json
 import sys
 import time
