@@ -146,7 +146,6 @@ mod retry;
 mod slow_warning;
 mod sockets;
 mod streams;
-mod throttle;
 mod traces;
 mod transport;
 

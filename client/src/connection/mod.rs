@@ -5,6 +5,7 @@
 
 mod renewal;
 mod staggered;
+pub(crate) mod throttle;
 
 use std::collections::HashMap;
 use std::sync::atomic::AtomicBool;
@@ -25,8 +26,8 @@ use crate::error::Error;
 use crate::profile::Profile;
 use crate::retry::{Jitter, Retry};
 use crate::streams::{StreamPermit, StreamPool};
-use crate::throttle::{HeldUntil, InFlightLimit};
 use crate::transport::{ConnectError, Transport};
+use throttle::{HeldUntil, InFlightLimit};
 
 /// How long a new client looks for another broker if the first one has lost the controller.
 const HEALTHY_BROKER_SEARCH_TIME: Duration = Duration::from_millis(500);

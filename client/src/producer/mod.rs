@@ -47,11 +47,11 @@ use tracing::Span;
 
 use crate::client::Client;
 use crate::connection::lock;
+use crate::connection::throttle::HeldUntil;
 use crate::error::Error;
 use crate::metadata::TopicMetadata;
 use crate::retry::{Jitter, Retry};
 use crate::slow_warning::{self, LastError};
-use crate::throttle::HeldUntil;
 use crate::traces::{self, Injector};
 
 use accumulator::{Accumulator, BatchPolicy, OpenBatch};

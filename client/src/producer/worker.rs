@@ -18,12 +18,12 @@ use tokio::time::timeout;
 
 use crate::answers::{self, Refused, ResponseStream};
 use crate::client::Client;
+use crate::connection::throttle::HeldUntil;
 use crate::connection::{Connection, lock};
 use crate::error::Error;
 use crate::leadership::{self, StreamActivity};
 use crate::metadata::TopicMetadata;
 use crate::streams::{PendingRelease, StreamPermit};
-use crate::throttle::HeldUntil;
 
 use super::SendError;
 use super::accumulator::{Accumulator, SealedBatch};

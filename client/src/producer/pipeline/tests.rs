@@ -398,6 +398,18 @@ fn expired_batch_resets_the_stream_and_others_are_resent() {
 }
 
 #[test]
+fn delivery_timeout_starts_again_at_the_end_of_a_hold() {
+    let mut script = PipelineFixture::with_open_stream(Acks::All, 8);
+    script.send("a");
+    let held_until = script.now + 3 * DELIVERY_TIMEOUT;
+    script.pipeline.hold_until(held_until);
+    script.now = held_until;
+    assert_eq!(script.step(Input::Tick), [""; 0]);
+    assert_eq!(script.wait_for_deadline(), ["abandon", "failed: not acknowledged within 30s"]);
+    assert_eq!(script.now, held_until + DELIVERY_TIMEOUT);
+}
+
+#[test]
 fn timeout_reports_the_last_error() {
     let mut script = PipelineFixture::new(Acks::All);
     assert_eq!(script.send("a"), ["open"]);

@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::connection::lock;
+use super::lock;
 
 /// The end of the latest hold that a broker has reported. Timeouts count from there.
 #[derive(Debug, Default)]
