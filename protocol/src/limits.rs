@@ -69,7 +69,7 @@ pub const KAFKA_IDLE_TIME_MAX: Duration = Duration::from_secs(600);
 pub const KAFKA_ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// How long a large Kafka response waits for memory before its connection is closed.
 pub const KAFKA_RESPONSE_WAIT_MAX: Duration = Duration::from_secs(10);
-/// The longest throttle time that a Kafka response reports. A longer debt still holds the next request back.
+/// The longest throttle time that a Kafka Fetch response reports. A longer debt still holds the next request back.
 pub const KAFKA_THROTTLE_TIME_MAX: Duration = Duration::from_secs(10);
 /// How often a broker reports that it holds a native produce stream back.
 pub const THROTTLE_NOTICE_INTERVAL: Duration = Duration::from_secs(1);

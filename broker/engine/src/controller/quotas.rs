@@ -14,7 +14,7 @@ use super::acls::Acl;
 use super::refusal::Result;
 use super::{Feature, Image, Record, Refusal, features};
 
-/// Kafka takes a value for a whole number if its fraction is at most this.
+/// Kafka treats a value as a whole number if its fraction is at most this.
 const FRACTION_MAX: f64 = 1e-6;
 /// An error message repeats at most this many characters of an unknown key.
 const SHOWN_KEY_CHARS_MAX: usize = 64;

@@ -180,7 +180,7 @@ impl Throttle {
     }
 }
 
-/// Counts a connection until the permit is dropped. Fails if it exceeds its quota, unless the caller could lift that.
+/// Counts a connection until the permit is dropped. Fails if it exceeds its quota, unless the caller may change quotas.
 pub(crate) fn admit_connection(caller: &Caller, client_id: &str) -> Result<ConnectionPermit> {
     let (context, image) = (&caller.context, caller.image());
     let is_exempt = || {

@@ -143,7 +143,8 @@ async fn serve_requests(
             }
             () = quotas.wait_until_unmuted(), if is_muted => last = Instant::now(),
             () = stopping.wait_for_stop(), if is_idle => {}
-            () = sleep_until(last + limits::KAFKA_IDLE_TIME_MAX), if is_idle && !is_muted => return Ok(()),
+            // This includes a muted connection, because its unread request hides that the client has disconnected.
+            () = sleep_until(last + limits::KAFKA_IDLE_TIME_MAX), if is_idle => return Ok(()),
         }
     }
 }

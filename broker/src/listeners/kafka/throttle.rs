@@ -18,7 +18,7 @@ use crate::handlers::throttle::{self, ConnectionPermit, Throttle};
 /// A throttled fetch is held for at least this long, so that a client that ignores throttle times cannot spin.
 const FETCH_HOLD_MIN: Duration = Duration::from_millis(100);
 
-/// The quotas of a connection on connections and on produced bytes.
+/// A connection's permit, and its quota on produced bytes.
 pub(super) struct ConnectionQuotas {
     produce: Throttle,
     /// `None` before the first request.
@@ -32,7 +32,7 @@ impl ConnectionQuotas {
     }
 
     /// Charges a request, and returns its throttle time. The first request names the client id under which the connection counts.
-    /// Kafka's protocol has no error for a connection beyond its quota, so that is closed.
+    /// Kafka's protocol has no error for a connection beyond its quota, so the broker closes it.
     pub(super) fn start_request(
         &mut self,
         client: &Client,
@@ -86,7 +86,13 @@ pub(super) async fn hold_fetch(client: &Client, throttle: &mut Throttle, max_wai
     may_read
 }
 
-/// Returns `throttle_time_ms`. It is capped, because clients that obey it would not notice a raised quota any sooner.
+/// Returns the throttle time of a Fetch response. It is capped, so that a consumer soon notices a raised quota.
+pub(super) fn fetch_throttle_time_ms(delay: Duration) -> i32 {
+    throttle_time_ms(delay.min(limits::KAFKA_THROTTLE_TIME_MAX))
+}
+
+/// Returns the whole delay in milliseconds. A Produce response must report all of it, because Java's client extends the
+/// timeouts of its held requests only by the reported time.
 pub(super) fn throttle_time_ms(delay: Duration) -> i32 {
-    delay.min(limits::KAFKA_THROTTLE_TIME_MAX).as_micros().div_ceil(1000) as i32
+    i32::try_from(delay.as_micros().div_ceil(1000)).unwrap_or(i32::MAX)
 }

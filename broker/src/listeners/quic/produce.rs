@@ -63,7 +63,7 @@ pub(super) async fn serve(
     }
 }
 
-/// Sends a notice of a quota in the same write, so that the client knows of it before its first batch.
+/// Sends a notice of a quota in the same write, so that the client applies it to its first batch.
 async fn send_opened(opened: Opened, notice: &PendingNotice, send: &mut SendStream) -> Result<(), StreamEnd> {
     let mut bytes = Vec::with_capacity(64);
     Answer::Opened(opened).encode(&mut bytes);

@@ -17,7 +17,7 @@ use quire_protocol::quota::QuotaKind;
 /// The receiving half's side of a stream's quota.
 pub(super) struct ProduceThrottle<'a> {
     throttle: Throttle,
-    /// `None` if the client does not know the message.
+    /// `None` if the client or the stream does not support notices.
     notice: Option<&'a PendingNotice>,
     has_reported_quota: bool,
     /// The end of the hold that was last reported.

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use kafka_protocol::messages::{ApiVersionsRequest, ProduceRequest};
 use quire_broker::{Broker, Config};
+use quire_protocol::limits;
 use quire_protocol::quota::{QuotaChange, QuotaEntity, QuotaKind};
 use quire_protocol::rpc::control::{request, response};
 use tokio::time::timeout;
@@ -56,6 +57,30 @@ async fn produce_reports_a_throttle_time_and_mutes_clients_that_ignore_it() -> R
             (0, 0)
         );
     }
+    Ok(())
+}
+
+/// Java's client times out if the broker holds a request for much longer than it reported.
+#[tokio::test]
+async fn produce_reports_the_whole_delay() -> Result<()> {
+    let (broker, mut client) = start_with_topic(&[]).await?;
+    set_quota(&broker, QuotaKind::ProduceBytes, 1000).await?;
+    let throttle_time_ms = client.call(9, &produce(1, 100_000)).await?.throttle_time_ms;
+    assert!((60_000..100_000).contains(&throttle_time_ms), "{throttle_time_ms}");
+    Ok(())
+}
+
+/// A client that times out reconnects. Its old connection must not count against the limits until the debt is repaid.
+#[tokio::test]
+async fn muted_connection_is_closed_after_the_idle_time() -> Result<()> {
+    let (broker, mut client) = start_with_topic(&[]).await?;
+    set_quota(&broker, QuotaKind::ProduceBytes, 1).await?;
+    assert!(client.call(9, &produce(1, 100_000)).await?.throttle_time_ms > 0);
+    client.send(9, &produce(1, 1)).await?;
+    tokio::time::pause();
+    tokio::time::advance(limits::KAFKA_IDLE_TIME_MAX).await;
+    tokio::time::resume();
+    assert!(client.is_closed().await);
     Ok(())
 }
 

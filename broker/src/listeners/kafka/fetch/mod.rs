@@ -25,7 +25,7 @@ use super::api::{EncodedResponse, RequestHeader};
 use super::client::Client;
 use super::errors;
 use super::partitions;
-use super::throttle::{hold_fetch, throttle_time_ms};
+use super::throttle::{fetch_throttle_time_ms, hold_fetch};
 use crate::budget::StallDetector;
 use crate::handlers::authorized::{AuthorizedTopic, ToConsume};
 use crate::handlers::throttle::Throttle;
@@ -83,7 +83,7 @@ pub(super) async fn respond<'a>(
     long_poll(&mut fetch, &mut parts, &request, access).await;
     client.caller.context.metrics.consume_bytes.increment(fetch.bytes as u64);
     throttle.charge(fetch.bytes);
-    let (cold_read, throttle_time) = (fetch.cold_read, throttle_time_ms(throttle.delay()));
+    let (cold_read, throttle_time) = (fetch.cold_read, fetch_throttle_time_ms(throttle.delay()));
     state.throttle = Some(throttle);
     let session_id = session.finish(kind, &mut request.topics, &mut parts);
     FetchEncoder::new(head, errors::NONE, session_id, throttle_time).encode_response(
