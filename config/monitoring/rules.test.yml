@@ -271,3 +271,18 @@ tests:
             exp_annotations:
               summary: one leaves series out of its metrics.
               runbook: docs/monitoring.md#quireseriesdropped
+
+  - interval: 1m
+    input_series:
+      - series: 'quire_audit_events_dropped_total{job="quire",instance="one"}'
+        values: 0x59 5x90
+    alert_rule_test:
+      - {alertname: QuireAuditEventsDropped, eval_time: 59m}
+      - alertname: QuireAuditEventsDropped
+        eval_time: 65m
+        exp_alerts:
+          - exp_labels: {job: quire, severity: critical, instance: "one"}
+            exp_annotations:
+              summary: one has dropped audit events.
+              runbook: docs/monitoring.md#quireauditeventsdropped
+      - {alertname: QuireAuditEventsDropped, eval_time: 130m}

@@ -182,3 +182,10 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} leaves series out of its metrics."
           runbook: docs/monitoring.md#quireseriesdropped
+
+      - alert: QuireAuditEventsDropped
+        expr: increase(quire_audit_events_dropped_total[1h]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has dropped audit events."
+          runbook: docs/monitoring.md#quireauditeventsdropped

@@ -28,7 +28,7 @@ pub mod window;
 pub const OFFSETS_TOPIC: &str = "__consumer_offsets";
 
 /// The internal topic that stores the audit log.
-pub const AUDIT_TOPIC: &str = "__audit";
+pub const AUDIT_TOPIC: &str = "__quire_audit";
 
 /// The name prefix of every certificate authority that a cluster creates.
 pub const AUTHORITY_NAME: &str = "Quire authority";

@@ -24,7 +24,7 @@ const COLUMNS: [(&str, usize); 7] =
 #[derive(Debug, Args)]
 #[command(after_help = "\
 The brokers need the option audit.enabled. Administrators may read the log, and users after
-'quire acl add USER consume --topic __audit'. Positions are those of 'quire consume'.
+'quire acl add USER consume --topic __quire_audit'. Positions are those of 'quire consume'.
 
 Examples:
   quire audit --from 1h

@@ -4,7 +4,7 @@
 //! again after an interval without any. Memory is bounded by giving up precision, never counts:
 //!
 //! ```text
-//! like events ─ too many sorts ─► by principal and action ─ too many principals ─► by action
+//! like events ─ too many tallies ─► by principal and action ─ too many principals ─► by action
 //! ```
 
 use std::collections::BTreeMap;

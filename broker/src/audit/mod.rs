@@ -1,4 +1,4 @@
-//! The audit log's events, from the moment they happen until the topic `__audit` has them.
+//! The audit log's events, from the moment they happen until the topic `__quire_audit` has them.
 //!
 //! ```text
 //! handlers/audit ─► AuditLog::record ─► FloodFilter ─► Queue ─► running/audit.rs ─► cluster/audit.rs ─► the leader's shard
@@ -111,7 +111,7 @@ impl AuditLog {
             if self.0.drop_warnings.try_log().is_some() {
                 tracing::error!(
                     total,
-                    "audit events are dropped, because their queue is full: check the topic __audit"
+                    "audit events are dropped, because their queue is full: check the topic __quire_audit"
                 );
             }
         }

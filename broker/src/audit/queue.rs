@@ -1,9 +1,9 @@
 //! The bounded queue of records that the topic has not committed yet. A pure machine: time is an input.
 //!
-//! Changes and other events have separate limits, so a flood never displaces a change. Every event ends up in the `count` of a
-//! record, or in a record of dropped events.
+//! Changes and other events have separate limits, so a flood of refusals never displaces a change. Each principal's changes have a
+//! limit too. Every event ends up in the `count` of a record, or in a record of dropped events.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use quire_engine::Time;
@@ -13,6 +13,8 @@ use super::event::{Event, Kind, Occurrences, Summary};
 use super::flood::FloodFilter;
 
 pub(super) const CHANGE_BYTES_MAX: usize = 16 << 20;
+/// One principal leaves room for the changes of others, because a user can trim its topic faster than the records are committed.
+pub(super) const PRINCIPAL_CHANGE_BYTES_MAX: usize = CHANGE_BYTES_MAX / 2;
 pub(super) const OTHER_BYTES_MAX: usize = 4 << 20;
 /// A batch ends with the record that reaches this size. It is small, because it shares a connection with heartbeats.
 const BATCH_BYTES: usize = 128 << 10;
@@ -22,6 +24,8 @@ pub(crate) struct QueuedRecord {
     pub(crate) timestamp: Timestamp,
     pub(crate) json: Bytes,
     pub(crate) is_change: bool,
+    /// The principal of a change; `None` for all other records.
+    pub(crate) changed_by: Option<String>,
 }
 
 #[derive(Debug)]
@@ -31,6 +35,8 @@ pub(super) struct Queue {
     records: VecDeque<QueuedRecord>,
     changes: Share,
     others: Share,
+    /// Only principals with queued changes have an entry.
+    change_bytes_by_principal: BTreeMap<String, usize>,
     dropped_total: u64,
     is_stopped: bool,
 }
@@ -51,6 +57,7 @@ impl Queue {
             records: VecDeque::new(),
             changes: Share::default(),
             others: Share::default(),
+            change_bytes_by_principal: BTreeMap::new(),
             dropped_total: 0,
             is_stopped: false,
         }
@@ -106,7 +113,13 @@ impl Queue {
         for record in self.records.drain(..records) {
             let share = if record.is_change { &mut self.changes } else { &mut self.others };
             share.bytes -= record.json.len();
+            if let Some(bytes) =
+                record.changed_by.and_then(|name| self.change_bytes_by_principal.get_mut(&name))
+            {
+                *bytes -= record.json.len();
+            }
         }
+        self.change_bytes_by_principal.retain(|_, bytes| *bytes > 0);
         self.report_dropped(at);
     }
 
@@ -131,11 +144,15 @@ impl Queue {
 
     fn push_or_drop(&mut self, event: &Event, occurrences: Occurrences) {
         let record = self.encode(event, occurrences);
+        let of_principal =
+            record.changed_by.as_ref().and_then(|name| self.change_bytes_by_principal.get(name));
+        let principal_has_room =
+            of_principal.is_none_or(|bytes| bytes + record.json.len() <= PRINCIPAL_CHANGE_BYTES_MAX);
         let (share, bytes_max) = match record.is_change {
             true => (&mut self.changes, CHANGE_BYTES_MAX),
             false => (&mut self.others, OTHER_BYTES_MAX),
         };
-        if share.bytes + record.json.len() <= bytes_max {
+        if principal_has_room && share.bytes + record.json.len() <= bytes_max {
             return self.push(record);
         }
         share.dropped += occurrences.count;
@@ -145,11 +162,15 @@ impl Queue {
     fn push(&mut self, record: QueuedRecord) {
         let share = if record.is_change { &mut self.changes } else { &mut self.others };
         share.bytes += record.json.len();
+        if let Some(name) = &record.changed_by {
+            *self.change_bytes_by_principal.entry(name.clone()).or_default() += record.json.len();
+        }
         self.records.push_back(record);
     }
 
     fn encode(&self, event: &Event, occurrences: Occurrences) -> QueuedRecord {
         let (json, is_change) = (event.encode(self.broker, occurrences), event.summary.kind == Kind::Change);
-        QueuedRecord { timestamp: occurrences.last, json, is_change }
+        let changed_by = event.summary.origin.principal.as_ref().filter(|_| is_change).cloned();
+        QueuedRecord { timestamp: occurrences.last, json, is_change, changed_by }
     }
 }

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::event::{LIST_ITEMS_MAX, Occurrences, TEXT_BYTES_MAX};
 use super::flood::{FloodFilter, INTERVAL, PASSED_MAX, PRINCIPAL_TALLIES_MAX, TALLIES_MAX};
-use super::queue::{CHANGE_BYTES_MAX, OTHER_BYTES_MAX, Queue};
+use super::queue::{CHANGE_BYTES_MAX, OTHER_BYTES_MAX, PRINCIPAL_CHANGE_BYTES_MAX, Queue};
 use super::{Event, Kind, Origin, Outcome, Protocol};
 
 fn origin(user: u64, host: u64) -> Origin {
@@ -156,4 +156,25 @@ fn full_queue_keeps_changes_and_reports_every_dropped_event() {
     assert_eq!(sum("topic.read", "/count") + sum("audit.drop", "/details/others"), refusals);
     assert_eq!(sum("topic.create", "/count") + 3, changes);
     assert_eq!(records.last().map(|it| &it["action"]), Some(&json!("audit.stop")));
+}
+
+/// Regression: one user's trims filled the queue, and the changes of all other users were dropped.
+#[test]
+fn changes_of_one_principal_leave_room_for_others() {
+    let mut queue = Queue::new(BrokerId(1));
+    let trim = |user| {
+        Event::change("topic.trim")
+            .by(origin(user, 1))
+            .list("padding", std::iter::repeat_n("x".repeat(250), 100))
+    };
+    for round in 1..=2 {
+        while queue.dropped_total() < round {
+            queue.record(Time::ZERO, Timestamp(0), trim(1));
+        }
+        let bytes: usize = queue.records().map(|it| it.json.len()).sum();
+        assert!((PRINCIPAL_CHANGE_BYTES_MAX - 30_000..=PRINCIPAL_CHANGE_BYTES_MAX).contains(&bytes));
+        queue.record(Time::ZERO, Timestamp(0), trim(2));
+        assert_eq!(queue.dropped_total(), round);
+        assert_eq!(drain(&mut queue).iter().filter(|it| it["principal"] == "user-2").count(), 1);
+    }
 }

@@ -1,4 +1,4 @@
-//! Carries batches of audit records to the leader of `__audit`, and appends them there.
+//! Carries batches of audit records to the leader of `__quire_audit`, and appends them there.
 
 use std::time::Duration;
 

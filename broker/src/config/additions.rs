@@ -28,7 +28,7 @@ pub struct Additions {
     pub kafka: KafkaConfig,
     /// The issuer of the tokens that Kafka clients may log in with.
     pub(crate) oauth: Option<OAuthConfig>,
-    /// Whether the broker records changes, logins and refusals in the topic `__audit`.
+    /// Whether the broker records changes, logins and refusals in the topic `__quire_audit`.
     pub is_audit_enabled: bool,
     /// New addresses of brokers that moved while the whole cluster was down.
     pub moved_peers: Vec<(BrokerId, HostPort)>,

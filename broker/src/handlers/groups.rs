@@ -18,7 +18,7 @@ use quire_protocol::{ErrorCode, OFFSETS_TOPIC, PartitionIndex, TopicId, TopicPar
 
 pub(crate) use super::access::GroupAction;
 use super::access::{self, Operation, Resource};
-use super::audit::PendingChange;
+use super::audit::{self, PendingChange};
 use super::caller::Caller;
 use crate::coordinator::{CoordinatorLocation, MemberTimeout, OffsetRewind, topic};
 use crate::error::{RequestError, Result};
@@ -42,9 +42,12 @@ impl<'a> AuthorizedGroup<'a> {
 
     async fn send(&self, request: Request) -> Result<Response> {
         let change = PendingChange::of_group(self.caller, &request);
-        change.finish_in_group(
-            self.caller.context.coordinators.send(&self.caller.principal, self.name, request).await,
-        )
+        let result = self.caller.context.coordinators.send(&self.caller.principal, self.name, request).await;
+        // The coordinator uses this code only for another principal's member.
+        if result.as_ref().is_err_and(|error| error.code == ErrorCode::NotAuthorized) {
+            audit::record_foreign_member(self.caller, self.name);
+        }
+        change.finish_in_group(result)
     }
 
     /// Sends a request to the coordinator and keeps its rejection untranslated. Partitions in the request must come from an
@@ -53,8 +56,11 @@ impl<'a> AuthorizedGroup<'a> {
         let Caller { context, principal, .. } = self.caller;
         let fetches_all = matches!(request, Request::FetchOffsets(FetchOffsets { partitions: None, .. }));
         let change = PendingChange::of_group(self.caller, &request);
-        let mut response =
-            change.finish_in_group(context.coordinators.send_raw(principal, self.name, request).await)?;
+        let result = context.coordinators.send_raw(principal, self.name, request).await;
+        if matches!(result, Err(CoordinatorError::WrongPrincipal { .. })) {
+            audit::record_foreign_member(self.caller, self.name);
+        }
+        let mut response = change.finish_in_group(result)?;
         if fetches_all && let Response::Offsets(offsets) = &mut response {
             let image = context.image();
             let may_describe = |name: &str| access::may_describe(&image, principal, name);

@@ -73,7 +73,7 @@ fn offsets_objection(change: TopicChange) -> Option<String> {
 
 fn audit_objection(change: TopicChange) -> Option<String> {
     Some(match change {
-        TopicChange::Create => "is made by the brokers when audit.enabled is set".to_owned(),
+        TopicChange::Create => "is created by the brokers when audit.enabled is set".to_owned(),
         TopicChange::AddPartitions => "has one partition, so that its records form one chain".to_owned(),
         TopicChange::Setting(key, _) if AUDIT_FREE_SETTINGS.contains(&plain_name(key)) => return None,
         // A shorter retention would also delete the record of this change before it can be noticed.
@@ -94,7 +94,7 @@ fn audit_objection(change: TopicChange) -> Option<String> {
                 .to_owned()
         }
         TopicChange::Trim | TopicChange::Delete => {
-            "holds the audit log, whose records only its retention.ms deletes".to_owned()
+            "holds the audit log: only its retention.ms deletes records".to_owned()
         }
     })
 }

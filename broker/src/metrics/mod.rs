@@ -144,7 +144,7 @@ const READY_SECONDS: Metric =
 
 const AUDIT_RECORDS: Metric = count_metric(
     "quire_audit_records_total",
-    "Audit records of this broker that the topic `__audit` has committed.",
+    "Audit records of this broker that the topic `__quire_audit` has committed.",
 );
 const AUDIT_EVENTS_DROPPED: Metric = count_metric(
     "quire_audit_events_dropped_total",

@@ -1,4 +1,4 @@
-//! The task that creates `__audit` and writes this broker's audit records to it.
+//! The task that creates `__quire_audit` and writes this broker's audit records to it.
 //!
 //! The task is an idempotent producer with one batch in flight. It retries a batch until it is committed, so a change of leader
 //! neither loses nor repeats a record.
@@ -23,7 +23,7 @@ const RETRY_DELAY_MIN: Duration = Duration::from_millis(10);
 const RETRY_DELAY_MAX: Duration = Duration::from_millis(250);
 /// A failover takes less than this, and needs no warning.
 const WARN_AFTER: Duration = Duration::from_secs(10);
-/// The last brokers of a stopping cluster cannot commit, and wait this long in vain.
+/// The last brokers of a stopping cluster cannot commit, so this delays their stop.
 const FLUSH_TIME_MAX: Duration = Duration::from_secs(2);
 /// How many unwritten records a stopping broker copies to its own log.
 const LOGGED_RECORDS_MAX: usize = 1000;
@@ -37,7 +37,7 @@ pub(super) struct AuditWriter {
 struct Producer {
     context: Arc<Context>,
     /// The identity and the next sequence number, once an id is allocated.
-    numbering: Option<(ProducerIdentity, Sequence)>,
+    next: Option<(ProducerIdentity, Sequence)>,
     warnings: LogThrottle,
 }
 
@@ -46,7 +46,7 @@ impl AuditWriter {
     pub(super) fn start(context: &Arc<Context>) -> Option<AuditWriter> {
         let log = context.audit.clone()?;
         let producer =
-            Producer { context: Arc::clone(context), numbering: None, warnings: LogThrottle::default() };
+            Producer { context: Arc::clone(context), next: None, warnings: LogThrottle::default() };
         Some(AuditWriter { task: threads::spawn_task("audit", producer.run(log.clone())), log })
     }
 
@@ -62,7 +62,7 @@ impl AuditWriter {
         if !left.is_empty() {
             tracing::warn!(
                 records = left.len(),
-                "the topic __audit has not confirmed the last audit records"
+                "the topic __quire_audit has not confirmed the last audit records"
             );
         }
         left.sort_by_key(|record| !record.is_change);
@@ -84,7 +84,7 @@ impl Producer {
             let (started, mut delay) = (Instant::now(), RETRY_DELAY_MIN);
             while let Err(error) = self.write(&records).await {
                 if started.elapsed() > WARN_AFTER && self.warnings.try_log().is_some() {
-                    tracing::warn!(%error, "audit records wait in memory, because the topic __audit cannot be written");
+                    tracing::warn!(%error, "audit records wait in memory, because the topic __quire_audit cannot be written");
                 }
                 sleep(delay).await;
                 delay = RETRY_DELAY_MAX.min(2 * delay);
@@ -96,11 +96,11 @@ impl Producer {
     /// Makes one attempt. A repeated attempt sends the same bytes.
     async fn write(&mut self, records: &[QueuedRecord]) -> Result<()> {
         create_topic_if_missing(&self.context).await?;
-        let (producer, sequence) = match self.numbering {
-            Some(numbering) => numbering,
+        let (producer, sequence) = match self.next {
+            Some(known) => known,
             None => {
                 let id = self.context.producer_ids.next(&self.context).await?;
-                *self.numbering.insert((ProducerIdentity { id, epoch: ProducerEpoch(0) }, Sequence::ZERO))
+                *self.next.insert((ProducerIdentity { id, epoch: ProducerEpoch(0) }, Sequence::ZERO))
             }
         };
         let mut builder = BatchBuilder::new(Compression::None);
@@ -111,13 +111,13 @@ impl Producer {
         let batch = builder.finish_numbered(Some((producer, sequence))).expect("nothing is compressed");
         match self.context.cluster.append_audit_batch(batch).await {
             Ok(()) | Err(RequestError { code: ErrorCode::DuplicateSequence, .. }) => {
-                self.numbering = Some((producer, sequence.plus(records.len() as u32)));
+                self.next = Some((producer, sequence.plus(records.len() as u32)));
                 Ok(())
             }
             Err(error) => {
                 // After an unclean election the log may lack earlier batches. It then accepts only a new producer.
                 if error.code == ErrorCode::OutOfOrderSequence {
-                    self.numbering = None;
+                    self.next = None;
                 }
                 Err(error)
             }
@@ -169,16 +169,24 @@ mod tests {
         context.partitions.wait_topic_recorded(topic).await;
         let partition =
             context.partitions.leader_replica(TopicPartition { topic, partition: PartitionIndex(0) })?;
-        let records = vec![QueuedRecord { timestamp: Timestamp(1), json: "{}".into(), is_change: true }; 2];
-        let mut producer = Producer { context, numbering: None, warnings: LogThrottle::default() };
+        let records = vec![
+            QueuedRecord {
+                timestamp: Timestamp(1),
+                json: "{}".into(),
+                is_change: true,
+                changed_by: None
+            };
+            2
+        ];
+        let mut producer = Producer { context, next: None, warnings: LogThrottle::default() };
         producer.write(&records).await?;
-        let before_lost_response = producer.numbering;
+        let before_lost_response = producer.next;
         producer.write(&records).await?;
-        producer.numbering = before_lost_response;
+        producer.next = before_lost_response;
         producer.write(&records).await?;
         assert_eq!(partition.reader().high_watermark().0, 4);
 
-        producer.numbering = producer.numbering.map(|(identity, sequence)| (identity, sequence.plus(10)));
+        producer.next = producer.next.map(|(identity, sequence)| (identity, sequence.plus(10)));
         assert!(producer.write(&records).await.is_err());
         producer.write(&records).await?;
         assert_eq!(partition.reader().high_watermark().0, 6);

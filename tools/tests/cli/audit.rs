@@ -35,11 +35,16 @@ fn audit_log_is_filtered_followed_and_verified() {
     home.stdout(&words("acl add billing consume --all-topics"));
     let as_billing =
         ["audit", "--json", "--profile", path(&profile), "--user", "billing", "--result", "refused"];
-    assert!(home.expect_failure(&as_billing, 4).contains("quire acl add billing consume --topic __audit"));
-    home.stdout(&words("acl add billing consume --topic __audit"));
+    assert!(
+        home.expect_failure(&as_billing, 4).contains("quire acl add billing consume --topic __quire_audit")
+    );
+    home.stdout(&words("acl add billing consume --topic __quire_audit"));
     wait_until("the refusal is recorded", || !home.json(&as_billing).is_empty());
     let refusal = &home.json(&as_billing)[0];
-    assert_eq!([&refusal["action"], &refusal["resource"]], [&json!("topic.describe"), &json!("__audit")]);
+    assert_eq!(
+        [&refusal["action"], &refusal["resource"]],
+        [&json!("topic.describe"), &json!("__quire_audit")]
+    );
     let actions = |flags: &str| -> Vec<Value> {
         let line = format!("audit --json --action audit,topic --result ok {flags}");
         home.json(&words(&line)).iter().map(|record| record["action"].clone()).collect()
@@ -52,6 +57,6 @@ fn audit_log_is_filtered_followed_and_verified() {
     broker.signal(Signal::INT);
     assert!(broker.wait_without_reading().status.success());
     let verified = home.json(&["log", "verify", path(&data), "--json"]);
-    let log = verified.iter().find(|log| log["topic"] == "__audit").expect("the topic is verified");
+    let log = verified.iter().find(|log| log["topic"] == "__quire_audit").expect("the topic is verified");
     assert!(log["chain"].as_str().is_some_and(|chain| chain.contains(|digit| digit != '0')), "{log}");
 }

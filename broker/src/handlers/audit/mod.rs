@@ -42,6 +42,13 @@ pub(super) fn record_refusal(caller: &Caller, operation: Operation, resource: Re
     });
 }
 
+/// Records that the coordinator refused a request, because its member belongs to another principal.
+pub(super) fn record_foreign_member(caller: &Caller, group: &str) {
+    record(caller, || {
+        failed(Event::new(Kind::Rejection, "group.use-member").on(group), ErrorCode::NotAuthorized)
+    });
+}
+
 /// Records an event that the caller caused.
 pub(crate) fn record(caller: &Caller, event: impl FnOnce() -> Event) {
     caller.context.audit(|| event().by(caller.origin()));

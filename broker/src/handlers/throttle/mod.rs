@@ -17,9 +17,11 @@ use quire_protocol::{ErrorCode, limits};
 use tokio::sync::watch;
 
 use super::access::{self, Operation, Resource};
+use super::audit;
 use super::caller::Caller;
 use super::context::Context;
 use super::quotas;
+use crate::audit::{Event, Kind, Outcome};
 use crate::error::{RequestError, Result};
 pub(crate) use connections::{ConnectionCounts, ConnectionPermit};
 use meters::Meter;
@@ -191,6 +193,10 @@ pub(crate) fn admit_connection(caller: &Caller, client_id: &str) -> Result<Conne
     let admitted = context.connection_counts.admit(image.quotas(), &caller.principal, client_id, is_exempt);
     admitted.map_err(|(key, limit)| {
         context.metrics.connections_refused.increment(1);
+        audit::record(caller, || {
+            let event = Event::new(Kind::Rejection, "connection.open").on(&key.entity().to_string());
+            event.detail("limit", limit).ended(Outcome::Refused, ErrorCode::LimitExceeded.name())
+        });
         let message = format!(
             "{} has reached its quota {} = {limit} on broker {}: close a connection, or raise the quota with 'quire quota set'",
             key.entity(),

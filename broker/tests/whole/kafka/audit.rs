@@ -5,11 +5,16 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use aws_lc_rs::signature::KeyPair;
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD as BASE64, Engine};
-use kafka_protocol::messages::{DeleteGroupsRequest, FetchRequest};
+use kafka_protocol::messages::{
+    ApiVersionsRequest, ConsumerGroupHeartbeatRequest, DeleteGroupsRequest, FetchRequest,
+    FindCoordinatorRequest,
+};
 use quire_broker::{Broker, Config};
+use quire_protocol::acl::{AclBinding, Operation, ResourceType};
 use quire_protocol::quota::{QuotaChange, QuotaEntity, QuotaKind};
 use quire_protocol::rpc::control::{
-    ChangeUserRequest, CreateJoinTokenRequest, CreateTopicRequest, DeleteTopicRequest,
+    Acl, AclOperation, ChangeAclBindingsRequest, ChangeAclRequest, ChangeUserRequest, CreateJoinTokenRequest,
+    CreateTopicRequest, DeleteTopicRequest, ElectLeadersRequest, ReassignRequest,
     change_user_request::Change, request, response,
 };
 use quire_protocol::{AUDIT_TOPIC, ErrorCode};
@@ -21,7 +26,7 @@ use super::configs::{TOPIC_RESOURCE, alter_request, describe_request};
 use super::groups::{commit_request, connect_to_coordinator, group_id};
 use super::logins::{connect_tls, send_admin_request, start_with_sections};
 use super::records::{TOPIC, batch, fetch_request, only_partition, produce_request, record_values};
-use super::{Client, oauth, topic_name, wait_until};
+use super::{Client, oauth, str_bytes, topic_name, wait_until};
 use crate::embedded::EmbeddedCluster;
 use crate::support::{RawClient, TestBroker};
 
@@ -105,6 +110,16 @@ async fn changes_of_both_protocols_are_recorded_and_the_log_is_protected() -> Re
     kafka.delete_records(TOPIC, &[(0, -1)]).await?;
     let quota = QuotaChange::new(QuotaEntity::user("billing")).set(QuotaKind::ProduceBytes, 1024);
     native.rpc(request::Body::ChangeQuota((&quota).into())).await?;
+    let denial = AclBinding::new("billing", Operation::Write, ResourceType::Topic, TOPIC).denied();
+    for remove in [false, true] {
+        let change = ChangeAclBindingsRequest { bindings: vec![(&denial).into()], remove };
+        native.rpc(request::Body::ChangeAclBindings(change)).await?;
+    }
+    let reassign = ReassignRequest { topic: TOPIC.into(), replicas: vec![1], ..Default::default() };
+    native.rpc(request::Body::Reassign(reassign)).await?;
+    native
+        .rpc(request::Body::ElectLeaders(ElectLeadersRequest { topic: TOPIC.into(), ..Default::default() }))
+        .await?;
     let mut coordinator = connect_to_coordinator(&broker).await?;
     coordinator.call(5, &commit_request(1)).await?;
     coordinator.call(2, &DeleteGroupsRequest::default().with_groups_names(vec![group_id()])).await?;
@@ -138,13 +153,17 @@ async fn changes_of_both_protocols_are_recorded_and_the_log_is_protected() -> Re
             "admin kafka cluster.defaults ok",
             "admin kafka topic.trim flights ok",
             "admin native quota.alter user \"billing\" ok",
+            "admin native acl.add billing ok",
+            "admin native acl.remove billing ok",
+            "admin native topic.reassign flights ok",
+            "admin native cluster.elect ok",
             "admin kafka group.commit billing ok",
             "admin kafka group.delete billing ok",
-            "admin native topic.delete __audit refused NOT_POSSIBLE",
-            "admin kafka topic.trim __audit refused NOT_POSSIBLE",
-            "admin kafka topic.alter __audit refused NOT_POSSIBLE",
-            "admin kafka topic.alter __audit ok",
-            "admin kafka topic.write __audit refused NOT_AUTHORIZED",
+            "admin native topic.delete __quire_audit refused NOT_POSSIBLE",
+            "admin kafka topic.trim __quire_audit refused NOT_POSSIBLE",
+            "admin kafka topic.alter __quire_audit refused NOT_POSSIBLE",
+            "admin kafka topic.alter __quire_audit ok",
+            "admin kafka topic.write __quire_audit refused NOT_AUTHORIZED",
             "admin native topic.delete flights ok",
             "audit.stop ok",
             "audit.start ok",
@@ -161,6 +180,10 @@ async fn changes_of_both_protocols_are_recorded_and_the_log_is_protected() -> Re
     );
     assert_eq!(first("quota.alter")?["details"], json!({"set": {"producer_byte_rate": 1024.0}}));
     assert_eq!(first("topic.trim")?["details"], json!({"partition": 0, "before": 1}));
+    let entry = json!({"permission": "deny", "operation": "write", "resource_type": "topic", "pattern_type": "literal", "name": TOPIC});
+    assert_eq!([&first("acl.add")?["details"], &first("acl.remove")?["details"]], [&entry; 2]);
+    assert_eq!(first("topic.reassign")?["details"], json!({"partition": 0, "replicas": [1]}));
+    assert_eq!(first("cluster.elect")?["details"], json!({"partitions": ["flights-0"]}));
     Ok(())
 }
 
@@ -256,6 +279,45 @@ async fn logins_and_refusals_are_recorded_without_secrets() -> Result<()> {
     Ok(())
 }
 
+#[tokio::test]
+async fn refusals_by_a_coordinator_and_by_a_quota_are_recorded() -> Result<()> {
+    let broker = start_with_sections("sasl_tls", AUDITING).await?;
+    let log_in = async |user: &str| {
+        let mut client = connect_tls(&broker).await?;
+        ensure!(client.log_in_scram(1, 512, (user, "pencil"), "").await?.0 == 0);
+        Ok(client)
+    };
+    let acl = Acl { principal: "billing".into(), operation: AclOperation::Join.into(), ..Acl::default() };
+    let native = RawClient::connect(&broker.broker).await?;
+    native.rpc(request::Body::ChangeAcl(ChangeAclRequest { acl: Some(acl), remove: false })).await?;
+    let quota = QuotaChange::new(QuotaEntity::user("billing")).set(QuotaKind::Connections, 1);
+    native.rpc(request::Body::ChangeQuota((&quota).into())).await?;
+
+    let (mut admin, mut billing) = (log_in("admin").await?, log_in("billing").await?);
+    let heartbeat = ConsumerGroupHeartbeatRequest::default()
+        .with_group_id(group_id())
+        .with_member_id(str_bytes("member"));
+    let join = heartbeat.clone().with_rebalance_timeout_ms(60_000).with_topic_partitions(Some(Vec::new()));
+    let join = join.with_subscribed_topic_names(Some(vec![topic_name(TOPIC)]));
+    let find = FindCoordinatorRequest::default().with_key(group_id().0);
+    wait_until("the member joins", async || {
+        Ok(admin.call(1, &find).await?.error_code == 0 && admin.call(1, &join).await?.error_code == 0)
+    })
+    .await?;
+    assert_ne!(billing.call(1, &heartbeat.with_member_epoch(-1)).await?.error_code, 0);
+    ensure!(log_in("billing").await?.call(3, &ApiVersionsRequest::default()).await.is_err());
+
+    let by_quota = "billing kafka connection.open user \"billing\" refused LIMIT_EXCEEDED";
+    let records = admin.audit_until(by_quota).await?;
+    assert_eq!(
+        lines(&records, |it| it["result"] == "refused"),
+        ["billing kafka group.use-member billing refused NOT_AUTHORIZED", by_quota]
+    );
+    let granted = records.iter().rfind(|it| it["action"] == "acl.add").context("recorded")?;
+    assert_eq!(granted["details"], json!({"role": "join", "prefix": ""}));
+    Ok(())
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn follower_forwards_each_record_once_while_the_leader_stops() -> Result<()> {
     let any_port = Some("127.0.0.1:0".parse()?);
@@ -284,7 +346,7 @@ async fn follower_forwards_each_record_once_while_the_leader_stops() -> Result<(
     .await?;
     let mut leader = Client::of(&brokers[leader as usize - 2]).await?;
     follower.delete_records(AUDIT_TOPIC, &[(0, -1)]).await?;
-    let records = leader.audit_until("admin kafka topic.trim __audit refused NOT_POSSIBLE").await?;
+    let records = leader.audit_until("admin kafka topic.trim __quire_audit refused NOT_POSSIBLE").await?;
     let creations = records.iter().filter(|it| it["action"] == "topic.create" && it["broker"] == 3);
     assert_eq!(Vec::from_iter(creations.filter_map(|it| it["resource"].as_str())), created);
     assert_eq!(
