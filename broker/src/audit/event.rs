@@ -120,6 +120,11 @@ impl Event {
         self
     }
 
+    pub(crate) fn without_resource(mut self) -> Event {
+        self.summary.resource = None;
+        self
+    }
+
     /// Adds a detail, unless it is null or empty.
     pub(crate) fn detail(mut self, name: &'static str, value: impl Into<Value>) -> Event {
         let mut value = value.into();

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use quire_engine::controller::acls::{Acl, AclChange, Acls};
 use quire_engine::controller::{Feature, Refusal, Request};
-use quire_protocol::ErrorCode;
 use quire_protocol::acl::AclBinding;
+use quire_protocol::{ErrorCode, is_internal_topic};
 
 use super::access::{self, Operation, Resource};
 use super::audit;
@@ -88,6 +88,11 @@ pub(crate) fn check(
 ) -> Result<(bool, String)> {
     if principal != caller.principal {
         access::authorize(caller, Operation::Describe, Resource::Cluster)?;
+    }
+    if matches!(resource, Resource::Topic(name) if is_internal_topic(name))
+        && matches!(operation, Operation::Write | Operation::Create | Operation::Delete | Operation::Alter)
+    {
+        return Ok((false, "the topic is internal, so no permission allows that".to_owned()));
     }
     let image = caller.image();
     let found = image.acls().authorize(principal, operation, resource);

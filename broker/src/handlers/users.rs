@@ -126,7 +126,7 @@ async fn update_user(caller: &Caller, name: &str, change: UserChange, done: &str
     access::authorize(caller, Operation::Alter, Resource::Cluster)?;
     let request = LoginRequest::User(name.to_owned(), change);
     let change = PendingChange::of_metadata(caller, &Request::Login(request.clone()));
-    change.finish(caller.context.certificates.propose_login_change(request).await)?;
+    change.finish_for_user(name, caller.context.certificates.propose_login_change(request).await)?;
     tracing::info!(user = name, by = caller.principal, "{done}");
     Ok(())
 }

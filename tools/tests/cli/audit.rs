@@ -33,6 +33,9 @@ fn audit_log_is_filtered_followed_and_verified() {
 
     home.stdout(&["user", "create", "billing", "--out", path(&profile)]);
     home.stdout(&words("acl add billing consume --all-topics"));
+    for permission in ["produce", "delete"] {
+        home.output(&words(&format!("acl check admin {permission} --topic __quire_audit")), 1);
+    }
     let as_billing =
         ["audit", "--json", "--profile", path(&profile), "--user", "billing", "--result", "refused"];
     assert!(

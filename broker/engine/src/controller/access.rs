@@ -44,6 +44,9 @@ fn check_acl(acl: &Acl) -> Result<(), Refusal> {
             refuse("no topic's name is as long as this prefix")
         }
         // Such an ACL would have no effect.
+        _ if acl.prefix == quire_protocol::AUDIT_TOPIC => refuse(
+            "no prefix covers the audit log; grant it by name: quire acl add USER consume --topic __quire_audit",
+        ),
         _ if is_internal_topic(&acl.prefix) => {
             refuse("this topic is the brokers' own, for administrators alone")
         }

@@ -295,7 +295,7 @@ pub enum Refusal {
         added: u32,
     },
     /// The ACL does not exist.
-    #[error("no such permission was granted; see: quire acl list")]
+    #[error("no such permission was granted; name it as 'quire acl list' shows it, and a denial with --deny")]
     UnknownAcl,
     /// A limit on the number of ACLs, tokens, users or revoked certificates is reached.
     #[error("the cluster keeps at most {max} {what}")]

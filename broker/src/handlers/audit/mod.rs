@@ -74,13 +74,16 @@ pub(crate) fn record_login(
 
 /// Gives an event the result of a request that failed with this code.
 pub(crate) fn failed(event: Event, code: ErrorCode) -> Event {
-    let outcome = match code {
+    event.ended(outcome_of(code), code.name())
+}
+
+fn outcome_of(code: ErrorCode) -> Outcome {
+    match code {
         ErrorCode::NotAuthorized => Outcome::Refused,
         // A broker that stops does not wait for the controller's response.
         _ if code.is_outcome_unknown() || code == ErrorCode::ShuttingDown => Outcome::Unknown,
         _ => Outcome::Failed,
-    };
-    event.ended(outcome, code.name())
+    }
 }
 
 impl<'a> PendingChange<'a> {
@@ -110,6 +113,21 @@ impl<'a> PendingChange<'a> {
             });
         }
         result
+    }
+
+    /// Like [`PendingChange::finish`]. A failed change names only a user that exists: any other name may be a misplaced password.
+    pub(super) fn finish_for_user(
+        mut self,
+        name: &str,
+        result: Result<(), RequestError>,
+    ) -> Result<(), RequestError> {
+        if result.as_ref().is_err_and(|error| outcome_of(error.code) != Outcome::Unknown)
+            && self.caller.image().logins().user(name).is_none()
+            && let Some(event) = self.events.pop()
+        {
+            self.events.push(event.without_resource());
+        }
+        self.finish(result)
     }
 
     /// Like [`PendingChange::finish`], and lists the partitions that the coordinator left unchanged.

@@ -35,6 +35,8 @@ use crate::tls::password::{self, ITERATIONS, SALT_LEN};
 pub(super) const PLAIN_CHECKS_MAX: usize = 4;
 /// The delay before a failure is reported. It slows password guessing, and clients that retry at once.
 const FAILURE_DELAY: Duration = Duration::from_millis(100);
+/// The mechanism's name in the audit log until one is negotiated.
+const NO_MECHANISM: &str = "none";
 const NO_LOGIN_MESSAGE: &str = "this listener needs a login: set security.protocol to SASL_SSL or SASL_PLAINTEXT, a mechanism, a user and a password";
 
 #[derive(Clone, Copy)]
@@ -139,7 +141,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> SaslExchange<'a, S> {
             is_bare: false,
             head: None,
             user: None,
-            mechanism: "none",
+            mechanism: NO_MECHANISM,
             frame_bytes_max,
         }
     }
@@ -172,9 +174,12 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> SaslExchange<'a, S> {
         let result = match &outcome {
             Ok(_) => Some(Ok(())),
             Err(LoginError::Reported(why)) => Some(Err(*why)),
-            // The reason may quote the client's bytes.
+            // The reason itself may quote the client's bytes.
+            Err(LoginError::Closed(CloseReason::Rejected(_))) if self.mechanism == NO_MECHANISM => {
+                Some(Err("the client chose no SASL mechanism that the listener offers"))
+            }
             Err(LoginError::Closed(CloseReason::Rejected(_))) => {
-                Some(Err("the broker ended the SASL exchange; its log says why"))
+                Some(Err("the client sent an invalid request during the SASL exchange"))
             }
             Err(LoginError::Closed(CloseReason::Gone)) => None,
         };

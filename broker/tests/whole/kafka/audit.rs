@@ -228,6 +228,9 @@ async fn logins_and_refusals_are_recorded_without_secrets() -> Result<()> {
     else {
         bail!("no token")
     };
+    let misplaced =
+        ChangeUserRequest { name: "name-secret".into(), change: Some(Change::Password("pencil".into())) };
+    ensure!(send_admin_request(&broker, request::Body::ChangeUser(misplaced)).await.is_err());
     let revoke = ChangeUserRequest { name: "billing".into(), change: Some(Change::Revoke(true)) };
     send_admin_request(&broker, request::Body::ChangeUser(revoke)).await?;
 
@@ -268,6 +271,7 @@ async fn logins_and_refusals_are_recorded_without_secrets() -> Result<()> {
             "admin kafka user.set-password audit ok",
             "admin kafka topic.create misplaced failed INVALID_CONFIG",
             "admin native token.create ok",
+            "admin native user.set-password failed NOT_POSSIBLE",
             "admin native user.revoke billing ok",
         ]
     );
@@ -307,11 +311,14 @@ async fn refusals_by_a_coordinator_and_by_a_quota_are_recorded() -> Result<()> {
     assert_ne!(billing.call(1, &heartbeat.with_member_epoch(-1)).await?.error_code, 0);
     ensure!(log_in("billing").await?.call(3, &ApiVersionsRequest::default()).await.is_err());
 
+    ensure!(connect_tls(&broker).await?.call(1, &find).await.is_err());
+
     let by_quota = "billing kafka connection.open user \"billing\" refused LIMIT_EXCEEDED";
-    let records = admin.audit_until(by_quota).await?;
+    let without_sasl = "kafka login refused the client chose no SASL mechanism that the listener offers";
+    let records = admin.audit_until(without_sasl).await?;
     assert_eq!(
         lines(&records, |it| it["result"] == "refused"),
-        ["billing kafka group.use-member billing refused NOT_AUTHORIZED", by_quota]
+        ["billing kafka group.use-member billing refused NOT_AUTHORIZED", by_quota, without_sasl]
     );
     let granted = records.iter().rfind(|it| it["action"] == "acl.add").context("recorded")?;
     assert_eq!(granted["details"], json!({"role": "join", "prefix": ""}));
