@@ -54,6 +54,8 @@ pub use error::{StartError, TokenError};
 
 /// How long a closed socket may take to be released.
 const SOCKET_CLOSE_WAIT_MAX: Duration = Duration::from_secs(1);
+/// How long a start waits for the shards to take up their leaderships.
+const LEADERSHIP_WAIT_MAX: Duration = Duration::from_secs(2);
 
 pub(crate) struct Running {
     parts: Option<Components>,
@@ -178,6 +180,8 @@ impl Running {
             ready_in: Duration::ZERO,
         };
         context.partitions.wait_all_open().await;
+        // A replica that is being truncated on a slow disk must not delay the start for long.
+        let _ = timeout(LEADERSHIP_WAIT_MAX, context.partitions.wait_leaderships_applied()).await;
         running.ready_in = started.elapsed();
         progress.set_phase(StartPhase::Serving);
         context.metrics.ready_seconds.set(running.ready_in.as_secs_f64());

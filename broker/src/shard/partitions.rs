@@ -195,6 +195,21 @@ impl Partitions {
         }
     }
 
+    /// Waits until the shards have applied the leaderships that the metadata gives this broker now. A log can open under older metadata,
+    /// in which another broker or none leads.
+    pub(crate) async fn wait_leaderships_applied(&self) {
+        let image = self.metadata.image();
+        for handle in self.open_handles() {
+            let led = image.partition(handle.id()).filter(|partition| partition.leader == Some(self.broker));
+            let Some(epoch) = led.map(|partition| partition.leader_epoch) else { continue };
+            let mut changes = handle.changes();
+            while handle.leader_epoch() < epoch
+                && *handle.state() == PartitionState::Online
+                && changes.changed().await.is_ok()
+            {}
+        }
+    }
+
     /// Waits until a local replica is open. Returns `None` if there is none or it failed to open.
     pub(crate) async fn wait_replica_open(&self, id: TopicPartition) -> Option<PartitionHandle> {
         self.wait_while_opening(id).await;
