@@ -121,7 +121,7 @@ impl From<ProfileError> for Failure {
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Failure {
-        let hints = advice_to_hints(&error.advice());
+        let hints = quota_hints(&error.to_string()).unwrap_or_else(|| advice_to_hints(&error.advice()));
         Failure::Error { exit: exit_code_for(&error), what: error.to_string(), hints }
     }
 }
@@ -129,7 +129,7 @@ impl From<Error> for Failure {
 impl From<SendError> for Failure {
     fn from(error: SendError) -> Failure {
         let what = append_error_code(error.to_string(), error.code());
-        let hints = advice_to_hints(&error.advice());
+        let hints = quota_hints(&error.to_string()).unwrap_or_else(|| advice_to_hints(&error.advice()));
         Failure::Error { exit: exit_code_for(&error.into()), what, hints }
     }
 }
@@ -137,9 +137,18 @@ impl From<SendError> for Failure {
 impl From<ConsumeError> for Failure {
     fn from(error: ConsumeError) -> Failure {
         let what = append_error_code(error.to_string(), error.code());
-        let hints = advice_to_hints(&error.advice());
+        let hints = quota_hints(&error.to_string()).unwrap_or_else(|| advice_to_hints(&error.advice()));
         Failure::Error { exit: exit_code_for(&error.into()), what, hints }
     }
+}
+
+/// Returns the hints for a refusal by a quota, whose error code has advice about the broker's own limits.
+fn quota_hints(message: &str) -> Option<Vec<String>> {
+    let keys = [("raise max_partitions", "--partitions"), ("its quota max_connections", "--connections")];
+    let (_, flag) = keys.into_iter().find(|(words, _)| message.contains(words))?;
+    Some(vec![format!(
+        "an administrator can raise the quota, for example: quire quota set --user NAME {flag} N"
+    )])
 }
 
 /// Appends the error code, so that client-side errors read like broker errors.

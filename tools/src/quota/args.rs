@@ -44,7 +44,7 @@ pub struct SetArgs {
     /// Connections to each broker
     #[arg(long, value_name = "N", value_parser = parse_count, group = "limits")]
     connections: Option<u64>,
-    /// Partitions of the topics that the user has created
+    /// Partitions of the topics that the user has created; not for a client id
     #[arg(long, value_name = "N", value_parser = parse_count, group = "limits")]
     #[arg(conflicts_with_all = ["client_id", "default_client_id"])]
     partitions: Option<u64>,
@@ -63,7 +63,16 @@ pub struct DeleteArgs {
     pub(super) entity: EntityArgs,
     /// The quotas to delete [default: all of the entry]
     #[arg(value_name = "QUOTA")]
-    pub(super) kinds: Vec<Kind>,
+    kinds: Vec<Kind>,
+    // The flags of `set` name the same quotas.
+    #[arg(long, hide = true)]
+    produce: bool,
+    #[arg(long, hide = true)]
+    consume: bool,
+    #[arg(long, hide = true)]
+    connections: bool,
+    #[arg(long, hide = true)]
+    partitions: bool,
     #[command(flatten)]
     pub(super) output: JsonArg,
 }
@@ -122,12 +131,28 @@ impl EntityArgs {
 }
 
 impl SetArgs {
-    pub(super) fn change(&self) -> QuotaChange {
+    pub(super) fn limits(&self) -> impl Iterator<Item = (Kind, u64)> {
         let limits =
             Kind::ALL.into_iter().zip([self.produce, self.consume, self.connections, self.partitions]);
-        limits
-            .filter_map(|(kind, limit)| Some((kind.quota(), limit?)))
-            .fold(QuotaChange::new(self.entity.entity()), |change, (kind, limit)| change.set(kind, limit))
+        limits.filter_map(|(kind, limit)| Some((kind, limit?)))
+    }
+
+    pub(super) fn change(&self) -> QuotaChange {
+        self.limits().fold(QuotaChange::new(self.entity.entity()), |change, (kind, limit)| {
+            change.set(kind.quota(), limit)
+        })
+    }
+}
+
+impl DeleteArgs {
+    /// Returns the quotas that are named by word or by flag.
+    pub(super) fn kinds(&self) -> Vec<Kind> {
+        let flags =
+            Kind::ALL.into_iter().zip([self.produce, self.consume, self.connections, self.partitions]);
+        flags
+            .filter_map(|(kind, is_given)| is_given.then_some(kind))
+            .chain(self.kinds.iter().copied())
+            .collect()
     }
 }
 

@@ -1,6 +1,7 @@
 //! `quire quota`: sets, lists and deletes quotas, and shows which apply to a client.
 
 mod args;
+mod notes;
 mod usage;
 
 use std::collections::BTreeMap;
@@ -79,7 +80,18 @@ pub async fn run(choice: &ClusterChoice, command: &QuotaCommand) -> Result<Exit,
 async fn set(client: &Client, args: &SetArgs) -> Result<(), Failure> {
     let change = args.change();
     client.admin().alter_quota(&change).await?;
-    print_entries(find_entry(client, &change.entity).await?.as_slice(), args.output.json)
+    let entries = client.admin().list_quotas().await?;
+    let entry = entries.iter().find(|entry| entry.entity == change.entity);
+    print_entries(entry.cloned().as_slice(), args.output.json)?;
+    // A user that may change quotas is not always allowed to list users.
+    let users = client.admin().list_users().await.ok();
+    let users: Option<Vec<_>> = users.map(|users| users.into_iter().map(|user| user.name).collect());
+    let about_limits =
+        args.limits().flat_map(|(kind, limit)| notes::about_limit(&change.entity, kind, limit, &entries));
+    for note in notes::about_names(&change.entity, users.as_deref()).into_iter().chain(about_limits) {
+        output::note(&note);
+    }
+    Ok(())
 }
 
 async fn list(client: &Client, json: bool) -> Result<(), Failure> {
@@ -119,12 +131,13 @@ async fn show(client: &Client, args: &ShowArgs) -> Result<(), Failure> {
 async fn delete(client: &Client, args: &DeleteArgs) -> Result<(), Failure> {
     let mut change = QuotaChange::new(args.entity.entity());
     let stored = find_entry(client, &change.entity).await?.map(|entry| entry.values).unwrap_or_default();
-    let is_chosen =
-        |key: &String| args.kinds.is_empty() || args.kinds.iter().any(|kind| kind.quota().key() == key);
+    let kinds = args.kinds();
+    let is_chosen = |key: &String| kinds.is_empty() || kinds.iter().any(|kind| kind.quota().key() == key);
     change.unset = stored.into_keys().filter(is_chosen).collect();
     if change.unset.is_empty() {
-        let what = if args.kinds.is_empty() { "no quotas" } else { "no such quota" };
-        return Err(Failure::failed(format!("{} has {what}", change.entity)).hint("see: quire quota list"));
+        let what = if kinds.is_empty() { "no quotas" } else { "no such quota" };
+        return Err(Failure::failed(format!("{} has {what} of its own", change.entity))
+            .hint("a quota can come from another entry, such as a default; see: quire quota show   or: quire quota list"));
     }
     client.admin().alter_quota(&change).await?;
     let kind_of = |key: &str| Kind::ALL.into_iter().find(|kind| kind.quota().key() == key);

@@ -51,6 +51,10 @@ fn a_user_sees_only_its_own_quotas_and_cannot_exceed_its_partitions() {
     for line in ["topic create big --partitions 2", "topic alter before --partitions 4"] {
         let (_, error) = billing(line, 1);
         assert!(error.contains("quota of 3 partitions, and its topics have 2"), "{error}");
+        assert!(
+            error.contains("--user NAME --partitions N") && !error.contains("limit of the broker"),
+            "{error}"
+        );
     }
     billing("topic create bit --partitions 1", 0);
     let (shown, _) = billing("quota show", 0);
@@ -59,6 +63,41 @@ fn a_user_sees_only_its_own_quotas_and_cannot_exceed_its_partitions() {
         billing(line, 4);
     }
     home.stdout(&words("topic create of-admin --partitions 4"));
+}
+
+#[test]
+fn set_notes_a_quota_that_may_miss_its_clients() {
+    let dev = Dev::with_topic("flights");
+    let (home, profile) = (&dev.home, dev.home.file("billing.toml", ""));
+    home.stdout(&words(&format!("user create billing --may manage:b --out {}", path(&profile))));
+    let notes = |flags: &str| home.output(&words(&format!("quota set {flags}")), 0).1;
+    for flags in
+        ["--user billing --produce 1MiB", "--user admin --partitions 9", "--client-id app --consume 1MiB"]
+    {
+        assert_eq!(notes(flags), "", "{flags}");
+    }
+    for (flags, expected) in [
+        ("--user * --produce 1MiB", "the default is --default-user"),
+        ("--user <default> --produce 1MiB", "the default is --default-user"),
+        ("--client-id * --consume 1MiB", "the default is --default-client-id"),
+        ("--user User:billing --produce 1MiB", "needs no prefix"),
+        ("--user biling --produce 1MiB", "no user \"biling\" is known"),
+        ("--user billing --produce 10", "such as 10MiB"),
+        ("--client-id app --produce 1MiB", "does not apply to users that have one"),
+    ] {
+        let notes = notes(flags);
+        assert!(notes.contains(expected), "{flags}: {notes}");
+    }
+}
+
+#[test]
+fn delete_takes_the_flags_of_set_and_points_to_other_entries() {
+    let dev = Dev::with_topic("flights");
+    let run = |line: &str| dev.home.stdout(&words(line));
+    run("quota set --user billing --produce 1MiB --consume 1MiB --partitions 3");
+    assert_eq!(run("quota delete --user billing --consume"), "deleted for user \"billing\": consume\n");
+    let error = dev.home.expect_failure(&words("quota delete --user billing --connections"), 1);
+    assert!(error.contains("of its own") && error.contains("such as a default"), "{error}");
 }
 
 #[test]
