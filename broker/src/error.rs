@@ -6,6 +6,7 @@ use quire_engine::producer::SequenceError;
 use quire_protocol::condition::Conflict;
 use quire_protocol::stream::Failure;
 use quire_protocol::topic_config::KEY_INDEX;
+use quire_protocol::transaction::TransactionErrorKind;
 use quire_protocol::{ErrorCode, Offset, limits};
 use quire_storage::{AppendErrorKind, KeyLookupError, ReadError};
 
@@ -27,6 +28,8 @@ pub struct RequestError {
     pub high_watermark: Offset,
     /// The conflict, if the condition of an append does not hold.
     pub conflict: Option<Conflict>,
+    /// The exact cause, if it concerns a transaction.
+    pub transaction: Option<TransactionErrorKind>,
 }
 
 impl RequestError {
@@ -43,7 +46,19 @@ impl RequestError {
     pub fn new(code: ErrorCode, message: impl Into<String>) -> RequestError {
         let mut message = message.into();
         message.truncate(message.floor_char_boundary(limits::ERROR_TEXT_BYTES_MAX));
-        RequestError { code, message, log_start: Offset::ZERO, high_watermark: Offset::ZERO, conflict: None }
+        RequestError {
+            code,
+            message,
+            log_start: Offset::ZERO,
+            high_watermark: Offset::ZERO,
+            conflict: None,
+            transaction: None,
+        }
+    }
+
+    /// Creates an error about a transaction.
+    pub fn of_transaction(kind: TransactionErrorKind, message: impl Into<String>) -> RequestError {
+        RequestError { transaction: Some(kind), ..RequestError::new(kind.code(), message) }
     }
 
     /// Adds the range of readable offsets.

@@ -22,6 +22,7 @@ pub mod rng;
 pub mod rpc;
 pub mod stream;
 pub mod topic_config;
+pub mod transaction;
 pub mod window;
 
 /// The internal topic that stores groups and their offsets.
@@ -29,6 +30,9 @@ pub const OFFSETS_TOPIC: &str = "__consumer_offsets";
 
 /// The internal topic that stores the audit log.
 pub const AUDIT_TOPIC: &str = "__quire_audit";
+
+/// The internal topic that stores the state of transactional ids.
+pub const TRANSACTIONS_TOPIC: &str = "__transaction_state";
 
 /// The name prefix of every certificate authority that a cluster creates.
 pub const AUTHORITY_NAME: &str = "Quire authority";

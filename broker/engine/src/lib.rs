@@ -9,6 +9,7 @@
 //! - [`condition`]: whether a batch with a condition is appended.
 //! - [`controller`]: the cluster's metadata.
 //! - [`group`]: consumer groups and their offsets.
+//! - [`transaction`]: transactional ids and their transactions.
 //! - [`coordination`]: runs a machine on a partition.
 //! - [`token_bucket`]: how long a client with a quota waits.
 //! - [`wall_clock`]: whether a broker can trust its own clock.
@@ -24,6 +25,7 @@ pub mod producer;
 pub mod replication;
 pub mod time;
 pub mod token_bucket;
+pub mod transaction;
 pub mod wall_clock;
 
 pub use quire_protocol::rng::{self, Random, SplitMix64};

@@ -74,6 +74,7 @@ async fn append(metadata: &impl Metadata, partitions: Option<Partitions>, batch:
         // The partition forgets idle producers, and a duplicate is better than a loss.
         unknown_producer: UnknownProducerPolicy::Append,
         condition: None,
+        enlisted: None,
         // Each broker has one batch in flight.
         permit: Permit::default(),
         reply: reply.into(),

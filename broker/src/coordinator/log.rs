@@ -136,6 +136,7 @@ impl Appender {
             permit: permit.expect("never closed").into(),
             unknown_producer: UnknownProducerPolicy::Reject,
             condition: None,
+            enlisted: None,
             reply: self.reply.clone().into(),
         };
         self.partition.produce(request).await.map_err(|refused| refused.0)

@@ -18,6 +18,7 @@ use futures_util::future::join_all;
 use quire_engine::group::coordinator::{Coordinator, GroupMachine};
 use quire_engine::group::description::GroupOffsets;
 use quire_engine::group::{CoordinatorError, GroupSettings, Request, Response};
+use quire_protocol::batch::Marker;
 use quire_protocol::{BrokerId, ErrorCode, PartitionIndex, TopicPartition, limits};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
@@ -123,6 +124,11 @@ impl Coordinators {
         }
         unavailable.sort_unstable();
         (responses, unavailable)
+    }
+
+    /// Ends a transaction in a group that this broker coordinates, and waits until that is committed. It can always be repeated.
+    pub(crate) async fn write_group_marker(&self, _group: &str, _marker: Marker) -> Result<()> {
+        todo!("offsets")
     }
 
     /// Returns the members of a group that timed out recently, oldest first.

@@ -30,6 +30,8 @@ pub(crate) mod status;
 pub(crate) mod throttle;
 mod topic_pattern;
 pub(crate) mod topics;
+pub(crate) mod transactional_offsets;
+pub(crate) mod transactions;
 pub(crate) mod trim;
 pub(crate) mod users;
 pub(crate) mod validation;

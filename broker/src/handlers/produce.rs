@@ -134,6 +134,7 @@ impl<'a> Appender<'a> {
             acks,
             unknown_producer,
             condition: self.condition.clone(),
+            enlisted: None,
             permit,
             reply,
         };

@@ -9,8 +9,9 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use quire_engine::coordination::Leadership;
 use quire_engine::producer::ProducerDescription;
+use quire_protocol::batch::Marker;
 use quire_protocol::topic_config::TopicConfig;
-use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, Offset, TopicPartition};
+use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, Offset, Timestamp, TopicPartition};
 use quire_storage::{LogReader, ReadError};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
@@ -208,6 +209,14 @@ impl PartitionHandle {
     pub async fn produce(&self, request: ProduceRequest) -> Result<(), ProduceRefused> {
         let request = Request::Produce(self.0.id, request);
         self.0.queue.send(request).await.map_err(|_| ProduceRefused(RequestError::shutting_down()))
+    }
+
+    /// Appends a marker, and waits until it is committed. A repeated marker succeeds once the original is committed.
+    ///
+    /// # Errors
+    /// If this broker does not lead the partition, or cannot commit. The marker can always be sent again.
+    pub async fn write_marker(&self, _marker: Marker, _now: Timestamp) -> Result<(), RequestError> {
+        todo!("admit")
     }
 
     /// Deletes committed records before `to`, which must be a batch boundary. Returns the new log start.

@@ -159,8 +159,17 @@ impl LeaderRole {
 
     /// Queues a batch, which is appended at the end of the round.
     pub(super) fn produce(&mut self, core: &mut PartitionCore, request: ProduceRequest) {
-        let ProduceRequest { header, batch, leader_epoch, acks, unknown_producer, condition, permit, reply } =
-            request;
+        let ProduceRequest {
+            header,
+            batch,
+            leader_epoch,
+            acks,
+            unknown_producer,
+            condition,
+            enlisted: _,
+            permit,
+            reply,
+        } = request;
         if has_stream_failed(&mut self.broken, &reply) {
             return;
         }

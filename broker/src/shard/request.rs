@@ -8,6 +8,7 @@ use quire_engine::producer::{ProducerDescription, UnknownProducerPolicy};
 use quire_protocol::batch::BatchHeader;
 use quire_protocol::condition::ConditionalAttempt;
 use quire_protocol::stream::Acks;
+use quire_protocol::transaction::TransactionNumber;
 use quire_protocol::{LeaderEpoch, Offset, TopicPartition};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
@@ -38,6 +39,8 @@ pub struct ProduceRequest {
     pub unknown_producer: UnknownProducerPolicy,
     /// The condition under which it is appended. Such a batch has a producer id and is alone on its stream.
     pub condition: Option<Box<ConditionalAttempt>>,
+    /// The open transaction that the coordinator has confirmed for this partition. The first batch of a transaction needs it.
+    pub enlisted: Option<TransactionNumber>,
     /// The batch's share of produce memory, released when it is on this broker's disk or rejected.
     pub permit: Permit,
     /// Where the reply goes. With `acks = none` only errors are sent.

@@ -287,6 +287,26 @@ pub fn seal(batch: &mut [u8]) {
     batch[CRC_AT..CRC_AT + 4].copy_from_slice(&crc.to_be_bytes());
 }
 
+/// Marks a finished batch as part of its producer's transaction, and updates its CRC.
+///
+/// # Panics
+/// If `batch` is shorter than a header.
+pub fn mark_transactional(batch: &mut [u8]) {
+    add_attributes(batch, ATTRIBUTE_TRANSACTIONAL);
+}
+
+/// Turns a finished batch into a control batch, which has no sequence number.
+pub(super) fn mark_control(batch: &mut [u8]) {
+    batch[RECORD_COUNT_AT - 4..RECORD_COUNT_AT].copy_from_slice(&(-1_i32).to_be_bytes());
+    add_attributes(batch, ATTRIBUTE_TRANSACTIONAL | ATTRIBUTE_CONTROL);
+}
+
+fn add_attributes(batch: &mut [u8], added: i16) {
+    let attributes = i16::from_be_bytes([batch[ATTRIBUTES_AT], batch[ATTRIBUTES_AT + 1]]) | added;
+    batch[ATTRIBUTES_AT..ATTRIBUTES_AT + 2].copy_from_slice(&attributes.to_be_bytes());
+    seal(batch);
+}
+
 /// The fields of a header about to be written by the builder.
 pub(super) struct NewHeader {
     pub compression: Compression,

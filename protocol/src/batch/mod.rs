@@ -13,6 +13,7 @@ mod compression;
 mod decoder;
 mod header;
 mod keyed;
+mod marker;
 mod numbering;
 mod raw;
 mod record;
@@ -25,10 +26,11 @@ pub use builder::{BatchBuilder, EncodeError};
 pub use compaction::{Compactable, KeyHasher, RecordKey};
 pub use compression::{Compression, CompressionError};
 pub use header::{
-    BatchError, BatchHeader, CRC_AT, HEADER_LEN, TimestampType, clear_ignored_fields, seal, set_append_time,
-    stamp,
+    BatchError, BatchHeader, CRC_AT, HEADER_LEN, TimestampType, clear_ignored_fields, mark_transactional,
+    seal, set_append_time, stamp,
 };
 pub use keyed::{KeyedRecord, scan_keyed_records};
+pub use marker::Marker;
 pub use numbering::{Numbering, ProducerIdentity, number};
 pub use record::{Header, Record};
 pub use records::{RecordView, Records, RecordsError};

@@ -192,6 +192,7 @@ impl SimCoordinator {
             permit: memory.try_acquire_owned().expect("it is free").into(),
             unknown_producer: UnknownProducerPolicy::Reject,
             condition: None,
+            enlisted: None,
             reply: appending.reply.clone().into(),
         }));
     }

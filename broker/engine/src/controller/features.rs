@@ -49,6 +49,8 @@ pub enum Feature {
     AclBindings,
     /// Client quotas. Older brokers stop at their record.
     Quotas,
+    /// Transactions: their coordinators, markers in logs, and pending offsets of groups.
+    Transactions,
 }
 
 impl Level {
@@ -84,6 +86,7 @@ impl Feature {
             | Feature::Throttles
             | Feature::ScramCredentials
             | Feature::KeyIndex
+            | Feature::Transactions
             | Feature::ConsumerGroups
             | Feature::Quotas
             | Feature::AclBindings => Level(2),

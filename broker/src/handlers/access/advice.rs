@@ -47,6 +47,7 @@ fn suggest_grant(image: &Image, principal: &str, operation: Operation, resource:
         Resource::Cluster => return grant_command(principal, operation.name(), "--cluster", ""),
         Resource::Topic(name) => ("--topic", "--prefix", name),
         Resource::Group(name) => ("--exact-group", "--group", name),
+        Resource::TransactionalId(_) => todo!("operate"),
     };
     // A command contains no control characters, and never an empty name or the wildcard, which match everything.
     let printable = name.split(char::is_control).next().unwrap_or_default();

@@ -210,5 +210,6 @@ fn describe_operation(operation: Operation, resource: Resource) -> String {
         Resource::Cluster => format!("{verb} the cluster"),
         Resource::Topic(name) => format!("{verb} topic {name:?}"),
         Resource::Group(name) => format!("{verb} group {name:?}"),
+        Resource::TransactionalId(name) => format!("{verb} transactional id {name:?}"),
     }
 }

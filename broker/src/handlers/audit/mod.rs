@@ -37,6 +37,7 @@ pub(super) fn record_refusal(caller: &Caller, operation: Operation, resource: Re
             Resource::Cluster => event("cluster"),
             Resource::Topic(name) => event("topic").on(name),
             Resource::Group(name) => event("group").on(name),
+            Resource::TransactionalId(name) => event("transaction").on(name),
         };
         event.ended(Outcome::Refused, ErrorCode::NotAuthorized.name())
     });

@@ -385,6 +385,7 @@ pub(crate) fn produce_request(
         acks,
         unknown_producer: UnknownProducerPolicy::Reject,
         condition: None,
+        enlisted: None,
         reply: reply.into(),
     }
 }

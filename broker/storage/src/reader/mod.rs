@@ -6,6 +6,7 @@
 
 mod ahead;
 mod by_time;
+mod committed;
 mod frames;
 mod scrub;
 mod source;

@@ -236,6 +236,7 @@ impl RunningBroker {
             permit: Arc::clone(&self.memory).try_acquire_owned().expect("there is room").into(),
             unknown_producer: UnknownProducerPolicy::Reject,
             condition: None,
+            enlisted: None,
             reply: mpsc::channel(1).0.into(),
         };
         self.events.push(Event::Produce(handle.id(), request));
@@ -259,6 +260,7 @@ impl RunningBroker {
             permit,
             unknown_producer: UnknownProducerPolicy::Reject,
             condition: attempt.map(Box::new),
+            enlisted: None,
             reply: reply.into(),
         };
         self.events.push(Event::Produce(producing.handle.id(), request));

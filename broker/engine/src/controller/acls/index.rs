@@ -66,6 +66,7 @@ impl Index {
             Resource::Cluster => (ResourceType::Cluster, AclBinding::CLUSTER_NAME),
             Resource::Topic(name) => (ResourceType::Topic, name),
             Resource::Group(name) => (ResourceType::Group, name),
+            Resource::TransactionalId(name) => (ResourceType::TransactionalId, name),
         };
         let mut allowing: Option<Entry> = None;
         for (principal, entries) in principals.iter().filter_map(|principal| self.0.get_key_value(*principal))

@@ -50,6 +50,8 @@ pub enum Resource<'a> {
     Topic(&'a str),
     /// The group with this name, whether it exists or not.
     Group(&'a str),
+    /// The transactional id, whether it exists or not.
+    TransactionalId(&'a str),
 }
 
 /// Why an operation is allowed or refused.

@@ -1,0 +1,155 @@
+//! The requests to a transaction coordinator, and their responses.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quire_protocol::batch::ProducerIdentity;
+use quire_protocol::transaction::{TransactionNumber, TransactionOutcome};
+use quire_protocol::{ProducerId, Timestamp, TopicPartition};
+
+/// A partition or group that gets a marker when the transaction ends.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Participant {
+    /// A partition that the transaction writes to.
+    Partition(TopicPartition),
+    /// A group whose offsets the transaction commits.
+    Group(Arc<str>),
+}
+
+/// Which of Kafka's transaction protocols a request follows. Native clients follow the second.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TransactionProtocol {
+    /// KIP-98: the client adds participants, and keeps its epoch across transactions.
+    V1,
+    /// KIP-890: brokers add participants, and the end of each transaction raises the epoch.
+    V2,
+}
+
+/// A producer that acts for a transactional id.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TransactionalProducer {
+    /// The transactional id.
+    pub transactional_id: Arc<str>,
+    /// The producer id and epoch that the client has.
+    pub producer: ProducerIdentity,
+}
+
+/// Whether a request may add participants to a transaction.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Enlistment {
+    /// Adds them, and begins a transaction if none is open.
+    Add,
+    /// Fails unless the open transaction has all of them.
+    Verify,
+}
+
+/// A request to a transaction coordinator.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Request {
+    /// Gives the transactional id to a new producer, and aborts its open transaction. The response is [`Response::Producer`].
+    Init {
+        /// The transactional id.
+        transactional_id: Arc<str>,
+        /// How long each transaction may stay open.
+        timeout: Duration,
+        /// The identity of a producer that asks for its own next epoch.
+        previous: Option<ProducerIdentity>,
+        /// An unused producer id, in case one is needed.
+        spare: ProducerId,
+        /// The principal that sends the request.
+        principal: Arc<str>,
+    },
+    /// Adds or verifies participants. The response is [`Response::Enlisted`].
+    Enlist {
+        /// The producer.
+        sender: TransactionalProducer,
+        /// The participants.
+        participants: Vec<Participant>,
+        /// Whether they may be added.
+        enlistment: Enlistment,
+    },
+    /// Commits or aborts. The response is [`Response::Producer`], with the identity for the next transaction.
+    End {
+        /// The producer.
+        sender: TransactionalProducer,
+        /// Whether to commit or abort.
+        outcome: TransactionOutcome,
+        /// The protocol of the request.
+        protocol: TransactionProtocol,
+        /// An unused producer id, in case the epochs are used up.
+        spare: ProducerId,
+    },
+    /// Aborts the open transaction for an operator, and fences its producer. The response is [`Response::Done`].
+    Abort {
+        /// The transactional id.
+        transactional_id: Arc<str>,
+    },
+    /// Describes a transactional id. The response is [`Response::Transactions`], with one element.
+    Describe {
+        /// The transactional id.
+        transactional_id: Arc<str>,
+    },
+    /// Lists transactional ids, without their participants. The response is [`Response::Transactions`].
+    List(TransactionFilter),
+}
+
+/// Selects transactional ids. The default selects all.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct TransactionFilter {
+    /// Only ids in these states; empty: in any.
+    pub states: Vec<TransactionState>,
+    /// Only ids with these producer ids; empty: with any.
+    pub producers: BTreeSet<ProducerId>,
+    /// Only ids whose transaction began longer ago than this.
+    pub older_than: Option<Duration>,
+}
+
+/// The response to a request.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Response {
+    /// The producer's identity from now on.
+    Producer(ProducerIdentity),
+    /// The number of the open transaction, which durably has the participants.
+    Enlisted(TransactionNumber),
+    /// Descriptions, sorted by transactional id.
+    Transactions(Vec<TransactionDescription>),
+    /// The request was carried out.
+    Done,
+}
+
+/// The state of a transactional id, by Kafka's names.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TransactionState {
+    /// The producer has not begun a transaction since it was initialized.
+    Empty,
+    /// A transaction is open.
+    Ongoing,
+    /// The commit is decided, and markers are being written.
+    PrepareCommit,
+    /// The abort is decided, and markers are being written.
+    PrepareAbort,
+    /// The last transaction was committed.
+    CompleteCommit,
+    /// The last transaction was aborted.
+    CompleteAbort,
+}
+
+/// A transactional id as operators see it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TransactionDescription {
+    /// The transactional id.
+    pub transactional_id: Arc<str>,
+    /// The current producer id and epoch.
+    pub producer: ProducerIdentity,
+    /// The principal that initialized the producer.
+    pub principal: Arc<str>,
+    /// The state.
+    pub state: TransactionState,
+    /// How long a transaction may stay open.
+    pub timeout: Duration,
+    /// When the open or last transaction began.
+    pub started_at: Option<Timestamp>,
+    /// The participants of the transaction that is open or being ended.
+    pub participants: Vec<Participant>,
+}
