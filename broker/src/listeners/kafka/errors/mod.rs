@@ -3,12 +3,15 @@
 //! Clients decide by the code whether to retry, and expect only a short list of codes in each kind of
 //! response. `errors/tests.rs` has these lists.
 
+mod transactions;
+
 use std::collections::BTreeMap;
 
 use kafka_protocol::protocol::StrBytes;
 use quire_engine::group::CoordinatorError;
 use quire_protocol::ErrorCode;
 
+pub(super) use self::transactions::TransactionRequest;
 use crate::error::RequestError;
 
 pub(super) const NONE: i16 = 0;
