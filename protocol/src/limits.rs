@@ -57,6 +57,10 @@ pub const KAFKA_REQUEST_ITEMS_MAX: usize = 64 * 1024;
 pub const KAFKA_DESCRIBED_PARTITIONS_MAX: usize = 2000;
 /// Most producers in one DescribeProducers response.
 pub const KAFKA_DESCRIBED_PRODUCERS_MAX: usize = 4 * PRODUCERS_PER_PARTITION;
+/// Partitions and groups in a DescribeTransactions response, after which further transactional ids get an error.
+pub const KAFKA_DESCRIBED_PARTICIPANTS_MAX: usize = 64 * 1024;
+/// Producers for which a Kafka listener remembers the connection of their last EndTxn request.
+pub const KAFKA_TRANSACTION_ENDS_MAX: usize = 16 * 1024;
 /// Bytes of `__consumer_offsets` that one Kafka Fetch converts to Kafka's format. Its last batch may exceed this.
 pub const KAFKA_CONVERTED_BYTES_MAX: usize = 256 * 1024;
 /// Topics or groups of one Kafka request that a broker processes concurrently.

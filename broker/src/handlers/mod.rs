@@ -28,7 +28,7 @@ pub(crate) mod reading;
 pub(crate) mod resources;
 pub(crate) mod status;
 pub(crate) mod throttle;
-mod topic_pattern;
+pub(crate) mod topic_pattern;
 pub(crate) mod topics;
 pub(crate) mod transactional_offsets;
 pub(crate) mod transactions;

@@ -12,12 +12,15 @@
 //! Time and memory are bounded: matching gives up once it has filled its memory a few times.
 
 use std::fmt::Write;
+use std::sync::Arc;
 
 use quire_protocol::limits;
 use regex_automata::hybrid::dfa::{Cache, DFA};
 use regex_automata::nfa::thompson::{self, WhichCaptures};
 use regex_automata::{Anchored, Input};
 use regex_syntax::hir::{Hir, Look};
+
+use super::caller::Caller;
 
 /// How often matching may fill its memory before it gives up.
 const CACHE_CLEARS_MAX: usize = 2;
@@ -51,6 +54,27 @@ pub(crate) enum PatternError {
     Syntax(String),
     #[error("the pattern is too long or too complex; simplify it, or subscribe to topics by name")]
     TooComplex,
+}
+
+/// Returns the items whose name matches a pattern. Outside ASCII, a dot or a class matches one byte of a character.
+pub(crate) async fn select_matching<T: Send + 'static>(
+    caller: &Caller,
+    source: &str,
+    items: Vec<T>,
+    name: fn(&T) -> &str,
+) -> Result<Vec<T>, PatternError> {
+    let permit = Arc::clone(&caller.context.memory.pattern_matchers).acquire_owned().await;
+    let source = source.to_owned();
+    let matching = tokio::task::spawn_blocking(move || {
+        let (_permit, mut pattern, mut selected) = (permit, TopicPattern::compile(&source)?, Vec::new());
+        for item in items {
+            if pattern.matches(name(&item))? {
+                selected.push(item);
+            }
+        }
+        Ok(selected)
+    });
+    matching.await.unwrap_or(Err(PatternError::TooComplex))
 }
 
 impl TopicPattern {

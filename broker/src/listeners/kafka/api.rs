@@ -1,6 +1,7 @@
 //! The supported APIs. The ApiVersions response, the dispatch and the request checks all derive from this.
 
 use bytes::{BufMut, Bytes, BytesMut};
+use kafka_protocol::messages::InitProducerIdRequest;
 use kafka_protocol::protocol::{Decodable, Encodable};
 use quire_protocol::limits;
 use tokio::time::timeout;
@@ -12,7 +13,7 @@ use super::schema::{self, Schema};
 use super::{
     acls, classic_group, client_quotas, configs, consumer_group, delete_records, elections, epochs, fetch,
     group_admin, groups, isolation, offset_commit, offsets, producers, quorum, reassignments, replicas, sasl,
-    schemas, topic_partitions, topics, users, versions,
+    schemas, topic_partitions, topics, transactions, users, versions,
 };
 use crate::budget::Reservation;
 use crate::handlers::reading::ColdRead;
@@ -49,6 +50,9 @@ const DELETE_TOPICS: i16 = 20;
 const DELETE_RECORDS: i16 = 21;
 const INIT_PRODUCER_ID: i16 = 22;
 const OFFSET_FOR_LEADER_EPOCH: i16 = 23;
+const ADD_PARTITIONS_TO_TXN: i16 = 24;
+const ADD_OFFSETS_TO_TXN: i16 = 25;
+const END_TXN: i16 = 26;
 const DESCRIBE_ACLS: i16 = 29;
 const CREATE_ACLS: i16 = 30;
 const DELETE_ACLS: i16 = 31;
@@ -70,6 +74,8 @@ const ALTER_USER_SCRAM_CREDENTIALS: i16 = 51;
 const DESCRIBE_QUORUM: i16 = 55;
 const DESCRIBE_CLUSTER: i16 = 60;
 const DESCRIBE_PRODUCERS: i16 = 61;
+const DESCRIBE_TRANSACTIONS: i16 = 65;
+const LIST_TRANSACTIONS: i16 = 66;
 const CONSUMER_GROUP_HEARTBEAT: i16 = 68;
 const CONSUMER_GROUP_DESCRIBE: i16 = 69;
 const LIST_CONFIG_RESOURCES: i16 = 74;
@@ -102,6 +108,9 @@ pub(super) static APIS: &[Api] = &[
     api(DELETE_RECORDS, "DeleteRecords", 0, 2, &schemas::DELETE_RECORDS),
     api(INIT_PRODUCER_ID, "InitProducerId", 0, 5, &schemas::INIT_PRODUCER_ID),
     api(OFFSET_FOR_LEADER_EPOCH, "OffsetForLeaderEpoch", 2, 4, &schemas::OFFSET_FOR_LEADER_EPOCH),
+    api(ADD_PARTITIONS_TO_TXN, "AddPartitionsToTxn", 0, 3, &schemas::ADD_PARTITIONS_TO_TXN),
+    api(ADD_OFFSETS_TO_TXN, "AddOffsetsToTxn", 0, 4, &schemas::ADD_OFFSETS_TO_TXN),
+    api(END_TXN, "EndTxn", 0, 5, &schemas::END_TXN),
     api(DESCRIBE_ACLS, "DescribeAcls", 1, 3, &schemas::DESCRIBE_ACLS),
     api(CREATE_ACLS, "CreateAcls", 1, 3, &schemas::CREATE_ACLS),
     api(DELETE_ACLS, "DeleteAcls", 1, 3, &schemas::DELETE_ACLS),
@@ -147,6 +156,8 @@ pub(super) static APIS: &[Api] = &[
     api(DESCRIBE_QUORUM, "DescribeQuorum", 0, 2, &schemas::DESCRIBE_QUORUM),
     api(DESCRIBE_CLUSTER, "DescribeCluster", 0, 2, &schemas::DESCRIBE_CLUSTER),
     api(DESCRIBE_PRODUCERS, "DescribeProducers", 0, 0, &schemas::DESCRIBE_PRODUCERS),
+    api(DESCRIBE_TRANSACTIONS, "DescribeTransactions", 0, 0, &schemas::DESCRIBE_TRANSACTIONS),
+    api(LIST_TRANSACTIONS, "ListTransactions", 0, 2, &schemas::LIST_TRANSACTIONS),
     api(CONSUMER_GROUP_HEARTBEAT, "ConsumerGroupHeartbeat", 0, 1, &schemas::CONSUMER_GROUP_HEARTBEAT),
     api(CONSUMER_GROUP_DESCRIBE, "ConsumerGroupDescribe", 0, 1, &schemas::CONSUMER_GROUP_DESCRIBE),
     api(LIST_CONFIG_RESOURCES, "ListConfigResources", 0, 1, &schemas::LIST_CONFIG_RESOURCES),
@@ -334,7 +345,22 @@ async fn dispatch<'a>(client: &'a Client, request: &mut Request) -> Result<Encod
         }
         OFFSET_COMMIT => head.encode(&offset_commit::commit(client, decode(request)?).await),
         OFFSET_FETCH => head.encode(&offset_commit::fetch(client, decode(request)?, head.version).await),
-        INIT_PRODUCER_ID => head.encode(&producers::init_producer_id(client, &decode(request)?).await),
+        INIT_PRODUCER_ID => {
+            let request: InitProducerIdRequest = decode(request)?;
+            head.encode(&match request.transactional_id.as_ref().filter(|id| !id.is_empty()) {
+                Some(id) => transactions::init(client, id, &request, head.version).await,
+                None => producers::init_producer_id(client).await,
+            })
+        }
+        ADD_PARTITIONS_TO_TXN => {
+            head.encode(&transactions::add_partitions(client, decode(request)?, head.version).await)
+        }
+        ADD_OFFSETS_TO_TXN => {
+            head.encode(&transactions::add_offsets(client, &decode(request)?, head.version).await)
+        }
+        END_TXN => head.encode(&transactions::end(client, &decode(request)?, head.version).await),
+        DESCRIBE_TRANSACTIONS => head.encode(&transactions::admin::describe(client, decode(request)?).await),
+        LIST_TRANSACTIONS => head.encode(&transactions::admin::list(client, decode(request)?).await),
         DESCRIBE_GROUPS => head.encode(&group_admin::describe(client, decode(request)?, head.version).await),
         LIST_GROUPS => head.encode(&group_admin::list(client, &decode(request)?, head.version).await),
         OFFSET_FOR_LEADER_EPOCH => head.encode(&epochs::epoch_end_offsets(client, decode(request)?)),

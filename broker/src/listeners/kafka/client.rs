@@ -8,11 +8,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use quire_engine::controller::image::KafkaAddress;
 use quire_storage::disk::Disk;
 use tokio::sync::{Mutex, Notify};
+use tokio::time::Instant;
 use tokio_rustls::TlsAcceptor;
 
 use super::fetch::session::SessionSlot;
 use super::fetch::state::FetchState;
 use super::produce::first_batches::RejectedFirstBatches;
+use super::transactions::late_ends::TransactionEnds;
 use crate::audit::Protocol;
 use crate::budget::{Account, Budget};
 use crate::config::KafkaListen;
@@ -39,6 +41,7 @@ pub(super) struct ListenerState {
     pub(super) waiting_responses: Arc<Budget>,
     /// Memory for fetch sessions (bytes).
     pub(super) fetch_sessions: Arc<Budget>,
+    pub(super) transaction_ends: TransactionEnds,
     /// Keeps rejected connections from flooding the log.
     pub(super) rejections: LogThrottle,
     /// The request metrics of each Kafka API, by API key.
@@ -68,6 +71,8 @@ pub(super) struct Client {
     pub(super) responses: Account,
     pub(super) waiting_responses: Account,
     pub(super) address: SocketAddr,
+    /// When the client logged in.
+    pub(super) connected_at: Instant,
     /// The host name or address that the client connected to.
     pub(super) arrived_at: String,
     /// Set while another request is queued behind the current one.
@@ -98,6 +103,7 @@ impl Client {
             caller,
             listener,
             address,
+            connected_at: Instant::now(),
             arrived_at,
             fetch_interrupt: FetchInterrupt::default(),
             close_soon: Notify::new(),

@@ -5,9 +5,9 @@ use kafka_protocol::messages::{FindCoordinatorRequest, FindCoordinatorResponse};
 use kafka_protocol::protocol::StrBytes;
 
 use super::client::Client;
-use super::errors::{self, Failure, RequestKind};
+use super::errors::{self, Failure, RequestKind, TransactionRequest};
 use super::metadata::str_bytes;
-use crate::handlers::groups;
+use crate::handlers::{groups, transactions};
 
 /// From this version on, one request can look up several coordinators.
 const BATCH_LOOKUP_VERSION: i16 = 4;
@@ -45,11 +45,16 @@ async fn find_coordinator(client: &Client, key: StrBytes, key_type: i8) -> Coord
         .map_err(|error| {
             Failure::new(errors::error_code(error.code, RequestKind::Coordinator), error.message)
         }),
-        // librdkafka retries forever unless the code is 31 or 53. Java's client drops the message of 53.
-        KEY_TYPE_TRANSACTION => {
-            Err(Failure::new(errors::CLUSTER_AUTHORIZATION_FAILED, "transactions are not supported"))
-        }
-        _ => Err(Failure::new(errors::INVALID_REQUEST, "only consumer groups have coordinators")),
+        KEY_TYPE_TRANSACTION => transactions::find_coordinator(&client.caller, &key)
+            .await
+            .and_then(|place| client.check_leader_known(place.partition).map(|()| place))
+            .map_err(|error| {
+                Failure::new(TransactionRequest::FindCoordinator.error_code(&error), error.message)
+            }),
+        _ => Err(Failure::new(
+            errors::INVALID_REQUEST,
+            "only consumer groups and transactional ids have coordinators",
+        )),
     };
     match found {
         Ok(place) => match client.endpoint(&client.caller.image(), place.leader) {

@@ -15,6 +15,7 @@
 //! | `partitions.rs` | gets authorized topics and partitions from the handlers |
 //! | `isolation.rs` | redirects clients away from an isolated broker |
 //! | `concurrently.rs` | processes the topics or groups of one request concurrently |
+//! | `transactions/` | requests to a transaction coordinator |
 //! | all others | one kind of request each |
 
 mod acls;
@@ -59,6 +60,7 @@ mod scram;
 mod throttle;
 mod topic_partitions;
 mod topics;
+mod transactions;
 mod users;
 mod versions;
 
@@ -154,6 +156,7 @@ pub(crate) fn serve(
             responses: memory(),
             waiting_responses: memory(),
             fetch_sessions: memory(),
+            transaction_ends: Default::default(),
             rejections: LogThrottle::default(),
             metrics,
             disk: Arc::clone(disk),

@@ -50,7 +50,17 @@ macro_rules! error_codes {
     )+};
 }
 
+impl HasErrors for messages::AddPartitionsToTxnResponse {
+    fn errors(&self) -> ErrorCodes {
+        let mut errors = ErrorCodes::default();
+        let results = self.results_by_topic_v3_and_below.iter().flat_map(|topic| &topic.results_by_partition);
+        results.for_each(|result| errors.add(result.partition_error_code));
+        errors
+    }
+}
+
 error_codes! {
+    AddOffsetsToTxnResponse [];
     AlterClientQuotasResponse [entries];
     AlterConfigsResponse [responses];
     AlterPartitionReassignmentsResponse [] [responses partitions];
@@ -74,8 +84,10 @@ error_codes! {
     DescribeProducersResponse [topics partitions];
     DescribeQuorumResponse [] [topics partitions];
     DescribeTopicPartitionsResponse [topics];
+    DescribeTransactionsResponse [transaction_states];
     ElectLeadersResponse [] [replica_election_results partition_result];
     DescribeUserScramCredentialsResponse [] [results];
+    EndTxnResponse [];
     FindCoordinatorResponse [] [coordinators];
     HeartbeatResponse [];
     IncrementalAlterConfigsResponse [responses];
@@ -86,6 +98,7 @@ error_codes! {
     ListGroupsResponse [];
     ListOffsetsResponse [topics partitions];
     ListPartitionReassignmentsResponse [];
+    ListTransactionsResponse [];
     MetadataResponse [] [topics] [topics partitions];
     OffsetCommitResponse [topics partitions];
     OffsetDeleteResponse [] [topics partitions];

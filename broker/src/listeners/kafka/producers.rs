@@ -6,8 +6,7 @@ use kafka_protocol::messages::describe_producers_response::{
     PartitionResponse, ProducerState, TopicResponse,
 };
 use kafka_protocol::messages::{
-    DescribeProducersRequest, DescribeProducersResponse, InitProducerIdRequest, InitProducerIdResponse,
-    ProducerId, TopicName,
+    DescribeProducersRequest, DescribeProducersResponse, InitProducerIdResponse, ProducerId, TopicName,
 };
 use quire_engine::controller::check_topic_name;
 use quire_engine::producer::ProducerDescription;
@@ -21,20 +20,13 @@ use crate::handlers::authorized::{AuthorizedTopic, ToConsume};
 use crate::handlers::{describe, producer_ids};
 
 /// Always returns a new id with epoch 0, whatever id the producer had before.
-pub(super) async fn init_producer_id(
-    client: &Client,
-    request: &InitProducerIdRequest,
-) -> InitProducerIdResponse {
+pub(super) async fn init_producer_id(client: &Client) -> InitProducerIdResponse {
     let failed = |error_code| {
         InitProducerIdResponse::default()
             .with_error_code(error_code)
             .with_producer_id(ProducerId(-1))
             .with_producer_epoch(-1)
     };
-    if request.transactional_id.as_ref().is_some_and(|id| !id.is_empty()) {
-        tracing::info!(address = %client.address, "refused a transactional producer: transactions are not supported");
-        return failed(errors::INVALID_REQUEST);
-    }
     match producer_ids::next_id_if_producer(&client.caller).await {
         Ok(id) => InitProducerIdResponse::default().with_producer_id(ProducerId(id.0 as i64)),
         Err(error) => failed(errors::error_code(error.code, RequestKind::ProducerId)),

@@ -11,10 +11,18 @@ use super::frames::{CloseReason, Request};
 
 /// Clients of earlier versions cannot parse a feature whose lowest supported level is 0.
 const LEVEL_ZERO_SINCE: i16 = 4;
+const TRANSACTION_FEATURE: &str = "transaction.version";
+/// At this level, clients that know KIP-890 use it.
+const TRANSACTION_VERSION: i16 = 2;
 
-/// Responds to a client that has not logged in. The response has no feature levels.
-pub(super) fn respond(request: &mut Request) -> Result<EncodedResponse<'static>, CloseReason> {
-    respond_with(request, ApiVersionsResponse::default())
+/// Responds to a client that has not logged in. It gets only the transaction protocol, because franz-go does not ask again.
+pub(super) fn respond(image: &Image, request: &mut Request) -> Result<EncodedResponse<'static>, CloseReason> {
+    let mut response = ApiVersionsResponse::default();
+    if image.supports(Feature::Transactions) {
+        response.finalized_features_epoch = 0;
+        response.finalized_features.push(finalized_feature(TRANSACTION_FEATURE, TRANSACTION_VERSION));
+    }
+    respond_with(request, response)
 }
 
 pub(super) fn respond_with_features(
@@ -30,10 +38,7 @@ pub(super) fn respond_with_features(
             response.supported_features.push(key.with_max_version(supported));
         }
         if finalized > 0 {
-            let key = FinalizedFeatureKey::default().with_name(name.into());
-            response
-                .finalized_features
-                .push(key.with_min_version_level(finalized).with_max_version_level(finalized));
+            response.finalized_features.push(finalized_feature(name, finalized));
         }
     }
     respond_with(request, response)
@@ -41,11 +46,23 @@ pub(super) fn respond_with_features(
 
 /// Returns each feature's name, its highest level in this broker, and its level in the cluster. Kafka's other features are
 /// absent, because clients would expect the requests that come with them.
-fn features(image: &Image) -> [(&'static str, i16, i16); 2] {
+fn features(image: &Image) -> [(&'static str, i16, i16); 3] {
     [
         ("group.version", 1, image.supports(Feature::ConsumerGroups).into()),
         ("quire.feature.level", Level::CURRENT.0 as i16, image.required_level().0 as i16),
+        (
+            TRANSACTION_FEATURE,
+            TRANSACTION_VERSION,
+            if image.supports(Feature::Transactions) { TRANSACTION_VERSION } else { 0 },
+        ),
     ]
+}
+
+fn finalized_feature(name: &'static str, level: i16) -> FinalizedFeatureKey {
+    FinalizedFeatureKey::default()
+        .with_name(name.into())
+        .with_min_version_level(level)
+        .with_max_version_level(level)
 }
 
 fn respond_with(

@@ -7,7 +7,7 @@ use kafka_protocol::messages::delete_topics_request::DeleteTopicState;
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::{
     ApiVersionsRequest, CreateTopicsRequest, DeleteTopicsRequest, DescribeClusterRequest,
-    FindCoordinatorRequest, InitProducerIdRequest, MetadataRequest, TopicName, TransactionalId,
+    FindCoordinatorRequest, MetadataRequest, TopicName,
 };
 
 use super::{metadata_request, start_connected, str_bytes};
@@ -140,20 +140,6 @@ async fn many_topics_in_one_request_get_separate_results_in_order() -> Result<()
     let deleted = client.call(5, &DeleteTopicsRequest::default().with_topic_names(names.clone())).await?;
     let deleted = deleted.responses.iter().filter_map(|one| Some((one.name.as_ref()?, one.error_code)));
     assert!(deleted.eq(expected(3)));
-    Ok(())
-}
-
-/// A producer that gets a retriable error would retry forever.
-#[tokio::test]
-async fn transactions_are_rejected_with_a_fatal_error() -> Result<()> {
-    let (_broker, mut client) = start_connected().await?;
-    let request = FindCoordinatorRequest::default().with_key(str_bytes("billing")).with_key_type(1);
-    let response = client.call(3, &request).await?;
-    assert_eq!(response.error_code, 31, "librdkafka retries after 42");
-    assert_eq!(response.error_message.as_deref(), Some("transactions are not supported"));
-    let request =
-        InitProducerIdRequest::default().with_transactional_id(Some(TransactionalId(str_bytes("billing"))));
-    assert_eq!(client.call(4, &request).await?.error_code, 42);
     Ok(())
 }
 

@@ -126,6 +126,42 @@ fn unknown_produce_outcome_maps_to_request_timed_out() {
 }
 
 #[test]
+fn transaction_codes_depend_on_the_request_and_its_version() {
+    use TransactionRequest::*;
+    use quire_protocol::transaction::TransactionErrorKind::*;
+    for (kind, request, expected) in [
+        // KAFKA-20785: Streams survives a commit after the timeout only if the code is PRODUCER_FENCED.
+        (Fenced, EndTxn(2), 90),
+        (Fenced, EndTxn(1), 47),
+        (Fenced, InitProducerId(4), 90),
+        (Fenced, InitProducerId(3), 47),
+        (Fenced, TxnOffsetCommit(5), 47),
+        (InvalidState, TxnOffsetCommit(3), 48),
+        (InvalidState, TxnOffsetCommit(4), 120),
+        (InvalidState, EndTxn(5), 48),
+        (Concurrent, AddPartitionsToTxn(0), 51),
+        (Concurrent, TxnOffsetCommit(3), 14),
+        (UnknownId, Describe, 105),
+        (UnknownId, EndTxn(3), 49),
+        (NotAuthorized, FindCoordinator, 53),
+    ] {
+        assert_eq!(
+            request.error_code(&RequestError::of_transaction(kind, "")),
+            expected,
+            "{kind:?} in {request:?}"
+        );
+    }
+    for code in TEMPORARY_ERRORS {
+        for request in
+            [InitProducerId(0), AddPartitionsToTxn(0), AddOffsetsToTxn(0), TxnOffsetCommit(0), EndTxn(0)]
+        {
+            let error_code = request.error_code(&RequestError::new(code, ""));
+            assert!([14, 15, 16].contains(&error_code), "{code} in {request:?} is {error_code}");
+        }
+    }
+}
+
+#[test]
 fn members_retry_unless_the_change_can_never_be_appended() {
     for code in ErrorCode::ALL.iter().copied() {
         let error_code = group_error_code(&CoordinatorError::NotAppended { code });

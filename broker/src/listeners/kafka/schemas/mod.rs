@@ -10,6 +10,7 @@ mod records;
 #[cfg(test)]
 mod tests;
 mod tools;
+mod transactions;
 mod users;
 
 pub(super) use acls::*;
@@ -20,4 +21,5 @@ pub(super) use operators::*;
 pub(super) use quotas::*;
 pub(super) use records::*;
 pub(super) use tools::*;
+pub(super) use transactions::*;
 pub(super) use users::*;
