@@ -287,6 +287,7 @@ async fn request_offsets(
         topic_id: topic.id.as_bytes().to_vec(),
         partitions: partitions.collect(),
         with_ages: false,
+        read_committed: false,
     });
     let response::Body::ListOffsets(answer) = connection.rpc("list offsets", body).await? else {
         return Err(connection.protocol_error("unexpected response to list offsets"));

@@ -5,6 +5,7 @@
 //! brokers, and [`rpc`] the control messages. `FORMAT.md` specifies every byte.
 #![forbid(unsafe_code)]
 
+pub mod aborted;
 pub mod acl;
 pub mod batch;
 pub mod condition;

@@ -15,6 +15,7 @@ use crate::ids::{
     LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, Timestamp, TopicId, TopicPartition,
 };
 use crate::limits;
+use crate::transaction::{AbortedTransaction, IsolationLevel};
 
 /// ALPN of client connections.
 pub const ALPN_CLIENT: &[u8] = b"quire/1";
@@ -29,8 +30,10 @@ pub const VERSION: u8 = 1;
 pub const PRODUCE_VERSION_NUMBERED: u8 = 2;
 /// Version of a produce stream that carries one batch under a condition: a [`ConditionHeader`] follows the header of version 2.
 pub const PRODUCE_VERSION_CONDITIONAL: u8 = 3;
-/// Version of a consume stream that resumes with [`Start::After`]. Every other start uses version 1.
+/// Version of a consume stream without an isolation level that resumes with [`Start::After`]. Every other start uses version 1.
 pub const CONSUME_VERSION_AFTER: u8 = 2;
+/// Version of a consume stream that names an isolation level, and on which the broker sends [`Answer::Aborted`].
+pub const CONSUME_VERSION_ISOLATED: u8 = 3;
 /// Encodes "no leader epoch". Real epochs fit Kafka's signed field.
 const NO_EPOCH: u32 = u32::MAX;
 /// Encodes "no offset". Real offsets fit Kafka's signed field.
@@ -109,7 +112,7 @@ impl StreamKind {
             StreamKind::Produce => {
                 matches!(prefix[1], PRODUCE_VERSION_NUMBERED | PRODUCE_VERSION_CONDITIONAL)
             }
-            StreamKind::Consume => prefix[1] == CONSUME_VERSION_AFTER,
+            StreamKind::Consume => matches!(prefix[1], CONSUME_VERSION_AFTER | CONSUME_VERSION_ISOLATED),
             StreamKind::Rpc | StreamKind::Replicate => false,
         };
         if prefix[1] != VERSION && !is_later {
@@ -293,11 +296,11 @@ impl ConditionHeader {
 pub enum Start {
     /// At the log start offset.
     Beginning,
-    /// At the high watermark.
+    /// At the readable end: the last stable offset, or the high watermark for uncommitted reads.
     End,
     /// At this offset, which must lie between log start and high watermark.
     Offset(Offset),
-    /// At the first record with this timestamp or a later one; at the high watermark if there is none.
+    /// At the first record with this timestamp or a later one; at the readable end if there is none.
     Timestamp(Timestamp),
     /// Resumes at this offset. If the log has diverged from the records already read, the broker responds
     /// with [`Answer::Diverging`] instead of [`Answer::Opened`].
@@ -319,6 +322,8 @@ pub struct ConsumeHeader {
     pub start: Start,
     /// The initial flow-control credit (bytes of frames). The broker exceeds it by at most one frame.
     pub credit: u64,
+    /// `None` in versions 1 and 2. The broker then sends committed records only, and aborted batches without their records.
+    pub isolation: Option<IsolationLevel>,
 }
 
 impl ConsumeHeader {
@@ -326,10 +331,13 @@ impl ConsumeHeader {
     pub const LEN: usize = 37;
     /// Encoded length of version 2, which starts with [`Start::After`] (bytes).
     pub const AFTER_LEN: usize = 41;
+    /// Encoded length of version 3, which has an isolation level (bytes).
+    pub const ISOLATED_LEN: usize = 42;
 
     /// The first bytes of a stream with this header.
     pub fn prefix(&self) -> [u8; PREFIX_LEN] {
         let version = match self.start {
+            _ if self.isolation.is_some() => CONSUME_VERSION_ISOLATED,
             Start::After { .. } => CONSUME_VERSION_AFTER,
             _ => VERSION,
         };
@@ -342,6 +350,7 @@ impl ConsumeHeader {
         let (tag, value) = match self.start {
             Start::Beginning => (0, 0),
             Start::End => (1, 0),
+            Start::After { offset, .. } if self.isolation.is_some() => (4, offset.0),
             Start::Offset(offset) | Start::After { offset, .. } => (2, offset.0),
             Start::Timestamp(timestamp) => (3, timestamp.0 as u64),
         };
@@ -350,7 +359,31 @@ impl ConsumeHeader {
         out.extend_from_slice(&self.credit.to_le_bytes());
         if let Start::After { last_epoch, .. } = self.start {
             out.extend_from_slice(&encode_optional_epoch(last_epoch).to_le_bytes());
+        } else if self.isolation.is_some() {
+            out.extend_from_slice(&NO_EPOCH.to_le_bytes());
         }
+        out.extend(self.isolation.map(|isolation| u8::from(isolation == IsolationLevel::ReadCommitted)));
+    }
+
+    /// Decodes one message of version 3.
+    ///
+    /// # Errors
+    /// If a field is invalid.
+    pub fn decode_isolated(bytes: &[u8; Self::ISOLATED_LEN]) -> Result<ConsumeHeader, StreamError> {
+        let mut fields = FieldReader(bytes);
+        let (partition, tag, value, credit) =
+            (fields.partition()?, fields.u8()?, fields.u64()?, fields.u64()?);
+        let start = match (tag, fields.epoch()?) {
+            (4, last_epoch) => Start::After { offset: Offset(value), last_epoch },
+            (_, None) => decode_start(tag, value)?,
+            (_, Some(_)) => return Err(StreamError::Field("start")),
+        };
+        let isolation = match fields.u8()? {
+            0 => IsolationLevel::ReadUncommitted,
+            1 => IsolationLevel::ReadCommitted,
+            _ => return Err(StreamError::Field("isolation level")),
+        };
+        Ok(ConsumeHeader { partition, start, credit, isolation: Some(isolation) })
     }
 
     /// Decodes one message of version 2.
@@ -372,15 +405,18 @@ impl ConsumeHeader {
     pub fn decode(bytes: &[u8; Self::LEN]) -> Result<ConsumeHeader, StreamError> {
         let mut fields = FieldReader(bytes);
         let partition = fields.partition()?;
-        let (tag, value) = (fields.u8()?, fields.u64()?);
-        let start = match tag {
-            0 => Start::Beginning,
-            1 => Start::End,
-            2 => Start::Offset(Offset(value)),
-            3 => Start::Timestamp(Timestamp(value as i64)),
-            _ => return Err(StreamError::Field("start")),
-        };
-        Ok(ConsumeHeader { partition, start, credit: fields.u64()? })
+        let start = decode_start(fields.u8()?, fields.u64()?)?;
+        Ok(ConsumeHeader { partition, start, credit: fields.u64()?, isolation: None })
+    }
+}
+
+fn decode_start(tag: u8, value: u64) -> Result<Start, StreamError> {
+    match tag {
+        0 => Ok(Start::Beginning),
+        1 => Ok(Start::End),
+        2 => Ok(Start::Offset(Offset(value))),
+        3 => Ok(Start::Timestamp(Timestamp(value as i64))),
+        _ => Err(StreamError::Field("start")),
     }
 }
 
@@ -397,7 +433,7 @@ pub struct Opened {
     pub next_offset: Offset,
     /// The log start offset.
     pub log_start: Offset,
-    /// The high watermark.
+    /// The high watermark; for committed reads, the last stable offset.
     pub high_watermark: Offset,
 }
 
@@ -457,7 +493,7 @@ pub struct Diverging {
 pub struct Frames {
     /// How many bytes follow, at most [`Frames::LENGTH_MAX`]; 0 only updates the high watermark.
     pub length: u32,
-    /// The high watermark.
+    /// The high watermark; for committed reads, the last stable offset.
     pub high_watermark: Offset,
     /// The log start offset.
     pub log_start: Offset,
@@ -495,6 +531,8 @@ pub enum Answer {
     Conflict(Conflict),
     /// Tag 7: reports a quota, on produce streams with acknowledgements and without a condition.
     Throttled(Throttled),
+    /// Tag 8: the next announcement of frames has batches of this transaction. Only on consume streams of version 3.
+    Aborted(AbortedTransaction),
 }
 
 const TAG_OPENED: u8 = 1;
@@ -504,6 +542,7 @@ const TAG_FAILURE: u8 = 4;
 const TAG_DIVERGING: u8 = 5;
 const TAG_CONFLICT: u8 = 6;
 const TAG_THROTTLED: u8 = 7;
+const TAG_ABORTED: u8 = 8;
 
 impl Answer {
     /// Longest body (bytes), a failure's text excluded.
@@ -515,6 +554,7 @@ impl Answer {
     const DIVERGING_LEN: usize = 40;
     const CONFLICT_LEN: usize = 8;
     const THROTTLED_LEN: usize = 8;
+    const ABORTED_LEN: usize = 24;
 
     /// Returns the body length for this tag. A failure's body ends with the length of the text after it.
     ///
@@ -529,6 +569,7 @@ impl Answer {
             TAG_DIVERGING => Ok(Self::DIVERGING_LEN),
             TAG_CONFLICT => Ok(Self::CONFLICT_LEN),
             TAG_THROTTLED => Ok(Self::THROTTLED_LEN),
+            TAG_ABORTED => Ok(Self::ABORTED_LEN),
             _ => Err(StreamError::Field("answer tag")),
         }
     }
@@ -595,6 +636,11 @@ impl Answer {
             TAG_THROTTLED => {
                 Answer::Throttled(Throttled { hold_ms: fields.u32()?, in_flight_bytes_max: fields.u32()? })
             }
+            TAG_ABORTED => Answer::Aborted(AbortedTransaction {
+                producer: ProducerId(fields.u64()?),
+                first_offset: fields.offset()?,
+                marker_offset: fields.offset()?,
+            }),
             TAG_CONFLICT => Answer::Conflict(Conflict { current: fields.optional_offset()? }),
             _ => return Err(StreamError::Field("answer tag")),
         })
@@ -632,6 +678,12 @@ impl Answer {
                 out.push(TAG_THROTTLED);
                 out.extend_from_slice(&throttled.hold_ms.to_le_bytes());
                 out.extend_from_slice(&throttled.in_flight_bytes_max.to_le_bytes());
+            }
+            Answer::Aborted(aborted) => {
+                out.push(TAG_ABORTED);
+                out.extend_from_slice(&aborted.producer.0.to_le_bytes());
+                out.extend_from_slice(&aborted.first_offset.0.to_le_bytes());
+                out.extend_from_slice(&aborted.marker_offset.0.to_le_bytes());
             }
             Answer::Conflict(conflict) => {
                 out.push(TAG_CONFLICT);

@@ -3,6 +3,7 @@
 use std::num::NonZeroU32;
 
 use quire_protocol::batch::{Header, RecordView};
+use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, TopicPartition, limits};
 use quire_storage::{KeyLookupError, KeyRecords};
 
@@ -114,7 +115,7 @@ impl ReadablePartition<'_> {
                     .last_record_of_key(&query.key, end)
                     .map(|last| KeyRecords { records: last.into_iter().collect(), next: None }),
             };
-            look_up_to_current_end(|| readable_end(&handle), look_up_below)
+            look_up_to_current_end(|| readable_end(&handle, IsolationLevel::ReadCommitted), look_up_below)
         };
         match tokio::task::spawn_blocking(look_up).await {
             Ok(Ok(found)) => Ok(cut_page(found, limits::KEY_PAGE_BYTES_MAX)),

@@ -1,6 +1,7 @@
 //! Resolves positions in a partition (beginning, end, offset, timestamp) to offsets.
 
 use quire_protocol::frame::FrameHeader;
+use quire_protocol::transaction::{IsolationLevel, OpenTransaction};
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition};
 use quire_storage::Residency;
 
@@ -33,6 +34,7 @@ pub(crate) enum OffsetSpec {
 pub(crate) struct ListedOffset {
     pub(crate) found: Result<FoundOffset>,
     pub(crate) log_start: Offset,
+    pub(crate) last_stable_offset: Offset,
     pub(crate) high_watermark: Offset,
 }
 
@@ -49,16 +51,30 @@ impl<'a> OffsetFinder<'a> {
         Ok(OffsetFinder { caller, topic })
     }
 
-    pub(crate) async fn find(&self, partition: PartitionIndex, at: OffsetSpec) -> ListedOffset {
+    pub(crate) async fn find(
+        &self,
+        partition: PartitionIndex,
+        at: OffsetSpec,
+        isolation: IsolationLevel,
+    ) -> ListedOffset {
         match self.caller.context.partitions.leader_replica(TopicPartition { topic: self.topic, partition }) {
             Ok(partition) => ListedOffset {
                 log_start: partition.reader().log_start(),
-                found: find_offset(self.caller, &partition, at).await,
-                // Read last, because `find` checks that it is confirmed.
-                high_watermark: readable_end(&partition),
+                found: find_offset(self.caller, &partition, at, isolation).await,
+                // Read last, because `find` checks that they are confirmed.
+                last_stable_offset: partition.reader().last_stable_offset(),
+                high_watermark: partition.reader().high_watermark(),
             },
             Err(error) => error.into(),
         }
+    }
+
+    /// Returns the partition's open transactions, oldest first, each with its age (milliseconds).
+    pub(crate) fn open_transactions(&self, partition: PartitionIndex) -> Vec<(OpenTransaction, u64)> {
+        let found =
+            self.caller.context.partitions.leader_replica(TopicPartition { topic: self.topic, partition });
+        let open = found.map(|partition| partition.reader().open_transactions()).unwrap_or_default();
+        open.into_iter().map(|open| (open, elapsed_ms(open.started_at))).collect()
     }
 
     /// Returns how long ago the record at this offset was appended, if it can be read.
@@ -75,18 +91,25 @@ impl<P> AuthorizedPartition<'_, P> {
     }
 
     /// Finds the first readable record with this timestamp or a later one.
-    pub(crate) async fn offset_for_time(&self, time: i64) -> Result<Option<FoundOffset>> {
-        let found = find_by_timestamp(self.caller, &self.handle, Timestamp(time)).await?;
+    pub(crate) async fn offset_for_time(
+        &self,
+        time: i64,
+        isolation: IsolationLevel,
+    ) -> Result<Option<FoundOffset>> {
+        let found = find_by_timestamp(self.caller, &self.handle, Timestamp(time), isolation).await?;
         Ok(Some(found).filter(|found| found.timestamp != Timestamp::NONE))
     }
 
     /// Finds the readable record with the largest timestamp. The log's own maximum may belong to a deleted or uncommitted record; then
     /// this does a binary search.
-    pub(crate) async fn max_timestamp_offset(&self) -> Result<Option<FoundOffset>> {
+    pub(crate) async fn max_timestamp_offset(
+        &self,
+        isolation: IsolationLevel,
+    ) -> Result<Option<FoundOffset>> {
         let (mut low, mut high) = (0, self.handle.reader().max_timestamp().map_or(-1, |latest| latest.0));
         let (mut sought, mut best) = (high, None);
         while low <= high {
-            match self.offset_for_time(sought).await? {
+            match self.offset_for_time(sought, isolation).await? {
                 Some(found) if found.timestamp.0 >= high => return Ok(Some(found)),
                 Some(found) => (low, best) = (found.timestamp.0.max(sought) + 1, Some(found)),
                 None => high = sought - 1,
@@ -118,7 +141,12 @@ impl<P> AuthorizedPartition<'_, P> {
 
 impl From<RequestError> for ListedOffset {
     fn from(error: RequestError) -> ListedOffset {
-        ListedOffset { found: Err(error), log_start: Offset::ZERO, high_watermark: Offset::ZERO }
+        ListedOffset {
+            found: Err(error),
+            log_start: Offset::ZERO,
+            last_stable_offset: Offset::ZERO,
+            high_watermark: Offset::ZERO,
+        }
     }
 }
 
@@ -132,17 +160,24 @@ fn check_topic_exists(caller: &Caller, topic: TopicId) -> Result<()> {
     }
 }
 
-async fn find_offset(caller: &Caller, partition: &PartitionHandle, at: OffsetSpec) -> Result<FoundOffset> {
+async fn find_offset(
+    caller: &Caller,
+    partition: &PartitionHandle,
+    at: OffsetSpec,
+    isolation: IsolationLevel,
+) -> Result<FoundOffset> {
     if at != OffsetSpec::Beginning {
         check_end_known(partition)?;
     }
-    let (log_start, end) = (partition.reader().log_start(), readable_end(partition));
+    let (log_start, end) = (partition.reader().log_start(), readable_end(partition, isolation));
     let offset = match at {
         OffsetSpec::Beginning => log_start,
         OffsetSpec::End => end,
         OffsetSpec::Offset(offset) => check_in_range(partition, offset)?,
         OffsetSpec::BeforeEnd(records) => Offset(end.0.saturating_sub(records)).max(log_start),
-        OffsetSpec::Timestamp(timestamp) => return find_by_timestamp(caller, partition, timestamp).await,
+        OffsetSpec::Timestamp(timestamp) => {
+            return find_by_timestamp(caller, partition, timestamp, isolation).await;
+        }
     };
     Ok(FoundOffset { offset, timestamp: Timestamp::NONE })
 }
@@ -161,9 +196,9 @@ pub(super) fn check_end_known(partition: &PartitionHandle) -> Result<()> {
     Ok(())
 }
 
-/// Checks that the offset is between log start and readable end, inclusive. The error names the range.
+/// Checks that the offset is between log start and high watermark, inclusive. The error names the range.
 pub(super) fn check_in_range(partition: &PartitionHandle, offset: Offset) -> Result<Offset> {
-    let (log_start, end) = (partition.reader().log_start(), readable_end(partition));
+    let (log_start, end) = (partition.reader().log_start(), partition.reader().high_watermark());
     if offset < log_start || offset > end {
         return Err(RequestError::out_of_range(offset, log_start, end));
     }
@@ -173,12 +208,15 @@ pub(super) fn check_in_range(partition: &PartitionHandle, offset: Offset) -> Res
 /// Returns how long ago the record at this offset was appended (milliseconds), if it can be read.
 async fn record_age_ms(caller: &Caller, id: TopicPartition, offset: Offset) -> Option<u64> {
     let partition = caller.context.partitions.leader_replica(id).ok()?;
-    if offset >= readable_end(&partition) {
+    if offset >= partition.reader().high_watermark() {
         return None;
     }
     let frame = frame_header_at(caller, &partition, offset).await.ok()??;
-    let now = SystemClock::new().now().timestamp;
-    Some(now.0.saturating_sub(frame.append_time.0).max(0) as u64)
+    Some(elapsed_ms(frame.append_time))
+}
+
+fn elapsed_ms(since: Timestamp) -> u64 {
+    SystemClock::new().now().timestamp.0.saturating_sub(since.0).max(0) as u64
 }
 
 /// Returns the header of the committed batch that holds this offset, or of the next one. Takes a lookup
@@ -207,10 +245,11 @@ pub(super) async fn find_by_timestamp(
     caller: &Caller,
     partition: &PartitionHandle,
     timestamp: Timestamp,
+    isolation: IsolationLevel,
 ) -> Result<FoundOffset> {
     let permit = caller.time_lookups.reserve(1).await;
     let reader = partition.reader().clone();
-    let end = readable_end(partition);
+    let end = readable_end(partition, isolation);
     let look = move || {
         // The lookup holds the permit, because it continues if the client disconnects.
         let _permit = permit;

@@ -74,6 +74,7 @@ async fn every_request_is_rejected_without_permission() -> Result<()> {
         change_acl_request(AclOperation::Administer, "", false),
         request::Body::ListOffsets(control::ListOffsetsRequest {
             with_ages: false,
+            read_committed: false,
             topic_id: flights.topic.as_bytes().to_vec(),
             partitions: Vec::new(),
         }),

@@ -233,5 +233,6 @@ fn ages_request(records: &[RecordId]) -> request::Body {
         topic_id: records.first().map(|(id, _)| id.topic.as_bytes().to_vec()).unwrap_or_default(),
         partitions: records.iter().map(position).collect(),
         with_ages: true,
+        read_committed: false,
     })
 }

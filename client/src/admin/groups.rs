@@ -463,6 +463,7 @@ impl Admin {
             topic_id: topic.id.as_bytes().to_vec(),
             partitions: asked.iter().map(position).collect(),
             with_ages: true,
+            read_committed: false,
         });
         let response::Body::ListOffsets(answer) = connection.rpc("list offsets", body).await? else {
             return Err(unexpected_response(&connection, "list offsets"));

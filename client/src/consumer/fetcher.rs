@@ -389,7 +389,8 @@ impl Fetcher {
                 start => start,
             };
             let partition = self.topic.partition(self.partition);
-            let header = ConsumeHeader { partition, start, credit: progress.credit.initial_credit() };
+            let header =
+                ConsumeHeader { partition, start, credit: progress.credit.initial_credit(), isolation: None };
             let mut bytes = header.prefix().to_vec();
             header.encode(&mut bytes);
             let opened = answers::open(&connection, &bytes).await?;

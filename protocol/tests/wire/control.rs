@@ -58,6 +58,7 @@ fn any_request() -> impl Strategy<Value = Request> {
                 topic_id: id.to_vec(),
                 partitions,
                 with_ages: false,
+                read_committed: false,
             })
         });
     prop_oneof![create, describe, offsets].prop_map(request)
@@ -139,7 +140,8 @@ fn the_largest_topic_is_listed_in_one_request() {
             position: Some(Position { at: Some(At::Timestamp(i64::MIN)) }),
         })
         .collect();
-    let list = ListOffsetsRequest { topic_id: vec![0; 16], partitions, with_ages: false };
+    let list =
+        ListOffsetsRequest { topic_id: vec![0; 16], partitions, with_ages: false, read_committed: false };
     assert!(decode_request(&request(request::Body::ListOffsets(list)).encode_to_vec()).is_ok());
 }
 

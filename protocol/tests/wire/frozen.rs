@@ -254,7 +254,7 @@ fn stream_headers_are_frozen() {
         ("stream-consume-timestamp", Start::Timestamp(Timestamp(-2))),
     ];
     for (name, start) in starts {
-        let consume = ConsumeHeader { partition: PARTITION, start, credit: 1024 * 1024 };
+        let consume = ConsumeHeader { partition: PARTITION, start, credit: 1024 * 1024, isolation: None };
         let mut encoded = StreamKind::Consume.prefix().to_vec();
         consume.encode(&mut encoded);
         let bytes = golden_bytes(name, &encoded);
@@ -267,7 +267,7 @@ fn stream_headers_are_frozen() {
     let names = [("stream-consume-after", Some(LeaderEpoch(6))), ("stream-consume-after-unknown", None)];
     for (name, last_epoch) in names {
         let start = Start::After { offset: Offset(18_422), last_epoch };
-        let consume = ConsumeHeader { partition: PARTITION, start, credit: 1024 * 1024 };
+        let consume = ConsumeHeader { partition: PARTITION, start, credit: 1024 * 1024, isolation: None };
         let mut encoded = consume.prefix().to_vec();
         consume.encode(&mut encoded);
         let bytes = golden_bytes(name, &encoded);

@@ -8,6 +8,7 @@ use quire_protocol::stream::{
     Ack, Acks, Answer, ConditionHeader, ConsumeHeader, Diverging, Failure, Frames, Opened,
     PRODUCE_VERSION_NUMBERED, ProduceHeader, Start, StreamError, StreamKind, Throttled, VERSION,
 };
+use quire_protocol::transaction::{AbortedTransaction, IsolationLevel};
 use quire_protocol::{
     ErrorCode, LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, Timestamp, TopicId,
     TopicPartition, limits,
@@ -75,7 +76,16 @@ fn any_broker_message() -> impl Strategy<Value = Answer> {
     let throttled = any::<(u32, u32)>().prop_map(|(hold_ms, in_flight_bytes_max)| {
         Answer::Throttled(Throttled { hold_ms, in_flight_bytes_max })
     });
-    prop_oneof![opened, ack, frames, failure, diverging, conflict, throttled]
+    let aborted =
+        (any::<u64>(), 0..=Offset::MAX.0, 0..=Offset::MAX.0).prop_map(|(producer, first, marker)| {
+            let (first_offset, marker_offset) = (Offset(first), Offset(marker));
+            Answer::Aborted(AbortedTransaction {
+                producer: ProducerId(producer),
+                first_offset,
+                marker_offset,
+            })
+        });
+    prop_oneof![opened, ack, frames, failure, diverging, conflict, throttled, aborted]
 }
 
 fn any_optional_offset() -> impl Strategy<Value = Option<Offset>> {
@@ -126,7 +136,7 @@ proptest! {
         prop_assert_eq!(ProduceHeader::decode_numbered(fixed), Ok(numbered));
 
         bytes.clear();
-        let consume = ConsumeHeader { partition, start, credit };
+        let consume = ConsumeHeader { partition, start, credit, isolation: None };
         consume.encode(&mut bytes);
         let fixed = bytes.as_slice().try_into().expect("encodes to its LEN");
         prop_assert_eq!(ConsumeHeader::decode(fixed), Ok(consume));
@@ -137,6 +147,16 @@ proptest! {
         after.encode(&mut bytes);
         let fixed = bytes.as_slice().try_into().expect("encodes to its AFTER_LEN");
         prop_assert_eq!(ConsumeHeader::decode_after(fixed), Ok(after));
+
+        for isolation in [IsolationLevel::ReadUncommitted, IsolationLevel::ReadCommitted].map(Some) {
+            for header in [ConsumeHeader { isolation, ..consume }, ConsumeHeader { isolation, ..after }] {
+                let mut bytes = Vec::new();
+                header.encode(&mut bytes);
+                prop_assert_eq!(StreamKind::with_version(header.prefix()), Ok((StreamKind::Consume, 3)));
+                let fixed = bytes.as_slice().try_into().expect("its ISOLATED_LEN");
+                prop_assert_eq!(ConsumeHeader::decode_isolated(fixed), Ok(header));
+            }
+        }
     }
 
     #[test]
@@ -175,6 +195,7 @@ proptest! {
         let _ = bytes.first_chunk().map(ProduceHeader::decode_numbered);
         let _ = bytes.first_chunk().map(ConsumeHeader::decode);
         let _ = bytes.first_chunk().map(ConsumeHeader::decode_after);
+        let _ = bytes.first_chunk().map(ConsumeHeader::decode_isolated);
         let _ = bytes.first_chunk().map(|prefix| StreamKind::from_prefix(*prefix));
     }
 
@@ -198,7 +219,7 @@ fn a_stream_opens_with_its_kind_and_version() {
     assert_eq!(StreamKind::from_prefix([1, VERSION + 1]), Err(StreamError::Version(VERSION + 1)));
     assert_eq!(StreamKind::with_version([2, 2]), Ok((StreamKind::Produce, PRODUCE_VERSION_NUMBERED)));
     assert_eq!(StreamKind::from_prefix([2, 4]), Err(StreamError::Version(4)));
-    assert_eq!(StreamKind::from_prefix([3, 3]), Err(StreamError::Version(3)));
+    assert_eq!(StreamKind::from_prefix([3, 4]), Err(StreamError::Version(4)));
 }
 
 #[test]

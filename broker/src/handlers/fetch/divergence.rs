@@ -6,7 +6,6 @@ use quire_storage::epochs::Divergence;
 
 use crate::error::RequestError;
 use crate::handlers::offsets;
-use crate::handlers::reading::readable_end;
 use crate::shard::{PartitionHandle, not_leader_error};
 
 /// Returns where the log diverges from the consumer's position. `last_epoch` is the last read record's leader
@@ -17,7 +16,7 @@ pub(super) fn find(
     last_epoch: Option<LeaderEpoch>,
 ) -> Result<Option<Diverging>, RequestError> {
     let (role, reader) = (partition.role(), partition.reader());
-    let high_watermark = readable_end(partition);
+    let high_watermark = reader.high_watermark();
     let divergence = match last_epoch {
         Some(last) => {
             // Another broker leads now, or this one was restored from a backup. The consumer asks the others.

@@ -1,8 +1,9 @@
-//! Tails one partition from a position: reads committed frames, then waits for more.
+//! Tails one partition from a position: reads frames up to the readable end, then waits for more.
 
 mod divergence;
 
 use quire_protocol::stream::{Diverging, Start};
+use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, TopicPartition};
 use quire_storage::LogReader;
 use tokio::sync::watch;
@@ -35,10 +36,11 @@ pub(crate) async fn open(
     caller: &Caller,
     id: TopicPartition,
     start: Start,
+    isolation: IsolationLevel,
 ) -> Result<Result<Reader<'_>, Diverging>> {
     let context = &caller.context;
     let permission = StreamPermission::acquire(caller, Operation::Read, id)?;
-    // In-sync followers serve reads too, up to their high watermark.
+    // In-sync followers serve reads too, up to their own readable end.
     let partition = ReadablePartition::new(caller, context.partitions.find_replica(id)?);
     partition.check_readable()?;
     if let Start::After { offset, last_epoch } = start
@@ -46,14 +48,14 @@ pub(crate) async fn open(
     {
         return Ok(Err(diverging));
     }
-    let next = resolve_start(caller, &partition.handle, start).await?;
+    let next = resolve_start(caller, &partition.handle, start, isolation).await?;
     Ok(Ok(Reader {
         context,
         permission,
         changes: partition.changes(),
         stopping: context.stopping.clone(),
         is_alive: context.is_alive.clone(),
-        reading: FrameReader::new(partition),
+        reading: FrameReader::new(partition, isolation),
         next,
     }))
 }
@@ -66,7 +68,7 @@ impl<'a> Reader<'a> {
 
     /// Returns the log start offset and the offset up to which consumers may read.
     pub(crate) fn readable_range(&self) -> (Offset, Offset) {
-        self.reading.partition.readable_range()
+        self.reading.partition.readable_range(self.reading.isolation)
     }
 
     pub(crate) fn leader_epoch(&self) -> LeaderEpoch {
@@ -115,13 +117,18 @@ impl<'a> Reader<'a> {
     }
 }
 
-async fn resolve_start(caller: &Caller, partition: &PartitionHandle, start: Start) -> Result<Offset> {
+async fn resolve_start(
+    caller: &Caller,
+    partition: &PartitionHandle,
+    start: Start,
+    isolation: IsolationLevel,
+) -> Result<Offset> {
     let reader = partition.reader();
     match start {
         Start::Beginning => Ok(reader.log_start()),
         Start::End => {
             offsets::check_end_known(partition)?;
-            Ok(readable_end(partition))
+            Ok(readable_end(partition, isolation))
         }
         // The consumer may have read further at the leader. This follower's high watermark soon catches up.
         Start::Offset(offset) | Start::After { offset, .. }
@@ -130,14 +137,14 @@ async fn resolve_start(caller: &Caller, partition: &PartitionHandle, start: Star
             Ok(offset)
         }
         Start::Offset(offset) | Start::After { offset, .. } => {
-            if offset > readable_end(partition) {
+            if offset > reader.high_watermark() {
                 offsets::check_end_known(partition)?;
             }
             offsets::check_in_range(partition, offset)
         }
         Start::Timestamp(timestamp) => {
             offsets::check_end_known(partition)?;
-            let found = offsets::find_by_timestamp(caller, partition, timestamp).await?;
+            let found = offsets::find_by_timestamp(caller, partition, timestamp, isolation).await?;
             Ok(found.offset)
         }
     }

@@ -3,13 +3,19 @@
 //! Frames are zero-copy slices of the log's memory maps. Those not in the page cache are read on the blocking
 //! pool, and count against a memory budget until sent. Such a read also starts read-ahead (`ahead.rs`).
 
+mod aborted;
 mod ahead;
 
+use std::ops::Range;
+
 use metrics::Counter;
+use quire_protocol::aborted::AbortedTransactions;
+use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{ErrorCode, Offset, frame, limits};
-use quire_storage::{ReadError, Residency, Slice};
+use quire_storage::{LogReader, ReadError, Residency, Slice};
 use tokio::sync::{SemaphorePermit, watch};
 
+pub(crate) use self::aborted::remove_aborted_records;
 pub(crate) use self::ahead::ReadAheadState;
 use super::authorized::{AuthorizedPartition, ReadablePartition};
 use crate::budget::Reservation;
@@ -18,6 +24,8 @@ use crate::shard::{PartitionHandle, PartitionState, Watermarks, not_leader_error
 
 pub(crate) struct Read<'a> {
     pub(crate) slice: Slice,
+    /// The aborted transactions that have a frame in the slice. Empty if the consumer reads uncommitted records.
+    pub(crate) aborted: AbortedTransactions,
     /// The memory reserved for a disk read, held until the frames are sent.
     pub(crate) memory: Option<ColdRead<'a>>,
 }
@@ -31,18 +39,19 @@ pub(crate) struct ColdRead<'a> {
 /// Reads frames of one partition for one consumer.
 pub(crate) struct FrameReader<'a> {
     pub(super) partition: ReadablePartition<'a>,
+    pub(super) isolation: IsolationLevel,
     /// The read-ahead state, which the Kafka listener keeps between Fetch requests.
     pub(crate) ahead: ReadAheadState,
     topic_bytes: Counter,
 }
 
 impl<'a> FrameReader<'a> {
-    pub(crate) fn new(partition: ReadablePartition<'a>) -> FrameReader<'a> {
+    pub(crate) fn new(partition: ReadablePartition<'a>, isolation: IsolationLevel) -> FrameReader<'a> {
         let topic_bytes = partition.caller.context.metrics.topic_consume_bytes.for_key(&partition.id().topic);
-        FrameReader { topic_bytes, partition, ahead: ReadAheadState::default() }
+        FrameReader { topic_bytes, partition, isolation, ahead: ReadAheadState::default() }
     }
 
-    /// Reads committed frames from `next`: up to `bytes_max`, or a single longer frame.
+    /// Reads frames from `next` to the readable end: up to `bytes_max`, or a single longer frame.
     pub(crate) async fn read(&mut self, next: Offset, bytes_max: usize) -> Result<Read<'a>> {
         self.ahead.prefetch_if_due(
             &self.partition.caller.context.memory.read_aheads,
@@ -50,9 +59,10 @@ impl<'a> FrameReader<'a> {
             next,
         );
         let bytes_max = bytes_max.min(limits::READ_BYTES_MAX);
-        let end = self.partition.readable_end();
-        let read = match self.partition.handle.reader().read(next, bytes_max, end, Residency::Resident) {
-            Ok(slice) => Ok(Read { slice, memory: None }),
+        let end = self.partition.readable_end(self.isolation);
+        let reader = self.partition.handle.reader();
+        let read = match read_log(reader, self.isolation, next..end, bytes_max, Residency::Resident) {
+            Ok((slice, aborted)) => Ok(Read { slice, aborted, memory: None }),
             // Boxed, to keep the future of an idle consumer small.
             Err(ReadError::NotResident) => Box::pin(self.read_cold(next, bytes_max, end)).await,
             Err(error) => Err(Box::pin(self.map_read_error(next, error)).await),
@@ -72,11 +82,12 @@ impl<'a> FrameReader<'a> {
         let memory =
             ColdRead { _permit: permit, _memory: self.partition.caller.cold_read.reserve(needed).await };
         self.partition.caller.context.metrics.consume_cold_reads.increment(1);
-        let read = move || reader.read(next, bytes_max, end, Residency::Any);
+        let isolation = self.isolation;
+        let read = move || read_log(&reader, isolation, next..end, bytes_max, Residency::Any);
         match tokio::task::spawn_blocking(read).await {
-            Ok(Ok(slice)) => {
+            Ok(Ok((slice, aborted))) => {
                 self.ahead.start(slice.next_offset);
-                Ok(Read { slice, memory: Some(memory) })
+                Ok(Read { slice, aborted, memory: Some(memory) })
             }
             Ok(Err(error)) => Err(self.map_read_error(next, error).await),
             Err(_) => Err(RequestError::new(ErrorCode::Internal, "reading was interrupted")),
@@ -87,7 +98,7 @@ impl<'a> FrameReader<'a> {
         match error {
             // The log's error names the log end, which is beyond the readable end.
             ReadError::OutOfRange { .. } => {
-                let (log_start, end) = self.partition.readable_range();
+                let (log_start, end) = self.partition.readable_range(IsolationLevel::ReadUncommitted);
                 RequestError::out_of_range(next, log_start, end)
             }
             // The shard logs this error, once.
@@ -101,15 +112,15 @@ impl<'a> FrameReader<'a> {
 }
 
 impl<P> AuthorizedPartition<'_, P> {
-    pub(crate) fn readable_end(&self) -> Offset {
-        readable_end(&self.handle)
+    pub(crate) fn readable_end(&self, isolation: IsolationLevel) -> Offset {
+        readable_end(&self.handle, isolation)
     }
 
     /// Returns the log start offset and the offset up to which consumers may read.
-    pub(crate) fn readable_range(&self) -> (Offset, Offset) {
+    pub(crate) fn readable_range(&self, isolation: IsolationLevel) -> (Offset, Offset) {
         // Read in this order: both only grow, so the range is never inverted.
         let log_start = self.log_start();
-        (log_start, self.readable_end().max(log_start))
+        (log_start, self.readable_end(isolation).max(log_start))
     }
 
     pub(crate) fn log_end(&self) -> Offset {
@@ -139,8 +150,27 @@ impl<P> AuthorizedPartition<'_, P> {
     }
 }
 
-/// Returns the first offset that consumers may not read. Reads, offset lookups and the last stable offset all end here. Without
-/// transactions it is the high watermark.
-pub(super) fn readable_end(partition: &PartitionHandle) -> Offset {
-    partition.reader().high_watermark()
+/// Returns the first offset that consumers may not read. Reads and offset lookups end here. Every replica follows its own log.
+pub(super) fn readable_end(partition: &PartitionHandle, isolation: IsolationLevel) -> Offset {
+    match isolation {
+        IsolationLevel::ReadUncommitted => partition.reader().high_watermark(),
+        IsolationLevel::ReadCommitted => partition.reader().last_stable_offset(),
+    }
+}
+
+/// Reads frames within `offsets`, which end at most at the readable end, with the transactions that the consumer must skip.
+pub(super) fn read_log(
+    reader: &LogReader,
+    isolation: IsolationLevel,
+    offsets: Range<Offset>,
+    bytes_max: usize,
+    residency: Residency,
+) -> Result<(Slice, AbortedTransactions), ReadError> {
+    let (from, below) = (offsets.start, offsets.end);
+    let (slice, overlapping) = match isolation {
+        IsolationLevel::ReadUncommitted => (reader.read(from, bytes_max, below, residency)?, Vec::new()),
+        IsolationLevel::ReadCommitted => reader.read_committed(from, bytes_max, below, residency)?,
+    };
+    let aborted = aborted::present_in(&slice, overlapping);
+    Ok((slice, aborted))
 }

@@ -5,6 +5,7 @@ use kafka_protocol::messages::list_offsets_response::{
     ListOffsetsPartitionResponse, ListOffsetsTopicResponse,
 };
 use kafka_protocol::messages::{ListOffsetsRequest, ListOffsetsResponse};
+use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{Offset, Timestamp};
 
 use super::client::Client;
@@ -27,6 +28,7 @@ const LATEST_TIERED: i64 = -5;
 
 /// Returns one result per partition. The replica id is ignored: replicas use QUIC, and Kafka accepts any.
 pub(super) async fn list(client: &Client, request: ListOffsetsRequest, version: i16) -> ListOffsetsResponse {
+    let isolation = partitions::isolation_level(request.isolation_level);
     let mut topics = Vec::with_capacity(request.topics.len());
     for ListOffsetsTopic { name, partitions, .. } in request.topics {
         let found = partitions::authorize_describe(client, &name);
@@ -34,7 +36,7 @@ pub(super) async fn list(client: &Client, request: ListOffsetsRequest, version: 
         for partition in partitions {
             results.push(match found {
                 Ok(topic) => {
-                    let mut response = partition_response(client, topic, &partition).await;
+                    let mut response = partition_response(client, topic, &partition, isolation).await;
                     if version < OFFSET_NOT_AVAILABLE_VERSION
                         && response.error_code == errors::OFFSET_NOT_AVAILABLE
                     {
@@ -60,6 +62,7 @@ async fn partition_response(
     client: &Client,
     topic: AuthorizedTopic<'_, ToDescribe>,
     request: &ListOffsetsPartition,
+    isolation: IsolationLevel,
 ) -> ListOffsetsPartitionResponse {
     let partition =
         match partitions::led_partition(client, topic, request.partition_index, request.current_leader_epoch)
@@ -67,7 +70,7 @@ async fn partition_response(
             Ok(partition) => partition,
             Err(error_code) => return empty_response(request, error_code),
         };
-    match find_offset(&partition, request.timestamp).await {
+    match find_offset(&partition, request.timestamp, isolation).await {
         Ok(None) => empty_response(request, errors::NONE),
         Ok(Some(FoundOffset { offset, timestamp })) => empty_response(request, errors::NONE)
             .with_offset(offset.0 as i64)
@@ -81,6 +84,7 @@ async fn partition_response(
 async fn find_offset(
     partition: &AuthorizedPartition<'_, ToDescribe>,
     time: i64,
+    isolation: IsolationLevel,
 ) -> Result<Option<FoundOffset>, i16> {
     let at = |offset: Offset| Ok(Some(FoundOffset { offset, timestamp: Timestamp::NONE }));
     let error_code = |error: RequestError| errors::error_code(error.code, RequestKind::Offsets);
@@ -89,11 +93,11 @@ async fn find_offset(
     }
     partition.check_end_known().map_err(error_code)?;
     match time {
-        LATEST_TIMESTAMP => at(partition.readable_end()),
+        LATEST_TIMESTAMP => at(partition.readable_end(isolation)),
         // There is no tiered storage.
         LATEST_TIERED => Ok(None),
-        MAX_TIMESTAMP => partition.max_timestamp_offset().await.map_err(error_code),
+        MAX_TIMESTAMP => partition.max_timestamp_offset(isolation).await.map_err(error_code),
         ..0 => Err(errors::UNSUPPORTED_VERSION),
-        time => partition.offset_for_time(time).await.map_err(error_code),
+        time => partition.offset_for_time(time, isolation).await.map_err(error_code),
     }
 }

@@ -3,6 +3,7 @@
 use kafka_protocol::messages::TopicName;
 use quire_engine::controller::Image;
 use quire_engine::controller::image::Partition;
+use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{LeaderEpoch, PartitionIndex, TopicId, TopicPartition};
 use uuid::Uuid;
 
@@ -87,4 +88,9 @@ pub(super) fn check_epoch<P>(partition: &AuthorizedPartition<'_, P>, known: i32)
         std::cmp::Ordering::Equal => Ok(()),
         std::cmp::Ordering::Greater => Err(errors::UNKNOWN_LEADER_EPOCH),
     }
+}
+
+/// Decodes the isolation level of a request. An unknown level shows no uncommitted records.
+pub(super) fn isolation_level(level: i8) -> IsolationLevel {
+    if level == 0 { IsolationLevel::ReadUncommitted } else { IsolationLevel::ReadCommitted }
 }

@@ -16,8 +16,8 @@ use quinn::{
 };
 use quire_protocol::condition::ConditionalAttempt;
 use quire_protocol::stream::{
-    CONSUME_VERSION_AFTER, ConditionHeader, ConsumeHeader, PREFIX_LEN, PRODUCE_VERSION_CONDITIONAL,
-    PRODUCE_VERSION_NUMBERED, ProduceHeader, StreamKind,
+    CONSUME_VERSION_AFTER, CONSUME_VERSION_ISOLATED, ConditionHeader, ConsumeHeader, PREFIX_LEN,
+    PRODUCE_VERSION_CONDITIONAL, PRODUCE_VERSION_NUMBERED, ProduceHeader, StreamKind,
 };
 use quire_protocol::{ErrorCode, limits};
 use tokio::time::{Instant, timeout};
@@ -330,7 +330,9 @@ async fn read_condition(recv: &mut RecvStream) -> Result<Option<ConditionalAttem
 
 /// Reads the header of a consume stream; `None` if the stream or its connection is gone.
 async fn read_consume_header(recv: &mut RecvStream, version: u8) -> Result<Option<ConsumeHeader>> {
-    let decoded = if version == CONSUME_VERSION_AFTER {
+    let decoded = if version == CONSUME_VERSION_ISOLATED {
+        message::read_header(recv).await?.map(|header| ConsumeHeader::decode_isolated(&header))
+    } else if version == CONSUME_VERSION_AFTER {
         message::read_header(recv).await?.map(|header| ConsumeHeader::decode_after(&header))
     } else {
         message::read_header(recv).await?.map(|header| ConsumeHeader::decode(&header))

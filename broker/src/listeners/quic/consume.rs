@@ -7,8 +7,10 @@ use std::pin::pin;
 
 use bytes::Bytes;
 use quinn::{RecvStream, SendStream};
+use quire_protocol::frame::FrameSeed;
 use quire_protocol::quota::QuotaKind;
 use quire_protocol::stream::{Answer, ConsumeHeader, Frames, Opened};
+use quire_protocol::transaction::{AbortedTransaction, IsolationLevel};
 use quire_protocol::{ErrorCode, Offset, limits};
 use tokio::time::timeout;
 
@@ -18,7 +20,7 @@ use crate::budget::Account;
 use crate::error::RequestError;
 use crate::handlers::caller::Caller;
 use crate::handlers::fetch::{self, Reader};
-use crate::handlers::reading::Read;
+use crate::handlers::reading::{Read, remove_aborted_records};
 use crate::handlers::throttle::Throttle;
 use crate::net::endpoint::close_code;
 
@@ -34,16 +36,26 @@ pub(super) async fn serve(
     recv: &mut RecvStream,
 ) -> Result<(), RequestError> {
     let caller = &session.caller;
-    let served = match fetch::open(caller, header.partition, header.start).await? {
+    let isolation = header.isolation.unwrap_or(IsolationLevel::ReadCommitted);
+    let served = match fetch::open(caller, header.partition, header.start, isolation).await? {
         Ok(reader) => {
             let mut credit = Credit::default();
             credit.grant(header.credit)?;
             let throttle = session.throttle(QuotaKind::ConsumeBytes);
-            ConsumeStream { sent_range: reader.readable_range(), reader, credit, throttle, send, caller }
-                .run(recv)
-                .await
+            let old_client_seed = header.isolation.is_none().then(|| FrameSeed::new(header.partition));
+            ConsumeStream {
+                sent_range: reader.readable_range(),
+                reader,
+                credit,
+                throttle,
+                old_client_seed,
+                send,
+                caller,
+            }
+            .run(recv)
+            .await
         }
-        Err(diverging) => write_response(send, Answer::Diverging(diverging), Vec::new(), None).await,
+        Err(diverging) => write_response(send, [Answer::Diverging(diverging)], Vec::new(), None).await,
     };
     match served {
         Ok(()) | Err(StreamEnd::Gone) => Ok(()),
@@ -99,7 +111,9 @@ struct ConsumeStream<'a> {
     reader: Reader<'a>,
     credit: Credit,
     throttle: Throttle,
-    /// Log start and high watermark, as last sent.
+    /// The partition's seed, if the client cannot skip aborted batches. It then gets them without records.
+    old_client_seed: Option<FrameSeed>,
+    /// Log start and readable end, as last sent.
     sent_range: (Offset, Offset),
     send: &'a mut SendStream,
     caller: &'a Caller,
@@ -114,16 +128,19 @@ impl<'a> ConsumeStream<'a> {
                 // Boxed, to keep the future of a stream without a quota small.
                 Some(_) => Box::pin(self.read_within_quota(recv)).await?,
             };
-            if let Some(Read { slice, memory }) = read {
+            if let Some(Read { mut slice, mut aborted, memory }) = read {
+                if let Some(seed) = self.old_client_seed {
+                    remove_aborted_records(&mut slice, &std::mem::take(&mut aborted), seed);
+                }
                 self.credit.spend(slice.bytes);
-                self.send_frames(slice.frames, slice.bytes, memory.is_some()).await?;
+                self.send_frames(aborted.sorted(), slice.frames, slice.bytes, memory.is_some()).await?;
                 // A consumer that always finds frames never waits, and must still yield to other tasks.
                 tokio::task::coop::consume_budget().await;
                 continue;
             }
-            let range @ (_, high_watermark) = self.reader.readable_range();
-            if self.reader.position() >= high_watermark && self.sent_range != range {
-                self.send_frames(Vec::new(), 0, false).await?;
+            let range @ (_, end) = self.reader.readable_range();
+            if self.reader.position() >= end && self.sent_range != range {
+                self.send_frames(Vec::new(), Vec::new(), 0, false).await?;
             }
             tokio::select! {
                 changed = self.reader.wait_for_change() => changed?,
@@ -169,12 +186,13 @@ impl<'a> ConsumeStream<'a> {
             log_start,
             high_watermark,
         };
-        write_response(self.send, Answer::Opened(opened), Vec::new(), None).await
+        write_response(self.send, [Answer::Opened(opened)], Vec::new(), None).await
     }
 
-    /// Sends frames totalling `length` bytes, possibly none, with the current readable range.
+    /// Sends frames totalling `length` bytes, possibly none, with their aborted transactions and the current readable range.
     async fn send_frames(
         &mut self,
+        aborted: Vec<AbortedTransaction>,
         frames: Vec<Bytes>,
         length: usize,
         is_cold: bool,
@@ -182,20 +200,21 @@ impl<'a> ConsumeStream<'a> {
         self.sent_range = self.reader.readable_range();
         let (log_start, high_watermark) = self.sent_range;
         let answer = Answer::Frames(Frames { length: length as u32, high_watermark, log_start });
-        write_response(self.send, answer, frames, is_cold.then_some(&self.caller.cold_read)).await
+        let answers = aborted.into_iter().map(Answer::Aborted).chain([answer]);
+        write_response(self.send, answers, frames, is_cold.then_some(&self.caller.cold_read)).await
     }
 }
 
-/// Writes a response and its frames. Resets the stream if the client granted credit but does not read in
+/// Writes messages and then frames. Resets the stream if the client granted credit but does not read in
 /// time. `memory` is the account that holds the frames' memory.
 async fn write_response(
     send: &mut SendStream,
-    answer: Answer,
+    answers: impl IntoIterator<Item = Answer>,
     frames: Vec<Bytes>,
     memory: Option<&Account>,
 ) -> Result<(), StreamEnd> {
     let mut head = Vec::with_capacity(64);
-    answer.encode(&mut head);
+    answers.into_iter().for_each(|answer| answer.encode(&mut head));
     let mut chunks = vec![head.into()];
     chunks.extend(frames.into_iter().flat_map(quire_quic::pieces));
     match timeout(limits::CONSUME_STALL_MAX, write_or_evict(send, &mut chunks, memory.as_slice())).await {

@@ -158,7 +158,7 @@ impl RawClient {
         credit: u64,
     ) -> Result<(Stream, Answer)> {
         let mut bytes = StreamKind::Consume.prefix().to_vec();
-        ConsumeHeader { partition, start, credit }.encode(&mut bytes);
+        ConsumeHeader { partition, start, credit, isolation: None }.encode(&mut bytes);
         self.open(&bytes).await
     }
 

@@ -109,14 +109,17 @@ impl FetchEncoder {
         };
         self.bytes.put_i16(error);
         self.errors.add(error);
-        self.bytes.put_i64(part.readable_end);
-        // The last stable offset, which equals the high watermark field.
-        self.bytes.put_i64(part.readable_end);
+        self.bytes.put_i64(part.high_watermark);
+        self.bytes.put_i64(part.last_stable_offset);
         if self.version >= 5 {
             self.bytes.put_i64(part.log_start);
         }
-        // No transactions were aborted.
-        self.put_length(0);
+        self.put_length(part.aborted.len());
+        for aborted in part.aborted.sorted() {
+            self.bytes.put_u64(aborted.producer.0);
+            self.bytes.put_u64(aborted.first_offset.0);
+            self.put_empty_tags();
+        }
         if self.version >= PREFERRED_REPLICA_VERSION {
             self.bytes.put_i32(part.preferred.map_or(-1, |broker| broker.0 as i32));
         }

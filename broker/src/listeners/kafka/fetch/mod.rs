@@ -71,6 +71,7 @@ pub(super) async fn respond<'a>(
         client,
         state: &mut state,
         rack: &request.rack_id,
+        isolation: partitions::isolation_level(request.isolation_level),
         bytes: 0,
         // A response holds at most a second's quota, so that throttle times stay short.
         bytes_max: u64::try_from(request.max_bytes).unwrap_or(0).min(throttle.limit().unwrap_or(u64::MAX))

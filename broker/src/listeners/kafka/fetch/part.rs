@@ -1,9 +1,14 @@
 //! One partition of a fetch: checks that this broker can serve it, and reads its batches.
 
+use std::collections::BTreeSet;
+use std::ops::Range;
+
 use bytes::Bytes;
 use kafka_protocol::messages::fetch_request::FetchPartition;
+use quire_protocol::aborted::AbortedTransactions;
 use quire_protocol::batch::BatchHeader;
 use quire_protocol::frame::{self, FrameHeader};
+use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{BrokerId, Offset, TopicPartition, limits};
 
 use super::offsets_view::OffsetsView;
@@ -22,6 +27,7 @@ pub(super) struct FetchContext<'a, 'b> {
     pub(super) state: &'b mut FetchState,
     /// The client's rack; empty if it names none.
     pub(super) rack: &'b str,
+    pub(super) isolation: IsolationLevel,
     /// The bytes of batches read so far, and the client's limit for them.
     pub(super) bytes: usize,
     pub(super) bytes_max: usize,
@@ -46,10 +52,15 @@ pub(super) struct PartitionRead<'a> {
     pub(super) new_leader: Option<NewLeader>,
     /// The preferred read replica, in the client's rack.
     pub(super) preferred: Option<BrokerId>,
-    pub(super) readable_end: i64,
+    /// One of the next two offsets, depending on the isolation level.
+    readable_end: i64,
+    pub(super) high_watermark: i64,
+    pub(super) last_stable_offset: i64,
     pub(super) log_start: i64,
     pub(super) batches: Vec<Bytes>,
     pub(super) len: usize,
+    /// The aborted transactions among the batches, which the client skips.
+    pub(super) aborted: AbortedTransactions,
 }
 
 impl<'a> PartitionRead<'a> {
@@ -64,9 +75,12 @@ impl<'a> PartitionRead<'a> {
             new_leader: None,
             preferred: None,
             readable_end: -1,
+            high_watermark: -1,
+            last_stable_offset: -1,
             log_start: -1,
             batches: Vec::new(),
             len: 0,
+            aborted: AbortedTransactions::default(),
         }
     }
 
@@ -89,7 +103,7 @@ impl<'a> PartitionRead<'a> {
         let Some((topic, id)) = self.topic.zip(self.topic_partition()) else { return };
         let outcome = match self.check_readable(fetch, topic, id) {
             Ok(partition) if self.preferred.is_none() && self.next < self.readable_end && !fetch.is_full => {
-                let mut reading = FrameReader::new(partition);
+                let mut reading = FrameReader::new(partition, fetch.isolation);
                 reading.ahead = fetch.state.ahead.remove(&id).unwrap_or_default();
                 let outcome = match topic.is_offsets_topic {
                     // Boxed, to keep the future of every other fetch small.
@@ -122,15 +136,22 @@ impl<'a> PartitionRead<'a> {
         fetch.client.check_leader_known(id).map_err(error_code)?;
         let partition = topic.local_replica(id.partition).map_err(error_code)?;
         fetch.state.watch_partition(&partition);
-        let (is_leading, (log_start, end)) = (partition.is_leader(), partition.readable_range());
-        (self.log_start, self.readable_end) = (log_start.0 as i64, end.0 as i64);
+        let is_leading = partition.is_leader();
+        // The high watermark is read last, so that it is not below the last stable offset.
+        let (log_start, stable) = partition.readable_range(IsolationLevel::ReadCommitted);
+        (self.log_start, self.last_stable_offset) = (log_start.0 as i64, stable.0 as i64);
+        self.high_watermark = partition.readable_end(IsolationLevel::ReadUncommitted).max(stable).0 as i64;
+        self.readable_end = match fetch.isolation {
+            IsolationLevel::ReadUncommitted => self.high_watermark,
+            IsolationLevel::ReadCommitted => self.last_stable_offset,
+        };
         // Only a client with a rack is ever directed to a follower. Any other has missed a leader change.
         if (!is_leading && fetch.rack.is_empty()) || partition.is_closed() {
             return Err(errors::NOT_LEADER_OR_FOLLOWER);
         }
         partition.check_readable().map_err(error_code)?;
         partitions::check_epoch(&partition, self.known_epoch)?;
-        if self.next > self.readable_end && partition.check_end_known().is_err() {
+        if self.next > self.high_watermark && partition.check_end_known().is_err() {
             return Err(errors::OFFSET_NOT_AVAILABLE);
         }
         // An offset acknowledged with `acks=1` is valid, though not readable yet.
@@ -141,7 +162,7 @@ impl<'a> PartitionRead<'a> {
         if topic.is_offsets_topic {
             return if is_leading { Ok(partition) } else { Err(errors::NOT_LEADER_OR_FOLLOWER) };
         }
-        if is_leading && self.batches.is_empty() && self.next <= self.readable_end {
+        if is_leading && self.batches.is_empty() && self.next <= self.high_watermark {
             self.preferred = replica_in_rack(fetch, id);
         }
         Ok(partition)
@@ -167,8 +188,11 @@ impl<'a> PartitionRead<'a> {
                 fetch.is_full = least > response_room;
                 break;
             }
-            self.next = read.slice.next_offset.0 as i64;
-            self.readable_end = self.readable_end.max(self.next);
+            if !add_aborted(&mut self.aborted, &read.aborted, from..read.slice.next_offset) {
+                fetch.is_full = true;
+                break;
+            }
+            self.advance_to(read.slice.next_offset, fetch.isolation);
             read.slice.frames.into_iter().for_each(|frames| self.push_batches(frames));
             if self.len > before {
                 fetch.bytes += self.len - before;
@@ -212,14 +236,24 @@ impl<'a> PartitionRead<'a> {
                 }
                 (self.len, fetch.bytes) = (self.len + batch.len(), fetch.bytes + batch.len());
                 self.batches.push(batch);
-                self.next = end.0 as i64;
-                self.readable_end = self.readable_end.max(self.next);
+                // The offsets topic has no transactional batches, so all that is read is stable.
+                self.advance_to(end, IsolationLevel::ReadCommitted);
                 if fetch.is_full {
                     break;
                 }
             }
         }
         Ok(())
+    }
+
+    /// Moves past batches that were read. The log may have grown since its offsets were noted.
+    fn advance_to(&mut self, next: Offset, isolation: IsolationLevel) {
+        self.next = next.0 as i64;
+        self.readable_end = self.readable_end.max(self.next);
+        self.high_watermark = self.high_watermark.max(self.next);
+        if isolation == IsolationLevel::ReadCommitted {
+            self.last_stable_offset = self.last_stable_offset.max(self.next);
+        }
     }
 
     fn push_batches(&mut self, frames: Bytes) {
@@ -230,6 +264,20 @@ impl<'a> PartitionRead<'a> {
             }
         }
     }
+}
+
+/// Adds the aborted transactions of a read of `offsets` to those of a response. Returns `false` if the response must end before
+/// this read, because compaction has removed the marker of a listed transaction since. A client skips a listed producer's batches
+/// until it sees that marker, so it would drop later commits.
+fn add_aborted(listed: &mut AbortedTransactions, read: &AbortedTransactions, offsets: Range<Offset>) -> bool {
+    let read = read.sorted();
+    let markers: BTreeSet<_> = read.iter().map(|aborted| aborted.marker_offset).collect();
+    let is_gone = |marker: Offset| offsets.contains(&marker) && !markers.contains(&marker);
+    if listed.sorted().iter().any(|aborted| is_gone(aborted.marker_offset)) {
+        return false;
+    }
+    read.into_iter().for_each(|aborted| listed.insert(aborted));
+    true
 }
 
 /// Strips the frame headers, and returns each batch with the offset after it.
@@ -276,10 +324,28 @@ fn error_code(error: RequestError) -> i16 {
 
 #[cfg(test)]
 mod tests {
-    use quire_protocol::Timestamp;
     use quire_protocol::batch::{BatchBuilder, Compression, HEADER_LEN, Record};
+    use quire_protocol::transaction::AbortedTransaction;
+    use quire_protocol::{ProducerId, Timestamp};
 
     use super::*;
+
+    /// redpanda#7819: frames and aborted ranges came from different states of the log.
+    #[test]
+    fn a_response_ends_before_a_listed_marker_that_is_gone() {
+        let of = |first, marker| -> AbortedTransactions {
+            let (first_offset, marker_offset) = (Offset(first), Offset(marker));
+            [AbortedTransaction { producer: ProducerId(7), first_offset, marker_offset }]
+                .into_iter()
+                .collect()
+        };
+        let (mut listed, none) = (AbortedTransactions::default(), AbortedTransactions::default());
+        assert!(add_aborted(&mut listed, &of(0, 9), Offset(0)..Offset(3)));
+        assert!(add_aborted(&mut listed, &none, Offset(3)..Offset(9)));
+        assert!(!add_aborted(&mut listed, &none, Offset(9)..Offset(12)));
+        assert!(add_aborted(&mut listed, &of(2, 9), Offset(9)..Offset(12)));
+        assert_eq!(listed.sorted(), of(0, 9).sorted(), "a transaction is listed once");
+    }
 
     #[test]
     fn a_batch_without_records_is_sent_at_the_end_of_the_log_only() {

@@ -63,8 +63,9 @@ struct SessionPartition {
     fetch_offset: i64,
     leader_epoch: i32,
     bytes_max: i32,
-    /// The log start and the high watermark that the client has; `None` before the first response and after an error.
-    reported: Option<(i64, i64)>,
+    /// The log start, last stable offset and high watermark that the client has; `None` before the first response and after an
+    /// error.
+    reported: Option<(i64, i64, i64)>,
 }
 
 impl SessionSlot {
@@ -140,7 +141,11 @@ impl SessionSlot {
             parts.retain(|part| {
                 let mut partition =
                     known.next().expect("the request lists the session's partitions in order");
-                let offsets = (part.error == errors::NONE).then_some((part.log_start, part.readable_end));
+                let offsets = (part.error == errors::NONE).then_some((
+                    part.log_start,
+                    part.last_stable_offset,
+                    part.high_watermark,
+                ));
                 let is_unchanged = offsets.is_some() && offsets == partition.reported;
                 partition.reported = offsets;
                 (if part.len > 0 { &mut served } else { &mut session.partitions }).push(partition);

@@ -2,10 +2,11 @@
 
 use quire_protocol::rpc::control::position::At;
 use quire_protocol::rpc::control::{
-    ListOffsetsRequest, ListOffsetsResponse, PartitionOffset, TrimTopicRequest, TrimTopicResponse,
-    TrimmedPartition,
+    ListOffsetsRequest, ListOffsetsResponse, PartitionOffset, PartitionTransaction, TrimTopicRequest,
+    TrimTopicResponse, TrimmedPartition,
 };
-use quire_protocol::{Offset, PartitionIndex, Timestamp};
+use quire_protocol::transaction::{IsolationLevel, OpenTransaction};
+use quire_protocol::{Offset, PartitionIndex, Timestamp, limits};
 
 use super::values::decode_topic_id;
 use crate::error::{RequestError, Result};
@@ -16,12 +17,14 @@ use crate::handlers::trim::{self, TrimRequest};
 /// Looks up offsets in several partitions; a partition that fails does not fail the others.
 pub(super) async fn list(caller: &Caller, request: ListOffsetsRequest) -> Result<ListOffsetsResponse> {
     let finder = OffsetFinder::open(caller, decode_topic_id(&request.topic_id)?)?;
+    let isolation =
+        if request.read_committed { IsolationLevel::ReadCommitted } else { IsolationLevel::ReadUncommitted };
     let mut partitions = Vec::with_capacity(request.partitions.len());
     for wanted in request.partitions {
         let index = PartitionIndex(wanted.partition);
         let at = wanted.position.and_then(|position| position.at).map(decode_position);
-        let ListedOffset { found, log_start, high_watermark } = match at {
-            Some(at) => finder.find(index, at).await,
+        let ListedOffset { found, log_start, last_stable_offset, high_watermark } = match at {
+            Some(at) => finder.find(index, at, isolation).await,
             None => RequestError::invalid("a position is missing").into(),
         };
         let age_ms = match at {
@@ -31,12 +34,16 @@ pub(super) async fn list(caller: &Caller, request: ListOffsetsRequest) -> Result
             }
             _ => None,
         };
+        let open = if request.with_ages { finder.open_transactions(index) } else { Vec::new() };
+        let open = open.into_iter().take(limits::LISTED_OPEN_TRANSACTIONS_MAX);
         partitions.push(PartitionOffset {
             partition: index.0,
             offset: found.as_ref().map_or(0, |found| found.offset.0),
             timestamp: found.as_ref().map_or(Timestamp::NONE, |found| found.timestamp).0,
             log_start_offset: log_start.0,
             high_watermark: high_watermark.0,
+            last_stable_offset: (last_stable_offset < high_watermark).then_some(last_stable_offset.0),
+            open_transactions: open.map(encode_transaction).collect(),
             age_ms,
             error: found.err().map(Into::into),
         });
@@ -70,6 +77,15 @@ fn decode_position(at: At) -> OffsetSpec {
         At::Offset(offset) => OffsetSpec::Offset(Offset(offset)),
         At::BeforeEnd(records) => OffsetSpec::BeforeEnd(records),
         At::Timestamp(timestamp) => OffsetSpec::Timestamp(Timestamp(timestamp)),
+    }
+}
+
+fn encode_transaction((open, age_ms): (OpenTransaction, u64)) -> PartitionTransaction {
+    PartitionTransaction {
+        producer_id: open.producer.id.0,
+        producer_epoch: open.producer.epoch.0.into(),
+        first_offset: open.first_offset.0,
+        age_ms,
     }
 }
 
