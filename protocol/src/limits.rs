@@ -551,6 +551,39 @@ pub const PRODUCE_OUTSTANDING_RECORDS: usize = 65_536;
 /// The fewest bytes that a consumer allows the broker to send ahead for one partition.
 pub const CONSUMER_CREDIT_BYTES_MIN: u64 = 4 * 1024;
 
+/// Longest transactional id (bytes), as in Kafka.
+pub const TRANSACTIONAL_ID_BYTES_MAX: usize = i16::MAX as usize;
+/// After this time without a transaction, a transactional id is removed.
+pub const TRANSACTIONAL_ID_RETENTION: Duration = Duration::from_secs(7 * 24 * 60 * 60);
+/// Longest transaction timeout that a producer may request. It is the default of Flink's sink.
+pub const TRANSACTION_TIMEOUT_MAX: Duration = Duration::from_secs(60 * 60);
+/// Most partitions and groups in one transaction.
+pub const TRANSACTION_PARTICIPANTS_MAX: usize = 32 * 1024;
+/// Partitions of `__transaction_state`, each with one transaction coordinator.
+pub const TRANSACTIONS_PARTITIONS: u32 = 16;
+/// Memory for the transactional ids of one coordinator (bytes).
+pub const TRANSACTIONS_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// A transaction coordinator's memory holds this many users' quotas. One of them is reserved for small users.
+pub const TRANSACTION_USER_QUOTAS: usize = 4;
+/// Largest list of transactional ids that one broker returns (bytes).
+pub const TRANSACTION_LIST_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// How long a request waits for a transaction's markers. Then a decided end succeeds, and other requests must be repeated.
+pub const TRANSACTION_WAIT_MAX: Duration = Duration::from_secs(1);
+/// Most requests that wait for the markers of one transaction.
+pub const TRANSACTION_PARKED_MAX: usize = 64;
+/// A transaction's completion is stored after this time, unless the next transaction has replaced it.
+pub const TRANSACTION_COMPLETION_DELAY: Duration = Duration::from_millis(250);
+/// How long a broker waits for the commit of a marker before it reports a failure.
+pub const MARKER_COMMIT_TIME_MAX: Duration = Duration::from_secs(3);
+/// A coordinator sends a marker again if it has no result after this time.
+pub const MARKER_RESULT_TIME_MAX: Duration = Duration::from_secs(5);
+/// First pause before a failed marker is sent again; it doubles with each failure.
+pub const MARKER_RETRY_PAUSE_MIN: Duration = Duration::from_millis(10);
+/// Longest pause before a failed marker is sent again.
+pub const MARKER_RETRY_PAUSE_MAX: Duration = Duration::from_millis(500);
+/// Most markers in one request between brokers.
+pub const MARKERS_PER_REQUEST_MAX: usize = 1024;
+
 /// Most requests queued for one group coordinator, and most that wait for its log. It then accepts no more.
 pub const GROUP_REQUESTS_MAX: usize = 1024;
 /// Timeout for a coordinator's response, after which the outcome is unknown. Longer than a dead follower
@@ -615,7 +648,11 @@ const _: () = {
     assert!(HELLO_BYTES_MAX <= PEER_MESSAGE_BYTES_MAX && PEER_MESSAGE_BYTES_MAX <= PEER_CONNECTION_BYTES);
     assert!(PEER_RETRY_PAUSE_MIN.as_millis() <= PEER_RETRY_PAUSE_MAX.as_millis());
     assert!(PEER_CONNECT_TIME_MAX.as_millis() < PEER_CONTROL_IDLE_TIME_MAX.as_millis());
-    assert!(2 * PEER_DATA_CONNECTIONS + 2 <= CONNECTIONS_PER_PEER_MAX);
+    // Two processes of a broker, each with its connections for replication, control and transactions.
+    assert!(2 * (PEER_DATA_CONNECTIONS + 2) <= CONNECTIONS_PER_PEER_MAX);
+    assert!(MARKER_COMMIT_TIME_MAX.as_millis() < MARKER_RESULT_TIME_MAX.as_millis());
+    assert!(MARKERS_PER_REQUEST_MAX * (GROUP_ID_BYTES_MAX + 64) <= PEER_MESSAGE_BYTES_MAX);
+    assert!(TRANSACTION_PARTICIPANTS_MAX * (GROUP_ID_BYTES_MAX + 64) + 2 * GROUP_APPEND_BYTES <= BATCH_BYTES_MAX);
     assert!(CONNECTIONS_PER_PEER_MAX <= PEER_CONNECTIONS_MAX);
     assert!(CLIENT_IDLE_TIME_MAX.as_millis() <= IDLE_TIME_MAX.as_millis());
     assert!(MAPS_MAX < 65_530);

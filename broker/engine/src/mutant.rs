@@ -77,6 +77,16 @@ pub enum Mutant {
     DecideOnPending,
     /// A controller decides only once the first entry of its own term is applied.
     DecideAfterOwnTerm,
+    /// A transaction's markers are sent only after its outcome is committed.
+    MarkerAfterDecision,
+    /// An end is a repetition only if it has the identity of the transaction that ended last.
+    RepeatedEndByIdentity,
+    /// The end of a transaction raises the producer's epoch in protocol 2.
+    EpochRaisedAtEnd,
+    /// A verification succeeds only if the open transaction has the participants.
+    ParticipantsVerified,
+    /// A transaction coordinator sends the markers of decided transactions again after a load.
+    MarkersAfterLoad,
     /// A member commits in its current epoch only.
     MemberEpochOnCommit,
     /// A partition gets a new owner once the old one has given it up.
@@ -113,6 +123,15 @@ impl Mutant {
         Mutant::GroupsFromTheLog,
         Mutant::CommitForwards,
         Mutant::ReadableAssignment,
+    ];
+
+    /// The rules of the transaction coordinator.
+    pub const TRANSACTION_COORDINATOR_MUTANTS: &'static [Mutant] = &[
+        Mutant::MarkerAfterDecision,
+        Mutant::RepeatedEndByIdentity,
+        Mutant::EpochRaisedAtEnd,
+        Mutant::ParticipantsVerified,
+        Mutant::MarkersAfterLoad,
     ];
 
     /// The rules of groups with classic members.

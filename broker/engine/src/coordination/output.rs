@@ -67,6 +67,22 @@ impl<M: StateMachine> Output<M> {
         self.waiting.push_back(PendingResponse { id, after, has_changed, result });
     }
 
+    /// Sends a response without a commit or a confirmation. It must be harmless if this broker no longer leads.
+    pub fn respond_at_once(&mut self, id: RequestId, result: Reply<M>) {
+        self.actions.push(Action::Respond { id, result });
+    }
+
+    /// Identifies the append that has the records queued last.
+    pub fn last_serial(&self) -> AppendSerial {
+        self.last_serial
+    }
+
+    /// Whether an append since the last load is committed, and all earlier ones.
+    pub fn is_committed(&self, serial: AppendSerial) -> bool {
+        let oldest = self.in_flight.keys().next().or(self.queued.front().map(|queued| &queued.serial));
+        oldest.is_none_or(|oldest| serial < *oldest)
+    }
+
     /// Reports an event to the operator, without waiting for a commit.
     pub fn notify(&mut self, notice: M::Notice) {
         self.actions.push(Action::Notice(notice));

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quire_protocol::batch::ProducerIdentity;
+use quire_protocol::batch::{Marker, ProducerIdentity};
 use quire_protocol::transaction::{TransactionNumber, TransactionOutcome};
 use quire_protocol::{ProducerId, Timestamp, TopicPartition};
 
@@ -92,6 +92,24 @@ pub enum Request {
     },
     /// Lists transactional ids, without their participants. The response is [`Response::Transactions`].
     List(TransactionFilter),
+    /// Reports on markers that the coordinator has asked for. The response is [`Response::Done`].
+    MarkerResult {
+        /// The markers, for any of the participants.
+        markers: Markers,
+        /// Whether all of them are committed. Otherwise their outcome may be unknown.
+        is_written: bool,
+    },
+}
+
+/// The marker of one transaction, for some of its participants.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Markers {
+    /// The transactional id.
+    pub transactional_id: Arc<str>,
+    /// The marker.
+    pub marker: Marker,
+    /// The participants.
+    pub participants: Vec<Participant>,
 }
 
 /// Selects transactional ids. The default selects all.

@@ -1,0 +1,100 @@
+//! A decided transaction: the markers that are missing, and the requests that wait for them.
+//!
+//! Markers are sent in rounds. The next round begins a pause after the last result of a round, or after a longer time if a result is lost.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::time::Duration;
+
+use quire_protocol::batch::Marker;
+use quire_protocol::limits;
+
+use super::request::{Participant, Request, Response};
+use crate::Time;
+use crate::coordination::RequestId;
+use crate::group::Topics;
+
+#[derive(Debug)]
+pub(super) struct Ending {
+    pub(super) marker: Marker,
+    /// The participants whose marker is not known to be committed.
+    missing: BTreeSet<Participant>,
+    /// The participants of the current round without a result.
+    awaited: BTreeSet<Participant>,
+    /// When the next round begins; `None` until the decision is committed.
+    next_round: Option<Time>,
+    pause: Duration,
+    /// In the order of arrival, which is also that of their deadlines.
+    pub(super) parked: VecDeque<ParkedRequest>,
+}
+
+#[derive(Debug)]
+pub(super) struct ParkedRequest {
+    pub(super) id: RequestId,
+    pub(super) until: Time,
+    pub(super) next: Continuation,
+}
+
+/// The next step of a parked request.
+#[derive(Debug)]
+pub(super) enum Continuation {
+    /// The request has changed the record, and gets this response.
+    Respond(Response),
+    /// The request is decided again.
+    Decide(Request),
+}
+
+impl Ending {
+    pub(super) fn new(marker: Marker, participants: BTreeSet<Participant>) -> Ending {
+        Ending {
+            marker,
+            missing: participants,
+            awaited: BTreeSet::new(),
+            next_round: None,
+            pause: limits::MARKER_RETRY_PAUSE_MIN,
+            parked: VecDeque::new(),
+        }
+    }
+
+    /// Whether the decision is committed, so that markers may be sent.
+    pub(super) fn has_started(&self) -> bool {
+        self.next_round.is_some()
+    }
+
+    /// Makes a round due. The decision must be committed.
+    pub(super) fn start(&mut self, now: Time) {
+        self.next_round = Some(now);
+    }
+
+    pub(super) fn is_complete(&self) -> bool {
+        self.has_started() && self.missing.is_empty()
+    }
+
+    pub(super) fn deadline(&self) -> Option<Time> {
+        self.next_round.into_iter().chain(self.parked.front().map(|parked| parked.until)).min()
+    }
+
+    /// Returns the participants to send the marker to now. Deleted topics need none.
+    pub(super) fn take_due(&mut self, now: Time, topics: &Topics) -> Vec<Participant> {
+        if self.next_round.is_none_or(|at| at > now) {
+            return Vec::new();
+        }
+        self.missing.retain(|it| !matches!(it, Participant::Partition(id) if topics.is_deleted(id.topic)));
+        self.awaited.clone_from(&self.missing);
+        self.next_round = Some(now + limits::MARKER_RESULT_TIME_MAX);
+        self.missing.iter().cloned().collect()
+    }
+
+    pub(super) fn on_result(&mut self, now: Time, participants: &[Participant], is_written: bool) {
+        let was_waiting = !self.awaited.is_empty();
+        for participant in participants {
+            self.awaited.remove(participant);
+            if is_written {
+                self.missing.remove(participant);
+            }
+        }
+        if was_waiting && self.awaited.is_empty() {
+            self.next_round = Some(now + self.pause);
+            self.pause = (2 * self.pause).min(limits::MARKER_RETRY_PAUSE_MAX);
+        }
+    }
+}
