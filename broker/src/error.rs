@@ -3,6 +3,7 @@
 use quire_engine::controller::{Refusal, Response};
 use quire_engine::group::CoordinatorError;
 use quire_engine::producer::SequenceError;
+use quire_engine::transaction::TransactionError;
 use quire_protocol::condition::Conflict;
 use quire_protocol::stream::Failure;
 use quire_protocol::topic_config::KEY_INDEX;
@@ -124,6 +125,12 @@ impl From<Refusal> for RequestError {
 impl From<CoordinatorError> for RequestError {
     fn from(refusal: CoordinatorError) -> RequestError {
         RequestError::new(refusal.code(), refusal.to_string())
+    }
+}
+
+impl From<TransactionError> for RequestError {
+    fn from(error: TransactionError) -> RequestError {
+        RequestError { transaction: error.kind(), ..RequestError::new(error.code(), error.to_string()) }
     }
 }
 

@@ -29,6 +29,7 @@ mod startup_check;
 mod status;
 mod stopping;
 mod stored_epoch;
+mod transactions;
 mod usage;
 mod view;
 
@@ -49,6 +50,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::clock::{Clock, SystemClock};
 use crate::config::{HostPort, Settings};
+use crate::coordinator::TransactionCoordinators;
 use crate::controller::raft::{
     FormatError, Member as LogMember, RaftMetadata, RaftMetadataOptions, RaftOpenError, Timing,
 };
@@ -280,6 +282,7 @@ impl Cluster {
             metadata: metadata.clone(),
             certificates: Arc::clone(&certificates),
             partitions: OnceLock::new(),
+            transactions: OnceLock::new(),
             data_dir: settings.broker.data_dir.clone(),
             surveys: Arc::new(elections::LocalSurveys::new()),
         });
@@ -346,6 +349,11 @@ impl Cluster {
     /// Returns the address advertised to other brokers.
     pub(crate) fn peer_address(&self, settings: &Settings) -> HostPort {
         peer_address(settings, self.peers.address())
+    }
+
+    /// Starts serving other brokers' markers and enlistments.
+    pub(crate) fn serve_transactions(&self, coordinators: TransactionCoordinators) {
+        assert!(self.service.transactions.set(coordinators).is_ok(), "the coordinators are started once");
     }
 
     /// Starts serving followers, and forwards the shards' requests to other brokers and the controller.

@@ -23,10 +23,11 @@ use super::elections::LocalSurveys;
 use super::heartbeat::HeartbeatHandle;
 use super::join::admit::{JoinStore, RedeemError, check_host_names};
 use super::peers::PeerService;
-use super::{audit, usage};
+use super::{audit, transactions, usage};
 use crate::clock::Clock;
 use crate::config::HostPort;
 use crate::controller::raft::{Heartbeat, HeartbeatOutcome, RaftMetadata};
+use crate::coordinator::TransactionCoordinators;
 use crate::metadata_log::{Metadata, ProposeError};
 use crate::net::endpoint::close_code;
 use crate::replication;
@@ -43,6 +44,8 @@ pub(super) struct Service {
     pub(super) certificates: Arc<Certificates>,
     /// The partitions that followers fetch from; set once the shards run.
     pub(super) partitions: OnceLock<Partitions>,
+    /// Set once the coordinators run.
+    pub(super) transactions: OnceLock<TransactionCoordinators>,
     pub(super) data_dir: PathBuf,
     pub(super) surveys: Arc<LocalSurveys>,
     pub(super) heartbeat: HeartbeatHandle,
@@ -102,6 +105,10 @@ impl PeerService for Service {
             request::Body::Audit(request) => {
                 audit::respond(self.metadata.clone(), self.partitions.get().cloned(), request).boxed()
             }
+            request::Body::Markers(request) => {
+                transactions::write_markers(self.transactions.get().cloned(), request).boxed()
+            }
+            request::Body::Enlist(request) => transactions::enlist(self.transactions.get().cloned(), request).boxed(),
             request::Body::Hello(_) => {
                 let failure = Failure::new(ErrorCode::InvalidRequest, "hello was already sent");
                 async move { response::Body::Failure(failure) }.boxed()

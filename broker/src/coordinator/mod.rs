@@ -1,15 +1,18 @@
 //! This broker's coordinators: one per local replica of an internal topic, active where this broker leads.
 //!
 //! `quire_engine` makes the decisions; this module does the I/O. `hosted`, `run`, `queue` and `log` work for
-//! any state machine. `groups` plugs in the group machine, and `topic` creates `__consumer_offsets`.
+//! any state machine. `groups` and `transactions` plug in the two machines, `topic` creates their topics, and `markers` carries
+//! the markers of transactions.
 
 mod groups;
 mod hosted;
 mod log;
+mod markers;
 mod queue;
 mod recent;
 mod run;
 pub(crate) mod topic;
+pub(crate) mod transactions;
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -33,12 +36,14 @@ use crate::threads;
 use groups::GroupContext;
 pub(crate) use hosted::CoordinatorLocation;
 use hosted::Runners;
+pub(crate) use markers::MarkerWriter;
 use queue::Message;
 use recent::RecentEvents;
 pub(crate) use recent::{MemberTimeout, OffsetRewind};
+pub(crate) use transactions::{TransactionCoordinators, TransactionCounts};
 
 /// A stuck coordinator must not hold back the metrics that show why.
-const OFFSET_METRICS_TIMEOUT: Duration = Duration::from_secs(1);
+const METRICS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A handle to this broker's group coordinators.
 #[derive(Clone)]
@@ -156,7 +161,7 @@ impl Coordinators {
                 let _ = sender.send(coordinator.groups().committed_offsets(limits::METRIC_SERIES_MAX + 1));
             };
             if queue.messages.try_send(Message::Inspect(Box::new(inspect))).is_ok() {
-                replies.push(timeout(OFFSET_METRICS_TIMEOUT, reply));
+                replies.push(timeout(METRICS_TIMEOUT, reply));
             }
         }
         let mut groups: Vec<_> =

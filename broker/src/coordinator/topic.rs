@@ -1,10 +1,10 @@
-//! Creates `__consumer_offsets`, and maps groups to its partitions.
+//! Creates the coordinators' topics, and maps groups and transactional ids to their partitions.
 
 use std::collections::BTreeMap;
 
 use quire_engine::controller::image::Topic;
 use quire_engine::controller::{CreateTopic, Request, Response};
-use quire_protocol::{ErrorCode, OFFSETS_TOPIC, PartitionIndex, limits};
+use quire_protocol::{ErrorCode, OFFSETS_TOPIC, PartitionIndex, TRANSACTIONS_TOPIC, limits};
 
 use crate::error::{RequestError, Result};
 use crate::metadata_log::{Metadata, ProposeError};
@@ -13,12 +13,12 @@ use crate::metadata_log::{Metadata, ProposeError};
 /// more and more obsolete records.
 const COMPACTION_LAG_MS_MAX: u64 = 7 * 24 * 3600 * 1000;
 
-/// Returns the partition for a group id. Stored data depends on this mapping, so it must never change.
+/// Returns the partition for a group id or transactional id. Stored data depends on this mapping, so it must never change.
 pub(crate) fn partition_of(group: &str, partitions: usize) -> PartitionIndex {
     PartitionIndex(crc32fast::hash(group.as_bytes()) % partitions.max(1) as u32)
 }
 
-/// Returns the settings that the topic is created with.
+/// Returns the settings that both topics are created with.
 pub fn offsets_topic_config() -> BTreeMap<String, String> {
     let config = [
         ("cleanup.policy", "compact".to_owned()),
@@ -29,14 +29,23 @@ pub fn offsets_topic_config() -> BTreeMap<String, String> {
     config.into_iter().map(|(key, value)| (key.to_owned(), value)).collect()
 }
 
-/// Returns the topic, and creates it if it does not exist. Fails if it cannot be created at the moment.
+/// Returns the topic of groups, and creates it if it does not exist. Fails if it cannot be created at the moment.
 pub(crate) async fn ensure_offsets_topic(metadata: &dyn Metadata) -> Result<std::sync::Arc<Topic>> {
-    if let Some(topic) = metadata.image().topic_named(OFFSETS_TOPIC) {
+    ensure_topic(metadata, OFFSETS_TOPIC, limits::OFFSETS_PARTITIONS).await
+}
+
+/// Like [`ensure_offsets_topic`], for the topic of transactional ids. Transactions must be enabled.
+pub(crate) async fn ensure_transactions_topic(metadata: &dyn Metadata) -> Result<std::sync::Arc<Topic>> {
+    ensure_topic(metadata, TRANSACTIONS_TOPIC, limits::TRANSACTIONS_PARTITIONS).await
+}
+
+async fn ensure_topic(metadata: &dyn Metadata, name: &str, partitions: u32) -> Result<std::sync::Arc<Topic>> {
+    if let Some(topic) = metadata.image().topic_named(name) {
         return Ok(topic.clone());
     }
     let create = CreateTopic {
-        name: OFFSETS_TOPIC.to_owned(),
-        partitions: limits::OFFSETS_PARTITIONS,
+        name: name.to_owned(),
+        partitions,
         replicas: None,
         config: offsets_topic_config(),
         validate_only: false,
@@ -44,16 +53,16 @@ pub(crate) async fn ensure_offsets_topic(metadata: &dyn Metadata) -> Result<std:
     };
     match metadata.propose(Request::CreateTopic(create)).await {
         Ok(Response::Topic(topic)) => {
-            tracing::info!(topic = OFFSETS_TOPIC, replicas = topic.replicas, "created for the first group");
+            tracing::info!(topic = name, replicas = topic.replicas, "created at its first use");
             Ok(topic)
         }
         Ok(other) => Err(crate::error::unexpected_response(&other)),
         // Another request created it first. A controller on another broker reports that by the code alone.
         Err(ProposeError::Refused(refusal)) if refusal.code() == ErrorCode::TopicAlreadyExists => {
             let image = metadata.image();
-            let topic = image.topic_named(OFFSETS_TOPIC).cloned();
+            let topic = image.topic_named(name).cloned();
             topic.ok_or_else(|| {
-                RequestError::unavailable("the topic that groups are kept in is being created")
+                RequestError::unavailable(&format!("the internal topic \"{name}\" is being created"))
             })
         }
         Err(error) => Err(error.into()),

@@ -18,7 +18,7 @@ use crate::cluster::ClusterView;
 use crate::cluster::certificates::Certificates;
 use crate::cluster::join::admit::JoinServer;
 use crate::config::{Budgets, Settings};
-use crate::coordinator::Coordinators;
+use crate::coordinator::{Coordinators, TransactionCoordinators};
 use crate::identity::BrokerIdentity;
 use crate::metadata_log::{Metadata, ProposalThrottle};
 use crate::metrics::Metrics;
@@ -35,6 +35,7 @@ pub(crate) struct Context {
     pub(crate) partitions: Partitions,
     pub(crate) producer_ids: ProducerIds,
     pub(crate) coordinators: Coordinators,
+    pub(crate) transactions: TransactionCoordinators,
     pub(crate) metrics: Metrics,
     /// `None` while tracing is off.
     pub(crate) tracer: Option<Tracer>,

@@ -3,15 +3,15 @@
 use quire_protocol::topic_config::inert::{THROTTLED_FOLLOWERS, THROTTLED_LEADERS};
 use quire_protocol::topic_config::kafka::REQUESTED;
 use quire_protocol::topic_config::{TopicConfig, in_plain_numbers};
-use quire_protocol::{AUDIT_TOPIC, ErrorCode, is_internal_topic, limits};
+use quire_protocol::{AUDIT_TOPIC, ErrorCode, TRANSACTIONS_TOPIC, is_internal_topic, limits};
 
 use super::audit;
 use super::caller::Caller;
 use crate::audit::{Event, Outcome};
 use crate::error::{RequestError, Result};
 
-/// Other values of these settings could lose committed offsets.
-const OFFSETS_FIXED_SETTINGS: &[&str] = &[
+/// Other values of these settings could lose committed offsets or the outcomes of transactions.
+const COORDINATOR_FIXED_SETTINGS: &[&str] = &[
     "cleanup.policy",
     "delete.retention.ms",
     "retention.bytes",
@@ -38,6 +38,7 @@ pub(crate) enum TopicChange<'a> {
 pub(crate) fn check(caller: &Caller, topic: &str, change: TopicChange) -> Result<()> {
     let objection = match topic {
         AUDIT_TOPIC => audit_objection(change),
+        TRANSACTIONS_TOPIC => transactions_objection(change),
         _ if is_internal_topic(topic) => offsets_objection(change),
         _ => None,
     };
@@ -61,12 +62,28 @@ fn offsets_objection(change: TopicChange) -> Option<String> {
             "cannot get more partitions: groups are placed by their number".to_owned()
         }
         TopicChange::Setting(key, _) => {
-            let fixed = OFFSETS_FIXED_SETTINGS.iter().find(|fixed| **fixed == plain_name(key))?;
+            let fixed = COORDINATOR_FIXED_SETTINGS.iter().find(|fixed| **fixed == plain_name(key))?;
             format!("keeps its {fixed}: committed offsets would be lost")
         }
         TopicChange::Trim => "cannot be trimmed: committed offsets would be lost".to_owned(),
         TopicChange::Delete => {
             "holds every group's offsets; delete groups by themselves: quire group delete".to_owned()
+        }
+    })
+}
+
+fn transactions_objection(change: TopicChange) -> Option<String> {
+    Some(match change {
+        TopicChange::Create => "is created by the brokers for the first transactional producer".to_owned(),
+        TopicChange::AddPartitions => {
+            "cannot get more partitions: transactional ids are placed by their number".to_owned()
+        }
+        TopicChange::Setting(key, _) => {
+            let fixed = COORDINATOR_FIXED_SETTINGS.iter().find(|fixed| **fixed == plain_name(key))?;
+            format!("keeps its {fixed}: the outcomes of transactions would be lost")
+        }
+        TopicChange::Trim | TopicChange::Delete => {
+            "holds the state of every transactional id: open transactions would never end without it".to_owned()
         }
     })
 }

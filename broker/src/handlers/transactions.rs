@@ -2,80 +2,210 @@
 
 use std::time::Duration;
 
+use quire_engine::controller::{self, Feature, Image};
+use quire_engine::transaction::TransactionError;
 use quire_engine::transaction::request::{
-    Enlistment, Participant, TransactionDescription, TransactionFilter, TransactionProtocol,
+    Enlistment, Participant, Request, Response, TransactionDescription, TransactionFilter, TransactionProtocol,
     TransactionalProducer,
 };
 use quire_protocol::batch::ProducerIdentity;
-use quire_protocol::transaction::{TransactionNumber, TransactionOutcome};
+use quire_protocol::topic_config::Sync;
+use quire_protocol::transaction::{TransactionErrorKind, TransactionNumber, TransactionOutcome};
+use quire_protocol::{ErrorCode, ProducerEpoch, TRANSACTIONS_TOPIC, TopicPartition, is_internal_topic, limits};
 
+use super::access::{self, GroupAction, Operation, Resource};
+use super::audit::{self, PendingChange};
 use super::caller::Caller;
-use crate::coordinator::CoordinatorLocation;
-use crate::error::Result;
+use super::producer_ids;
+use crate::audit::Event;
+use crate::coordinator::transactions::unexpected_response;
+use crate::coordinator::{CoordinatorLocation, topic};
+use crate::error::{RequestError, Result};
 
-/// Returns the coordinator of a transactional id. The first call enables transactions in the cluster.
-pub(crate) async fn find_coordinator(
-    _caller: &Caller,
-    _transactional_id: &str,
-) -> Result<CoordinatorLocation> {
-    todo!("coordinator")
+/// The estimated size of a listed id without its strings.
+const LISTED_ID_BYTES: usize = 64;
+
+/// Returns the coordinator of a transactional id. The first call of a producer enables transactions in the cluster.
+pub(crate) async fn find_coordinator(caller: &Caller, transactional_id: &str) -> Result<CoordinatorLocation> {
+    authorize(caller, Operation::Describe, transactional_id)?;
+    let image = caller.image();
+    if image.topic_named(TRANSACTIONS_TOPIC).is_none() {
+        // A raised level rules out a rollback, so the permission to describe is not enough.
+        authorize(caller, Operation::Write, transactional_id)?;
+        if !image.is_enabled(Feature::Transactions) {
+            let enabled = audit::propose(caller, controller::Request::enable_feature(Feature::Transactions)).await;
+            enabled.map_err(RequestError::from).map_err(|error| {
+                RequestError::new(error.code, format!("transactions cannot be enabled: {}", error.message))
+            })?;
+        }
+        topic::ensure_transactions_topic(&*caller.context.metadata).await?;
+    }
+    caller.context.transactions.locate(transactional_id)
+}
+
+/// Returns the partition of the internal topic that holds a transactional id, if it has a leader.
+pub(crate) fn partition_of(caller: &Caller, transactional_id: &str) -> Result<TopicPartition> {
+    caller.context.transactions.locate(transactional_id).map(|location| location.partition)
 }
 
 /// Gives the transactional id to a new producer. This broker must be the coordinator.
 pub(crate) async fn init(
-    _caller: &Caller,
-    _transactional_id: &str,
-    _timeout: Duration,
-    _previous: Option<ProducerIdentity>,
+    caller: &Caller,
+    transactional_id: &str,
+    timeout: Duration,
+    previous: Option<ProducerIdentity>,
 ) -> Result<ProducerIdentity> {
-    todo!("coordinator")
+    authorize(caller, Operation::Write, transactional_id)?;
+    let request = Request::Init {
+        transactional_id: transactional_id.into(),
+        timeout,
+        previous,
+        spare: producer_ids::next_id(caller).await?,
+        principal: caller.principal.as_str().into(),
+    };
+    into_producer(send(caller, transactional_id, request).await?)
 }
 
 /// Adds participants at the client's request. This broker must be the coordinator. The caller needs the permission to write to each
 /// topic and to commit for each group.
 pub(crate) async fn add(
-    _caller: &Caller,
-    _sender: TransactionalProducer,
-    _participants: Vec<Participant>,
+    caller: &Caller,
+    sender: TransactionalProducer,
+    participants: Vec<Participant>,
 ) -> Result<()> {
-    todo!("coordinator")
+    authorize(caller, Operation::Write, &sender.transactional_id)?;
+    participants.iter().try_for_each(|participant| check_participant(caller, participant))?;
+    let coordinators = &caller.context.transactions;
+    coordinators.enlist_here(&caller.principal, sender, participants, Enlistment::Add).await.map(drop)
+}
+
+/// Fails unless the caller may add this participant to a transaction.
+pub(crate) fn check_participant(caller: &Caller, participant: &Participant) -> Result<()> {
+    match participant {
+        Participant::Partition(id) => {
+            access::check_partition(caller, Operation::Write, *id)?;
+            check_partition_accepts(&caller.image(), *id)
+        }
+        Participant::Group(group) => access::check_group(caller, GroupAction::Commit, group),
+    }
 }
 
 /// Adds or verifies participants before this broker writes to them, whichever broker is the coordinator. Checks the permission for the
 /// transactional id; that for the participants must have been checked.
 pub(crate) async fn enlist(
-    _caller: &Caller,
-    _sender: TransactionalProducer,
-    _participants: Vec<Participant>,
-    _enlistment: Enlistment,
+    caller: &Caller,
+    sender: TransactionalProducer,
+    participants: Vec<Participant>,
+    enlistment: Enlistment,
 ) -> Result<TransactionNumber> {
-    todo!("coordinator")
+    authorize(caller, Operation::Write, &sender.transactional_id)?;
+    for participant in &participants {
+        if let (Participant::Partition(id), Enlistment::Add) = (participant, enlistment) {
+            check_partition_accepts(&caller.image(), *id)?;
+        }
+    }
+    caller.context.transactions.enlist(&caller.principal, sender, participants, enlistment).await
 }
 
 /// Commits or aborts, and returns the identity for the next transaction. This broker must be the coordinator.
 pub(crate) async fn end(
-    _caller: &Caller,
-    _sender: TransactionalProducer,
-    _outcome: TransactionOutcome,
-    _protocol: TransactionProtocol,
+    caller: &Caller,
+    sender: TransactionalProducer,
+    outcome: TransactionOutcome,
+    protocol: TransactionProtocol,
 ) -> Result<ProducerIdentity> {
-    todo!("coordinator")
+    let id = sender.transactional_id.clone();
+    authorize(caller, Operation::Write, &id)?;
+    // Only the last epoch uses the spare id, so other transactions end without the controller.
+    let is_last_epoch = sender.producer.epoch.next().is_none_or(|next| next >= ProducerEpoch::MAX);
+    let spare = match protocol {
+        TransactionProtocol::V2 if is_last_epoch => producer_ids::next_id(caller).await?,
+        _ => sender.producer.id,
+    };
+    into_producer(send(caller, &id, Request::End { sender, outcome, protocol, spare }).await?)
 }
 
 /// Aborts the open transaction of a transactional id, and fences its producer. This broker must be the coordinator.
-pub(crate) async fn abort(_caller: &Caller, _transactional_id: &str) -> Result<()> {
-    todo!("coordinator")
+pub(crate) async fn abort(caller: &Caller, transactional_id: &str) -> Result<()> {
+    authorize(caller, Operation::Write, transactional_id)?;
+    let change = PendingChange::begin(caller, || Event::change("transaction.abort").on(transactional_id));
+    let request = Request::Abort { transactional_id: transactional_id.into() };
+    change.finish(send(caller, transactional_id, request).await)?;
+    tracing::info!(
+        transactional_id = %transactional_id.escape_debug(), principal = caller.principal,
+        "an operator aborted a transaction"
+    );
+    Ok(())
 }
 
 /// Describes a transactional id, with the participants that the caller may describe. This broker must be the coordinator.
-pub(crate) async fn describe(_caller: &Caller, _transactional_id: &str) -> Result<TransactionDescription> {
-    todo!("coordinator")
+pub(crate) async fn describe(caller: &Caller, transactional_id: &str) -> Result<TransactionDescription> {
+    authorize(caller, Operation::Describe, transactional_id)?;
+    let request = Request::Describe { transactional_id: transactional_id.into() };
+    let Response::Transactions(mut found) = send(caller, transactional_id, request).await? else {
+        return Err(unexpected_response());
+    };
+    let (mut description, image) = (found.pop().ok_or_else(unexpected_response)?, caller.image());
+    description.participants.retain(|participant| match participant {
+        Participant::Partition(id) => {
+            image.topic(id.topic).is_some_and(|topic| access::may_describe(&image, &caller.principal, &topic.name))
+        }
+        Participant::Group(group) => {
+            access::is_allowed(&image, &caller.principal, Operation::Describe, Resource::Group(group))
+        }
+    });
+    Ok(description)
 }
 
 /// Lists the transactional ids that this broker coordinates and the caller may describe. Fails if a coordinator is not ready.
-pub(crate) async fn list(
-    _caller: &Caller,
-    _filter: TransactionFilter,
-) -> Result<Vec<TransactionDescription>> {
-    todo!("coordinator")
+pub(crate) async fn list(caller: &Caller, filter: TransactionFilter) -> Result<Vec<TransactionDescription>> {
+    let mut listed = caller.context.transactions.list(&caller.principal, &filter).await?;
+    let image = caller.image();
+    listed.retain(|it| {
+        access::is_allowed(&image, &caller.principal, Operation::Describe, Resource::TransactionalId(&it.transactional_id))
+    });
+    let bytes = listed.iter().map(|it| LISTED_ID_BYTES + it.transactional_id.len() + it.principal.len());
+    if bytes.sum::<usize>() > limits::TRANSACTION_LIST_BYTES_MAX {
+        let message = format!("{} transactional ids are too many for one response; filter them by state", listed.len());
+        return Err(RequestError::new(ErrorCode::NotPossible, message));
+    }
+    Ok(listed)
+}
+
+/// Fails unless the transactional id is valid, and the caller may perform the operation on it.
+fn authorize(caller: &Caller, operation: Operation, transactional_id: &str) -> Result<()> {
+    if transactional_id.is_empty() || transactional_id.len() > limits::TRANSACTIONAL_ID_BYTES_MAX {
+        return Err(TransactionError::InvalidId.into());
+    }
+    access::authorize(caller, operation, Resource::TransactionalId(transactional_id))
+        .map_err(|error| RequestError::of_transaction(TransactionErrorKind::NotAuthorized, error.message))
+}
+
+/// Fails unless the partition exists and accepts transactions.
+fn check_partition_accepts(image: &Image, id: TopicPartition) -> Result<()> {
+    let Some(topic) = image.topic(id.topic) else {
+        return Err(RequestError::new(ErrorCode::UnknownTopic, format!("no topic has the id {}", id.topic)));
+    };
+    let (code, why) = if topic.partition(id.partition).is_none() {
+        (ErrorCode::UnknownPartition, format!("has no partition {}", id.partition))
+    } else if is_internal_topic(&topic.name) {
+        (ErrorCode::NotAuthorized, "is internal: only brokers write to it".to_owned())
+    } else if topic.config.sync == Sync::Interval {
+        let why = "has sync=interval, so a power loss could tear a transaction; set sync=always";
+        (ErrorCode::InvalidConfig, why.to_owned())
+    } else {
+        return Ok(());
+    };
+    Err(RequestError::new(code, format!("topic \"{}\" {why}", topic.name)))
+}
+
+async fn send(caller: &Caller, transactional_id: &str, request: Request) -> Result<Response> {
+    caller.context.transactions.send(&caller.principal, transactional_id, request).await
+}
+
+fn into_producer(response: Response) -> Result<ProducerIdentity> {
+    match response {
+        Response::Producer(producer) => Ok(producer),
+        _ => Err(unexpected_response()),
+    }
 }

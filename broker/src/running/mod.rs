@@ -27,7 +27,7 @@ use tokio::time::timeout;
 use crate::audit::{AuditLog, Event};
 use crate::clock::{Clock, SystemClock};
 use crate::config::{Settings, local_connect_address};
-use crate::coordinator::Coordinators;
+use crate::coordinator::{Coordinators, MarkerWriter, TransactionCoordinators};
 use crate::handlers::context::{Context, MemoryBudgets};
 use crate::handlers::login;
 use crate::handlers::producer_ids::ProducerIds;
@@ -353,6 +353,16 @@ fn handler_context(
         partitions.clone(),
         stopping.clone(),
     );
+    let marker_writer =
+        MarkerWriter { partitions: partitions.clone(), groups: coordinators.clone(), clock: logs.clock.clone() };
+    let transactions = TransactionCoordinators::start(
+        Arc::clone(&metadata),
+        broker,
+        logs.cluster.view.clone(),
+        marker_writer,
+        stopping.clone(),
+    );
+    logs.cluster.serve_transactions(transactions.clone());
     let access = login::watch_access(metadata.changes(), stopping.clone());
     Context {
         audit: settings.is_audit_enabled.then(|| AuditLog::start(broker, logs.clock.clone(), &metrics)),
@@ -363,6 +373,7 @@ fn handler_context(
         metadata,
         partitions,
         coordinators,
+        transactions,
         producer_ids: ProducerIds::default(),
         metrics,
         tracer,

@@ -11,7 +11,6 @@ use quire_protocol::limits;
 use super::request::{Participant, Request, Response};
 use crate::Time;
 use crate::coordination::RequestId;
-use crate::group::Topics;
 
 #[derive(Debug)]
 pub(super) struct Ending {
@@ -73,12 +72,11 @@ impl Ending {
         self.next_round.into_iter().chain(self.parked.front().map(|parked| parked.until)).min()
     }
 
-    /// Returns the participants to send the marker to now. Deleted topics need none.
-    pub(super) fn take_due(&mut self, now: Time, topics: &Topics) -> Vec<Participant> {
+    /// Returns the participants to send the marker to now.
+    pub(super) fn take_due(&mut self, now: Time) -> Vec<Participant> {
         if self.next_round.is_none_or(|at| at > now) {
             return Vec::new();
         }
-        self.missing.retain(|it| !matches!(it, Participant::Partition(id) if topics.is_deleted(id.topic)));
         self.awaited.clone_from(&self.missing);
         self.next_round = Some(now + limits::MARKER_RESULT_TIME_MAX);
         self.missing.iter().cloned().collect()

@@ -31,6 +31,7 @@ type Output = coordination::Output<TransactionMachine>;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Notice {
     /// Write these markers once, and report each as [`Request::MarkerResult`]. The machine repeats those that fail or have no result.
+    /// The marker for a deleted topic counts as written.
     WriteMarkers(Markers),
     /// The outcome of a transaction is committed.
     Decided {
@@ -52,7 +53,6 @@ pub enum Notice {
 #[derive(Debug, Default)]
 pub struct TransactionMachine {
     settings: TransactionSettings,
-    topics: Arc<Topics>,
     store: Store,
     endings: BTreeMap<Arc<str>, Ending>,
     /// The appends that may not be committed yet, oldest first, each with the outcome that it decides.
@@ -98,8 +98,7 @@ impl StateMachine for TransactionMachine {
     }
 
     fn reset(&mut self) {
-        let topics = self.topics.clone();
-        *self = TransactionMachine { topics, ..TransactionMachine::new(self.settings.clone()) };
+        *self = TransactionMachine::new(self.settings.clone());
     }
 
     fn resume(&mut self, now: Now, _: &mut Output) {
@@ -120,9 +119,7 @@ impl StateMachine for TransactionMachine {
         }
     }
 
-    fn set_topics(&mut self, _: Now, topics: Arc<Topics>, _: Option<&mut Output>) {
-        self.topics = topics;
-    }
+    fn set_topics(&mut self, _: Now, _: Arc<Topics>, _: Option<&mut Output>) {}
 
     fn decide(&mut self, now: Now, id: RequestId, request: Request, _: &mut dyn Random, output: &mut Output) {
         self.serve(now, id, request, true, output);
@@ -343,7 +340,7 @@ impl TransactionMachine {
     /// Sends the markers that are due, and continues the requests that need not or cannot wait any longer.
     fn advance_ending(&mut self, now: Now, id: &Arc<str>, output: &mut Output) {
         let Some(ending) = self.endings.get_mut(id) else { return };
-        let (marker, participants) = (ending.marker, ending.take_due(now.time, &self.topics));
+        let (marker, participants) = (ending.marker, ending.take_due(now.time));
         if !participants.is_empty() {
             output.notify(Notice::WriteMarkers(Markers { transactional_id: id.clone(), marker, participants }));
         }

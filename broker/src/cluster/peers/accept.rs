@@ -145,12 +145,7 @@ async fn serve(shared: &Arc<PeersInner>, service: Arc<dyn PeerService>, lane: La
     let memory = Arc::new(Semaphore::new(limits::PEER_CONNECTION_BYTES));
     while let Ok((send, recv)) = connection.accept_bi().await {
         let (service, memory) = (Arc::clone(&service), Arc::clone(&memory));
-        tokio::spawn(async move {
-            match lane {
-                Lane::Control => serve_request(&*service, from, &memory, send, recv).await,
-                Lane::Data => serve_stream(&*service, from, send, recv).await,
-            }
-        });
+        tokio::spawn(async move { serve_stream(&*service, from, lane, &memory, send, recv).await });
     }
     tracing::debug!(%address, broker = from.0, ?lane, "a broker disconnected");
 }
@@ -241,7 +236,6 @@ async fn serve_request(
 }
 
 async fn read_request(memory: &Semaphore, recv: &mut RecvStream) -> Result<request::Body, String> {
-    expect_kind(recv, StreamKind::Rpc).await?;
     let length = message::read_length(recv, limits::PEER_MESSAGE_BYTES_MAX).await?;
     let _memory = memory.acquire_many(length as u32).await.map_err(|error| error.to_string())?;
     let bytes = message::read_body(recv, length).await?;
@@ -265,9 +259,17 @@ fn limit_response_size(body: response::Body) -> peer::Response {
     }
 }
 
-async fn serve_stream(service: &dyn PeerService, from: BrokerId, mut send: SendStream, mut recv: RecvStream) {
+async fn serve_stream(
+    service: &dyn PeerService,
+    from: BrokerId,
+    lane: Lane,
+    memory: &Semaphore,
+    mut send: SendStream,
+    mut recv: RecvStream,
+) {
     match timeout(limits::PEER_MESSAGE_TIME_MAX, read_kind(&mut recv)).await {
-        Ok(Ok(kind)) if kind != StreamKind::Rpc => service.serve_stream(from, kind, send, recv).await,
+        Ok(Ok(StreamKind::Rpc)) => serve_request(service, from, memory, send, recv).await,
+        Ok(Ok(kind)) if lane == Lane::Data => service.serve_stream(from, kind, send, recv).await,
         _ => {
             let _ = recv.stop(close_code(ErrorCode::InvalidRequest));
             let _ = send.reset(close_code(ErrorCode::InvalidRequest));

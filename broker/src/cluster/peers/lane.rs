@@ -20,7 +20,7 @@ use crate::random::random;
 pub(crate) enum Lane {
     /// Requests, such as Raft messages and heartbeats.
     Control = 0,
-    /// Replication streams.
+    /// Replication streams, and the requests for transactions.
     Data = 1,
 }
 

@@ -53,7 +53,7 @@ use link::Link;
 
 /// Handles requests from other brokers. The sender is authenticated, but its input is untrusted.
 pub(crate) trait PeerService: Send + Sync + 'static {
-    /// Handles a request of a control connection. Slow work must move off the control runtime.
+    /// Handles a request on the runtime of its connection. Slow work must move off the control runtime.
     fn serve(&self, from: BrokerId, request: request::Body) -> BoxFuture<'static, response::Body>;
 
     /// Serves one stream of a data connection, after its prefix was read. The stream ends with the future.
@@ -288,9 +288,31 @@ impl Peers {
         if to == self.shared.broker {
             return self.call_self(request, time_limit).await;
         }
+        let link = self.shared.link(to, Lane::Control, 0)?;
+        self.call_on(&link, to, request, time_limit).await
+    }
+
+    /// Like [`Peers::call`] to another broker, but on a data connection of its own. These requests grow with the clients' load, and
+    /// must neither delay heartbeats nor wait behind replication.
+    pub(crate) async fn call_for_transactions(
+        &self,
+        to: BrokerId,
+        request: request::Body,
+        time_limit: Duration,
+    ) -> Result<response::Body, PeerError> {
+        let link = self.shared.link(to, Lane::Data, limits::PEER_DATA_CONNECTIONS)?;
+        self.call_on(&link, to, request, time_limit).await
+    }
+
+    async fn call_on(
+        &self,
+        link: &Arc<Link>,
+        to: BrokerId,
+        request: request::Body,
+        time_limit: Duration,
+    ) -> Result<response::Body, PeerError> {
         let deadline = Instant::now() + time_limit;
         let bytes = message::encode(&peer::Request { body: Some(request) })?;
-        let link = self.shared.link(to, Lane::Control, 0)?;
         let unreachable = |why: String| PeerError::Unreachable { broker: to, why };
         let opened = timeout_at(deadline, async {
             let connection = link.connection(&self.shared).await?;

@@ -13,6 +13,7 @@ use quire_protocol::quota::QuotaKind;
 use quire_storage::LogReader;
 
 use crate::clock::Clock;
+use crate::coordinator::TransactionCounts;
 use crate::handlers::context::Context;
 use crate::handlers::resources::user_expiries;
 use crate::handlers::throttle::{self, Usage};
@@ -24,6 +25,7 @@ use crate::threads::blocking;
 
 pub(super) async fn scrape(context: Arc<Context>) -> Page {
     let coordinated = context.coordinators.committed_offsets().await;
+    let transactions = context.transactions.counts().await;
     blocking(move || {
         let image = context.metadata.image();
         update_gauges(&context);
@@ -34,6 +36,7 @@ pub(super) async fn scrape(context: Arc<Context>) -> Page {
         write_quota_metrics(&mut page, &context);
         write_replica_metrics(&mut page, &context, &image);
         write_group_metrics(&mut page, &coordinated, &image);
+        write_transaction_counts(&mut page, &transactions);
         if context.cluster.is_controller() {
             write_member_metrics(&mut page, &context, &image);
             write_partition_health(&mut page, &image);
@@ -256,6 +259,17 @@ fn write_replica_metrics(page: &mut Page, context: &Context, image: &Image) {
         "Segments at which a replica takes no more records.",
         limits::SEGMENTS_MAX,
     );
+}
+
+fn write_transaction_counts(page: &mut Page, counts: &TransactionCounts) {
+    let help = "Transactions that this broker's coordinators have committed.";
+    page.add_scalar("quire_transaction_commits_total", help, counts.commits);
+    let help = "Transactions that this broker's coordinators have aborted, timeouts included.";
+    page.add_scalar("quire_transaction_aborts_total", help, counts.aborts);
+    let help = "Transactions that this broker's coordinators have aborted at their timeout.";
+    page.add_scalar("quire_transaction_timeouts_total", help, counts.timeouts);
+    let help = "Transactions of this broker's coordinators that are open, or wait for their markers.";
+    page.add_scalar("quire_transactions_open", help, counts.open);
 }
 
 fn write_group_metrics(page: &mut Page, groups: &[GroupOffsets], image: &Image) {

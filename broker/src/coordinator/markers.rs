@@ -1,0 +1,164 @@
+//! Carries markers from this broker's transaction coordinators to the leaders of partitions and groups, and writes them there.
+//!
+//! Each marker is tried once. The coordinator's machine decides when it is repeated.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+use quire_engine::transaction::TransactionMachine;
+use quire_engine::transaction::request::{Markers, Participant, Request};
+use quire_protocol::batch::Marker;
+use quire_protocol::{BrokerId, limits};
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use super::Coordinators;
+use super::hosted::Runners;
+use crate::clock::{Clock, SystemClock};
+use crate::cluster::ClusterView;
+use crate::error::Result;
+use crate::shard::Partitions;
+use crate::shutdown::Stopping;
+
+/// Writes markers to the partitions and groups that this broker leads.
+#[derive(Clone)]
+pub(crate) struct MarkerWriter {
+    pub(crate) partitions: Partitions,
+    pub(crate) groups: Coordinators,
+    pub(crate) clock: SystemClock,
+}
+
+pub(super) struct MarkerSender {
+    pub(super) runners: Arc<Runners<TransactionMachine>>,
+    pub(super) cluster: ClusterView,
+    pub(super) local: MarkerWriter,
+}
+
+/// One marker for one participant.
+struct MarkerWrite {
+    transactional_id: Arc<str>,
+    marker: Marker,
+    participant: Participant,
+}
+
+/// The destination of a marker according to this broker's metadata.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Destination {
+    Broker(BrokerId),
+    NoLeader,
+    /// The topic was deleted, so the marker counts as written.
+    Deleted,
+}
+
+impl MarkerWriter {
+    /// Writes all markers concurrently, and returns for each whether it is committed.
+    pub(crate) async fn write_all(&self, markers: Vec<(Marker, Participant)>) -> Vec<bool> {
+        join_all(markers.into_iter().map(|(marker, participant)| self.write_in_time(marker, participant))).await
+    }
+
+    async fn write_in_time(&self, marker: Marker, participant: Participant) -> bool {
+        let result = timeout(limits::MARKER_COMMIT_TIME_MAX, self.write(marker, &participant)).await;
+        if let Ok(Err(error)) = &result {
+            tracing::debug!(?participant, %error, "a marker was not written");
+        }
+        matches!(result, Ok(Ok(())))
+    }
+
+    async fn write(&self, marker: Marker, participant: &Participant) -> Result<()> {
+        match participant {
+            Participant::Partition(id) => {
+                self.partitions.leader_replica(*id)?.write_marker(marker, self.clock.now().timestamp).await
+            }
+            Participant::Group(group) => self.groups.write_group_marker(group, marker).await,
+        }
+    }
+}
+
+impl MarkerSender {
+    /// Sends markers until shutdown. Those that are requested at the same time share a request to each other broker.
+    pub(super) async fn run(self: Arc<Self>, mut requested: mpsc::UnboundedReceiver<Markers>, mut stopping: Stopping) {
+        let (mut tasks, mut ready) = (JoinSet::new(), Vec::new());
+        loop {
+            tokio::select! {
+                1.. = requested.recv_many(&mut ready, limits::MARKERS_PER_REQUEST_MAX) => {}
+                Some(ended) = tasks.join_next() => ended.expect("sending markers does not panic"),
+                () = stopping.wait_for_stop() => return tasks.shutdown().await,
+            }
+            for (destination, writes) in self.batches(std::mem::take(&mut ready)) {
+                tasks.spawn(Arc::clone(&self).deliver(destination, writes));
+            }
+        }
+    }
+
+    fn batches(&self, ready: Vec<Markers>) -> Vec<(Destination, Vec<MarkerWrite>)> {
+        let here = Destination::Broker(self.runners.broker);
+        let (mut batches, mut filling) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
+        for Markers { transactional_id, marker, participants } in ready {
+            for participant in participants {
+                let destination = self.destination(&participant);
+                let batch = filling.entry(destination).or_default();
+                batch.push(MarkerWrite { transactional_id: transactional_id.clone(), marker, participant });
+                if batch.len() == limits::MARKERS_PER_REQUEST_MAX {
+                    batches.extend(filling.remove_entry(&destination));
+                }
+            }
+            // A local batch saves nothing, and a slow partition would delay the other transactions in it.
+            batches.extend(filling.remove_entry(&here));
+        }
+        batches.extend(filling);
+        batches
+    }
+
+    fn destination(&self, participant: &Participant) -> Destination {
+        let leader = match participant {
+            Participant::Partition(id) => match self.runners.metadata.image().partition(*id) {
+                Some(partition) => partition.leader,
+                // A partition is added to a transaction only if the coordinator's metadata has it.
+                None => return Destination::Deleted,
+            },
+            Participant::Group(group) => self.local.groups.locate(group).ok().map(|location| location.leader),
+        };
+        leader.map_or(Destination::NoLeader, Destination::Broker)
+    }
+
+    /// Writes a batch, and reports the results to the coordinators.
+    async fn deliver(self: Arc<Self>, destination: Destination, writes: Vec<MarkerWrite>) {
+        let markers = writes.iter().map(|write| (write.marker, write.participant.clone())).collect();
+        let results = match destination {
+            Destination::Broker(broker) if broker == self.runners.broker => self.local.write_all(markers).await,
+            Destination::Broker(broker) => tokio::select! {
+                results = self.cluster.send_markers(broker, markers) => results,
+                // A broker that has died sends no response.
+                () = self.wait_for_move(destination, &writes) => vec![false; writes.len()],
+            },
+            Destination::NoLeader | Destination::Deleted => vec![destination == Destination::Deleted; writes.len()],
+        };
+        let mut reports: Vec<(Markers, bool)> = Vec::new();
+        for (MarkerWrite { transactional_id, marker, participant }, is_written) in writes.into_iter().zip(results) {
+            match reports.last_mut() {
+                Some((last, result)) if (last.marker, *result) == (marker, is_written) => {
+                    last.participants.push(participant);
+                }
+                _ => reports.push((Markers { transactional_id, marker, participants: vec![participant] }, is_written)),
+            }
+        }
+        for (markers, is_written) in reports {
+            // A coordinator that misses a result repeats the marker.
+            if let Ok(location) = self.runners.locate(&markers.transactional_id) {
+                let result = Request::MarkerResult { markers, is_written };
+                let _ = self.runners.send_to("", location.partition, result).await;
+            }
+        }
+    }
+
+    async fn wait_for_move(&self, destination: Destination, writes: &[MarkerWrite]) {
+        let mut images = self.runners.metadata.changes();
+        while writes.iter().all(|write| self.destination(&write.participant) == destination) {
+            if images.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+}
