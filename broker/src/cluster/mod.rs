@@ -50,10 +50,10 @@ use tokio::time::{Instant, timeout};
 
 use crate::clock::{Clock, SystemClock};
 use crate::config::{HostPort, Settings};
-use crate::coordinator::TransactionCoordinators;
 use crate::controller::raft::{
     FormatError, Member as LogMember, RaftMetadata, RaftMetadataOptions, RaftOpenError, Timing,
 };
+use crate::coordinator::TransactionCoordinators;
 use crate::findings::Findings;
 use crate::identity::BrokerIdentity;
 use crate::metadata_log::{Metadata, ProposeError};

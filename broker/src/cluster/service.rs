@@ -108,7 +108,9 @@ impl PeerService for Service {
             request::Body::Markers(request) => {
                 transactions::write_markers(self.transactions.get().cloned(), request).boxed()
             }
-            request::Body::Enlist(request) => transactions::enlist(self.transactions.get().cloned(), request).boxed(),
+            request::Body::Enlist(request) => {
+                transactions::enlist(self.transactions.get().cloned(), request).boxed()
+            }
             request::Body::Hello(_) => {
                 let failure = Failure::new(ErrorCode::InvalidRequest, "hello was already sent");
                 async move { response::Body::Failure(failure) }.boxed()

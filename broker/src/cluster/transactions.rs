@@ -31,9 +31,12 @@ const ENLIST_ERRORS: [TransactionErrorKind; 4] = [
 impl ClusterView {
     /// Has another broker write markers, and returns for each whether it is committed.
     pub(crate) async fn send_markers(&self, to: BrokerId, markers: Vec<(Marker, Participant)>) -> Vec<bool> {
-        let request = request::Body::Markers(MarkersRequest { markers: markers.iter().map(encode_marker).collect() });
+        let request =
+            request::Body::Markers(MarkersRequest { markers: markers.iter().map(encode_marker).collect() });
         match self.peers.call_for_transactions(to, request, MARKERS_TIME_MAX).await {
-            Ok(response::Body::Markers(response)) if response.is_written.len() == markers.len() => response.is_written,
+            Ok(response::Body::Markers(response)) if response.is_written.len() == markers.len() => {
+                response.is_written
+            }
             response => {
                 tracing::debug!(broker = to.0, ?response, "markers were not written");
                 vec![false; markers.len()]
@@ -59,7 +62,10 @@ impl ClusterView {
             principal: principal.to_owned(),
         });
         let unreachable = |why: &str| {
-            RequestError::new(ErrorCode::NotCoordinator, format!("the transaction coordinator did not respond: {why}"))
+            RequestError::new(
+                ErrorCode::NotCoordinator,
+                format!("the transaction coordinator did not respond: {why}"),
+            )
         };
         match self.peers.call_for_transactions(to, request, limits::GROUP_RESPONSE_TIME_MAX).await {
             Ok(response::Body::Enlist(response)) => decode_enlisted(response),
@@ -80,11 +86,16 @@ pub(super) async fn write_markers(
     let Some(markers) = markers.filter(|it| it.len() <= limits::MARKERS_PER_REQUEST_MAX) else {
         return malformed();
     };
-    response::Body::Markers(MarkersResponse { is_written: coordinators.marker_writer.write_all(markers).await })
+    response::Body::Markers(MarkersResponse {
+        is_written: coordinators.marker_writer.write_all(markers).await,
+    })
 }
 
 /// Serves an enlistment that another broker has authorized.
-pub(super) async fn enlist(coordinators: Option<TransactionCoordinators>, request: EnlistRequest) -> response::Body {
+pub(super) async fn enlist(
+    coordinators: Option<TransactionCoordinators>,
+    request: EnlistRequest,
+) -> response::Body {
     let Some(coordinators) = coordinators else { return still_starting() };
     let producer = decode_producer(request.producer_id, request.producer_epoch);
     let participants: Option<Vec<_>> = request.participants.into_iter().map(decode_participant).collect();
@@ -139,7 +150,8 @@ fn decode_marker(marker: peer::Marker) -> Option<(Marker, Participant)> {
 
 fn decode_producer(id: u64, epoch: u32) -> Option<ProducerIdentity> {
     let epoch = ProducerEpoch(epoch.try_into().ok()?);
-    (i64::try_from(id).is_ok() && epoch <= ProducerEpoch::MAX).then_some(ProducerIdentity { id: ProducerId(id), epoch })
+    (i64::try_from(id).is_ok() && epoch <= ProducerEpoch::MAX)
+        .then_some(ProducerIdentity { id: ProducerId(id), epoch })
 }
 
 fn encode_participant(participant: &Participant) -> peer::Participant {
@@ -147,7 +159,9 @@ fn encode_participant(participant: &Participant) -> peer::Participant {
         Participant::Partition(id) => {
             peer::Participant { topic_id: id.topic.0.to_vec().into(), partition: id.partition.0, group: None }
         }
-        Participant::Group(group) => peer::Participant { group: Some(group.to_string()), ..Default::default() },
+        Participant::Group(group) => {
+            peer::Participant { group: Some(group.to_string()), ..Default::default() }
+        }
     }
 }
 
@@ -180,7 +194,9 @@ mod tests {
     #[test]
     fn an_enlistments_error_keeps_its_kind() {
         let errors = ENLIST_ERRORS.map(|kind| Err(RequestError::of_transaction(kind, "why")));
-        for result in errors.into_iter().chain([Ok(TransactionNumber(0)), Err(RequestError::unavailable("why"))]) {
+        for result in
+            errors.into_iter().chain([Ok(TransactionNumber(0)), Err(RequestError::unavailable("why"))])
+        {
             assert_eq!(decode_enlisted(encode_enlisted(result.clone())), result);
         }
     }

@@ -55,7 +55,8 @@ enum Destination {
 impl MarkerWriter {
     /// Writes all markers concurrently, and returns for each whether it is committed.
     pub(crate) async fn write_all(&self, markers: Vec<(Marker, Participant)>) -> Vec<bool> {
-        join_all(markers.into_iter().map(|(marker, participant)| self.write_in_time(marker, participant))).await
+        join_all(markers.into_iter().map(|(marker, participant)| self.write_in_time(marker, participant)))
+            .await
     }
 
     async fn write_in_time(&self, marker: Marker, participant: Participant) -> bool {
@@ -78,7 +79,11 @@ impl MarkerWriter {
 
 impl MarkerSender {
     /// Sends markers until shutdown. Those that are requested at the same time share a request to each other broker.
-    pub(super) async fn run(self: Arc<Self>, mut requested: mpsc::UnboundedReceiver<Markers>, mut stopping: Stopping) {
+    pub(super) async fn run(
+        self: Arc<Self>,
+        mut requested: mpsc::UnboundedReceiver<Markers>,
+        mut stopping: Stopping,
+    ) {
         let (mut tasks, mut ready) = (JoinSet::new(), Vec::new());
         loop {
             tokio::select! {
@@ -127,21 +132,30 @@ impl MarkerSender {
     async fn deliver(self: Arc<Self>, destination: Destination, writes: Vec<MarkerWrite>) {
         let markers = writes.iter().map(|write| (write.marker, write.participant.clone())).collect();
         let results = match destination {
-            Destination::Broker(broker) if broker == self.runners.broker => self.local.write_all(markers).await,
+            Destination::Broker(broker) if broker == self.runners.broker => {
+                self.local.write_all(markers).await
+            }
             Destination::Broker(broker) => tokio::select! {
                 results = self.cluster.send_markers(broker, markers) => results,
                 // A broker that has died sends no response.
                 () = self.wait_for_move(destination, &writes) => vec![false; writes.len()],
             },
-            Destination::NoLeader | Destination::Deleted => vec![destination == Destination::Deleted; writes.len()],
+            Destination::NoLeader | Destination::Deleted => {
+                vec![destination == Destination::Deleted; writes.len()]
+            }
         };
         let mut reports: Vec<(Markers, bool)> = Vec::new();
-        for (MarkerWrite { transactional_id, marker, participant }, is_written) in writes.into_iter().zip(results) {
+        for (MarkerWrite { transactional_id, marker, participant }, is_written) in
+            writes.into_iter().zip(results)
+        {
             match reports.last_mut() {
                 Some((last, result)) if (last.marker, *result) == (marker, is_written) => {
                     last.participants.push(participant);
                 }
-                _ => reports.push((Markers { transactional_id, marker, participants: vec![participant] }, is_written)),
+                _ => reports.push((
+                    Markers { transactional_id, marker, participants: vec![participant] },
+                    is_written,
+                )),
             }
         }
         for (markers, is_written) in reports {

@@ -73,7 +73,8 @@ impl TransactionCoordinators {
         let runners = Runners::new(metadata, broker, context);
         let (clock, partitions) = (marker_writer.clock.clone(), marker_writer.partitions.clone());
         threads::spawn_task("transactions", runners.clone().supervise(clock, partitions, stopping.clone()));
-        let sender = MarkerSender { runners: runners.clone(), cluster: cluster.clone(), local: marker_writer.clone() };
+        let sender =
+            MarkerSender { runners: runners.clone(), cluster: cluster.clone(), local: marker_writer.clone() };
         threads::spawn_task("markers", Arc::new(sender).run(requested, stopping));
         TransactionCoordinators { runners, cluster, marker_writer }
     }
@@ -84,7 +85,12 @@ impl TransactionCoordinators {
     }
 
     /// Sends a request to the id's coordinator on this broker. Fails if another broker coordinates the id.
-    pub(crate) async fn send(&self, principal: &str, transactional_id: &str, request: Request) -> Result<Response> {
+    pub(crate) async fn send(
+        &self,
+        principal: &str,
+        transactional_id: &str,
+        request: Request,
+    ) -> Result<Response> {
         let location = self.locate(transactional_id)?;
         if location.leader != self.runners.broker {
             let message = format!("broker {} coordinates the transactional id", location.leader);
@@ -139,7 +145,11 @@ impl TransactionCoordinators {
     }
 
     /// Lists the transactional ids of all coordinators that this broker leads. Fails if one of them is not ready.
-    pub(crate) async fn list(&self, principal: &str, filter: &TransactionFilter) -> Result<Vec<TransactionDescription>> {
+    pub(crate) async fn list(
+        &self,
+        principal: &str,
+        filter: &TransactionFilter,
+    ) -> Result<Vec<TransactionDescription>> {
         let image = self.runners.metadata.image();
         let Some(topic) = image.topic_named(TRANSACTIONS_TOPIC) else { return Ok(Vec::new()) };
         let led = topic.partitions.iter().filter(|partition| partition.leader == Some(self.runners.broker));
@@ -165,7 +175,8 @@ impl TransactionCoordinators {
         for queue in self.runners.lock_queues().values() {
             let (sender, reply) = oneshot::channel();
             let inspect = |coordinator: &Coordinator<TransactionMachine>| {
-                let _ = sender.send(coordinator.machine().records().values().filter(|it| !it.is_idle()).count());
+                let _ =
+                    sender.send(coordinator.machine().records().values().filter(|it| !it.is_idle()).count());
             };
             if queue.messages.try_send(Message::Inspect(Box::new(inspect))).is_ok() {
                 replies.push(timeout(METRICS_TIMEOUT, reply));
@@ -242,7 +253,9 @@ async fn check_reachable(metadata: &dyn Metadata, participants: &[Participant]) 
     for participant in participants {
         match participant {
             Participant::Partition(id) if image.partition(*id).is_none() => {
-                return Err(RequestError::unavailable("the transaction coordinator has no metadata for the partition yet"));
+                return Err(RequestError::unavailable(
+                    "the transaction coordinator has no metadata for the partition yet",
+                ));
             }
             Participant::Partition(_) => {}
             Participant::Group(_) => drop(topic::ensure_offsets_topic(metadata).await?),

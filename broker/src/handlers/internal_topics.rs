@@ -83,7 +83,8 @@ fn transactions_objection(change: TopicChange) -> Option<String> {
             format!("keeps its {fixed}: the outcomes of transactions would be lost")
         }
         TopicChange::Trim | TopicChange::Delete => {
-            "holds the state of every transactional id: open transactions would never end without it".to_owned()
+            "holds the state of every transactional id: open transactions would never end without it"
+                .to_owned()
         }
     })
 }

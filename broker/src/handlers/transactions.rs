@@ -5,13 +5,15 @@ use std::time::Duration;
 use quire_engine::controller::{self, Feature, Image};
 use quire_engine::transaction::TransactionError;
 use quire_engine::transaction::request::{
-    Enlistment, Participant, Request, Response, TransactionDescription, TransactionFilter, TransactionProtocol,
-    TransactionalProducer,
+    Enlistment, Participant, Request, Response, TransactionDescription, TransactionFilter,
+    TransactionProtocol, TransactionalProducer,
 };
 use quire_protocol::batch::ProducerIdentity;
 use quire_protocol::topic_config::Sync;
 use quire_protocol::transaction::{TransactionErrorKind, TransactionNumber, TransactionOutcome};
-use quire_protocol::{ErrorCode, ProducerEpoch, TRANSACTIONS_TOPIC, TopicPartition, is_internal_topic, limits};
+use quire_protocol::{
+    ErrorCode, ProducerEpoch, TRANSACTIONS_TOPIC, TopicPartition, is_internal_topic, limits,
+};
 
 use super::access::{self, GroupAction, Operation, Resource};
 use super::audit::{self, PendingChange};
@@ -33,7 +35,8 @@ pub(crate) async fn find_coordinator(caller: &Caller, transactional_id: &str) ->
         // A raised level rules out a rollback, so the permission to describe is not enough.
         authorize(caller, Operation::Write, transactional_id)?;
         if !image.is_enabled(Feature::Transactions) {
-            let enabled = audit::propose(caller, controller::Request::enable_feature(Feature::Transactions)).await;
+            let enabled =
+                audit::propose(caller, controller::Request::enable_feature(Feature::Transactions)).await;
             enabled.map_err(RequestError::from).map_err(|error| {
                 RequestError::new(error.code, format!("transactions cannot be enabled: {}", error.message))
             })?;
@@ -147,9 +150,9 @@ pub(crate) async fn describe(caller: &Caller, transactional_id: &str) -> Result<
     };
     let (mut description, image) = (found.pop().ok_or_else(unexpected_response)?, caller.image());
     description.participants.retain(|participant| match participant {
-        Participant::Partition(id) => {
-            image.topic(id.topic).is_some_and(|topic| access::may_describe(&image, &caller.principal, &topic.name))
-        }
+        Participant::Partition(id) => image
+            .topic(id.topic)
+            .is_some_and(|topic| access::may_describe(&image, &caller.principal, &topic.name)),
         Participant::Group(group) => {
             access::is_allowed(&image, &caller.principal, Operation::Describe, Resource::Group(group))
         }
@@ -162,11 +165,17 @@ pub(crate) async fn list(caller: &Caller, filter: TransactionFilter) -> Result<V
     let mut listed = caller.context.transactions.list(&caller.principal, &filter).await?;
     let image = caller.image();
     listed.retain(|it| {
-        access::is_allowed(&image, &caller.principal, Operation::Describe, Resource::TransactionalId(&it.transactional_id))
+        access::is_allowed(
+            &image,
+            &caller.principal,
+            Operation::Describe,
+            Resource::TransactionalId(&it.transactional_id),
+        )
     });
     let bytes = listed.iter().map(|it| LISTED_ID_BYTES + it.transactional_id.len() + it.principal.len());
     if bytes.sum::<usize>() > limits::TRANSACTION_LIST_BYTES_MAX {
-        let message = format!("{} transactional ids are too many for one response; filter them by state", listed.len());
+        let message =
+            format!("{} transactional ids are too many for one response; filter them by state", listed.len());
         return Err(RequestError::new(ErrorCode::NotPossible, message));
     }
     Ok(listed)

@@ -353,8 +353,11 @@ fn handler_context(
         partitions.clone(),
         stopping.clone(),
     );
-    let marker_writer =
-        MarkerWriter { partitions: partitions.clone(), groups: coordinators.clone(), clock: logs.clock.clone() };
+    let marker_writer = MarkerWriter {
+        partitions: partitions.clone(),
+        groups: coordinators.clone(),
+        clock: logs.clock.clone(),
+    };
     let transactions = TransactionCoordinators::start(
         Arc::clone(&metadata),
         broker,

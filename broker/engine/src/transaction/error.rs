@@ -21,7 +21,9 @@ pub enum TransactionError {
     )]
     Fenced,
     /// The transactional id has another producer id, or none.
-    #[error("the producer id does not belong to the transactional id, which may have expired; initialize the producer again")]
+    #[error(
+        "the producer id does not belong to the transactional id, which may have expired; initialize the producer again"
+    )]
     ProducerIdMismatch,
     /// The request does not fit the state; holds the reason.
     #[error("{0}")]
@@ -42,10 +44,15 @@ pub enum TransactionError {
     #[error("a group id has at most {} bytes", limits::GROUP_ID_BYTES_MAX)]
     InvalidGroup,
     /// The transaction would have too many participants.
-    #[error("a transaction has at most {} partitions and groups; use smaller transactions", limits::TRANSACTION_PARTICIPANTS_MAX)]
+    #[error(
+        "a transaction has at most {} partitions and groups; use smaller transactions",
+        limits::TRANSACTION_PARTICIPANTS_MAX
+    )]
     TooManyParticipants,
     /// The principal has no memory left, and no idle id that could be evicted.
-    #[error("the transaction coordinator has no memory left for this user; end open transactions, or use fewer transactional ids")]
+    #[error(
+        "the transaction coordinator has no memory left for this user; end open transactions, or use fewer transactional ids"
+    )]
     Full,
 }
 
@@ -88,7 +95,9 @@ fn describe_rejection(rejection: Rejection) -> &'static str {
         Rejection::NotCoordinator => "this broker does not coordinate the transactional id",
         Rejection::Loading => "the transaction coordinator is still reading its log",
         Rejection::Busy => "too many requests wait for the log of the transaction coordinator",
-        Rejection::NotAppended { .. } => "the log of the transaction coordinator accepts no records at the moment",
+        Rejection::NotAppended { .. } => {
+            "the log of the transaction coordinator accepts no records at the moment"
+        }
         Rejection::Unknown => "it is not known whether the request took effect; repeat it",
     }
 }

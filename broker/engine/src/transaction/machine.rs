@@ -17,7 +17,9 @@ use super::TransactionSettings;
 use super::ending::{Continuation, Ending, ParkedRequest};
 use super::error::TransactionError;
 use super::record::{self, DecodeError, EndCause, TransactionEnd, TransactionRecord};
-use super::request::{Markers, Request, Response, TransactionDescription, TransactionFilter, TransactionState};
+use super::request::{
+    Markers, Request, Response, TransactionDescription, TransactionFilter, TransactionState,
+};
 use super::store::Store;
 use super::transition::{End, Init, Rules, Transition};
 use crate::coordination::{self, AppendSerial, Now, RequestId, StateMachine};
@@ -187,7 +189,9 @@ impl TransactionMachine {
         };
         let next = match self.transition(now, &key, &request) {
             Err(error) => return output.respond(id, Err(error), false),
-            Ok(Transition::Unchanged(response @ Response::Enlisted(_))) if self.is_committed(&key, output) => {
+            Ok(Transition::Unchanged(response @ Response::Enlisted(_)))
+                if self.is_committed(&key, output) =>
+            {
                 return output.respond_at_once(id, Ok(response));
             }
             Ok(Transition::Unchanged(response)) => return output.respond(id, Ok(response), false),
@@ -208,7 +212,9 @@ impl TransactionMachine {
                 }
                 Continuation::Decide(request)
             }
-            Ok(Transition::Wait(_)) if may_wait && self.has_room_to_park(&key) => Continuation::Decide(request),
+            Ok(Transition::Wait(_)) if may_wait && self.has_room_to_park(&key) => {
+                Continuation::Decide(request)
+            }
             Ok(Transition::Wait(response)) => {
                 return output.respond(id, response.ok_or(TransactionError::Concurrent), false);
             }
@@ -218,7 +224,12 @@ impl TransactionMachine {
         self.timers.set(&key, ending.deadline());
     }
 
-    fn transition(&self, now: Now, key: &Arc<str>, request: &Request) -> Result<Transition, TransactionError> {
+    fn transition(
+        &self,
+        now: Now,
+        key: &Arc<str>,
+        request: &Request,
+    ) -> Result<Transition, TransactionError> {
         if key.is_empty() || key.len() > limits::TRANSACTIONAL_ID_BYTES_MAX {
             return Err(TransactionError::InvalidId);
         }
@@ -257,7 +268,9 @@ impl TransactionMachine {
         let is_selected = |record: &TransactionRecord| {
             (filter.states.is_empty() || filter.states.contains(&record.state))
                 && (filter.producers.is_empty() || filter.producers.contains(&record.producer.id))
-                && filter.older_than.is_none_or(|limit| record.started_at.is_some_and(|at| age(now, at) > limit))
+                && filter
+                    .older_than
+                    .is_none_or(|limit| record.started_at.is_some_and(|at| age(now, at) > limit))
         };
         let selected = self.store.records().iter().filter(|(_, record)| is_selected(record));
         Response::Transactions(selected.map(|(id, record)| summarize(id, record)).collect())
@@ -342,7 +355,11 @@ impl TransactionMachine {
         let Some(ending) = self.endings.get_mut(id) else { return };
         let (marker, participants) = (ending.marker, ending.take_due(now.time));
         if !participants.is_empty() {
-            output.notify(Notice::WriteMarkers(Markers { transactional_id: id.clone(), marker, participants }));
+            output.notify(Notice::WriteMarkers(Markers {
+                transactional_id: id.clone(),
+                marker,
+                participants,
+            }));
         }
         let is_complete = ending.is_complete();
         let due = ending.parked.iter().take_while(|parked| is_complete || parked.until <= now.time).count();

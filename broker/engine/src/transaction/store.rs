@@ -73,7 +73,8 @@ impl Store {
             return Some(evicted);
         }
         let usage = self.owners.get(&record.principal);
-        let (mut own, mut all) = (usage.map_or(0, |usage| usage.bytes) - old_own + new, self.bytes - old + new);
+        let (mut own, mut all) =
+            (usage.map_or(0, |usage| usage.bytes) - old_own + new, self.bytes - old + new);
         let mut idle = usage.into_iter().flat_map(|usage| &usage.idle).filter(|(_, other)| **other != *id);
         while !fits(own, all, bytes_max) {
             let (_, other) = idle.next()?;

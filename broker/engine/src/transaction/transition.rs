@@ -110,8 +110,7 @@ impl Rules {
         if record.is_ending() {
             return Ok(Transition::Wait(None));
         }
-        let is_too_long =
-            |it: &Participant| matches!(it, Participant::Group(group) if group.len() > limits::GROUP_ID_BYTES_MAX);
+        let is_too_long = |it: &Participant| matches!(it, Participant::Group(group) if group.len() > limits::GROUP_ID_BYTES_MAX);
         if participants.iter().any(is_too_long) {
             return Err(TransactionError::InvalidGroup);
         }
@@ -144,12 +143,13 @@ impl Rules {
             let response = Response::Producer(ended.producer);
             return Ok(Transition::Change(ended, response));
         }
-        let is_repeated = |last: &TransactionEnd| {
-            last.producer == producer || mutant::is_on(Mutant::RepeatedEndByIdentity)
-        };
+        let is_repeated =
+            |last: &TransactionEnd| last.producer == producer || mutant::is_on(Mutant::RepeatedEndByIdentity);
         match record.last_end.filter(is_repeated) {
             Some(last) => self.repeat_end(record, last, end),
-            None => is_current.and(Err(TransactionError::InvalidState("the producer has no open transaction"))),
+            None => {
+                is_current.and(Err(TransactionError::InvalidState("the producer has no open transaction")))
+            }
         }
     }
 
@@ -179,7 +179,11 @@ impl Rules {
             return Ok(Transition::Change(renewed, Response::Producer(producer)));
         }
         let response = Response::Producer(record.producer);
-        Ok(if record.is_ending() { Transition::Wait(Some(response)) } else { Transition::Unchanged(response) })
+        Ok(if record.is_ending() {
+            Transition::Wait(Some(response))
+        } else {
+            Transition::Unchanged(response)
+        })
     }
 
     fn decide_outcome(

@@ -14,3 +14,4 @@ mod producer;
 mod proposals;
 mod replication;
 mod scale;
+mod transactions;

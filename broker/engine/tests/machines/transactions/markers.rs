@@ -1,0 +1,111 @@
+//! When markers are sent and repeated, and which responses wait for an append or for them.
+
+use quire_engine::transaction::TransactionError;
+use quire_engine::transaction::request::TransactionProtocol::{V1, V2};
+use quire_engine::transaction::request::{Markers, Response, TransactionState};
+use quire_protocol::limits;
+use quire_protocol::transaction::TransactionNumber;
+use quire_protocol::transaction::TransactionOutcome::Commit;
+
+use super::rig::{ID, Rig, add, end, identity, partition, producer, verify};
+
+fn open() -> Rig {
+    let mut rig = Rig::initialized();
+    rig.call(add(identity(1, 0), &[0, 1])).expect("it begins");
+    rig
+}
+
+fn take_markers(rig: &mut Rig) -> Markers {
+    assert_eq!(rig.markers.len(), 1);
+    rig.markers.remove(0)
+}
+
+#[test]
+fn a_transaction_costs_two_appends_and_no_timer() {
+    let mut rig = Rig::initialized();
+    for epoch in 0..3 {
+        let (before, current) = (rig.log.len(), identity(1, epoch));
+        rig.call(add(current, &[0, 1])).expect("it begins");
+        for request in [verify(current, &[0]), add(current, &[1])] {
+            let id = rig.send(request);
+            assert_eq!(rig.replies[&id], Ok(Response::Enlisted(TransactionNumber(u32::from(epoch) + 1))));
+        }
+        let commit = rig.send(end(current, Commit, V2));
+        assert!(rig.markers.is_empty(), "the decision is not committed");
+        rig.commit_all();
+        assert!(!rig.replies.contains_key(&commit), "the markers are not committed");
+        let markers = take_markers(&mut rig);
+        rig.report(markers, true);
+        assert_eq!(rig.replies[&commit], producer(1, epoch + 1));
+        assert_eq!((rig.log.len() - before, rig.in_flight.len()), (2, 0));
+    }
+    assert_eq!(rig.notices.len(), 3);
+    rig.pass(limits::TRANSACTION_COMPLETION_DELAY);
+    rig.commit_all();
+    rig.fail_over();
+    assert!(rig.markers.is_empty() && rig.records()[ID].state == TransactionState::CompleteCommit);
+}
+
+#[test]
+fn a_verification_waits_for_the_append_that_added_its_partition() {
+    let mut rig = Rig::initialized();
+    rig.send(add(identity(1, 0), &[0]));
+    let verification = rig.send(verify(identity(1, 0), &[0]));
+    rig.fail_appends(0);
+    assert!(matches!(rig.replies[&verification], Err(TransactionError::Rejected(_))));
+    assert!(matches!(rig.call(verify(identity(1, 0), &[0])), Err(TransactionError::InvalidState(_))));
+}
+
+/// In protocol 1 the request may belong to a later transaction, which only the next coordinator has seen.
+#[test]
+fn a_deposed_coordinator_confirms_no_repeated_commit() {
+    let mut rig = open();
+    rig.call(end(identity(1, 0), Commit, V1)).expect("it commits");
+    let repeated = rig.send(end(identity(1, 0), Commit, V1));
+    rig.fail_appends(0);
+    assert!(matches!(rig.replies[&repeated], Err(TransactionError::Rejected(_))));
+}
+
+/// redpanda#17827.
+#[test]
+fn missing_markers_are_repeated_until_they_are_written() {
+    let mut rig = open();
+    let commit = rig.send(end(identity(1, 0), Commit, V2));
+    rig.commit_all();
+    let all = take_markers(&mut rig);
+    let only = |index| Markers { participants: vec![partition(index)], ..all.clone() };
+    let next = rig.send(add(identity(1, 1), &[0]));
+    rig.report(only(0), true);
+    rig.report(only(1), false);
+    for _ in 0..100 {
+        rig.pass(limits::MARKER_RETRY_PAUSE_MAX);
+        assert_eq!(take_markers(&mut rig), only(1));
+        rig.report(only(1), false);
+    }
+    rig.commit_all();
+    assert_eq!(
+        (&rig.replies[&commit], &rig.replies[&next]),
+        (&producer(1, 1), &Err(TransactionError::Concurrent))
+    );
+    // The result of the first of these rounds is lost.
+    for pause in [limits::MARKER_RETRY_PAUSE_MAX, limits::MARKER_RESULT_TIME_MAX] {
+        rig.pass(pause);
+        assert_eq!(take_markers(&mut rig), only(1));
+    }
+    rig.fail_over();
+    assert_eq!(rig.markers, [all]);
+    assert_eq!(rig.call(add(identity(1, 1), &[0])), Ok(Response::Enlisted(TransactionNumber(2))));
+}
+
+#[test]
+fn a_late_result_does_not_complete_the_next_transaction() {
+    let mut rig = open();
+    rig.send(end(identity(1, 0), Commit, V1));
+    rig.commit_all();
+    let first = rig.markers[0].clone();
+    rig.call(add(identity(1, 0), &[0, 1])).expect("it begins after the markers");
+    rig.send(end(identity(1, 0), Commit, V1));
+    rig.commit_all();
+    rig.report(first, true);
+    assert_eq!(rig.records()[ID].state, TransactionState::PrepareCommit);
+}

@@ -1,0 +1,8 @@
+//! The transaction coordinator, driven as a broker drives it.
+
+mod limits;
+mod markers;
+mod protocol;
+mod records;
+mod rig;
+mod simulation;
