@@ -124,7 +124,10 @@ impl From<Refusal> for RequestError {
 
 impl From<CoordinatorError> for RequestError {
     fn from(refusal: CoordinatorError) -> RequestError {
-        RequestError::new(refusal.code(), refusal.to_string())
+        RequestError {
+            transaction: refusal.transaction_kind(),
+            ..RequestError::new(refusal.code(), refusal.to_string())
+        }
     }
 }
 

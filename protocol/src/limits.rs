@@ -448,6 +448,10 @@ pub const GROUP_PATTERN_MEMORY_MAX: usize = 1024 * 1024;
 pub const GROUP_PARTITIONS_MAX: usize = 32 * 1024;
 /// Most partitions for which one group has committed offsets.
 pub const GROUP_OFFSETS_MAX: usize = 32 * 1024;
+/// Most offsets that open transactions have for one group (bytes). Each counts 128, its metadata, and twice the group id.
+pub const GROUP_PENDING_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// Most producers whose latest transaction marker a group coordinator keeps in memory. An offset commit that is older must be repeated.
+pub const GROUP_RECENT_MARKERS_MAX: usize = 4096;
 /// Most protocols that a classic member supports.
 pub const GROUP_PROTOCOLS_MAX: usize = 32;
 /// Most bytes of a classic member's metadata for all its protocols, and most bytes of one assignment.
@@ -668,6 +672,11 @@ const _: () = {
     assert!(GROUP_LIST_TIME_MAX.as_millis() < GROUP_RESPONSE_TIME_MAX.as_millis());
     // All the offsets of a group fit one batch as tombstones: a key has 25 bytes and the group id.
     assert!(GROUP_OFFSETS_MAX * (GROUP_ID_BYTES_MAX + 64) + GROUP_APPEND_BYTES <= BATCH_BYTES_MAX);
+    // The tombstones of its pending offsets fit beside them.
+    assert!(
+        GROUP_OFFSETS_MAX * (GROUP_ID_BYTES_MAX + 64) + GROUP_PENDING_BYTES_MAX + GROUP_APPEND_BYTES
+            <= BATCH_BYTES_MAX
+    );
     // The largest batch: earlier pending records, plus the target assignment of a whole group.
     assert!(RPC_BYTES_MAX + GROUP_APPEND_BYTES + GROUP_PARTITIONS_MAX * 64 <= BATCH_BYTES_MAX);
     // A classic member fits beside earlier pending records.

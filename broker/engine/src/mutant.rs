@@ -111,6 +111,14 @@ pub enum Mutant {
     RefuseParkedAssignments,
     /// Classic members keep their partitions when their group is converted.
     ConvertWithOwners,
+    /// A fetch of stable offsets returns none that an open transaction can replace.
+    RequireStable,
+    /// A group rejects the offsets of a transaction whose marker it has received.
+    OffsetsAfterMarker,
+    /// A group rejects the offsets of a transaction that was confirmed before its coordinator loaded the log.
+    EnlistedSinceLoad,
+    /// A marker ends no offsets of a later transaction.
+    MarkerNumberOnOffsets,
 }
 
 impl Mutant {
@@ -145,6 +153,14 @@ impl Mutant {
 
     /// The rules of groups that have both classic and other members.
     pub const MIXED_GROUP_MUTANTS: &'static [Mutant] = &[Mutant::ConvertWithOwners];
+
+    /// The rules of offsets in transactions.
+    pub const TRANSACTIONAL_OFFSET_MUTANTS: &'static [Mutant] = &[
+        Mutant::RequireStable,
+        Mutant::OffsetsAfterMarker,
+        Mutant::EnlistedSinceLoad,
+        Mutant::MarkerNumberOnOffsets,
+    ];
 
     /// The rules of replication and of the controller.
     pub const ALL: &'static [Mutant] = &[

@@ -6,12 +6,13 @@ use std::time::{Duration, Instant};
 use quire_engine::coordination::Now;
 use quire_engine::group::classic::request::ClassicRequest;
 use quire_engine::group::coordinator::{GroupMachine, Notice};
-use quire_engine::group::request::{Commit, ResetOffsets};
+use quire_engine::group::request::{Commit, ResetOffsets, TransactionalCommit};
 use quire_engine::group::{EvictedGroup, GroupSettings, Request};
 use quire_protocol::{OFFSETS_TOPIC, limits};
 
 use super::hosted::HostedCoordinator;
 use super::recent::{MemberTimeout, RecentEvents};
+use crate::clock::SystemClock;
 
 /// Bytes of a commit per extra queue slot, so that all slots together match the size of the append queue.
 const QUEUE_SLOT_BYTES: usize =
@@ -23,6 +24,7 @@ const OFFSET_RECORD_BYTES: usize = 48;
 #[derive(Clone, Default)]
 pub(super) struct GroupContext {
     pub(super) settings: GroupSettings,
+    pub(super) clock: SystemClock,
     pub(super) departures: Arc<Mutex<RecentEvents<MemberTimeout>>>,
 }
 
@@ -45,6 +47,10 @@ impl HostedCoordinator for GroupMachine {
         match request {
             Request::Classic(ClassicRequest::Join(_) | ClassicRequest::Sync(_)) => None,
             Request::Commit(Commit { group, offsets, .. })
+            | Request::CommitInTransaction(TransactionalCommit {
+                commit: Commit { group, offsets, .. },
+                ..
+            })
             | Request::ResetOffsets(ResetOffsets { group, offsets, .. }) => {
                 let bytes =
                     offsets.iter().map(|offset| OFFSET_RECORD_BYTES + group.len() + offset.metadata.len());

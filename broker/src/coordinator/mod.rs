@@ -18,6 +18,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quire_engine::Time;
 use quire_engine::group::coordinator::{Coordinator, GroupMachine};
 use quire_engine::group::description::GroupOffsets;
 use quire_engine::group::{CoordinatorError, GroupSettings, Request, Response};
@@ -26,7 +27,7 @@ use quire_protocol::{BrokerId, ErrorCode, PartitionIndex, TopicPartition, limits
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use crate::clock::SystemClock;
+use crate::clock::{Clock, SystemClock};
 use crate::error::{RequestError, Result};
 use crate::metadata_log::Metadata;
 use crate::shard::Partitions;
@@ -62,7 +63,7 @@ impl Coordinators {
         partitions: Partitions,
         stopping: Stopping,
     ) -> Coordinators {
-        let context = GroupContext { settings, departures: Arc::default() };
+        let context = GroupContext { settings, clock: clock.clone(), departures: Arc::default() };
         let groups = Runners::new(metadata, broker, context);
         threads::spawn_task("coordinators", groups.clone().supervise(clock, partitions, stopping));
         Coordinators { groups, rewinds: Arc::default() }
@@ -132,8 +133,19 @@ impl Coordinators {
     }
 
     /// Ends a transaction in a group that this broker coordinates, and waits until that is committed. It can always be repeated.
-    pub(crate) async fn write_group_marker(&self, _group: &str, _marker: Marker) -> Result<()> {
-        todo!("offsets")
+    pub(crate) async fn write_group_marker(&self, group: &str, marker: Marker) -> Result<()> {
+        // No user has an empty name, so markers do not wait behind a user's share of the queue.
+        self.send("", group, Request::WriteMarker { group: group.into(), marker }).await.map(|_| ())
+    }
+
+    /// Returns whether this broker coordinates the group, according to its metadata.
+    pub(crate) fn is_group_coordinator(&self, group: &str) -> bool {
+        self.locate(group).is_ok_and(|location| location.leader == self.groups.broker)
+    }
+
+    /// Returns the time on the group coordinators' monotonic clock.
+    pub(crate) fn steady_time(&self) -> Time {
+        self.groups.context.clock.now().time
     }
 
     /// Returns the members of a group that timed out recently, oldest first.

@@ -14,6 +14,7 @@ use quire_engine::group::request::{
     Commit, CommitOutcome, FetchOffsets, Heartbeat, HeartbeatResponse, Request, ResetOffsets, Response,
 };
 use quire_engine::group::{CoordinatorError, Generation};
+use quire_protocol::transaction::TransactionErrorKind;
 use quire_protocol::{ErrorCode, OFFSETS_TOPIC, PartitionIndex, TopicId, TopicPartition, group_name};
 
 pub(crate) use super::access::GroupAction;
@@ -54,17 +55,30 @@ impl<'a> AuthorizedGroup<'a> {
     /// [`AuthorizedTopic`](super::authorized::AuthorizedTopic). A fetch of all offsets returns only those of topics that the caller may describe.
     pub(crate) async fn send_raw(&self, request: Request) -> Result<Response, CoordinatorError> {
         let Caller { context, principal, .. } = self.caller;
-        let fetches_all = matches!(request, Request::FetchOffsets(FetchOffsets { partitions: None, .. }));
+        let fetches_all = matches!(
+            request,
+            Request::FetchOffsets(FetchOffsets { partitions: None, .. })
+                | Request::FetchStableOffsets(FetchOffsets { partitions: None, .. })
+        );
         let change = PendingChange::of_group(self.caller, &request);
         let result = context.coordinators.send_raw(principal, self.name, request).await;
         if matches!(result, Err(CoordinatorError::WrongPrincipal { .. })) {
             audit::record_foreign_member(self.caller, self.name);
         }
         let mut response = change.finish_in_group(result)?;
-        if fetches_all && let Response::Offsets(offsets) = &mut response {
+        if fetches_all
+            && let Response::Offsets(offsets) | Response::StableOffsets { offsets, .. } = &mut response
+        {
             let image = context.image();
-            let may_describe = |name: &str| access::may_describe(&image, principal, name);
-            offsets.retain(|(id, _)| image.topic(id.topic).is_some_and(|topic| may_describe(&topic.name)));
+            let may_describe = |id: &TopicPartition| {
+                image
+                    .topic(id.topic)
+                    .is_some_and(|topic| access::may_describe(&image, principal, &topic.name))
+            };
+            offsets.retain(|(id, _)| may_describe(id));
+            if let Response::StableOffsets { unstable, .. } = &mut response {
+                unstable.retain(may_describe);
+            }
         }
         Ok(response)
     }
@@ -139,6 +153,7 @@ pub(crate) async fn commit(caller: &Caller, commit: Commit) -> Result<Vec<(Topic
     Ok(outcomes)
 }
 
+/// Returns the offsets that a member starts from. Fails with a retriable error while an open transaction can replace one of them.
 pub(crate) async fn fetch(
     caller: &Caller,
     fetch: FetchOffsets,
@@ -146,9 +161,17 @@ pub(crate) async fn fetch(
     let group = Arc::clone(&fetch.group);
     let group = AuthorizedGroup::open(caller, GroupAction::Describe, &group)?;
     check_partitions(caller, Operation::Describe, fetch.partitions.iter().flatten().copied())?;
-    match group.send(Request::FetchOffsets(fetch)).await? {
-        Response::Offsets(mut offsets) => {
+    match group.send(Request::FetchStableOffsets(fetch)).await? {
+        Response::StableOffsets { mut offsets, unstable } => {
             let image = caller.image();
+            if let Some(id) = unstable.into_iter().find(|id| may_describe_id(caller, &image, id.topic)) {
+                let message = format!(
+                    "an open transaction has an offset of group {:?} for {}; try again when it has ended",
+                    group.name,
+                    image.partition_name(id)
+                );
+                return Err(RequestError::of_transaction(TransactionErrorKind::UnstableOffsets, message));
+            }
             offsets.retain(|(id, _)| may_describe_id(caller, &image, id.topic));
             Ok(offsets)
         }
@@ -184,8 +207,10 @@ pub(crate) async fn describe<'a>(
     group: &'a str,
 ) -> Result<(AuthorizedGroup<'a>, Box<GroupDescription>)> {
     let group = AuthorizedGroup::open(caller, GroupAction::Describe, group)?;
-    let description = group.description().await?;
-    check_may_describe(caller, &caller.image(), &description)?;
+    let mut description = group.description().await?;
+    let image = caller.image();
+    check_may_describe(caller, &image, &description)?;
+    description.pending.retain(|(id, ..)| may_describe_id(caller, &image, id.topic));
     Ok((group, description))
 }
 
@@ -196,6 +221,7 @@ pub(crate) async fn describe_members(caller: &Caller, group: &str) -> Result<Box
         check_may_describe(caller, &caller.image(), &description)?;
     }
     description.offsets.clear();
+    description.pending.clear();
     Ok(description)
 }
 
@@ -238,7 +264,7 @@ fn check_group_name(group: &str) -> Result<()> {
     group_name::check_len(group).map_err(|error| RequestError::invalid(error.to_string()))
 }
 
-fn check_partitions(
+pub(super) fn check_partitions(
     caller: &Caller,
     operation: Operation,
     partitions: impl IntoIterator<Item = TopicPartition>,
@@ -263,7 +289,7 @@ fn may_describe_id(caller: &Caller, image: &Image, topic: TopicId) -> bool {
     image.topic(topic).is_none_or(|topic| access::may_describe(image, &caller.principal, &topic.name))
 }
 
-fn unexpected_response() -> RequestError {
+pub(super) fn unexpected_response() -> RequestError {
     let message = format!("the coordinator on \"{OFFSETS_TOPIC}\" answered something else");
     RequestError::new(ErrorCode::Internal, message)
 }

@@ -1,18 +1,103 @@
 //! Commits a group's offsets as part of a transaction.
+//!
+//! The transaction coordinator confirms that the open transaction has the group. The group's coordinator then keeps the offsets
+//! pending until the transaction's marker arrives.
 
-use quire_engine::group::request::{Commit, CommitOutcome};
-use quire_engine::transaction::request::{Enlistment, TransactionalProducer};
+use std::sync::Arc;
+
+use quire_engine::group::request::{Commit, CommitOutcome, TransactionalCommit};
+use quire_engine::group::{CoordinatorError, Request, Response};
+use quire_engine::transaction::request::{Enlistment, Participant, TransactionalProducer};
 use quire_protocol::TopicPartition;
+use quire_protocol::transaction::TransactionErrorKind;
 
+use super::access::{self, Operation, Resource};
 use super::caller::Caller;
-use crate::error::Result;
+use super::groups::{self, AuthorizedGroup, GroupAction};
+use super::transactions;
+use crate::error::{RequestError, Result};
+
+/// Why a commit failed as a whole.
+#[derive(Debug)]
+pub(crate) enum CommitError {
+    /// The caller may not use the transactional id, or the transaction coordinator did not confirm the transaction.
+    Transaction(RequestError),
+    /// The caller may not commit for the group.
+    GroupNotAuthorized(RequestError),
+    /// The group's coordinator rejected the commit.
+    Group(CoordinatorError),
+}
+
+/// A commit whose transactional id and group the caller may use.
+pub(crate) struct AuthorizedCommit<'a> {
+    caller: &'a Caller,
+    group: AuthorizedGroup<'a>,
+    sender: TransactionalProducer,
+}
 
 /// Stores offsets that take effect if the transaction commits. This broker must be the group's coordinator.
 pub(crate) async fn commit(
-    _caller: &Caller,
-    _sender: TransactionalProducer,
-    _enlistment: Enlistment,
-    _commit: Commit,
+    caller: &Caller,
+    sender: TransactionalProducer,
+    enlistment: Enlistment,
+    commit: Commit,
 ) -> Result<Vec<(TopicPartition, CommitOutcome)>> {
-    todo!("offsets")
+    let group = Arc::clone(&commit.group);
+    let authorized =
+        AuthorizedCommit::authorize(caller, sender, GroupAction::of_transactional(&commit), &group)?;
+    groups::check_partitions(caller, Operation::Read, commit.offsets.iter().map(|offset| offset.partition))?;
+    Ok(authorized.send(enlistment, commit).await?)
+}
+
+impl<'a> AuthorizedCommit<'a> {
+    pub(crate) fn authorize(
+        caller: &'a Caller,
+        sender: TransactionalProducer,
+        action: GroupAction,
+        group: &'a str,
+    ) -> Result<Self, CommitError> {
+        access::authorize(caller, Operation::Write, Resource::TransactionalId(&sender.transactional_id))
+            .map_err(|error| {
+                CommitError::Transaction(RequestError::of_transaction(
+                    TransactionErrorKind::NotAuthorized,
+                    error.message,
+                ))
+            })?;
+        let group =
+            AuthorizedGroup::authorize(caller, action, group).map_err(CommitError::GroupNotAuthorized)?;
+        Ok(AuthorizedCommit { caller, group, sender })
+    }
+
+    /// Sends the commit of the authorized group. The caller must be allowed to consume its topics.
+    pub(crate) async fn send(
+        self,
+        enlistment: Enlistment,
+        commit: Commit,
+    ) -> Result<Vec<(TopicPartition, CommitOutcome)>, CommitError> {
+        // An invalid name must not become a participant.
+        commit.check_group_name().map_err(CommitError::Group)?;
+        let coordinators = &self.caller.context.coordinators;
+        if !coordinators.is_group_coordinator(&commit.group) {
+            return Err(CommitError::Group(CoordinatorError::NotCoordinator));
+        }
+        let (producer, enlisted_after) = (self.sender.producer, coordinators.steady_time());
+        let participants = vec![Participant::Group(Arc::clone(&commit.group))];
+        let number = transactions::enlist(self.caller, self.sender, participants, enlistment)
+            .await
+            .map_err(CommitError::Transaction)?;
+        let request = TransactionalCommit { commit, producer, number, enlisted_after };
+        match self.group.send_raw(Request::CommitInTransaction(request)).await.map_err(CommitError::Group)? {
+            Response::Commit(outcomes) => Ok(outcomes),
+            _ => Err(CommitError::Transaction(groups::unexpected_response())),
+        }
+    }
+}
+
+impl From<CommitError> for RequestError {
+    fn from(error: CommitError) -> RequestError {
+        match error {
+            CommitError::Transaction(error) | CommitError::GroupNotAuthorized(error) => error,
+            CommitError::Group(error) => error.into(),
+        }
+    }
 }

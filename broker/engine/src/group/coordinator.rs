@@ -10,6 +10,7 @@ use quire_protocol::{Offset, TopicId, limits};
 
 use super::classic::{ClassicTimers, TransitionOutput};
 use super::description::{GroupDescription, GroupState, MemberState};
+use super::markers::RecentMarkers;
 use super::records::{DecodeError, Generation, NO_OP_KEY, Record};
 use super::request::{Heartbeat, Request};
 use super::sessions::Sessions;
@@ -63,6 +64,7 @@ pub struct GroupMachine {
     sessions: Sessions,
     /// The timers and parked requests of classic members.
     classic: ClassicTimers,
+    markers: RecentMarkers,
     next_offset_expiry: Option<Time>,
     /// Groups that started a generation during the current input.
     reassigned: BTreeSet<Arc<str>>,
@@ -102,10 +104,12 @@ impl StateMachine for GroupMachine {
             self.groups.discard_pending();
         }
         self.sessions.clear();
+        self.markers = RecentMarkers::default();
         self.next_offset_expiry = None;
     }
 
     fn resume(&mut self, now: Now, output: &mut Output) {
+        self.markers.start(now.time);
         self.next_offset_expiry.get_or_insert(now.time + limits::OFFSETS_EXPIRY_INTERVAL);
         self.groups.set_topics(self.topics.clone().expect("the topics are set before the machine resumes"));
         self.track_added_partitions(now, &AddedPartitions::new());
@@ -164,6 +168,16 @@ impl StateMachine for GroupMachine {
                 (Some(heartbeat.group.clone()), None)
             }
             Request::Commit(ref commit) => (Some(commit.group.clone()), commit.sender.clone()),
+            Request::CommitInTransaction(ref commit) => {
+                if let Err(error) = self.markers.check(commit) {
+                    return output.respond(id, Err(error), false);
+                }
+                (None, None)
+            }
+            Request::WriteMarker { marker, .. } => {
+                self.markers.add(now.time, marker);
+                (None, None)
+            }
             _ => (None, None),
         };
         let (records, mut result) = match self.groups.decide(now.wall, random, request) {
@@ -291,7 +305,7 @@ impl GroupMachine {
     /// Queues the records of one group. Each `chunk` of them is committed atomically.
     fn append_in_chunks(&mut self, now: Now, records: &[Record], chunk: usize, output: &mut Output) {
         let Some(first) = records.first() else { return };
-        if records.iter().any(|record| !matches!(record, Record::Offset { .. })) {
+        if records.iter().any(|record| !matches!(record, Record::Offset { .. } | Record::Pending { .. })) {
             let id = first.group().clone();
             self.sessions.update(now.time, &id, self.groups.group(&id));
             if records.iter().any(|record| matches!(record, Record::Group { value: Some(_), .. })) {

@@ -5,13 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quire_protocol::{Offset, Timestamp, TopicPartition};
+use quire_protocol::{Offset, ProducerId, Timestamp, TopicPartition};
 
 use super::Groups;
 use super::assignment::Assignor;
 use super::classic::subscription;
 use super::records::{
-    ClassicMember, ClassicProtocol, CommittedOffset, Generation, MemberKind, MemberRecord, Phase, Protocol,
+    ClassicMember, ClassicProtocol, CommittedOffset, Generation, MemberKind, MemberRecord, PendingOffset,
+    Phase, Protocol,
 };
 use super::state::Group;
 use super::topics::{Partitions, Topics};
@@ -76,6 +77,8 @@ pub struct GroupDescription {
     pub unassigned: Partitions,
     /// The committed offset of each partition, with its time.
     pub offsets: Vec<(TopicPartition, CommittedOffset)>,
+    /// The offsets of open transactions, each with its producer.
+    pub pending: Vec<(TopicPartition, ProducerId, PendingOffset)>,
 }
 
 /// The description of a member.
@@ -213,6 +216,11 @@ impl Group {
             unassigned: Partitions::new(),
             members: native.chain(classic).collect(),
             offsets: self.offsets.iter().map(|(id, committed)| (*id, committed.clone())).collect(),
+            pending: self
+                .pending
+                .iter()
+                .map(|(id, producer, pending)| (id, producer, pending.clone()))
+                .collect(),
         }
     }
 

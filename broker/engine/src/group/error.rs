@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
-use quire_protocol::ErrorCode;
 use quire_protocol::group_name::GroupNameError;
+use quire_protocol::transaction::TransactionErrorKind;
+use quire_protocol::{ErrorCode, ProducerEpoch, ProducerId};
 
 use super::records::{DecodeError, Generation};
 use super::request::CommitOutcome;
@@ -131,6 +132,32 @@ pub enum CoordinatorError {
         /// The number of members.
         members: usize,
     },
+    /// A group cannot be deleted while a transaction has offsets for it.
+    #[error("an open transaction has offsets for group \"{group}\"; try again when it has ended")]
+    PendingOffsets {
+        /// The group.
+        group: Arc<str>,
+    },
+    /// The transaction of a commit has already ended.
+    #[error(
+        "the transaction of producer {producer} ended before its offsets arrived; commit them in a new one"
+    )]
+    TransactionEnded {
+        /// The producer.
+        producer: ProducerId,
+    },
+    /// The producer of a transactional commit has a later epoch.
+    #[error(
+        "producer {producer} is in epoch {have}, not in {given}: its transaction has ended, or another producer has taken over"
+    )]
+    FencedProducer {
+        /// The producer.
+        producer: ProducerId,
+        /// The latest epoch that the group has seen.
+        have: ProducerEpoch,
+        /// The epoch in the request.
+        given: ProducerEpoch,
+    },
     /// Another member has the instance id.
     #[error("instance \"{instance}\" is member \"{member}\" of the group")]
     InstanceInUse {
@@ -196,13 +223,26 @@ impl CoordinatorError {
                 ErrorCode::NotPossible
             }
             CoordinatorError::OlderBrokers => ErrorCode::Unavailable,
-            CoordinatorError::GroupNotEmpty { .. } => ErrorCode::GroupNotEmpty,
+            CoordinatorError::GroupNotEmpty { .. } | CoordinatorError::PendingOffsets { .. } => {
+                ErrorCode::GroupNotEmpty
+            }
+            CoordinatorError::TransactionEnded { .. } => TransactionErrorKind::InvalidState.code(),
+            CoordinatorError::FencedProducer { .. } => TransactionErrorKind::Fenced.code(),
             CoordinatorError::InstanceInUse { .. } => ErrorCode::InstanceInUse,
             CoordinatorError::Invalid(_)
             | CoordinatorError::InvalidName(_)
             | CoordinatorError::ControlCharacter { .. }
             | CoordinatorError::TooLong { .. } => ErrorCode::InvalidRequest,
             CoordinatorError::TooMany { .. } => ErrorCode::LimitExceeded,
+        }
+    }
+
+    /// Returns the exact cause, if it concerns a transaction.
+    pub fn transaction_kind(&self) -> Option<TransactionErrorKind> {
+        match self {
+            CoordinatorError::TransactionEnded { .. } => Some(TransactionErrorKind::InvalidState),
+            CoordinatorError::FencedProducer { .. } => Some(TransactionErrorKind::Fenced),
+            _ => None,
         }
     }
 }

@@ -9,8 +9,8 @@
 //! - [`classic`] members, which are Kafka's clients, assign partitions among themselves. While their group has other
 //!   members too, the coordinator assigns for all.
 //!
-//! [`Groups`] is the replicated state. Membership is in `heartbeat`, offsets in `offsets`. [`assignment`]
-//! computes target assignments, and `member` reconciles towards them. [`coordinator`] adds the timers.
+//! [`Groups`] is the replicated state. Membership is in `heartbeat`, offsets in `offsets`, those of open transactions in `pending`.
+//! [`assignment`] computes target assignments, and `member` reconciles towards them. [`coordinator`] adds the timers.
 //!
 //! Requests change the state at once, and responses wait for the commit, so there is no separate pending
 //! state. If an append fails or the leadership ends, the state is reloaded from the log.
@@ -23,9 +23,11 @@ pub mod coordinator;
 pub mod description;
 mod error;
 mod heartbeat;
+mod markers;
 mod member;
 mod member_ref;
 mod offsets;
+mod pending;
 mod quota;
 pub mod records;
 pub mod request;
@@ -136,6 +138,7 @@ impl Groups {
     ) -> Vec<Record> {
         let mut change = GroupUpdate::of(self, group, now);
         change.remove_deleted_topics();
+        change.remove_pending_of_deleted_topics();
         change.init_added_offsets(added);
         if change.drop_other_protocol() {
             return change.finish();
@@ -238,8 +241,13 @@ impl ReplicatedMachine for Groups {
             Request::Classic(_) => {
                 unreachable!("`GroupMachine` handles classic requests, because they may be parked")
             }
-            Request::Commit(request) => self.commit(now, request)?,
-            Request::FetchOffsets(request) => (Vec::new(), self.fetch_offsets(&request)),
+            Request::Commit(request) => self.commit(now, request, None)?,
+            Request::CommitInTransaction(request) => self.commit_in_transaction(now, request)?,
+            Request::WriteMarker { group, marker } => {
+                (self.write_marker(now, &group, marker), Response::Done)
+            }
+            Request::FetchOffsets(request) => (Vec::new(), Response::Offsets(self.fetch_offsets(&request))),
+            Request::FetchStableOffsets(request) => (Vec::new(), self.fetch_stable_offsets(&request)),
             Request::Describe { group } => {
                 let mut description = self.existing_group(&group)?.describe(&group, &self.topics);
                 description.offsets_retention = self.settings.offsets_retention;

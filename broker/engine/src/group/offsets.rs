@@ -10,6 +10,7 @@ use super::assignment::Assignor;
 use super::classic::subscription;
 use super::error::Result;
 use super::heartbeat::too_many_error;
+use super::pending::Transaction;
 use super::records::{CommittedOffset, Generation, GroupRecord, Phase, Protocol, Record};
 use super::request::{
     Commit, CommitOutcome, DeleteOffsets, DeleteOutcome, FetchOffsets, MemberRef, OffsetChange,
@@ -19,12 +20,20 @@ use super::{AddedPartitions, CoordinatorError, GroupUpdate, Groups};
 use crate::mutant::{self, Mutant};
 
 impl Groups {
-    pub(super) fn commit(&mut self, now: Timestamp, request: Commit) -> Result<(Vec<Record>, Response)> {
-        match request.may_rewind {
-            true => group_name::check_len(&request.group)?,
-            false => group_name::check(&request.group)?,
-        }
+    pub(super) fn commit(
+        &mut self,
+        now: Timestamp,
+        mut request: Commit,
+        transaction: Option<Transaction>,
+    ) -> Result<(Vec<Record>, Response)> {
+        request.check_group_name()?;
         check_offset_count(request.offsets.len())?;
+        let is_kafka_transaction = transaction.is_some() && request.may_rewind;
+        let has_members = self.group(&request.group).is_some_and(|state| state.member_count() > 0);
+        // Kafka ignores the member id of a commit without a generation while the group has no members.
+        request
+            .sender
+            .take_if(|sender| is_kafka_transaction && !has_members && sender.epoch < Generation::JOIN_EPOCH);
         let is_classic =
             self.groups.get(&request.group).zip(request.sender.as_ref()).is_some_and(|(state, sender)| {
                 state.classic().contains_key(&sender.member)
@@ -33,9 +42,10 @@ impl Groups {
         let is_consumer =
             request.sender.as_ref().is_some_and(|it| self.is_consumer(&request.group, &it.member));
         match &request.sender {
-            Some(sender) if is_classic => self.check_classic_sender(&request.group, sender)?,
+            Some(sender) if is_classic => self.check_classic_sender(&request.group, sender, transaction)?,
             Some(sender) if is_consumer => self.check_consumer_commit(&request, sender)?,
             Some(sender) => self.check_sender(&request.group, sender)?,
+            None if is_kafka_transaction && has_members => {}
             None => self.check_empty_or_new(&request.group, &request.principal)?,
         }
         // Kafka's members may commit any partition.
@@ -43,20 +53,19 @@ impl Groups {
             request.sender.as_ref().filter(|_| !is_classic && !is_consumer).map(|sender| &sender.member);
         let mut change = GroupUpdate::of(self, &request.group, now);
         let outcomes = request.offsets.iter();
-        let outcomes =
-            outcomes.map(|offset| (offset.partition, change.commit_offset(&request, owner, offset)));
+        let outcomes = outcomes
+            .map(|offset| (offset.partition, change.commit_offset(&request, owner, transaction, offset)));
         let response = Response::Commit(outcomes.collect());
         Ok((change.finish(), response))
     }
 
-    pub(super) fn fetch_offsets(&self, request: &FetchOffsets) -> Response {
-        let Some(state) = self.groups.get(&request.group) else { return Response::Offsets(Vec::new()) };
+    pub(super) fn fetch_offsets(&self, request: &FetchOffsets) -> Vec<(TopicPartition, CommittedOffset)> {
+        let Some(state) = self.groups.get(&request.group) else { return Vec::new() };
         let known = |id: &TopicPartition| Some((*id, state.offsets.get(id)?.clone()));
-        let offsets = match &request.partitions {
+        match &request.partitions {
             Some(partitions) => partitions.iter().filter_map(known).collect(),
             None => state.offsets.keys().filter_map(known).collect(),
-        };
-        Response::Offsets(offsets)
+        }
     }
 
     pub(super) fn reset_offsets(&mut self, now: Timestamp, request: ResetOffsets) -> Result<Vec<Record>> {
@@ -80,6 +89,8 @@ impl Groups {
         let kept = self.groups.get(&request.group).map(|state| &state.offsets);
         let mut after: BTreeSet<TopicPartition> =
             kept.into_iter().flat_map(BTreeMap::keys).copied().collect();
+        let pending = self.group(&request.group).into_iter().flat_map(|state| state.pending.iter());
+        after.extend(pending.map(|(partition, ..)| partition));
         request.forget.iter().for_each(|partition| _ = after.remove(partition));
         after.extend(request.offsets.iter().map(|offset| offset.partition));
         check_offset_count(after.len())?;
@@ -94,6 +105,7 @@ impl Groups {
             change.remove_offset(partition);
         }
         for offset in &request.offsets {
+            change.remove_pending_where(offset.partition, |_| true);
             change.store_offset(offset.partition, offset.to_committed(now));
         }
         Ok(change.finish())
@@ -128,7 +140,9 @@ impl Groups {
     }
 
     pub(super) fn delete_group(&mut self, now: Timestamp, group: &Arc<str>) -> Result<Vec<Record>> {
-        self.existing_empty_group(group)?;
+        if !self.existing_empty_group(group)?.pending.is_empty() {
+            return Err(CoordinatorError::PendingOffsets { group: group.clone() });
+        }
         Ok(self.remove_empty_group(now, group))
     }
 
@@ -159,14 +173,22 @@ impl Groups {
 
     /// Checks a classic member's commit. It is accepted while the group waits for rejoins, because members
     /// commit before they revoke. While the group waits for the assignment, no member owns a partition.
-    fn check_classic_sender(&self, group: &Arc<str>, sender: &MemberRef) -> Result<()> {
+    /// A transaction's commit is accepted then too, because its producer does not take part in the rebalance.
+    fn check_classic_sender(
+        &self,
+        group: &Arc<str>,
+        sender: &MemberRef,
+        transaction: Option<Transaction>,
+    ) -> Result<()> {
         self.check_classic_member(group, sender)?;
         let state = self.existing_group(group)?;
         let (have, given) = (state.classic_generation(&sender.member), sender.epoch);
         if have != given && !mutant::is_on(Mutant::GenerationOnCommit) {
             return Err(CoordinatorError::StaleMemberEpoch { member: sender.member.clone(), have, given });
         }
-        if state.classic_protocol().is_some_and(|protocol| protocol.phase == Phase::Syncing) {
+        if transaction.is_none()
+            && state.classic_protocol().is_some_and(|protocol| protocol.phase == Phase::Syncing)
+        {
             return Err(CoordinatorError::Rebalancing { group: group.clone() });
         }
         Ok(())
@@ -185,6 +207,7 @@ impl GroupUpdate<'_> {
         &mut self,
         request: &Commit,
         owner: Option<&Arc<str>>,
+        transaction: Option<Transaction>,
         offset: &OffsetToCommit,
     ) -> CommitOutcome {
         // Offsets are stored in 63 bits: a larger one would fail every later load.
@@ -202,30 +225,53 @@ impl GroupUpdate<'_> {
             return CommitOutcome::NotOwned;
         }
         if offset.change == OffsetChange::Remove {
-            self.remove_offset(offset.partition);
+            match transaction {
+                None => self.remove_offset(offset.partition),
+                Some(transaction)
+                    if self.store_pending(transaction, &request.principal, offset.partition, None) => {}
+                Some(_) => return CommitOutcome::TooMany,
+            }
             return CommitOutcome::Accepted;
         }
         let known = state.offsets.get(&offset.partition);
         let value =
             CommittedOffset { is_by_kafka_client: request.may_rewind, ..offset.to_committed(self.now) };
         let more = value.stored_bytes().saturating_sub(known.map_or(0, CommittedOffset::stored_bytes));
-        let outcome = match known {
+        // Within a transaction, a native commit is compared with the transaction's own offset.
+        let own = transaction.and_then(|transaction| state.pending.offset_of(transaction, offset.partition));
+        let outcome = match own.or(known) {
             Some(_) if request.may_rewind || mutant::is_on(Mutant::CommitForwards) => CommitOutcome::Accepted,
             Some(have) => offset.check_against_committed(have, owner.is_some()),
-            None if state.offsets.len() >= limits::GROUP_OFFSETS_MAX => CommitOutcome::TooMany,
+            None if !state.has_room_for(offset.partition) => CommitOutcome::TooMany,
             None => CommitOutcome::Accepted,
         };
         if outcome.code().is_some() {
             return outcome;
         }
+        if let Some(transaction) = transaction {
+            let is_stored =
+                self.store_pending(transaction, &request.principal, offset.partition, Some(value));
+            return if is_stored { outcome } else { CommitOutcome::TooMany };
+        }
         if self.groups.check_quota(&self.id, &request.principal, more).is_err() {
             return CommitOutcome::TooMany;
         }
+        // A native commit may have been delayed, so it leaves the pending offsets that are ahead of it.
+        let replaces_all = request.may_rewind || outcome != CommitOutcome::Accepted;
+        self.remove_pending_where(offset.partition, |pending| {
+            replaces_all || !pending.offset.as_ref().is_some_and(|pending| offset.is_behind(pending))
+        });
         self.store_offset(offset.partition, value);
         outcome
     }
 
     fn store_offset(&mut self, partition: TopicPartition, value: CommittedOffset) {
+        self.create_group_record();
+        self.add(Record::Offset { group: self.id.clone(), partition, value: Some(value) });
+    }
+
+    /// Creates the group if it does not exist.
+    pub(super) fn create_group_record(&mut self) {
         let (group, now) = (self.id.clone(), self.now);
         if self.state().record.is_none() {
             let record = GroupRecord {
@@ -236,12 +282,13 @@ impl GroupUpdate<'_> {
                 empty_since: Some(now),
                 owner: None,
             };
-            self.add(Record::Group { group: group.clone(), value: Some(record) });
+            self.add(Record::Group { group, value: Some(record) });
         }
-        self.add(Record::Offset { group, partition, value: Some(value) });
     }
 
+    /// Removes a partition's committed offset and its pending ones.
     fn remove_offset(&mut self, partition: TopicPartition) {
+        self.remove_pending_where(partition, |_| true);
         if self.state().offsets.contains_key(&partition) {
             let group = self.id.clone();
             self.add(Record::Offset { group, partition, value: None });
@@ -286,7 +333,7 @@ impl GroupUpdate<'_> {
                 is_by_kafka_client: false,
             };
             let has_capacity = self.groups.additions_fit_quota(&self.id, value.stored_bytes());
-            if has_capacity && self.state().offsets.len() < limits::GROUP_OFFSETS_MAX {
+            if has_capacity && self.state().has_room_for(partition) {
                 let group = self.id.clone();
                 self.add(Record::Offset { group, partition, value: Some(value) });
             }
@@ -300,8 +347,11 @@ impl GroupUpdate<'_> {
     }
 
     /// Removes old offsets of topics that are not in the metadata, and offsets beyond the retention time.
-    /// Removes the group after its last offset.
+    /// Removes the group after its last offset. Nothing expires while the group has pending offsets.
     pub(super) fn remove_expired_offsets(&mut self) {
+        if !self.state().pending.is_empty() {
+            return;
+        }
         let (topics, now) = (self.groups.topics.clone(), self.now);
         let is_over = |since: Timestamp, time: Duration| add_duration(since, time) <= now;
         // The metadata may have dropped a topic's deletion before this coordinator took over.
@@ -337,6 +387,17 @@ impl GroupUpdate<'_> {
         let forgotten: Vec<_> =
             partitions.filter(|(_, committed)| which(committed)).map(|(id, _)| *id).collect();
         forgotten.into_iter().for_each(|partition| self.remove_offset(partition));
+    }
+}
+
+impl Commit {
+    /// Checks the group id. Kafka's clients may use any that is not too long.
+    ///
+    /// # Errors
+    /// If the group id is not valid.
+    pub fn check_group_name(&self) -> Result<()> {
+        let check = if self.may_rewind { group_name::check_len } else { group_name::check };
+        Ok(check(&self.group)?)
     }
 }
 

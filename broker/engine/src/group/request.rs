@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quire_protocol::batch::{Marker, ProducerIdentity};
+use quire_protocol::transaction::TransactionNumber;
 use quire_protocol::{LeaderEpoch, Offset, Timestamp, TopicPartition, limits};
 
 use super::assignment::Assignor;
@@ -12,6 +14,7 @@ use super::description::{GroupDescription, GroupSummary};
 pub use super::member_ref::MemberRef;
 use super::records::{CommittedOffset, Generation, MemberKind, MemberRecord};
 use super::topics::Partitions;
+use crate::Time;
 
 /// A request to a group coordinator.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -31,8 +34,19 @@ pub enum Request {
     Classic(ClassicRequest),
     /// Commits offsets.
     Commit(Commit),
+    /// Stores offsets that take effect if their transaction commits. The response is [`Response::Commit`].
+    CommitInTransaction(TransactionalCommit),
+    /// Commits or discards the pending offsets of a transaction. A late or repeated marker succeeds and changes nothing.
+    WriteMarker {
+        /// The group, which need not exist.
+        group: Arc<str>,
+        /// The marker.
+        marker: Marker,
+    },
     /// Returns committed offsets.
     FetchOffsets(FetchOffsets),
+    /// Returns the committed offsets that no open transaction can replace. The response is [`Response::StableOffsets`].
+    FetchStableOffsets(FetchOffsets),
     /// Describes a group.
     Describe {
         /// The group id.
@@ -145,6 +159,23 @@ pub struct Commit {
     pub principal: Arc<str>,
 }
 
+/// An offset commit within a transaction.
+///
+/// The rules of [`Commit`] apply, with Kafka's two exceptions: a classic member may commit while its group waits for the assignment,
+/// and a Kafka client may commit without a member although the group has some, because TxnOffsetCommit before version 3 names none.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TransactionalCommit {
+    /// The offsets and their sender.
+    pub commit: Commit,
+    /// The transaction's producer.
+    pub producer: ProducerIdentity,
+    /// The open transaction that the transaction coordinator has confirmed for this group.
+    pub number: TransactionNumber,
+    /// A time before the transaction coordinator was asked, on the group coordinator's clock. If the group coordinator may have
+    /// missed a marker since then, it responds with [`Loading`](super::CoordinatorError::Loading), and the sender must ask again.
+    pub enlisted_after: Time,
+}
+
 /// An offset to be committed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OffsetToCommit {
@@ -221,6 +252,13 @@ pub enum Response {
     Commit(Vec<(TopicPartition, CommitOutcome)>),
     /// The committed offsets of the requested partitions.
     Offsets(Vec<(TopicPartition, CommittedOffset)>),
+    /// The offsets of the requested partitions that no open transaction can replace.
+    StableOffsets {
+        /// The committed offsets of the partitions without pending ones.
+        offsets: Vec<(TopicPartition, CommittedOffset)>,
+        /// The partitions with pending offsets.
+        unstable: Partitions,
+    },
     /// The outcome for each partition whose offset was to be removed, in the order of the request.
     OffsetsDeleted(Vec<(TopicPartition, DeleteOutcome)>),
     /// The description of a group.
@@ -309,6 +347,7 @@ impl Request {
             | Request::Rematch(Rematch { principal, .. })
             | Request::Commit(Commit { principal, .. })
             | Request::ResetOffsets(ResetOffsets { principal, .. }) => Some(principal),
+            Request::CommitInTransaction(request) => Some(&request.commit.principal),
             Request::Classic(ClassicRequest::Join(join)) => Some(&join.principal),
             Request::Classic(ClassicRequest::Sync(sync)) => Some(&sync.sender.principal),
             _ => None,

@@ -9,9 +9,10 @@ use quire_protocol::{PartitionIndex, Timestamp, TopicId, TopicPartition, limits}
 
 use super::assignment::{Assignor, Subscriber};
 use super::capacity;
+use super::pending::PendingOffsets;
 use super::records::{
     ClassicMember, ClassicProtocol, CommittedOffset, CurrentAssignment, Generation, GroupRecord,
-    MemberRecord, Protocol, Record,
+    MemberRecord, PendingOffset, Protocol, Record,
 };
 use super::topics::{Partitions, Topics};
 
@@ -40,6 +41,7 @@ pub(super) static EMPTY_GROUP: Group = Group {
     kind: GroupKind::Empty,
     instances: BTreeMap::new(),
     offsets: BTreeMap::new(),
+    pending: PendingOffsets::new(),
     commits: BTreeMap::new(),
     bytes: 0,
 };
@@ -57,6 +59,7 @@ pub(super) struct Group {
     /// The member id for each instance id.
     pub(super) instances: BTreeMap<Arc<str>, Arc<str>>,
     pub(super) offsets: BTreeMap<TopicPartition, CommittedOffset>,
+    pub(super) pending: PendingOffsets,
     /// The number of offsets for each commit time.
     commits: BTreeMap<Timestamp, usize>,
     /// The estimated memory of the whole group.
@@ -151,6 +154,9 @@ impl Group {
             Record::Current { member, value, .. } => self.apply_assignment(member, value.as_ref()),
             Record::Classic { member, value, .. } => self.apply_classic_member(member, value.as_ref()),
             Record::Offset { partition, value, .. } => self.apply_offset(partition, value.as_ref()),
+            Record::Pending { partition, producer, value, .. } => {
+                self.pending.apply(*partition, *producer, value.as_ref())
+            }
         }
         self.bytes += self.stored_bytes(record);
     }
@@ -172,6 +178,9 @@ impl Group {
             Record::Classic { member, .. } => self.classic().get(member).map(ClassicMember::stored_bytes),
             Record::Offset { partition, .. } => {
                 self.offsets.get(partition).map(CommittedOffset::stored_bytes)
+            }
+            Record::Pending { partition, producer, .. } => {
+                self.pending.get(*partition, *producer).map(PendingOffset::stored_bytes)
             }
         };
         bytes.unwrap_or(0)
@@ -237,9 +246,9 @@ impl Group {
     }
 
     /// Returns when the last member left or the last offset was committed, whichever is later. `None` if the
-    /// group has members or does not exist.
+    /// group has members or pending offsets, or does not exist.
     pub(super) fn unused_since(&self) -> Option<Timestamp> {
-        if self.member_count() > 0 || self.has_no_records() {
+        if self.member_count() > 0 || !self.pending.is_empty() || self.has_no_records() {
             return None;
         }
         let empty_since = self.record.as_ref().and_then(|record| record.empty_since);
@@ -294,7 +303,17 @@ impl Group {
     }
 
     pub(super) fn has_no_records(&self) -> bool {
-        self.record.is_none() && self.kind == GroupKind::Empty && self.offsets.is_empty()
+        self.record.is_none()
+            && self.kind == GroupKind::Empty
+            && self.offsets.is_empty()
+            && self.pending.is_empty()
+    }
+
+    /// Returns whether the group may have an offset for this partition. Each pending offset reserves room for a committed one.
+    pub(super) fn has_room_for(&self, partition: TopicPartition) -> bool {
+        self.offsets.len() + self.pending.len() < limits::GROUP_OFFSETS_MAX
+            || self.offsets.contains_key(&partition)
+            || self.pending.has_partition(partition)
     }
 
     pub(super) fn generation(&self) -> Generation {
@@ -483,6 +502,13 @@ impl CommittedOffset {
     /// Returns an estimate of the memory that this value uses, in bytes.
     pub(super) fn stored_bytes(&self) -> usize {
         RECORD_OVERHEAD_BYTES + self.metadata.len()
+    }
+}
+
+impl PendingOffset {
+    /// Returns an estimate of the memory that this value uses, in bytes.
+    pub(super) fn stored_bytes(&self) -> usize {
+        RECORD_OVERHEAD_BYTES + self.metadata_len()
     }
 }
 

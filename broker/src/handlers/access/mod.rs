@@ -14,7 +14,7 @@ use std::sync::Arc;
 use quire_engine::controller::Image;
 pub(super) use quire_engine::controller::acls::Resource;
 use quire_engine::controller::acls::{Authorization, Role};
-use quire_engine::group::request::Request;
+use quire_engine::group::request::{Commit, Request};
 pub(super) use quire_protocol::acl::Operation;
 use quire_protocol::{ErrorCode, TopicPartition, is_internal_topic};
 use tokio::sync::watch;
@@ -85,12 +85,23 @@ impl GroupAction {
             Request::Heartbeat(_) | Request::Classic(_) | Request::Rematch(_) => GroupAction::Join,
             Request::Commit(commit) if commit.sender.is_some() => GroupAction::Commit,
             Request::Commit(_) => GroupAction::CommitFromOutside,
+            Request::CommitInTransaction(request) => GroupAction::of_transactional(&request.commit),
+            Request::WriteMarker { .. } => GroupAction::CommitFromOutside,
             Request::FetchOffsets(_)
+            | Request::FetchStableOffsets(_)
             | Request::CheckMember { .. }
             | Request::Describe { .. }
             | Request::List => GroupAction::Describe,
             Request::ResetOffsets(_) => GroupAction::Reset,
             Request::DeleteOffsets(_) | Request::DeleteGroup { .. } => GroupAction::Delete,
+        }
+    }
+
+    /// Returns the action of a commit in a transaction. The coordinator may ignore a member without a generation.
+    pub(crate) fn of_transactional(commit: &Commit) -> GroupAction {
+        match &commit.sender {
+            Some(sender) if sender.epoch.0 >= 0 => GroupAction::Commit,
+            _ => GroupAction::CommitFromOutside,
         }
     }
 

@@ -10,7 +10,7 @@ use quire_engine::controller::logins::{LoginRequest, ScramMechanism, UserChange}
 use quire_engine::controller::throttles::ChangeThrottles;
 use quire_engine::controller::{AlterTopic, CreateTopic, Image, Reassign, Request, TopicDefaults};
 use quire_engine::group::request::{
-    self as group, CommitOutcome, DeleteOutcome, OffsetChange, OffsetToCommit,
+    self as group, CommitOutcome, DeleteOutcome, OffsetChange, OffsetToCommit, TransactionalCommit,
 };
 use quire_protocol::acl::AclBinding;
 use quire_protocol::quota::{CLIENT_KEYS_WITHOUT_EFFECT, IP_KEY, QuotaChange, QuotaKind};
@@ -100,7 +100,10 @@ pub(super) fn of_metadata(image: &Image, request: &Request) -> Vec<Event> {
 /// Returns the event of a request that changes a group from outside.
 pub(super) fn of_group(context: &Context, request: &group::Request) -> Option<Event> {
     match request {
-        group::Request::Commit(commit) if commit.sender.is_none() => {
+        group::Request::Commit(commit)
+        | group::Request::CommitInTransaction(TransactionalCommit { commit, .. })
+            if commit.sender.is_none() =>
+        {
             let event = Event::new(Kind::Commit, "group.commit").on(&commit.group);
             Some(with_offsets(event, &context.image(), &commit.offsets))
         }
@@ -120,6 +123,9 @@ pub(super) fn of_group(context: &Context, request: &group::Request) -> Option<Ev
         | group::Request::CheckMember { .. }
         | group::Request::Classic(_)
         | group::Request::FetchOffsets(_)
+        | group::Request::FetchStableOffsets(_)
+        | group::Request::CommitInTransaction(_)
+        | group::Request::WriteMarker { .. }
         | group::Request::Describe { .. }
         | group::Request::List => None,
     }

@@ -13,7 +13,7 @@ use super::schema::{self, Schema};
 use super::{
     acls, classic_group, client_quotas, configs, consumer_group, delete_records, elections, epochs, fetch,
     group_admin, groups, isolation, offset_commit, offsets, producers, quorum, reassignments, replicas, sasl,
-    schemas, topic_partitions, topics, transactions, users, versions,
+    schemas, topic_partitions, topics, transactions, txn_offset_commit, users, versions,
 };
 use crate::budget::Reservation;
 use crate::handlers::reading::ColdRead;
@@ -53,6 +53,7 @@ const OFFSET_FOR_LEADER_EPOCH: i16 = 23;
 const ADD_PARTITIONS_TO_TXN: i16 = 24;
 const ADD_OFFSETS_TO_TXN: i16 = 25;
 const END_TXN: i16 = 26;
+const TXN_OFFSET_COMMIT: i16 = 28;
 const DESCRIBE_ACLS: i16 = 29;
 const CREATE_ACLS: i16 = 30;
 const DELETE_ACLS: i16 = 31;
@@ -111,6 +112,7 @@ pub(super) static APIS: &[Api] = &[
     api(ADD_PARTITIONS_TO_TXN, "AddPartitionsToTxn", 0, 3, &schemas::ADD_PARTITIONS_TO_TXN),
     api(ADD_OFFSETS_TO_TXN, "AddOffsetsToTxn", 0, 4, &schemas::ADD_OFFSETS_TO_TXN),
     api(END_TXN, "EndTxn", 0, 5, &schemas::END_TXN),
+    api(TXN_OFFSET_COMMIT, "TxnOffsetCommit", 0, 5, &schemas::TXN_OFFSET_COMMIT),
     api(DESCRIBE_ACLS, "DescribeAcls", 1, 3, &schemas::DESCRIBE_ACLS),
     api(CREATE_ACLS, "CreateAcls", 1, 3, &schemas::CREATE_ACLS),
     api(DELETE_ACLS, "DeleteAcls", 1, 3, &schemas::DELETE_ACLS),
@@ -344,6 +346,9 @@ async fn dispatch<'a>(client: &'a Client, request: &mut Request) -> Result<Encod
             head.encode_as_version(2, &offset_commit::commit(client, request).await)
         }
         OFFSET_COMMIT => head.encode(&offset_commit::commit(client, decode(request)?).await),
+        TXN_OFFSET_COMMIT => {
+            head.encode(&txn_offset_commit::commit(client, decode(request)?, head.version).await)
+        }
         OFFSET_FETCH => head.encode(&offset_commit::fetch(client, decode(request)?, head.version).await),
         INIT_PRODUCER_ID => {
             let request: InitProducerIdRequest = decode(request)?;

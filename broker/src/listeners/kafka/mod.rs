@@ -61,6 +61,7 @@ mod throttle;
 mod topic_partitions;
 mod topics;
 mod transactions;
+mod txn_offset_commit;
 mod users;
 mod versions;
 

@@ -39,6 +39,9 @@ use super::partitions::{self, topic_partition};
 const TOP_LEVEL_ERROR_VERSION: i16 = 2;
 const MULTI_GROUP_VERSION: i16 = 8;
 
+/// A group's committed offsets. `None` stands for one that an open transaction can replace.
+type FetchedOffsets = BTreeMap<TopicPartition, Option<CommittedOffset>>;
+
 /// Commits offsets, one result each. An offset may move back, so that a consumer resumes where it seeked.
 pub(super) async fn commit(client: &Client, request: OffsetCommitRequest) -> OffsetCommitResponse {
     let image = client.caller.image();
@@ -104,7 +107,11 @@ pub(super) async fn commit(client: &Client, request: OffsetCommitRequest) -> Off
 ///
 /// A leader epoch that the partition has not reached was copied from another cluster, and is dropped.
 /// Consumers would wait for a leader of that epoch, or treat the log as truncated.
-fn to_offset_commit(image: &Image, topic: TopicId, request: &OffsetCommitRequestPartition) -> OffsetToCommit {
+pub(super) fn to_offset_commit(
+    image: &Image,
+    topic: TopicId,
+    request: &OffsetCommitRequestPartition,
+) -> OffsetToCommit {
     let partition = TopicPartition { topic, partition: PartitionIndex(request.partition_index as u32) };
     let offset = u64::try_from(request.committed_offset).ok();
     let is_reached =
@@ -118,7 +125,7 @@ fn to_offset_commit(image: &Image, topic: TopicId, request: &OffsetCommitRequest
     }
 }
 
-fn error_code(outcome: CommitOutcome) -> i16 {
+pub(super) fn error_code(outcome: CommitOutcome) -> i16 {
     match outcome {
         CommitOutcome::Accepted | CommitOutcome::Rewound { .. } => errors::NONE,
         CommitOutcome::UnknownPartition => errors::UNKNOWN_TOPIC_OR_PARTITION,
@@ -167,11 +174,12 @@ fn take_text(body: &mut Bytes) -> Option<Option<StrBytes>> {
 
 /// Returns committed offsets. A partition without one gets −1, whether it exists or not.
 pub(super) async fn fetch(client: &Client, request: OffsetFetchRequest, version: i16) -> OffsetFetchResponse {
+    let require_stable = request.require_stable;
     if version >= MULTI_GROUP_VERSION {
         // Drop duplicates, or a short request could cause a very long response.
         let mut seen = BTreeSet::new();
         let groups = request.groups.into_iter().filter(|group| seen.insert(group.group_id.clone())).collect();
-        let groups = concurrently(groups, |group| fetch_as_member(client, group)).await;
+        let groups = concurrently(groups, |group| fetch_as_member(client, group, require_stable)).await;
         return OffsetFetchResponse::default().with_groups(groups);
     }
     let named = |topic: OffsetFetchRequestTopic| {
@@ -180,7 +188,7 @@ pub(super) async fn fetch(client: &Client, request: OffsetFetchRequest, version:
             .with_partition_indexes(topic.partition_indexes)
     };
     let topics = request.topics.map(|topics| topics.into_iter().map(named).collect());
-    let group = fetch_group_offsets(client, request.group_id, topics).await;
+    let group = fetch_group_offsets(client, request.group_id, topics, require_stable).await;
     // Versions without a top-level error code repeat it in each partition.
     let in_each = if version < TOP_LEVEL_ERROR_VERSION { group.error_code } else { errors::NONE };
     let topics = group.topics.into_iter().map(|topic| {
@@ -200,7 +208,11 @@ pub(super) async fn fetch(client: &Client, request: OffsetFetchRequest, version:
 }
 
 /// Members of the consumer protocol send their id and epoch, from version 9 on.
-async fn fetch_as_member(client: &Client, request: OffsetFetchRequestGroup) -> OffsetFetchResponseGroup {
+async fn fetch_as_member(
+    client: &Client,
+    request: OffsetFetchRequestGroup,
+    require_stable: bool,
+) -> OffsetFetchResponseGroup {
     let member = request.member_id.unwrap_or_default();
     if !member.is_empty() || request.member_epoch >= 0 {
         let sender = member_identity(client, &member, request.member_epoch, None);
@@ -210,13 +222,14 @@ async fn fetch_as_member(client: &Client, request: OffsetFetchRequestGroup) -> O
             return failed.with_group_id(request.group_id);
         }
     }
-    fetch_group_offsets(client, request.group_id, request.topics).await
+    fetch_group_offsets(client, request.group_id, request.topics, require_stable).await
 }
 
 async fn fetch_group_offsets(
     client: &Client,
     group: GroupId,
     mut topics: Option<Vec<OffsetFetchRequestTopics>>,
+    require_stable: bool,
 ) -> OffsetFetchResponseGroup {
     let mut seen = BTreeSet::new();
     for topic in topics.iter_mut().flatten() {
@@ -233,9 +246,18 @@ async fn fetch_group_offsets(
             .flat_map(|(topic, indexes)| indexes.iter().map(move |index| topic_partition(topic, *index)))
             .collect()
     });
-    let fetch = Request::FetchOffsets(FetchOffsets { group: group.as_str().into(), partitions: wanted });
+    let fetch = FetchOffsets { group: group.as_str().into(), partitions: wanted };
+    let fetch =
+        if require_stable { Request::FetchStableOffsets(fetch) } else { Request::FetchOffsets(fetch) };
+    let stable = |(id, committed)| (id, Some(committed));
     let (committed, error) = match send_to_group(client, &group, fetch).await {
-        Ok(Response::Offsets(offsets)) => (offsets.into_iter().collect::<BTreeMap<_, _>>(), errors::NONE),
+        Ok(Response::Offsets(offsets)) => {
+            (offsets.into_iter().map(stable).collect::<FetchedOffsets>(), errors::NONE)
+        }
+        Ok(Response::StableOffsets { offsets, unstable }) => {
+            let unstable = unstable.into_iter().map(|id| (id, None));
+            (offsets.into_iter().map(stable).chain(unstable).collect(), errors::NONE)
+        }
         Ok(_) => (BTreeMap::new(), errors::UNKNOWN_SERVER_ERROR),
         Err(rejected) => (BTreeMap::new(), rejected.error_code()),
     };
@@ -251,25 +273,22 @@ async fn fetch_group_offsets(
 fn topic_response(
     found: Result<TopicId, i16>,
     request: OffsetFetchRequestTopics,
-    committed: &BTreeMap<TopicPartition, CommittedOffset>,
+    committed: &FetchedOffsets,
 ) -> OffsetFetchResponseTopics {
     let partitions = request.partition_indexes.iter().map(|index| {
         let known = found.ok().and_then(|topic| committed.get(&topic_partition(topic, *index)));
-        let error_code = match found {
+        let response = partition_response(*index, known);
+        match found {
             // A deleted topic has no offset, which is not an error.
-            Err(errors::UNKNOWN_TOPIC_OR_PARTITION) | Ok(_) => errors::NONE,
-            Err(error_code) => error_code,
-        };
-        partition_response(*index, known).with_error_code(error_code)
+            Err(errors::UNKNOWN_TOPIC_OR_PARTITION) | Ok(_) => response,
+            Err(error_code) => response.with_error_code(error_code),
+        }
     });
     OffsetFetchResponseTopics::default().with_partitions(partitions.collect()).with_name(request.name)
 }
 
 /// Groups all committed offsets by topic.
-fn offsets_by_topic(
-    client: &Client,
-    committed: &BTreeMap<TopicPartition, CommittedOffset>,
-) -> Vec<OffsetFetchResponseTopics> {
+fn offsets_by_topic(client: &Client, committed: &FetchedOffsets) -> Vec<OffsetFetchResponseTopics> {
     let image = client.caller.image();
     let mut topics: Vec<OffsetFetchResponseTopics> = Vec::new();
     let mut last = None;
@@ -285,10 +304,17 @@ fn offsets_by_topic(
     topics
 }
 
-fn partition_response(index: i32, committed: Option<&CommittedOffset>) -> OffsetFetchResponsePartitions {
+fn partition_response(
+    index: i32,
+    fetched: Option<&Option<CommittedOffset>>,
+) -> OffsetFetchResponsePartitions {
+    let error_code =
+        if matches!(fetched, Some(None)) { errors::UNSTABLE_OFFSET_COMMIT } else { errors::NONE };
+    let committed = fetched.and_then(Option::as_ref);
     let epoch = committed.and_then(|committed| committed.leader_epoch);
     OffsetFetchResponsePartitions::default()
         .with_partition_index(index)
+        .with_error_code(error_code)
         .with_committed_offset(committed.map_or(-1, |committed| committed.offset.0 as i64))
         .with_committed_leader_epoch(epoch.map_or(-1, |epoch| epoch.0 as i32))
         .with_metadata(Some(str_bytes(committed.map_or("", |committed| &committed.metadata))))

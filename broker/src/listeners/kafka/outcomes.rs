@@ -108,4 +108,5 @@ error_codes! {
     SaslAuthenticateResponse [];
     SaslHandshakeResponse [];
     SyncGroupResponse [];
+    TxnOffsetCommitResponse [topics partitions];
 }

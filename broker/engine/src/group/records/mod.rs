@@ -6,6 +6,7 @@
 //!        | v | kind | group                      of kind 1
 //!        | v | kind | group | topic | partition  of kind 5
 //!        |   |      |       | 16    | u32
+//!        | v | kind | group | topic | partition | producer id (i64)  of kind 7
 //!        | v | kind                              of kind 0, the no-op record
 //! value  | v | fields, in the order of the struct
 //! ```
@@ -13,24 +14,28 @@
 //! its elements, which ascend strictly. Partitions are a set of topics, each with the set of its partitions' numbers.
 //! A value's version is 1, with these exceptions. A member has had a principal since version 2. A member of
 //! Kafka's consumer protocol has version 3: the principal is optional there, and an optional pattern follows it.
-//! A group with classic members has version 2, and more fields. Kind 7 is reserved.
+//! A group with classic members has version 2, and more fields.
 //! Two values can have a [`note`]: a group has its owner's name, and an offset that a Kafka client committed has `kafka`.
 //! Only a key's latest value counts, so compaction and a second replay change nothing.
 
 mod classic;
+mod pending;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quire_protocol::{LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition, limits};
+use quire_protocol::{
+    LeaderEpoch, Offset, PartitionIndex, ProducerId, Timestamp, TopicId, TopicPartition, limits,
+};
 
 use super::assignment::Assignor;
 use super::topics::Partitions;
 pub use crate::coordination::KeyValue;
 use crate::coordination::note;
 pub use classic::{ClassicMember, ClassicProtocol, MemberProtocol, Phase};
+pub use pending::PendingOffset;
 
 const VERSION: u8 = 1;
 /// The version of a group with classic members.
@@ -238,6 +243,17 @@ pub enum Record {
         /// The committed offset; `None` deletes it.
         value: Option<CommittedOffset>,
     },
+    /// An offset of an open transaction.
+    Pending {
+        /// The group.
+        group: Arc<str>,
+        /// The partition.
+        partition: TopicPartition,
+        /// The transaction's producer.
+        producer: ProducerId,
+        /// The pending offset; `None` deletes it.
+        value: Option<PendingOffset>,
+    },
 }
 
 /// Why this release cannot decode a record.
@@ -275,6 +291,7 @@ impl Record {
             | Record::Target { group, .. }
             | Record::Current { group, .. }
             | Record::Classic { group, .. }
+            | Record::Pending { group, .. }
             | Record::Offset { group, .. } => group,
         }
     }
@@ -306,6 +323,11 @@ impl Record {
             Record::Classic { group, member, value } => {
                 key.u8(6).text(group).text(member);
                 value.as_ref().map(classic::encode_member)
+            }
+            Record::Pending { group, partition, producer, value } => {
+                key.u8(7).text(group).bytes(&partition.topic.0).u32(partition.partition.0);
+                key.bytes(&producer.0.to_le_bytes());
+                value.as_ref().map(pending::encode)
             }
         };
         (key.0.into(), value.map(|value| note::prepend_note(value.into(), self.note())))
@@ -362,15 +384,21 @@ impl Record {
                 member: key.read_member_id()?,
                 value: decode_value(value, VERSION, decode_current)?,
             },
-            5 => {
-                let topic = TopicId(key.read_array()?);
-                let partition = TopicPartition { topic, partition: PartitionIndex(key.u32()?) };
-                Record::Offset { group, partition, value: decode_value(value, VERSION, decode_committed)? }
-            }
+            5 => Record::Offset {
+                group,
+                partition: key.partition()?,
+                value: decode_value(value, VERSION, decode_committed)?,
+            },
             6 => Record::Classic {
                 group,
                 member: key.read_member_id()?,
                 value: decode_value(value, VERSION, classic::decode_member)?,
+            },
+            7 => Record::Pending {
+                group,
+                partition: key.partition()?,
+                producer: ProducerId(key.i64()?.try_into().map_err(|_| DecodeError::Field("producer id"))?),
+                value: decode_value(value, VERSION, pending::decode)?,
             },
             _ => return Err(DecodeError::Field("kind")),
         };
@@ -505,9 +533,7 @@ fn decode_current(fields: &mut FieldReader<'_>) -> Result<CurrentAssignment, Dec
 
 fn encode_committed(committed: &CommittedOffset) -> Vec<u8> {
     let mut out = Writer(vec![VERSION]);
-    out.i64(committed.offset.0 as i64);
-    out.option(committed.leader_epoch, |out, epoch| out.u32(epoch.0));
-    out.text(&committed.metadata).i64(committed.committed_at.0);
+    out.committed(committed);
     out.0
 }
 
@@ -570,6 +596,12 @@ impl Writer {
     fn text(&mut self, text: &str) -> &mut Writer {
         let length = u16::try_from(text.len()).expect("a text that is stored is within its limit");
         self.bytes(&length.to_le_bytes()).bytes(text.as_bytes())
+    }
+
+    fn committed(&mut self, committed: &CommittedOffset) -> &mut Writer {
+        self.i64(committed.offset.0 as i64);
+        self.option(committed.leader_epoch, |out, epoch| out.u32(epoch.0));
+        self.text(&committed.metadata).i64(committed.committed_at.0)
     }
 
     fn topic_names(&mut self, names: &BTreeSet<Arc<str>>) -> &mut Writer {
@@ -703,6 +735,10 @@ impl FieldReader<'_> {
             1 => read(self).map(Some),
             _ => Err(DecodeError::Field("mark of an optional field")),
         }
+    }
+
+    fn partition(&mut self) -> Result<TopicPartition, DecodeError> {
+        Ok(TopicPartition { topic: TopicId(self.read_array()?), partition: PartitionIndex(self.u32()?) })
     }
 
     fn partitions(&mut self) -> Result<Partitions, DecodeError> {

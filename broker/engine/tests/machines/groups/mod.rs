@@ -13,4 +13,5 @@ mod records;
 mod rig;
 mod script;
 mod simulation;
+mod transactions;
 mod world;

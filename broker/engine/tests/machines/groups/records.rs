@@ -7,12 +7,13 @@ use std::time::Duration;
 use proptest::prelude::*;
 use quire_engine::group::records::{
     ClassicMember, ClassicProtocol, CommittedOffset, CurrentAssignment, GroupRecord, KeyValue, MemberKind,
-    MemberProtocol, MemberRecord, Pattern, Phase, Protocol,
+    MemberProtocol, MemberRecord, Pattern, PendingOffset, Phase, Protocol,
 };
 use quire_engine::group::request::PatternMatches;
 use quire_engine::group::request::{Commit, MemberRef, OffsetChange, OffsetToCommit, ResetOffsets};
 use quire_engine::group::{Assignor, Generation, Heartbeat, Partitions, Record, Request};
-use quire_protocol::{ErrorCode, LeaderEpoch, Offset, Timestamp};
+use quire_protocol::transaction::TransactionNumber;
+use quire_protocol::{ErrorCode, LeaderEpoch, Offset, ProducerEpoch, ProducerId, Timestamp};
 
 use crate::groups::rig::{
     GROUP, Rig, apply_records, compact_log, heartbeat_owning, heartbeat_request, join_request, offset,
@@ -145,7 +146,28 @@ fn any_record() -> impl Strategy<Value = Record> {
         (group(), 0..3u32, proptest::option::of(any_committed_offset())).prop_map(|(group, index, value)| {
             Record::Offset { group, partition: partition("a", index), value }
         }),
+        (group(), 0..3u32, 0..3u64, proptest::option::of(any_pending_offset())).prop_map(
+            |(group, index, producer, value)| {
+                Record::Pending {
+                    group,
+                    partition: partition("a", index),
+                    producer: ProducerId(producer),
+                    value,
+                }
+            }
+        ),
     ]
+}
+
+fn any_pending_offset() -> impl Strategy<Value = PendingOffset> {
+    (any::<u16>(), 0..=i32::MAX as u32, any::<u64>(), proptest::option::of(any_committed_offset())).prop_map(
+        |(epoch, number, order, offset)| PendingOffset {
+            epoch: ProducerEpoch(epoch),
+            number: TransactionNumber(number),
+            order,
+            offset,
+        },
+    )
 }
 
 /// Arbitrary requests, within the limits and beyond them.

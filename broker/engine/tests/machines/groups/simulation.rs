@@ -1,5 +1,6 @@
 //! Runs the group simulation of [`World`] over many seeds, and checks that it detects every mutant.
 
+use crate::groups::transactions;
 use crate::groups::world::{Coverage, World};
 
 const SEED_COUNT: u64 = 300;
@@ -39,6 +40,14 @@ fn classic_members_survive_every_fault() {
 }
 
 #[test]
+fn transactional_offsets_survive_every_fault() {
+    let runs = run_seeds(transactions::simulation::run);
+    assert_frequent(&runs, |it| {
+        [it.committed, it.stale, it.fenced, it.not_confirmed, it.unknown, it.behind, it.read]
+    });
+}
+
+#[test]
 fn a_seed_replays_a_run_exactly() {
     for seed in 0..scaled_rounds(5) {
         assert_eq!(World::run(seed), World::run(seed));
@@ -54,6 +63,10 @@ fn simulation_detects_every_mutant() {
 
     check_mutants(Mutant::GROUP_MUTANTS, World::run);
     check_mutants(Mutant::CLASSIC_GROUP_MUTANTS, World::run_classic);
+    // These runs are short, so every mutant is checked without `QUIRE_CHAOS` too.
+    for mutant in Mutant::TRANSACTIONAL_OFFSET_MUTANTS {
+        check_mutants(&[*mutant], transactions::simulation::run);
+    }
 }
 
 /// Enables each mutant in turn, and looks for a seed that fails.

@@ -59,6 +59,7 @@ pub(super) const PREFERRED_LEADER_NOT_AVAILABLE: i16 = 80;
 pub(super) const ELIGIBLE_LEADERS_NOT_AVAILABLE: i16 = 83;
 pub(super) const ELECTION_NOT_NEEDED: i16 = 84;
 pub(super) const NO_REASSIGNMENT_IN_PROGRESS: i16 = 85;
+pub(super) const UNSTABLE_OFFSET_COMMIT: i16 = 88;
 pub(super) const UNKNOWN_TOPIC_ID: i16 = 100;
 const STALE_MEMBER_EPOCH: i16 = 113;
 
@@ -265,6 +266,10 @@ pub(super) fn group_error_code(rejection: &CoordinatorError) -> i16 {
         CoordinatorError::OtherProtocol { .. } => 23,
         // Only commits from consumers outside the group get this rejection.
         CoordinatorError::GroupNotEmpty { .. } => UNKNOWN_MEMBER_ID,
+        CoordinatorError::PendingOffsets { .. } => NON_EMPTY_GROUP,
+        CoordinatorError::TransactionEnded { .. } | CoordinatorError::FencedProducer { .. } => {
+            TransactionRequest::TxnOffsetCommit(0).error_code(&rejection.clone().into())
+        }
         CoordinatorError::InstanceInUse { .. } => 82,
         CoordinatorError::InvalidName(_) => INVALID_GROUP_ID,
         CoordinatorError::Invalid(_)

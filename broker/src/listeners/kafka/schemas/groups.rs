@@ -7,10 +7,11 @@ use kafka_protocol::messages::{
     offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic},
     offset_fetch_request::{OffsetFetchRequestGroup, OffsetFetchRequestTopic, OffsetFetchRequestTopics},
     sync_group_request::SyncGroupRequestAssignment,
+    txn_offset_commit_request::{TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic},
 };
 
 use super::super::schema::{
-    Field, Kind, Schema, bytes, int8, int32, int32_list, int64, list, text, text_list, uuid,
+    Field, Kind, Schema, bytes, int8, int16, int32, int32_list, int64, list, text, text_list, uuid,
 };
 
 /// The fields of Kafka's FindCoordinator request, versions 0-6.
@@ -120,6 +121,31 @@ pub(crate) static OFFSET_COMMIT: Schema = Schema {
         text("group_instance_id").since(7).nullable_from(7),
         int64("retention_time_ms").since(2).until(4),
         list::<OffsetCommitRequestTopic>("topics", &Kind::Struct(OFFSET_COMMIT_REQUEST_TOPIC)),
+    ],
+};
+
+static TXN_OFFSET_COMMIT_REQUEST_PARTITION: &[Field] = &[
+    int32("partition_index"),
+    int64("committed_offset"),
+    int32("committed_leader_epoch").since(2),
+    text("committed_metadata").nullable_from(0),
+];
+static TXN_OFFSET_COMMIT_REQUEST_TOPIC: &[Field] = &[
+    text("name"),
+    list::<TxnOffsetCommitRequestPartition>("partitions", &Kind::Struct(TXN_OFFSET_COMMIT_REQUEST_PARTITION)),
+];
+/// The fields of Kafka's TxnOffsetCommit request, versions 0-5.
+pub(crate) static TXN_OFFSET_COMMIT: Schema = Schema {
+    flexible_from: 3,
+    fields: &[
+        text("transactional_id"),
+        text("group_id"),
+        int64("producer_id"),
+        int16("producer_epoch"),
+        int32("generation_id").since(3),
+        text("member_id").since(3),
+        text("group_instance_id").since(3).nullable_from(3),
+        list::<TxnOffsetCommitRequestTopic>("topics", &Kind::Struct(TXN_OFFSET_COMMIT_REQUEST_TOPIC)),
     ],
 };
 

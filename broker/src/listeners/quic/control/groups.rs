@@ -275,6 +275,18 @@ fn encode_description(
         protocol: group.protocol_name().to_owned(),
         members: group.members.iter().map(|member| encode_member(image, member)).collect(),
         offsets: group.offsets.iter().map(|(id, committed)| encode_offset(image, *id, committed)).collect(),
+        pending: group
+            .pending
+            .iter()
+            .map(|(id, producer, pending)| control::PendingOffset {
+                topic_id: id.topic.as_bytes().to_vec(),
+                topic: topic_name(image, id.topic),
+                partition: id.partition.0,
+                producer_id: producer.0,
+                producer_epoch: pending.epoch.0.into(),
+                offset: pending.offset.as_ref().map(|offset| offset.offset.0),
+            })
+            .collect(),
         since_ms: rebalancing_for.or(empty_for),
         unassigned: encode_partitions(image, &group.unassigned),
         removed: departures.iter().map(encode_removed_member).collect(),

@@ -15,6 +15,7 @@ use super::rig::{
     ClassicRig, SESSION_TIMEOUT, consumer_join, member_ref, protocols, stable_group, subscription,
 };
 use crate::groups::rig::{GROUP, commit_outcomes, error_code, offset, partition, topic, topics};
+use crate::groups::transactions::{kafka_commit, send_commit, transaction};
 
 #[test]
 fn classic_commit_may_lower_the_offset() {
@@ -25,6 +26,21 @@ fn classic_commit_may_lower_the_offset() {
         assert_eq!(response.map(commit_outcomes), Ok(vec![CommitOutcome::Accepted]));
     }
     assert_eq!(classic.rig.offsets(), [(partition("a", 0), 3)].into());
+}
+
+#[test]
+fn transaction_may_commit_while_the_group_waits_for_its_assignment() {
+    let (mut classic, members, generation) = stable_group(1);
+    let joined = classic.join_now(super::rig::rejoin(&members[0]));
+    assert_eq!(joined.generation.0, generation + 1);
+    let at = || vec![offset(partition("a", 0), 4)];
+    let sender = |generation| Some(member_ref(&members[0], generation));
+    assert_eq!(error_code(classic.commit(sender(generation + 1), at())), ErrorCode::StaleMemberEpoch);
+    let mut send = |sender| send_commit(&mut classic.rig, transaction(7, 0, 1), kafka_commit(sender, at()));
+    assert_eq!(error_code(send(sender(generation))), ErrorCode::StaleMemberEpoch);
+    assert_eq!(error_code(send(sender(-1))), ErrorCode::StaleMemberEpoch);
+    assert_eq!(error_code(send(Some(member_ref("other", generation + 1)))), ErrorCode::UnknownMember);
+    assert_eq!(send(sender(generation + 1)), Ok(vec![CommitOutcome::Accepted]));
 }
 
 #[test]

@@ -36,6 +36,7 @@ fn round_trip_for(api: &Api) -> RoundTrip {
         "ListOffsets" => round_trip::<ListOffsetsRequest>,
         "Metadata" => round_trip::<MetadataRequest>,
         "OffsetCommit" => round_trip::<OffsetCommitRequest>,
+        "TxnOffsetCommit" => round_trip::<TxnOffsetCommitRequest>,
         "OffsetFetch" => round_trip::<OffsetFetchRequest>,
         "FindCoordinator" => round_trip::<FindCoordinatorRequest>,
         "JoinGroup" => round_trip::<JoinGroupRequest>,

@@ -1,0 +1,43 @@
+//! The value of an offset that an open transaction has committed.
+
+use quire_protocol::transaction::TransactionNumber;
+use quire_protocol::{ProducerEpoch, Sequence};
+
+use super::{CommittedOffset, DecodeError, FieldReader, VERSION, Writer, decode_committed};
+
+/// An offset that takes effect if its transaction commits.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PendingOffset {
+    /// The producer's epoch.
+    pub epoch: ProducerEpoch,
+    /// The transaction.
+    pub number: TransactionNumber,
+    /// Orders the pending offsets of one partition: a later request has a higher value.
+    pub order: u64,
+    /// The offset to commit; `None` removes the committed one.
+    pub offset: Option<CommittedOffset>,
+}
+
+pub(super) fn encode(pending: &PendingOffset) -> Vec<u8> {
+    let mut out = Writer(vec![VERSION]);
+    out.bytes(&pending.epoch.0.to_le_bytes()).u32(pending.number.0).bytes(&pending.order.to_le_bytes());
+    out.option(pending.offset.as_ref(), |out, offset| {
+        out.committed(offset).u8(offset.is_by_kafka_client.into())
+    });
+    out.0
+}
+
+pub(super) fn decode(fields: &mut FieldReader<'_>) -> Result<PendingOffset, DecodeError> {
+    let epoch = ProducerEpoch(u16::from_le_bytes(fields.read_array()?));
+    let number = TransactionNumber(fields.u32()?);
+    if number.0 > Sequence::MAX.0 {
+        return Err(DecodeError::Field("transaction number"));
+    }
+    let order = u64::from_le_bytes(fields.read_array()?);
+    let offset = fields.option(|fields| {
+        let offset = decode_committed(fields)?;
+        let is_by_kafka_client = fields.option(|_| Ok(()))?.is_some();
+        Ok(CommittedOffset { is_by_kafka_client, ..offset })
+    })?;
+    Ok(PendingOffset { epoch, number, order, offset })
+}
