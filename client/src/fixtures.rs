@@ -44,7 +44,11 @@ pub(crate) fn seal_frame(
     chain: &Chain,
     builder: BatchBuilder,
 ) -> (Vec<u8>, Chain) {
-    let mut batch = builder.finish().expect("it compresses").to_vec();
+    seal_batch(partition, offset, chain, builder.finish().expect("it compresses").to_vec())
+}
+
+/// As [`seal_frame`], for a finished batch.
+pub(crate) fn seal_batch(partition: u32, offset: u64, chain: &Chain, mut batch: Vec<u8>) -> (Vec<u8>, Chain) {
     let header = BatchHeader::check(&batch).expect("just built");
     let placement = Placement {
         base_offset: Offset(offset),

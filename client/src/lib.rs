@@ -163,7 +163,7 @@ pub mod quota {
     pub use crate::admin::{AppliedQuota, AppliedQuotas, QuotaEntry, QuotaMeter, QuotaUsage};
 }
 
-pub use admin::{
+pub use admin::{OpenTransaction,
     Acl, AclCheck, AclOperation, Admin, Authority, Broker, BrokerDetails, BrokerLoad, BrokerState,
     BrokerStatus, ClusterDescription, ClusterReport, ClusterStatus, ElectionCandidate, ElectionPlan,
     FeatureLevel, Finding, GroupDescription, GroupMember, GroupOffset, GroupProgress, GroupReport,
@@ -208,6 +208,7 @@ pub use bytes::Bytes;
 pub use quire_protocol::batch::{Compression, Header, Record};
 pub use quire_protocol::frame::Chain;
 pub use quire_protocol::stream::Acks;
+pub use quire_protocol::transaction::IsolationLevel;
 pub use quire_protocol::{
     BrokerId, ErrorCode, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition,
 };

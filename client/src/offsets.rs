@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use quire_protocol::rpc::control::{self, request, response};
+use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{BrokerId, ErrorCode, Offset, PartitionIndex, Timestamp};
 use tokio::time::sleep_until;
 
@@ -33,7 +34,26 @@ pub struct PartitionOffset {
     pub high_watermark: Offset,
 }
 
-const PARTITIONS_PER_REQUEST: usize = 2048;
+/// A [`PartitionOffset`], with the end for the isolation level that was asked for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct FoundOffset {
+    pub partition: PartitionIndex,
+    pub offset: Offset,
+    pub timestamp: Option<Timestamp>,
+    pub log_start: Offset,
+    /// The last stable offset for committed reads, or else the high watermark.
+    pub readable_end: Offset,
+    pub high_watermark: Offset,
+}
+
+impl From<FoundOffset> for PartitionOffset {
+    fn from(found: FoundOffset) -> PartitionOffset {
+        let FoundOffset { partition, offset, timestamp, log_start, high_watermark, .. } = found;
+        PartitionOffset { partition, offset, timestamp, log_start, high_watermark }
+    }
+}
+
+pub(crate) const PARTITIONS_PER_REQUEST: usize = 2048;
 
 /// Why a position has no offset.
 #[derive(Debug)]
@@ -86,7 +106,7 @@ impl OffsetError {
 /// The topic's metadata, and one independent result for each position, in the order given.
 pub(crate) type ListedOffsets = (Arc<TopicMetadata>, Vec<OffsetResult>);
 
-type OffsetResult = Result<PartitionOffset, OffsetError>;
+type OffsetResult = Result<FoundOffset, OffsetError>;
 
 /// Resolves the positions at their leaders, and retries once if the metadata was stale.
 ///
@@ -96,9 +116,10 @@ pub(crate) async fn list_by_topic_name(
     client: &Client,
     topic: &str,
     positions: &[(PartitionIndex, Position)],
+    isolation: IsolationLevel,
 ) -> Result<ListedOffsets, Error> {
     let known = client.metadata().topic(topic).await?;
-    let mut answers = list_at_leaders(client, &known, positions).await;
+    let mut answers = list_at_leaders(client, &known, positions, isolation).await;
     if !answers.iter().any(|answer| answer.as_ref().is_err_and(OffsetError::is_metadata_stale)) {
         return Ok((known, answers));
     }
@@ -112,7 +133,7 @@ pub(crate) async fn list_by_topic_name(
         |answer: &OffsetResult| is_another || answer.as_ref().is_err_and(OffsetError::is_metadata_stale);
     let open: Vec<_> = (0..answers.len()).filter(|index| is_open(&answers[*index])).collect();
     let asked: Vec<_> = open.iter().map(|index| positions[*index]).collect();
-    for (index, answer) in open.into_iter().zip(list_at_leaders(client, &refreshed, &asked).await) {
+    for (index, answer) in open.into_iter().zip(list_at_leaders(client, &refreshed, &asked, isolation).await) {
         answers[index] = answer;
     }
     Ok((refreshed, answers))
@@ -136,10 +157,11 @@ pub(crate) async fn list_with_warnings(
     client: &Client,
     topic: &str,
     positions: &[(PartitionIndex, Position)],
+    isolation: IsolationLevel,
 ) -> Result<ListedOffsets, Error> {
     let last_error = LastError::default();
     let what = format!("\"{topic}\" cannot be read yet; retrying for up to {:.0?}", waiting.time_max);
-    let listed = list_with_retries(waiting, client, topic, positions, &last_error);
+    let listed = list_with_retries(waiting, client, topic, positions, isolation, &last_error);
     slow_warning::with_warnings(&what, &last_error, listed).await
 }
 
@@ -148,6 +170,7 @@ async fn list_with_retries(
     client: &Client,
     topic: &str,
     positions: &[(PartitionIndex, Position)],
+    isolation: IsolationLevel,
     last_error: &LastError,
 ) -> Result<ListedOffsets, Error> {
     let begun = Instant::now();
@@ -156,7 +179,7 @@ async fn list_with_retries(
     loop {
         let open = unresolved_indexes(listed.as_ref(), positions.len());
         let asked: Vec<_> = open.iter().map(|index| positions[*index]).collect();
-        let failure = match list_by_topic_name(client, topic, &asked).await {
+        let failure = match list_by_topic_name(client, topic, &asked, isolation).await {
             Ok(more) => {
                 let all = merge_results(listed.take(), more, &open, positions.len());
                 let Some(error) = retriable_error(&all.1) else { return Ok(all) };
@@ -225,6 +248,7 @@ async fn list_at_leaders(
     client: &Client,
     topic: &Arc<TopicMetadata>,
     positions: &[(PartitionIndex, Position)],
+    isolation: IsolationLevel,
 ) -> Vec<OffsetResult> {
     let mut by_leader: BTreeMap<Option<BrokerId>, Vec<usize>> = BTreeMap::new();
     let mut answers: Vec<OffsetResult> =
@@ -237,7 +261,7 @@ async fn list_at_leaders(
     let chunks = by_leader.values().flat_map(|indexes| indexes.chunks(PARTITIONS_PER_REQUEST));
     let asked = join_all(chunks.map(async |chunk| {
         let asked: Vec<_> = chunk.iter().map(|index| positions[*index]).collect();
-        (chunk, request_while_leader(client, topic, &asked).await)
+        (chunk, request_while_leader(client, topic, &asked, isolation).await)
     }));
     for (chunk, answered) in asked.await {
         chunk.iter().zip(answered).for_each(|(index, answer)| answers[*index] = answer);
@@ -250,11 +274,12 @@ async fn request_while_leader(
     client: &Client,
     topic: &Arc<TopicMetadata>,
     asked: &[(PartitionIndex, Position)],
+    isolation: IsolationLevel,
 ) -> Vec<OffsetResult> {
     let partitions: Vec<_> = asked.iter().map(|(partition, _)| *partition).collect();
     let Some(first) = partitions.first() else { return Vec::new() };
     let failure = tokio::select! {
-        answered = request_offsets(client, topic, *first, asked) => match answered {
+        answered = request_offsets(client, topic, *first, asked, isolation) => match answered {
             Ok(answers) => return answers,
             Err(error) => error,
         },
@@ -277,7 +302,8 @@ async fn request_offsets(
     topic: &TopicMetadata,
     first: PartitionIndex,
     asked: &[(PartitionIndex, Position)],
-) -> Result<Vec<Result<PartitionOffset, OffsetError>>, Error> {
+    isolation: IsolationLevel,
+) -> Result<Vec<Result<FoundOffset, OffsetError>>, Error> {
     let connection = client.metadata().leader(topic, first).await?;
     let partitions = asked.iter().map(|(partition, position)| control::PartitionPosition {
         partition: partition.0,
@@ -287,7 +313,7 @@ async fn request_offsets(
         topic_id: topic.id.as_bytes().to_vec(),
         partitions: partitions.collect(),
         with_ages: false,
-        read_committed: false,
+        read_committed: isolation == IsolationLevel::ReadCommitted,
     });
     let response::Body::ListOffsets(answer) = connection.rpc("list offsets", body).await? else {
         return Err(connection.protocol_error("unexpected response to list offsets"));
@@ -305,14 +331,15 @@ async fn request_offsets(
         .partitions
         .into_iter()
         .zip(asked)
-        .map(|(answer, (_, position))| decode_offset(answer, *position))
+        .map(|(answer, (_, position))| decode_offset(answer, *position, isolation))
         .collect())
 }
 
 fn decode_offset(
     answer: control::PartitionOffset,
     position: Position,
-) -> Result<PartitionOffset, OffsetError> {
+    isolation: IsolationLevel,
+) -> Result<FoundOffset, OffsetError> {
     let partition = PartitionIndex(answer.partition);
     let (log_start, high_watermark) = (Offset(answer.log_start_offset), Offset(answer.high_watermark));
     if let Some(error) = answer.error.filter(|error| error.code != 0) {
@@ -325,7 +352,9 @@ fn decode_offset(
         });
     }
     let timestamp = (answer.timestamp != Timestamp::NONE.0).then_some(Timestamp(answer.timestamp));
-    Ok(PartitionOffset { partition, offset: Offset(answer.offset), timestamp, log_start, high_watermark })
+    let stable = answer.last_stable_offset.filter(|_| isolation == IsolationLevel::ReadCommitted);
+    let readable_end = stable.map_or(high_watermark, Offset);
+    Ok(FoundOffset { partition, offset: Offset(answer.offset), timestamp, log_start, readable_end, high_watermark })
 }
 
 #[cfg(test)]
@@ -336,7 +365,7 @@ mod tests {
     fn resolved_offset(partition: u32) -> OffsetResult {
         let (offset, log_start, high_watermark) = (Offset(1), Offset(0), Offset(1));
         let partition = PartitionIndex(partition);
-        Ok(PartitionOffset { partition, offset, timestamp: None, log_start, high_watermark })
+        Ok(FoundOffset { partition, offset, timestamp: None, log_start, readable_end: high_watermark, high_watermark })
     }
 
     fn retriable_failure(partition: u32) -> OffsetResult {

@@ -10,7 +10,7 @@ use crate::moment;
 pub enum Position {
     /// The log start offset: the oldest record still there.
     Beginning,
-    /// The high watermark: after the newest committed record.
+    /// After the newest readable record: the high watermark, or for committed reads the start of the oldest open transaction.
     End,
     /// The record at this offset.
     Offset(Offset),

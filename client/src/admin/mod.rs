@@ -19,6 +19,7 @@ mod each_broker;
 mod elections;
 mod groups;
 mod logs;
+mod open_transactions;
 mod quota_usage;
 mod quotas;
 mod reports;
@@ -30,6 +31,7 @@ use std::time::Duration;
 
 use quire_protocol::rpc::control::{self, request, response};
 use quire_protocol::topic_config::KEY_INDEX;
+use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{BrokerId, LeaderEpoch, Offset, PartitionIndex, TopicId};
 
 pub use acls::{AclCheck, Permissions};
@@ -38,6 +40,7 @@ pub use cluster::{
     Acl, AclOperation, BrokerState, BrokerStatus, ClusterReport, ClusterStatus, PartitionMove,
     SuspectReplica, UnwritableBroker, WrongClock,
 };
+pub use open_transactions::OpenTransaction;
 pub use quota_usage::{QuotaMeter, QuotaUsage};
 pub use quotas::{AppliedQuota, AppliedQuotas, QuotaEntry};
 pub use reports::{BrokerDetails, BrokerLoad, FeatureLevel, Finding, InSyncCheck, RebalancePlan};
@@ -404,7 +407,7 @@ impl Admin {
         Ok(())
     }
 
-    /// Resolves positions to offsets, in the order given.
+    /// Resolves positions to offsets, in the order given. The end is the high watermark, also while a transaction is open.
     ///
     /// # Errors
     /// If the topic or a partition does not exist, an offset is out of range, or the request fails.
@@ -413,9 +416,26 @@ impl Admin {
         topic: &str,
         positions: impl IntoIterator<Item = (PartitionIndex, Position)>,
     ) -> Result<Vec<PartitionOffset>, Error> {
+        self.list_offsets_with(topic, positions, IsolationLevel::ReadUncommitted).await
+    }
+
+    /// As [`Admin::list_offsets`], as a consumer with this isolation level resolves positions. For committed reads the end is the
+    /// last stable offset.
+    ///
+    /// # Errors
+    /// As [`Admin::list_offsets`].
+    pub async fn list_offsets_with(
+        &self,
+        topic: &str,
+        positions: impl IntoIterator<Item = (PartitionIndex, Position)>,
+        isolation: IsolationLevel,
+    ) -> Result<Vec<PartitionOffset>, Error> {
         let positions: Vec<_> = positions.into_iter().collect();
-        let (topic, answers) = offsets::list_by_topic_name(&self.client, topic, &positions).await?;
-        answers.into_iter().map(|answer| answer.map_err(|refused| refused.into_error(&topic))).collect()
+        let (topic, answers) = offsets::list_by_topic_name(&self.client, topic, &positions, isolation).await?;
+        let public = |answer: Result<offsets::FoundOffset, offsets::OffsetError>| {
+            answer.map(PartitionOffset::from).map_err(|refused| refused.into_error(&topic))
+        };
+        answers.into_iter().map(public).collect()
     }
 
     /// Returns the cluster's id and brokers.

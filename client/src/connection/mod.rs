@@ -43,6 +43,8 @@ pub(crate) struct Connection {
     pub(crate) streams: Arc<StreamPool>,
     /// Whether the broker is too old to check a consumer's leader epoch for divergence.
     pub(crate) lacks_epoch_check: AtomicBool,
+    /// Whether the broker is too old for isolation levels. It then has no transactions either.
+    pub(crate) lacks_isolation: AtomicBool,
     /// The state of the produce quota, which all streams of a connection share.
     pub(crate) held_until: HeldUntil,
     pub(crate) in_flight: InFlightLimit,
@@ -212,9 +214,9 @@ impl BrokerLink {
         tracing::debug!(%address, broker = greeting.broker_id, principal = greeting.principal, "connected");
         quire_quic::fit_send_window(&quic);
         let (config, streams) = (Arc::clone(&self.config), StreamPool::new(&self.config));
-        let lacks_epoch_check = AtomicBool::new(false);
+        let (lacks_epoch_check, lacks_isolation) = Default::default();
         let (held_until, in_flight) = Default::default();
-        Ok(Connection { quic, address, config, greeting, streams, lacks_epoch_check, held_until, in_flight })
+        Ok(Connection { quic, address, config, greeting, streams, lacks_epoch_check, lacks_isolation, held_until, in_flight })
     }
 }
 

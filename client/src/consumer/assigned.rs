@@ -6,6 +6,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use quire_protocol::stream::Start;
+use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{Offset, PartitionIndex, TopicPartition, limits};
 use tokio::task::{AbortHandle, JoinSet};
 
@@ -25,6 +26,7 @@ pub(crate) struct ReadOptions {
     pub memory_bytes: usize,
     pub retry_timeout: Duration,
     pub rack: Option<String>,
+    pub isolation: IsolationLevel,
 }
 
 /// Partitions of any topics, each with its own position.
@@ -96,6 +98,7 @@ impl AssignedPartitions {
             client,
             topic: "".into(),
             retry_timeout: reading.retry_timeout,
+            isolation: reading.isolation,
             cursors: Vec::new(),
             monitor: ConsumerMonitor::new(&buffers, []),
             buffers,
@@ -194,6 +197,7 @@ impl AssignedPartitions {
             slot,
             buffers: Arc::clone(&self.consumer.buffers),
             end: None,
+            isolation: self.reading.isolation,
             share,
             retry_timeout: self.reading.retry_timeout,
             near: self.reading.rack.clone().map(ReplicaSelector::new),
@@ -283,6 +287,7 @@ impl AssignedPartitions {
     ) -> Vec<(TopicPartition, ReadPosition)> {
         let mut passed = Vec::new();
         for (id, slot) in self.partitions.iter_mut().filter(|(id, _)| !is_excluded(**id)) {
+            self.consumer.cursors[slot.index].skip_hidden_frames();
             let reached = self.consumer.cursors[slot.index].reached();
             if reached.offset > slot.passed {
                 slot.passed = reached.offset;
@@ -431,7 +436,7 @@ mod tests {
     /// Reads this many partitions; their fetchers are never polled.
     fn with_partitions(partitions: u32) -> AssignedPartitions {
         let reading =
-            ReadOptions { memory_bytes: MEMORY_BYTES, retry_timeout: Duration::from_secs(60), rack: None };
+            ReadOptions { memory_bytes: MEMORY_BYTES, retry_timeout: Duration::from_secs(60), rack: None, isolation: IsolationLevel::ReadCommitted };
         let mut assigned = AssignedPartitions::new(Client::unconnected(), reading);
         add_partitions(&mut assigned, 0..partitions);
         assigned

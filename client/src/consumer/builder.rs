@@ -5,13 +5,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quire_protocol::stream::Start;
+use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{Offset, PartitionIndex, limits};
 use tokio::task::JoinSet;
 
 use crate::client::Client;
 use crate::metadata::TopicMetadata;
 use crate::moment;
-use crate::offsets::{self, OffsetError, PartitionOffset, RetryLimits};
+use crate::offsets::{self, OffsetError, FoundOffset, RetryLimits};
 use crate::position::Position;
 use crate::streams;
 
@@ -44,6 +45,7 @@ pub(crate) struct ConsumerOptions {
     pub memory_bytes: usize,
     pub retry_timeout: Duration,
     pub rack: Option<String>,
+    pub isolation: IsolationLevel,
 }
 
 impl Client {
@@ -65,6 +67,7 @@ impl ConsumerBuilder {
             memory_bytes: limits::CONSUMER_MEMORY_BYTES_DEFAULT,
             retry_timeout: Duration::from_secs(60),
             rack: None,
+            isolation: IsolationLevel::ReadCommitted,
         };
         ConsumerBuilder { client, options }
     }
@@ -105,6 +108,14 @@ impl ConsumerBuilder {
         self
     }
 
+    /// Which records of transactions are returned. Default [`IsolationLevel::ReadCommitted`]: aborted records are skipped, and a
+    /// partition ends or waits at its oldest open transaction.
+    #[must_use]
+    pub fn isolation_level(mut self, isolation: IsolationLevel) -> ConsumerBuilder {
+        self.options.isolation = isolation;
+        self
+    }
+
     /// Whether to merge partitions by timestamp. Default no: they take turns. Each always keeps its order.
     #[must_use]
     pub fn merge_by_time(mut self, merge_by_time: bool) -> ConsumerBuilder {
@@ -129,7 +140,7 @@ impl ConsumerBuilder {
 
     /// Prefers an in-sync replica in this rack (`broker.rack`) to the leader. Default: always the leader.
     ///
-    /// Only committed records are read; a follower may serve them slightly later. If it fails or leaves the
+    /// A follower serves the same records, slightly later. If it fails or leaves the
     /// ISR, the consumer falls back to the leader and tries the rack again later.
     #[must_use]
     pub fn rack(mut self, rack: impl Into<String>) -> ConsumerBuilder {
@@ -156,7 +167,7 @@ impl ConsumerBuilder {
             partial_after: options.can_skip_lookup().then_some(LEADER_WAIT_MAX),
         };
         let (topic, mut answers) =
-            offsets::list_with_warnings(waiting, &client, &options.topic, &lookups).await?;
+            offsets::list_with_warnings(waiting, &client, &options.topic, &lookups, options.isolation).await?;
         // Reports final errors before retriable ones.
         let is_final = |answer: &Result<_, OffsetError>| answer.as_ref().is_err_and(OffsetError::is_final);
         if let Some(at) = answers.iter().position(is_final)
@@ -204,7 +215,7 @@ impl ConsumerOptions {
             }
             None => {
                 let waiting = RetryLimits { time_max: self.retry_timeout, partial_after: None };
-                let (topic, _) = offsets::list_with_warnings(waiting, client, &self.topic, &[]).await?;
+                let (topic, _) = offsets::list_with_warnings(waiting, client, &self.topic, &[], self.isolation).await?;
                 (0..topic.partitions()).map(PartitionIndex).collect()
             }
         };
@@ -233,19 +244,22 @@ impl ConsumerOptions {
         }
     }
 
-    /// Returns the positions to resolve: the start, and the end if it is a timestamp.
+    /// Returns the positions to resolve: the start, and the end if only the broker can find it.
     fn positions_to_resolve(
         &self,
         partition: PartitionIndex,
     ) -> impl Iterator<Item = (PartitionIndex, Position)> {
-        let until = self.until.filter(|until| matches!(until, Position::Timestamp(_)));
-        std::iter::once(self.from).chain(until).map(move |position| (partition, position))
+        std::iter::once(self.from).chain(self.until_to_resolve()).map(move |position| (partition, position))
+    }
+
+    fn until_to_resolve(&self) -> Option<Position> {
+        self.until.filter(|until| matches!(until, Position::Timestamp(_) | Position::BeforeEnd(_)))
     }
 
     fn plan_partition(
         &self,
         partition: PartitionIndex,
-        answers: &mut impl Iterator<Item = Result<PartitionOffset, OffsetError>>,
+        answers: &mut impl Iterator<Item = Result<FoundOffset, OffsetError>>,
     ) -> Result<ReadPlan, OffsetError> {
         let missing = || OffsetError::UnknownPartition(partition);
         let from = match (answers.next().ok_or_else(missing)?, self.start_without_lookup()) {
@@ -256,9 +270,9 @@ impl ConsumerOptions {
             }
             (from, _) => from?,
         };
-        let until = match self.until {
-            Some(Position::Timestamp(_)) => Some(answers.next().ok_or_else(missing)??),
-            _ => None,
+        let until = match self.until_to_resolve() {
+            Some(_) => Some(answers.next().ok_or_else(missing)??),
+            None => None,
         };
         let bound = self.stop_bound(&from, until.as_ref());
         let is_empty = bound.end.is_some_and(|end| from.offset >= end);
@@ -273,7 +287,7 @@ impl ConsumerOptions {
             position: from.offset,
             bound,
             log_start: from.log_start,
-            high_watermark: from.high_watermark,
+            high_watermark: from.readable_end,
         })
     }
 
@@ -290,16 +304,14 @@ impl ConsumerOptions {
         })
     }
 
-    fn stop_bound(&self, from: &PartitionOffset, until: Option<&PartitionOffset>) -> StopBound {
-        let now_end = (!self.follow).then_some(from.high_watermark);
+    fn stop_bound(&self, from: &FoundOffset, until: Option<&FoundOffset>) -> StopBound {
+        let now_end = (!self.follow).then_some(from.readable_end);
         let end = match self.until {
             None => return StopBound { end: now_end, time: None },
             Some(Position::Beginning) => from.log_start,
-            Some(Position::End) => from.high_watermark,
+            Some(Position::End) => from.readable_end,
             Some(Position::Offset(offset)) => offset,
-            Some(Position::BeforeEnd(count)) => {
-                Offset(from.high_watermark.0.saturating_sub(count)).max(from.log_start)
-            }
+            Some(Position::BeforeEnd(_)) => until.map_or(from.readable_end, |found| found.offset),
             Some(Position::Timestamp(time)) => match until {
                 Some(found) if found.timestamp.is_some() => found.offset,
                 // No such record yet; a following consumer stops when it arrives.
@@ -328,6 +340,7 @@ fn start_consumer(
             slot,
             buffers: Arc::clone(&buffers),
             end: plan.bound.end,
+            isolation: options.isolation,
             share,
             retry_timeout: options.retry_timeout,
             near: options.rack.clone().map(ReplicaSelector::new),
@@ -356,6 +369,7 @@ fn start_consumer(
         client,
         topic: Arc::clone(&topic.name),
         retry_timeout: options.retry_timeout,
+        isolation: options.isolation,
         monitor: ConsumerMonitor::new(&buffers, cursors.iter().map(Cursor::progress)),
         cursors,
         buffers,
@@ -382,16 +396,18 @@ mod tests {
             memory_bytes: 1,
             retry_timeout: Duration::ZERO,
             rack: None,
+            isolation: IsolationLevel::ReadCommitted,
         }
     }
 
-    fn test_offset(offset: u64, timestamp: Option<i64>) -> PartitionOffset {
-        PartitionOffset {
+    fn test_offset(offset: u64, timestamp: Option<i64>) -> FoundOffset {
+        FoundOffset {
             partition: PartitionIndex(0),
             offset: Offset(offset),
             timestamp: timestamp.map(Timestamp),
             log_start: Offset(10),
-            high_watermark: Offset(100),
+            readable_end: Offset(100),
+            high_watermark: Offset(120),
         }
     }
 
@@ -405,8 +421,6 @@ mod tests {
             (Some(Position::Offset(Offset(50))), false, Some(50)),
             (Some(Position::Offset(Offset(500))), false, Some(100)),
             (Some(Position::Offset(Offset(500))), true, Some(500)),
-            (Some(Position::BeforeEnd(30)), false, Some(70)),
-            (Some(Position::BeforeEnd(1000)), false, Some(10)),
         ];
         for (until, follow, expected) in cases {
             let bound = test_options(until, follow).stop_bound(&test_offset(10, None), None);
@@ -415,10 +429,21 @@ mod tests {
         }
     }
 
+    /// Markers and aborted records take offsets, so only the broker can count records back from the end.
+    #[test]
+    fn until_before_the_end_is_resolved_by_the_broker() {
+        let options = test_options(Some(Position::BeforeEnd(30)), false);
+        let asked: Vec<_> = options.positions_to_resolve(PartitionIndex(0)).map(|(_, at)| at).collect();
+        assert_eq!(asked, [Position::Beginning, Position::BeforeEnd(30)]);
+        let mut answers = [test_offset(10, None), test_offset(55, None)].into_iter().map(Ok);
+        let plan = options.plan_partition(PartitionIndex(0), &mut answers).expect("answered");
+        assert_eq!(plan.bound.end, Some(Offset(55)));
+    }
+
     #[test]
     fn until_time_resolves_to_an_offset_or_is_awaited() {
         let until = Some(Position::Timestamp(Timestamp(7)));
-        let bound = |follow, found: &PartitionOffset| {
+        let bound = |follow, found: &FoundOffset| {
             test_options(until, follow).stop_bound(&test_offset(10, None), Some(found))
         };
         let found = test_offset(42, Some(8));
@@ -432,7 +457,7 @@ mod tests {
     fn unreached_end_offset_that_looks_like_a_time_is_rejected() {
         let refused = |offset: u64, until_end: u64| {
             let options = test_options(Some(Position::Offset(Offset(offset))), false);
-            let answer = PartitionOffset { high_watermark: Offset(until_end), ..test_offset(10, None) };
+            let answer = FoundOffset { readable_end: Offset(until_end), ..test_offset(10, None) };
             let plan =
                 options.plan_partition(PartitionIndex(0), &mut [Ok(answer)].into_iter()).expect("answered");
             options.reject_time_as_offset(&[plan]).is_some()

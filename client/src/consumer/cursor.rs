@@ -46,6 +46,8 @@ pub(super) struct Cursor {
     is_finished: bool,
     /// Frames that are not opened yet.
     frames: Bytes,
+    /// The base offsets of those that belong to aborted transactions, ascending.
+    aborted: Vec<Offset>,
     /// The length of the chunk of fetched frames that is being read (bytes).
     slice_len: usize,
     /// The opened frame's records, and its offsets.
@@ -92,6 +94,7 @@ impl Cursor {
             bound,
             is_finished: bound.end.is_some_and(|end| position >= end),
             frames: Bytes::new(),
+            aborted: Vec::new(),
             slice_len: 0,
             records: None,
             chain: PartitionChain { partition, next_offset: position, chain: None, links: 0 },
@@ -184,6 +187,32 @@ impl Cursor {
         self.chain.chain = Some(slice.chain);
         self.chain.links += slice.links;
         self.frames = slice.frames;
+        self.aborted = slice.aborted;
+    }
+
+    /// Passes the loaded markers and aborted batches that directly follow the position, so that a commit leaves no lag.
+    pub(super) fn skip_hidden_frames(&mut self) {
+        if self.is_finished || self.records.as_ref().is_some_and(|(_, offsets)| self.position < offsets.end) {
+            return;
+        }
+        while let Ok(frame) = FrameHeader::parse(&self.frames)
+            && BatchHeader::parse(&self.frames[HEADER_LEN..]).is_ok_and(|header| self.is_hidden(&header))
+        {
+            self.records = None;
+            self.frames.advance(frame.frame_len());
+            self.enter_frame(&frame);
+            self.advance_to(self.position.max(frame.next_offset()));
+        }
+    }
+
+    /// Whether the batch is a transaction marker or aborted.
+    fn is_hidden(&self, header: &BatchHeader) -> bool {
+        header.is_control || self.aborted.binary_search(&header.base_offset).is_ok()
+    }
+
+    fn enter_frame(&mut self, frame: &FrameHeader) {
+        self.frame_epoch = frame.leader_epoch;
+        self.epochs.record_epoch(frame.leader_epoch, frame.base_offset);
     }
 
     /// The record that [`Cursor::next`] would return, if it is the next one of the open frame; it is counted as returned.
@@ -272,11 +301,9 @@ impl Cursor {
         if frame.next_offset() <= self.position {
             return Ok(None);
         }
-        self.frame_epoch = frame.leader_epoch;
-        self.epochs.record_epoch(frame.leader_epoch, frame.base_offset);
+        self.enter_frame(&frame);
         let header = BatchHeader::parse(&batch).map_err(|error| error.to_string())?;
-        // Skips transaction markers.
-        if header.is_control {
+        if self.is_hidden(&header) {
             self.advance_to(frame.next_offset());
             return Ok(None);
         }
@@ -361,7 +388,7 @@ pub(super) mod tests {
             bytes.extend(seal_frame(0, first, &Chain::START, builder).0);
         }
         let next_offset = Offset(base + 3 * frames);
-        Slice { frames: bytes.into(), next_offset, chain: Chain::START, links: frames - 1 }
+        Slice { frames: bytes.into(), next_offset, chain: Chain::START, links: frames - 1, aborted: Vec::new() }
     }
 
     fn test_cursor(position: u64, bound: StopBound) -> Cursor {

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use quinn::SendStream;
 use quire_protocol::frame::FrameSeed;
 use quire_protocol::stream::{Answer, ConsumeHeader, Diverging, Failure, Opened, Start};
+use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{BrokerId, ErrorCode, Offset, PartitionIndex};
 use tokio::time::{sleep_until, timeout};
 
@@ -49,6 +50,7 @@ pub(super) struct Fetcher {
     pub buffers: Arc<FetchBuffers>,
     /// Where to stop, exclusive.
     pub end: Option<Offset>,
+    pub isolation: IsolationLevel,
     /// The most bytes of fetched records that the fetcher may hold.
     pub share: u64,
     pub retry_timeout: Duration,
@@ -389,15 +391,21 @@ impl Fetcher {
                 start => start,
             };
             let partition = self.topic.partition(self.partition);
+            let isolation = (!connection.lacks_isolation.load(Ordering::Relaxed)).then_some(self.isolation);
             let header =
-                ConsumeHeader { partition, start, credit: progress.credit.initial_credit(), isolation: None };
+                ConsumeHeader { partition, start, credit: progress.credit.initial_credit(), isolation };
             let mut bytes = header.prefix().to_vec();
             header.encode(&mut bytes);
             let opened = answers::open(&connection, &bytes).await?;
-            if let (Start::After { .. }, Err(Refused::Failure(failure))) = (start, &opened)
+            let newest_feature = match (isolation, start) {
+                (Some(_), _) => Some(&connection.lacks_isolation),
+                (None, Start::After { .. }) => Some(&connection.lacks_epoch_check),
+                (None, _) => None,
+            };
+            if let (Some(is_lacking), Err(Refused::Failure(failure))) = (newest_feature, &opened)
                 && failure.code == ErrorCode::UnsupportedVersion
             {
-                connection.lacks_epoch_check.store(true, Ordering::Relaxed);
+                is_lacking.store(true, Ordering::Relaxed);
                 continue;
             }
             return Ok(opened.map(|(send, answers, opened)| {
@@ -463,6 +471,11 @@ impl Fetcher {
                     }
                     progress.high_watermark = frames.high_watermark;
                     self.note_position(progress);
+                }
+                Ok(Some(Answer::Aborted(aborted))) => {
+                    if let Some(Err(why)) = progress.reader.as_mut().map(|reader| reader.expect_aborted(aborted)) {
+                        return Some(StopReason::Failed(stream.connection.protocol_error(why).into()));
+                    }
                 }
                 Ok(Some(Answer::Failure(failure))) => return Some(self.on_failure(progress, failure)),
                 Ok(Some(_)) => {

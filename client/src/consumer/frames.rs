@@ -1,8 +1,12 @@
-//! Assembles frames from received bytes, and verifies their CRCs, partition, offsets and hash chain.
+//! Assembles frames from received bytes, and verifies their CRCs, partition, offsets and hash chain. Frames of aborted
+//! transactions are verified like all others, and then marked for the cursor to skip.
 
 use bytes::{Bytes, BytesMut};
+use quire_protocol::aborted::AbortedTransactions;
+use quire_protocol::batch::BatchHeader;
 use quire_protocol::frame::{Chain, FrameHeader, FrameSeed, HEADER_LEN};
 use quire_protocol::stream::Diverging;
+use quire_protocol::transaction::AbortedTransaction;
 use quire_protocol::{Offset, limits};
 
 use crate::answers::ReceiveBuffer;
@@ -15,6 +19,8 @@ const SLICE_BYTES: usize = 64 * 1024;
 const SLICE_CAPACITY_BYTES: usize = SLICE_BYTES + SLICE_BYTES / 8;
 /// Most bytes that may be announced at once: one read of the broker, and a frame that exceeds it.
 const ANNOUNCED_BYTES_MAX: usize = limits::READ_BYTES_MAX + quire_protocol::frame::LEN_MAX;
+/// Most aborted transactions of one announcement. Each has a frame in it.
+pub(super) const ABORTED_MAX: usize = limits::READ_BYTES_MAX / HEADER_LEN;
 
 /// Whole verified frames, one after the other.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -26,6 +32,8 @@ pub(super) struct Slice {
     pub chain: Chain,
     /// Frames whose chain to the previous one was recomputed and is correct.
     pub links: u64,
+    /// The base offsets of the frames that belong to aborted transactions, ascending.
+    pub aborted: Vec<Offset>,
 }
 
 #[derive(Debug)]
@@ -47,6 +55,10 @@ pub(super) struct FrameReader {
     /// `next_offset` and `chain` at the end of the last returned slice.
     last_slice_end: (Offset, Option<Chain>),
     history: EpochHistory,
+    /// The aborted transactions among the announced frames.
+    aborted: AbortedTransactions,
+    /// The base offsets of their verified frames in the buffer.
+    aborted_frames: Vec<Offset>,
 }
 
 impl FrameReader {
@@ -62,6 +74,8 @@ impl FrameReader {
             links: 0,
             last_slice_end: (next_offset, None),
             history: EpochHistory::default(),
+            aborted: AbortedTransactions::default(),
+            aborted_frames: Vec::new(),
         }
     }
 
@@ -113,6 +127,17 @@ impl FrameReader {
         self.buffer.clear();
         self.verified = 0;
         self.links = 0;
+        self.aborted = AbortedTransactions::default();
+        self.aborted_frames.clear();
+    }
+
+    /// Expects batches of this aborted transaction among the frames that are announced next.
+    pub(super) fn expect_aborted(&mut self, transaction: AbortedTransaction) -> Result<(), String> {
+        if self.aborted.len() >= ABORTED_MAX {
+            return Err(format!("more than {ABORTED_MAX} aborted transactions were announced at once"));
+        }
+        self.aborted.insert(transaction);
+        Ok(())
     }
 
     /// Expects `length` more bytes of whole frames.
@@ -203,6 +228,10 @@ impl FrameReader {
         {
             return Err("its history is not the one that was read before (the chain does not link)".into());
         }
+        if !self.aborted.is_empty() {
+            let batch = BatchHeader::parse(&bytes[HEADER_LEN..]).map_err(|e| e.to_string())?;
+            self.aborted_frames.extend(self.aborted.find(&batch).map(|_| frame.base_offset));
+        }
         self.links += u64::from(previous.is_some());
         self.history.record_epoch(frame.leader_epoch, frame.base_offset);
         self.chain = Some(frame.chain);
@@ -219,8 +248,12 @@ impl FrameReader {
         frames.truncate(self.verified);
         self.verified = 0;
         self.last_slice_end = (self.next_offset, self.chain);
+        if self.is_drained() {
+            self.aborted = AbortedTransactions::default();
+        }
         Slice {
             frames: frames.freeze(),
+            aborted: std::mem::take(&mut self.aborted_frames),
             next_offset: self.next_offset,
             chain: self.chain.expect("a slice has a frame, which has a chain"),
             links: std::mem::take(&mut self.links),

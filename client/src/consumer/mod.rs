@@ -28,6 +28,8 @@ mod recover;
 #[cfg(test)]
 mod slow_partition_tests;
 mod stats;
+#[cfg(test)]
+mod transaction_tests;
 
 pub(crate) use assigned::{AssignedPartitions, PartitionReader, PartitionToRead, ReadOptions};
 pub use builder::ConsumerBuilder;
@@ -49,6 +51,7 @@ use std::time::Duration;
 use futures_core::Stream;
 use quire_protocol::frame::Chain;
 use quire_protocol::stream::Start;
+use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{BrokerId, Offset, PartitionIndex};
 use tokio::task::JoinSet;
 
@@ -67,9 +70,9 @@ pub struct PartitionLag {
     pub partition: PartitionIndex,
     /// The offset of the next record to be returned.
     pub position: Offset,
-    /// The last high watermark received.
+    /// The last high watermark received; for committed reads, the last stable offset.
     pub high_watermark: Offset,
-    /// The number of records between the position and the high watermark.
+    /// The number of offsets between the position and the high watermark.
     pub records: u64,
 }
 
@@ -99,6 +102,7 @@ pub struct Consumer {
     client: Client,
     topic: Arc<str>,
     retry_timeout: Duration,
+    isolation: IsolationLevel,
     cursors: Vec<Cursor>,
     buffers: Arc<FetchBuffers>,
     monitor: ConsumerMonitor,
@@ -151,7 +155,7 @@ impl Consumer {
         let asked = [(partition, position)];
         let waiting = RetryLimits { time_max: self.retry_timeout, partial_after: None };
         let (topic, answers) =
-            offsets::list_with_warnings(waiting, &self.client, &self.topic, &asked).await?;
+            offsets::list_with_warnings(waiting, &self.client, &self.topic, &asked, self.isolation).await?;
         let answer = answers.into_iter().next().ok_or_else(|| {
             ConsumeError::InvalidSettings("the broker returned no offset for the position".into())
         })?;

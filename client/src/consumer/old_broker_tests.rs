@@ -1,4 +1,4 @@
-//! Consuming from older brokers, which cannot detect log divergence.
+//! Consuming from older brokers, which know no isolation levels and cannot detect log divergence.
 
 use std::task::Waker;
 
@@ -14,11 +14,13 @@ async fn old_broker_is_read_without_epoch_check() {
     let client = brokers.client();
     let topic = client.metadata().topic("t").await.expect("it is there");
     let id = topic.partition(PartitionIndex(0));
-    let reading = ReadOptions { memory_bytes: 1 << 20, retry_timeout: Duration::from_secs(60), rack: None };
+    let reading = ReadOptions { memory_bytes: 1 << 20, retry_timeout: Duration::from_secs(60), rack: None, isolation: IsolationLevel::ReadCommitted };
     let mut assigned = AssignedPartitions::new(client, reading);
     let reached = ReadPosition { offset: Offset(5), last_epoch: Some(LeaderEpoch(3)) };
     let (partition, high_watermark) = (PartitionIndex(0), Offset(5));
     assigned.add(&[PartitionToRead { topic, partition, reached, high_watermark, is_new: false }]);
+    // Versions 3 and 2 are refused.
+    assert_eq!(brokers.next_consume_start().await, reached.start());
     assert_eq!(brokers.next_consume_start().await, reached.start());
     assert_eq!(brokers.next_consume_start().await, Start::Offset(Offset(5)));
     // The connection remembers that the broker is an older version.

@@ -23,7 +23,7 @@ fn one_record_frame(partition: PartitionIndex, offset: u64, timestamp: i64) -> S
     let record = Record { value, timestamp: Some(Timestamp(timestamp)), ..Record::default() };
     builder.push(&record, Timestamp(0)).expect("it fits");
     let frames = seal_frame(partition.0, offset, &Chain::START, builder).0.into();
-    Slice { frames, next_offset: Offset(offset + 1), chain: Chain::START, links: 0 }
+    Slice { frames, next_offset: Offset(offset + 1), chain: Chain::START, links: 0, aborted: Vec::new() }
 }
 
 /// A mock broker and fetcher for one partition: sends a frame every few rounds while it has credit.
@@ -74,6 +74,7 @@ fn merging_consumer(records: &[usize]) -> Consumer {
     let fronts = records.iter().map(|_| None).collect();
     let buffers = Arc::new(FetchBuffers::new(starts));
     Consumer {
+        isolation: IsolationLevel::ReadCommitted,
         client: Client::unconnected(),
         topic: "t".into(),
         retry_timeout: Duration::ZERO,

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use quire_protocol::TopicPartition;
 use quire_protocol::group_name::{self, control_character};
 use quire_protocol::limits;
+use quire_protocol::transaction::IsolationLevel;
 use tokio::sync::mpsc;
 
 use crate::client::Client;
@@ -83,11 +84,12 @@ impl fmt::Debug for GroupConsumerBuilder {
 
 impl ConsumerBuilder {
     /// Consumes as a member of this group, which assigns the partitions. Keeps the topic,
-    /// [`ConsumerBuilder::from`], rack, memory and retry timeout.
+    /// [`ConsumerBuilder::from`], isolation level, rack, memory and retry timeout.
     pub fn group(self, name: impl Into<String>) -> GroupConsumerBuilder {
-        let ConsumerOptions { topic, from, memory_bytes, retry_timeout, rack, .. } = self.options;
+        let ConsumerOptions { topic, from, memory_bytes, retry_timeout, rack, isolation, .. } = self.options;
         let builder = GroupConsumerBuilder::new(self.client, name.into())
             .from(from)
+            .isolation_level(isolation)
             .memory_bytes(memory_bytes)
             .retry_timeout(retry_timeout)
             .rack(rack.unwrap_or_default());
@@ -117,6 +119,7 @@ impl GroupConsumerBuilder {
             },
             options: Options {
                 from: Position::Beginning,
+                isolation: IsolationLevel::ReadCommitted,
                 retry_timeout,
                 poll_interval: Duration::from_secs(300),
             },
@@ -124,6 +127,7 @@ impl GroupConsumerBuilder {
                 memory_bytes: limits::CONSUMER_MEMORY_BYTES_DEFAULT,
                 retry_timeout,
                 rack: None,
+                isolation: IsolationLevel::ReadCommitted,
             },
             commit_interval: Some(COMMIT_INTERVAL_DEFAULT),
             acks: None,
@@ -151,6 +155,14 @@ impl GroupConsumerBuilder {
     #[must_use]
     pub fn from(mut self, position: Position) -> GroupConsumerBuilder {
         self.options.from = position;
+        self
+    }
+
+    /// Which records of transactions are returned. Default [`IsolationLevel::ReadCommitted`]: aborted records are skipped, and a
+    /// partition ends or waits at its oldest open transaction.
+    #[must_use]
+    pub fn isolation_level(mut self, isolation: IsolationLevel) -> GroupConsumerBuilder {
+        (self.options.isolation, self.reading.isolation) = (isolation, isolation);
         self
     }
 

@@ -66,7 +66,7 @@ pub struct GroupLag {
     pub partition: PartitionIndex,
     /// The offset of the next record to be returned.
     pub position: Offset,
-    /// The first offset not yet committed by the brokers, as last reported.
+    /// The high watermark as last reported; for committed reads, the last stable offset.
     pub high_watermark: Offset,
     /// The high watermark minus the position.
     pub records: u64,

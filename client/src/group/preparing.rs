@@ -8,6 +8,7 @@ use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream, FuturesUnordered};
 use quire_protocol::rpc::control::{self, request, response};
+use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition};
 
 use crate::client::Client;
@@ -15,7 +16,7 @@ use crate::consumer::{PartitionToRead, ReadPosition};
 use crate::error::Error;
 use crate::metadata::TopicMetadata;
 use crate::moment;
-use crate::offsets::{self, OffsetError, PartitionOffset, RetryLimits};
+use crate::offsets::{self, OffsetError, FoundOffset, RetryLimits};
 use crate::position::Position;
 
 use super::coordinator::{Coordinator, wrong_response_error};
@@ -53,6 +54,7 @@ pub(super) struct StartOffsetLookup {
     pub coordinator: Arc<Coordinator>,
     /// Where the group starts in partitions without a committed offset.
     pub from: Position,
+    pub isolation: IsolationLevel,
     /// The timeout of each request, including retries.
     pub time_max: Duration,
 }
@@ -122,7 +124,7 @@ impl StartOffsetLookup {
         let asked: Vec<_> = partitions.keys().map(position).collect();
         // A partition without a leader delays no other.
         let waiting = RetryLimits { time_max: self.time_max, partial_after: Some(UNAVAILABLE_WAIT_MAX) };
-        let (known, answers) = offsets::list_with_warnings(waiting, &self.client, name, &asked).await?;
+        let (known, answers) = offsets::list_with_warnings(waiting, &self.client, name, &asked, self.isolation).await?;
         if known.id != topic {
             let message = format!("\"{name}\" was deleted and created again; a new assignment follows");
             return Err(LookupError::Retriable(Error::broker(ErrorCode::UnknownTopic, message)));
@@ -134,7 +136,7 @@ impl StartOffsetLookup {
         {
             let ends: Vec<_> =
                 (0..known.partitions()).map(|index| (PartitionIndex(index), Position::End)).collect();
-            let (_, ends) = offsets::list_with_warnings(waiting, &self.client, name, &ends).await?;
+            let (_, ends) = offsets::list_with_warnings(waiting, &self.client, name, &ends, self.isolation).await?;
             if !may_contain_offset(from, &ends) {
                 return Err(LookupError::Fatal(time_as_offset_error(name, from, time)));
             }
@@ -165,7 +167,7 @@ pub(super) async fn fetch_committed(
 }
 
 /// Returns whether some partition has reached this offset, or may have because its leader did not respond.
-fn may_contain_offset(offset: Offset, ends: &[Result<PartitionOffset, OffsetError>]) -> bool {
+fn may_contain_offset(offset: Offset, ends: &[Result<FoundOffset, OffsetError>]) -> bool {
     ends.iter().any(|end| !matches!(end, Ok(end) if end.high_watermark < offset))
 }
 
@@ -198,9 +200,10 @@ fn look_up_per_topic(
 fn resolve_start(
     group: &str,
     topic: &Arc<TopicMetadata>,
-    response: Result<PartitionOffset, OffsetError>,
+    response: Result<FoundOffset, OffsetError>,
     committed: &CommittedOffsets,
 ) -> Option<PartitionToRead> {
+    let readable_end = response.as_ref().ok().map(|response| response.readable_end);
     let (partition, mut offset, log_start, high_watermark) = match response {
         Ok(response) => (response.partition, response.offset, response.log_start, response.high_watermark),
         Err(OffsetError::OutOfRange { partition, offset, log_start, high_watermark }) => {
@@ -234,7 +237,7 @@ fn resolve_start(
         topic: Arc::clone(topic),
         partition,
         reached: committed.map_or(offset.into(), |stored| stored.reached),
-        high_watermark,
+        high_watermark: readable_end.unwrap_or(high_watermark),
         is_new: committed.is_none(),
     })
 }
@@ -292,7 +295,7 @@ mod tests {
         let partition = PartitionIndex(0);
         let end = |end| {
             let (offset, log_start) = (Offset(end), Offset(0));
-            Ok(PartitionOffset { partition, offset, timestamp: None, log_start, high_watermark: offset })
+            Ok(FoundOffset { partition, offset, timestamp: None, log_start, readable_end: offset, high_watermark: offset })
         };
         let time = Offset(20_130_613);
         assert!(!may_contain_offset(time, &[end(7), end(100)]));
@@ -316,7 +319,8 @@ mod tests {
                 Position::Beginning => (log_start, Offset(12)),
                 _ => (end, end),
             };
-            let response = PartitionOffset { partition, offset, timestamp: None, log_start, high_watermark };
+            // An open transaction does not make an offset foreign.
+            let response = FoundOffset { partition, offset, timestamp: None, log_start, readable_end: log_start, high_watermark };
             resolve_start("g", &topic, Ok(response), &[(test_partition(7), stored)].into())
                 .map(|new| (new.reached.offset.0, new.is_new))
         };
@@ -340,7 +344,7 @@ mod tests {
         assert!(resolve_start("g", &topic, unknown, &BTreeMap::new()).is_none(), "it may come");
         // A committed offset takes precedence.
         let response =
-            PartitionOffset { partition, offset: log_start, timestamp: None, log_start, high_watermark };
+            FoundOffset { partition, offset: log_start, timestamp: None, log_start, readable_end: high_watermark, high_watermark };
         let stored = by_kafka_client(15);
         let committed = BTreeMap::from([(test_partition(7), stored)]);
         let started = resolve_start("g", &topic, Ok(response), &committed).expect("it can be read");

@@ -142,9 +142,15 @@ impl MockBroker {
 
     async fn consume(&self, version: u8, receive: &mut quinn::RecvStream) -> Answer {
         if version != stream::VERSION {
-            let mut header = [0; ConsumeHeader::AFTER_LEN];
-            receive.read_exact(&mut header).await.expect("a header");
-            let header = ConsumeHeader::decode_after(&header).expect("a header");
+            let header = if version == stream::CONSUME_VERSION_AFTER {
+                let mut header = [0; ConsumeHeader::AFTER_LEN];
+                receive.read_exact(&mut header).await.expect("a header");
+                ConsumeHeader::decode_after(&header).expect("a header")
+            } else {
+                let mut header = [0; ConsumeHeader::ISOLATED_LEN];
+                receive.read_exact(&mut header).await.expect("a header");
+                ConsumeHeader::decode_isolated(&header).expect("a header")
+            };
             self.consumes.send(header.start).expect("the test runs");
             return Answer::Failure(Failure {
                 code: ErrorCode::UnsupportedVersion,

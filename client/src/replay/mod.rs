@@ -22,6 +22,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_core::Stream;
+use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{PartitionIndex, limits};
 
 use crate::client::Client;
@@ -101,6 +102,14 @@ impl ReplayBuilder {
     #[must_use]
     pub fn until(mut self, position: Position) -> ReplayBuilder {
         self.consumer = self.consumer.until(position);
+        self
+    }
+
+    /// Which records of transactions are returned. Default [`IsolationLevel::ReadCommitted`]: aborted records are skipped, and a
+    /// partition ends at its oldest open transaction.
+    #[must_use]
+    pub fn isolation_level(mut self, isolation: IsolationLevel) -> ReplayBuilder {
+        self.consumer = self.consumer.isolation_level(isolation);
         self
     }
 
@@ -199,7 +208,7 @@ impl Replay {
         self.player.control()
     }
 
-    /// Returns an upper bound for the number of records; filters and compaction may leave fewer.
+    /// Returns an upper bound for the number of records; filters, compaction and transactions may leave fewer.
     pub fn records_max(&self) -> u64 {
         self.records_max
     }

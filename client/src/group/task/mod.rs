@@ -9,6 +9,7 @@ use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{BoxStream, FuturesUnordered, SelectAll};
 use quire_protocol::rpc::control::{self, GroupHeartbeatRequest, GroupHeartbeatResponse, request, response};
+use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{ErrorCode, TopicPartition};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep_until, timeout_at};
@@ -63,6 +64,7 @@ pub(super) enum Event {
 pub(super) struct Options {
     /// Where the group starts in partitions without a committed offset.
     pub from: Position,
+    pub isolation: IsolationLevel,
     pub retry_timeout: Duration,
     /// The maximum time between two polls. A consumer that waits for a record polls regularly.
     pub poll_interval: Duration,
@@ -206,6 +208,7 @@ impl Task {
             client: self.client.clone(),
             coordinator: Arc::clone(&self.coordinator),
             from: self.options.from,
+            isolation: self.options.isolation,
             time_max: self.options.retry_timeout,
         };
         self.preparing.push(preparation.start(self.prepare_after, incarnation, partitions));

@@ -48,6 +48,7 @@ impl TaskFixture {
         };
         let options = Options {
             from: Position::Beginning,
+            isolation: IsolationLevel::ReadCommitted,
             retry_timeout: Duration::from_secs(60),
             poll_interval: Duration::from_secs(300),
         };
