@@ -163,14 +163,14 @@ pub mod quota {
     pub use crate::admin::{AppliedQuota, AppliedQuotas, QuotaEntry, QuotaMeter, QuotaUsage};
 }
 
-pub use admin::{OpenTransaction,
+pub use admin::{
     Acl, AclCheck, AclOperation, Admin, Authority, Broker, BrokerDetails, BrokerLoad, BrokerState,
     BrokerStatus, ClusterDescription, ClusterReport, ClusterStatus, ElectionCandidate, ElectionPlan,
     FeatureLevel, Finding, GroupDescription, GroupMember, GroupOffset, GroupProgress, GroupReport,
     GroupReports, GroupState, GroupSummary, Groups, InSyncCheck, MemberDetails, MemberPartition, NewTopic,
-    PartitionDescription, PartitionMove, Permissions, ProgressLog, RebalancePlan, RecordAges, RemovedMember,
-    ReplicaLog, RewoundOffset, SuspectReplica, TopicAlteration, TopicDefaults, TopicDescription,
-    TopicSummary, UnwritableBroker, User, WrongClock,
+    OpenTransaction, PartitionDescription, PartitionMove, Permissions, ProgressLog, RebalancePlan,
+    RecordAges, RemovedMember, ReplicaLog, RewoundOffset, SuspectReplica, TopicAlteration, TopicDefaults,
+    TopicDescription, TopicSummary, UnwritableBroker, User, WrongClock,
 };
 pub use client::Client;
 pub use client_builder::ClientBuilder;

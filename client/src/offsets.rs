@@ -133,7 +133,8 @@ pub(crate) async fn list_by_topic_name(
         |answer: &OffsetResult| is_another || answer.as_ref().is_err_and(OffsetError::is_metadata_stale);
     let open: Vec<_> = (0..answers.len()).filter(|index| is_open(&answers[*index])).collect();
     let asked: Vec<_> = open.iter().map(|index| positions[*index]).collect();
-    for (index, answer) in open.into_iter().zip(list_at_leaders(client, &refreshed, &asked, isolation).await) {
+    for (index, answer) in open.into_iter().zip(list_at_leaders(client, &refreshed, &asked, isolation).await)
+    {
         answers[index] = answer;
     }
     Ok((refreshed, answers))
@@ -354,7 +355,14 @@ fn decode_offset(
     let timestamp = (answer.timestamp != Timestamp::NONE.0).then_some(Timestamp(answer.timestamp));
     let stable = answer.last_stable_offset.filter(|_| isolation == IsolationLevel::ReadCommitted);
     let readable_end = stable.map_or(high_watermark, Offset);
-    Ok(FoundOffset { partition, offset: Offset(answer.offset), timestamp, log_start, readable_end, high_watermark })
+    Ok(FoundOffset {
+        partition,
+        offset: Offset(answer.offset),
+        timestamp,
+        log_start,
+        readable_end,
+        high_watermark,
+    })
 }
 
 #[cfg(test)]
@@ -365,7 +373,14 @@ mod tests {
     fn resolved_offset(partition: u32) -> OffsetResult {
         let (offset, log_start, high_watermark) = (Offset(1), Offset(0), Offset(1));
         let partition = PartitionIndex(partition);
-        Ok(FoundOffset { partition, offset, timestamp: None, log_start, readable_end: high_watermark, high_watermark })
+        Ok(FoundOffset {
+            partition,
+            offset,
+            timestamp: None,
+            log_start,
+            readable_end: high_watermark,
+            high_watermark,
+        })
     }
 
     fn retriable_failure(partition: u32) -> OffsetResult {

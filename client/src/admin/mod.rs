@@ -431,7 +431,8 @@ impl Admin {
         isolation: IsolationLevel,
     ) -> Result<Vec<PartitionOffset>, Error> {
         let positions: Vec<_> = positions.into_iter().collect();
-        let (topic, answers) = offsets::list_by_topic_name(&self.client, topic, &positions, isolation).await?;
+        let (topic, answers) =
+            offsets::list_by_topic_name(&self.client, topic, &positions, isolation).await?;
         let public = |answer: Result<offsets::FoundOffset, offsets::OffsetError>| {
             answer.map(PartitionOffset::from).map_err(|refused| refused.into_error(&topic))
         };

@@ -216,7 +216,17 @@ impl BrokerLink {
         let (config, streams) = (Arc::clone(&self.config), StreamPool::new(&self.config));
         let (lacks_epoch_check, lacks_isolation) = Default::default();
         let (held_until, in_flight) = Default::default();
-        Ok(Connection { quic, address, config, greeting, streams, lacks_epoch_check, lacks_isolation, held_until, in_flight })
+        Ok(Connection {
+            quic,
+            address,
+            config,
+            greeting,
+            streams,
+            lacks_epoch_check,
+            lacks_isolation,
+            held_until,
+            in_flight,
+        })
     }
 }
 

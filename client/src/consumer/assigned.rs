@@ -435,8 +435,12 @@ mod tests {
 
     /// Reads this many partitions; their fetchers are never polled.
     fn with_partitions(partitions: u32) -> AssignedPartitions {
-        let reading =
-            ReadOptions { memory_bytes: MEMORY_BYTES, retry_timeout: Duration::from_secs(60), rack: None, isolation: IsolationLevel::ReadCommitted };
+        let reading = ReadOptions {
+            memory_bytes: MEMORY_BYTES,
+            retry_timeout: Duration::from_secs(60),
+            rack: None,
+            isolation: IsolationLevel::ReadCommitted,
+        };
         let mut assigned = AssignedPartitions::new(Client::unconnected(), reading);
         add_partitions(&mut assigned, 0..partitions);
         assigned

@@ -243,7 +243,13 @@ mod tests {
     use quire_protocol::frame::Chain;
 
     fn test_slice(bytes: usize) -> Slice {
-        Slice { frames: vec![0; bytes].into(), next_offset: Offset(1), chain: Chain::START, links: 0, aborted: Vec::new() }
+        Slice {
+            frames: vec![0; bytes].into(),
+            next_offset: Offset(1),
+            chain: Chain::START,
+            links: 0,
+            aborted: Vec::new(),
+        }
     }
 
     fn test_buffers(count: usize) -> FetchBuffers {

@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 use crate::client::Client;
 use crate::metadata::TopicMetadata;
 use crate::moment;
-use crate::offsets::{self, OffsetError, FoundOffset, RetryLimits};
+use crate::offsets::{self, FoundOffset, OffsetError, RetryLimits};
 use crate::position::Position;
 use crate::streams;
 
@@ -167,7 +167,8 @@ impl ConsumerBuilder {
             partial_after: options.can_skip_lookup().then_some(LEADER_WAIT_MAX),
         };
         let (topic, mut answers) =
-            offsets::list_with_warnings(waiting, &client, &options.topic, &lookups, options.isolation).await?;
+            offsets::list_with_warnings(waiting, &client, &options.topic, &lookups, options.isolation)
+                .await?;
         // Reports final errors before retriable ones.
         let is_final = |answer: &Result<_, OffsetError>| answer.as_ref().is_err_and(OffsetError::is_final);
         if let Some(at) = answers.iter().position(is_final)
@@ -215,7 +216,8 @@ impl ConsumerOptions {
             }
             None => {
                 let waiting = RetryLimits { time_max: self.retry_timeout, partial_after: None };
-                let (topic, _) = offsets::list_with_warnings(waiting, client, &self.topic, &[], self.isolation).await?;
+                let (topic, _) =
+                    offsets::list_with_warnings(waiting, client, &self.topic, &[], self.isolation).await?;
                 (0..topic.partitions()).map(PartitionIndex).collect()
             }
         };

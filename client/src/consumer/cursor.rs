@@ -388,7 +388,13 @@ pub(super) mod tests {
             bytes.extend(seal_frame(0, first, &Chain::START, builder).0);
         }
         let next_offset = Offset(base + 3 * frames);
-        Slice { frames: bytes.into(), next_offset, chain: Chain::START, links: frames - 1, aborted: Vec::new() }
+        Slice {
+            frames: bytes.into(),
+            next_offset,
+            chain: Chain::START,
+            links: frames - 1,
+            aborted: Vec::new(),
+        }
     }
 
     fn test_cursor(position: u64, bound: StopBound) -> Cursor {

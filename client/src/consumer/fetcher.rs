@@ -473,7 +473,9 @@ impl Fetcher {
                     self.note_position(progress);
                 }
                 Ok(Some(Answer::Aborted(aborted))) => {
-                    if let Some(Err(why)) = progress.reader.as_mut().map(|reader| reader.expect_aborted(aborted)) {
+                    if let Some(Err(why)) =
+                        progress.reader.as_mut().map(|reader| reader.expect_aborted(aborted))
+                    {
                         return Some(StopReason::Failed(stream.connection.protocol_error(why).into()));
                     }
                 }

@@ -14,7 +14,12 @@ async fn old_broker_is_read_without_epoch_check() {
     let client = brokers.client();
     let topic = client.metadata().topic("t").await.expect("it is there");
     let id = topic.partition(PartitionIndex(0));
-    let reading = ReadOptions { memory_bytes: 1 << 20, retry_timeout: Duration::from_secs(60), rack: None, isolation: IsolationLevel::ReadCommitted };
+    let reading = ReadOptions {
+        memory_bytes: 1 << 20,
+        retry_timeout: Duration::from_secs(60),
+        rack: None,
+        isolation: IsolationLevel::ReadCommitted,
+    };
     let mut assigned = AssignedPartitions::new(client, reading);
     let reached = ReadPosition { offset: Offset(5), last_epoch: Some(LeaderEpoch(3)) };
     let (partition, high_watermark) = (PartitionIndex(0), Offset(5));

@@ -108,7 +108,9 @@ fn two_records(producer: Option<u64>) -> Vec<u8> {
 }
 
 fn marker(producer: u64, outcome: TransactionOutcome) -> Vec<u8> {
-    Marker { producer: identity(producer), number: TransactionNumber(1), outcome }.encode(Timestamp(9)).to_vec()
+    Marker { producer: identity(producer), number: TransactionNumber(1), outcome }
+        .encode(Timestamp(9))
+        .to_vec()
 }
 
 fn reader_at(offset: u64) -> FrameReader {

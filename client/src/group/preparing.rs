@@ -16,7 +16,7 @@ use crate::consumer::{PartitionToRead, ReadPosition};
 use crate::error::Error;
 use crate::metadata::TopicMetadata;
 use crate::moment;
-use crate::offsets::{self, OffsetError, FoundOffset, RetryLimits};
+use crate::offsets::{self, FoundOffset, OffsetError, RetryLimits};
 use crate::position::Position;
 
 use super::coordinator::{Coordinator, wrong_response_error};
@@ -124,7 +124,8 @@ impl StartOffsetLookup {
         let asked: Vec<_> = partitions.keys().map(position).collect();
         // A partition without a leader delays no other.
         let waiting = RetryLimits { time_max: self.time_max, partial_after: Some(UNAVAILABLE_WAIT_MAX) };
-        let (known, answers) = offsets::list_with_warnings(waiting, &self.client, name, &asked, self.isolation).await?;
+        let (known, answers) =
+            offsets::list_with_warnings(waiting, &self.client, name, &asked, self.isolation).await?;
         if known.id != topic {
             let message = format!("\"{name}\" was deleted and created again; a new assignment follows");
             return Err(LookupError::Retriable(Error::broker(ErrorCode::UnknownTopic, message)));
@@ -136,7 +137,8 @@ impl StartOffsetLookup {
         {
             let ends: Vec<_> =
                 (0..known.partitions()).map(|index| (PartitionIndex(index), Position::End)).collect();
-            let (_, ends) = offsets::list_with_warnings(waiting, &self.client, name, &ends, self.isolation).await?;
+            let (_, ends) =
+                offsets::list_with_warnings(waiting, &self.client, name, &ends, self.isolation).await?;
             if !may_contain_offset(from, &ends) {
                 return Err(LookupError::Fatal(time_as_offset_error(name, from, time)));
             }
@@ -295,7 +297,14 @@ mod tests {
         let partition = PartitionIndex(0);
         let end = |end| {
             let (offset, log_start) = (Offset(end), Offset(0));
-            Ok(FoundOffset { partition, offset, timestamp: None, log_start, readable_end: offset, high_watermark: offset })
+            Ok(FoundOffset {
+                partition,
+                offset,
+                timestamp: None,
+                log_start,
+                readable_end: offset,
+                high_watermark: offset,
+            })
         };
         let time = Offset(20_130_613);
         assert!(!may_contain_offset(time, &[end(7), end(100)]));
@@ -320,7 +329,14 @@ mod tests {
                 _ => (end, end),
             };
             // An open transaction does not make an offset foreign.
-            let response = FoundOffset { partition, offset, timestamp: None, log_start, readable_end: log_start, high_watermark };
+            let response = FoundOffset {
+                partition,
+                offset,
+                timestamp: None,
+                log_start,
+                readable_end: log_start,
+                high_watermark,
+            };
             resolve_start("g", &topic, Ok(response), &[(test_partition(7), stored)].into())
                 .map(|new| (new.reached.offset.0, new.is_new))
         };
@@ -343,8 +359,14 @@ mod tests {
         let unknown = Err(OffsetError::UnknownPartition(partition));
         assert!(resolve_start("g", &topic, unknown, &BTreeMap::new()).is_none(), "it may come");
         // A committed offset takes precedence.
-        let response =
-            FoundOffset { partition, offset: log_start, timestamp: None, log_start, readable_end: high_watermark, high_watermark };
+        let response = FoundOffset {
+            partition,
+            offset: log_start,
+            timestamp: None,
+            log_start,
+            readable_end: high_watermark,
+            high_watermark,
+        };
         let stored = by_kafka_client(15);
         let committed = BTreeMap::from([(test_partition(7), stored)]);
         let started = resolve_start("g", &topic, Ok(response), &committed).expect("it can be read");

@@ -19,7 +19,12 @@ fn test_offsets(of: &[(u32, u64)]) -> Offsets {
 /// Returns a consumer that reads partitions 0 and 1 from the start. The test plays its task and its fetchers.
 fn test_consumer(is_manual: bool) -> GroupConsumer {
     let client = Client::unconnected();
-    let reading = ReadOptions { memory_bytes: 4 << 20, retry_timeout: HOUR, rack: None, isolation: crate::IsolationLevel::ReadCommitted };
+    let reading = ReadOptions {
+        memory_bytes: 4 << 20,
+        retry_timeout: HOUR,
+        rack: None,
+        isolation: crate::IsolationLevel::ReadCommitted,
+    };
     let mut assigned = AssignedPartitions::new(client.clone(), reading);
     let topic = Arc::new(led_by(7, &[None, None]));
     assigned.add(&[0, 1].map(|partition| partition_to_read(&topic, partition, 0)));

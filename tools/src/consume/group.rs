@@ -39,7 +39,7 @@ pub(super) async fn consume(client: &Client, args: &ConsumeArgs, group: &str) ->
         reject_time_as_offset(args.from.0, |from| ends.iter().any(|end| end.offset >= from))?;
     }
     let ends = match args.no_follow {
-        true => Some(EndOffsets::fetch(client, group, &topic).await?),
+        true => Some(EndOffsets::fetch(client, group, &topic, args.isolation()).await?),
         false => None,
     };
     let has_lost = Arc::new(AtomicBool::new(false));
@@ -49,6 +49,7 @@ pub(super) async fn consume(client: &Client, args: &ConsumeArgs, group: &str) ->
         .group(group)
         .topics([&args.topic])
         .from(args.from.0)
+        .isolation_level(args.isolation())
         .session_timeout(args.session_timeout)
         .client_name("quire consume")
         // A record counts as processed only once it is written.

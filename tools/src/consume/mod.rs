@@ -11,7 +11,9 @@ use std::time::Duration;
 
 use clap::Args;
 use futures_util::FutureExt;
-use quire_client::{Client, ConsumeError, ConsumedRecord, Consumer, ErrorCode, Offset, Position};
+use quire_client::{
+    Client, ConsumeError, ConsumedRecord, Consumer, ErrorCode, IsolationLevel, Offset, Position,
+};
 use quire_command::choice::ClusterChoice;
 use quire_command::connect;
 use quire_command::failure::{Exit, Failure};
@@ -98,6 +100,9 @@ pub struct ConsumeArgs {
     /// Order records of all partitions by their timestamps
     #[arg(long)]
     merge_by_time: bool,
+    /// Also read the records of open and aborted transactions
+    #[arg(long)]
+    uncommitted: bool,
     /// Read from in-sync replicas in this rack where there are any, otherwise from the leaders
     #[arg(long, value_name = "RACK")]
     rack: Option<String>,
@@ -130,10 +135,19 @@ impl ConsumeArgs {
         quire_command::position::reject_reversed(self.from, self.until)
     }
 
+    fn isolation(&self) -> IsolationLevel {
+        isolation_level(self.uncommitted)
+    }
+
     fn should_follow(&self, on_terminal: bool) -> bool {
         let bounded = self.until.is_some() || self.count.is_some();
         self.follow || (!self.no_follow && !bounded && on_terminal)
     }
+}
+
+/// Returns the isolation level for the flag `--uncommitted`.
+pub(crate) fn isolation_level(is_uncommitted: bool) -> IsolationLevel {
+    if is_uncommitted { IsolationLevel::ReadUncommitted } else { IsolationLevel::ReadCommitted }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -174,13 +188,22 @@ async fn consume(client: &Client, args: &ConsumeArgs) -> Result<Exit, Failure> {
         _ => failure.hint(format!("before it, {written} came through")),
     })?;
     output::note(&format!("{written}, {}", describe_stop(ending, args)));
+    if ending == StopReason::End && args.until.is_none() && !args.uncommitted {
+        ends::note_open_transactions(client, &args.topic, &args.partition).await;
+    }
     let exit = if ending == StopReason::Interrupted { Exit::Interrupted } else { Exit::Done };
     Ok(writer.skipped.exit_code(exit))
 }
 
 fn topic_watch(client: &Client, args: &ConsumeArgs) -> TopicWatch {
     let reads_all = args.partition.is_empty();
-    TopicWatch { client: client.clone(), topic: args.topic.clone(), rack: args.rack.clone(), reads_all }
+    TopicWatch {
+        client: client.clone(),
+        topic: args.topic.clone(),
+        rack: args.rack.clone(),
+        isolation: args.isolation(),
+        reads_all,
+    }
 }
 
 async fn start_consumer(
@@ -193,6 +216,7 @@ async fn start_consumer(
         .topic(&args.topic)
         .from(resolve_start(client, &args.topic, &args.partition, args.from.0).await)
         .follow(follows)
+        .isolation_level(args.isolation())
         .merge_by_time(args.merge_by_time);
     if !args.partition.is_empty() {
         consumer = consumer.partitions(args.partition.iter().flat_map(PartitionRange::partitions));

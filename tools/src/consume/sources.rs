@@ -8,7 +8,8 @@ use std::time::Duration;
 use futures_util::future::LocalBoxFuture;
 use futures_util::{FutureExt, Stream};
 use quire_client::{
-    Client, ConsumeError, ConsumedRecord, Consumer, Error, ErrorCode, PartitionIndex, TopicDescription,
+    Client, ConsumeError, ConsumedRecord, Consumer, Error, ErrorCode, IsolationLevel, PartitionIndex,
+    TopicDescription,
 };
 use quire_command::output::{self, counted};
 use tokio::sync::mpsc;
@@ -93,6 +94,7 @@ pub(super) struct TopicWatch {
     pub client: Client,
     pub topic: String,
     pub rack: Option<String>,
+    pub isolation: IsolationLevel,
     /// Whether to read partitions that are added later.
     pub reads_all: bool,
 }
@@ -128,7 +130,7 @@ impl TopicWatch {
 
     async fn start_consumer(&self, partitions: std::ops::Range<u32>) -> Result<Consumer, ConsumeError> {
         let consumer = self.client.consumer().topic(&self.topic).partitions(partitions.map(PartitionIndex));
-        let consumer = consumer.follow(true).retry_timeout(RETRY_TIMEOUT);
+        let consumer = consumer.follow(true).isolation_level(self.isolation).retry_timeout(RETRY_TIMEOUT);
         match &self.rack {
             Some(rack) => consumer.rack(rack).build().await,
             None => consumer.build().await,

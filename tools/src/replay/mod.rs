@@ -104,6 +104,9 @@ pub struct ReplayArgs {
     /// Only dead letters whose error contains this text
     #[arg(long, value_name = "TEXT")]
     error: Option<String>,
+    /// Also read the records of open and aborted transactions
+    #[arg(long)]
+    uncommitted: bool,
     /// Send dead letters back to the topic and partition that they came from
     #[arg(long, conflicts_with_all = ["into", "into_profile", "format", "parse_json"])]
     to_origin: bool,
@@ -149,6 +152,7 @@ impl ReplayArgs {
     async fn builder(&self, client: &Client) -> ReplayBuilder {
         let from = consume::resolve_start(client, &self.topic, &self.partition, self.from.0).await;
         let mut replay = client.replay().topic(&self.topic).from(from).speed(self.speed());
+        replay = replay.isolation_level(consume::isolation_level(self.uncommitted));
         if let Some(until) = self.until {
             replay = replay.until(until.0);
         }

@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quire_client::{Client, ErrorCode, Offset, PartitionIndex, PartitionOffset, Position, TopicPartition};
+use quire_client::{
+    Client, ErrorCode, IsolationLevel, Offset, PartitionIndex, PartitionOffset, Position, TopicPartition,
+};
 
 use super::{away, group_failure};
 use crate::connect;
@@ -191,8 +193,10 @@ async fn plan_topic(
         Target::To(Position::Offset(_)) | Target::Shift(_) => Position::End,
         Target::To(position) => position,
     };
+    // The end lies before open transactions, so that the group gets all of their records or none.
     let at = chosen.iter().map(|partition| (*partition, position));
-    let found = client.admin().list_offsets(topic, at).await.map_err(about)?;
+    let found =
+        client.admin().list_offsets_with(topic, at, IsolationLevel::ReadCommitted).await.map_err(about)?;
     let planned = found.iter().filter_map(|found| {
         let id = TopicPartition { topic: described.id, partition: found.partition };
         let from = committed.get(&id).copied();

@@ -8,7 +8,7 @@ use axum::extract::{Path, State};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use maud::{Markup, html};
-use quire_client::{Bytes, ConsumedRecord, DeadLetter, PartitionIndex, Position};
+use quire_client::{Bytes, ConsumedRecord, DeadLetter, IsolationLevel, PartitionIndex, Position};
 use quire_command::connect::existing_topic_failure;
 use quire_command::failure::Failure;
 use quire_command::output::{bytes, counted, thousands};
@@ -33,6 +33,8 @@ const HEADER_CHARS_MAX: usize = 1_000;
 struct Lookup {
     offset: u64,
     log: OffsetRange,
+    /// Committed reads stop here.
+    last_stable_offset: u64,
     record: Option<ConsumedRecord>,
     /// The offset of the next record.
     next: Option<u64>,
@@ -95,10 +97,18 @@ async fn look_up(context: &Context, name: &str, partition: &str, offset: &str) -
     let (Ok(partition), Ok(offset)) = (partition.parse::<u32>(), offset.parse::<u64>()) else {
         return Err(PageError::not_found(format!("{partition}/{offset} is not a partition and an offset")));
     };
-    let ends = context.client.admin().list_offsets(name, [(PartitionIndex(partition), Position::End)]).await;
+    let at = [(PartitionIndex(partition), Position::End)];
+    let ends = context.client.admin().list_offsets_with(name, at, IsolationLevel::ReadCommitted).await;
     let ends = ends.map_err(|error| existing_topic_failure(name, error))?;
     let (start, end) = ends.first().map_or((0, 0), |it| (it.log_start.0, it.high_watermark.0));
-    let mut found = Lookup { offset, log: OffsetRange { partition, start, end }, record: None, next: None };
+    let last_stable_offset = ends.first().map_or(0, |it| it.offset.0);
+    let mut found = Lookup {
+        offset,
+        last_stable_offset,
+        log: OffsetRange { partition, start, end },
+        record: None,
+        next: None,
+    };
     let source = TopicSource::new(&context.client, name);
     let read = source.read(OffsetRange { partition, start: start.max(offset), end }, |record| {
         if record.offset.0 == offset {
@@ -115,7 +125,7 @@ async fn look_up(context: &Context, name: &str, partition: &str, offset: &str) -
 /// Finds the previous record, which compaction may have left far behind.
 async fn previous_offset(source: &TopicSource<'_>, found: &Lookup) -> Result<Option<u64>, Failure> {
     let (filter, older) =
-        (FilterArgs::default(), OffsetRange { end: found.offset.min(found.log.end), ..found.log });
+        (FilterArgs::default(), OffsetRange { end: found.offset.min(found.last_stable_offset), ..found.log });
     let mut scan = Scan::new(source, &filter, vec![older], Order::NewestFirst, false);
     while scan.unread_offsets() > 0 {
         if let Some((key, _)) = scan.read_slice(1, time::now(), &AtomicU64::new(0)).await?.rows.first() {
@@ -135,9 +145,13 @@ fn explain_absence(found: &Lookup) -> String {
         offset if offset >= end => {
             format!("This offset has no record yet. The next record will have offset {}.", thousands(end))
         }
-        _ => {
-            "Compaction or an unclean election has removed this record, or its batch is malformed.".to_owned()
-        }
+        offset if offset >= found.last_stable_offset => format!(
+            "A transaction is open from offset {} on. Later records are shown once it has ended.",
+            thousands(found.last_stable_offset)
+        ),
+        _ => "Compaction or an unclean election has removed this record, or its batch is malformed. \
+             The offset may also hold a transaction's marker or an aborted record."
+            .to_owned(),
     }
 }
 

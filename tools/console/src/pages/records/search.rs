@@ -122,15 +122,13 @@ async fn narrow(
     mut ranges: Vec<OffsetRange>,
     selection: &Selection,
 ) -> Result<Vec<OffsetRange>, Failure> {
-    match selection.until {
-        Position::End => {}
+    let (until, end_max) = match selection.until {
         // An end beyond the log is no error.
-        Position::Offset(offset) => ranges.iter_mut().for_each(|range| range.end = range.end.min(offset.0)),
-        until => {
-            let found = source.find(&ranges, until).await?;
-            ranges.iter_mut().zip(found).for_each(|(range, found)| range.end = found.offset.0);
-        }
-    }
+        Position::Offset(offset) => (Position::End, offset.0),
+        until => (until, u64::MAX),
+    };
+    let found = source.find(&ranges, until).await?;
+    ranges.iter_mut().zip(found).for_each(|(range, found)| range.end = found.offset.0.min(end_max));
     if selection.from != Position::Beginning {
         let found = source.find(&ranges, selection.from).await?;
         ranges.iter_mut().zip(found).for_each(|(range, found)| range.start = found.offset.0);

@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use quire_client::{
-    Client, ConsumeError, ConsumedRecord, Offset, PartitionIndex, PartitionOffset, Position, Timestamp,
-    TopicDescription,
+    Client, ConsumeError, ConsumedRecord, IsolationLevel, Offset, PartitionIndex, PartitionOffset, Position,
+    Timestamp, TopicDescription,
 };
 use quire_command::connect::existing_topic_failure;
 use quire_command::failure::Failure;
@@ -71,7 +71,7 @@ impl<'a> TopicSource<'a> {
         described.map_err(|error| existing_topic_failure(self.topic, error))
     }
 
-    /// Resolves `position` in the partition of each range.
+    /// Resolves `position` in the partition of each range, as committed reads do.
     pub async fn find(
         &self,
         ranges: &[OffsetRange],
@@ -79,7 +79,11 @@ impl<'a> TopicSource<'a> {
     ) -> Result<Vec<PartitionOffset>, Failure> {
         let positions: Vec<_> =
             ranges.iter().map(|range| (PartitionIndex(range.partition), position)).collect();
-        Ok(self.client.admin().list_offsets(self.topic, positions).await?)
+        Ok(self
+            .client
+            .admin()
+            .list_offsets_with(self.topic, positions, IsolationLevel::ReadCommitted)
+            .await?)
     }
 
     async fn read_log(

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use maud::{Markup, html};
-use quire_client::Client;
+use quire_client::{Client, Position};
 use quire_command::failure::Failure;
 use quire_command::output::{counted, thousands};
 use quire_command::topic::partitions::has_known_offsets;
@@ -97,10 +97,11 @@ impl Tail<'_> {
         let topic = self.source.describe().await?;
         let selection = self.query.check(topic.partitions.len())?;
         let partitions = selection.partitions(&topic);
-        let ends: Vec<_> = partitions
+        let mut ends: Vec<_> = partitions
             .iter()
             .map(|it| (it.partition.0, has_known_offsets(it).then_some(it.high_watermark.0)))
             .collect();
+        self.stop_at_open_transactions(&mut ends).await?;
         let mut state = self.state.clone();
         let arrived = state.advance(topic.id.as_bytes(), &ends);
 
@@ -120,7 +121,12 @@ impl Tail<'_> {
             progress,
         };
         source.unreadable_batches.store(0, Relaxed);
+        let offsets_read = count_offsets(&ranges);
         let matches = reader.read(ranges).await?;
+        if source.unreadable_batches.load(Relaxed) == 0 {
+            // Markers and aborted records take offsets too.
+            state.arrived -= offsets_read.saturating_sub(matches.records_read);
+        }
         state.unreadable_batches += source.unreadable_batches.load(Relaxed);
         state.matched += matches.matched;
         state.shown += self.limiter.admit(matches.rows.len(), Instant::now()) as u64;
@@ -128,10 +134,26 @@ impl Tail<'_> {
         let status = html! { (self.state.describe(self.query)) (unreadable_notice(&partitions)) };
         Ok(((!matches.rows.is_empty()).then(|| matches.render_rows()), status))
     }
+
+    /// Lowers each high watermark that has moved to the last stable offset, so that held back records are read later.
+    async fn stop_at_open_transactions(&self, ends: &mut [(u32, Option<u64>)]) -> Result<(), Failure> {
+        let known = |index: usize| match &self.state.ends {
+            Ends::Each(known) => known.get(index).copied().flatten(),
+            Ends::NotStarted | Ends::Sum(_) => None,
+        };
+        let moved: Vec<_> =
+            (0..ends.len()).filter(|at| ends[*at].1.is_some() && ends[*at].1 != known(*at)).collect();
+        let ranges: Vec<_> =
+            moved.iter().map(|at| OffsetRange { partition: ends[*at].0, start: 0, end: 0 }).collect();
+        for (at, found) in moved.into_iter().zip(self.source.find(&ranges, Position::End).await?) {
+            ends[at].1 = Some(found.offset.0);
+        }
+        Ok(())
+    }
 }
 
 impl TailState {
-    /// Counts the records up to `ends`, each a partition with its high watermark. Returns those that can be read.
+    /// Counts the records up to `ends`, each a partition with its last stable offset. Returns those that can be read.
     fn advance(&mut self, topic_id: &[u8], ends: &[(u32, Option<u64>)]) -> Vec<OffsetRange> {
         let current = || ends.iter().map(|end| end.1).collect::<Vec<_>>();
         let mut known = match std::mem::take(&mut self.ends) {

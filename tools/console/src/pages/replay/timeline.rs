@@ -1,7 +1,7 @@
 //! Counts the records of a window from lookups by time, without reading them, and draws the counts.
 
 use maud::{Markup, html};
-use quire_client::{Client, PartitionIndex, PartitionOffset, Position, Timestamp};
+use quire_client::{Client, IsolationLevel, PartitionIndex, PartitionOffset, Position, Timestamp};
 use quire_command::connect;
 use quire_command::failure::Failure;
 use quire_command::output::counted;
@@ -91,7 +91,7 @@ async fn look_up(
         .iter()
         .flat_map(|partition| times.iter().map(|time| (*partition, Position::Timestamp(*time))))
         .collect();
-    Ok(client.admin().list_offsets(topic, positions).await?)
+    Ok(client.admin().list_offsets_with(topic, positions, IsolationLevel::ReadCommitted).await?)
 }
 
 fn count_between(ends: &[PartitionOffset]) -> u64 {
