@@ -531,6 +531,8 @@ pub const COMPACTION_RETRY_INTERVAL: Duration = Duration::from_secs(600);
 pub const KEY_INDEX_RUN_ENTRIES: usize = 16 * 1024;
 /// Largest snapshot of one partition's producer state (bytes).
 pub const PRODUCER_SNAPSHOT_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// A partition moves the ranges of its aborted transactions from memory to a file in groups of this many, of 32 bytes each.
+pub const ABORTED_BLOCK_ENTRIES: usize = 1024;
 /// A checkpoint is written after about this many synced bytes, which bounds how much recovery reads.
 pub const CHECKPOINT_INTERVAL_BYTES: u64 = 64 * 1024 * 1024;
 

@@ -94,7 +94,8 @@ async fn find_new_log_start(
     if before > reader.high_watermark() {
         return Err(RequestError::out_of_range(before, reader.log_start(), reader.high_watermark()));
     }
-    let to = batch_start(caller, &partition, before).await?;
+    // The records of a transaction stay until its marker is committed.
+    let to = batch_start(caller, &partition, before.min(reader.last_stable_offset())).await?;
     Ok((partition, to))
 }
 

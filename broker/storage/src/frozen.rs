@@ -8,8 +8,12 @@ use std::io::IoSlice;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use quire_protocol::batch::ProducerIdentity;
 use quire_protocol::frame::{Chain, Digest, FrameHeader};
-use quire_protocol::ids::{LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition};
+use quire_protocol::ids::{
+    LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, Timestamp, TopicId, TopicPartition,
+};
+use quire_protocol::transaction::{AbortedTransaction, OpenTransaction};
 
 use crate::checkpoint::{self, Checkpoint};
 use crate::disk::{Disk, OpenMode, SimDisk};
@@ -22,6 +26,7 @@ use crate::manifest::{
 };
 use crate::producers::{self, ProducerSnapshot};
 use crate::suspicion::{self, Suspicion};
+use crate::transactions::{AbortedEntry, AbortedIndex, TransactionSnapshot};
 
 const SEGMENT_NAME: SegmentName = SegmentName { base_offset: Offset(1000), serial: 3 };
 const SEALED_BOUNDS: SealedBounds = SealedBounds {
@@ -42,6 +47,7 @@ fn manifest_format_is_stable() {
         log_start: Offset(1100),
         next_serial: 6,
         compacted: None,
+        is_transactional: false,
         segments: vec![
             SegmentEntry { name: SEGMENT_NAME, sealed: Some(SEALED_BOUNDS), is_compacted: false },
             SegmentEntry { name: active, sealed: None, is_compacted: false },
@@ -52,8 +58,13 @@ fn manifest_format_is_stable() {
     compacted.compacted = Some(CompactionProgress { next_horizon: None });
     let next_horizon = Some(Timestamp(1_357_120_800_000));
     let tombstones = Manifest { compacted: Some(CompactionProgress { next_horizon }), ..compacted.clone() };
-    let manifests =
-        [("manifest", manifest), ("manifest-compacted", compacted), ("manifest-tombstones", tombstones)];
+    let transactions = Manifest { is_transactional: true, ..tombstones.clone() };
+    let manifests = [
+        ("manifest", manifest),
+        ("manifest-compacted", compacted),
+        ("manifest-tombstones", tombstones),
+        ("manifest-transactions", transactions),
+    ];
     for (name, manifest) in manifests {
         let written = disk_written_by(|disk| manifest.store(disk, test_dir()));
         let disk = load_golden_files([(name, manifest::FILE_NAME)], &written);
@@ -100,6 +111,39 @@ fn producer_snapshot_format_is_stable() {
     let written = disk_written_by(|disk| known.store(disk, test_dir()));
     let disk = load_golden_files([("producers", producers::FILE_NAME)], &written);
     assert_reads_back(ProducerSnapshot::load(&disk, test_dir()), &Some(known));
+}
+
+#[test]
+fn transaction_formats_are_stable() {
+    let mut aborted = AbortedIndex::default();
+    let entries = [(7, 1110, 1120, 1105), (8, 1105, 1200, 1105), (7, 1250, 1260, 1240)].map(
+        |(id, first, marker, oldest)| {
+            let (first_offset, marker_offset) = (Offset(first), Offset(marker));
+            let range = AbortedTransaction { producer: ProducerId(id), first_offset, marker_offset };
+            AbortedEntry { range, oldest_open: Offset(oldest) }
+        },
+    );
+    entries.into_iter().for_each(|entry| aborted.push(entry));
+    let producer = ProducerIdentity { id: ProducerId(9), epoch: ProducerEpoch(3) };
+    let open = vec![OpenTransaction {
+        producer,
+        first_offset: Offset(1240),
+        started_at: Timestamp(1_357_034_400_000),
+    }];
+    let mut snapshot =
+        TransactionSnapshot { covers: Offset(1340), open, aborted: aborted.take_snapshot(Offset(1340), 2) };
+    let written = disk_written_by(|disk| snapshot.store(disk, test_dir()));
+    let disk = load_golden_files(
+        [("transactions", "transactions"), ("aborted", "00000000000000001200.aborted")],
+        &written,
+    );
+    snapshot.aborted.on_stored(&snapshot.aborted.clone());
+    let (_, blocks) = snapshot.aborted.search(&(Offset::ZERO..Offset::MAX));
+    assert_reads_back(blocks[0].load(&disk, test_dir()), &entries[..2].into());
+    assert_reads_back(
+        TransactionSnapshot::load_within(&disk, test_dir(), Offset::ZERO..=Offset::MAX),
+        &Some(snapshot),
+    );
 }
 
 #[test]

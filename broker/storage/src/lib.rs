@@ -11,7 +11,8 @@
 //! ```
 //!
 //! See `log/` for the owner's side, `jobs/` for background work, `reader/` for reads,
-//! `recovery/` for opening a log, `key_index/` for lookups by key, `FORMAT.md` for the files.
+//! `recovery/` for opening a log, `key_index/` for lookups by key, `transactions/` for committed reads,
+//! `FORMAT.md` for the files.
 
 mod aside;
 mod checkpoint;
@@ -44,6 +45,7 @@ mod shared;
 pub mod small_file;
 mod suspicion;
 mod synced_end;
+mod transactions;
 mod unwritten;
 
 pub use aside::{is_aside_file, set_log_aside};

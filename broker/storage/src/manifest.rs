@@ -17,6 +17,8 @@ const LOG_VERSION: u16 = 1;
 const LOG_VERSION_COMPACTED: u16 = 2;
 /// The version of a compacted log with tombstones that will expire.
 const LOG_VERSION_TOMBSTONES: u16 = 3;
+/// The version of a log with transactional frames. A byte after the header holds the version that it would have without them.
+const LOG_VERSION_TRANSACTIONS: u16 = 4;
 /// Longest segment (bytes): the largest configurable one, exceeded by one frame.
 pub const SEGMENT_LEN_MAX: u64 = limits::SEGMENT_BYTES_MAX + frame::LEN_MAX as u64;
 
@@ -34,7 +36,7 @@ const UNSEALED_BOUNDS: SealedBounds = SealedBounds {
     max_timestamp: Timestamp(0),
 };
 const FORMAT: Format = Format { magic: *b"QMAN", version: 1, body_len_max: BODY_LEN_MAX };
-const BODY_LEN_MAX: usize = HEAD_LEN + DELETE_HORIZON_LEN + ENTRY_LEN * limits::SEGMENTS_MAX;
+const BODY_LEN_MAX: usize = HEAD_LEN + 1 + DELETE_HORIZON_LEN + ENTRY_LEN * limits::SEGMENTS_MAX;
 
 /// A partition's log, segment by segment.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -46,6 +48,8 @@ pub struct Manifest {
     pub next_serial: u32,
     /// Set if the log may hold compacted frames, its own or its leader's.
     pub compacted: Option<CompactionProgress>,
+    /// Set if the log may hold frames of transactions.
+    pub is_transactional: bool,
     /// In offset order without gaps: each segment but the last is sealed and ends where the next begins.
     pub segments: Vec<SegmentEntry>,
 }
@@ -133,7 +137,14 @@ impl std::fmt::Display for SegmentName {
 impl Manifest {
     /// Creates the manifest of an empty log that starts at `log_start`.
     pub fn new(partition: TopicPartition, log_start: Offset) -> Manifest {
-        Manifest { partition, log_start, next_serial: 0, compacted: None, segments: Vec::new() }
+        Manifest {
+            partition,
+            log_start,
+            next_serial: 0,
+            compacted: None,
+            is_transactional: false,
+            segments: Vec::new(),
+        }
     }
 
     /// Whether no segment can be added.
@@ -184,12 +195,16 @@ impl Manifest {
             (Some(_), None) => LOG_VERSION_COMPACTED,
             (Some(_), Some(_)) => LOG_VERSION_TOMBSTONES,
         };
-        out.extend_from_slice(&version.to_le_bytes());
+        let stated = if self.is_transactional { LOG_VERSION_TRANSACTIONS } else { version };
+        out.extend_from_slice(&stated.to_le_bytes());
         out.extend_from_slice(self.partition.topic.as_bytes());
         out.extend_from_slice(&self.partition.partition.0.to_le_bytes());
         out.extend_from_slice(&self.log_start.0.to_le_bytes());
         out.extend_from_slice(&self.next_serial.to_le_bytes());
         out.extend_from_slice(&(self.segments.len() as u32).to_le_bytes());
+        if self.is_transactional {
+            out.push(version as u8);
+        }
         if let Some(next_horizon) = next_horizon {
             out.extend_from_slice(&next_horizon.0.to_le_bytes());
         }
@@ -202,7 +217,11 @@ impl Manifest {
     /// Decodes the body of the file, or describes its defect.
     pub fn decode(body: &[u8]) -> Result<Manifest, &'static str> {
         let (mut head, mut entries) = body.split_at_checked(HEAD_LEN).ok_or("cut short")?;
-        let version = head.get_u16_le();
+        let mut version = head.get_u16_le();
+        let is_transactional = version == LOG_VERSION_TRANSACTIONS;
+        if is_transactional {
+            version = entries.try_get_u8().map_err(|_| "cut short")?.into();
+        }
         if !(LOG_VERSION..=LOG_VERSION_TOMBSTONES).contains(&version) {
             return Err("unknown log version");
         }
@@ -229,7 +248,7 @@ impl Manifest {
         while entries.has_remaining() {
             segments.push(SegmentEntry::decode(&mut entries)?);
         }
-        let manifest = Manifest { partition, log_start, next_serial, compacted, segments };
+        let manifest = Manifest { partition, log_start, next_serial, compacted, is_transactional, segments };
         manifest.check().map(|()| manifest)
     }
 
@@ -367,6 +386,7 @@ mod tests {
             compacted in 0usize..4,
             horizon in prop::option::of(prop::option::of(any::<i32>())),
             skipped in 0u64..100,
+            is_transactional in any::<bool>(),
         ) -> Manifest {
             let mut base_offset = Offset(first);
             let mut segments = Vec::new();
@@ -390,7 +410,7 @@ mod tests {
             let horizon = horizon.or(segments.iter().any(|segment| segment.is_compacted).then_some(None));
             let next_horizon = |at: Option<i32>| at.map(|at| Timestamp(at.into()));
             let compacted = horizon.map(|at| CompactionProgress { next_horizon: next_horizon(at) });
-            Manifest { partition, log_start, next_serial: 40, compacted, segments }
+            Manifest { partition, log_start, next_serial: 40, compacted, is_transactional, segments }
         }
     }
 

@@ -7,6 +7,9 @@ std::thread_local! {
     static FORGETS_SYNCED_END: Cell<bool> = const { Cell::new(false) };
     static DELETES_BEFORE_REFETCH: Cell<bool> = const { Cell::new(false) };
     static RECORDS_ARE_DAMAGE: Cell<bool> = const { Cell::new(false) };
+    static STABLE_AT_APPEND: Cell<bool> = const { Cell::new(false) };
+    static DELETES_OPEN_TRANSACTIONS: Cell<bool> = const { Cell::new(false) };
+    static KEEPS_CUT_MARKERS: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Makes logs opened on this thread keep writing to files whose sync failed.
@@ -44,4 +47,31 @@ pub fn delete_before_refetch(deletes: bool) {
 
 pub(crate) fn deletes_before_refetch() -> bool {
     DELETES_BEFORE_REFETCH.get()
+}
+
+/// Whether logs on this thread move the last stable offset when a marker is appended, before it is committed.
+pub fn make_stable_at_append(is_early: bool) {
+    STABLE_AT_APPEND.set(is_early);
+}
+
+pub(crate) fn is_stable_at_append() -> bool {
+    STABLE_AT_APPEND.get()
+}
+
+/// Whether retention and trims on this thread ignore the last stable offset.
+pub fn delete_open_transactions(deletes: bool) {
+    DELETES_OPEN_TRANSACTIONS.set(deletes);
+}
+
+pub(crate) fn deletes_open_transactions() -> bool {
+    DELETES_OPEN_TRANSACTIONS.get()
+}
+
+/// Whether a transaction stays ended when a truncation on this thread removes its marker.
+pub fn keep_cut_markers(keeps: bool) {
+    KEEPS_CUT_MARKERS.set(keeps);
+}
+
+pub(crate) fn keeps_cut_markers() -> bool {
+    KEEPS_CUT_MARKERS.get()
 }

@@ -78,7 +78,7 @@ impl fmt::Display for RetentionReason {
 
 impl Log {
     /// Schedules the deletion of sealed segments: those wholly older than `retention`, the oldest while the
-    /// log exceeds `retention_bytes`, and all before the log start. Nothing at or above the high watermark is
+    /// log exceeds `retention_bytes`, and all before the log start. Nothing at or above the last stable offset is
     /// deleted. An active segment that is too old or fully expired is sealed now and deleted later.
     pub fn retain(
         &mut self,
@@ -91,7 +91,7 @@ impl Log {
         if retention.is_some() {
             self.fix_active_append_time(now);
         }
-        let (log_start, high_watermark) = (self.start_offset(), self.high_watermark());
+        let (log_start, deletable_end) = (self.start_offset(), self.deletable_end());
         let segments = self.segments();
         let is_older = |at: usize| {
             retention
@@ -99,7 +99,7 @@ impl Log {
         };
         let is_last_expired = segments.last().is_some_and(|last| {
             !last.is_empty()
-                && last.end() <= high_watermark
+                && last.end() <= deletable_end
                 && (last.end() <= log_start || is_older(segments.len() - 1))
         });
         if is_last_expired || self.is_active_expired(now.wall) {
@@ -112,7 +112,7 @@ impl Log {
             let len = segment.position();
             // Always true for an empty segment, which is not worth its files.
             let is_over_size = excess >= len;
-            if segment.end() > high_watermark || !(is_over_size || segment.end() <= log_start || is_older(at))
+            if segment.end() > deletable_end || !(is_over_size || segment.end() <= log_start || is_older(at))
             {
                 break;
             }

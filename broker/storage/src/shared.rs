@@ -16,6 +16,7 @@ use crate::epochs::EpochCache;
 use crate::key_index::KeyIndex;
 use crate::recency::WriteRecency;
 use crate::segment::Segment;
+use crate::transactions::{SharedTransactions, Transactions};
 
 /// Old segments kept open per log: enough for two sequential readers, each reading one segment ahead.
 const OPEN_SEGMENTS_MAX: usize = 4;
@@ -43,6 +44,7 @@ pub(crate) struct SharedLog {
     swap_count: AtomicU64,
     key_index: ArcSwapOption<KeyIndex>,
     key_index_files: Mutex<()>,
+    pub(crate) transactions: SharedTransactions,
 }
 
 impl SharedLog {
@@ -70,6 +72,7 @@ impl SharedLog {
             swap_count: AtomicU64::new(0),
             key_index: ArcSwapOption::empty(),
             key_index_files: Mutex::default(),
+            transactions: SharedTransactions::default(),
         }
     }
 
@@ -83,6 +86,12 @@ impl SharedLog {
 
     pub(crate) fn high_watermark(&self) -> Offset {
         Offset(self.high_watermark.load(Ordering::Acquire))
+    }
+
+    pub(crate) fn last_stable_offset(&self) -> Offset {
+        // The high watermark is loaded first, because a transaction is published before the high watermark enters it.
+        let high_watermark = self.high_watermark();
+        self.transactions.unstable_from().max(self.log_start()).min(high_watermark)
     }
 
     pub(crate) fn end(&self) -> Offset {
@@ -176,8 +185,20 @@ impl SharedLog {
         self.lock_open_segments().retain(|opened| !old.iter().any(|old| Arc::ptr_eq(old, opened)));
     }
 
-    /// Publishes the segments and bounds after a cut. Running reads keep the old segments.
-    pub(crate) fn publish_truncation(&self, segments: Vec<Arc<Segment>>, log_start: Offset, end: Offset) {
+    /// Publishes the segments, bounds and transactions after a cut. Running reads keep the old segments.
+    pub(crate) fn publish_truncation(
+        &self,
+        segments: Vec<Arc<Segment>>,
+        bounds: Range<Offset>,
+        transactions: Option<Transactions>,
+    ) {
+        self.transactions.replace(transactions, || {
+            self.replace_segments(segments, bounds.start, bounds.end);
+            self.high_watermark()
+        });
+    }
+
+    fn replace_segments(&self, segments: Vec<Arc<Segment>>, log_start: Offset, end: Offset) {
         let bytes = segments.iter().map(|segment| segment.position()).sum();
         // Lower the end first, so that a concurrent reader sees too little and never too much.
         self.end.store(end.0, Ordering::Release);
@@ -194,9 +215,13 @@ impl SharedLog {
         self.key_index().iter().for_each(|index| index.retire());
         self.recency.clear_marks();
         self.written.store(other.bytes_written(), Ordering::Release);
-        self.publish_truncation(other.segments().to_vec(), other.log_start(), other.end());
+        let transactions = other.transactions.is_used().then(|| other.transactions.lock().clone());
+        self.transactions.replace(transactions, || {
+            self.replace_segments(other.segments().to_vec(), other.log_start(), other.end());
+            self.raise_high_watermark(other.high_watermark());
+            self.high_watermark()
+        });
         self.epochs.store(other.epochs());
-        self.raise_high_watermark(other.high_watermark());
         self.publish_key_index(other.key_index());
     }
 
@@ -218,6 +243,7 @@ impl SharedLog {
     }
 
     pub(crate) fn release_files(&self) {
+        self.transactions.lock().aborted.clear_cache();
         self.recency.clear_marks();
         self.lock_open_segments().clear();
         for segment in self.segments().iter() {

@@ -287,6 +287,11 @@ pub fn seal(batch: &mut [u8]) {
     batch[CRC_AT..CRC_AT + 4].copy_from_slice(&crc.to_be_bytes());
 }
 
+/// Whether a batch belongs to a transaction, as its records or its marker. Reads one flag, and checks nothing else.
+pub fn is_transactional(batch: &[u8]) -> bool {
+    batch.get(ATTRIBUTES_AT + 1).is_some_and(|low| i16::from(*low) & ATTRIBUTE_TRANSACTIONAL != 0)
+}
+
 /// Marks a finished batch as part of its producer's transaction, and updates its CRC.
 ///
 /// # Panics

@@ -19,6 +19,7 @@ mod raw;
 mod record;
 mod records;
 mod replacement;
+mod tracker;
 mod validation;
 mod varint;
 
@@ -26,8 +27,8 @@ pub use builder::{BatchBuilder, EncodeError};
 pub use compaction::{Compactable, KeyHasher, RecordKey};
 pub use compression::{Compression, CompressionError};
 pub use header::{
-    BatchError, BatchHeader, CRC_AT, HEADER_LEN, TimestampType, clear_ignored_fields, mark_transactional,
-    seal, set_append_time, stamp,
+    BatchError, BatchHeader, CRC_AT, HEADER_LEN, TimestampType, clear_ignored_fields, is_transactional,
+    mark_transactional, seal, set_append_time, stamp,
 };
 pub use keyed::{KeyedRecord, scan_keyed_records};
 pub use marker::Marker;
@@ -35,4 +36,5 @@ pub use numbering::{Numbering, ProducerIdentity, number};
 pub use record::{Header, Record};
 pub use records::{RecordView, Records, RecordsError};
 pub use replacement::replace_records;
+pub use tracker::{EndedTransaction, TransactionTracker};
 pub use validation::{RecordRules, ValidationError, validate};

@@ -25,10 +25,12 @@ use crate::frames::{FrameCursor, WalkError};
 use crate::index::SegmentIndex;
 use crate::manifest::{Manifest, SealedBounds, SegmentEntry};
 use crate::producers::ProducerSnapshot;
+use crate::reader::LogReader;
 use crate::recovery::{self, FileBytes};
 use crate::segment::{Extent, Segment};
 use crate::shared::SharedLog;
 use crate::suspicion::Suspicion;
+use crate::transactions::{self, Transactions};
 use crate::{key_index, small_file, synced_end, unwritten};
 
 const READ_CHUNK_BYTES: u64 = 1024 * 1024;
@@ -75,6 +77,8 @@ pub(crate) struct TruncateDone {
     pub(crate) is_new: bool,
     /// After a reset, the old segment files, which are kept under other names for recovery.
     pub(crate) aside: Option<SetAsideFiles>,
+    /// The transactions at the new end, if the log may have any.
+    pub(crate) transactions: Option<Transactions>,
 }
 
 struct LastKeptSegment {
@@ -109,6 +113,9 @@ impl JobContext {
             if !done.manifest.lists_segment(entry.name) {
                 recovery::remove_segment(&*self.disk, &self.dir, entry.name);
             }
+        }
+        if work.manifest.is_transactional && !done.manifest.is_transactional {
+            transactions::remove_files(&*self.disk, &self.dir);
         }
         // Other reasons for suspicion applied to the records that are now gone.
         if is_reset && held != Suspicion::UNCLEAN {
@@ -152,6 +159,8 @@ impl JobContext {
         let mut epochs = work.epochs.clone();
         epochs.truncate(kept.sealed.end_offset);
         let (disk, dir) = (&*self.disk, self.dir.as_path());
+        let transactions =
+            transactions_at(work, &kept.point).map_err(fatal_failure("replaying the transactions"))?;
         kept.point.store(disk, dir).map_err(fatal_failure("writing a checkpoint"))?;
         epochs.store(disk, dir).map_err(fatal_failure("writing the leader epochs"))?;
         ProducerSnapshot::remove_beyond(disk, dir, kept.sealed.end_offset)
@@ -168,6 +177,7 @@ impl JobContext {
             is_chain_known: true,
             is_new: false,
             aside: None,
+            transactions,
         }))
     }
 
@@ -288,8 +298,13 @@ impl JobContext {
     }
 
     fn start_empty_log(&self, work: &TruncateWork, at: Offset) -> Result<TruncateDone, Failure> {
-        let manifest =
-            Manifest { log_start: at, compacted: None, segments: Vec::new(), ..work.manifest.clone() };
+        let manifest = Manifest {
+            log_start: at,
+            compacted: None,
+            is_transactional: false,
+            segments: Vec::new(),
+            ..work.manifest.clone()
+        };
         let point = Checkpoint {
             segment_serial: manifest.next_serial,
             position: 0,
@@ -310,6 +325,7 @@ impl JobContext {
             is_chain_known: at == Offset::ZERO,
             is_new,
             aside: None,
+            transactions: None,
         };
         if is_new {
             return Ok(done);
@@ -330,6 +346,23 @@ impl JobContext {
         }
         Ok(done)
     }
+}
+
+/// Returns the state of the transactions at the cut, and removes a snapshot of them that lies beyond it.
+fn transactions_at(work: &TruncateWork, cut: &Checkpoint) -> io::Result<Option<Transactions>> {
+    if !work.manifest.is_transactional {
+        return Ok(None);
+    }
+    let reader = LogReader::new(Arc::clone(&work.shared));
+    let state = Transactions::load(&reader, cut.high_watermark, cut.next_offset)?;
+    #[cfg(feature = "mutants")]
+    if crate::mutant::keeps_cut_markers() {
+        let uncut = work.shared.transactions.lock().tracker.clone();
+        let mut state = state;
+        state.tracker = state.tracker.open().filter(|open| uncut.get(open.producer.id).is_some()).collect();
+        return Ok(Some(state));
+    }
+    Ok(Some(state))
 }
 
 /// Makes every error fatal: an uncut log diverges from its leader, and must accept no more records.

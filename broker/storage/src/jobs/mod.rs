@@ -27,6 +27,7 @@ use crate::segment::Segment;
 use crate::shared::SharedLog;
 use crate::small_file::{self, ReplaceError};
 use crate::suspicion::Suspicion;
+use crate::transactions::TransactionSnapshot;
 use crate::unwritten;
 
 pub(crate) use compact::{
@@ -64,7 +65,7 @@ pub enum JobKind {
     Compact,
     /// Replaces segments in the manifest with their compacted copies.
     Swap,
-    /// Records in the manifest that the log holds frames that its leader compacted.
+    /// Records in the manifest that the log holds frames that its leader compacted, or frames of transactions.
     MarkCompacted,
     /// Runs one step that keeps the key index up to date, or deletes the index. The owner must not queue syncs behind it.
     IndexKeys,
@@ -136,6 +137,8 @@ pub(crate) enum MaintenanceWork {
     Swap(SwapWork),
     /// Stores a manifest whose only change is to allow compacted frames.
     MarkCompacted(Manifest),
+    /// Stores the first snapshot of the transactions, and then a manifest whose only change is to allow their frames.
+    MarkTransactional(Manifest, TransactionSnapshot),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -190,6 +193,7 @@ pub(crate) struct CheckpointWork {
     pub(crate) indexes: Vec<IndexToStore>,
     /// The snapshot of the producer state to store; it covers only durable records.
     pub(crate) producers: Option<ProducerSnapshot>,
+    pub(crate) transactions: Option<Box<TransactionSnapshot>>,
 }
 
 #[derive(Debug)]
@@ -204,18 +208,40 @@ pub(crate) struct IndexToStore {
 
 #[derive(Debug)]
 pub(crate) enum MaintenanceDone {
-    Opened { file: Arc<dyn DiskFile>, writable: u64 },
-    Grown { end: u64 },
-    Rolled { manifest: Manifest, name: SegmentName, file: Arc<dyn DiskFile>, writable: u64 },
-    Retained { manifest: Manifest, removed: usize },
-    Checkpointed { checkpoint: Checkpoint, stored: Vec<Arc<Segment>> },
+    Opened {
+        file: Arc<dyn DiskFile>,
+        writable: u64,
+    },
+    Grown {
+        end: u64,
+    },
+    Rolled {
+        manifest: Manifest,
+        name: SegmentName,
+        file: Arc<dyn DiskFile>,
+        writable: u64,
+    },
+    Retained {
+        manifest: Manifest,
+        removed: usize,
+    },
+    Checkpointed {
+        checkpoint: Checkpoint,
+        stored: Vec<Arc<Segment>>,
+        transactions: Option<Box<TransactionSnapshot>>,
+    },
     Cut(Box<TruncateDone>),
     CutNothing,
     CutRefused,
     AsideDeleted,
     SuspicionUpdated(SuspicionUpdate),
-    Compacted { manifest: Manifest, replaced: Vec<SegmentName> },
-    Marked { manifest: Manifest },
+    Compacted {
+        manifest: Manifest,
+        replaced: Vec<SegmentName>,
+    },
+    Marked {
+        manifest: Manifest,
+    },
 }
 
 #[derive(Debug)]
@@ -283,7 +309,10 @@ impl Job {
             Task::Maintenance(_, MaintenanceWork::Cut(_) | MaintenanceWork::CutNothing) => JobKind::Cut,
             Task::Maintenance(_, MaintenanceWork::UpdateSuspicion(_)) => JobKind::UpdateSuspicion,
             Task::Maintenance(_, MaintenanceWork::Swap(_)) => JobKind::Swap,
-            Task::Maintenance(_, MaintenanceWork::MarkCompacted(_)) => JobKind::MarkCompacted,
+            Task::Maintenance(
+                _,
+                MaintenanceWork::MarkCompacted(_) | MaintenanceWork::MarkTransactional(..),
+            ) => JobKind::MarkCompacted,
             Task::Compact(_) | Task::Cancel(_) | Task::Remove(..) => JobKind::Compact,
             Task::IndexKeys(step) if step.kind == StepKind::Build => JobKind::BuildKeyIndex,
             Task::IndexKeys(_) | Task::DeleteKeyIndex(_) => JobKind::IndexKeys,
@@ -415,6 +444,13 @@ impl JobContext {
                 self.replace_manifest(&manifest)?;
                 Ok(MaintenanceDone::Marked { manifest })
             }
+            MaintenanceWork::MarkTransactional(manifest, snapshot) => {
+                snapshot
+                    .store(&*self.disk, &self.dir)
+                    .map_err(Failure::of("writing the state of the transactions"))?;
+                self.replace_manifest(&manifest)?;
+                Ok(MaintenanceDone::Marked { manifest })
+            }
         }
     }
 
@@ -543,8 +579,16 @@ impl JobContext {
         }
         work.epochs.store(disk, dir).map_err(Failure::of("writing the leader epochs"))?;
         work.checkpoint.store(disk, dir).map_err(Failure::of("writing a checkpoint"))?;
+        // After the checkpoint, because an open uses a snapshot only up to the high watermark that it recovers.
+        if let Some(transactions) = &work.transactions {
+            transactions.store(disk, dir).map_err(Failure::of("writing the state of the transactions"))?;
+        }
         let stored = work.indexes.into_iter().filter(|index| index.is_final).map(|index| index.segment);
-        Ok(MaintenanceDone::Checkpointed { checkpoint: work.checkpoint, stored: stored.collect() })
+        Ok(MaintenanceDone::Checkpointed {
+            checkpoint: work.checkpoint,
+            stored: stored.collect(),
+            transactions: work.transactions,
+        })
     }
 
     fn update_suspicion(&self, suspicion_update: SuspicionUpdate) -> Result<MaintenanceDone, Failure> {

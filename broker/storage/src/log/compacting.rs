@@ -135,7 +135,7 @@ impl Log {
     /// Schedules merging small old segments into one, if that is due. Frames are copied unchanged; otherwise
     /// a merge works like [`Log::compact`].
     pub fn merge(&mut self, now: Timestamp, settings: &MergeSettings) {
-        let settled = self.count_sealed_below(self.high_watermark().min(self.durable.next_offset));
+        let settled = self.count_sealed_below(self.last_stable_offset().min(self.durable.next_offset));
         if self.may_start_rewrite(now) && settings.choose_segments(&self.manifest, settled, now).is_some() {
             self.schedule_rewrite(RewriteKind::Merge(*settings), settled, now);
         }
@@ -191,9 +191,12 @@ impl Log {
     }
 
     /// The end of the range that may be compacted. Recovery must never start in that range or find its high
-    /// watermark there: it could fall into a gap, ahead of the records that replaced ones already read.
+    /// watermark there: it could fall into a gap, ahead of the records that replaced ones already read. Nor may
+    /// it replay transactions from there, because it could miss a marker that compaction has removed.
     fn compactable_end(&self) -> Offset {
-        self.maintenance.checkpoint.offset.min(self.maintenance.checkpoint.high_watermark)
+        let stored = &self.maintenance.checkpoint;
+        let end = stored.offset.min(stored.high_watermark);
+        if self.manifest.is_transactional { end.min(stored.stable_offset) } else { end }
     }
 
     /// Whether a compaction or a merge is due or running.
@@ -227,7 +230,7 @@ impl Log {
     }
 
     fn eligible_segments(&self, now: Timestamp, settings: &CompactionSettings) -> EligibleSegments {
-        let committed = self.high_watermark().min(self.durable.next_offset);
+        let committed = self.last_stable_offset().min(self.durable.next_offset);
         let entries = &self.manifest.segments;
         let mut eligible = EligibleSegments { count: 0, compacted: 0, compacted_bytes: 0, dirty_bytes: 0 };
         let mut dirty_bytes = 0;

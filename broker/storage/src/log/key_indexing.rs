@@ -210,7 +210,7 @@ impl Log {
     }
 
     /// The end of the records that are both committed and durable.
-    fn settled_end(&self) -> Offset {
+    pub(super) fn settled_end(&self) -> Offset {
         self.high_watermark().min(self.durable.next_offset)
     }
 }

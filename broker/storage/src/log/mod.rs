@@ -14,6 +14,7 @@ mod merging;
 mod replica;
 mod salvaging;
 mod schedule;
+mod transactions;
 
 use std::io::{self, IoSlice};
 use std::path::Path;
@@ -255,6 +256,7 @@ impl Log {
             producer_snapshot_offset: tail.next_offset,
         };
         log.renew_key_index();
+        log.store_rebuilt_transactions();
         (log, report)
     }
 
@@ -310,6 +312,7 @@ impl Log {
         assert!(high_watermark >= self.shared.log_start(), "the high watermark is not below the log start");
         assert!(high_watermark <= self.tail.next_offset, "the high watermark is not beyond the log end");
         self.shared.raise_high_watermark(high_watermark);
+        self.settle_transactions();
     }
 
     /// Returns a handle for reading from any thread.
@@ -594,6 +597,10 @@ impl Log {
         batches: &mut [NewBatch],
         at: &AppendContext,
     ) -> Result<Vec<FrameHeader>, AppendErrorKind> {
+        let is_transactional = batches.iter().any(|batch| batch.header.is_transactional);
+        if is_transactional {
+            self.gate_transactional_frames()?;
+        }
         let active = self.active.as_ref().expect("space was found in it");
         let position = active.segment.position();
         let frames = self.frame_batches(batches, at);
@@ -605,6 +612,9 @@ impl Log {
             .collect();
         if let Err(error) = file.write_at(position, &slices) {
             return Err(self.on_write_error(file, position, &error));
+        }
+        if is_transactional {
+            self.track_transactions(&frames, batches.iter().map(|batch| &batch.bytes[..]));
         }
         self.publish_appended(&frames);
         Ok(frames)

@@ -4,6 +4,7 @@ use std::io::IoSlice;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quire_protocol::batch;
 use quire_protocol::frame::{self, FrameHeader};
 use quire_protocol::ids::Offset;
 
@@ -37,8 +38,16 @@ impl Log {
             let bytes = frames.iter().map(|frame| frame.len() as u64).sum();
             let file = self.prepare_append(bytes, records)?;
             self.gate_compacted_frames(&headers)?;
+            let batches = frames.iter().map(|frame| &frame[frame::HEADER_LEN..]);
+            let is_transactional = batches.clone().any(batch::is_transactional);
+            if is_transactional {
+                self.gate_transactional_frames()?;
+            }
             self.gate_catch_up_frames(&headers)?;
             self.write_frames(&*file, &frames)?;
+            if is_transactional {
+                self.track_transactions(&headers, batches);
+            }
             self.publish_appended(&headers);
             self.is_chain_known = true;
             Ok(headers)
@@ -131,8 +140,9 @@ impl Log {
         self.maintenance.due.cut = Some(TruncateTarget::Reset(at));
     }
 
-    /// Schedules moving the log start to `to`, and deleting the whole segments below it.
+    /// Schedules moving the log start to `to`, and deleting the whole segments below it. The log start stops at the last stable offset.
     pub fn advance_log_start(&mut self, to: Offset) {
+        let to = self.limit_log_start(to);
         if to > self.start_offset() {
             self.delete_segments_before(to, RetentionReason::LogStart);
         }
@@ -141,6 +151,7 @@ impl Log {
     /// Like [`Log::advance_log_start`], for a request to delete records. `to` must be a frame boundary,
     /// because a replicated log starts with a whole frame.
     pub fn delete_before(&mut self, to: Offset) {
+        let to = self.limit_log_start(to);
         if to > self.start_offset() {
             // A merge may take longer than the request waits, and can start again later.
             if self.compacting.is_merge {
@@ -179,10 +190,12 @@ impl Log {
 
     /// Applies a completed truncation or reset, and returns the new log end.
     pub(super) fn apply_truncation(&mut self, done: TruncateDone) -> Offset {
-        let TruncateDone { manifest, segments, epochs, point, is_chain_known, is_new, aside } = done;
+        let TruncateDone { manifest, segments, epochs, point, is_chain_known, is_new, aside, transactions } =
+            done;
         let end = point.next_offset;
         let is_reset = matches!(self.maintenance.due.cut, Some(TruncateTarget::Reset(_)));
-        self.shared.publish_truncation(segments, manifest.log_start, end);
+        let is_damaged = transactions.as_ref().is_some_and(|state| state.damage.is_some());
+        self.shared.publish_truncation(segments, manifest.log_start..end, transactions);
         self.manifest = manifest;
         self.active = None;
         self.tail = point;
@@ -211,6 +224,10 @@ impl Log {
         self.maintenance = Maintenance::new(directory, end, self.high_watermark());
         self.maintenance.due.suspicion_update = suspicion_update;
         self.reset_compaction_state();
+        self.store_rebuilt_transactions();
+        if is_damaged {
+            self.mark_corrupt();
+        }
         end
     }
 }

@@ -1,35 +1,45 @@
 //! Reads for consumers that see only committed transactions.
 
-use quire_protocol::batch::ProducerIdentity;
-use quire_protocol::ids::Offset;
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::sync::Arc;
+
+use quire_protocol::batch::{self, BatchHeader, ProducerIdentity};
+use quire_protocol::ids::{Offset, ProducerId};
 use quire_protocol::transaction::{AbortedTransaction, OpenTransaction};
 
 use super::{LogReader, Residency, Result, Slice};
+use crate::error::ReadError;
+use crate::recovery::Corruption;
+use crate::small_file::LoadError;
+use crate::transactions::{AbortedEntry, Block};
 
 impl LogReader {
     /// The high watermark, or the first offset of the oldest transaction whose marker is not below the high watermark.
     pub fn last_stable_offset(&self) -> Offset {
-        // TODO(stable)
-        self.high_watermark()
+        self.shared.last_stable_offset()
+    }
+
+    /// Whether the log may hold frames of transactions. If not, no record in it is aborted.
+    pub fn has_transactions(&self) -> bool {
+        self.shared.transactions.is_used()
     }
 
     /// The transactions without a marker before the log's end, oldest first.
     pub fn open_transactions(&self) -> Vec<OpenTransaction> {
-        // TODO(stable)
-        Vec::new()
+        self.shared.transactions.lock().tracker.open().collect()
     }
 
     /// Whether the producer has a transaction of this epoch without a marker before the log's end.
-    pub fn has_open_transaction(&self, _producer: ProducerIdentity) -> bool {
-        // TODO(stable)
-        false
+    pub fn has_open_transaction(&self, producer: ProducerIdentity) -> bool {
+        self.shared.transactions.lock().tracker.get(producer.id).is_some_and(|open| open.producer == producer)
     }
 
-    /// Like [`LogReader::read`], and also returns the aborted transactions that overlap the frames, by first offset. `below` must be at
-    /// most an earlier result of [`LogReader::last_stable_offset`].
+    /// Like [`LogReader::read`], but stops at the last stable offset if that is lower than `below`. Also returns, by first offset, the
+    /// aborted transactions that have a record or their marker in the frames. The marker of each is in the frames or after them.
     ///
     /// # Errors
-    /// As [`LogReader::read`].
+    /// As [`LogReader::read`]. Damage that hides the state of the log's transactions fails every such read.
     pub fn read_committed(
         &self,
         from: Offset,
@@ -37,7 +47,97 @@ impl LogReader {
         below: Offset,
         residency: Residency,
     ) -> Result<(Slice, Vec<AbortedTransaction>)> {
-        // TODO(stable)
-        Ok((self.read(from, max_bytes, below, residency)?, Vec::new()))
+        let transactions = &self.shared.transactions;
+        loop {
+            let generation = transactions.generation();
+            let slice = self.read(from, max_bytes, below.min(self.last_stable_offset()), residency)?;
+            if !transactions.is_used() {
+                return Ok((slice, Vec::new()));
+            }
+            let aborted = self.aborted_in(&slice, residency);
+            // After a cut, retention or compaction, the index may lack the ranges of the frames that were read before it.
+            if transactions.generation() == generation {
+                return Ok((slice, aborted?));
+            }
+        }
+    }
+
+    /// Returns the aborted transactions that overlap `span`, by first offset. They may include some whose frames compaction has removed.
+    pub(crate) fn aborted_between(
+        &self,
+        span: Range<Offset>,
+        residency: Residency,
+    ) -> Result<Vec<AbortedTransaction>> {
+        let state = self.shared.transactions.lock();
+        if let Some(Corruption { offset, segment, position, why, .. }) = state.damage.clone() {
+            let what = format!("{why}; the outcome of later transactions is unknown");
+            return Err(ReadError::Corrupt { offset, segment, position, what });
+        }
+        if span.is_empty() {
+            return Ok(Vec::new());
+        }
+        let (mut found, missing) = state.aborted.search(&span);
+        let generation = self.shared.transactions.generation();
+        drop(state);
+        if residency == Residency::Resident && !missing.is_empty() {
+            return Err(ReadError::NotResident);
+        }
+        for block in &missing {
+            found.extend(AbortedEntry::overlapping(&self.load_block(block, generation)?, &span));
+        }
+        found.sort_unstable_by_key(|range| range.first_offset);
+        Ok(found)
+    }
+
+    /// Returns the aborted transactions with a record or a marker in the slice. An empty batch does not count, because its marker may be
+    /// gone, and a client would then drop the producer's later transactions too.
+    fn aborted_in(&self, slice: &Slice, residency: Residency) -> Result<Vec<AbortedTransaction>> {
+        let batches: BTreeSet<(ProducerId, Offset)> = slice
+            .batches()
+            .filter(|(_, batch)| batch::is_transactional(batch))
+            .filter_map(|(frame, batch)| {
+                let header = BatchHeader::parse(batch).ok().filter(|header| header.record_count > 0)?;
+                Some((ProducerId(header.producer_id.try_into().ok()?), frame.base_offset))
+            })
+            .collect();
+        let first = batches.iter().map(|(_, offset)| *offset).min().unwrap_or(slice.next_offset);
+        let mut aborted = self.aborted_between(first..slice.next_offset, residency)?;
+        aborted.retain(|range| {
+            let own = (range.producer, range.first_offset)..=(range.producer, range.marker_offset);
+            batches.range(own).next().is_some()
+        });
+        Ok(aborted)
+    }
+
+    /// Loads a block that the index listed in `generation`, from its file or else from the frames.
+    fn load_block(&self, block: &Block, generation: u64) -> Result<Arc<[AbortedEntry]>> {
+        let (disk, dir) = (&*self.shared.disk, self.shared.dir.as_path());
+        let (entries, is_rebuilt) = match block.load(disk, dir) {
+            Ok(entries) => (entries, false),
+            Err(LoadError::Io(source)) => return Err(ReadError::Io { segment: block.file_name(), source }),
+            Err(error) => {
+                tracing::warn!(log = %dir.display(), file = block.file_name(), %error, "rebuilding a list of aborted transactions");
+                (self.rebuild_block(block)?, true)
+            }
+        };
+        let mut state = self.shared.transactions.lock();
+        if self.shared.transactions.generation() == generation {
+            match is_rebuilt {
+                true => state.aborted.repair(block, entries.clone()),
+                false => state.aborted.cache(block, entries.clone()),
+            }
+        }
+        Ok(entries)
+    }
+
+    /// Repeats the replay if retention or compaction removes frames during it.
+    fn rebuild_block(&self, block: &Block) -> Result<Arc<[AbortedEntry]>> {
+        loop {
+            let before = (self.log_start(), self.shared.swap_count());
+            let rebuilt = block.rebuild(self);
+            if before == (self.log_start(), self.shared.swap_count()) {
+                return rebuilt;
+            }
+        }
     }
 }

@@ -14,7 +14,7 @@ mod source;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quire_protocol::frame::{Chain, FrameHeader};
+use quire_protocol::frame::{self, Chain, FrameHeader};
 use quire_protocol::ids::{Offset, Timestamp};
 
 use crate::epochs::EpochCache;
@@ -47,6 +47,21 @@ pub struct Slice {
     pub bytes: usize,
     /// The offset after the last of them; where the next read starts.
     pub next_offset: Offset,
+}
+
+impl Slice {
+    /// Returns the header and the batch of each frame.
+    pub(crate) fn batches(&self) -> impl Iterator<Item = (FrameHeader, &[u8])> {
+        self.frames.iter().flat_map(|bytes| {
+            let mut rest = &bytes[..];
+            std::iter::from_fn(move || {
+                let header = FrameHeader::parse(rest).ok()?;
+                let (whole, later) = rest.split_at(header.frame_len());
+                rest = later;
+                Some((header, &whole[frame::HEADER_LEN..]))
+            })
+        })
+    }
 }
 
 /// Reads one log. Cheap to clone; usable after the log was closed.

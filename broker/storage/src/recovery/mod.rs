@@ -37,10 +37,12 @@ use crate::log::{ActiveSegment, LogOptions};
 use crate::manifest::{self, Manifest, SegmentName};
 use crate::poison::PoisonReason;
 use crate::producers::{self, ProducerSnapshot};
+use crate::reader::LogReader;
 use crate::segment::{Extent, Segment};
 use crate::shared::{Bounds, SharedLog};
 use crate::small_file::LoadError;
 use crate::suspicion::{self, Suspicion};
+use crate::transactions::Transactions;
 use crate::unwritten;
 
 /// Parent directories that may be created along with a log: its topic, `topics`, and the data directory.
@@ -188,6 +190,9 @@ pub(crate) fn recover(
     let opening = OpenContext { disk, dir: dir.to_owned(), partition, options, has_failed, names };
     let mut recovered = opening.recover(if_missing)?;
     opening.load_first_append_times(&recovered);
+    if recovered.manifest.is_transactional {
+        load_transactions(&mut recovered).map_err(OpenError::io("replaying the transactions in", dir))?;
+    }
     let report = &mut recovered.report;
     report.suspicion.is_damaged |= report.corruption.is_some();
     report.is_suspect = report.suspicion.is_suspect();
@@ -203,6 +208,16 @@ pub(crate) fn recover(
     }
     let has_key_index_files = opening.names.iter().any(|name| key_index::is_key_index_file(name));
     Ok((recovered, OtherFiles { aside, has_key_index_files }))
+}
+
+/// Restores the state of the log's transactions. Damage that hides it makes the log corrupt.
+fn load_transactions(recovered: &mut RecoveredLog) -> io::Result<()> {
+    let shared = &recovered.shared;
+    let reader = LogReader::new(Arc::clone(shared));
+    let state = Transactions::load(&reader, shared.high_watermark(), shared.end())?;
+    recovered.report.corruption = recovered.report.corruption.take().or(state.damage.clone());
+    shared.transactions.replace(Some(state), || shared.high_watermark());
+    Ok(())
 }
 
 impl OpenContext<'_> {

@@ -16,5 +16,6 @@ mod os_disk;
 mod replica;
 mod retention;
 mod salvage;
+mod transactions;
 mod unchecked_batches;
 mod unreserved;

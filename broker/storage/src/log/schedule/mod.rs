@@ -326,6 +326,10 @@ impl Log {
             let compacted = self.manifest.compacted.or(Some(CompactionProgress::default()));
             return Some(MaintenanceWork::MarkCompacted(Manifest { compacted, ..self.manifest.clone() }));
         }
+        if self.maintenance.due.remove(DueJob::MarkTransactional) && !self.manifest.is_transactional {
+            self.maintenance.allocation.is_for_append = true;
+            return Some(self.mark_transactional_work());
+        }
         // Tried once per waiting append, so that jobs that free space can run in between.
         if self.maintenance.directory != DirectoryState::Unwritten
             && self.maintenance.due.remove(DueJob::MarkBehind)
@@ -465,6 +469,7 @@ impl Log {
             epochs: self.epochs.clone(),
             indexes: self.unstored_indexes(),
             producers,
+            transactions: self.transaction_snapshot().map(Box::new),
         }
     }
 
@@ -572,6 +577,7 @@ impl Log {
                 let reason = self.maintenance.retention_reason.unwrap_or(RetentionReason::LogStart);
                 completed.retained = (from < to).then_some(DeletedRange { from, to, reason });
                 self.shared.drop_segments(removed, manifest.log_start);
+                self.forget_aborted_before(manifest.log_start);
                 if self.epochs.forget_before(manifest.log_start) {
                     self.shared.publish_epochs(&self.epochs);
                 }
@@ -612,7 +618,8 @@ impl Log {
             MaintenanceDone::SuspicionUpdated(SuspicionUpdate::Trusted) => {
                 self.suspicion = Suspicion::default()
             }
-            MaintenanceDone::Checkpointed { checkpoint, stored } => {
+            MaintenanceDone::Checkpointed { checkpoint, stored, transactions } => {
+                transactions.iter().for_each(|snapshot| self.on_transactions_stored(snapshot));
                 stored.iter().for_each(|segment| segment.mark_index_stored());
                 self.maintenance.checkpoint.offset = checkpoint.next_offset;
                 self.maintenance.checkpoint.high_watermark = checkpoint.high_watermark;

@@ -53,6 +53,8 @@ pub(crate) struct DueJobs {
 pub(crate) enum DueJob {
     /// An append waits for a manifest that allows compacted frames.
     MarkCompacted,
+    /// An append waits for a manifest that allows transactional frames.
+    MarkTransactional,
     /// An append waits for a checkpoint that marks this follower's disk as behind the high watermark.
     MarkBehind,
     Seal,
@@ -124,6 +126,8 @@ pub(crate) struct StoredCheckpoint {
     pub(crate) offset: Offset,
     /// Every recovery finds at least this high watermark.
     pub(crate) high_watermark: Offset,
+    /// Every recovery finds at least this last stable offset. Only logs with transactions keep it up to date.
+    pub(crate) stable_offset: Offset,
     /// It says that the durable floors of later frames prove nothing.
     pub(crate) is_behind: bool,
     /// An attempt to replace it has started and not succeeded.

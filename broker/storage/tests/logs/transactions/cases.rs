@@ -1,0 +1,226 @@
+//! Single scenarios, among them the faults that other brokers have had.
+
+use std::path::Path;
+
+use quire_protocol::batch::{self, HEADER_LEN, ProducerIdentity};
+use quire_protocol::frame::{self, FrameSeed};
+use quire_protocol::ids::{Offset, ProducerEpoch, Timestamp};
+use quire_storage::disk::{CrashOptions, Disk, OpenMode, SimDisk};
+use quire_storage::{AppendErrorKind, AppendFramesErrorKind, Log, ReadError, Residency};
+
+use super::Batch::{self, Abort, Commit, Plain, Records};
+use super::{checked, consume, producer};
+use crate::harness::{
+    DIR, Harness, ModelFrame, SYNC, files_with_suffix, open, small_options, test_partition,
+};
+
+/// A log with one offset for each batch, all committed.
+fn log_of(batches: &[Batch]) -> Harness {
+    let mut harness = Harness::new(SimDisk::new(1), small_options());
+    batches.iter().for_each(|batch| harness.commit_batch(batch.build(1)));
+    harness
+}
+
+/// Returns where a committed read ends, and the first and marker offsets of the ranges that it lists.
+fn read(log: &Log, from: u64, max_bytes: usize) -> (u64, Vec<(u64, u64)>) {
+    let read = log.reader().read_committed(Offset(from), max_bytes, Offset::MAX, Residency::Any);
+    let (slice, aborted) = read.expect("intact");
+    (slice.next_offset.0, aborted.iter().map(|range| (range.first_offset.0, range.marker_offset.0)).collect())
+}
+
+fn checkpoint(harness: &mut Harness) {
+    harness.log.request_checkpoint();
+    harness.run_all_jobs(SYNC);
+}
+
+fn log_version(disk: &SimDisk) -> u16 {
+    let mut version = [0; 2];
+    let manifest = disk.open(&Path::new(DIR).join("manifest"), OpenMode::Read).expect("the log has segments");
+    manifest.read_exact_at(12, &mut version).expect("intact");
+    u16::from_le_bytes(version)
+}
+
+/// A follower that has copied the leader's frames from `start` on.
+fn follower_of(leader: &Harness, start: u64) -> Harness {
+    let mut follower = Harness::new(SimDisk::new(2), small_options());
+    follower.log.restart_at(Offset(start));
+    follower.log.run_jobs(SYNC);
+    for frame in leader.frames.iter().filter(|frame| frame.header.base_offset.0 >= start) {
+        while let Err(error) = follower.log.append_frames(vec![frame.bytes.clone().into()]) {
+            assert!(matches!(error.kind, AppendFramesErrorKind::Append(AppendErrorKind::NoSpaceYet)));
+            follower.log.run_jobs(SYNC);
+        }
+    }
+    follower.log.run_jobs(SYNC);
+    follower.log.set_high_watermark(follower.log.end_offset());
+    follower
+}
+
+/// The frame after compaction has removed all its records.
+fn emptied(frame: &ModelFrame) -> ModelFrame {
+    let mut batch = frame.bytes[frame::HEADER_LEN..][..HEADER_LEN].to_vec();
+    batch[8..12].copy_from_slice(&(HEADER_LEN as i32 - 12).to_be_bytes());
+    batch[HEADER_LEN - 4..].fill(0);
+    batch::seal(&mut batch);
+    let header = frame.header.compacted(FrameSeed::new(test_partition()), &checked(&batch).header, &batch);
+    ModelFrame::new(header, batch)
+}
+
+/// Redpanda served the record at the last stable offset (redpanda#3036).
+#[test]
+fn the_last_stable_offset_is_exclusive_also_at_zero() {
+    let harness = log_of(&[Records(1), Plain]);
+    assert_eq!((harness.log.last_stable_offset(), harness.log.high_watermark()), (Offset(0), Offset(2)));
+    assert_eq!(read(&harness.log, 0, 9999), (0, vec![]));
+    let reader = harness.log.reader();
+    assert!(reader.has_open_transaction(producer(1)));
+    assert!(!reader.has_open_transaction(ProducerIdentity { epoch: ProducerEpoch(2), ..producer(1) }));
+}
+
+#[test]
+fn a_marker_counts_once_it_is_committed_also_after_a_restart() {
+    let mut harness = log_of(&[Plain, Records(1), Plain]);
+    harness.append(vec![Abort(1).build(1)]).expect("room");
+    harness.run_all_jobs(SYNC);
+    assert_eq!(harness.log.last_stable_offset(), Offset(1));
+    checkpoint(&mut harness);
+    harness.restart(|disk| disk.crash(&CrashOptions::default()));
+    assert_eq!((harness.log.last_stable_offset(), harness.log.high_watermark()), (Offset(1), Offset(3)));
+    assert_eq!(harness.log.reader().open_transactions(), []);
+    harness.commit();
+    assert_eq!(read(&harness.log, 0, 9999), (4, vec![(1, 3)]));
+}
+
+/// Bufstream hid records when it filtered under a size limit (Jepsen's report on Bufstream 0.1.0).
+#[test]
+fn a_read_of_only_aborted_batches_advances() {
+    let harness = log_of(&[Records(1), Records(1), Abort(1), Records(1), Commit(1)]);
+    assert_eq!(read(&harness.log, 0, 1), (1, vec![(0, 2)]));
+    assert_eq!(consume(&harness.log.reader(), Offset(0), 1), [3]);
+}
+
+/// A client needs the range of an abort marker at which its fetch starts (platformatic/kafka#391).
+#[test]
+fn a_read_from_an_abort_marker_lists_its_range_by_first_offset() {
+    let harness = log_of(&[Records(1), Records(2), Abort(2), Abort(1)]);
+    assert_eq!(read(&harness.log, 2, 9999), (4, vec![(0, 3), (1, 2)]));
+}
+
+/// A range whose marker is gone or precedes the fetch makes clients drop later commits (redpanda#7819, redpanda#7081).
+#[test]
+fn a_range_is_listed_only_with_its_records_or_its_marker() {
+    let mut leader = log_of(&[Records(1), Records(1), Abort(1), Records(1), Commit(1), Records(1)]);
+    for at in [1, 5] {
+        leader.frames[at] = emptied(&leader.frames[at]);
+    }
+    let harness = follower_of(&leader, 0);
+    assert_eq!(read(&harness.log, 1, 1), (2, vec![]));
+    assert_eq!(read(&harness.log, 3, 9999), (6, vec![]), "an empty batch opens no transaction");
+}
+
+#[test]
+fn a_cut_marker_reopens_its_transaction_also_below_the_snapshot() {
+    let mut harness = log_of(&[Plain, Records(1), Plain, Abort(1)]);
+    checkpoint(&mut harness);
+    harness.log.truncate(Offset(3));
+    harness.log.run_jobs(SYNC);
+    (harness.durable_end, harness.frames) = (Offset(3), harness.frames[..3].to_vec());
+    assert_eq!(harness.log.last_stable_offset(), Offset(1));
+    harness.commit_batch(Commit(1).build(1));
+    harness.commit_batch(Plain.build(1));
+    harness.restart(SimDisk::kill);
+    harness.commit();
+    assert_eq!(consume(&harness.log.reader(), Offset(0), 9999), [0, 1, 2, 4]);
+}
+
+#[test]
+fn only_logs_with_transactions_get_a_new_version_and_new_files() {
+    let mut leader = log_of(&[Plain]);
+    checkpoint(&mut leader);
+    assert_eq!((log_version(&leader.disk), files_with_suffix(&leader.disk, "transactions").len()), (1, 0));
+    assert!(!leader.log.reader().has_transactions());
+    let refused = leader.try_append(vec![Abort(1).build(1)]).expect_err("the manifest comes first");
+    assert!(matches!(refused.kind, AppendErrorKind::NoSpaceYet));
+    leader.commit_batch(Abort(1).build(1));
+    assert!(leader.log.reader().has_transactions());
+    let mut follower = follower_of(&leader, 0);
+    assert_eq!((log_version(&leader.disk), log_version(&follower.disk)), (4, 4));
+    follower.log.restart_at(Offset(9));
+    follower.log.run_jobs(SYNC);
+    assert_eq!(
+        (log_version(&follower.disk), files_with_suffix(&follower.disk, "transactions").len()),
+        (1, 0)
+    );
+}
+
+#[test]
+fn retention_and_trims_stop_at_the_last_stable_offset() {
+    let mut harness = log_of(&[&[Plain; 15][..], &[Records(1)], &[Plain; 30]].concat());
+    harness.log.retain(Timestamp(1), None, Some(0));
+    harness.run_all_jobs(SYNC);
+    assert!((1..=15).contains(&harness.log.start_offset().0));
+    for trim in [Log::delete_before, Log::advance_log_start] {
+        trim(&mut harness.log, Offset(40));
+        harness.run_all_jobs(SYNC);
+        assert_eq!(harness.log.start_offset(), Offset(15));
+    }
+    harness.commit_batch(Commit(1).build(1));
+    harness.log.delete_before(Offset(40));
+    assert_eq!(harness.run_all_jobs(SYNC).log_start, Some(Offset(40)));
+}
+
+#[test]
+fn a_replica_that_starts_inside_an_aborted_transaction_hides_its_rest() {
+    let mut leader = log_of(&[Records(1), Plain, Records(1), Abort(1), Records(1), Commit(1)]);
+    leader.log.delete_before(Offset(1));
+    leader.run_all_jobs(SYNC);
+    let follower = follower_of(&leader, 1);
+    assert_eq!(read(&follower.log, 1, 9999), (6, vec![(2, 3)]));
+    for log in [&leader.log, &follower.log] {
+        assert_eq!(consume(&log.reader(), Offset(1), 9999), [1, 4]);
+    }
+}
+
+#[test]
+fn old_ranges_move_to_files_that_are_rebuilt_and_deleted_with_the_log() {
+    let mut harness = log_of(&[Records(1), Abort(1)].repeat(20));
+    checkpoint(&mut harness);
+    let blocks = files_with_suffix(&harness.disk, ".aborted");
+    assert_eq!(blocks.len(), 10);
+    let reader = harness.log.reader();
+    let resident =
+        || reader.read_committed(Offset(36), 1, Offset::MAX, Residency::Resident).map(|read| read.1.len());
+    assert!(reader.read(Offset(36), 1, Offset::MAX, Residency::Resident).is_ok());
+    assert!(matches!(resident(), Err(ReadError::NotResident)), "the range has left memory");
+    read(&harness.log, 36, 1);
+    assert_eq!(resident().expect("its block is cached"), 1);
+
+    harness.disk.remove(&blocks[0]).expect("it exists");
+    harness.disk.flip_bit(&blocks[1], 50, 0);
+    assert_eq!(consume(&reader, Offset(0), 1), [0_u64; 0]);
+    harness.commit_batch(Plain.build(1));
+    checkpoint(&mut harness);
+    assert_eq!(files_with_suffix(&harness.disk, ".aborted"), blocks);
+
+    harness.log.delete_before(Offset(32));
+    harness.commit_batch(Plain.build(1));
+    harness.commit_batch(Plain.build(1));
+    checkpoint(&mut harness);
+    assert_eq!(files_with_suffix(&harness.disk, ".aborted"), blocks[8..]);
+}
+
+#[test]
+fn damage_that_hides_the_state_fails_committed_reads() {
+    let harness = log_of(&[Plain, Records(1), Abort(1), Plain]);
+    let (disk, marker_at) = (harness.disk, harness.frames[0].bytes.len() + harness.frames[1].bytes.len());
+    harness.log.close().expect("room");
+    disk.flip_bit(&files_with_suffix(&disk, ".log")[0], marker_at as u64 + 150, 0);
+    let (log, report) = open(&disk, &small_options()).expect("the manifest is intact");
+    assert_eq!((report.corruption, read(&log, 3, 9999)), (None, (4, vec![])), "the snapshot has the state");
+
+    disk.remove(&Path::new(DIR).join("transactions")).expect("it exists");
+    let (log, report) = open(&disk, &small_options()).expect("the manifest is intact");
+    assert!(log.is_corrupt() && report.is_suspect && log.last_stable_offset() <= Offset(1));
+    let read = log.reader().read_committed(Offset(3), 9999, Offset::MAX, Residency::Any);
+    assert!(matches!(read, Err(ReadError::Corrupt { .. })), "{read:?}");
+}
