@@ -128,6 +128,8 @@ async fn a_broker_is_known_by_its_certificate_and_reached_in_both_lanes() {
     assert_eq!(id_seen_by_server(&caller).await, Ok(2));
     let outcome = caller.call(BrokerId(9), heartbeat_request(), TIMEOUT).await;
     assert_eq!(outcome, Err(PeerError::Unknown(BrokerId(9))));
+    let on_data_lane = caller.call_for_transactions(BrokerId(1), heartbeat_request(), TIMEOUT).await;
+    assert!(matches!(on_data_lane, Ok(response::Body::Heartbeat(_))), "{on_data_lane:?}");
     let (mut send, mut recv) =
         caller.open_stream(BrokerId(1), StreamKind::Replicate, 3).await.expect("opened");
     send.write_all(b"frames").await.expect("written");
