@@ -194,7 +194,14 @@ impl From<&AppendErrorKind> for RequestError {
 
 impl From<SequenceError> for RequestError {
     fn from(refusal: SequenceError) -> RequestError {
+        let of_transaction = |kind| RequestError::of_transaction(kind, refusal.to_string());
         let code = match refusal {
+            SequenceError::NotEnlisted { .. } | SequenceError::TooManyTransactions { .. } => {
+                return of_transaction(TransactionErrorKind::Concurrent);
+            }
+            SequenceError::TransactionEnded { .. } | SequenceError::TransactionOpen { .. } => {
+                return of_transaction(TransactionErrorKind::InvalidState);
+            }
             SequenceError::Fenced { .. } => ErrorCode::FencedProducerEpoch,
             SequenceError::UnknownProducer { .. } | SequenceError::AttemptForgotten { .. } => {
                 ErrorCode::UnknownProducerId

@@ -242,6 +242,20 @@ tests:
 
   - interval: 1m
     input_series:
+      - series: 'quire_open_transaction_age_seconds_max{job="quire",instance="one"}'
+        values: 0+60x120
+    alert_rule_test:
+      - {alertname: QuireTransactionOpenTooLong, eval_time: 59m}
+      - alertname: QuireTransactionOpenTooLong
+        eval_time: 2h
+        exp_alerts:
+          - exp_labels: {job: quire, instance: one, severity: warning}
+            exp_annotations:
+              summary: A partition led by one has a transaction that is older than the longest timeout.
+              runbook: docs/monitoring.md#quiretransactionopentoolong
+
+  - interval: 1m
+    input_series:
       - series: 'quire_replica_high_watermark{job="quire",instance="one",topic="orders",partition="0"}'
         values: 20000+100x120
       - series: 'quire_replica_start_offset{job="quire",instance="one",topic="orders",partition="0"}'

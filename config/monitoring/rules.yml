@@ -164,6 +164,14 @@ groups:
           summary: "Group {{ $labels.group }} has members but makes no progress in {{ $labels.topic }}."
           runbook: docs/monitoring.md#quiregroupstalled
 
+      - alert: QuireTransactionOpenTooLong
+        expr: quire_open_transaction_age_seconds_max > 3600
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A partition led by {{ $labels.instance }} has a transaction that is older than the longest timeout."
+          runbook: docs/monitoring.md#quiretransactionopentoolong
+
       - alert: QuireRetentionOvertakingGroup
         expr: >-
           count by (job, group, topic) (

@@ -99,6 +99,10 @@ pub const METRIC_SERIES_MAX: usize = 4096;
 pub const PRODUCE_WINDOW_BATCHES: u32 = 64;
 /// Producers whose state one partition keeps. A further one evicts the producer that wrote least recently.
 pub const PRODUCERS_PER_PARTITION: usize = 16 * 1024;
+/// Transactions that may be open in one partition. The first batch of a further one gets a retriable error.
+pub const PARTITION_OPEN_TRANSACTIONS_MAX: usize = PRODUCERS_PER_PARTITION / 4;
+/// Uncommitted markers and first batches of transactions that a replica can truncate without reading its log again.
+pub const PRODUCER_UNDO_ENTRIES_MAX: usize = 1024;
 /// A producer that is idle this long no longer retries, so only the state of its last batch is kept.
 pub const PRODUCER_IDLE_TIME: Duration = Duration::from_secs(600);
 /// The state of a producer that is idle this long expires.
@@ -529,8 +533,8 @@ pub const COMPACTION_DISK_RESERVE_BYTES: u64 = 64 * 1024 * 1024;
 pub const COMPACTION_RETRY_INTERVAL: Duration = Duration::from_secs(600);
 /// A partition's key index writes a file once it has this many new entries in memory, of 16 bytes each. Its other limits are multiples.
 pub const KEY_INDEX_RUN_ENTRIES: usize = 16 * 1024;
-/// Largest snapshot of one partition's producer state (bytes).
-pub const PRODUCER_SNAPSHOT_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// Largest snapshot of one partition's producer state (bytes). Without transactions it has at most 4 MiB.
+pub const PRODUCER_SNAPSHOT_BYTES_MAX: usize = (4096 + 320) * 1024;
 /// A partition moves the ranges of its aborted transactions from memory to a file in groups of this many, of 32 bytes each.
 pub const ABORTED_BLOCK_ENTRIES: usize = 1024;
 /// A checkpoint is written after about this many synced bytes, which bounds how much recovery reads.

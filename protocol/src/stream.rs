@@ -30,6 +30,8 @@ pub const VERSION: u8 = 1;
 pub const PRODUCE_VERSION_NUMBERED: u8 = 2;
 /// Version of a produce stream that carries one batch under a condition: a [`ConditionHeader`] follows the header of version 2.
 pub const PRODUCE_VERSION_CONDITIONAL: u8 = 3;
+/// Version of a produce stream that carries transactions: a [`TransactionHeader`] follows the header of version 2.
+pub const PRODUCE_VERSION_TRANSACTIONAL: u8 = 4;
 /// Version of a consume stream without an isolation level that resumes with [`Start::After`]. Every other start uses version 1.
 pub const CONSUME_VERSION_AFTER: u8 = 2;
 /// Version of a consume stream that names an isolation level, and on which the broker sends [`Answer::Aborted`].
@@ -110,7 +112,10 @@ impl StreamKind {
         };
         let is_later = match kind {
             StreamKind::Produce => {
-                matches!(prefix[1], PRODUCE_VERSION_NUMBERED | PRODUCE_VERSION_CONDITIONAL)
+                matches!(
+                    prefix[1],
+                    PRODUCE_VERSION_NUMBERED | PRODUCE_VERSION_CONDITIONAL | PRODUCE_VERSION_TRANSACTIONAL
+                )
             }
             StreamKind::Consume => matches!(prefix[1], CONSUME_VERSION_AFTER | CONSUME_VERSION_ISOLATED),
             StreamKind::Rpc | StreamKind::Replicate => false,
@@ -206,6 +211,51 @@ impl ProduceHeader {
             },
             producer: None,
         })
+    }
+}
+
+/// The length of the transactional id on a produce stream of version 4. The id follows it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct TransactionHeader {
+    id_len: usize,
+}
+
+impl TransactionHeader {
+    /// Encoded length without the id (bytes).
+    pub const LEN: usize = 2;
+    /// The longest id that the field can announce (bytes), as in Kafka's protocol.
+    pub const ID_BYTES_MAX: usize = i16::MAX as usize;
+
+    /// Returns all that opens a stream of version 4: prefix, header and transactional id.
+    ///
+    /// # Panics
+    /// If the header names no producer, or the id is empty or longer than [`TransactionHeader::ID_BYTES_MAX`].
+    pub fn encode_opening(header: &ProduceHeader, transactional_id: &str) -> Vec<u8> {
+        assert!(header.producer.is_some() && (1..=Self::ID_BYTES_MAX).contains(&transactional_id.len()));
+        let mut out = vec![StreamKind::Produce as u8, PRODUCE_VERSION_TRANSACTIONAL];
+        header.encode(&mut out);
+        out.extend_from_slice(&(transactional_id.len() as u16).to_le_bytes());
+        out.extend_from_slice(transactional_id.as_bytes());
+        out
+    }
+
+    /// Decodes the length.
+    ///
+    /// # Errors
+    /// If the id is empty or too long.
+    pub fn decode(bytes: &[u8; Self::LEN]) -> Result<TransactionHeader, StreamError> {
+        match usize::from(u16::from_le_bytes(*bytes)) {
+            0 => Err(StreamError::Field("transactional id")),
+            id_len @ ..=Self::ID_BYTES_MAX => Ok(TransactionHeader { id_len }),
+            length => {
+                Err(StreamError::TooLong { what: "transactional id", length, limit: Self::ID_BYTES_MAX })
+            }
+        }
+    }
+
+    /// Returns the length of the id that follows.
+    pub fn id_len(&self) -> usize {
+        self.id_len
     }
 }
 

@@ -34,6 +34,12 @@ pub enum Mutant {
     SyncBeforeAcknowledging,
     /// A duplicate batch is acknowledged but not appended again.
     DedupeWindow,
+    /// The first batch of a transaction is appended only if the coordinator has confirmed the transaction.
+    EnlistBeforeAppend,
+    /// A partition appends no marker and no first batch of a transaction whose number has ended there.
+    TransactionNumberCompared,
+    /// A truncation that removes a marker or a transaction's first batch also removes its effect on the producer state.
+    TruncationUndoesMarker,
     /// A condition is checked against uncommitted records too.
     ConditionOnWholeLog,
     /// A conflict is reported only once the records that caused it are committed.

@@ -16,6 +16,7 @@ pub(crate) mod describe;
 pub(crate) mod elections;
 pub(crate) mod fetch;
 pub(crate) mod groups;
+pub(crate) mod hanging_transactions;
 pub(crate) mod internal_topics;
 pub(crate) mod join;
 pub(crate) mod keys;

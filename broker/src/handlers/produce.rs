@@ -1,20 +1,28 @@
 //! Checks permission and leadership once, then sends a partition's batches to its shard in order.
+//!
+//! The first batch of a transaction waits here, not in the shard, until the coordinator has confirmed the transaction.
+
+use std::sync::Arc;
 
 use bytes::BytesMut;
 use metrics::Counter;
 use quire_engine::producer::UnknownProducerPolicy;
-use quire_protocol::batch::{BatchError, BatchHeader, HEADER_LEN, Numbering, TimestampType};
+use quire_engine::transaction::request::{Enlistment, Participant, TransactionalProducer};
+use quire_protocol::batch::{
+    BatchError, BatchHeader, HEADER_LEN, Numbering, ProducerIdentity, TimestampType,
+};
 use quire_protocol::condition::{AppendCondition, ConditionalAttempt};
 use quire_protocol::stream::{Acks, Opened, ProduceHeader};
+use quire_protocol::transaction::{TransactionErrorKind, TransactionNumber};
 use quire_protocol::{ErrorCode, LeaderEpoch, limits};
 use tokio::io::AsyncRead;
 use tokio::time::timeout;
 
-use super::access::Operation;
 pub(crate) use super::access::StreamPermission;
+use super::access::{self, Operation, Resource};
 use super::authorized::WritablePartition;
 use super::caller::Caller;
-use super::keys;
+use super::{keys, transactions};
 use crate::budget::{Upload, UploadError};
 use crate::error::RequestError;
 use crate::shard::{PartitionHandle, Permit, ProduceRequest, Reply};
@@ -29,8 +37,21 @@ pub(crate) struct Appender<'a> {
     unknown_producer: UnknownProducerPolicy,
     /// The condition of a stream that carries one conditional batch.
     condition: Option<Box<ConditionalAttempt>>,
+    /// The transactional id of a stream that carries transactions.
+    transactional_id: Option<Arc<str>>,
+    /// The last transaction that the coordinator has confirmed for the partition.
+    enlisted: Option<(ProducerIdentity, TransactionNumber)>,
     topic_bytes: Counter,
     principal_bytes: Counter,
+}
+
+/// The kind of batches on a produce stream.
+pub(crate) enum StreamMode {
+    Plain,
+    /// One batch with this condition.
+    Conditional(Box<ConditionalAttempt>),
+    /// The transactions of this transactional id.
+    Transactional(Arc<str>),
 }
 
 /// A batch that passed [`check_batch`], and the memory that it occupies.
@@ -44,9 +65,20 @@ pub(crate) struct Batch {
 pub(crate) fn open_stream<'a>(
     caller: &'a Caller,
     to: &ProduceHeader,
-    condition: Option<Box<ConditionalAttempt>>,
+    mode: StreamMode,
 ) -> Result<(Appender<'a>, StreamPermission<'a>, Opened), RequestError> {
     let permission = StreamPermission::acquire(caller, Operation::Write, to.partition)?;
+    let (condition, transactional_id) = match mode {
+        StreamMode::Plain => (None, None),
+        StreamMode::Conditional(attempt) => (Some(attempt), None),
+        StreamMode::Transactional(transactional_id) if to.acks == Acks::All => {
+            authorize_transaction(caller, &transactional_id)?;
+            (None, Some(transactional_id))
+        }
+        StreamMode::Transactional(_) => {
+            return Err(RequestError::invalid("a transaction needs acks=all"));
+        }
+    };
     let partition = caller.context.partitions.leader_replica(to.partition)?;
     let mut opened = admit(&partition, to)?;
     if let Some(attempt) = &condition {
@@ -64,7 +96,37 @@ pub(crate) fn open_stream<'a>(
     }
     let appender =
         Appender::new(WritablePartition::new(caller, partition), to.acks, UnknownProducerPolicy::Reject);
-    Ok((Appender { leader_epoch: to.leader_epoch, condition, ..appender }, permission, opened))
+    Ok((
+        Appender { leader_epoch: to.leader_epoch, condition, transactional_id, ..appender },
+        permission,
+        opened,
+    ))
+}
+
+/// Fails unless the caller may write under the transactional id. Every batch of a transaction needs this permission.
+pub(crate) fn authorize_transaction(caller: &Caller, transactional_id: &str) -> Result<(), RequestError> {
+    access::authorize(caller, Operation::Write, Resource::TransactionalId(transactional_id))
+        .map_err(|error| RequestError::of_transaction(TransactionErrorKind::NotAuthorized, error.message))
+}
+
+/// Asks the coordinator, in one request, to confirm the transaction for all these partitions.
+///
+/// Each appender already has its leader epoch, so a confirmation is void after a change of leader.
+pub(crate) async fn enlist(
+    caller: &Caller,
+    sender: TransactionalProducer,
+    appenders: Vec<&mut Appender<'_>>,
+    enlistment: Enlistment,
+) -> Result<(), RequestError> {
+    let participants =
+        appenders.iter().map(|appender| Participant::Partition(appender.partition.id())).collect();
+    let producer = sender.producer;
+    // Boxed, to keep the futures of producers without transactions small.
+    let number = Box::pin(transactions::enlist(caller, sender, participants, enlistment)).await?;
+    for appender in appenders {
+        appender.enlisted = Some((producer, number));
+    }
+    Ok(())
 }
 
 impl<'a> Appender<'a> {
@@ -85,7 +147,40 @@ impl<'a> Appender<'a> {
             acks,
             unknown_producer,
             condition: None,
+            transactional_id: None,
+            enlisted: None,
         }
+    }
+
+    /// Whether the stream carries transactions.
+    pub(crate) fn is_transactional(&self) -> bool {
+        self.transactional_id.is_some()
+    }
+
+    /// Whether a transactional batch of this producer needs [`enlist`] first.
+    pub(crate) fn needs_enlisting(&self, producer: ProducerIdentity) -> bool {
+        self.enlisted.is_none_or(|(enlisted, _)| enlisted != producer)
+            && !self.partition.handle.reader().has_open_transaction(producer)
+    }
+
+    /// Prepares for a stream's batch: checks the permission for the transactional id, and adds the partition unless that is done. Each
+    /// transaction of a stream has its own epoch, so one confirmation serves all batches of that epoch.
+    pub(crate) async fn join_transaction(&mut self, header: &BatchHeader) -> Result<(), RequestError> {
+        let Some(transactional_id) = &self.transactional_id else { return Ok(()) };
+        let caller = self.partition.caller;
+        authorize_transaction(caller, transactional_id)?;
+        let producer = header.numbering().map_err(HeaderError::from)?.map(|numbering| numbering.producer);
+        let Some(producer) = producer.filter(|producer| self.needs_enlisting(*producer)) else {
+            return Ok(());
+        };
+        let sender = TransactionalProducer { transactional_id: Arc::clone(transactional_id), producer };
+        enlist(caller, sender, vec![self], Enlistment::Add).await.map_err(|error| {
+            match error.code.is_retriable() {
+                // The coordinator's own code would describe the wrong partition, or a batch with an unknown outcome.
+                true => RequestError::of_transaction(TransactionErrorKind::Concurrent, error.message),
+                false => error,
+            }
+        })
     }
 
     /// Whether the stream ends after one batch, which has a condition.
@@ -127,6 +222,9 @@ impl<'a> Appender<'a> {
             counter.increment(bytes.len() as u64);
         }
         let &Appender { leader_epoch, acks, unknown_producer, .. } = self;
+        let is_sender =
+            |producer| matches!(header.numbering(), Ok(Some(numbering)) if numbering.producer == producer);
+        let enlisted = self.enlisted.and_then(|(producer, number)| is_sender(producer).then_some(number));
         let request = ProduceRequest {
             header,
             batch: bytes,
@@ -134,7 +232,7 @@ impl<'a> Appender<'a> {
             acks,
             unknown_producer,
             condition: self.condition.clone(),
-            enlisted: None,
+            enlisted,
             permit,
             reply,
         };
@@ -195,8 +293,8 @@ pub(crate) fn check_batch(batch: &[u8]) -> Result<(BatchHeader, Option<Numbering
     let numbering = header.numbering()?;
     let rejected = if header.is_control {
         Some("only brokers write control batches")
-    } else if header.is_transactional {
-        Some("transactions are not supported")
+    } else if header.is_transactional && numbering.is_none() {
+        Some("a transactional batch needs a producer id")
     } else if header.timestamp_type == TimestampType::LogAppendTime {
         Some("only brokers stamp append times")
     } else {

@@ -360,7 +360,8 @@ impl PartitionCore {
         if is_reset {
             self.producers = ProducerStates::default();
         } else if self.producers.truncate(self.log.end_offset()) == TruncationOutcome::Rebuild {
-            // One producer had more uncommitted batches than its window. That is rare enough to block for.
+            // One producer had more uncommitted batches than its window, or a removed marker or first batch of a transaction was committed
+            // or in the snapshot that the log was opened with. That is rare enough to block for.
             self.producers = self.shared.span().in_scope(|| producers::load(&self.log));
         }
     }
@@ -537,6 +538,7 @@ impl PartitionCore {
     /// Publishes the log start offset and the high watermark if they changed.
     pub(super) fn publish_offsets(&mut self) {
         if std::mem::take(&mut self.offsets_changed) {
+            self.producers.on_committed(self.log.high_watermark());
             self.shared.publish_watermarks(self.log.start_offset(), self.log.high_watermark());
         }
     }

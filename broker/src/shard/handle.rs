@@ -17,6 +17,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
 
 use super::assignment::{Assignment, Election};
+use super::reply::{Reply, ReplyCollector};
 use super::request::{ProduceRequest, Request};
 use super::salvage::LastSurvey;
 use crate::error::RequestError;
@@ -215,8 +216,13 @@ impl PartitionHandle {
     ///
     /// # Errors
     /// If this broker does not lead the partition, or cannot commit. The marker can always be sent again.
-    pub async fn write_marker(&self, _marker: Marker, _now: Timestamp) -> Result<(), RequestError> {
-        todo!("admit")
+    pub async fn write_marker(&self, marker: Marker, now: Timestamp) -> Result<(), RequestError> {
+        let (replies, mut slots) = ReplyCollector::new(1);
+        let request =
+            ProduceRequest::of_marker(marker, now, self.leader_epoch(), Reply::Once(slots.remove(0)));
+        self.produce(request).await.map_err(|refused| refused.0)?;
+        replies.wait_for_all().await;
+        replies.take().remove(0).ok_or_else(RequestError::shutting_down)?.map(drop)
     }
 
     /// Deletes committed records before `to`, which must be a batch boundary. Returns the new log start.

@@ -14,20 +14,22 @@ use std::sync::Arc;
 use quire_engine::Time;
 use quire_engine::condition::ConditionCheck;
 use quire_engine::machine::EventMachine;
-use quire_engine::producer::{AppendedBatch, ProducerStates, SequenceCheck, UnknownProducerPolicy};
+use quire_engine::producer::{AppendedBatch, ProducerBatch, ProducerStates};
 use quire_engine::replication::{
     EpochEnd, FollowRejection, FollowRequest, FollowResponse, Leader, LeaderAction, LeaderInput, LeaderStart,
     ProposalOutcome,
 };
 use quire_protocol::batch::{BatchHeader, Numbering, TimestampType};
-use quire_protocol::frame::FrameHeader;
+use quire_protocol::frame::{Chain, FrameHeader};
 use quire_protocol::replicate::{self, LeaderMessage};
 use quire_protocol::stream::{Ack, Acks};
 use quire_protocol::topic_config::{MessageTimestampType, Sync};
-use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, Offset, limits};
+use quire_protocol::transaction::TransactionNumber;
+use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, Offset, Timestamp, limits};
 use quire_storage::{AppendContext, AppendError, AppendErrorKind, JobEffects, NewBatch};
 use tokio::sync::mpsc;
 
+use super::admission::{self, NotAppended};
 use super::assignment::Assignment;
 use super::conditional::{ConditionalBatch, ConditionalQueue};
 use super::core::{Outbound, PartitionCore};
@@ -66,6 +68,7 @@ pub(super) struct LeaderRole {
 #[derive(Debug)]
 struct QueuedBatch {
     batch: NewBatch,
+    enlisted: Option<TransactionNumber>,
     pending: PendingReply,
 }
 
@@ -166,7 +169,7 @@ impl LeaderRole {
             acks,
             unknown_producer,
             condition,
-            enlisted: _,
+            enlisted,
             permit,
             reply,
         } = request;
@@ -175,12 +178,16 @@ impl LeaderRole {
         }
         let pending = PendingReply { acks, unknown_producer, reply, permit };
         let refusal = core.health.write_error().cloned().or_else(|| self.produce_error(leader_epoch, acks));
+        let refusal =
+            refusal.or_else(|| admission::transaction_error(&header, &core.config, condition.is_some()));
         if let Some(refusal) = refusal {
             await_producer_retry(&mut core.producers, &header, &refusal);
             return self.refuse(pending, refusal);
         }
         let batch = NewBatch { header, bytes: batch };
-        let Some(attempt) = condition else { return self.queued.push_back(QueuedBatch { batch, pending }) };
+        let Some(attempt) = condition else {
+            return self.queued.push_back(QueuedBatch { batch, enlisted, pending });
+        };
         match producer_sequence(&header).filter(|_| acks != Acks::None) {
             Some(numbering) => self.conditional.push(ConditionalBatch { batch, numbering, attempt, pending }),
             None => {
@@ -497,7 +504,7 @@ impl LeaderRole {
         match self.write_to_log(core, now, vec![next.batch]) {
             Ok(frames) => {
                 self.conditional.finish_batch(frames.first().map(|frame| frame.base_offset));
-                self.on_appended(core, now, &frames, vec![next.pending]);
+                self.on_appended(core, now, &frames, [next.pending]);
             }
             Err(AppendError { kind, mut batches }) => {
                 let batch = batches.pop().expect("a failed append returns its batches");
@@ -513,13 +520,16 @@ impl LeaderRole {
             Ok(count) => count,
             Err(first) => return self.reply_to_first(core, first),
         };
-        let group = self.queued.drain(..count).map(|queued| (queued.batch, queued.pending));
+        let group =
+            self.queued.drain(..count).map(|queued| (queued.batch, (queued.enlisted, queued.pending)));
         let (batches, replies): (Vec<_>, Vec<_>) = group.unzip();
         match self.write_to_log(core, now, batches) {
-            Ok(frames) => self.on_appended(core, now, &frames, replies),
+            Ok(frames) => {
+                self.on_appended(core, now, &frames, replies.into_iter().map(|(_, pending)| pending))
+            }
             Err(AppendError { kind, batches }) => {
-                for (batch, pending) in batches.into_iter().zip(replies).rev() {
-                    self.queued.push_front(QueuedBatch { batch, pending });
+                for (batch, (enlisted, pending)) in batches.into_iter().zip(replies).rev() {
+                    self.queued.push_front(QueuedBatch { batch, enlisted, pending });
                 }
                 self.on_append_error(core, now, &kind);
             }
@@ -534,7 +544,8 @@ impl LeaderRole {
         now: Now,
         batches: Vec<NewBatch>,
     ) -> Result<Vec<FrameHeader>, AppendError> {
-        let numberings: Vec<_> = batches.iter().map(|batch| producer_sequence(&batch.header)).collect();
+        let parsed: Vec<_> =
+            batches.iter().map(|batch| ProducerBatch::parse(&batch.header, &batch.bytes)).collect();
         let at = AppendContext {
             leader_epoch: self.leader.leader_epoch(),
             may_set_back: now.may_set_back,
@@ -546,9 +557,9 @@ impl LeaderRole {
             },
         };
         let frames = core.log.append(batches, at)?;
-        for (frame, numbering) in frames.iter().zip(numberings) {
-            if let Some(numbering) = numbering {
-                core.producers.on_appended(&numbering, frame);
+        for (frame, batch) in frames.iter().zip(parsed) {
+            if let Some(batch) = batch {
+                core.producers.record(&batch, frame);
             }
         }
         Ok(frames)
@@ -559,18 +570,14 @@ impl LeaderRole {
     fn check_queued(&mut self, core: &mut PartitionCore) -> Result<usize, NotAppended> {
         let bytes_max = core.append_bytes_max();
         let (mut bytes, mut count) = (0, 0);
-        while let Some(QueuedBatch { batch, pending }) = self.queued.get(count) {
+        while let Some(QueuedBatch { batch, enlisted, pending }) = self.queued.get(count) {
             bytes += batch.bytes.len();
             if count > 0 && bytes > bytes_max {
                 break;
             }
             let checked = match has_stream_failed(&mut self.broken, &pending.reply) {
                 true => Err(NotAppended::Dropped),
-                false => check_sequence(
-                    &mut core.producers,
-                    producer_sequence(&batch.header),
-                    pending.unknown_producer,
-                ),
+                false => admission::admit(&mut core.producers, batch, pending.unknown_producer, *enlisted),
             };
             match checked {
                 Ok(()) => count += 1,
@@ -586,9 +593,24 @@ impl LeaderRole {
         let Some(QueuedBatch { pending, .. }) = self.queued.pop_front() else { return };
         match what {
             NotAppended::Dropped => {}
+            NotAppended::Undecided => unreachable!("no batch is admitted before the first"),
+            NotAppended::DuplicateMarker => self.acknowledge_at_log_end(core, pending),
             NotAppended::Refused(error) => self.refuse(pending, error),
             NotAppended::Duplicate(original) => self.acknowledge_duplicate(core, pending, original),
         }
+    }
+
+    /// Acknowledges a request once all that the log has now is committed.
+    fn acknowledge_at_log_end(&mut self, core: &PartitionCore, pending: PendingReply) {
+        let ack = Ack {
+            base_offset: core.log.end_offset(),
+            append_time: Timestamp(0),
+            leader_epoch: self.leader.leader_epoch(),
+            log_start: core.log.start_offset(),
+            replicas_on_disk: 0,
+            chain: Chain::START,
+        };
+        self.waiters.queue_ack(pending, ack.base_offset, ack);
     }
 
     fn acknowledge_duplicate(
@@ -614,7 +636,7 @@ impl LeaderRole {
         core: &mut PartitionCore,
         now: Now,
         frames: &[FrameHeader],
-        replies: Vec<PendingReply>,
+        replies: impl IntoIterator<Item = PendingReply>,
     ) {
         for (frame, pending) in frames.iter().zip(replies) {
             let ack = Ack {
@@ -706,31 +728,6 @@ impl LeaderRole {
         if is_first || pending.acks != Acks::None {
             self.waiters.queue_error(pending, error);
         }
-    }
-}
-
-#[derive(Debug)]
-enum NotAppended {
-    /// Its stream was already sent an error, so no reply is expected.
-    Dropped,
-    /// The batch is rejected with this error.
-    Refused(RequestError),
-    /// The batch is already in the log.
-    Duplicate(AppendedBatch),
-}
-
-fn check_sequence(
-    producers: &mut ProducerStates,
-    numbering: Option<Numbering>,
-    unknown: UnknownProducerPolicy,
-) -> Result<(), NotAppended> {
-    let Some(numbering) = numbering else { return Ok(()) };
-    match producers.admit(&numbering, unknown) {
-        Ok(SequenceCheck::Append) => Ok(()),
-        Ok(SequenceCheck::Duplicate(original)) => Err(NotAppended::Duplicate(original)),
-        // Occurs only for a batch that is not first, and that is checked again later.
-        Ok(SequenceCheck::Undecided) => Err(NotAppended::Dropped),
-        Err(refusal) => Err(NotAppended::Refused(refusal.into())),
     }
 }
 

@@ -14,6 +14,7 @@
 //!   the broker can write, `salvage` rebuilds a log after an unclean election.
 //! - `assign` gives each partition its `assignment` from the metadata. `pool` starts and stops everything.
 
+mod admission;
 mod assign;
 mod assignment;
 mod compacting;

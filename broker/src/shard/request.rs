@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 use quire_engine::producer::{ProducerDescription, UnknownProducerPolicy};
-use quire_protocol::batch::BatchHeader;
+use quire_protocol::batch::{BatchHeader, Marker};
 use quire_protocol::condition::ConditionalAttempt;
 use quire_protocol::stream::Acks;
 use quire_protocol::transaction::TransactionNumber;
-use quire_protocol::{LeaderEpoch, Offset, TopicPartition};
+use quire_protocol::{LeaderEpoch, Offset, Timestamp, TopicPartition};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use super::reply::Reply;
@@ -45,6 +45,30 @@ pub struct ProduceRequest {
     pub permit: Permit,
     /// Where the reply goes. With `acks = none` only errors are sent.
     pub reply: Reply,
+}
+
+impl ProduceRequest {
+    /// Returns the request that appends a marker. The acknowledgement of a repeated marker has no meaningful fields.
+    pub fn of_marker(
+        marker: Marker,
+        now: Timestamp,
+        leader_epoch: LeaderEpoch,
+        reply: Reply,
+    ) -> ProduceRequest {
+        let batch = marker.encode(now);
+        ProduceRequest {
+            header: BatchHeader::parse(&batch).expect("the marker was just encoded"),
+            batch,
+            leader_epoch,
+            acks: Acks::All,
+            unknown_producer: UnknownProducerPolicy::Reject,
+            condition: None,
+            enlisted: None,
+            // Markers must not wait for produce memory. Each open transaction has few in flight.
+            permit: Permit::default(),
+            reply,
+        }
+    }
 }
 
 /// Memory that is released with the last clone, because the batches of one Kafka request share a buffer.

@@ -218,7 +218,7 @@ fn a_stream_opens_with_its_kind_and_version() {
     assert_eq!(StreamKind::from_prefix([0, VERSION]), Err(StreamError::Kind(0)));
     assert_eq!(StreamKind::from_prefix([1, VERSION + 1]), Err(StreamError::Version(VERSION + 1)));
     assert_eq!(StreamKind::with_version([2, 2]), Ok((StreamKind::Produce, PRODUCE_VERSION_NUMBERED)));
-    assert_eq!(StreamKind::from_prefix([2, 4]), Err(StreamError::Version(4)));
+    assert_eq!(StreamKind::from_prefix([2, 5]), Err(StreamError::Version(5)));
     assert_eq!(StreamKind::from_prefix([3, 4]), Err(StreamError::Version(4)));
 }
 

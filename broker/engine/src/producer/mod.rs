@@ -20,15 +20,19 @@
 //! Kafka's producers pipeline their batches. If one gets a retriable error, such as too few in-sync replicas, the later ones get the same
 //! error until it is resent. Otherwise the client would see a gap, start a new epoch, and write batches twice.
 //!
+//! A producer with an open transaction is neither evicted nor expired. `transactions.rs` has the rules for transactions.
+//!
 //! This module reads no clock. Producers age by their batches' append times, which come from the leader's clock. If that was wrong, they age
 //! from the next time at which it is right.
 
 mod snapshot;
+mod transactions;
 
 use std::collections::{BTreeMap, VecDeque};
 
 use quire_protocol::batch::{BatchHeader, Numbering};
 use quire_protocol::frame::{Chain, FrameHeader};
+use quire_protocol::transaction::TransactionNumber;
 use quire_protocol::{
     ErrorCode, LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence, Timestamp, limits,
 };
@@ -36,6 +40,8 @@ use quire_protocol::{
 use crate::mutant::{self, Mutant};
 
 pub use snapshot::SnapshotError;
+pub use transactions::{MarkerCheck, ProducerBatch};
+use transactions::{Transactions, UndoEntry};
 
 /// Limits on the producer state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -46,6 +52,8 @@ pub struct ProducerLimits {
     pub producers: usize,
     /// The most batches that are remembered, over all producers.
     pub batches: usize,
+    /// The most open transactions. It must be well below the limit of producers.
+    pub open_transactions: usize,
     /// A producer that is idle this long (ms) keeps only its last batch.
     pub idle_ms: i64,
     /// A producer that is idle this long (ms) is forgotten.
@@ -58,6 +66,7 @@ impl Default for ProducerLimits {
             window: limits::PRODUCE_WINDOW_BATCHES as usize,
             producers: limits::PRODUCERS_PER_PARTITION,
             batches: snapshot::BATCHES_MAX,
+            open_transactions: limits::PARTITION_OPEN_TRANSACTIONS_MAX,
             idle_ms: limits::PRODUCER_IDLE_TIME.as_millis() as i64,
             expiry_ms: limits::PRODUCER_EXPIRY.as_millis() as i64,
         }
@@ -95,6 +104,8 @@ pub enum UnknownProducerPolicy {
     Reject,
     /// Append the batch. Used for Kafka's producers.
     Append,
+    /// Report a gap. Used for Kafka's second transaction protocol, in which each transaction starts at 0.
+    ReportGap,
 }
 
 /// The result of checking a batch's sequence numbers.
@@ -175,6 +186,36 @@ pub enum SequenceError {
         /// The batch's first sequence number.
         found: Sequence,
     },
+    /// The batch would open a transaction that the coordinator has not confirmed. A retry asks the coordinator again.
+    #[error(
+        "the coordinator has not confirmed that producer {producer} has a transaction with this partition; try again"
+    )]
+    NotEnlisted {
+        /// The producer.
+        producer: ProducerId,
+    },
+    /// The transaction's marker arrived before the batch.
+    #[error(
+        "transaction {number} of producer {producer} ended before the batch arrived; abort it, and begin another"
+    )]
+    TransactionEnded {
+        /// The producer.
+        producer: ProducerId,
+        /// The transaction for which the batch was enlisted.
+        number: TransactionNumber,
+    },
+    /// The batch is not transactional, but its producer has an open transaction.
+    #[error("producer {producer} has an open transaction, and must end it before it writes outside one")]
+    TransactionOpen {
+        /// The producer.
+        producer: ProducerId,
+    },
+    /// The batch would open one transaction too many.
+    #[error("the partition has {limit} open transactions, which is the limit; try again when one has ended")]
+    TooManyTransactions {
+        /// The limit.
+        limit: usize,
+    },
 }
 
 /// The validity of the producer state after a truncation.
@@ -183,7 +224,7 @@ pub enum SequenceError {
 pub enum TruncationOutcome {
     /// The producer state matches the remaining log.
     Exact,
-    /// The truncation went beyond a producer's remembered batches. The state must be rebuilt from the log.
+    /// The truncation went beyond a producer's remembered batches or transactions. The state must be rebuilt from the log.
     Rebuild,
 }
 
@@ -195,10 +236,14 @@ pub struct ProducerDescription {
     pub id: ProducerId,
     /// The producer's epoch.
     pub epoch: ProducerEpoch,
-    /// The sequence number of its last record; `None` if a truncation removed its remembered batches.
+    /// The sequence number of its last record; `None` if it has none in this epoch, or a truncation removed its remembered batches.
     pub last_sequence: Option<Sequence>,
-    /// When its last batch was appended.
+    /// When its last batch or marker was appended.
     pub appended_at: Timestamp,
+    /// The first offset of its open transaction.
+    pub open_since: Option<Offset>,
+    /// The number in its last marker.
+    pub last_ended: Option<TransactionNumber>,
 }
 
 /// One producer in its current epoch.
@@ -208,8 +253,35 @@ struct Producer {
     next: Sequence,
     /// The producer's recent batches, oldest first, with consecutive sequence numbers up to `next`.
     batches: VecDeque<AppendedBatch>,
-    /// When the producer's last batch was appended.
+    /// When the producer's last batch or marker was appended.
     appended_at: Timestamp,
+    transactions: Transactions,
+}
+
+impl Producer {
+    fn new(epoch: ProducerEpoch, next: Sequence, frame: &FrameHeader) -> Producer {
+        let (batches, transactions) = Default::default();
+        Producer { epoch, next, batches, appended_at: frame.append_time, transactions }
+    }
+
+    /// Returns the offset after its last remembered batch or marker.
+    fn end(&self) -> Option<Offset> {
+        let after_marker = self.transactions.last_marker.map(|marker| Offset(marker.offset.0 + 1));
+        self.batches.back().map(AppendedBatch::end).max(after_marker)
+    }
+
+    /// Whether the frame is recorded already. Replay may repeat frames that the snapshot covers.
+    fn includes(&self, frame: &FrameHeader) -> bool {
+        self.end().is_some_and(|end| frame.base_offset < end)
+    }
+}
+
+/// The last of a producer's admitted frames.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum AdmittedFrames {
+    Plain(ExpectedSequence),
+    Transactional(ExpectedSequence),
+    Marker,
 }
 
 /// A producer's epoch and next sequence number once its admitted batches are appended.
@@ -217,6 +289,12 @@ struct Producer {
 struct ExpectedSequence {
     epoch: ProducerEpoch,
     next: Sequence,
+}
+
+impl From<&Numbering> for ExpectedSequence {
+    fn from(batch: &Numbering) -> ExpectedSequence {
+        ExpectedSequence { epoch: batch.producer.epoch, next: batch.next_sequence() }
+    }
 }
 
 /// A producer's first batch that got a retriable error.
@@ -234,7 +312,12 @@ pub struct ProducerStates {
     producers: BTreeMap<ProducerId, Producer>,
     batches: usize,
     /// Producers with batches that are admitted but not appended yet.
-    admitted: BTreeMap<ProducerId, ExpectedSequence>,
+    admitted: BTreeMap<ProducerId, AdmittedFrames>,
+    open_transactions: usize,
+    /// The transactions that the admitted batches open.
+    admitted_transactions: usize,
+    /// One entry for each uncommitted frame that opened or ended a transaction, oldest first. Not part of snapshots.
+    undo: VecDeque<UndoEntry>,
     /// Producers whose next batch got a retriable error. Not part of snapshots.
     postponed: BTreeMap<ProducerId, PostponedBatch>,
 }
@@ -262,6 +345,8 @@ impl ProducerStates {
             epoch: producer.epoch,
             last_sequence: (!producer.batches.is_empty()).then(|| producer.next.minus(1)),
             appended_at: producer.appended_at,
+            open_since: producer.transactions.open_since,
+            last_ended: producer.transactions.last_marker.map(|marker| marker.number),
         });
         described.collect()
     }
@@ -277,30 +362,62 @@ impl ProducerStates {
         unknown: UnknownProducerPolicy,
     ) -> Result<SequenceCheck, SequenceError> {
         let id = batch.producer.id;
-        if unknown == UnknownProducerPolicy::Append && !self.admitted.contains_key(&id) {
+        let checked = self.check_batch(batch, unknown)?;
+        if checked != SequenceCheck::Append {
+            return Ok(checked);
+        }
+        if self.open_transactions + self.admitted_transactions > 0 {
+            if matches!(self.admitted.get(&id), Some(AdmittedFrames::Transactional(_))) {
+                return Ok(SequenceCheck::Undecided);
+            }
+            if self.producers.get(&id).is_some_and(|known| known.transactions.is_open()) {
+                return Err(SequenceError::TransactionOpen { producer: id });
+            }
+        }
+        self.admitted.insert(id, AdmittedFrames::Plain(batch.into()));
+        Ok(SequenceCheck::Append)
+    }
+
+    /// Checks a batch's epoch and sequence numbers.
+    fn check_batch(
+        &mut self,
+        batch: &Numbering,
+        unknown: UnknownProducerPolicy,
+    ) -> Result<SequenceCheck, SequenceError> {
+        let (id, found) = (batch.producer.id, batch.base_sequence);
+        if unknown != UnknownProducerPolicy::Reject && !self.admitted.contains_key(&id) {
             self.check_postponed(batch)?;
         }
         let checked = match self.admitted.get(&id) {
             // The admitted batches may still fail, so only their direct successor can be decided now.
-            Some(expected) => match check_sequence(batch, *expected, None) {
-                Ok(SequenceCheck::Append) => Ok(SequenceCheck::Append),
-                _ => Ok(SequenceCheck::Undecided),
-            },
+            Some(AdmittedFrames::Plain(expected) | AdmittedFrames::Transactional(expected)) => {
+                match check_sequence(batch, *expected, None) {
+                    Ok(SequenceCheck::Append) => Ok(SequenceCheck::Append),
+                    _ => Ok(SequenceCheck::Undecided),
+                }
+            }
+            Some(AdmittedFrames::Marker) => Ok(SequenceCheck::Undecided),
             None => match self.producers.get(&id) {
                 Some(known) => check_sequence(
                     batch,
                     ExpectedSequence { epoch: known.epoch, next: known.next },
                     Some(&known.batches),
                 ),
-                None if batch.base_sequence == Sequence::ZERO || unknown == UnknownProducerPolicy::Append => {
+                None if found == Sequence::ZERO || unknown == UnknownProducerPolicy::Append => {
                     Ok(SequenceCheck::Append)
                 }
-                None => Err(SequenceError::UnknownProducer { producer: id, found: batch.base_sequence }),
+                None if unknown == UnknownProducerPolicy::ReportGap => {
+                    Err(SequenceError::OutOfOrder { producer: id, expected: Sequence::ZERO, found })
+                }
+                None => Err(SequenceError::UnknownProducer { producer: id, found }),
             },
         };
-        if checked == Ok(SequenceCheck::Append) {
-            let expected = ExpectedSequence { epoch: batch.producer.epoch, next: batch.next_sequence() };
-            self.admitted.insert(id, expected);
+        // A postponed batch that is in the log already is never appended, so its successor takes its place.
+        if let Ok(SequenceCheck::Duplicate(_)) = checked
+            && let Some(postponed) = self.postponed.get_mut(&id)
+            && (postponed.epoch, postponed.sequence) == (batch.producer.epoch, found)
+        {
+            postponed.sequence = batch.next_sequence();
         }
         checked
     }
@@ -338,14 +455,11 @@ impl ProducerStates {
         if !self.producers.contains_key(&id) {
             self.evict_if_full();
         }
-        let producer = self.producers.entry(id).or_insert_with(|| Producer {
-            epoch: batch.producer.epoch,
-            next: batch.base_sequence,
-            batches: VecDeque::new(),
-            appended_at: frame.append_time,
-        });
-        // Replay may repeat frames that the snapshot covers.
-        if producer.batches.back().is_some_and(|last| frame.base_offset < last.end()) {
+        let producer = self
+            .producers
+            .entry(id)
+            .or_insert_with(|| Producer::new(batch.producer.epoch, batch.base_sequence, frame));
+        if producer.includes(frame) {
             return;
         }
         if producer.epoch != batch.producer.epoch || producer.next != batch.base_sequence {
@@ -375,20 +489,22 @@ impl ProducerStates {
 
     /// Records a stored frame, given its header and its batch. Batches without a producer id are ignored.
     pub fn replay(&mut self, frame: &FrameHeader, batch: &[u8]) {
-        let header = BatchHeader::parse(batch);
-        if let Ok(Some(numbering)) = header.and_then(|header| header.numbering()) {
-            self.on_appended(&numbering, frame);
+        if let Some(parsed) =
+            BatchHeader::parse(batch).ok().and_then(|header| ProducerBatch::parse(&header, batch))
+        {
+            self.record(&parsed, frame);
         }
     }
 
     /// Forgets the admitted batches, which are either appended by now or never will be.
     pub fn clear_admitted(&mut self) {
         self.admitted.clear();
+        self.admitted_transactions = 0;
     }
 
     /// Handles a truncation of the log at `to`, a frame boundary.
     pub fn truncate(&mut self, to: Offset) -> TruncationOutcome {
-        let mut truncated = TruncationOutcome::Exact;
+        let mut truncated = self.undo_transactions(to);
         self.producers.retain(|_, producer| {
             let mut lowest = None;
             while let Some(cut) = producer.batches.pop_back_if(|batch| batch.base_offset >= to) {
@@ -411,7 +527,7 @@ impl ProducerStates {
             }
             // Forget a producer whose very first batch was removed. Keep one in a later epoch, so that its
             // earlier epochs stay fenced.
-            !(began_here && producer.epoch == ProducerEpoch::default())
+            !(began_here && producer.epoch == ProducerEpoch::default() && producer.transactions.is_empty())
         });
         self.count_batches();
         truncated
@@ -427,7 +543,7 @@ impl ProducerStates {
     pub fn expire_before(&mut self, now: Timestamp, end: Offset) {
         let ProducerLimits { idle_ms, expiry_ms, .. } = self.limits;
         self.producers.retain(|_, producer| {
-            if producer.batches.back().is_some_and(|last| last.end() > end) {
+            if producer.end() > Some(end) {
                 return true;
             }
             producer.appended_at = producer.appended_at.min(now);
@@ -437,7 +553,7 @@ impl ProducerStates {
                 producer.batches.drain(..superfluous);
                 producer.batches.shrink_to_fit();
             }
-            age < expiry_ms
+            age < expiry_ms || producer.transactions.is_open()
         });
         self.count_batches();
     }
@@ -452,18 +568,22 @@ impl ProducerStates {
         let may_have_missed = since < log_start;
         // Truncation and expiry may have removed some producers since an eviction.
         let may_have_evicted = self.producers.len() >= self.limits.producers / 2;
-        // The state has followed the log since each known producer's last batch, and evicts older producers first.
-        let is_older = |known: &Producer| known.batches.back().is_some_and(|last| last.end() <= since);
+        // The state has followed the log since each known producer's last batch, and evicts older producers first, unless they have an open transaction.
+        let is_older =
+            |known: &Producer| !known.transactions.is_open() && known.end().is_some_and(|end| end <= since);
         (may_have_missed || may_have_evicted) && !self.producers.values().any(is_older)
     }
 
     fn count_batches(&mut self) {
         self.batches = self.producers.values().map(|known| known.batches.len()).sum();
+        self.open_transactions = self.producers.values().filter(|known| known.transactions.is_open()).count();
     }
 
-    /// Returns the producers, least recently written first: by offset, because clocks may have been wrong.
+    /// Returns the producers, least recently written first: by offset, because clocks may have been wrong. Those with an open
+    /// transaction come last.
     fn producers_by_age(&self) -> Vec<ProducerId> {
-        let written_to = |known: &Producer| known.batches.back().map_or(Offset(u64::MAX), AppendedBatch::end);
+        let written_to =
+            |known: &Producer| (known.transactions.is_open(), known.end().unwrap_or(Offset(u64::MAX)));
         let mut all: Vec<_> = self.producers.iter().map(|(id, known)| (written_to(known), *id)).collect();
         all.sort_unstable();
         all.into_iter().map(|(_, id)| id).collect()

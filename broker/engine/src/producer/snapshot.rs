@@ -6,25 +6,34 @@
 //! | 1 | u32       | u64 u16    u32   i64       u8| u32    offset  time    epoch   32    |
 //! |   |           |                              |        u64     i64     u32           |
 //! ```
+//! Version 2 is written only while a producer has a transaction or a marker. It adds three fields after each producer's batches: the first
+//! offset of the open transaction (u64), and the last marker's offset (u64) and number (u32). An offset of 2^64 - 1 means none.
+//!
 //! Little-endian. Producers are sorted by id, and their batches oldest first. A batch's sequence number is not stored: sequences have no
 //! gaps, so it follows from `next`. Storage checksums the file and records the offset that it covers.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use quire_protocol::frame::Chain;
+use quire_protocol::transaction::TransactionNumber;
 use quire_protocol::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence, Timestamp, limits};
 
+use super::transactions::{AppendedMarker, Transactions};
 use super::{AppendedBatch, Producer, ProducerLimits, ProducerStates};
 
 const VERSION: u8 = 1;
+const VERSION_TRANSACTIONS: u8 = 2;
+const NO_OFFSET: u64 = u64::MAX;
+const TRANSACTIONS_LEN: usize = 20;
 const HEAD_LEN: usize = 5;
 const PRODUCER_LEN: usize = 23;
 const BATCH_LEN: usize = 56;
 const BATCHES_PER_PRODUCER_MAX: usize = limits::PRODUCE_WINDOW_BATCHES as usize;
 
-pub(super) const BATCHES_MAX: usize =
-    (limits::PRODUCER_SNAPSHOT_BYTES_MAX - HEAD_LEN - limits::PRODUCERS_PER_PARTITION * PRODUCER_LEN)
-        / BATCH_LEN;
+pub(super) const BATCHES_MAX: usize = (limits::PRODUCER_SNAPSHOT_BYTES_MAX
+    - HEAD_LEN
+    - limits::PRODUCERS_PER_PARTITION * (PRODUCER_LEN + TRANSACTIONS_LEN))
+    / BATCH_LEN;
 
 const _: () = assert!(
     BATCHES_PER_PRODUCER_MAX <= u8::MAX as usize && 2 * limits::PRODUCERS_PER_PARTITION <= BATCHES_MAX
@@ -37,7 +46,7 @@ pub enum SnapshotError {
     #[error("the producers' snapshot has another length than it says")]
     Length,
     /// The snapshot has an unknown version.
-    #[error("the producers' snapshot has version {0}, expected {VERSION}")]
+    #[error("the producers' snapshot has version {0}, expected {VERSION} or {VERSION_TRANSACTIONS}")]
     Version(u8),
     /// A field has an invalid value.
     #[error("the producers' snapshot has an impossible {0}")]
@@ -47,9 +56,11 @@ pub enum SnapshotError {
 impl ProducerStates {
     /// Encodes the state as a snapshot. Batches that are admitted but not appended are left out.
     pub fn encode(&self) -> Vec<u8> {
-        let length = HEAD_LEN + self.producers.len() * PRODUCER_LEN + self.batches * BATCH_LEN;
+        let has_transactions = self.producers.values().any(|producer| !producer.transactions.is_empty());
+        let producer_len = PRODUCER_LEN + if has_transactions { TRANSACTIONS_LEN } else { 0 };
+        let length = HEAD_LEN + self.producers.len() * producer_len + self.batches * BATCH_LEN;
         let mut out = Vec::with_capacity(length);
-        out.push(VERSION);
+        out.push(if has_transactions { VERSION_TRANSACTIONS } else { VERSION });
         out.extend_from_slice(&(self.producers.len() as u32).to_le_bytes());
         for (id, producer) in &self.producers {
             out.extend_from_slice(&id.0.to_le_bytes());
@@ -64,6 +75,9 @@ impl ProducerStates {
                 out.extend_from_slice(&batch.leader_epoch.0.to_le_bytes());
                 out.extend_from_slice(&batch.chain.0);
             }
+            if has_transactions {
+                encode_transactions(producer.transactions, &mut out);
+            }
         }
         debug_assert_eq!(out.len(), length);
         out
@@ -76,7 +90,7 @@ impl ProducerStates {
     pub fn decode(bytes: &[u8], limits: ProducerLimits) -> Result<ProducerStates, SnapshotError> {
         let mut fields = FieldReader(bytes);
         let version = fields.read_array::<1>()?[0];
-        if version != VERSION {
+        if version != VERSION && version != VERSION_TRANSACTIONS {
             return Err(SnapshotError::Version(version));
         }
         let count = fields.u32()? as usize;
@@ -89,7 +103,11 @@ impl ProducerStates {
             if id.0 > i64::MAX as u64 || producers.last_key_value().is_some_and(|(last, _)| *last >= id) {
                 return Err(SnapshotError::Field("producer id"));
             }
-            producers.insert(id, decode_producer(&mut fields)?);
+            let mut producer = decode_producer(&mut fields)?;
+            if version == VERSION_TRANSACTIONS {
+                producer.transactions = decode_transactions(&mut fields)?;
+            }
+            producers.insert(id, producer);
         }
         if !fields.0.is_empty() {
             return Err(SnapshotError::Length);
@@ -132,7 +150,24 @@ fn decode_producer(fields: &mut FieldReader<'_>) -> Result<Producer, SnapshotErr
         decoded.push_back(batch);
     }
     restore_sequences(&mut decoded, next);
-    Ok(Producer { epoch, next, batches: decoded, appended_at })
+    Ok(Producer { epoch, next, batches: decoded, appended_at, transactions: Transactions::default() })
+}
+
+fn encode_transactions(Transactions { open_since, last_marker }: Transactions, out: &mut Vec<u8>) {
+    out.extend_from_slice(&open_since.map_or(NO_OFFSET, |offset| offset.0).to_le_bytes());
+    out.extend_from_slice(&last_marker.map_or(NO_OFFSET, |marker| marker.offset.0).to_le_bytes());
+    out.extend_from_slice(&last_marker.map_or(0, |marker| marker.number.0).to_le_bytes());
+}
+
+fn decode_transactions(fields: &mut FieldReader<'_>) -> Result<Transactions, SnapshotError> {
+    let (open_since, marker_offset, number) =
+        (fields.optional_offset()?, fields.optional_offset()?, fields.u32()?);
+    if number > Sequence::MAX.0 {
+        return Err(SnapshotError::Field("transaction number"));
+    }
+    let last_marker =
+        marker_offset.map(|offset| AppendedMarker { number: TransactionNumber(number), offset });
+    Ok(Transactions { open_since, last_marker })
 }
 
 fn decode_batch(fields: &mut FieldReader<'_>) -> Result<AppendedBatch, SnapshotError> {
@@ -178,5 +213,13 @@ impl FieldReader<'_> {
 
     fn u64(&mut self) -> Result<u64, SnapshotError> {
         self.read_array().map(u64::from_le_bytes)
+    }
+
+    fn optional_offset(&mut self) -> Result<Option<Offset>, SnapshotError> {
+        match self.u64()? {
+            NO_OFFSET => Ok(None),
+            offset if offset <= Offset::MAX.0 => Ok(Some(Offset(offset))),
+            _ => Err(SnapshotError::Field("offset")),
+        }
     }
 }

@@ -1,5 +1,6 @@
 //! Tests of the state machines: state and input in, actions out.
 
+mod admission;
 mod clocks;
 mod cluster;
 mod controller;

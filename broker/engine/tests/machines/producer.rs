@@ -13,16 +13,22 @@ use quire_protocol::limits::PRODUCER_SNAPSHOT_BYTES_MAX;
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence, Timestamp};
 
 const DEDUP_WINDOW: usize = 3;
-const LIMITS: ProducerLimits =
-    ProducerLimits { window: DEDUP_WINDOW, producers: 4, batches: 100, idle_ms: 100, expiry_ms: 1000 };
+pub(crate) const LIMITS: ProducerLimits = ProducerLimits {
+    window: DEDUP_WINDOW,
+    producers: 4,
+    batches: 100,
+    open_transactions: 2,
+    idle_ms: 100,
+    expiry_ms: 1000,
+};
 const APPENDED: Result<SequenceCheck, Refusal> = Ok(SequenceCheck::Append);
 
-fn batch(id: u64, epoch: u16, base_sequence: u32, count: u32) -> Numbering {
+pub(crate) fn batch(id: u64, epoch: u16, base_sequence: u32, count: u32) -> Numbering {
     let producer = ProducerIdentity { id: ProducerId(id), epoch: ProducerEpoch(epoch) };
     Numbering { producer, base_sequence: Sequence(base_sequence), count }
 }
 
-fn frame(base_offset: u64, count: u32, append_time: i64) -> FrameHeader {
+pub(crate) fn frame(base_offset: u64, count: u32, append_time: i64) -> FrameHeader {
     FrameHeader {
         digest: Digest::Crc32c,
         is_compacted: false,
@@ -379,8 +385,18 @@ fn version_1_snapshot_still_decodes() {
     frozen.extend([5; 32]);
     assert_eq!(partition.states.encode(), frozen);
     assert_eq!(ProducerStates::decode(&frozen, LIMITS), Ok(partition.states));
-    frozen[0] = 2;
-    assert_eq!(ProducerStates::decode(&frozen, LIMITS), Err(SnapshotError::Version(2)));
+    frozen[0] = 3;
+    assert_eq!(ProducerStates::decode(&frozen, LIMITS), Err(SnapshotError::Version(3)));
+}
+
+/// The batch was appended, its acknowledgement was lost, and its first retry met too few replicas.
+#[test]
+fn a_postponed_batch_that_is_a_duplicate_does_not_block_its_successor() {
+    let mut partition = Partition { unknown: UnknownProducerPolicy::Append, ..Partition::with_batches(1) };
+    partition.states.postpone(&batch(1, 0, 0, 1), ErrorCode::NotEnoughReplicas);
+    assert_eq!(partition.produce(batch(1, 0, 0, 1)), partition.duplicate_of(0));
+    assert!(matches!(partition.produce(batch(1, 0, 2, 1)), Err(Refusal::Postponed { .. })));
+    assert_eq!(partition.produce(batch(1, 0, 1, 1)), APPENDED);
 }
 
 /// With the rule disabled a duplicate is appended, which the simulator must detect.
@@ -522,6 +538,12 @@ proptest! {
                 Err(Refusal::Forgotten { .. }) => prop_assert!(there.is_some(), "{sent:?}"),
                 Err(Refusal::Postponed { .. }) => prop_assert!(false, "native producers do not wait"),
                 Err(Refusal::AttemptForgotten { .. }) => prop_assert!(false, "the batch has no condition"),
+                Err(
+                    Refusal::NotEnlisted { .. }
+                    | Refusal::TransactionEnded { .. }
+                    | Refusal::TransactionOpen { .. }
+                    | Refusal::TooManyTransactions { .. },
+                ) => prop_assert!(false, "no producer has a transaction"),
             }
             prop_assert!(!(follows && there.is_none()) || verdict == APPENDED, "{sent:?}: {verdict:?}");
             // The state survives a snapshot.

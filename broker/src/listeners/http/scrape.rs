@@ -35,6 +35,7 @@ pub(super) async fn scrape(context: Arc<Context>) -> Page {
         write_traffic_metrics(&mut page, &context, &image);
         write_quota_metrics(&mut page, &context);
         write_replica_metrics(&mut page, &context, &image);
+        write_open_transaction_age(&mut page, &context);
         write_group_metrics(&mut page, &coordinated, &image);
         write_transaction_counts(&mut page, &transactions);
         if context.cluster.is_controller() {
@@ -270,6 +271,19 @@ fn write_transaction_counts(page: &mut Page, counts: &TransactionCounts) {
     page.add_scalar("quire_transaction_timeouts_total", help, counts.timeouts);
     let help = "Transactions of this broker's coordinators that are open, or wait for their markers.";
     page.add_scalar("quire_transactions_open", help, counts.open);
+}
+
+fn write_open_transaction_age(page: &mut Page, context: &Context) {
+    let led = context.partitions.open_handles().into_iter().filter(|partition| partition.role().is_leading);
+    let oldest =
+        led.filter_map(|partition| Some(partition.reader().open_transactions().first()?.started_at)).min();
+    let age_ms =
+        oldest.map_or(0, |started_at| context.clock.now().wall.0.saturating_sub(started_at.0).max(0));
+    page.add_scalar(
+        "quire_open_transaction_age_seconds_max",
+        "Age of the oldest open transaction in the partitions that this broker leads; 0 without one.",
+        age_ms as f64 / 1000.0,
+    );
 }
 
 fn write_group_metrics(page: &mut Page, groups: &[GroupOffsets], image: &Image) {

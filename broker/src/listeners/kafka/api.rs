@@ -12,8 +12,8 @@ use super::outcomes::{ErrorCodes, HasErrors};
 use super::schema::{self, Schema};
 use super::{
     acls, classic_group, client_quotas, configs, consumer_group, delete_records, elections, epochs, fetch,
-    group_admin, groups, isolation, offset_commit, offsets, producers, quorum, reassignments, replicas, sasl,
-    schemas, topic_partitions, topics, transactions, txn_offset_commit, users, versions,
+    group_admin, groups, isolation, markers, offset_commit, offsets, producers, quorum, reassignments,
+    replicas, sasl, schemas, topic_partitions, topics, transactions, txn_offset_commit, users, versions,
 };
 use crate::budget::Reservation;
 use crate::handlers::reading::ColdRead;
@@ -53,6 +53,7 @@ const OFFSET_FOR_LEADER_EPOCH: i16 = 23;
 const ADD_PARTITIONS_TO_TXN: i16 = 24;
 const ADD_OFFSETS_TO_TXN: i16 = 25;
 const END_TXN: i16 = 26;
+const WRITE_TXN_MARKERS: i16 = 27;
 const TXN_OFFSET_COMMIT: i16 = 28;
 const DESCRIBE_ACLS: i16 = 29;
 const CREATE_ACLS: i16 = 30;
@@ -112,6 +113,7 @@ pub(super) static APIS: &[Api] = &[
     api(ADD_PARTITIONS_TO_TXN, "AddPartitionsToTxn", 0, 3, &schemas::ADD_PARTITIONS_TO_TXN),
     api(ADD_OFFSETS_TO_TXN, "AddOffsetsToTxn", 0, 4, &schemas::ADD_OFFSETS_TO_TXN),
     api(END_TXN, "EndTxn", 0, 5, &schemas::END_TXN),
+    api(WRITE_TXN_MARKERS, "WriteTxnMarkers", 1, 1, &schemas::WRITE_TXN_MARKERS),
     api(TXN_OFFSET_COMMIT, "TxnOffsetCommit", 0, 5, &schemas::TXN_OFFSET_COMMIT),
     api(DESCRIBE_ACLS, "DescribeAcls", 1, 3, &schemas::DESCRIBE_ACLS),
     api(CREATE_ACLS, "CreateAcls", 1, 3, &schemas::CREATE_ACLS),
@@ -311,6 +313,7 @@ async fn dispatch<'a>(client: &'a Client, request: &mut Request) -> Result<Encod
         DESCRIBE_CLUSTER => head.encode(&isolation::describe_cluster(client, &decode(request)?)),
         DESCRIBE_QUORUM => head.encode(&quorum::describe(client, decode(request)?, head.version).await),
         DESCRIBE_PRODUCERS => head.encode(&producers::describe(client, decode(request)?).await),
+        WRITE_TXN_MARKERS => head.encode(&markers::write(client, decode(request)?).await),
         DESCRIBE_TOPIC_PARTITIONS => head.encode(&topic_partitions::describe(client, &decode(request)?)),
         CREATE_TOPICS => head.encode(&topics::create(client, decode(request)?).await),
         DELETE_TOPICS => head.encode(&topics::delete(client, decode(request)?, head.version).await),

@@ -40,6 +40,7 @@ mod groups;
 mod handshake;
 mod isolation;
 mod listener;
+mod markers;
 mod metadata;
 mod oauthbearer;
 mod offset_commit;

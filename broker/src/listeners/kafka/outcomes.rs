@@ -109,4 +109,5 @@ error_codes! {
     SaslHandshakeResponse [];
     SyncGroupResponse [];
     TxnOffsetCommitResponse [topics partitions];
+    WriteTxnMarkersResponse [markers topics partitions];
 }

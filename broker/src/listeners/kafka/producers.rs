@@ -88,13 +88,13 @@ async fn replica_producers(
     room.map(|_| producers).ok_or_else(too_many)
 }
 
-/// Without transactions, a producer has neither a coordinator epoch nor an open transaction.
+/// A marker stores its transaction's number as the coordinator epoch.
 fn producer_state(producer: &ProducerDescription) -> ProducerState {
     ProducerState::default()
         .with_producer_id(ProducerId(producer.id.0 as i64))
         .with_producer_epoch(producer.epoch.0.into())
         .with_last_sequence(producer.last_sequence.map_or(-1, |sequence| sequence.0 as i32))
         .with_last_timestamp(producer.appended_at.0)
-        .with_coordinator_epoch(-1)
-        .with_current_txn_start_offset(-1)
+        .with_coordinator_epoch(producer.last_ended.map_or(-1, |number| number.0 as i32))
+        .with_current_txn_start_offset(producer.open_since.map_or(-1, |offset| offset.0 as i64))
 }

@@ -14,10 +14,10 @@ use quinn::{
     Connection, ConnectionError, Endpoint, Incoming, RecvStream, SendStream, ServerConfig,
     TransportErrorCode, VarInt,
 };
-use quire_protocol::condition::ConditionalAttempt;
 use quire_protocol::stream::{
     CONSUME_VERSION_AFTER, CONSUME_VERSION_ISOLATED, ConditionHeader, ConsumeHeader, PREFIX_LEN,
-    PRODUCE_VERSION_CONDITIONAL, PRODUCE_VERSION_NUMBERED, ProduceHeader, StreamKind,
+    PRODUCE_VERSION_CONDITIONAL, PRODUCE_VERSION_NUMBERED, PRODUCE_VERSION_TRANSACTIONAL, ProduceHeader,
+    StreamError, StreamKind, TransactionHeader,
 };
 use quire_protocol::{ErrorCode, limits};
 use tokio::time::{Instant, timeout};
@@ -30,6 +30,7 @@ use crate::error::{RequestError, Result};
 use crate::handlers::caller::Caller;
 use crate::handlers::context::Context;
 use crate::handlers::login::{CERTIFICATE_MECHANISM, Login, REVOKED_MESSAGE};
+use crate::handlers::produce::StreamMode;
 use crate::handlers::{audit, join};
 use crate::listeners::slots::{EVICTED_REASON, Slot, Slots};
 use crate::net::endpoint::{self, close_code};
@@ -278,12 +279,13 @@ async fn dispatch_stream(session: &Arc<Session>, send: &mut SendStream, recv: &m
     match kind {
         StreamKind::Produce => {
             let Some(header) = read_produce_header(recv, version).await? else { return Ok(()) };
-            let mut condition = None;
-            if version == PRODUCE_VERSION_CONDITIONAL {
-                let Some(attempt) = Box::pin(read_condition(recv)).await? else { return Ok(()) };
-                condition = Some(Box::new(attempt));
-            }
-            Box::pin(produce::serve(session, header, condition, send, recv)).await
+            let mode = match version {
+                PRODUCE_VERSION_CONDITIONAL => Box::pin(read_condition(recv)).await?,
+                PRODUCE_VERSION_TRANSACTIONAL => Box::pin(read_transactional_id(recv)).await?,
+                _ => Some(StreamMode::Plain),
+            };
+            let Some(mode) = mode else { return Ok(()) };
+            Box::pin(produce::serve(session, header, mode, send, recv)).await
         }
         StreamKind::Replicate => Err(RequestError::new(
             ErrorCode::NotAuthorized,
@@ -319,13 +321,27 @@ async fn read_produce_header(recv: &mut RecvStream, version: u8) -> Result<Optio
 }
 
 /// Reads the condition of a produce stream; `None` if the stream or its connection is gone.
-async fn read_condition(recv: &mut RecvStream) -> Result<Option<ConditionalAttempt>, RequestError> {
+async fn read_condition(recv: &mut RecvStream) -> Result<Option<StreamMode>> {
     let Some(header) = message::read_header(recv).await? else { return Ok(None) };
     let header = ConditionHeader::decode(&header).map_err(|error| message::malformed_error(&error))?;
     let mut key = vec![0; header.key_len()];
     let read = timeout(limits::MESSAGE_TIME_MAX, recv.read_exact(&mut key)).await;
     let read = read.map_err(|_| message::read_timeout_error("the condition's key"))?;
-    Ok(read.ok().map(|()| header.with_key(key.into())))
+    Ok(read.ok().map(|()| StreamMode::Conditional(Box::new(header.with_key(key.into())))))
+}
+
+/// Reads the transactional id of a produce stream; `None` if the stream or its connection is gone.
+async fn read_transactional_id(recv: &mut RecvStream) -> Result<Option<StreamMode>> {
+    let Some(header) = message::read_header(recv).await? else { return Ok(None) };
+    let header = TransactionHeader::decode(&header).map_err(|error| message::malformed_error(&error))?;
+    let mut id = vec![0; header.id_len()];
+    let read = timeout(limits::MESSAGE_TIME_MAX, recv.read_exact(&mut id)).await;
+    let Ok(()) = read.map_err(|_| message::read_timeout_error("the transactional id"))? else {
+        return Ok(None);
+    };
+    let id = String::from_utf8(id)
+        .map_err(|_| message::malformed_error(&StreamError::Field("transactional id")))?;
+    Ok(Some(StreamMode::Transactional(id.into())))
 }
 
 /// Reads the header of a consume stream; `None` if the stream or its connection is gone.

@@ -18,7 +18,6 @@ use std::time::Instant;
 
 use quinn::{RecvStream, SendStream};
 use quire_protocol::batch::{BatchError, BatchHeader, ProducerIdentity};
-use quire_protocol::condition::ConditionalAttempt;
 use quire_protocol::stream::{Acks, Answer, Opened, ProduceHeader};
 use quire_protocol::{ErrorCode, limits};
 use tokio::io::AsyncReadExt;
@@ -30,7 +29,9 @@ use super::session::Session;
 use super::throttle::{PendingNotice, ProduceThrottle};
 use crate::error::RequestError;
 use crate::handlers::context::Context;
-use crate::handlers::produce::{self, Appender, Batch, StreamPermission, check_batch, check_batch_len};
+use crate::handlers::produce::{
+    self, Appender, Batch, StreamMode, StreamPermission, check_batch, check_batch_len,
+};
 use crate::handlers::validation::{UnvalidatedBatch, Validator};
 use crate::shard::ProduceReply;
 use crate::traces::AppendTrace;
@@ -43,7 +44,7 @@ const BATCH_PREFIX_LEN: usize = 12;
 pub(super) async fn serve(
     session: &Session,
     header: ProduceHeader,
-    condition: Option<Box<ConditionalAttempt>>,
+    mode: StreamMode,
     send: &mut SendStream,
     recv: &mut RecvStream,
 ) -> Result<(), RequestError> {
@@ -52,9 +53,8 @@ pub(super) async fn serve(
         metrics.produce_refused.increment(1);
         metrics.produce_errors.for_key(&error.code.name()).increment(1);
     };
-    let (appender, permission, opened) =
-        produce::open_stream(caller, &header, condition).inspect_err(count)?;
-    match serve_batches(session, &appender, permission, &header, opened, send, recv).await {
+    let (appender, permission, opened) = produce::open_stream(caller, &header, mode).inspect_err(count)?;
+    match serve_batches(session, appender, permission, &header, opened, send, recv).await {
         Ok(()) | Err(StreamEnd::Gone) => Ok(()),
         Err(StreamEnd::Rejected(error)) => {
             count(&error);
@@ -75,7 +75,7 @@ async fn send_opened(opened: Opened, notice: &PendingNotice, send: &mut SendStre
 
 async fn serve_batches(
     session: &Session,
-    appender: &Appender<'_>,
+    appender: Appender<'_>,
     mut permission: StreamPermission<'_>,
     header: &ProduceHeader,
     opened: Opened,
@@ -151,7 +151,7 @@ impl InFlightBatches {
 struct BatchReceiver<'a> {
     context: &'a Context,
     validator: &'a Validator,
-    appender: &'a Appender<'a>,
+    appender: Appender<'a>,
     header: &'a ProduceHeader,
     in_flight: &'a InFlightBatches,
 }
@@ -159,7 +159,7 @@ struct BatchReceiver<'a> {
 impl BatchReceiver<'_> {
     /// Queues batches at the shard until the client closes its side. Clones of `reply` outlive the replies.
     async fn receive_all(
-        &self,
+        mut self,
         recv: &mut RecvStream,
         mut throttle: ProduceThrottle<'_>,
         reply: mpsc::Sender<ProduceReply>,
@@ -192,6 +192,7 @@ impl BatchReceiver<'_> {
             // The native protocol allows records without a key in a compacted topic.
             for batch in self.validator.validate(vec![UnvalidatedBatch { batch, needs_keys: false }]).await? {
                 let batch = batch.map_err(RequestError::from)?;
+                self.appender.join_transaction(&batch.header).await?;
                 let trace = self.appender.start_trace(&batch);
                 if self.header.acks != Acks::None {
                     self.in_flight.push_received(trace);
@@ -215,7 +216,10 @@ impl BatchReceiver<'_> {
     async fn receive(&self, recv: &mut RecvStream, mut prefix: BatchPrefix) -> Result<Batch, StreamEnd> {
         let len = self.receive_len(recv, &mut prefix).await?;
         let (batch, permit) = self.appender.receive(len, &mut (&prefix.bytes[..]).chain(recv)).await?;
-        let header = check_stream_batch(&batch, self.header.producer)?;
+        let header = match self.appender.is_transactional() {
+            true => check_transactional_batch(&batch)?,
+            false => check_stream_batch(&batch, self.header.producer)?,
+        };
         Ok(Batch { header, bytes: batch, permit })
     }
 }
@@ -245,8 +249,22 @@ fn batch_len(prefix: &[u8; BATCH_PREFIX_LEN], message_bytes_max: usize) -> Resul
 /// As [`check_batch`], and verifies that the batch has the stream's producer id and epoch.
 fn check_stream_batch(batch: &[u8], producer: Option<ProducerIdentity>) -> Result<BatchHeader, RequestError> {
     let (header, numbering) = check_batch(batch)?;
+    if header.is_transactional {
+        let message = "a transactional batch needs a stream that names its transactional id";
+        return Err(RequestError::new(ErrorCode::InvalidBatch, message));
+    }
     if numbering.map(|numbering| numbering.producer) != producer {
         let message = "the batch names another producer than its stream";
+        return Err(RequestError::new(ErrorCode::InvalidBatch, message));
+    }
+    Ok(header)
+}
+
+/// As [`check_batch`], for a stream with a transactional id. The coordinator checks the batch's producer id and epoch.
+fn check_transactional_batch(batch: &[u8]) -> Result<BatchHeader, RequestError> {
+    let (header, _) = check_batch(batch)?;
+    if !header.is_transactional {
+        let message = "the stream names a transactional id, but the batch is not transactional";
         return Err(RequestError::new(ErrorCode::InvalidBatch, message));
     }
     Ok(header)
@@ -340,6 +358,18 @@ mod tests {
         other_format[16] = 1;
         let outcome = check_stream_batch(&other_format, None).map_err(|error| error.code);
         assert_eq!(outcome, Err(ErrorCode::InvalidBatch));
+    }
+
+    #[test]
+    fn only_a_stream_with_a_transactional_id_carries_transactional_batches() {
+        let producer = ProducerIdentity { id: ProducerId(7), epoch: ProducerEpoch(1) };
+        let mut batch = test_batch();
+        quire_protocol::batch::mark_transactional(&mut batch);
+        assert!(check_transactional_batch(&batch).is_err(), "it has no producer id");
+        quire_protocol::batch::number(&mut batch, producer, Sequence(0));
+        assert!(check_transactional_batch(&batch).is_ok());
+        assert!(check_stream_batch(&batch, Some(producer)).is_err());
+        assert!(check_transactional_batch(&test_batch()).is_err());
     }
 
     #[test]

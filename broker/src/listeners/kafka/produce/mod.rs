@@ -3,6 +3,7 @@
 pub(super) mod first_batches;
 mod rejection;
 pub(super) mod request;
+mod transaction;
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -36,6 +37,7 @@ use crate::shard::{OnceReply, Permit, ProduceReply, Reply, ReplyCollector};
 use first_batches::RejectedFirstBatches;
 use rejection::Rejection;
 use request::ProduceTarget;
+use transaction::{ADDS_PARTITIONS_VERSION, RequestTransaction};
 
 /// From this version on errors name the new leader.
 const LEADER_HINT_VERSION: i16 = 10;
@@ -87,12 +89,15 @@ pub(super) async fn start_produce<'a>(
         acks,
         memory,
         first_batches: &mut first_batches,
+        transaction: RequestTransaction::new(message.transactional_id),
         passed: Vec::new(),
     };
     let mut topics: Vec<_> =
         message.topics.into_iter().map(|(target, batches)| checker.check_topic(target, batches)).collect();
     // Validate all batches before sending the first, so that a shard wakes once and syncs them in one round.
-    let passed = validate_batches(client, checker.passed, &mut topics).await?;
+    let mut passed = validate_batches(client, checker.passed, &mut topics).await?;
+    let mut transaction = checker.transaction;
+    transaction.enlist(client, head.version, &mut passed, &mut topics).await;
     let (collected, slots) = ReplyCollector::new(passed.len());
     let traces = passed
         .iter()
@@ -106,7 +111,8 @@ pub(super) async fn start_produce<'a>(
         if acks == Some(Acks::All) && !wait.is_zero() { wait } else { wait.max(limits::MESSAGE_TIME_MAX) };
     Ok(async move {
         let _ = timeout_at(received + wait, collected.wait_for_all()).await;
-        let replies = collected.take();
+        let mut replies = collected.take();
+        transaction.explain(&mut replies);
         for (at, trace) in traces {
             if let Some(reply) = &replies[at] {
                 trace.on_reply(reply);
@@ -168,6 +174,7 @@ struct BatchChecker<'a, 'b> {
     /// The request's memory permit. Its batches share it.
     memory: Permit,
     first_batches: &'b mut RejectedFirstBatches,
+    transaction: RequestTransaction,
     passed: Vec<(Appender<'a>, UnvalidatedBatch)>,
 }
 
@@ -232,13 +239,21 @@ impl<'a> BatchChecker<'a, '_> {
             )
             .into());
         }
+        // Kafka's clients treat it as fatal when the state of an idle producer has expired.
+        let mut unknown_producer = UnknownProducerPolicy::Append;
+        if let Some(numbering) = numbering.filter(|_| header.is_transactional) {
+            let checked = self.transaction.check_batch(self.client, numbering.producer);
+            checked.map_err(|error| Rejection::of_request(error, self.version))?;
+            if self.version >= ADDS_PARTITIONS_VERSION {
+                unknown_producer = UnknownProducerPolicy::ReportGap;
+            }
+        }
         let permit = self.memory.clone();
         let batch = UnvalidatedBatch {
             batch: Batch { header, bytes, permit },
             needs_keys: config.cleanup.compacts(),
         };
-        // Kafka's clients treat it as fatal when the state of an idle producer has expired.
-        self.passed.push((Appender::new(partition, acks, UnknownProducerPolicy::Append), batch));
+        self.passed.push((Appender::new(partition, acks, unknown_producer), batch));
         Ok(config.timestamp_type)
     }
 }
@@ -283,7 +298,7 @@ fn build_response(
     let mut of_partition = |sent: PartitionWrite| {
         let reply = if sent.rejection.is_none() { replies.next().flatten() } else { None };
         let id = sent.id.ok().filter(|_| version >= LEADER_HINT_VERSION);
-        let mut response = partition_response(sent, reply);
+        let mut response = partition_response(sent, reply, version);
         if let Some(NewLeader { endpoint, epoch }) =
             id.and_then(|id| client.new_leader_hint(id, response.error_code))
         {
@@ -307,11 +322,15 @@ fn build_response(
         .with_node_endpoints(endpoints.into_values().collect())
 }
 
-fn partition_response(sent: PartitionWrite, reply: Option<ProduceReply>) -> PartitionProduceResponse {
+fn partition_response(
+    sent: PartitionWrite,
+    reply: Option<ProduceReply>,
+    version: i16,
+) -> PartitionProduceResponse {
     let rejection = match (sent.rejection, reply) {
         (None, Some(Ok(ack))) => return success_response(sent.index, sent.has_append_time, &ack),
         (Some(rejection), _) => rejection,
-        (None, Some(Err(error))) => error.into(),
+        (None, Some(Err(error))) => Rejection::of_request(error, version),
         // The request timed out, or the shard is gone: the outcome is unknown.
         (None, None) => RequestError::new(ErrorCode::TimedOut, "the batch was not committed in time").into(),
     };

@@ -5,7 +5,7 @@ use quire_protocol::batch::{BatchError, Compression, CompressionError, RecordsEr
 
 use crate::error::RequestError;
 use crate::handlers::produce::HeaderError;
-use crate::listeners::kafka::errors::{self, RequestKind};
+use crate::listeners::kafka::errors::{self, RequestKind, TransactionRequest};
 
 const CORRUPT_MESSAGE: i16 = 2;
 
@@ -20,6 +20,12 @@ pub(super) struct Rejection {
 }
 
 impl Rejection {
+    /// Converts an error that may concern a transaction, whose code depends on the request's version.
+    pub(super) fn of_request(error: RequestError, version: i16) -> Rejection {
+        let error_code = TransactionRequest::Produce(version).error_code(&error);
+        Rejection { message: Some(error.message), ..error_code.into() }
+    }
+
     pub(super) fn of_header(error: HeaderError, log_start: Offset) -> Rejection {
         let (error_code, log_start) = match error {
             HeaderError::Batch(BatchError::Magic(3..)) => (Some(CORRUPT_MESSAGE), None),

@@ -1,5 +1,7 @@
 //! Parses a Produce request without copying its records: batches are modified in place in the receive buffer.
 
+use std::sync::Arc;
+
 use bytes::{Buf, BytesMut};
 use kafka_protocol::messages::TopicName;
 use uuid::Uuid;
@@ -11,6 +13,8 @@ const TOPIC_ID_VERSION: i16 = 13;
 
 #[derive(Debug)]
 pub(in crate::listeners::kafka) struct ParsedProduce {
+    /// A null or empty id is `None`.
+    pub transactional_id: Option<Arc<str>>,
     pub acks: i16,
     pub timeout_ms: i32,
     /// Each topic with its partitions and their records.
@@ -27,7 +31,8 @@ pub(in crate::listeners::kafka) struct ProduceTarget {
 /// Returns `None` if the request is malformed. The schema check has bounded its counts.
 pub(in crate::listeners::kafka) fn parse(body: BytesMut, version: i16) -> Option<ParsedProduce> {
     let mut fields = FieldReader { rest: body, is_flexible: version >= schemas::PRODUCE.flexible_from };
-    let _transactional_id = fields.read_bytes(size_of::<i16>())?;
+    let id = fields.read_bytes(size_of::<i16>())?;
+    let transactional_id = if id.is_empty() { None } else { Some(str::from_utf8(&id).ok()?.into()) };
     let (acks, timeout_ms) = (fields.rest.try_get_i16().ok()?, fields.rest.try_get_i32().ok()?);
     let mut topics = Vec::new();
     for _ in 0..fields.read_length(size_of::<i32>())? {
@@ -48,7 +53,7 @@ pub(in crate::listeners::kafka) fn parse(body: BytesMut, version: i16) -> Option
         topics.push((target, batches));
     }
     fields.skip_tags()?;
-    Some(ParsedProduce { acks, timeout_ms, topics })
+    Some(ParsedProduce { transactional_id, acks, timeout_ms, topics })
 }
 
 struct FieldReader {

@@ -8,9 +8,12 @@ use kafka_protocol::messages::{
     incremental_alter_configs_request as incremental,
     list_partition_reassignments_request::ListPartitionReassignmentsTopics,
     offset_delete_request::{OffsetDeleteRequestPartition, OffsetDeleteRequestTopic},
+    write_txn_markers_request::{WritableTxnMarker, WritableTxnMarkerTopic},
 };
 
-use super::super::schema::{Field, Kind, Schema, int8, int32, int32_list, list, text, text_list};
+use super::super::schema::{
+    Field, Kind, Schema, int8, int16, int32, int32_list, int64, list, text, text_list,
+};
 
 /// The fields of Kafka's DescribeGroups request, versions 0-6.
 pub(crate) static DESCRIBE_GROUPS: Schema = Schema {
@@ -116,3 +119,15 @@ pub(crate) static LIST_PARTITION_REASSIGNMENTS: Schema = Schema {
         list::<ListPartitionReassignmentsTopics>("topics", &Kind::Struct(REASSIGNED_TOPIC)).nullable_from(0),
     ],
 };
+
+static MARKER_TOPIC: &[Field] = &[text("name"), int32_list("partition_indexes")];
+static MARKER: &[Field] = &[
+    int64("producer_id"),
+    int16("producer_epoch"),
+    int8("transaction_result"),
+    list::<WritableTxnMarkerTopic>("topics", &Kind::Struct(MARKER_TOPIC)),
+    int32("coordinator_epoch"),
+];
+/// The fields of Kafka's WriteTxnMarkers request, version 1.
+pub(crate) static WRITE_TXN_MARKERS: Schema =
+    Schema { flexible_from: 1, fields: &[list::<WritableTxnMarker>("markers", &Kind::Struct(MARKER))] };

@@ -58,6 +58,7 @@ fn round_trip_for(api: &Api) -> RoundTrip {
         "DescribeCluster" => round_trip::<DescribeClusterRequest>,
         "DescribeQuorum" => round_trip::<DescribeQuorumRequest>,
         "DescribeProducers" => round_trip::<DescribeProducersRequest>,
+        "WriteTxnMarkers" => round_trip::<WriteTxnMarkersRequest>,
         "DescribeTopicPartitions" => round_trip::<DescribeTopicPartitionsRequest>,
         "DescribeGroups" => round_trip::<DescribeGroupsRequest>,
         "ListGroups" => round_trip::<ListGroupsRequest>,

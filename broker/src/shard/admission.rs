@@ -1,0 +1,82 @@
+//! Decides by the topic's settings and the producer state whether a leader appends a batch.
+
+use quire_engine::producer::{
+    AppendedBatch, MarkerCheck, ProducerBatch, ProducerStates, SequenceCheck, SequenceError,
+    UnknownProducerPolicy,
+};
+use quire_protocol::ErrorCode;
+use quire_protocol::batch::BatchHeader;
+use quire_protocol::topic_config::{Sync, TopicConfig};
+use quire_protocol::transaction::TransactionNumber;
+use quire_storage::NewBatch;
+
+use crate::error::RequestError;
+
+/// Why a queued batch is not part of the next write.
+#[derive(Debug)]
+pub(super) enum NotAppended {
+    /// Its stream was already sent an error, so no reply is expected.
+    Dropped,
+    /// It depends on earlier batches of the same write, and is checked again afterwards.
+    Undecided,
+    /// The batch is rejected with this error.
+    Refused(RequestError),
+    /// The batch is already in the log.
+    Duplicate(AppendedBatch),
+    /// The batch is a marker whose transaction has already ended in the log.
+    DuplicateMarker,
+}
+
+/// Returns the error for a transactional batch that no producer state would allow.
+pub(super) fn transaction_error(
+    header: &BatchHeader,
+    config: &TopicConfig,
+    has_condition: bool,
+) -> Option<RequestError> {
+    // Markers are accepted, because the setting may have changed while a transaction was open.
+    if !header.is_transactional || header.is_control {
+        return None;
+    }
+    if has_condition {
+        return Some(RequestError::invalid("a batch of a transaction cannot have a condition"));
+    }
+    let message =
+        "the topic has sync=interval, with which a crash could lose part of a transaction; set sync=always";
+    (config.sync == Sync::Interval).then(|| RequestError::new(ErrorCode::InvalidConfig, message))
+}
+
+/// Admits a batch to the next write.
+pub(super) fn admit(
+    producers: &mut ProducerStates,
+    batch: &NewBatch,
+    unknown: UnknownProducerPolicy,
+    enlisted: Option<TransactionNumber>,
+) -> Result<(), NotAppended> {
+    let checked = match ProducerBatch::parse(&batch.header, &batch.bytes) {
+        None => return Ok(()),
+        Some(ProducerBatch::Plain(numbering)) => producers.admit(&numbering, unknown),
+        Some(ProducerBatch::Transactional(numbering)) => {
+            let checked = producers.admit_transactional(&numbering, unknown, enlisted);
+            if let Err(SequenceError::NotEnlisted { .. } | SequenceError::TooManyTransactions { .. }) =
+                checked
+            {
+                // Kafka's clients retry after this code without fetching metadata.
+                producers.postpone(&numbering, ErrorCode::NotEnoughReplicas);
+            }
+            checked
+        }
+        Some(ProducerBatch::Marker(marker)) => {
+            return match producers.admit_marker(&marker) {
+                MarkerCheck::Append => Ok(()),
+                MarkerCheck::Duplicate => Err(NotAppended::DuplicateMarker),
+                MarkerCheck::Undecided => Err(NotAppended::Undecided),
+            };
+        }
+    };
+    match checked {
+        Ok(SequenceCheck::Append) => Ok(()),
+        Ok(SequenceCheck::Duplicate(original)) => Err(NotAppended::Duplicate(original)),
+        Ok(SequenceCheck::Undecided) => Err(NotAppended::Undecided),
+        Err(refusal) => Err(NotAppended::Refused(refusal.into())),
+    }
+}
