@@ -173,7 +173,12 @@ impl From<KeyLookupError> for RequestError {
             KeyLookupError::Disabled => {
                 RequestError::invalid(format!("the topic has no key index: set {KEY_INDEX}=true"))
             }
-            KeyLookupError::Building { .. } => RequestError::unavailable(&error.to_string()),
+            KeyLookupError::Building { .. } | KeyLookupError::Unstable { .. } => {
+                RequestError::unavailable(&error.to_string())
+            }
+            KeyLookupError::TooManyAborted { .. } => {
+                RequestError::new(ErrorCode::NotPossible, error.to_string())
+            }
             KeyLookupError::Read(error) => error.into(),
         }
     }

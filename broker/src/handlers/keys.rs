@@ -121,9 +121,7 @@ impl ReadablePartition<'_> {
             Ok(Ok(found)) => Ok(cut_page(found, limits::KEY_PAGE_BYTES_MAX)),
             Ok(Err(KeyLookupError::Read(error))) => Err(self.handle.read_failed(error).await),
             Ok(Err(KeyLookupError::Disabled)) => Err(index_starting_error()),
-            Ok(Err(building @ KeyLookupError::Building { .. })) => {
-                Err(RequestError::unavailable(&building.to_string()))
-            }
+            Ok(Err(error)) => Err(error.into()),
             Err(_) => Err(RequestError::new(ErrorCode::Internal, "reading a key was interrupted")),
         }
     }

@@ -160,7 +160,7 @@ impl ConditionalQueue {
         let Group::Deciding { offsets, .. } = &self.group else { return None };
         let next = self.waiting.pop_front().expect("a group has a batch");
         let key_offset = match offsets {
-            Ok(offsets) => Ok(next.key().and_then(|key| offsets[key])),
+            Ok(offsets) => next.key().map_or(Ok(None), |key| offsets[key].clone()),
             Err(error) => Err(error.clone()),
         };
         let log = log_bounds(core);
@@ -177,7 +177,7 @@ impl ConditionalQueue {
     pub(super) fn finish_batch(&mut self, base_offset: Option<Offset>) {
         let Group::Deciding { offsets, written } = &mut self.group else { return };
         if let (Some(keys), Some(base), Ok(offsets)) = (written.pop_front(), base_offset, offsets) {
-            let placed = |(key, delta)| (key, Some(Offset(base.0 + delta)));
+            let placed = |(key, delta)| (key, Ok(Some(Offset(base.0 + delta))));
             offsets.extend(keys.into_iter().map(placed));
         }
         if written.is_empty() {

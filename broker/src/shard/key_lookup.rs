@@ -8,8 +8,10 @@ use quire_protocol::Offset;
 use quire_protocol::batch::{BatchHeader, scan_keyed_records};
 use quire_storage::{KeyLookupError, LogReader};
 
-/// The offset of each key's last record, if it has one.
-pub(super) type KeyOffsets = BTreeMap<Bytes, Option<Offset>>;
+use crate::error::RequestError;
+
+/// The offset of each key's last record, if it has one. An error is one that transactions cause for this key alone.
+pub(super) type KeyOffsets = BTreeMap<Bytes, Result<Option<Offset>, RequestError>>;
 
 /// The looked-up keys that one batch writes, each with the offset delta of its last record.
 pub(super) type WrittenKeys = BTreeMap<Bytes, u64>;
@@ -38,8 +40,12 @@ impl KeyLookup {
     /// Runs the lookup. Blocks on the disk.
     pub(super) fn run(self) -> KeyLookupDone {
         let KeyLookup { number, reader, below, keys, batches } = self;
-        let find = |key: &Bytes| -> Result<_, KeyLookupError> {
-            Ok((key.clone(), reader.last_record_of_key(key, below)?.map(|record| record.offset)))
+        let find = |key: &Bytes| match reader.last_record_of_key(key, below) {
+            Ok(record) => Ok((key.clone(), Ok(record.map(|record| record.offset)))),
+            Err(error @ (KeyLookupError::Unstable { .. } | KeyLookupError::TooManyAborted { .. })) => {
+                Ok((key.clone(), Err(error.into())))
+            }
+            Err(error) => Err(error),
         };
         let offsets = keys.iter().map(find).collect();
         let count = batches.len();

@@ -6,6 +6,8 @@ std::thread_local! {
     static KEEPS_FILES: Cell<bool> = const { Cell::new(false) };
     static FORGETS_SYNCED_END: Cell<bool> = const { Cell::new(false) };
     static DELETES_BEFORE_REFETCH: Cell<bool> = const { Cell::new(false) };
+    static DROPS_MARKERS_EARLY: Cell<bool> = const { Cell::new(false) };
+    static MAPS_ABORTED_KEYS: Cell<bool> = const { Cell::new(false) };
     static RECORDS_ARE_DAMAGE: Cell<bool> = const { Cell::new(false) };
     static STABLE_AT_APPEND: Cell<bool> = const { Cell::new(false) };
     static DELETES_OPEN_TRANSACTIONS: Cell<bool> = const { Cell::new(false) };
@@ -28,6 +30,24 @@ pub fn forget_synced_end(forgets: bool) {
 
 pub(crate) fn forgets_synced_end() -> bool {
     FORGETS_SYNCED_END.get()
+}
+
+/// Makes compactions on this thread remove a marker with its records, even if a replica lacks it.
+pub fn drop_markers_early(drops: bool) {
+    DROPS_MARKERS_EARLY.set(drops);
+}
+
+pub(crate) fn drops_markers_early() -> bool {
+    DROPS_MARKERS_EARLY.get()
+}
+
+/// Makes compactions on this thread let aborted records replace earlier records of their keys.
+pub fn map_aborted_keys(maps: bool) {
+    MAPS_ABORTED_KEYS.set(maps);
+}
+
+pub(crate) fn maps_aborted_keys() -> bool {
+    MAPS_ABORTED_KEYS.get()
 }
 
 /// Whether lookups by time on this thread report malformed records in an intact frame as damage of the log. This leaves out the

@@ -29,7 +29,7 @@ pub(crate) struct Segment {
     /// The offset after the last frame.
     end: AtomicU64,
     max_timestamp: AtomicI64,
-    /// The timestamps that lookups by time have read, while no batch has a max timestamp.
+    /// The timestamps that lookups by time have read, where the time index does not help.
     searched: Mutex<Option<TimeSearchProgress>>,
     /// The append time of the first frame; `i64::MIN` if unknown.
     first_append_time: AtomicI64,
@@ -53,7 +53,7 @@ pub(crate) struct Segment {
 pub(crate) struct TimeSearchProgress {
     /// Where the first unread frame begins.
     pub(crate) position: u64,
-    /// The largest record timestamp before that position.
+    /// No record before that position has a later timestamp.
     pub(crate) latest: Timestamp,
 }
 
@@ -196,11 +196,9 @@ impl Segment {
         *self.searched.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Keeps the result of a lookup that found nothing, if no batch has a max timestamp. Other segments have their index.
+    /// Keeps the result of a lookup that found nothing.
     pub(crate) fn record_time_search(&self, searched: TimeSearchProgress) {
-        if self.max_timestamp() == Timestamp::NONE {
-            *self.searched.lock().unwrap_or_else(PoisonError::into_inner) = Some(searched);
-        }
+        *self.searched.lock().unwrap_or_else(PoisonError::into_inner) = Some(searched);
     }
 
     pub(crate) fn first_append_time(&self) -> Option<Timestamp> {

@@ -145,6 +145,21 @@ impl<'a> Compactable<'a> {
     }
 }
 
+/// Returns a batch without its records, which need not be well formed. `header` must be parsed from `batch`.
+pub fn without_records(header: &BatchHeader, batch: &[u8]) -> Vec<u8> {
+    let mut out = batch[..HEADER_LEN].to_vec();
+    let BatchHeader { base_timestamp, max_timestamp, .. } = *header;
+    let new = RewrittenFields {
+        is_compressed: false,
+        delete_horizon: None,
+        base_timestamp,
+        max_timestamp,
+        record_count: 0,
+    };
+    header::rewrite(&mut out, &new);
+    out
+}
+
 /// Hashes keys to 128 bits of a keyed BLAKE3, which compaction compares instead of the keys.
 ///
 /// A collision would lose a record. Among a billion keys its chance is below 2⁻⁶⁸. A producer cannot force
@@ -232,6 +247,7 @@ mod tests {
             prop_assert_eq!(after.max_timestamp, latest.unwrap_or(header.max_timestamp));
             let is_as_sent = expected.len() == before.len() && horizon.is_none();
             prop_assert_eq!(BatchHeader::check(&rewritten).is_ok(), is_as_sent);
+            prop_assert_eq!(Some(without_records(&header, &original)), opened.retain(None, |_| false));
             // Compact the result again.
             let again = Compactable::open(&after, &rewritten).expect("well formed");
             let emptied = again.retain(Some(Timestamp(99)), |_| false).expect("small");

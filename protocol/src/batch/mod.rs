@@ -24,7 +24,7 @@ mod validation;
 mod varint;
 
 pub use builder::{BatchBuilder, EncodeError};
-pub use compaction::{Compactable, KeyHasher, RecordKey};
+pub use compaction::{Compactable, KeyHasher, RecordKey, without_records};
 pub use compression::{Compression, CompressionError};
 pub use header::{
     BatchError, BatchHeader, CRC_AT, HEADER_LEN, TimestampType, clear_ignored_fields, is_transactional,

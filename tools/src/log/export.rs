@@ -7,6 +7,7 @@ use clap::Args;
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::{PartitionRange, path_parser};
 use quire_command::output::{self, counted};
+use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{Offset, PartitionIndex, TopicId};
 use quire_storage::disk::Disk;
 
@@ -21,6 +22,9 @@ use quire_command::position::{PositionArg, reject_reversed, reject_time_as_offse
 #[command(after_help = "\
 Writes one JSON object a line, with the fields of 'quire consume --json'; 'quire produce --input ndjson' reads them. Partitions
 follow each other. The directory does not change. No broker may run in it.
+
+Records of aborted transactions are left out. So are those of transactions without an outcome in this directory: a message
+counts them.
 
 Damage is reported on standard error, with exit code 1; intact records after the damage are written too. The last records of a
 log may never have been acknowledged, or other brokers may have replaced them: a message says where that is possible.
@@ -53,6 +57,9 @@ pub struct ExportArgs {
     /// Write values that are JSON as JSON, not as strings
     #[arg(long, conflicts_with = "format")]
     parse_json: bool,
+    /// Also write the records of open and aborted transactions
+    #[arg(long)]
+    uncommitted: bool,
 }
 
 /// Exports the records. Exits with 1 if a selected log is damaged or missing, or a batch is unreadable.
@@ -76,6 +83,8 @@ pub(super) fn run(disk: &dyn Disk, args: &ExportArgs) -> Result<Exit, Failure> {
     }
     let mut writer =
         RecordWriter::new(OutputFormat::new(args.format.as_ref(), args.format.is_none(), args.parse_json));
+    let isolation =
+        if args.uncommitted { IsolationLevel::ReadUncommitted } else { IsolationLevel::ReadCommitted };
     let mut exit = Exit::Done;
     for log in &logs.found {
         let Some(partition) = log.partition.filter(|found| found.topic == id && is_wanted(found.partition))
@@ -83,7 +92,7 @@ pub(super) fn run(disk: &dyn Disk, args: &ExportArgs) -> Result<Exit, Failure> {
             continue;
         };
         let name = log.topic.clone().unwrap_or_else(|| id.to_string());
-        let records = LogRecords { disk, log, topic: &name, partition: partition.partition };
+        let records = LogRecords { disk, log, topic: &name, partition: partition.partition, isolation };
         if !records.write(args.from.0..args.until.0, &mut writer)? {
             exit = Exit::Failed;
         }

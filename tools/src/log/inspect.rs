@@ -91,6 +91,9 @@ fn format_report(name: &str, report: &LogReport, palette: Palette) -> String {
     if !epochs.is_empty() {
         page.push_str(&format!(" leader epochs: {}\n", epochs.join(", ")));
     }
+    if let Some(state) = &report.transaction_files {
+        page.push_str(&format!(" index of transactions: {}\n", describe_derived_file(state)));
+    }
     for (file, state) in [
         ("manifest", &report.manifest),
         ("checkpoint", &report.checkpoint),
@@ -130,13 +133,16 @@ fn format_point(point: &SyncedPoint) -> String {
     format!("offset {}   chain {}", thousands(point.next_offset.0), short_hex(&point.chain))
 }
 
+fn describe_derived_file(state: &FileState) -> &'static str {
+    match state {
+        FileState::Intact => "intact",
+        FileState::Missing => "to be built",
+        FileState::Damaged(_) => "damaged, to be rebuilt",
+    }
+}
+
 fn segment_row(segment: &SegmentReport, palette: Palette) -> Vec<String> {
     let or_open = |text: Option<String>| text.unwrap_or_else(|| "open".to_owned());
-    let indexes = match &segment.indexes {
-        FileState::Intact => "intact".to_owned(),
-        FileState::Missing => "to be built".to_owned(),
-        FileState::Damaged(_) => "damaged, to be rebuilt".to_owned(),
-    };
     let missing = || palette.bad("missing").into_owned();
     vec![
         segment.file_name.clone(),
@@ -144,7 +150,7 @@ fn segment_row(segment: &SegmentReport, palette: Palette) -> Vec<String> {
         or_open(segment.end_offset.map(|end| thousands(end.0))),
         or_open(segment.log_bytes.map(output::bytes)),
         segment.file_bytes.map_or_else(missing, output::bytes),
-        indexes,
+        describe_derived_file(&segment.indexes).to_owned(),
         segment.last_append_time.map(time::show).unwrap_or_default(),
     ]
 }
@@ -159,6 +165,7 @@ struct LogJson<'a> {
     unwritten: bool,
     checkpoint: StateJson<'a>,
     epochs_file: StateJson<'a>,
+    transaction_files: Option<StateJson<'a>>,
     log_start: u64,
     closed_at: Option<PointJson>,
     recovery_point: Option<PointJson>,
@@ -215,6 +222,7 @@ impl<'a> LogJson<'a> {
             unwritten: report.is_unwritten,
             checkpoint: StateJson::from(&report.checkpoint),
             epochs_file: StateJson::from(&report.epochs_file),
+            transaction_files: report.transaction_files.as_ref().map(StateJson::from),
             log_start: report.log_start.0,
             closed_at: report.closed_at.as_ref().map(PointJson::from),
             recovery_point: report.recovery_point.as_ref().map(PointJson::from),

@@ -40,7 +40,7 @@ pub struct InspectArgs {
     /// A broker's data directory, the directory of one partition in it, or one segment: a file that ends with .log
     #[arg(value_parser = path_parser())]
     path: PathBuf,
-    /// Write the records instead, one JSON object a line as 'quire consume --json' does
+    /// Write the records instead, also those of open and aborted transactions, one JSON object a line as 'quire consume --json' does
     #[arg(long)]
     records: bool,
     #[command(flatten)]

@@ -10,10 +10,13 @@ use quire_command::failure::{Exit, Failure};
 use quire_command::output::{self, Palette, counted, thousands};
 use quire_protocol::batch::{BatchHeader, Records, RecordsError};
 use quire_protocol::frame::FrameHeader;
+use quire_protocol::transaction::{IsolationLevel, TransactionOutcome};
 use quire_protocol::{Offset, PartitionIndex, Timestamp};
 use quire_storage::disk::Disk;
 use quire_storage::each_frame_with_aside;
-use quire_storage::inspect::{InspectError, LogReport, VerifyReport, inspect, verify_each_frame};
+use quire_storage::inspect::{
+    InspectError, LogReport, TransactionOutcomes, VerifyReport, inspect, verify_each_frame,
+};
 
 use super::directory::FoundLog;
 use super::{describe_missing_log, is_absent, verify};
@@ -35,7 +38,8 @@ pub(super) fn run(disk: &dyn Disk, logs: &[FoundLog], segment: Option<&str>) -> 
                 .hint("keep the directory where its broker had it: the path has the partition too"));
         };
         let topic = log.topic.clone().unwrap_or_else(|| partition.topic.to_string());
-        let records = LogRecords { disk, log, topic: &topic, partition: partition.partition };
+        let isolation = IsolationLevel::ReadUncommitted;
+        let records = LogRecords { disk, log, topic: &topic, partition: partition.partition, isolation };
         let wanted = match (segment, &report) {
             (Some(segment), Some(report)) => segment_range(report, segment)?,
             _ => Position::Beginning..Position::End,
@@ -69,6 +73,7 @@ pub(super) struct LogRecords<'a> {
     /// The topic name to print with each record.
     pub(super) topic: &'a str,
     pub(super) partition: PartitionIndex,
+    pub(super) isolation: IsolationLevel,
 }
 
 impl LogRecords<'_> {
@@ -93,9 +98,22 @@ impl LogRecords<'_> {
         writer: &mut RecordWriter,
     ) -> Result<ReadOutcome, ReadError> {
         let range = self.resolve_range(wanted.start, wanted.end)?;
-        self.read(&mut |header, batch| {
+        let (mut outcomes, mut undecided) = (None, 0);
+        let read = self.read(&mut |header, batch| {
             if header.base_offset >= range.end || header.last_offset() < range.start {
                 return Ok(());
+            }
+            if header.is_transactional && self.isolation == IsolationLevel::ReadCommitted {
+                // Only a log with transactions is read twice.
+                let outcomes = match &outcomes {
+                    Some(outcomes) => outcomes,
+                    None => &*outcomes.insert(self.transaction_outcomes()?),
+                };
+                let outcome = outcomes.outcome_of(header);
+                undecided += if outcome.is_none() { u64::from(header.record_count) } else { 0 };
+                if outcome != Some(TransactionOutcome::Commit) {
+                    return Ok(());
+                }
             }
             let records = match Records::open(header, batch) {
                 Ok(records) => records,
@@ -129,7 +147,24 @@ impl LogRecords<'_> {
                 }
             }
             Ok(())
-        })
+        })?;
+        if undecided > 0 {
+            output::note(&format!(
+                "{}: left out {} of transactions without an outcome in this log; --uncommitted writes them",
+                self.log.title(),
+                counted(undecided, "record")
+            ));
+        }
+        Ok(read)
+    }
+
+    fn transaction_outcomes(&self) -> Result<TransactionOutcomes, InspectError> {
+        let mut outcomes = TransactionOutcomes::default();
+        self.each_frame(&mut |frame, batch| {
+            outcomes.apply(frame, &batch);
+            Ok(())
+        })?;
+        Ok(outcomes)
     }
 
     /// The error of a batch with a correct checksum and malformed records: its producer wrote it so.
@@ -178,7 +213,7 @@ impl LogRecords<'_> {
         Ok(inspect(self.disk, &self.log.path)?.log_start)
     }
 
-    /// Passes every intact batch to `each`.
+    /// Passes every intact batch to `each`, except markers.
     fn read(
         &self,
         each: &mut dyn FnMut(&BatchHeader, &Bytes) -> Result<(), Failure>,
@@ -188,10 +223,12 @@ impl LogRecords<'_> {
             committed = committed.max(frame.durable_floor);
             let header = BatchHeader::parse(&batch)
                 .map_err(|error| Failure::failed(format!("{}: {error}", self.log.title())));
-            header.and_then(|header| each(&header, &batch)).map_err(|failure| {
-                failed = Some(failure);
-                io::Error::other("not written")
-            })
+            header.and_then(|header| if header.is_control { Ok(()) } else { each(&header, &batch) }).map_err(
+                |failure| {
+                    failed = Some(failure);
+                    io::Error::other("not written")
+                },
+            )
         };
         let report = self.each_frame(&mut take);
         match failed {

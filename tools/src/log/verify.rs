@@ -3,7 +3,7 @@
 use quire_command::failure::{Exit, Failure};
 use quire_command::output::{self, Align, Palette, Table, counted, thousands};
 use quire_storage::disk::Disk;
-use quire_storage::inspect::{Finding, FindingKind, InspectError, VerifyReport, verify};
+use quire_storage::inspect::{Finding, FindingKind, InspectError, TransactionSummary, VerifyReport, verify};
 use quire_storage::is_aside_file;
 use serde::Serialize;
 
@@ -108,6 +108,9 @@ impl Summary {
         if let Some(finding) = &report.finding {
             self.findings.push(describe_finding(log, finding, palette));
         }
+        if report.transactions != TransactionSummary::default() {
+            self.findings.push(describe_transactions(log, &report.transactions));
+        }
         if log.is_orphan {
             self.findings.push(palette.warning(&describe_orphan_log(log)).into_owned());
         }
@@ -151,6 +154,15 @@ impl Summary {
     }
 }
 
+fn describe_transactions(log: &FoundLog, transactions: &TransactionSummary) -> String {
+    let [committed, aborted, open] =
+        [transactions.committed, transactions.aborted, transactions.open.len() as u64].map(thousands);
+    let oldest = transactions.open.first().map_or(String::new(), |oldest| {
+        format!(", the oldest by producer {} from offset {}", oldest.producer.id, oldest.first_offset)
+    });
+    format!("{}: transactions: {committed} committed, {aborted} aborted, {open} open{oldest}\n", log.title())
+}
+
 fn status_mark(report: &VerifyReport, palette: Palette) -> String {
     match report.finding.as_ref().map(|finding| finding.kind) {
         None => palette.good("✓").into_owned(),
@@ -189,7 +201,23 @@ struct VerifyJson<'a> {
     end_offset: u64,
     chain: Option<String>,
     segments: Vec<CheckJson<'a>>,
+    transactions: TransactionsJson,
     finding: Option<FindingJson<'a>>,
+}
+
+#[derive(Serialize)]
+struct TransactionsJson {
+    markers: u64,
+    committed: u64,
+    aborted: u64,
+    open: Vec<OpenTransactionJson>,
+}
+
+#[derive(Serialize)]
+struct OpenTransactionJson {
+    producer_id: u64,
+    producer_epoch: u16,
+    first_offset: u64,
 }
 
 #[derive(Serialize)]
@@ -248,8 +276,21 @@ impl<'a> VerifyJson<'a> {
             end_offset: report.end_offset.0,
             chain: report.chain.as_ref().map(hex),
             segments: segments.collect(),
+            transactions: TransactionsJson::from(&report.transactions),
             finding: report.finding.as_ref().map(FindingJson::from),
         }
+    }
+}
+
+impl From<&TransactionSummary> for TransactionsJson {
+    fn from(summary: &TransactionSummary) -> TransactionsJson {
+        let open = summary.open.iter().map(|open| OpenTransactionJson {
+            producer_id: open.producer.id.0,
+            producer_epoch: open.producer.epoch.0,
+            first_offset: open.first_offset.0,
+        });
+        let TransactionSummary { markers, committed, aborted, .. } = *summary;
+        TransactionsJson { markers, committed, aborted, open: open.collect() }
     }
 }
 

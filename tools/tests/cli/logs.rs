@@ -1,6 +1,15 @@
 //! `quire log`
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use quire_protocol::batch::{
+    self, BatchBuilder, BatchHeader, Compression, Marker, ProducerIdentity, Record, TimestampType,
+};
+use quire_protocol::transaction::{TransactionNumber, TransactionOutcome};
+use quire_protocol::{ProducerEpoch, ProducerId, Sequence, Timestamp};
+use quire_storage::disk::OsDisk;
+use quire_storage::{AppendContext, AppendErrorKind, JobOptions, Log, LogOptions, NewBatch};
 
 use crate::support::{Dev, Home, path, sample_file};
 
@@ -235,4 +244,68 @@ fn export_continues_after_corruption() {
     let ran =
         home.quire(&["log", "export", path(data.path()), "flights", "-p", "0"]).assert().failure().code(1);
     assert!(crate::support::text(&ran.get_output().stderr).contains("its log is missing"));
+}
+
+/// Appends a committed, an aborted and an open transaction to a log. The value of each one's record names its state.
+fn append_transactions(dir: &Path) {
+    let report = quire_storage::inspect::inspect(&OsDisk, dir).expect("there is a log");
+    let partition = report.partition.expect("it has a manifest");
+    let (mut log, _) =
+        Log::open(Arc::new(OsDisk), dir, partition, LogOptions::default()).expect("it is intact");
+    let (producer, now) = (ProducerIdentity { id: ProducerId(7), epoch: ProducerEpoch(0) }, Timestamp(1));
+    let transactions = [
+        ("committed", Some(TransactionOutcome::Commit)),
+        ("aborted", Some(TransactionOutcome::Abort)),
+        ("open", None),
+    ];
+    let mut encoded = Vec::new();
+    for (number, (value, outcome)) in (0..).zip(transactions) {
+        let mut builder = BatchBuilder::new(Compression::None);
+        builder.push(&Record::new("k", value), now).expect("it fits");
+        let mut bytes =
+            builder.finish_numbered(Some((producer, Sequence(number)))).expect("it fits").to_vec();
+        batch::mark_transactional(&mut bytes);
+        encoded.push(bytes);
+        let marker = outcome.map(|outcome| Marker { producer, number: TransactionNumber(number), outcome });
+        encoded.extend(marker.map(|marker| marker.encode(now).to_vec()));
+    }
+    let new_batch = |bytes: &Vec<u8>| NewBatch {
+        header: BatchHeader::check(bytes).expect("it was built"),
+        bytes: bytes[..].into(),
+    };
+    let mut batches = encoded.iter().map(new_batch).collect();
+    let context = AppendContext {
+        leader_epoch: report.epochs.last().map(|start| start.epoch).unwrap_or_default(),
+        now,
+        may_set_back: false,
+        high_watermark: log.high_watermark(),
+        timestamp_type: TimestampType::CreateTime,
+    };
+    while let Err(refused) = log.append(batches, context) {
+        assert_eq!(refused.kind, AppendErrorKind::NoSpaceYet);
+        batches = refused.batches;
+        log.run_jobs(JobOptions { sync: false });
+    }
+    log.close().expect("the disk works");
+}
+
+#[test]
+fn export_writes_only_committed_records_and_no_command_writes_a_marker() {
+    let (home, data) = stopped_broker_data();
+    let partition = partition_dir(data.path());
+    append_transactions(&partition);
+    let export =
+        ["log", "export", path(data.path()), "flights", "-p", "1", "--from", "-5", "--format", "%s "];
+    let (out, err) = home.output(&export, 0);
+    assert_eq!(out, "committed ");
+    assert!(err.contains("left out 1 record of transactions without an outcome"), "{err}");
+    assert_eq!(home.stdout(&[&export[..], &["--uncommitted"]].concat()), "committed aborted open ");
+    assert_eq!(home.stdout(&["log", "inspect", path(data.path()), "--records"]).lines().count(), 11_045 + 3);
+    let verified = home.stdout(&["log", "verify", path(&partition)]);
+    assert!(
+        verified.contains("1 committed, 1 aborted, 1 open, the oldest by producer 7 from offset "),
+        "{verified}"
+    );
+    let inspected = home.stdout(&["log", "inspect", path(data.path())]);
+    assert_eq!(inspected.matches("index of transactions: intact").count(), 1, "{inspected}");
 }

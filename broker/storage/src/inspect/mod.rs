@@ -4,6 +4,7 @@
 //! [`each_frame`] also pass the batches to a callback.
 
 mod batches;
+mod transactions;
 mod verify;
 
 use std::io;
@@ -18,9 +19,11 @@ use crate::epochs::{self, EpochCache, EpochStart};
 use crate::index::SegmentIndex;
 use crate::manifest::{self, Manifest, SealedBounds, SegmentEntry, SegmentFile, SegmentName};
 use crate::small_file::LoadError;
+use crate::transactions::TransactionSnapshot;
 use crate::unwritten;
 
 pub use batches::{each_batch, each_frame};
+pub use transactions::{TransactionOutcomes, TransactionSummary};
 pub use verify::{Finding, FindingKind, SegmentCheck, VerifyReport, verify, verify_each_frame};
 
 /// A log could not be inspected.
@@ -80,6 +83,9 @@ pub struct LogReport {
     pub epochs_file: FileState,
     /// The start of each leader epoch, oldest first.
     pub epochs: Vec<EpochStart>,
+    /// The snapshot of transactions with its lists of aborted ones; `None` if the log has had no transaction. They are rebuilt when
+    /// they are needed.
+    pub transaction_files: Option<FileState>,
     /// The log's segments in offset order; all but the last are sealed.
     pub segments: Vec<SegmentReport>,
     /// Files of segments that the manifest does not list: the next recovery removes them.
@@ -145,6 +151,10 @@ pub fn inspect(disk: &dyn Disk, dir: &Path) -> Result<LogReport, InspectError> {
         .map_err(io_error(&dir.join(checkpoint::CLEAN_MARKER_NAME)))?;
     let (point, checkpoint) = file_state(dir, checkpoint::FILE_NAME, Checkpoint::load(disk, dir))?;
     let (cache, epochs_file) = file_state(dir, epochs::FILE_NAME, EpochCache::load(disk, dir))?;
+    let transaction_files = match loaded.as_ref().is_some_and(|manifest| manifest.is_transactional) {
+        true => Some(file_state(dir, "transactions", TransactionSnapshot::check_files(disk, dir))?.1),
+        false => None,
+    };
     let listed = loaded.as_ref().map_or([].as_slice(), |manifest| &manifest.segments);
     let segments = listed
         .iter()
@@ -164,6 +174,7 @@ pub fn inspect(disk: &dyn Disk, dir: &Path) -> Result<LogReport, InspectError> {
         recovery_point: point.as_ref().map(SyncedPoint::of),
         epochs_file,
         epochs: cache.map_or(Vec::new(), |cache| cache.entries().to_vec()),
+        transaction_files,
         segments,
         unlisted: names.iter().filter(|name| is_unlisted(name)).cloned().collect(),
     })

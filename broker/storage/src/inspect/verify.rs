@@ -7,7 +7,7 @@ use bytes::Bytes;
 use quire_protocol::frame::{Chain, FrameHeader, FrameSeed};
 use quire_protocol::ids::{Offset, Timestamp, TopicPartition};
 
-use super::{FileState, InspectError, LogReport, inspect, io_error};
+use super::{FileState, InspectError, LogReport, TransactionOutcomes, TransactionSummary, inspect, io_error};
 use crate::checkpoint::Checkpoint;
 use crate::disk::{Disk, OpenMode};
 use crate::index::SegmentIndex;
@@ -25,8 +25,10 @@ pub struct VerifyReport {
     pub segments: Vec<SegmentCheck>,
     /// Intact frames.
     pub frames: u64,
-    /// The number of records in the intact frames.
+    /// The number of records in the intact frames, aborted ones included. Markers are not records.
     pub records: u64,
+    /// The transactions in the intact frames.
+    pub transactions: TransactionSummary,
     /// The total size of the intact frames.
     pub bytes: u64,
     /// Frames verified against the previous frame's chain, so not the first after a deleted start or damage.
@@ -137,7 +139,12 @@ pub fn verify_each_frame(
     let noted = synced_end::highest_marked(&disk.list(dir).map_err(io_error(dir))?);
     scan.synced_end = scan.synced_end.max(noted.unwrap_or_default());
     let mut corruption = None;
-    let cut = scan::run(&mut scan, &mut pieces, &mut corruption, each).map_err(io_error(dir))?;
+    let mut outcomes = TransactionOutcomes::default();
+    let mut track = |frame: &FrameHeader, batch: Bytes| {
+        outcomes.apply(frame, &batch);
+        each(frame, batch)
+    };
+    let cut = scan::run(&mut scan, &mut pieces, &mut corruption, &mut track).map_err(io_error(dir))?;
     if corruption.is_none() && cut.is_none() {
         corruption = find_missing_tail(&scan, &manifest, &pieces);
     }
@@ -153,7 +160,7 @@ pub fn verify_each_frame(
         }
         (None, None) => None,
     };
-    Ok(VerifyReport::new(log, &scan, &pieces, finding))
+    Ok(VerifyReport::new(log, &scan, &pieces, outcomes.summary(), finding))
 }
 
 /// Why the broker would refuse to open the log.
@@ -328,6 +335,7 @@ impl VerifyReport {
         log: LogReport,
         scan: &Scan,
         pieces: &[ScannedSegment<'_>],
+        transactions: TransactionSummary,
         finding: Option<Finding>,
     ) -> VerifyReport {
         let segments = pieces.iter().map(|piece| SegmentCheck {
@@ -342,7 +350,8 @@ impl VerifyReport {
             log,
             segments: segments.collect(),
             frames,
-            records,
+            records: records.saturating_sub(transactions.markers),
+            transactions,
             bytes,
             links,
             end_offset: scan.expected,
@@ -358,6 +367,7 @@ impl VerifyReport {
             segments: Vec::new(),
             frames: 0,
             records: 0,
+            transactions: TransactionSummary::default(),
             bytes: 0,
             links: 0,
             end_offset,

@@ -1,8 +1,12 @@
 //! Lookups by key. The index names candidate offsets, and the log confirms them.
+//!
+//! The index has entries for the records of all transactions, because their outcome is unknown when they are indexed. A lookup skips
+//! aborted records, and fails at a transactional record that is not below the last stable offset.
 
 use std::ops::{ControlFlow, Range};
 use std::sync::atomic::Ordering;
 
+use quire_protocol::aborted::AbortedTransactions;
 use quire_protocol::batch::{self, KeyedRecord, RecordView};
 use quire_protocol::ids::Offset;
 
@@ -39,6 +43,22 @@ pub enum KeyLookupError {
         /// The first offset that the lookup needs and the index cannot serve.
         indexed_to: Offset,
     },
+    /// The result depends on the outcome of a transaction. Retry later.
+    #[error(
+        "the key has a record at offset {offset} whose transaction, or an earlier one, is still open; retry later"
+    )]
+    Unstable {
+        /// The offset of the record.
+        offset: Offset,
+    },
+    /// Skipping the key's aborted records takes more work than one lookup may do.
+    #[error(
+        "the key has too many aborted records from offset {offset} on; write the key again without a condition, or compact the topic"
+    )]
+    TooManyAborted {
+        /// The offset at which the lookup stopped.
+        offset: Offset,
+    },
     /// The log is damaged or unreadable. The index's own files never cause this.
     #[error(transparent)]
     Read(#[from] ReadError),
@@ -58,19 +78,24 @@ struct Lookup<'a> {
     /// The offsets that are still to be searched.
     offsets: Range<Offset>,
     log_end: Offset,
+    last_stable_offset: Offset,
     spans: Vec<Span>,
     /// The candidates after the spans, in order.
     tail: Vec<Offset>,
     /// The run that was searched last, by its position in `spans`. It is the lookup's only descriptor.
     open_run: Option<(usize, RunReader)>,
     bytes_left: u64,
+    /// The work spent on aborted batches, and its limit (bytes).
+    aborted_bytes: u64,
+    aborted_bytes_max: u64,
 }
 
 impl LogReader {
-    /// Returns the last record with this key below `below`, committed or not. A tombstone is a record. Blocks on the disk.
+    /// Returns the last record with this key below `below`, which may exceed the high watermark. A tombstone is a record, and
+    /// aborted records are skipped. Blocks on the disk.
     ///
     /// # Errors
-    /// If the log has no key index, the index is being built, or the log cannot be read.
+    /// If the log has no key index, the index is being built, the record's outcome is unknown, or the log cannot be read.
     pub fn last_record_of_key(
         &self,
         key: &[u8],
@@ -79,8 +104,8 @@ impl LogReader {
         self.look_up_key(key, Offset::ZERO..below, |lookup| lookup.find_last_record())
     }
 
-    /// Returns the first records with this key among `offsets`, committed or not: at least one if there is one, and more up to
-    /// `bytes_max` of encoded records. The page also ends after a bounded amount of work. Blocks on the disk.
+    /// Returns the first records with this key among `offsets`, without aborted ones: up to `bytes_max` of encoded records, or one
+    /// larger record. The page also ends after a bounded amount of work. Blocks on the disk.
     ///
     /// # Errors
     /// As [`LogReader::last_record_of_key`].
@@ -172,22 +197,28 @@ impl<'a> Lookup<'a> {
             tail: tail.entries.iter().filter(|entry| entry.hash == hash).map(|entry| entry.offset).collect(),
             offsets,
             log_end,
+            last_stable_offset: log.last_stable_offset(),
             open_run: None,
             bytes_left: index.sizes.lookup_bytes_max,
+            aborted_bytes: 0,
+            aborted_bytes_max: index.sizes.aborted_bytes_max,
         })
     }
 
     fn find_last_record(&mut self) -> Result<Option<RecordView>, AttemptError> {
         while let Some(candidate) = self.last_candidate()? {
+            if self.aborted_bytes >= self.aborted_bytes_max {
+                return Err(AttemptError::Lookup(KeyLookupError::TooManyAborted { offset: candidate }));
+            }
             let mut found = None;
-            self.scan_frame(candidate, candidate, |record| {
+            let skipped = self.scan_frame(candidate, candidate, |record| {
                 found = Some(record.to_view());
                 ControlFlow::Break(())
             })?;
             if found.is_some() {
                 return Ok(found);
             }
-            self.offsets.end = candidate;
+            self.offsets.end = skipped.start;
         }
         Ok(None)
     }
@@ -195,10 +226,11 @@ impl<'a> Lookup<'a> {
     fn read_page(&mut self, bytes_max: usize) -> Result<KeyRecords, AttemptError> {
         let (mut page, mut bytes) = (KeyRecords::default(), 0);
         while let Some(candidate) = self.first_candidate()? {
-            if !page.records.is_empty() && (bytes >= bytes_max || self.bytes_left == 0) {
+            let is_full = !page.records.is_empty() && (bytes >= bytes_max || self.bytes_left == 0);
+            if is_full || self.aborted_bytes >= self.bytes_left.max(1) {
                 return Ok(KeyRecords { next: Some(candidate), ..page });
             }
-            self.offsets.start = self.scan_frame(candidate, Offset(self.offsets.end.0 - 1), |record| {
+            let scanned = self.scan_frame(candidate, Offset(self.offsets.end.0 - 1), |record| {
                 bytes += record.encoded_len();
                 if bytes > bytes_max && !page.records.is_empty() {
                     page.next = Some(record.offset);
@@ -207,6 +239,7 @@ impl<'a> Lookup<'a> {
                 page.records.push(record.to_view());
                 ControlFlow::Continue(())
             })?;
+            self.offsets.start = scanned.end;
             if page.next.is_some() {
                 break;
             }
@@ -214,41 +247,59 @@ impl<'a> Lookup<'a> {
         Ok(page)
     }
 
-    /// Passes the key's records from `first` to `last` (inclusive) in the frame of `first` to `visit`. Returns the offset after that
-    /// frame, or the next offset that exists if `first` was removed.
+    /// Passes the key's records from `first` to `last` (inclusive) in the frame of `first` to `visit`. Returns the offsets that need no
+    /// further search. They reach to the end of that frame, or to the next offset that exists if `first` was removed.
     fn scan_frame(
         &mut self,
         first: Offset,
         last: Offset,
         mut visit: impl FnMut(KeyedRecord<'_>) -> ControlFlow<()>,
-    ) -> Result<Offset, AttemptError> {
+    ) -> Result<Range<Offset>, AttemptError> {
         if self.bytes_left == 0 {
             // Compaction has removed very many records of the key, and the build has not replaced their entries yet.
             return Err(AttemptError::building(first));
         }
-        let slice = match self.log.read(first, 1, self.log_end, Residency::Any) {
+        let is_stable = first < self.last_stable_offset;
+        let read = match is_stable {
+            true => self.log.read_committed(first, 1, self.last_stable_offset, Residency::Any),
+            false => self.log.read(first, 1, self.log_end, Residency::Any).map(|slice| (slice, Vec::new())),
+        };
+        let (slice, aborted) = match read {
             Err(ReadError::OutOfRange { log_start, .. }) if first < log_start => {
                 self.offsets.start = log_start;
-                return Ok(log_start);
+                return Ok(first..log_start);
             }
-            slice => slice?,
+            read => read?,
         };
+        let aborted = AbortedTransactions::from_iter(aborted);
         let (mut next, mut bytes) = (slice.next_offset.max(Offset(first.0 + 1)), slice.bytes);
         match slice.frames.first().map(|frame| split_frame(frame)) {
             Some((frame, ..)) if frame.base_offset > first => next = frame.base_offset,
+            Some((frame, header, _)) if aborted.find(&header).is_some() => {
+                self.aborted_bytes += CANDIDATE_BYTES_MIN.max(bytes as u64);
+                return Ok(frame.base_offset..frame.next_offset());
+            }
             Some((_, header, batch)) => {
+                let mut unstable = None;
                 let scanned = batch::scan_keyed_records(&header, batch, |record| {
                     if (first..=last).contains(&record.offset) && record.key == self.key {
+                        if header.is_transactional && !is_stable {
+                            unstable = Some(record.offset);
+                            return ControlFlow::Break(());
+                        }
                         visit(record)?;
                     }
                     if record.offset < last { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
                 });
+                if let Some(offset) = unstable {
+                    return Err(AttemptError::Lookup(KeyLookupError::Unstable { offset }));
+                }
                 bytes = bytes.max(scanned);
             }
             None => {}
         }
         self.bytes_left = self.bytes_left.saturating_sub(CANDIDATE_BYTES_MIN.max(bytes as u64));
-        Ok(next)
+        Ok(first..next)
     }
 
     fn last_candidate(&mut self) -> Result<Option<Offset>, AttemptError> {

@@ -103,6 +103,8 @@ pub(crate) struct KeyIndexSizes {
     pub(crate) lag_bytes_max: u64,
     /// A lookup reads this much log to extend the tail, and as much again for its candidates: 32 MiB.
     lookup_bytes_max: u64,
+    /// A lookup of a last record also skips this much log of aborted transactions: 256 MiB.
+    aborted_bytes_max: u64,
     /// One step of a build reads this much log: 1 MiB.
     build_step_bytes: u64,
     /// One step merges this many entries: 262,144. That is more than all merges that one run causes.
@@ -176,6 +178,7 @@ impl KeyIndexSizes {
             lag_offsets_max: unit / 4,
             lag_bytes_max: unit * 32,
             lookup_bytes_max: unit * 2048,
+            aborted_bytes_max: unit * 16_384,
             build_step_bytes: unit * 64,
             merge_step_entries: unit * 16,
         }

@@ -72,6 +72,8 @@ pub(super) struct CompactionState {
     is_behind_leader: bool,
     /// The end of the last batch whose tombstones were removed since the log was opened.
     tombstones_gone_to: Offset,
+    /// No aborted record is below this offset once the running swap has completed. Zero for a merge.
+    aborted_gone_to: Offset,
     /// The read error that ended a compaction or a step of the key index.
     pub(super) damage: Option<ReadError>,
 }
@@ -100,7 +102,7 @@ struct EligibleSegments {
 
 impl Log {
     /// Schedules a compaction if the dirty ratio or the maximum lag is reached, or tombstones have expired.
-    /// Compaction keeps the last record of each key and all records without a key. It reads only sealed
+    /// Compaction keeps the last committed record of each key and all committed records without a key. It reads only sealed
     /// segments below the high watermark, and never the newest. An active segment that is old or holds most
     /// of the dirty bytes is sealed now and compacted next time.
     ///
@@ -166,7 +168,7 @@ impl Log {
         self.manifest.segments.partition_point(|next| next.name.base_offset <= end).saturating_sub(1)
     }
 
-    /// Allows removing expired tombstones below `offset`. Pass the lowest durable end of all replicas, in
+    /// Allows removing expired tombstones and unneeded markers below `offset`. Pass the lowest durable end of all replicas, in
     /// sync or not, or zero if unknown. A replica that missed a tombstone would keep the deleted value
     /// forever and serve it as leader. The offset starts at zero; report every change, decreases included.
     pub fn allow_tombstone_removal(&mut self, offset: Offset) {
@@ -185,7 +187,7 @@ impl Log {
         self.compacting.tombstones_gone_to
     }
 
-    /// The earliest delete horizon of the remaining tombstones.
+    /// The earliest time from which one of the remaining tombstones or markers may be removed.
     fn next_delete_horizon(&self) -> Option<Timestamp> {
         self.manifest.compacted.and_then(|compacted| compacted.next_horizon)
     }
@@ -321,6 +323,7 @@ impl Log {
     /// Records the segments that the compacted ones have replaced in the manifest.
     pub(super) fn on_segments_swapped(&mut self, replaced: Vec<SegmentName>) {
         self.compacting.replaced = replaced;
+        self.forget_aborted_before(self.compacting.aborted_gone_to);
     }
 
     fn compaction_cleanup_job(&mut self) -> Option<Job> {
@@ -446,6 +449,8 @@ impl Log {
             return None;
         }
         self.compacting.tombstones_gone_to = self.tombstones_removed_to().max(written.tombstones_gone_to);
+        let last = written.entries.last().and_then(|entry| entry.sealed).filter(|_| !written.is_merge);
+        self.compacting.aborted_gone_to = last.map_or(Offset::ZERO, |sealed| sealed.end_offset);
         let mut manifest = self.manifest.clone();
         if !written.is_merge {
             // Compacted segments after the sources were not read this time, so their horizon still counts.

@@ -77,6 +77,14 @@ impl TransactionSnapshot {
         Ok(loaded)
     }
 
+    /// Checks that the snapshot and its blocks can be loaded, and changes nothing.
+    pub(crate) fn check_files(disk: &dyn Disk, dir: &Path) -> Result<(), LoadError> {
+        let body = small_file::load(disk, dir, FILE_NAME, FORMAT)?;
+        let snapshot =
+            TransactionSnapshot::decode(&body).ok_or(LoadError::Damaged("a malformed snapshot"))?;
+        snapshot.aborted.blocks.iter().try_for_each(|block| block.load(disk, dir).map(drop))
+    }
+
     fn encode(&self) -> Vec<u8> {
         let AbortedIndex { blocks, tail, .. } = &self.aborted;
         let mut out = Vec::new();

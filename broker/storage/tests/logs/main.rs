@@ -1,5 +1,6 @@
 //! Durability and fault tests of logs on simulated and real disks.
 
+mod changelog;
 mod compacting;
 mod compaction;
 mod crash;

@@ -53,8 +53,9 @@ impl OffsetMap {
         !self.last.is_empty() && self.last.len() + records as usize > self.keys_max
     }
 
+    /// Adds the keys of a committed batch. A marker's key is its outcome, and is not added.
     pub(super) fn add_batch(&mut self, header: &BatchHeader, batch: &[u8]) {
-        if header.is_control || header.is_transactional {
+        if header.is_control {
             return;
         }
         // A batch with malformed records is kept unchanged, and replaces nothing.

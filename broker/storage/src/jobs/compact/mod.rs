@@ -12,21 +12,23 @@
 //! A frame keeps its offsets, epoch and chain. It is flagged if it follows a gap or lost records. These stay even without records:
 //! - the last frame, so that the segments end where they did;
 //! - the first frame of each leader epoch, which marks its start;
-//! - each producer's last frames, and all frames beyond the offset map, where producers are unknown.
+//! - each producer's last frames and its last marker, and all frames beyond the offset map, where producers are unknown.
 //!
-//! A tombstone stays until its batch's delete horizon, which compaction writes into the batch when it first passes it.
+//! A tombstone stays until its batch's delete horizon, which compaction writes into the batch when it first passes it. Records of
+//! aborted transactions are removed, and replace nothing. `transactions.rs` has the rules for markers.
 //!
 //! The work is done in steps, so that the owner can throttle or cancel it.
 
 mod keys;
 mod merge;
 mod producers;
+mod transactions;
 
 use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quire_protocol::batch::{BatchHeader, Compactable, RecordKey};
+use quire_protocol::batch::{self, BatchHeader, Compactable, RecordKey};
 use quire_protocol::frame::{self, Chain, FrameHeader};
 use quire_protocol::ids::{LeaderEpoch, Offset, Timestamp};
 use quire_protocol::limits;
@@ -37,12 +39,14 @@ use crate::error::ReadError;
 use crate::frames::{FrameCursor, WalkError};
 use crate::manifest::{SealedBounds, SegmentEntry, SegmentName};
 use crate::output::{OutputOptions, SegmentWriter};
+use crate::reader::LogReader;
 use crate::recovery::{self, FileBytes};
 use crate::segment::Segment;
 use crate::shared::SharedLog;
 
 use keys::OffsetMap;
 use producers::ActiveProducers;
+use transactions::Transactions;
 
 /// Bytes of segments that one step reads; the last frame may exceed it.
 const STEP_BYTES: u64 = 4 * 1024 * 1024;
@@ -57,7 +61,7 @@ pub(crate) struct Plan {
     /// How many of the source segments were compacted before.
     pub(crate) compacted: usize,
     pub(crate) log_start: Offset,
-    /// Tombstones below this offset may be removed.
+    /// Tombstones and markers below this offset may be removed.
     pub(crate) tombstones_to: Offset,
     pub(crate) now: Timestamp,
     /// How long tombstones are kept (ms).
@@ -81,15 +85,16 @@ pub(crate) struct Compaction {
     plan: Plan,
     keys: OffsetMap,
     producers: ActiveProducers,
+    transactions: Transactions,
     cursor: Cursor,
     /// The offset map covers the dirty records below this offset.
     mapped_to: Offset,
     /// `None` while the offset map is built; then the number of sources to rewrite.
     covered: Option<usize>,
     outputs: SegmentWriter,
-    /// The earliest delete horizon of the tombstones that are kept.
+    /// The earliest delete horizon of the tombstones and markers that are kept.
     next_horizon: Option<Timestamp>,
-    /// The end of the last batch whose expired tombstones were removed.
+    /// The end of the last batch whose expired tombstones were removed. Removing a marker raises it to all that is compacted.
     tombstones_gone_to: Offset,
 }
 
@@ -156,6 +161,7 @@ impl Compaction {
         let mut compaction = Compaction {
             keys: OffsetMap::new(plan.keys_max),
             producers,
+            transactions: Transactions::new(LogReader::new(Arc::clone(&plan.shared))),
             cursor: Cursor::at_source_start(first, &plan.sources[first]),
             mapped_to: Offset::ZERO,
             covered: None,
@@ -257,7 +263,12 @@ impl Compaction {
                         self.finish_offset_map(Some(header.base_offset));
                         return Ok(());
                     }
-                    self.keys.add_batch(&batch, &frame[frame::HEADER_LEN..]);
+                    let is_aborted = self.transactions.is_aborted(&batch)?;
+                    #[cfg(feature = "mutants")]
+                    let is_aborted = is_aborted && !crate::mutant::maps_aborted_keys();
+                    if !is_aborted {
+                        self.keys.add_batch(&batch, &frame[frame::HEADER_LEN..]);
+                    }
                 }
                 self.producers.record_batch(&header, &batch);
                 left = left.saturating_sub(header.frame_len() as u64);
@@ -299,7 +310,7 @@ impl Compaction {
             while left > 0 && self.cursor.source == at {
                 let Some((header, frame, cursor)) = self.next_frame(&mut walk)? else { continue };
                 let is_last = at + 1 == covered && cursor.position == end;
-                if !self.write_retained(&header, frame, is_last).map_err(StepError::Failed)? {
+                if !self.write_retained(&header, frame, is_last)? {
                     return Ok(false);
                 }
                 left = left.saturating_sub(header.frame_len() as u64);
@@ -311,9 +322,14 @@ impl Compaction {
     }
 
     /// Writes the retained part of a frame. Returns `false` if a new segment serial is needed first.
-    fn write_retained(&mut self, header: &FrameHeader, frame: Bytes, is_last: bool) -> Result<bool, Failure> {
+    fn write_retained(
+        &mut self,
+        header: &FrameHeader,
+        frame: Bytes,
+        is_last: bool,
+    ) -> Result<bool, StepError> {
         if self.plan.is_merge {
-            return self.copy_frame(header, frame);
+            return self.copy_frame(header, frame).map_err(StepError::Failed);
         }
         let batch = frame.slice(frame::HEADER_LEN..);
         let Ok(batch_header) = BatchHeader::parse(&batch) else { unreachable_batch() };
@@ -321,28 +337,33 @@ impl Compaction {
         let end = header.next_offset();
         // Tombstones stay until every replica has them: one that missed them would keep deleted values.
         let are_tombstones_due = is_mapped
+            && !batch_header.is_control
             && end <= self.plan.tombstones_to
             && batch_header.delete_horizon.is_some_and(|horizon| horizon <= self.plan.now);
         if are_tombstones_due {
             self.tombstones_gone_to = self.tombstones_gone_to.max(end);
         }
         let mut horizon = None;
-        let frame_action = match end <= self.plan.log_start && !is_last {
-            true => FrameAction::Remove,
-            false => {
-                // Beyond the offset map, the producers are unknown too.
-                let must_stay = is_last
-                    || !is_mapped
-                    || self.cursor.leader_epoch != Some(header.leader_epoch)
-                    || self.producers.needs_frame(header, &batch_header);
-                self.frame_action(
-                    &batch_header,
-                    &batch,
-                    [is_mapped, are_tombstones_due, must_stay],
-                    &mut horizon,
-                )
+        // Beyond the offset map, the producers are unknown too.
+        let must_stay = is_last
+            || !is_mapped
+            || self.cursor.leader_epoch != Some(header.leader_epoch)
+            || self.producers.needs_frame(header, &batch_header);
+        let frame_action = if end <= self.plan.log_start && !is_last {
+            FrameAction::Remove
+        } else if batch_header.is_control {
+            if must_stay {
+                FrameAction::Keep
+            } else {
+                self.marker_action(&batch_header, &batch, &mut horizon)
             }
+        } else if self.transactions.is_aborted(&batch_header)? {
+            let emptied = || FrameAction::Changed(batch::without_records(&batch_header, &batch));
+            if must_stay { emptied() } else { FrameAction::Remove }
+        } else {
+            self.frame_action(&batch_header, &batch, [is_mapped, are_tombstones_due, must_stay], &mut horizon)
         };
+        let mut written = batch_header;
         let seed = self.plan.shared.seed;
         let (header, frame) = match frame_action {
             FrameAction::Remove => return Ok(true),
@@ -352,20 +373,21 @@ impl Compaction {
                 (header, [Bytes::copy_from_slice(&header.encode()), batch])
             }
             FrameAction::Changed(batch) => {
-                let parsed = BatchHeader::parse(&batch).expect("it was just made");
-                let header = header.compacted(seed, &parsed, &batch);
+                written = BatchHeader::parse(&batch).expect("it was just made");
+                let header = header.compacted(seed, &written, &batch);
                 (header, [Bytes::copy_from_slice(&header.encode()), batch.into()])
             }
         };
-        if !self.outputs.ensure_segment(&header, is_mapped)? {
+        if !self.outputs.ensure_segment(&header, is_mapped).map_err(StepError::Failed)? {
             return Ok(false);
         }
-        self.outputs.push(&header, frame)?;
+        self.outputs.push(&header, frame).map_err(StepError::Failed)?;
+        self.transactions.on_written(&written);
         self.next_horizon = self.next_horizon.into_iter().chain(horizon).min();
         Ok(true)
     }
 
-    /// Decides what to do with a batch. Sets `horizon` to the delete horizon of any tombstones kept.
+    /// Decides what to do with a committed batch. Sets `horizon` to the delete horizon of any tombstones kept.
     fn frame_action(
         &self,
         header: &BatchHeader,
@@ -373,9 +395,6 @@ impl Compaction {
         [is_mapped, are_tombstones_due, must_stay]: [bool; 3],
         horizon: &mut Option<Timestamp>,
     ) -> FrameAction {
-        if header.is_control || header.is_transactional {
-            return FrameAction::Keep;
-        }
         // A batch with malformed records is kept unchanged.
         let Ok(opened) = Compactable::open(header, batch) else { return FrameAction::Keep };
         let (mut kept, mut tombstones) = (Vec::with_capacity(header.record_count as usize), 0);
@@ -394,7 +413,7 @@ impl Compaction {
                 true => opened.retain(None, |_| false).map_or(FrameAction::Keep, FrameAction::Changed),
             };
         }
-        let new_horizon = Timestamp(self.plan.now.0.saturating_add(self.plan.delete_retention_ms));
+        let new_horizon = self.new_delete_horizon();
         let is_new = tombstones > 0 && is_mapped && header.delete_horizon.is_none();
         if tombstones > 0 {
             *horizon = header.delete_horizon.or(is_new.then_some(new_horizon));
@@ -405,6 +424,10 @@ impl Compaction {
         let mut kept = kept.into_iter();
         let is_kept = |_: &RecordKey<'_>| kept.next().unwrap_or(true);
         opened.retain(is_new.then_some(new_horizon), is_kept).map_or(FrameAction::Keep, FrameAction::Changed)
+    }
+
+    fn new_delete_horizon(&self) -> Timestamp {
+        Timestamp(self.plan.now.0.saturating_add(self.plan.delete_retention_ms))
     }
 
     /// Opens source `at`; `None` if it is not among the first `sources`.

@@ -284,7 +284,7 @@ impl World {
             Ok(()) => self.outcomes[0] += 1,
             Err(KeyLookupError::Building { .. }) => self.outcomes[1] += 1,
             Err(KeyLookupError::Disabled) => {}
-            Err(KeyLookupError::Read(error)) => panic!("the log is intact: {error}"),
+            Err(error) => panic!("the log is intact and has no transactions: {error}"),
         }
     }
 

@@ -1,0 +1,128 @@
+//! Compacts transactions: finds the aborted batches, and decides which markers are still needed.
+//!
+//! The sources end at or below the last stable offset, so every transaction in them has an outcome. A marker stays while a record of
+//! its transaction does, and until every replica has it: a replica that has the records would otherwise give them the outcome of the
+//! producer's next transaction.
+
+use std::collections::HashSet;
+use std::ops::Range;
+
+use quire_protocol::aborted::AbortedTransactions;
+use quire_protocol::batch::{BatchHeader, Compactable, Marker};
+use quire_protocol::ids::{Offset, ProducerId, Timestamp};
+use quire_protocol::transaction::TransactionOutcome;
+
+use super::{Compaction, Failure, FailureKind, FrameAction, StepError};
+use crate::error::ReadError;
+use crate::reader::{LogReader, Residency};
+
+/// The aborted transactions of this many offsets are in memory at once.
+const WINDOW_OFFSETS: u64 = 256 * 1024;
+
+/// The transactions around a compaction's position.
+#[derive(Debug)]
+pub(super) struct Transactions {
+    log: LogReader,
+    /// The offsets that `aborted` covers.
+    window: Range<Offset>,
+    aborted: AbortedTransactions,
+    /// The producers that have transactional records in the output after their last marker.
+    awaiting_marker: HashSet<ProducerId>,
+}
+
+impl Transactions {
+    pub(super) fn new(log: LogReader) -> Transactions {
+        let window = Offset::ZERO..Offset::ZERO;
+        Transactions { log, window, aborted: AbortedTransactions::default(), awaiting_marker: HashSet::new() }
+    }
+
+    /// Whether the batch has records of an aborted transaction. Blocks on the disk.
+    pub(super) fn is_aborted(&mut self, batch: &BatchHeader) -> Result<bool, StepError> {
+        if !batch.is_transactional || !has_records(batch) {
+            return Ok(false);
+        }
+        let offset = batch.base_offset;
+        if !self.window.contains(&offset) {
+            let window = offset..Offset(offset.0 + WINDOW_OFFSETS);
+            let aborted = self.log.aborted_between(window.clone(), Residency::Any).map_err(step_error)?;
+            self.aborted = aborted.into_iter().collect();
+            self.window = window;
+        }
+        Ok(self.aborted.find(batch).is_some())
+    }
+
+    /// Records a batch as it was written to the output.
+    pub(super) fn on_written(&mut self, batch: &BatchHeader) {
+        let Some(producer) = transactional_producer(batch) else { return };
+        if batch.is_control {
+            self.awaiting_marker.remove(&producer);
+        } else if has_records(batch) {
+            self.awaiting_marker.insert(producer);
+        }
+    }
+}
+
+impl Compaction {
+    /// Decides what to do with a marker that is not kept for another reason. Sets `horizon` to the time from which it may go.
+    pub(super) fn marker_action(
+        &mut self,
+        header: &BatchHeader,
+        batch: &[u8],
+        horizon: &mut Option<Timestamp>,
+    ) -> FrameAction {
+        let Some(marker) = Marker::parse(header, batch) else { return FrameAction::Keep };
+        if self.transactions.awaiting_marker.contains(&marker.producer.id) {
+            return FrameAction::Keep;
+        }
+        let end = Offset(header.last_offset().0 + 1);
+        // A new replica may copy records from a leader that still has them, and continue from one that lacks their marker.
+        let (due_at, replicated_to) = match marker.outcome {
+            // The records were replaced, so their outcome does not matter, and the later marker ends the transaction.
+            TransactionOutcome::Commit if self.producers.has_later_marker(marker.producer.id, end) => {
+                (Some(self.plan.now), end)
+            }
+            // The transaction would stay open. A follower waits until its leader has compacted the records that replaced them.
+            TransactionOutcome::Commit => (header.delete_horizon, end.max(self.compacted_end())),
+            TransactionOutcome::Abort => (header.delete_horizon, end),
+        };
+        #[cfg(feature = "mutants")]
+        if crate::mutant::drops_markers_early() {
+            return FrameAction::Remove;
+        }
+        let Some(due_at) = due_at else {
+            let new_horizon = self.new_delete_horizon();
+            let stamped =
+                Compactable::open(header, batch).ok().and_then(|it| it.retain(Some(new_horizon), |_| true));
+            *horizon = Some(new_horizon);
+            return stamped.map_or(FrameAction::Keep, FrameAction::Changed);
+        };
+        if due_at > self.plan.now || replicated_to > self.plan.tombstones_to {
+            *horizon = Some(due_at);
+            return FrameAction::Keep;
+        }
+        self.tombstones_gone_to = self.tombstones_gone_to.max(self.mapped_to.min(self.plan.tombstones_to));
+        FrameAction::Remove
+    }
+
+    /// The end of the sources that were compacted before.
+    fn compacted_end(&self) -> Offset {
+        self.plan.sources[..self.plan.compacted].last().map_or(Offset::ZERO, |last| last.sealed.end_offset)
+    }
+}
+
+pub(super) fn transactional_producer(batch: &BatchHeader) -> Option<ProducerId> {
+    u64::try_from(batch.producer_id).ok().filter(|_| batch.is_transactional).map(ProducerId)
+}
+
+fn has_records(batch: &BatchHeader) -> bool {
+    !batch.is_control && batch.record_count > 0
+}
+
+fn step_error(error: ReadError) -> StepError {
+    match error {
+        ReadError::Io { source, .. } if FailureKind::of(&source) != FailureKind::Fatal => {
+            StepError::Failed(Failure::of("reading the aborted transactions")(source))
+        }
+        error => StepError::Unreadable(error),
+    }
+}
