@@ -11,7 +11,7 @@ use quire_storage::{AppendErrorKind, AppendFramesErrorKind, Log, ReadError, Resi
 use super::Batch::{self, Abort, Commit, Plain, Records};
 use super::{checked, consume, producer};
 use crate::harness::{
-    DIR, Harness, ModelFrame, SYNC, files_with_suffix, open, small_options, test_partition,
+    DIR, Harness, ModelFrame, SYNC, files_with_suffix, open, small_options, split_frames, test_partition,
 };
 
 /// A log with one offset for each batch, all committed.
@@ -223,4 +223,73 @@ fn damage_that_hides_the_state_fails_committed_reads() {
     assert!(log.is_corrupt() && report.is_suspect && log.last_stable_offset() <= Offset(1));
     let read = log.reader().read_committed(Offset(3), 9999, Offset::MAX, Residency::Any);
     assert!(matches!(read, Err(ReadError::Corrupt { .. })), "{read:?}");
+}
+
+#[test]
+fn a_log_with_a_missing_or_short_segment_opens_corrupt_and_a_reset_repairs_it() {
+    for (segment, is_missing) in [(0, true), (1, true), (0, false), (1, false)] {
+        let mut harness = log_of(&[Records(1), Plain, Abort(1)].repeat(15));
+        checkpoint(&mut harness);
+        let (disk, dir) = (&harness.disk, Path::new(DIR));
+        disk.kill();
+        let path = &files_with_suffix(disk, ".log")[segment];
+        disk.remove(&dir.join("transactions")).and_then(|()| disk.remove(path)).expect("both exist");
+        if !is_missing {
+            disk.open(path, OpenMode::CreateNew).expect("room");
+        }
+        let (mut log, _) = open(disk, &small_options()).expect("the manifest is intact");
+        assert!(log.is_corrupt());
+        let read = |log: &Log| log.reader().read_committed(Offset(45), 1, Offset::MAX, Residency::Any);
+        assert!(matches!(read(&log), Err(ReadError::Corrupt { .. })));
+        log.restart_at(Offset(45));
+        log.run_jobs(SYNC);
+        assert!(read(&log).is_ok() && log.last_stable_offset() == Offset(45));
+    }
+}
+
+#[test]
+fn an_open_reads_no_frames_before_the_snapshot_and_stores_a_rebuilt_one() {
+    let mut harness = log_of(&[Records(1), Abort(1)].repeat(20));
+    checkpoint(&mut harness);
+    harness.disk.remove(&Path::new(DIR).join("transactions")).expect("it exists");
+    harness.restart(SimDisk::kill);
+    harness.run_all_jobs(SYNC);
+    harness.disk.kill();
+    let path = files_with_suffix(&harness.disk, ".log").remove(0);
+    harness.disk.flip_bit(&path, 200, 0);
+    let (log, report) = open(&harness.disk, &small_options()).expect("the manifest is intact");
+    assert_eq!((report.corruption, read(&log, 38, 1)), (None, (39, vec![(38, 39)])));
+}
+
+#[test]
+fn a_concurrent_reader_never_receives_an_aborted_record() {
+    let mut harness = log_of(&[Plain]);
+    let reader = harness.log.reader();
+    std::thread::scope(|scope| {
+        let owner = scope.spawn(|| {
+            for round in 0..300 {
+                harness.commit_batch(Records(1).build(1));
+                harness.commit_batch(Abort(1).build(1));
+                if round % 4 == 0 {
+                    harness.log.delete_before(harness.log.end_offset());
+                }
+            }
+        });
+        while !owner.is_finished() {
+            match reader.read_committed(reader.log_start(), 9999, Offset::MAX, Residency::Any) {
+                Ok((slice, aborted)) => {
+                    let frames = split_frames(&slice.frames.concat());
+                    for offset in
+                        frames.iter().map(|frame| frame.header.base_offset).filter(|at| at.0 % 2 == 1)
+                    {
+                        assert!(
+                            aborted.iter().any(|range| range.first_offset == offset),
+                            "{offset} is not listed"
+                        );
+                    }
+                }
+                Err(error) => assert!(matches!(error, ReadError::OutOfRange { .. }), "{error}"),
+            }
+        }
+    });
 }
