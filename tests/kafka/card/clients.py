@@ -59,6 +59,7 @@ CLIENTS = [
             "timestamps": "cannot set a timestamp",
             "rewind beyond_end": "cannot commit a chosen offset",
             "topics settings groups delete_group": "has no admin commands",
+            "transactions transaction_offsets transaction_fencing": "has no commands that begin and end a transaction",
         },
         config_for="librdkafka",
     ),

@@ -6,11 +6,15 @@ Both directions carry one JSON object a line, with the `id` of the job. Bytes ar
     {do, brokers, topic, ...}  starts a job   {event: "acknowledged", data: [number, partition, offset]}
     {record}                   its input      {event: "record", data: record}
     {}                         ends the input {event: "assigned" or "revoked", data: partitions}
+                                              {event: "stepped"}, when `transact` has started and after each step
                                               {event: "done", data: result} or {event: "failed", data: message}
 
     job             arguments                       behaviour
     produce         acks, codec, idempotent         sends each record as it comes; the client id is the topic
-    consume         partitions                      reads from the start without a group, until the input ends
+    transact        source                          like produce, with the topic as its transactional id. A record with
+                                                    `step` is a command: begin, commit, abort, or offset, which adds the
+                                                    `offset` of partition 0 of the topic and group `source`
+    consume         partitions, committed           reads from the start without a group, until the input ends
     join            cooperative, instance, commit,  reads in the group named as the topic, until the input ends; then
                     pattern, protocol,              commits its position, or the offset `commit` for partition 0. With a
                     commit_revoked                  pattern, it reads the topics that match instead. `protocol` is
@@ -107,6 +111,18 @@ class Job(contextlib.AbstractContextManager["Job"]):
         self.sent += records
         self.driver.write({"id": self.id, "record": record.to_driver()} for record in records)
 
+    def step(self, name: str, **fields: int) -> None:
+        done = len(self.events["stepped"])
+        self.driver.write([{"id": self.id, "record": {"step": name} | fields}])
+        self.wait(f"the step {name}", lambda: len(self.events["stepped"]) > done)
+
+    def failing_step(self, name: str) -> str:
+        """Returns the error with which the step ends the job."""
+        with contextlib.suppress(AssertionError):
+            self.step(name)
+        assert self.events["failed"], f"the step {name} did not fail"
+        return str(self.events["failed"][0])
+
     def acknowledged(self) -> list[Record]:
         """Waits for every record sent so far, and returns each with the place that the broker reported."""
         answers = self.events["acknowledged"]
@@ -135,6 +151,12 @@ class Session:
 
     def producer(self, acks: int = -1, codec: str = "none", idempotent: bool = False, **more: Any) -> Job:
         return self.start("produce", acks=acks, codec=codec, idempotent=idempotent, **more)
+
+    def transactional_producer(self, source: str | None = None, **more: Any) -> Job:
+        """Returns when the producer has its id and epoch."""
+        job = self.start("transact", acks=-1, codec="none", idempotent=True, source=source, **more)
+        job.wait("a producer id", lambda: job.events["stepped"])
+        return job
 
     def member(self, **options: Any) -> Job:
         defaults = {"cooperative": False, "instance": None, "commit": None, "pattern": None, "protocol": "classic"}

@@ -17,7 +17,6 @@ SETUPS = ["dev", "cluster"]
 HEAD = """# Kafka's clients and programs
 
 `tests/kafka/run` writes this page. ✓ works, ✗ fails, – is left out for a reason on the client's side, given below.
-Quire does not serve transactions.
 
 ## Programs
 

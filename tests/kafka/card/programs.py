@@ -4,7 +4,7 @@ from typing import NamedTuple
 
 from harness.quire import Quire
 from programs import builds, capturing, counting, describing, invoicing, mirroring, permitting, quotas, throttling
-from tools import operators
+from tools import operators, transactions
 
 from . import clients, logins
 from .clients import Install
@@ -39,6 +39,13 @@ PROGRAMS = [
         "describe partitions in pages, the metadata quorum and producers; follow `__consumer_offsets` with both formatters",
         describing.command,
         describing.describe,
+    ),
+    Program(
+        "kafka-transactions",
+        "kafka-transactions of Kafka 4.4.0",
+        "lists and describes an open transaction, finds none hanging, terminates one, and aborts one in its partition",
+        clients.java,
+        transactions.manage,
     ),
     Program(
         "debezium",

@@ -23,14 +23,14 @@ def sized(data):
     return signed(len(data)) + data
 
 
-def batch(times=(0,), value=b"value", producer=-1, epoch=-1, sequence=-1):
+def batch(times=(0,), value=b"value", producer=-1, epoch=-1, sequence=-1, attributes=0):
     """One record for each of `times`, which are milliseconds after TIME."""
     records = b"".join(
         sized(b"\0" + signed(time - times[0]) + signed(index) + sized(b"key") + sized(value) + signed(0))
         for index, time in enumerate(times)
     )
     first, latest, count = TIME + times[0], TIME + max(times), len(times)
-    checked = struct.pack(">hiqqqhii", 0, count - 1, first, latest, producer, epoch, sequence, count) + records
+    checked = struct.pack(">hiqqqhii", attributes, count - 1, first, latest, producer, epoch, sequence, count) + records
     return struct.pack(">qiibI", 0, len(checked) + 9, -1, 2, crc32c(checked)) + checked
 
 

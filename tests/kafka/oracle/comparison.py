@@ -23,6 +23,7 @@ from .scripts import (
     records,
     settings,
     topics,
+    transactions,
     users,
 )
 from .shapes import UNLISTED
@@ -31,7 +32,7 @@ SCRIPTS = topics.SCRIPTS + settings.SCRIPTS + records.SCRIPTS + groups.SCRIPTS +
 SCRIPTS += consumer_groups.SCRIPTS
 SCRIPTS += odd.SCRIPTS + logins.SCRIPTS + users.SCRIPTS
 SCRIPTS += operators.SCRIPTS + descriptions.SCRIPTS
-SCRIPTS += acls.SCRIPTS + quotas.SCRIPTS
+SCRIPTS += acls.SCRIPTS + quotas.SCRIPTS + transactions.SCRIPTS
 # Lets Kafka store ACLs. The scripts' client may do everything, as with `quire dev`.
 WITH_ACLS = """
 authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer

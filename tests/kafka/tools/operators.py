@@ -130,4 +130,5 @@ def defaults(quire: Quire, topic: str) -> None:
 def features(quire: Quire) -> None:
     printed = tool(quire, f"{PACKAGE}.FeatureCommand")("describe")
     assert_shows(printed, r"group.version\s.*SupportedMaxVersion: 1\s+FinalizedVersionLevel: 1\s", r"quire.feature.level\s")
-    assert_equal(len(printed.splitlines()), 2)
+    assert_shows(printed, r"transaction.version\s.*SupportedMaxVersion: 2\s+FinalizedVersionLevel: 2\s")
+    assert_equal(len(printed.splitlines()), 3)

@@ -25,6 +25,7 @@ mod records;
 mod sharing;
 mod throttling;
 mod topics;
+mod transaction_coordinator;
 
 use std::time::Duration;
 

@@ -15,7 +15,7 @@ import org.apache.kafka.common.serialization.*;
 public class Driver {
     public static void main(String[] arguments) throws Exception {
         Job.serve(job -> switch (job.get("do").asText()) {
-            case "produce" -> produce(job);
+            case "produce", "transact" -> produce(job);
             case "consume" -> consume(job);
             case "join" -> join(job);
             case "offset_at" -> offsetAt(job);
@@ -36,9 +36,16 @@ public class Driver {
         config.put("acks", job.get("acks").asText());
         config.put("compression.type", job.get("codec").asText());
         config.put("enable.idempotence", job.get("idempotent").asBoolean());
+        boolean isTransactional = job.get("do").asText().equals("transact");
+        if (isTransactional) config.put("transactional.id", job.topic());
         try (var producer = new KafkaProducer<>(config, new ByteArraySerializer(), new ByteArraySerializer())) {
+            if (isTransactional) step(job, producer, "init", 0);
             int count = 0;
             for (JsonNode given; (given = job.nextRecord()) != null; ) {
+                if (given.has("step")) {
+                    step(job, producer, given.get("step").asText(), given.path("offset").asLong());
+                    continue;
+                }
                 int number = count++;
                 producer.send(record(job, given), (place, error) -> {
                     if (error != null) job.emit("failed", error.toString());
@@ -47,6 +54,25 @@ public class Driver {
             }
         }
         return null;
+    }
+
+    static void step(Job job, Producer<byte[], byte[]> producer, String step, long offset) throws Exception {
+        switch (step) {
+            case "init" -> producer.initTransactions();
+            case "begin" -> producer.beginTransaction();
+            case "commit" -> producer.commitTransaction();
+            case "abort" -> producer.abortTransaction();
+            default -> {
+                var config = common(job);
+                var source = job.get("source").asText();
+                config.put("group.id", source);
+                try (var consumer = consumer(config)) {
+                    var offsets = Map.of(new TopicPartition(source, 0), new OffsetAndMetadata(offset));
+                    producer.sendOffsetsToTransaction(offsets, consumer.groupMetadata());
+                }
+            }
+        }
+        job.emit("stepped", null);
     }
 
     static ProducerRecord<byte[], byte[]> record(Job job, JsonNode given) {
@@ -75,7 +101,9 @@ public class Driver {
     }
 
     static Void consume(Job job) throws Exception {
-        try (var consumer = consumer(common(job))) {
+        var config = common(job);
+        if (job.arguments().path("committed").asBoolean()) config.put("isolation.level", "read_committed");
+        try (var consumer = consumer(config)) {
             var partitions = IntStream.range(0, job.get("partitions").asInt());
             consumer.assign(partitions.mapToObj(partition -> new TopicPartition(job.topic(), partition)).toList());
             read(job, consumer);

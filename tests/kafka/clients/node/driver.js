@@ -34,6 +34,32 @@ function produce(kafka, { topic, acks, codec, idempotent, input, emit }) {
   })
 }
 
+function transact(kafka, { topic, source, input, emit }) {
+  const options = { transactionalId: topic, maxInFlightRequests: 1, retry, createPartitioner: Partitioners.DefaultPartitioner }
+  return connected(kafka.producer({ idempotent: true, ...options }), async producer => {
+    let [number, transaction] = [0, null]
+    const steps = {
+      begin: async () => (transaction = await producer.transaction()),
+      commit: () => transaction.commit(),
+      abort: () => transaction.abort(),
+      offset: ({ offset }) => {
+        const topics = [{ topic: source, partitions: [{ partition: 0, offset: String(offset) }] }]
+        return transaction.sendOffsets({ consumerGroupId: source, topics })
+      },
+    }
+    emit('stepped')
+    for await (const record of input) {
+      if (record.step) {
+        await steps[record.step](record)
+        emit('stepped')
+      } else {
+        const [place] = await transaction.send({ topic, messages: [message(record)] })
+        emit('acknowledged', [number++, place.partition, Number(place.baseOffset)])
+      }
+    }
+  })
+}
+
 function join(kafka, { topic, pattern, commit, input, emit }, groupId = topic) {
   return connected(kafka.consumer({ groupId, retry, heartbeatInterval: 300, maxWaitTimeInMs: 300 }), async consumer => {
     let owned = []
@@ -98,7 +124,7 @@ function start(job) {
   const brokers = job.brokers.split(',')
   const kafka = new Kafka({ brokers, clientId: job.topic, connectionTimeout: 10000, logCreator, ...job.access })
   const input = new PassThrough({ objectMode: true })
-  const perform = { produce, consume, join }[job.do] ?? administer
+  const perform = { produce, transact, consume, join }[job.do] ?? administer
   perform(kafka, { ...job, input, emit }).then(result => emit('done', result), error => emit('failed', String(error)))
   return input
 }

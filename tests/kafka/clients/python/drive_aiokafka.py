@@ -32,9 +32,19 @@ async def produce(job):
             place = future.result()  # None with acks=0
             job.emit("acknowledged", [number, place and place.partition, place and place.offset])
 
-    codec, records = None if job.codec == "none" else job.codec, job.records()
+    def step(name: str, offset: int | None) -> None:
+        """Runs on the thread that waits for the next record."""
+        if name == "offset":
+            call = producer.send_offsets_to_transaction({TopicPartition(job.source, 0): offset}, job.source)
+        else:
+            call = getattr(producer, f"{name}_transaction")()
+        asyncio.run_coroutine_threadsafe(call, loop).result()
+
+    codec, records, loop = None if job.codec == "none" else job.codec, job.records(step), asyncio.get_running_loop()
     given = {"acks": job.acks, "compression_type": codec, "enable_idempotence": job.idempotent}
-    async with AIOKafkaProducer(**common(job), **given) as producer:
+    async with AIOKafkaProducer(**common(job), **given, transactional_id=job.transactional_id()) as producer:
+        if job.transactional_id():
+            job.emit("stepped", None)
         while item := await asyncio.to_thread(next, records, None):
             number, record = item
             (await producer.send(job.topic, *record)).add_done_callback(functools.partial(delivered, number))
@@ -48,7 +58,7 @@ async def read(job, consumer):
 
 
 async def consume(job):
-    async with AIOKafkaConsumer(**common(job), auto_offset_reset="earliest") as consumer:
+    async with AIOKafkaConsumer(**common(job), auto_offset_reset="earliest", isolation_level=job.isolation_level()) as consumer:
         consumer.assign([TopicPartition(job.topic, partition) for partition in range(job.partitions)])
         await read(job, consumer)
 
@@ -115,4 +125,5 @@ async def administer(job):
         await admin.close()
 
 
+transact = produce
 serve(lambda job: asyncio.run(globals().get(job.do, administer)(job)))

@@ -14,7 +14,14 @@ def common(job):
 
 def produce(job):
     given = {"acks": job.acks, "compression.type": job.codec, "enable.idempotence": job.idempotent}
-    producer = Producer(common(job) | given | {"partitioner": "murmur2_random"})
+    producer = Producer(common(job) | given | {"partitioner": "murmur2_random", "transactional.id": job.transactional_id()})
+
+    def step(name: str, offset: int | None) -> None:
+        if name == "offset":
+            with new_consumer(job, {"group.id": job.source}) as consumer:
+                producer.send_offsets_to_transaction([TopicPartition(job.source, 0, offset)], consumer.consumer_group_metadata())
+        else:
+            getattr(producer, f"{name}_transaction")()
 
     def delivered(number, error, message):
         if error:
@@ -26,8 +33,11 @@ def produce(job):
         while not job.ended.is_set():
             producer.poll(0.1)
 
-    threading.Thread(target=poll).start()
-    for number, (value, key, partition, timestamp, headers) in job.records():
+    if job.transactional_id():
+        producer.init_transactions()
+        job.emit("stepped", None)
+    threading.Thread(target=poll, daemon=True).start()
+    for number, (value, key, partition, timestamp, headers) in job.records(step):
         more = {"timestamp": timestamp or 0, "headers": headers, "on_delivery": functools.partial(delivered, number)}
         producer.produce(job.topic, value, key, -1 if partition is None else partition, **more)
 
@@ -107,4 +117,5 @@ def administer(job):
             only(admin.delete_consumer_groups([name]))
 
 
+transact = produce
 serve(lambda job: globals().get(job.do, administer)(job))

@@ -29,8 +29,19 @@ def new(kind, job, **more):
 
 def produce(job):
     codec = None if job.codec == "none" else job.codec
-    with new(KafkaProducer, job, acks=job.acks, compression_type=codec, enable_idempotence=job.idempotent) as producer:
-        for number, (value, key, partition, timestamp, headers) in job.records():
+    given = {"acks": job.acks, "compression_type": codec, "enable_idempotence": job.idempotent}
+    with new(KafkaProducer, job, transactional_id=job.transactional_id(), **given) as producer:
+
+        def step(name: str, offset: int | None) -> None:
+            if name == "offset":
+                producer.send_offsets_to_transaction({TopicPartition(job.source, 0): OffsetAndMetadata(offset, "", -1)}, job.source)
+            else:
+                getattr(producer, f"{name}_transaction")()
+
+        if job.transactional_id():
+            producer.init_transactions()
+            job.emit("stepped", None)
+        for number, (value, key, partition, timestamp, headers) in job.records(step):
             sent = producer.send(job.topic, value, key, headers, partition, timestamp)
             sent.add_callback(lambda number, place: job.emit("acknowledged", [number, place.partition, place.offset]), number)
             sent.add_errback(lambda error: job.emit("failed", repr(error)))
@@ -48,7 +59,7 @@ def read(job, consumer, poll_ms=300):
 
 
 def consume(job):
-    with new(KafkaConsumer, job, auto_offset_reset="earliest") as consumer:
+    with new(KafkaConsumer, job, auto_offset_reset="earliest", isolation_level=job.isolation_level()) as consumer:
         consumer.assign([TopicPartition(job.topic, partition) for partition in range(job.partitions)])
         read(job, consumer)
 
@@ -148,5 +159,6 @@ def administer_in_version_2(job: Job) -> object:
     return None
 
 
+transact = produce
 other_jobs = administer_in_version_2 if kafka.__version__.startswith("2.") else administer
 serve(lambda job: globals().get(job.do, other_jobs)(job))

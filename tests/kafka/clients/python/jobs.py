@@ -1,4 +1,5 @@
 """The driver's side of the protocol in card/driver.py, for the drivers in Python."""
+import itertools
 import json
 import os
 import queue
@@ -14,14 +15,27 @@ class Job:
     """The arguments are attributes."""
 
     def __init__(self, arguments):
-        self.arguments = {"access": {}} | arguments
+        self.arguments = {"access": {}, "committed": False} | arguments
         self.input, self.ended = queue.Queue(), threading.Event()
 
     def __getattr__(self, name: str) -> Any:
         return self.arguments[name]
 
-    def records(self):
-        return enumerate(iter(self.input.get, None))
+    def records(self, step=None):
+        """Yields each record with its number. The steps of transactions go to the function `step`, with their offset."""
+        numbers = itertools.count()
+        for given in iter(self.input.get, None):
+            if "step" in given:
+                step(given["step"], given.get("offset"))
+                self.emit("stepped", None)
+            else:
+                yield next(numbers), decoded(given)
+
+    def transactional_id(self) -> str | None:
+        return str(self.topic) if self.do == "transact" else None
+
+    def isolation_level(self) -> str:
+        return "read_committed" if self.committed else "read_uncommitted"
 
     def emit(self, event, data):
         with _printing:
@@ -56,7 +70,7 @@ def serve(perform, at_end=lambda: None):
             job = jobs[message["id"]] = Job(message)
             threading.Thread(target=job.run, args=[perform]).start()
         elif "record" in message:
-            jobs[message["id"]].input.put(decoded(message["record"]))
+            jobs[message["id"]].input.put(message["record"])
         else:
             job = jobs.pop(message["id"])
             job.input.put(None)

@@ -19,6 +19,7 @@ type Record struct {
 	Timestamp int64       `json:"timestamp"`
 	Partition *int32      `json:"partition"`
 	Offset    int64       `json:"offset"`
+	Step      string      `json:"step,omitempty"`
 }
 
 // Time is zero if the client chooses it.
@@ -35,8 +36,8 @@ type Job struct {
 	Do, Brokers, Topic, Codec, Instance string
 	Acks, Replicas                      int16
 	Partitions                          int32
-	Idempotent, Cooperative             bool
-	Pattern, Protocol                   string
+	Idempotent, Cooperative, Committed  bool
+	Pattern, Protocol, Source           string
 	CommitRevoked                       bool `json:"commit_revoked"`
 	Time                                int64
 	Commit                              *int64

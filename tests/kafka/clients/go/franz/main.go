@@ -21,10 +21,11 @@ var background = context.Background()
 func main() {
 	Serve(func(job *Job) any {
 		switch job.Do {
-		case "produce":
+		case "produce", "transact":
 			produce(job)
 		case "consume":
-			client := connect(job, kgo.ConsumeTopics(job.Topic))
+			level := map[bool]kgo.IsolationLevel{false: kgo.ReadUncommitted(), true: kgo.ReadCommitted()}[job.Committed]
+			client := connect(job, kgo.ConsumeTopics(job.Topic), kgo.FetchIsolationLevel(level))
 			defer client.Close()
 			read(job, client)
 		case "join":
@@ -37,6 +38,10 @@ func main() {
 }
 
 func connect(job *Job, options ...kgo.Opt) *kgo.Client {
+	return Must(kgo.NewClient(withCommon(job, options)...))
+}
+
+func withCommon(job *Job, options []kgo.Opt) []kgo.Opt {
 	options = append(options, kgo.SeedBrokers(job.Addresses()...), kgo.ClientID(job.Topic),
 		kgo.MetadataMinAge(200*time.Millisecond), kgo.WithLogger(kgo.BasicLogger(os.Stderr, kgo.LogLevelWarn, nil)))
 	if config := job.Access.TLS(); config != nil {
@@ -51,7 +56,7 @@ func connect(job *Job, options ...kgo.Opt) *kgo.Client {
 	case "SCRAM-SHA-512":
 		options = append(options, kgo.SASL(login.AsSha512Mechanism()))
 	}
-	return Must(kgo.NewClient(options...))
+	return options
 }
 
 // givenOrByKey uses the default choice for records without a partition.
@@ -74,10 +79,32 @@ func produce(job *Job) {
 	if !job.Idempotent {
 		options = append(options, kgo.DisableIdempotentWrite())
 	}
-	client := connect(job, options...)
+	var session *kgo.GroupTransactSession
+	var client *kgo.Client
+	if job.Do == "transact" {
+		options = append(options, kgo.TransactionalID(job.Topic))
+	}
+	if job.Source == "" {
+		client = connect(job, options...)
+	} else {
+		options = append(options, kgo.ConsumerGroup(job.Source), kgo.ConsumeTopics(job.Source),
+			kgo.HeartbeatInterval(300*time.Millisecond), kgo.FetchMaxWait(500*time.Millisecond))
+		session = Must(kgo.NewGroupTransactSession(withCommon(job, options)...))
+		client = session.Client()
+	}
 	defer client.Close()
+	if job.Do == "transact" {
+		_, _, err := client.ProducerID(background)
+		Check(err)
+		job.Emit("stepped", nil)
+	}
 	count := 0
 	for given := range job.Input {
+		if given.Step != "" {
+			step(client, session, given)
+			job.Emit("stepped", nil)
+			continue
+		}
 		record := &kgo.Record{Topic: job.Topic, Key: Bytes(given.Key), Value: Bytes(given.Value),
 			Timestamp: given.Time(), Partition: -1}
 		if given.Partition != nil {
@@ -95,6 +122,27 @@ func produce(job *Job) {
 				job.Emit("acknowledged", []any{number, record.Partition, record.Offset})
 			}
 		})
+	}
+}
+
+// step needs a session for offsets: franz-go commits only those that a member of the group has reached.
+func step(client *kgo.Client, session *kgo.GroupTransactSession, given Record) {
+	commit := given.Step == "commit"
+	switch {
+	case given.Step == "begin" && session == nil:
+		Check(client.BeginTransaction())
+	case given.Step == "begin":
+		Check(session.Begin())
+	case given.Step == "offset":
+		for reached := int64(0); reached < given.Offset; {
+			fetches := session.PollRecords(background, 1)
+			Check(fetches.Err())
+			fetches.EachRecord(func(record *kgo.Record) { reached = record.Offset + 1 })
+		}
+	case session == nil:
+		Check(client.EndTransaction(background, kgo.TransactionEndTry(commit)))
+	case Must(session.End(background, kgo.TransactionEndTry(commit))) != commit:
+		panic("the session aborted the transaction")
 	}
 }
 

@@ -24,7 +24,7 @@ func main() {
 		// By default sarama gives up within a second, sooner than any cluster replaces a leader.
 		config.Metadata.Retry.Max, config.Producer.Retry.Max, config.Consumer.Group.Rebalance.Retry.Max = 200, 200, 200
 		switch job.Do {
-		case "produce":
+		case "produce", "transact":
 			produce(job, config)
 		case "consume":
 			consume(job, config)
@@ -82,10 +82,21 @@ func produce(job *Job, config *sarama.Config) {
 	if job.Idempotent {
 		config.Producer.Idempotent, config.Net.MaxOpenRequests = true, 1
 	}
+	if job.Do == "transact" {
+		config.Producer.Transaction.ID = job.Topic
+	}
 	producer := Must(sarama.NewSyncProducer(job.Addresses(), config))
 	defer producer.Close()
+	if job.Do == "transact" {
+		job.Emit("stepped", nil)
+	}
 	number := 0
 	for given := range job.Input {
+		if given.Step != "" {
+			Check(step(job, producer, given))
+			job.Emit("stepped", nil)
+			continue
+		}
 		message := &sarama.ProducerMessage{Topic: job.Topic, Timestamp: given.Time(), Partition: -1,
 			Key: sarama.ByteEncoder(Bytes(given.Key)), Value: sarama.ByteEncoder(Bytes(given.Value))}
 		if given.Partition != nil {
@@ -101,6 +112,18 @@ func produce(job *Job, config *sarama.Config) {
 	}
 }
 
+func step(job *Job, producer sarama.SyncProducer, given Record) error {
+	switch given.Step {
+	case "begin":
+		return producer.BeginTxn()
+	case "commit":
+		return producer.CommitTxn()
+	case "abort":
+		return producer.AbortTxn()
+	}
+	return producer.AddOffsetsToTxn(map[string][]*sarama.PartitionOffsetMetadata{job.Source: {{Offset: given.Offset}}}, job.Source)
+}
+
 func emit(job *Job, message *sarama.ConsumerMessage) {
 	headers := [][2]string{}
 	for _, header := range message.Headers {
@@ -112,6 +135,9 @@ func emit(job *Job, message *sarama.ConsumerMessage) {
 
 func consume(job *Job, config *sarama.Config) {
 	atLeast(config, sarama.V2_1_0_0) // for zstd
+	if job.Committed {
+		config.Consumer.IsolationLevel = sarama.ReadCommitted
+	}
 	consumer := Must(sarama.NewConsumer(job.Addresses(), config))
 	defer consumer.Close()
 	for partition := range job.Partitions {

@@ -12,7 +12,7 @@ use rdkafka::admin::{
 };
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer, ConsumerContext, Rebalance};
 use rdkafka::message::{Header, Headers, OwnedHeaders};
-use rdkafka::producer::{BaseRecord, DeliveryResult, ProducerContext, ThreadedProducer};
+use rdkafka::producer::{BaseRecord, DeliveryResult, Producer, ProducerContext, ThreadedProducer};
 use rdkafka::{ClientConfig, ClientContext, Message, Offset, TopicPartitionList};
 use serde_json::{Value, json};
 
@@ -22,7 +22,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn main() -> Result<()> {
     job::serve(|job, input| match job.text("do") {
-        "produce" => produce(job, input),
+        "produce" | "transact" => produce(job, input),
         "consume" => consume(job, input),
         "join" => join(job, input),
         "offset_at" => offset_at(job),
@@ -68,14 +68,26 @@ fn common(job: &Job) -> ClientConfig {
 }
 
 fn produce(job: &Job, input: &Input) -> Result {
-    let producer: ThreadedProducer<Job> = common(job)
+    let (mut config, is_transactional) = (common(job), job.text("do") == "transact");
+    if is_transactional {
+        config.set("transactional.id", job.text("topic"));
+    }
+    let producer: ThreadedProducer<Job> = config
         .set("acks", job.number("acks").to_string())
         .set("compression.type", job.text("codec"))
         .set("enable.idempotence", job.0["idempotent"].to_string())
         .set("partitioner", "murmur2_random")
         .create_with_context(job.clone())?;
     let bytes = |text: &Value| text.as_str().map(hex::decode).transpose();
-    for (number, given) in input.iter().enumerate() {
+    if is_transactional {
+        step(job, &producer, &json!({"step": "init"}))?;
+    }
+    let mut number = 0;
+    for given in input {
+        if given["step"].is_string() {
+            step(job, &producer, &given)?;
+            continue;
+        }
         let (key, value) = (bytes(&given["key"])?, bytes(&given["value"])?);
         let mut headers = OwnedHeaders::new();
         for pair in given["headers"].as_array().ok_or("no headers")? {
@@ -92,8 +104,28 @@ fn produce(job: &Job, input: &Input) -> Result {
             delivery_opaque: number,
         };
         producer.send(record).map_err(|(error, _)| error)?;
+        number += 1;
     }
     Ok(Value::Null)
+}
+
+fn step(job: &Job, producer: &ThreadedProducer<Job>, given: &Value) -> Result<()> {
+    match given["step"].as_str() {
+        Some("init") => producer.init_transactions(TIMEOUT)?,
+        Some("begin") => producer.begin_transaction()?,
+        Some("commit") => producer.commit_transaction(TIMEOUT)?,
+        Some("abort") => producer.abort_transaction(TIMEOUT)?,
+        _ => {
+            let (source, mut offsets) = (job.text("source"), TopicPartitionList::new());
+            let offset = Offset::Offset(given["offset"].as_i64().ok_or("no offset")?);
+            offsets.add_partition_offset(source, 0, offset)?;
+            let consumer: BaseConsumer = common(job).set("group.id", source).create()?;
+            let group = consumer.group_metadata().ok_or("no group")?;
+            producer.send_offsets_to_transaction(&offsets, &group, TIMEOUT)?;
+        }
+    }
+    job.emit("stepped", Value::Null);
+    Ok(())
 }
 
 fn consumer(job: &Job, config: &mut ClientConfig) -> Result<BaseConsumer<Job>> {
