@@ -46,6 +46,11 @@ pub(crate) async fn find_coordinator(caller: &Caller, transactional_id: &str) ->
     caller.context.transactions.locate(transactional_id)
 }
 
+/// Returns the partition of the internal topic that holds a transactional id, if it has a leader.
+pub(crate) fn partition_of(caller: &Caller, transactional_id: &str) -> Result<TopicPartition> {
+    caller.context.transactions.locate(transactional_id).map(|location| location.partition)
+}
+
 /// Gives the transactional id to a new producer. This broker must be the coordinator.
 pub(crate) async fn init(
     caller: &Caller,

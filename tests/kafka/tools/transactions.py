@@ -22,7 +22,8 @@ def manage(quire: Quire, command: list[object]) -> None:
         begin_with(producer, numbered(0, 2))
         quire.produce(TOPIC, numbered(2, 3))
         assert_shows(call("list", "--transactional-id-pattern", "trans.*"), rf"^{TOPIC}\s+\d+\s+\d+\s+Ongoing\s*$")
-        assert_shows(call("describe", "--transactional-id", TOPIC), rf"{TOPIC}\s+\d+\s+0\s+Ongoing\s+60000\s+\d{{13}}\s+\d+\s+{TOPIC}-0")
+        printed = call("describe", "--transactional-id", TOPIC)
+        assert_shows(printed, rf"{TOPIC}\s+\d+\s+0\s+Ongoing\s+60000\s+\d{{13}}\s+\d+\s+{TOPIC}-0")
         assert_shows(call("describe-producers", *partition), r"^\d+\s+0\s+-?\d+\s+1\s+\d{13}\s+0\s*$")
         # The coordinator knows the transaction, so it does not hang.
         assert_equal(call("find-hanging", *partition, "--max-transaction-timeout", 0).splitlines()[1:], [])

@@ -45,12 +45,11 @@ async fn find_coordinator(client: &Client, key: StrBytes, key_type: i8) -> Coord
         .map_err(|error| {
             Failure::new(errors::error_code(error.code, RequestKind::Coordinator), error.message)
         }),
-        KEY_TYPE_TRANSACTION => transactions::find_coordinator(&client.caller, &key)
-            .await
-            .and_then(|place| client.check_leader_known(place.partition).map(|()| place))
-            .map_err(|error| {
-                Failure::new(TransactionRequest::FindCoordinator.error_code(&error), error.message)
-            }),
+        KEY_TYPE_TRANSACTION => match client.check_transaction_coordinator_known(&key) {
+            Ok(()) => transactions::find_coordinator(&client.caller, &key).await,
+            Err(error) => Err(error),
+        }
+        .map_err(|error| Failure::new(TransactionRequest::FindCoordinator.error_code(&error), error.message)),
         _ => Err(Failure::new(
             errors::INVALID_REQUEST,
             "only consumer groups and transactional ids have coordinators",

@@ -14,7 +14,7 @@ use quire_protocol::{ErrorCode, TopicPartition};
 use super::client::Client;
 use super::{errors, metadata, partitions};
 use crate::error::RequestError;
-use crate::handlers::groups;
+use crate::handlers::{groups, transactions};
 
 /// The delay between the first such response and the close. Requests sent meanwhile still get responses.
 const CLOSE_DELAY: Duration = Duration::from_millis(500);
@@ -54,6 +54,18 @@ impl Client {
             return Ok(());
         }
         let partition = groups::partition_of(&self.caller, group);
+        self.check_leader_known(partition.inspect_err(|_| self.close_soon.notify_one())?)
+    }
+
+    /// Like [`Client::check_coordinator_known`], for the coordinator of a transactional id.
+    pub(super) fn check_transaction_coordinator_known(
+        &self,
+        transactional_id: &str,
+    ) -> Result<(), RequestError> {
+        if !self.is_isolated() {
+            return Ok(());
+        }
+        let partition = transactions::partition_of(&self.caller, transactional_id);
         self.check_leader_known(partition.inspect_err(|_| self.close_soon.notify_one())?)
     }
 

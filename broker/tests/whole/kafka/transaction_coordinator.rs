@@ -3,15 +3,16 @@
 use anyhow::Result;
 use kafka_protocol::messages::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
 use kafka_protocol::messages::{
-    AddOffsetsToTxnRequest, AddPartitionsToTxnRequest, DescribeTransactionsRequest, EndTxnRequest,
-    FindCoordinatorRequest, InitProducerIdRequest, InitProducerIdResponse, ListTransactionsRequest,
-    TransactionalId,
+    AddOffsetsToTxnRequest, AddPartitionsToTxnRequest, ApiVersionsRequest, DescribeTransactionsRequest,
+    EndTxnRequest, FindCoordinatorRequest, InitProducerIdRequest, InitProducerIdResponse,
+    ListTransactionsRequest, TransactionalId,
 };
 use quire_protocol::acl::Operation::{Describe, Write};
 use quire_protocol::acl::{AclBinding, ResourceType};
 
 use super::acls::Setup;
-use super::groups::{GROUP, group_id};
+use super::groups::group_id;
+use super::logins::start_with_sections;
 use super::records::TOPIC;
 use super::{Client, start_with_topic, str_bytes, topic_name, wait_until};
 
@@ -84,6 +85,19 @@ async fn end_on_a_replaced_connection_does_not_end_the_next_transaction() -> Res
     Ok(())
 }
 
+/// franz-go chooses its transaction protocol from this response, and does not ask again after its login.
+#[tokio::test]
+async fn transaction_version_is_the_only_feature_before_a_login() -> Result<()> {
+    let broker = start_with_sections("sasl_plaintext", "").await?;
+    let response = Client::connect(&broker).await?.call(4, &ApiVersionsRequest::default()).await?;
+    let levels = response.finalized_features.iter().map(|it| (it.name.as_str(), it.max_version_level));
+    assert_eq!(
+        (Vec::from_iter(levels), response.finalized_features_epoch),
+        (vec![("transaction.version", 2)], 0)
+    );
+    Ok(())
+}
+
 #[tokio::test]
 async fn each_request_needs_its_permission() -> Result<()> {
     let setup = Setup::start().await?;
@@ -103,7 +117,7 @@ async fn each_request_needs_its_permission() -> Result<()> {
         .with_transactional_id(id())
         .with_producer_id(producer.producer_id)
         .with_producer_epoch(producer.producer_epoch)
-        .with_group_id(group_id(GROUP));
+        .with_group_id(group_id());
     assert_eq!(client.call(3, &add_group).await?.error_code, 30);
 
     setup.change(&write_id, true).await?;

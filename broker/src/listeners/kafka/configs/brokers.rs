@@ -191,6 +191,23 @@ fn read_only_entries(own: BrokerId) -> impl Iterator<Item = ConfigEntry> {
         ("node.id", own.to_string(), ConfigType::Int),
         ("offset.metadata.max.bytes", limits::COMMIT_METADATA_BYTES_MAX.to_string(), ConfigType::Int),
         ("offsets.topic.num.partitions", limits::OFFSETS_PARTITIONS.to_string(), ConfigType::Int),
+        (
+            "transaction.max.timeout.ms",
+            limits::TRANSACTION_TIMEOUT_MAX.as_millis().to_string(),
+            ConfigType::Int,
+        ),
+        ("transaction.partition.verification.enable", true.to_string(), ConfigType::Flag),
+        (
+            "transaction.state.log.num.partitions",
+            limits::TRANSACTIONS_PARTITIONS.to_string(),
+            ConfigType::Int,
+        ),
+        ("transaction.two.phase.commit.enable", false.to_string(), ConfigType::Flag),
+        (
+            "transactional.id.expiration.ms",
+            limits::TRANSACTIONAL_ID_RETENTION.as_millis().to_string(),
+            ConfigType::Int,
+        ),
     ];
     all.into_iter()
         .map(|(name, value, kind)| new_entry(name, value, kind, SOURCE_DEFAULT, "It cannot be changed."))

@@ -5,8 +5,8 @@ use quire_protocol::ErrorCode;
 use quire_protocol::transaction::TransactionErrorKind;
 
 use super::{
-    COORDINATOR_LOAD_IN_PROGRESS, INVALID_REQUEST, NOT_ENOUGH_REPLICAS, RequestKind,
-    TOPIC_AUTHORIZATION_FAILED, UNKNOWN_SERVER_ERROR, UNSTABLE_OFFSET_COMMIT, error_code,
+    CLUSTER_AUTHORIZATION_FAILED, COORDINATOR_LOAD_IN_PROGRESS, INVALID_REQUEST, NOT_ENOUGH_REPLICAS,
+    RequestKind, TOPIC_AUTHORIZATION_FAILED, UNKNOWN_SERVER_ERROR, UNSTABLE_OFFSET_COMMIT, error_code,
 };
 use crate::error::RequestError;
 
@@ -75,6 +75,8 @@ impl TransactionRequest {
             (_, Produce(_)) => error_code(code, RequestKind::Produce),
             (_, TxnOffsetCommit(_)) => error_code(code, RequestKind::Group),
             (ErrorCode::InvalidRequest, _) => INVALID_REQUEST,
+            // A broker is too old. librdkafka retries forever unless the code is 31 or 53, and Java's client drops the message of 53.
+            (ErrorCode::NotPossible, FindCoordinator) => CLUSTER_AUTHORIZATION_FAILED,
             (_, FindCoordinator) => error_code(code, RequestKind::Coordinator),
             (ErrorCode::NotAuthorized, AddPartitionsToTxn(_)) => TOPIC_AUTHORIZATION_FAILED,
             (ErrorCode::LimitExceeded, _) => error_code(code, RequestKind::Topic),

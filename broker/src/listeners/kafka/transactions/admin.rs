@@ -18,6 +18,7 @@ use quire_engine::transaction::request::{
 use quire_protocol::acl::Operation;
 use quire_protocol::{ProducerId, limits};
 
+use crate::error::RequestError;
 use crate::handlers::describe::is_permitted;
 use crate::handlers::{groups, topic_pattern, transactions};
 use crate::listeners::kafka::client::Client;
@@ -48,7 +49,7 @@ pub(in crate::listeners::kafka) async fn describe(
     let (mut results, mut participants) = (Vec::new(), 0);
     for id in request.transactional_ids {
         let described = match participants < limits::KAFKA_DESCRIBED_PARTICIPANTS_MAX {
-            true => transactions::describe(&client.caller, &id)
+            true => describe_id(client, &id)
                 .await
                 .map_err(|error| TransactionRequest::Describe.error_code(&error)),
             false => Err(errors::POLICY_VIOLATION),
@@ -91,6 +92,14 @@ pub(in crate::listeners::kafka) async fn list(
         Ok(listed) => response.with_transaction_states(listed.iter().map(encode_listing).collect()),
         Err(error_code) => response.with_error_code(error_code),
     }
+}
+
+async fn describe_id(
+    client: &Client,
+    transactional_id: &str,
+) -> Result<TransactionDescription, RequestError> {
+    client.check_transaction_coordinator_known(transactional_id)?;
+    transactions::describe(&client.caller, transactional_id).await
 }
 
 /// An empty pattern matches every id. Fails with Kafka's error code.

@@ -46,6 +46,7 @@ pub(super) async fn init(
             (id @ 0.., epoch @ 0..) => Some(identity(id, epoch)),
             _ => return Err(RequestError::new(ErrorCode::InvalidRequest, "a producer id needs an epoch")),
         };
+        client.check_transaction_coordinator_known(transactional_id)?;
         // The coordinator rejects a timeout of zero.
         let timeout = Duration::from_millis(request.transaction_timeout_ms.try_into().unwrap_or(0));
         transactions::init(&client.caller, transactional_id, timeout, previous).await
@@ -118,16 +119,17 @@ pub(super) async fn add_offsets(
 pub(super) async fn end(client: &Client, request: &EndTxnRequest, version: i16) -> EndTxnResponse {
     let sender = sender(&request.transactional_id, request.producer_id.0, request.producer_epoch);
     let outcome = if request.committed { TransactionOutcome::Commit } else { TransactionOutcome::Abort };
-    let response = EndTxnResponse::default();
-    let ended = match version {
-        END_RAISES_EPOCH_VERSION.. => {
-            transactions::end(&client.caller, sender, outcome, TransactionProtocol::V2).await.map(|next| {
-                response.with_producer_id((next.id.0 as i64).into()).with_producer_epoch(next.epoch.0 as i16)
-            })
+    let ending = async {
+        client.check_transaction_coordinator_known(&sender.transactional_id)?;
+        if version < END_RAISES_EPOCH_VERSION {
+            return end_in_same_epoch(client, sender, outcome).await.map(|()| EndTxnResponse::default());
         }
-        _ => end_in_same_epoch(client, sender, outcome).await.map(|()| response),
+        let next = transactions::end(&client.caller, sender, outcome, TransactionProtocol::V2).await?;
+        Ok(EndTxnResponse::default()
+            .with_producer_id((next.id.0 as i64).into())
+            .with_producer_epoch(next.epoch.0 as i16))
     };
-    ended.unwrap_or_else(|error| {
+    ending.await.unwrap_or_else(|error| {
         EndTxnResponse::default().with_error_code(error_code(TransactionRequest::EndTxn(version), &error))
     })
 }
@@ -156,8 +158,11 @@ async fn add(
     participants: Vec<Participant>,
     request: TransactionRequest,
 ) -> i16 {
-    let added = transactions::add(&client.caller, sender, participants).await;
-    added.map_or_else(|error| error_code(request, &error), |()| errors::NONE)
+    let adding = async {
+        client.check_transaction_coordinator_known(&sender.transactional_id)?;
+        transactions::add(&client.caller, sender, participants).await
+    };
+    adding.await.map_or_else(|error| error_code(request, &error), |()| errors::NONE)
 }
 
 /// Pairs each index with its partition, or with Kafka's error code.
