@@ -149,6 +149,11 @@ async fn isolated_broker_redirects_clients_until_it_reconnects() -> Result<()> {
         (open.create_topic_on(TOPIC, &[1, 2, 3]).await?, open.create_topic_on("own", &[1]).await?);
     let find = FindCoordinatorRequest::default().with_key(str_bytes(GROUP));
     wait_until("groups are served", async || Ok(open.call(3, &find).await?.error_code == 0)).await?;
+    let find_for_transactions = find.clone().with_key_type(1);
+    wait_until("transactions are served", async || {
+        Ok(open.call(3, &find_for_transactions).await?.error_code == 0)
+    })
+    .await?;
     assert_eq!(open.produce_one(shared).await?, 0);
 
     is_cut.store(true, Ordering::Relaxed);
@@ -190,6 +195,8 @@ async fn isolated_broker_redirects_clients_until_it_reconnects() -> Result<()> {
     assert_eq!(connect().await?.list_offset(7, -1).await?.0, NOT_LEADER);
     assert_eq!(connect().await?.delete_records(TOPIC, &[(0, -1)]).await?, [(NOT_LEADER, -1)]);
     assert_eq!(fetch_committed(&mut connect().await?, 1, TOPIC).await?.0, NOT_COORDINATOR);
+
+    assert_eq!(connect().await?.call(3, &find_for_transactions).await?.error_code, COORDINATOR_NOT_AVAILABLE);
 
     // Enough groups for this broker to have coordinated one of them.
     let groups: Vec<_> = (0..32).map(|number| GroupId(str_bytes(&format!("group-{number}")))).collect();
