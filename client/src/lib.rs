@@ -99,6 +99,10 @@
 //! # }
 //! ```
 //!
+//! # Transactions
+//! A [`TransactionalProducer`] writes to several partitions atomically. [`TransactionalProducer::transform`] processes a topic into
+//! others exactly once.
+//!
 //! # One key
 //! [`Client::latest`] and [`Client::history`] read one key. [`Producer::send_if`] appends only if a key or a partition has not changed.
 //!
@@ -147,6 +151,7 @@ mod slow_warning;
 mod sockets;
 mod streams;
 mod traces;
+mod transaction;
 mod transport;
 
 /// Access control entries in Kafka's model, for [`Admin::add_acl_bindings`].
@@ -170,7 +175,7 @@ pub use admin::{
     GroupReports, GroupState, GroupSummary, Groups, InSyncCheck, MemberDetails, MemberPartition, NewTopic,
     OpenTransaction, PartitionDescription, PartitionMove, Permissions, ProgressLog, RebalancePlan,
     RecordAges, RemovedMember, ReplicaLog, RewoundOffset, SuspectReplica, TopicAlteration, TopicDefaults,
-    TopicDescription, TopicSummary, UnwritableBroker, User, WrongClock,
+    TopicDescription, TopicSummary, TransactionDescription, TransactionFilter, TransactionState, Transactions, UnwritableBroker, User, WrongClock,
 };
 pub use client::Client;
 pub use client_builder::ClientBuilder;
@@ -203,6 +208,7 @@ pub use replay::{
 pub use retry::Backoff;
 #[doc(hidden)]
 pub use sockets::Sockets;
+pub use transaction::{Transaction, TransactionError, TransactionalProducer, TransactionalProducerBuilder, TransformError};
 
 pub use bytes::Bytes;
 pub use quire_protocol::batch::{Compression, Header, Record};
@@ -210,5 +216,5 @@ pub use quire_protocol::frame::Chain;
 pub use quire_protocol::stream::Acks;
 pub use quire_protocol::transaction::IsolationLevel;
 pub use quire_protocol::{
-    BrokerId, ErrorCode, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition,
+    BrokerId, ErrorCode, LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, Timestamp, TopicId, TopicPartition,
 };

@@ -246,7 +246,7 @@ impl Admin {
         unknown: &mut Vec<String>,
     ) -> Result<BTreeMap<BrokerId, Vec<GroupSummary>>, Error> {
         let mut groups = BTreeMap::new();
-        let coordinators = self.list_coordinators(unknown).await?;
+        let coordinators = self.list_coordinators(OFFSETS_TOPIC, unknown).await?;
         let mut asked: FuturesUnordered<_> = (coordinators.into_iter())
             .map(|id| async move {
                 let answer = with_broker_timeout(self.client.metadata(), id, self.list_groups_at(id)).await;
@@ -269,9 +269,9 @@ impl Admin {
         Ok(groups)
     }
 
-    /// Returns the leaders of the offsets topic, and notes leaderless partitions in `unknown`.
-    async fn list_coordinators(&self, unknown: &mut Vec<String>) -> Result<BTreeSet<BrokerId>, Error> {
-        let topic = match self.describe_topic_metadata(OFFSETS_TOPIC).await {
+    /// Returns the leaders of an internal topic, and notes leaderless partitions in `unknown`.
+    pub(super) async fn list_coordinators(&self, name: &str, unknown: &mut Vec<String>) -> Result<BTreeSet<BrokerId>, Error> {
+        let topic = match self.describe_topic_metadata(name).await {
             Ok(topic) => topic,
             // The topic is missing or not authorized, so any broker may be a coordinator. A fenced broker
             // cannot lead a new topic.
@@ -286,7 +286,7 @@ impl Admin {
         if led < topic.partitions.len() {
             let left = topic.partitions.len() - led;
             unknown.push(format!(
-                "{left} of {} partitions of {OFFSETS_TOPIC} have no leader",
+                "{left} of {} partitions of {name} have no leader",
                 topic.partitions.len()
             ));
         }

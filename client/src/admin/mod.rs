@@ -23,6 +23,7 @@ mod open_transactions;
 mod quota_usage;
 mod quotas;
 mod reports;
+mod transactions;
 mod trim;
 mod users;
 
@@ -45,6 +46,7 @@ pub use quota_usage::{QuotaMeter, QuotaUsage};
 pub use quotas::{AppliedQuota, AppliedQuotas, QuotaEntry};
 pub use reports::{BrokerDetails, BrokerLoad, FeatureLevel, Finding, InSyncCheck, RebalancePlan};
 
+pub use transactions::{TransactionDescription, TransactionFilter, TransactionState, Transactions};
 pub use users::{Authority, User};
 
 pub use defaults::TopicDefaults;

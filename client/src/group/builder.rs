@@ -20,6 +20,7 @@ use super::coordinator::Coordinator;
 use super::membership::{Membership, Settings};
 use super::polls::PollTracker;
 use super::task::{Options, Task};
+use super::transactional::TransactionalState;
 use super::{GroupConsumer, GroupPartition, Interval, RecordAcks};
 
 /// A year. Longer intervals make no difference, and could overflow a clock.
@@ -333,7 +334,7 @@ impl GroupConsumerBuilder {
         };
         let commit_interval = commit_interval.map(|every| every.min(INTERVAL_MAX));
         let poll_timer = Interval::new((options.poll_interval / 3).max(Duration::from_millis(1)));
-        let now = Instant::now();
+        let (now, retry_timeout) = (Instant::now(), options.retry_timeout);
         let coordinator = Arc::new(Coordinator::new(client.clone(), settings.group.clone()));
         let membership = Membership::new(now, settings, random_member_id());
         let member: Arc<str> = membership.member().into();
@@ -368,6 +369,7 @@ impl GroupConsumerBuilder {
             on_assigned: self.on_assigned,
             on_revoked: self.on_revoked,
             failure: None,
+            transactional: TransactionalState::new(retry_timeout),
         })
     }
 
@@ -413,6 +415,11 @@ impl GroupConsumerBuilder {
 
     pub(crate) fn configured_poll_interval(&self) -> Duration {
         self.options.poll_interval
+    }
+
+    /// Returns the commit interval; `None` with manual commits.
+    pub(crate) fn configured_commit_interval(&self) -> Option<Duration> {
+        self.commit_interval
     }
 
     pub(crate) fn request_retry_timeout(&self) -> Duration {

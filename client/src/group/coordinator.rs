@@ -1,4 +1,4 @@
-//! Finds a group's coordinator, caches it, and retries requests to it.
+//! Finds the coordinator of a group or a transactional id, caches it, and retries requests to it.
 
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
@@ -12,21 +12,33 @@ use crate::connection::lock;
 use crate::error::Error;
 use crate::retry::{Jitter, Retry};
 
-/// The client's handle for sending requests to one group's coordinator.
+/// The client's handle for sending requests to one coordinator.
 #[derive(Debug)]
 pub(crate) struct Coordinator {
     client: Client,
-    group: String,
+    kind: CoordinatorKind,
+    /// The group's name, or the transactional id.
+    key: String,
     known: Mutex<Option<BrokerId>>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum CoordinatorKind {
+    Group,
+    Transaction,
 }
 
 impl Coordinator {
     pub(crate) fn new(client: Client, group: String) -> Coordinator {
-        Coordinator { client, group, known: Mutex::new(None) }
+        Coordinator { client, kind: CoordinatorKind::Group, key: group, known: Mutex::new(None) }
+    }
+
+    pub(crate) fn of_transactional_id(client: Client, id: String) -> Coordinator {
+        Coordinator { client, kind: CoordinatorKind::Transaction, key: id, known: Mutex::new(None) }
     }
 
     pub(crate) fn group(&self) -> &str {
-        &self.group
+        &self.key
     }
 
     /// Sends a request once, and looks up the coordinator first if it is not cached.
@@ -39,12 +51,29 @@ impl Coordinator {
         what: &'static str,
         body: request::Body,
     ) -> Result<response::Body, Error> {
+        self.send_once(what, body, self.kind == CoordinatorKind::Transaction).await
+    }
+
+    /// Like [`Coordinator::send`], but gives up once the broker is fenced: a killed broker sends no error, and an open transaction
+    /// delays its readers.
+    pub(crate) async fn send_unless_fenced(&self, what: &'static str, body: request::Body) -> Result<response::Body, Error> {
+        self.send_once(what, body, true).await
+    }
+
+    async fn send_once(&self, what: &'static str, body: request::Body, ends_if_fenced: bool) -> Result<response::Body, Error> {
         let known = *lock(&self.known);
         let broker = match known {
             Some(broker) => broker,
             None => self.find().await?,
         };
-        let response = async { self.client.metadata().broker(broker).await?.rpc(what, body).await }.await;
+        let metadata = self.client.metadata();
+        let response = tokio::select! {
+            biased;
+            response = async { metadata.broker(broker).await?.rpc(what, body).await } => response,
+            () = metadata.wait_until_fenced(broker), if ends_if_fenced => {
+                Err(Error::ConnectionLost { address: format!("broker {broker}"), why: "it is fenced".into() })
+            }
+        };
         // A broker that reports `CoordinatorLoading` may have lost the leadership without knowing it yet.
         let may_be_another = |error: &Error| {
             let code = error.code();
@@ -74,17 +103,26 @@ impl Coordinator {
             if due.duration_since(started) > time {
                 return Err(error);
             }
-            tracing::debug!(group = self.group, %error, what, "asking the coordinator again");
+            tracing::debug!(key = self.key, %error, what, "asking the coordinator again");
             sleep_until(due.into()).await;
         }
     }
 
     /// Looks up the coordinator at any broker. The caller retries after an error.
     async fn find(&self) -> Result<BrokerId, Error> {
-        let body =
-            request::Body::FindCoordinator(control::FindCoordinatorRequest { group: self.group.clone() });
-        let (response, connection) = self.client.brokers().request_any("find coordinator", body).await?;
-        let response::Body::FindCoordinator(found) = response else {
+        let key = self.key.clone();
+        let body = match self.kind {
+            CoordinatorKind::Group => request::Body::FindCoordinator(control::FindCoordinatorRequest { group: key }),
+            CoordinatorKind::Transaction => request::Body::FindTransactionCoordinator(
+                control::FindTransactionCoordinatorRequest { transactional_id: key },
+            ),
+        };
+        let found = self.client.brokers().request_any("find coordinator", body).await;
+        let (response, connection) = match self.kind {
+            CoordinatorKind::Group => found?,
+            CoordinatorKind::Transaction => found.map_err(explain_missing_transactions)?,
+        };
+        let (response::Body::FindCoordinator(found) | response::Body::FindTransactionCoordinator(found)) = response else {
             return Err(connection.protocol_error("unexpected response to find coordinator"));
         };
         let broker = BrokerId(found.broker_id);
@@ -95,4 +133,15 @@ impl Coordinator {
 
 pub(crate) fn wrong_response_error(what: &str) -> Error {
     Error::Protocol { address: "the coordinator".into(), why: format!("unexpected response to {what}") }
+}
+
+/// Replaces the error with which a broker that predates transactions rejects their requests.
+pub(crate) fn explain_missing_transactions(error: Error) -> Error {
+    match &error {
+        Error::Broker { code: ErrorCode::InvalidRequest, message, .. } if message.contains("nothing this broker knows") => {
+            let message = "a broker runs a version that has no transactions: upgrade all brokers";
+            Error::broker(ErrorCode::UnsupportedVersion, message)
+        }
+        _ => error,
+    }
 }

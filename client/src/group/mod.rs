@@ -18,11 +18,13 @@ mod monitor;
 mod polls;
 mod preparing;
 mod task;
+mod transactional;
 
 pub use acks::RecordAcks;
 pub use builder::{Assignor, GroupConsumerBuilder};
 pub(crate) use member::{Member, MemberEvent};
 pub(crate) use task::encode_offset;
+pub(crate) use transactional::{Revocation, TransformEvent};
 
 use std::collections::BTreeSet;
 use std::pin::Pin;
@@ -45,6 +47,7 @@ use drain::Drain;
 use membership::Incarnation;
 use polls::PollTracker;
 use task::{Command, Event};
+use transactional::TransactionalState;
 
 /// A partition that was assigned to a member, or taken away from it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -90,7 +93,8 @@ pub struct GroupLag {
 /// To process several records at a time, use [`GroupConsumerBuilder::workers`]. If your own tasks process them, [`RecordAcks`] report
 /// each processed record; then requesting the next record reports nothing.
 ///
-/// For exactly-once effects, store the offset together with the effect, and ignore records at or below it.
+/// For exactly once from topic to topic, use [`TransactionalProducer::transform`](crate::TransactionalProducer::transform). For
+/// exactly-once effects elsewhere, store the offset together with the effect, and ignore records at or below it.
 ///
 /// # Errors
 /// A partition that cannot be read returns an error; the others continue. A partition without a leader returns one after each retry
@@ -128,6 +132,7 @@ pub struct GroupConsumer {
     on_assigned: Option<RebalanceListener>,
     on_revoked: Option<RebalanceListener>,
     failure: Option<Error>,
+    transactional: TransactionalState,
 }
 
 impl std::fmt::Debug for GroupConsumer {
@@ -383,6 +388,10 @@ impl GroupConsumer {
             return Poll::Ready(Err(failure.clone().into()));
         }
         self.poll_commit(context);
+        self.poll_fetched(context)
+    }
+
+    fn poll_fetched(&mut self, context: &mut Context<'_>) -> Poll<Result<ConsumedRecord, ConsumeError>> {
         loop {
             return match self.assigned.poll_next(context) {
                 Poll::Ready(Ok((id, reached, record))) => {
@@ -434,6 +443,11 @@ impl GroupConsumer {
     /// Returns the positions after gaps from compaction, retention or transactions, which would otherwise
     /// remain as lag. A gap that follows uncommitted records is committed with them.
     fn skip_gaps(&mut self) -> Offsets {
+        // The records before a gap may be in a transaction that aborts.
+        if self.transactional.is_used { Offsets::new() } else { self.take_gaps() }
+    }
+
+    fn take_gaps(&mut self) -> Offsets {
         let mut gaps = Offsets::new();
         // An unreadable batch is not committed before the application has received its error.
         let unreported = self.deferred_error.as_ref().and_then(partition_to_reposition);
@@ -482,6 +496,7 @@ impl GroupConsumer {
             Event::Take(incarnation, additions) => {
                 let ids = additions.iter().map(crate::consumer::PartitionToRead::id).collect();
                 self.assigned.add(&additions);
+                self.transactional.incarnation = incarnation;
                 if let Some(listener) = &self.on_assigned {
                     let taken = additions.iter().map(|new| group_partition(new.id(), &new.topic.name, false));
                     listener(&taken.collect::<Vec<_>>());
@@ -491,6 +506,7 @@ impl GroupConsumer {
             Event::Lose(ids) => {
                 // A member loses all its partitions at once.
                 self.drains.clear();
+                self.note_uncommitted_revocation(&ids);
                 self.processed.retain(|id, _| !ids.contains(id));
                 self.revoke(&ids, true);
                 ids.iter().for_each(|id| self.forget_acks(*id));
@@ -505,6 +521,7 @@ impl GroupConsumer {
         // The `on_revoked` listener may have acknowledged more records.
         self.take_acked(&ids);
         ids.iter().for_each(|id| self.forget_acks(*id));
+        self.note_uncommitted_revocation(&ids);
         let processed = self.processed.extract_if(.., |id, _| ids.contains(id));
         match self.is_manual {
             true => processed.for_each(drop),

@@ -47,6 +47,7 @@ fn test_consumer(is_manual: bool) -> GroupConsumer {
         on_assigned: None,
         on_revoked: None,
         failure: None,
+        transactional: TransactionalState::new(Duration::ZERO),
     }
 }
 

@@ -201,10 +201,7 @@ impl MockBroker {
                 let topic = match lock(&self.script)[self.id as usize - 1]? {
                     Some(id) => self.led_topic(id),
                     None => control::Topic {
-                        error: Some(control::Error {
-                            code: u32::from(ErrorCode::UnknownTopic.number()),
-                            message: "no topic".into(),
-                        }),
+                        error: Some(control::Error::new(ErrorCode::UnknownTopic, "no topic")),
                         ..Default::default()
                     },
                 };

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use quire_protocol::batch::{BatchBuilder, Compression, Record};
 use quire_protocol::topic_config::MessageTimestampType;
 use quire_protocol::{PartitionIndex, Timestamp, limits};
+use tokio::sync::oneshot;
 
 use super::SendError;
 use super::delivery::{BatchCompletion, Completer, Delivery};
@@ -70,6 +71,8 @@ pub(super) struct Accumulator {
     /// If set, every append fails with this error.
     refusal: Option<SendError>,
     accepted_records: u64,
+    /// Set while an aborted transaction waits for the worker to discard its batches.
+    discard_request: Option<oneshot::Sender<()>>,
 }
 
 impl Accumulator {
@@ -84,6 +87,7 @@ impl Accumulator {
             usual_bytes: 0,
             refusal: None,
             accepted_records: 0,
+            discard_request: None,
         }
     }
 
@@ -204,6 +208,17 @@ impl Accumulator {
         self.newest.as_ref().is_none_or(|newest| newest.is_done())
     }
 
+    /// Asks the worker to discard all batches. The receiver resolves when it has; `None` if the worker has ended.
+    pub(super) fn request_discard(&mut self) -> Option<oneshot::Receiver<()>> {
+        let (request, discarded) = oneshot::channel();
+        self.discard_request = self.refusal.is_none().then_some(request);
+        self.discard_request.is_some().then_some(discarded)
+    }
+
+    pub(super) fn take_discard_request(&mut self) -> Option<oneshot::Sender<()>> {
+        self.discard_request.take()
+    }
+
     /// Rejects further records. The first reason stays.
     pub(super) fn reject_new_records(&mut self, why: &SendError) {
         self.refusal.get_or_insert_with(|| why.clone());
@@ -212,6 +227,7 @@ impl Accumulator {
     /// Takes out every batch, and rejects further records.
     pub(super) fn close(&mut self) -> Vec<SealedBatch> {
         self.reject_new_records(&SendError::Closed);
+        self.discard_request = None;
         self.drain()
     }
 

@@ -22,6 +22,7 @@ mod sequences;
 #[doc(hidden)]
 pub mod simulated;
 mod stats;
+mod transactional;
 mod worker;
 
 pub use conditional::{Condition, SendIfError};
@@ -31,6 +32,7 @@ pub use obstacle::Obstacle;
 pub(crate) use partitioner::partition_of_key;
 pub use partitioner::{PartitionFunction, Partitioner};
 pub use stats::ProducerStats;
+pub(crate) use transactional::TransactionalIdentity;
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
@@ -89,6 +91,8 @@ pub(crate) struct ProducerOptions {
     pub partitioner: Partitioner,
     pub is_idempotent: bool,
     pub injector: Option<Injector>,
+    /// Set if every batch belongs to a transaction.
+    pub transactional: Option<Arc<TransactionalIdentity>>,
 }
 
 impl Client {
@@ -110,6 +114,7 @@ impl ProducerBuilder {
             partitioner: Partitioner::KeyHash,
             is_idempotent: true,
             injector: None,
+            transactional: None,
         };
         ProducerBuilder { client, options }
     }
@@ -535,6 +540,10 @@ impl ProducerInner {
         let retry = Retry::new(self.client.brokers().config().backoff, Jitter::from_entropy());
         let is_idempotent = self.options.is_idempotent;
         let policy = DeliveryPolicy { acks, timeout: delivery_timeout, is_idempotent };
+        let pipeline = match self.options.transactional {
+            Some(_) => Pipeline::transactional(policy, retry),
+            None => Pipeline::new(policy, retry),
+        };
         let worker = Worker {
             client: self.client.clone(),
             topic: Arc::clone(&metadata.name),
@@ -544,7 +553,8 @@ impl ProducerInner {
             queue: Arc::clone(&queue),
             delivered: Arc::clone(&self.delivered),
             ids: self.ids.load_full(),
-            pipeline: Pipeline::new(policy, retry),
+            transactional: self.options.transactional.clone(),
+            pipeline,
             is_obstructed: false,
             health: HealthCheck::default(),
         };

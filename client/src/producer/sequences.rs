@@ -57,6 +57,13 @@ impl ProducerSequence {
         Some((ProducerIdentity { id: self.id?, epoch: self.epoch }, self.next))
     }
 
+    /// Continues with the identity of a transaction. Each one starts at sequence 0.
+    pub(super) fn adopt(&mut self, producer: ProducerIdentity) {
+        if (self.id, self.epoch) != (Some(producer.id), producer.epoch) {
+            (self.id, self.epoch, self.next) = (Some(producer.id), producer.epoch, Sequence::ZERO);
+        }
+    }
+
     pub(super) fn assign(&mut self, count: u32) -> SequenceRange {
         let base = self.next;
         self.next = base.plus(count);

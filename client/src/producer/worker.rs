@@ -7,11 +7,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use bytes::{Buf, Bytes};
+use bytes::{Buf, Bytes, BytesMut};
 use futures_util::future::BoxFuture;
 use quinn::SendStream;
-use quire_protocol::batch::ProducerIdentity;
-use quire_protocol::stream::{Acks, Answer, ProduceHeader, Throttled};
+use quire_protocol::batch::{self, ProducerIdentity};
+use quire_protocol::stream::{Acks, Answer, ProduceHeader, Throttled, TransactionHeader};
 use quire_protocol::{ErrorCode, PartitionIndex};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
@@ -35,6 +35,7 @@ use super::obstacle::Obstacle;
 use super::pipeline::{AcceptedStream, Action, Input, Pipeline, ReadyBatch};
 use super::sequences::ProducerClaim;
 use super::stats::ProducerCounters;
+use super::transactional::TransactionalIdentity;
 
 /// How long to wait for the broker to close its side of a finished stream.
 const STREAM_FINISH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -138,6 +139,7 @@ pub(super) struct Worker {
     pub queue: Arc<PartitionQueue>,
     pub delivered: Arc<DeliveryState>,
     pub ids: Arc<ProducerIds>,
+    pub transactional: Option<Arc<TransactionalIdentity>>,
     pub pipeline: Pipeline,
     /// Whether an error that delays records is published for the partition's queue.
     pub is_obstructed: bool,
@@ -189,6 +191,7 @@ impl Worker {
     pub(super) async fn run(mut self) {
         let mut io = WorkerIo::default();
         while !self.queue.is_aborted.load(Ordering::Acquire) {
+            self.discard_if_requested(&mut io);
             self.take_batches(&mut io);
             self.publish_load();
             if let Some(deadline) = self.next_deadline() {
@@ -289,6 +292,16 @@ impl Worker {
         }
     }
 
+    /// Fails all batches if their transaction is being aborted.
+    fn discard_if_requested(&mut self, io: &mut WorkerIo) {
+        if self.transactional.is_none() {
+            return;
+        }
+        let Some(request) = lock(&self.queue.accumulator).take_discard_request() else { return };
+        self.handle(Input::Discard, io);
+        let _ = request.send(());
+    }
+
     /// Takes the batches that may be sent now, and finishes them outside the lock.
     fn take_batches(&mut self, io: &mut WorkerIo) {
         loop {
@@ -306,8 +319,12 @@ impl Worker {
             let Some(batch) = taken else { return self.handle(Input::Records, io) };
             let SealedBatch { builder, completer, memory, created_at } = batch;
             let records = builder.len() as u32;
+            if let Some(transactional) = &self.transactional {
+                self.pipeline.adopt_identity(transactional.producer());
+            }
             match builder.finish_numbered(self.pipeline.next_sequence()) {
                 Ok(bytes) => {
+                    let bytes = if self.transactional.is_some() { into_transactional(bytes) } else { bytes };
                     let (numbered, times_sent) = (None, 0);
                     let batch =
                         ReadyBatch { bytes, completer, memory, created_at, records, numbered, times_sent };
@@ -458,10 +475,11 @@ impl Worker {
     fn open(&self, metadata_state: MetadataState) -> OpenStreamFuture {
         let (client, topic) = (self.client.clone(), Arc::clone(&self.topic));
         let (partition, ids) = (self.partition, Arc::clone(&self.ids));
-        let wanted = StreamRequest { partition, acks: self.acks, claim: self.pipeline.claim() };
+        let transactional = self.transactional.clone();
+        let wanted = StreamRequest { partition, acks: self.acks, claim: self.pipeline.claim(), transactional };
         let after = client.brokers().config().request_timeout;
         Box::pin(async move {
-            let opened = timeout(after, open_stream(client, &ids, &topic, wanted, metadata_state)).await;
+            let opened = timeout(after, open_stream(client, &ids, &topic, &wanted, metadata_state)).await;
             opened.unwrap_or_else(|_| {
                 let address = format!("the leader of \"{topic}\", partition {partition}");
                 Err(Error::TimedOut { address, what: "opening a produce stream", after })
@@ -586,19 +604,26 @@ impl ProduceStream {
     }
 }
 
-#[derive(Clone, Copy)]
+fn into_transactional(batch: Bytes) -> Bytes {
+    let mut batch = BytesMut::from(batch);
+    batch::mark_transactional(&mut batch);
+    batch.freeze()
+}
+
 struct StreamRequest {
     partition: PartitionIndex,
     acks: Acks,
     /// The producer id and epoch to open the stream with; `None` without idempotence.
     claim: Option<ProducerClaim>,
+    /// Replaces the claim if the batches belong to transactions.
+    transactional: Option<Arc<TransactionalIdentity>>,
 }
 
 async fn open_stream(
     client: Client,
     ids: &ProducerIds,
     topic: &str,
-    wanted: StreamRequest,
+    wanted: &StreamRequest,
     metadata_state: MetadataState,
 ) -> Result<(ProduceStream, AcceptedStream), Error> {
     let metadata = client.metadata();
@@ -609,12 +634,13 @@ async fn open_stream(
     if matches!(metadata_state, MetadataState::Stale) {
         known = metadata.refresh_from_others(&known, known.leadership(wanted.partition)).await?;
     }
-    let producer = match wanted.claim {
-        Some(claim) => {
+    let producer = match (&wanted.transactional, wanted.claim) {
+        (Some(transactional), _) => Some(transactional.producer()),
+        (None, Some(claim)) => {
             let id = ids.id(client.brokers(), claim).await?;
             Some(ProducerIdentity { id, epoch: claim.epoch })
         }
-        None => None,
+        (None, None) => None,
     };
     loop {
         // A leader that was killed does not respond, and another may lead meanwhile.
@@ -631,16 +657,22 @@ async fn open_stream(
 async fn open_at_leader(
     client: &Client,
     known: Arc<TopicMetadata>,
-    wanted: StreamRequest,
+    wanted: &StreamRequest,
     producer: Option<ProducerIdentity>,
 ) -> Result<(ProduceStream, AcceptedStream), Error> {
-    let StreamRequest { partition, acks, .. } = wanted;
+    let StreamRequest { partition, acks, .. } = *wanted;
     let connection = client.metadata().leader(&known, partition).await?;
     let permit = connection.streams.acquire_for_produce().await;
     let leader_epoch = known.leadership(partition).map(|leadership| leadership.epoch).unwrap_or_default();
     let header = ProduceHeader { partition: known.partition(partition), leader_epoch, acks, producer };
-    let mut bytes = header.prefix().to_vec();
-    header.encode(&mut bytes);
+    let bytes = match &wanted.transactional {
+        Some(transactional) => TransactionHeader::encode_opening(&header, transactional.id()),
+        None => {
+            let mut bytes = header.prefix().to_vec();
+            header.encode(&mut bytes);
+            bytes
+        }
+    };
     match answers::open(&connection, &bytes).await? {
         Ok((send, answers, opened)) => {
             let outgoing = VecDeque::new();

@@ -48,7 +48,7 @@ pub const PROTOCOL_VERSION: u32 = 1;
 impl control::Error {
     /// Creates an error with this code and message.
     pub fn new(code: ErrorCode, message: impl Into<String>) -> control::Error {
-        control::Error { code: code.number().into(), message: message.into() }
+        control::Error { code: code.number().into(), message: message.into(), transaction_error: 0 }
     }
 
     /// The code; `Internal` for a number this version does not know.

@@ -64,6 +64,8 @@ const NUMBER_LIST_PATHS: &[&[u64]] = &[
     &[31, 13, 2], // group_heartbeat.owned.partitions
     &[33, 2, 2],  // fetch_offsets.partitions.partitions
     &[36, 3, 2],  // reset_offsets.forget.partitions
+    &[104, 1],    // list_transactions.states
+    &[104, 2],    // list_transactions.producer_ids
 ];
 
 /// Counts the numbers in a request's lists, packed or not.

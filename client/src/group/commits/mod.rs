@@ -11,7 +11,7 @@ use crate::error::Error;
 
 use super::membership::{Incarnation, Membership};
 
-pub(super) type Offsets = BTreeMap<TopicPartition, ReadPosition>;
+pub(crate) type Offsets = BTreeMap<TopicPartition, ReadPosition>;
 
 /// Offsets that were not committed, and why.
 pub(super) type Refused = BTreeMap<TopicPartition, Error>;

@@ -43,6 +43,8 @@ pub(super) enum Command {
     Commit(Offsets, Option<oneshot::Sender<Result<(), Error>>>),
     /// The records after this position are no longer in the log: move a higher committed offset back to it.
     Rewind(TopicPartition, ReadPosition),
+    /// Send the member epoch, or `None` if this incarnation has ended.
+    Epoch(Incarnation, oneshot::Sender<Option<i32>>),
     /// Commit these offsets and leave. Also sent when the consumer is dropped.
     Leave(Offsets, oneshot::Sender<Result<(), Error>>),
 }
@@ -162,6 +164,9 @@ impl Task {
             Command::Taken(incarnation, partitions) => self.handle(Input::Taken(incarnation, partitions)),
             Command::Commit(offsets, reply) => self.commits.enqueue(offsets, reply.map(CommitWaiter::Reply)),
             Command::Rewind(id, to) => self.commits.rewind(id, to),
+            Command::Epoch(incarnation, reply) => {
+                let _ = reply.send(self.membership.epoch().filter(|_| incarnation == self.membership.incarnation()));
+            }
             Command::Leave(..) => unreachable!("ends the task"),
         }
     }

@@ -10,6 +10,8 @@
 //! A state machine without I/O. In-flight batches of a failed stream are resent with the same sequence numbers
 //! ([`super::sequences`]); without idempotence they may be appended twice. A non-retriable error fails only its own
 //! batch. An expired batch resets its stream, so that it is not sent after its failure was reported.
+//!
+//! In a transaction the coordinator chooses the epoch, so batches are never renumbered: a non-retriable error fails them all.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -72,6 +74,8 @@ pub(super) enum Input {
     Failed(Error),
     /// Another partition needs a stream: release this one once nothing is in flight.
     ReleaseRequested,
+    /// The transaction is aborted: fail all batches.
+    Discard,
     /// Time passed.
     Tick,
 }
@@ -132,6 +136,7 @@ pub(super) struct Pipeline {
     unsent: VecDeque<ReadyBatch>,
     last_failure: Option<Error>,
     sequences: Option<ProducerSequence>,
+    is_transactional: bool,
     /// Records resent since [`Pipeline::take_retried_records`].
     retried_records: u64,
     /// The end of the latest hold by a quota.
@@ -144,6 +149,7 @@ impl Pipeline {
         let is_numbered = policy.is_idempotent && policy.acks != Acks::None;
         Pipeline {
             sequences: is_numbered.then(ProducerSequence::default),
+            is_transactional: false,
             policy,
             retry,
             stream: StreamState::Closed,
@@ -152,6 +158,18 @@ impl Pipeline {
             last_failure: None,
             retried_records: 0,
             held_until: None,
+        }
+    }
+
+    /// Creates a pipeline whose batches belong to transactions. The policy must be idempotent.
+    pub(super) fn transactional(policy: DeliveryPolicy, retry: Retry) -> Pipeline {
+        Pipeline { is_transactional: true, ..Pipeline::new(policy, retry) }
+    }
+
+    /// Numbers the next batches for the transaction that has this identity.
+    pub(super) fn adopt_identity(&mut self, producer: ProducerIdentity) {
+        if let Some(sequences) = &mut self.sequences {
+            sequences.adopt(producer);
         }
     }
 
@@ -285,6 +303,7 @@ impl Pipeline {
             Input::Written => {}
             Input::Acked(ack) => self.on_ack(now, ack, actions),
             Input::Failed(error) => self.on_failure(now, error, actions),
+            Input::Discard => self.discard(actions),
             Input::Tick => self.tick(now, actions),
         }
     }
@@ -362,11 +381,14 @@ impl Pipeline {
     }
 
     fn on_failure(&mut self, now: Instant, error: Error, actions: &mut Vec<Action>) {
+        let concerns_one_batch = !error.is_retriable() && !is_stale_topic_error(&error);
+        if concerns_one_batch && self.is_transactional {
+            return self.on_rejected(now, error, actions);
+        }
         actions.push(Action::Abandon);
         if self.on_sequence_error(&error, actions) {
             return self.reopen_stream(actions);
         }
-        let concerns_one_batch = !error.is_retriable() && !is_stale_topic_error(&error);
         if concerns_one_batch && let Some(batch) = self.in_flight.pop_front() {
             // The later batches were not appended, and are retried.
             actions.push(complete_action(batch, Err(error.into())));
@@ -418,9 +440,22 @@ impl Pipeline {
     /// Records that the producer gave up a batch that already had sequence numbers.
     fn on_abandoned(&mut self) {
         let is_last = self.is_empty();
-        if let Some(sequences) = &mut self.sequences {
+        // A transaction with an abandoned batch aborts, which raises the epoch.
+        if let Some(sequences) = self.sequences.as_mut().filter(|_| !self.is_transactional) {
             sequences.on_abandoned(is_last);
         }
+    }
+
+    /// Fails all batches. A stream with batches in flight is reset, because its next response would be for one of them.
+    fn discard(&mut self, actions: &mut Vec<Action>) {
+        if !self.in_flight.is_empty() {
+            actions.push(Action::Abandon);
+            self.stream = StreamState::Closed;
+            self.requeue_in_flight();
+        }
+        let error = SendError::from(Error::InvalidRequest("the record's transaction was aborted".into()));
+        self.fail_all(&error, actions);
+        actions.push(Action::RefuseWaiting(error));
     }
 
     fn on_rejected(&mut self, now: Instant, error: Error, actions: &mut Vec<Action>) {

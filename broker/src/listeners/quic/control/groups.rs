@@ -9,7 +9,7 @@ use quire_engine::group::description::{
 };
 use quire_engine::group::records::{CommittedOffset, MemberKind, Protocol};
 use quire_engine::group::request::{
-    Commit, FetchOffsets, Heartbeat, MemberRef, OffsetChange, OffsetToCommit, ResetOffsets,
+    Commit, CommitOutcome, FetchOffsets, Heartbeat, MemberRef, OffsetChange, OffsetToCommit, ResetOffsets,
 };
 use quire_engine::group::{Assignor, Generation, Partitions, RemovalReason};
 use quire_protocol::rpc::control;
@@ -18,7 +18,7 @@ use quire_protocol::{
 };
 
 use super::values::decode_topic_id;
-use crate::coordinator::{MemberTimeout, OffsetRewind};
+use crate::coordinator::{CoordinatorLocation, MemberTimeout, OffsetRewind};
 use crate::error::{RequestError, Result};
 use crate::handlers::caller::Caller;
 use crate::handlers::context::Context;
@@ -28,12 +28,15 @@ pub(super) async fn find_coordinator(
     caller: &Caller,
     request: control::FindCoordinatorRequest,
 ) -> Result<control::FindCoordinatorResponse> {
-    let place = groups::coordinator_of(caller, &request.group).await?;
-    Ok(control::FindCoordinatorResponse {
+    Ok(encode_coordinator(&groups::coordinator_of(caller, &request.group).await?))
+}
+
+pub(super) fn encode_coordinator(place: &CoordinatorLocation) -> control::FindCoordinatorResponse {
+    control::FindCoordinatorResponse {
         broker_id: place.leader.0,
         partition: place.partition.partition.0,
         leader_epoch: place.leader_epoch.0,
-    })
+    }
 }
 
 pub(super) async fn heartbeat(
@@ -60,6 +63,11 @@ pub(super) async fn commit(
     caller: &Caller,
     request: control::CommitOffsetsRequest,
 ) -> Result<control::CommitOffsetsResponse> {
+    let outcomes = groups::commit(caller, decode_commit(caller, &request)?).await?;
+    Ok(encode_commit_outcomes(&caller.image(), outcomes))
+}
+
+pub(super) fn decode_commit(caller: &Caller, request: &control::CommitOffsetsRequest) -> Result<Commit> {
     let offsets = decode_offsets(&request.offsets)?;
     let sender = (!request.member.is_empty()).then(|| MemberRef {
         member: request.member.as_str().into(),
@@ -68,11 +76,11 @@ pub(super) async fn commit(
         instance: None,
     });
     let principal = caller.principal.as_str().into();
-    let commit =
-        Commit { group: request.group.as_str().into(), sender, offsets, may_rewind: false, principal };
-    let outcomes = groups::commit(caller, commit).await?;
-    let image = caller.image();
-    Ok(control::CommitOffsetsResponse {
+    Ok(Commit { group: request.group.as_str().into(), sender, offsets, may_rewind: false, principal })
+}
+
+pub(super) fn encode_commit_outcomes(image: &Image, outcomes: Vec<(TopicPartition, CommitOutcome)>) -> control::CommitOffsetsResponse {
+    control::CommitOffsetsResponse {
         errors: outcomes
             .into_iter()
             .map(|(partition, outcome)| match outcome.code() {
@@ -82,7 +90,7 @@ pub(super) async fn commit(
                 None => control::Error::default(),
             })
             .collect(),
-    })
+    }
 }
 
 pub(super) async fn fetch_offsets(
@@ -212,7 +220,7 @@ fn topic_name(image: &Image, topic: TopicId) -> String {
 }
 
 /// Encodes partitions, grouped by topic.
-fn encode_partitions(image: &Image, partitions: &Partitions) -> Vec<control::TopicPartitions> {
+pub(super) fn encode_partitions(image: &Image, partitions: &Partitions) -> Vec<control::TopicPartitions> {
     let mut topics: Vec<control::TopicPartitions> = Vec::new();
     for id in partitions {
         match topics.last_mut() {
@@ -358,6 +366,6 @@ fn encode_member(image: &Image, member: &MemberDescription) -> control::GroupMem
     }
 }
 
-fn to_millis(time: Duration) -> u32 {
+pub(super) fn to_millis(time: Duration) -> u32 {
     u32::try_from(time.as_millis()).unwrap_or(u32::MAX)
 }

@@ -9,6 +9,7 @@ mod offsets;
 mod quotas;
 mod throttle;
 mod topics;
+mod transactions;
 mod users;
 mod values;
 
@@ -86,6 +87,13 @@ pub(super) async fn respond(caller: &Caller, request: Request) -> Result<Respons
             Response::ResetOffsets(groups::reset_offsets(caller, request).await?)
         }
         Request::DeleteGroup(request) => Response::DeleteGroup(groups::delete(caller, request).await?),
+        Request::FindTransactionCoordinator(request) => Response::FindTransactionCoordinator(transactions::find_coordinator(caller, request).await?),
+        Request::InitTransactions(request) => Response::InitTransactions(transactions::init(caller, request).await?),
+        Request::CommitTransactionOffsets(request) => Response::CommitTransactionOffsets(transactions::commit_offsets(caller, request).await?),
+        Request::EndTransaction(request) => Response::EndTransaction(transactions::end(caller, request).await?),
+        Request::ListTransactions(request) => Response::ListTransactions(transactions::list(caller, request).await?),
+        Request::DescribeTransaction(request) => Response::DescribeTransaction(transactions::describe(caller, request).await?),
+        Request::AbortTransaction(request) => Response::AbortTransaction(transactions::abort(caller, request).await?),
         Request::InitProducer(_) => Response::InitProducer(InitProducerResponse {
             producer_id: producer_ids::next_id(caller).await?.0,
             producer_epoch: 0,
@@ -137,5 +145,12 @@ pub(super) fn request_label(request: Option<&Request>) -> &'static str {
         Request::ResetOffsets(_) => "reset_offsets",
         Request::DeleteGroup(_) => "delete_group",
         Request::InitProducer(_) => "init_producer",
+        Request::FindTransactionCoordinator(_) => "find_transaction_coordinator",
+        Request::InitTransactions(_) => "init_transactions",
+        Request::CommitTransactionOffsets(_) => "commit_transaction_offsets",
+        Request::EndTransaction(_) => "end_transaction",
+        Request::ListTransactions(_) => "list_transactions",
+        Request::DescribeTransaction(_) => "describe_transaction",
+        Request::AbortTransaction(_) => "abort_transaction",
     }
 }

@@ -8,7 +8,8 @@ use crate::error::RequestError;
 
 impl From<RequestError> for control::Error {
     fn from(error: RequestError) -> control::Error {
-        control::Error::new(error.code, error.message)
+        let transaction_error = error.transaction.map_or(0, |kind| kind as u32);
+        control::Error { transaction_error, ..control::Error::new(error.code, error.message) }
     }
 }
 

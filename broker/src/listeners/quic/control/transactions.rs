@@ -1,0 +1,149 @@
+//! Messages about transactions. Native clients follow Kafka's second protocol.
+
+use std::time::Duration;
+
+use quire_engine::group::Partitions;
+use quire_engine::transaction::request::{
+    Enlistment, Participant, TransactionDescription, TransactionFilter, TransactionProtocol,
+    TransactionState, TransactionalProducer,
+};
+use quire_protocol::batch::ProducerIdentity;
+use quire_protocol::rpc::control;
+use quire_protocol::transaction::TransactionOutcome;
+use quire_protocol::{ProducerEpoch, ProducerId};
+
+use super::groups;
+use crate::clock::{Clock, SystemClock};
+use crate::error::{RequestError, Result};
+use crate::handlers::caller::Caller;
+use crate::handlers::{transactional_offsets, transactions};
+
+pub(super) async fn find_coordinator(
+    caller: &Caller,
+    request: control::FindTransactionCoordinatorRequest,
+) -> Result<control::FindCoordinatorResponse> {
+    let location = transactions::find_coordinator(caller, &request.transactional_id).await?;
+    Ok(groups::encode_coordinator(&location))
+}
+
+pub(super) async fn init(
+    caller: &Caller,
+    request: control::InitTransactionsRequest,
+) -> Result<control::TransactionProducer> {
+    let timeout = Duration::from_millis(request.timeout_ms.into());
+    transactions::init(caller, &request.transactional_id, timeout, None).await.map(encode_producer)
+}
+
+pub(super) async fn commit_offsets(
+    caller: &Caller,
+    request: control::CommitTransactionOffsetsRequest,
+) -> Result<control::CommitOffsetsResponse> {
+    let control::CommitTransactionOffsetsRequest { transactional_id, producer, group, member, member_epoch, offsets } = request;
+    let sender = decode_sender(transactional_id, producer)?;
+    let commit = groups::decode_commit(caller, &control::CommitOffsetsRequest { group, member, member_epoch, offsets })?;
+    let outcomes = transactional_offsets::commit(caller, sender, Enlistment::Add, commit).await?;
+    Ok(groups::encode_commit_outcomes(&caller.image(), outcomes))
+}
+
+pub(super) async fn end(
+    caller: &Caller,
+    request: control::EndTransactionRequest,
+) -> Result<control::TransactionProducer> {
+    let sender = decode_sender(request.transactional_id, request.producer)?;
+    let outcome = if request.is_commit { TransactionOutcome::Commit } else { TransactionOutcome::Abort };
+    transactions::end(caller, sender, outcome, TransactionProtocol::V2).await.map(encode_producer)
+}
+
+pub(super) async fn list(
+    caller: &Caller,
+    request: control::ListTransactionsRequest,
+) -> Result<control::ListTransactionsResponse> {
+    let filter = TransactionFilter {
+        states: request.states.into_iter().map(decode_state).collect::<Result<_>>()?,
+        producers: request.producer_ids.into_iter().map(ProducerId).collect(),
+        older_than: request.older_than_ms.map(Duration::from_millis),
+    };
+    let listed = transactions::list(caller, filter).await?;
+    let transactions = listed.iter().map(|description| encode_description(caller, description)).collect();
+    Ok(control::ListTransactionsResponse { transactions })
+}
+
+pub(super) async fn describe(
+    caller: &Caller,
+    request: control::DescribeTransactionRequest,
+) -> Result<control::TransactionDescription> {
+    Ok(encode_description(caller, &transactions::describe(caller, &request.transactional_id).await?))
+}
+
+pub(super) async fn abort(
+    caller: &Caller,
+    request: control::AbortTransactionRequest,
+) -> Result<control::AbortTransactionResponse> {
+    transactions::abort(caller, &request.transactional_id).await.map(|()| control::AbortTransactionResponse {})
+}
+
+fn decode_sender(
+    transactional_id: String,
+    producer: Option<control::TransactionProducer>,
+) -> Result<TransactionalProducer> {
+    Ok(TransactionalProducer { transactional_id: transactional_id.into(), producer: decode_producer(producer)? })
+}
+
+fn decode_producer(producer: Option<control::TransactionProducer>) -> Result<ProducerIdentity> {
+    let identity = producer.and_then(|producer| {
+        let epoch = u16::try_from(producer.epoch).ok().map(ProducerEpoch)?;
+        let is_valid = i64::try_from(producer.id).is_ok() && epoch <= ProducerEpoch::MAX;
+        is_valid.then_some(ProducerIdentity { id: ProducerId(producer.id), epoch })
+    });
+    identity.ok_or_else(|| RequestError::invalid("the producer id or epoch is missing or out of range"))
+}
+
+fn encode_producer(producer: ProducerIdentity) -> control::TransactionProducer {
+    control::TransactionProducer { id: producer.id.0, epoch: producer.epoch.0.into() }
+}
+
+fn decode_state(number: i32) -> Result<TransactionState> {
+    Ok(match control::TransactionState::try_from(number) {
+        Ok(control::TransactionState::Empty) => TransactionState::Empty,
+        Ok(control::TransactionState::Ongoing) => TransactionState::Ongoing,
+        Ok(control::TransactionState::PrepareCommit) => TransactionState::PrepareCommit,
+        Ok(control::TransactionState::PrepareAbort) => TransactionState::PrepareAbort,
+        Ok(control::TransactionState::CompleteCommit) => TransactionState::CompleteCommit,
+        Ok(control::TransactionState::CompleteAbort) => TransactionState::CompleteAbort,
+        Err(_) => return Err(RequestError::invalid(format!("no transaction state has the number {number}"))),
+    })
+}
+
+fn encode_state(state: TransactionState) -> control::TransactionState {
+    match state {
+        TransactionState::Empty => control::TransactionState::Empty,
+        TransactionState::Ongoing => control::TransactionState::Ongoing,
+        TransactionState::PrepareCommit => control::TransactionState::PrepareCommit,
+        TransactionState::PrepareAbort => control::TransactionState::PrepareAbort,
+        TransactionState::CompleteCommit => control::TransactionState::CompleteCommit,
+        TransactionState::CompleteAbort => control::TransactionState::CompleteAbort,
+    }
+}
+
+fn encode_description(caller: &Caller, description: &TransactionDescription) -> control::TransactionDescription {
+    let (mut partitions, mut group_names) = (Partitions::new(), Vec::new());
+    for participant in &description.participants {
+        match participant {
+            Participant::Partition(partition) => _ = partitions.insert(*partition),
+            Participant::Group(group) => group_names.push(group.to_string()),
+        }
+    }
+    let now = SystemClock::new().now().timestamp;
+    control::TransactionDescription {
+        transactional_id: description.transactional_id.to_string(),
+        producer: Some(encode_producer(description.producer)),
+        principal: description.principal.to_string(),
+        state: encode_state(description.state).into(),
+        timeout_ms: groups::to_millis(description.timeout),
+        started_at: description.started_at.map(|at| at.0),
+        age_ms: description.started_at.map(|at| now.0.saturating_sub(at.0).max(0) as u64),
+        partitions: groups::encode_partitions(&caller.image(), &partitions),
+        groups: group_names,
+        broker_id: caller.context.identity.broker.0,
+    }
+}

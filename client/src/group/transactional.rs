@@ -1,0 +1,201 @@
+//! A group consumer whose offsets are committed by transactions.
+
+use std::collections::BTreeSet;
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
+
+use quire_protocol::rpc::control::{self, request, response};
+use quire_protocol::{ErrorCode, TopicPartition};
+use tokio::sync::oneshot;
+
+use crate::client::Client;
+use crate::connection::broker_error;
+use crate::consumer::{ConsumeError, ConsumedRecord};
+use crate::error::Error;
+use crate::retry::{Jitter, Retry};
+
+use super::commits::Offsets;
+use super::coordinator::wrong_response_error;
+use super::membership::Incarnation;
+use super::preparing::fetch_committed;
+use super::task::{Command, Event};
+use super::{GroupConsumer, encode_offset};
+
+/// The part of a consumer's state that only transactions read.
+#[derive(Debug)]
+pub(super) struct TransactionalState {
+    /// Whether transactions commit the offsets. The consumer then commits no gaps by itself.
+    pub is_used: bool,
+    /// The incarnation in which the partitions were assigned. A member that rejoins must not commit what it read before.
+    pub incarnation: Incarnation,
+    /// Whether a partition was taken away with returned records that no transaction has offsets for.
+    has_revoked_records: bool,
+    retry_timeout: Duration,
+}
+
+/// The next thing that a consume-transform-produce loop must handle.
+#[derive(Debug)]
+pub(crate) enum TransformEvent {
+    Record(ConsumedRecord),
+    Error(ConsumeError),
+    /// The commit interval has passed, or a partition with processed records was lost.
+    CommitDue,
+    /// The group waits for [`GroupConsumer::complete_revocation`].
+    Revoking(Revocation),
+}
+
+/// Partitions that the member keeps until their transaction has ended.
+#[derive(Debug)]
+pub(crate) struct Revocation(Incarnation, BTreeSet<TopicPartition>);
+
+impl TransactionalState {
+    pub(super) fn new(retry_timeout: Duration) -> TransactionalState {
+        TransactionalState { is_used: false, incarnation: 0, has_revoked_records: false, retry_timeout }
+    }
+}
+
+impl GroupConsumer {
+    /// Continues at the group's committed offsets, so that the records of an aborted transaction are returned again. Waits while an
+    /// open transaction has offsets for one of the partitions.
+    ///
+    /// # Errors
+    /// If the offsets cannot be fetched within the retry timeout. The consumer then stays where it is.
+    pub async fn seek_to_committed(&mut self) -> Result<(), Error> {
+        let ids: Vec<_> = self.assigned.ids().collect();
+        let mut positions = Vec::with_capacity(ids.len());
+        // An empty list would fetch the whole group's offsets.
+        if !ids.is_empty() {
+            let time_max = self.transactional.retry_timeout;
+            let committed = fetch_committed(&self.coordinator, time_max, ids.clone()).await?;
+            for id in ids {
+                let Some(stored) = committed.get(&id) else {
+                    let message = format!(
+                        "group \"{}\" has no committed offset to go back to in partition {}: start a new consumer",
+                        self.group(),
+                        id.partition
+                    );
+                    return Err(Error::broker(ErrorCode::NotPossible, message));
+                };
+                positions.push((id, stored.reached));
+            }
+        }
+        for (id, reached) in positions {
+            self.forget_acks(id);
+            self.assigned.rewind_to_divergence(id, reached);
+        }
+        self.current.clear();
+        self.processed.clear();
+        self.deferred_error = None;
+        self.transactional.has_revoked_records = false;
+        Ok(())
+    }
+
+    /// Leaves all commits to transactions from now on. The commit timer keeps its interval.
+    pub(crate) fn commit_by_transactions(&mut self) {
+        (self.is_manual, self.transactional.is_used) = (true, true);
+    }
+
+    /// Takes the positions after all returned records, and after the gaps that follow them.
+    pub(crate) fn take_transaction_offsets(&mut self) -> Result<Offsets, Error> {
+        if !self.is_manual || self.acks.is_some() {
+            let why = "a consumer whose offsets a transaction commits needs commit_manually, and no commit_acknowledged";
+            return Err(Error::InvalidRequest(why.into()));
+        }
+        self.transactional.is_used = true;
+        if self.transactional.has_revoked_records {
+            return Err(self.revoked_error());
+        }
+        self.mark_processed();
+        let mut offsets = self.take_gaps();
+        offsets.append(&mut self.processed);
+        Ok(offsets)
+    }
+
+    /// Adds offsets to a transaction, with the member's current epoch, and retries for the consumer's retry timeout.
+    pub(crate) async fn send_transaction_offsets(
+        &mut self,
+        client: &Client,
+        transactional_id: &str,
+        producer: control::TransactionProducer,
+        offsets: Offsets,
+    ) -> Result<(), Error> {
+        let started = Instant::now();
+        let mut retry = Retry::new(client.brokers().config().backoff, Jitter::from_entropy());
+        loop {
+            let request = control::CommitTransactionOffsetsRequest {
+                transactional_id: transactional_id.to_owned(),
+                producer: Some(producer),
+                group: self.group().to_owned(),
+                member: self.member.to_string(),
+                member_epoch: self.member_epoch().await?,
+                offsets: offsets.iter().map(|(id, reached)| encode_offset(*id, *reached)).collect(),
+            };
+            let what = "commit offsets in a transaction";
+            let sent = self.coordinator.send_unless_fenced(what, request::Body::CommitTransactionOffsets(request));
+            let error = match sent.await {
+                // An offset that goes back fails too: another member has processed these records.
+                Ok(response::Body::CommitTransactionOffsets(response)) => {
+                    match response.errors.iter().find(|error| error.code != 0) {
+                        Some(error) => broker_error(error, ""),
+                        None => return Ok(()),
+                    }
+                }
+                Ok(_) => wrong_response_error(what),
+                Err(error) => error,
+            };
+            let due = retry.failed(Instant::now());
+            if !error.is_retriable() || due.duration_since(started) > self.transactional.retry_timeout {
+                return Err(error);
+            }
+            tokio::time::sleep_until(due.into()).await;
+        }
+    }
+
+    /// Like [`GroupConsumer::poll_record`], but reports a revocation before it releases the partitions.
+    pub(crate) fn poll_transform_event(&mut self, context: &mut Context<'_>) -> Poll<TransformEvent> {
+        self.mark_processed();
+        self.polls.record_poll(Instant::now());
+        while let Poll::Ready(Some(event)) = self.events.poll_recv(context) {
+            match event {
+                Event::Release(incarnation, ids) => {
+                    return Poll::Ready(TransformEvent::Revoking(Revocation(incarnation, ids)));
+                }
+                event => self.on_event(event),
+            }
+        }
+        if let Some(failure) = &self.failure {
+            return Poll::Ready(TransformEvent::Error(failure.clone().into()));
+        }
+        if self.transactional.has_revoked_records || self.commit_timer.poll(context) {
+            return Poll::Ready(TransformEvent::CommitDue);
+        }
+        let polled = self.poll_fetched(context);
+        if polled.is_pending() {
+            self.poll_timer.poll(context);
+        }
+        polled.map(|polled| polled.map_or_else(TransformEvent::Error, TransformEvent::Record))
+    }
+
+    pub(crate) fn complete_revocation(&mut self, Revocation(incarnation, ids): Revocation) {
+        self.release(incarnation, ids);
+    }
+
+    /// Notes whether these partitions have returned records that their next owner will process again.
+    pub(super) fn note_uncommitted_revocation(&mut self, ids: &BTreeSet<TopicPartition>) {
+        self.transactional.has_revoked_records |= ids.iter().any(|id| self.processed.contains_key(id));
+    }
+
+    async fn member_epoch(&mut self) -> Result<i32, Error> {
+        let (reply, replied) = oneshot::channel();
+        self.send_command(Command::Epoch(self.transactional.incarnation, reply));
+        replied.await.ok().flatten().ok_or_else(|| self.revoked_error())
+    }
+
+    fn revoked_error(&self) -> Error {
+        let message = format!(
+            "group \"{}\" has taken partitions from this member whose records are in the transaction",
+            self.group()
+        );
+        Error::broker(ErrorCode::FencedMemberEpoch, message)
+    }
+}

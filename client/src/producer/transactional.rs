@@ -1,0 +1,76 @@
+//! The producer's part in transactions: the identity that numbers its batches, and the discarding of an aborted transaction's batches.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use quire_protocol::batch::ProducerIdentity;
+use quire_protocol::stream::Acks;
+
+use crate::client::Client;
+use crate::connection::lock;
+
+use super::{Producer, ProducerBuilder, SendError};
+
+/// A transactional id, and the producer id and epoch of its current transaction.
+#[derive(Debug)]
+pub(crate) struct TransactionalIdentity {
+    id: String,
+    producer: Mutex<ProducerIdentity>,
+}
+
+impl TransactionalIdentity {
+    pub(crate) fn new(id: String, producer: ProducerIdentity) -> TransactionalIdentity {
+        TransactionalIdentity { id, producer: Mutex::new(producer) }
+    }
+
+    pub(crate) fn id(&self) -> &str {
+        &self.id
+    }
+
+    pub(crate) fn producer(&self) -> ProducerIdentity {
+        *lock(&self.producer)
+    }
+
+    /// Moves on to the next transaction. No batch may be pending, because a batch gets its identity when it is sent.
+    pub(crate) fn advance(&self, producer: ProducerIdentity) {
+        *lock(&self.producer) = producer;
+    }
+}
+
+impl ProducerBuilder {
+    pub(crate) fn client(&self) -> &Client {
+        &self.client
+    }
+
+    pub(crate) fn configured_delivery_timeout(&self) -> Duration {
+        self.options.delivery_timeout
+    }
+
+    /// Builds a producer whose batches all belong to transactions.
+    pub(crate) fn build_transactional(mut self, identity: Arc<TransactionalIdentity>) -> Producer {
+        self.options.transactional = Some(identity);
+        self.acks(Acks::All).idempotent(true).build()
+    }
+}
+
+impl Producer {
+    /// Returns the failure that the next flush will report.
+    pub(crate) fn first_failure(&self) -> Option<SendError> {
+        lock(&self.shared.delivered.first_failure).clone()
+    }
+
+    /// Fails every pending record, waits until no worker has a batch, and forgets all failures.
+    pub(crate) async fn discard(&self) {
+        let topics = self.shared.topics.load_full();
+        let requests = topics.iter().flat_map(|topic| &topic.queues).filter_map(|queue| {
+            let discarded = lock(&queue.accumulator).request_discard();
+            queue.changed.notify_one();
+            discarded
+        });
+        for discarded in requests.collect::<Vec<_>>() {
+            // A worker that ends has failed its batches too.
+            let _ = discarded.await;
+        }
+        *lock(&self.shared.delivered.first_failure) = None;
+    }
+}

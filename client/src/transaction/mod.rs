@@ -1,0 +1,368 @@
+//! Transactions: records in several partitions, and a group's offsets, that take effect together or not at all.
+//!
+//! ```text
+//!           transaction()        commit: flushed
+//!   Ready ───────────────► Open ────────────────► Committing ── confirmed ──► Ready
+//!     ▲                      │ abort, drop,          │ rejected
+//!     │                      ▼ failed send           │
+//!     └── confirmed ──── Aborting ◄──────────────────┘
+//!                            └── fenced ──► Fenced
+//! ```
+//! Every end raises the producer's epoch, so a delayed request of one transaction has no effect on the next.
+
+mod error;
+mod session;
+mod transform;
+
+pub use error::TransactionError;
+pub use transform::TransformError;
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use quire_protocol::PartitionIndex;
+use quire_protocol::batch::Record;
+use quire_protocol::stream::TransactionHeader;
+use tokio::runtime::Handle;
+use tokio::task::JoinHandle;
+
+use crate::connection::lock;
+use crate::error::Error;
+use crate::group::GroupConsumer;
+use crate::producer::{Delivery, ProducerBuilder, ProducerStats, RecordMetadata, SendError};
+
+use session::{Session, is_fencing};
+
+const TIMEOUT_DEFAULT: Duration = Duration::from_secs(60);
+
+/// A transactional producer's settings. Created by [`ProducerBuilder::transactional`].
+#[derive(Debug, Clone)]
+pub struct TransactionalProducerBuilder {
+    producer: ProducerBuilder,
+    id: String,
+    timeout: Duration,
+}
+
+/// Runs transactions, one at a time, under a transactional id.
+///
+/// ```no_run
+/// # async fn run(client: quire_client::Client) -> Result<(), Box<dyn std::error::Error>> {
+/// # use quire_client::Record;
+/// let mut producer = client.producer().transactional("bank-1").start().await?;
+/// let transaction = producer.transaction().await?;
+/// transaction.enqueue("accounts", Record::new("a", "-10")).await?;
+/// transaction.enqueue("accounts", Record::new("b", "+10")).await?;
+/// transaction.commit().await?;
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Debug)]
+pub struct TransactionalProducer {
+    session: Arc<Session>,
+    state: State,
+    timeout: Duration,
+    /// Runs the abort of a dropped transaction.
+    runtime: Handle,
+}
+
+/// An open transaction. Dropping it aborts it in the background.
+///
+/// If a send or [`Transaction::commit_offsets`] fails, the transaction cannot commit any more.
+#[derive(Debug)]
+#[must_use = "dropping a transaction aborts it"]
+pub struct Transaction<'a> {
+    owner: &'a mut TransactionalProducer,
+    /// Whether a broker may have received records or offsets. Otherwise ending the transaction needs no request.
+    is_used: AtomicBool,
+    /// The first failure that the producer's workers do not report.
+    failure: Mutex<Option<SendError>>,
+}
+
+#[derive(Debug)]
+enum State {
+    Ready,
+    /// A transaction is open, or its abort was not confirmed.
+    Open,
+    Aborting(JoinHandle<Result<(), Error>>),
+    /// A commit request may have reached the coordinator. The error says why it is not confirmed.
+    Committing(Error),
+    Fenced(TransactionError),
+}
+
+impl ProducerBuilder {
+    /// Makes this a producer of transactions. The id must be the same after a restart, and differ between running instances. The
+    /// producer is idempotent and uses [`Acks::All`](crate::Acks::All), whatever was set. Requests to its coordinator are repeated
+    /// for the delivery timeout.
+    pub fn transactional(self, id: impl Into<String>) -> TransactionalProducerBuilder {
+        TransactionalProducerBuilder { producer: self, id: id.into(), timeout: TIMEOUT_DEFAULT }
+    }
+}
+
+impl TransactionalProducerBuilder {
+    /// How long a transaction may stay open, from its first record or offset, before the coordinator aborts it. After a crash, readers
+    /// of its partitions wait that long, unless the producer restarts. Default 60 s.
+    #[must_use]
+    pub fn timeout(mut self, timeout: Duration) -> TransactionalProducerBuilder {
+        self.timeout = timeout;
+        self
+    }
+
+    /// Takes over the transactional id: its open transaction is aborted, and its earlier producer is fenced.
+    ///
+    /// # Errors
+    /// If the id or the timeout is invalid, the user may not use the id, a broker has no transactions, or the coordinator does not respond.
+    pub async fn start(self) -> Result<TransactionalProducer, Error> {
+        let (length, limit) = (self.id.len(), TransactionHeader::ID_BYTES_MAX);
+        if !(1..=limit).contains(&length) {
+            return Err(Error::InvalidRequest(format!("a transactional id has 1 to {limit} bytes, not {length}")));
+        }
+        let session = Arc::new(Box::pin(Session::start(self.producer, self.id, self.timeout)).await?);
+        Ok(TransactionalProducer { session, state: State::Ready, timeout: self.timeout, runtime: Handle::current() })
+    }
+}
+
+impl TransactionalProducer {
+    /// Begins a transaction, which needs no request. First waits for the abort of the previous one, if that was dropped.
+    ///
+    /// # Errors
+    /// If the producer is fenced, the last commit's outcome is unknown, or the last abort is not confirmed.
+    pub async fn transaction(&mut self) -> Result<Transaction<'_>, TransactionError> {
+        self.finish_abort().await?;
+        self.state = State::Open;
+        Ok(Transaction { owner: self, is_used: AtomicBool::new(false), failure: Mutex::new(None) })
+    }
+
+    /// Repeats a commit that returned [`TransactionError::OutcomeUnknown`] or was cancelled while it waited for the coordinator.
+    ///
+    /// # Errors
+    /// As [`Transaction::commit`], and [`TransactionError::Coordinator`] if no commit is in doubt.
+    pub async fn retry_commit(&mut self) -> Result<(), TransactionError> {
+        match &self.state {
+            State::Committing(_) => self.commit(true).await,
+            State::Fenced(error) => Err(error.clone()),
+            State::Ready | State::Open | State::Aborting(_) => {
+                let why = "retry_commit needs a commit whose outcome is unknown";
+                Err(TransactionError::Coordinator(Error::InvalidRequest(why.into())))
+            }
+        }
+    }
+
+    /// Returns the transactional id.
+    pub fn transactional_id(&self) -> &str {
+        self.session.identity.id()
+    }
+
+    /// Returns the counters of records. A record counts as sent when it is acknowledged, also if its transaction aborts.
+    pub fn stats(&self) -> ProducerStats {
+        self.session.producer.stats()
+    }
+
+    /// Waits for the abort of a dropped transaction, and stops the producer.
+    ///
+    /// # Errors
+    /// As [`TransactionalProducer::transaction`].
+    pub async fn close(mut self) -> Result<(), TransactionError> {
+        self.finish_abort().await
+    }
+
+    async fn commit(&mut self, is_repeated: bool) -> Result<(), TransactionError> {
+        self.state = State::Committing(Error::InvalidRequest("the commit was cancelled".into()));
+        let Err(failure) = self.session.commit().await else {
+            self.state = State::Ready;
+            return Ok(());
+        };
+        let may_have_committed = is_repeated || failure.was_repeated;
+        if is_fencing(&failure.error) {
+            // The coordinator confirms an abort only if it has aborted this transaction itself, after the timeout.
+            return Err(match Arc::clone(&self.session).abort().await {
+                Ok(()) => {
+                    self.state = State::Ready;
+                    TransactionError::Aborted(failure.error.into())
+                }
+                Err(error) if is_fencing(&error) => self.fence(error, may_have_committed),
+                Err(error) if may_have_committed => self.leave_in_doubt(error),
+                Err(_) => {
+                    self.state = State::Open;
+                    TransactionError::Aborted(failure.error.into())
+                }
+            });
+        }
+        if may_have_committed || !failure.is_rejection() {
+            return Err(self.leave_in_doubt(failure.error));
+        }
+        self.state = State::Open;
+        Err(self.abort_because(failure.error.into()).await)
+    }
+
+    /// Aborts the open transaction, and returns the error for its commit. An unconfirmed abort is certain too: no commit follows.
+    async fn abort_because(&mut self, cause: SendError) -> TransactionError {
+        match self.finish_abort().await {
+            Err(fenced @ TransactionError::Fenced { .. }) => fenced,
+            _ => TransactionError::Aborted(cause),
+        }
+    }
+
+    /// Aborts the open transaction, if there is one. Cancel-safe, because a task runs the abort.
+    async fn finish_abort(&mut self) -> Result<(), TransactionError> {
+        self.start_abort();
+        let aborted = match &mut self.state {
+            State::Ready | State::Open => return Ok(()),
+            State::Aborting(task) => task.await,
+            State::Committing(error) => return Err(TransactionError::OutcomeUnknown(error.clone())),
+            State::Fenced(error) => return Err(error.clone()),
+        };
+        let error = match aborted {
+            Ok(Ok(())) => {
+                self.state = State::Ready;
+                return Ok(());
+            }
+            Ok(Err(error)) if is_fencing(&error) => return Err(self.fence(error, false)),
+            Ok(Err(error)) => error,
+            Err(error) => Error::System { what: "aborting the transaction", why: error.to_string() },
+        };
+        self.state = State::Open;
+        Err(TransactionError::Coordinator(error))
+    }
+
+    fn start_abort(&mut self) {
+        if matches!(self.state, State::Open) {
+            self.state = State::Aborting(self.runtime.spawn(Arc::clone(&self.session).abort()));
+        }
+    }
+
+    fn leave_in_doubt(&mut self, error: Error) -> TransactionError {
+        self.state = State::Committing(error.clone());
+        TransactionError::OutcomeUnknown(error)
+    }
+
+    fn fence(&mut self, cause: Error, is_outcome_unknown: bool) -> TransactionError {
+        let transactional_id = self.transactional_id().to_owned();
+        let error = TransactionError::Fenced { transactional_id, is_outcome_unknown, cause };
+        self.state = State::Fenced(error.clone());
+        error
+    }
+}
+
+impl Transaction<'_> {
+    /// Adds a record, and waits only for room in the producer's memory. [`Transaction::commit`] reports whether it was delivered.
+    ///
+    /// # Errors
+    /// As [`Producer::enqueue`](crate::Producer::enqueue), or an earlier failure in this transaction.
+    pub async fn enqueue(&self, topic: &str, record: Record) -> Result<(), SendError> {
+        self.add_record(topic, None, record).await.map(drop)
+    }
+
+    /// As [`Transaction::enqueue`], to this partition.
+    ///
+    /// # Errors
+    /// As [`Transaction::enqueue`], and if the topic has no such partition.
+    pub async fn enqueue_to(&self, topic: &str, partition: PartitionIndex, record: Record) -> Result<(), SendError> {
+        self.add_record(topic, Some(partition), record).await.map(drop)
+    }
+
+    /// Adds a record and waits for its acknowledgement, which means that it is stored, not that it is committed.
+    ///
+    /// # Errors
+    /// If it could not be delivered, or an earlier failure in this transaction.
+    pub async fn send(&self, topic: &str, record: Record) -> Result<RecordMetadata, SendError> {
+        self.add_record(topic, None, record).await?.await
+    }
+
+    /// As [`Transaction::send`], to this partition.
+    ///
+    /// # Errors
+    /// As [`Transaction::send`], and if the topic has no such partition.
+    pub async fn send_to(&self, topic: &str, partition: PartitionIndex, record: Record) -> Result<RecordMetadata, SendError> {
+        self.add_record(topic, Some(partition), record).await?.await
+    }
+
+    /// Adds the offsets after all records that `consumer` has returned. They take effect if the transaction commits. The consumer
+    /// needs [`commit_manually`](crate::GroupConsumerBuilder::commit_manually). **After any abort**, call
+    /// [`GroupConsumer::seek_to_committed`]; otherwise the next transaction commits past the aborted records.
+    ///
+    /// # Errors
+    /// If a partition with returned records went to another member, or the group's coordinator rejected the offsets. The transaction
+    /// then aborts, as it does if this call is cancelled.
+    pub async fn commit_offsets(&mut self, consumer: &mut GroupConsumer) -> Result<(), Error> {
+        if let Some(failure) = self.first_failure() {
+            return Err(failure.into());
+        }
+        *lock(&self.failure) = Some(Error::InvalidRequest("commit_offsets was cancelled".into()).into());
+        let sent = self.send_offsets(consumer).await;
+        *lock(&self.failure) = sent.clone().err().map(SendError::from);
+        sent
+    }
+
+    /// Waits until all records are acknowledged, and commits. Readers normally see the records when it returns.
+    ///
+    /// If the call is cancelled before all records are acknowledged, the transaction aborts. Later, its outcome is unknown.
+    ///
+    /// # Errors
+    /// [`TransactionError::Aborted`], [`TransactionError::OutcomeUnknown`] or [`TransactionError::Fenced`].
+    pub async fn commit(self) -> Result<(), TransactionError> {
+        let flushed = match self.first_failure() {
+            Some(failure) => Err(failure),
+            None if !self.is_used.load(Ordering::Relaxed) => return Ok(()),
+            None => self.owner.session.producer.flush().await,
+        };
+        // The drop must not forget an abort that is not confirmed.
+        self.is_used.store(true, Ordering::Relaxed);
+        match flushed {
+            Ok(()) => self.owner.commit(false).await,
+            Err(cause) => Err(self.owner.abort_because(cause).await),
+        }
+    }
+
+    /// Discards the transaction's records and offsets, and waits for the coordinator to confirm it.
+    ///
+    /// # Errors
+    /// If the producer is fenced, or the coordinator does not respond. The transaction never commits in either case.
+    pub async fn abort(self) -> Result<(), TransactionError> {
+        if !self.is_used.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        self.owner.finish_abort().await
+    }
+
+    async fn add_record(&self, topic: &str, partition: Option<PartitionIndex>, record: Record) -> Result<Delivery, SendError> {
+        if let Some(failure) = self.first_failure() {
+            return Err(failure);
+        }
+        let producer = &self.owner.session.producer;
+        let enqueued = match partition {
+            Some(partition) => producer.enqueue_to(topic, partition, record).await,
+            None => producer.enqueue(topic, record).await,
+        };
+        match &enqueued {
+            Ok(_) => self.is_used.store(true, Ordering::Relaxed),
+            Err(error) => _ = lock(&self.failure).get_or_insert_with(|| error.clone()),
+        }
+        enqueued
+    }
+
+    async fn send_offsets(&self, consumer: &mut GroupConsumer) -> Result<(), Error> {
+        let offsets = consumer.take_transaction_offsets()?;
+        if offsets.is_empty() {
+            return Ok(());
+        }
+        self.is_used.store(true, Ordering::Relaxed);
+        let session = &self.owner.session;
+        consumer.send_transaction_offsets(&session.client, session.identity.id(), session.encoded_producer(), offsets).await
+    }
+
+    fn first_failure(&self) -> Option<SendError> {
+        let own = lock(&self.failure).clone();
+        own.or_else(|| self.owner.session.producer.first_failure())
+    }
+}
+
+impl Drop for Transaction<'_> {
+    fn drop(&mut self) {
+        if *self.is_used.get_mut() {
+            self.owner.start_abort();
+        } else {
+            self.owner.state = State::Ready;
+        }
+    }
+}
