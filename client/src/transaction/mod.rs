@@ -352,8 +352,12 @@ impl Transaction<'_> {
     }
 
     fn first_failure(&self) -> Option<SendError> {
-        let own = lock(&self.failure).clone();
-        own.or_else(|| self.owner.session.producer.first_failure())
+        let of_workers = self.owner.session.producer.first_failure();
+        // Only an abort clears it, also if it concerns a deleted topic's records from before this transaction.
+        if of_workers.is_some() {
+            self.is_used.store(true, Ordering::Relaxed);
+        }
+        lock(&self.failure).clone().or(of_workers)
     }
 }
 

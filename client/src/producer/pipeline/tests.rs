@@ -499,3 +499,50 @@ proptest! {
         prop_assert_eq!(ended, made);
     }
 }
+
+/// A transactional pipeline whose first transaction has two batches in flight.
+fn in_transaction() -> PipelineFixture {
+    let mut script = PipelineFixture::with_open_stream(Acks::All, 8);
+    script.pipeline.is_transactional = true;
+    assert_eq!(send_in_epoch(&mut script, 4), ["7.4:0"]);
+    assert_eq!(send_in_epoch(&mut script, 4), ["7.4:2"]);
+    script
+}
+
+fn send_in_epoch(script: &mut PipelineFixture, epoch: u16) -> Vec<String> {
+    let epoch = quire_protocol::ProducerEpoch(epoch);
+    script.pipeline.adopt_identity(ProducerIdentity { id: ProducerId(7), epoch });
+    let batch = real_batch(script, 2);
+    written_sequences(script, batch)
+}
+
+#[test]
+fn the_next_transaction_starts_at_sequence_0_on_the_same_stream() {
+    let mut script = in_transaction();
+    script.step(ack_input(0));
+    script.step(ack_input(2));
+    assert_eq!(script.step(Input::Discard).len(), 1, "an abort keeps an idle stream");
+    assert_eq!(send_in_epoch(&mut script, 5), ["7.5:0"]);
+}
+
+/// A renumbered batch would have the next transaction's epoch.
+#[test]
+fn a_transactions_batches_are_never_renumbered() {
+    for code in [ErrorCode::OutOfOrderSequence, ErrorCode::UnknownProducerId, ErrorCode::FencedProducerEpoch] {
+        let mut script = in_transaction();
+        let error = broker_error(code);
+        let (failed, refused) = (format!("failed: {error}"), format!("refuse waiting: {error}"));
+        assert_eq!(script.step(Input::Failed(error)), ["abandon", &failed, &failed, &refused]);
+        assert_eq!(claimed_epoch(&script), 4);
+    }
+}
+
+#[test]
+fn discarded_batches_in_flight_reset_their_stream() {
+    let mut script = in_transaction();
+    let failed = "failed: the record's transaction was aborted";
+    assert_eq!(script.step(Input::Discard)[..3], ["abandon", failed, failed]);
+    assert_eq!(script.step(Input::Records), ["open"]);
+    assert!(script.step(opened_input(8)).is_empty(), "no batch is sent again");
+    assert_eq!(send_in_epoch(&mut script, 5), ["7.5:0"]);
+}
