@@ -39,7 +39,7 @@ macro_rules! numbered {
 }
 
 numbered! {
-    /// The kind of resource that an entry covers. Only topics, groups and the cluster have an effect.
+    /// The kind of resource that an entry covers. Only topics, groups, transactional ids and the cluster have an effect.
     ResourceType {
         /// Topics.
         Topic = 2, "topic";
@@ -47,7 +47,7 @@ numbered! {
         Group = 3, "group";
         /// The cluster, whose name is [`AclBinding::CLUSTER_NAME`].
         Cluster = 4, "cluster";
-        /// Kafka's transactional ids.
+        /// Transactional ids.
         TransactionalId = 5, "transactional-id";
         /// Kafka's delegation tokens.
         DelegationToken = 6, "delegation-token";
@@ -73,7 +73,7 @@ numbered! {
         All = 2, "all";
         /// Read a topic's records; join a group and commit its offsets.
         Read = 3, "read";
-        /// Append records.
+        /// Append records; run and abort the transactions of a transactional id.
         Write = 4, "write";
         /// Create a topic; on the cluster, any topic.
         Create = 5, "create";
@@ -81,7 +81,7 @@ numbered! {
         Delete = 6, "delete";
         /// Add partitions; administer the cluster. A denial on a group excludes resets of its offsets.
         Alter = 7, "alter";
-        /// See a topic, a group, or the cluster's status.
+        /// See a topic, a group, a transactional id, or the cluster's status.
         Describe = 8, "describe";
         /// Kafka's operation for requests between brokers. It has no effect.
         ClusterAction = 9, "cluster-action";

@@ -59,6 +59,9 @@ pub enum Command {
     /// list, describe, explain, reset, delete
     #[command(subcommand)]
     Group(group::GroupCommand),
+    /// list, describe, abort
+    #[command(subcommand)]
+    Transaction(crate::transaction::TransactionCommand),
     /// run a broker; found or join a cluster
     Broker(broker::BrokerArgs),
     /// kill leaders under load, then account for every record

@@ -16,7 +16,7 @@ pub const EXIT_CODES: &str = "0 done, 1 failed, 2 usage, 3 unreachable, 4 refuse
 /// The order in which the first page shows the commands.
 const COMMAND_GROUPS: &[(&str, &[&str])] = &[
     ("Start here", &["demo", "dev", "console"]),
-    ("Events", &["produce", "consume", "get", "replay", "topic", "group"]),
+    ("Events", &["produce", "consume", "get", "replay", "topic", "group", "transaction"]),
     (
         "Operations",
         &[

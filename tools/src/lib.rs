@@ -36,6 +36,7 @@ pub mod profile;
 pub mod quota;
 pub mod replay;
 pub mod topic;
+pub mod transaction;
 pub mod user;
 
 mod logging;
@@ -87,6 +88,7 @@ async fn dispatch(choice: &ClusterChoice, command: Command) -> Result<Exit, Fail
         Command::Audit(args) => audit::run(choice, &args).await,
         Command::Topic(command) => topic::run(choice, &command).await,
         Command::Group(command) => group::run(choice, &command).await,
+        Command::Transaction(command) => transaction::run(choice, &command).await,
         Command::Produce(args) => produce::run(choice, &args).await,
         Command::Consume(args) => consume::run(choice, &args).await,
         Command::Get(args) => get::run(choice, &args).await,

@@ -61,7 +61,7 @@ impl Admin {
         self.change_acl_bindings("remove permissions", bindings, true).await
     }
 
-    /// Asks whether a principal may perform an operation on a topic, a group or the cluster. The cluster's name is ignored.
+    /// Asks whether a principal may perform an operation on a topic, a group, a transactional id or the cluster. The cluster's name is ignored.
     ///
     /// # Errors
     /// If the client asks about another principal and may not describe the cluster, the broker is too old, or the request fails.

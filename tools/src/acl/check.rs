@@ -30,6 +30,9 @@ pub struct CheckArgs {
     /// With the group of this name
     #[arg(long, alias = "exact-group", value_name = "NAME", allow_hyphen_values = true, group = "resource")]
     group: Option<String>,
+    /// With this transactional id
+    #[arg(long, value_name = "ID", allow_hyphen_values = true, group = "resource")]
+    transactional_id: Option<String>,
     /// With the cluster [default for 'administer' and 'view']
     #[arg(long, group = "resource")]
     cluster: bool,
@@ -66,16 +69,17 @@ impl CheckArgs {
         };
         if operations.is_empty() {
             return Err(Failure::usage(format!("'{name}' needs a resource that it applies to"))
-                .hint("use --topic NAME, --group NAME or --cluster"));
+                .hint("use --topic NAME, --group NAME, --transactional-id ID or --cluster"));
         }
         Ok(operations)
     }
 
     fn resource(&self) -> (ResourceType, &str) {
-        match (&self.topic, &self.group) {
-            (Some(name), _) => (ResourceType::Topic, name),
-            (_, Some(name)) => (ResourceType::Group, name),
-            (None, None) => (ResourceType::Cluster, AclBinding::CLUSTER_NAME),
+        match (&self.topic, &self.group, &self.transactional_id) {
+            (Some(name), ..) => (ResourceType::Topic, name),
+            (_, Some(name), _) => (ResourceType::Group, name),
+            (.., Some(id)) => (ResourceType::TransactionalId, id),
+            (None, None, None) => (ResourceType::Cluster, AclBinding::CLUSTER_NAME),
         }
     }
 }

@@ -23,7 +23,7 @@ pub enum PermissionOperation {
     Administer,
     /// Kafka's Read, on topics or groups
     Read,
-    /// Kafka's Write, on topics
+    /// Kafka's Write, on topics or transactional ids
     Write,
     /// Kafka's Create, on topics or the cluster
     Create,
@@ -73,7 +73,7 @@ impl PermissionOperation {
     /// Returns the operations that a role consists of, or Kafka's operation on the given type. Empty if the two do not fit.
     pub(super) fn operations(self, on: Option<ResourceType>) -> Vec<(ResourceType, Operation)> {
         use Operation::{All, Alter, AlterConfigs, Create, Delete, Describe, DescribeConfigs, Read, Write};
-        use ResourceType::{Cluster, Group, Topic};
+        use ResourceType::{Cluster, Group, Topic, TransactionalId};
         let of_role: &[(ResourceType, Operation)] = match self {
             PermissionOperation::Produce => &[(Topic, Write)],
             PermissionOperation::Consume => &[(Topic, Read)],
@@ -86,7 +86,7 @@ impl PermissionOperation {
                 &[(Topic, Describe), (Topic, DescribeConfigs), (Group, Describe), (Cluster, Describe)]
             }
             PermissionOperation::Administer if on.is_some() => &[],
-            PermissionOperation::Administer => &[(Topic, All), (Group, All), (Cluster, All)],
+            PermissionOperation::Administer => &[(Topic, All), (Group, All), (Cluster, All), (TransactionalId, All)],
             _ => {
                 let single = Operation::VARIANTS.iter().copied().find(|single| single.name() == self.name());
                 return on.zip(single).into_iter().collect();

@@ -43,7 +43,10 @@ pub struct PermissionArgs {
     /// With the cluster
     #[arg(long, group = "named", conflicts_with_all = PREFIX_FLAGS)]
     cluster: bool,
-    /// With another of Kafka's resources, such as transactional-id:NAME; a final * makes the name a prefix
+    /// With this transactional id; a final * makes it a prefix, and '*' selects all
+    #[arg(long, value_name = "ID", allow_hyphen_values = true, group = "named", conflicts_with_all = PREFIX_FLAGS)]
+    transactional_id: Option<String>,
+    /// With another of Kafka's resources, such as delegation-token:NAME; a final * makes the name a prefix
     #[arg(long, value_name = "TYPE:NAME", group = "named", conflicts_with_all = PREFIX_FLAGS)]
     resource: Option<String>,
     /// Deny the operation, whatever other permissions allow
@@ -151,8 +154,8 @@ impl PermissionArgs {
     }
 
     fn prefix_role(&self) -> Option<AclOperation> {
-        let is_named =
-            self.topic.is_some() || self.exact_group.is_some() || self.cluster || self.resource.is_some();
+        let names = [&self.topic, &self.exact_group, &self.transactional_id, &self.resource];
+        let is_named = self.cluster || names.iter().any(|name| name.is_some());
         self.operation.prefix_role().filter(|_| !is_named && !self.deny)
     }
 
@@ -190,7 +193,7 @@ impl PermissionArgs {
             (false, _) if self.deny => Ok(entries.into_iter().map(AclBinding::denied).collect()),
             (false, _) => Ok(entries),
             (true, None) => Err(Failure::usage(format!("'{operation}' needs a resource")).hint(
-                "add --topic, --prefix, --all-topics, --exact-group, --group, --all-groups or --cluster",
+                "add --topic, --prefix, --all-topics, --exact-group, --group, --all-groups, --transactional-id or --cluster",
             )),
             (true, Some(scope)) => Err(Failure::usage(format!(
                 "'{operation}' is not a permission on a {}",
@@ -218,7 +221,11 @@ impl PermissionArgs {
             (_, Some(_)) => {
                 Err(Failure::usage("a permission is on topics or on groups").hint("run one command for each"))
             }
-            (None, None) => self.resource.as_deref().map(parse_resource).transpose(),
+            (None, None) => match self.transactional_id.as_deref() {
+                Some("") => Err(Failure::usage("--transactional-id is empty").hint("for all ids: --transactional-id '*'")),
+                Some(id) => Ok(Some(name_or_prefix(ResourceType::TransactionalId, id))),
+                None => self.resource.as_deref().map(parse_resource).transpose(),
+            },
             (scope, None) => Ok(scope),
         }
     }
@@ -310,6 +317,11 @@ fn parse_resource(given: &str) -> Result<Scope<'_>, Failure> {
         return Err(Failure::usage(format!("--resource {} is not TYPE:NAME", shell_quote(given)))
             .hint("the type is transactional-id, delegation-token or user"));
     };
+    Ok(name_or_prefix(resource_type, name))
+}
+
+/// Reads a final `*` as the mark of a prefix. A `*` alone is the wildcard.
+fn name_or_prefix(resource_type: ResourceType, name: &str) -> Scope<'_> {
     let prefix = name.strip_suffix('*').filter(|prefix| !prefix.is_empty());
-    Ok(Scope { resource_type, name: prefix.unwrap_or(name), is_prefix: prefix.is_some() })
+    Scope { resource_type, name: prefix.unwrap_or(name), is_prefix: prefix.is_some() }
 }

@@ -19,6 +19,7 @@ Events
   replay       play history again: as recorded, N times faster, or flat out
   topic        create, list, describe, alter, trim, delete, reassign
   group        list, describe, explain, reset, delete
+  transaction  list, describe, abort
 
 Operations
   broker       run a broker; found or join a cluster

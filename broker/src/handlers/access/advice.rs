@@ -47,7 +47,8 @@ fn suggest_grant(image: &Image, principal: &str, operation: Operation, resource:
         Resource::Cluster => return grant_command(principal, operation.name(), "--cluster", ""),
         Resource::Topic(name) => ("--topic", "--prefix", name),
         Resource::Group(name) => ("--exact-group", "--group", name),
-        Resource::TransactionalId(_) => todo!("operate"),
+        Resource::TransactionalId(_) if !has_bindings => return NEEDS_ADMINISTRATOR.to_owned(),
+        Resource::TransactionalId(name) => ("--transactional-id", "--transactional-id", name),
     };
     // A command contains no control characters, and never an empty name or the wildcard, which match everything.
     let printable = name.split(char::is_control).next().unwrap_or_default();
@@ -56,6 +57,12 @@ fn suggest_grant(image: &Image, principal: &str, operation: Operation, resource:
     }
     if printable == AclBinding::WILDCARD {
         return "only a permission on all names covers this one".to_owned();
+    }
+    if let Resource::TransactionalId(_) = resource {
+        // The flag reads a final `*` as the mark of a prefix.
+        let mark = if printable != name || name.ends_with('*') { "*" } else { "" };
+        let scope = format!("{exact_flag} {}", shell_quote(&format!("{printable}{mark}")));
+        return grant_command(principal, operation.name(), &scope, "");
     }
     let permission = match (resource, operation, has_bindings) {
         (Resource::Group(_), _, false) => "join",
@@ -98,6 +105,10 @@ fn arguments_of(entry: Entry) -> String {
         (ResourceType::Topic, _) => format!("--prefix {name}"),
         (ResourceType::Group, PatternType::Literal) => format!("--exact-group {name}"),
         (ResourceType::Group, _) => format!("--group {name}"),
+        (ResourceType::TransactionalId, PatternType::Literal) => format!("--transactional-id {name}"),
+        (ResourceType::TransactionalId, _) => {
+            format!("--transactional-id {}", shell_quote(&format!("{}*", binding.name)))
+        }
         (_, PatternType::Literal) => "--cluster".to_owned(),
         _ => format!("--resource 'cluster:{name}*'"),
     };

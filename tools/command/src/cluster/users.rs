@@ -68,6 +68,7 @@ pub fn principal_of(entry: &AclBinding) -> String {
 pub fn describe_binding(entry: &AclBinding) -> String {
     let verb = match (entry.operation, entry.resource_type) {
         (Operation::All, _) => "do anything with",
+        (Operation::Write, ResourceType::TransactionalId) => "write with",
         (Operation::Write, _) => "write to",
         (Operation::Read, ResourceType::Group) => "read in",
         (Operation::Alter, ResourceType::Group) => "reset",

@@ -97,13 +97,13 @@ impl Acl {
     /// Returns the entries that the role stands for.
     pub fn bindings(&self) -> impl Iterator<Item = AclBinding> {
         use Operation::{All, Alter, AlterConfigs, Create, Delete, Read, Write};
-        use ResourceType::{Cluster, Group, Topic};
+        use ResourceType::{Cluster, Group, Topic, TransactionalId};
         let operations: &[(ResourceType, Operation)] = match self.operation {
             Role::Produce => &[(Topic, Write)],
             Role::Consume => &[(Topic, Read)],
             Role::Join => &[(Group, Read), (Group, Delete)],
             Role::Manage => &[(Topic, Create), (Topic, Delete), (Topic, Alter), (Topic, AlterConfigs)],
-            Role::Administer => &[(Topic, All), (Group, All), (Cluster, All)],
+            Role::Administer => &[(Topic, All), (Group, All), (Cluster, All), (TransactionalId, All)],
         };
         operations.iter().map(|&(resource_type, operation)| {
             let named = |name| AclBinding::new(&self.principal, operation, resource_type, name);

@@ -51,10 +51,11 @@ pub(super) fn check(caller: &Caller, request: &CheckAclRequest) -> Result<CheckA
     let resource = match decode(request.resource_type, ResourceType::from_code).map_err(unknown_code_error)? {
         ResourceType::Topic => Resource::Topic(&request.name),
         ResourceType::Group => Resource::Group(&request.name),
+        ResourceType::TransactionalId => Resource::TransactionalId(&request.name),
         ResourceType::Cluster => Resource::Cluster,
         _ => {
             return Err(RequestError::invalid(
-                "only permissions on topics, groups and the cluster have an effect",
+                "only permissions on topics, groups, transactional ids and the cluster have an effect",
             ));
         }
     };
