@@ -216,5 +216,5 @@ pub use quire_protocol::frame::Chain;
 pub use quire_protocol::stream::Acks;
 pub use quire_protocol::transaction::IsolationLevel;
 pub use quire_protocol::{
-    BrokerId, ErrorCode, LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, Timestamp, TopicId, TopicPartition,
+    BrokerId, ErrorCode, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition,
 };

@@ -51,6 +51,16 @@ pub(crate) fn partition_of(caller: &Caller, transactional_id: &str) -> Result<To
     caller.context.transactions.locate(transactional_id).map(|location| location.partition)
 }
 
+/// Returns the coordinator of a transactional id for an operator, whose request must not enable transactions.
+pub(crate) fn find_existing_coordinator(caller: &Caller, transactional_id: &str) -> Result<CoordinatorLocation> {
+    authorize(caller, Operation::Describe, transactional_id)?;
+    if caller.image().topic_named(TRANSACTIONS_TOPIC).is_none() {
+        let message = "no producer has used a transactional id in this cluster yet";
+        return Err(RequestError::of_transaction(TransactionErrorKind::UnknownId, message));
+    }
+    caller.context.transactions.locate(transactional_id)
+}
+
 /// Gives the transactional id to a new producer. This broker must be the coordinator.
 pub(crate) async fn init(
     caller: &Caller,

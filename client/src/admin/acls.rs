@@ -5,10 +5,9 @@ use quire_protocol::acl::{AclBinding, Operation, ResourceType};
 use quire_protocol::rpc::control::{self, request, response};
 
 use super::cluster::decode_acl;
-use super::trim::UNKNOWN_REQUEST_TEXT;
 use super::{Acl, Admin, unexpected_response};
 use crate::connection::Connection;
-use crate::error::Error;
+use crate::error::{Error, UNKNOWN_REQUEST_TEXT};
 use crate::leader_requests::old_broker_error;
 
 /// All permissions of a cluster.

@@ -6,9 +6,8 @@ use std::time::Duration;
 use quire_protocol::rpc::control::{self, request, response};
 use quire_protocol::{BrokerId, ErrorCode, Offset, PartitionIndex};
 
-use super::trim::UNKNOWN_REQUEST_TEXT;
 use super::{Admin, unexpected_response};
-use crate::error::Error;
+use crate::error::{Error, UNKNOWN_REQUEST_TEXT};
 
 /// The pause before brokers that still read their logs are asked again.
 const PLAN_RETRY_INTERVAL: Duration = Duration::from_millis(200);

@@ -6,11 +6,11 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use quire_protocol::rpc::control::{self, request, response};
 use quire_protocol::{
-    BrokerId, ErrorCode, PartitionIndex, ProducerEpoch, ProducerId, TRANSACTIONS_TOPIC, Timestamp,
+    BrokerId, ErrorCode, PartitionIndex, TRANSACTIONS_TOPIC, Timestamp,
 };
 
-use super::Admin;
 use super::each_broker::with_broker_timeout;
+use super::{Admin, OpenTransaction, unexpected_response};
 use crate::error::Error;
 use crate::group::coordinator::{Coordinator, explain_missing_transactions, wrong_response_error};
 
@@ -36,7 +36,7 @@ pub enum TransactionState {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TransactionFilter {
     states: Vec<TransactionState>,
-    producers: Vec<ProducerId>,
+    producers: Vec<u64>,
     older_than: Option<Duration>,
 }
 
@@ -57,9 +57,9 @@ pub struct TransactionDescription {
     /// The transactional id.
     pub transactional_id: String,
     /// The current producer id.
-    pub producer_id: ProducerId,
+    pub producer_id: u64,
     /// The current producer epoch.
-    pub producer_epoch: ProducerEpoch,
+    pub producer_epoch: u32,
     /// The principal that started the producer.
     pub principal: String,
     /// The state.
@@ -129,7 +129,7 @@ impl TransactionFilter {
 
     /// Only ids with one of these producer ids.
     #[must_use]
-    pub fn producer_ids(mut self, producers: impl IntoIterator<Item = ProducerId>) -> TransactionFilter {
+    pub fn producer_ids(mut self, producers: impl IntoIterator<Item = u64>) -> TransactionFilter {
         self.producers = producers.into_iter().collect();
         self
     }
@@ -150,7 +150,7 @@ impl Admin {
     pub async fn list_transactions(&self, filter: &TransactionFilter) -> Result<Transactions, Error> {
         let request = control::ListTransactionsRequest {
             states: filter.states.iter().map(|state| state.encode()).collect(),
-            producer_ids: filter.producers.iter().map(|producer| producer.0).collect(),
+            producer_ids: filter.producers.clone(),
             older_than_ms: filter.older_than.map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX)),
         };
         let mut all = Transactions::default();
@@ -185,7 +185,7 @@ impl Admin {
     /// Aborts the open transaction of a transactional id, and fences its producer.
     ///
     /// # Errors
-    /// If the id is unknown, its commit is decided already, the user may not write with it, or its coordinator does not respond.
+    /// If the id is unknown, it has no open transaction, the user may not write with it, or its coordinator does not respond.
     pub async fn abort_transaction(&self, transactional_id: &str) -> Result<(), Error> {
         let request = control::AbortTransactionRequest { transactional_id: transactional_id.to_owned() };
         let (what, body) = ("abort transaction", request::Body::AbortTransaction(request));
@@ -195,13 +195,33 @@ impl Admin {
         }
     }
 
+    /// Aborts a transaction from [`Admin::open_transactions`] in its partition only, and returns whether it was still open. This is for
+    /// a transaction that its coordinator has ended or forgotten. **It tears any other**, whose remaining partitions may commit.
+    ///
+    /// # Errors
+    /// If the user is not an administrator, the producer has a later epoch by now, or the partition's leader does not respond.
+    pub async fn abort_hanging_transaction(&self, topic: &str, open: &OpenTransaction) -> Result<bool, Error> {
+        let (what, metadata) = ("abort hanging transaction", self.client.metadata());
+        let topic = metadata.refresh(&*metadata.topic(topic).await?).await?;
+        let connection = metadata.leader(&topic, open.partition).await?;
+        let body = request::Body::AbortHangingTransaction(control::AbortHangingTransactionRequest {
+            topic_id: topic.id.as_bytes().to_vec(),
+            partition: open.partition.0,
+            producer: Some(control::TransactionProducer { id: open.producer_id, epoch: open.producer_epoch }),
+        });
+        match connection.rpc(what, body).await.map_err(explain_missing_transactions)? {
+            response::Body::AbortHangingTransaction(response) => Ok(response.was_open),
+            _ => Err(unexpected_response(&connection, what)),
+        }
+    }
+
     async fn ask_transaction_coordinator(
         &self,
         transactional_id: &str,
         what: &'static str,
         body: request::Body,
     ) -> Result<response::Body, Error> {
-        let coordinator = Coordinator::of_transactional_id(self.client.clone(), transactional_id.to_owned());
+        let coordinator = Coordinator::of_transactional_id(self.client.clone(), transactional_id.to_owned(), false);
         coordinator.send_with_retries(self.client.brokers().config().request_timeout, what, body).await
     }
 
@@ -232,8 +252,8 @@ fn decode_description(description: control::TransactionDescription) -> Result<Tr
     partitions.sort();
     Ok(TransactionDescription {
         transactional_id: description.transactional_id,
-        producer_id: ProducerId(producer.id),
-        producer_epoch: ProducerEpoch(producer.epoch.try_into().map_err(|_| malformed())?),
+        producer_id: producer.id,
+        producer_epoch: producer.epoch,
         principal: description.principal,
         state: *state.ok_or_else(malformed)?,
         timeout: Duration::from_millis(description.timeout_ms.into()),

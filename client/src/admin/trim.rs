@@ -11,11 +11,8 @@ use tokio::time::{sleep, timeout};
 
 use super::{Admin, PartitionDescription};
 use crate::connection::broker_error;
-use crate::error::Error;
+use crate::error::{Error, UNKNOWN_REQUEST_TEXT};
 use crate::metadata::TopicMetadata;
-
-/// Part of the error message of older brokers for an unknown request.
-pub(super) const UNKNOWN_REQUEST_TEXT: &str = "asks for nothing this broker knows";
 
 /// How long to wait for in-sync followers to delete the records too.
 const FOLLOWER_TRIM_TIMEOUT: Duration = Duration::from_secs(10);

@@ -10,6 +10,9 @@ use quire_protocol::{BrokerId, ErrorCode, PartitionIndex};
 
 pub use profile::ProfileError;
 
+/// Part of the error message of older brokers for an unknown request.
+pub(crate) const UNKNOWN_REQUEST_TEXT: &str = "asks for nothing this broker knows";
+
 /// A request did not reach a broker, or the broker rejected it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]

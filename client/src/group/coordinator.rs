@@ -9,7 +9,7 @@ use tokio::time::sleep_until;
 
 use crate::client::Client;
 use crate::connection::lock;
-use crate::error::Error;
+use crate::error::{Error, UNKNOWN_REQUEST_TEXT};
 use crate::retry::{Jitter, Retry};
 
 /// The client's handle for sending requests to one coordinator.
@@ -25,7 +25,8 @@ pub(crate) struct Coordinator {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum CoordinatorKind {
     Group,
-    Transaction,
+    /// A producer's lookup may enable transactions in the cluster, which rules out a rollback.
+    Transaction { may_enable: bool },
 }
 
 impl Coordinator {
@@ -33,8 +34,8 @@ impl Coordinator {
         Coordinator { client, kind: CoordinatorKind::Group, key: group, known: Mutex::new(None) }
     }
 
-    pub(crate) fn of_transactional_id(client: Client, id: String) -> Coordinator {
-        Coordinator { client, kind: CoordinatorKind::Transaction, key: id, known: Mutex::new(None) }
+    pub(crate) fn of_transactional_id(client: Client, id: String, may_enable: bool) -> Coordinator {
+        Coordinator { client, kind: CoordinatorKind::Transaction { may_enable }, key: id, known: Mutex::new(None) }
     }
 
     pub(crate) fn group(&self) -> &str {
@@ -51,7 +52,7 @@ impl Coordinator {
         what: &'static str,
         body: request::Body,
     ) -> Result<response::Body, Error> {
-        self.send_once(what, body, self.kind == CoordinatorKind::Transaction).await
+        self.send_once(what, body, self.kind != CoordinatorKind::Group).await
     }
 
     /// Like [`Coordinator::send`], but gives up once the broker is fenced: a killed broker sends no error, and an open transaction
@@ -113,14 +114,14 @@ impl Coordinator {
         let key = self.key.clone();
         let body = match self.kind {
             CoordinatorKind::Group => request::Body::FindCoordinator(control::FindCoordinatorRequest { group: key }),
-            CoordinatorKind::Transaction => request::Body::FindTransactionCoordinator(
-                control::FindTransactionCoordinatorRequest { transactional_id: key },
+            CoordinatorKind::Transaction { may_enable } => request::Body::FindTransactionCoordinator(
+                control::FindTransactionCoordinatorRequest { transactional_id: key, may_enable },
             ),
         };
         let found = self.client.brokers().request_any("find coordinator", body).await;
         let (response, connection) = match self.kind {
             CoordinatorKind::Group => found?,
-            CoordinatorKind::Transaction => found.map_err(explain_missing_transactions)?,
+            CoordinatorKind::Transaction { .. } => found.map_err(explain_missing_transactions)?,
         };
         let (response::Body::FindCoordinator(found) | response::Body::FindTransactionCoordinator(found)) = response else {
             return Err(connection.protocol_error("unexpected response to find coordinator"));
@@ -138,7 +139,7 @@ pub(crate) fn wrong_response_error(what: &str) -> Error {
 /// Replaces the error with which a broker that predates transactions rejects their requests.
 pub(crate) fn explain_missing_transactions(error: Error) -> Error {
     match &error {
-        Error::Broker { code: ErrorCode::InvalidRequest, message, .. } if message.contains("nothing this broker knows") => {
+        Error::Broker { code: ErrorCode::InvalidRequest, message, .. } if message.contains(UNKNOWN_REQUEST_TEXT) => {
             let message = "a broker runs a version that has no transactions: upgrade all brokers";
             Error::broker(ErrorCode::UnsupportedVersion, message)
         }

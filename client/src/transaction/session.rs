@@ -36,7 +36,7 @@ impl Session {
     /// Takes over the transactional id, which aborts its open transaction and fences its earlier producer.
     pub(super) async fn start(builder: ProducerBuilder, id: String, timeout: Duration) -> Result<Session, Error> {
         let (client, retry_timeout) = (builder.client().clone(), builder.configured_delivery_timeout());
-        let coordinator = Coordinator::of_transactional_id(client.clone(), id.clone());
+        let coordinator = Coordinator::of_transactional_id(client.clone(), id.clone(), true);
         let timeout_ms = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX);
         let body = request::Body::InitTransactions(control::InitTransactionsRequest { transactional_id: id.clone(), timeout_ms });
         let first = decode_next_producer(coordinator.send_with_retries(retry_timeout, "init transactions", body).await?)?;

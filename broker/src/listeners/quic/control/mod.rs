@@ -94,6 +94,7 @@ pub(super) async fn respond(caller: &Caller, request: Request) -> Result<Respons
         Request::ListTransactions(request) => Response::ListTransactions(transactions::list(caller, request).await?),
         Request::DescribeTransaction(request) => Response::DescribeTransaction(transactions::describe(caller, request).await?),
         Request::AbortTransaction(request) => Response::AbortTransaction(transactions::abort(caller, request).await?),
+        Request::AbortHangingTransaction(request) => Response::AbortHangingTransaction(transactions::abort_hanging(caller, request).await?),
         Request::InitProducer(_) => Response::InitProducer(InitProducerResponse {
             producer_id: producer_ids::next_id(caller).await?.0,
             producer_epoch: 0,
@@ -152,5 +153,6 @@ pub(super) fn request_label(request: Option<&Request>) -> &'static str {
         Request::ListTransactions(_) => "list_transactions",
         Request::DescribeTransaction(_) => "describe_transaction",
         Request::AbortTransaction(_) => "abort_transaction",
+        Request::AbortHangingTransaction(_) => "abort_hanging_transaction",
     }
 }

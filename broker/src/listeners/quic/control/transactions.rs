@@ -10,19 +10,23 @@ use quire_engine::transaction::request::{
 use quire_protocol::batch::ProducerIdentity;
 use quire_protocol::rpc::control;
 use quire_protocol::transaction::TransactionOutcome;
-use quire_protocol::{ProducerEpoch, ProducerId};
+use quire_protocol::{PartitionIndex, ProducerEpoch, ProducerId, TopicPartition};
 
 use super::groups;
-use crate::clock::{Clock, SystemClock};
+use super::values::decode_topic_id;
+use crate::clock::Clock;
 use crate::error::{RequestError, Result};
 use crate::handlers::caller::Caller;
-use crate::handlers::{transactional_offsets, transactions};
+use crate::handlers::{hanging_transactions, transactional_offsets, transactions};
 
 pub(super) async fn find_coordinator(
     caller: &Caller,
     request: control::FindTransactionCoordinatorRequest,
 ) -> Result<control::FindCoordinatorResponse> {
-    let location = transactions::find_coordinator(caller, &request.transactional_id).await?;
+    let location = match request.may_enable {
+        true => transactions::find_coordinator(caller, &request.transactional_id).await?,
+        false => transactions::find_existing_coordinator(caller, &request.transactional_id)?,
+    };
     Ok(groups::encode_coordinator(&location))
 }
 
@@ -82,6 +86,15 @@ pub(super) async fn abort(
     transactions::abort(caller, &request.transactional_id).await.map(|()| control::AbortTransactionResponse {})
 }
 
+pub(super) async fn abort_hanging(
+    caller: &Caller,
+    request: control::AbortHangingTransactionRequest,
+) -> Result<control::AbortHangingTransactionResponse> {
+    let id = TopicPartition { topic: decode_topic_id(&request.topic_id)?, partition: PartitionIndex(request.partition) };
+    let was_open = hanging_transactions::abort(caller, id, decode_producer(request.producer)?, None).await?;
+    Ok(control::AbortHangingTransactionResponse { was_open })
+}
+
 fn decode_sender(
     transactional_id: String,
     producer: Option<control::TransactionProducer>,
@@ -133,7 +146,7 @@ fn encode_description(caller: &Caller, description: &TransactionDescription) -> 
             Participant::Group(group) => group_names.push(group.to_string()),
         }
     }
-    let now = SystemClock::new().now().timestamp;
+    let now = caller.context.clock.now().wall;
     control::TransactionDescription {
         transactional_id: description.transactional_id.to_string(),
         producer: Some(encode_producer(description.producer)),
