@@ -175,7 +175,8 @@ pub use admin::{
     GroupReports, GroupState, GroupSummary, Groups, InSyncCheck, MemberDetails, MemberPartition, NewTopic,
     OpenTransaction, PartitionDescription, PartitionMove, Permissions, ProgressLog, RebalancePlan,
     RecordAges, RemovedMember, ReplicaLog, RewoundOffset, SuspectReplica, TopicAlteration, TopicDefaults,
-    TopicDescription, TopicSummary, TransactionDescription, TransactionFilter, TransactionState, Transactions, UnwritableBroker, User, WrongClock,
+    TopicDescription, TopicSummary, TransactionDescription, TransactionFilter, TransactionState,
+    Transactions, UnwritableBroker, User, WrongClock,
 };
 pub use client::Client;
 pub use client_builder::ClientBuilder;
@@ -208,7 +209,9 @@ pub use replay::{
 pub use retry::Backoff;
 #[doc(hidden)]
 pub use sockets::Sockets;
-pub use transaction::{Transaction, TransactionError, TransactionalProducer, TransactionalProducerBuilder, TransformError};
+pub use transaction::{
+    Transaction, TransactionError, TransactionalProducer, TransactionalProducerBuilder, TransformError,
+};
 
 pub use bytes::Bytes;
 pub use quire_protocol::batch::{Compression, Header, Record};

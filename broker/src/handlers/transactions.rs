@@ -52,7 +52,10 @@ pub(crate) fn partition_of(caller: &Caller, transactional_id: &str) -> Result<To
 }
 
 /// Returns the coordinator of a transactional id for an operator, whose request must not enable transactions.
-pub(crate) fn find_existing_coordinator(caller: &Caller, transactional_id: &str) -> Result<CoordinatorLocation> {
+pub(crate) fn find_existing_coordinator(
+    caller: &Caller,
+    transactional_id: &str,
+) -> Result<CoordinatorLocation> {
     authorize(caller, Operation::Describe, transactional_id)?;
     if caller.image().topic_named(TRANSACTIONS_TOPIC).is_none() {
         let message = "no producer has used a transactional id in this cluster yet";

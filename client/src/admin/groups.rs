@@ -270,7 +270,11 @@ impl Admin {
     }
 
     /// Returns the leaders of an internal topic, and notes leaderless partitions in `unknown`.
-    pub(super) async fn list_coordinators(&self, name: &str, unknown: &mut Vec<String>) -> Result<BTreeSet<BrokerId>, Error> {
+    pub(super) async fn list_coordinators(
+        &self,
+        name: &str,
+        unknown: &mut Vec<String>,
+    ) -> Result<BTreeSet<BrokerId>, Error> {
         let topic = match self.describe_topic_metadata(name).await {
             Ok(topic) => topic,
             // The topic is missing or not authorized, so any broker may be a coordinator. A fenced broker
@@ -285,10 +289,7 @@ impl Admin {
         let led = topic.partitions.iter().filter(|partition| partition.leader.is_some()).count();
         if led < topic.partitions.len() {
             let left = topic.partitions.len() - led;
-            unknown.push(format!(
-                "{left} of {} partitions of {name} have no leader",
-                topic.partitions.len()
-            ));
+            unknown.push(format!("{left} of {} partitions of {name} have no leader", topic.partitions.len()));
         }
         Ok(topic.partitions.iter().filter_map(|partition| partition.leader).collect())
     }

@@ -5,9 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quire_protocol::rpc::control::{self, request, response};
-use quire_protocol::{
-    BrokerId, ErrorCode, PartitionIndex, TRANSACTIONS_TOPIC, Timestamp,
-};
+use quire_protocol::{BrokerId, ErrorCode, PartitionIndex, TRANSACTIONS_TOPIC, Timestamp};
 
 use super::each_broker::with_broker_timeout;
 use super::{Admin, OpenTransaction, unexpected_response};
@@ -155,7 +153,8 @@ impl Admin {
         };
         let mut all = Transactions::default();
         let brokers = self.list_coordinators(TRANSACTIONS_TOPIC, &mut all.unknown).await?;
-        let asked: Vec<_> = brokers.iter().map(|broker| self.list_transactions_at(*broker, request.clone())).collect();
+        let asked: Vec<_> =
+            brokers.iter().map(|broker| self.list_transactions_at(*broker, request.clone())).collect();
         for (broker, listed) in brokers.iter().zip(join_all(asked).await) {
             match listed {
                 Ok(listed) => all.transactions.extend(listed),
@@ -173,7 +172,10 @@ impl Admin {
     ///
     /// # Errors
     /// If the id is unknown, the user may not describe it, or its coordinator does not respond.
-    pub async fn describe_transaction(&self, transactional_id: &str) -> Result<TransactionDescription, Error> {
+    pub async fn describe_transaction(
+        &self,
+        transactional_id: &str,
+    ) -> Result<TransactionDescription, Error> {
         let request = control::DescribeTransactionRequest { transactional_id: transactional_id.to_owned() };
         let (what, body) = ("describe transaction", request::Body::DescribeTransaction(request));
         match self.ask_transaction_coordinator(transactional_id, what, body).await? {
@@ -200,7 +202,11 @@ impl Admin {
     ///
     /// # Errors
     /// If the user is not an administrator, the producer has a later epoch by now, or the partition's leader does not respond.
-    pub async fn abort_hanging_transaction(&self, topic: &str, open: &OpenTransaction) -> Result<bool, Error> {
+    pub async fn abort_hanging_transaction(
+        &self,
+        topic: &str,
+        open: &OpenTransaction,
+    ) -> Result<bool, Error> {
         let (what, metadata) = ("abort hanging transaction", self.client.metadata());
         let topic = metadata.refresh(&*metadata.topic(topic).await?).await?;
         let connection = metadata.leader(&topic, open.partition).await?;
@@ -221,7 +227,8 @@ impl Admin {
         what: &'static str,
         body: request::Body,
     ) -> Result<response::Body, Error> {
-        let coordinator = Coordinator::of_transactional_id(self.client.clone(), transactional_id.to_owned(), false);
+        let coordinator =
+            Coordinator::of_transactional_id(self.client.clone(), transactional_id.to_owned(), false);
         coordinator.send_with_retries(self.client.brokers().config().request_timeout, what, body).await
     }
 
@@ -231,11 +238,15 @@ impl Admin {
         request: control::ListTransactionsRequest,
     ) -> Result<Vec<TransactionDescription>, Error> {
         let (what, metadata) = ("list transactions", self.client.metadata());
-        let sent = async { metadata.broker(broker).await?.rpc(what, request::Body::ListTransactions(request)).await };
+        let sent = async {
+            metadata.broker(broker).await?.rpc(what, request::Body::ListTransactions(request)).await
+        };
         let timed_out = |after| Error::TimedOut { address: format!("broker {broker}"), what, after };
         let response = with_broker_timeout(metadata, broker, sent).await.map_err(timed_out)?;
         match response.map_err(explain_missing_transactions)? {
-            response::Body::ListTransactions(listed) => listed.transactions.into_iter().map(decode_description).collect(),
+            response::Body::ListTransactions(listed) => {
+                listed.transactions.into_iter().map(decode_description).collect()
+            }
             _ => Err(wrong_response_error(what)),
         }
     }

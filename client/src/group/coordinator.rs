@@ -26,7 +26,9 @@ pub(crate) struct Coordinator {
 enum CoordinatorKind {
     Group,
     /// A producer's lookup may enable transactions in the cluster, which rules out a rollback.
-    Transaction { may_enable: bool },
+    Transaction {
+        may_enable: bool,
+    },
 }
 
 impl Coordinator {
@@ -35,7 +37,12 @@ impl Coordinator {
     }
 
     pub(crate) fn of_transactional_id(client: Client, id: String, may_enable: bool) -> Coordinator {
-        Coordinator { client, kind: CoordinatorKind::Transaction { may_enable }, key: id, known: Mutex::new(None) }
+        Coordinator {
+            client,
+            kind: CoordinatorKind::Transaction { may_enable },
+            key: id,
+            known: Mutex::new(None),
+        }
     }
 
     pub(crate) fn group(&self) -> &str {
@@ -57,11 +64,20 @@ impl Coordinator {
 
     /// Like [`Coordinator::send`], but gives up once the broker is fenced: a killed broker sends no error, and an open transaction
     /// delays its readers.
-    pub(crate) async fn send_unless_fenced(&self, what: &'static str, body: request::Body) -> Result<response::Body, Error> {
+    pub(crate) async fn send_unless_fenced(
+        &self,
+        what: &'static str,
+        body: request::Body,
+    ) -> Result<response::Body, Error> {
         self.send_once(what, body, true).await
     }
 
-    async fn send_once(&self, what: &'static str, body: request::Body, ends_if_fenced: bool) -> Result<response::Body, Error> {
+    async fn send_once(
+        &self,
+        what: &'static str,
+        body: request::Body,
+        ends_if_fenced: bool,
+    ) -> Result<response::Body, Error> {
         let known = *lock(&self.known);
         let broker = match known {
             Some(broker) => broker,
@@ -113,17 +129,24 @@ impl Coordinator {
     async fn find(&self) -> Result<BrokerId, Error> {
         let key = self.key.clone();
         let body = match self.kind {
-            CoordinatorKind::Group => request::Body::FindCoordinator(control::FindCoordinatorRequest { group: key }),
-            CoordinatorKind::Transaction { may_enable } => request::Body::FindTransactionCoordinator(
-                control::FindTransactionCoordinatorRequest { transactional_id: key, may_enable },
-            ),
+            CoordinatorKind::Group => {
+                request::Body::FindCoordinator(control::FindCoordinatorRequest { group: key })
+            }
+            CoordinatorKind::Transaction { may_enable } => {
+                request::Body::FindTransactionCoordinator(control::FindTransactionCoordinatorRequest {
+                    transactional_id: key,
+                    may_enable,
+                })
+            }
         };
         let found = self.client.brokers().request_any("find coordinator", body).await;
         let (response, connection) = match self.kind {
             CoordinatorKind::Group => found?,
             CoordinatorKind::Transaction { .. } => found.map_err(explain_missing_transactions)?,
         };
-        let (response::Body::FindCoordinator(found) | response::Body::FindTransactionCoordinator(found)) = response else {
+        let (response::Body::FindCoordinator(found) | response::Body::FindTransactionCoordinator(found)) =
+            response
+        else {
             return Err(connection.protocol_error("unexpected response to find coordinator"));
         };
         let broker = BrokerId(found.broker_id);
@@ -139,7 +162,9 @@ pub(crate) fn wrong_response_error(what: &str) -> Error {
 /// Replaces the error with which a broker that predates transactions rejects their requests.
 pub(crate) fn explain_missing_transactions(error: Error) -> Error {
     match &error {
-        Error::Broker { code: ErrorCode::InvalidRequest, message, .. } if message.contains(UNKNOWN_REQUEST_TEXT) => {
+        Error::Broker { code: ErrorCode::InvalidRequest, message, .. }
+            if message.contains(UNKNOWN_REQUEST_TEXT) =>
+        {
             let message = "a broker runs a version that has no transactions: upgrade all brokers";
             Error::broker(ErrorCode::UnsupportedVersion, message)
         }

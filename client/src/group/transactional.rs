@@ -131,7 +131,8 @@ impl GroupConsumer {
                 offsets: offsets.iter().map(|(id, reached)| encode_offset(*id, *reached)).collect(),
             };
             let what = "commit offsets in a transaction";
-            let sent = self.coordinator.send_unless_fenced(what, request::Body::CommitTransactionOffsets(request));
+            let sent =
+                self.coordinator.send_unless_fenced(what, request::Body::CommitTransactionOffsets(request));
             let error = match sent.await {
                 // An offset that goes back fails too: another member has processed these records.
                 Ok(response::Body::CommitTransactionOffsets(response)) => {

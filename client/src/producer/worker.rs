@@ -476,7 +476,8 @@ impl Worker {
         let (client, topic) = (self.client.clone(), Arc::clone(&self.topic));
         let (partition, ids) = (self.partition, Arc::clone(&self.ids));
         let transactional = self.transactional.clone();
-        let wanted = StreamRequest { partition, acks: self.acks, claim: self.pipeline.claim(), transactional };
+        let wanted =
+            StreamRequest { partition, acks: self.acks, claim: self.pipeline.claim(), transactional };
         let after = client.brokers().config().request_timeout;
         Box::pin(async move {
             let opened = timeout(after, open_stream(client, &ids, &topic, &wanted, metadata_state)).await;

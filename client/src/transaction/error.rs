@@ -79,5 +79,6 @@ pub(super) fn is_transient(cause: &SendError) -> bool {
     };
     let of_producer = [FencedProducerEpoch, UnknownProducerId, OutOfOrderSequence, DuplicateSequence];
     let of_group = [UnknownMember, FencedMemberEpoch, OffsetGoesBack];
-    cause.is_retriable() || cause.code().is_some_and(|code| of_producer.contains(&code) || of_group.contains(&code))
+    cause.is_retriable()
+        || cause.code().is_some_and(|code| of_producer.contains(&code) || of_group.contains(&code))
 }

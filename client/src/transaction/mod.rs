@@ -115,10 +115,17 @@ impl TransactionalProducerBuilder {
     pub async fn start(self) -> Result<TransactionalProducer, Error> {
         let (length, limit) = (self.id.len(), TransactionHeader::ID_BYTES_MAX);
         if !(1..=limit).contains(&length) {
-            return Err(Error::InvalidRequest(format!("a transactional id has 1 to {limit} bytes, not {length}")));
+            return Err(Error::InvalidRequest(format!(
+                "a transactional id has 1 to {limit} bytes, not {length}"
+            )));
         }
         let session = Arc::new(Box::pin(Session::start(self.producer, self.id, self.timeout)).await?);
-        Ok(TransactionalProducer { session, state: State::Ready, timeout: self.timeout, runtime: Handle::current() })
+        Ok(TransactionalProducer {
+            session,
+            state: State::Ready,
+            timeout: self.timeout,
+            runtime: Handle::current(),
+        })
     }
 }
 
@@ -257,7 +264,12 @@ impl Transaction<'_> {
     ///
     /// # Errors
     /// As [`Transaction::enqueue`], and if the topic has no such partition.
-    pub async fn enqueue_to(&self, topic: &str, partition: PartitionIndex, record: Record) -> Result<(), SendError> {
+    pub async fn enqueue_to(
+        &self,
+        topic: &str,
+        partition: PartitionIndex,
+        record: Record,
+    ) -> Result<(), SendError> {
         self.add_record(topic, Some(partition), record).await.map(drop)
     }
 
@@ -273,7 +285,12 @@ impl Transaction<'_> {
     ///
     /// # Errors
     /// As [`Transaction::send`], and if the topic has no such partition.
-    pub async fn send_to(&self, topic: &str, partition: PartitionIndex, record: Record) -> Result<RecordMetadata, SendError> {
+    pub async fn send_to(
+        &self,
+        topic: &str,
+        partition: PartitionIndex,
+        record: Record,
+    ) -> Result<RecordMetadata, SendError> {
         self.add_record(topic, Some(partition), record).await?.await
     }
 
@@ -325,7 +342,12 @@ impl Transaction<'_> {
         self.owner.finish_abort().await
     }
 
-    async fn add_record(&self, topic: &str, partition: Option<PartitionIndex>, record: Record) -> Result<Delivery, SendError> {
+    async fn add_record(
+        &self,
+        topic: &str,
+        partition: Option<PartitionIndex>,
+        record: Record,
+    ) -> Result<Delivery, SendError> {
         if let Some(failure) = self.first_failure() {
             return Err(failure);
         }
@@ -348,7 +370,14 @@ impl Transaction<'_> {
         }
         self.is_used.store(true, Ordering::Relaxed);
         let session = &self.owner.session;
-        consumer.send_transaction_offsets(&session.client, session.identity.id(), session.encoded_producer(), offsets).await
+        consumer
+            .send_transaction_offsets(
+                &session.client,
+                session.identity.id(),
+                session.encoded_producer(),
+                offsets,
+            )
+            .await
     }
 
     fn first_failure(&self) -> Option<SendError> {

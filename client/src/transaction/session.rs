@@ -34,12 +34,21 @@ pub(super) struct CommitFailure {
 
 impl Session {
     /// Takes over the transactional id, which aborts its open transaction and fences its earlier producer.
-    pub(super) async fn start(builder: ProducerBuilder, id: String, timeout: Duration) -> Result<Session, Error> {
+    pub(super) async fn start(
+        builder: ProducerBuilder,
+        id: String,
+        timeout: Duration,
+    ) -> Result<Session, Error> {
         let (client, retry_timeout) = (builder.client().clone(), builder.configured_delivery_timeout());
         let coordinator = Coordinator::of_transactional_id(client.clone(), id.clone(), true);
         let timeout_ms = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX);
-        let body = request::Body::InitTransactions(control::InitTransactionsRequest { transactional_id: id.clone(), timeout_ms });
-        let first = decode_next_producer(coordinator.send_with_retries(retry_timeout, "init transactions", body).await?)?;
+        let body = request::Body::InitTransactions(control::InitTransactionsRequest {
+            transactional_id: id.clone(),
+            timeout_ms,
+        });
+        let first = decode_next_producer(
+            coordinator.send_with_retries(retry_timeout, "init transactions", body).await?,
+        )?;
         let identity = Arc::new(TransactionalIdentity::new(id, first));
         let producer = builder.build_transactional(Arc::clone(&identity));
         Ok(Session { client, producer, identity, coordinator, retry_timeout })
@@ -71,7 +80,8 @@ impl Session {
     pub(super) async fn abort(self: Arc<Self>) -> Result<(), Error> {
         self.producer.discard().await;
         let request = self.end_request(false);
-        let response = self.coordinator.send_with_retries(self.retry_timeout, "abort transaction", request).await?;
+        let response =
+            self.coordinator.send_with_retries(self.retry_timeout, "abort transaction", request).await?;
         self.identity.advance(decode_next_producer(response)?);
         Ok(())
     }
@@ -106,7 +116,8 @@ fn decode_next_producer(response: response::Body) -> Result<ProducerIdentity, Er
     let producer = match response {
         response::Body::InitTransactions(producer) | response::Body::EndTransaction(producer) => {
             let epoch = u16::try_from(producer.epoch).ok().map(ProducerEpoch);
-            let epoch = epoch.filter(|epoch| *epoch <= ProducerEpoch::MAX && i64::try_from(producer.id).is_ok());
+            let epoch =
+                epoch.filter(|epoch| *epoch <= ProducerEpoch::MAX && i64::try_from(producer.id).is_ok());
             epoch.map(|epoch| ProducerIdentity { id: ProducerId(producer.id), epoch })
         }
         _ => None,

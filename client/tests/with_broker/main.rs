@@ -18,5 +18,7 @@ mod rack;
 mod replaying;
 mod support;
 mod throttling;
+mod transactions;
+mod transforming;
 mod users;
 mod workers;

@@ -86,7 +86,9 @@ impl PermissionOperation {
                 &[(Topic, Describe), (Topic, DescribeConfigs), (Group, Describe), (Cluster, Describe)]
             }
             PermissionOperation::Administer if on.is_some() => &[],
-            PermissionOperation::Administer => &[(Topic, All), (Group, All), (Cluster, All), (TransactionalId, All)],
+            PermissionOperation::Administer => {
+                &[(Topic, All), (Group, All), (Cluster, All), (TransactionalId, All)]
+            }
             _ => {
                 let single = Operation::VARIANTS.iter().copied().find(|single| single.name() == self.name());
                 return on.zip(single).into_iter().collect();

@@ -221,11 +221,14 @@ impl PermissionArgs {
             (_, Some(_)) => {
                 Err(Failure::usage("a permission is on topics or on groups").hint("run one command for each"))
             }
-            (None, None) => match self.transactional_id.as_deref() {
-                Some("") => Err(Failure::usage("--transactional-id is empty").hint("for all ids: --transactional-id '*'")),
-                Some(id) => Ok(Some(name_or_prefix(ResourceType::TransactionalId, id))),
-                None => self.resource.as_deref().map(parse_resource).transpose(),
-            },
+            (None, None) => {
+                match self.transactional_id.as_deref() {
+                    Some("") => Err(Failure::usage("--transactional-id is empty")
+                        .hint("for all ids: --transactional-id '*'")),
+                    Some(id) => Ok(Some(name_or_prefix(ResourceType::TransactionalId, id))),
+                    None => self.resource.as_deref().map(parse_resource).transpose(),
+                }
+            }
             (scope, None) => Ok(scope),
         }
     }

@@ -101,8 +101,12 @@ pub(super) async fn abort(
     let checked = check(client, topic, is_selected).await?.pop().ok_or_else(not_open)?;
     match (checked.is_hanging, &checked.transactional_id) {
         (Some(false), Some(id)) => {
-            return Err(Failure::failed("the transaction does not hang: its coordinator will end it")
-                .hint(format!("abort it in all its partitions: quire transaction abort {}", output::shell_quote(id))));
+            return Err(Failure::failed("the transaction does not hang: its coordinator will end it").hint(
+                format!(
+                    "abort it in all its partitions: quire transaction abort {}",
+                    output::shell_quote(id)
+                ),
+            ));
         }
         (None, _) if !args.force => {
             return Err(Failure::failed("whether the transaction hangs is unknown")
@@ -111,7 +115,10 @@ pub(super) async fn abort(
         }
         _ => {}
     }
-    let prompt = format!("discard the records of producer {producer_id} in {place}, from offset {} on?", checked.open.first_offset);
+    let prompt = format!(
+        "discard the records of producer {producer_id} in {place}, from offset {} on?",
+        checked.open.first_offset
+    );
     if !args.yes && !question::is_confirmed(&prompt) {
         return Err(Failure::failed("nothing aborted: not confirmed"));
     }
@@ -119,13 +126,19 @@ pub(super) async fn abort(
         return Err(not_open());
     }
     match args.output.json {
-        true => output::print_json(&AbortedJson { topic, partition: partition.0, producer_id, aborted: true }),
+        true => {
+            output::print_json(&AbortedJson { topic, partition: partition.0, producer_id, aborted: true })
+        }
         false => output::print(&format!("aborted the transaction of producer {producer_id} in {place}\n")),
     }
 }
 
 /// Returns the selected transactions that are open both before and after their coordinators are asked.
-async fn check(client: &Client, topic: &str, is_selected: impl Fn(&OpenTransaction) -> bool) -> Result<Vec<Checked>, Failure> {
+async fn check(
+    client: &Client,
+    topic: &str,
+    is_selected: impl Fn(&OpenTransaction) -> bool,
+) -> Result<Vec<Checked>, Failure> {
     let admin = client.admin();
     let mut before = admin.open_transactions(topic).await?;
     before.retain(is_selected);
@@ -135,7 +148,8 @@ async fn check(client: &Client, topic: &str, is_selected: impl Fn(&OpenTransacti
     let producer_ids: BTreeSet<_> = before.iter().map(|open| open.producer_id).collect();
     let listed = admin.list_transactions(&TransactionFilter::default().producer_ids(producer_ids)).await?;
     // Only an entry for all ids matches the empty name.
-    let on_all = admin.check_acl(client.principal(), Operation::Describe, ResourceType::TransactionalId, "").await?;
+    let on_all =
+        admin.check_acl(client.principal(), Operation::Describe, ResourceType::TransactionalId, "").await?;
     let is_complete = on_all.is_allowed && listed.unknown.is_empty();
     let mut owners = Vec::new();
     for summary in listed.transactions {
@@ -149,7 +163,9 @@ async fn check(client: &Client, topic: &str, is_selected: impl Fn(&OpenTransacti
         Checked {
             open,
             transactional_id: owner.map(|owner| owner.transactional_id.clone()),
-            is_hanging: owner.map(|owner| !will_end(owner, topic, open.partition)).or(is_complete.then_some(true)),
+            is_hanging: owner
+                .map(|owner| !will_end(owner, topic, open.partition))
+                .or(is_complete.then_some(true)),
         }
     });
     Ok(checked.collect())

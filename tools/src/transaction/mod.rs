@@ -148,14 +148,19 @@ pub async fn run(choice: &ClusterChoice, command: &TransactionCommand) -> Result
 }
 
 async fn list(client: &Client, args: &ListArgs) -> Result<(), Failure> {
-    let mut filter = TransactionFilter::default().states(args.states.clone()).producer_ids(args.producer_ids.clone());
+    let mut filter =
+        TransactionFilter::default().states(args.states.clone()).producer_ids(args.producer_ids.clone());
     if let Some(age) = args.older_than {
         filter = filter.older_than(age);
     }
     let listed = client.admin().list_transactions(&filter).await?;
     match &listed.transactions[..] {
-        all if args.output.json => all.iter().try_for_each(|it| output::print_json(&TransactionJson::from(it)))?,
-        [] if listed.unknown.is_empty() => output::note("no transactional id matches, or none that you may describe"),
+        all if args.output.json => {
+            all.iter().try_for_each(|it| output::print_json(&TransactionJson::from(it)))?
+        }
+        [] if listed.unknown.is_empty() => {
+            output::note("no transactional id matches, or none that you may describe")
+        }
         [] => {}
         all => print_table(all)?,
     }
@@ -197,11 +202,17 @@ async fn describe(client: &Client, args: &DescribeArgs) -> Result<(), Failure> {
             let partitions = described.partitions.iter();
             output::print_json(&DescriptionJson {
                 transaction: (&described).into(),
-                partitions: partitions.map(|(topic, index)| PartitionJson { topic, partition: index.0 }).collect(),
+                partitions: partitions
+                    .map(|(topic, index)| PartitionJson { topic, partition: index.0 })
+                    .collect(),
                 groups: &described.groups,
             })?;
         } else {
-            output::print(&format!("{}{}", if index == 0 { "" } else { "\n" }, format_description(&described)))?;
+            output::print(&format!(
+                "{}{}",
+                if index == 0 { "" } else { "\n" },
+                format_description(&described)
+            ))?;
         }
     }
     Ok(())
@@ -229,7 +240,9 @@ fn format_description(transaction: &TransactionDescription) -> String {
 
 async fn abort(client: &Client, id: &str, args: &AbortArgs) -> Result<(), Failure> {
     let shown = output::one_line(id);
-    if !args.yes && !question::is_confirmed(&format!("abort the transaction of {shown}, and fence its producer?")) {
+    if !args.yes
+        && !question::is_confirmed(&format!("abort the transaction of {shown}, and fence its producer?"))
+    {
         return Err(Failure::failed("nothing aborted: not confirmed"));
     }
     client.admin().abort_transaction(id).await?;

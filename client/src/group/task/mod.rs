@@ -165,7 +165,8 @@ impl Task {
             Command::Commit(offsets, reply) => self.commits.enqueue(offsets, reply.map(CommitWaiter::Reply)),
             Command::Rewind(id, to) => self.commits.rewind(id, to),
             Command::Epoch(incarnation, reply) => {
-                let _ = reply.send(self.membership.epoch().filter(|_| incarnation == self.membership.incarnation()));
+                let _ = reply
+                    .send(self.membership.epoch().filter(|_| incarnation == self.membership.incarnation()));
             }
             Command::Leave(..) => unreachable!("ends the task"),
         }

@@ -528,7 +528,8 @@ fn the_next_transaction_starts_at_sequence_0_on_the_same_stream() {
 /// A renumbered batch would have the next transaction's epoch.
 #[test]
 fn a_transactions_batches_are_never_renumbered() {
-    for code in [ErrorCode::OutOfOrderSequence, ErrorCode::UnknownProducerId, ErrorCode::FencedProducerEpoch] {
+    for code in [ErrorCode::OutOfOrderSequence, ErrorCode::UnknownProducerId, ErrorCode::FencedProducerEpoch]
+    {
         let mut script = in_transaction();
         let error = broker_error(code);
         let (failed, refused) = (format!("failed: {error}"), format!("refuse waiting: {error}"));

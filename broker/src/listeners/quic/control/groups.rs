@@ -79,7 +79,10 @@ pub(super) fn decode_commit(caller: &Caller, request: &control::CommitOffsetsReq
     Ok(Commit { group: request.group.as_str().into(), sender, offsets, may_rewind: false, principal })
 }
 
-pub(super) fn encode_commit_outcomes(image: &Image, outcomes: Vec<(TopicPartition, CommitOutcome)>) -> control::CommitOffsetsResponse {
+pub(super) fn encode_commit_outcomes(
+    image: &Image,
+    outcomes: Vec<(TopicPartition, CommitOutcome)>,
+) -> control::CommitOffsetsResponse {
     control::CommitOffsetsResponse {
         errors: outcomes
             .into_iter()

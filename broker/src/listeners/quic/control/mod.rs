@@ -87,14 +87,30 @@ pub(super) async fn respond(caller: &Caller, request: Request) -> Result<Respons
             Response::ResetOffsets(groups::reset_offsets(caller, request).await?)
         }
         Request::DeleteGroup(request) => Response::DeleteGroup(groups::delete(caller, request).await?),
-        Request::FindTransactionCoordinator(request) => Response::FindTransactionCoordinator(transactions::find_coordinator(caller, request).await?),
-        Request::InitTransactions(request) => Response::InitTransactions(transactions::init(caller, request).await?),
-        Request::CommitTransactionOffsets(request) => Response::CommitTransactionOffsets(transactions::commit_offsets(caller, request).await?),
-        Request::EndTransaction(request) => Response::EndTransaction(transactions::end(caller, request).await?),
-        Request::ListTransactions(request) => Response::ListTransactions(transactions::list(caller, request).await?),
-        Request::DescribeTransaction(request) => Response::DescribeTransaction(transactions::describe(caller, request).await?),
-        Request::AbortTransaction(request) => Response::AbortTransaction(transactions::abort(caller, request).await?),
-        Request::AbortHangingTransaction(request) => Response::AbortHangingTransaction(transactions::abort_hanging(caller, request).await?),
+        Request::FindTransactionCoordinator(request) => {
+            Response::FindTransactionCoordinator(transactions::find_coordinator(caller, request).await?)
+        }
+        Request::InitTransactions(request) => {
+            Response::InitTransactions(transactions::init(caller, request).await?)
+        }
+        Request::CommitTransactionOffsets(request) => {
+            Response::CommitTransactionOffsets(transactions::commit_offsets(caller, request).await?)
+        }
+        Request::EndTransaction(request) => {
+            Response::EndTransaction(transactions::end(caller, request).await?)
+        }
+        Request::ListTransactions(request) => {
+            Response::ListTransactions(transactions::list(caller, request).await?)
+        }
+        Request::DescribeTransaction(request) => {
+            Response::DescribeTransaction(transactions::describe(caller, request).await?)
+        }
+        Request::AbortTransaction(request) => {
+            Response::AbortTransaction(transactions::abort(caller, request).await?)
+        }
+        Request::AbortHangingTransaction(request) => {
+            Response::AbortHangingTransaction(transactions::abort_hanging(caller, request).await?)
+        }
         Request::InitProducer(_) => Response::InitProducer(InitProducerResponse {
             producer_id: producer_ids::next_id(caller).await?.0,
             producer_epoch: 0,

@@ -42,9 +42,19 @@ pub(super) async fn commit_offsets(
     caller: &Caller,
     request: control::CommitTransactionOffsetsRequest,
 ) -> Result<control::CommitOffsetsResponse> {
-    let control::CommitTransactionOffsetsRequest { transactional_id, producer, group, member, member_epoch, offsets } = request;
+    let control::CommitTransactionOffsetsRequest {
+        transactional_id,
+        producer,
+        group,
+        member,
+        member_epoch,
+        offsets,
+    } = request;
     let sender = decode_sender(transactional_id, producer)?;
-    let commit = groups::decode_commit(caller, &control::CommitOffsetsRequest { group, member, member_epoch, offsets })?;
+    let commit = groups::decode_commit(
+        caller,
+        &control::CommitOffsetsRequest { group, member, member_epoch, offsets },
+    )?;
     let outcomes = transactional_offsets::commit(caller, sender, Enlistment::Add, commit).await?;
     Ok(groups::encode_commit_outcomes(&caller.image(), outcomes))
 }
@@ -83,14 +93,19 @@ pub(super) async fn abort(
     caller: &Caller,
     request: control::AbortTransactionRequest,
 ) -> Result<control::AbortTransactionResponse> {
-    transactions::abort(caller, &request.transactional_id).await.map(|()| control::AbortTransactionResponse {})
+    transactions::abort(caller, &request.transactional_id)
+        .await
+        .map(|()| control::AbortTransactionResponse {})
 }
 
 pub(super) async fn abort_hanging(
     caller: &Caller,
     request: control::AbortHangingTransactionRequest,
 ) -> Result<control::AbortHangingTransactionResponse> {
-    let id = TopicPartition { topic: decode_topic_id(&request.topic_id)?, partition: PartitionIndex(request.partition) };
+    let id = TopicPartition {
+        topic: decode_topic_id(&request.topic_id)?,
+        partition: PartitionIndex(request.partition),
+    };
     let was_open = hanging_transactions::abort(caller, id, decode_producer(request.producer)?, None).await?;
     Ok(control::AbortHangingTransactionResponse { was_open })
 }
@@ -99,7 +114,10 @@ fn decode_sender(
     transactional_id: String,
     producer: Option<control::TransactionProducer>,
 ) -> Result<TransactionalProducer> {
-    Ok(TransactionalProducer { transactional_id: transactional_id.into(), producer: decode_producer(producer)? })
+    Ok(TransactionalProducer {
+        transactional_id: transactional_id.into(),
+        producer: decode_producer(producer)?,
+    })
 }
 
 fn decode_producer(producer: Option<control::TransactionProducer>) -> Result<ProducerIdentity> {
@@ -138,7 +156,10 @@ fn encode_state(state: TransactionState) -> control::TransactionState {
     }
 }
 
-fn encode_description(caller: &Caller, description: &TransactionDescription) -> control::TransactionDescription {
+fn encode_description(
+    caller: &Caller,
+    description: &TransactionDescription,
+) -> control::TransactionDescription {
     let (mut partitions, mut group_names) = (Partitions::new(), Vec::new());
     for participant in &description.participants {
         match participant {

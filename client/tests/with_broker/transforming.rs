@@ -1,0 +1,211 @@
+//! Exactly once under faults: the consume-transform-produce loop, and transactions while brokers are killed.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use quire_client::{
+    Client, GroupConsumerBuilder, NewTopic, Offset, SendError, TransactionError, TransformError,
+};
+use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
+
+use crate::support::{KillableBroker, ThreeBrokers, create_when_ready, partition, record, until};
+use crate::transactions::{committed_values, start_producer};
+
+/// An instance that copies `t` to `out`.
+struct Copier {
+    stop: oneshot::Sender<()>,
+    task: JoinHandle<Result<(), TransformError<SendError>>>,
+    handled: Arc<AtomicUsize>,
+}
+
+impl Copier {
+    async fn start(client: &Client, id: &str, commit_interval: Duration) -> Copier {
+        let (mut producer, input) =
+            (start_producer(client, id).await, input(client).commit_interval(commit_interval));
+        let ((stop, stopped), handled) = (oneshot::channel(), Arc::new(AtomicUsize::new(0)));
+        let counter = Arc::clone(&handled);
+        let task = tokio::spawn(async move {
+            let stop = async { drop(stopped.await) };
+            producer
+                .transform(input, stop, async move |read, transaction| {
+                    transaction.send("out", record(read.value.unwrap_or_default())).await?;
+                    counter.fetch_add(1, Ordering::Relaxed);
+                    Ok(())
+                })
+                .await
+        });
+        Copier { stop, task, handled }
+    }
+
+    async fn wait_until_handled(&self, count: usize) {
+        until("records are handled", async || (self.handled.load(Ordering::Relaxed) >= count).then_some(()))
+            .await;
+    }
+
+    async fn stop(self) -> Result<(), TransformError<SendError>> {
+        drop(self.stop);
+        self.task.await.expect("no panic")
+    }
+}
+
+const OFTEN: Duration = Duration::from_millis(20);
+const NEVER: Duration = Duration::from_secs(50);
+
+fn input(client: &Client) -> GroupConsumerBuilder {
+    client.consumer().group("copy").topics(["t"])
+}
+
+async fn start_with_topics() -> KillableBroker {
+    let rig = KillableBroker::with_topic(2).await;
+    rig.client.admin().create_topic(NewTopic::new("out")).await.expect("created");
+    rig
+}
+
+fn numbers(range: std::ops::Range<u32>) -> Vec<String> {
+    range.map(|number| format!("{number:03}")).collect()
+}
+
+/// Writes the numbers to both partitions of `t`, in one transaction.
+async fn write_input(client: &Client, range: std::ops::Range<u32>) {
+    let mut producer = start_producer(client, "source").await;
+    let transaction = producer.transaction().await.expect("it begins");
+    for (number, value) in range.clone().zip(numbers(range)) {
+        transaction.enqueue_to("t", partition(number % 2), record(value)).await.expect("room");
+    }
+    transaction.commit().await.expect("committed");
+}
+
+async fn wait_for_output(client: &Client, count: u32) {
+    let is_complete = |values: &Vec<String>| values.len() >= count as usize;
+    let values = until("the output is committed", async || {
+        Some(committed_values(client, "out").await).filter(is_complete)
+    })
+    .await;
+    assert_eq!(values, numbers(0..count));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_loop_commits_before_a_revocation_and_when_stopped() {
+    let rig = start_with_topics().await;
+    write_input(&rig.client, 0..10).await;
+    let first = Copier::start(&rig.client, "first", NEVER).await;
+    first.wait_until_handled(10).await;
+    assert!(committed_values(&rig.client, "out").await.is_empty());
+    let second = Copier::start(&rig.client, "second", NEVER).await;
+    wait_for_output(&rig.client, 10).await;
+
+    write_input(&rig.client, 10..20).await;
+    first.wait_until_handled(15).await;
+    second.wait_until_handled(5).await;
+    let handled = [Arc::clone(&first.handled), Arc::clone(&second.handled)];
+    first.stop().await.expect("committed");
+    second.stop().await.expect("committed");
+    assert_eq!(committed_values(&rig.client, "out").await, numbers(0..20));
+    assert_eq!(handled.map(|count| count.load(Ordering::Relaxed)), [15, 5], "no transaction was aborted");
+}
+
+/// risingwave#24720: the lag must reach 0 behind a final marker.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_loop_continues_the_work_of_dropped_and_fenced_instances() {
+    let rig = start_with_topics().await;
+    write_input(&rig.client, 0..10).await;
+    let dropped = Copier::start(&rig.client, "dropped", NEVER).await;
+    dropped.wait_until_handled(10).await;
+    dropped.task.abort();
+
+    let zombie = Copier::start(&rig.client, "copier", NEVER).await;
+    zombie.wait_until_handled(10).await;
+    let successor = Copier::start(&rig.client, "copier", OFTEN).await;
+    let ended = zombie.task.await.expect("no panic");
+    assert!(matches!(ended, Err(TransformError::Transaction(TransactionError::Fenced { .. }))), "{ended:?}");
+    wait_for_output(&rig.client, 10).await;
+    until("the offsets pass the markers", async || {
+        let offsets = rig.client.admin().describe_group("copy").await.ok()?.offsets;
+        (offsets.iter().map(|it| it.offset).collect::<Vec<_>>() == [Offset(6); 2]).then_some(())
+    })
+    .await;
+    successor.stop().await.expect("committed");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_handlers_error_aborts_and_a_lost_partition_is_read_again() {
+    let rig = start_with_topics().await;
+    write_input(&rig.client, 0..10).await;
+    let (mut producer, mut handled) = (start_producer(&rig.client, "copier").await, 0);
+    let failing = producer.transform(
+        input(&rig.client).commit_interval(NEVER),
+        std::future::pending(),
+        async |read, transaction| {
+            transaction.send("out", record(read.value.unwrap_or_default())).await.expect("acknowledged");
+            handled += 1;
+            if handled < 4 { Ok(()) } else { Err("the fourth") }
+        },
+    );
+    assert!(matches!(failing.await, Err(TransformError::Handler("the fourth"))));
+    assert!(committed_values(&rig.client, "out").await.is_empty());
+
+    let impatient = input(&rig.client).commit_interval(OFTEN).poll_interval(Duration::from_secs(1));
+    let (admin, mut is_first) = (rig.client.admin(), true);
+    let stalling =
+        producer.transform(impatient, wait_for_output(&rig.client, 10), async |read, transaction| {
+            transaction.send("out", record(read.value.unwrap_or_default())).await?;
+            if std::mem::take(&mut is_first) {
+                until("the member leaves", async || {
+                    admin.describe_group("copy").await.ok()?.members.is_empty().then_some(())
+                })
+                .await;
+            }
+            Ok::<(), SendError>(())
+        });
+    stalling.await.expect("it goes back by itself");
+    assert_eq!(committed_values(&rig.client, "out").await, numbers(0..10));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn open_transactions_commit_after_their_coordinator_and_a_leader_are_killed() {
+    let mut trio = ThreeBrokers::start().await;
+    let client = trio.client(&[0, 1, 2]).await;
+    create_when_ready(&client, NewTopic::new("t").partitions(3).replicas(3)).await;
+    let (mut producer, admin) = (start_producer(&client, "bank").await, client.admin());
+    let (mut expected, mut killed) = (Vec::new(), None);
+    for round in 0..2 {
+        until("all replicas are in sync", async || {
+            for topic in ["t", "__transaction_state"] {
+                let partitions = admin.describe_topic(topic).await.ok()?.partitions;
+                partitions.iter().all(|it| it.in_sync_replicas.len() == 3).then_some(())?;
+            }
+            Some(())
+        })
+        .await;
+        let transaction = producer.transaction().await.expect("it begins");
+        for half in ["before", "after"] {
+            for index in 0..3 {
+                let value = format!("{round} {half} {index}");
+                transaction
+                    .send_to("t", partition(index), record(value.clone()))
+                    .await
+                    .expect("acknowledged");
+                expected.push(value);
+            }
+            if half == "before" {
+                let coordinator = admin.describe_transaction("bank").await.expect("described").coordinator;
+                let leaders = admin.describe_topic("t").await.expect("described").partitions;
+                let mut leaders = leaders.iter().filter_map(|it| it.leader);
+                let victim = match killed {
+                    None => coordinator,
+                    Some(restarted) => leaders.find(|leader| *leader != restarted).expect("another leads"),
+                };
+                trio.kill(&[victim.0 as usize - 1]);
+                killed = Some(victim);
+            }
+        }
+        transaction.commit().await.expect("committed");
+        expected.sort();
+        assert_eq!(committed_values(&client, "t").await, expected);
+        if let (0, Some(victim)) = (round, killed) {
+            trio.restart(victim.0 as usize - 1);
+        }
+    }
+}
