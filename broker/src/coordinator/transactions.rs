@@ -113,15 +113,22 @@ impl TransactionCoordinators {
             }
             leader => {
                 let id = sender.transactional_id.clone();
-                let mut images = self.runners.metadata.changes();
-                let has_moved = |_: &_| self.locate(&id).map(|location| location.leader) != Ok(leader);
                 tokio::select! {
                     result = self.cluster.forward_enlistment(leader, principal, sender, &participants, enlistment) => result,
                     // A broker that has died sends no response.
-                    Ok(()) = async { images.wait_for(has_moved).await.map(drop) } => {
+                    () = self.wait_for_move(&id, leader) => {
                         Err(RequestError::new(ErrorCode::NotCoordinator, "the transaction coordinator has moved"))
                     }
                 }
+            }
+        }
+    }
+
+    async fn wait_for_move(&self, transactional_id: &str, from: BrokerId) {
+        let mut images = self.runners.metadata.changes();
+        while self.locate(transactional_id).is_ok_and(|location| location.leader == from) {
+            if images.changed().await.is_err() {
+                return;
             }
         }
     }
