@@ -142,7 +142,7 @@ impl ProducerEpoch {
 
     /// Returns the next epoch, or `None` after [`ProducerEpoch::MAX`].
     pub fn next(self) -> Option<ProducerEpoch> {
-        (self < ProducerEpoch::MAX).then_some(ProducerEpoch(self.0 + 1))
+        (self < ProducerEpoch::MAX).then(|| ProducerEpoch(self.0 + 1))
     }
 }
 
@@ -207,6 +207,12 @@ mod tests {
         assert!("ab".repeat(15).parse::<TopicId>().is_err());
         assert!("é".repeat(16).parse::<TopicId>().is_err());
         assert!("+a".repeat(16).parse::<TopicId>().is_err(), "a sign is no digit");
+    }
+
+    /// A Kafka request with the epoch -1 is read as the second of these.
+    #[test]
+    fn no_epoch_follows_the_largest_or_an_invalid_one() {
+        assert_eq!([ProducerEpoch::MAX.next(), ProducerEpoch(u16::MAX).next()], [None, None]);
     }
 
     #[test]

@@ -12,9 +12,9 @@ REBALANCE_IN_PROGRESS, MEMBER_ID_REQUIRED = 27, 79
 class Group:
     """Requests for a group that reads the topic of its name."""
 
-    def __init__(self, talk):
+    def __init__(self, talk, settings={}):
         self.talk, self.name = talk, talk.name
-        self.ids = {self.name: talk.create(self.name, 2), "unknown": b"an unknown topic"}
+        self.ids = {self.name: talk.create(self.name, 2, settings), "unknown": b"an unknown topic"}
         self.topics = struct.pack(">hih", 0, 1, len(self.name)) + self.name.encode()
         call = talk.connection.call
         wait_for("a coordinator", lambda: not call("FindCoordinator", 0, Key=self.name)["ErrorCode"])

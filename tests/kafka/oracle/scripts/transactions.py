@@ -124,6 +124,11 @@ class Producer:
         return self.talk.record("DescribeProducers", step, state | dict(LastTimestamp=None))
 
 
+def new_group(talk: Dialogue) -> Group:
+    """Kafka would start a segment for each marker, which is years later than the records, and a fetch ends with its segment."""
+    return Group(talk, {"retention.ms": "-1", "segment.ms": str(2**62)})
+
+
 def summary(fetched: dict[str, Any]) -> dict[str, Any]:
     """A batch without its checksum and times, because each broker chooses the producer ids and the times of markers."""
     attributes, _, _, _, producer, epoch, sequence, count = struct.unpack_from(">hiqqqhii", fetched["Bytes"], 5)
@@ -133,7 +138,7 @@ def summary(fetched: dict[str, Any]) -> dict[str, Any]:
 
 
 def outcomes(talk: Dialogue, protocol: int) -> None:
-    producer = Producer(Group(talk), protocol)
+    producer = Producer(new_group(talk), protocol)
     if talk.versions["FindCoordinator"]:
         talk.ask("FindCoordinator", "transactional id", Key=talk.name, CoordinatorKeys=[talk.name], KeyType=1)
     producer.init("new transactional id").describe("initialized")
@@ -165,8 +170,11 @@ def outcomes(talk: Dialogue, protocol: int) -> None:
 
 
 def interleaving(talk: Dialogue, protocol: int) -> None:
-    group = Group(talk)
+    group = new_group(talk)
     first, second = (Producer(group, protocol, suffix).init(None) for suffix in "ab")
+    # Producers are named in the order in which answers show them.
+    first.describe("first of two producers")
+    second.describe("second of two producers")
     first.log.produce(None, batch())
     first.send(None, 0)
     second.send(None, 0)
@@ -181,7 +189,7 @@ def interleaving(talk: Dialogue, protocol: int) -> None:
 
 
 def repeated_ends(talk: Dialogue, protocol: int) -> None:
-    producer = Producer(Group(talk), protocol).init(None)
+    producer = Producer(new_group(talk), protocol).init(None)
     producer.end("commit of nothing", True)
     producer.end("abort of nothing", False)
     for name, commit in [("commit", True), ("abort", False)]:
@@ -200,7 +208,7 @@ def repeated_ends(talk: Dialogue, protocol: int) -> None:
 
 
 def fencing(talk: Dialogue, protocol: int) -> None:
-    group = Group(talk)
+    group = new_group(talk)
     old = Producer(group, protocol).init(None)
     old.init("idle transactional id")
     if talk.versions["InitProducerId"] >= 3:
@@ -225,7 +233,7 @@ def fencing(talk: Dialogue, protocol: int) -> None:
 
 
 def offsets(talk: Dialogue, protocol: int) -> None:
-    group = Group(talk)
+    group = new_group(talk)
     producer = Producer(group, protocol).init(None)
     producer.send_offset("first offset", 3)
     producer.describe("with a group")
@@ -260,7 +268,7 @@ def offsets(talk: Dialogue, protocol: int) -> None:
 
 
 def verification(talk: Dialogue) -> None:
-    producer = Producer(Group(talk), 1).init(None)
+    producer = Producer(new_group(talk), 1).init(None)
     producer.produce("no transaction")
     producer.commit_offset("no transaction", 1)
     producer.send(None, 0)
@@ -278,7 +286,7 @@ def verification(talk: Dialogue) -> None:
 
 
 def odd_transactions(talk: Dialogue) -> None:
-    producer = Producer(Group(talk), 2 if talk.versions["EndTxn"] >= 5 else 1)
+    producer = Producer(new_group(talk), 2 if talk.versions["EndTxn"] >= 5 else 1)
     for timeout in (-1, 0, 2**31 - 1):
         producer.init(f"timeout {timeout}", TransactionTimeoutMs=timeout)
     producer.init("timeout of an hour", TransactionalId=f"{talk.name}-hour", TransactionTimeoutMs=3_600_000)
@@ -315,7 +323,7 @@ def listing(talk: Dialogue) -> None:
         ours = [one for one in answer["TransactionStates"] if one["TransactionalId"][:-1] == talk.name]
         talk.record("ListTransactions", step, answer | {"TransactionStates": sorted(ours, key=lambda one: one["TransactionalId"])})
 
-    group = Group(talk)
+    group = new_group(talk)
     idle, ongoing, ended = (Producer(group, 1, suffix).init(None) for suffix in "abc")
     ongoing.send(None, 0)
     ended.send(None, 1)
@@ -337,7 +345,7 @@ def operator_markers(talk: Dialogue) -> None:
         marker = dict(ProducerId=producer.id, ProducerEpoch=producer.epoch, CoordinatorEpoch=epoch, Topics=topics)
         talk.ask("WriteTxnMarkers", step, Markers=[marker | fields])
 
-    producer = Producer(Group(talk), 1).init(None).init(None)
+    producer = Producer(new_group(talk), 1).init(None).init(None)
     producer.send(None, 0)
     producer.end(None, True)
     producer.send(None, 0)
@@ -352,7 +360,7 @@ def operator_markers(talk: Dialogue) -> None:
 def timeout(talk: Dialogue) -> None:
     if talk.versions["EndTxn"] < 4:  # each round waits
         return
-    producer = Producer(Group(talk), talk.versions["EndTxn"] - 3).init(None, TransactionTimeoutMs=1500)
+    producer = Producer(new_group(talk), talk.versions["EndTxn"] - 3).init(None, TransactionTimeoutMs=1500)
     producer.send(None, 0)
     wait_for("the timeout", lambda: producer.state()["TransactionState"] == "CompleteAbort")
     producer.describe("timed out")
