@@ -173,9 +173,9 @@ pub use admin::{
     BrokerStatus, ClusterDescription, ClusterReport, ClusterStatus, ElectionCandidate, ElectionPlan,
     FeatureLevel, Finding, GroupDescription, GroupMember, GroupOffset, GroupProgress, GroupReport,
     GroupReports, GroupState, GroupSummary, Groups, InSyncCheck, MemberDetails, MemberPartition, NewTopic,
-    OpenTransaction, PartitionDescription, PartitionMove, Permissions, ProgressLog, RebalancePlan,
-    RecordAges, RemovedMember, ReplicaLog, RewoundOffset, SuspectReplica, TopicAlteration, TopicDefaults,
-    TopicDescription, TopicSummary, TransactionDescription, TransactionFilter, TransactionState,
+    OpenTransaction, PartitionDescription, PartitionMove, PendingOffset, Permissions, ProgressLog,
+    RebalancePlan, RecordAges, RemovedMember, ReplicaLog, RewoundOffset, SuspectReplica, TopicAlteration,
+    TopicDefaults, TopicDescription, TopicSummary, TransactionDescription, TransactionFilter, TransactionState,
     Transactions, UnwritableBroker, User, WrongClock,
 };
 pub use client::Client;

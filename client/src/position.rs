@@ -14,7 +14,7 @@ pub enum Position {
     End,
     /// The record at this offset.
     Offset(Offset),
-    /// This many records before the end, but not before the beginning.
+    /// This many records before the end, but not before the beginning. Compaction may have left fewer.
     BeforeEnd(u64),
     /// The first record with this timestamp or a later one; the end if there is none.
     Timestamp(Timestamp),

@@ -144,6 +144,8 @@ pub const KEY_READS_PER_CONNECTION: usize = 4;
 pub const LOOKUP_KEY_BYTES_MAX: usize = 4096;
 /// Most bytes of records in one response to a read of a key. A larger record is read from a consume stream.
 pub const KEY_PAGE_BYTES_MAX: usize = 256 * 1024;
+/// Most bytes read to count records back from the end of a transactional log. Beyond them, offsets are counted.
+pub const COUNT_BACK_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Most open transactions that an offset lookup lists for one partition.
 pub const LISTED_OPEN_TRANSACTIONS_MAX: usize = 4;
 

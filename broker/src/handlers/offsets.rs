@@ -3,12 +3,12 @@
 use quire_protocol::frame::FrameHeader;
 use quire_protocol::transaction::{IsolationLevel, OpenTransaction};
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition};
-use quire_storage::Residency;
+use quire_storage::{ReadError, Residency};
 
 use super::access::{self, Operation, Resource};
 use super::authorized::AuthorizedPartition;
 use super::caller::Caller;
-use super::reading::readable_end;
+use super::reading::{VisibleLog, readable_end};
 use crate::clock::{Clock, SystemClock};
 use crate::error::{RequestError, Result};
 use crate::shard::{PartitionHandle, not_leader_error};
@@ -90,14 +90,15 @@ impl<P> AuthorizedPartition<'_, P> {
         check_end_known(&self.handle)
     }
 
-    /// Finds the first readable record with this timestamp or a later one.
+    /// Finds the first record below the readable end with this timestamp or a later one. As in Kafka, it may be a marker or aborted.
     pub(crate) async fn offset_for_time(
         &self,
         time: i64,
         isolation: IsolationLevel,
     ) -> Result<Option<FoundOffset>> {
-        let found = find_by_timestamp(self.caller, &self.handle, Timestamp(time), isolation).await?;
-        Ok(Some(found).filter(|found| found.timestamp != Timestamp::NONE))
+        let find = move |log: &VisibleLog| log.reader.offset_at_time(Timestamp(time), log.end);
+        let found = look_up(self.caller, &self.handle, isolation, find).await?;
+        Ok(found.map(|(offset, timestamp)| FoundOffset { offset, timestamp }))
     }
 
     /// Finds the readable record with the largest timestamp. The log's own maximum may belong to a deleted or uncommitted record; then
@@ -174,6 +175,9 @@ async fn find_offset(
         OffsetSpec::Beginning => log_start,
         OffsetSpec::End => end,
         OffsetSpec::Offset(offset) => check_in_range(partition, offset)?,
+        OffsetSpec::BeforeEnd(records) if partition.reader().has_transactions() => {
+            look_up(caller, partition, isolation, move |log| log.offset_before_end(records)).await?
+        }
         OffsetSpec::BeforeEnd(records) => Offset(end.0.saturating_sub(records)).max(log_start),
         OffsetSpec::Timestamp(timestamp) => {
             return find_by_timestamp(caller, partition, timestamp, isolation).await;
@@ -240,27 +244,37 @@ pub(super) async fn frame_header_at(
     }
 }
 
-/// Finds the first record with this timestamp or a later one, or else the readable end. May read from disk.
+/// Finds the first record that a consumer receives with this timestamp or a later one, or else the readable end.
 pub(super) async fn find_by_timestamp(
     caller: &Caller,
     partition: &PartitionHandle,
     timestamp: Timestamp,
     isolation: IsolationLevel,
 ) -> Result<FoundOffset> {
+    let find =
+        move |log: &VisibleLog| Ok(log.offset_at_time(timestamp)?.unwrap_or((log.end, Timestamp::NONE)));
+    let (offset, timestamp) = look_up(caller, partition, isolation, find).await?;
+    Ok(FoundOffset { offset, timestamp })
+}
+
+/// Runs a lookup that may read from disk.
+async fn look_up<T: Send + 'static>(
+    caller: &Caller,
+    partition: &PartitionHandle,
+    isolation: IsolationLevel,
+    find: impl FnOnce(&VisibleLog) -> Result<T, ReadError> + Send + 'static,
+) -> Result<T> {
     let permit = caller.time_lookups.reserve(1).await;
-    let reader = partition.reader().clone();
-    let end = readable_end(partition, isolation);
+    let log =
+        VisibleLog { reader: partition.reader().clone(), isolation, end: readable_end(partition, isolation) };
     let look = move || {
         // The lookup holds the permit, because it continues if the client disconnects.
         let _permit = permit;
-        reader.offset_at_time(timestamp, end)
+        find(&log)
     };
-    let found = tokio::task::spawn_blocking(look).await;
-    let found =
-        found.map_err(|_| RequestError::new(ErrorCode::Internal, "looking for a time was interrupted"))?;
-    match found {
-        Ok(Some((offset, timestamp))) => Ok(FoundOffset { offset, timestamp }),
-        Ok(None) => Ok(FoundOffset { offset: end, timestamp: Timestamp::NONE }),
-        Err(error) => Err(partition.read_failed(error).await),
+    match tokio::task::spawn_blocking(look).await {
+        Ok(Ok(found)) => Ok(found),
+        Ok(Err(error)) => Err(partition.read_failed(error).await),
+        Err(_) => Err(RequestError::new(ErrorCode::Internal, "looking for an offset was interrupted")),
     }
 }

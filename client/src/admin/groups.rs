@@ -8,8 +8,8 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use quire_protocol::rpc::control::{self, position, request, response};
 use quire_protocol::{
-    BrokerId, ErrorCode, OFFSETS_TOPIC, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition,
-    group_name,
+    BrokerId, ErrorCode, OFFSETS_TOPIC, Offset, PartitionIndex, ProducerId, Timestamp, TopicId,
+    TopicPartition, group_name,
 };
 use tokio::time::timeout;
 
@@ -93,6 +93,20 @@ pub struct GroupReport {
     pub rewound: Vec<RewoundOffset>,
     /// The protocol and pattern of each member, by member id.
     pub member_details: BTreeMap<String, MemberDetails>,
+    /// The partitions for which open transactions hold offsets of the group.
+    pub pending: Vec<PendingOffset>,
+}
+
+/// An offset that takes effect if its transaction commits. Until then, no member starts reading the partition.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct PendingOffset {
+    /// The topic's name.
+    pub topic: String,
+    /// The partition.
+    pub partition: PartitionIndex,
+    /// The producer of the transaction.
+    pub producer_id: ProducerId,
 }
 
 /// The protocol and pattern of a group's member.
@@ -606,7 +620,13 @@ pub(super) fn decode_report(answer: control::DescribeGroupResponse) -> Result<Gr
         removed: answer.removed.into_iter().map(decode_removed_member).collect(),
         rewound: answer.rewound.into_iter().map(decode_rewound_offset).collect(),
         member_details,
+        pending: answer.pending.into_iter().map(decode_pending_offset).collect(),
     })
+}
+
+fn decode_pending_offset(pending: control::PendingOffset) -> PendingOffset {
+    let (partition, producer_id) = (PartitionIndex(pending.partition), ProducerId(pending.producer_id));
+    PendingOffset { topic: pending.topic, partition, producer_id }
 }
 
 fn decode_rewound_offset(offset: control::RewoundOffset) -> RewoundOffset {

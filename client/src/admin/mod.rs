@@ -53,7 +53,7 @@ pub use defaults::TopicDefaults;
 pub use elections::{ElectionCandidate, ElectionPlan};
 pub use groups::{
     GroupDescription, GroupMember, GroupOffset, GroupProgress, GroupReport, GroupState, GroupSummary, Groups,
-    MemberDetails, MemberPartition, ProgressLog, RemovedMember, RewoundOffset,
+    MemberDetails, MemberPartition, PendingOffset, ProgressLog, RemovedMember, RewoundOffset,
 };
 
 use crate::client::Client;

@@ -1,11 +1,12 @@
 //! Finds the open transactions that keep committed readers of a partition waiting.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use quire_protocol::rpc::control::{self, request, response};
-use quire_protocol::{Offset, PartitionIndex};
+use quire_protocol::{Offset, PartitionIndex, ProducerEpoch, ProducerId};
 
 use super::{Admin, unexpected_response};
 use crate::error::Error;
@@ -20,9 +21,9 @@ pub struct OpenTransaction {
     /// The partition.
     pub partition: PartitionIndex,
     /// The id of the transaction's producer.
-    pub producer_id: u64,
+    pub producer_id: ProducerId,
     /// The epoch of the transaction's producer.
-    pub producer_epoch: u32,
+    pub producer_epoch: ProducerEpoch,
     /// The offset of its first record in the partition. Committed readers stop before the lowest one.
     pub first_offset: Offset,
     /// The time since that record was appended.
@@ -53,7 +54,7 @@ impl Admin {
     /// Asks the one leader of these partitions.
     async fn open_at_leader(
         &self,
-        topic: &std::sync::Arc<TopicMetadata>,
+        topic: &Arc<TopicMetadata>,
         partitions: &[PartitionIndex],
     ) -> Result<Vec<OpenTransaction>, Error> {
         let Some(first) = partitions.first() else { return Ok(Vec::new()) };
@@ -74,8 +75,8 @@ impl Admin {
         let decode = |listed: control::PartitionOffset| {
             listed.open_transactions.into_iter().map(move |open| OpenTransaction {
                 partition: PartitionIndex(listed.partition),
-                producer_id: open.producer_id,
-                producer_epoch: open.producer_epoch,
+                producer_id: ProducerId(open.producer_id),
+                producer_epoch: ProducerEpoch(open.producer_epoch as u16),
                 first_offset: Offset(open.first_offset),
                 age: Duration::from_millis(open.age_ms),
             })

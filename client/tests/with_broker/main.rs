@@ -1,6 +1,7 @@
 //! The client against a real broker, over UDP and TLS.
 
 mod cluster;
+mod committed_reads;
 mod conditions;
 mod connecting;
 mod consuming;

@@ -7,6 +7,7 @@ use quire_client::{BrokerId, Client, Consumer, NewTopic, Position};
 use tempfile::TempDir;
 use tokio::time::timeout;
 
+use crate::committed_reads::{begin, start_producer};
 use crate::embedded::EmbeddedCluster;
 use crate::support::{connect, create_when_ready, partition, record, record_values};
 
@@ -85,4 +86,19 @@ async fn records_come_from_the_near_replica_and_from_the_leader_once_that_is_gon
     racks.produce(200..300).await;
     assert_eq!(read_values(&mut consumer, 100).await, number_strings(200..300));
     assert_eq!(consumer.sources(), [(partition(0), Some(leader))]);
+}
+
+/// Jepsen on Bufstream: a cached last stable offset left consumers waiting. Here only a marker follows the records.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_follower_skips_aborted_records_and_wakes_its_consumer_at_a_marker() {
+    let racks = RackCluster::start().await;
+    let (_, near, rack) = racks.topic().await;
+    let mut producer = start_producer(&racks.client).await;
+    let mut consumer = racks.consumer(rack).await;
+    begin(&mut producer, &[("x", 1)]).await.abort().await.expect("it aborts");
+    let open = begin(&mut producer, &[("a", 2)]).await;
+    assert!(timeout(Duration::from_millis(300), consumer.next()).await.is_err(), "nothing is committed");
+    open.commit().await.expect("it commits");
+    assert_eq!(read_values(&mut consumer, 1).await, ["a"]);
+    assert_eq!(consumer.sources(), [(partition(0), Some(near))]);
 }

@@ -20,6 +20,7 @@ use quire_protocol::stream::{
     Opened, PRODUCE_VERSION_CONDITIONAL, PRODUCE_VERSION_NUMBERED, ProduceHeader, Start, StreamKind,
     Throttled,
 };
+use quire_protocol::transaction::{AbortedTransaction, IsolationLevel};
 use quire_protocol::{
     ErrorCode, LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, Sequence, Timestamp, TopicId,
     TopicPartition,
@@ -280,6 +281,18 @@ fn stream_headers_are_frozen() {
 }
 
 #[test]
+fn consume_header_with_an_isolation_level_is_frozen() {
+    let start = Start::After { offset: Offset(18_422), last_epoch: Some(LeaderEpoch(6)) };
+    let isolation = Some(IsolationLevel::ReadCommitted);
+    let consume = ConsumeHeader { partition: PARTITION, start, credit: 1024 * 1024, isolation };
+    let mut encoded = consume.prefix().to_vec();
+    consume.encode(&mut encoded);
+    let bytes = golden_bytes("stream-consume-committed", &encoded);
+    assert_eq!(to_hex(&encoded), to_hex(&bytes));
+    assert_eq!(ConsumeHeader::decode_isolated(bytes[2..].try_into().expect("its ISOLATED_LEN")), Ok(consume));
+}
+
+#[test]
 fn stream_responses_are_frozen() {
     let opened = Answer::Opened(Opened {
         leader_epoch: LeaderEpoch(7),
@@ -313,7 +326,12 @@ fn stream_responses_are_frozen() {
         log_start: Offset(100),
         high_watermark: Offset(18_425),
     });
+    let (first_offset, marker_offset) = (Offset(18_400), Offset(18_424));
     let answers = [
+        (
+            "answer-aborted",
+            Answer::Aborted(AbortedTransaction { producer: ProducerId(7000), first_offset, marker_offset }),
+        ),
         ("answer-diverging", diverging),
         ("answer-conflict", Answer::Conflict(Conflict { current: Some(Offset(18_421)) })),
         ("answer-throttled", Answer::Throttled(Throttled { hold_ms: 1000, in_flight_bytes_max: 8 << 20 })),

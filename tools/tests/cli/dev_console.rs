@@ -6,13 +6,13 @@ use std::net::{TcpListener, TcpStream, UdpSocket};
 use crate::support::{Dev, Home, wait_until, words};
 
 /// A signed-in HTTP client.
-struct Browser {
+pub struct Browser {
     host: String,
     cookie: String,
 }
 
 impl Browser {
-    fn sign_in(dev: &Dev) -> Browser {
+    pub fn sign_in(dev: &Dev) -> Browser {
         let link = dev.ready["console"].as_str().expect("a link");
         let (host, query) = link.trim_start_matches("http://").split_once('/').expect("a path");
         let mut browser = Browser { host: host.to_owned(), cookie: String::new() };
@@ -22,7 +22,7 @@ impl Browser {
         browser
     }
 
-    fn send(&self, method: &str, path: &str, form: &str) -> TcpStream {
+    pub fn send(&self, method: &str, path: &str, form: &str) -> TcpStream {
         let (Browser { host, cookie }, length) = (self, form.len());
         let mut stream = TcpStream::connect(host).expect("the console listens");
         let headers =
@@ -46,7 +46,7 @@ fn read_all(mut stream: TcpStream) -> String {
 }
 
 #[track_caller]
-fn assert_responds(stream: TcpStream, expected: &str) {
+pub fn assert_responds(stream: TcpStream, expected: &str) {
     let response = read_all(stream);
     assert!(response.contains(expected), "{response}");
 }

@@ -8,6 +8,7 @@ mod bench_compare;
 mod broker;
 mod chains;
 mod cluster;
+mod committed_reads;
 mod conditions;
 mod demo;
 mod dev_cluster;

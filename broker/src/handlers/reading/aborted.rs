@@ -8,21 +8,21 @@ use quire_protocol::transaction::AbortedTransaction;
 use quire_storage::Slice;
 
 /// A frame that was read from a log.
-pub(crate) struct StoredFrame {
-    pub(crate) header: FrameHeader,
-    pub(crate) batch_header: BatchHeader,
+pub(super) struct StoredFrame {
+    pub(super) header: FrameHeader,
+    pub(super) batch_header: BatchHeader,
     /// The whole frame.
     bytes: Bytes,
 }
 
 impl StoredFrame {
-    pub(crate) fn batch(&self) -> Bytes {
+    pub(super) fn batch(&self) -> Bytes {
         self.bytes.slice(frame::HEADER_LEN..)
     }
 }
 
 /// Returns the frames of a read one by one.
-pub(crate) fn split_frames(slice: &Slice) -> impl Iterator<Item = StoredFrame> {
+pub(super) fn split_frames(slice: &Slice) -> impl Iterator<Item = StoredFrame> {
     slice.frames.iter().cloned().flat_map(|mut rest| {
         std::iter::from_fn(move || {
             (!rest.is_empty()).then(|| {

@@ -5,6 +5,7 @@
 
 mod aborted;
 mod ahead;
+mod visible;
 
 use std::ops::Range;
 
@@ -17,6 +18,7 @@ use tokio::sync::{SemaphorePermit, watch};
 
 pub(crate) use self::aborted::remove_aborted_records;
 pub(crate) use self::ahead::ReadAheadState;
+pub(super) use self::visible::VisibleLog;
 use super::authorized::{AuthorizedPartition, ReadablePartition};
 use crate::budget::Reservation;
 use crate::error::{RequestError, Result};
@@ -159,7 +161,7 @@ pub(super) fn readable_end(partition: &PartitionHandle, isolation: IsolationLeve
 }
 
 /// Reads frames within `offsets`, which end at most at the readable end, with the transactions that the consumer must skip.
-pub(super) fn read_log(
+fn read_log(
     reader: &LogReader,
     isolation: IsolationLevel,
     offsets: Range<Offset>,

@@ -5,6 +5,7 @@ mod audit;
 mod batches;
 mod client_quotas;
 mod cluster;
+mod committed_reads;
 mod configs;
 mod consumer_groups;
 mod delete_records;

@@ -1,6 +1,7 @@
 //! Consumer groups: snapshots, their diagnosis, and resets.
 
 pub mod away;
+pub mod blocking;
 pub mod explain;
 pub mod reset;
 #[doc(hidden)]
@@ -38,7 +39,9 @@ pub async fn snapshot(client: &Client, name: &str) -> Result<Snapshot, Failure> 
     let admin = client.admin();
     let report = admin.group_report(name).await.map_err(|error| group_failure(name, error))?;
     let progress = admin.group_progress(&report.description).await?;
-    Ok(Snapshot::new(report, progress, time::now()))
+    let mut snapshot = Snapshot::new(report, progress, time::now());
+    blocking::add_transactions(client, &mut snapshot).await;
+    Ok(snapshot)
 }
 
 /// Returns the group's compacted topics, in which offsets can have gaps.

@@ -90,6 +90,8 @@ pub fn snapshot(members: Vec<GroupMember>, progress: Vec<GroupProgress>) -> Snap
         member_details: Default::default(),
         removed,
         rewound: Vec::new(),
+        pending: Vec::new(),
+        transactions: Vec::new(),
         progress,
         at: Timestamp(1_000_000),
     }

@@ -1,14 +1,20 @@
 //! Diagnoses why a group is stuck or slow by comparing two snapshots of it. Does no I/O.
 
+mod transactions;
+
 use std::collections::HashMap;
 use std::time::Duration;
 
 use crate::output::{counted, one_line, shell_quote, thousands};
 use crate::time;
 use quire_client::{
-    GroupDescription, GroupMember, GroupProgress, GroupReport, GroupState, MemberPartition, ProgressLog,
-    RemovedMember, RewoundOffset, Timestamp,
+    GroupDescription, GroupMember, GroupProgress, GroupReport, GroupState, MemberPartition, PendingOffset,
+    ProgressLog, RemovedMember, RewoundOffset, Timestamp,
 };
+
+pub use transactions::{BlockingTransaction, TransactionOwner};
+pub(super) use transactions::{TRANSACTION_AGE_MIN, position};
+use transactions::{check_transactions, waits_for_transaction};
 
 /// A member that is alive sends a heartbeat within this time.
 const HEARTBEAT_AGE_MAX: Duration = Duration::from_secs(8);
@@ -71,6 +77,10 @@ pub struct Snapshot {
     pub rewound: Vec<RewoundOffset>,
     /// The protocol and pattern of each member, by member id.
     pub member_details: std::collections::BTreeMap<String, quire_client::MemberDetails>,
+    /// The partitions for which open transactions hold offsets of the group.
+    pub pending: Vec<PendingOffset>,
+    /// The open transactions that hold the group up, once [`add_transactions`](super::blocking::add_transactions) has looked for them.
+    pub transactions: Vec<BlockingTransaction>,
     /// The progress of the group's partitions.
     pub progress: Vec<GroupProgress>,
     /// When the snapshot was taken.
@@ -81,7 +91,14 @@ impl Snapshot {
     /// Combines a coordinator's report, which was received `at` this time, with the progress of its group.
     pub fn new(report: GroupReport, progress: Vec<GroupProgress>, at: Timestamp) -> Snapshot {
         let GroupReport {
-            description, unassigned, offsets_retention, removed, rewound, member_details, ..
+            description,
+            unassigned,
+            offsets_retention,
+            removed,
+            rewound,
+            member_details,
+            pending,
+            ..
         } = report;
         Snapshot {
             group: description,
@@ -90,6 +107,8 @@ impl Snapshot {
             removed,
             rewound,
             member_details,
+            pending,
+            transactions: Vec::new(),
             progress,
             at,
         }
@@ -115,6 +134,7 @@ pub fn explain(earlier: &Snapshot, now: &Snapshot) -> Vec<Finding> {
     check_empty_group(now, &mut findings);
     check_removed_members(now, &mut findings);
     check_unassigned(now, &mut findings);
+    check_transactions(now, &mut findings);
     check_members(now, &mut findings);
     check_partitions(now, &mut findings);
     check_lag_growth(earlier, now, &mut findings);
@@ -476,7 +496,8 @@ fn check_partitions(now: &Snapshot, findings: &mut Vec<Finding>) {
             // Ignore lag from records too new to have been committed.
             let waits = |log: &ProgressLog| log.behind.is_none_or(|behind| behind >= COMMIT_AGE_MAX);
             let has_lag = progress.log.as_ref().is_ok_and(|log| log.lag > 0 && waits(log));
-            progress.member == Some(index) && has_lag && time_since_commit(progress, now) >= COMMIT_AGE_MAX
+            let has_work = has_lag && !waits_for_transaction(now, progress);
+            progress.member == Some(index) && has_work && time_since_commit(progress, now) >= COMMIT_AGE_MAX
         };
         let stale: Vec<_> = now.progress.iter().filter(stale).collect();
         if stale.is_empty() {

@@ -238,3 +238,46 @@ fn an_offset_beyond_the_end_is_reported_before_and_after_a_member_goes_back() {
     let what = "partition 0 of flights: a member moved the committed offset back from 100 to 0, 3 m 10 s ago";
     assert_eq!(problems(&after), [what]);
 }
+
+fn open_transaction(first_offset: u64, seconds: u64) -> BlockingTransaction {
+    let (transactional_id, principal) = ("pay 1".to_owned(), "checkout".to_owned());
+    BlockingTransaction {
+        producer_id: quire_client::ProducerId(7),
+        owner: Some(TransactionOwner { transactional_id, principal, timeout: Duration::from_secs(60) }),
+        age: Some(Duration::from_secs(seconds)),
+        first_offsets: vec![(id(3), Offset(first_offset))],
+        pending: Vec::new(),
+    }
+}
+
+#[test]
+fn an_open_transaction_is_blamed_in_place_of_the_member_that_waits_for_it() {
+    let mut snapshot = snapshot(vec![member("a", &[3])], vec![progress(3, 20_000, 2000, 41, Some(0))]);
+    snapshot.transactions = vec![open_transaction(2001, 40)];
+    let what = "partition 3: transaction \"pay 1\" of user checkout has been open for 40.0 s, and committed reads stop at offset 2,001";
+    let todo =
+        "check its producer; it times out within 20.0 s, or abort it now: quire transaction abort 'pay 1'";
+    assert_eq!(
+        explain(&snapshot, &snapshot),
+        [Finding { weight: Severity::Stuck, what: what.into(), todo: todo.into() }]
+    );
+
+    snapshot.transactions = vec![open_transaction(9000, 40)];
+    let weights: Vec<_> = explain(&snapshot, &snapshot).iter().map(|finding| finding.weight).collect();
+    assert_eq!(weights, [Severity::Slow, Severity::Note], "the member has records to process before it");
+}
+
+#[test]
+fn pending_offsets_are_reported_by_producer_id_if_the_owner_is_unknown() {
+    let mut snapshot = snapshot(vec![member("a", &[3])], vec![]);
+    let (pending, first_offsets) = (vec![("flights".to_owned(), 3)], Vec::new());
+    snapshot.transactions = vec![BlockingTransaction {
+        owner: None,
+        age: None,
+        pending,
+        first_offsets,
+        ..open_transaction(0, 0)
+    }];
+    let what = "partition 3: a transaction of producer 7 is open with offsets of the group, and a new member cannot start reading there until it ends";
+    assert_eq!(problems(&snapshot), [what]);
+}

@@ -49,11 +49,12 @@ impl Watch {
 
     /// Takes a sample. A failure leaves a gap in the history.
     pub async fn sample(&mut self, client: &Client, name: &str) -> Result<Status, Failure> {
-        let snapshot = self.snapshot(client, name).await.inspect_err(|_| {
+        let mut snapshot = self.snapshot(client, name).await.inspect_err(|_| {
             self.history.push(time::now(), None);
             self.snapshots.clear();
             self.topics.clear();
         })?;
+        group::blocking::add_transactions(client, &mut snapshot).await;
         Ok(self.add(snapshot))
     }
 

@@ -1,0 +1,122 @@
+//! Open transactions that hold a group up.
+
+use std::time::Duration;
+
+use quire_client::{GroupProgress, Offset, ProducerId, TopicPartition};
+
+use super::{COMMIT_AGE_MAX, Finding, Severity, Snapshot, add_finding, format_partitions};
+use crate::output::{one_line, shell_quote, thousands};
+use crate::time;
+
+/// Younger transactions are not reported, because a busy producer nearly always has one open.
+pub const TRANSACTION_AGE_MIN: Duration = Duration::from_secs(1);
+
+/// An open transaction that a group has to wait for.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct BlockingTransaction {
+    /// The id of its producer.
+    pub producer_id: ProducerId,
+    /// `None` if no coordinator reports the transaction to this user.
+    pub owner: Option<TransactionOwner>,
+    /// How long it has been open, if that is known.
+    pub age: Option<Duration>,
+    /// The partitions in which it is the oldest, each with its first offset.
+    pub first_offsets: Vec<(TopicPartition, Offset)>,
+    /// The partitions for which it holds offsets of the group, by topic name.
+    pub pending: Vec<(String, u32)>,
+}
+
+/// The owner of a transaction.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TransactionOwner {
+    /// The transactional id.
+    pub transactional_id: String,
+    /// The user of its producer.
+    pub principal: String,
+    /// How long the transaction may stay open.
+    pub timeout: Duration,
+}
+
+/// Returns the first offset that the group has not processed, if the partition's leader responded.
+pub fn position(progress: &GroupProgress) -> Option<Offset> {
+    let log_start = progress.log.as_ref().ok()?.log_start;
+    Some(progress.committed.map_or(log_start, |committed| committed.max(log_start)))
+}
+
+/// Whether the group has processed all that comes before an open transaction. A marker may lie in between.
+pub(super) fn waits_for_transaction(now: &Snapshot, progress: &GroupProgress) -> bool {
+    let mut first_offsets = now.transactions.iter().flat_map(|transaction| &transaction.first_offsets);
+    first_offsets
+        .any(|(id, first)| *id == progress.id && position(progress).is_some_and(|at| first.since(at) <= 1))
+}
+
+pub(super) fn check_transactions(now: &Snapshot, findings: &mut Vec<Finding>) {
+    for transaction in &now.transactions {
+        let is_old = transaction.age.is_some_and(|age| age >= COMMIT_AGE_MAX);
+        let first_offset = |progress: &GroupProgress| {
+            transaction.first_offsets.iter().find(|(id, _)| *id == progress.id).map(|(_, first)| *first)
+        };
+        let held: Vec<_> = now.progress.iter().filter(|progress| first_offset(progress).is_some()).collect();
+        let named: Vec<_> = held.iter().map(|held| (held.topic.as_str(), held.id.partition.0)).collect();
+        if let Some(first) = held.first().copied().and_then(first_offset) {
+            let place = if held.len() == 1 {
+                format!("offset {}", thousands(first.0))
+            } else {
+                "its first records".to_owned()
+            };
+            let is_reached = held.iter().any(|progress| waits_for_transaction(now, progress));
+            add_finding(
+                findings,
+                if is_old && is_reached { Severity::Stuck } else { Severity::Note },
+                format!(
+                    "{}: {}, and committed reads stop at {place}",
+                    format_partitions(&named),
+                    describe(transaction)
+                ),
+                advice(transaction),
+            );
+        }
+        let pending: Vec<_> =
+            transaction.pending.iter().map(|(topic, index)| (topic.as_str(), *index)).collect();
+        if !pending.is_empty() {
+            add_finding(
+                findings,
+                if is_old { Severity::Slow } else { Severity::Note },
+                format!(
+                    "{}: {} with offsets of the group, and a new member cannot start reading there until it ends",
+                    format_partitions(&pending),
+                    describe(transaction)
+                ),
+                advice(transaction),
+            );
+        }
+    }
+}
+
+fn describe(transaction: &BlockingTransaction) -> String {
+    let name = match &transaction.owner {
+        Some(owner) => {
+            format!(
+                "transaction \"{}\" of user {}",
+                one_line(&owner.transactional_id),
+                one_line(&owner.principal)
+            )
+        }
+        None => format!("a transaction of producer {}", transaction.producer_id.0),
+    };
+    match transaction.age {
+        Some(age) => format!("{name} has been open for {}", time::format_elapsed(age)),
+        None => format!("{name} is open"),
+    }
+}
+
+fn advice(transaction: &BlockingTransaction) -> String {
+    let Some(TransactionOwner { transactional_id, timeout, .. }) = &transaction.owner else {
+        return "no coordinator reports it to this user; an administrator can look for it: quire transaction list".to_owned();
+    };
+    format!(
+        "check its producer; it times out within {}, or abort it now: quire transaction abort {}",
+        time::format_elapsed(timeout.saturating_sub(transaction.age.unwrap_or_default())),
+        shell_quote(transactional_id)
+    )
+}

@@ -1,0 +1,80 @@
+//! The commands and the console on a topic with an aborted and an open transaction.
+
+use std::io::{BufRead, BufReader, Lines};
+use std::net::TcpStream;
+use std::time::Duration;
+
+use quire_client::{Client, Profile, Record};
+
+use crate::dev_console::{Browser, assert_responds};
+use crate::support::{Dev, wait_until, words};
+
+/// Returns the events of a console stream up to the line that contains `last`.
+fn events_until(lines: &mut Lines<BufReader<TcpStream>>, last: &str) -> String {
+    let mut events = String::new();
+    while !events.contains(last) {
+        let line = lines.next().and_then(Result::ok);
+        events.push_str(&line.unwrap_or_else(|| panic!("no {last:?} in {events}")));
+    }
+    events
+}
+
+#[test]
+fn readers_stop_at_an_open_transaction_and_name_it() {
+    let dev = Dev::with_partitions("t", "1");
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    let profile =
+        Profile::load_file(&dev.home.path().join("config/quire/profiles/dev.toml")).expect("it exists");
+    let client = runtime.block_on(Client::connect_with(profile)).expect("it connects");
+    let mut producer = runtime
+        .block_on(async { client.producer().transactional("billing-1").start().await })
+        .expect("it starts");
+    let open = runtime.block_on(async {
+        let transaction = producer.transaction().await.expect("it begins");
+        transaction.send("t", Record::new("k", "kept")).await.expect("it is sent");
+        transaction.commit().await.expect("it commits");
+        let transaction = producer.transaction().await.expect("it begins");
+        transaction.send("t", Record::new("k", "dropped")).await.expect("it is sent");
+        transaction.abort().await.expect("it aborts");
+        let transaction = producer.transaction().await.expect("it begins");
+        transaction.send("t", Record::new("k", "pending")).await.expect("it is sent");
+        transaction
+    });
+    let run = |line| dev.home.output(&words(line), 0);
+    let (records, notes) = run("consume t");
+    assert!(records == "kept\n" && notes.contains("an open transaction holds back"), "{records} {notes}");
+    for command in ["consume t --from -1", "consume t --group g --no-follow", "replay t --flat-out"] {
+        assert_eq!(run(command).0, "kept\n", "{command}");
+    }
+    for command in [
+        "consume t --uncommitted",
+        "consume t --group u --no-follow --uncommitted",
+        "replay t --flat-out --uncommitted",
+    ] {
+        assert_eq!(run(command).0, "kept\ndropped\npending\n", "{command}");
+    }
+    wait_until("the transaction is named", || {
+        run("group explain g").0.contains("transaction \"billing-1\" of user")
+    });
+    assert!(run("group explain g").0.contains("committed reads stop at offset 4"));
+    assert!(!run("group explain u").0.contains("transaction"), "this group has read past it");
+
+    let browser = Browser::sign_in(&dev);
+    let stream = |path| {
+        let stream = browser.send("GET", path, "");
+        stream.set_read_timeout(Some(Duration::from_secs(30))).expect("it is open");
+        BufReader::new(stream).lines()
+    };
+    events_until(&mut stream("/group/stream?name=g"), "quire transaction abort billing-1");
+    let page = events_until(&mut stream("/topics/t/records/events"), "This page shows");
+    assert!(page.contains("kept") && !page.contains("dropped") && !page.contains("pending"), "{page}");
+    assert_responds(browser.send("GET", "/topics/t/records/0/2", ""), "an aborted record");
+    assert_responds(
+        browser.send("GET", "/topics/t/records/0/4", ""),
+        "A transaction is open from offset 4 on",
+    );
+    let mut tail = stream("/topics/t/records/events?tail=true");
+    events_until(&mut tail, "Waiting for new records");
+    runtime.block_on(open.commit()).expect("it commits");
+    assert!(events_until(&mut tail, "1 record arrived").contains("pending"));
+}
