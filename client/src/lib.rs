@@ -175,8 +175,8 @@ pub use admin::{
     GroupReports, GroupState, GroupSummary, Groups, InSyncCheck, MemberDetails, MemberPartition, NewTopic,
     OpenTransaction, PartitionDescription, PartitionMove, PendingOffset, Permissions, ProgressLog,
     RebalancePlan, RecordAges, RemovedMember, ReplicaLog, RewoundOffset, SuspectReplica, TopicAlteration,
-    TopicDefaults, TopicDescription, TopicSummary, TransactionDescription, TransactionFilter, TransactionState,
-    Transactions, UnwritableBroker, User, WrongClock,
+    TopicDefaults, TopicDescription, TopicSummary, TransactionDescription, TransactionFilter,
+    TransactionState, Transactions, UnwritableBroker, User, WrongClock,
 };
 pub use client::Client;
 pub use client_builder::ClientBuilder;
