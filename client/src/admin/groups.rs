@@ -8,8 +8,8 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use quire_protocol::rpc::control::{self, position, request, response};
 use quire_protocol::{
-    BrokerId, ErrorCode, OFFSETS_TOPIC, Offset, PartitionIndex, ProducerId, Timestamp, TopicId,
-    TopicPartition, group_name,
+    BrokerId, ErrorCode, OFFSETS_TOPIC, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition,
+    group_name,
 };
 use tokio::time::timeout;
 
@@ -106,7 +106,7 @@ pub struct PendingOffset {
     /// The partition.
     pub partition: PartitionIndex,
     /// The producer of the transaction.
-    pub producer_id: ProducerId,
+    pub producer_id: u64,
 }
 
 /// The protocol and pattern of a group's member.
@@ -625,7 +625,7 @@ pub(super) fn decode_report(answer: control::DescribeGroupResponse) -> Result<Gr
 }
 
 fn decode_pending_offset(pending: control::PendingOffset) -> PendingOffset {
-    let (partition, producer_id) = (PartitionIndex(pending.partition), ProducerId(pending.producer_id));
+    let (partition, producer_id) = (PartitionIndex(pending.partition), pending.producer_id);
     PendingOffset { topic: pending.topic, partition, producer_id }
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use quire_protocol::rpc::control::{self, request, response};
-use quire_protocol::{Offset, PartitionIndex, ProducerEpoch, ProducerId};
+use quire_protocol::{Offset, PartitionIndex};
 
 use super::{Admin, unexpected_response};
 use crate::error::Error;
@@ -21,9 +21,9 @@ pub struct OpenTransaction {
     /// The partition.
     pub partition: PartitionIndex,
     /// The id of the transaction's producer.
-    pub producer_id: ProducerId,
+    pub producer_id: u64,
     /// The epoch of the transaction's producer.
-    pub producer_epoch: ProducerEpoch,
+    pub producer_epoch: u32,
     /// The offset of its first record in the partition. Committed readers stop before the lowest one.
     pub first_offset: Offset,
     /// The time since that record was appended.
@@ -75,8 +75,8 @@ impl Admin {
         let decode = |listed: control::PartitionOffset| {
             listed.open_transactions.into_iter().map(move |open| OpenTransaction {
                 partition: PartitionIndex(listed.partition),
-                producer_id: ProducerId(open.producer_id),
-                producer_epoch: ProducerEpoch(open.producer_epoch as u16),
+                producer_id: open.producer_id,
+                producer_epoch: open.producer_epoch,
                 first_offset: Offset(open.first_offset),
                 age: Duration::from_millis(open.age_ms),
             })

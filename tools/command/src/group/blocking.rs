@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
-use quire_client::{Admin, Client, GroupProgress, OpenTransaction, ProducerId, TransactionFilter};
+use quire_client::{Admin, Client, GroupProgress, OpenTransaction, TransactionFilter};
 use tokio::time::timeout;
 
 use super::explain::{BlockingTransaction, Snapshot, TRANSACTION_AGE_MIN, TransactionOwner, position};
@@ -45,10 +45,7 @@ pub async fn add_transactions(client: &Client, snapshot: &mut Snapshot) {
     snapshot.transactions = found.into_values().filter(is_reported).collect();
 }
 
-fn entry(
-    found: &mut BTreeMap<ProducerId, BlockingTransaction>,
-    producer_id: ProducerId,
-) -> &mut BlockingTransaction {
+fn entry(found: &mut BTreeMap<u64, BlockingTransaction>, producer_id: u64) -> &mut BlockingTransaction {
     found.entry(producer_id).or_insert(BlockingTransaction {
         producer_id,
         owner: None,

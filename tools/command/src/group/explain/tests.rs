@@ -242,7 +242,7 @@ fn an_offset_beyond_the_end_is_reported_before_and_after_a_member_goes_back() {
 fn open_transaction(first_offset: u64, seconds: u64) -> BlockingTransaction {
     let (transactional_id, principal) = ("pay 1".to_owned(), "checkout".to_owned());
     BlockingTransaction {
-        producer_id: quire_client::ProducerId(7),
+        producer_id: 7,
         owner: Some(TransactionOwner { transactional_id, principal, timeout: Duration::from_secs(60) }),
         age: Some(Duration::from_secs(seconds)),
         first_offsets: vec![(id(3), Offset(first_offset))],

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quire_client::{GroupProgress, Offset, ProducerId, TopicPartition};
+use quire_client::{GroupProgress, Offset, TopicPartition};
 
 use super::{COMMIT_AGE_MAX, Finding, Severity, Snapshot, add_finding, format_partitions};
 use crate::output::{one_line, shell_quote, thousands};
@@ -15,7 +15,7 @@ pub const TRANSACTION_AGE_MIN: Duration = Duration::from_secs(1);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BlockingTransaction {
     /// The id of its producer.
-    pub producer_id: ProducerId,
+    pub producer_id: u64,
     /// `None` if no coordinator reports the transaction to this user.
     pub owner: Option<TransactionOwner>,
     /// How long it has been open, if that is known.
@@ -73,7 +73,7 @@ pub(super) fn check_transactions(now: &Snapshot, findings: &mut Vec<Finding>) {
                     format_partitions(&named),
                     describe(transaction)
                 ),
-                advice(transaction),
+                advice(transaction, named[0].0),
             );
         }
         let pending: Vec<_> =
@@ -87,7 +87,7 @@ pub(super) fn check_transactions(now: &Snapshot, findings: &mut Vec<Finding>) {
                     format_partitions(&pending),
                     describe(transaction)
                 ),
-                advice(transaction),
+                advice(transaction, pending[0].0),
             );
         }
     }
@@ -102,7 +102,7 @@ fn describe(transaction: &BlockingTransaction) -> String {
                 one_line(&owner.principal)
             )
         }
-        None => format!("a transaction of producer {}", transaction.producer_id.0),
+        None => format!("a transaction of producer {}", transaction.producer_id),
     };
     match transaction.age {
         Some(age) => format!("{name} has been open for {}", time::format_elapsed(age)),
@@ -110,9 +110,18 @@ fn describe(transaction: &BlockingTransaction) -> String {
     }
 }
 
-fn advice(transaction: &BlockingTransaction) -> String {
+fn advice(transaction: &BlockingTransaction, topic: &str) -> String {
     let Some(TransactionOwner { transactional_id, timeout, .. }) = &transaction.owner else {
-        return "no coordinator reports it to this user; an administrator can look for it: quire transaction list".to_owned();
+        let unknown = "no coordinator reports it to this user";
+        return match transaction.first_offsets.is_empty() {
+            true => format!(
+                "{unknown}; an administrator can look it up: quire transaction list --producer-id {}",
+                transaction.producer_id
+            ),
+            false => format!(
+                "{unknown}; an administrator can check whether it hangs: quire transaction list --topic {topic}"
+            ),
+        };
     };
     format!(
         "check its producer; it times out within {}, or abort it now: quire transaction abort {}",
