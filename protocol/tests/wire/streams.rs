@@ -6,7 +6,8 @@ use quire_protocol::condition::{AppendCondition, ConditionalAttempt, Conflict};
 use quire_protocol::frame::Chain;
 use quire_protocol::stream::{
     Ack, Acks, Answer, ConditionHeader, ConsumeHeader, Diverging, Failure, Frames, Opened,
-    PRODUCE_VERSION_NUMBERED, ProduceHeader, Start, StreamError, StreamKind, Throttled, VERSION,
+    PRODUCE_VERSION_NUMBERED, ProduceHeader, Start, StreamError, StreamKind, Throttled, TransactionHeader,
+    VERSION,
 };
 use quire_protocol::transaction::{AbortedTransaction, IsolationLevel};
 use quire_protocol::{
@@ -272,4 +273,23 @@ fn a_code_from_a_newer_broker_is_an_internal_error_here() {
     body[..2].copy_from_slice(&u16::MAX.to_le_bytes());
     let Ok(Answer::Failure(failure)) = Answer::decode(4, &body, b"news") else { panic!("a failure") };
     assert_eq!((failure.code, failure.message.as_str()), (ErrorCode::Internal, "news"));
+}
+
+#[test]
+fn a_transactional_produce_stream_names_its_id_after_the_header() {
+    let header = ProduceHeader {
+        partition: TopicPartition { topic: TopicId([7; 16]), partition: PartitionIndex(1) },
+        leader_epoch: LeaderEpoch(2),
+        acks: Acks::All,
+        producer: Some(ProducerIdentity { id: ProducerId(3), epoch: ProducerEpoch(4) }),
+    };
+    let mut expected = vec![2, 4];
+    header.encode(&mut expected);
+    expected.extend(b"\x03\0pay");
+    assert_eq!(TransactionHeader::encode_opening(&header, "pay"), expected);
+    assert_eq!(StreamKind::from_prefix([2, 4]), Ok(StreamKind::Produce));
+    for length in 0..=u16::MAX {
+        let decoded = TransactionHeader::decode(&length.to_le_bytes()).ok().map(|header| header.id_len());
+        assert_eq!(decoded, (1..=32_767).contains(&length).then_some(length.into()));
+    }
 }

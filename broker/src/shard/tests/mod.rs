@@ -2,6 +2,7 @@
 //! simulated, so a test can see what is durable at each acknowledgement.
 
 mod acknowledgements;
+mod admission;
 mod catching_up;
 mod compacting;
 mod conditional;

@@ -36,7 +36,7 @@ fn auditing_config() -> Config {
     Config::parse(AUDITING, "a test", []).expect("the option exists")
 }
 
-async fn start_in(dir: tempfile::TempDir) -> Result<TestBroker> {
+pub(super) async fn start_in(dir: tempfile::TempDir) -> Result<TestBroker> {
     let broker = Broker::builder().config(auditing_config()).data_dir(dir.path()).shards(1);
     Ok(TestBroker { broker: broker.kafka(Some("127.0.0.1:0".parse()?)).start().await?, dir })
 }
@@ -68,7 +68,7 @@ impl Client {
     }
 
     /// Waits until the log has a record with this line, and returns the log.
-    async fn audit_until(&mut self, last: &str) -> Result<Vec<Value>> {
+    pub(super) async fn audit_until(&mut self, last: &str) -> Result<Vec<Value>> {
         let mut records = Vec::new();
         let waited = wait_until(last, async || {
             records = self.audit_records().await?;

@@ -1,6 +1,7 @@
 //! Kafka's protocol through raw requests: those of old and new clients, and invalid ones.
 
 mod acls;
+mod admission;
 mod audit;
 mod batches;
 mod client_quotas;

@@ -57,12 +57,13 @@ async fn anonymous_clients_have_no_permissions_until_they_are_given() -> Result<
     assert_eq!(of_group, [30; 3]);
     let of_cluster = [
         client.elect(0, 0).await?,
+        client.write_marker((1, 0), false, 0).await?,
         client.elect(1, 0).await?,
         client.reassign(Some(&[1]), true).await?,
         client.alter_broker("", "log.retention.ms", Some("1")).await?,
         client.alter_broker("1", "leader.replication.throttled.rate", Some("1")).await?,
     ];
-    assert_eq!(of_cluster, [31; 5]);
+    assert_eq!(of_cluster, [31; 6]);
     assert_eq!(client.config_resources(&[2]).await?, [""; 0]);
     assert_eq!(client.call(4, &InitProducerIdRequest::default()).await?.error_code, 31);
     let dir = client.call(4, &DescribeLogDirsRequest::default().with_topics(None)).await?.results.remove(0);
