@@ -47,6 +47,9 @@ def kcat() -> list[object]:
 
 NOT_COOPERATIVE = {"cooperative": "has no cooperative assignor"}
 AIOKAFKA_LACKS = NOT_COOPERATIVE | {"delete_group": "has no call that deletes a group"}
+KAFKA_PYTHON_LACKS = {"transactions_killed": "drops a commit, and waits forever, if it cannot connect to the coordinator"}
+OLDER_AIOKAFKA_LACKS = AIOKAFKA_LACKS | {"transactions_killed": "keeps sending a commit to a coordinator that is down"}
+OLDER_FRANZ_LACKS = {"transactions_killed": "fails a commit if its coordinator is down"}
 SARAMA_LACKS = {"pattern pattern_later": "cannot subscribe by pattern"}
 OLDER_SARAMA_LACKS = SARAMA_LACKS | NOT_COOPERATIVE | {"partitioner": "has no murmur2 partitioner"}
 
@@ -59,7 +62,7 @@ CLIENTS = [
             "timestamps": "cannot set a timestamp",
             "rewind beyond_end": "cannot commit a chosen offset",
             "topics settings groups delete_group": "has no admin commands",
-            "transactions transaction_offsets transaction_fencing": "has no commands that begin and end a transaction",
+            "transactions transaction_offsets transaction_fencing transactions_killed": "has no commands for transactions",
         },
         config_for="librdkafka",
     ),
@@ -76,19 +79,21 @@ CLIENTS = [
         python("drive_confluent.py", installs.older_python),
         in_flight=5,
     ),
-    Client("kafka-python", "3.0.12", python("drive_kafka_python.py")),
+    Client("kafka-python", "3.0.12", python("drive_kafka_python.py"), KAFKA_PYTHON_LACKS),
     Client(
         "kafka-python-2.2",
         "2.2.15, of 2025",
         python("drive_kafka_python.py", installs.older_python),
-        NOT_COOPERATIVE | {"static": "has no static members", "acks": "holds back requests with acks=0, also from Apache Kafka"},
+        NOT_COOPERATIVE
+        | KAFKA_PYTHON_LACKS
+        | {"static": "has no static members", "acks": "holds back requests with acks=0, also from Apache Kafka"},
     ),
     Client("aiokafka", "0.14.0", python("drive_aiokafka.py"), AIOKAFKA_LACKS),
-    Client("aiokafka-0.11", "0.11.0, of 2024", python("drive_aiokafka.py", installs.older_python), AIOKAFKA_LACKS),
+    Client("aiokafka-0.11", "0.11.0, of 2024", python("drive_aiokafka.py", installs.older_python), OLDER_AIOKAFKA_LACKS),
     Client("java", "Apache's kafka-clients 4.4.0", java, in_flight=5, config_for="java", has_consumer_protocol=True),
     Client("java-3.7", "Apache's kafka-clients 3.7.1, of 2024", older_java, in_flight=5, config_for="java"),
     Client("franz-go", "1.22.3", go("bin/franz"), has_consumer_protocol=True),
-    Client("franz-go-1.17", "1.17.1, of 2024", go("older/franz")),
+    Client("franz-go-1.17", "1.17.1, of 2024", go("older/franz"), OLDER_FRANZ_LACKS),
     Client("sarama", "IBM's 1.62.0", go("bin/sarama"), SARAMA_LACKS),
     Client("sarama-1.43", "IBM's 1.43.3, of 2024", go("older/sarama"), OLDER_SARAMA_LACKS),
     Client("sarama-1.38", "Shopify's 1.38.1, of 2023", go("bin/shopify"), OLDER_SARAMA_LACKS),

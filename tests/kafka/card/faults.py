@@ -6,6 +6,8 @@ arrived there and the action is done.
 from harness.processes import assert_equal, wait_for
 from harness.records import by_partition, contents, numbered
 
+from .transaction_faults import transactions_killed
+
 LOSS = 0.3
 LOST_ANSWERS_MIN = 10
 
@@ -120,4 +122,4 @@ def consumer_killed(cluster, client, topic):
 
 
 RELAYED = [lost_answers, late_retry]
-KILLS = [killed_in_flight, killed, consumer_killed]
+KILLS = [killed_in_flight, killed, consumer_killed, transactions_killed]

@@ -20,7 +20,7 @@ HEAD = """# Kafka's clients and programs
 
 ## Programs
 
-Each program runs against `quire dev` and a cluster of three. `quire dev` has no logins, so those that log in have no mark there.
+Each program runs against `quire dev` and a cluster of three. Those that log in or kill brokers run against the cluster only.
 """
 CLIENTS_HEAD = """
 ## Clients

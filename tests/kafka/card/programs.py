@@ -2,8 +2,9 @@
 from collections.abc import Callable
 from typing import NamedTuple
 
-from harness.quire import Quire
+from harness.quire import Cluster, Quire
 from programs import builds, capturing, counting, describing, invoicing, mirroring, permitting, quotas, throttling
+from programs.exactly_once import connect, flink, streams
 from tools import operators, transactions
 
 from . import clients, logins
@@ -17,7 +18,7 @@ class Program(NamedTuple):
     job: str
     command: Install
     check: Callable[[Quire, list[object]], None]
-    only_on: type[Quire] | None = None  # a cluster with logins, in place of both setups
+    only_on: type[Quire] | None = None  # in place of both setups, for a check that needs logins or kills brokers
 
 
 COUNTS = "counts by a new key, and restores the counts from its changelog"
@@ -26,6 +27,30 @@ TOKENS = "produces and consumes with client credentials, while tokens expire and
 
 PROGRAMS = [
     Program("streams", "Kafka Streams 4.4.0", f"{COUNTS}; its repartition topic shrinks", builds.streams, counting.count_and_purge),
+    Program(
+        "exactly-once-streams",
+        "Kafka Streams 4.4.0 with `exactly_once_v2`",
+        "counts each flight once while brokers and instances are killed and an instance is paused; its changelog shrinks",
+        builds.flight_counter,
+        streams.count_flights,
+        Cluster,
+    ),
+    Program(
+        "exactly-once-connect",
+        "Kafka Connect 4.3.1 with exactly-once sources",
+        "copies each line of a file once while its worker and brokers are killed",
+        connect.install,
+        connect.copy_file,
+        Cluster,
+    ),
+    Program(
+        "exactly-once-flink",
+        "Flink 2.2.1 with its Kafka connector 5.0.0",
+        "copies each record once across two restarts from a checkpoint and killed brokers, with both ways to name transactions",
+        builds.flink,
+        flink.copy_topic,
+        Cluster,
+    ),
     Program(
         "mirror-maker",
         "MirrorMaker 2 of Kafka 4.3.1",

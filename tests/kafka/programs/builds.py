@@ -24,6 +24,24 @@ def streams() -> list[object]:
     return installs.java("Counter", jars=streams_jars, more=[streams_classes()])
 
 
+def flight_counter() -> list[object]:
+    return installs.java("FlightCounter", jars=streams_jars, more=[streams_classes()])
+
+
+@installed("programs/flink/pom.xml")
+def flink_jars(folder: Path) -> None:
+    download_jars("programs/flink/pom.xml", folder)
+
+
+@installed("programs/flink/*")
+def flink_classes(folder: Path) -> None:
+    compile_java(flink_jars(), folder, "programs/flink/*.java")
+
+
+def flink() -> list[object]:
+    return installs.java("Copier", jars=flink_jars, more=[flink_classes()])
+
+
 @installed("programs/spring/pom.xml")
 def spring_jars(folder: Path) -> None:
     download_jars("programs/spring/pom.xml", folder)
