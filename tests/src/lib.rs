@@ -25,6 +25,11 @@ pub struct EventSourcingDoctests;
 #[doc = include_str!("../../docs/rust.md")]
 pub struct RustGuideDoctests;
 
+/// Runs the examples of docs/transactions.md as doctests.
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/transactions.md")]
+pub struct TransactionsPage;
+
 /// Runs the examples of docs/workers.md as doctests.
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/workers.md")]

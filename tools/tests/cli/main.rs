@@ -37,6 +37,7 @@ mod support;
 mod terminal;
 mod three;
 mod topics;
+mod transactions;
 mod unreadable;
 mod user_input;
 mod users;

@@ -62,7 +62,13 @@ fn suggest_grant(image: &Image, principal: &str, operation: Operation, resource:
         // The flag reads a final `*` as the mark of a prefix.
         let mark = if printable != name || name.ends_with('*') { "*" } else { "" };
         let scope = format!("{exact_flag} {}", shell_quote(&format!("{printable}{mark}")));
-        return grant_command(principal, operation.name(), &scope, "");
+        // A producer's first request needs only Describe.
+        return match operation {
+            Operation::Describe => {
+                grant_command(principal, "write", &scope, " (to only look, 'describe' is enough)")
+            }
+            _ => grant_command(principal, operation.name(), &scope, ""),
+        };
     }
     let permission = match (resource, operation, has_bindings) {
         (Resource::Group(_), _, false) => "join",

@@ -1,0 +1,134 @@
+//! `quire transaction`, and permissions on transactional ids.
+
+use std::fs;
+use std::path::Path;
+
+use quire_client::{Client, Profile, Record};
+use serde_json::json;
+use tokio::runtime::Runtime;
+
+use crate::support::{Dev, Home, path, wait_until, words};
+
+/// Writes a record to `accounts` in a transaction, and ends like a killed program.
+fn leave_open(profile: &str, id: &str) -> Result<(), quire_client::Error> {
+    Runtime::new().expect("a runtime").block_on(async {
+        let client = Client::connect_with(Profile::load_name_or_file(profile)?).await?;
+        let mut producer = client.producer().transactional(id).start().await?;
+        let transaction = producer.transaction().await.expect("it begins");
+        transaction.send("accounts", Record::from_value("open")).await?;
+        std::mem::forget(transaction);
+        Ok(())
+    })
+}
+
+fn admin_profile(dev: &Dev) -> &str {
+    dev.ready["profile"].as_str().expect("text")
+}
+
+fn copy_folder(from: &Path, to: &Path) {
+    fs::create_dir(to).expect("created");
+    for entry in fs::read_dir(from).expect("a folder").map(|entry| entry.expect("an entry")) {
+        match entry.path().is_dir() {
+            true => copy_folder(&entry.path(), &to.join(entry.file_name())),
+            false => _ = fs::copy(entry.path(), to.join(entry.file_name())).expect("copied"),
+        }
+    }
+}
+
+#[test]
+fn an_operator_finds_and_aborts_the_transaction_that_delays_readers() {
+    let dev = Dev::with_partitions("accounts", "1");
+    let (home, run) = (&dev.home, |line: &str| dev.home.stdout(&words(line)));
+    assert_eq!(run("transaction list"), "");
+    leave_open(admin_profile(&dev), "bank-1").expect("acknowledged");
+    run("produce accounts later");
+    assert_eq!(run("consume accounts --no-follow"), "");
+
+    wait_until("all coordinators are ready", || home.quire(&words("transaction list")).ok().is_ok());
+    assert!(run("transaction list --state ongoing").contains("bank-1"));
+    assert_eq!(run("transaction list --state empty") + &run("transaction list --older-than 1h"), "");
+    let text = run("transaction describe bank-1");
+    assert!(
+        text.starts_with("bank-1   ongoing   open for ")
+            && text.ends_with(" topic accounts   partitions 0\n"),
+        "{text}"
+    );
+    let described = &home.json(&words("transaction describe bank-1 --json"))[0];
+    assert_eq!(described["partitions"], json!([{"topic": "accounts", "partition": 0}]));
+    let open = &home.json(&words("transaction list --topic accounts --json"))[0];
+    assert_eq!((&open["transactional_id"], &open["hanging"]), (&json!("bank-1"), &json!(false)));
+
+    let in_partition = format!(
+        "transaction abort --topic accounts --partition 0 --force --producer-id {}",
+        open["producer_id"]
+    );
+    let refused = home.expect_failure(&words(&in_partition), 1);
+    assert!(refused.contains("quire transaction abort bank-1"), "{refused}");
+    home.expect_failure(&words("transaction describe bank-2"), 1);
+    run("transaction abort bank-1");
+    wait_until("readers continue", || run("consume accounts --no-follow") == "later\n");
+}
+
+#[test]
+fn a_transaction_that_its_coordinator_has_lost_is_aborted_in_its_partition() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let (data, backup) = (folder.path().join("data"), folder.path().join("backup"));
+    let start = |home| Dev::start_in(home, &["--data", path(&data)]);
+    let dev = start(Home::new());
+    leave_open(admin_profile(&dev), "first").expect_err("it enables transactions, and its topic is missing");
+    dev.create_topic("accounts", "1");
+    let state = &dev.home.json(&words("topic describe __transaction_state --json"))[0];
+    let state = data.join("topics").join(state["id"].as_str().expect("text").replace('-', ""));
+    let (home, _) = dev.stop();
+    copy_folder(&state, &backup);
+
+    let dev = start(home);
+    leave_open(admin_profile(&dev), "bank-1").expect("acknowledged");
+    dev.home.stdout(&words("produce accounts later"));
+    let (home, _) = dev.stop();
+    fs::remove_dir_all(&state).expect("removed");
+    fs::rename(&backup, &state).expect("restored");
+
+    let dev = start(home);
+    let open = || dev.home.json(&words("transaction list --topic accounts --json"));
+    wait_until("it hangs", || open()[0]["hanging"] == true);
+    let abort = format!(
+        "transaction abort --topic accounts --partition 0 --producer-id {}",
+        open()[0]["producer_id"]
+    );
+    dev.home.stdout(&words(&abort));
+    assert_eq!(dev.home.stdout(&words("consume accounts --no-follow")), "later\n");
+    dev.home.expect_failure(&words(&abort), 1);
+}
+
+#[test]
+fn a_producer_needs_write_on_its_transactional_id() {
+    let dev = Dev::with_partitions("accounts", "1");
+    let (home, run) = (&dev.home, |line: &str| dev.home.stdout(&words(line)));
+    let profile = home.file("bank.toml", "");
+    let profile = path(&profile);
+    run(&format!("user create bank --may produce:accounts --out {profile}"));
+    let refused = leave_open(profile, "bank-1").expect_err("it has no permission").to_string();
+    assert!(refused.contains("quire acl add bank write --transactional-id bank-1"), "{refused}");
+
+    run("acl add bank write --transactional-id bank-*");
+    let granted = run("acl check bank write --transactional-id bank-1");
+    assert!(
+        granted.ends_with("granted by: quire acl add bank write --transactional-id 'bank-*'\n"),
+        "{granted}"
+    );
+    leave_open(profile, "bank-1").expect("acknowledged");
+    leave_open(admin_profile(&dev), "other").expect("acknowledged");
+    home.expect_failure(&words(&format!("transaction abort other --profile {profile}")), 4);
+    let open = home.json(&words(&format!("transaction list --topic accounts --json --profile {profile}")));
+    assert_eq!(
+        (&open[1]["transactional_id"], &open[1]["hanging"]),
+        (&json!(null), &json!(null)),
+        "it is hidden"
+    );
+
+    run("acl remove bank write --transactional-id bank-*");
+    home.output(&words("acl check bank write --transactional-id bank-1"), 1);
+    run("acl add bank administer");
+    run("acl check bank write --transactional-id bank-1");
+}
