@@ -150,7 +150,7 @@ pub(super) struct Worker {
 enum Event {
     Changed,
     Deadline,
-    Opened(Result<(ProduceStream, AcceptedStream), Error>),
+    Opened(Result<Box<(ProduceStream, AcceptedStream)>, Error>),
     /// A whole batch was written.
     Written,
     /// The broker reads no more batches.
@@ -244,7 +244,8 @@ impl Worker {
         match event {
             Event::Changed | Event::Stopped => {}
             Event::Deadline => self.on_deadline(io),
-            Event::Opened(Ok((stream, established))) => {
+            Event::Opened(Ok(opened)) => {
+                let (stream, established) = *opened;
                 let known = Arc::clone(&stream.known);
                 io.stream = Some(stream);
                 (io.watch, io.progress) = (None, Arc::default());
@@ -543,7 +544,7 @@ impl WorkerIo {
             biased;
             () = queue.changed.notified() => Event::Changed,
             event = exchanged => event,
-            opened = opened => Event::Opened(opened),
+            opened = opened => Event::Opened(opened.map(Box::new)),
             promise = release_requested => Event::ReleaseRequested(promise),
             () = alarm.wait_until_fired() => Event::Deadline,
             has_moved = watched => Event::Watched(has_moved),

@@ -163,7 +163,7 @@ async fn create(client: &Client, args: &CreateArgs) -> Result<(), Failure> {
     for permission in &permissions {
         let added = permission.grant(client).await;
         added.map_err(|error| {
-            Failure::from(error).hint(format!("the user exists; grant the rest with 'quire acl add'"))
+            Failure::from(error).hint("the user exists; grant the rest with 'quire acl add'")
         })?;
         permission.sentences().iter().for_each(|sentence| output::note(sentence));
     }

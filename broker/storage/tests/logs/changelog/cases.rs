@@ -230,7 +230,8 @@ fn inspection_reports_the_transactions_and_the_state_of_their_files() {
 #[test]
 fn each_mutant_breaks_its_rule() {
     use quire_storage::mutant::{drop_markers_early, map_aborted_keys};
-    let cases: [(fn(bool), fn()); 2] = [
+    type Switch = fn(bool);
+    let cases: [(Switch, fn()); 2] = [
         (
             drop_markers_early,
             a_replica_that_was_away_beyond_the_delete_retention_gets_the_same_committed_view,
