@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use quire_engine::transaction::request::{Enlistment, Participant, TransactionalProducer};
 use quire_protocol::batch::{Marker, ProducerIdentity};
 use quire_protocol::rpc::peer::{
@@ -14,7 +16,7 @@ use quire_protocol::{
 
 use super::ClusterView;
 use super::peers::PeerError;
-use crate::coordinator::TransactionCoordinators;
+use crate::coordinator::{TransactionCoordinators, TransactionPeers};
 use crate::error::{RequestError, Result};
 
 /// Ends before the coordinator repeats the markers.
@@ -28,12 +30,12 @@ const ENLIST_ERRORS: [TransactionErrorKind; 4] = [
     TransactionErrorKind::Concurrent,
 ];
 
-impl ClusterView {
-    /// Has another broker write markers, and returns for each whether it is committed.
-    pub(crate) async fn send_markers(&self, to: BrokerId, markers: Vec<(Marker, Participant)>) -> Vec<bool> {
+impl TransactionPeers for ClusterView {
+    fn send_markers(&self, to: BrokerId, markers: Vec<(Marker, Participant)>) -> BoxFuture<'_, Vec<bool>> {
         let request =
             request::Body::Markers(MarkersRequest { markers: markers.iter().map(encode_marker).collect() });
-        match self.peers.call_for_transactions(to, request, MARKERS_TIME_MAX).await {
+        let call = self.peers.call_for_transactions(to, request, MARKERS_TIME_MAX);
+        call.map(move |response| match response {
             Ok(response::Body::Markers(response)) if response.is_written.len() == markers.len() => {
                 response.is_written
             }
@@ -41,18 +43,18 @@ impl ClusterView {
                 tracing::debug!(broker = to.0, ?response, "markers were not written");
                 vec![false; markers.len()]
             }
-        }
+        })
+        .boxed()
     }
 
-    /// Adds or verifies participants at a coordinator on another broker.
-    pub(crate) async fn forward_enlistment(
+    fn forward_enlistment(
         &self,
         to: BrokerId,
         principal: &str,
         sender: TransactionalProducer,
         participants: &[Participant],
         enlistment: Enlistment,
-    ) -> Result<TransactionNumber> {
+    ) -> BoxFuture<'_, Result<TransactionNumber>> {
         let request = request::Body::Enlist(EnlistRequest {
             transactional_id: sender.transactional_id.to_string(),
             producer_id: sender.producer.id.0,
@@ -67,12 +69,14 @@ impl ClusterView {
                 format!("the transaction coordinator did not respond: {why}"),
             )
         };
-        match self.peers.call_for_transactions(to, request, limits::GROUP_RESPONSE_TIME_MAX).await {
+        let call = self.peers.call_for_transactions(to, request, limits::GROUP_RESPONSE_TIME_MAX);
+        call.map(move |response| match response {
             Ok(response::Body::Enlist(response)) => decode_enlisted(response),
             Ok(_) => Err(unreachable("it sent an unexpected response")),
             Err(error @ PeerError::TooLong(_)) => Err(RequestError::invalid(error.to_string())),
             Err(error) => Err(unreachable(&error.to_string())),
-        }
+        })
+        .boxed()
     }
 }
 

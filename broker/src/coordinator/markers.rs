@@ -16,8 +16,8 @@ use tokio::time::timeout;
 
 use super::Coordinators;
 use super::hosted::Runners;
+use super::peers::TransactionPeers;
 use crate::clock::{Clock, SystemClock};
-use crate::cluster::ClusterView;
 use crate::error::Result;
 use crate::shard::Partitions;
 use crate::shutdown::Stopping;
@@ -32,7 +32,7 @@ pub(crate) struct MarkerWriter {
 
 pub(super) struct MarkerSender {
     pub(super) runners: Arc<Runners<TransactionMachine>>,
-    pub(super) cluster: ClusterView,
+    pub(super) peers: Arc<dyn TransactionPeers>,
     pub(super) local: MarkerWriter,
 }
 
@@ -136,7 +136,7 @@ impl MarkerSender {
                 self.local.write_all(markers).await
             }
             Destination::Broker(broker) => tokio::select! {
-                results = self.cluster.send_markers(broker, markers) => results,
+                results = self.peers.send_markers(broker, markers) => results,
                 // A broker that has died sends no response.
                 () = self.wait_for_move(destination, &writes) => vec![false; writes.len()],
             },

@@ -19,9 +19,9 @@ use tokio::time::timeout;
 
 use super::hosted::{CoordinatorLocation, HostedCoordinator, Runners};
 use super::markers::{MarkerSender, MarkerWriter};
+use super::peers::TransactionPeers;
 use super::queue::Message;
 use super::{METRICS_TIMEOUT, topic};
-use crate::cluster::ClusterView;
 use crate::error::{RequestError, Result};
 use crate::log_throttle::LogThrottle;
 use crate::metadata_log::Metadata;
@@ -32,7 +32,7 @@ use crate::threads;
 #[derive(Clone)]
 pub(crate) struct TransactionCoordinators {
     runners: Arc<Runners<TransactionMachine>>,
-    cluster: ClusterView,
+    peers: Arc<dyn TransactionPeers>,
     /// Writes markers to the partitions and groups of this broker.
     pub(crate) marker_writer: MarkerWriter,
 }
@@ -63,7 +63,7 @@ impl TransactionCoordinators {
     pub(crate) fn start(
         metadata: Arc<dyn Metadata>,
         broker: BrokerId,
-        cluster: ClusterView,
+        peers: Arc<dyn TransactionPeers>,
         marker_writer: MarkerWriter,
         stopping: Stopping,
     ) -> TransactionCoordinators {
@@ -74,9 +74,9 @@ impl TransactionCoordinators {
         let (clock, partitions) = (marker_writer.clock.clone(), marker_writer.partitions.clone());
         threads::spawn_task("transactions", runners.clone().supervise(clock, partitions, stopping.clone()));
         let sender =
-            MarkerSender { runners: runners.clone(), cluster: cluster.clone(), local: marker_writer.clone() };
+            MarkerSender { runners: runners.clone(), peers: peers.clone(), local: marker_writer.clone() };
         threads::spawn_task("markers", Arc::new(sender).run(requested, stopping));
-        TransactionCoordinators { runners, cluster, marker_writer }
+        TransactionCoordinators { runners, peers, marker_writer }
     }
 
     /// Returns the coordinator of a transactional id according to this broker's metadata.
@@ -114,7 +114,7 @@ impl TransactionCoordinators {
             leader => {
                 let id = sender.transactional_id.clone();
                 tokio::select! {
-                    result = self.cluster.forward_enlistment(leader, principal, sender, &participants, enlistment) => result,
+                    result = self.peers.forward_enlistment(leader, principal, sender, &participants, enlistment) => result,
                     // A broker that has died sends no response.
                     () = self.wait_for_move(&id, leader) => {
                         Err(RequestError::new(ErrorCode::NotCoordinator, "the transaction coordinator has moved"))

@@ -361,7 +361,7 @@ fn handler_context(
     let transactions = TransactionCoordinators::start(
         Arc::clone(&metadata),
         broker,
-        logs.cluster.view.clone(),
+        Arc::new(logs.cluster.view.clone()),
         marker_writer,
         stopping.clone(),
     );

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use clap::{Arg, Command};
+use quire_tests::repository::shipped_files;
 
 use crate::generated::{assert_generated, code_spans, manual_pages, read, table};
 
@@ -143,12 +144,24 @@ fn unknown_commands_and_flags_are_noticed() {
 fn the_manual_names_only_broker_options_that_exist() {
     let sample: toml::Table = read("config/quire.toml").parse().expect("the sample is TOML");
     let mut wrong = Vec::new();
+    // The actions of the audit log look like options too.
+    let audit_sources: Vec<_> = shipped_files()
+        .into_iter()
+        .filter(|file| {
+            file.path.starts_with("broker/src/audit/") || file.path.starts_with("broker/src/handlers/")
+        })
+        .collect();
+    let is_action =
+        |code: &str| audit_sources.iter().any(|file| read(&file.path).contains(&format!("{code:?}")));
     // The values of the Helm chart look like options, and so does MirrorMaker's name for a copied topic.
     for page in manual_pages().into_iter().filter(|page| page.path != "docs/kubernetes.md") {
         for code in code_spans(&page.text).into_iter().filter(|code| code != "kafka.orders") {
             let Some((section, option)) = code.split_once('.') else { continue };
             let is_name = option.chars().all(|c| c.is_ascii_lowercase() || c == '_');
-            if is_name && sample.get(section).is_some_and(|options| options.get(option).is_none()) {
+            if is_name
+                && sample.get(section).is_some_and(|options| options.get(option).is_none())
+                && !is_action(&code)
+            {
                 wrong.push(format!("{}: {code}", page.path));
             }
         }
