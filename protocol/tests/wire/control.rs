@@ -117,7 +117,8 @@ fn fields_of_a_newer_version_are_skipped() {
     let known = HelloRequest::decode(inner.as_slice()).expect("unknown fields are skipped");
     assert_eq!((known.version_min, known.version_max), (1, 9));
 
-    let newer = [0xa2, 0x06, 0];
+    // Field 1000, an empty message.
+    let newer = [0xc2, 0x3e, 0];
     assert_eq!(decode_request(&newer), Ok(Request { body: None }), "a request this version does not know");
 }
 

@@ -145,7 +145,7 @@ fn the_manual_names_only_broker_options_that_exist() {
     let sample: toml::Table = read("config/quire.toml").parse().expect("the sample is TOML");
     let mut wrong = Vec::new();
     // The actions of the audit log look like options too.
-    let audit_sources: Vec<_> = shipped_files()
+    let audit_sources: Vec<_> = shipped_files("broker/src/")
         .into_iter()
         .filter(|file| {
             file.path.starts_with("broker/src/audit/") || file.path.starts_with("broker/src/handlers/")
