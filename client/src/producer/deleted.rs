@@ -37,6 +37,11 @@ fn forget_topic(producer: &ProducerInner, name: &str, why: &SendError) {
     if !accumulators.iter().all(|accumulator| accumulator.is_all_completed()) {
         return;
     }
+    // A transaction cannot change its producer id as below, so its topics stay until it has ended.
+    let open = producer.options.transactional.as_ref().map(|identity| identity.producer());
+    if open.is_some() && topic.queues.iter().any(|queue| *lock(&queue.last_transaction) == open) {
+        return;
+    }
     // New workers start at sequence 0. If the topic exists after all, its leaders would drop those batches as
     // duplicates under the old producer id.
     producer.ids.store(Arc::default());
@@ -45,4 +50,31 @@ fn forget_topic(producer: &ProducerInner, name: &str, why: &SendError) {
     producer.topics.store(Arc::new(topics));
     accumulators.iter_mut().for_each(|accumulator| accumulator.reject_new_records(why));
     topic.queues.iter().for_each(|queue| queue.abort());
+}
+
+#[cfg(test)]
+mod tests {
+    use quire_protocol::batch::ProducerIdentity;
+    use quire_protocol::{ProducerEpoch, ProducerId};
+
+    use super::*;
+    use crate::metadata::tests::led_by;
+    use crate::producer::TransactionalIdentity;
+
+    /// If a stale broker had reported the deletion, the transaction would commit without its next batches.
+    #[tokio::test]
+    async fn a_topic_of_the_open_transaction_is_forgotten_only_after_it() {
+        let in_epoch = |epoch| ProducerIdentity { id: ProducerId(1), epoch: ProducerEpoch(epoch) };
+        let identity = Arc::new(TransactionalIdentity::new("bank".into(), in_epoch(0)));
+        let producer = Client::unconnected().producer().build_transactional(Arc::clone(&identity));
+        let topic = producer.shared.update_topic(Arc::new(led_by(7, &[None])));
+        *lock(&topic.queues[0].last_transaction) = Some(in_epoch(0));
+        let is_kept = || {
+            forget_topic(&producer.shared, &topic.metadata.name, &SendError::Closed);
+            producer.shared.known_topic(&topic.metadata.name).is_some()
+        };
+        assert!(is_kept());
+        identity.advance(in_epoch(1));
+        assert!(!is_kept());
+    }
 }

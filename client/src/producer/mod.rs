@@ -535,6 +535,7 @@ impl ProducerInner {
             obstacle: Mutex::default(),
             load: PartitionLoad::default(),
             completed_records: AtomicU64::new(0),
+            last_transaction: Mutex::default(),
         });
         let (acks, delivery_timeout) = (self.options.acks, self.options.delivery_timeout);
         let retry = Retry::new(self.client.brokers().config().backoff, Jitter::from_entropy());

@@ -53,6 +53,8 @@ pub(super) struct PartitionQueue {
     pub load: PartitionLoad,
     /// Records that were acknowledged or have failed.
     pub completed_records: AtomicU64,
+    /// The identity of the last transaction that had a batch here.
+    pub last_transaction: Mutex<Option<ProducerIdentity>>,
 }
 
 impl PartitionQueue {
@@ -321,7 +323,9 @@ impl Worker {
             let SealedBatch { builder, completer, memory, created_at } = batch;
             let records = builder.len() as u32;
             if let Some(transactional) = &self.transactional {
-                self.pipeline.adopt_identity(transactional.producer());
+                let producer = transactional.producer();
+                self.pipeline.adopt_identity(producer);
+                *lock(&self.queue.last_transaction) = Some(producer);
             }
             match builder.finish_numbered(self.pipeline.next_sequence()) {
                 Ok(bytes) => {
