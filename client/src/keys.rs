@@ -42,7 +42,7 @@ struct Page {
 
 impl Client {
     /// Returns the last record of a key, without scanning the topic; `None` if it has none. The result includes every record that
-    /// was acknowledged with [`Acks::All`](crate::Acks::All) before the call.
+    /// was acknowledged with [`Acks::All`](crate::Acks::All) before the call, up to the partition's oldest open transaction.
     ///
     /// # Errors
     /// If the topic has no key index, the client may not consume it, or its leader stays unavailable for 30 s.

@@ -506,7 +506,7 @@ impl GroupConsumer {
             Event::Lose(ids) => {
                 // A member loses all its partitions at once.
                 self.drains.clear();
-                self.note_uncommitted_revocation(&ids);
+                self.note_lost_records(&ids);
                 self.processed.retain(|id, _| !ids.contains(id));
                 self.revoke(&ids, true);
                 ids.iter().for_each(|id| self.forget_acks(*id));
@@ -521,7 +521,7 @@ impl GroupConsumer {
         // The `on_revoked` listener may have acknowledged more records.
         self.take_acked(&ids);
         ids.iter().for_each(|id| self.forget_acks(*id));
-        self.note_uncommitted_revocation(&ids);
+        self.note_lost_records(&ids);
         let processed = self.processed.extract_if(.., |id, _| ids.contains(id));
         match self.is_manual {
             true => processed.for_each(drop),
@@ -555,6 +555,7 @@ impl GroupConsumer {
              were read up to offset {offset}; reading continues at {end}"
         );
         // The processed records are no longer in the log.
+        self.note_lost_records(&BTreeSet::from([id]));
         self.processed.remove(&id);
         self.forget_acks(id);
         let reached = ReadPosition { offset: *end, last_epoch: *leader_epoch };

@@ -136,3 +136,16 @@ async fn chosen_offsets_have_their_leader_epoch_and_release_the_gap_behind_them(
         assert_eq!(consumer.skip_gaps(), gaps);
     }
 }
+
+/// Otherwise the transaction would commit the output of these records without any offset, and they would be processed again.
+#[tokio::test]
+async fn a_truncation_of_returned_records_aborts_their_transaction() {
+    let mut consumer = test_consumer(true);
+    consumer.assigned.receive(test_partition(0), 0, 1, |_| true);
+    assert_eq!(consumer.drain(), [0, 1, 2]);
+    let (topic, partition, offset, end) = ("t".into(), PartitionIndex(0), Offset(3), Offset(2));
+    let truncated = ConsumeError::Truncated { topic, partition, offset, end, leader_epoch: None };
+    assert!(consumer.rewind_to_divergence(&truncated));
+    let error = consumer.take_transaction_offsets(&Arc::default()).expect_err("its offsets are gone");
+    assert!(crate::TransactionError::Aborted(error.into()).is_retriable());
+}

@@ -1,6 +1,8 @@
 //! A group consumer whose offsets are committed by transactions.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
@@ -28,8 +30,10 @@ pub(super) struct TransactionalState {
     pub is_used: bool,
     /// The incarnation in which the partitions were assigned. A member that rejoins must not commit what it read before.
     pub incarnation: Incarnation,
-    /// Whether a partition was taken away with returned records that no transaction has offsets for.
-    has_revoked_records: bool,
+    /// Whether a partition was taken away or truncated with returned records that no transaction has offsets for.
+    has_lost_records: bool,
+    /// Whether the last transaction that took offsets has committed. `None` if none has taken any since the last seek.
+    is_committed: Option<Arc<AtomicBool>>,
     retry_timeout: Duration,
 }
 
@@ -50,7 +54,13 @@ pub(crate) struct Revocation(Incarnation, BTreeSet<TopicPartition>);
 
 impl TransactionalState {
     pub(super) fn new(retry_timeout: Duration) -> TransactionalState {
-        TransactionalState { is_used: false, incarnation: 0, has_revoked_records: false, retry_timeout }
+        TransactionalState {
+            is_used: false,
+            incarnation: 0,
+            has_lost_records: false,
+            is_committed: None,
+            retry_timeout,
+        }
     }
 }
 
@@ -86,7 +96,7 @@ impl GroupConsumer {
         self.current.clear();
         self.processed.clear();
         self.deferred_error = None;
-        self.transactional.has_revoked_records = false;
+        (self.transactional.has_lost_records, self.transactional.is_committed) = (false, None);
         Ok(())
     }
 
@@ -95,19 +105,32 @@ impl GroupConsumer {
         (self.is_manual, self.transactional.is_used) = (true, true);
     }
 
-    /// Takes the positions after all returned records, and after the gaps that follow them.
-    pub(crate) fn take_transaction_offsets(&mut self) -> Result<Offsets, Error> {
+    /// Takes the positions after all returned records, and after the gaps that follow them, for the transaction that has this flag.
+    pub(crate) fn take_transaction_offsets(
+        &mut self,
+        is_committed: &Arc<AtomicBool>,
+    ) -> Result<Offsets, Error> {
         if !self.is_manual || self.acks.is_some() {
             let why = "a consumer whose offsets a transaction commits needs commit_manually, and no commit_acknowledged";
             return Err(Error::InvalidRequest(why.into()));
         }
         self.transactional.is_used = true;
-        if self.transactional.has_revoked_records {
-            return Err(self.revoked_error());
+        let was_aborted =
+            |last: &Arc<AtomicBool>| !Arc::ptr_eq(last, is_committed) && !last.load(Ordering::Relaxed);
+        // Later offsets would skip that transaction's records. Without later ones, the output would commit without its offsets.
+        if self.transactional.is_committed.as_ref().is_some_and(was_aborted) {
+            let why = "an earlier transaction has not committed this consumer's offsets: call seek_to_committed after every abort";
+            return Err(Error::InvalidRequest(why.into()));
+        }
+        if self.transactional.has_lost_records {
+            return Err(self.lost_records_error());
         }
         self.mark_processed();
         let mut offsets = self.take_gaps();
         offsets.append(&mut self.processed);
+        if !offsets.is_empty() {
+            self.transactional.is_committed = Some(Arc::clone(is_committed));
+        }
         Ok(offsets)
     }
 
@@ -138,7 +161,8 @@ impl GroupConsumer {
                 Ok(response::Body::CommitTransactionOffsets(response)) => {
                     match response.errors.iter().find(|error| error.code != 0) {
                         Some(error) => broker_error(error, ""),
-                        None => return Ok(()),
+                        // A member that rejoins keeps its epoch, and may have looked up its start before these offsets arrived.
+                        None => return self.member_epoch().await.map(drop),
                     }
                 }
                 Ok(_) => wrong_response_error(what),
@@ -146,7 +170,7 @@ impl GroupConsumer {
             };
             let due = retry.failed(Instant::now());
             if !error.is_retriable() || due.duration_since(started) > self.transactional.retry_timeout {
-                return Err(error);
+                return Err(fenced_if_ended(error));
             }
             tokio::time::sleep_until(due.into()).await;
         }
@@ -167,7 +191,7 @@ impl GroupConsumer {
         if let Some(failure) = &self.failure {
             return Poll::Ready(TransformEvent::Error(failure.clone().into()));
         }
-        if self.transactional.has_revoked_records || self.commit_timer.poll(context) {
+        if self.transactional.has_lost_records || self.commit_timer.poll(context) {
             return Poll::Ready(TransformEvent::CommitDue);
         }
         let polled = self.poll_fetched(context);
@@ -181,22 +205,51 @@ impl GroupConsumer {
         self.release(incarnation, ids);
     }
 
-    /// Notes whether these partitions have returned records that their next owner will process again.
-    pub(super) fn note_uncommitted_revocation(&mut self, ids: &BTreeSet<TopicPartition>) {
-        self.transactional.has_revoked_records |= ids.iter().any(|id| self.processed.contains_key(id));
+    /// Notes whether these partitions have returned records whose offsets cannot be committed any more.
+    pub(super) fn note_lost_records(&mut self, ids: &BTreeSet<TopicPartition>) {
+        self.transactional.has_lost_records |= ids.iter().any(|id| self.processed.contains_key(id));
     }
 
     async fn member_epoch(&mut self) -> Result<i32, Error> {
         let (reply, replied) = oneshot::channel();
         self.send_command(Command::Epoch(self.transactional.incarnation, reply));
-        replied.await.ok().flatten().ok_or_else(|| self.revoked_error())
+        replied.await.ok().flatten().ok_or_else(|| self.lost_records_error())
     }
 
-    fn revoked_error(&self) -> Error {
+    fn lost_records_error(&self) -> Error {
         let message = format!(
-            "group \"{}\" has taken partitions from this member whose records are in the transaction",
+            "the transaction has input from a partition that this member of group \"{}\" has lost, or whose log was truncated",
             self.group()
         );
         Error::broker(ErrorCode::FencedMemberEpoch, message)
+    }
+}
+
+/// The group reports an invalid state if a timeout's marker overtakes the offsets. A moment later it would report a fenced epoch, after
+/// which the work can be repeated.
+fn fenced_if_ended(error: Error) -> Error {
+    match error {
+        Error::Broker { code: ErrorCode::NotPossible, message, .. } => {
+            Error::broker(ErrorCode::FencedProducerEpoch, message)
+        }
+        other => other,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quire_protocol::transaction::TransactionErrorKind;
+
+    use super::*;
+    use crate::TransactionError;
+
+    /// KAFKA-20785: a commit that races the timeout must not end the program.
+    #[test]
+    fn offsets_that_race_the_timeout_abort_retriably() {
+        let is_retriable = |code| {
+            TransactionError::Aborted(fenced_if_ended(Error::broker(code, "rejected")).into()).is_retriable()
+        };
+        assert!(is_retriable(TransactionErrorKind::InvalidState.code()));
+        assert!(!is_retriable(ErrorCode::NotAuthorized));
     }
 }

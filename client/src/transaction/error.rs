@@ -30,7 +30,7 @@ pub enum TransactionError {
         /// The coordinator's error.
         cause: Error,
     },
-    /// The coordinator did not confirm the producer's start or an abort. The next transaction repeats the abort first.
+    /// A request that commits nothing has failed: an abort, which the next transaction repeats first, or a lookup of committed offsets.
     #[error(transparent)]
     Coordinator(Error),
 }

@@ -17,7 +17,7 @@ mod transform;
 pub use error::TransactionError;
 pub use transform::TransformError;
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -62,22 +62,30 @@ pub struct TransactionalProducer {
     session: Arc<Session>,
     state: State,
     timeout: Duration,
+    /// Set once the current transaction has committed. A consumer whose offsets it has taken shares the flag.
+    is_committed: Arc<AtomicBool>,
     /// Runs the abort of a dropped transaction.
     runtime: Handle,
 }
 
 /// An open transaction. Dropping it aborts it in the background.
 ///
-/// If a send or [`Transaction::commit_offsets`] fails, the transaction cannot commit any more.
+/// If a call that adds a record or offsets fails, or is cancelled by a timeout or `select!`, the transaction cannot commit any more.
 #[derive(Debug)]
 #[must_use = "dropping a transaction aborts it"]
 pub struct Transaction<'a> {
     owner: &'a mut TransactionalProducer,
     /// Whether a broker may have received records or offsets. Otherwise ending the transaction needs no request.
     is_used: AtomicBool,
+    /// The calls that have started to add a record or offsets, and have not returned. At the commit, these are cancelled calls.
+    unfinished_calls: AtomicUsize,
     /// The first failure that the producer's workers do not report.
     failure: Mutex<Option<SendError>>,
 }
+
+/// A call that stays counted if its future is dropped.
+#[must_use]
+struct UnfinishedCall<'a>(&'a AtomicUsize);
 
 #[derive(Debug)]
 enum State {
@@ -94,6 +102,7 @@ impl ProducerBuilder {
     /// Makes this a producer of transactions. The id must be the same after a restart, and differ between running instances. The
     /// producer is idempotent and uses [`Acks::All`](crate::Acks::All), whatever was set. Requests to its coordinator are repeated
     /// for the delivery timeout.
+    #[must_use]
     pub fn transactional(self, id: impl Into<String>) -> TransactionalProducerBuilder {
         TransactionalProducerBuilder { producer: self, id: id.into(), timeout: TIMEOUT_DEFAULT }
     }
@@ -124,6 +133,7 @@ impl TransactionalProducerBuilder {
             session,
             state: State::Ready,
             timeout: self.timeout,
+            is_committed: Arc::default(),
             runtime: Handle::current(),
         })
     }
@@ -136,8 +146,13 @@ impl TransactionalProducer {
     /// If the producer is fenced, the last commit's outcome is unknown, or the last abort is not confirmed.
     pub async fn transaction(&mut self) -> Result<Transaction<'_>, TransactionError> {
         self.finish_abort().await?;
-        self.state = State::Open;
-        Ok(Transaction { owner: self, is_used: AtomicBool::new(false), failure: Mutex::new(None) })
+        (self.state, self.is_committed) = (State::Open, Arc::default());
+        Ok(Transaction {
+            owner: self,
+            is_used: AtomicBool::new(false),
+            unfinished_calls: AtomicUsize::new(0),
+            failure: Mutex::new(None),
+        })
     }
 
     /// Repeats a commit that returned [`TransactionError::OutcomeUnknown`] or was cancelled while it waited for the coordinator.
@@ -177,6 +192,7 @@ impl TransactionalProducer {
         self.state = State::Committing(Error::InvalidRequest("the commit was cancelled".into()));
         let Err(failure) = self.session.commit().await else {
             self.state = State::Ready;
+            self.is_committed.store(true, Ordering::Relaxed);
             return Ok(());
         };
         let may_have_committed = is_repeated || failure.was_repeated;
@@ -278,7 +294,7 @@ impl Transaction<'_> {
     /// # Errors
     /// If it could not be delivered, or an earlier failure in this transaction.
     pub async fn send(&self, topic: &str, record: Record) -> Result<RecordMetadata, SendError> {
-        self.add_record(topic, None, record).await?.await
+        self.send_record(topic, None, record).await
     }
 
     /// As [`Transaction::send`], to this partition.
@@ -291,7 +307,7 @@ impl Transaction<'_> {
         partition: PartitionIndex,
         record: Record,
     ) -> Result<RecordMetadata, SendError> {
-        self.add_record(topic, Some(partition), record).await?.await
+        self.send_record(topic, Some(partition), record).await
     }
 
     /// Adds the offsets after all records that `consumer` has returned. They take effect if the transaction commits. The consumer
@@ -299,27 +315,33 @@ impl Transaction<'_> {
     /// [`GroupConsumer::seek_to_committed`]; otherwise the next transaction commits past the aborted records.
     ///
     /// # Errors
-    /// If a partition with returned records went to another member, or the group's coordinator rejected the offsets. The transaction
-    /// then aborts, as it does if this call is cancelled.
+    /// If a partition with returned records went to another member, the group's coordinator rejected the offsets, or the consumer has
+    /// not gone back since a transaction with its offsets was aborted. The transaction then aborts.
     pub async fn commit_offsets(&mut self, consumer: &mut GroupConsumer) -> Result<(), Error> {
         if let Some(failure) = self.first_failure() {
             return Err(failure.into());
         }
-        *lock(&self.failure) = Some(Error::InvalidRequest("commit_offsets was cancelled".into()).into());
+        let call = self.start_call();
         let sent = self.send_offsets(consumer).await;
+        call.finish();
         *lock(&self.failure) = sent.clone().err().map(SendError::from);
         sent
     }
 
     /// Waits until all records are acknowledged, and commits. Readers normally see the records when it returns.
     ///
-    /// If the call is cancelled before all records are acknowledged, the transaction aborts. Later, its outcome is unknown.
+    /// If the call is cancelled before all records are acknowledged, the transaction aborts. If it is cancelled later, the
+    /// outcome is unknown: call [`TransactionalProducer::retry_commit`].
     ///
     /// # Errors
     /// [`TransactionError::Aborted`], [`TransactionError::OutcomeUnknown`] or [`TransactionError::Fenced`].
     pub async fn commit(self) -> Result<(), TransactionError> {
         let flushed = match self.first_failure() {
             Some(failure) => Err(failure),
+            None if self.unfinished_calls.load(Ordering::Relaxed) > 0 => {
+                let why = "a call that adds a record or offsets was cancelled, so they may be missing";
+                Err(Error::InvalidRequest(why.into()).into())
+            }
             None if !self.is_used.load(Ordering::Relaxed) => return Ok(()),
             None => self.owner.session.producer.flush().await,
         };
@@ -342,6 +364,19 @@ impl Transaction<'_> {
         self.owner.finish_abort().await
     }
 
+    async fn send_record(
+        &self,
+        topic: &str,
+        partition: Option<PartitionIndex>,
+        record: Record,
+    ) -> Result<RecordMetadata, SendError> {
+        let delivery = self.add_record(topic, partition, record).await?;
+        let call = self.start_call();
+        let acknowledged = delivery.await;
+        call.finish();
+        acknowledged
+    }
+
     async fn add_record(
         &self,
         topic: &str,
@@ -351,11 +386,12 @@ impl Transaction<'_> {
         if let Some(failure) = self.first_failure() {
             return Err(failure);
         }
-        let producer = &self.owner.session.producer;
+        let (producer, call) = (&self.owner.session.producer, self.start_call());
         let enqueued = match partition {
             Some(partition) => producer.enqueue_to(topic, partition, record).await,
             None => producer.enqueue(topic, record).await,
         };
+        call.finish();
         match &enqueued {
             Ok(_) => self.is_used.store(true, Ordering::Relaxed),
             Err(error) => _ = lock(&self.failure).get_or_insert_with(|| error.clone()),
@@ -364,7 +400,7 @@ impl Transaction<'_> {
     }
 
     async fn send_offsets(&self, consumer: &mut GroupConsumer) -> Result<(), Error> {
-        let offsets = consumer.take_transaction_offsets()?;
+        let offsets = consumer.take_transaction_offsets(&self.owner.is_committed)?;
         if offsets.is_empty() {
             return Ok(());
         }
@@ -380,6 +416,11 @@ impl Transaction<'_> {
             .await
     }
 
+    fn start_call(&self) -> UnfinishedCall<'_> {
+        self.unfinished_calls.fetch_add(1, Ordering::Relaxed);
+        UnfinishedCall(&self.unfinished_calls)
+    }
+
     fn first_failure(&self) -> Option<SendError> {
         let of_workers = self.owner.session.producer.first_failure();
         // Only an abort clears it, also if it concerns a deleted topic's records from before this transaction.
@@ -387,6 +428,12 @@ impl Transaction<'_> {
             self.is_used.store(true, Ordering::Relaxed);
         }
         lock(&self.failure).clone().or(of_workers)
+    }
+}
+
+impl UnfinishedCall<'_> {
+    fn finish(self) {
+        self.0.fetch_sub(1, Ordering::Relaxed);
     }
 }
 

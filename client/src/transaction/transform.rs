@@ -41,6 +41,9 @@ impl TransactionalProducer {
     /// up, and when it stops. After an abort or a lost partition it goes back to the committed offsets, so the handler may get a
     /// record again: only its output in the transaction is undone. Errors after which the consumer continues are logged.
     ///
+    /// End the loop with `stop`. Dropping the future instead aborts the open transaction, or leaves a commit in doubt, as
+    /// cancelling [`Transaction::commit`] does. Neither loses or repeats output.
+    ///
     /// ```no_run
     /// # async fn run(client: quire_client::Client) -> Result<(), Box<dyn std::error::Error>> {
     /// # use quire_client::Record;

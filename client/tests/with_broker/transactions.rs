@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use quire_client::{
     Client, ErrorCode, GroupConsumer, IsolationLevel, NewTopic, Offset, SendError, TransactionError,
     TransactionFilter, TransactionState, TransactionalProducer,
@@ -113,6 +114,24 @@ async fn a_failed_send_aborts_the_transaction() {
     assert_eq!(committed_values(&rig.client, "t").await, ["whole"; 2]);
 }
 
+/// One thread, so that no response can arrive during the first poll.
+#[tokio::test]
+async fn a_cancelled_send_aborts_the_transaction() {
+    let rig = KillableBroker::with_topic(1).await;
+    rig.client.admin().create_topic(NewTopic::new("other")).await.expect("created");
+    let mut producer = start_producer(&rig.client, "bank").await;
+    // The send waits for its acknowledgement in the known topic, and for the lookup of the other one.
+    for topic in ["t", "other"] {
+        let transaction = producer.transaction().await.expect("it begins");
+        transaction.send("t", record("half")).await.expect("acknowledged");
+        assert!(transaction.send(topic, record("other half")).now_or_never().is_none(), "{topic}");
+        let error = transaction.commit().await.expect_err("a record may be missing");
+        assert!(matches!(error, TransactionError::Aborted(_)) && error.to_string().contains("cancelled"));
+    }
+    commit_one(&mut producer, "whole").await;
+    assert_eq!(committed_values(&rig.client, "t").await, ["whole"]);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_producer_or_an_operator_fences_the_producer_for_good() {
     let rig = KillableBroker::with_topic(1).await;
@@ -159,7 +178,7 @@ async fn after_a_commit_without_a_response_only_another_commit_is_possible() {
     let transaction = producer.transaction().await.expect("it begins");
     transaction.send("t", record("once")).await.expect("acknowledged");
     // One poll flushes, and sends the request.
-    assert!(futures_util::FutureExt::now_or_never(transaction.commit()).is_none());
+    assert!(transaction.commit().now_or_never().is_none());
     let error = producer.transaction().await.expect_err("the commit is in doubt");
     assert!(matches!(error, TransactionError::OutcomeUnknown(_)), "{error}");
     producer.retry_commit().await.expect("committed");
@@ -184,6 +203,12 @@ async fn offsets_take_effect_with_their_transaction() {
     assert!(timeout(Duration::from_millis(1500), consumer.next()).await.is_err());
     transaction.abort().await.expect("aborted");
     assert_eq!(committed_offset(&rig.client, "g").await, Offset(0));
+
+    // A program that repeats the work from memory would commit its output without the offsets.
+    let mut transaction = producer.transaction().await.expect("it begins");
+    let error = transaction.commit_offsets(&mut consumer).await.expect_err("it has not gone back");
+    assert!(error.to_string().contains("seek_to_committed"), "{error}");
+    assert!(matches!(transaction.commit().await, Err(TransactionError::Aborted(_))));
 
     consumer.seek_to_committed().await.expect("fetched");
     assert_eq!(next_value(&mut consumer).await, "a");
@@ -216,6 +241,37 @@ async fn a_member_that_rejoined_cannot_commit_what_it_read_before() {
     .await;
     assert_eq!(next_value(&mut consumer).await, "a", "the transaction has this record's output twice");
     transaction.commit_offsets(&mut consumer).await.expect_err("the partition was lost");
+    assert!(transaction.commit().await.is_err_and(|error| error.is_retriable()));
+    assert_eq!(committed_offset(&rig.client, "g").await, Offset(0));
+}
+
+/// The member cannot know whether its offsets arrived before it rejoined and looked up where to start.
+#[tokio::test]
+async fn offsets_that_are_confirmed_after_the_member_was_lost_abort() {
+    let rig = KillableBroker::with_topic(1).await;
+    rig.client.producer().build().send("t", record("a")).await.expect("acknowledged");
+    let (mut producer, admin) = (start_producer(&rig.client, "copy").await, rig.client.admin());
+    let builder = rig.client.consumer().group("g").topics(["t"]).commit_manually();
+    let mut consumer = builder.poll_interval(Duration::from_secs(1)).start().await.expect("it starts");
+    assert_eq!(next_value(&mut consumer).await, "a");
+    let mut transaction = producer.transaction().await.expect("it begins");
+    let mut adding = Box::pin(transaction.commit_offsets(&mut consumer));
+    let mut early = None;
+    // The first poll asks the member's task for its epoch, and the second sends the request.
+    for _ in 0..2 {
+        early = early.or_else(|| adding.as_mut().now_or_never());
+        admin.describe_group("g").await.expect("described");
+    }
+    until("the member leaves", async || {
+        admin.describe_group("g").await.ok()?.members.is_empty().then_some(())
+    })
+    .await;
+    let added = match early {
+        Some(added) => added,
+        None => adding.as_mut().await,
+    };
+    drop(adding);
+    added.expect_err("the partition was lost");
     assert!(transaction.commit().await.is_err_and(|error| error.is_retriable()));
     assert_eq!(committed_offset(&rig.client, "g").await, Offset(0));
 }
