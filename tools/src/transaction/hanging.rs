@@ -7,6 +7,7 @@ use quire_client::{Client, OpenTransaction, PartitionIndex, TransactionDescripti
 use quire_command::failure::Failure;
 use quire_command::output::{self, Align, Palette, Table};
 use quire_command::time;
+use quire_protocol::ProducerEpoch;
 use serde::Serialize;
 
 use super::{AbortArgs, ListArgs};
@@ -16,7 +17,7 @@ use crate::question;
 struct Checked {
     open: OpenTransaction,
     transactional_id: Option<String>,
-    /// `None` if a coordinator did not respond, or may hide the transactional id from this user.
+    /// `None` if no coordinator reports the producer id, although one may have the transaction.
     is_hanging: Option<bool>,
 }
 
@@ -165,7 +166,7 @@ async fn check(
             transactional_id: owner.map(|owner| owner.transactional_id.clone()),
             is_hanging: owner
                 .map(|owner| !will_end(owner, topic, open.partition))
-                .or(is_complete.then_some(true)),
+                .or((is_complete && !may_change_producer_id(open.producer_epoch)).then_some(true)),
         }
     });
     Ok(checked.collect())
@@ -174,4 +175,20 @@ async fn check(
 /// Whether the coordinator will write a marker to the partition. It lists partitions only until their markers are written.
 fn will_end(owner: &TransactionDescription, topic: &str, partition: PartitionIndex) -> bool {
     owner.partitions.iter().any(|(name, index)| name == topic && *index == partition)
+}
+
+/// Whether a transaction in this epoch is the last of its producer id. Its coordinator then reports the next producer id while it still
+/// writes the markers.
+fn may_change_producer_id(epoch: u32) -> bool {
+    epoch >= u32::from(ProducerEpoch::MAX.0) - 1
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_last_epoch_of_a_client_changes_its_producer_id() {
+        assert_eq!([0, 32_765, 32_766].map(may_change_producer_id), [false, false, true]);
+    }
 }
