@@ -58,6 +58,11 @@ fn readers_stop_at_an_open_transaction_and_name_it() {
     });
     assert!(run("group explain g").0.contains("committed reads stop at offset 4"));
     assert!(!run("group explain u").0.contains("transaction"), "this group has read past it");
+    let kept = run("topic trim t --before end --dry-run").1;
+    assert!(
+        kept.contains("1 record before that position stay: a trim stops at an open transaction"),
+        "{kept}"
+    );
 
     let browser = Browser::sign_in(&dev);
     let stream = |path| {
@@ -66,6 +71,7 @@ fn readers_stop_at_an_open_transaction_and_name_it() {
         BufReader::new(stream).lines()
     };
     events_until(&mut stream("/group/stream?name=g"), "quire transaction abort billing-1");
+    events_until(&mut stream("/group-list/events"), "waits for a transaction");
     let page = events_until(&mut stream("/topics/t/records/events"), "This page shows");
     assert!(page.contains("kept") && !page.contains("dropped") && !page.contains("pending"), "{page}");
     assert_responds(browser.send("GET", "/topics/t/records/0/2", ""), "an aborted record");
@@ -77,4 +83,11 @@ fn readers_stop_at_an_open_transaction_and_name_it() {
     events_until(&mut tail, "Waiting for new records");
     runtime.block_on(open.commit()).expect("it commits");
     assert!(events_until(&mut tail, "1 record arrived").contains("pending"));
+
+    // risingwave#24720: a consumer that commits the offset after its last record stays before the marker.
+    run("group reset g --topic t --to 5 --yes");
+    wait_until("no record waits", || run("group explain g").0.contains("it has processed all records"));
+    assert!(run("group describe g").0.contains("lag 0 records"));
+    run("group reset g --topic t --to 4 --yes");
+    assert!(run("group describe g").0.contains("lag 2 records"));
 }

@@ -40,7 +40,7 @@ pub async fn snapshot(client: &Client, name: &str) -> Result<Snapshot, Failure> 
     let report = admin.group_report(name).await.map_err(|error| group_failure(name, error))?;
     let progress = admin.group_progress(&report.description).await?;
     let mut snapshot = Snapshot::new(report, progress, time::now());
-    blocking::add_transactions(client, &mut snapshot).await;
+    blocking::add_transactions(&admin, std::slice::from_mut(&mut snapshot)).await;
     Ok(snapshot)
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quire_client::{GroupDescription, GroupProgress, GroupState, ProgressLog};
 use quire_command::group::explain::{
-    Finding, Severity, Snapshot, explain, is_beyond_end, retention_findings,
+    Finding, Severity, Snapshot, explain, is_beyond_end, retention_findings, waits_for_transaction,
 };
 
 use super::elapsed;
@@ -36,6 +36,8 @@ pub struct GroupRow {
     pub lags: Track,
     pub seconds_behind: Track,
     pub trend: Option<Trend>,
+    /// Whether the group has reached an open transaction in one of its partitions.
+    pub waits_for_transaction: bool,
     /// The worst finding that needs a person.
     pub finding: Option<Finding>,
 }
@@ -124,6 +126,7 @@ impl GroupHistory {
             lags: self.lags.clone(),
             seconds_behind: self.seconds_behind.clone(),
             trend,
+            waits_for_transaction: now.progress.iter().any(|progress| waits_for_transaction(&now, progress)),
             finding: is_measured.then(|| self.diagnose(step, now)).flatten(),
         }
     }

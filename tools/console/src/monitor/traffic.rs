@@ -4,6 +4,7 @@ use std::collections::{BTreeSet, HashMap};
 
 use quire_client::{Admin, GroupReport, RecordAges, Timestamp, TopicDescription, TopicId};
 use quire_command::failure::Failure;
+use quire_command::group::blocking::add_transactions;
 use quire_command::group::explain::Snapshot;
 use quire_command::time;
 use quire_command::topic::settings::is_compacted;
@@ -77,10 +78,12 @@ impl Source for TrafficSource {
         let (measured, unmeasured) = split_at_limit(groups.reports, &topics);
         let progress = admin.progress_of_groups(&measured, &topics, &mut self.ages).await;
         let snapshot = |(report, progress)| Snapshot::new(report, progress, groups_at);
+        let mut measured: Vec<_> = measured.into_iter().zip(progress).map(snapshot).collect();
+        add_transactions(admin, &mut measured).await;
         let round = Round {
             at,
             topics,
-            measured: measured.into_iter().zip(progress).map(snapshot).collect(),
+            measured,
             unmeasured: unmeasured.into_iter().zip(std::iter::repeat(Vec::new())).map(snapshot).collect(),
             missing_groups: groups.unknown,
         };

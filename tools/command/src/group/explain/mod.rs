@@ -12,9 +12,9 @@ use quire_client::{
     ProgressLog, RemovedMember, RewoundOffset, Timestamp,
 };
 
-pub use transactions::{BlockingTransaction, TransactionOwner};
+use transactions::check_transactions;
+pub use transactions::{BlockingTransaction, TransactionOwner, waits_for_transaction};
 pub(super) use transactions::{TRANSACTION_AGE_MIN, position};
-use transactions::{check_transactions, waits_for_transaction};
 
 /// A member that is alive sends a heartbeat within this time.
 const HEARTBEAT_AGE_MAX: Duration = Duration::from_secs(8);

@@ -44,7 +44,7 @@ pub fn position(progress: &GroupProgress) -> Option<Offset> {
 }
 
 /// Whether the group has processed all that comes before an open transaction. A marker may lie in between.
-pub(super) fn waits_for_transaction(now: &Snapshot, progress: &GroupProgress) -> bool {
+pub fn waits_for_transaction(now: &Snapshot, progress: &GroupProgress) -> bool {
     let mut first_offsets = now.transactions.iter().flat_map(|transaction| &transaction.first_offsets);
     first_offsets
         .any(|(id, first)| *id == progress.id && position(progress).is_some_and(|at| first.since(at) <= 1))

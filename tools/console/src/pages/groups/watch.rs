@@ -54,7 +54,7 @@ impl Watch {
             self.snapshots.clear();
             self.topics.clear();
         })?;
-        group::blocking::add_transactions(client, &mut snapshot).await;
+        group::blocking::add_transactions(&client.admin(), std::slice::from_mut(&mut snapshot)).await;
         Ok(self.add(snapshot))
     }
 

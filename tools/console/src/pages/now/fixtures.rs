@@ -43,6 +43,7 @@ pub fn group(name: &str, members: u32, behind_s: Option<u64>, trend: Option<Tren
         behind: behind_s.map(Duration::from_secs),
         recent_lags: Vec::new(),
         trend,
+        waits_for_transaction: false,
         finding: None,
     }
 }
