@@ -116,6 +116,7 @@ def transactions_killed(cluster: Cluster, client: Session, topic: str) -> Iterat
     held = by_partition(record for number in cluster.BROKERS for record in records_of(number))
     wait_for("the held transactions", lambda: contents(cluster.consume(held_topic)) == contents(held))
     # The same check must fail for a reader that ignores transactions.
+    uncommitted = cluster.consume(topic, "--no-follow", "--uncommitted")
     with contextlib.suppress(AssertionError):
-        writer.check(cluster.consume(topic, "--no-follow", "--uncommitted"))
+        writer.check(uncommitted)
         raise RuntimeError("the log has no aborted records, so the run proves nothing")

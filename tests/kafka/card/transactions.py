@@ -14,6 +14,12 @@ def begin_with(producer: Job, records: list[Record]) -> None:
     producer.acknowledged()
 
 
+def begin_with_offset(producer: Job, offset: int) -> None:
+    """Leaves a transaction open with this offset, and with one record of that number."""
+    begin_with(producer, numbered(offset, offset + 1))
+    producer.step("offset", offset=offset)
+
+
 def transactions(quire: Quire, client: Session, topic: str) -> None:
     """transactions: a commit is read whole, an abort not at all"""
     quire.create(topic, 2)
@@ -42,11 +48,16 @@ def transaction_offsets(quire: Quire, client: Session, topic: str) -> None:
     quire.create(source)
     quire.produce(source, numbered(0, 6))
     with client.transactional_producer(source=source) as producer:
-        for offset, end, committed in [(2, "commit", 2), (4, "abort", 2), (6, "commit", 6)]:
-            begin_with(producer, numbered(offset, offset + 1))
-            producer.step("offset", offset=offset)
-            producer.step(end)
-            wait_for(f"offset {committed}", lambda: quire.committed(source) == [committed])
+        begin_with_offset(producer, 2)
+        producer.step("commit")
+        wait_for("offset 2", lambda: quire.committed(source) == [2])
+        begin_with_offset(producer, 4)
+        producer.step("abort")
+        # A transaction starts only after the markers of the previous one, so the abort has taken effect.
+        begin_with_offset(producer, 6)
+        assert_equal(quire.committed(source), [2])
+        producer.step("commit")
+        wait_for("offset 6", lambda: quire.committed(source) == [6])
     expected = contents(numbered(2, 3) + numbered(6, 7))
     wait_for("the records", lambda: contents(quire.consume(topic)) == expected)
 

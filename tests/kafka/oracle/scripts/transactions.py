@@ -289,7 +289,6 @@ def odd_transactions(talk: Dialogue) -> None:
     producer = Producer(new_group(talk), 2 if talk.versions["EndTxn"] >= 5 else 1)
     for timeout in (-1, 0, 2**31 - 1):
         producer.init(f"timeout {timeout}", TransactionTimeoutMs=timeout)
-    producer.init("timeout of an hour", TransactionalId=f"{talk.name}-hour", TransactionTimeoutMs=3_600_000)
     producer.init("long transactional id", TransactionalId=talk.name + "x" * 1000)
     producer.init("transactional id with odd characters", TransactionalId=f"{talk.name} größe\n")
     if talk.versions["InitProducerId"] >= 3:
@@ -315,6 +314,8 @@ def odd_transactions(talk: Dialogue) -> None:
     producer.add("one partition twice", 0, 0)
     producer.add("no partitions")
     producer.end(None, False)
+    # Only Quire assigns a producer id here, which would change the names of later ones.
+    producer.init("timeout of an hour", TransactionalId=f"{talk.name}-hour", TransactionTimeoutMs=3_600_000)
 
 
 def listing(talk: Dialogue) -> None:
