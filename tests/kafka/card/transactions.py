@@ -70,7 +70,7 @@ def transaction_fencing(quire: Quire, client: Session, topic: str) -> None:
     with client.transactional_producer() as new:
         begin_with(new, numbered(2, 4))
         error = old.failing_step("commit")
-        assert any(word in error.lower() for word in ("fenced", "epoch")), error
+        assert any(word in error.lower() for word in ("fence", "epoch")), error
         new.step("commit")
     assert_equal(contents(client.consume(2, committed=True)), contents(numbered(2, 4)))
 

@@ -56,4 +56,7 @@ def kafka_go_tests(folder: Path) -> None:
     # This test expects two readers to get equal halves of its topic.
     scenario = '"consumer group rebalance",\n\t\t\tpartitions: '
     replace(folder / "reader_test.go", scenario + "3", scenario + "2")
+    # The tests of transactions skip themselves from Kafka 3 on, where they fail.
+    for request in ("initproducerid", "addpartitionstotxn", "addoffsetstotxn", "txnoffsetcommit"):
+        replace(folder / f"{request}_test.go", 'ktesting.KafkaIsAtLeast("3.0.0")', "false")
     compile_tests(folder, ".", "sasl", "compress", "topics")

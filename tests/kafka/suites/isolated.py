@@ -5,12 +5,13 @@ The tests dial fixed addresses, so this program must run in a network namespace 
 import json
 import re
 import socket
+import struct
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from harness.processes import run, start, tcp_address, wait_for
+from harness.processes import connect, run, start, tcp_address, wait_for
 from harness.quire import Cluster, Quire, binary
 
 TEST_SECONDS_MAX = 150
@@ -19,6 +20,20 @@ TEST_SECONDS_MAX = 150
 def create_user(quire: Quire, user: str, password: str) -> None:
     (quire.folder / "password").write_text(password)
     quire("user", "create", user, "--may", "administer", "--password-file", quire.folder / "password")
+
+
+def init_transactions(address: str) -> bool:
+    """Sends FindCoordinator 1 and InitProducerId 0, and returns whether both succeed. The oracle's encoder would need Java."""
+    name = struct.pack(">h", 5) + b"first"
+    with connect(address) as connection, connection.makefile("rb") as answers:
+
+        def succeeds(api: int, version: int, body: bytes) -> bool:
+            request = struct.pack(">hhih", api, version, 0, -1) + body
+            connection.sendall(struct.pack(">i", len(request)) + request)
+            _correlation, _throttle, error = struct.unpack_from(">iih", answers.read(int.from_bytes(answers.read(4), "big")))
+            return not error
+
+        return succeeds(10, 1, name + b"\1") and succeeds(22, 0, name + struct.pack(">i", 60_000))
 
 
 class ClusterWithLogins(Cluster):
@@ -64,8 +79,9 @@ class OneBroker(Quire):
         for user, password in self.USERS.items():
             create_user(self, user, password)
         self.create("test-writer-0", 3)
-        # Some tests do not retry while the first group of a broker creates the groups' topic.
+        # Some tests do not retry while the first group or transactional id of a broker creates its internal topic.
         self("consume", "test-writer-0", "--group", "first", "--no-follow")
+        wait_for("a transactional id", lambda: init_transactions(self.address))
 
     def variables(self) -> dict[str, str]:
         """kafka-go's own CI also skips nettest, which fails against Apache Kafka."""
