@@ -1,8 +1,8 @@
 //! Rejects transactional commits that their transaction's marker has overtaken. No later marker would end their offsets.
 //!
-//! A broker asks the transaction coordinator whether the transaction is open, and then sends the commit. The marker can only leave
-//! after that question, so only markers since the question matter. They are kept in memory, for groups that exist or not. If the
-//! question is older than that memory, because of a load or an eviction, the broker must ask again.
+//! A broker asks the transaction coordinator whether the transaction is open, and then sends the commit. That coordinator proves
+//! its leadership before it responds, so the marker can only leave after the question. Recent markers are kept in memory, for groups that
+//! exist or not. If the question is older than that memory, because of a load or an eviction, the broker must ask again.
 
 use std::collections::{BTreeMap, BTreeSet};
 

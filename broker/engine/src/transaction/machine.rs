@@ -1,8 +1,8 @@
 //! The transaction coordinator's [`StateMachine`]: it stores decisions, sends markers, and runs the timers.
 //!
 //! A transaction costs two appends: its first participants, and its outcome. Three shortcuts keep others off its path:
-//! - An enlistment that changes nothing gets its response at once. A deposed coordinator may name a transaction that has ended, but the
-//!   partition compares the number with its markers.
+//! - An enlistment of partitions that changes nothing gets its response at once. A deposed coordinator may name a transaction that has
+//!   ended, but the partition compares the number with its markers. A group forgets its markers, so its enlistment waits for a confirmation.
 //! - The response to an end needs no further append after the markers, because the committed decision has proven the leadership.
 //! - The completion is stored late, and usually replaced by the next transaction. A load without it only repeats the markers.
 
@@ -18,7 +18,7 @@ use super::ending::{Continuation, Ending, ParkedRequest};
 use super::error::TransactionError;
 use super::record::{self, DecodeError, EndCause, TransactionEnd, TransactionRecord};
 use super::request::{
-    Markers, Request, Response, TransactionDescription, TransactionFilter, TransactionState,
+    Markers, Participant, Request, Response, TransactionDescription, TransactionFilter, TransactionState,
 };
 use super::store::Store;
 use super::transition::{End, Init, Rules, Transition};
@@ -190,7 +190,7 @@ impl TransactionMachine {
         let next = match self.transition(now, &key, &request) {
             Err(error) => return output.respond(id, Err(error), false),
             Ok(Transition::Unchanged(response @ Response::Enlisted(_)))
-                if self.is_committed(&key, output) =>
+                if self.is_committed(&key, output) && !enlists_group(&request) =>
             {
                 return output.respond_at_once(id, Ok(response));
             }
@@ -410,6 +410,11 @@ impl Timers {
         self.set(&id, None);
         Some(id)
     }
+}
+
+fn enlists_group(request: &Request) -> bool {
+    let Request::Enlist { participants, .. } = request else { return false };
+    participants.iter().any(|participant| matches!(participant, Participant::Group(_)))
 }
 
 /// Returns the rest of a loaded transaction's timeout. Only the wall clock shows how much has passed under earlier coordinators.

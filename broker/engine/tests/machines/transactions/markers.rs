@@ -2,7 +2,9 @@
 
 use quire_engine::transaction::TransactionError;
 use quire_engine::transaction::request::TransactionProtocol::{V1, V2};
-use quire_engine::transaction::request::{Markers, Response, TransactionState};
+use quire_engine::transaction::request::{
+    Enlistment, Markers, Participant, Request, Response, TransactionState, TransactionalProducer,
+};
 use quire_protocol::limits;
 use quire_protocol::transaction::TransactionNumber;
 use quire_protocol::transaction::TransactionOutcome::Commit;
@@ -64,6 +66,24 @@ fn a_deposed_coordinator_confirms_no_repeated_commit() {
     let repeated = rig.send(end(identity(1, 0), Commit, V1));
     rig.fail_appends(0);
     assert!(matches!(rig.replies[&repeated], Err(TransactionError::Rejected(_))));
+}
+
+/// The next coordinator may have ended the transaction. A group that has reloaded since that marker would keep the offsets pending forever.
+#[test]
+fn a_deposed_coordinator_confirms_no_group() {
+    let enlist = |enlistment| Request::Enlist {
+        sender: TransactionalProducer { transactional_id: ID.into(), producer: identity(1, 0) },
+        participants: vec![Participant::Group("billing".into())],
+        enlistment,
+    };
+    for enlistment in [Enlistment::Add, Enlistment::Verify] {
+        let mut rig = Rig::initialized();
+        rig.call(enlist(Enlistment::Add)).expect("it begins");
+        assert_eq!(rig.call(enlist(enlistment)), Ok(Response::Enlisted(TransactionNumber(1))));
+        let repeated = rig.send(enlist(enlistment));
+        rig.fail_appends(0);
+        assert!(matches!(rig.replies[&repeated], Err(TransactionError::Rejected(_))));
+    }
 }
 
 /// redpanda#17827.
