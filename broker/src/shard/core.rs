@@ -10,7 +10,7 @@ use quire_engine::replication::{Completeness, ElectionKind, Health, IsrProposal,
 use quire_protocol::topic_config::{Sync, TopicConfig};
 use quire_protocol::{BrokerId, LeaderEpoch, Offset, limits};
 use quire_storage::{
-    AppendErrorKind, CompactionSettings, DeletedRange, JobDone, JobEffects, JobKind, JobOptions, Log,
+    AppendErrorKind, CompactionSettings, DeletedRange, Job, JobDone, JobEffects, JobKind, JobOptions, Log,
     LogOptions, MergeSettings, ResourceShortage, RetentionClocks,
 };
 
@@ -340,8 +340,8 @@ impl PartitionCore {
         self.health.on_stop(refusal);
     }
 
-    /// Applies the result of a log job.
-    pub(super) fn on_job_done(&mut self, done: JobDone) -> JobEffects {
+    /// Applies the result of a log job. `rebuilt` is the producer state that was loaded for a truncation.
+    pub(super) fn on_job_done(&mut self, done: JobDone, rebuilt: Option<ProducerStates>) -> JobEffects {
         self.jobs_under_way -= 1;
         let completed = self.shared.span().in_scope(|| self.log.complete(done));
         if let Some(DeletedRange { from, to, reason }) = completed.retained {
@@ -349,20 +349,20 @@ impl PartitionCore {
         }
         self.offsets_changed |= completed.log_start.is_some() || completed.cut.is_some();
         if completed.cut.is_some() {
-            self.truncate_producers(completed.is_reset);
+            self.truncate_producers(completed.is_reset, rebuilt);
         }
         completed
     }
 
     /// Updates producer state after a truncation or reset, so that removed batches are not duplicates when
     /// they are resent. Runs in every role, because the state is stored when the log is closed.
-    fn truncate_producers(&mut self, is_reset: bool) {
+    fn truncate_producers(&mut self, is_reset: bool, rebuilt: Option<ProducerStates>) {
         if is_reset {
             self.producers = ProducerStates::default();
         } else if self.producers.truncate(self.log.end_offset()) == TruncationOutcome::Rebuild {
-            // One producer had more uncommitted batches than its window, or a removed marker or first batch of a transaction was committed
-            // or in the snapshot that the log was opened with. That is rare enough to block for.
-            self.producers = self.shared.span().in_scope(|| producers::load(&self.log));
+            // The task lacks the state only if the requested offset was inside a frame.
+            self.producers =
+                rebuilt.unwrap_or_else(|| self.shared.span().in_scope(|| producers::load(&self.log)));
         }
     }
 
@@ -490,12 +490,22 @@ impl PartitionCore {
                 self.sync_due = None;
             }
             self.jobs_under_way += 1;
-            tasks.push(Task::Job(job));
+            tasks.push(self.task_for(job));
         }
         // A running sync does not cover later appends. Check again when it ends, or after another interval.
         if self.sync_due.is_some_and(|due| due <= now.time) {
             self.sync_due = None;
             self.schedule_sync(now);
+        }
+    }
+
+    /// Adds a rebuild of the producer state to a truncation that needs one, because it may read the whole log.
+    fn task_for(&self, job: Job) -> Task {
+        match self.log.pending_truncation().filter(|_| job.kind() == JobKind::Cut) {
+            Some(to) if self.producers.clone().truncate(to) == TruncationOutcome::Rebuild => {
+                Task::RebuildAndTruncate { job, reader: self.log.reader(), to }
+            }
+            _ => Task::Job(job),
         }
     }
 

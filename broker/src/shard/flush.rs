@@ -37,7 +37,7 @@ struct SubmittedTask {
 #[derive(Debug, Clone)]
 pub(super) struct FlusherQueue {
     jobs: Sender<SubmittedTask>,
-    /// Opens and closes, which may take long.
+    /// Opens, closes and rebuilds of the producer state, which may take long.
     openings: Sender<SubmittedTask>,
     /// Compaction steps, of at most one log per shard.
     compactions: Sender<SubmittedTask>,
@@ -66,9 +66,11 @@ impl FlusherQueue {
             Task::Job(job) if job.kind() == JobKind::BuildKeyIndex => &self.index_builds,
             Task::Job(_) => &self.jobs,
             Task::LookUpKeys(_) => &self.key_lookups,
-            Task::Open { .. } | Task::Replace { .. } | Task::Salvage { .. } | Task::Close(_) => {
-                &self.openings
-            }
+            Task::Open { .. }
+            | Task::Replace { .. }
+            | Task::Salvage { .. }
+            | Task::RebuildAndTruncate { .. }
+            | Task::Close(_) => &self.openings,
         };
         queue.send(submitted).expect("flushers run as long as a shard can reach them");
     }

@@ -53,10 +53,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quire_engine::Time;
+use quire_engine::producer::ProducerStates;
 use quire_engine::replication::{Completeness, Progress};
 use quire_protocol::{BrokerId, ErrorCode, TopicId, TopicPartition};
 use quire_storage::disk::Disk;
-use quire_storage::{CloseError, OpenError, RecoveryReport, ResourceShortage};
+use quire_storage::{CloseError, JobDone, OpenError, RecoveryReport, ResourceShortage};
 use tokio::sync::oneshot;
 
 use crate::error::RequestError;
@@ -385,14 +386,8 @@ impl Shard {
         tasks: &mut Vec<(TopicPartition, Task)>,
     ) {
         match done {
-            TaskDone::Job(done) => {
-                if let Some(Slot::Open { partition, .. }) = self.slots.get_mut(&id) {
-                    partition.on_job_done(now, done);
-                }
-                self.mark_dirty(id);
-                self.compact_next(now);
-                self.update_leader_link(now, id);
-            }
+            TaskDone::Job(done) => self.on_job_done(now, id, done, None),
+            TaskDone::Truncated(done, producers) => self.on_job_done(now, id, done, Some(*producers)),
             TaskDone::KeysLookedUp(done) => {
                 if let Some(Slot::Open { partition, .. }) = self.slots.get_mut(&id) {
                     partition.on_key_lookup_done(now, *done);
@@ -402,6 +397,15 @@ impl Shard {
             TaskDone::Opened(opened) => self.on_log_opened(now, id, *opened, tasks),
             TaskDone::Closed(result) => self.on_log_closed(id, &result),
         }
+    }
+
+    fn on_job_done(&mut self, now: Now, id: TopicPartition, done: JobDone, rebuilt: Option<ProducerStates>) {
+        if let Some(Slot::Open { partition, .. }) = self.slots.get_mut(&id) {
+            partition.on_job_done(now, done, rebuilt);
+        }
+        self.mark_dirty(id);
+        self.compact_next(now);
+        self.update_leader_link(now, id);
     }
 
     fn on_log_opened(

@@ -385,8 +385,8 @@ impl Partition {
     }
 
     /// Applies the result of a log job.
-    pub(super) fn on_job_done(&mut self, now: Now, done: JobDone) {
-        let completed = self.core.on_job_done(done);
+    pub(super) fn on_job_done(&mut self, now: Now, done: JobDone, rebuilt: Option<ProducerStates>) {
+        let completed = self.core.on_job_done(done, rebuilt);
         if completed.space {
             self.core.on_allocation_done();
         }

@@ -8,13 +8,19 @@ use quire_storage::{Log, LogReader};
 ///
 /// Stops at damage: later frames cannot be read, and a damaged log accepts no writes.
 pub(super) fn load(log: &Log) -> ProducerStates {
-    let reader = log.reader();
-    let (mut states, covered) = read_snapshot(&reader).unwrap_or_else(|| {
+    load_before(&log.reader(), log.end_offset())
+}
+
+/// Like [`load`], for the frames that a truncation at `end` leaves. Reads the whole log if the snapshot covers later ones.
+pub(super) fn load_before(reader: &LogReader, end: Offset) -> ProducerStates {
+    let snapshot = read_snapshot(reader).filter(|(_, covered)| *covered <= end);
+    let (mut states, covered) = snapshot.unwrap_or_else(|| {
         let states = ProducerStates::new(ProducerLimits::default());
         (states, reader.log_start())
     });
     for frame in reader.frames_since(covered) {
         match frame {
+            Ok((header, _)) if header.next_offset() > end => break,
             Ok((header, frame)) => states.replay(&header, &frame[frame::HEADER_LEN..]),
             Err(error) => {
                 tracing::warn!(%error, "cannot read the whole log: the state of its producers lacks the batches after this offset");

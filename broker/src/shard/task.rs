@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use quire_engine::producer::ProducerStates;
-use quire_protocol::TopicPartition;
+use quire_protocol::{Offset, TopicPartition};
 use quire_storage::disk::Disk;
 use quire_storage::{
     CloseError, Job, JobDone, JobKind, Log, LogOptions, LogReader, OpenError, ReadError, RecoveryReport,
@@ -61,6 +61,15 @@ pub enum Task {
     },
     /// Run a file job of a log.
     Job(Job),
+    /// Rebuild the producer state for the frames that a truncation leaves, and then run the truncation.
+    RebuildAndTruncate {
+        /// The truncation's job.
+        job: Job,
+        /// The log's reader.
+        reader: LogReader,
+        /// The offset of the truncation.
+        to: Offset,
+    },
     /// Look up the keys of conditional batches.
     LookUpKeys(Box<KeyLookup>),
     /// Sync a log and mark it clean.
@@ -87,6 +96,8 @@ pub enum TaskDone {
     Opened(Box<Result<OpenedLog, OpenError>>),
     /// The result of a log's file job.
     Job(JobDone),
+    /// The result of a truncation's job, and the producer state that applies if the log was truncated.
+    Truncated(JobDone, Box<ProducerStates>),
     /// The result of looking up keys.
     KeysLookedUp(Box<KeyLookupDone>),
     /// The result of syncing and closing a log.
@@ -135,6 +146,10 @@ impl Task {
             }
             Task::Salvage { dir, log } => opened_log(salvage(*log, dir), None, true),
             Task::Job(job) => TaskDone::Job(job.run()),
+            Task::RebuildAndTruncate { job, reader, to } => {
+                let producers = producers::load_before(&reader, to);
+                TaskDone::Truncated(job.run(), Box::new(producers))
+            }
             Task::LookUpKeys(lookup) => TaskDone::KeysLookedUp(Box::new(lookup.run())),
             Task::Close(log) => TaskDone::Closed(log.close()),
         }

@@ -185,6 +185,27 @@ fn a_truncated_marker_is_not_a_duplicate() {
     assert_eq!(rig.last_stable_offset(), 3);
 }
 
+/// The snapshot of a clean stop includes the marker, so only the whole log has the state without it.
+#[test]
+fn a_marker_from_before_a_restart_is_truncated_with_a_rebuild_in_the_pool() {
+    let mut rig = Rig::with_open_transaction();
+    let assignment = Arc::new(two_replicas(Some(BrokerId(0)), 2, true));
+    rig.apply_and_run(Event::Configure { partition: PARTITION, assignment, config: Arc::default() });
+    assert_eq!(rig.submit_and_run([rig.marker(1)]), []);
+    assert_eq!(rig.close().clean, 1);
+
+    let mut rig = Rig::unopened(rig.disk.fork(3), TopicConfig::default(), LeaderEpoch(3));
+    rig.shared.configure(Arc::new(two_replicas(Some(OTHER), 3, true)), Arc::default());
+    rig.open();
+    let message = LeaderMessage::Diverging { slot: connect(&mut rig), epoch: LeaderEpoch(1), end: Offset(1) };
+    rig.apply(Event::FromLeader { leader: OTHER, message, frames: FetchedFrames(Vec::new()) });
+    assert!(matches!(rig.tasks.back(), Some((_, Task::RebuildAndTruncate { .. }))), "{:?}", rig.job_kinds());
+    let assignment = single_replica(LeaderEpoch(4));
+    rig.apply_and_run(Event::Configure { partition: PARTITION, assignment, config: Arc::default() });
+    assert_eq!(rig.submit_and_run([rig.transactional_batch(1, None), rig.marker(1)]), [Ok(1), Ok(2)]);
+    assert_eq!(rig.last_stable_offset(), 3);
+}
+
 /// Jepsen on Bufstream: readers kept waiting after a marker.
 #[test]
 fn a_marker_wakes_the_readers_of_a_follower_which_remembers_it_as_leader() {

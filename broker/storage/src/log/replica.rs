@@ -134,6 +134,14 @@ impl Log {
         self.maintenance.due.cut = Some(TruncateTarget::End(to));
     }
 
+    /// Returns the offset of a [`Log::truncate`] that has not completed.
+    pub fn pending_truncation(&self) -> Option<Offset> {
+        match self.maintenance.due.cut? {
+            TruncateTarget::End(to) => Some(to),
+            TruncateTarget::Reset(_) => None,
+        }
+    }
+
     /// Resets the log: it continues empty at `at`, in new files, without its damage or failed syncs. Its segments are set aside until it has
     /// passed them again, and the replica is suspect until [`Log::clear_suspicion`]. Takes effect as [`Log::truncate`] does.
     pub fn restart_at(&mut self, at: Offset) {
