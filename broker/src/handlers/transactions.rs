@@ -12,7 +12,7 @@ use quire_protocol::batch::ProducerIdentity;
 use quire_protocol::topic_config::Sync;
 use quire_protocol::transaction::{TransactionErrorKind, TransactionNumber, TransactionOutcome};
 use quire_protocol::{
-    ErrorCode, ProducerEpoch, TRANSACTIONS_TOPIC, TopicPartition, is_internal_topic, limits,
+    BrokerId, ErrorCode, ProducerEpoch, TRANSACTIONS_TOPIC, TopicPartition, is_internal_topic, limits,
 };
 
 use super::access::{self, GroupAction, Operation, Resource};
@@ -30,20 +30,20 @@ const LISTED_ID_BYTES: usize = 64;
 /// Returns the coordinator of a transactional id. The first call of a producer enables transactions in the cluster.
 pub(crate) async fn find_coordinator(caller: &Caller, transactional_id: &str) -> Result<CoordinatorLocation> {
     authorize(caller, Operation::Describe, transactional_id)?;
-    let image = caller.image();
-    if image.topic_named(TRANSACTIONS_TOPIC).is_none() {
-        // A raised level rules out a rollback, so the permission to describe is not enough.
-        authorize(caller, Operation::Write, transactional_id)?;
-        if !image.is_enabled(Feature::Transactions) {
-            let enabled =
-                audit::propose(caller, controller::Request::enable_feature(Feature::Transactions)).await;
-            enabled.map_err(RequestError::from).map_err(|error| {
-                RequestError::new(error.code, format!("transactions cannot be enabled: {}", error.message))
-            })?;
-        }
-        topic::ensure_transactions_topic(&*caller.context.metadata).await?;
-    }
+    ensure_coordinators(caller, transactional_id).await?;
     caller.context.transactions.locate(transactional_id)
+}
+
+/// Returns the coordinator's broker for a client that may be a producer or an operator. Until the feature level is raised that is this
+/// broker: a producer's next request raises the level, and an operator's does not.
+pub(crate) async fn find_broker(caller: &Caller, transactional_id: &str) -> Result<BrokerId> {
+    let image = caller.image();
+    // While a broker is too old the lookup must fail, because no later response has room for the reason.
+    if !image.is_enabled(Feature::Transactions) && image.supports(Feature::Transactions) {
+        authorize(caller, Operation::Describe, transactional_id)?;
+        return Ok(caller.context.identity.broker);
+    }
+    find_coordinator(caller, transactional_id).await.map(|location| location.leader)
 }
 
 /// Returns the partition of the internal topic that holds a transactional id, if it has a leader.
@@ -57,10 +57,7 @@ pub(crate) fn find_existing_coordinator(
     transactional_id: &str,
 ) -> Result<CoordinatorLocation> {
     authorize(caller, Operation::Describe, transactional_id)?;
-    if caller.image().topic_named(TRANSACTIONS_TOPIC).is_none() {
-        let message = "no producer has used a transactional id in this cluster yet";
-        return Err(RequestError::of_transaction(TransactionErrorKind::UnknownId, message));
-    }
+    check_coordinators_exist(caller)?;
     caller.context.transactions.locate(transactional_id)
 }
 
@@ -71,7 +68,7 @@ pub(crate) async fn init(
     timeout: Duration,
     previous: Option<ProducerIdentity>,
 ) -> Result<ProducerIdentity> {
-    authorize(caller, Operation::Write, transactional_id)?;
+    admit_producer(caller, transactional_id).await?;
     let request = Request::Init {
         transactional_id: transactional_id.into(),
         timeout,
@@ -89,7 +86,7 @@ pub(crate) async fn add(
     sender: TransactionalProducer,
     participants: Vec<Participant>,
 ) -> Result<()> {
-    authorize(caller, Operation::Write, &sender.transactional_id)?;
+    admit_producer(caller, &sender.transactional_id).await?;
     participants.iter().try_for_each(|participant| check_participant(caller, participant))?;
     let coordinators = &caller.context.transactions;
     coordinators.enlist_here(&caller.principal, sender, participants, Enlistment::Add).await.map(drop)
@@ -131,7 +128,7 @@ pub(crate) async fn end(
     protocol: TransactionProtocol,
 ) -> Result<ProducerIdentity> {
     let id = sender.transactional_id.clone();
-    authorize(caller, Operation::Write, &id)?;
+    admit_producer(caller, &id).await?;
     // Only the last epoch uses the spare id, so other transactions end without the controller.
     let is_last_epoch = sender.producer.epoch.next().is_none_or(|next| next >= ProducerEpoch::MAX);
     let spare = match protocol {
@@ -157,6 +154,7 @@ pub(crate) async fn abort(caller: &Caller, transactional_id: &str) -> Result<()>
 /// Describes a transactional id, with the participants that the caller may describe. This broker must be the coordinator.
 pub(crate) async fn describe(caller: &Caller, transactional_id: &str) -> Result<TransactionDescription> {
     authorize(caller, Operation::Describe, transactional_id)?;
+    check_coordinators_exist(caller)?;
     let request = Request::Describe { transactional_id: transactional_id.into() };
     let Response::Transactions(mut found) = send(caller, transactional_id, request).await? else {
         return Err(unexpected_response());
@@ -192,6 +190,40 @@ pub(crate) async fn list(caller: &Caller, filter: TransactionFilter) -> Result<V
         return Err(RequestError::new(ErrorCode::NotPossible, message));
     }
     Ok(listed)
+}
+
+fn check_coordinators_exist(caller: &Caller) -> Result<()> {
+    if caller.image().topic_named(TRANSACTIONS_TOPIC).is_some() {
+        return Ok(());
+    }
+    let message = "no producer has used a transactional id in this cluster yet";
+    Err(RequestError::of_transaction(TransactionErrorKind::UnknownId, message))
+}
+
+/// Raises the feature level and creates the coordinators' topic, unless that is done.
+async fn ensure_coordinators(caller: &Caller, transactional_id: &str) -> Result<()> {
+    let image = caller.image();
+    if image.topic_named(TRANSACTIONS_TOPIC).is_some() {
+        return Ok(());
+    }
+    if !image.is_enabled(Feature::Transactions) {
+        // A raised level rules out a rollback, so the permission to describe is not enough.
+        authorize(caller, Operation::Write, transactional_id)?;
+        let enabled =
+            audit::propose(caller, controller::Request::enable_feature(Feature::Transactions)).await;
+        enabled.map_err(RequestError::from).map_err(|error| {
+            RequestError::new(error.code, format!("transactions cannot be enabled: {}", error.message))
+        })?;
+    }
+    topic::ensure_transactions_topic(&*caller.context.metadata).await.map(drop)
+}
+
+/// Authorizes a producer's request to its coordinator. [`find_broker`] may have named this broker before any coordinator existed.
+async fn admit_producer(caller: &Caller, transactional_id: &str) -> Result<()> {
+    authorize(caller, Operation::Write, transactional_id)?;
+    // After this code the client repeats its lookup, whose response has the reason.
+    let ensured = ensure_coordinators(caller, transactional_id).await;
+    ensured.map_err(|error| RequestError::new(ErrorCode::NotCoordinator, error.message))
 }
 
 /// Fails unless the transactional id is valid, and the caller may perform the operation on it.

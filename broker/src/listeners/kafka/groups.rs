@@ -39,14 +39,14 @@ async fn find_coordinator(client: &Client, key: StrBytes, key_type: i8) -> Coord
     let coordinator = Coordinator::default().with_node_id((-1).into()).with_port(-1).with_error_message(None);
     let found = match key_type {
         KEY_TYPE_GROUP => match client.check_coordinator_known(&key) {
-            Ok(()) => groups::coordinator_of(&client.caller, &key).await,
+            Ok(()) => groups::coordinator_of(&client.caller, &key).await.map(|location| location.leader),
             Err(error) => Err(error),
         }
         .map_err(|error| {
             Failure::new(errors::error_code(error.code, RequestKind::Coordinator), error.message)
         }),
         KEY_TYPE_TRANSACTION => match client.check_transaction_coordinator_known(&key) {
-            Ok(()) => transactions::find_coordinator(&client.caller, &key).await,
+            Ok(()) => transactions::find_broker(&client.caller, &key).await,
             Err(error) => Err(error),
         }
         .map_err(|error| Failure::new(TransactionRequest::FindCoordinator.error_code(&error), error.message)),
@@ -56,7 +56,7 @@ async fn find_coordinator(client: &Client, key: StrBytes, key_type: i8) -> Coord
         )),
     };
     match found {
-        Ok(place) => match client.endpoint(&client.caller.image(), place.leader) {
+        Ok(broker) => match client.endpoint(&client.caller.image(), broker) {
             Some(at) => coordinator.with_key(key).with_node_id(at.id).with_host(at.host).with_port(at.port),
             None => coordinator.with_key(key).with_error_code(errors::COORDINATOR_NOT_AVAILABLE),
         },

@@ -11,13 +11,13 @@ use anyhow::Result;
 use kafka_protocol::messages::create_topics_request::{CreatableReplicaAssignment, CreatableTopic};
 use kafka_protocol::messages::{
     BrokerId, CreateTopicsRequest, DeleteGroupsRequest, DescribeClusterRequest, DescribeGroupsRequest,
-    FindCoordinatorRequest, GroupId, MetadataRequest,
+    FindCoordinatorRequest, GroupId, InitProducerIdRequest, MetadataRequest, TransactionalId,
 };
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
 use quire_broker::{Builder, Sockets};
-use quire_protocol::limits;
 use quire_protocol::rpc::control::{HelloRequest, request, response};
+use quire_protocol::{TRANSACTIONS_TOPIC, limits};
 use tokio::time::timeout;
 use uuid::Uuid;
 
@@ -150,8 +150,12 @@ async fn isolated_broker_redirects_clients_until_it_reconnects() -> Result<()> {
     let find = FindCoordinatorRequest::default().with_key(str_bytes(GROUP));
     wait_until("groups are served", async || Ok(open.call(3, &find).await?.error_code == 0)).await?;
     let find_for_transactions = find.clone().with_key_type(1);
+    let init =
+        InitProducerIdRequest::default().with_transactional_id(Some(TransactionalId(str_bytes(GROUP))));
     wait_until("transactions are served", async || {
-        Ok(open.call(3, &find_for_transactions).await?.error_code == 0)
+        open.call(4, &init.clone().with_transaction_timeout_ms(60_000)).await?;
+        let state = open.call(12, &metadata_request(TRANSACTIONS_TOPIC, false)).await?;
+        Ok(state.topics[0].error_code == 0 && open.call(3, &find_for_transactions).await?.error_code == 0)
     })
     .await?;
     assert_eq!(open.produce_one(shared).await?, 0);

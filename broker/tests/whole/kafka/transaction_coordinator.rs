@@ -85,6 +85,27 @@ async fn end_on_a_replaced_connection_does_not_end_the_next_transaction() -> Res
     Ok(())
 }
 
+/// `kafka-transactions describe` begins with the same lookup as a producer. A raised level rules out a rollback.
+#[tokio::test]
+async fn only_a_producers_request_raises_the_feature_level() -> Result<()> {
+    let level = async |client: &mut Client| -> Result<i16> {
+        let features = client.call(4, &ApiVersionsRequest::default()).await?.finalized_features;
+        Ok(features
+            .iter()
+            .find(|it| it.name.as_str() == "quire.feature.level")
+            .map_or(0, |it| it.max_version_level))
+    };
+    let (_broker, mut client) = start_with_topic(&[]).await?;
+    assert_eq!((find_coordinator(&mut client).await?, describe(&mut client).await?.0), (0, 105));
+    assert!(level(&mut client).await? < 2);
+
+    // A restored Flink job begins with EndTxn, and would repeat it forever after NOT_COORDINATOR.
+    let restored = InitProducerIdResponse::default().with_producer_id(7.into());
+    wait_until("a final response", async || Ok(commit(&mut client, &restored).await? == 49)).await?;
+    assert_eq!(level(&mut client).await?, 2);
+    Ok(())
+}
+
 /// franz-go chooses its transaction protocol from this response, and does not ask again after its login.
 #[tokio::test]
 async fn transaction_version_is_the_only_feature_before_a_login() -> Result<()> {
