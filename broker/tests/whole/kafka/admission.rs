@@ -1,5 +1,7 @@
 //! Transactional batches through both listeners, and the tools for hanging transactions.
 
+use std::time::Instant;
+
 use anyhow::{Result, ensure};
 use kafka_protocol::messages::write_txn_markers_request::{WritableTxnMarker, WritableTxnMarkerTopic};
 use kafka_protocol::messages::{
@@ -12,7 +14,7 @@ use quire_protocol::{ErrorCode, LeaderEpoch, Offset, ProducerEpoch, ProducerId};
 use uuid::Uuid;
 
 use super::records::{TOPIC, idempotent_batch, produce_request};
-use super::{Client, audit, start_connected, start_with_topic, str_bytes, topic_name, wait_until};
+use super::{Client, audit, sharing, start_connected, start_with_topic, str_bytes, topic_name, wait_until};
 use crate::support::RawClient;
 
 const ID: &str = "payments";
@@ -177,6 +179,28 @@ async fn an_administrator_aborts_a_transaction_in_one_partition() -> Result<()> 
     let next = client.abort_and_wait(5, producer).await?;
     assert_eq!(client.produce_as(12, next, 0).await?, (0, 4), "the next one can");
     client.audit_until("admin kafka topic.abort-transaction flights ok").await.map(drop)
+}
+
+#[tokio::test]
+async fn metrics_show_a_transaction_and_its_age_while_it_is_open() -> Result<()> {
+    const AGE: &str = "quire_open_transaction_age_seconds_max ";
+    let broker = sharing::start("").await?;
+    let metric = async |series| sharing::read_metric(&broker, series).await;
+    let mut client = Client::connect(&broker).await?;
+    client.create_topic(TOPIC, &[]).await?;
+    let producer = client.init_for_admission().await?;
+    assert_eq!(metric(AGE).await?, 0);
+    let began = Instant::now();
+    assert_eq!(client.produce_as(12, producer, 0).await?, (0, 0));
+    wait_until("it is a second old", async || Ok(metric(AGE).await? >= 1)).await?;
+    assert!(metric(AGE).await? as u64 <= began.elapsed().as_secs() + 1);
+    wait_until("it is counted", async || Ok(metric("quire_transactions_open ").await? == 1)).await?;
+    client.abort_and_wait(5, producer).await?;
+    wait_until("it has no age", async || Ok(metric(AGE).await? == 0)).await?;
+    let ends =
+        (metric("quire_transaction_aborts_total ").await?, metric("quire_transaction_commits_total ").await?);
+    assert_eq!(ends, (1, 0));
+    Ok(())
 }
 
 #[tokio::test]

@@ -121,6 +121,23 @@ async fn an_open_transaction_at_offset_0_hides_everything_until_its_marker_wakes
     Ok(())
 }
 
+/// Jepsen on Redpanda and on Bufstream: transactions interleave. That is allowed, as long as each keeps its own outcome.
+#[tokio::test]
+async fn transactions_interleave_and_end_in_any_order() -> Result<()> {
+    let (broker, mut client) = start_with_topic(&[]).await?;
+    let (mut first, mut second) = (Writer::start(&broker, "a").await?, Writer::start(&broker, "b").await?);
+    for _ in 0..2 {
+        first.write().await?;
+        second.write().await?;
+    }
+    second.end(true).await?;
+    assert_eq!(list_offset(&mut client, COMMITTED, -1).await?, 0);
+    first.end(false).await?;
+    let data = only_partition(client.call(11, &committed_fetch(0)).await?)?;
+    assert_eq!((batch_offsets(&data), aborted(&data)), (vec![0, 1, 2, 3, 4, 5], vec![(first.id, 0)]));
+    Ok(())
+}
+
 /// platformatic/kafka#391: a fetch starts at an abort marker. redpanda#7081: a range before the fetch dropped later commits.
 /// Jepsen on Bufstream: filtering under a size limit hid records.
 #[tokio::test]

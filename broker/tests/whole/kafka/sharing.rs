@@ -28,7 +28,7 @@ const METADATA: i16 = 3;
 const SMALL_MEMORY_CONFIG: &str = "[memory]\nproduce_bytes = '32MiB'";
 
 /// `options` is appended to the `[kafka]` section.
-async fn start(options: &str) -> Result<TestBroker> {
+pub(super) async fn start(options: &str) -> Result<TestBroker> {
     start_in(tempfile::tempdir()?, options).await
 }
 
@@ -42,7 +42,7 @@ async fn start_in(dir: tempfile::TempDir, options: &str) -> Result<TestBroker> {
     Ok(TestBroker { broker: Broker::from_config(config).await?, dir })
 }
 
-async fn read_metric(broker: &TestBroker, series: &str) -> Result<usize> {
+pub(super) async fn read_metric(broker: &TestBroker, series: &str) -> Result<usize> {
     let mut stream = TcpStream::connect(broker.broker.admin_address().context("it listens")?).await?;
     stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").await?;
     let mut page = String::new();

@@ -3,9 +3,9 @@
 use anyhow::Result;
 use kafka_protocol::messages::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
 use kafka_protocol::messages::{
-    AddOffsetsToTxnRequest, AddPartitionsToTxnRequest, ApiVersionsRequest, DescribeTransactionsRequest,
-    EndTxnRequest, FindCoordinatorRequest, InitProducerIdRequest, InitProducerIdResponse,
-    ListTransactionsRequest, TransactionalId,
+    AddOffsetsToTxnRequest, AddPartitionsToTxnRequest, ApiVersionsRequest, DeleteTopicsRequest,
+    DescribeTransactionsRequest, EndTxnRequest, FindCoordinatorRequest, InitProducerIdRequest,
+    InitProducerIdResponse, ListTransactionsRequest, TransactionalId,
 };
 use quire_protocol::acl::Operation::{Describe, Write};
 use quire_protocol::acl::{AclBinding, ResourceType};
@@ -83,6 +83,18 @@ async fn end_on_a_replaced_connection_does_not_end_the_next_transaction() -> Res
     assert!(old.is_closed().await);
     assert_eq!(commit(&mut new, &producer).await?, 0);
     Ok(())
+}
+
+/// redpanda#17827: a transaction stayed in its commit forever.
+#[tokio::test]
+async fn a_commit_completes_after_its_topic_was_deleted() -> Result<()> {
+    let (_broker, mut client) = start_with_topic(&[]).await?;
+    let producer = init_when_ready(&mut client).await?;
+    assert_eq!(add(&mut client, &producer, &[TOPIC]).await?, [0]);
+    let delete = DeleteTopicsRequest::default().with_topic_names(vec![topic_name(TOPIC)]);
+    assert_eq!(client.call(5, &delete.with_timeout_ms(10_000)).await?.responses[0].error_code, 0);
+    assert_eq!(commit(&mut client, &producer).await?, 0);
+    wait_until("the completion", async || Ok(describe(&mut client).await?.1 == "CompleteCommit")).await
 }
 
 /// `kafka-transactions describe` begins with the same lookup as a producer. A raised level rules out a rollback.
