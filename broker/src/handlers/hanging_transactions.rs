@@ -37,7 +37,7 @@ pub(crate) async fn abort(
             Event::change("topic.abort-transaction").on(image.topic(id.topic).map_or("", |it| &it.name));
         event.detail("partition", id.partition.0).detail("producer_id", producer.id.0)
     });
-    let written = partition.write_marker(marker, caller.context.clock.now().wall);
+    let written = partition.write_marker(marker, caller.context.clock.now().timestamp);
     let written = timeout(limits::MESSAGE_TIME_MAX / 2, written).await.unwrap_or_else(|_| {
         Err(RequestError::new(
             ErrorCode::TimedOut,

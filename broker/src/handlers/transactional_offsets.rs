@@ -9,12 +9,11 @@ use quire_engine::group::request::{Commit, CommitOutcome, TransactionalCommit};
 use quire_engine::group::{CoordinatorError, Request, Response};
 use quire_engine::transaction::request::{Enlistment, Participant, TransactionalProducer};
 use quire_protocol::TopicPartition;
-use quire_protocol::transaction::TransactionErrorKind;
 
-use super::access::{self, Operation, Resource};
+use super::access::Operation;
 use super::caller::Caller;
 use super::groups::{self, AuthorizedGroup, GroupAction};
-use super::transactions;
+use super::{produce, transactions};
 use crate::error::{RequestError, Result};
 
 /// Why a commit failed as a whole.
@@ -56,13 +55,7 @@ impl<'a> AuthorizedCommit<'a> {
         action: GroupAction,
         group: &'a str,
     ) -> Result<Self, CommitError> {
-        access::authorize(caller, Operation::Write, Resource::TransactionalId(&sender.transactional_id))
-            .map_err(|error| {
-                CommitError::Transaction(RequestError::of_transaction(
-                    TransactionErrorKind::NotAuthorized,
-                    error.message,
-                ))
-            })?;
+        produce::authorize_transaction(caller, &sender.transactional_id).map_err(CommitError::Transaction)?;
         let group =
             AuthorizedGroup::authorize(caller, action, group).map_err(CommitError::GroupNotAuthorized)?;
         Ok(AuthorizedCommit { caller, group, sender })
