@@ -102,6 +102,28 @@ fn a_transaction_that_its_coordinator_has_lost_is_aborted_in_its_partition() {
 }
 
 #[test]
+fn a_refused_deletion_leads_to_the_transaction_that_has_the_groups_offsets() {
+    let dev = Dev::with_partitions("accounts", "1");
+    let (home, run) = (&dev.home, |line: &str| dev.home.stdout(&words(line)));
+    run("produce accounts first");
+    Runtime::new().expect("a runtime").block_on(async {
+        let profile = Profile::load_name_or_file(admin_profile(&dev)).expect("it exists");
+        let client = Client::connect_with(profile).await.expect("it connects");
+        let group = client.consumer().group("audit").topics(["accounts"]).commit_manually();
+        let mut consumer = group.start().await.expect("it joins");
+        consumer.next().await.expect("a record");
+        let mut producer = client.producer().transactional("audit-1").start().await.expect("it starts");
+        let mut transaction = producer.transaction().await.expect("it begins");
+        transaction.commit_offsets(&mut consumer).await.expect("they are pending");
+        std::mem::forget(transaction);
+        consumer.leave().await.expect("it leaves");
+    });
+    let refused = home.expect_failure(&words("group delete audit --yes"), 1);
+    assert!(refused.contains("quire group explain audit") && !refused.contains("consumers"), "{refused}");
+    wait_until("the transaction is named", || run("group explain audit").contains("audit-1"));
+}
+
+#[test]
 fn a_producer_needs_write_on_its_transactional_id() {
     let dev = Dev::with_partitions("accounts", "1");
     let (home, run) = (&dev.home, |line: &str| dev.home.stdout(&words(line)));

@@ -13,7 +13,7 @@ use std::time::Duration;
 use quire_client::{Client, Error, ErrorCode, GroupProgress, GroupState};
 
 use crate::failure::Failure;
-use crate::output::counted;
+use crate::output::{counted, shell_quote};
 use crate::time;
 use explain::Snapshot;
 
@@ -123,13 +123,18 @@ pub fn offset_problem(progress: &GroupProgress) -> Option<String> {
     }
 }
 
-/// Explains a failed deletion, listing the members that prevent it.
+/// Explains a failed deletion, with the members or the transaction that prevent it.
 pub async fn delete_failure(client: &Client, name: &str, error: Error) -> Failure {
     if error.code() == Some(ErrorCode::GroupNotEmpty)
-        && let Ok(group) = client.admin().describe_group(name).await
-        && !group.members.is_empty()
+        && let Ok(report) = client.admin().group_report(name).await
     {
-        return away::not_empty_failure(&group, "delete it");
+        if !report.description.members.is_empty() {
+            return away::not_empty_failure(&report.description, "delete it");
+        }
+        if !report.pending.is_empty() {
+            let hint = format!("see which transaction it is: quire group explain {}", shell_quote(name));
+            return Failure::from(error).replace_hints(hint);
+        }
     }
     group_failure(name, error)
 }
