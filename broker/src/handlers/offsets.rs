@@ -90,7 +90,7 @@ impl<P> AuthorizedPartition<'_, P> {
         check_end_known(&self.handle)
     }
 
-    /// Finds the first record below the readable end with this timestamp or a later one. As in Kafka, it may be a marker or aborted.
+    /// Finds the first record below the readable end with this timestamp or a later one. As in Kafka, it may be aborted.
     pub(crate) async fn offset_for_time(
         &self,
         time: i64,

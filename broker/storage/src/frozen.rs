@@ -160,7 +160,7 @@ fn index_formats_are_stable() {
     for frame in 0..3u32 {
         let base_offset = Offset(SEGMENT_NAME.base_offset.0 + u64::from(frame) * 100);
         let header = frame_header(base_offset, SEALED_BOUNDS.max_timestamp);
-        index.add_frame(&header, u64::from(frame) * 20_000, 16 * 1024);
+        index.add_frame(&header, &[], u64::from(frame) * 20_000, 16 * 1024);
     }
     let written = disk_written_by(|disk| index.store(disk, test_dir(), SEGMENT_NAME, &SEALED_BOUNDS));
     let files = [SegmentFile::OffsetIndex, SegmentFile::TimeIndex].map(|file| SEGMENT_NAME.file(file));

@@ -8,6 +8,7 @@ use std::io;
 use std::path::Path;
 
 use bytes::Buf;
+use quire_protocol::batch;
 use quire_protocol::frame::FrameHeader;
 use quire_protocol::ids::{Offset, Timestamp};
 use quire_protocol::limits::INDEX_ENTRIES_MAX;
@@ -66,9 +67,9 @@ impl SegmentIndex {
 
     /// Adds the next frame, at `position` (bytes). It gets an entry if the last one is at least `interval`
     /// bytes back. Frames must be added in order.
-    pub fn add_frame(&mut self, frame: &FrameHeader, position: u64, interval: u64) {
-        let max_timestamp =
-            self.max_timestamp.map_or(frame.max_timestamp, |max| max.max(frame.max_timestamp));
+    pub fn add_frame(&mut self, frame: &FrameHeader, batch: &[u8], position: u64, interval: u64) {
+        let own = max_record_timestamp(frame, batch);
+        let max_timestamp = self.max_timestamp.map_or(own, |max| max.max(own));
         self.max_timestamp = Some(max_timestamp);
         let indexed_to = self.offsets.last().map_or(0, |entry| u64::from(entry.position));
         // After `resume`, the last indexed frame is added again.
@@ -226,6 +227,12 @@ impl SegmentIndex {
     }
 }
 
+/// The largest timestamp of a frame's records. A marker has none, because its time is the broker's: a lookup among older records
+/// would otherwise start at the log's first marker.
+pub(crate) fn max_record_timestamp(frame: &FrameHeader, batch: &[u8]) -> Timestamp {
+    if batch::is_control(batch) { Timestamp(i64::MIN) } else { frame.max_timestamp }
+}
+
 fn encode_head(name: SegmentName, sealed: &SealedBounds) -> [u8; HEAD_LEN] {
     let mut head = [0; HEAD_LEN];
     head[..4].copy_from_slice(&name.serial.to_le_bytes());
@@ -321,7 +328,7 @@ mod tests {
     fn index_of(frames: &[Frame], interval: u64) -> SegmentIndex {
         let mut index = SegmentIndex::new(SEGMENT_NAME.base_offset);
         for frame in frames {
-            index.add_frame(&frame.header, frame.position, interval);
+            index.add_frame(&frame.header, &[], frame.position, interval);
         }
         index
     }
@@ -419,7 +426,7 @@ mod tests {
             let mut index = SegmentIndex::decode(SEGMENT_NAME, &sealed, &offsets, &times).expect("intact");
             let from = index.resume_appending();
             for frame in frames.iter().filter(|frame| frame.position >= from) {
-                index.add_frame(&frame.header, frame.position, interval);
+                index.add_frame(&frame.header, &[], frame.position, interval);
             }
             prop_assert_eq!(index, index_of(&frames, interval));
         }
@@ -457,7 +464,7 @@ mod tests {
         let mut index = SegmentIndex::new(SEGMENT_NAME.base_offset);
         for frame in 0..3 {
             let header = frame_header(Offset(SEGMENT_NAME.base_offset.0 + frame * 10), 9, 1);
-            index.add_frame(&header, frame * 500, 1);
+            index.add_frame(&header, &[], frame * 500, 1);
         }
         let second = IndexPoint { offset: Offset(SEGMENT_NAME.base_offset.0 + 10), position: 500 };
         for offset in [second.offset, Offset(second.offset.0 + 9)] {
@@ -468,7 +475,7 @@ mod tests {
     #[test]
     fn entries_past_the_segment_end_are_rejected() {
         let mut index = SegmentIndex::new(SEGMENT_NAME.base_offset);
-        index.add_frame(&frame_header(Offset(SEGMENT_NAME.base_offset.0 + 10), 9, 1), 500, 1);
+        index.add_frame(&frame_header(Offset(SEGMENT_NAME.base_offset.0 + 10), 9, 1), &[], 500, 1);
         let decode = |records: u64, len: u64| {
             let end_offset = Offset(SEGMENT_NAME.base_offset.0 + records);
             let (last_append_time, max_timestamp) = (Timestamp(0), Timestamp(1));
@@ -484,8 +491,8 @@ mod tests {
     fn offset_beyond_32_bits_is_found_from_an_earlier_entry() {
         let mut index = SegmentIndex::new(SEGMENT_NAME.base_offset);
         let far = frame_header(Offset(SEGMENT_NAME.base_offset.0 + (1 << 32)), 0, 1);
-        index.add_frame(&frame_header(SEGMENT_NAME.base_offset, 0, 1), 0, 1);
-        index.add_frame(&far, 500, 1);
+        index.add_frame(&frame_header(SEGMENT_NAME.base_offset, 0, 1), &[], 0, 1);
+        index.add_frame(&far, &[], 500, 1);
         let found = index.find_offset(far.base_offset);
         assert_eq!(found, IndexPoint { offset: SEGMENT_NAME.base_offset, position: 0 });
     }

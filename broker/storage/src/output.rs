@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quire_protocol::frame::FrameHeader;
+use quire_protocol::frame::{self, FrameHeader};
 use quire_protocol::ids::{Offset, Timestamp};
 
 use crate::disk::{Disk, DiskFile, create_fresh};
@@ -91,9 +91,11 @@ impl SegmentWriter {
         Ok(true)
     }
 
+    /// Writes a frame. `bytes` are its header and its batch, or the whole frame and nothing.
     pub(crate) fn push(&mut self, frame: &FrameHeader, bytes: [Bytes; 2]) -> Result<(), Failure> {
+        let batch = if bytes[1].is_empty() { &bytes[0][frame::HEADER_LEN..] } else { &bytes[1][..] };
         let current = self.current.as_mut().expect("a segment is open");
-        current.index.add_frame(frame, current.position(), self.options.index_interval);
+        current.index.add_frame(frame, batch, current.position(), self.options.index_interval);
         current.first_append_time.get_or_insert(frame.append_time);
         current.last_append_time = frame.append_time;
         current.waiting_bytes += frame.frame_len() as u64;

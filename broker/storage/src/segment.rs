@@ -14,7 +14,7 @@ use quire_protocol::ids::{Offset, Timestamp};
 use quire_protocol::limits;
 
 use crate::disk::{Disk, DiskFile, OpenMode};
-use crate::index::SegmentIndex;
+use crate::index::{SegmentIndex, max_record_timestamp};
 use crate::manifest::{SealedBounds, SegmentEntry, SegmentFile, SegmentName};
 use crate::mmap::Mapping;
 
@@ -29,7 +29,7 @@ pub(crate) struct Segment {
     /// The offset after the last frame.
     end: AtomicU64,
     max_timestamp: AtomicI64,
-    /// The timestamps that lookups by time have read, where the time index does not help.
+    /// The timestamps that lookups by time have read, while no batch has a max timestamp.
     searched: Mutex<Option<TimeSearchProgress>>,
     /// The append time of the first frame; `i64::MIN` if unknown.
     first_append_time: AtomicI64,
@@ -53,7 +53,7 @@ pub(crate) struct Segment {
 pub(crate) struct TimeSearchProgress {
     /// Where the first unread frame begins.
     pub(crate) position: u64,
-    /// No record before that position has a later timestamp.
+    /// The largest record timestamp before that position.
     pub(crate) latest: Timestamp,
 }
 
@@ -196,9 +196,11 @@ impl Segment {
         *self.searched.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Keeps the result of a lookup that found nothing.
+    /// Keeps the result of a lookup that found nothing, if no batch has a max timestamp. Other segments have their index.
     pub(crate) fn record_time_search(&self, searched: TimeSearchProgress) {
-        *self.searched.lock().unwrap_or_else(PoisonError::into_inner) = Some(searched);
+        if self.max_timestamp() == Timestamp::NONE {
+            *self.searched.lock().unwrap_or_else(PoisonError::into_inner) = Some(searched);
+        }
     }
 
     pub(crate) fn first_append_time(&self) -> Option<Timestamp> {
@@ -277,19 +279,19 @@ impl Segment {
     }
 
     /// Publishes a frame that was written at the end. Only the owner calls this.
-    pub(crate) fn push(&self, frame: &FrameHeader) {
+    pub(crate) fn push(&self, frame: &FrameHeader, batch: &[u8]) {
         let position = self.position.load(Ordering::Relaxed);
         {
             let mut index = self.index.write().unwrap_or_else(PoisonError::into_inner);
             if let Some(index) = index.as_mut() {
-                index.add_frame(frame, position, self.index_interval);
+                index.add_frame(frame, batch, position, self.index_interval);
             }
         }
         if position == 0 {
             self.set_first_append_time(frame.append_time);
         }
         self.is_index_stored.store(false, Ordering::Relaxed);
-        self.max_timestamp.fetch_max(frame.max_timestamp.0, Ordering::Release);
+        self.max_timestamp.fetch_max(max_record_timestamp(frame, batch).0, Ordering::Release);
         self.last_append_time.store(frame.append_time.0, Ordering::Release);
         self.end.store(frame.next_offset().0, Ordering::Release);
         self.position.store(position + frame.frame_len() as u64, Ordering::Release);

@@ -292,6 +292,11 @@ pub fn is_transactional(batch: &[u8]) -> bool {
     batch.get(ATTRIBUTES_AT + 1).is_some_and(|low| i16::from(*low) & ATTRIBUTE_TRANSACTIONAL != 0)
 }
 
+/// Whether a batch is a control batch, such as a marker. Reads one flag, and checks nothing else.
+pub fn is_control(batch: &[u8]) -> bool {
+    batch.get(ATTRIBUTES_AT + 1).is_some_and(|low| i16::from(*low) & ATTRIBUTE_CONTROL != 0)
+}
+
 /// Marks a finished batch as part of its producer's transaction, and updates its CRC.
 ///
 /// # Panics

@@ -1,5 +1,5 @@
-//! Lookups in a transactional log that consider only the records that a consumer receives. Markers take offsets and have the
-//! broker's time, so a lookup by index alone may end at one. All functions block on the disk.
+//! Lookups in a transactional log that consider only the records that a consumer receives. Markers take offsets, and a lookup
+//! by index alone may end at an aborted record. All functions block on the disk.
 
 use std::ops::Range;
 
@@ -43,6 +43,8 @@ impl VisibleLog {
                     return Ok(Some(found));
                 }
             }
+            // One aborted record with a late timestamp must not cause a read of the whole log.
+            next = self.reader.skip_older_segments(next, timestamp).map_or(self.end, |at| at.min(self.end));
         }
         Ok(None)
     }

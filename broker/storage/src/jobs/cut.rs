@@ -13,7 +13,7 @@
 use std::io;
 use std::sync::Arc;
 
-use quire_protocol::frame::Chain;
+use quire_protocol::frame::{self, Chain};
 use quire_protocol::ids::{LeaderEpoch, Offset, Timestamp};
 
 use super::{Failure, FailureKind, JobContext, MaintenanceDone};
@@ -237,8 +237,8 @@ impl JobContext {
         let mut last = None;
         loop {
             match walk.next_frame(work.shared.seed) {
-                Ok(Some((position, header, _))) if header.next_offset() <= to => {
-                    index.add_frame(&header, position, work.index_interval);
+                Ok(Some((position, header, frame))) if header.next_offset() <= to => {
+                    index.add_frame(&header, &frame[frame::HEADER_LEN..], position, work.index_interval);
                     last = Some((position + header.frame_len() as u64, header));
                 }
                 Ok(_) => break,

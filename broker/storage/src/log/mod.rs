@@ -613,10 +613,11 @@ impl Log {
         if let Err(error) = file.write_at(position, &slices) {
             return Err(self.on_write_error(file, position, &error));
         }
+        let batches = batches.iter().map(|batch| &batch.bytes[..]);
         if is_transactional {
-            self.track_transactions(&frames, batches.iter().map(|batch| &batch.bytes[..]));
+            self.track_transactions(&frames, batches.clone());
         }
-        self.publish_appended(&frames);
+        self.publish_appended(&frames, batches);
         Ok(frames)
     }
 
@@ -665,16 +666,16 @@ impl Log {
     }
 
     /// Advances the log end past written frames, and publishes them to readers.
-    fn publish_appended(&mut self, frames: &[FrameHeader]) {
+    fn publish_appended<'a>(&mut self, frames: &[FrameHeader], batches: impl Iterator<Item = &'a [u8]>) {
         if frames[0].append_time < self.tail.last_append_time {
             // The clock was set back. Retention can then estimate this segment's age from the next one.
             self.seal_active();
         }
         let active = self.active.as_mut().expect("it was written");
         let mut bytes = 0;
-        for frame in frames {
+        for (frame, batch) in frames.iter().zip(batches) {
             bytes += frame.frame_len() as u64;
-            active.segment.push(frame);
+            active.segment.push(frame, batch);
         }
         for frame in frames {
             self.enter_epoch(frame.leader_epoch, frame.base_offset);

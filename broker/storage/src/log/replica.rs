@@ -46,9 +46,9 @@ impl Log {
             self.gate_catch_up_frames(&headers)?;
             self.write_frames(&*file, &frames)?;
             if is_transactional {
-                self.track_transactions(&headers, batches);
+                self.track_transactions(&headers, batches.clone());
             }
-            self.publish_appended(&headers);
+            self.publish_appended(&headers, batches);
             self.is_chain_known = true;
             Ok(headers)
         });

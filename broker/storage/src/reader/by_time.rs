@@ -5,12 +5,9 @@
 //! - The records may be malformed. The search then stops at the first unreadable offset, if the batch's max
 //!   timestamp is late enough.
 //! - The max timestamp may be unset (-1). The search then opens the batch.
-//!
-//! A marker is not a record, but its time is in the time index. If records are older than their markers, the index does not help, so
-//! a segment remembers how far a search has read.
 
 use bytes::Bytes;
-use quire_protocol::batch::{BatchHeader, Records, RecordsError};
+use quire_protocol::batch::{self, BatchHeader, Records, RecordsError};
 use quire_protocol::frame;
 use quire_protocol::ids::{Offset, Timestamp};
 
@@ -27,9 +24,17 @@ impl SegmentView<'_> {
         log_start: Offset,
         below: Offset,
     ) -> Result<Option<(Offset, Timestamp)>, ReadError> {
-        let has_no_max = self.segment.max_timestamp() == Timestamp::NONE;
-        let mut searched = self.search_start(timestamp, has_no_max);
-        let mut has_passed_marker = false;
+        let mut searched = match self.segment.time_search_progress() {
+            Some(searched)
+                if searched.latest < timestamp && self.segment.max_timestamp() == Timestamp::NONE =>
+            {
+                searched
+            }
+            _ => TimeSearchProgress {
+                position: self.segment.find_timestamp(timestamp).unwrap_or(0),
+                latest: Timestamp::NONE,
+            },
+        };
         let mut walk = self.cursor_at(searched.position);
         let mut next = self.segment.base_offset();
         loop {
@@ -44,21 +49,13 @@ impl SegmentView<'_> {
             next = header.next_offset();
             searched.position = position + header.frame_len() as u64;
             let is_late_enough = header.max_timestamp >= timestamp;
-            let batch = bytes.slice(frame::HEADER_LEN..);
-            let batch_header = BatchHeader::parse(&batch).expect("the frame's check parsed it");
-            if batch_header.is_control {
-                has_passed_marker |= is_late_enough;
-                continue;
-            }
-            if next <= log_start {
-                continue;
-            }
-            if !is_late_enough && header.max_timestamp != Timestamp::NONE {
-                searched.latest = searched.latest.max(header.max_timestamp);
+            let may_hold = is_late_enough || header.max_timestamp == Timestamp::NONE;
+            if next <= log_start || !may_hold || batch::is_control(&bytes[frame::HEADER_LEN..]) {
                 continue;
             }
             let mut unread = header.base_offset.max(log_start);
-            match first_in_batch(&batch_header, &batch, timestamp, &mut unread, &mut searched.latest) {
+            let batch = bytes.slice(frame::HEADER_LEN..);
+            match first_in_batch(&batch, timestamp, &mut unread, &mut searched.latest) {
                 Ok(None) => {}
                 Ok(found) => return Ok(found),
                 #[cfg(feature = "mutants")]
@@ -70,35 +67,21 @@ impl SegmentView<'_> {
                 Err(_) => {}
             }
         }
-        if has_no_max || has_passed_marker {
-            self.segment.record_time_search(searched);
-        }
+        self.segment.record_time_search(searched);
         Ok(None)
-    }
-
-    /// Returns the furthest known position before which all records are older than `timestamp`.
-    fn search_start(&self, timestamp: Timestamp, has_no_max: bool) -> TimeSearchProgress {
-        let position = self.segment.find_timestamp(timestamp).unwrap_or(0);
-        match self.segment.time_search_progress() {
-            Some(searched) if searched.latest < timestamp && (has_no_max || searched.position > position) => {
-                searched
-            }
-            _ if has_no_max || position == 0 => TimeSearchProgress { position, latest: Timestamp::NONE },
-            _ => TimeSearchProgress { position, latest: Timestamp(timestamp.0.saturating_sub(1)) },
-        }
     }
 }
 
 /// The first record of a checked batch, from offset `unread` on, with this timestamp or a later one. Each earlier record moves
 /// `unread` and `latest` forward.
 fn first_in_batch(
-    header: &BatchHeader,
     batch: &Bytes,
     timestamp: Timestamp,
     unread: &mut Offset,
     latest: &mut Timestamp,
 ) -> Result<Option<(Offset, Timestamp)>, RecordsError> {
-    for record in Records::open(header, batch)? {
+    let header = BatchHeader::parse(batch).expect("the frame's check parsed it");
+    for record in Records::open(&header, batch)? {
         let record = record?;
         if record.offset < *unread {
             continue;

@@ -175,6 +175,14 @@ impl LogReader {
         }
     }
 
+    /// Returns the first offset from `from` on whose segment may hold a record stamped `timestamp` or later.
+    pub fn skip_older_segments(&self, from: Offset, timestamp: Timestamp) -> Option<Offset> {
+        let segments = self.shared.segments();
+        let later = &segments[segments.partition_point(|segment| segment.end() <= from)..];
+        let found = later.iter().find(|segment| segment.timestamp_bound() >= timestamp)?;
+        Some(found.base_offset().max(from))
+    }
+
     /// Like [`LogReader::offset_at_time`], and also returns the index of the segment where the search ended.
     fn first_at_time(
         &self,

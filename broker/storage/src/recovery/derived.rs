@@ -4,7 +4,7 @@ use std::io::{self, ErrorKind::NotFound, ErrorKind::UnexpectedEof};
 use std::ops::Range;
 use std::path::Path;
 
-use quire_protocol::frame::{FrameHeader, FrameSeed};
+use quire_protocol::frame::{self, FrameHeader, FrameSeed};
 use quire_protocol::ids::{Offset, Timestamp};
 
 use super::{FileBytes, OpenContext, RecoveryReport, segment_file_name};
@@ -33,8 +33,8 @@ pub(crate) fn load_index(shared: &SharedLog, segment: &Segment) -> io::Result<()
             let interval = segment.index_interval();
             // A short file is indexed as far as it goes. A read beyond that reports the damage.
             let end = segment.position().min(bytes.0.len()?);
-            each_intact_frame(&bytes, shared.seed, 0..end, |header, position| {
-                index.add_frame(header, position, interval);
+            each_intact_frame(&bytes, shared.seed, 0..end, |header, batch, position| {
+                index.add_frame(header, batch, position, interval);
             })?;
             segment.set_index_if_absent(index, false);
         }
@@ -88,8 +88,8 @@ pub(super) fn load_or_rebuild_index(
         Err(_) => (SegmentIndex::new(covered.name.base_offset), covered.len == 0),
     };
     let from = index.resume_appending();
-    each_intact_frame(bytes, seed, from..covered.len, |header, position| {
-        index.add_frame(header, position, covered.interval);
+    each_intact_frame(bytes, seed, from..covered.len, |header, batch, position| {
+        index.add_frame(header, batch, position, covered.interval);
     })?;
     Ok((index, is_good))
 }
@@ -99,12 +99,12 @@ fn each_intact_frame(
     bytes: &FileBytes,
     seed: FrameSeed,
     range: Range<u64>,
-    mut each: impl FnMut(&FrameHeader, u64),
+    mut each: impl FnMut(&FrameHeader, &[u8], u64),
 ) -> io::Result<()> {
     let mut walk = FrameCursor::new(bytes, range.clone(), READ_CHUNK_BYTES);
     loop {
         match walk.next_frame(seed) {
-            Ok(Some((position, header, _))) => each(&header, position),
+            Ok(Some((position, header, frame))) => each(&header, &frame[frame::HEADER_LEN..], position),
             Ok(None) => return Ok(()),
             Err(WalkError::Read(error)) => return Err(error),
             Err(WalkError::Frame { position, .. }) => {
@@ -158,7 +158,7 @@ pub(super) fn rebuild_epochs(
             None => break,
         };
         let noted = opening.disk.open(&path, OpenMode::Read).and_then(|file| {
-            each_intact_frame(&FileBytes(file), seed, 0..end, |header, _| {
+            each_intact_frame(&FileBytes(file), seed, 0..end, |header, _, _| {
                 // An epoch out of order is damage that the CRC missed. The scan or a reader reports it.
                 let _ = cache.assign(header.leader_epoch, header.base_offset);
             })

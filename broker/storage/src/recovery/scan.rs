@@ -300,7 +300,7 @@ impl Scan {
         self.totals.records += BatchHeader::parse(batch).map_or(0, |batch| u64::from(batch.record_count));
         self.totals.bytes += header.frame_len() as u64;
         piece.frames += 1;
-        piece.index.add_frame(header, position, self.index_interval);
+        piece.index.add_frame(header, batch, position, self.index_interval);
         piece.position = position + header.frame_len() as u64;
         piece.end = self.expected;
         piece.last_append_time = header.append_time;

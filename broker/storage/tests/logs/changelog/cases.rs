@@ -180,13 +180,46 @@ fn a_lookup_by_time_finds_no_marker() {
         log.now = Timestamp(time + 1050);
         log.end(7, Commit);
     }
-    // Each search uses the progress that earlier ones have left.
     let reader = log.leader.log.reader();
     for time in (0..114).rev().map(|step| 1 + 37 * step).chain((1..4200).step_by(41)) {
         let number = (time - 1) / 100;
         let expected = (number < 29).then_some((Offset(2 * number as u64), Timestamp(100 * number + 100)));
         assert_eq!(reader.offset_at_time(Timestamp(time), Offset::MAX).expect("it is intact"), expected);
     }
+}
+
+/// Markers were in the time index, so a lookup among records that were older than their markers read the log from its start.
+#[test]
+fn markers_do_not_count_in_the_time_index() {
+    let mut log = Changelog::new();
+    for time in 1..=60 {
+        log.now = Timestamp(time);
+        log.write(Some(7), &[(2, true)]);
+        log.append(
+            &Marker { producer: identity(7), number: TransactionNumber(time as u32), outcome: Commit }
+                .encode(Timestamp(DAY_MS)),
+        );
+    }
+    let check = |replica: &Replica| {
+        let reader = replica.log.reader();
+        let found = reader.offset_at_time(Timestamp(60), Offset::MAX).expect("it is intact");
+        assert_eq!(found, Some((Offset(118), Timestamp(60))));
+        assert_eq!(reader.max_timestamp(), Some(Timestamp(60)));
+        let skip = |from, time| reader.skip_older_segments(Offset(from), Timestamp(time));
+        assert_eq!([skip(3, 1), skip(3, 61), skip(120, 1)], [Some(Offset(3)), None, None]);
+    };
+    check(&log.leader);
+    let skipped = log.leader.log.reader().skip_older_segments(Offset(3), Timestamp(60));
+    assert!(skipped.is_some_and(|at| (90..=118).contains(&at.0)), "{skipped:?}");
+    log.copy(usize::MAX);
+    check(&log.follower);
+    log.follower.restart();
+    check(&log.follower);
+    log.follower.log.truncate(Offset(119));
+    log.follower.log.run_jobs(NO_SYNC);
+    assert_eq!(log.follower.log.reader().max_timestamp(), Some(Timestamp(60)));
+    log.leader.compact(log.now);
+    assert_eq!(log.leader.log.reader().max_timestamp(), Some(Timestamp(60)));
 }
 
 #[test]
