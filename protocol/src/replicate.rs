@@ -25,6 +25,13 @@ pub enum FollowerMessage {
     },
     /// Tag 3: the progress of some slots; one vector per flush round.
     Progress(Vec<Progress>),
+    /// Tag 4: how far the follower has compacted its log. Only for logs with transactions.
+    Compacted {
+        /// The number that identifies the partition on this stream.
+        slot: u32,
+        /// The end of the compacted segments.
+        end: Offset,
+    },
 }
 
 /// A request to follow a partition.
@@ -131,11 +138,19 @@ pub enum LeaderMessage {
         /// The leader dropped tombstones up to this offset. Every replica has all earlier records on disk.
         end: Offset,
     },
+    /// Tag 8: how far the follower may drop markers. Only after a [`FollowerMessage::Compacted`] for the slot.
+    Markers {
+        /// The number that identifies the partition on this stream.
+        slot: u32,
+        /// Every replica has compacted its log up to this offset.
+        end: Offset,
+    },
 }
 
 const TAG_FOLLOW: u8 = 1;
 const TAG_UNFOLLOW: u8 = 2;
 const TAG_PROGRESS: u8 = 3;
+const TAG_COMPACTED: u8 = 4;
 
 const TAG_ACCEPTED: u8 = 1;
 const TAG_DIVERGING: u8 = 2;
@@ -144,6 +159,7 @@ const TAG_WATERMARKS: u8 = 4;
 const TAG_REFUSED: u8 = 5;
 const TAG_CHAIN: u8 = 6;
 const TAG_TOMBSTONES: u8 = 7;
+const TAG_MARKERS: u8 = 8;
 
 impl FollowerMessage {
     /// Announces that the follower reads [`LeaderMessage::Tombstones`]. Version 0.1.0 ignores an empty vector, and never sends one.
@@ -153,6 +169,7 @@ impl FollowerMessage {
     const FOLLOW_LEN: usize = 52;
     const UNFOLLOW_LEN: usize = 4;
     const COUNT_LEN: usize = 4;
+    const COMPACTED_LEN: usize = 12;
 
     /// Returns the body length for this tag. A progress vector's body is the count of the entries after it.
     ///
@@ -163,6 +180,7 @@ impl FollowerMessage {
             TAG_FOLLOW => Ok(Self::FOLLOW_LEN),
             TAG_UNFOLLOW => Ok(Self::UNFOLLOW_LEN),
             TAG_PROGRESS => Ok(Self::COUNT_LEN),
+            TAG_COMPACTED => Ok(Self::COMPACTED_LEN),
             _ => Err(StreamError::Field("replicate tag")),
         }
     }
@@ -203,6 +221,7 @@ impl FollowerMessage {
             TAG_PROGRESS => {
                 FollowerMessage::Progress(decode_entries(Self::entries_len(tag, body)?, entries)?)
             }
+            TAG_COMPACTED => FollowerMessage::Compacted { slot: fields.u32()?, end: fields.offset()? },
             _ => return Err(StreamError::Field("replicate tag")),
         })
     }
@@ -241,6 +260,11 @@ impl FollowerMessage {
                     out.extend_from_slice(&entry.durable_end.0.to_le_bytes());
                 }
             }
+            FollowerMessage::Compacted { slot, end } => {
+                out.push(TAG_COMPACTED);
+                out.extend_from_slice(&slot.to_le_bytes());
+                encode_offsets(&[*end], out);
+            }
         }
     }
 }
@@ -272,6 +296,7 @@ impl LeaderMessage {
     const REFUSED_LEN: usize = 6;
     const CHAIN_LEN: usize = 44;
     const TOMBSTONES_LEN: usize = 12;
+    const MARKERS_LEN: usize = 12;
 
     /// Length of the body after this tag.
     ///
@@ -286,6 +311,7 @@ impl LeaderMessage {
             TAG_REFUSED => Ok(Self::REFUSED_LEN),
             TAG_CHAIN => Ok(Self::CHAIN_LEN),
             TAG_TOMBSTONES => Ok(Self::TOMBSTONES_LEN),
+            TAG_MARKERS => Ok(Self::MARKERS_LEN),
             _ => Err(StreamError::Field("replicate tag")),
         }
     }
@@ -329,6 +355,7 @@ impl LeaderMessage {
                 chain: Chain(fields.take()?),
             },
             TAG_TOMBSTONES => LeaderMessage::Tombstones { slot: fields.u32()?, end: fields.offset()? },
+            TAG_MARKERS => LeaderMessage::Markers { slot: fields.u32()?, end: fields.offset()? },
             _ => return Err(StreamError::Field("replicate tag")),
         })
     }
@@ -369,6 +396,11 @@ impl LeaderMessage {
                 encode_offsets(&[*end], out);
                 out.extend_from_slice(&chain.0);
             }
+            LeaderMessage::Markers { slot, end } => {
+                out.push(TAG_MARKERS);
+                out.extend_from_slice(&slot.to_le_bytes());
+                encode_offsets(&[*end], out);
+            }
             LeaderMessage::Tombstones { slot, end } => {
                 out.push(TAG_TOMBSTONES);
                 out.extend_from_slice(&slot.to_le_bytes());
@@ -386,7 +418,8 @@ impl LeaderMessage {
             | LeaderMessage::Watermarks { slot, .. }
             | LeaderMessage::Refused { slot, .. }
             | LeaderMessage::Chain { slot, .. }
-            | LeaderMessage::Tombstones { slot, .. } => *slot,
+            | LeaderMessage::Tombstones { slot, .. }
+            | LeaderMessage::Markers { slot, .. } => *slot,
         }
     }
 }

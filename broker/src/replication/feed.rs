@@ -93,6 +93,13 @@ impl Requests {
                 Ok(Vec::new())
             }
             FollowerMessage::Progress(entries) => Ok(self.progress_events(&entries, shards, shard_of)),
+            FollowerMessage::Compacted { slot, end } => {
+                let event = |&partition: &TopicPartition| {
+                    let link = Arc::clone(&self.link);
+                    (shard_of(partition), Event::Compacted { link, partition, slot, end })
+                };
+                Ok(self.slots.partitions.get(&slot).map(event).into_iter().collect())
+            }
         }
     }
 

@@ -108,7 +108,7 @@ impl RequestedSlots {
             FollowerMessage::Unfollow { slot } => {
                 slots.remove(slot);
             }
-            FollowerMessage::Progress(_) => {}
+            FollowerMessage::Progress(_) | FollowerMessage::Compacted { .. } => {}
         }
     }
 
@@ -189,7 +189,8 @@ async fn receive(
         LeaderMessage::Accepted { .. }
         | LeaderMessage::Watermarks { .. }
         | LeaderMessage::Chain { .. }
-        | LeaderMessage::Tombstones { .. } => FetchedFrames::default(),
+        | LeaderMessage::Tombstones { .. }
+        | LeaderMessage::Markers { .. } => FetchedFrames::default(),
     };
     Ok((message, frames))
 }

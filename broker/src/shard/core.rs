@@ -93,6 +93,8 @@ pub(super) enum Outbound {
     },
     /// Asks the leader to stop sending.
     Unfollow { leader: BrokerId, slot: u32 },
+    /// Reports to the leader how far the log is compacted.
+    Compacted { leader: BrokerId, slot: u32, end: Offset },
     /// Asks the controller to change the ISR.
     Propose(IsrProposal),
     /// Reports to the controller that this replica may lack committed records.

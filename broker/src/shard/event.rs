@@ -78,6 +78,17 @@ pub enum Event {
         /// The follower's progress in each partition that it reports on.
         entries: Vec<SlotProgress>,
     },
+    /// A follower reports how far it has compacted a log with transactions.
+    Compacted {
+        /// The replication stream to the follower.
+        link: Arc<Downlink>,
+        /// The partition.
+        partition: TopicPartition,
+        /// The number that identifies the partition on the replication stream.
+        slot: u32,
+        /// The end of the follower's compacted segments.
+        end: Offset,
+    },
     /// The stream to a leader is open.
     LinkUp {
         /// The leader.

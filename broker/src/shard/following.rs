@@ -51,6 +51,8 @@ pub(super) struct FollowerRole {
     watermarks: Option<(Offset, Offset)>,
     /// The offset before which the leader allows tombstones to be dropped.
     tombstones_to: Offset,
+    /// The end of the compacted segments, as last reported for the current request.
+    compacted_to: Offset,
     /// Progress to report to the leader.
     report: Option<quire_engine::replication::Progress>,
     /// The new start offset, while the log is being reset.
@@ -91,6 +93,7 @@ impl FollowerRole {
             awaits_space: false,
             watermarks: None,
             tombstones_to: Offset::ZERO,
+            compacted_to: Offset::ZERO,
             report: None,
             resets_at: None,
             has_logged_lack: false,
@@ -113,6 +116,15 @@ impl FollowerRole {
 
     pub(super) fn tombstone_drop_limit(&self) -> Offset {
         self.tombstones_to
+    }
+
+    /// Reports how far a log with transactions is compacted, if that has changed.
+    pub(super) fn report_compaction(&mut self, core: &mut PartitionCore) {
+        let Some(slot) = self.slot.filter(|_| self.follower.is_fetching()) else { return };
+        let end = core.log.transactions_compacted_to();
+        if std::mem::replace(&mut self.compacted_to, end) != end {
+            core.outbound.push(Outbound::Compacted { leader: self.leader, slot, end });
+        }
     }
 
     /// Returns whether the log is being truncated or reset.
@@ -158,6 +170,7 @@ impl FollowerRole {
         self.awaits_space = false;
         self.watermarks = None;
         self.tombstones_to = Offset::ZERO;
+        self.compacted_to = Offset::ZERO;
         self.report = None;
         self.owed = 0;
     }
@@ -201,6 +214,7 @@ impl FollowerRole {
             }
             LeaderMessage::Chain { end, chain, .. } => self.compare_chain_hash(core, now, end, chain),
             LeaderMessage::Tombstones { end, .. } => self.tombstones_to = end,
+            LeaderMessage::Markers { end, .. } => core.log.allow_marker_removal(end),
             LeaderMessage::Refused { code, .. } => {
                 tracing::debug!(partition = %core.shared, leader = %self.leader, %code, "not followed for now");
                 self.forget_request();

@@ -87,6 +87,10 @@ struct FollowerStream {
     broker_epoch: u64,
     /// The offset before which the follower was allowed to drop tombstones.
     tombstones_to: Offset,
+    /// The offset up to which the follower has compacted its log.
+    compacted_to: Offset,
+    /// The offset before which the follower was allowed to drop markers.
+    markers_to: Offset,
 }
 
 impl LeaderRole {
@@ -257,6 +261,8 @@ impl LeaderRole {
                     slot,
                     broker_epoch: request.broker_epoch,
                     tombstones_to: Offset::ZERO,
+                    compacted_to: Offset::ZERO,
+                    markers_to: Offset::ZERO,
                 };
                 self.followers.insert(link.follower(), sent);
                 LeaderMessage::Accepted {
@@ -294,6 +300,14 @@ impl LeaderRole {
         }
         let broker_epoch = sent.broker_epoch;
         self.handle_input(core, now, LeaderInput::Progress { follower, broker_epoch, ends: progress.ends });
+    }
+
+    /// Records how far a follower has compacted, unless the report is for an earlier follow request.
+    pub(super) fn on_follower_compacted(&mut self, link: &Arc<Downlink>, slot: u32, end: Offset) {
+        let sent = self.followers.get_mut(&link.follower());
+        if let Some(sent) = sent.filter(|sent| sent.slot == slot && Arc::ptr_eq(&sent.link, link)) {
+            sent.compacted_to = end;
+        }
     }
 
     pub(super) fn on_isr_change_result(
@@ -377,6 +391,21 @@ impl LeaderRole {
         for sent in self.followers.values_mut().filter(|sent| sent.link.reads_tombstones()) {
             if std::mem::replace(&mut sent.tombstones_to, end) != end {
                 let message = LeaderMessage::Tombstones { slot: sent.slot, end };
+                sent.link.send(SlotMessage { partition, leader_epoch, message });
+            }
+        }
+    }
+
+    /// Lets every replica drop the markers whose records all replicas have compacted.
+    pub(super) fn release_markers(&mut self, core: &mut PartitionCore) {
+        let others = self.leader.membership().replicas.keys().filter(|id| **id != core.broker);
+        let ends = others.map(|id| self.followers.get(id).map_or(Offset::ZERO, |sent| sent.compacted_to));
+        let end = ends.fold(core.log.transactions_compacted_to(), Offset::min);
+        core.log.allow_marker_removal(end);
+        let (partition, leader_epoch) = (core.shared.id, self.leader.leader_epoch());
+        for sent in self.followers.values_mut().filter(|sent| sent.compacted_to > Offset::ZERO) {
+            if std::mem::replace(&mut sent.markers_to, end) != end {
+                let message = LeaderMessage::Markers { slot: sent.slot, end };
                 sent.link.send(SlotMessage { partition, leader_epoch, message });
             }
         }

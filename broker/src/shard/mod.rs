@@ -243,6 +243,7 @@ impl Shard {
             Event::Follow { .. }
             | Event::Unfollow { .. }
             | Event::Progress { .. }
+            | Event::Compacted { .. }
             | Event::LinkUp { .. }
             | Event::LinkDown { .. }
             | Event::FromLeader { .. }

@@ -304,6 +304,13 @@ impl Partition {
         }
     }
 
+    /// Handles a follower's report of how far it has compacted.
+    pub(super) fn on_follower_compacted(&mut self, link: &Arc<Downlink>, slot: u32, end: Offset) {
+        if let Role::Leading(leading) = &mut self.role {
+            leading.on_follower_compacted(link, slot, end);
+        }
+    }
+
     pub(super) fn on_isr_change_result(
         &mut self,
         now: Now,
@@ -466,9 +473,13 @@ impl Partition {
         self.clear_suspicion_if_in_sync();
         if self.core.config.cleanup.compacts() {
             match &mut self.role {
-                Role::Leading(leading) => leading.release_tombstones(&mut self.core),
+                Role::Leading(leading) => {
+                    leading.release_tombstones(&mut self.core);
+                    leading.release_markers(&mut self.core);
+                }
                 Role::Following(following) => {
-                    self.core.log.follow_tombstone_removal(following.tombstone_drop_limit())
+                    self.core.log.follow_tombstone_removal(following.tombstone_drop_limit());
+                    following.report_compaction(&mut self.core);
                 }
                 Role::Idle => self.core.log.allow_tombstone_removal(Offset::ZERO),
             }

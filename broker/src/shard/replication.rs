@@ -143,6 +143,12 @@ impl Shard {
                     }
                 }
             }
+            Event::Compacted { link, partition: id, slot, end } => {
+                if let Some(partition) = self.open_partition(id) {
+                    partition.on_follower_compacted(&link, slot, end);
+                    self.mark_dirty(id);
+                }
+            }
             Event::LinkUp { leader } => self.on_link_change(now, leader, true),
             Event::LinkDown { leader } => self.on_link_change(now, leader, false),
             Event::FromLeader { leader, message, frames } => {
@@ -227,6 +233,9 @@ impl Shard {
                 Outbound::Unfollow { leader, slot } => {
                     replication.slots.remove(&slot);
                     replication.send(leader, FollowerMessage::Unfollow { slot });
+                }
+                Outbound::Compacted { leader, slot, end } => {
+                    replication.send(leader, FollowerMessage::Compacted { slot, end });
                 }
                 Outbound::Propose(proposal) => {
                     replication.outgoing.push(Outgoing::Propose { partition: id, proposal });

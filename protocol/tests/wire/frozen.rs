@@ -371,6 +371,7 @@ fn replicate_messages_are_frozen() {
         ("replicate-follow-anew", follow(None)),
         ("replicate-unfollow", FollowerMessage::Unfollow { slot: 9 }),
         ("replicate-progress", FollowerMessage::Progress(vec![entry(9, 4096), entry(10, 0)])),
+        ("replicate-compacted", FollowerMessage::Compacted { slot: 9, end: Offset(18_400) }),
     ];
     for (name, message) in follower_messages {
         let mut encoded = Vec::new();
@@ -395,6 +396,7 @@ fn replicate_messages_are_frozen() {
         ("replicate-watermarks", LeaderMessage::Watermarks { slot, high_watermark, log_start }),
         ("replicate-refused", LeaderMessage::Refused { slot, code: ErrorCode::FencedLeaderEpoch }),
         ("replicate-chain", LeaderMessage::Chain { slot, end: Offset(18_400), chain: Chain([0xc4; 32]) }),
+        ("replicate-markers", LeaderMessage::Markers { slot, end: Offset(18_400) }),
     ];
     for (name, message) in leader_messages {
         let mut encoded = Vec::new();

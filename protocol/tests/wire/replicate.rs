@@ -34,13 +34,14 @@ fn any_follower_message() -> impl Strategy<Value = FollowerMessage> {
         any_follow().prop_map(FollowerMessage::Follow),
         any::<u32>().prop_map(|slot| FollowerMessage::Unfollow { slot }),
         proptest::collection::vec(progress, 0..5).prop_map(FollowerMessage::Progress),
+        (any::<u32>(), any_offset()).prop_map(|(slot, end)| FollowerMessage::Compacted { slot, end }),
     ]
 }
 
 fn any_leader_message() -> impl Strategy<Value = LeaderMessage> {
     let offsets = (any_offset(), any_offset(), any_offset());
     let code = proptest::sample::select(ErrorCode::ALL.to_vec());
-    (any::<[u32; 2]>(), offsets, 1..=Frames::LENGTH_MAX as u32, code, 0..7).prop_map(
+    (any::<[u32; 2]>(), offsets, 1..=Frames::LENGTH_MAX as u32, code, 0..8).prop_map(
         |([slot, epoch], (from, high_watermark, log_start), length, code, which)| match which {
             0 => LeaderMessage::Accepted { slot, from, high_watermark, log_start },
             1 => LeaderMessage::Diverging { slot, epoch: LeaderEpoch(epoch), end: from },
@@ -48,6 +49,7 @@ fn any_leader_message() -> impl Strategy<Value = LeaderMessage> {
             3 => LeaderMessage::Watermarks { slot, high_watermark, log_start },
             4 => LeaderMessage::Refused { slot, code },
             5 => LeaderMessage::Tombstones { slot, end: from },
+            6 => LeaderMessage::Markers { slot, end: from },
             _ => LeaderMessage::Chain { slot, end: from, chain: Chain([epoch as u8; 32]) },
         },
     )

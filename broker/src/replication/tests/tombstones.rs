@@ -1,6 +1,8 @@
-//! Every replica drops tombstones, but only after all replicas have them.
+//! Every replica drops tombstones, but only after all replicas have them. Markers stay until all replicas have compacted.
 
-use quire_protocol::{Offset, PartitionIndex};
+use quire_protocol::batch::{Marker, ProducerIdentity};
+use quire_protocol::transaction::{TransactionNumber, TransactionOutcome};
+use quire_protocol::{Offset, PartitionIndex, ProducerEpoch, ProducerId};
 
 use super::*;
 
@@ -13,6 +15,16 @@ async fn produce_keyed(handle: &PartitionHandle, key: &'static str, len: Option<
     let batch = Vec::from(builder.finish().expect("nothing to compress"));
     let reply = send_batch(handle, batch, Acks::All).await.recv().await;
     reply.expect("it is answered").expect("it is committed").base_offset
+}
+
+/// Appends an abort marker, and returns its offset.
+async fn produce_marker(handle: &PartitionHandle, number: u32) -> Offset {
+    let producer = ProducerIdentity { id: ProducerId(7), epoch: ProducerEpoch(0) };
+    let marker = Marker { producer, number: TransactionNumber(number), outcome: TransactionOutcome::Abort };
+    let (reply, mut replies) = mpsc::channel::<ProduceReply>(2);
+    let request = ProduceRequest::of_marker(marker, Timestamp(1), handle.leader_epoch(), reply.into());
+    handle.produce(request).await.expect("the shard runs");
+    replies.recv().await.expect("it is answered").expect("it is committed").base_offset
 }
 
 impl Cluster {
@@ -58,4 +70,28 @@ async fn followers_drop_tombstones_once_every_replica_has_them() {
 
     cluster.start_broker(away).await;
     cluster.churn_until_dropped(id, tombstone).await;
+}
+
+#[tokio::test]
+async fn replicas_drop_an_abort_marker_once_all_of_them_have_compacted() {
+    let mut cluster =
+        Cluster::start_with_intervals(Duration::from_secs(3600), Duration::from_millis(20)).await;
+    let config = [("cleanup.policy", "compact"), ("segment.bytes", "65536"), ("delete.retention.ms", "0")];
+    let id =
+        TopicPartition { topic: cluster.create_topic("t", 1, &config).await, partition: PartitionIndex(0) };
+    let handle = cluster.wait_for_leader(id).await;
+    produce_keyed(&handle, "other", Some(1)).await;
+    let marker = produce_marker(&handle, 1).await;
+    // The last marker of a producer stays.
+    produce_marker(&handle, 2).await;
+    cluster.wait_for_same_logs(id).await;
+    let away = (cluster.leader(id).expect("it leads") + 1) % 3;
+    cluster.crash(away).await;
+    for _ in 0..2 {
+        cluster.churn_until_dropped(id, produce_keyed(&handle, "other", Some(1)).await).await;
+    }
+    assert_eq!(cluster.count_compacted_away(id, marker), 0, "one replica has the marker, but has not compacted");
+
+    cluster.start_broker(away).await;
+    cluster.churn_until_dropped(id, marker).await;
 }

@@ -68,6 +68,10 @@ pub(super) struct CompactionState {
     written: Option<Box<CompactionOutput>>,
     /// Tombstones below this offset may be removed.
     tombstones_to: Offset,
+    /// Every replica has compacted its log up to this offset.
+    markers_to: Offset,
+    /// The last compaction kept expired markers, because `markers_to` was too low.
+    has_waiting_markers: bool,
     /// The leader has removed tombstones since this log last checked for expired ones.
     is_behind_leader: bool,
     /// The end of the last batch whose tombstones were removed since the log was opened.
@@ -129,7 +133,10 @@ impl Log {
                 || self.manifest.segments[eligible.count - 1]
                     .sealed
                     .is_some_and(|sealed| sealed.end_offset <= self.compacting.tombstones_to));
-        if is_dirty || is_overdue || has_expired {
+        let are_markers_released = eligible.count > 0
+            && self.compacting.has_waiting_markers
+            && self.transactions_compacted_to() <= self.compacting.markers_to;
+        if is_dirty || is_overdue || has_expired || are_markers_released {
             self.schedule_rewrite(RewriteKind::Compaction(*settings), eligible.count, now);
         }
     }
@@ -168,7 +175,7 @@ impl Log {
         self.manifest.segments.partition_point(|next| next.name.base_offset <= end).saturating_sub(1)
     }
 
-    /// Allows removing expired tombstones and unneeded markers below `offset`. Pass the lowest durable end of all replicas, in
+    /// Allows removing expired tombstones and unneeded commit markers below `offset`. Pass the lowest durable end of all replicas, in
     /// sync or not, or zero if unknown. A replica that missed a tombstone would keep the deleted value
     /// forever and serve it as leader. The offset starts at zero; report every change, decreases included.
     pub fn allow_tombstone_removal(&mut self, offset: Offset) {
@@ -180,6 +187,22 @@ impl Log {
     pub fn follow_tombstone_removal(&mut self, offset: Offset) {
         self.compacting.is_behind_leader |= offset > self.compacting.tombstones_to;
         self.allow_tombstone_removal(offset);
+    }
+
+    /// Allows removing the expired markers whose records compaction has removed below `offset`. Pass the lowest
+    /// [`Log::transactions_compacted_to`] of all replicas, or zero if unknown.
+    pub fn allow_marker_removal(&mut self, offset: Offset) {
+        self.compacting.markers_to = offset;
+    }
+
+    /// No record below this offset is aborted, or replaced by another below it. Zero for a log without transactions.
+    pub fn transactions_compacted_to(&self) -> Offset {
+        if !self.manifest.is_transactional {
+            return Offset::ZERO;
+        }
+        let segments = &self.manifest.segments;
+        let last = segments[..segments.partition_point(|entry| entry.is_compacted)].last();
+        last.and_then(|last| last.sealed).map_or(self.manifest.log_start, |sealed| sealed.end_offset)
     }
 
     /// The offset up to which tombstones were removed since the log was opened.
@@ -363,6 +386,7 @@ impl Log {
             sources: self.source_segments(run),
             log_start: self.start_offset(),
             tombstones_to: Offset::ZERO,
+            markers_to: Offset::ZERO,
             now,
             delete_retention_ms: i64::MAX,
             keys_max: 0,
@@ -400,6 +424,7 @@ impl Log {
             sources,
             log_start: self.start_offset(),
             tombstones_to: self.compacting.tombstones_to,
+            markers_to: self.compacting.markers_to,
             now,
             delete_retention_ms: i64::try_from(settings.delete_retention_ms).unwrap_or(i64::MAX),
             keys_max: settings.keys_max,
@@ -453,6 +478,7 @@ impl Log {
         self.compacting.aborted_gone_to = last.map_or(Offset::ZERO, |sealed| sealed.end_offset);
         let mut manifest = self.manifest.clone();
         if !written.is_merge {
+            self.compacting.has_waiting_markers = written.has_waiting_markers;
             // Compacted segments after the sources were not read this time, so their horizon still counts.
             let is_all = manifest.segments.get(count).is_none_or(|next| !next.is_compacted);
             let before = self.next_delete_horizon().filter(|_| !is_all);

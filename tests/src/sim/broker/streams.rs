@@ -277,7 +277,7 @@ impl StreamToLeader {
             FollowerMessage::Unfollow { slot } => {
                 self.asked.remove(slot);
             }
-            FollowerMessage::Progress(_) => {}
+            FollowerMessage::Progress(_) | FollowerMessage::Compacted { .. } => {}
         }
     }
 }

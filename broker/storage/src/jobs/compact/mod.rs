@@ -61,8 +61,10 @@ pub(crate) struct Plan {
     /// How many of the source segments were compacted before.
     pub(crate) compacted: usize,
     pub(crate) log_start: Offset,
-    /// Tombstones and markers below this offset may be removed.
+    /// Every replica has the frames below this offset, so their tombstones may be removed.
     pub(crate) tombstones_to: Offset,
+    /// Every replica has compacted its log up to this offset.
+    pub(crate) markers_to: Offset,
     pub(crate) now: Timestamp,
     /// How long tombstones are kept (ms).
     pub(crate) delete_retention_ms: i64,
@@ -96,6 +98,7 @@ pub(crate) struct Compaction {
     next_horizon: Option<Timestamp>,
     /// The end of the last batch whose expired tombstones were removed. Removing a marker raises it to all that is compacted.
     tombstones_gone_to: Offset,
+    has_waiting_markers: bool,
 }
 
 /// A position between two frames of the sources.
@@ -128,6 +131,8 @@ pub(crate) struct CompactionOutput {
     pub(crate) entries: Vec<SegmentEntry>,
     pub(crate) next_horizon: Option<Timestamp>,
     pub(crate) tombstones_gone_to: Offset,
+    /// Whether expired markers were kept, because another replica has not compacted far enough.
+    pub(crate) has_waiting_markers: bool,
 }
 
 /// Why a step failed. Its output has been removed.
@@ -168,6 +173,7 @@ impl Compaction {
             outputs,
             next_horizon: None,
             tombstones_gone_to: Offset::ZERO,
+            has_waiting_markers: false,
             plan,
         };
         if compaction.plan.is_merge {
@@ -225,6 +231,7 @@ impl Compaction {
             entries: self.outputs.done,
             next_horizon: self.next_horizon,
             tombstones_gone_to: self.tombstones_gone_to,
+            has_waiting_markers: self.has_waiting_markers,
         }
     }
 

@@ -1,8 +1,9 @@
 //! Compacts transactions: finds the aborted batches, and decides which markers are still needed.
 //!
 //! The sources end at or below the last stable offset, so every transaction in them has an outcome. A marker stays while a record of
-//! its transaction does, and until every replica has it: a replica that has the records would otherwise give them the outcome of the
-//! producer's next transaction.
+//! its transaction does. An abort marker and a producer's last marker also stay until every replica has compacted those records: a new
+//! replica may copy them from one leader and continue from another. Without the marker it would give them the outcome of the producer's
+//! next transaction, or keep their transaction open forever.
 
 use std::collections::HashSet;
 use std::ops::Range;
@@ -74,32 +75,41 @@ impl Compaction {
         if self.transactions.awaiting_marker.contains(&marker.producer.id) {
             return FrameAction::Keep;
         }
-        let end = Offset(header.last_offset().0 + 1);
-        // A new replica may copy records from a leader that still has them, and continue from one that lacks their marker.
-        let (due_at, replicated_to) = match marker.outcome {
-            // The records were replaced, so their outcome does not matter, and the later marker ends the transaction.
-            TransactionOutcome::Commit if self.producers.has_later_marker(marker.producer.id, end) => {
-                (Some(self.plan.now), end)
-            }
-            // The transaction would stay open. A follower waits until its leader has compacted the records that replaced them.
-            TransactionOutcome::Commit => (header.delete_horizon, end.max(self.compacted_end())),
-            TransactionOutcome::Abort => (header.delete_horizon, end),
-        };
         #[cfg(feature = "mutants")]
         if crate::mutant::drops_markers_early() {
             return FrameAction::Remove;
         }
-        let Some(due_at) = due_at else {
+        let end = Offset(header.last_offset().0 + 1);
+        let is_last = !self.producers.has_later_marker(marker.producer.id, end);
+        if marker.outcome == TransactionOutcome::Commit && !is_last {
+            // The records were replaced, so their outcome does not matter, and the later marker ends the transaction.
+            if end > self.plan.tombstones_to {
+                *horizon = Some(self.plan.now);
+                return FrameAction::Keep;
+            }
+            return self.remove_marker();
+        }
+        let Some(due_at) = header.delete_horizon else {
             let new_horizon = self.new_delete_horizon();
             let stamped =
                 Compactable::open(header, batch).ok().and_then(|it| it.retain(Some(new_horizon), |_| true));
             *horizon = Some(new_horizon);
             return stamped.map_or(FrameAction::Keep, FrameAction::Changed);
         };
-        if due_at > self.plan.now || replicated_to > self.plan.tombstones_to {
+        if due_at > self.plan.now {
             *horizon = Some(due_at);
             return FrameAction::Keep;
         }
+        // A last marker also stands for the removed commit markers before it. Later records replaced theirs.
+        let records_gone_at = if is_last { end.max(self.compacted_end()) } else { end };
+        if records_gone_at > self.plan.markers_to {
+            self.has_waiting_markers = true;
+            return FrameAction::Keep;
+        }
+        self.remove_marker()
+    }
+
+    fn remove_marker(&mut self) -> FrameAction {
         self.tombstones_gone_to = self.tombstones_gone_to.max(self.mapped_to.min(self.plan.tombstones_to));
         FrameAction::Remove
     }

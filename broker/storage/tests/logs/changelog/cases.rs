@@ -95,8 +95,63 @@ fn a_replica_that_was_away_beyond_the_delete_retention_gets_the_same_committed_v
     log.copy(usize::MAX);
     log.check(&log.follower);
     assert_eq!(log.leader.marker_offsets(), [3, 4, 6]);
-    log.compact();
+    for _ in 0..2 {
+        log.compact();
+    }
     assert_eq!(log.leader.marker_offsets(), [6], "the log needs no new records for that");
+}
+
+impl Changelog {
+    /// Lets days pass in which only the leader compacts. A new replica then copies the first two frames from the follower, which has
+    /// become the leader, and the rest from the first leader.
+    fn check_copy_from_both(&mut self) {
+        for _ in 0..4 {
+            self.now.0 += DAY_MS;
+            self.write(None, &[(4, true)]);
+            self.copy(usize::MAX);
+            self.release_tombstones();
+            self.leader.compact(self.now);
+        }
+        let mut new = Replica::new();
+        new.copy_from(&self.follower, 2);
+        new.copy_from(&self.leader, usize::MAX);
+        assert_eq!(new.log.reader().open_transactions(), []);
+        self.check(&new);
+    }
+}
+
+/// The leader removed an abort marker although another replica still had the records. The next commit marker then made them visible.
+#[test]
+fn a_new_replica_that_copies_aborted_records_from_one_leader_gets_their_marker_from_the_next() {
+    let mut log = started();
+    log.transact(7, 2, Abort);
+    log.transact(7, 3, Commit);
+    log.check_copy_from_both();
+    assert_eq!(log.leader.marker_offsets(), [2, 4]);
+    log.release_tombstones();
+    log.leader.log.compact(log.now, &CompactionSettings::default());
+    assert!(!log.leader.log.is_compacting(), "a waiting marker causes no compaction");
+    for _ in 0..2 {
+        log.compact();
+    }
+    assert_eq!(log.leader.marker_offsets(), [4]);
+}
+
+/// The leader removed the last markers of an expired producer, and the transaction stayed open on the new replica forever.
+#[test]
+fn a_last_marker_stays_until_every_replica_has_compacted_the_records_that_replaced_the_producers() {
+    for last in [Commit, Abort] {
+        let mut log = started();
+        log.transact(7, 2, Commit);
+        log.end(7, last);
+        log.replicate_and_compact();
+        log.write(None, &[(2, true)]);
+        log.copy(usize::MAX);
+        log.release_tombstones();
+        log.leader.compact(log.now);
+        log.check_copy_from_both();
+        assert_eq!(log.leader.marker_offsets(), [3]);
+    }
 }
 
 /// Trap 18: redpanda#15672 compacted markers by their key, and in redpanda#4824 aborted records replaced committed ones.

@@ -135,23 +135,18 @@ impl Changelog {
 
     /// Copies up to `frames` frames to the follower.
     fn copy(&mut self, frames: usize) {
-        let log = &mut self.follower.log;
-        for frame in self.leader.log.reader().frames_since(log.end_offset()).take(frames) {
-            let mut frames = vec![frame.expect("it is intact").1];
-            while let Err(error) = log.append_frames(frames) {
-                assert_eq!(error.kind, AppendErrorKind::NoSpaceYet.into());
-                frames = error.frames;
-                log.run_jobs(NO_SYNC);
-            }
-        }
-        self.follower.commit();
+        self.follower.copy_from(&self.leader, frames);
     }
 
-    /// Sets the limits for removing tombstones, as the shards do.
+    /// Sets the limits for removing tombstones and markers, as the shards do.
     fn release_tombstones(&mut self) {
         let (everywhere, gone) = (self.follower.log.durable_end(), self.leader.log.tombstones_removed_to());
         self.leader.log.allow_tombstone_removal(everywhere);
         self.follower.log.follow_tombstone_removal(if gone <= everywhere { gone } else { Offset::ZERO });
+        let compacted =
+            self.leader.log.transactions_compacted_to().min(self.follower.log.transactions_compacted_to());
+        self.leader.log.allow_marker_removal(compacted);
+        self.follower.log.allow_marker_removal(compacted);
     }
 
     /// Seals and compacts the leader's log, and then the follower's.
@@ -242,6 +237,18 @@ impl Replica {
     fn new() -> Replica {
         let Harness { disk, log, .. } = Harness::new(SimDisk::new(1), options());
         Replica { disk, log }
+    }
+
+    fn copy_from(&mut self, source: &Replica, frames: usize) {
+        for frame in source.log.reader().frames_since(self.log.end_offset()).take(frames) {
+            let mut frames = vec![frame.expect("it is intact").1];
+            while let Err(error) = self.log.append_frames(frames) {
+                assert_eq!(error.kind, AppendErrorKind::NoSpaceYet.into());
+                frames = error.frames;
+                self.log.run_jobs(NO_SYNC);
+            }
+        }
+        self.commit();
     }
 
     /// Syncs and commits everything, and leaves a running compaction unfinished if it can.
