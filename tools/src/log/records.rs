@@ -247,7 +247,8 @@ impl LogRecords<'_> {
             partition.map_or(Ok(None), |partition| each_frame_with_aside(self.disk, path, partition, each));
         match with_aside.map_err(|source| InspectError::Io { path: path.clone(), source })? {
             Some(end_offset) => {
-                Ok(VerifyReport { end_offset, ..quire_storage::inspect::verify(self.disk, path, partition)? })
+                let report = verify_each_frame(self.disk, path, partition, &mut |_, _| Ok(()))?;
+                Ok(VerifyReport { end_offset, ..report })
             }
             None => verify_each_frame(self.disk, path, partition, each),
         }

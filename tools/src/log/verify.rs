@@ -172,6 +172,7 @@ fn status_mark(report: &VerifyReport, palette: Palette) -> String {
         Some(FindingKind::TornTail) => palette.warning("torn tail").into_owned(),
         Some(FindingKind::BeyondEnd) => palette.good("✓").into_owned(),
         Some(FindingKind::Corruption) => palette.bad("✗ damaged").into_owned(),
+        Some(FindingKind::WrongIndex) => palette.bad("✗ wrong index").into_owned(),
         Some(FindingKind::Unusable) => palette.bad("✗ unusable").into_owned(),
     }
 }
@@ -302,6 +303,7 @@ impl<'a> From<&'a Finding> for FindingJson<'a> {
                 FindingKind::TornTail => "torn_tail",
                 FindingKind::Corruption => "corruption",
                 FindingKind::BeyondEnd => "beyond_end",
+                FindingKind::WrongIndex => "wrong_index",
             },
             file: &finding.file_name,
             position: finding.position,

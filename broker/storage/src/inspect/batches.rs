@@ -7,7 +7,7 @@ use bytes::Bytes;
 use quire_protocol::frame::{self, FrameHeader, FrameSeed};
 use quire_protocol::ids::TopicPartition;
 
-use super::{InspectError, io_error, verify};
+use super::{InspectError, io_error, verify_each_frame};
 use crate::checkpoint::Checkpoint;
 use crate::disk::{Disk, OpenMode};
 use crate::frames::{FrameCursor, WalkError};
@@ -88,5 +88,6 @@ pub fn each_frame(
         }
     }
     // Only the frames after a bad one distinguish a torn tail from corruption.
-    Ok(expected >= synced_end && (!is_cut_short || verify(disk, dir, Some(partition))?.is_intact()))
+    let verify = || verify_each_frame(disk, dir, Some(partition), &mut |_, _| Ok(()));
+    Ok(expected >= synced_end && (!is_cut_short || verify()?.is_intact()))
 }

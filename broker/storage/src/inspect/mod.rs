@@ -4,6 +4,7 @@
 //! [`each_frame`] also pass the batches to a callback.
 
 mod batches;
+mod transaction_index;
 mod transactions;
 mod verify;
 
@@ -19,7 +20,7 @@ use crate::epochs::{self, EpochCache, EpochStart};
 use crate::index::SegmentIndex;
 use crate::manifest::{self, Manifest, SealedBounds, SegmentEntry, SegmentFile, SegmentName};
 use crate::small_file::LoadError;
-use crate::transactions::TransactionSnapshot;
+use crate::transactions::{SNAPSHOT_FILE_NAME, TransactionSnapshot};
 use crate::unwritten;
 
 pub use batches::{each_batch, each_frame};
@@ -152,7 +153,7 @@ pub fn inspect(disk: &dyn Disk, dir: &Path) -> Result<LogReport, InspectError> {
     let (point, checkpoint) = file_state(dir, checkpoint::FILE_NAME, Checkpoint::load(disk, dir))?;
     let (cache, epochs_file) = file_state(dir, epochs::FILE_NAME, EpochCache::load(disk, dir))?;
     let transaction_files = match loaded.as_ref().is_some_and(|manifest| manifest.is_transactional) {
-        true => Some(file_state(dir, "transactions", TransactionSnapshot::check_files(disk, dir))?.1),
+        true => Some(file_state(dir, SNAPSHOT_FILE_NAME, TransactionSnapshot::load_whole(disk, dir))?.1),
         false => None,
     };
     let listed = loaded.as_ref().map_or([].as_slice(), |manifest| &manifest.segments);

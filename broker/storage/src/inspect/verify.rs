@@ -7,6 +7,7 @@ use bytes::Bytes;
 use quire_protocol::frame::{Chain, FrameHeader, FrameSeed};
 use quire_protocol::ids::{Offset, Timestamp, TopicPartition};
 
+use super::transaction_index::IndexComparison;
 use super::{FileState, InspectError, LogReport, TransactionOutcomes, TransactionSummary, inspect, io_error};
 use crate::checkpoint::Checkpoint;
 use crate::disk::{Disk, OpenMode};
@@ -42,7 +43,7 @@ pub struct VerifyReport {
 }
 
 impl VerifyReport {
-    /// Whether no synced record is proven to be damaged. A torn tail counts as intact, although it may be
+    /// Whether no synced record is proven to be damaged or wrongly indexed. A torn tail counts as intact, although it may be
     /// damage: see [`Finding::is_suspicious`].
     pub fn is_intact(&self) -> bool {
         let is_harmless = |kind| [FindingKind::TornTail, FindingKind::BeyondEnd].contains(&kind);
@@ -76,6 +77,8 @@ pub enum FindingKind {
     Corruption,
     /// Harmless bytes after the point at which the log was closed cleanly.
     BeyondEnd,
+    /// The records are intact, but the stored index of transactions contradicts them.
+    WrongIndex,
 }
 
 /// The first problem in a log.
@@ -99,7 +102,7 @@ pub struct Finding {
     pub meaning: String,
 }
 
-/// Verifies the whole log in `dir`, and that it belongs to `partition` if one is given.
+/// Verifies the whole log in `dir` with its index of transactions, and that it belongs to `partition` if one is given.
 ///
 /// # Errors
 /// If there is no log, or on an I/O error. Damage is part of the report.
@@ -108,11 +111,22 @@ pub fn verify(
     dir: &Path,
     partition: Option<TopicPartition>,
 ) -> Result<VerifyReport, InspectError> {
-    verify_each_frame(disk, dir, partition, &mut |_, _| Ok(()))
+    let mut comparison = IndexComparison::load(disk, dir);
+    let mut report = verify_each_frame(disk, dir, partition, &mut |frame, batch| {
+        if let Some(comparison) = &mut comparison {
+            comparison.apply(frame, &batch);
+        }
+        Ok(())
+    })?;
+    if report.is_intact() {
+        let difference = comparison.and_then(|comparison| comparison.finish(report.end_offset));
+        report.finding = difference.or(report.finding.take());
+    }
+    Ok(report)
 }
 
-/// Like [`verify`], and passes the header and batch of every intact frame to `each`. That includes frames
-/// after corruption, but none in a torn tail.
+/// Like [`verify`] without the index of transactions. Passes the header and batch of every intact frame to `each`. That includes
+/// frames after corruption, but none in a torn tail.
 ///
 /// # Errors
 /// Also the first error of `each`.

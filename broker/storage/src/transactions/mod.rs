@@ -26,7 +26,7 @@ use crate::reader::{LogReader, Residency};
 use crate::recovery::Corruption;
 
 pub(crate) use aborted::{AbortedEntry, AbortedIndex, Block};
-pub(crate) use snapshot::{TransactionSnapshot, remove_files};
+pub(crate) use snapshot::{FILE_NAME as SNAPSHOT_FILE_NAME, TransactionSnapshot, remove_files};
 
 /// The state of a log's transactions, as its owner and its readers share it. Its lock is never held during I/O.
 #[derive(Debug)]

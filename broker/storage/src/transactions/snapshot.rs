@@ -18,7 +18,7 @@ use crate::disk::Disk;
 use crate::recovery::remove_garbage;
 use crate::small_file::{self, Format, LoadError};
 
-const FILE_NAME: &str = "transactions";
+pub(crate) const FILE_NAME: &str = "transactions";
 const BLOCK_SUFFIX: &str = ".aborted";
 
 const OPEN_LEN: usize = 26;
@@ -77,12 +77,20 @@ impl TransactionSnapshot {
         Ok(loaded)
     }
 
-    /// Checks that the snapshot and its blocks can be loaded, and changes nothing.
-    pub(crate) fn check_files(disk: &dyn Disk, dir: &Path) -> Result<(), LoadError> {
+    /// Loads the snapshot with all its ranges, those in blocks too, and changes nothing.
+    pub(crate) fn load_whole(
+        disk: &dyn Disk,
+        dir: &Path,
+    ) -> Result<(TransactionSnapshot, Vec<AbortedTransaction>), LoadError> {
         let body = small_file::load(disk, dir, FILE_NAME, FORMAT)?;
         let snapshot =
             TransactionSnapshot::decode(&body).ok_or(LoadError::Damaged("a malformed snapshot"))?;
-        snapshot.aborted.blocks.iter().try_for_each(|block| block.load(disk, dir).map(drop))
+        let mut ranges = Vec::new();
+        for block in &snapshot.aborted.blocks {
+            ranges.extend(block.load(disk, dir)?.iter().map(|entry| entry.range));
+        }
+        ranges.extend(snapshot.aborted.tail.iter().map(|entry| entry.range));
+        Ok((snapshot, ranges))
     }
 
     fn encode(&self) -> Vec<u8> {

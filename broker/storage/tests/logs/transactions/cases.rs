@@ -6,6 +6,7 @@ use quire_protocol::batch::{self, HEADER_LEN, ProducerIdentity};
 use quire_protocol::frame::{self, FrameSeed};
 use quire_protocol::ids::{Offset, ProducerEpoch, Timestamp};
 use quire_storage::disk::{CrashOptions, Disk, OpenMode, SimDisk};
+use quire_storage::inspect::{self, FindingKind};
 use quire_storage::{AppendErrorKind, AppendFramesErrorKind, Log, ReadError, Residency};
 
 use super::Batch::{self, Abort, Commit, Plain, Records};
@@ -223,6 +224,39 @@ fn damage_that_hides_the_state_fails_committed_reads() {
     assert!(log.is_corrupt() && report.is_suspect && log.last_stable_offset() <= Offset(1));
     let read = log.reader().read_committed(Offset(3), 9999, Offset::MAX, Residency::Any);
     assert!(matches!(read, Err(ReadError::Corrupt { .. })), "{read:?}");
+}
+
+#[test]
+fn verification_finds_an_intact_snapshot_that_contradicts_the_frames() {
+    let (aborted, committed) = ([Plain, Records(1), Abort(1)], [Plain, Records(1), Commit(1)]);
+    let open = [Plain, Records(1), Plain];
+    let cases = [
+        (aborted, committed, "is aborted, but not listed so"),
+        (committed, aborted, "is committed, but listed as aborted"),
+        (open, committed, "is open, but not listed so"),
+        (committed, open, "is listed as open, but is not"),
+    ];
+    for (frames, indexed, what) in cases {
+        let [mut harness, mut other] = [log_of(&frames), log_of(&indexed)];
+        checkpoint(&mut harness);
+        checkpoint(&mut other);
+        let (disk, path) = (&harness.disk, Path::new(DIR).join("transactions"));
+        let verify = || inspect::verify(disk, Path::new(DIR), None).expect("there is a log");
+        assert_eq!(verify().finding, None);
+
+        let source = other.disk.open(&path, OpenMode::Read).expect("it exists");
+        let mut bytes = vec![0; source.len().expect("it is intact") as usize];
+        source.read_exact_at(0, &mut bytes).expect("it is intact");
+        disk.remove(&path).expect("it exists");
+        let copy = disk.open(&path, OpenMode::CreateNew).expect("room");
+        copy.write_at(0, &[std::io::IoSlice::new(&bytes)]).expect("room");
+        assert!(!verify().is_intact());
+        let finding = verify().finding.expect("it is not intact");
+        assert_eq!((finding.kind, finding.offset), (FindingKind::WrongIndex, Offset(1)));
+        assert_eq!(finding.what, format!("the transaction of producer 1 {what}"));
+        disk.remove(&path).expect("it exists");
+        assert_eq!(verify().finding, None);
+    }
 }
 
 #[test]

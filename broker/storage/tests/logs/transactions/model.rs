@@ -288,5 +288,7 @@ proptest! {
             world.run(step);
             world.check();
         }
+        let report = quire_storage::inspect::verify(&world.disk, Path::new(DIR), None).expect("there is a log");
+        prop_assert!(report.is_intact(), "{:?}", report.finding);
     }
 }
