@@ -4,7 +4,6 @@ use bytes::Bytes;
 use quire_protocol::aborted::AbortedTransactions;
 use quire_protocol::batch::{BatchHeader, replace_records};
 use quire_protocol::frame::{self, FrameHeader, FrameSeed};
-use quire_protocol::transaction::AbortedTransaction;
 use quire_storage::Slice;
 
 /// A frame that was read from a log.
@@ -34,16 +33,6 @@ pub(super) fn split_frames(slice: &Slice) -> impl Iterator<Item = StoredFrame> {
             })
         })
     })
-}
-
-/// Keeps the transactions that have a batch or their marker in the slice. So a response never lists more transactions than
-/// batches, however many were open at the time.
-pub(super) fn present_in(slice: &Slice, overlapping: Vec<AbortedTransaction>) -> AbortedTransactions {
-    let overlapping: AbortedTransactions = overlapping.into_iter().collect();
-    if overlapping.is_empty() {
-        return overlapping;
-    }
-    split_frames(slice).filter_map(|frame| overlapping.find(&frame.batch_header)).collect()
 }
 
 /// Replaces each aborted batch with one that has no records, as compaction would. This serves clients that cannot skip them.

@@ -169,10 +169,9 @@ fn read_log(
     residency: Residency,
 ) -> Result<(Slice, AbortedTransactions), ReadError> {
     let (from, below) = (offsets.start, offsets.end);
-    let (slice, overlapping) = match isolation {
+    let (slice, aborted) = match isolation {
         IsolationLevel::ReadUncommitted => (reader.read(from, bytes_max, below, residency)?, Vec::new()),
         IsolationLevel::ReadCommitted => reader.read_committed(from, bytes_max, below, residency)?,
     };
-    let aborted = aborted::present_in(&slice, overlapping);
-    Ok((slice, aborted))
+    Ok((slice, aborted.into_iter().collect()))
 }

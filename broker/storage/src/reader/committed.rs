@@ -92,6 +92,11 @@ impl LogReader {
     /// Returns the aborted transactions with a record or a marker in the slice. An empty batch does not count, because its marker may be
     /// gone, and a client would then drop the producer's later transactions too.
     fn aborted_in(&self, slice: &Slice, residency: Residency) -> Result<Vec<AbortedTransaction>> {
+        let first = slice.batches().next().map_or(slice.next_offset, |(frame, _)| frame.base_offset);
+        let mut aborted = self.aborted_between(first..slice.next_offset, residency)?;
+        if aborted.is_empty() {
+            return Ok(aborted);
+        }
         let batches: BTreeSet<(ProducerId, Offset)> = slice
             .batches()
             .filter(|(_, batch)| batch::is_transactional(batch))
@@ -100,8 +105,6 @@ impl LogReader {
                 Some((ProducerId(header.producer_id.try_into().ok()?), frame.base_offset))
             })
             .collect();
-        let first = batches.iter().map(|(_, offset)| *offset).min().unwrap_or(slice.next_offset);
-        let mut aborted = self.aborted_between(first..slice.next_offset, residency)?;
         aborted.retain(|range| {
             let own = (range.producer, range.first_offset)..=(range.producer, range.marker_offset);
             batches.range(own).next().is_some()

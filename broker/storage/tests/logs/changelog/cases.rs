@@ -76,7 +76,7 @@ fn a_follower_keeps_a_last_marker_while_its_leader_may_have_the_records() {
     assert_eq!(log.follower.marker_offsets(), [2, 6]);
 }
 
-/// Trap 17. Kafka 3.9 to 4.2 removed markers that an absent replica lacked, according to Redpanda's report. The replica then applied
+/// Kafka 3.9 to 4.2 removed markers that an absent replica lacked, according to Redpanda's report. The replica then applied
 /// the producer's next marker to the records.
 #[test]
 fn a_replica_that_was_away_beyond_the_delete_retention_gets_the_same_committed_view() {
@@ -154,7 +154,7 @@ fn a_last_marker_stays_until_every_replica_has_compacted_the_records_that_replac
     }
 }
 
-/// Trap 18: redpanda#15672 compacted markers by their key, and in redpanda#4824 aborted records replaced committed ones.
+/// redpanda#15672 compacted markers by their key, and in redpanda#4824 aborted records replaced committed ones.
 #[test]
 fn neither_markers_nor_aborted_records_replace_a_record() {
     let mut log = started();
@@ -169,7 +169,7 @@ fn neither_markers_nor_aborted_records_replace_a_record() {
     assert_eq!((report.records, report.transactions.aborted), (3, 0), "the aborted records are gone");
 }
 
-/// Trap 19: in redpanda#7819 and #7081 a fetch listed aborted ranges that did not fit its batches.
+/// In redpanda#7819 and #7081 a fetch listed aborted ranges that did not fit its batches.
 #[test]
 fn a_transaction_whose_abort_marker_is_gone_hides_no_later_commit() {
     let mut log = started();
