@@ -124,6 +124,7 @@ fn transaction_formats_are_stable() {
         },
     );
     entries.into_iter().for_each(|entry| aborted.push(entry));
+    aborted.forget_before(Offset(1100));
     let producer = ProducerIdentity { id: ProducerId(9), epoch: ProducerEpoch(3) };
     let open = vec![OpenTransaction {
         producer,
@@ -140,10 +141,7 @@ fn transaction_formats_are_stable() {
     snapshot.aborted.on_stored(&snapshot.aborted.clone());
     let (_, blocks) = snapshot.aborted.search(&(Offset::ZERO..Offset::MAX));
     assert_reads_back(blocks[0].load(&disk, test_dir()), &entries[..2].into());
-    assert_reads_back(
-        TransactionSnapshot::load_within(&disk, test_dir(), Offset::ZERO..=Offset::MAX),
-        &Some(snapshot),
-    );
+    assert_reads_back(TransactionSnapshot::load_or_remove(&disk, test_dir(), |_| true), &Some(snapshot));
 }
 
 #[test]

@@ -157,6 +157,12 @@ impl Manifest {
         self.next_serial < u32::MAX
     }
 
+    /// The end of the segments that compaction has passed, or the log start if that is later. No aborted record is below it.
+    pub fn compacted_end(&self) -> Offset {
+        let last = self.segments[..self.segments.partition_point(|entry| entry.is_compacted)].last();
+        last.and_then(|last| last.sealed).map_or(Offset::ZERO, |sealed| sealed.end_offset).max(self.log_start)
+    }
+
     pub fn lists_segment(&self, name: SegmentName) -> bool {
         self.segments.iter().any(|segment| segment.name == name)
     }

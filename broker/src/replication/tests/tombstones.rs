@@ -90,7 +90,11 @@ async fn replicas_drop_an_abort_marker_once_all_of_them_have_compacted() {
     for _ in 0..2 {
         cluster.churn_until_dropped(id, produce_keyed(&handle, "other", Some(1)).await).await;
     }
-    assert_eq!(cluster.count_compacted_away(id, marker), 0, "one replica has the marker, but has not compacted");
+    assert_eq!(
+        cluster.count_compacted_away(id, marker),
+        0,
+        "one replica has the marker, but has not compacted"
+    );
 
     cluster.start_broker(away).await;
     cluster.churn_until_dropped(id, marker).await;

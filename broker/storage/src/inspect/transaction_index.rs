@@ -28,11 +28,11 @@ pub(super) struct IndexComparison {
 impl IndexComparison {
     /// Loads the snapshot and its blocks. Returns `None` if there are none, or if a broker would rebuild one of them.
     pub(super) fn load(disk: &dyn Disk, dir: &Path) -> Option<IndexComparison> {
-        let log_start = Manifest::load(disk, dir).ok().filter(|it| it.is_transactional)?.log_start;
+        let manifest = Manifest::load(disk, dir).ok().filter(|it| it.is_transactional)?;
         let (snapshot, aborted) = TransactionSnapshot::load_whole(disk, dir).ok()?;
         let by_marker = aborted.iter().map(|it| ((it.producer, it.marker_offset), it.first_offset));
-        (snapshot.covers >= log_start).then(|| IndexComparison {
-            log_start,
+        snapshot.fits(&manifest).then(|| IndexComparison {
+            log_start: manifest.log_start,
             covers: snapshot.covers,
             stored_open: snapshot.open,
             stored_aborted: by_marker.collect(),
@@ -67,7 +67,9 @@ impl IndexComparison {
         let is_listed = overlapping
             .is_some_and(|((_, marker), first)| *marker == ended.marker_offset && *first <= first_offset);
         match ended.outcome {
-            TransactionOutcome::Abort if !is_listed => Some(finding(&ended.open, "is aborted, but not listed so")),
+            TransactionOutcome::Abort if !is_listed => {
+                Some(finding(&ended.open, "is aborted, but not listed so"))
+            }
             TransactionOutcome::Commit if overlapping.is_some() => {
                 Some(finding(&ended.open, "is committed, but listed as aborted"))
             }
@@ -84,7 +86,8 @@ impl IndexComparison {
         if let Some(unlisted) = self.tracker.open().find(|open| !is_in(&stored, open)) {
             return Some(finding(&unlisted, "is open, but not listed so"));
         }
-        let surplus = stored.open().find(|open| open.first_offset >= self.log_start && !is_in(&self.tracker, open));
+        let surplus =
+            stored.open().find(|open| open.first_offset >= self.log_start && !is_in(&self.tracker, open));
         surplus.map(|open| finding(&open, "is listed as open, but is not"))
     }
 }

@@ -354,7 +354,7 @@ fn transactions_at(work: &TruncateWork, cut: &Checkpoint) -> io::Result<Option<T
         return Ok(None);
     }
     let reader = LogReader::new(Arc::clone(&work.shared));
-    let state = Transactions::load(&reader, cut.high_watermark, cut.next_offset)?;
+    let state = Transactions::load(&reader, &work.manifest, cut.high_watermark, cut.next_offset)?;
     #[cfg(feature = "mutants")]
     if crate::mutant::keeps_cut_markers() {
         let uncut = work.shared.transactions.lock().tracker.clone();

@@ -76,8 +76,6 @@ pub(super) struct CompactionState {
     is_behind_leader: bool,
     /// The end of the last batch whose tombstones were removed since the log was opened.
     tombstones_gone_to: Offset,
-    /// No aborted record is below this offset once the running swap has completed. Zero for a merge.
-    aborted_gone_to: Offset,
     /// The read error that ended a compaction or a step of the key index.
     pub(super) damage: Option<ReadError>,
 }
@@ -197,12 +195,7 @@ impl Log {
 
     /// No record below this offset is aborted, or replaced by another below it. Zero for a log without transactions.
     pub fn transactions_compacted_to(&self) -> Offset {
-        if !self.manifest.is_transactional {
-            return Offset::ZERO;
-        }
-        let segments = &self.manifest.segments;
-        let last = segments[..segments.partition_point(|entry| entry.is_compacted)].last();
-        last.and_then(|last| last.sealed).map_or(self.manifest.log_start, |sealed| sealed.end_offset)
+        if self.manifest.is_transactional { self.manifest.compacted_end() } else { Offset::ZERO }
     }
 
     /// The offset up to which tombstones were removed since the log was opened.
@@ -346,7 +339,7 @@ impl Log {
     /// Records the segments that the compacted ones have replaced in the manifest.
     pub(super) fn on_segments_swapped(&mut self, replaced: Vec<SegmentName>) {
         self.compacting.replaced = replaced;
-        self.forget_aborted_before(self.compacting.aborted_gone_to);
+        self.forget_aborted_before(self.manifest.compacted_end());
     }
 
     fn compaction_cleanup_job(&mut self) -> Option<Job> {
@@ -474,8 +467,6 @@ impl Log {
             return None;
         }
         self.compacting.tombstones_gone_to = self.tombstones_removed_to().max(written.tombstones_gone_to);
-        let last = written.entries.last().and_then(|entry| entry.sealed).filter(|_| !written.is_merge);
-        self.compacting.aborted_gone_to = last.map_or(Offset::ZERO, |sealed| sealed.end_offset);
         let mut manifest = self.manifest.clone();
         if !written.is_merge {
             self.compacting.has_waiting_markers = written.has_waiting_markers;

@@ -214,7 +214,7 @@ pub(crate) fn recover(
 fn load_transactions(recovered: &mut RecoveredLog) -> io::Result<()> {
     let shared = &recovered.shared;
     let reader = LogReader::new(Arc::clone(shared));
-    let state = Transactions::load(&reader, shared.high_watermark(), shared.end())?;
+    let state = Transactions::load(&reader, &recovered.manifest, shared.high_watermark(), shared.end())?;
     recovered.report.corruption = recovered.report.corruption.take().or(state.damage.clone());
     shared.transactions.replace(Some(state), || shared.high_watermark());
     Ok(())

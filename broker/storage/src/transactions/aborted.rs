@@ -22,6 +22,8 @@ pub(crate) struct AbortedIndex {
     pub(super) blocks: VecDeque<Block>,
     /// The entries after the last block.
     pub(super) tail: VecDeque<AbortedEntry>,
+    /// The ranges of markers before this offset may have been dropped.
+    pub(super) complete_from: Offset,
     /// Recently loaded blocks by their last marker, oldest first.
     cache: VecDeque<(Offset, Arc<[AbortedEntry]>)>,
     /// Whether the directory is known to hold no files of other blocks.
@@ -108,6 +110,7 @@ impl AbortedIndex {
 
     /// Drops ranges whose markers lie before `offset`. A block is dropped only as a whole.
     pub(crate) fn forget_before(&mut self, offset: Offset) {
+        self.complete_from = self.complete_from.max(offset);
         let blocks = self.blocks.partition_point(|block| block.last_marker < offset);
         self.blocks.drain(..blocks);
         self.is_swept &= blocks == 0;
@@ -125,6 +128,7 @@ impl AbortedIndex {
         AbortedIndex {
             blocks: self.blocks.clone(),
             tail: self.tail.range(..count % block_entries).copied().collect(),
+            complete_from: self.complete_from,
             cache: VecDeque::new(),
             is_swept: std::mem::replace(&mut self.is_swept, true),
         }

@@ -22,6 +22,7 @@ use quire_protocol::ids::Offset;
 use quire_protocol::limits;
 
 use crate::error::ReadError;
+use crate::manifest::Manifest;
 use crate::reader::{LogReader, Residency};
 use crate::recovery::Corruption;
 
@@ -120,16 +121,23 @@ impl SharedTransactions {
 impl Transactions {
     /// Computes the state at `end` from the stored snapshot and the frames after it. Blocks on the disk. A snapshot beyond `committed`
     /// is durably removed, because the frames that it covers may be replaced. Damage is part of the result.
-    pub(crate) fn load(reader: &LogReader, committed: Offset, end: Offset) -> std::io::Result<Transactions> {
+    pub(crate) fn load(
+        reader: &LogReader,
+        manifest: &Manifest,
+        committed: Offset,
+        end: Offset,
+    ) -> std::io::Result<Transactions> {
         let shared = reader.shared();
-        let usable = reader.log_start()..=committed;
-        let (mut state, from) = match TransactionSnapshot::load_within(&*shared.disk, &shared.dir, usable)? {
-            Some(TransactionSnapshot { covers, open, aborted }) => (
-                Transactions { tracker: open.into_iter().collect(), aborted, ..Transactions::default() },
-                covers,
-            ),
-            None => (Transactions { is_rebuilt: true, ..Transactions::default() }, reader.log_start()),
-        };
+        let is_usable =
+            |snapshot: &TransactionSnapshot| snapshot.covers <= committed && snapshot.fits(manifest);
+        let (mut state, from) =
+            match TransactionSnapshot::load_or_remove(&*shared.disk, &shared.dir, is_usable)? {
+                Some(TransactionSnapshot { covers, open, aborted }) => (
+                    Transactions { tracker: open.into_iter().collect(), aborted, ..Transactions::default() },
+                    covers,
+                ),
+                None => (Transactions { is_rebuilt: true, ..Transactions::default() }, reader.log_start()),
+            };
         let mut replayed = from;
         let result = replay(reader, from..end, |header, batch| {
             state.apply(header, batch);

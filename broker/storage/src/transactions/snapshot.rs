@@ -3,7 +3,6 @@
 //! Both are derived from the frames. The snapshot covers only committed and durable records, so an ordinary truncation leaves it valid.
 
 use std::io;
-use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -15,6 +14,7 @@ use quire_protocol::transaction::{AbortedTransaction, OpenTransaction};
 
 use super::{AbortedEntry, AbortedIndex, Block};
 use crate::disk::Disk;
+use crate::manifest::Manifest;
 use crate::recovery::remove_garbage;
 use crate::small_file::{self, Format, LoadError};
 
@@ -49,6 +49,12 @@ impl TransactionSnapshot {
         self.open.first().map_or(self.covers, |oldest| oldest.first_offset)
     }
 
+    /// Whether the snapshot fits the log's other files. In a restored backup it may be newer than the segments, and lack the ranges of
+    /// records that retention or compaction removed during the copy.
+    pub(crate) fn fits(&self, manifest: &Manifest) -> bool {
+        self.covers >= manifest.log_start && self.aborted.complete_from <= manifest.compacted_end()
+    }
+
     /// Durably writes the new blocks and then the snapshot, and removes the files of other blocks.
     pub(crate) fn store(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
         self.aborted.blocks.iter().try_for_each(|block| block.store(disk, dir))?;
@@ -59,14 +65,14 @@ impl TransactionSnapshot {
         Ok(())
     }
 
-    /// Loads the snapshot, if it is intact and its offset is `usable`. Any other is durably removed.
-    pub(crate) fn load_within(
+    /// Loads the snapshot, if it is intact and usable. Any other is durably removed.
+    pub(crate) fn load_or_remove(
         disk: &dyn Disk,
         dir: &Path,
-        usable: RangeInclusive<Offset>,
+        is_usable: impl FnOnce(&TransactionSnapshot) -> bool,
     ) -> io::Result<Option<TransactionSnapshot>> {
         let loaded = match small_file::load(disk, dir, FILE_NAME, FORMAT) {
-            Ok(body) => TransactionSnapshot::decode(&body).filter(|loaded| usable.contains(&loaded.covers)),
+            Ok(body) => TransactionSnapshot::decode(&body).filter(is_usable),
             Err(LoadError::Io(error)) => return Err(error),
             Err(_) => None,
         };
@@ -94,9 +100,10 @@ impl TransactionSnapshot {
     }
 
     fn encode(&self) -> Vec<u8> {
-        let AbortedIndex { blocks, tail, .. } = &self.aborted;
+        let AbortedIndex { blocks, tail, complete_from, .. } = &self.aborted;
         let mut out = Vec::new();
         out.put_u64_le(self.covers.0);
+        out.put_u64_le(complete_from.0);
         out.put_u32_le(self.open.len() as u32);
         out.put_u32_le(blocks.len() as u32);
         for open in &self.open {
@@ -112,6 +119,7 @@ impl TransactionSnapshot {
 
     fn decode(mut body: &[u8]) -> Option<TransactionSnapshot> {
         let covers = Offset(body.try_get_u64_le().ok()?);
+        let complete_from = Offset(body.try_get_u64_le().ok()?);
         let (open, blocks) = (body.try_get_u32_le().ok()? as usize, body.try_get_u32_le().ok()? as usize);
         let (open, rest) = body.split_at_checked(open.checked_mul(OPEN_LEN)?)?;
         let (blocks, tail) = rest.split_at_checked(blocks.checked_mul(ENTRY_LEN)?)?;
@@ -124,6 +132,7 @@ impl TransactionSnapshot {
             started_at: Timestamp(bytes.get_i64_le()),
         });
         let mut aborted = AbortedIndex::default();
+        aborted.forget_before(complete_from);
         aborted.blocks.extend(blocks.chunks_exact(ENTRY_LEN).map(Block::decode));
         aborted.tail.extend(AbortedEntry::decode_all(tail)?);
         Some(TransactionSnapshot { covers, open: open.collect(), aborted })

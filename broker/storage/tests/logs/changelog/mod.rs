@@ -224,7 +224,10 @@ impl Changelog {
             Ok(())
         });
         let report = report.expect("there is a log");
-        assert_eq!(inspect::verify(&replica.disk, Path::new(DIR), None).expect("there is a log").finding, None);
+        assert_eq!(
+            inspect::verify(&replica.disk, Path::new(DIR), None).expect("there is a log").finding,
+            None
+        );
         batches.retain(|batch| !batch.is_control && batch.record_count > 0);
         assert_eq!(report.records, batches.iter().map(|batch| u64::from(batch.record_count)).sum::<u64>());
         for batch in batches {

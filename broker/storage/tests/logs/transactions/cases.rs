@@ -41,6 +41,16 @@ fn log_version(disk: &SimDisk) -> u16 {
     u16::from_le_bytes(version)
 }
 
+fn copy_snapshot(from: &SimDisk, to: &SimDisk) {
+    let path = Path::new(DIR).join("transactions");
+    let source = from.open(&path, OpenMode::Read).expect("it exists");
+    let mut bytes = vec![0; source.len().expect("intact") as usize];
+    source.read_exact_at(0, &mut bytes).expect("intact");
+    to.remove(&path).expect("it exists");
+    let copy = to.open(&path, OpenMode::CreateNew).expect("room");
+    copy.write_at(0, &[std::io::IoSlice::new(&bytes)]).expect("room");
+}
+
 /// A follower that has copied the leader's frames from `start` on.
 fn follower_of(leader: &Harness, start: u64) -> Harness {
     let mut follower = Harness::new(SimDisk::new(2), small_options());
@@ -226,6 +236,21 @@ fn damage_that_hides_the_state_fails_committed_reads() {
     assert!(matches!(read, Err(ReadError::Corrupt { .. })), "{read:?}");
 }
 
+/// A backup of a running broker had the segments from before a deletion, and the snapshot from after it. It served aborted records.
+#[test]
+fn a_snapshot_that_has_dropped_the_ranges_of_listed_segments_is_rebuilt() {
+    let [mut backup, mut running] = [(); 2].map(|()| log_of(&[Records(1), Abort(1), Plain]));
+    running.log.delete_before(Offset(2));
+    for harness in [&mut backup, &mut running] {
+        harness.run_all_jobs(SYNC);
+        harness.commit_batch(Plain.build(1));
+        checkpoint(harness);
+    }
+    copy_snapshot(&running.disk, &backup.disk);
+    backup.restart(SimDisk::kill);
+    assert_eq!(consume(&backup.log.reader(), Offset(0), 9999), [2, 3]);
+}
+
 #[test]
 fn verification_finds_an_intact_snapshot_that_contradicts_the_frames() {
     let (aborted, committed) = ([Plain, Records(1), Abort(1)], [Plain, Records(1), Commit(1)]);
@@ -244,12 +269,7 @@ fn verification_finds_an_intact_snapshot_that_contradicts_the_frames() {
         let verify = || inspect::verify(disk, Path::new(DIR), None).expect("there is a log");
         assert_eq!(verify().finding, None);
 
-        let source = other.disk.open(&path, OpenMode::Read).expect("it exists");
-        let mut bytes = vec![0; source.len().expect("it is intact") as usize];
-        source.read_exact_at(0, &mut bytes).expect("it is intact");
-        disk.remove(&path).expect("it exists");
-        let copy = disk.open(&path, OpenMode::CreateNew).expect("room");
-        copy.write_at(0, &[std::io::IoSlice::new(&bytes)]).expect("room");
+        copy_snapshot(&other.disk, disk);
         assert!(!verify().is_intact());
         let finding = verify().finding.expect("it is not intact");
         assert_eq!((finding.kind, finding.offset), (FindingKind::WrongIndex, Offset(1)));
