@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use quire_client::{Client, PartitionIndex};
+use quire_client::{Client, TransactionFilter};
 use quire_protocol::BrokerId;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::cluster::{Cluster, ClusterError, Node};
 use super::journal::Journal;
@@ -28,6 +28,15 @@ pub struct FaultOutcome {
     pub has_resumed: bool,
 }
 
+/// The role by which a fault finds its broker.
+#[derive(Debug, Clone, Copy)]
+pub enum TargetRole<'a> {
+    /// The leader of a partition of this topic.
+    Leader(&'a str),
+    /// The coordinator of one of these transactional ids, which leads a partition of `__transaction_state`.
+    Coordinator(&'a [String]),
+}
+
 /// Executes one step of a plan. Returns when writes resume, or [`RESUME_TIME_MAX`] after the fault ended.
 ///
 /// # Errors
@@ -36,7 +45,7 @@ pub async fn inject(
     step: Step,
     cluster: &mut Cluster,
     client: &Client,
-    topic: &str,
+    role: TargetRole<'_>,
     journal: &Journal,
     announce: impl Fn(&str),
 ) -> Result<FaultOutcome, ClusterError> {
@@ -44,7 +53,7 @@ pub async fn inject(
     let target = match step.fault {
         Fault::KillLeader { partition, .. }
         | Fault::PauseLeader { partition, .. }
-        | Fault::Partition { partition, .. } => Some(pick_target(client, topic, partition, cluster).await),
+        | Fault::Partition { partition, .. } => Some(pick_target(client, role, partition, cluster).await),
         Fault::KillAll { .. } | Fault::RollingRestart => None,
     };
     let what = describe_fault(step.fault, target.as_ref(), cluster.brokers());
@@ -88,24 +97,45 @@ pub async fn inject(
     Ok(FaultOutcome { at, what, unavailable, has_resumed })
 }
 
-/// The broker that a fault hits, and how many partitions it leads, if known.
+/// The broker that a fault hits.
 struct FaultTarget {
     broker: BrokerId,
-    leads: Option<usize>,
+    /// The broker's role, and for how many partitions or transactional ids it has it, if known.
+    role: Option<(&'static str, usize)>,
 }
 
-async fn pick_target(client: &Client, topic: &str, partition: u32, cluster: &mut Cluster) -> FaultTarget {
-    let described = tokio::time::timeout(LOOKUP_TIME_MAX, client.admin().describe_topic(topic)).await;
-    let partitions = described.ok().and_then(Result::ok).map(|topic| topic.partitions).unwrap_or_default();
-    let index = PartitionIndex(partition);
-    let leader = partitions.iter().find(|found| found.partition == index).and_then(|found| found.leader);
-    match leader.filter(|leader| cluster.node(*leader).is_some()) {
+async fn pick_target(
+    client: &Client,
+    role: TargetRole<'_>,
+    partition: u32,
+    cluster: &mut Cluster,
+) -> FaultTarget {
+    let brokers =
+        timeout(LOOKUP_TIME_MAX, find_brokers(client, role)).await.ok().flatten().unwrap_or_default();
+    let chosen = brokers.get(partition as usize % brokers.len().max(1)).copied().flatten();
+    match chosen.filter(|broker| cluster.node(*broker).is_some()) {
         Some(broker) => {
-            let leads = partitions.iter().filter(|found| found.leader == Some(broker)).count();
-            FaultTarget { broker, leads: Some(leads) }
+            let name = if matches!(role, TargetRole::Leader(_)) { "leader" } else { "coordinator" };
+            let count = brokers.iter().filter(|found| **found == chosen).count();
+            FaultTarget { broker, role: Some((name, count)) }
         }
-        // The leader is unknown, so any broker will do.
-        None => FaultTarget { broker: BrokerId(partition % cluster.brokers() + 1), leads: None },
+        // The lookup failed, so any broker will do.
+        None => FaultTarget { broker: BrokerId(partition % cluster.brokers() + 1), role: None },
+    }
+}
+
+/// Returns the leader of each partition, or the coordinator of each transactional id, in order.
+async fn find_brokers(client: &Client, role: TargetRole<'_>) -> Option<Vec<Option<BrokerId>>> {
+    match role {
+        TargetRole::Leader(topic) => {
+            let topic = client.admin().describe_topic(topic).await.ok()?;
+            Some(topic.partitions.iter().map(|partition| partition.leader).collect())
+        }
+        TargetRole::Coordinator(ids) => {
+            let listed = client.admin().list_transactions(&TransactionFilter::default()).await.ok()?;
+            let wanted = listed.transactions.iter().filter(|found| ids.contains(&found.transactional_id));
+            Some(wanted.map(|found| Some(found.coordinator)).collect())
+        }
     }
 }
 
@@ -115,8 +145,8 @@ fn node(cluster: &mut Cluster, broker: BrokerId) -> Result<&mut Node, ClusterErr
 
 fn describe_fault(fault: Fault, target: Option<&FaultTarget>, brokers: u32) -> String {
     let who = target.map(|target| {
-        let leads = target.leads.map(|count| format!(" (leader of {count})")).unwrap_or_default();
-        format!("broker {}{leads}", target.broker)
+        let role = target.role.map(|(name, count)| format!(" ({name} of {count})")).unwrap_or_default();
+        format!("broker {}{role}", target.broker)
     });
     let who = who
         .unwrap_or_else(|| if brokers == 1 { "the broker".into() } else { format!("all {brokers} brokers") });

@@ -119,7 +119,7 @@ impl StatusLine {
             self.bars.iter().map(|count| self.height(*count)).collect::<String>(),
             thousands(per_second),
             thousands(counts.acknowledged),
-            thousands(counts.sent - counts.acknowledged),
+            thousands(counts.sent.saturating_sub(counts.acknowledged)),
             thousands(counts.read),
         )
     }

@@ -9,8 +9,9 @@ use std::time::{Duration, Instant};
 use quire_protocol::TopicPartition;
 
 use super::availability::Availability;
+use super::checks::transfers::{TransferChecker, TransferReport};
 use super::checks::{CheckReport, Checker};
-use super::history::{Action, Kind, Process, Recorder};
+use super::history::{Action, Kind, Outcome, Phase, Process, Recorder, TransferAction};
 
 /// The process under which faults and notes appear in the history.
 const CHAOS_PROCESS: Process = Process(1000);
@@ -26,13 +27,15 @@ pub struct Journal {
 struct JournalState {
     recorder: Recorder<BufWriter<File>>,
     checker: Checker,
+    transfers: TransferChecker,
+    partitions: u32,
     availability: Availability,
     progress: Counts,
     /// The first write error. After it the history is incomplete.
     failure: Option<io::Error>,
 }
 
-/// The progress of the load.
+/// The progress of the load. A transfer's records count as acknowledged when it commits, and not at all if it ends otherwise.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Counts {
     /// Values sent.
@@ -51,6 +54,8 @@ impl Journal {
         let inner = JournalState {
             recorder: Recorder::new(BufWriter::new(File::create(path)?)),
             checker: Checker::default(),
+            transfers: TransferChecker::default(),
+            partitions,
             availability: Availability::new(partitions),
             progress: Counts::default(),
             failure: None,
@@ -71,9 +76,17 @@ impl Journal {
         let now = self.started.elapsed();
         inner.count(kind, &action, now);
         match inner.recorder.record(now, process, kind, action) {
-            Ok(operation) => inner.checker.observe(&operation),
+            Ok(operation) => {
+                inner.checker.observe(&operation);
+                inner.transfers.observe(&operation);
+            }
             Err(error) => drop(inner.failure.get_or_insert(error)),
         }
+    }
+
+    /// Appends an operation of a drill with transactions.
+    pub fn append_transfer(&self, process: Process, action: TransferAction) {
+        self.append(process, action.kind(), Action::Transfer(action));
     }
 
     /// Records the start of a fault, to which later outages are attributed. Returns the current time.
@@ -120,6 +133,11 @@ impl Journal {
         Ok((verdict, inner.availability.outages().to_vec()))
     }
 
+    /// Returns the verdict on the history's transfers.
+    pub fn end_transfers(&self) -> TransferReport {
+        std::mem::take(&mut self.lock().transfers).finish()
+    }
+
     fn lock(&self) -> MutexGuard<'_, JournalState> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -133,10 +151,27 @@ impl JournalState {
                 self.progress.acknowledged += 1;
                 self.availability.record_ack(partition.0, now);
             }
-            (_, Action::Poll { phase: super::history::Phase::Live, records, .. }) => {
+            (_, Action::Poll { phase: Phase::Live, records, .. }) => {
                 self.progress.read += records.len() as u64;
             }
             (_, Action::Poll { records, .. }) => self.progress.read_finally += records.len() as u64,
+            (_, Action::Transfer(action)) => self.count_transfer(action, now),
+            _ => {}
+        }
+    }
+
+    fn count_transfer(&mut self, action: &TransferAction, now: Duration) {
+        match action {
+            TransferAction::Begin(_, entries) => self.progress.sent += entries.len() as u64,
+            TransferAction::End(id, Outcome::Committed) => {
+                for entry in self.transfers.entries(*id) {
+                    self.progress.acknowledged += 1;
+                    self.availability.record_ack(entry.partition(self.partitions).0, now);
+                }
+            }
+            TransferAction::End(id, _) => self.progress.sent -= self.transfers.entries(*id).len() as u64,
+            TransferAction::Read(Phase::Live, _, reads) => self.progress.read += reads.len() as u64,
+            TransferAction::Read(Phase::Final, _, reads) => self.progress.read_finally += reads.len() as u64,
             _ => {}
         }
     }

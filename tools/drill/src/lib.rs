@@ -6,6 +6,8 @@
 //! workload (producers, consumers) ──┘ ─► journal ─► history on disk
 //!                                               └─► checks ─► verdict
 //! ```
+//! With `--transactions`, the load is that of [`transfers`].
+//!
 //! Tests use its parts too: the [`history`] of client requests and responses, the [`checks`] of that history, the [`cluster`]
 //! of broker processes, and the [`relay`] that injects network faults.
 #![forbid(unsafe_code)]
@@ -23,6 +25,7 @@ pub mod plan;
 pub mod relay;
 pub mod replicas;
 pub mod report;
+pub mod transfers;
 pub mod workload;
 
 mod display;
@@ -45,13 +48,14 @@ use quire_command::time;
 use tempfile::TempDir;
 use tokio::time::sleep;
 
-use chaos::FaultOutcome;
+use chaos::{FaultOutcome, TargetRole};
 use cluster::{Cluster, ClusterError, ClusterSetup};
 use display::Display;
 use journal::Journal;
 use plan::{Scenario, plan};
 use replicas::ReplicaAssignment;
 use report::Report;
+use transfers::TransferWorkload;
 use workload::{Workload, WorkloadConfig};
 
 const DEFAULT_BROKERS: u32 = 3;
@@ -66,6 +70,9 @@ It starts brokers of its own in a temporary folder, writes to 8 partitions from 
 kills, pauses, cuts off or restarts brokers as asked, and in the end reads every partition once more, from its leader and
 then from each replica's files. The verdict is that of the history of every request and answer, and of the cluster's health
 once nothing is done to it: exit code 0 if it is clean, 1 if not. What failed is kept: history, logs and data.
+
+With --transactions, 8 producers move money between accounts in transactions, and commit, abort or abandon them. The verdict
+is then whether committed readers got exactly the committed transfers. It combines with every flag but --cluster.
 
 The same seed does the same to the cluster at the same times.")]
 pub struct DrillArgs {
@@ -84,13 +91,16 @@ pub struct DrillArgs {
     /// Stop every broker in order and start it again, one after the other
     #[arg(long, group = "scenario")]
     rolling_restart: bool,
+    /// Move money between accounts in transactions; every other fault of a leader hits a transaction coordinator
+    #[arg(long)]
+    transactions: bool,
     /// How many brokers; three stay available without any one of them, a single one is unavailable while it restarts
     #[arg(long, default_value_t = DEFAULT_BROKERS, value_name = "N", conflicts_with = "cluster", value_parser = clap::value_parser!(u32).range(1..=9))]
     brokers: u32,
     /// How long load and faults last
     #[arg(long, default_value = "45s", value_name = "TIME", value_parser = parse_duration)]
     duration: Duration,
-    /// Records a second, over all producers
+    /// Records a second, over all producers; with --transactions, at most so many
     #[arg(long, default_value_t = 2000, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     rate: u32,
     /// The seed for the times, targets and lengths of faults [default: random]
@@ -121,7 +131,8 @@ impl DrillArgs {
 
     fn repro_flags(&self, seed: u32) -> String {
         let scenario = self.scenario().map_or("--cluster", Scenario::flag);
-        let mut repro_flags = format!("{scenario} --seed {seed:#010x}");
+        let load = if self.transactions { "--transactions " } else { "" };
+        let mut repro_flags = format!("{load}{scenario} --seed {seed:#010x}");
         if self.duration != Duration::from_secs(45) {
             repro_flags.push_str(&format!(" --duration {}", time::format_exact(self.duration)));
         }
@@ -140,7 +151,7 @@ impl DrillArgs {
             partitions: DEFAULT_PARTITIONS,
             replicas: brokers.min(3),
             in_sync_min: 2.min(brokers),
-            producers: DEFAULT_PRODUCERS,
+            producers: if self.transactions { transfers::PRODUCERS } else { DEFAULT_PRODUCERS },
             consumers: DEFAULT_CONSUMERS,
             members: 0,
             rate: f64::from(self.rate),
@@ -154,11 +165,21 @@ impl DrillArgs {
 /// # Errors
 /// If the cluster cannot be started or reached.
 pub async fn run(choice: &ClusterChoice, args: &DrillArgs) -> Result<Exit, Failure> {
+    if args.transactions && args.cluster {
+        let why = "--transactions cannot be used with --cluster: a cluster cannot roll back after its first transaction";
+        return Err(
+            Failure::usage(why).hint("leave out --cluster, and the drill starts a cluster of its own")
+        );
+    }
     if let Some(flag) = choice.flag().filter(|_| !args.cluster) {
+        let hint = match args.transactions {
+            true => format!("leave out {flag}"),
+            false => format!("add --cluster, or leave out {flag}"),
+        };
         return Err(Failure::usage(format!(
             "{flag} names a running cluster, and the drill starts one of its own"
         ))
-        .hint(format!("add --cluster, or leave out {flag}")));
+        .hint(hint));
     }
     let mut stop = StopSignals::listen()?;
     let folder = WorkDir::of(args.keep.as_deref())?;
@@ -208,7 +229,7 @@ async fn run_drill(choice: &ClusterChoice, args: &DrillArgs, folder: &Path) -> R
         None => client.admin().describe_cluster().await?.brokers.len() as u32,
     };
     let load = args.load(seed, brokers);
-    print_intro(&load, brokers, seed);
+    print_intro(&load, brokers, seed, args.transactions);
     fs::write(folder.join("seed"), format!("{}\n", args.repro_flags(seed)))
         .map_err(|error| Failure::file(folder, &error))?;
     let history = folder.join("history.txt");
@@ -229,14 +250,63 @@ async fn run_drill(choice: &ClusterChoice, args: &DrillArgs, folder: &Path) -> R
     let LoadOutcome { duration, faults, failures, .. } = loaded;
     let brokers = cluster.map_or(0, |cluster| cluster.brokers());
     let repro_flags = args.repro_flags(seed);
-    let report =
-        Report { repro_flags, seed, brokers, duration, verdict, replicas_read, faults, failures, kept: None };
+    let transfers = args.transactions.then(|| journal.end_transfers());
+    let report = Report {
+        repro_flags,
+        seed,
+        brokers,
+        duration,
+        verdict,
+        transfers,
+        replicas_read,
+        faults,
+        failures,
+        kept: None,
+    };
     if args.cluster && report.is_clean() {
         // After a failure the topic is kept for inspection.
         client.admin().delete_topic(&topic).await?;
     }
     client.close().await;
     Ok(report)
+}
+
+/// The running load of a drill.
+enum Load {
+    Records(Workload),
+    Transfers(TransferWorkload),
+}
+
+impl Load {
+    /// Returns the role that the fault with this number hits. Coordinators and leaders take turns.
+    fn target_role<'a>(&'a self, fault: usize, topic: &'a str) -> TargetRole<'a> {
+        match self {
+            Load::Transfers(load) if fault.is_multiple_of(2) => {
+                TargetRole::Coordinator(load.transactional_ids())
+            }
+            _ => TargetRole::Leader(topic),
+        }
+    }
+
+    /// Stops the producers, and returns their failures.
+    async fn stop_producers(&mut self) -> Vec<String> {
+        match self {
+            Load::Records(load) => Vec::from_iter(
+                load.stop_producers().await.err().map(|error| format!("a producer gave up: {error}")),
+            ),
+            Load::Transfers(load) => load.stop_producers().await,
+        }
+    }
+
+    /// Reads every partition again, and returns the failures.
+    async fn read_everything(&mut self) -> Vec<String> {
+        match self {
+            Load::Records(load) => Vec::from_iter(
+                load.read_everything().await.err().map(|error| format!("the last reading failed: {error}")),
+            ),
+            Load::Transfers(load) => load.read_everything().await,
+        }
+    }
 }
 
 struct LoadOutcome {
@@ -272,14 +342,18 @@ async fn run_under_load(
     journal: &Arc<Journal>,
 ) -> Result<LoadOutcome, Failure> {
     let topic = load.topic.clone();
-    let mut workload = Workload::start(client.clone(), load, Arc::clone(journal)).await?;
+    let mut workload = match args.transactions {
+        true => Load::Transfers(TransferWorkload::start(client.clone(), load, Arc::clone(journal)).await?),
+        false => Load::Records(Workload::start(client.clone(), load, Arc::clone(journal)).await?),
+    };
     let display = Display::start(Arc::clone(journal), f64::from(args.rate));
     let mut faults = Vec::new();
     let mut failures = Vec::new();
     if let (Some(cluster), Some(scenario)) = (cluster.as_mut(), args.scenario()) {
         for step in plan(scenario, args.duration, DEFAULT_PARTITIONS, u64::from(seed)) {
             let announce = |what: &str| display.show_fault(what);
-            let done = chaos::inject(step, cluster, client, &topic, journal, announce).await;
+            let role = workload.target_role(faults.len(), &topic);
+            let done = chaos::inject(step, cluster, client, role, journal, announce).await;
             match done {
                 Ok(done) => {
                     display.print_fault_outcome(&done);
@@ -294,16 +368,13 @@ async fn run_under_load(
     }
     sleep(args.duration.saturating_sub(journal.elapsed())).await;
     let duration = journal.elapsed();
-    failures
-        .extend(workload.stop_producers().await.err().map(|error| format!("a producer gave up: {error}")));
+    failures.extend(workload.stop_producers().await);
     let reading = match cluster {
         Some(_) => "every partition is read once more, then every replica",
         None => "every partition is read once more",
     };
     display.note(&format!(" {}   load over; {reading}", display::format_clock(duration)));
-    if let Err(error) = workload.read_everything().await {
-        failures.push(format!("the last reading failed: {error}"));
-    }
+    failures.extend(workload.read_everything().await);
     display.end();
     let assignment = match cluster {
         // A running cluster may be unhealthy for reasons unrelated to the drill.
@@ -316,7 +387,7 @@ async fn run_under_load(
     Ok(LoadOutcome { duration, faults, failures, assignment })
 }
 
-fn print_intro(load: &WorkloadConfig, brokers: u32, seed: u32) {
+fn print_intro(load: &WorkloadConfig, brokers: u32, seed: u32, has_transactions: bool) {
     let palette = Palette::stderr();
     let replicas = match load.replicas {
         1 => "RF 1".to_owned(),
@@ -324,8 +395,9 @@ fn print_intro(load: &WorkloadConfig, brokers: u32, seed: u32) {
     };
     let brokers = output::counted(u64::from(brokers), "broker");
     output::note(&format!("{}{brokers}, {replicas}, TLS   seed {seed:#010x}", palette.bold("cluster  ")));
+    let producers = if has_transactions { "transactional producers, at most" } else { "producers," };
     output::note(&format!(
-        "{}{} producers, {} records/s, {} partitions, {} consumers",
+        "{}{} {producers} {} records/s, {} partitions, {} consumers",
         palette.bold("load     "),
         load.producers,
         thousands(load.rate as u64),
@@ -435,6 +507,7 @@ mod tests {
         let other = ["--kill-all", "--brokers", "1", "--duration", "20s"];
         assert_eq!(parse(&other), "--kill-all --seed 0x00000007 --duration 20s --brokers 1");
         assert_eq!(parse(&["--cluster"]), "--cluster --seed 0x00000007");
+        assert_eq!(parse(&["--transactions"]), "--transactions --kill-leader --seed 0x00000007");
     }
 
     #[test]

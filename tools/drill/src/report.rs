@@ -9,6 +9,7 @@ use serde::Serialize;
 
 use super::availability::percentile;
 use super::chaos::FaultOutcome;
+use super::checks::transfers::{Anomaly, TransferReport};
 use super::checks::{CheckReport, Property};
 
 /// The result of a drill.
@@ -24,6 +25,8 @@ pub struct Report {
     pub duration: Duration,
     /// The result of checking the history.
     pub verdict: CheckReport,
+    /// The result of checking the transfers, in a drill with transactions. `verdict` then covers only the replicas.
+    pub transfers: Option<TransferReport>,
     /// How many replicas were read from disk and compared, if any.
     pub replicas_read: Option<u32>,
     /// The faults, in order.
@@ -37,24 +40,42 @@ pub struct Report {
 #[derive(Serialize)]
 struct ReportJson<'a> {
     verdict: &'static str,
-    sent: u64,
-    acknowledged: u64,
-    unknown: u64,
-    refused: u64,
-    read_back: u64,
-    lost: u64,
-    duplicated: u64,
-    reordered: u64,
+    #[serde(flatten)]
+    totals: TotalsJson,
     replicas_read: Option<u32>,
     violations: serde_json::Map<String, serde_json::Value>,
     unavailable_ms: UnavailableJson,
-    lag_ms_max: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    lag_ms_max: Option<u64>,
     seed: u32,
     brokers: u32,
     duration_seconds: f64,
     faults: Vec<FaultJson<'a>>,
-    failures: &'a [String],
+    failures: Vec<String>,
     kept: Option<&'a Path>,
+}
+
+#[derive(Serialize)]
+#[serde(untagged)]
+enum TotalsJson {
+    Records {
+        sent: u64,
+        acknowledged: u64,
+        unknown: u64,
+        refused: u64,
+        read_back: u64,
+        lost: u64,
+        duplicated: u64,
+        reordered: u64,
+    },
+    Transfers {
+        committed: u64,
+        aborted: u64,
+        abandoned: u64,
+        unknown: u64,
+        unknown_committed: u64,
+        balance_sum: Option<i64>,
+    },
 }
 
 #[derive(Serialize)]
@@ -80,27 +101,22 @@ impl Report {
     /// Returns whether every property held, writes resumed after every fault, and nothing else failed.
     pub fn is_clean(&self) -> bool {
         self.verdict.is_clean()
+            && self.transfers.as_ref().is_none_or(TransferReport::is_clean)
             && self.failures.is_empty()
             && self.faults.iter().all(|fault| fault.has_resumed)
     }
 
     /// Returns the report for `--json`.
     pub fn json(&self) -> impl Serialize + '_ {
-        let violations = Property::ALL.iter().map(|property| {
-            (property.name().replace([' ', '-'], "_"), serde_json::Value::from(self.verdict.count(*property)))
-        });
+        let violations = self
+            .violations()
+            .into_iter()
+            .map(|(name, count, _)| (name.replace([' ', '-'], "_"), serde_json::Value::from(count)));
         let outages = self.outages();
         let percentile = |share| percentile(&outages, share).map(millis);
         ReportJson {
             verdict: if self.is_clean() { "clean" } else { "unclean" },
-            sent: self.verdict.sent,
-            acknowledged: self.verdict.acknowledged,
-            unknown: self.verdict.unknown,
-            refused: self.verdict.refused,
-            read_back: self.verdict.read_back,
-            lost: self.verdict.lost_count(),
-            duplicated: self.verdict.duplicated_count(),
-            reordered: self.verdict.reordered_count(),
+            totals: self.totals_json(),
             replicas_read: self.replicas_read,
             violations: violations.collect(),
             unavailable_ms: UnavailableJson {
@@ -108,12 +124,12 @@ impl Report {
                 p99: percentile(0.99),
                 max: percentile(1.0),
             },
-            lag_ms_max: millis(self.verdict.lag_max),
+            lag_ms_max: self.transfers.is_none().then(|| millis(self.verdict.lag_max)),
             seed: self.seed,
             brokers: self.brokers,
             duration_seconds: self.duration.as_secs_f64(),
             faults: self.faults.iter().map(FaultJson::new).collect(),
-            failures: &self.failures,
+            failures: self.all_failures(),
             kept: self.kept.as_deref(),
         }
     }
@@ -129,14 +145,34 @@ impl Report {
             0 => format!("{name} 0"),
             _ => palette.bad(&format!("{name} {}", thousands(number))).into_owned(),
         };
+        let totals = match &self.transfers {
+            None => format!(
+                "acknowledged {}   read back {}   {}   {}   {}",
+                thousands(verdict.acknowledged),
+                thousands(verdict.read_back),
+                count("lost", verdict.lost_count()),
+                count("duplicated", verdict.duplicated_count()),
+                count("out of order", verdict.reordered_count()),
+            ),
+            Some(transfers) => format!(
+                "committed {}   aborted {}   abandoned {}   outcome unknown {} ({} committed)   sum of balances {}\n \
+                 {}   {}   {}   {}   {}",
+                thousands(transfers.committed),
+                thousands(transfers.aborted),
+                thousands(transfers.abandoned),
+                thousands(transfers.unknown),
+                thousands(transfers.unknown_committed),
+                transfers.balance_sum.map_or("unknown".to_owned(), |sum| sum.to_string()),
+                count("torn", transfers.count(Anomaly::Torn)),
+                count("aborted reads", transfers.count(Anomaly::AbortedRead)),
+                count("lost", transfers.count(Anomaly::LostCommit)),
+                count("duplicated", transfers.count(Anomaly::Duplicate)),
+                count("still open", transfers.count(Anomaly::StillOpen)),
+            ),
+        };
         let mut page = format!(
-            "\n{}  {word}\n acknowledged {}   read back {}   {}   {}   {}{}\n",
+            "\n{}  {word}\n {totals}{}\n",
             palette.bold("VERDICT"),
-            thousands(verdict.acknowledged),
-            thousands(verdict.read_back),
-            count("lost", verdict.lost_count()),
-            count("duplicated", verdict.duplicated_count()),
-            count("out of order", verdict.reordered_count()),
             match self.replicas_read {
                 Some(_) => {
                     format!("   {}", count("replicas differ", verdict.count(Property::ReplicaDivergence)))
@@ -155,9 +191,9 @@ impl Report {
             let (unknown, refused) = (thousands(verdict.unknown), thousands(verdict.refused));
             page.push_str(&format!(" not acknowledged  outcome unknown {unknown}   refused {refused}\n"));
         }
-        for property in verdict.violated_properties() {
-            page.push_str(&format!(" {}\n", count(property.name(), verdict.count(property))));
-            verdict.examples(property).iter().for_each(|example| page.push_str(&format!("   {example}\n")));
+        for (name, number, examples) in self.violations().into_iter().filter(|(_, number, _)| *number > 0) {
+            page.push_str(&format!(" {}\n", count(name, number)));
+            examples.iter().for_each(|example| page.push_str(&format!("   {example}\n")));
         }
         for fault in self.faults.iter().filter(|fault| !fault.has_resumed) {
             page.push_str(&format!(
@@ -165,12 +201,61 @@ impl Report {
                 palette.bad(&format!("writes did not resume after: {}", fault.what))
             ));
         }
-        self.failures.iter().for_each(|failure| page.push_str(&format!(" {}\n", palette.bad(failure))));
+        self.all_failures().iter().for_each(|failure| page.push_str(&format!(" {}\n", palette.bad(failure))));
         if let Some(kept) = &self.kept {
             page.push_str(&format!("Kept, with history, logs and data:  {}\n", kept.display()));
         }
         page.push_str(&format!("Again, the same schedule:  quire drill {}\n", self.repro_flags));
         page
+    }
+
+    fn totals_json(&self) -> TotalsJson {
+        let verdict = &self.verdict;
+        match self.transfers {
+            Some(TransferReport {
+                committed,
+                aborted,
+                abandoned,
+                unknown,
+                unknown_committed,
+                balance_sum,
+                ..
+            }) => TotalsJson::Transfers {
+                committed,
+                aborted,
+                abandoned,
+                unknown,
+                unknown_committed,
+                balance_sum,
+            },
+            None => TotalsJson::Records {
+                sent: verdict.sent,
+                acknowledged: verdict.acknowledged,
+                unknown: verdict.unknown,
+                refused: verdict.refused,
+                read_back: verdict.read_back,
+                lost: verdict.lost_count(),
+                duplicated: verdict.duplicated_count(),
+                reordered: verdict.reordered_count(),
+            },
+        }
+    }
+
+    /// Returns the name, count and examples of each property that applies to the drill's load.
+    fn violations(&self) -> Vec<(&'static str, u64, &[String])> {
+        let of_records = |property: Property| {
+            (property.name(), self.verdict.count(property), self.verdict.examples(property))
+        };
+        let Some(transfers) = &self.transfers else { return Property::ALL.map(of_records).into() };
+        let of_transfers =
+            |anomaly: Anomaly| (anomaly.name(), transfers.count(anomaly), transfers.examples(anomaly));
+        Anomaly::ALL.map(of_transfers).into_iter().chain([of_records(Property::ReplicaDivergence)]).collect()
+    }
+
+    fn all_failures(&self) -> Vec<String> {
+        let shortfalls = self.transfers.iter().flat_map(|transfers| &transfers.shortfalls);
+        let shortfalls = shortfalls.map(|why| format!("the drill proves too little: {why}"));
+        self.failures.iter().cloned().chain(shortfalls).collect()
     }
 
     fn outages(&self) -> Vec<Duration> {
@@ -195,6 +280,7 @@ impl FaultJson<'_> {
 mod tests {
     use super::*;
     use crate::checks::check;
+    use crate::checks::transfers::check_transfers;
     use crate::history::Operation;
 
     fn test_report(lines: &str) -> Report {
@@ -211,6 +297,7 @@ mod tests {
             brokers: 3,
             duration: Duration::from_secs(45),
             verdict: check(&history),
+            transfers: lines.contains(" transfer ").then(|| check_transfers(&history)),
             replicas_read: Some(24),
             faults: vec![fault],
             failures: Vec::new(),
@@ -236,6 +323,34 @@ mod tests {
         assert_eq!((&json["verdict"], &json["lost"]), (&"clean".into(), &0.into()));
         assert_eq!(json["unavailable_ms"]["p99"], 710);
         assert_eq!(json["seed"], 0x5eed_1f2a_u32);
+    }
+
+    #[test]
+    fn torn_transfer_and_too_little_load_are_listed() {
+        let report = test_report(
+            "0 0 1 invoke transfer begin 1:0 5/-40 6/40\n\
+             1 1 1 invoke transfer commit 1:0\n\
+             2 2 1 ok transfer end 1:0 committed\n\
+             3 3 200 ok transfer read final 5 0=1:0/5/-40\n\
+             4 4 200 ok transfer finished final\n",
+        );
+        let page = report.render(Palette::PLAIN);
+        for line in [
+            "VERDICT  NOT clean",
+            " committed 1   aborted 0   abandoned 0   outcome unknown 0 (0 committed)   sum of balances -40",
+            " torn 1   aborted reads 0   lost 0   duplicated 0   still open 0   replicas differ 0",
+            "   reader 200 received 1 of the 2 entries of transfer 1:0 (committed)",
+            " the drill proves too little: fewer than 10 transfers were committed",
+        ] {
+            assert!(page.lines().any(|found| found == line), "{line}: {page}");
+        }
+        let json = serde_json::to_value(report.json()).expect("it is JSON");
+        assert_eq!((&json["verdict"], &json["committed"]), (&"unclean".into(), &1.into()));
+        assert_eq!((&json["balance_sum"], &json["violations"]["torn_transfers"]), (&(-40).into(), &1.into()));
+        assert_eq!(
+            json["failures"][0],
+            "the drill proves too little: fewer than 10 transfers were committed"
+        );
     }
 
     #[test]

@@ -29,11 +29,11 @@ const DELIVERY_TIME_MAX: Duration = Duration::from_secs(60);
 /// Timeout of the final read.
 pub const FINAL_READ_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a consumer retries while the cluster is unavailable.
-const CONSUMER_RETRY_TIME_MAX: Duration = Duration::from_secs(120);
-const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(100);
+pub(crate) const CONSUMER_RETRY_TIME_MAX: Duration = Duration::from_secs(120);
+pub(crate) const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(100);
 /// The process numbers of the first consumer and of the final reader.
-const FIRST_CONSUMER_PROCESS: u32 = 100;
-const FINAL_READER_PROCESS: Process = Process(200);
+pub(crate) const FIRST_CONSUMER_PROCESS: u32 = 100;
+pub(crate) const FINAL_READER_PROCESS: Process = Process(200);
 
 /// The parameters of a workload.
 #[derive(Debug, Clone)]
@@ -58,6 +58,20 @@ pub struct WorkloadConfig {
     pub seed: u64,
 }
 
+impl WorkloadConfig {
+    pub(crate) async fn create_topic(&self, client: &Client) -> Result<TopicId, Error> {
+        let topic = NewTopic::new(self.topic.as_str())
+            .partitions(self.partitions)
+            .replicas(self.replicas)
+            .config("segment.bytes", "1048576");
+        let topic = match self.replicas {
+            1 => topic,
+            _ => topic.config("min.insync.replicas", self.in_sync_min.to_string()),
+        };
+        Ok(client.admin().create_topic(topic).await?.id)
+    }
+}
+
 /// A running workload.
 #[derive(Debug)]
 pub struct Workload {
@@ -78,15 +92,7 @@ impl Workload {
         load: WorkloadConfig,
         journal: Arc<Journal>,
     ) -> Result<Workload, Error> {
-        let topic = NewTopic::new(load.topic.as_str())
-            .partitions(load.partitions)
-            .replicas(load.replicas)
-            .config("segment.bytes", "1048576");
-        let topic = match load.replicas {
-            1 => topic,
-            _ => topic.config("min.insync.replicas", load.in_sync_min.to_string()),
-        };
-        let topic = client.admin().create_topic(topic).await?.id;
+        let topic = load.create_topic(&client).await?;
         let mut workload = Workload {
             load: Arc::new(load),
             client,
@@ -340,7 +346,7 @@ impl ConsumerTask {
 }
 
 /// Waits for a record and returns it with those already buffered; `None` at the consumer's end.
-async fn poll(consumer: &mut Consumer) -> Result<Option<Vec<ConsumedRecord>>, ConsumeError> {
+pub(crate) async fn poll(consumer: &mut Consumer) -> Result<Option<Vec<ConsumedRecord>>, ConsumeError> {
     let Some(first) = consumer.next().await else { return Ok(None) };
     let mut records = vec![first?];
     while records.len() < POLL_RECORDS_MAX {

@@ -67,6 +67,20 @@ fn drills_a_standalone_broker() {
 }
 
 #[test]
+fn transfers_stay_whole_when_their_coordinator_is_killed() {
+    let home = Home::new();
+    let args = ["drill", "--transactions", "--duration", "4s", "--rate", "600", "--seed", "7", "--json"];
+    let report = home.json(&args).remove(0);
+    assert_eq!((&report["verdict"], &report["balance_sum"]), (&"clean".into(), &0.into()), "{report}");
+    assert_eq!(report["replicas_read"], 3 * 8, "{report}");
+    for count in ["committed", "aborted", "abandoned"] {
+        assert!(report[count].as_u64().is_some_and(|count| count > 0), "{report}");
+    }
+    let fault = report["faults"][0]["what"].as_str().expect("a broker was killed");
+    assert!(fault.starts_with("kill -9 broker ") && fault.contains("(coordinator of "), "{report}");
+}
+
+#[test]
 #[ignore = "slow"]
 fn existing_cluster_gets_load_but_no_faults() {
     let dev = Dev::start();
@@ -113,6 +127,7 @@ fn invalid_flags_are_rejected() {
     let home = Home::new();
     for (args, what) in [
         (&["drill", "--cluster", "--kill-all"][..], "cannot be used with"),
+        (&["drill", "--transactions", "--cluster"][..], "cannot roll back after its first transaction"),
         (&["drill", "--duration", "1s"][..], "from 4s to 24h"),
         (&["drill", "--seed", "x"][..], "0x5eed1f2a"),
         (&["drill", "--profile", "p"][..], "add --cluster"),

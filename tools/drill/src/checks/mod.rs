@@ -20,6 +20,8 @@
 //! # Ok::<(), quire_drill::history::InvalidOperation>(())
 //! ```
 
+pub mod transfers;
+
 mod aborted_reads;
 mod deposed_leaders;
 mod duplicates;
@@ -247,7 +249,7 @@ impl Checker {
             Action::LogStart { partition, offset } => {
                 self.observe_event(&context, &Event::LogStart { partition: *partition, offset: *offset });
             }
-            Action::Note(_) => {}
+            Action::Transfer(_) | Action::Note(_) => {}
         }
     }
 

@@ -1,6 +1,6 @@
 //! Skips: a consumer with a fixed assignment received a record beyond its next offset.
 //!
-//! The drill has no compaction or control records, so no gaps. A consumer overtaken by retention seeks.
+//! A load of plain records has no compaction or markers, so no gaps. A consumer overtaken by retention seeks.
 
 use super::state::HistoryState;
 use super::{Check, Event, EventContext, Findings};

@@ -9,6 +9,10 @@
 //! ```
 //! The completion of a send repeats its value, because one process may have many sends in flight.
 
+mod transfers;
+
+pub use transfers::{Entry, EntryRead, Outcome, TransferAction};
+
 use std::fmt;
 use std::io::{self, Write};
 use std::str::FromStr;
@@ -57,6 +61,15 @@ pub enum Phase {
     Live,
     /// Afterwards, when every partition is read again from its start.
     Final,
+}
+
+impl Phase {
+    fn name(self) -> &'static str {
+        match self {
+            Phase::Live => "live",
+            Phase::Final => "final",
+        }
+    }
 }
 
 /// One record as it was read.
@@ -139,6 +152,8 @@ pub enum Action {
         /// The log start offset.
         offset: Offset,
     },
+    /// An operation of a drill with transactions.
+    Transfer(TransferAction),
     /// A comment, such as the start or end of a fault.
     Note(String),
 }
@@ -233,8 +248,7 @@ impl fmt::Display for Action {
             }
             Action::Seek { partition, offset } => write!(f, "seek {partition} {offset}"),
             Action::Poll { partition, phase, records } => {
-                let phase = if *phase == Phase::Live { "live" } else { "final" };
-                write!(f, "poll {phase} {partition}")?;
+                write!(f, "poll {} {partition}", phase.name())?;
                 list(f, records)
             }
             Action::Replica { partition, broker, records } => {
@@ -248,6 +262,7 @@ impl fmt::Display for Action {
                 write!(f, "replica-read {partition} {broker} {from} {to}")
             }
             Action::LogStart { partition, offset } => write!(f, "log-start {partition} {offset}"),
+            Action::Transfer(action) => write!(f, "transfer {action}"),
             Action::Note(text) => write!(f, "note {}", text.replace('\n', " ")),
         }
     }
@@ -292,6 +307,9 @@ fn parse_action(text: &str) -> Option<Action> {
     let (name, rest) = text.split_once(' ')?;
     if name == "note" {
         return Some(Action::Note(rest.to_owned()));
+    }
+    if name == "transfer" {
+        return TransferAction::parse(rest).map(Action::Transfer);
     }
     let mut words = rest.split(' ');
     let phase = match name {
@@ -448,6 +466,11 @@ mod tests {
         #[test]
         fn parse_never_panics(line in ".{0,60}") {
             let _ = line.parse::<Operation>();
+        }
+
+        #[test]
+        fn transfer_parse_never_panics(text in "(begin|end|read|finished) (live|1:2|)[0-9 :=/-]{0,30}") {
+            let _ = TransferAction::parse(&text);
         }
     }
 
