@@ -2,7 +2,7 @@
 
 use std::io::{BufRead, BufReader, Lines};
 use std::net::TcpStream;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use quire_client::{Client, Profile, Record};
 
@@ -11,8 +11,10 @@ use crate::support::{Dev, wait_until, words};
 
 /// Returns the events of a console stream up to the line that contains `last`.
 fn events_until(lines: &mut Lines<BufReader<TcpStream>>, last: &str) -> String {
-    let mut events = String::new();
+    let (mut events, started) = (String::new(), Instant::now());
     while !events.contains(last) {
+        // A stream that keeps sending never reaches its read timeout.
+        assert!(started.elapsed() < Duration::from_secs(60), "no {last:?} in {events}");
         let line = lines.next().and_then(Result::ok);
         events.push_str(&line.unwrap_or_else(|| panic!("no {last:?} in {events}")));
     }
