@@ -7,7 +7,7 @@ use quire_engine::mutant::Mutant;
 use quire_tests::chaos::{quick_or_chaos_rounds, rounds};
 use quire_tests::sim::mutants;
 use quire_tests::sim::world::membership::{self, Change};
-use quire_tests::sim::world::{Coverage, Options, World, try_seed, years};
+use quire_tests::sim::world::{Coverage, Options, World, try_options, try_seed, years};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -64,6 +64,19 @@ fn nothing_acknowledged_is_lost_whatever_fails() {
         sum.stale_commits,
         sum.classic_assignments,
         sum.conversions,
+        sum.with_transactions,
+        sum.transactions_committed,
+        sum.transactions_aborted,
+        sum.transaction_timeouts,
+        sum.transactions_fenced,
+        sum.transaction_coordinator_moves,
+        sum.epoch_overflows,
+        sum.late_requests_refused,
+        sum.markers_repeated,
+        sum.transactional_cuts,
+        sum.aborted_records_skipped,
+        sum.compacted_records_skipped,
+        sum.inputs_copied,
     ];
     assert!(rare.iter().all(|count| *count >= seeds / 10), "something hardly ever happens: {sum:?}");
     assert!(sum.with_groups * 3 >= seeds, "too few groups: {sum:?}");
@@ -221,11 +234,9 @@ fn voters_are_not_replaced_without_a_majority() {
 #[test]
 #[ignore = "slow"]
 fn a_leader_that_was_put_back_needs_a_witness() {
-    run_seed(
-        mutants::find_killing_seed(Mutant::WitnessFirst, 500)
-            .expect("without witnesses some run loses records")
-            .seed,
-    );
+    let killed = mutants::find_killing_seed(Mutant::WitnessFirst, 500)
+        .expect("without witnesses some run loses records");
+    try_options(mutants::options_for(Mutant::WitnessFirst, killed.seed)).expect("with witnesses it is clean");
 }
 
 /// The most that a broker may keep, however old the cluster is.

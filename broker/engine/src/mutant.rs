@@ -40,6 +40,16 @@ pub enum Mutant {
     TransactionNumberCompared,
     /// A truncation that removes a marker or a transaction's first batch also removes its effect on the producer state.
     TruncationUndoesMarker,
+    /// The last stable offset passes a transaction only when its marker is committed. The storage crate has the switch.
+    StableWhenCommitted,
+    /// Retention stops at the last stable offset. The storage crate has the switch.
+    RetainOpenTransactions,
+    /// A truncation that removes a marker opens its transaction again for readers. The storage crate has the switch.
+    TruncationReopensTransaction,
+    /// Compaction keeps a marker until every replica has it. The storage crate has the switch.
+    KeepMarkerUntilReplicated,
+    /// In compaction, an aborted record replaces no earlier record of its key. The storage crate has the switch.
+    AbortedReplacesNothing,
     /// A condition is checked against uncommitted records too.
     ConditionOnWholeLog,
     /// A conflict is reported only once the records that caused it are committed.
@@ -146,6 +156,18 @@ impl Mutant {
         Mutant::EpochRaisedAtEnd,
         Mutant::ParticipantsVerified,
         Mutant::MarkersAfterLoad,
+    ];
+
+    /// The rules of logs with transactions.
+    pub const TRANSACTIONAL_LOG_MUTANTS: &'static [Mutant] = &[
+        Mutant::EnlistBeforeAppend,
+        Mutant::TransactionNumberCompared,
+        Mutant::TruncationUndoesMarker,
+        Mutant::StableWhenCommitted,
+        Mutant::RetainOpenTransactions,
+        Mutant::TruncationReopensTransaction,
+        Mutant::KeepMarkerUntilReplicated,
+        Mutant::AbortedReplacesNothing,
     ];
 
     /// The rules of groups with classic members.

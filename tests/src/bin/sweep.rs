@@ -6,6 +6,7 @@
 //! - `sweep copies FROM COUNT` runs only seeds that may roll a disk back unnoticed.
 //! - `sweep writers FROM COUNT` runs only seeds with conditional appends.
 //! - `sweep mixed FROM COUNT` runs only seeds whose groups have classic and native members.
+//! - `sweep transactions FROM COUNT` runs only seeds with transactions.
 //! - `sweep days COUNT` simulates days, and prints resource use and failover costs.
 #![forbid(unsafe_code)]
 
@@ -36,12 +37,15 @@ fn main() -> ExitCode {
         [from, count] if std::env::args().nth(1).as_deref() == Some("writers") => {
             sweep_seeds(from, count, |seed| Options::from_seed(*seed).has_writers())
         }
+        [from, count] if std::env::args().nth(1).as_deref() == Some("transactions") => {
+            sweep_seeds(from, count, |seed| Options::from_seed(*seed).has_transactions())
+        }
         [from, count] => sweep_seeds(from, count, |_| true),
         [days] if std::env::args().nth(1).as_deref() == Some("days") => print_long_run_report(days as usize),
         [seed] => run_one_seed(seed),
         _ => {
             eprintln!(
-                "usage: sweep [copies|writers|mixed] FROM COUNT, or: sweep SEED (decimal, or hexadecimal after 0x), or: sweep days COUNT, or: sweep mutants [RULE]..."
+                "usage: sweep [copies|writers|mixed|transactions] FROM COUNT, or: sweep SEED (decimal, or hexadecimal after 0x), or: sweep days COUNT, or: sweep mutants [RULE]..."
             );
             ExitCode::from(2)
         }
@@ -89,14 +93,13 @@ fn check_mutants(names: &[String]) -> ExitCode {
     let mut code = ExitCode::SUCCESS;
     println!("| rule left out | seeds | noticed by |\n|---|---|---|");
     // The engine's group simulation finds these two fast. This one rarely does with its few partitions.
-    let is_wanted = |mutant: &&Mutant| match names {
-        [] => !matches!(**mutant, Mutant::ConfirmBeforeAnswer | Mutant::ReadableAssignment),
+    let is_wanted = |mutant: &Mutant| match names {
+        [] => !matches!(*mutant, Mutant::ConfirmBeforeAnswer | Mutant::ReadableAssignment),
         names => names.contains(&format!("{mutant:?}")),
     };
-    for mutant in
-        Mutant::ALL.iter().chain(Mutant::GROUP_MUTANTS).chain(Mutant::MIXED_GROUP_MUTANTS).filter(is_wanted)
-    {
-        match mutants::find_killing_seed(*mutant, SEEDS_TO_KILL_MAX) {
+    let others = [Mutant::ALL, Mutant::GROUP_MUTANTS, Mutant::MIXED_GROUP_MUTANTS].concat();
+    for mutant in others.into_iter().chain(mutants::transaction_mutants()).filter(is_wanted) {
+        match mutants::find_killing_seed(mutant, SEEDS_TO_KILL_MAX) {
             Some(killed) => println!("| {mutant:?} | {} | {} |", killed.seeds, killed.how.replace('|', "/")),
             None => {
                 println!("| {mutant:?} | more than {SEEDS_TO_KILL_MAX} | **nothing** |");

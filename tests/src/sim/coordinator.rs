@@ -1,35 +1,61 @@
-//! Runs the real group coordinator of one offsets partition, instead of the broker's `coordinator::run` task.
+//! Runs the real coordinator of one partition of an internal topic, instead of the broker's `coordinator::run` task.
 
 use std::collections::VecDeque;
+use std::fmt::Debug;
 use std::sync::Arc;
 
 use quire_broker::simulation::{Now, PartitionHandle, ProduceReply, ProduceRequest};
 use quire_engine::coordination::{
-    self, AppendSerial, Command, Driver, Event, KeyValue, Leadership, LoadId, RequestId,
+    self, AppendSerial, Command, Coordinator, Driver, Event, Input, KeyValue, Leadership, LoadId, Reply,
+    RequestId, StateMachine,
 };
-use quire_engine::group::coordinator::{GroupMachine, Input, Notice};
-use quire_engine::group::{CoordinatorError, GroupSettings, Request, Response, Topics};
+use quire_engine::group::coordinator::GroupMachine;
+use quire_engine::group::{CoordinatorError, GroupSettings, Response, Topics};
 use quire_engine::producer::UnknownProducerPolicy;
+use quire_engine::transaction::{TransactionMachine, TransactionSettings};
 use quire_engine::{Random, SplitMix64, Time};
 use quire_protocol::batch::{BatchBuilder, BatchHeader, Compression, Record};
 use quire_protocol::stream::Acks;
-use quire_protocol::{LeaderEpoch, Offset, limits};
+use quire_protocol::{LeaderEpoch, OFFSETS_TOPIC, Offset, TRANSACTIONS_TOPIC, limits};
 use tokio::sync::{Semaphore, mpsc};
 
 use super::group_log::{read_batches, replay_groups};
 
-/// A coordinator's response.
+/// A group coordinator's response.
 pub type GroupResult = Result<Response, CoordinatorError>;
+
+/// A state machine that the simulator can host.
+pub trait SimMachine: StateMachine<Topics = Arc<Topics>> {
+    type Settings: Debug + Clone;
+
+    /// The topic that stores the machine's records.
+    const TOPIC: &'static str;
+
+    fn create(settings: Self::Settings) -> Self;
+
+    /// Whether a coordinator's state equals a replay of these batches by a new machine.
+    fn matches_log(
+        coordinator: &Coordinator<Self>,
+        batches: &[Vec<KeyValue>],
+        settings: Self::Settings,
+        topics: &Arc<Topics>,
+    ) -> bool;
+}
 
 /// An action that a coordinator requests, or an event that it reports.
 #[derive(Debug)]
-pub enum Output {
+pub enum Output<M: SimMachine> {
     Append(ProduceRequest),
-    Respond(RequestId, GroupResult),
     /// The coordinator's log is damaged.
     Damaged(String),
-    /// The coordinator removed a member.
-    Removed,
+    Report(Report<M>),
+}
+
+/// An output that leaves the broker.
+#[derive(Debug)]
+pub enum Report<M: SimMachine> {
+    Respond(RequestId, Reply<M>),
+    Notice(M::Notice),
     /// The coordinator finished loading and is active.
     Loaded(LeaderEpoch),
     /// The coordinator's loaded state differs from its log.
@@ -38,15 +64,15 @@ pub enum Output {
 
 /// One partition's coordinator.
 #[derive(Debug)]
-pub struct SimCoordinator {
-    settings: GroupSettings,
-    driver: Driver<GroupMachine>,
+pub struct SimCoordinator<M: SimMachine> {
+    settings: M::Settings,
+    driver: Driver<M>,
     random: SplitMix64,
-    requests: Vec<(RequestId, Request)>,
+    requests: Vec<(RequestId, M::Request)>,
     appending: Option<InFlightAppends>,
     loading: Option<LoadStep>,
     leadership: Option<Leadership>,
-    outputs: Vec<Output>,
+    outputs: Vec<Output<M>>,
 }
 
 /// Appends in flight, in order.
@@ -64,11 +90,52 @@ enum LoadStep {
     Reading(LoadId, Offset),
 }
 
-impl SimCoordinator {
+impl SimMachine for GroupMachine {
+    type Settings = GroupSettings;
+
+    const TOPIC: &'static str = OFFSETS_TOPIC;
+
+    fn create(settings: GroupSettings) -> GroupMachine {
+        GroupMachine::new(settings)
+    }
+
+    fn matches_log(
+        coordinator: &Coordinator<GroupMachine>,
+        batches: &[Vec<KeyValue>],
+        settings: GroupSettings,
+        topics: &Arc<Topics>,
+    ) -> bool {
+        replay_groups(batches, settings, Arc::clone(topics)).as_ref() == Ok(coordinator.groups())
+    }
+}
+
+impl SimMachine for TransactionMachine {
+    type Settings = TransactionSettings;
+
+    const TOPIC: &'static str = TRANSACTIONS_TOPIC;
+
+    fn create(settings: TransactionSettings) -> TransactionMachine {
+        TransactionMachine::new(settings)
+    }
+
+    fn matches_log(
+        coordinator: &Coordinator<TransactionMachine>,
+        batches: &[Vec<KeyValue>],
+        settings: TransactionSettings,
+        _: &Arc<Topics>,
+    ) -> bool {
+        let mut machine = TransactionMachine::new(settings);
+        let mut records = batches.iter().flatten().filter(|(key, _)| key != Self::NO_OP_KEY);
+        records.all(|(key, value)| machine.replay(key, value.as_deref()).is_ok())
+            && machine.records() == coordinator.machine().records()
+    }
+}
+
+impl<M: SimMachine> SimCoordinator<M> {
     /// Creates an inactive coordinator.
-    pub fn new(settings: GroupSettings, seed: u64) -> SimCoordinator {
+    pub fn new(settings: M::Settings, seed: u64) -> SimCoordinator<M> {
         SimCoordinator {
-            driver: Driver::new(GroupMachine::new(settings.clone())),
+            driver: Driver::new(M::create(settings.clone())),
             settings,
             random: SplitMix64::new(seed),
             requests: Vec::new(),
@@ -80,7 +147,7 @@ impl SimCoordinator {
     }
 
     /// Queues a request.
-    pub fn enqueue(&mut self, id: RequestId, request: Request) {
+    pub fn enqueue(&mut self, id: RequestId, request: M::Request) {
         self.requests.push((id, request));
     }
 
@@ -100,7 +167,7 @@ impl SimCoordinator {
     }
 
     /// Handles all pending input. Requests come before or after a leadership change, at random.
-    pub fn run(&mut self, now: Now, handle: &PartitionHandle, topics: &Arc<Topics>) -> Vec<Output> {
+    pub fn run(&mut self, now: Now, handle: &PartitionHandle, topics: &Arc<Topics>) -> Vec<Output<M>> {
         self.handle_input(now, Input::Topics(Arc::clone(topics)));
         let requests_first = self.random.next_u64().is_multiple_of(2);
         if !requests_first {
@@ -125,7 +192,7 @@ impl SimCoordinator {
     }
 
     /// Fails the pending requests, because the replica was removed.
-    pub fn fail_pending(&mut self, now: Now) -> Vec<Output> {
+    pub fn fail_pending(&mut self, now: Now) -> Vec<Output<M>> {
         self.handle_event(now, Event::Partition(None));
         std::mem::take(&mut self.outputs)
     }
@@ -135,11 +202,11 @@ impl SimCoordinator {
         self.handle_event(now, Event::Partition(self.leadership));
     }
 
-    fn handle_input(&mut self, now: Now, input: Input) {
+    fn handle_input(&mut self, now: Now, input: Input<M::Request, Arc<Topics>>) {
         self.handle_event(now, Event::Input(input));
     }
 
-    fn handle_event(&mut self, now: Now, event: Event<GroupMachine>) {
+    fn handle_event(&mut self, now: Now, event: Event<M>) {
         let Now { time, timestamp: wall, is_trusted, .. } = now;
         let present = coordination::Now {
             time,
@@ -159,16 +226,19 @@ impl SimCoordinator {
                     self.loading = Some(LoadStep::Draining(load, replies));
                 }
                 Command::Read(load, end) => self.loading = Some(LoadStep::Reading(load, end)),
-                Command::Respond(id, result) => self.outputs.push(Output::Respond(id, result)),
-                Command::Notice(Notice::Removed { .. }) => self.outputs.push(Output::Removed),
-                Command::Notice(Notice::Unassigned { .. } | Notice::Evicted(_)) => {}
+                Command::Respond(id, result) => self.report(Report::Respond(id, result)),
+                Command::Notice(notice) => self.report(Report::Notice(notice)),
             }
         }
         if let Some(leader_epoch) =
             self.driver.coordinator().active_epoch().filter(|epoch| Some(*epoch) != deciding)
         {
-            self.outputs.push(Output::Loaded(leader_epoch));
+            self.report(Report::Loaded(leader_epoch));
         }
+    }
+
+    fn report(&mut self, report: Report<M>) {
+        self.outputs.push(Output::Report(report));
     }
 
     fn append(&mut self, now: Now, leader_epoch: LeaderEpoch, serial: AppendSerial, records: &[KeyValue]) {
@@ -179,7 +249,7 @@ impl SimCoordinator {
         let mut builder = BatchBuilder::new(Compression::None);
         for (key, value) in records {
             let record = Record { key: Some(key.clone()), value: value.clone(), ..Record::default() };
-            builder.push(&record, now.timestamp).expect("groups are small here");
+            builder.push(&record, now.timestamp).expect("records are small here");
         }
         let batch = Vec::from(builder.finish().expect("nothing to compress"));
         appending.serials.push_back(serial);
@@ -219,8 +289,7 @@ impl SimCoordinator {
         match read_batches(handle, handle.reader().log_start(), end) {
             Ok(batches) => {
                 self.loading = None;
-                let expected = replay_groups(&batches, self.settings.clone(), Arc::clone(topics));
-                for records in batches {
+                for records in batches.iter().cloned() {
                     self.handle_input(now, Input::Loaded { load, records });
                 }
                 self.handle_input(now, Input::LoadEnd(load));
@@ -228,8 +297,11 @@ impl SimCoordinator {
                 let has_decided = self.outputs.iter().any(|output| matches!(output, Output::Append(_)));
                 let is_active =
                     self.driver.coordinator().active_epoch().is_some() && leadership.has_enough_replicas;
-                if is_active && !has_decided && expected.as_ref() != Ok(self.driver.coordinator().groups()) {
-                    self.outputs.push(Output::Differs);
+                if is_active
+                    && !has_decided
+                    && !M::matches_log(self.driver.coordinator(), &batches, self.settings.clone(), topics)
+                {
+                    self.report(Report::Differs);
                 }
             }
             Err(error) => self.outputs.push(Output::Damaged(error.to_string())),

@@ -14,6 +14,8 @@ use quire_protocol::frame::{Chain, FrameHeader, HEADER_LEN};
 use quire_protocol::{BrokerId, LeaderEpoch, Offset, ProducerId, TopicPartition};
 use quire_storage::{ReadError, Residency};
 
+use super::transactions::TransactionInvariant;
+
 /// The size of one read; larger than any log here.
 const READ_BYTES: usize = 4 * 1024 * 1024;
 
@@ -85,6 +87,8 @@ pub enum Violation {
     Group { what: String },
     /// A conditional append or a lookup by key contradicts the committed records.
     Condition { what: String },
+    /// An invariant of transactions does not hold.
+    Transaction { invariant: TransactionInvariant, what: String },
     /// A committed metadata entry cannot be applied, or brokers' metadata differ.
     Metadata { what: String },
     /// A second process replaced a live one.
@@ -152,8 +156,8 @@ struct ObservedLog {
 struct History {
     /// Whether records are synced before they are acknowledged.
     is_synced: bool,
-    /// Whether the partition belongs to the offsets topic.
-    is_internal: bool,
+    /// Whether its records are checked elsewhere: those of coordinators and of transactions.
+    has_own_checks: bool,
     /// Whether some log was unreadable, so that the history is incomplete.
     is_damaged: bool,
     /// Committed frames by end offset.
@@ -201,8 +205,8 @@ pub struct Invariants {
 
 impl Invariants {
     /// Starts tracking a partition.
-    pub fn track(&mut self, partition: TopicPartition, is_synced: bool, is_internal: bool) {
-        let history = || History { is_synced, is_internal, ..History::default() };
+    pub fn track(&mut self, partition: TopicPartition, is_synced: bool, has_own_checks: bool) {
+        let history = || History { is_synced, has_own_checks, ..History::default() };
         self.partitions.entry(partition).or_insert_with(history);
     }
 
@@ -461,7 +465,7 @@ impl Invariants {
                 let (offset, leader_epoch) = (frame.base, frame.leader_epoch);
                 return Err(Violation::TwoBatches { broker, partition, offset, leader_epoch });
             }
-            if known.is_none() && !history.is_internal {
+            if known.is_none() && !history.has_own_checks {
                 let found = record_values(&batch).map_err(|what| Violation::Unreadable {
                     broker,
                     partition,
@@ -553,13 +557,14 @@ impl Invariants {
         let mut there = BTreeMap::new();
         for handle in logs {
             let reader = handle.reader();
-            let is_internal = self.partitions.get(&handle.id()).is_some_and(|history| history.is_internal);
+            let has_own_checks =
+                self.partitions.get(&handle.id()).is_some_and(|history| history.has_own_checks);
             let read = read_frames(BrokerId(0), handle, reader.log_start(), reader.end_offset())?;
             if read.last().is_some_and(|(frame, _)| frame.next_offset() < reader.end_offset()) {
                 let what = format!("after {:?}", read.last().map(|(frame, _)| frame.next_offset()));
                 return Err(Violation::Unreadable { broker: BrokerId(0), partition: handle.id(), what });
             }
-            for (frame, batch) in read.into_iter().filter(|_| !is_internal) {
+            for (frame, batch) in read.into_iter().filter(|_| !has_own_checks) {
                 let unreadable =
                     |what| Violation::Unreadable { broker: BrokerId(0), partition: handle.id(), what };
                 let found = record_values(&batch).map_err(unreadable)?;

@@ -19,4 +19,5 @@ pub mod registrations;
 mod rng;
 mod schedule;
 mod trace;
+mod transactions;
 pub mod world;

@@ -2,7 +2,7 @@
 
 use quire_engine::mutant::{self, Mutant};
 
-use super::world::{Options, try_seed};
+use super::world::{Options, try_options};
 
 /// A deliberately disabled safety rule (a mutant) that the simulation detected.
 #[derive(Debug)]
@@ -19,11 +19,31 @@ pub struct KilledMutant {
 pub fn find_killing_seed(mutant: Mutant, seeds_max: u64) -> Option<KilledMutant> {
     set_mutant(Some(mutant));
     let seeds = (0..).filter(|seed| can_matter(mutant, &Options::from_seed(*seed)));
-    let killed = (1..=seeds_max)
-        .zip(seeds)
-        .find_map(|(seeds, seed)| try_seed(seed).err().map(|how| KilledMutant { seeds, seed, how }));
+    let killed = (1..=seeds_max).zip(seeds).find_map(|(seeds, seed)| {
+        try_options(options_for(mutant, seed)).err().map(|how| KilledMutant { seeds, seed, how })
+    });
     set_mutant(None);
     killed
+}
+
+/// Returns the options of a seed. Transactions only slow down the search for other rules.
+pub fn options_for(mutant: Mutant, seed: u64) -> Options {
+    let options = Options::from_seed(seed);
+    if is_about_transactions(mutant) { options } else { options.without_transactions() }
+}
+
+/// Returns the rules of transactions.
+pub fn transaction_mutants() -> impl Iterator<Item = Mutant> {
+    let lists = [
+        Mutant::TRANSACTION_COORDINATOR_MUTANTS,
+        Mutant::TRANSACTIONAL_LOG_MUTANTS,
+        Mutant::TRANSACTIONAL_OFFSET_MUTANTS,
+    ];
+    lists.into_iter().flatten().copied()
+}
+
+fn is_about_transactions(mutant: Mutant) -> bool {
+    transaction_mutants().any(|other| other == mutant)
 }
 
 /// Returns whether a run has what the rule is about. Other runs are skipped.
@@ -36,7 +56,7 @@ fn can_matter(mutant: Mutant, options: &Options) -> bool {
         | Mutant::ConflictWhenCommitted
         | Mutant::SequenceBeforeCondition
         | Mutant::LookupAtLogEnd => options.has_writers(),
-        _ => true,
+        _ => options.has_transactions() || !is_about_transactions(mutant),
     }
 }
 
@@ -45,4 +65,9 @@ fn set_mutant(mutant: Option<Mutant>) {
     quire_storage::mutant::forget_synced_end(mutant == Some(Mutant::SyncedEndNoted));
     quire_storage::mutant::delete_before_refetch(mutant == Some(Mutant::KeepUntilReplaced));
     quire_storage::mutant::treat_records_as_damage(mutant == Some(Mutant::RecordsAreNotDamage));
+    quire_storage::mutant::make_stable_at_append(mutant == Some(Mutant::StableWhenCommitted));
+    quire_storage::mutant::delete_open_transactions(mutant == Some(Mutant::RetainOpenTransactions));
+    quire_storage::mutant::keep_cut_markers(mutant == Some(Mutant::TruncationReopensTransaction));
+    quire_storage::mutant::drop_markers_early(mutant == Some(Mutant::KeepMarkerUntilReplicated));
+    quire_storage::mutant::map_aborted_keys(mutant == Some(Mutant::AbortedReplacesNothing));
 }

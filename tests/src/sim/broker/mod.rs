@@ -5,6 +5,7 @@
 mod coordinating;
 mod message;
 mod streams;
+mod transactions;
 mod watching;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,6 +23,7 @@ use quire_engine::controller::proposals::{Entry, Input, Proposals};
 use quire_engine::controller::{ChangeInSync, Image, Level, RegisterBroker, Request, Response};
 use quire_engine::coordination::RequestId;
 use quire_engine::group::Topics;
+use quire_engine::group::coordinator::GroupMachine;
 use quire_engine::replication::Progress;
 use quire_engine::wall_clock::WallClock;
 use quire_engine::{SplitMix64, Time};
@@ -35,11 +37,13 @@ use quire_storage::disk::{Disk, SimDisk};
 use quire_storage::{MergeSettings, remove_log};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
-use super::coordinator::{GroupResult, SimCoordinator};
+use super::coordinator::GroupResult;
 use super::network::{StreamEnd, StreamId};
 use super::quorum::{self, Index};
 
+use coordinating::Coordinators;
 pub use message::Message;
+pub use transactions::{TransactionEffect, TransactionalAppend};
 use watching::ReplicaState;
 
 /// How long a follower may lag behind its leader.
@@ -83,6 +87,8 @@ pub enum Effect {
     GroupsDiffer(TopicPartition),
     /// A coordinator removed a member.
     MemberRemoved,
+    /// Continue a request of a transaction.
+    Transaction(TransactionEffect),
     /// The broker shut down cleanly.
     Stopped,
 }
@@ -269,7 +275,8 @@ pub struct RunningBroker {
     pub is_paused: bool,
     pub tick_at: Option<Time>,
     /// The group coordinators, by partition of the offsets topic.
-    coordinators: BTreeMap<TopicPartition, SimCoordinator>,
+    coordinators: Coordinators<GroupMachine>,
+    transactions: transactions::TransactionHost,
     topics: Arc<Topics>,
     offsets_retention: Option<Duration>,
     /// When the coordinators run next.
@@ -398,6 +405,7 @@ impl Broker {
             is_paused: false,
             tick_at: None,
             coordinators: BTreeMap::new(),
+            transactions: Default::default(),
             topics: Arc::default(),
             offsets_retention: self.offsets_retention,
             coordinates_at: None,
@@ -821,6 +829,7 @@ impl RunningBroker {
         effects.extend(tasks.into_iter().map(|(id, task)| Effect::Run(id, task)));
         effects.extend(self.shard.take_scrub(now).map(Effect::Scrub));
         self.flush_streams(effects);
+        self.report_appends(effects);
         self.finish_removals(effects);
         if self.has_coordinator_input() {
             effects.push(Effect::Coordinate);

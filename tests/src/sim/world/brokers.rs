@@ -100,6 +100,10 @@ impl World {
                 }
             }
             Effect::Coordinate => self.schedule_coordinators(id),
+            Effect::Transaction(effect) => self.on_transaction_effect(id, effect)?,
+            Effect::GroupResponse(request, answer) if self.transactions.has_call(request.0) => {
+                self.on_group_reply(id, request.0, answer)?;
+            }
             Effect::GroupResponse(request, answer) if self.is_classic_request(request.0) => {
                 self.send_classic_response(request.0, answer)?;
             }
@@ -143,6 +147,7 @@ impl World {
         }
         self.check_changed_replicas(id, &changed)?;
         self.check_conditions()?;
+        changed.iter().try_for_each(|(handle, _)| self.check_transactions(id, handle))?;
         changed.iter().try_for_each(|(handle, _)| self.check_commits_survived(id, handle))?;
         self.prune_hidden_rollbacks()?;
         changed.iter().try_for_each(|(handle, _)| self.check_replicas(handle.id()))
@@ -247,6 +252,7 @@ impl World {
             self.invariants.forget_log(id, partition);
         }
         self.record_reset_task(id, partition, &task);
+        self.forget_replaced_replay(id, partition, &task);
         let is_replaced = matches!(task, Task::Replace { .. });
         let at_risk = self.frames_at_risk(id, partition, &task);
         let done = task.run();

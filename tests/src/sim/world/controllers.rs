@@ -12,7 +12,7 @@ use quire_engine::controller::presence::LastHeartbeats;
 use quire_engine::controller::proposals::{Action, Input, ProposalError, ProposalId, Proposals, RaftTerm};
 use quire_engine::controller::{Image, Record, Request, Response};
 use quire_engine::machine::EventMachine;
-use quire_protocol::{BrokerId, OFFSETS_TOPIC, Timestamp, TopicPartition, limits};
+use quire_protocol::{BrokerId, Timestamp, TopicPartition, limits};
 
 use super::super::broker::CallResult;
 use super::super::invariants::Violation;
@@ -21,6 +21,7 @@ use super::super::quorum::{Index, ProposeResult, Term};
 use super::super::rng::Rng;
 use super::clocks::CLOCK_OFFSET_MAX;
 use super::operators::OPERATOR_NODE;
+use super::operators::is_plain_topic;
 use super::{CONTROLLER_COUNT, Process, SimEvent, World, broker_node};
 
 const PREFERRED_LEADER_DELAY: Duration = Duration::from_millis(700);
@@ -397,7 +398,7 @@ impl World {
                 let is_synced = topic.config.sync == quire_protocol::topic_config::Sync::Always;
                 for partition in &topic.partitions {
                     let id = TopicPartition { topic: topic.id, partition: partition.index };
-                    self.invariants.track(id, is_synced, *topic.name == *OFFSETS_TOPIC);
+                    self.invariants.track(id, is_synced, !is_plain_topic(&topic.name));
                 }
             }
             for entry in entries {

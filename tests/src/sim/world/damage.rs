@@ -64,6 +64,10 @@ impl World {
         self.options.damaged == Some(id) || self.options.extra_faults.contains(&ExtraFault::DamagedReplicas)
     }
 
+    fn damageable_partitions(&self) -> Vec<TopicPartition> {
+        [self.consumable_partitions(), self.transactions.partitions.clone()].concat()
+    }
+
     /// Makes a leader append a batch with invalid gzip data, and looks up its timestamp on all replicas.
     pub(super) fn send_malformed(&mut self) -> Result<(), Violation> {
         if self.is_healing {
@@ -71,7 +75,7 @@ impl World {
         }
         let delay = self.damage_rng.latency(Duration::from_millis(200), Duration::from_millis(900));
         self.schedule.after(delay, SimEvent::SendMalformed);
-        let Some(partition) = self.damage_rng.pick(&self.consumable_partitions()).copied() else {
+        let Some(partition) = self.damage_rng.pick(&self.damageable_partitions()).copied() else {
             return Ok(());
         };
         for id in Vec::from_iter(self.brokers.keys().copied()) {
@@ -100,7 +104,7 @@ impl World {
         }
         let delay = self.damage_rng.latency(Duration::from_millis(1000), Duration::from_millis(4000));
         self.schedule.after(delay, SimEvent::DamageReplicas);
-        let Some(partition) = self.damage_rng.pick(&self.consumable_partitions()).copied() else { return };
+        let Some(partition) = self.damage_rng.pick(&self.damageable_partitions()).copied() else { return };
         let replicas = self.image().partition(partition).expect("just listed").replicas.clone();
         let mut last = None;
         for id in replicas {
@@ -172,7 +176,11 @@ impl World {
 
     /// Whether the partition's committed frames must last: it is synced, and not compacted.
     pub(super) fn must_keep_commits(&self, partition: TopicPartition) -> bool {
-        self.invariants.syncs_before_ack(partition) && !self.is_internal(partition)
+        self.invariants.syncs_before_ack(partition) && !self.is_compacted(partition)
+    }
+
+    pub(super) fn is_compacted(&self, partition: TopicPartition) -> bool {
+        self.image().topic(partition.topic).is_some_and(|topic| topic.config.cleanup.compacts())
     }
 
     /// The intact, committed frames anywhere in a broker's files of a partition, by their ends.

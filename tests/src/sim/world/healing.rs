@@ -61,6 +61,7 @@ impl World {
         }
         self.why_logs_are_not_healed()
             .or_else(|| self.writers.why_not_healed())
+            .or_else(|| self.why_transactions_are_not_healed())
             .or_else(|| self.why_groups_are_not_healed())
             .or_else(|| self.why_consumers_are_not_healed())
     }
@@ -170,7 +171,7 @@ impl World {
         self.coverage.with_fenced_member = u64::from(self.coverage.members_fenced > 0);
         self.coverage.with_rebalance = u64::from(self.coverage.rebalances > self.members.len() as u64);
         self.check_groups_rebuilt()?;
-        Ok(())
+        self.check_transactions_healed()
     }
 
     /// Checks that two logs have the same bytes where they overlap, up to undetected damage.
@@ -182,6 +183,10 @@ impl World {
     ) -> Result<(), Violation> {
         if self.is_internal(partition) {
             return self.check_compacted_equal(partition, (one, left), (other, right));
+        }
+        if self.is_compacted(partition) {
+            // The checks of transactions compare the committed values.
+            return Ok(());
         }
         let (left, right) = (left.reader(), right.reader());
         let (from, end) = (left.log_start().max(right.log_start()), left.end_offset());

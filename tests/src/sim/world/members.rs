@@ -15,7 +15,9 @@ use quire_engine::group::{
     CoordinatorError, Generation, GroupSettings, Heartbeat, Partitions, Request, Response, Topics,
 };
 use quire_engine::machine::ReplicatedMachine;
-use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, OFFSETS_TOPIC, Offset, Timestamp, TopicPartition};
+use quire_protocol::{
+    BrokerId, ErrorCode, LeaderEpoch, OFFSETS_TOPIC, Offset, Timestamp, TopicPartition, is_internal_topic,
+};
 
 use super::super::classic_member::{ClassicState, Stage};
 use super::super::coordinator::GroupResult;
@@ -334,7 +336,12 @@ impl World {
         running.coordinates_at = None;
         let mut deadline = None;
         let present = self.read_clocks(id);
-        self.with_broker(id, |running, effects| deadline = running.run_coordinators(present, effects))?;
+        let settings = self.transactions.settings.clone();
+        self.with_broker(id, |running, effects| {
+            let of_groups = running.run_group_coordinators(present, effects);
+            let of_transactions = running.run_transaction_coordinators(present, &settings, effects);
+            deadline = of_groups.into_iter().chain(of_transactions).min();
+        })?;
         if let Some(deadline) = deadline {
             self.run_coordinators_at(id, deadline.max(now + Duration::from_millis(1)));
         }
@@ -598,10 +605,9 @@ impl World {
         Ok(())
     }
 
-    /// Whether the partition belongs to the offsets topic.
+    /// Whether the partition belongs to a topic of coordinators.
     pub(super) fn is_internal(&self, partition: TopicPartition) -> bool {
-        let topic = self.metadata.0.image().topic_named(OFFSETS_TOPIC);
-        topic.is_some_and(|topic| topic.id == partition.topic)
+        self.image().topic(partition.topic).is_some_and(|topic| is_internal_topic(&topic.name))
     }
 
     /// Whether a partition's topic has not been deleted.

@@ -9,6 +9,7 @@ mod clocks;
 mod consumers;
 mod controllers;
 mod copies;
+mod coverage;
 mod damage;
 mod disks;
 mod elections;
@@ -23,6 +24,7 @@ mod operators;
 mod readers;
 mod script;
 mod suspects;
+mod transactions;
 mod writers;
 pub mod years;
 
@@ -53,10 +55,12 @@ use super::trace::Trace;
 use clients::Client;
 use clocks::WallClocks;
 use controllers::{Controller, Requester};
+pub use coverage::Coverage;
 use disks::{DiskFault, DiskFaults};
 use extra_faults::ExtraFault;
 use operators::Operator;
 use readers::ReadPositions;
+use transactions::{TransactionEvent, TransactionOptions, Transactions};
 use writers::{WriterEvent, Writers};
 
 const FAULT_PHASE_DURATION: Duration = Duration::from_secs(6);
@@ -82,6 +86,8 @@ pub struct Options {
     clients: u32,
     /// How many writers race with conditional appends.
     writers: u32,
+    /// The transactional producers and their topics, if the run has any.
+    transactions: Option<TransactionOptions>,
     /// The settings of the initial topics.
     topics: Vec<BTreeMap<String, String>>,
     /// Mean time between faults.
@@ -120,6 +126,7 @@ impl Options {
             brokers,
             clients,
             writers,
+            transactions: TransactionOptions::draw(seed),
             topics,
             fault_every,
             damaged,
@@ -134,6 +141,17 @@ impl Options {
     /// Whether writers race with conditional appends.
     pub fn has_writers(&self) -> bool {
         self.writers > 0
+    }
+
+    /// Whether producers write in transactions.
+    pub fn has_transactions(&self) -> bool {
+        self.transactions.is_some()
+    }
+
+    /// Returns the same options without transactions.
+    #[must_use]
+    pub fn without_transactions(self) -> Options {
+        Options { transactions: None, ..self }
     }
 
     /// Whether classic and native members share groups.
@@ -176,126 +194,6 @@ fn topic_settings(rng: &mut Rng) -> BTreeMap<String, String> {
     settings
 }
 
-/// Counts the situations that a run exercised.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Coverage {
-    /// Events handled.
-    pub steps: u64,
-    /// Writes acknowledged.
-    pub acknowledged: u64,
-    /// Frames that consumers read.
-    pub consumed: u64,
-    /// Failed writes, which may have been appended.
-    pub unknown: u64,
-    /// Batches sent again on another stream.
-    pub resent: u64,
-    /// Conditional appends that were acknowledged.
-    pub conditions_met: u64,
-    /// Conditional appends that conflicted.
-    pub conflicts: u64,
-    /// Attempts of conditional appends that were abandoned before they reached the leader.
-    pub abandoned_attempts: u64,
-    /// Partition leader elections.
-    pub elections: u64,
-    /// Elections while writes were pending.
-    pub elections_under_way: u64,
-    /// Unclean shutdowns.
-    pub crashes: u64,
-    /// Crashes by power loss.
-    pub power_losses: u64,
-    /// Disks replaced by empty ones.
-    pub wipes: u64,
-    /// Disks rolled back to a snapshot.
-    pub put_back: u64,
-    /// Rollbacks that only other replicas could detect.
-    pub put_back_unnoticed: u64,
-    /// Runs that ended early, because no replica could detect a rollback.
-    pub beyond_promise: u64,
-    /// Starts with a copy of a broker's disk.
-    pub second_processes: u64,
-    /// Clean shutdowns.
-    pub rolls: u64,
-    /// Failed syncs and writes.
-    pub disk_faults: u64,
-    /// Times that a disk was full or hung.
-    pub disk_troubles: u64,
-    /// Runs in which that stopped a leader's writes in the recovered cluster.
-    pub reliefs: u64,
-    /// Bits flipped.
-    pub flips: u64,
-    /// Frames damaged together with frames of the partition's other replicas.
-    pub replicas_damaged: u64,
-    /// Lookups by time that ended at a malformed batch.
-    pub malformed_found: u64,
-    /// Offline partitions that got a leader at the end of the run.
-    pub unclean_elections: u64,
-    /// Links that were cut.
-    pub cuts: u64,
-    /// ISR changes that leaders proposed.
-    pub in_sync_changes: u64,
-    /// Raft elections.
-    pub controller_elections: u64,
-    /// Metadata snapshots installed.
-    pub snapshots: u64,
-    /// Topics created, altered and deleted.
-    pub topic_changes: u64,
-    /// Reassignments started.
-    pub reassignments: u64,
-    /// Blocks of producer ids allocated.
-    pub id_blocks: u64,
-    /// Runs with groups.
-    pub with_groups: u64,
-    /// Runs in which a coordinator moved.
-    pub with_coordinator_move: u64,
-    /// Runs in which a member was fenced.
-    pub with_fenced_member: u64,
-    /// Runs in which a partition changed its owner.
-    pub with_rebalance: u64,
-    /// Coordinator failovers.
-    pub coordinator_moves: u64,
-    /// Heartbeats rejected as fenced or unknown.
-    pub members_fenced: u64,
-    /// Members that a coordinator removed.
-    pub members_removed: u64,
-    /// Times that a member got partitions.
-    pub rebalances: u64,
-    /// Offsets committed.
-    pub commits: u64,
-    /// Commits rejected for a stale epoch or an unknown member.
-    pub stale_commits: u64,
-    /// Assignments that members of the classic group got.
-    pub classic_assignments: u64,
-    /// Times that a group with members changed its protocol.
-    pub conversions: u64,
-    /// Times that a broker's wall clock was set wrong, or right again.
-    pub clock_jumps: u64,
-    /// Times that a leader allowed a follower to drop tombstones.
-    pub tombstone_releases: u64,
-    /// Log truncations.
-    pub truncations: u64,
-    /// Runs that ended with an offline partition.
-    pub ended_offline: u64,
-    /// Partitions at the end of the run.
-    pub partitions: u64,
-    /// Offline partitions at the end of the run.
-    pub partitions_offline: u64,
-}
-
-macro_rules! sum_fields {
-    ($into:ident, $from:ident: $($field:ident),* $(,)?) => { $($into.$field += $from.$field;)* };
-}
-
-impl Coverage {
-    /// Adds the counts of another run.
-    pub fn add(&mut self, other: &Coverage) {
-        sum_fields!(self, other: steps, acknowledged, consumed, unknown, resent, elections, elections_under_way, crashes,
-            power_losses, wipes, put_back, put_back_unnoticed, beyond_promise, second_processes, rolls, disk_faults, disk_troubles, reliefs, flips, replicas_damaged, malformed_found, unclean_elections, cuts, in_sync_changes, controller_elections, snapshots,
-            topic_changes, reassignments, id_blocks, with_groups, with_coordinator_move, with_fenced_member,
-            with_rebalance, coordinator_moves, members_fenced, members_removed, rebalances, commits, stale_commits, classic_assignments,
-            conversions, conditions_met, conflicts, abandoned_attempts, clock_jumps, tombstone_releases, truncations, ended_offline, partitions, partitions_offline);
-    }
-}
-
 /// A run that failed.
 #[derive(Debug)]
 pub struct Failure {
@@ -316,7 +214,15 @@ impl fmt::Display for Failure {
 /// # Errors
 /// The violated invariant or failed assertion.
 pub fn try_seed(seed: u64) -> Result<Coverage, String> {
-    let mut world = World::new(Options::from_seed(seed));
+    try_options(Options::from_seed(seed))
+}
+
+/// Like [`try_seed`], for options that were changed.
+///
+/// # Errors
+/// The violated invariant or failed assertion.
+pub fn try_options(options: Options) -> Result<Coverage, String> {
+    let mut world = World::new(options);
     world.run_catching_panics().map(|()| world.coverage)
 }
 
@@ -406,6 +312,7 @@ enum SimEvent {
     },
     /// A writer of conditional appends takes a step.
     Writer(WriterEvent),
+    Transaction(TransactionEvent),
     /// The standalone consumer polls.
     ReadOn,
     FetchRequest {
@@ -504,6 +411,7 @@ pub struct World {
     next_call: u64,
     clients: Vec<Client>,
     writers: Writers,
+    transactions: Transactions,
     readings: ReadPositions,
     next_request: u64,
     reader_rng: Rng,
@@ -566,6 +474,7 @@ impl World {
             disks: DiskFaults::new(seed, &options.extra_faults),
             clocks: WallClocks::new(&options),
             writers: Writers::new(seed, options.writers),
+            transactions: Transactions::new(seed, options.transactions.as_ref()),
             registrations: Registrations::default(),
             suspicions: suspects::SuspectCauses::default(),
             network: Network::new(rng.split()),
@@ -652,6 +561,7 @@ impl World {
             self.schedule.after(Duration::from_millis(200), SimEvent::Produce { client });
         }
         self.start_writers();
+        self.start_transactions();
         self.schedule.after(Duration::from_millis(200), SimEvent::ReadOn);
         for member in 0..self.members.len() {
             self.schedule.after(Duration::from_millis(300), SimEvent::MemberWakes(member));
@@ -795,6 +705,7 @@ impl World {
             }
             SimEvent::ClientTick { client } => self.client_tick(client)?,
             SimEvent::Writer(event) => self.on_writer_event(event)?,
+            SimEvent::Transaction(event) => self.on_transaction_event(event)?,
             SimEvent::ReadOn => self.step_standalone_reader(),
             SimEvent::FetchRequest { leader, fetch } => self.deliver_fetch(leader, fetch)?,
             SimEvent::Read { fetch, result } => self.on_fetched(fetch, result)?,

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use quire_broker::simulation::offsets_topic_config;
 use quire_engine::controller::{AlterTopic, CreateTopic, Reassign, Request};
-use quire_protocol::{BrokerId, LeaderEpoch, OFFSETS_TOPIC, PartitionIndex, TopicId, TopicPartition};
+use quire_protocol::{
+    BrokerId, LeaderEpoch, OFFSETS_TOPIC, PartitionIndex, TopicId, TopicPartition, is_internal_topic,
+};
 
 use super::super::invariants::Violation;
 use super::super::network::Node;
@@ -49,6 +51,11 @@ impl Operator {
 
 pub(super) fn topic_name(topic: usize) -> String {
     format!("topic-{topic}")
+}
+
+/// Whether a topic is one of those that producers without transactions write to.
+pub(super) fn is_plain_topic(name: &str) -> bool {
+    name.starts_with("topic-")
 }
 
 impl World {
@@ -123,8 +130,8 @@ impl World {
                 }
                 self.coverage.topic_changes += 1;
             }
-            // The partition count of the offsets topic determines where groups are stored.
-            8 if image.topic(id.topic).is_some_and(|topic| *topic.name == *OFFSETS_TOPIC) => {}
+            // The partition count of an internal topic determines where groups and transactional ids are stored.
+            8 if image.topic(id.topic).is_some_and(|topic| is_internal_topic(&topic.name)) => {}
             8 => {
                 let topic = image.topic(id.topic).expect("its partition was listed");
                 let name = topic.name.to_string();

@@ -10,12 +10,13 @@ use bytes::Bytes;
 use quire_broker::simulation::Event;
 use quire_engine::Time;
 use quire_protocol::frame::FrameHeader;
-use quire_protocol::{BrokerId, LeaderEpoch, OFFSETS_TOPIC, Offset, TopicPartition};
+use quire_protocol::{BrokerId, LeaderEpoch, Offset, TopicPartition};
 use quire_storage::{ReadError, Residency};
 
 use super::super::broker::{Effect, RunningBroker};
 use super::super::invariants::{Frame, Violation, concat_bytes};
 use super::super::network::Node;
+use super::operators::is_plain_topic;
 use super::{SimEvent, World, broker_node};
 
 /// The consumer that reads all partitions without a group.
@@ -75,7 +76,7 @@ impl World {
     }
 
     pub(super) fn consumable_partitions(&self) -> Vec<TopicPartition> {
-        let topics = self.metadata.0.image().topics().filter(|topic| *topic.name != *OFFSETS_TOPIC);
+        let topics = self.metadata.0.image().topics().filter(|topic| is_plain_topic(&topic.name));
         topics
             .flat_map(|topic| topic.partitions.iter().map(|known| (topic.id, known.index)))
             .map(|(topic, partition)| TopicPartition { topic, partition })

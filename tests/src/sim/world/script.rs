@@ -31,6 +31,7 @@ impl World {
             brokers: 0,
             clients: 1,
             writers: 0,
+            transactions: None,
             topics: Vec::new(),
             fault_every: Duration::MAX,
             damaged: None,
