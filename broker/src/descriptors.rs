@@ -1,5 +1,6 @@
 //! The file descriptor limit. Each active log and each TCP connection needs a descriptor, and most systems
-//! set the soft limit far below the hard one. Half of the limit is reserved for logs.
+//! set the soft limit far below the hard one. Kafka's listeners may take half of the limit, and native clients
+//! a sixteenth. The rest is reserved for logs.
 
 use quire_protocol::limits;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -43,10 +44,16 @@ pub(crate) fn connections_max(configured: usize, listeners: usize) -> usize {
             limit,
             possible,
             configured,
-            "the limit of open files allows fewer connections than kafka.connections_max: half of it is reserved for the logs"
+            "the limit of open files allows fewer connections than kafka.connections_max: Kafka's listeners may use half of it"
         );
     }
     possible.min(configured)
+}
+
+/// Returns how many TCP sockets native clients may hold. Their share is small, because further clients can use QUIC.
+pub(crate) fn native_sockets_max() -> usize {
+    let limit = getrlimit(Resource::Nofile).current.and_then(|limit| usize::try_from(limit).ok());
+    limit.map_or(usize::MAX, |limit| limit / 16)
 }
 
 fn listener_share(limit: usize, listeners: usize) -> usize {

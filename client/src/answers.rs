@@ -5,13 +5,14 @@
 use std::collections::VecDeque;
 
 use bytes::{Buf, Bytes, BytesMut};
-use quinn::{ReadError, RecvStream, SendStream, WriteError};
+use quinn::{ReadError, WriteError};
 use quire_protocol::stream::{Answer, Diverging, Failure, Opened, StreamError};
+use quire_quic::{RecvStream, SendStream};
 
 use crate::connection::Connection;
 use crate::error::Error;
 
-/// Chunks read from a stream at once; each is at most one datagram.
+/// Chunks read from a stream at once; each is at most one datagram or one HTTP/2 frame.
 const CHUNKS_PER_READ: usize = 32;
 
 /// A receive stream and its unread bytes.
@@ -28,14 +29,16 @@ impl ResponseStream {
 
     /// Waits for more bytes; `false` at the stream's end. Cancel-safe.
     pub(crate) async fn fill(&mut self) -> Result<bool, ReadError> {
-        let Some(piece) = self.receive.read_chunk(usize::MAX, true).await? else { return Ok(false) };
-        self.inbox.extend(std::iter::once(piece.bytes));
-        Ok(true)
+        self.fill_at_most::<1>().await
     }
 
     /// As [`ResponseStream::fill`], for a stream that carries frames: takes many pieces at once, in a future of a kilobyte.
     pub(crate) async fn fill_with_frames(&mut self) -> Result<bool, ReadError> {
-        let mut pieces = [const { Bytes::new() }; CHUNKS_PER_READ];
+        self.fill_at_most::<CHUNKS_PER_READ>().await
+    }
+
+    async fn fill_at_most<const CHUNKS: usize>(&mut self) -> Result<bool, ReadError> {
+        let mut pieces = [const { Bytes::new() }; CHUNKS];
         let Some(count) = self.receive.read_chunks(&mut pieces).await? else { return Ok(false) };
         self.inbox.extend(pieces.into_iter().take(count));
         Ok(true)
@@ -43,7 +46,7 @@ impl ResponseStream {
 
     /// Asks the broker to stop sending.
     pub(crate) fn stop(&mut self) {
-        let _ = self.receive.stop(quinn::VarInt::from_u32(0));
+        self.receive.stop(quinn::VarInt::from_u32(0));
     }
 }
 

@@ -6,13 +6,13 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 
-use crate::config::ClientConfig;
+use crate::config::{ClientConfig, Transport};
 use crate::connection::Brokers;
+use crate::connector::Connector;
 use crate::error::Error;
 use crate::metadata::Metadata;
 use crate::profile::Profile;
 use crate::slow_warning::{self, LastError};
-use crate::transport::Transport;
 
 /// A client of one cluster. Cheap to clone; clones share their connections.
 #[derive(Debug, Clone)]
@@ -26,6 +26,7 @@ struct ClientInner {
     metadata: Metadata,
     cluster_id: String,
     principal: String,
+    transport: Transport,
 }
 
 impl Client {
@@ -66,14 +67,15 @@ impl Client {
 
     /// Makes one attempt to connect.
     pub(crate) async fn open(profile: &Profile, config: ClientConfig) -> Result<Client, Error> {
-        let transport = Transport::new(profile, &config)?;
-        let brokers = Arc::new(Brokers::new(profile.parsed_addresses()?, transport, config));
+        let connector = Connector::new(profile, &config)?;
+        let brokers = Arc::new(Brokers::new(profile.parsed_addresses()?, connector, config));
         let connection = brokers.connect().await?;
         let shared = ClientInner {
             metadata: Metadata::new(Arc::clone(&brokers)),
             brokers,
             cluster_id: connection.greeting.cluster_id.clone(),
             principal: connection.greeting.principal.clone(),
+            transport: connection.transport(),
         };
         Ok(Client { shared: Arc::new(shared) })
     }
@@ -86,6 +88,11 @@ impl Client {
     /// Returns the principal the broker authenticated this client as.
     pub fn principal(&self) -> &str {
         &self.shared.principal
+    }
+
+    /// Returns the transport of the client's first connection. Each further connection chooses its own.
+    pub fn transport(&self) -> Transport {
+        self.shared.transport
     }
 
     /// Closes every connection and notifies the brokers, within 100 ms. Close producers and drop consumers
@@ -101,16 +108,22 @@ impl Client {
         let certificate = rcgen::CertificateParams::default().self_signed(&key).expect("self-signed").pem();
         let profile = Profile::new("quire://localhost").authority_pem(certificate);
         let config = ClientConfig::default();
-        let transport = Transport::new(&profile, &config).expect("a usable profile");
+        let connector = Connector::new(&profile, &config).expect("a usable profile");
         let addresses = profile.parsed_addresses().expect("an address");
-        Client::of_brokers(Arc::new(Brokers::new(addresses, transport, config)))
+        Client::of_brokers(Arc::new(Brokers::new(addresses, connector, config)))
     }
 
     /// Creates a client on these connections, for tests with mock brokers.
     #[cfg(test)]
     pub(crate) fn of_brokers(brokers: Arc<Brokers>) -> Client {
         let metadata = Metadata::new(Arc::clone(&brokers));
-        let shared = ClientInner { brokers, metadata, cluster_id: String::new(), principal: String::new() };
+        let shared = ClientInner {
+            brokers,
+            metadata,
+            cluster_id: String::new(),
+            principal: String::new(),
+            transport: Transport::Quic,
+        };
         Client { shared: Arc::new(shared) }
     }
 

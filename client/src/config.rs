@@ -53,6 +53,30 @@ pub enum Cipher {
     ChaCha20Poly1305,
 }
 
+/// A way to carry the native protocol. Both use TLS 1.3, the same certificates and the same port number.
+///
+/// By default a client tries TCP, and QUIC if TCP fails or is slow to connect. [`Profile::transport`](crate::Profile::transport) insists
+/// on one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum Transport {
+    /// TLS over TCP: the faster one on a LAN, and the one that tunnels and port forwarding carry.
+    Tcp,
+    /// QUIC over UDP: a lost packet delays only its own partition.
+    Quic,
+}
+
+impl Transport {
+    /// Returns the transport's name as profiles and flags have it: `tcp` or `quic`.
+    pub fn name(self) -> &'static str {
+        match self {
+            Transport::Tcp => "tcp",
+            Transport::Quic => "quic",
+        }
+    }
+}
+
 impl Default for ClientConfig {
     fn default() -> ClientConfig {
         ClientConfig {
@@ -74,7 +98,7 @@ impl Default for ClientConfig {
 pub struct Address {
     /// A name or an IP address, without brackets.
     pub host: String,
-    /// The UDP port.
+    /// The port, for TCP and UDP.
     pub port: u16,
 }
 

@@ -130,6 +130,7 @@ mod client_builder;
 mod clock;
 mod config;
 mod connection;
+mod connector;
 mod consumer;
 mod error;
 #[cfg(test)]
@@ -152,7 +153,6 @@ mod sockets;
 mod streams;
 mod traces;
 mod transaction;
-mod transport;
 
 /// Access control entries in Kafka's model, for [`Admin::add_acl_bindings`].
 pub mod acl {
@@ -181,7 +181,7 @@ pub use admin::{
 pub use client::Client;
 pub use client_builder::ClientBuilder;
 pub use clock::now;
-pub use config::{Address, Cipher, ClientConfig, DEFAULT_PORT};
+pub use config::{Address, Cipher, ClientConfig, DEFAULT_PORT, Transport};
 #[cfg(feature = "json")]
 pub use consumer::JsonError;
 pub use consumer::{

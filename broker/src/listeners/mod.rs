@@ -2,5 +2,5 @@
 
 pub(crate) mod http;
 pub(crate) mod kafka;
-pub(crate) mod quic;
+pub(crate) mod native;
 mod slots;

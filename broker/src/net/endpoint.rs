@@ -1,4 +1,4 @@
-//! The UDP socket and the QUIC endpoint on it.
+//! The UDP socket and the QUIC endpoint on it, and the TCP socket that shares its port number.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -13,10 +13,14 @@ use quinn::{
 use quire_protocol::limits;
 use quire_quic::enlarge_buffer;
 use socket2::{Domain, Protocol, Socket, Type};
+use tokio::net::TcpListener;
 
 use super::reset::{RandomConnectionIds, ResetKey};
 use super::sockets::Sockets;
 use quire_protocol::ErrorCode;
+
+/// After a restart all clients connect at once.
+const ACCEPT_BACKLOG: i32 = 4096;
 
 /// Opens a server endpoint. Each connection gets its transport configuration from [`accept`].
 pub(crate) fn open(
@@ -106,6 +110,20 @@ fn udp_socket(listen: SocketAddr) -> io::Result<Socket> {
     Ok(socket)
 }
 
+/// Listens for TCP on the address of a UDP socket, and serves the same address families.
+pub(crate) fn listen_tcp(address: SocketAddr) -> io::Result<TcpListener> {
+    let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
+    if address.is_ipv6() {
+        // The UDP socket has logged the failure.
+        let _ = socket.set_only_v6(false);
+    }
+    socket.set_reuse_address(true)?;
+    socket.bind(&address.into())?;
+    socket.listen(ACCEPT_BACKLOG)?;
+    socket.set_nonblocking(true)?;
+    TcpListener::from_std(socket.into())
+}
+
 /// Requests large socket buffers, up to the kernel's limit. Smaller ones only cost throughput.
 fn enlarge_buffers(socket: &Socket) {
     let asked = limits::SOCKET_BUFFER_BYTES;
@@ -163,7 +181,7 @@ mod tests {
     fn open_broker(socket: Socket, made: &BrokerCredentials) -> Endpoint {
         let certificate = BrokerCertificate::new(&made.broker, &made.authority_pem).expect("just made");
         let trust = Arc::new(crate::tls::trust::Trust::new(&made.authority_pem).expect("just made"));
-        let tls = clients::server_config(trust, Arc::new(certificate)).expect("just made");
+        let tls = clients::server_configs(trust, Arc::new(certificate)).expect("just made").quic;
         let socket = quire_quic::socket(socket.into()).expect("a socket");
         open_on_socket(socket, Some(server_config(tls)), made.reset_key.clone()).expect("a socket").0
     }

@@ -16,10 +16,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quinn::Endpoint;
 use quire_engine::controller::Image;
 use quire_engine::group::GroupSettings;
-use quire_protocol::{BrokerId, ErrorCode, limits};
+use quire_protocol::{BrokerId, limits};
 use quire_storage::disk::Disk;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -34,10 +33,9 @@ use crate::handlers::producer_ids::ProducerIds;
 use crate::handlers::throttle::Meters;
 use crate::listeners::http::AdminServer;
 use crate::listeners::kafka::{self, KafkaServer};
-use crate::listeners::quic::connection;
+use crate::listeners::native::{NativeListener, NativeServer};
 use crate::metadata_log::{Metadata, ProposalThrottle};
 use crate::metrics::Metrics;
-use crate::net::endpoint::{self, HeldSocket, close_code};
 use crate::progress::{StartPhase, StartProgress};
 use crate::shutdown::{ActiveCount, ShutdownReport, StopBudget, StopSignal, Stopping};
 use crate::tls::clients;
@@ -75,8 +73,7 @@ pub(crate) enum Handover {
 /// The components that a shutdown consumes.
 struct Components {
     context: Arc<Context>,
-    endpoint: Endpoint,
-    socket: HeldSocket,
+    native: NativeServer,
     stop: StopSignal,
     logs: OpenStorage,
     admin: Option<AdminServer>,
@@ -109,18 +106,15 @@ impl Running {
             );
         }
         let tls = set_up_tls(&settings, &member).await?;
-        let server = clients::server_config(Arc::clone(&tls.trust), Arc::clone(&tls.certificate))?;
-        let server = endpoint::server_config(server);
-        let listen = settings.network.listen;
-        let listening = |source| StartError::Listen { address: listen, source };
-        let (endpoint, socket) =
-            endpoint::open(listen, server.clone(), member.reset_key.clone(), &settings.network.sockets)
-                .map_err(listening)?;
-        let address = endpoint.local_addr().map_err(listening)?;
+        let server = clients::server_configs(Arc::clone(&tls.trust), Arc::clone(&tls.certificate))?;
+        let mut native = NativeListener::bind(&settings.network, server, &member.reset_key)
+            .map_err(|source| StartError::Listen { address: settings.network.listen, source })?;
+        let address = native.address;
         let admin = bind_admin(settings.admin_listen).await?;
         let admin_address = admin.as_ref().map(|(_, address)| *address);
         let kafka = bind_kafka(&settings)?;
         let kafka_address = kafka.first().map(|(_, address)| *address);
+        native.bind_tcp(&settings.network);
 
         let admin = admin.map(|(listener, _)| listener.serve(progress.clone()));
         let metrics = Metrics::new();
@@ -158,15 +152,14 @@ impl Running {
             admin.attach(Arc::clone(&context));
         }
         tokio::spawn(maintenance::run(Arc::clone(&context)));
-        threads::spawn_task("accept", connection::accept_all(endpoint.clone(), server, Arc::clone(&context)));
+        let native = native.serve(&context);
         let kafka = kafka::serve(kafka.into_iter().map(|(listener, _)| listener).collect(), &context, &disk);
 
         // From here on, dropping `running` closes the logs, even if the caller cancels.
         let mut running = Running {
             parts: Some(Components {
                 context: Arc::clone(&context),
-                endpoint,
-                socket,
+                native,
                 stop,
                 logs,
                 admin,
@@ -251,7 +244,7 @@ impl Running {
     /// Rejects new requests, finishes accepted ones, closes the connections, then the logs.
     pub(crate) async fn shutdown(mut self, handover: Handover) -> ShutdownReport {
         let started = Instant::now();
-        let Components { context, endpoint, socket, stop, logs, admin, kafka, exporter, audit } =
+        let Components { context, native, stop, logs, admin, kafka, exporter, audit } =
             self.parts.take().expect("a broker is shut down once");
         let budget = StopBudget::start(context.settings.broker.drain);
         let connections = context.connections.count();
@@ -270,10 +263,7 @@ impl Running {
         for server in kafka {
             server.close().await;
         }
-        endpoint.close(close_code(ErrorCode::ShuttingDown), SHUTDOWN_MESSAGE);
-        // Bounded, because a disconnected client never acknowledges the close.
-        let _ = timeout(budget.closing_message_timeout(), endpoint.wait_idle()).await;
-        drop(endpoint);
+        let socket = native.close(budget.closing_message_timeout()).await;
         // After the last request, and before the logs and the connections to other brokers close.
         if let Some(audit) = audit {
             audit.finish(budget).await;
@@ -304,15 +294,13 @@ impl Running {
     }
 }
 
-const SHUTDOWN_MESSAGE: &[u8] = b"the broker is shutting down";
-
 impl Drop for Running {
     /// Disconnects clients, and closes the logs on a new thread, because the runtime may be shutting down.
     fn drop(&mut self) {
-        let Some(Components { context, endpoint, stop, logs, .. }) = self.parts.take() else { return };
+        let Some(Components { context, native, stop, logs, .. }) = self.parts.take() else { return };
         let budget = StopBudget::start(context.settings.broker.drain);
         stop.request();
-        endpoint.close(close_code(ErrorCode::ShuttingDown), SHUTDOWN_MESSAGE);
+        native.close_connections();
         let close = move || {
             if let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_time().build() {
                 drop(runtime.block_on(logs.close(budget)));

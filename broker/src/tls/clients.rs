@@ -23,31 +23,36 @@ use super::verifier::Verifier;
 /// The principal of clients without a certificate.
 pub(crate) const ANONYMOUS: &str = "anonymous";
 
-/// Returns the server config for client connections. Each handshake presents the current `certificate`.
-pub(crate) fn server_config(
+/// The TLS configurations of the port for native clients.
+pub(crate) struct ServerConfigs {
+    pub(crate) quic: Arc<QuicServerConfig>,
+    /// It serves no joining brokers.
+    pub(crate) tcp: Arc<rustls::ServerConfig>,
+}
+
+/// Returns the server configs for client connections. Each handshake presents the current `certificate`.
+pub(crate) fn server_configs(
     trust: Arc<Trust>,
     certificate: Arc<BrokerCertificate>,
-) -> Result<Arc<QuicServerConfig>, TlsError> {
+) -> Result<ServerConfigs, TlsError> {
     let mut config = rustls::ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .with_client_cert_verifier(verifier(Arc::clone(&trust), false))
         .with_cert_resolver(Arc::new(CertificateResolver { trust, certificate }));
-    config.alpn_protocols = vec![ALPN_CLIENT.to_vec(), ALPN_JOIN.to_vec()];
+    config.alpn_protocols = vec![ALPN_CLIENT.to_vec()];
     config.max_early_data_size = 0;
     // A resumed session would outlive its client's certificate.
     config.send_tls13_tickets = 0;
     config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
-    Ok(Arc::new(QuicServerConfig::try_from(config)?))
+    let tcp = Arc::new(config.clone());
+    config.alpn_protocols.push(ALPN_JOIN.to_vec());
+    Ok(ServerConfigs { quic: Arc::new(QuicServerConfig::try_from(config)?), tcp })
 }
 
 /// Returns whether the peer is a broker that wants to join the cluster.
 pub(crate) fn is_joining(connection: &quinn::Connection) -> bool {
     let data = connection.handshake_data().and_then(|data| data.downcast::<HandshakeData>().ok());
     data.and_then(|data| data.protocol).is_some_and(|protocol| protocol == ALPN_JOIN)
-}
-
-pub(crate) fn peer_certificates(connection: &quinn::Connection) -> Vec<CertificateDer<'static>> {
-    connection.peer_identity().and_then(|chain| chain.downcast().ok()).map(|chain| *chain).unwrap_or_default()
 }
 
 pub(super) fn verifier(trust: Arc<Trust>, is_mandatory: bool) -> Arc<Verifier> {

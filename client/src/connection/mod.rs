@@ -3,6 +3,7 @@
 //! Each [`BrokerLink`] has a circuit breaker: during the backoff after a failed attempt, callers get the last error
 //! at once.
 
+mod fallback;
 mod renewal;
 mod staggered;
 pub(crate) mod throttle;
@@ -14,19 +15,20 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::select_ok;
 use prost::Message;
-use quinn::{ConnectionError, RecvStream, SendStream};
+use quinn::ConnectionError;
 use quire_protocol::rpc::PROTOCOL_VERSION;
 use quire_protocol::rpc::control::{self, HelloResponse, request, response};
 use quire_protocol::stream::StreamKind;
 use quire_protocol::{BrokerId, ErrorCode, limits};
+use quire_quic::{RecvStream, SendStream};
 use tokio::time::timeout;
 
-use crate::config::{Address, ClientConfig};
+use crate::config::{Address, ClientConfig, Transport};
+use crate::connector::{ConnectError, Connector};
 use crate::error::Error;
 use crate::profile::Profile;
 use crate::retry::{Jitter, Retry};
 use crate::streams::{StreamPermit, StreamPool};
-use crate::transport::{ConnectError, Transport};
 use throttle::{HeldUntil, InFlightLimit};
 
 /// How long a new client looks for another broker if the first one has lost the controller.
@@ -35,7 +37,7 @@ const HEALTHY_BROKER_SEARCH_TIME: Duration = Duration::from_millis(500);
 /// An established connection whose hello exchange is done.
 #[derive(Debug)]
 pub(crate) struct Connection {
-    quic: quinn::Connection,
+    wire: quire_quic::Connection,
     address: Arc<str>,
     config: Arc<ClientConfig>,
     pub(crate) greeting: HelloResponse,
@@ -54,7 +56,7 @@ impl Connection {
     /// Sends a request and waits for the response. `what` names the request in errors.
     pub(crate) async fn rpc(&self, what: &'static str, body: request::Body) -> Result<response::Body, Error> {
         let after = self.config.request_timeout;
-        match timeout(after, send_request(&self.quic, &self.address, body)).await {
+        match timeout(after, send_request(&self.wire, &self.address, body)).await {
             Ok(answer) => answer,
             Err(_) => Err(Error::TimedOut { address: self.address.to_string(), what, after }),
         }
@@ -71,7 +73,7 @@ impl Connection {
 
     /// Opens a stream. The caller writes the stream kind.
     pub(crate) async fn open(&self) -> Result<(SendStream, RecvStream), Error> {
-        self.quic.open_bi().await.map_err(|error| self.lost_error(&error))
+        self.wire.open_stream().await.map_err(|error| self.lost_error(&error))
     }
 
     pub(crate) fn lost_error(&self, error: &ConnectionError) -> Error {
@@ -84,7 +86,7 @@ impl Connection {
 
     /// Returns the error for a stream that ended without its last message.
     pub(crate) fn stream_lost_error(&self, why: impl ToString) -> Error {
-        match self.quic.close_reason() {
+        match self.wire.close_reason() {
             Some(reason) => self.lost_error(&reason),
             None => Error::ConnectionLost { address: self.address.to_string(), why: why.to_string() },
         }
@@ -94,13 +96,20 @@ impl Connection {
         BrokerId(self.greeting.broker_id)
     }
 
+    pub(crate) fn transport(&self) -> Transport {
+        match self.wire {
+            quire_quic::Connection::Quic(_) => Transport::Quic,
+            quire_quic::Connection::Tcp(_) => Transport::Tcp,
+        }
+    }
+
     /// Returns once the connection has ended.
     pub(crate) async fn closed(&self) {
-        self.quic.closed().await;
+        self.wire.closed().await;
     }
 
     fn is_open(&self) -> bool {
-        self.quic.close_reason().is_none()
+        self.wire.close_reason().is_none()
     }
 }
 
@@ -108,7 +117,7 @@ impl Connection {
 #[derive(Debug)]
 pub(crate) struct BrokerLink {
     address: Address,
-    transport: Arc<Transport>,
+    connector: Arc<Connector>,
     config: Arc<ClientConfig>,
     current: Mutex<Option<Arc<Connection>>>,
     circuit: tokio::sync::Mutex<CircuitBreaker>,
@@ -121,10 +130,10 @@ struct CircuitBreaker {
 }
 
 impl BrokerLink {
-    fn new(address: Address, transport: Arc<Transport>, config: Arc<ClientConfig>) -> BrokerLink {
+    fn new(address: Address, connector: Arc<Connector>, config: Arc<ClientConfig>) -> BrokerLink {
         let retry = Retry::new(config.backoff, Jitter::from_entropy());
         let circuit = tokio::sync::Mutex::new(CircuitBreaker { retry, last_failure: None });
-        BrokerLink { address, transport, config, current: Mutex::new(None), circuit }
+        BrokerLink { address, connector, config, current: Mutex::new(None), circuit }
     }
 
     /// Whether the last connection of this link reached `broker`.
@@ -156,7 +165,7 @@ impl BrokerLink {
                 *lock(&self.current) = Some(Arc::clone(&connection));
                 // Release the lock first, because an application's callback may use this link.
                 drop(circuit);
-                renewal::start_renewal(&connection, &self.transport).await;
+                renewal::start_renewal(&connection, &self.connector).await;
                 Ok(connection)
             }
             Err(error) => {
@@ -183,11 +192,7 @@ impl BrokerLink {
             Ok(Err(error)) => return Err(unreachable(error.to_string())),
             Err(_) => return Err(unreachable("the DNS lookup timed out".into())),
         };
-        let after = self.config.connect_timeout;
-        let attempts = remotes.into_iter().map(|remote| async move {
-            let established = timeout(after, self.establish_at(remote)).await;
-            established.unwrap_or_else(|_| Err(unreachable(format!("no answer within {after:?}"))))
-        });
+        let attempts = remotes.into_iter().map(|remote| self.establish_at(remote));
         // A broker that rejects the client does so at each of its addresses.
         let first = staggered::first_success(attempts.collect(), |error| !error.is_unreachable()).await;
         first.unwrap_or_else(|| Err(unreachable("the name has no address".into())))
@@ -195,10 +200,23 @@ impl BrokerLink {
 
     async fn establish_at(&self, remote: std::net::SocketAddr) -> Result<Connection, Error> {
         let address: Arc<str> = self.address.to_string().into();
-        let connected = self.transport.connect(&self.address, remote).await;
-        let quic = connected.map_err(|error| connect_error(&address, error))?;
+        let after = self.config.connect_timeout;
+        let started = Instant::now();
+        let connect = |transport| {
+            let (connected, address) = (self.connector.connect(transport, &self.address, remote), &address);
+            async move { connected.await.map_err(|error| connect_error(address, error)) }
+        };
+        let wire = fallback::first_connection(self.connector.transports(), connect, &address, after).await?;
         // The broker verifies the client certificate after the client's handshake, so it rejects here.
-        let greeting = match send_request(&quic, &address, renewal::hello_request(&self.config)).await? {
+        let hello = timeout(
+            after.saturating_sub(started.elapsed()),
+            send_request(&wire, &address, renewal::hello_request(&self.config)),
+        );
+        let no_answer = |_| Error::Unreachable {
+            address: address.to_string(),
+            why: format!("no answer within {after:?}"),
+        };
+        let greeting = match hello.await.map_err(no_answer)?? {
             response::Body::Hello(greeting) => greeting,
             _ => {
                 return Err(Error::Protocol {
@@ -212,12 +230,12 @@ impl BrokerLink {
             return Err(Error::Protocol { address: address.to_string(), why });
         }
         tracing::debug!(%address, broker = greeting.broker_id, principal = greeting.principal, "connected");
-        quire_quic::fit_send_window(&quic);
+        wire.fit_send_window();
         let (config, streams) = (Arc::clone(&self.config), StreamPool::new(&self.config));
         let (lacks_epoch_check, lacks_isolation) = Default::default();
         let (held_until, in_flight) = Default::default();
         Ok(Connection {
-            quic,
+            wire,
             address,
             config,
             greeting,
@@ -241,7 +259,7 @@ pub(crate) enum BrokerChoice<'a> {
 
 #[derive(Debug)]
 pub(crate) struct Brokers {
-    transport: Arc<Transport>,
+    connector: Arc<Connector>,
     config: Arc<ClientConfig>,
     /// The brokers of the profile; never empty.
     bootstrap: Vec<Arc<BrokerLink>>,
@@ -254,16 +272,16 @@ pub(crate) struct Brokers {
 impl Brokers {
     /// # Panics
     /// If there is no address: the caller has read at least one.
-    pub(crate) fn new(bootstrap: Vec<Address>, transport: Transport, config: ClientConfig) -> Brokers {
+    pub(crate) fn new(bootstrap: Vec<Address>, connector: Connector, config: ClientConfig) -> Brokers {
         assert!(!bootstrap.is_empty(), "a profile names a broker");
-        let (transport, config) = (Arc::new(transport), Arc::new(config));
+        let (connector, config) = (Arc::new(connector), Arc::new(config));
         let link = |address: &Address| {
-            Arc::new(BrokerLink::new(address.clone(), Arc::clone(&transport), Arc::clone(&config)))
+            Arc::new(BrokerLink::new(address.clone(), Arc::clone(&connector), Arc::clone(&config)))
         };
         let links: Vec<_> = bootstrap.iter().map(link).collect();
         let by_address = bootstrap.into_iter().zip(links.iter().cloned()).collect();
         Brokers {
-            transport,
+            connector,
             config,
             bootstrap: links,
             links: Mutex::new(by_address),
@@ -274,7 +292,7 @@ impl Brokers {
 
     /// Returns the profile with the newest certificate.
     pub(crate) fn profile(&self) -> Profile {
-        self.transport.profile()
+        self.connector.profile()
     }
 
     pub(crate) fn config(&self) -> &ClientConfig {
@@ -379,7 +397,7 @@ impl Brokers {
 
     fn link(&self, address: Address) -> Arc<BrokerLink> {
         let new = |address: Address| {
-            Arc::new(BrokerLink::new(address, Arc::clone(&self.transport), Arc::clone(&self.config)))
+            Arc::new(BrokerLink::new(address, Arc::clone(&self.connector), Arc::clone(&self.config)))
         };
         Arc::clone(lock(&self.links).entry(address.clone()).or_insert_with(|| new(address)))
     }
@@ -411,7 +429,7 @@ impl Brokers {
     }
 
     pub(crate) async fn close(&self) {
-        self.transport.close().await;
+        self.connector.close().await;
     }
 }
 
@@ -426,11 +444,11 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 /// One request and its response on a stream of their own.
 async fn send_request(
-    quic: &quinn::Connection,
+    wire: &quire_quic::Connection,
     address: &str,
     body: request::Body,
 ) -> Result<response::Body, Error> {
-    let lost = |why: String| match quic.close_reason() {
+    let lost = |why: String| match wire.close_reason() {
         Some(reason) => connection_error(address, &reason),
         None => Error::ConnectionLost { address: address.to_owned(), why },
     };
@@ -448,9 +466,9 @@ async fn send_request(
     bytes.extend_from_slice(&(length as u32).to_le_bytes());
     bytes.extend_from_slice(&request.encode_to_vec());
 
-    let (mut send, mut receive) = quic.open_bi().await.map_err(|e| connection_error(address, &e))?;
+    let (mut send, mut receive) = wire.open_stream().await.map_err(|e| connection_error(address, &e))?;
     send.write_all(&bytes).await.map_err(|e| lost(e.to_string()))?;
-    let _ = send.finish();
+    send.finish();
     let mut length = [0; 4];
     receive.read_exact(&mut length).await.map_err(|e| lost(e.to_string()))?;
     let length = u32::from_le_bytes(length) as usize;
@@ -475,7 +493,7 @@ fn connect_error(address: &str, error: ConnectError) -> Error {
     let address = address.to_owned();
     match error {
         ConnectError::Socket(error) => Error::System { what: "opening a UDP socket", why: error.to_string() },
-        ConnectError::Invalid(why) => Error::Unreachable { address, why },
+        ConnectError::Unreachable(why) => Error::Unreachable { address, why },
         ConnectError::NothingListens => Error::Unreachable { address, why: "nothing listens there".into() },
         ConnectError::Handshake(ConnectionError::TimedOut) => {
             Error::Unreachable { address, why: "no answer".into() }
@@ -568,9 +586,9 @@ mod tests {
         let key = rcgen::KeyPair::generate().expect("a key");
         let certificate = rcgen::CertificateParams::default().self_signed(&key).expect("self-signed").pem();
         let profile = Profile::new("localhost").authority_pem(&certificate);
-        let transport = Transport::new(&profile, &ClientConfig::default()).expect("a usable profile");
+        let connector = Connector::new(&profile, &ClientConfig::default()).expect("a usable profile");
         let bootstrap = Address::parse_list("broker-1:9440").expect("an address");
-        let brokers = Brokers::new(bootstrap, transport, ClientConfig::default());
+        let brokers = Brokers::new(bootstrap, connector, ClientConfig::default());
         let known = (1..=3).map(|id| control::Broker {
             id,
             host: format!("broker-{id}"),

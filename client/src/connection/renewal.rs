@@ -11,7 +11,7 @@ use quire_protocol::rpc::control::{self, HelloResponse, request, response};
 use super::Connection;
 use crate::clock;
 use crate::config::ClientConfig;
-use crate::transport::Transport;
+use crate::connector::Connector;
 
 /// Short, because an operator who rotates the authority waits for it.
 const RENEWAL_CHECK_INTERVAL: Duration = Duration::from_secs(60);
@@ -31,9 +31,9 @@ pub(super) fn hello_request(config: &ClientConfig) -> request::Body {
 }
 
 /// Applies a renewal in the first hello response, and repeats the hello while the connection is open.
-pub(super) async fn start_renewal(connection: &Arc<Connection>, transport: &Arc<Transport>) {
+pub(super) async fn start_renewal(connection: &Arc<Connection>, connector: &Arc<Connector>) {
     if connection.greeting.certificate_expires_at.is_some() {
-        let mut renewal = CertificateRenewer { transport: Arc::downgrade(transport), warned_days_left: None };
+        let mut renewal = CertificateRenewer { connector: Arc::downgrade(connector), warned_days_left: None };
         renewal.apply_renewal(connection, &connection.greeting).await;
         tokio::spawn(renewal.repeat_hello(Arc::downgrade(connection)));
     }
@@ -41,7 +41,7 @@ pub(super) async fn start_renewal(connection: &Arc<Connection>, transport: &Arc<
 
 /// Holds only weak references, so that a dropped client is freed.
 struct CertificateRenewer {
-    transport: Weak<Transport>,
+    connector: Weak<Connector>,
     warned_days_left: Option<i64>,
 }
 
@@ -61,9 +61,9 @@ impl CertificateRenewer {
     }
 
     async fn apply_renewal(&mut self, connection: &Connection, greeting: &HelloResponse) {
-        if let Some((signed, transport)) = greeting.renewed.clone().zip(self.transport.upgrade()) {
-            let profile = transport.profile().with_certificate(&signed);
-            match transport.replace(&profile, &connection.config) {
+        if let Some((signed, connector)) = greeting.renewed.clone().zip(self.connector.upgrade()) {
+            let profile = connector.profile().with_certificate(&signed);
+            match connector.replace(&profile, &connection.config) {
                 Ok(()) => drop(tokio::task::spawn_blocking(move || profile.store_renewal(&signed)).await),
                 Err(error) => tracing::warn!(%error, "the renewed certificate cannot be used"),
             }

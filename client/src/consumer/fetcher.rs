@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use quinn::SendStream;
 use quire_protocol::frame::FrameSeed;
 use quire_protocol::stream::{Answer, ConsumeHeader, Diverging, Failure, Opened, Start};
 use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{BrokerId, ErrorCode, Offset, PartitionIndex};
+use quire_quic::SendStream;
 use tokio::time::{sleep_until, timeout};
 
 use crate::answers::{self, Refused, ResponseStream};

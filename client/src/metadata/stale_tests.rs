@@ -17,8 +17,8 @@ use super::*;
 use crate::client::Client;
 use crate::config::{Address, ClientConfig};
 use crate::connection::lock;
+use crate::connector::Connector;
 use crate::profile::Profile;
-use crate::transport::Transport;
 
 /// Each broker's response: a topic id, `Some(None)` for an unknown topic, or `None` for no response.
 type ScriptedResponses = Arc<Mutex<Vec<Option<Option<u8>>>>>;
@@ -55,9 +55,9 @@ impl MockCluster {
         }
         let profile = Profile::new("localhost").authority_pem(&certificate);
         let config = ClientConfig::default();
-        let transport = Transport::new(&profile, &config).expect("a usable profile");
+        let connector = Connector::new(&profile, &config).expect("a usable profile");
         let bootstrap = ports.iter().map(|port| Address { host: "127.0.0.1".into(), port: *port }).collect();
-        let brokers = Arc::new(Brokers::new(bootstrap, transport, config));
+        let brokers = Arc::new(Brokers::new(bootstrap, connector, config));
         let metadata = Metadata::new(Arc::clone(&brokers));
         MockCluster { script, brokers, metadata, asked, consumed }
     }

@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 
 use bytes::{Buf, Bytes, BytesMut};
 use futures_util::future::BoxFuture;
-use quinn::SendStream;
 use quire_protocol::batch::{self, ProducerIdentity};
 use quire_protocol::stream::{Acks, Answer, ProduceHeader, Throttled, TransactionHeader};
 use quire_protocol::{ErrorCode, PartitionIndex};
+use quire_quic::SendStream;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
@@ -432,7 +432,7 @@ impl Worker {
             Action::Abandon => {
                 io.opening = None;
                 if let Some(mut stream) = io.stream.take() {
-                    let _ = stream.send.reset(quinn::VarInt::from_u32(0));
+                    stream.send.reset(quinn::VarInt::from_u32(0));
                     stream.answers.stop();
                 }
             }
@@ -566,7 +566,7 @@ impl ProduceStream {
     /// Closes the stream. Frees the permit only after the broker has closed its side too.
     fn finish(self) {
         let ProduceStream { mut send, mut answers, permit, promise, .. } = self;
-        let _ = send.finish();
+        send.finish();
         tokio::spawn(async move {
             let ended = async { while answers.fill().await.is_ok_and(|more| more) {} };
             let _ = timeout(STREAM_FINISH_TIMEOUT, ended).await;

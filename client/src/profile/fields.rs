@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use toml::de::DeTable;
 
-const FIELD_NAMES: [&str; 5] = ["address", "server_name", "authority", "certificate", "key"];
+const FIELD_NAMES: [&str; 6] = ["address", "server_name", "transport", "authority", "certificate", "key"];
 
 pub(super) struct Field {
     pub line: usize,

@@ -23,7 +23,7 @@ use std::path::{Path, PathBuf};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use serde::{Deserialize, Serialize};
 
-use crate::config::Address;
+use crate::config::{Address, Transport};
 use crate::error::{Error, ProfileError};
 
 /// The environment variable that names the profile to use.
@@ -40,6 +40,9 @@ pub struct Profile {
     /// The name to expect in the broker's certificate where it is not the address's host.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     server_name: Option<String>,
+    /// The only transport to use.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    transport: Option<Transport>,
     #[serde(default)]
     authority: String,
     #[serde(default)]
@@ -79,6 +82,7 @@ impl Profile {
         Profile {
             address: address.into(),
             server_name: None,
+            transport: None,
             authority: String::new(),
             certificate: String::new(),
             key: String::new(),
@@ -108,6 +112,18 @@ impl Profile {
     pub fn server_name(mut self, name: impl Into<String>) -> Profile {
         self.server_name = Some(name.into());
         self
+    }
+
+    /// Connects only over this transport. `None`, the default, uses the first that works.
+    #[must_use]
+    pub fn transport(mut self, transport: impl Into<Option<Transport>>) -> Profile {
+        self.transport = transport.into();
+        self
+    }
+
+    /// Returns the transport that the profile insists on.
+    pub fn required_transport(&self) -> Option<Transport> {
+        self.transport
     }
 
     /// The same certificates, used at another address.
@@ -194,7 +210,9 @@ impl Profile {
         let mut fields = fields::parse_fields(text).map_err(invalid)?;
         let lines = fields.iter().map(|(name, field)| (*name, field.line)).collect();
         let mut take = |name| fields.remove(name).map(|field| field.value);
-        let profile = Profile {
+        let transport = take("transport");
+        let mut profile = Profile {
+            transport: None,
             address: take("address")
                 .ok_or_else(|| invalid("address = \"quire://HOST:PORT\" is missing".into()))?,
             server_name: take("server_name"),
@@ -206,6 +224,12 @@ impl Profile {
         if let Err(Error::Address { why, .. }) = profile.parsed_addresses() {
             return Err(profile.field_error("address", &format!("is not valid: {why}")));
         }
+        profile.transport = match transport.map(|name| name.trim().to_ascii_lowercase()).as_deref() {
+            None | Some("auto") => None,
+            Some("tcp") => Some(Transport::Tcp),
+            Some("quic") => Some(Transport::Quic),
+            Some(_) => return Err(profile.field_error("transport", "must be \"tcp\", \"quic\" or \"auto\"")),
+        };
         if profile.expected_server_name().is_some_and(|name| ServerName::try_from(name).is_err()) {
             return Err(profile.field_error("server_name", "is not a host name"));
         }

@@ -46,6 +46,11 @@ pub fn transport(peer: IpAddr) -> TransportConfig {
     transport
 }
 
+/// Returns how often a client with this idle timeout pings, which leaves time to resend a lost ping.
+pub fn keep_alive_interval(idle_timeout: Duration) -> Duration {
+    (idle_timeout * 3 / 5).min(limits::KEEP_ALIVE_INTERVAL)
+}
+
 /// Configures path MTU discovery. Probes are costly: the receiver parses their padding byte by byte, and an
 /// oversized one is lost three times.
 fn mtu_discovery_config(peer: IpAddr) -> MtuDiscoveryConfig {

@@ -22,15 +22,15 @@ const MODULE_LAYERS: &[&[&str]] = &[
 
 /// Crates and modules (`control` holds the protobuf messages of clients), and the parts that may name them.
 const RESTRICTED_IMPORTS: &[(&str, &[&str])] = &[
-    ("quinn", &["running", "listeners/quic", "cluster", "replication", "tls", "net"]),
+    ("quinn", &["running", "listeners/native", "cluster", "replication", "tls", "net"]),
     ("axum", &["listeners/http"]),
     ("openraft", &["controller"]),
-    ("control", &["listeners/quic"]),
+    ("control", &["listeners/native"]),
 ];
 
 /// The listeners that serve clients, and the code that they must leave to `handlers`: permission checks, and access to partitions,
 /// coordinators and the metadata log. The texts are compared without white space.
-const CLIENT_LISTENERS: [&str; 2] = ["broker/src/listeners/kafka/", "broker/src/listeners/quic/"];
+const CLIENT_LISTENERS: [&str; 2] = ["broker/src/listeners/kafka/", "broker/src/listeners/native/"];
 const HANDLER_ONLY_CODE: &[&str] = &[
     "context.partitions",
     "context.coordinators",

@@ -220,7 +220,7 @@ fn server_config() -> Result<ServerConfig, BootstrapError> {
     };
     let (authority_pem, identity) = certify()?;
     let certificate = BrokerCertificate::new(&identity, &authority_pem)?;
-    let tls = clients::server_config(Arc::new(Trust::new(&authority_pem)?), Arc::new(certificate))?;
+    let tls = clients::server_configs(Arc::new(Trust::new(&authority_pem)?), Arc::new(certificate))?.quic;
     Ok(endpoint::server_config(tls))
 }
 

@@ -90,8 +90,9 @@ impl Cluster {
         let identity = Identity { certificate_pem, key_pem: key.serialize_pem() };
         let shown = BrokerCertificate::new(&identity, &authority.pem).expect("usable");
         let tls =
-            clients::server_config(Arc::new(Trust::new(&authority.pem).expect("usable")), Arc::new(shown))
-                .expect("usable");
+            clients::server_configs(Arc::new(Trust::new(&authority.pem).expect("usable")), Arc::new(shown))
+                .expect("usable")
+                .quic;
         let listen = "127.0.0.1:0".parse().expect("an address");
         let (endpoint, _) = endpoint::open(
             listen,

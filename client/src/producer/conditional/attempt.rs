@@ -5,11 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quinn::{SendStream, WriteError};
+use quinn::WriteError;
 use quire_protocol::batch::ProducerIdentity;
 use quire_protocol::condition::ConditionalAttempt;
 use quire_protocol::stream::{Ack, Acks, Answer, ConditionHeader, Opened, ProduceHeader};
 use quire_protocol::{ErrorCode, Offset, PartitionIndex};
+use quire_quic::SendStream;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::answers::{self, Refused, ResponseStream};
@@ -173,7 +174,7 @@ impl AttemptStream {
         let mut pieces: Vec<_> = quire_quic::pieces(batch).collect();
         match send.write_all_chunks(&mut pieces).await {
             // A broker that rejects the batch may stop the stream first; its response has the reason.
-            Ok(()) | Err(WriteError::Stopped(_)) => _ = send.finish(),
+            Ok(()) | Err(WriteError::Stopped(_)) => send.finish(),
             Err(error) => return Err(response_lost(connection.stream_lost_error(error))),
         }
         loop {
@@ -204,6 +205,6 @@ pub(super) fn response_lost(error: Error) -> Error {
 
 impl Drop for AttemptStream {
     fn drop(&mut self) {
-        let _ = self.send.reset(quinn::VarInt::from_u32(0));
+        self.send.reset(quinn::VarInt::from_u32(0));
     }
 }

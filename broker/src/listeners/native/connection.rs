@@ -1,31 +1,29 @@
 //! Connections and their streams: admits, authenticates, and hands each stream to the handler of its kind.
 //!
 //! ```text
-//! endpoint ─► admit ─► handshake ─► hello ─► streams ─► rpc, produce, consume
+//! quic.rs, tcp.rs ─► handshake ─► hello ─► streams ─► rpc, produce, consume
 //! ```
 //! Every resource that an idle client can hold has a deadline or a limit: handshakes, connections, the time to
 //! the hello exchange, the time from a stream's first byte to the end of its header. An error ends its stream with a
 //! code, never the connection.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quinn::{
-    Connection, ConnectionError, Endpoint, Incoming, RecvStream, SendStream, ServerConfig,
-    TransportErrorCode, VarInt,
-};
+use quinn::{ConnectionError, TransportErrorCode};
 use quire_protocol::stream::{
     CONSUME_VERSION_AFTER, CONSUME_VERSION_ISOLATED, ConditionHeader, ConsumeHeader, PREFIX_LEN,
     PRODUCE_VERSION_CONDITIONAL, PRODUCE_VERSION_NUMBERED, PRODUCE_VERSION_TRANSACTIONAL, ProduceHeader,
     StreamError, StreamKind, TransactionHeader,
 };
 use quire_protocol::{ErrorCode, limits};
+use quire_quic::{Connection, RecvStream, SendStream};
 use tokio::time::{Instant, timeout};
 
 use super::session::Session;
 use super::{consume, message, produce};
 use crate::audit::{Origin, Protocol};
-use crate::budget::{Budget, Reservation};
 use crate::error::{RequestError, Result};
 use crate::handlers::caller::Caller;
 use crate::handlers::context::Context;
@@ -33,7 +31,7 @@ use crate::handlers::login::{CERTIFICATE_MECHANISM, Login, REVOKED_MESSAGE};
 use crate::handlers::produce::StreamMode;
 use crate::handlers::{audit, join};
 use crate::listeners::slots::{EVICTED_REASON, Slot, Slots};
-use crate::net::endpoint::{self, close_code};
+use crate::net::endpoint::close_code;
 use crate::tls::clients;
 
 /// A revoked client can start nothing new, but gets responses for this long, as it may have revoked itself.
@@ -41,45 +39,8 @@ const REVOCATION_GRACE: Duration = Duration::from_millis(500);
 /// A client that has unacknowledged responses and sends nothing for this long is considered gone.
 const CLIENT_SILENCE_MAX: Duration = Duration::from_secs(1);
 
-/// Accepts connections until the endpoint is closed.
-pub(crate) async fn accept_all(endpoint: Endpoint, server: ServerConfig, context: Arc<Context>) {
-    let server = Arc::new(server);
-    let slots = Slots::new(context.settings.network.connections_max, limits::HANDSHAKES_MAX);
-    let handshakes = Budget::new(limits::HANDSHAKES_MAX, 1);
-    while let Some(incoming) = endpoint.accept().await {
-        // Under load, validate addresses with a QUIC Retry, so that a forged address costs only one packet.
-        if handshakes.used() >= limits::HANDSHAKES_MAX / 2 && incoming.may_retry() {
-            let _ = incoming.retry();
-            continue;
-        }
-        match handshakes.open_account(&incoming.remote_address().ip().to_string()).try_reserve(1) {
-            Some(handshake) if !context.stopping.is_requested() => {
-                let (server, context, slots) =
-                    (Arc::clone(&server), Arc::clone(&context), Arc::clone(&slots));
-                tokio::spawn(serve(incoming, server, context, slots, handshake));
-            }
-            Some(_) => {
-                context.metrics.connections_refused.increment(1);
-                incoming.refuse();
-            }
-            // The client will retransmit its first packet.
-            None => {
-                context.metrics.connections_refused.increment(1);
-                incoming.ignore();
-            }
-        }
-    }
-}
-
-async fn serve(
-    incoming: Incoming,
-    server: Arc<ServerConfig>,
-    context: Arc<Context>,
-    slots: Arc<Slots>,
-    handshake: Reservation,
-) {
-    let Some(connection) = shake_hands(incoming, &server, &context).await else { return };
-    drop(handshake);
+/// Serves a connection whose handshake is done, until it ends.
+pub(super) async fn serve(connection: Connection, context: Arc<Context>, slots: &Arc<Slots>) {
     let Some(slot) = slots.admit(connection.remote_address().ip(), Instant::now()) else {
         return reject_as_full(&connection, &context);
     };
@@ -100,9 +61,11 @@ async fn serve_connection(connection: Connection, context: Arc<Context>, slot: &
     if context.cluster.is_removed() {
         return close_as_removed(&connection, &context);
     }
-    if clients::is_joining(&connection) {
+    if let Connection::Quic(quic) = &connection
+        && clients::is_joining(quic)
+    {
         let client = Origin::unknown(address.ip(), Protocol::Native);
-        return context.gate.serve(connection, |result| join::record_join(&context, client, result)).await;
+        return context.gate.serve(quic.clone(), |result| join::record_join(&context, client, result)).await;
     }
     let login = match authenticate(&connection, &context).await {
         Ok(login) => login,
@@ -148,7 +111,7 @@ fn close_as_removed(connection: &Connection, context: &Context) {
 
 async fn authenticate(connection: &Connection, context: &Context) -> Result<Login, &'static str> {
     // The handshake requires no certificate, because joining brokers have none yet.
-    let chain = clients::peer_certificates(connection);
+    let chain = connection.peer_certificates();
     let client = Origin::unknown(connection.remote_address().ip(), Protocol::Native);
     match chain.is_empty() && context.settings.tls.anonymous {
         true => Ok(Login::without_credentials(clients::ANONYMOUS)),
@@ -156,13 +119,12 @@ async fn authenticate(connection: &Connection, context: &Context) -> Result<Logi
     }
 }
 
-async fn shake_hands(incoming: Incoming, server: &ServerConfig, context: &Context) -> Option<Connection> {
-    let address = incoming.remote_address();
-    let (mut transport, budgets) = (endpoint::transport_config(address), context.memory.budgets);
-    transport
-        .receive_window(budgets.connection_window_bytes.into())
-        .stream_receive_window(budgets.stream_window_bytes.into());
-    let connecting = endpoint::accept(incoming, server, transport)?;
+/// Completes a handshake within its deadline, and records its failure.
+pub(super) async fn shake_hands<T>(
+    connecting: impl Future<Output = Result<T, ConnectionError>>,
+    address: SocketAddr,
+    context: &Context,
+) -> Option<T> {
     let why = match timeout(limits::HELLO_TIME_MAX, connecting).await {
         Ok(Ok(connection)) => return Some(connection),
         // Clients try several addresses in parallel, and abandon the slower ones.
@@ -171,6 +133,8 @@ async fn shake_hands(incoming: Incoming, server: &ServerConfig, context: &Contex
         {
             return None;
         }
+        // Over TCP they just hang up, as do probes of the port.
+        Ok(Err(ConnectionError::Reset)) => return None,
         // QUIC maps the alerts of TLS to these codes.
         Ok(Err(ConnectionError::TransportError(error)))
             if (0x100..0x200).contains(&u64::from(error.code)) =>
@@ -197,7 +161,7 @@ async fn serve_streams(session: &Arc<Session>, connection: &Connection, slot: &S
     tokio::pin!(hello_deadline);
     loop {
         tokio::select! {
-            accepted = connection.accept_bi() => match accepted {
+            accepted = connection.accept_stream() => match accepted {
                 Ok((send, recv)) => spawn_stream(session, slot, send, recv),
                 Err(_) => return,
             },
@@ -213,7 +177,7 @@ async fn serve_streams(session: &Arc<Session>, connection: &Connection, slot: &S
 fn spawn_stream(session: &Arc<Session>, slot: &Slot, send: SendStream, recv: RecvStream) {
     let session = Arc::clone(session);
     if let Some(more) = session.permits.on_stream_opened() {
-        session.connection.set_max_concurrent_bi_streams(VarInt::from_u32(more));
+        session.connection.set_streams_max(more);
     }
     let alive = session.caller.context.streams.enter();
     let work = session.has_hello().then(|| slot.mark_busy());
@@ -229,12 +193,11 @@ async fn serve_stream(session: &Arc<Session>, mut send: SendStream, mut recv: Re
     if let Err(error) = dispatch_stream(session, &mut send, &mut recv).await {
         message::fail_stream(&mut send, &mut recv, &error).await;
     }
-    // This fails harmlessly if the stream was reset or its connection is gone.
-    let _ = send.finish();
+    send.finish();
     if session.caller.context.stopping.is_requested() {
         // An acknowledgement lost with the connection makes the client resend. Shutdown bounds the wait.
         tokio::select! {
-            _ = send.stopped() => {}
+            () = send.stopped() => {}
             () = wait_for_silence(&session.connection) => {}
         }
     }
@@ -242,6 +205,8 @@ async fn serve_stream(session: &Arc<Session>, mut send: SendStream, mut recv: Re
 
 /// Returns once the client has sent no datagram for a whole interval, although it has data to acknowledge.
 async fn wait_for_silence(connection: &Connection) {
+    // Streams over TCP wait for no acknowledgement.
+    let Connection::Quic(connection) = connection else { return std::future::pending().await };
     let mut received = connection.stats().udp_rx.datagrams;
     loop {
         tokio::time::sleep(CLIENT_SILENCE_MAX).await;
@@ -275,7 +240,7 @@ async fn dispatch_stream(session: &Arc<Session>, send: &mut SendStream, recv: &m
         return Err(RequestError::shutting_down());
     }
     // Only after hello: before that, the handshake is the only round trip that the broker has measured.
-    quire_quic::fit_send_window(&session.connection);
+    session.connection.fit_send_window();
     match kind {
         StreamKind::Produce => {
             let Some(header) = read_produce_header(recv, version).await? else { return Ok(()) };

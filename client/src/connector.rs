@@ -1,72 +1,137 @@
-//! QUIC setup: only TLS 1.3 and the profile's CA, no early data, and the broker's window and datagram sizes.
+//! Handshakes over QUIC and TCP: only TLS 1.3 and the profile's CA, no early data, and the broker's window and datagram sizes.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use quinn::crypto::rustls::QuicClientConfig;
-use quinn::{Endpoint, EndpointConfig, IdleTimeout, TransportConfig, VarInt};
+use quinn::{ConnectionError, Endpoint, EndpointConfig, IdleTimeout, TransportConfig, VarInt};
 use quire_protocol::{limits, stream};
+use quire_quic::{Connection, tcp};
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::{CipherSuite, RootCertStore};
+use rustls_pki_types::ServerName;
 use socket2::{Domain, Protocol, Socket, Type};
+use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::config::{Address, Cipher, ClientConfig};
+use crate::config::{Address, Cipher, ClientConfig, Transport};
+use crate::connection::lock;
 use crate::error::Error;
 use crate::profile::Profile;
 use crate::sockets::Sockets;
 
 /// One UDP socket for each family, made when it is first needed, and the settings for every connection.
 #[derive(Debug)]
-pub(crate) struct Transport {
-    /// The profile and the QUIC configuration, both replaced when the certificate is renewed.
-    settings: ArcSwap<(Profile, quinn::ClientConfig)>,
+pub(crate) struct Connector {
+    /// Replaced when the certificate is renewed.
+    credentials: ArcSwap<Credentials>,
     idle_timeout: Duration,
     server_name: Option<String>,
     sockets: Sockets,
     v4: Mutex<Option<Endpoint>>,
     v6: Mutex<Option<Endpoint>>,
+    tcp: Mutex<tcp::Endpoint>,
 }
 
-impl Transport {
-    pub(crate) fn new(profile: &Profile, config: &ClientConfig) -> Result<Transport, Error> {
-        Ok(Transport {
-            settings: ArcSwap::from_pointee((profile.clone(), client_config(profile, config)?)),
-            idle_timeout: config.idle_timeout,
+/// A profile, and the TLS configurations with its certificates.
+#[derive(Debug)]
+struct Credentials {
+    profile: Profile,
+    quic: quinn::ClientConfig,
+    tcp: Arc<rustls::ClientConfig>,
+}
+
+impl Credentials {
+    fn new(profile: &Profile, config: &ClientConfig) -> Result<Credentials, Error> {
+        let tcp = Arc::new(tls_config(profile, config.cipher)?);
+        let quic = quinn::ClientConfig::new(Arc::new(quic_config(Arc::clone(&tcp))?));
+        Ok(Credentials { profile: profile.clone(), quic, tcp })
+    }
+}
+
+impl Connector {
+    pub(crate) fn new(profile: &Profile, config: &ClientConfig) -> Result<Connector, Error> {
+        Ok(Connector {
+            credentials: ArcSwap::from_pointee(Credentials::new(profile, config)?),
+            idle_timeout: config.idle_timeout.clamp(IDLE_TIMEOUT_MIN, limits::IDLE_TIME_MAX),
             server_name: profile.expected_server_name().map(str::to_owned),
             sockets: config.sockets.clone(),
             v4: Mutex::new(None),
             v6: Mutex::new(None),
+            tcp: Mutex::default(),
         })
     }
 
     /// Returns the profile with the newest certificate.
     pub(crate) fn profile(&self) -> Profile {
-        self.settings.load().0.clone()
+        self.credentials.load().profile.clone()
     }
 
     /// Connects with this profile's certificates from now on.
     pub(crate) fn replace(&self, profile: &Profile, config: &ClientConfig) -> Result<(), Error> {
-        self.settings.store(Arc::new((profile.clone(), client_config(profile, config)?)));
+        self.credentials.store(Arc::new(Credentials::new(profile, config)?));
         Ok(())
     }
 
-    /// Performs the QUIC handshake with `remote`, which `address` resolved to.
+    /// Returns the transports to try, in order.
+    pub(crate) fn transports(&self) -> &'static [Transport] {
+        match self.credentials.load().profile.required_transport() {
+            // A test's network carries only datagrams.
+            None if self.sockets.are_given() => &[Transport::Quic],
+            None => &[Transport::Tcp, Transport::Quic],
+            Some(Transport::Tcp) => &[Transport::Tcp],
+            Some(Transport::Quic) => &[Transport::Quic],
+        }
+    }
+
+    /// Performs the handshake with `remote`, which `address` resolved to.
     pub(crate) async fn connect(
         &self,
+        transport: Transport,
         address: &Address,
         remote: SocketAddr,
-    ) -> Result<quinn::Connection, ConnectError> {
-        let endpoint = self.endpoint(remote).map_err(ConnectError::Socket)?;
+    ) -> Result<Connection, ConnectError> {
         let name = self.server_name.clone().unwrap_or_else(|| default_server_name(address));
-        let mut settings = self.settings.load().1.clone();
+        // Boxed, because the state of a handshake is large, and every request's future may contain this one.
+        match transport {
+            Transport::Quic => Box::pin(self.connect_quic(&name, remote)).await.map(Connection::Quic),
+            Transport::Tcp => Box::pin(self.connect_tcp(name, remote)).await,
+        }
+    }
+
+    async fn connect_tcp(&self, name: String, remote: SocketAddr) -> Result<Connection, ConnectError> {
+        let name =
+            ServerName::try_from(name).map_err(|error| ConnectError::Unreachable(error.to_string()))?;
+        let endpoint = lock(&self.tcp).clone();
+        let stream = TcpStream::connect(remote).await.map_err(|error| match error.kind() {
+            std::io::ErrorKind::ConnectionRefused => ConnectError::NothingListens,
+            _ => ConnectError::Unreachable(error.to_string()),
+        })?;
+        let settings = tcp::Settings {
+            stream_window_bytes: limits::STREAM_WINDOW_BYTES,
+            connection_window_bytes: limits::CONNECTION_WINDOW_BYTES,
+            idle_timeout: self.idle_timeout,
+        };
+        let tls = Arc::clone(&self.credentials.load().tcp);
+        endpoint.connect(stream, tls, name, settings).await.map_err(|error| match error {
+            // A tunnel accepts the connection, and closes it if nothing listens at its other end.
+            ConnectionError::Reset => {
+                ConnectError::Unreachable("the connection was closed during the handshake".into())
+            }
+            error => ConnectError::Handshake(error),
+        })
+    }
+
+    async fn connect_quic(&self, name: &str, remote: SocketAddr) -> Result<quinn::Connection, ConnectError> {
+        let endpoint = self.endpoint(remote).map_err(ConnectError::Socket)?;
+        let mut settings = self.credentials.load().quic.clone();
         settings.transport_config(Arc::new(transport_config(remote, self.idle_timeout)));
         let connecting = endpoint
-            .connect_with(settings, remote, &name)
-            .map_err(|error| ConnectError::Invalid(error.to_string()))?;
+            .connect_with(settings, remote, name)
+            .map_err(|error| ConnectError::Unreachable(error.to_string()))?;
         tokio::select! {
             connected = connecting => connected.map_err(ConnectError::Handshake),
             () = wait_for_port_closed(remote), if !self.sockets.are_given() => Err(ConnectError::NothingListens),
@@ -75,17 +140,18 @@ impl Transport {
 
     /// Closes all connections. Close packets leave at once, so QUIC's drain period (seconds) is cut short.
     pub(crate) async fn close(&self) {
-        let take =
-            |family: &Mutex<Option<Endpoint>>| family.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let take = |family: &Mutex<Option<Endpoint>>| lock(family).take();
         let endpoints: Vec<_> = [&self.v4, &self.v6].into_iter().filter_map(take).collect();
         endpoints.iter().for_each(|endpoint| endpoint.close(VarInt::from_u32(0), b"closed"));
-        let drained = join_all(endpoints.iter().map(Endpoint::wait_idle));
+        let tcp = std::mem::take(&mut *lock(&self.tcp));
+        tcp.close(VarInt::from_u32(0), b"closed");
+        let drained = join(join_all(endpoints.iter().map(Endpoint::wait_idle)), tcp.wait_idle());
         let _ = timeout(limits::CLIENT_CLOSE_TIME_MAX, drained).await;
     }
 
     fn endpoint(&self, remote: SocketAddr) -> std::io::Result<Endpoint> {
         let family = if remote.is_ipv4() { &self.v4 } else { &self.v6 };
-        let mut family = family.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut family = lock(family);
         if let Some(endpoint) = &*family {
             return Ok(endpoint.clone());
         }
@@ -95,15 +161,16 @@ impl Transport {
     }
 }
 
+const IDLE_TIMEOUT_MIN: Duration = Duration::from_millis(100);
 /// How often a host is probed for a closed port.
 const PORT_PROBE_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Debug)]
 pub(crate) enum ConnectError {
     Socket(std::io::Error),
-    Invalid(String),
+    Unreachable(String),
     NothingListens,
-    Handshake(quinn::ConnectionError),
+    Handshake(ConnectionError),
 }
 
 fn local_address_for(remote: SocketAddr) -> SocketAddr {
@@ -168,16 +235,11 @@ fn system_socket(local: SocketAddr) -> std::io::Result<Socket> {
     Ok(socket)
 }
 
-fn client_config(profile: &Profile, config: &ClientConfig) -> Result<quinn::ClientConfig, Error> {
-    Ok(quinn::ClientConfig::new(Arc::new(quic_config(tls_config(profile, config.cipher)?)?)))
-}
-
 fn transport_config(remote: SocketAddr, idle_timeout: Duration) -> TransportConfig {
-    let idle_timeout = idle_timeout.clamp(Duration::from_millis(100), limits::IDLE_TIME_MAX);
     let mut transport = quire_quic::transport(remote.ip());
     transport
         .max_idle_timeout(Some(IdleTimeout::try_from(idle_timeout).expect("a few seconds fit")))
-        .keep_alive_interval(Some((idle_timeout * 3 / 5).min(limits::KEEP_ALIVE_INTERVAL)));
+        .keep_alive_interval(Some(quire_quic::keep_alive_interval(idle_timeout)));
     transport
 }
 
@@ -194,12 +256,12 @@ fn crypto_provider(cipher: Option<Cipher>) -> CryptoProvider {
 }
 
 /// Initial packets always use AES-128-GCM with a known key (RFC 9001, 5.2), whichever cipher is offered.
-fn quic_config(tls: rustls::ClientConfig) -> Result<QuicClientConfig, Error> {
+fn quic_config(tls: Arc<rustls::ClientConfig>) -> Result<QuicClientConfig, Error> {
     let system = |why: String| Error::System { what: "setting up TLS", why };
     let initial =
         aws_lc_rs::cipher_suite::TLS13_AES_128_GCM_SHA256.tls13().and_then(|suite| suite.quic_suite());
     let initial = initial.ok_or_else(|| system("it lacks the cipher that QUIC starts with".into()))?;
-    QuicClientConfig::with_initial(Arc::new(tls), initial).map_err(|error| system(error.to_string()))
+    QuicClientConfig::with_initial(tls, initial).map_err(|error| system(error.to_string()))
 }
 
 fn tls_config(profile: &Profile, cipher: Option<Cipher>) -> Result<rustls::ClientConfig, Error> {
@@ -261,7 +323,7 @@ mod tests {
         for cipher in [Cipher::Aes128Gcm, Cipher::Aes256Gcm, Cipher::ChaCha20Poly1305] {
             assert_eq!(crypto_provider(Some(cipher)).cipher_suites.len(), 1, "{cipher:?}");
             let tls = tls_config(&profile, Some(cipher)).expect("a usable profile");
-            assert!(quic_config(tls).is_ok(), "{cipher:?}");
+            assert!(quic_config(Arc::new(tls)).is_ok(), "{cipher:?}");
         }
     }
 

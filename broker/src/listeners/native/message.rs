@@ -1,10 +1,11 @@
 //! Reads fixed-size messages within their deadline, and writes error responses.
 
 use bytes::Bytes;
-use quinn::{RecvStream, SendStream, WriteError};
+use quinn::WriteError;
 use quire_protocol::ErrorCode;
 use quire_protocol::limits;
 use quire_protocol::stream::{Answer, StreamError};
+use quire_quic::{RecvStream, SendStream};
 use tokio::time::timeout;
 
 use crate::budget::{Account, StallDetector, Stalled, UploadError};
@@ -73,15 +74,11 @@ pub(crate) async fn read_header<const N: usize>(recv: &mut RecvStream) -> Result
 pub(crate) async fn fail_stream(send: &mut SendStream, recv: &mut RecvStream, error: &RequestError) {
     let mut bytes = Vec::with_capacity(64 + error.message.len());
     Answer::Failure(error.clone().into()).encode(&mut bytes);
-    let _ = recv.stop(close_code(error.code));
+    recv.stop(close_code(error.code));
     // A client that does not read the error in time gets a reset.
     match timeout(limits::MESSAGE_TIME_MAX, send.write_all(&bytes)).await {
-        Ok(Ok(())) => {
-            let _ = send.finish();
-        }
-        _ => {
-            let _ = send.reset(close_code(error.code));
-        }
+        Ok(Ok(())) => send.finish(),
+        _ => send.reset(close_code(error.code)),
     }
 }
 

@@ -16,10 +16,10 @@ use std::sync::{Mutex, PoisonError};
 use std::task::Poll;
 use std::time::Instant;
 
-use quinn::{RecvStream, SendStream};
 use quire_protocol::batch::{BatchError, BatchHeader, ProducerIdentity};
 use quire_protocol::stream::{Acks, Answer, Opened, ProduceHeader};
 use quire_protocol::{ErrorCode, limits};
+use quire_quic::{RecvStream, SendStream};
 use tokio::io::AsyncReadExt;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::timeout;
@@ -184,7 +184,7 @@ impl BatchReceiver<'_> {
                     // Boxed, to keep the future of a stream without a quota small.
                     () = Box::pin(throttle.admit(len)) => {}
                     () = &mut stop => return Err(RequestError::shutting_down().into()),
-                    Ok(Some(_)) | Err(_) = recv.received_reset() => return Err(StreamEnd::Gone),
+                    () = recv.abandoned() => return Err(StreamEnd::Gone),
                 }
             }
             let received = timeout(limits::MESSAGE_TIME_MAX, self.receive(recv, first)).await;

@@ -3,10 +3,10 @@
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use quinn::{Connection, VarInt};
 use quire_protocol::quota::QuotaKind;
 use quire_protocol::rpc::control::HelloRequest;
 use quire_protocol::{ErrorCode, limits};
+use quire_quic::Connection;
 use tokio::sync::{Mutex, Semaphore};
 
 use super::permits::StreamPermits;
@@ -87,7 +87,7 @@ impl Session {
     /// Marks the hello exchange as done, which enables all other requests.
     pub(super) fn finish_hello(&self) {
         if let Some(first) = self.permits.raise_after_hello() {
-            self.connection.set_max_concurrent_bi_streams(VarInt::from_u32(first));
+            self.connection.set_streams_max(first);
         }
         self.hello_done.store(true, Ordering::Release);
     }

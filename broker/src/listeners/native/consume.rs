@@ -6,12 +6,12 @@
 use std::pin::pin;
 
 use bytes::Bytes;
-use quinn::{RecvStream, SendStream};
 use quire_protocol::frame::FrameSeed;
 use quire_protocol::quota::QuotaKind;
 use quire_protocol::stream::{Answer, ConsumeHeader, Frames, Opened};
 use quire_protocol::transaction::{AbortedTransaction, IsolationLevel};
 use quire_protocol::{ErrorCode, Offset, limits};
+use quire_quic::{RecvStream, SendStream};
 use tokio::time::timeout;
 
 use super::message::{StreamEnd, write_or_evict};
@@ -145,7 +145,7 @@ impl<'a> ConsumeStream<'a> {
             tokio::select! {
                 changed = self.reader.wait_for_change() => changed?,
                 received = self.credit.receive_grant(recv) => received?,
-                _ = self.send.stopped() => return Err(StreamEnd::Gone),
+                () = self.send.stopped() => return Err(StreamEnd::Gone),
             }
         }
     }
@@ -165,7 +165,7 @@ impl<'a> ConsumeStream<'a> {
                     () = &mut turn => break,
                     changed = self.reader.wait_for_change() => changed?,
                     received = self.credit.receive_grant(recv) => received?,
-                    _ = self.send.stopped() => return Err(StreamEnd::Gone),
+                    () = self.send.stopped() => return Err(StreamEnd::Gone),
                 }
                 self.reader.next(0).await?;
             }
@@ -221,7 +221,7 @@ async fn write_response(
         Ok(Ok(written)) => written.map_err(|_| StreamEnd::Gone),
         Ok(Err(_)) | Err(_) => {
             // Part of the response may be written. Only a reset keeps the client from seeing it as complete.
-            let _ = send.reset(close_code(ErrorCode::TimedOut));
+            send.reset(close_code(ErrorCode::TimedOut));
             Err(StreamEnd::Gone)
         }
     }

@@ -7,10 +7,10 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 use prost::Message;
-use quinn::{RecvStream, SendStream};
 use quire_protocol::rpc::control::{Request, Response, request, response};
 use quire_protocol::rpc::decode_request;
 use quire_protocol::{ErrorCode, limits};
+use quire_quic::{RecvStream, SendStream};
 use tokio::sync::SemaphorePermit;
 use tokio::time::timeout;
 
@@ -49,7 +49,7 @@ pub(super) async fn serve(session: &Arc<Session>, send: &mut SendStream, recv: &
     });
     if !matches!(written.await, Ok(Ok(_))) {
         // Reset, so that the client does not treat a partial response as complete.
-        let _ = send.reset(close_code(ErrorCode::TimedOut));
+        send.reset(close_code(ErrorCode::TimedOut));
     }
 }
 

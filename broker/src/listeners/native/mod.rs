@@ -1,0 +1,17 @@
+//! Quire's own protocol: streams of frames and protobuf messages, over QUIC or TCP.
+
+mod connection;
+mod consume;
+mod control;
+mod hello;
+mod listener;
+mod message;
+mod permits;
+mod produce;
+mod quic;
+mod rpc;
+mod session;
+mod tcp;
+mod throttle;
+
+pub(crate) use listener::{NativeListener, NativeServer};

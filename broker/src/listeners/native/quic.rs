@@ -1,0 +1,65 @@
+//! Accepts clients over QUIC, and brokers that want to join.
+
+use std::sync::Arc;
+
+use quinn::{Endpoint, Incoming, ServerConfig};
+use quire_protocol::limits;
+use quire_quic::Connection;
+
+use super::connection;
+use crate::budget::{Budget, Reservation};
+use crate::handlers::context::Context;
+use crate::listeners::slots::Slots;
+use crate::net::endpoint;
+
+/// Accepts connections until the endpoint is closed.
+pub(super) async fn accept_all(
+    endpoint: Endpoint,
+    server: ServerConfig,
+    slots: Arc<Slots>,
+    context: Arc<Context>,
+) {
+    let server = Arc::new(server);
+    let handshakes = Budget::new(limits::HANDSHAKES_MAX, 1);
+    while let Some(incoming) = endpoint.accept().await {
+        // Under load, validate addresses with a QUIC Retry, so that a forged address costs only one packet.
+        if handshakes.used() >= limits::HANDSHAKES_MAX / 2 && incoming.may_retry() {
+            let _ = incoming.retry();
+            continue;
+        }
+        match handshakes.open_account(&incoming.remote_address().ip().to_string()).try_reserve(1) {
+            Some(handshake) if !context.stopping.is_requested() => {
+                let (server, context, slots) =
+                    (Arc::clone(&server), Arc::clone(&context), Arc::clone(&slots));
+                tokio::spawn(serve(incoming, server, context, slots, handshake));
+            }
+            Some(_) => {
+                context.metrics.connections_refused.increment(1);
+                incoming.refuse();
+            }
+            // The client will retransmit its first packet.
+            None => {
+                context.metrics.connections_refused.increment(1);
+                incoming.ignore();
+            }
+        }
+    }
+}
+
+async fn serve(
+    incoming: Incoming,
+    server: Arc<ServerConfig>,
+    context: Arc<Context>,
+    slots: Arc<Slots>,
+    handshake: Reservation,
+) {
+    let address = incoming.remote_address();
+    let (mut transport, budgets) = (endpoint::transport_config(address), context.memory.budgets);
+    transport
+        .receive_window(budgets.connection_window_bytes.into())
+        .stream_receive_window(budgets.stream_window_bytes.into());
+    let Some(connecting) = endpoint::accept(incoming, &server, transport) else { return };
+    let Some(connection) = connection::shake_hands(connecting, address, &context).await else { return };
+    drop(handshake);
+    connection::serve(Connection::Quic(connection), context, &slots).await;
+}

@@ -1,0 +1,142 @@
+//! The client's end of a connection: its handshake, and the task that owns the socket.
+
+use std::future::poll_fn;
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use h2::client::ResponseFuture;
+use h2::{Ping, PingPong};
+use http::{Method, Request, Uri};
+use quinn::{ApplicationClose, ConnectionError};
+use quire_protocol::limits;
+use rustls::pki_types::ServerName;
+use tokio::net::TcpStream;
+use tokio::sync::{oneshot, watch};
+use tokio_rustls::TlsConnector;
+
+use super::connection::{Connection, ConnectionEnd, ConnectionState, Side, TaskGuard};
+use super::socket::{self, Activity, Socket};
+use super::stream::Payload;
+use super::{
+    Endpoint, FRAME_BYTES_MAX, HEADERS_BYTES_MAX, Settings, close_notice, connection_error, http_error,
+    other_protocol_error,
+};
+
+impl Endpoint {
+    /// Performs the client's handshake. The broker checks the client's certificate afterwards, and closes the connection to reject it.
+    ///
+    /// # Errors
+    /// If the handshake fails, or the server agrees to none of the protocols in `tls`.
+    pub async fn connect(
+        &self,
+        stream: TcpStream,
+        tls: Arc<rustls::ClientConfig>,
+        name: ServerName<'static>,
+        settings: Settings,
+    ) -> Result<crate::Connection, ConnectionError> {
+        let remote = stream.peer_addr().map_err(|error| connection_error(&error))?;
+        let tls = TlsConnector::from(tls).connect(name, socket::prepare(stream)).await;
+        let tls = tls.map_err(|error| connection_error(&error))?;
+        let session = tls.get_ref().1;
+        if session.alpn_protocol().is_none() {
+            return Err(other_protocol_error("the server chose no protocol"));
+        }
+        let certificates = session.peer_certificates().unwrap_or_default().to_vec();
+        let (mut socket, activity) = Socket::new(tls.into());
+        let socket_error = socket.divert_errors();
+        let handshake = builder(settings).handshake(socket).await;
+        let (mut requests, http) = handshake.map_err(|error| http_error(&error))?;
+        let (close_notice, _) = requests.send_request(request(), true).map_err(|error| http_error(&error))?;
+        let state = ConnectionState::new(Side::Client(requests), remote, certificates);
+        let task = ClientTask {
+            state: TaskGuard(Arc::clone(&state)),
+            http,
+            close_notice,
+            socket_error,
+            activity,
+            closing: self.closing.subscribe(),
+        };
+        tokio::spawn(task.run(settings.idle_timeout));
+        Ok(crate::Connection::Tcp(Connection::new(state)))
+    }
+}
+
+/// Returns the request that opens a stream. All are the same, so HTTP/2 encodes each in a few bytes.
+pub(super) fn request() -> Request<()> {
+    let mut request = Request::new(());
+    *request.method_mut() = Method::POST;
+    *request.uri_mut() = Uri::from_static("https://quire/");
+    request
+}
+
+fn builder(settings: Settings) -> h2::client::Builder {
+    let mut builder = h2::client::Builder::new();
+    builder
+        .initial_window_size(settings.stream_window_bytes)
+        .initial_connection_window_size(settings.connection_window_bytes)
+        .max_frame_size(FRAME_BYTES_MAX)
+        .max_header_list_size(HEADERS_BYTES_MAX)
+        .max_send_buffer_size(limits::SEND_WINDOW_BYTES_MIN as usize)
+        .initial_max_send_streams(limits::STREAMS_BEFORE_HELLO as usize)
+        .max_concurrent_reset_streams(limits::STREAMS_MAX as usize)
+        .enable_push(false)
+        // These two guard against hostile peers. A broker is authenticated, and sends many small acknowledgements.
+        .max_local_error_reset_streams(None)
+        .data_frame_budget(usize::MAX);
+    builder
+}
+
+struct ClientTask {
+    /// Declared first, so that the connection has its reason before dropping `http` fails the streams.
+    state: TaskGuard,
+    http: h2::client::Connection<Socket, Payload>,
+    close_notice: ResponseFuture,
+    socket_error: oneshot::Receiver<io::Error>,
+    activity: Arc<Activity>,
+    closing: watch::Receiver<Option<ApplicationClose>>,
+}
+
+impl ClientTask {
+    async fn run(mut self, idle_timeout: Duration) {
+        let pings = self.http.ping_pong().expect("it is taken once");
+        let transfer = poll_fn(|context| {
+            let ended = Pin::new(&mut self.http).poll(context);
+            // The broker's notice precedes the end of its socket, and says more.
+            if let Poll::Ready(response) = Pin::new(&mut self.close_notice).poll(context) {
+                return Poll::Ready(
+                    match response.map(|response| close_notice::decode(response.headers())) {
+                        Ok(Some(notice)) => ConnectionError::ApplicationClosed(notice),
+                        Ok(None) => other_protocol_error("the server responded like a web server"),
+                        Err(error) => http_error(&error),
+                    },
+                );
+            }
+            if let Poll::Ready(Ok(error)) = Pin::new(&mut self.socket_error).poll(context) {
+                return Poll::Ready(connection_error(&error));
+            }
+            ended.map(|ended| ended.map_or_else(|error| http_error(&error), |()| ConnectionError::Reset))
+        });
+        let state = &self.state.0;
+        let error = tokio::select! {
+            biased;
+            error = transfer => error,
+            () = state.wait_for_close(&mut self.closing) => return,
+            () = self.activity.wait_for_silence(idle_timeout) => ConnectionError::TimedOut,
+            never = ping_forever(pings, crate::keep_alive_interval(idle_timeout)) => never,
+        };
+        state.end(ConnectionEnd::Lost(error));
+    }
+}
+
+/// Pings even while data arrives, because the broker needs a sign of life from a client that only reads.
+async fn ping_forever<T>(mut pings: PingPong, interval: Duration) -> T {
+    loop {
+        tokio::time::sleep(interval).await;
+        // HTTP/2 allows one ping at a time, so this collects the last one's response, and sends none without it.
+        let _ = pings.poll_pong(&mut Context::from_waker(Waker::noop()));
+        let _ = pings.send_ping(Ping::opaque());
+    }
+}

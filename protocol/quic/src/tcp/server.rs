@@ -1,0 +1,156 @@
+//! The broker's end of a connection: its handshake, and the task that owns the socket.
+
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use h2::Reason;
+use h2::server::SendResponse;
+use quinn::{ApplicationClose, ConnectionError};
+use quire_protocol::limits;
+use tokio::io::{AsyncWriteExt, BufReader};
+use tokio::net::TcpStream;
+use tokio::sync::{Mutex, Semaphore, mpsc, watch};
+use tokio::time::timeout;
+use tokio_rustls::TlsAcceptor;
+
+use super::connection::{Connection, ConnectionEnd, ConnectionState, IncomingStream, Side, TaskGuard};
+use super::socket::{self, Activity, Socket};
+use super::stream::Payload;
+use super::{
+    Endpoint, FRAME_BYTES_MAX, HEADERS_BYTES_MAX, Settings, close_notice, connection_error, http_error,
+    other_protocol_error,
+};
+
+/// How long the broker waits for a client to read its last message and hang up. Closing a socket with unread data resets it, and
+/// some systems then discard what the client has not read yet.
+const LINGER_MAX: Duration = Duration::from_secs(1);
+/// h2 charges each unread frame for the bytes by which it is shorter than 256, and closes a connection that exceeds its budget.
+/// A window full of the smallest batches is charged less than three times its size.
+const SMALL_FRAME_BUDGET_WINDOWS: usize = 3;
+
+impl Endpoint {
+    /// Performs the broker's handshake. The caller bounds its time.
+    ///
+    /// # Errors
+    /// If the handshake fails, or the client offers none of the protocols in `tls`.
+    pub async fn accept(
+        &self,
+        stream: TcpStream,
+        tls: Arc<rustls::ServerConfig>,
+        settings: Settings,
+    ) -> Result<crate::Connection, ConnectionError> {
+        let remote = stream.peer_addr().map_err(|error| connection_error(&error))?;
+        let tls = match TlsAcceptor::from(tls).accept(socket::prepare(stream)).into_fallible().await {
+            Ok(tls) => tls,
+            Err((error, stream)) => {
+                let _ = timeout(LINGER_MAX, wait_for_hang_up(stream)).await;
+                return Err(connection_error(&error));
+            }
+        };
+        let session = tls.get_ref().1;
+        if session.alpn_protocol().is_none() {
+            return Err(other_protocol_error("the client offered no protocol"));
+        }
+        let certificates = session.peer_certificates().unwrap_or_default().to_vec();
+        let (socket, activity) = Socket::new(tls.into());
+        let mut http = builder(settings).handshake(socket).await.map_err(|error| http_error(&error))?;
+        let first_request = http.accept().await.ok_or(ConnectionError::Reset)?;
+        let (_, close_notice) = first_request.map_err(|error| http_error(&error))?;
+
+        let (queue, incoming) = mpsc::channel(limits::STREAMS_MAX as usize);
+        let streams = Arc::new(Semaphore::new(limits::STREAMS_MAX as usize));
+        let side = Side::Server { incoming: Mutex::new(incoming), streams };
+        let state = ConnectionState::new(side, remote, certificates);
+        let task = ServerTask {
+            state: TaskGuard(Arc::clone(&state)),
+            http,
+            close_notice,
+            queue,
+            activity,
+            closing: self.closing.subscribe(),
+        };
+        tokio::spawn(task.run(settings.idle_timeout));
+        Ok(crate::Connection::Tcp(Connection::new(state)))
+    }
+}
+
+async fn wait_for_hang_up(mut stream: BufReader<TcpStream>) -> std::io::Result<u64> {
+    stream.shutdown().await?;
+    tokio::io::copy_buf(&mut stream, &mut tokio::io::sink()).await
+}
+
+fn builder(settings: Settings) -> h2::server::Builder {
+    let mut builder = h2::server::Builder::new();
+    builder
+        .initial_window_size(settings.stream_window_bytes)
+        .initial_connection_window_size(settings.connection_window_bytes)
+        .max_frame_size(FRAME_BYTES_MAX)
+        .max_header_list_size(HEADERS_BYTES_MAX)
+        .max_send_buffer_size(limits::SEND_WINDOW_BYTES_MIN as usize)
+        // One more for the close notice.
+        .max_concurrent_streams(limits::STREAMS_MAX + 1)
+        // A client that stops a consumer of thousands of partitions resets all their streams at once.
+        .max_pending_accept_reset_streams(limits::STREAMS_MAX as usize)
+        .data_frame_budget(SMALL_FRAME_BUDGET_WINDOWS * settings.connection_window_bytes as usize);
+    builder
+}
+
+struct ServerTask {
+    /// Declared first, so that the connection has its reason before dropping `http` fails the streams.
+    state: TaskGuard,
+    http: h2::server::Connection<Socket, Payload>,
+    close_notice: SendResponse<Payload>,
+    queue: mpsc::Sender<IncomingStream>,
+    activity: Arc<Activity>,
+    closing: watch::Receiver<Option<ApplicationClose>>,
+}
+
+impl ServerTask {
+    async fn run(mut self, idle_timeout: Duration) {
+        let state = Arc::clone(&self.state.0);
+        let error = tokio::select! {
+            biased;
+            () = state.wait_for_close(&mut self.closing) => ConnectionError::LocallyClosed,
+            error = poll_fn(|context| poll_streams(&mut self.http, &self.queue, context)) => error,
+            () = self.activity.wait_for_silence(idle_timeout) => ConnectionError::TimedOut,
+        };
+        if let ConnectionEnd::Closed(notice) = state.end(ConnectionEnd::Lost(error)) {
+            let _ = timeout(LINGER_MAX, self.send_close_notice(notice)).await;
+        }
+    }
+
+    /// Sends the notice after all data that was written before, and waits until the client hangs up.
+    async fn send_close_notice(&mut self, notice: &ApplicationClose) {
+        let mut is_sent = false;
+        poll_fn(|context| {
+            let ended = poll_streams(&mut self.http, &self.queue, context);
+            if !is_sent && !self.activity.is_write_blocked() {
+                is_sent = true;
+                let _ = self.close_notice.send_response(close_notice::encode(notice), true);
+                context.waker().wake_by_ref();
+            }
+            ended
+        })
+        .await;
+    }
+}
+
+/// Transfers data and queues new streams, until the connection ends.
+fn poll_streams(
+    http: &mut h2::server::Connection<Socket, Payload>,
+    queue: &mpsc::Sender<IncomingStream>,
+    context: &mut Context<'_>,
+) -> Poll<ConnectionError> {
+    loop {
+        let (request, respond) = match std::task::ready!(http.poll_accept(context)) {
+            Some(Ok(stream)) => stream,
+            Some(Err(error)) => return Poll::Ready(http_error(&error)),
+            None => return Poll::Ready(ConnectionError::Reset),
+        };
+        if let Err(full) = queue.try_send((request.into_body(), respond)) {
+            full.into_inner().1.send_reset(Reason::REFUSED_STREAM);
+        }
+    }
+}

@@ -1,0 +1,346 @@
+//! One suite for both transports, on loopback: callers rely on the same behaviour from each.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
+use quinn::{ConnectionError, ReadError, VarInt, WriteError};
+use quire_protocol::limits;
+use quire_quic::{Connection, RecvStream, SendStream, tcp};
+use rustls::pki_types::PrivateKeyDer;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::{Instant, timeout};
+
+const CODE: VarInt = VarInt::from_u32(7);
+const SETTINGS: tcp::Settings = tcp::Settings {
+    stream_window_bytes: limits::STREAM_WINDOW_BYTES,
+    connection_window_bytes: limits::CONNECTION_WINDOW_BYTES,
+    idle_timeout: limits::CLIENT_IDLE_TIME_MAX,
+};
+
+type Stream = (SendStream, RecvStream);
+
+/// Runs each test over both transports, with the client's and the broker's end.
+macro_rules! over_both_transports {
+    ($($test:ident),* $(,)?) => {
+        over_both_transports!(@ over_quic, quic_pair, $($test),*);
+        over_both_transports!(@ over_tcp, tcp_pair, $($test),*);
+    };
+    (@ $module:ident, $pair:ident, $($test:ident),*) => {
+        mod $module {
+            $(#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+            async fn $test() {
+                let (client, broker) = super::$pair().await;
+                let test = tokio::time::timeout(std::time::Duration::from_secs(60), super::$test(client, broker));
+                test.await.expect("it ends");
+            })*
+        }
+    };
+}
+
+over_both_transports!(
+    bytes_arrive_whole_and_in_order_in_both_directions,
+    streams_that_are_not_read_stop_no_other,
+    a_rejection_is_readable_after_the_writes_fail,
+    a_reset_is_no_regular_end,
+    a_dropped_stream_stops_the_writer,
+    abandoned_streams_leave_the_connection_usable,
+    a_window_of_small_writes_may_wait_unread,
+    a_client_gets_the_close_code_on_its_waiting_streams,
+    a_finished_stream_outlives_the_close,
+    dropping_the_last_handle_closes_the_connection,
+);
+
+async fn bytes_arrive_whole_and_in_order_in_both_directions(client: Connection, broker: Connection) {
+    let sent: Bytes = (0..3 * limits::STREAM_WINDOW_BYTES).map(|index| (index % 251) as u8).collect();
+    let ((mut send, mut recv), (mut broker_send, mut broker_recv)) = open(&client, &broker).await;
+    let mut chunks = [sent.slice(..1), Bytes::new(), sent.slice(1..70_000), sent.slice(70_000..)];
+    let write = async {
+        send.write_all_chunks(&mut chunks).await.expect("written");
+        send.finish();
+    };
+    let echo = async {
+        let mut chunks = [const { Bytes::new() }; 8];
+        while let Some(count) = broker_recv.read_chunks(&mut chunks).await.expect("read") {
+            broker_send.write_all(&chunks[..count].concat()).await.expect("written");
+        }
+        broker_send.finish();
+    };
+    let ((), (), received) = tokio::join!(write, echo, read_to_end(&mut recv));
+    assert!(received == sent);
+}
+
+async fn streams_that_are_not_read_stop_no_other(client: Connection, broker: Connection) {
+    let mut unread = Vec::new();
+    for _ in 0..3 {
+        let ((mut send, recv), at_broker) = open(&client, &broker).await;
+        // Nearly a window is written at once, and the rest waits forever.
+        send.write_all(&vec![0; limits::STREAM_WINDOW_BYTES as usize - 1]).await.expect("written");
+        let blocked = tokio::spawn(async move { send.write_all(&vec![0; 1 << 20]).await });
+        unread.push((blocked, recv, at_broker));
+    }
+    transfer(&client, &broker, 2 * limits::CONNECTION_WINDOW_BYTES as usize).await;
+    assert!(unread.iter().all(|(blocked, ..)| !blocked.is_finished()));
+}
+
+async fn a_rejection_is_readable_after_the_writes_fail(client: Connection, broker: Connection) {
+    // More rounds than the connection's window would allow if discarded bytes stayed counted.
+    for _ in 0..10 {
+        let ((mut send, mut recv), (mut broker_send, mut broker_recv)) = open(&client, &broker).await;
+        send.write_all(&vec![0; limits::STREAM_WINDOW_BYTES as usize - 1]).await.expect("written");
+        broker_recv.stop(CODE);
+        broker_send.write_all(b"why").await.expect("written");
+        drop((broker_send, broker_recv));
+        let error = send.write_all(&vec![0; 64 << 20]).await.expect_err("the broker has stopped reading");
+        assert!(matches!(error, WriteError::Stopped(_)), "{error}");
+        assert_eq!(read_to_end(&mut recv).await, b"why");
+    }
+}
+
+async fn a_reset_is_no_regular_end(client: Connection, broker: Connection) {
+    let ((mut send, _recv), (_broker_send, mut broker_recv)) = open(&client, &broker).await;
+    send.reset(CODE);
+    broker_recv.abandoned().await;
+
+    let ((_send, mut recv), (mut broker_send, _broker_recv)) = open(&client, &broker).await;
+    broker_send.reset(CODE);
+    assert!(matches!(recv.read(&mut [0]).await, Err(ReadError::Reset(_))));
+}
+
+async fn a_dropped_stream_stops_the_writer(client: Connection, broker: Connection) {
+    let (at_client, (mut broker_send, _broker_recv)) = open(&client, &broker).await;
+    drop(at_client);
+    broker_send.stopped().await;
+    assert!(matches!(broker_send.write_all(b"late").await, Err(WriteError::Stopped(_))));
+}
+
+/// HTTP/2 libraries take many resets for an attack, and close the connection.
+async fn abandoned_streams_leave_the_connection_usable(client: Connection, broker: Connection) {
+    let server = tokio::spawn(async move {
+        loop {
+            let (mut send, mut recv) = broker.accept_stream().await.expect("the connection stays open");
+            tokio::spawn(async move {
+                while let Ok(Some(_)) = recv.read(&mut [0]).await
+                    && send.write_all(b"x").await.is_ok()
+                {}
+            });
+        }
+    });
+    for _ in 0..3 {
+        let mut streams = Vec::new();
+        for _ in 0..3000 {
+            let (mut send, recv) = client.open_stream().await.expect("opened");
+            send.write_all(b"ab").await.expect("written");
+            streams.push((send, recv));
+        }
+        streams.iter_mut().step_by(2).for_each(|(send, _)| send.reset(CODE));
+    }
+    let (mut send, mut recv) = client.open_stream().await.expect("opened");
+    send.write_all(b"a").await.expect("written");
+    recv.read_exact(&mut [0]).await.expect("answered");
+    assert!(!server.is_finished());
+}
+
+/// A throttled producer without acknowledgements does this. h2 counts small unread frames against the connection.
+async fn a_window_of_small_writes_may_wait_unread(client: Connection, broker: Connection) {
+    const SMALLEST_BATCH: [u8; 68] = [0; 68];
+    let count = limits::STREAM_WINDOW_BYTES as usize / SMALLEST_BATCH.len();
+    let ((mut send, _recv), (_broker_send, mut broker_recv)) = open(&client, &broker).await;
+    for _ in 0..count {
+        send.write_all(&SMALLEST_BATCH).await.expect("written");
+    }
+    send.finish();
+    // Streams take turns, so more than all small writes are sent before this ends.
+    transfer(&client, &broker, 1).await;
+    assert_eq!(read_to_end(&mut broker_recv).await.len(), count * SMALLEST_BATCH.len());
+}
+
+async fn a_client_gets_the_close_code_on_its_waiting_streams(client: Connection, broker: Connection) {
+    let ((_send, mut recv), (mut broker_send, mut broker_recv)) = open(&client, &broker).await;
+    let (mut unaccepted_send, mut unaccepted) = client.open_stream().await.expect("opened");
+    unaccepted_send.write_all(b"hello").await.expect("written");
+    broker.close(CODE, b"the reason");
+    assert!(broker_send.write_all(b"late").await.is_err() && broker_recv.read(&mut [0]).await.is_err());
+    assert_eq!(broker.accept_stream().await.err(), Some(ConnectionError::LocallyClosed));
+
+    let expected = quinn::ApplicationClose { error_code: CODE, reason: "the reason".into() };
+    let expected = ConnectionError::ApplicationClosed(expected);
+    for recv in [&mut recv, &mut unaccepted] {
+        assert_eq!(recv.read(&mut [0]).await, Err(ReadError::ConnectionLost(expected.clone())));
+    }
+    assert_eq!(client.open_stream().await.err(), Some(expected));
+}
+
+/// A stopping broker closes after its last acknowledgements.
+async fn a_finished_stream_outlives_the_close(client: Connection, broker: Connection) {
+    let ((_send, mut recv), (mut broker_send, _broker_recv)) = open(&client, &broker).await;
+    for _ in 0..3000 {
+        broker_send.write_all(&[1; 1000]).await.expect("written");
+    }
+    broker_send.finish();
+    broker_send.stopped().await;
+    broker.close(CODE, b"");
+    client.closed().await;
+    assert_eq!(read_to_end(&mut recv).await.len(), 3_000_000);
+}
+
+async fn dropping_the_last_handle_closes_the_connection(client: Connection, broker: Connection) {
+    let ((mut send, recv), (_broker_send, mut broker_recv)) = open(&client, &broker).await;
+    drop(client);
+    send.write_all(b"a stream keeps it open").await.expect("written");
+    broker_recv.read_exact(&mut [0; 22]).await.expect("read");
+    drop((send, recv));
+    broker.closed().await;
+}
+
+#[tokio::test]
+async fn an_idle_tcp_connection_stays_open_and_a_cut_one_times_out_at_both_ends() {
+    let ((at_client, mut near), (mut far, at_broker)) = (tcp_sockets().await, tcp_sockets().await);
+    let idle_timeout = Duration::from_secs(1);
+    let mut relay = Box::pin(tokio::io::copy_bidirectional(&mut near, &mut far));
+    let (client, broker) = tokio::select! {
+        _ = &mut relay => panic!("the relay ended"),
+        pair = tcp_handshake(at_client, at_broker, tcp::Settings { idle_timeout, ..SETTINGS }) => pair,
+    };
+    timeout(idle_timeout * 5 / 2, &mut relay).await.expect_err("pings keep both ends open");
+
+    // The sockets stay open, and carry nothing.
+    let cut = Instant::now();
+    assert_eq!(
+        tokio::join!(client.closed(), broker.closed()),
+        (ConnectionError::TimedOut, ConnectionError::TimedOut)
+    );
+    assert!(cut.elapsed() < 10 * idle_timeout);
+}
+
+#[tokio::test]
+async fn a_tcp_peer_that_does_not_read_holds_one_send_window() {
+    let ((at_client, mut near), (mut far, at_broker)) = (tcp_sockets().await, tcp_sockets().await);
+    let mut relay = Box::pin(tokio::io::copy_bidirectional(&mut near, &mut far));
+    let huge = tcp::Settings { connection_window_bytes: 1 << 30, ..SETTINGS };
+    let set_up = async {
+        let (client, broker) = tcp_handshake(at_client, at_broker, huge).await;
+        let mut streams = Vec::new();
+        for _ in 0..100 {
+            streams.push(open(&client, &broker).await);
+        }
+        streams
+    };
+    let mut streams =
+        tokio::select! { _ = &mut relay => panic!("the relay ended"), streams = set_up => streams };
+    tokio::time::pause();
+    let mut accepted = 0;
+    for (_, (send, _)) in &mut streams {
+        while let Ok(count) = timeout(Duration::from_millis(1), send.write(&[0; 100_000])).await {
+            accepted += count.expect("written");
+        }
+    }
+    // The kernel's buffers take a few megabytes too.
+    assert!((limits::SEND_WINDOW_BYTES_MIN as usize / 2..20 << 20).contains(&accepted), "{accepted}");
+}
+
+#[tokio::test]
+async fn tcp_handshake_errors_are_those_of_quic() {
+    let alert = |error| match error {
+        ConnectionError::TransportError(error) => u64::from(error.code) - 0x100,
+        other => panic!("{other}"),
+    };
+    let (endpoint, name) = (tcp::Endpoint::default(), || "localhost".try_into().expect("a name"));
+    let (client, mut server) = tcp_sockets().await;
+    server.write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n").await.expect("written");
+    let error = endpoint.connect(client, tls_configs().0.into(), name(), SETTINGS).await.expect_err("no TLS");
+    assert_eq!(alert(error), 120, "no application protocol");
+
+    let (client, server) = tcp_sockets().await;
+    let (connected, accepted) = tokio::join!(
+        endpoint.connect(client, tls_configs().0.into(), name(), SETTINGS),
+        endpoint.accept(server, tls_configs().1.into(), SETTINGS),
+    );
+    assert_eq!(alert(connected.expect_err("another authority")), 42, "bad certificate");
+    assert!(matches!(accepted, Err(ConnectionError::ConnectionClosed(_))), "{accepted:?}");
+}
+
+/// Opens a stream, and returns its halves at the client and at the broker.
+async fn open(client: &Connection, broker: &Connection) -> (Stream, Stream) {
+    let (mut send, recv) = client.open_stream().await.expect("opened");
+    send.write_all(b"!").await.expect("written");
+    let (broker_send, mut broker_recv) = broker.accept_stream().await.expect("accepted");
+    broker_recv.read_exact(&mut [0]).await.expect("read");
+    ((send, recv), (broker_send, broker_recv))
+}
+
+async fn transfer(client: &Connection, broker: &Connection, length: usize) {
+    let ((mut send, _recv), (_broker_send, mut broker_recv)) = open(client, broker).await;
+    let (sent, mut received) = (vec![0; length], vec![0; length]);
+    let (written, read) = tokio::join!(send.write_all(&sent), broker_recv.read_exact(&mut received));
+    assert_eq!((written, read), (Ok(()), Ok(())));
+}
+
+async fn read_to_end(recv: &mut RecvStream) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    recv.read_to_end(&mut bytes).await.expect("it ends regularly");
+    bytes
+}
+
+/// Returns configurations that trust each other, and no other pair.
+fn tls_configs() -> (rustls::ClientConfig, rustls::ServerConfig) {
+    let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).expect("a certificate");
+    let (provider, versions) = (Arc::new(quire_quic::provider()), &[&rustls::version::TLS13]);
+    let key = PrivateKeyDer::Pkcs8(made.signing_key.serialize_der().into());
+    let server = rustls::ServerConfig::builder_with_provider(Arc::clone(&provider));
+    let server = server.with_protocol_versions(versions).expect("TLS 1.3").with_no_client_auth();
+    let mut server = server.with_single_cert(vec![made.cert.der().clone()], key).expect("its key");
+    let mut roots = rustls::RootCertStore::empty();
+    roots.add(made.cert.der().clone()).expect("a certificate");
+    let client = rustls::ClientConfig::builder_with_provider(provider).with_protocol_versions(versions);
+    let mut client = client.expect("TLS 1.3").with_root_certificates(roots).with_no_client_auth();
+    (client.alpn_protocols, server.alpn_protocols) = (vec![b"test".into()], vec![b"test".into()]);
+    (client, server)
+}
+
+async fn tcp_sockets() -> (TcpStream, TcpStream) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let client = TcpStream::connect(listener.local_addr().expect("bound")).await.expect("connected");
+    (client, listener.accept().await.expect("accepted").0)
+}
+
+async fn tcp_handshake(
+    client: TcpStream,
+    broker: TcpStream,
+    settings: tcp::Settings,
+) -> (Connection, Connection) {
+    let (endpoint, (client_tls, broker_tls)) = (tcp::Endpoint::default(), tls_configs());
+    let name = "localhost".try_into().expect("a name");
+    let connecting = endpoint.connect(client, client_tls.into(), name, settings);
+    tokio::try_join!(connecting, endpoint.accept(broker, broker_tls.into(), settings)).expect("a handshake")
+}
+
+async fn tcp_pair() -> (Connection, Connection) {
+    let (client, broker) = tcp_sockets().await;
+    tcp_handshake(client, broker, SETTINGS).await
+}
+
+async fn quic_pair() -> (Connection, Connection) {
+    let loopback = std::net::SocketAddr::from(([127, 0, 0, 1], 0));
+    let transport = || {
+        let mut transport = quire_quic::transport(loopback.ip());
+        transport.max_concurrent_bidi_streams(limits::STREAMS_MAX.into());
+        Arc::new(transport)
+    };
+    let (client_tls, broker_tls) = tls_configs();
+    let mut server =
+        quinn::ServerConfig::with_crypto(Arc::new(QuicServerConfig::try_from(broker_tls).expect("TLS 1.3")));
+    let mut config =
+        quinn::ClientConfig::new(Arc::new(QuicClientConfig::try_from(client_tls).expect("TLS 1.3")));
+    server.transport_config(transport());
+    config.transport_config(transport());
+    let broker = quinn::Endpoint::server(server, loopback).expect("a port");
+    let client = quinn::Endpoint::client(loopback).expect("a port");
+    let connecting =
+        client.connect_with(config, broker.local_addr().expect("bound"), "localhost").expect("a name");
+    let accepting = async { broker.accept().await.expect("a client").await };
+    let (client, broker) = tokio::try_join!(connecting, accepting).expect("a handshake");
+    (Connection::Quic(client), Connection::Quic(broker))
+}
