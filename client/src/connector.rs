@@ -1,7 +1,7 @@
 //! Handshakes over QUIC and TCP: only TLS 1.3 and the profile's CA, no early data, and the broker's window and datagram sizes.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -18,7 +18,6 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::config::{Address, Cipher, ClientConfig, Transport};
-use crate::connection::lock;
 use crate::error::Error;
 use crate::profile::Profile;
 use crate::sockets::Sockets;
@@ -110,6 +109,9 @@ impl Connector {
             std::io::ErrorKind::ConnectionRefused => ConnectError::NothingListens,
             _ => ConnectError::Unreachable(error.to_string()),
         })?;
+        // This only affects latency, so its error is ignored.
+        #[cfg(target_os = "linux")]
+        let _ = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(limits::TCP_UNSENT_BYTES_MAX);
         let settings = tcp::Settings {
             stream_window_bytes: limits::STREAM_WINDOW_BYTES,
             connection_window_bytes: limits::CONNECTION_WINDOW_BYTES,
@@ -171,6 +173,10 @@ pub(crate) enum ConnectError {
     Unreachable(String),
     NothingListens,
     Handshake(ConnectionError),
+}
+
+fn lock<T>(endpoint: &Mutex<T>) -> MutexGuard<'_, T> {
+    endpoint.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn local_address_for(remote: SocketAddr) -> SocketAddr {

@@ -199,6 +199,8 @@ pub const CONNECTION_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
 pub const SEND_WINDOW_BYTES_MIN: u64 = 2 * 1024 * 1024;
 /// Largest send window, for long paths (bytes).
 pub const SEND_WINDOW_BYTES_MAX: u64 = 16 * 1024 * 1024;
+/// The unsent bytes that Linux holds for a native TCP connection. More would only delay heartbeats behind records.
+pub const TCP_UNSENT_BYTES_MAX: u32 = 512 * 1024;
 /// Initial congestion window (bytes), sized for a LAN.
 pub const CONGESTION_WINDOW_INITIAL_BYTES: u64 = 1024 * 1024;
 /// Round-trip time assumed before the first measurement; a lost handshake packet costs three of these.

@@ -117,6 +117,9 @@ pub(crate) fn listen_tcp(address: SocketAddr) -> io::Result<TcpListener> {
         // The UDP socket has logged the failure.
         let _ = socket.set_only_v6(false);
     }
+    // Accepted sockets inherit this. It only affects latency, so its error is ignored.
+    #[cfg(target_os = "linux")]
+    let _ = socket.set_tcp_notsent_lowat(limits::TCP_UNSENT_BYTES_MAX);
     socket.set_reuse_address(true)?;
     socket.bind(&address.into())?;
     socket.listen(ACCEPT_BACKLOG)?;

@@ -42,6 +42,10 @@ pub(super) async fn first_connection<T, F: Future<Output = Result<T, Error>>>(
         };
         match timeout(wait.min(time_max.saturating_sub(started.elapsed())), running.next()).await {
             Ok(Some((_, Ok(connection)))) => return Ok(connection),
+            // Another program may have the TCP port of a broker that is only restarting, so this must not be final.
+            Ok(Some((index, Err(Error::Protocol { address, why })))) if index + 1 < transports.len() => {
+                errors[index] = Some(Error::Unreachable { address, why });
+            }
             Ok(Some((index, Err(error)))) => errors[index] = Some(error),
             Err(_) if waiting.len() > 0 => {}
             Ok(None) | Err(_) => return Err(combine_errors(transports, errors, address, time_max)),
@@ -129,7 +133,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_error_names_the_cause_for_each_transport() {
         let (closed, silent) = ((1, Some(unreachable("closed"))), (NEVER, None));
+        let foreign = (1, Some(Error::Protocol { address: "a:1".into(), why: "a web server".into() }));
         for (transports, tcp, quic, expected) in [
+            (BOTH, &foreign, &closed, (2, "a web server (TCP); closed (UDP)")),
             (BOTH, &closed, &closed, (2, "closed (tried TCP and UDP)")),
             (BOTH, &closed, &silent, (5000, "closed (TCP); no answer within 5s (UDP)")),
             (BOTH, &silent, &closed, (5000, "no answer within 5s (TCP); closed (UDP)")),

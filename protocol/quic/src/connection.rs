@@ -3,6 +3,7 @@
 //! Both transports report failures with quinn's error types, so callers handle each failure once.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use quinn::{ConnectionError, VarInt};
 use rustls::pki_types::CertificateDer;
@@ -85,11 +86,26 @@ impl Connection {
         }
     }
 
-    /// Raises the number of streams that the client may have open. TCP permits the maximum from the start, because it keeps no state
-    /// for unused streams.
+    /// Raises the number of a client's streams that the broker serves at once.
     pub fn set_streams_max(&self, count: u32) {
-        if let Connection::Quic(quic) = self {
-            quic.set_max_concurrent_bi_streams(count.into());
+        match self {
+            Connection::Quic(quic) => quic.set_max_concurrent_bi_streams(count.into()),
+            Connection::Tcp(tcp) => tcp.set_streams_max(count),
+        }
+    }
+
+    /// Returns once the peer has shown no sign of life for a whole `interval` after this call.
+    pub async fn wait_for_silence(&self, interval: Duration) {
+        let quic = match self {
+            Connection::Quic(quic) => quic,
+            Connection::Tcp(tcp) => return tcp.wait_for_silence(interval).await,
+        };
+        loop {
+            let received = quic.stats().udp_rx.datagrams;
+            tokio::time::sleep(interval).await;
+            if quic.stats().udp_rx.datagrams == received {
+                return;
+            }
         }
     }
 

@@ -163,9 +163,7 @@ impl RecvStream {
         }
     }
 
-    /// Returns once the peer has reset the stream or the connection has ended. Reads nothing. Cancel-safe.
-    ///
-    /// The task that writes to the stream must be the one that calls this, because HTTP/2 keeps one waker for both.
+    /// Returns once the client has reset the stream or the connection has ended. Reads nothing. Cancel-safe.
     pub async fn abandoned(&mut self) {
         match self {
             RecvStream::Quic(quic) => {
@@ -173,7 +171,7 @@ impl RecvStream {
                     std::future::pending().await
                 }
             }
-            RecvStream::Tcp(tcp) => poll_fn(|context| tcp.poll_abandoned(context)).await,
+            RecvStream::Tcp(tcp) => tcp.abandoned().await,
         }
     }
 }

@@ -45,6 +45,8 @@ over_both_transports!(
     streams_that_are_not_read_stop_no_other,
     a_rejection_is_readable_after_the_writes_fail,
     a_reset_is_no_regular_end,
+    a_finished_stream_is_delivered_after_its_drop,
+    a_waiting_reader_notices_the_end_of_its_connection,
     a_dropped_stream_stops_the_writer,
     abandoned_streams_leave_the_connection_usable,
     a_window_of_small_writes_may_wait_unread,
@@ -101,12 +103,35 @@ async fn a_rejection_is_readable_after_the_writes_fail(client: Connection, broke
 
 async fn a_reset_is_no_regular_end(client: Connection, broker: Connection) {
     let ((mut send, _recv), (_broker_send, mut broker_recv)) = open(&client, &broker).await;
+    send.write_all(b"unread").await.expect("written");
+    transfer(&client, &broker, 1).await;
     send.reset(CODE);
     broker_recv.abandoned().await;
+    assert!(!matches!(broker_recv.read(&mut [0]).await, Ok(Some(_))), "the unread bytes are discarded");
 
     let ((_send, mut recv), (mut broker_send, _broker_recv)) = open(&client, &broker).await;
     broker_send.reset(CODE);
     assert!(matches!(recv.read(&mut [0]).await, Err(ReadError::Reset(_))));
+}
+
+/// A producer without acknowledgements does this.
+async fn a_finished_stream_is_delivered_after_its_drop(client: Connection, broker: Connection) {
+    let ((mut send, recv), (_broker_send, mut broker_recv)) = open(&client, &broker).await;
+    send.write_all_chunks(&mut [vec![0; 3 << 20].into()]).await.expect("written");
+    send.finish();
+    drop((send, recv));
+    assert_eq!(read_to_end(&mut broker_recv).await.len(), 3 << 20);
+}
+
+async fn a_waiting_reader_notices_the_end_of_its_connection(client: Connection, broker: Connection) {
+    let (at_client, (mut broker_send, mut throttled)) = open(&client, &broker).await;
+    let (_at_client, (_broker_send, mut reading)) = open(&client, &broker).await;
+    drop(at_client);
+    broker_send.stopped().await;
+    let mut byte = [0];
+    let close = async { client.close(CODE, b"") };
+    let ((), read, ()) = tokio::join!(throttled.abandoned(), reading.read(&mut byte), close);
+    assert!(matches!(read, Err(ReadError::ConnectionLost(_))), "{read:?}");
 }
 
 async fn a_dropped_stream_stops_the_writer(client: Connection, broker: Connection) {
@@ -152,7 +177,7 @@ async fn a_window_of_small_writes_may_wait_unread(client: Connection, broker: Co
         send.write_all(&SMALLEST_BATCH).await.expect("written");
     }
     send.finish();
-    // Streams take turns, so more than all small writes are sent before this ends.
+    send.stopped().await;
     transfer(&client, &broker, 1).await;
     assert_eq!(read_to_end(&mut broker_recv).await.len(), count * SMALLEST_BATCH.len());
 }
@@ -242,6 +267,41 @@ async fn a_tcp_peer_that_does_not_read_holds_one_send_window() {
 }
 
 #[tokio::test]
+async fn short_unread_tcp_frames_hold_no_large_buffers() {
+    let (client, broker) = tcp_pair().await;
+    let ((mut send, _recv), (_broker_send, mut broker_recv)) = open(&client, &broker).await;
+    for _ in 0..100 {
+        send.write_all(b"x").await.expect("written");
+        transfer(&client, &broker, 60_000).await;
+    }
+    // Each chunk may be a slice of another buffer.
+    let mut chunks = [const { Bytes::new() }; 100];
+    let count = broker_recv.read_chunks(&mut chunks).await.expect("read").expect("open");
+    assert!(count < 50 && chunks.concat().len() > 50, "{count} chunks");
+}
+
+/// An error with a TLS alert's code would tell the client that its certificate is rejected, which is final.
+#[tokio::test]
+async fn a_damaged_tls_record_is_no_rejection() {
+    for is_towards_broker in [true, false] {
+        let ((at_client, mut near), (mut far, at_broker)) = (tcp_sockets().await, tcp_sockets().await);
+        let (client, _broker) = tokio::select! {
+            _ = tokio::io::copy_bidirectional(&mut near, &mut far) => panic!("the relay ended"),
+            pair = tcp_handshake(at_client, at_broker, SETTINGS) => pair,
+        };
+        let record = [&[23, 3, 3, 0, 32][..], &[0; 32]].concat();
+        let written =
+            if is_towards_broker { far.write_all(&record).await } else { near.write_all(&[0; 8]).await };
+        written.expect("written");
+        tokio::spawn(async move { tokio::io::copy_bidirectional(&mut near, &mut far).await });
+        match client.closed().await {
+            ConnectionError::TransportError(error) => assert!(u64::from(error.code) < 0x100, "{error}"),
+            other => assert_eq!(other, ConnectionError::Reset),
+        }
+    }
+}
+
+#[tokio::test]
 async fn tcp_handshake_errors_are_those_of_quic() {
     let alert = |error| match error {
         ConnectionError::TransportError(error) => u64::from(error.code) - 0x100,
@@ -314,7 +374,10 @@ async fn tcp_handshake(
     let (endpoint, (client_tls, broker_tls)) = (tcp::Endpoint::default(), tls_configs());
     let name = "localhost".try_into().expect("a name");
     let connecting = endpoint.connect(client, client_tls.into(), name, settings);
-    tokio::try_join!(connecting, endpoint.accept(broker, broker_tls.into(), settings)).expect("a handshake")
+    let accepting = endpoint.accept(broker, broker_tls.into(), settings);
+    let (client, broker) = tokio::try_join!(connecting, accepting).expect("a handshake");
+    broker.set_streams_max(limits::STREAMS_MAX);
+    (client, broker)
 }
 
 async fn tcp_pair() -> (Connection, Connection) {

@@ -19,6 +19,7 @@ use quire_protocol::stream::{
 };
 use quire_protocol::{ErrorCode, limits};
 use quire_quic::{Connection, RecvStream, SendStream};
+use rustls::AlertDescription;
 use tokio::time::{Instant, timeout};
 
 use super::session::Session;
@@ -135,6 +136,12 @@ pub(super) async fn shake_hands<T>(
         }
         // Over TCP they just hang up, as do probes of the port.
         Ok(Err(ConnectionError::Reset)) => return None,
+        // A client of another protocol does not try to log in.
+        Ok(Err(ConnectionError::TransportError(error)))
+            if error.code == TransportErrorCode::crypto(AlertDescription::NoApplicationProtocol.into()) =>
+        {
+            format!("the client does not speak Quire's own protocol: {}", error.reason)
+        }
         // QUIC maps the alerts of TLS to these codes.
         Ok(Err(ConnectionError::TransportError(error)))
             if (0x100..0x200).contains(&u64::from(error.code)) =>
@@ -198,23 +205,8 @@ async fn serve_stream(session: &Arc<Session>, mut send: SendStream, mut recv: Re
         // An acknowledgement lost with the connection makes the client resend. Shutdown bounds the wait.
         tokio::select! {
             () = send.stopped() => {}
-            () = wait_for_silence(&session.connection) => {}
+            () = session.connection.wait_for_silence(CLIENT_SILENCE_MAX) => {}
         }
-    }
-}
-
-/// Returns once the client has sent no datagram for a whole interval, although it has data to acknowledge.
-async fn wait_for_silence(connection: &Connection) {
-    // Streams over TCP wait for no acknowledgement.
-    let Connection::Quic(connection) = connection else { return std::future::pending().await };
-    let mut received = connection.stats().udp_rx.datagrams;
-    loop {
-        tokio::time::sleep(CLIENT_SILENCE_MAX).await;
-        let now = connection.stats().udp_rx.datagrams;
-        if now == received {
-            return;
-        }
-        received = now;
     }
 }
 

@@ -16,13 +16,15 @@ use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
 use tokio::sync::{oneshot, watch};
 use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
 
 use super::connection::{Connection, ConnectionEnd, ConnectionState, Side, TaskGuard};
-use super::socket::{self, Activity, Socket};
+use super::diverted::DivertErrors;
+use super::socket::{Socket, TLS_BUFFER_BYTES};
 use super::stream::Payload;
 use super::{
-    Endpoint, FRAME_BYTES_MAX, HEADERS_BYTES_MAX, Settings, close_notice, connection_error, http_error,
-    other_protocol_error,
+    Endpoint, FRAME_BYTES_MAX, HEADERS_BYTES_MAX, Settings, close_notice, handshake_error, http_error,
+    other_protocol_error, socket_error,
 };
 
 impl Endpoint {
@@ -37,26 +39,26 @@ impl Endpoint {
         name: ServerName<'static>,
         settings: Settings,
     ) -> Result<crate::Connection, ConnectionError> {
-        let remote = stream.peer_addr().map_err(|error| connection_error(&error))?;
-        let tls = TlsConnector::from(tls).connect(name, socket::prepare(stream)).await;
-        let tls = tls.map_err(|error| connection_error(&error))?;
-        let session = tls.get_ref().1;
+        let remote = stream.peer_addr().map_err(|error| handshake_error(&error))?;
+        let (socket, activity) = Socket::new(stream);
+        let tls = TlsConnector::from(tls).connect(name, socket).await;
+        let mut tls = tls.map_err(|error| handshake_error(&error))?;
+        let session = tls.get_mut().1;
+        session.set_buffer_limit(Some(TLS_BUFFER_BYTES));
         if session.alpn_protocol().is_none() {
             return Err(other_protocol_error("the server chose no protocol"));
         }
         let certificates = session.peer_certificates().unwrap_or_default().to_vec();
-        let (mut socket, activity) = Socket::new(tls.into());
-        let socket_error = socket.divert_errors();
-        let handshake = builder(settings).handshake(socket).await;
+        let (tls, read_error) = DivertErrors::new(tls);
+        let handshake = builder(settings).handshake(tls).await;
         let (mut requests, http) = handshake.map_err(|error| http_error(&error))?;
         let (close_notice, _) = requests.send_request(request(), true).map_err(|error| http_error(&error))?;
-        let state = ConnectionState::new(Side::Client(requests), remote, certificates);
+        let state = ConnectionState::new(Side::Client(requests), remote, certificates, activity);
         let task = ClientTask {
             state: TaskGuard(Arc::clone(&state)),
             http,
             close_notice,
-            socket_error,
-            activity,
+            read_error,
             closing: self.closing.subscribe(),
         };
         tokio::spawn(task.run(settings.idle_timeout));
@@ -92,10 +94,9 @@ fn builder(settings: Settings) -> h2::client::Builder {
 struct ClientTask {
     /// Declared first, so that the connection has its reason before dropping `http` fails the streams.
     state: TaskGuard,
-    http: h2::client::Connection<Socket, Payload>,
+    http: h2::client::Connection<DivertErrors<TlsStream<Socket>>, Payload>,
     close_notice: ResponseFuture,
-    socket_error: oneshot::Receiver<io::Error>,
-    activity: Arc<Activity>,
+    read_error: oneshot::Receiver<io::Error>,
     closing: watch::Receiver<Option<ApplicationClose>>,
 }
 
@@ -114,8 +115,8 @@ impl ClientTask {
                     },
                 );
             }
-            if let Poll::Ready(Ok(error)) = Pin::new(&mut self.socket_error).poll(context) {
-                return Poll::Ready(connection_error(&error));
+            if let Poll::Ready(Ok(error)) = Pin::new(&mut self.read_error).poll(context) {
+                return Poll::Ready(socket_error(&error));
             }
             ended.map(|ended| ended.map_or_else(|error| http_error(&error), |()| ConnectionError::Reset))
         });
@@ -124,7 +125,7 @@ impl ClientTask {
             biased;
             error = transfer => error,
             () = state.wait_for_close(&mut self.closing) => return,
-            () = self.activity.wait_for_silence(idle_timeout) => ConnectionError::TimedOut,
+            () = state.activity.wait_for_silence(idle_timeout) => ConnectionError::TimedOut,
             never = ping_forever(pings, crate::keep_alive_interval(idle_timeout)) => never,
         };
         state.end(ConnectionEnd::Lost(error));

@@ -1,7 +1,9 @@
 //! The state that a connection's task shares with its handles and streams.
 
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use h2::client::SendRequest;
 use h2::server::SendResponse;
@@ -10,11 +12,13 @@ use quire_protocol::limits;
 use rustls::pki_types::CertificateDer;
 use tokio::sync::{Mutex, Notify, Semaphore, mpsc, watch};
 
+use super::inbox::Inbox;
+use super::socket::Activity;
 use super::stream::{self, Payload, RecvStream, SendStream};
 use super::{client, close_notice, http_error};
 
 /// A request that the broker has received and not yet accepted.
-pub(super) type IncomingStream = (h2::RecvStream, SendResponse<Payload>);
+pub(super) type IncomingStream = (Inbox, SendResponse<Payload>);
 
 /// A handle to a connection over TCP.
 #[derive(Debug, Clone)]
@@ -30,6 +34,7 @@ pub(super) struct ConnectionState {
     peer_certificates: Vec<CertificateDer<'static>>,
     /// One permit for each byte that may wait for the socket. HTTP/2 limits that only by the peer's windows.
     pub(super) send_window: Arc<Semaphore>,
+    pub(super) activity: Arc<Activity>,
     end: OnceLock<ConnectionEnd>,
     ended: Notify,
 }
@@ -41,6 +46,7 @@ pub(super) enum Side {
         incoming: Mutex<mpsc::Receiver<IncomingStream>>,
         /// One permit for each stream that the broker serves. HTTP/2 stops counting a stream as soon as the client resets it.
         streams: Arc<Semaphore>,
+        streams_max: AtomicU32,
     },
 }
 
@@ -71,7 +77,7 @@ impl Connection {
     }
 
     pub(crate) async fn accept_stream(&self) -> Result<(SendStream, RecvStream), ConnectionError> {
-        let Side::Server { incoming, streams } = &self.state().side else {
+        let Side::Server { incoming, streams, .. } = &self.state().side else {
             panic!("only brokers accept streams")
         };
         let accept = async {
@@ -89,6 +95,19 @@ impl Connection {
             error = self.closed() => Err(error),
             Some(stream) = accept => Ok(stream),
         }
+    }
+
+    /// Further streams wait in the queue, because h2 cannot change the limit that it has announced.
+    pub(crate) fn set_streams_max(&self, count: u32) {
+        if let Side::Server { streams, streams_max, .. } = &self.state().side {
+            streams
+                .add_permits(count.saturating_sub(streams_max.fetch_max(count, Ordering::Relaxed)) as usize);
+        }
+    }
+
+    pub(crate) async fn wait_for_silence(&self, duration: Duration) {
+        tokio::time::sleep(duration).await;
+        self.state().activity.wait_for_silence(duration).await;
     }
 
     pub(crate) fn close(&self, code: VarInt, reason: &[u8]) {
@@ -127,15 +146,21 @@ impl ConnectionState {
         side: Side,
         remote_address: SocketAddr,
         peer_certificates: Vec<CertificateDer<'static>>,
+        activity: Arc<Activity>,
     ) -> Arc<ConnectionState> {
         Arc::new(ConnectionState {
             side,
             remote_address,
             peer_certificates,
             send_window: Arc::new(Semaphore::new(limits::SEND_WINDOW_BYTES_MIN as usize)),
+            activity,
             end: OnceLock::new(),
             ended: Notify::new(),
         })
+    }
+
+    pub(super) fn is_client(&self) -> bool {
+        matches!(self.side, Side::Client(_))
     }
 
     /// Ends the connection, unless it has ended already. Returns the first end.

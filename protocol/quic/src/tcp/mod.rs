@@ -9,6 +9,8 @@
 mod client;
 mod close_notice;
 mod connection;
+mod diverted;
+mod inbox;
 mod server;
 mod socket;
 mod stream;
@@ -64,8 +66,8 @@ impl Endpoint {
     }
 }
 
-/// Converts an error of the socket or of TLS to the error that QUIC reports for the same cause.
-fn connection_error(error: &io::Error) -> ConnectionError {
+/// Converts an error during the handshake to the error that QUIC reports for the same cause.
+fn handshake_error(error: &io::Error) -> ConnectionError {
     match error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
         Some(rustls::Error::AlertReceived(alert)) => ConnectionError::ConnectionClosed(ConnectionClose {
             error_code: TransportErrorCode::crypto((*alert).into()),
@@ -75,18 +77,36 @@ fn connection_error(error: &io::Error) -> ConnectionError {
         Some(error @ rustls::Error::InvalidCertificate(_)) => {
             transport_error(TransportErrorCode::crypto(AlertDescription::BadCertificate.into()), error)
         }
-        Some(error @ rustls::Error::DecryptError) => {
-            transport_error(TransportErrorCode::PROTOCOL_VIOLATION, error)
-        }
         Some(error) => other_protocol_error(error),
         None if error.kind() == io::ErrorKind::TimedOut => ConnectionError::TimedOut,
         None => ConnectionError::Reset,
     }
 }
 
+/// Converts an error after the handshake. A damaged record ends the connection, and a new connection can succeed. But the broker's
+/// rejection of the client's certificate also arrives only now.
+fn socket_error(error: &io::Error) -> ConnectionError {
+    use AlertDescription::*;
+    match error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
+        Some(rustls::Error::AlertReceived(
+            BadCertificate
+            | UnsupportedCertificate
+            | CertificateRevoked
+            | CertificateExpired
+            | CertificateUnknown
+            | UnknownCA
+            | AccessDenied
+            | DecryptError
+            | CertificateRequired,
+        ))
+        | None => handshake_error(error),
+        Some(error) => transport_error(TransportErrorCode::PROTOCOL_VIOLATION, error),
+    }
+}
+
 fn http_error(error: &h2::Error) -> ConnectionError {
     match error.get_io() {
-        Some(error) => connection_error(error),
+        Some(error) => socket_error(error),
         None => transport_error(TransportErrorCode::PROTOCOL_VIOLATION, error),
     }
 }

@@ -5,21 +5,25 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use h2::Reason;
 use h2::server::SendResponse;
 use quinn::{ApplicationClose, ConnectionError};
 use quire_protocol::limits;
-use tokio::io::{AsyncWriteExt, BufReader};
+use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::sync::{Mutex, Semaphore, mpsc, watch};
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
+use tokio_rustls::server::TlsStream;
 
 use super::connection::{Connection, ConnectionEnd, ConnectionState, IncomingStream, Side, TaskGuard};
-use super::socket::{self, Activity, Socket};
+use super::inbox::{self, InboxFiller};
+use super::socket::{Socket, TLS_BUFFER_BYTES};
 use super::stream::Payload;
 use super::{
-    Endpoint, FRAME_BYTES_MAX, HEADERS_BYTES_MAX, Settings, close_notice, connection_error, http_error,
+    Endpoint, FRAME_BYTES_MAX, HEADERS_BYTES_MAX, Settings, close_notice, handshake_error, http_error,
     other_protocol_error,
 };
 
@@ -27,7 +31,7 @@ use super::{
 /// some systems then discard what the client has not read yet.
 const LINGER_MAX: Duration = Duration::from_secs(1);
 /// h2 charges each unread frame for the bytes by which it is shorter than 256, and closes a connection that exceeds its budget.
-/// A window full of the smallest batches is charged less than three times its size.
+/// It can read a whole window before the inboxes are filled. A window of the smallest batches is charged less than three times its size.
 const SMALL_FRAME_BUDGET_WINDOWS: usize = 3;
 
 impl Endpoint {
@@ -41,34 +45,37 @@ impl Endpoint {
         tls: Arc<rustls::ServerConfig>,
         settings: Settings,
     ) -> Result<crate::Connection, ConnectionError> {
-        let remote = stream.peer_addr().map_err(|error| connection_error(&error))?;
-        let tls = match TlsAcceptor::from(tls).accept(socket::prepare(stream)).into_fallible().await {
+        let remote = stream.peer_addr().map_err(|error| handshake_error(&error))?;
+        let (socket, activity) = Socket::new(stream);
+        let mut tls = match TlsAcceptor::from(tls).accept(socket).into_fallible().await {
             Ok(tls) => tls,
             Err((error, stream)) => {
                 let _ = timeout(LINGER_MAX, wait_for_hang_up(stream)).await;
-                return Err(connection_error(&error));
+                return Err(handshake_error(&error));
             }
         };
-        let session = tls.get_ref().1;
+        let session = tls.get_mut().1;
+        session.set_buffer_limit(Some(TLS_BUFFER_BYTES));
         if session.alpn_protocol().is_none() {
             return Err(other_protocol_error("the client offered no protocol"));
         }
         let certificates = session.peer_certificates().unwrap_or_default().to_vec();
-        let (socket, activity) = Socket::new(tls.into());
-        let mut http = builder(settings).handshake(socket).await.map_err(|error| http_error(&error))?;
+        let mut http = builder(settings).handshake(tls).await.map_err(|error| http_error(&error))?;
         let first_request = http.accept().await.ok_or(ConnectionError::Reset)?;
         let (_, close_notice) = first_request.map_err(|error| http_error(&error))?;
 
         let (queue, incoming) = mpsc::channel(limits::STREAMS_MAX as usize);
-        let streams = Arc::new(Semaphore::new(limits::STREAMS_MAX as usize));
-        let side = Side::Server { incoming: Mutex::new(incoming), streams };
-        let state = ConnectionState::new(side, remote, certificates);
+        let streams = Arc::new(Semaphore::new(limits::STREAMS_BEFORE_HELLO as usize));
+        let side = Side::Server {
+            incoming: Mutex::new(incoming),
+            streams,
+            streams_max: limits::STREAMS_BEFORE_HELLO.into(),
+        };
+        let state = ConnectionState::new(side, remote, certificates, activity);
         let task = ServerTask {
             state: TaskGuard(Arc::clone(&state)),
-            http,
+            streams: Streams { http, inboxes: FuturesUnordered::new(), queue },
             close_notice,
-            queue,
-            activity,
             closing: self.closing.subscribe(),
         };
         tokio::spawn(task.run(settings.idle_timeout));
@@ -76,9 +83,9 @@ impl Endpoint {
     }
 }
 
-async fn wait_for_hang_up(mut stream: BufReader<TcpStream>) -> std::io::Result<u64> {
+async fn wait_for_hang_up(mut stream: Socket) -> std::io::Result<u64> {
     stream.shutdown().await?;
-    tokio::io::copy_buf(&mut stream, &mut tokio::io::sink()).await
+    tokio::io::copy(&mut stream, &mut tokio::io::sink()).await
 }
 
 fn builder(settings: Settings) -> h2::server::Builder {
@@ -98,13 +105,18 @@ fn builder(settings: Settings) -> h2::server::Builder {
 }
 
 struct ServerTask {
-    /// Declared first, so that the connection has its reason before dropping `http` fails the streams.
+    /// Declared first, so that the connection has its reason before its streams fail.
     state: TaskGuard,
-    http: h2::server::Connection<Socket, Payload>,
+    streams: Streams,
     close_notice: SendResponse<Payload>,
-    queue: mpsc::Sender<IncomingStream>,
-    activity: Arc<Activity>,
     closing: watch::Receiver<Option<ApplicationClose>>,
+}
+
+struct Streams {
+    http: h2::server::Connection<TlsStream<Socket>, Payload>,
+    /// Declared after `http`, so that they find its error when they are dropped.
+    inboxes: FuturesUnordered<InboxFiller>,
+    queue: mpsc::Sender<IncomingStream>,
 }
 
 impl ServerTask {
@@ -113,8 +125,8 @@ impl ServerTask {
         let error = tokio::select! {
             biased;
             () = state.wait_for_close(&mut self.closing) => ConnectionError::LocallyClosed,
-            error = poll_fn(|context| poll_streams(&mut self.http, &self.queue, context)) => error,
-            () = self.activity.wait_for_silence(idle_timeout) => ConnectionError::TimedOut,
+            error = poll_fn(|context| self.streams.poll(context)) => error,
+            () = state.activity.wait_for_silence(idle_timeout) => ConnectionError::TimedOut,
         };
         if let ConnectionEnd::Closed(notice) = state.end(ConnectionEnd::Lost(error)) {
             let _ = timeout(LINGER_MAX, self.send_close_notice(notice)).await;
@@ -125,8 +137,8 @@ impl ServerTask {
     async fn send_close_notice(&mut self, notice: &ApplicationClose) {
         let mut is_sent = false;
         poll_fn(|context| {
-            let ended = poll_streams(&mut self.http, &self.queue, context);
-            if !is_sent && !self.activity.is_write_blocked() {
+            let ended = self.streams.poll(context);
+            if !is_sent && !self.state.0.activity.is_write_blocked() {
                 is_sent = true;
                 let _ = self.close_notice.send_response(close_notice::encode(notice), true);
                 context.waker().wake_by_ref();
@@ -137,20 +149,22 @@ impl ServerTask {
     }
 }
 
-/// Transfers data and queues new streams, until the connection ends.
-fn poll_streams(
-    http: &mut h2::server::Connection<Socket, Payload>,
-    queue: &mpsc::Sender<IncomingStream>,
-    context: &mut Context<'_>,
-) -> Poll<ConnectionError> {
-    loop {
-        let (request, respond) = match std::task::ready!(http.poll_accept(context)) {
-            Some(Ok(stream)) => stream,
-            Some(Err(error)) => return Poll::Ready(http_error(&error)),
-            None => return Poll::Ready(ConnectionError::Reset),
-        };
-        if let Err(full) = queue.try_send((request.into_body(), respond)) {
-            full.into_inner().1.send_reset(Reason::REFUSED_STREAM);
+impl Streams {
+    /// Transfers data and queues new streams, until the connection ends.
+    fn poll(&mut self, context: &mut Context<'_>) -> Poll<ConnectionError> {
+        while let Poll::Ready(accepted) = self.http.poll_accept(context) {
+            let (request, respond) = match accepted {
+                Some(Ok(stream)) => stream,
+                Some(Err(error)) => return Poll::Ready(http_error(&error)),
+                None => return Poll::Ready(ConnectionError::Reset),
+            };
+            let (inbox, filler) = inbox::new(request.into_body());
+            match self.queue.try_send((inbox, respond)) {
+                Ok(()) => self.inboxes.push(filler),
+                Err(full) => full.into_inner().1.send_reset(Reason::REFUSED_STREAM),
+            }
         }
+        while self.inboxes.poll_next_unpin(context) == Poll::Ready(Some(())) {}
+        Poll::Pending
     }
 }
