@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use futures_util::future::{join, join_all};
+use futures_util::future::{BoxFuture, join, join_all};
 use quinn::crypto::rustls::QuicClientConfig;
 use quinn::{ConnectionError, Endpoint, EndpointConfig, IdleTimeout, TransportConfig, VarInt};
 use quire_protocol::{limits, stream};
@@ -87,17 +87,21 @@ impl Connector {
     }
 
     /// Performs the handshake with `remote`, which `address` resolved to.
-    pub(crate) async fn connect(
+    ///
+    /// The future is boxed, because every request's future may contain it. Its type nests so deeply that checking whether an
+    /// application's future is `Send` would exceed the compiler's recursion limit.
+    pub(crate) fn connect(
         &self,
         transport: Transport,
         address: &Address,
         remote: SocketAddr,
-    ) -> Result<Connection, ConnectError> {
+    ) -> BoxFuture<'_, Result<Connection, ConnectError>> {
         let name = self.server_name.clone().unwrap_or_else(|| default_server_name(address));
-        // Boxed, because the state of a handshake is large, and every request's future may contain this one.
         match transport {
-            Transport::Quic => Box::pin(self.connect_quic(&name, remote)).await.map(Connection::Quic),
-            Transport::Tcp => Box::pin(self.connect_tcp(name, remote)).await,
+            Transport::Quic => {
+                Box::pin(async move { self.connect_quic(&name, remote).await.map(Connection::Quic) })
+            }
+            Transport::Tcp => Box::pin(self.connect_tcp(name, remote)),
         }
     }
 

@@ -13,7 +13,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use futures_util::future::select_ok;
+use futures_util::future::{BoxFuture, select_ok};
 use prost::Message;
 use quinn::ConnectionError;
 use quire_protocol::rpc::PROTOCOL_VERSION;
@@ -181,21 +181,24 @@ impl BrokerLink {
     }
 
     /// Resolves the host and tries its addresses side by side.
-    async fn establish(&self) -> Result<Connection, Error> {
-        let unreachable = |why: String| Error::Unreachable { address: self.address.to_string(), why };
-        let resolved = timeout(
-            self.config.connect_timeout,
-            tokio::net::lookup_host((self.address.host.as_str(), self.address.port)),
-        );
-        let remotes: Vec<_> = match resolved.await {
-            Ok(Ok(remotes)) => remotes.collect(),
-            Ok(Err(error)) => return Err(unreachable(error.to_string())),
-            Err(_) => return Err(unreachable("the DNS lookup timed out".into())),
-        };
-        let attempts = remotes.into_iter().map(|remote| self.establish_at(remote));
-        // A broker that rejects the client does so at each of its addresses.
-        let first = staggered::first_success(attempts.collect(), |error| !error.is_unreachable()).await;
-        first.unwrap_or_else(|| Err(unreachable("the name has no address".into())))
+    /// Boxed, so that the futures of requests stay small and their types shallow.
+    fn establish(&self) -> BoxFuture<'_, Result<Connection, Error>> {
+        Box::pin(async move {
+            let unreachable = |why: String| Error::Unreachable { address: self.address.to_string(), why };
+            let resolved = timeout(
+                self.config.connect_timeout,
+                tokio::net::lookup_host((self.address.host.as_str(), self.address.port)),
+            );
+            let remotes: Vec<_> = match resolved.await {
+                Ok(Ok(remotes)) => remotes.collect(),
+                Ok(Err(error)) => return Err(unreachable(error.to_string())),
+                Err(_) => return Err(unreachable("the DNS lookup timed out".into())),
+            };
+            let attempts = remotes.into_iter().map(|remote| self.establish_at(remote));
+            // A broker that rejects the client does so at each of its addresses.
+            let first = staggered::first_success(attempts.collect(), |error| !error.is_unreachable()).await;
+            first.unwrap_or_else(|| Err(unreachable("the name has no address".into())))
+        })
     }
 
     async fn establish_at(&self, remote: std::net::SocketAddr) -> Result<Connection, Error> {
