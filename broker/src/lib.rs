@@ -210,7 +210,7 @@ impl Broker {
         })
     }
 
-    /// The UDP address that clients connect to.
+    /// The address that native clients connect to, over TCP or UDP.
     pub fn address(&self) -> SocketAddr {
         self.running.address()
     }
@@ -301,7 +301,7 @@ impl Builder {
         self
     }
 
-    /// The UDP address that clients connect to; port 0 picks a free one. Default: a free loopback port.
+    /// The address that native clients connect to, over TCP or UDP; port 0 picks a free one. Default: a free loopback port.
     pub fn listen(mut self, address: SocketAddr) -> Builder {
         self.listen = Some(address);
         self

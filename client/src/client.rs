@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
+use quire_protocol::BrokerId;
 
 use crate::config::{ClientConfig, Transport};
 use crate::connection::Brokers;
@@ -26,6 +27,7 @@ struct ClientInner {
     metadata: Metadata,
     cluster_id: String,
     principal: String,
+    first_broker: BrokerId,
     transport: Transport,
 }
 
@@ -75,6 +77,7 @@ impl Client {
             brokers,
             cluster_id: connection.greeting.cluster_id.clone(),
             principal: connection.greeting.principal.clone(),
+            first_broker: connection.broker_id(),
             transport: connection.transport(),
         };
         Ok(Client { shared: Arc::new(shared) })
@@ -88,6 +91,11 @@ impl Client {
     /// Returns the principal the broker authenticated this client as.
     pub fn principal(&self) -> &str {
         &self.shared.principal
+    }
+
+    /// Returns the broker of the client's first connection. The client reaches it at the profile's address, not at the advertised one.
+    pub fn first_broker(&self) -> BrokerId {
+        self.shared.first_broker
     }
 
     /// Returns the transport of the client's first connection. Each further connection chooses its own.
@@ -122,6 +130,7 @@ impl Client {
             metadata,
             cluster_id: String::new(),
             principal: String::new(),
+            first_broker: BrokerId(0),
             transport: Transport::Quic,
         };
         Client { shared: Arc::new(shared) }

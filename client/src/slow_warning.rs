@@ -8,7 +8,7 @@ use crate::connection::lock;
 use crate::error::Error;
 
 /// The delay before the first warning, and between warnings.
-const WARNING_INTERVAL: Duration = Duration::from_secs(2);
+pub(crate) const WARNING_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Default)]
 pub(crate) struct LastError(Mutex<Option<Error>>);

@@ -4,7 +4,7 @@ use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use quire_bench as bench;
-use quire_command::choice::{ClusterChoice, GLOBAL_HEADING};
+use quire_command::choice::{ClusterChoice, GLOBAL_HEADING, TransportChoice};
 use quire_drill as drill;
 
 use crate::{
@@ -121,7 +121,20 @@ pub fn parse() -> Cli {
         let what = format!("'quire {name}' connects to no broker: leave out --broker");
         command().error(ErrorKind::ArgumentConflict, what).exit();
     }
-    Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit())
+    let mut cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+    let transport = &mut cli.common.choice.transport;
+    match (command_ignoring_transport(&matches), *transport) {
+        (Some(name), Some(_)) => {
+            let what = format!("'quire {name}' connects to no broker: leave out --transport");
+            command().error(ErrorKind::ArgumentConflict, what).exit();
+        }
+        (None, None) => {
+            *transport = TransportChoice::from_env()
+                .unwrap_or_else(|what| command().error(ErrorKind::InvalidValue, what).exit());
+        }
+        _ => {}
+    }
+    cli
 }
 
 /// Returns the command's name if it would ignore `--profile`. A profile in the environment is no error.
@@ -132,8 +145,16 @@ fn command_ignoring_profile(matches: &ArgMatches) -> Option<&str> {
 
 /// Returns the command's name if it would ignore `--broker`.
 fn command_ignoring_broker(matches: &ArgMatches) -> Option<&str> {
-    let is_local = |name: &&str| COMMANDS_WITHOUT_PROFILE.contains(name) || ["dev", "profile"].contains(name);
     command_name_unless_loading(matches).filter(is_local).filter(|_| matches.contains_id("broker_address"))
+}
+
+/// Returns the command's name if it has no use for `--transport`. `demo` connects to a broker of its own.
+fn command_ignoring_transport(matches: &ArgMatches) -> Option<&str> {
+    matches.subcommand_name().filter(is_local).filter(|name| *name != "demo")
+}
+
+fn is_local(name: &&str) -> bool {
+    COMMANDS_WITHOUT_PROFILE.contains(name) || ["dev", "profile"].contains(name)
 }
 
 /// Returns the command's name, except for `demo --load`, which connects like other clients.

@@ -45,7 +45,7 @@ pub async fn run(choice: &ClusterChoice, args: &DemoArgs) -> Result<Exit, Failur
     let builder = Broker::builder().data_dir(folder.path()).listen(([127, 0, 0, 1], 0).into());
     let broker = embedded::start_temporary(builder).await?;
     let outcome = tokio::select! {
-        outcome = run_steps(args, &broker) => outcome,
+        outcome = run_steps(choice, args, &broker) => outcome,
         () = stop.stop() => Ok(Exit::Interrupted),
     };
     stop.remove_and_exit_on_ctrl_c(Some(folder.path().to_owned()));
@@ -63,7 +63,7 @@ async fn load(client: &Client, args: &DemoArgs) -> Result<Exit, Failure> {
     Ok(Exit::Done)
 }
 
-async fn run_steps(args: &DemoArgs, broker: &Broker) -> Result<Exit, Failure> {
+async fn run_steps(choice: &ClusterChoice, args: &DemoArgs, broker: &Broker) -> Result<Exit, Failure> {
     let ready = time::format_elapsed(broker.ready_in());
     print_step(
         "broker",
@@ -72,7 +72,7 @@ async fn run_steps(args: &DemoArgs, broker: &Broker) -> Result<Exit, Failure> {
             broker.address()
         ),
     );
-    let client = Client::connect_with(embedded::profile(broker)).await?;
+    let client = Client::connect_with(choice.with_transport(embedded::profile(broker))).await?;
     let topic = client.admin().create_topic(sample::new_topic()).await?;
     let sync = topic.config.get("sync").map_or("-", String::as_str);
     print_step("topic", &format!("{TOPIC}, {PARTITIONS} partitions, sync = {sync}"));

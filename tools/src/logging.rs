@@ -28,9 +28,9 @@ fn default_level(cli: &Cli) -> &'static str {
         // Also log when a warning or an error is resolved.
         0 if matches!(cli.command, Command::Dev(_)) => "warn,openraft=off,quire_broker::findings=info",
         0 => "warn,openraft=off",
-        1 if is_broker => "debug,quinn=info,rustls=info,openraft=warn",
+        1 if is_broker => "debug,quinn=info,h2=info,rustls=info,openraft=warn",
         1 => "info,openraft=off",
-        2 => "debug,quinn=info,rustls=info,openraft=info",
+        2 => "debug,quinn=info,h2=info,rustls=info,openraft=info",
         _ => "trace",
     }
 }

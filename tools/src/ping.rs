@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use futures_util::future::join_all;
-use quire_client::{Broker, Client, Error, Profile};
+use quire_client::{Broker, BrokerId, Client, Error, Profile, Transport};
 use quire_command::choice::ClusterChoice;
 use quire_command::connect;
 use quire_command::failure::{Exit, Failure};
@@ -25,11 +25,15 @@ pub struct PingArgs {
 }
 
 struct PingTimes {
+    broker: BrokerId,
+    transport: Transport,
+    /// Why the advertised address failed, if the broker responded at the profile's address instead.
+    advertised_error: Option<String>,
     connect: Duration,
     round_trip: Duration,
 }
 
-/// Pings every broker at its advertised address.
+/// Pings every broker at its advertised address. A broker behind a forwarded port responds only at the profile's address.
 ///
 /// # Errors
 /// If any broker does not respond.
@@ -43,7 +47,9 @@ pub async fn run(choice: &ClusterChoice, args: &PingArgs) -> Result<Exit, Failur
         let name = choice.name()?;
         output::note(&format!("profile {name}   {}", profile.address()));
     }
-    let responses = join_all(brokers.iter().map(async |broker| (broker, ping(&profile, broker).await))).await;
+    let pings =
+        brokers.iter().map(async |broker| (broker, ping(&profile, client.first_broker(), broker).await));
+    let responses = join_all(pings).await;
     match args.output.json {
         true => {
             responses.iter().try_for_each(|(broker, response)| output::print_json(&json(broker, response)))?
@@ -58,12 +64,21 @@ pub async fn run(choice: &ClusterChoice, args: &PingArgs) -> Result<Exit, Failur
     }
 }
 
-async fn ping(profile: &Profile, broker: &Broker) -> Result<PingTimes, String> {
-    let direct = profile.clone().at(format!("quire://{}", address(broker)));
-    let pending = timeout(RESPONSE_TIMEOUT, measure_round_trip(direct));
-    match pending.await {
+async fn ping(profile: &Profile, first_broker: BrokerId, broker: &Broker) -> Result<PingTimes, String> {
+    let error = match ping_at(profile.clone().at(format!("quire://{}", address(broker)))).await {
+        Err(error) if broker.id == first_broker => error,
+        response => return response,
+    };
+    match ping_at(profile.clone()).await {
+        Ok(times) if times.broker == broker.id => Ok(PingTimes { advertised_error: Some(error), ..times }),
+        _ => Err(error),
+    }
+}
+
+async fn ping_at(profile: Profile) -> Result<PingTimes, String> {
+    match timeout(RESPONSE_TIMEOUT, measure_round_trip(profile)).await {
         Ok(response) => response.map_err(|error| error.to_string()),
-        Err(_) => Err(format!("no answer in {RESPONSE_TIMEOUT:?} on UDP port {}", broker.port)),
+        Err(_) => Err(format!("no answer in {RESPONSE_TIMEOUT:?}")),
     }
 }
 
@@ -78,7 +93,8 @@ async fn measure_round_trip(profile: Profile) -> Result<PingTimes, Error> {
         round_trip = round_trip.min(begun.elapsed());
     }
     client.close().await;
-    Ok(PingTimes { connect, round_trip })
+    let (broker, transport) = (client.first_broker(), client.transport());
+    Ok(PingTimes { broker, transport, advertised_error: None, connect, round_trip })
 }
 
 fn address(broker: &Broker) -> String {
@@ -92,6 +108,7 @@ fn format_results(responses: &[(&Broker, Result<PingTimes, String>)], palette: P
     let mut table = Table::new(&[
         ("BROKER", Align::Right),
         ("ADDRESS", Align::Left),
+        ("TRANSPORT", Align::Left),
         ("CONNECTED", Align::Right),
         ("ROUND TRIP", Align::Right),
     ]);
@@ -99,10 +116,20 @@ fn format_results(responses: &[(&Broker, Result<PingTimes, String>)], palette: P
     for (broker, response) in responses {
         let mut cells = vec![broker.id.to_string(), address(broker)];
         match response {
-            Ok(times) => cells.extend([millis(times.connect), millis(times.round_trip)]),
+            Ok(times) => {
+                cells.extend([
+                    times.transport.name().to_owned(),
+                    millis(times.connect),
+                    millis(times.round_trip),
+                ]);
+                if let Some(why) = &times.advertised_error {
+                    let warning = format!("! answers only at the profile's address; {why}");
+                    cells.push(palette.warning(&warning).into_owned());
+                }
+            }
             Err(why) => {
                 let warning = palette.warning(&format!("! {why}")).into_owned();
-                cells.extend(["-".to_owned(), "-".to_owned(), warning]);
+                cells.extend(["-".to_owned(), "-".to_owned(), "-".to_owned(), warning]);
             }
         }
         table.row(cells);
@@ -115,9 +142,11 @@ struct PingJson<'a> {
     broker: u32,
     host: &'a str,
     port: u16,
+    transport: Option<&'static str>,
     connect_us: Option<u64>,
     round_trip_us: Option<u64>,
     error: Option<&'a str>,
+    advertised_error: Option<&'a str>,
 }
 
 fn json<'a>(broker: &'a Broker, response: &'a Result<PingTimes, String>) -> PingJson<'a> {
@@ -127,8 +156,10 @@ fn json<'a>(broker: &'a Broker, response: &'a Result<PingTimes, String>) -> Ping
         broker: broker.id.0,
         host: &broker.host,
         port: broker.port,
+        transport: response.as_ref().ok().map(|times| times.transport.name()),
         connect_us: micros(|times| times.connect),
         round_trip_us: micros(|times| times.round_trip),
         error: response.as_ref().err().map(String::as_str),
+        advertised_error: response.as_ref().ok().and_then(|times| times.advertised_error.as_deref()),
     }
 }

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use quire_client::{PROFILE_VARIABLE, Profile, ProfileError};
+use quire_client::{PROFILE_VARIABLE, Profile, ProfileError, Transport};
 use quire_command::choice::{self, ClusterChoice};
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::JsonArg;
@@ -56,6 +56,7 @@ struct Summary {
     name: String,
     file: Option<PathBuf>,
     address: Option<String>,
+    transport: Option<&'static str>,
     has_certificate: Option<bool>,
     is_default: bool,
     is_in_use: bool,
@@ -104,10 +105,11 @@ fn show(choice: &ClusterChoice, args: &ShowArgs) -> Result<(), Failure> {
         return output::print_json(&shown);
     }
     output::print(&format!(
-        "profile   {name}\nstatus    {}\nfile      {}\naddress   {}\nidentity  {}\n",
+        "profile   {name}\nstatus    {}\nfile      {}\naddress   {}\ntransport {}\nidentity  {}\n",
         usage_label(&shown),
         shown.file.unwrap_or_default().display(),
         profile.address(),
+        transport_name(&profile),
         if profile.has_identity() { "certificate and key" } else { "anonymous" },
     ))
 }
@@ -167,11 +169,16 @@ fn summary(choice: &ClusterChoice, name: &str, loaded: &Result<Profile, ProfileE
         name: name.to_owned(),
         file: profile.and_then(Profile::file).map(PathBuf::from).or_else(|| Profile::path(name).ok()),
         address: profile.map(|profile| profile.address().to_owned()),
+        transport: profile.map(transport_name),
         has_certificate: profile.map(Profile::has_identity),
         is_default: is_default(name),
         is_in_use: choice.name().is_ok_and(|used| used == name),
         error: loaded.as_ref().err().map(ToString::to_string),
     }
+}
+
+fn transport_name(profile: &Profile) -> &'static str {
+    profile.required_transport().map_or("auto", Transport::name)
 }
 
 fn usage_label(profile: &Summary) -> &'static str {

@@ -1,5 +1,7 @@
 //! Status requests between brokers. The metadata shows a stop or a restart only a session timeout later.
 
+use std::collections::BTreeSet;
+
 use futures_util::future::join_all;
 use quire_engine::controller::{Image, rolling};
 use quire_protocol::rpc::peer::{StatusRequest, StatusResponse, request, response};
@@ -56,6 +58,15 @@ impl ClusterView {
             Ok(true) => self.image_if_safe_to_stop().map(drop),
             _ => Err(format!("broker {} is behind in the metadata log", self.broker)),
         }
+    }
+
+    /// Asks every voter for its status, and returns those that have a controller.
+    pub(crate) async fn probe_voters(&self) -> Vec<BrokerId> {
+        let voters: BTreeSet<_> = self.metadata.quorum().voters.values().copied().collect();
+        let replies = join_all(voters.iter().map(|voter| query_peer_status(self, *voter))).await;
+        let is_live =
+            |reply: &PeerStatus| matches!(reply, PeerStatus::Reported(status) if status.has_controller);
+        voters.into_iter().zip(replies).filter(|(_, reply)| is_live(reply)).map(|(voter, _)| voter).collect()
     }
 
     fn image_if_safe_to_stop(&self) -> Result<std::sync::Arc<Image>, String> {

@@ -139,7 +139,7 @@ pub struct NetworkConfig {
     /// Holds [`Config::additions`], for all sections. The field keeps its released name.
     #[doc(hidden)]
     pub sockets: Additions,
-    /// The UDP address; port 0 picks a free one.
+    /// The address, for UDP and TCP; port 0 picks a free one.
     pub listen: SocketAddr,
     /// The address advertised to clients; `None` advertises the listen address.
     pub advertise: Option<HostPort>,

@@ -49,6 +49,9 @@ pub(crate) struct Context {
     pub(crate) streams: ActiveCount,
     /// Connections being served.
     pub(crate) connections: ActiveCount,
+    /// The native ones among them, by transport.
+    pub(crate) tcp_connections: ActiveCount,
+    pub(crate) quic_connections: ActiveCount,
     pub(crate) stopping: Stopping,
     /// Admits brokers that join the cluster.
     pub(crate) gate: Arc<JoinServer>,

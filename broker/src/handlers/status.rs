@@ -89,6 +89,12 @@ pub(crate) async fn status(caller: &Caller) -> Result<Status> {
     })
 }
 
+/// Returns the voters that this broker reaches and that have a controller.
+pub(crate) async fn live_voters(caller: &Caller) -> Result<Vec<BrokerId>> {
+    access::authorize(caller, Operation::Describe, Resource::Cluster)?;
+    Ok(caller.context.cluster.probe_voters().await)
+}
+
 /// Describes the replication of the metadata log, from the active controller's point of view.
 pub(crate) async fn quorum_progress(caller: &Caller) -> Result<QuorumProgress> {
     access::authorize(caller, Operation::Describe, Resource::Cluster)?;

@@ -372,6 +372,8 @@ fn handler_context(
         connection_counts: Arc::default(),
         streams: ActiveCount::new(),
         connections: ActiveCount::new(),
+        tcp_connections: ActiveCount::new(),
+        quic_connections: ActiveCount::new(),
         stopping,
         gate: Arc::clone(&logs.cluster.gate),
         is_alive: logs.cluster.watch_session(),

@@ -64,7 +64,7 @@ async fn every_request_is_rejected_without_permission() -> Result<()> {
             name: "flights".into(),
             ..Default::default()
         }),
-        request::Body::ClusterStatus(ClusterStatusRequest {}),
+        request::Body::ClusterStatus(ClusterStatusRequest::default()),
         request::Body::DrainBroker(control::DrainBrokerRequest::default()),
         request::Body::RemoveBroker(control::RemoveBrokerRequest { broker_id: 7 }),
         request::Body::PlanRebalance(control::PlanRebalanceRequest::default()),
@@ -151,7 +151,7 @@ async fn grant(
 async fn describe_on_the_cluster_shows_the_status_but_no_plan_or_restart_warnings() -> Result<()> {
     let (_broker, _dir, admin, anonymous) = start_with_anonymous().await?;
     grant(&admin, Operation::Describe, ResourceType::Cluster, AclBinding::CLUSTER_NAME).await?;
-    let status = anonymous.rpc(request::Body::ClusterStatus(ClusterStatusRequest {})).await?;
+    let status = anonymous.rpc(request::Body::ClusterStatus(ClusterStatusRequest::default())).await?;
     assert!(matches!(status, response::Body::ClusterStatus(_)), "{status:?}");
     for body in [
         request::Body::PlanRebalance(control::PlanRebalanceRequest::default()),

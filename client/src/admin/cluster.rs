@@ -66,6 +66,9 @@ pub struct ClusterReport {
     pub findings: Vec<Finding>,
     /// The feature level; `None` if only brokers of 0.1.1 or earlier responded.
     pub feature_level: Option<FeatureLevel>,
+    /// Whether this client reached no majority of the voters, but a broker did, and they have a controller. That is the case
+    /// through a forwarded port.
+    pub has_quorum_out_of_reach: bool,
 }
 
 impl From<ClusterStatus> for ClusterReport {
@@ -209,7 +212,7 @@ impl Admin {
     /// As [`Admin::cluster_status`].
     pub async fn cluster_report(&self) -> Result<ClusterReport, Error> {
         let (first, connection) =
-            ask!(self, "cluster status", ClusterStatus, control::ClusterStatusRequest {});
+            ask!(self, "cluster status", ClusterStatus, control::ClusterStatusRequest::default());
         let mut answers = vec![(first, SystemTime::now())];
         let mut asked = vec![answers[0].0.answered_by];
         // A broker that is cut off may not know all of the others.
@@ -220,7 +223,8 @@ impl Admin {
             if others.is_empty() {
                 break;
             }
-            let answered = join_all(others.iter().map(|id| self.fetch_status_from(BrokerId(*id)))).await;
+            let answered =
+                join_all(others.iter().map(|id| self.fetch_status_from(BrokerId(*id), false))).await;
             answers.extend(answered.into_iter().flatten());
             asked.extend(others);
         }
@@ -231,6 +235,11 @@ impl Admin {
         let has_answered = |id: &BrokerId| answers.iter().any(|(answer, _)| answer.answered_by == id.0);
         let brokers = report.status.brokers.iter().map(|status| status.broker.id);
         report.status.unasked = brokers.filter(|id| !has_answered(id)).collect();
+        let voters = report.status.voters.len();
+        if voters > 0 && 2 * report.status.voters.iter().filter(|id| has_answered(id)).count() <= voters {
+            let probed = self.fetch_status_from(BrokerId(newest_status(&answers).answered_by), true).await;
+            report.has_quorum_out_of_reach = probed.is_some_and(|(it, _)| 2 * it.live_voters.len() > voters);
+        }
         for (answer, received) in answers {
             report.add_broker_report(BrokerId(answer.answered_by), answer, received);
         }
@@ -238,10 +247,10 @@ impl Admin {
     }
 
     /// Requests the cluster status from one broker; `None` if that broker does not respond.
-    async fn fetch_status_from(&self, broker: BrokerId) -> Option<TimedStatus> {
+    async fn fetch_status_from(&self, broker: BrokerId, probe_voters: bool) -> Option<TimedStatus> {
         let answer = async {
             let connection = self.client.metadata().broker(broker).await.ok()?;
-            let body = request::Body::ClusterStatus(control::ClusterStatusRequest {});
+            let body = request::Body::ClusterStatus(control::ClusterStatusRequest { probe_voters });
             match connection.rpc("cluster status", body).await.ok()? {
                 // Another broker may have taken over the address of the requested broker.
                 response::Body::ClusterStatus(answer) if answer.answered_by == broker.0 => {

@@ -258,7 +258,7 @@ pub struct Broker {
     pub id: BrokerId,
     /// The host that clients reach the broker at.
     pub host: String,
-    /// The UDP port that clients reach the broker at.
+    /// The port that native clients reach the broker at, over TCP or UDP.
     pub port: u16,
     /// The broker's rack, if one is configured.
     pub rack: Option<String>,

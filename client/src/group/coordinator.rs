@@ -11,6 +11,7 @@ use crate::client::Client;
 use crate::connection::lock;
 use crate::error::{Error, UNKNOWN_REQUEST_TEXT};
 use crate::retry::{Jitter, Retry};
+use crate::slow_warning;
 
 /// The client's handle for sending requests to one coordinator.
 #[derive(Debug)]
@@ -109,7 +110,7 @@ impl Coordinator {
         what: &'static str,
         body: request::Body,
     ) -> Result<response::Body, Error> {
-        let started = Instant::now();
+        let (started, mut has_warned) = (Instant::now(), false);
         let mut retry = Retry::new(self.client.brokers().config().backoff, Jitter::from_entropy());
         loop {
             let error = match self.send(what, body.clone()).await {
@@ -119,6 +120,10 @@ impl Coordinator {
             let due = retry.failed(Instant::now());
             if due.duration_since(started) > time {
                 return Err(error);
+            }
+            if error.is_unreachable() && !has_warned && started.elapsed() >= slow_warning::WARNING_INTERVAL {
+                has_warned = true;
+                tracing::warn!("waiting for the coordinator of {:?}: {error}. {}", self.key, error.advice());
             }
             tracing::debug!(key = self.key, %error, what, "asking the coordinator again");
             sleep_until(due.into()).await;

@@ -251,7 +251,7 @@ impl Metadata {
     async fn connect(&self, id: BrokerId) -> Option<Result<Arc<Connection>, Error>> {
         tokio::select! {
             biased;
-            connected = self.brokers.broker(id) => connected,
+            connected = self.brokers.broker(id) => Some(connected?.map_err(|error| name_broker(error, id))),
             () = self.wait_until_fenced(id) => {
                 let why = "it does not answer, and the controller has fenced it".to_owned();
                 Some(Err(Error::Unreachable { address: format!("broker {id}"), why }))
@@ -558,5 +558,15 @@ pub(crate) mod tests {
         let topic = TopicMetadata::parse(topic, BrokerId(1)).expect("complete");
         assert_eq!(topic.message_bytes_max, 5000);
         assert_eq!(topic.timestamp_type, MessageTimestampType::LogAppendTime);
+    }
+}
+
+/// Adds the broker's id to a failure to connect, because the user may never have seen its advertised address.
+fn name_broker(error: Error, id: BrokerId) -> Error {
+    match error {
+        Error::Unreachable { address, why } => {
+            Error::Unreachable { address, why: format!("{why}; that is the address of broker {id}") }
+        }
+        other => other,
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! ```toml
 //! address = "quire://127.0.0.1:9440"    # any brokers of the cluster: "quire://a:9440,b:9440"
+//! transport = "tcp"       # optional: "tcp", "quic", or the default "auto"
 //! authority = """…"""     # PEM; only certificates that it signed are accepted
 //! certificate = """…"""   # PEM; what the client presents
 //! key = """…"""           # PEM; a secret, so that the file has mode 0600

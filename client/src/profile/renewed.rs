@@ -47,10 +47,11 @@ impl Profile {
         }
     }
 
-    /// For the same cluster, with another user's certificate and key (PKCS #8).
+    /// For the same cluster, with another user's certificate and key (PKCS #8). The transport is left out, because that user may
+    /// have another network, or a release that rejects the field.
     pub(crate) fn with_user_identity(self, signed: &Certificate, key: &[u8]) -> Profile {
         let key = write_pem("PRIVATE KEY", key);
-        Profile { key, origin: Origin::default(), ..self.with_certificate(signed) }
+        Profile { key, transport: None, origin: Origin::default(), ..self.with_certificate(signed) }
     }
 
     /// Stores a renewed profile where it was loaded from, blocking on file I/O.

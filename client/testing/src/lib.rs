@@ -93,7 +93,7 @@ impl TestBroker {
         self.thread.as_ref().and_then(BrokerThread::profile).unwrap_or_else(|| self.profile.clone())
     }
 
-    /// Returns the broker's UDP address.
+    /// Returns the address of the broker's native listener.
     pub fn address(&self) -> SocketAddr {
         self.address
     }

@@ -17,6 +17,7 @@ use anyhow::{Context, Result, bail, ensure};
 use quire::drill::availability::percentile;
 use quire::drill::chaos::{RESUME_TIME_MAX, wait_for_writes};
 use quire::drill::checks::CheckReport;
+use quire::drill::clients::LoadClients;
 use quire::drill::cluster::{Cluster, ClusterSetup, Node};
 use quire::drill::health;
 use quire::drill::journal::Journal;
@@ -124,9 +125,10 @@ impl Trial {
         let mut load = standard_load(seed);
         prepare(&mut setup, &mut load);
         let cluster = Cluster::start(setup).await?;
-        let client = Client::connect_with(cluster.profile()?).await?;
+        let clients = LoadClients::connect(cluster.profile()?).await?;
+        let client = clients.main().clone();
         let record = Arc::new(Journal::create(&folder.path().join("history.txt"), load.partitions)?);
-        let workload = Workload::start(client.clone(), load.clone(), Arc::clone(&record)).await?;
+        let workload = Workload::start(clients, load.clone(), Arc::clone(&record)).await?;
         let trial = Trial {
             name,
             seed,

@@ -9,7 +9,7 @@ use quire_client::BrokerId;
 use quire_tests::chaos::{Trial, rounds};
 use tokio::time::sleep;
 
-/// Fraction of datagrams dropped from brokers to clients.
+/// Fraction of datagrams dropped from brokers to clients. TCP stalls instead.
 const PACKET_LOSS: f64 = 0.3;
 /// How long responses are dropped before the kill: enough for batches to replicate.
 const DROP_TIME: Duration = Duration::from_millis(300);

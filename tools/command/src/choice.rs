@@ -1,12 +1,17 @@
-//! Selects the profile: `--profile`, else `QUIRE_PROFILE`, else the default. `--broker` sets its addresses.
+//! Selects the profile: `--profile`, else `QUIRE_PROFILE`, else the default. `--broker` sets its addresses, and `--transport`
+//! its transport.
 
-use clap::Args;
-use quire_client::{Address, PROFILE_VARIABLE, Profile, ProfileError};
+use std::path::Path;
+
+use clap::{Args, ValueEnum};
+use quire_client::{Address, PROFILE_VARIABLE, Profile, ProfileError, Transport};
 
 /// The heading of the options that every command takes.
 pub const GLOBAL_HEADING: &str = "Global options";
 /// The prefix of the line that [`ClusterChoice::profile_hint`] returns.
 pub const IN_USE_PREFIX: &str = "profile in use:";
+/// The environment variable that stands in for `--transport`.
+const TRANSPORT_VARIABLE: &str = "QUIRE_TRANSPORT";
 
 /// The cluster that the user chose.
 #[derive(Debug, Clone, Default, Args)]
@@ -19,6 +24,45 @@ pub struct ClusterChoice {
     #[arg(long = "broker", global = true, value_name = "HOST:PORT", value_parser = parse_addresses, help_heading = GLOBAL_HEADING)]
     #[arg(aliases = ["bootstrap-server", "bootstrap-servers", "broker-list"])]
     pub broker_address: Option<String>,
+    /// Connect only over TCP or only over QUIC (UDP); auto uses the first that works [default: the environment variable
+    /// QUIRE_TRANSPORT, else the profile's, else auto]
+    #[arg(long, global = true, value_name = "TRANSPORT", ignore_case = true, help_heading = GLOBAL_HEADING)]
+    pub transport: Option<TransportChoice>,
+}
+
+/// A value of `--transport`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+// Comments on the variants would turn every command's help into the long form.
+#[allow(missing_docs)]
+pub enum TransportChoice {
+    Auto,
+    Tcp,
+    Quic,
+}
+
+impl TransportChoice {
+    /// Returns the value of `QUIRE_TRANSPORT` unless it is unset or empty.
+    ///
+    /// # Errors
+    /// If the value names no transport.
+    pub fn from_env() -> Result<Option<TransportChoice>, String> {
+        let value = std::env::var_os(TRANSPORT_VARIABLE).filter(|value| !value.is_empty());
+        let parsed = value.map(|value| TransportChoice::from_str(&value.to_string_lossy(), true));
+        parsed.transpose().map_err(|_| format!("{TRANSPORT_VARIABLE} must be auto, tcp or quic"))
+    }
+
+    /// Returns the value as the flag takes it.
+    pub fn name(self) -> &'static str {
+        self.required().map_or("auto", Transport::name)
+    }
+
+    fn required(self) -> Option<Transport> {
+        match self {
+            TransportChoice::Auto => None,
+            TransportChoice::Tcp => Some(Transport::Tcp),
+            TransportChoice::Quic => Some(Transport::Quic),
+        }
+    }
 }
 
 impl ClusterChoice {
@@ -40,16 +84,29 @@ impl ClusterChoice {
         self.profile.as_ref().map(|_| "--profile").or(self.broker_address.as_ref().map(|_| "--broker"))
     }
 
-    /// Loads the profile, with the addresses of `--broker`.
+    /// Loads the profile, with the addresses of `--broker` and the transport of `--transport`.
     ///
     /// # Errors
     /// If there is no such profile, or its file is not one.
     pub fn load(&self) -> Result<Profile, ProfileError> {
-        let profile = Profile::load_name_or_file(&self.name()?)?;
+        let profile = self.with_transport(Profile::load_name_or_file(&self.name()?)?);
         Ok(match &self.broker_address {
             Some(address) => profile.at(address),
             None => profile,
         })
+    }
+
+    /// Returns the transport that `--transport` insists on.
+    pub fn transport(&self) -> Option<Transport> {
+        self.transport.and_then(TransportChoice::required)
+    }
+
+    /// Replaces the profile's transport if `--transport` is given.
+    pub fn with_transport(&self, profile: Profile) -> Profile {
+        match self.transport {
+            Some(choice) => profile.transport(choice.required()),
+            None => profile,
+        }
     }
 
     /// Returns an error hint that names the profile in use and how to choose another.
@@ -67,6 +124,14 @@ impl ClusterChoice {
 /// Returns `QUIRE_PROFILE` unless it is unset or empty.
 pub fn profile_from_env() -> Option<String> {
     std::env::var(PROFILE_VARIABLE).ok().filter(|name| !name.is_empty())
+}
+
+/// Gives a profile the transport of the one in `file`, which it is about to replace. Only users add that field, because earlier
+/// releases reject it.
+pub fn with_stored_transport(profile: Profile, file: &Path) -> Profile {
+    // Reading a pipe would block.
+    let stored = file.is_file().then(|| Profile::load_file(file).ok()).flatten();
+    profile.transport(stored.and_then(|stored| stored.required_transport()))
 }
 
 fn parse_addresses(text: &str) -> Result<String, String> {

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use quire_client::{
     Address, Client, ClientConfig, ConsumeError, DEFAULT_PORT, Error, Profile, ProfileError, SendError,
+    Transport,
 };
 use quire_protocol::ErrorCode;
 
@@ -64,20 +65,30 @@ pub fn with_profile_hint(choice: &ClusterChoice, failure: Failure) -> Failure {
 
 /// Converts a connection error, adding troubleshooting hints if the broker is unreachable.
 pub fn connect_failure(profile: &Profile, error: Error) -> Failure {
-    if !matches!(error, Error::Unreachable { .. }) {
-        return error.into();
-    }
     let address = profile.address();
     let addresses = Address::parse_list(address).unwrap_or_default();
     let ports: BTreeSet<u16> = addresses.iter().map(|address| address.port).collect();
-    let failure = Failure::from(error);
-    if let Some(wrong) = ports.iter().find_map(|port| describe_known_port(*port)) {
-        return failure.replace_hints(format!(
-            "{wrong}; this command needs the broker's UDP port, by default {DEFAULT_PORT}"
-        ));
+    // The other service either closes the connection, or responds in its own protocol.
+    if let Error::Unreachable { .. } | Error::Protocol { .. } = error
+        && let Some(wrong) = ports.iter().find_map(|port| describe_known_port(*port))
+    {
+        let hint = format!("{wrong}; this command needs the broker's native port, by default {DEFAULT_PORT}");
+        return Failure::Error { exit: Exit::Unreachable, what: error.to_string(), hints: vec![hint] };
     }
+    if !matches!(error, Error::Unreachable { .. }) {
+        return error.into();
+    }
+    let failure = Failure::from(error);
     let ports = ports.iter().map(u16::to_string).collect::<Vec<_>>().join(", ");
-    let firewall = format!("firewalls must allow UDP to port {ports}; TCP is not enough");
+    let firewall = match profile.required_transport() {
+        None => format!("firewalls must allow TCP or UDP to port {ports}"),
+        Some(Transport::Tcp) => format!(
+            "firewalls must allow TCP to port {ports}, and earlier releases of the broker serve only QUIC: try --transport auto"
+        ),
+        Some(_) => format!(
+            "firewalls must allow UDP to port {ports}, and forwarded ports usually carry only TCP: try --transport auto"
+        ),
+    };
     if addresses.len() > 1 {
         return failure
             .replace_hints(format!("the profile names {address}: check that one of them runs"))
@@ -301,10 +312,15 @@ mod tests {
             assert_eq!(failure.exit(), Exit::Unreachable);
             failure.to_string()
         };
-        let kafka = "9092 is Kafka's port; this command needs the broker's UDP port, by default 9440";
+        let kafka = "9092 is Kafka's port; this command needs the broker's native port, by default 9440";
         assert!(message("localhost:9092").ends_with(kafka) && message("a:9092,b:9092").ends_with(kafka));
         assert!(message("a:9644").contains("9644 is the port of metrics"));
-        assert!(message("a:9440").contains("allow UDP to port 9440;"));
-        assert!(message("a:9440,b:9440,[::1]:9450").contains("allow UDP to port 9440, 9450;"));
+        assert!(message("a:9440").contains("allow TCP or UDP to port 9440\n"));
+        assert!(message("a:9440,b:9440,[::1]:9450").ends_with("allow TCP or UDP to port 9440, 9450"));
+        let web_server = || Error::Protocol { address: "a:9644".into(), why: "it is HTTP".into() };
+        let failure = connect_failure(&Profile::new("a:9644"), web_server());
+        assert!(failure.to_string().contains("9644 is the port of metrics"), "{failure}");
+        assert_eq!(failure.exit(), Exit::Unreachable);
+        assert_eq!(connect_failure(&Profile::new("a:9440"), web_server()).exit(), Exit::Failed);
     }
 }

@@ -61,7 +61,7 @@ pub fn profile(broker: &Broker) -> Profile {
 
 /// Saves the profile. A failure is only logged, so that a broker with a full disk still serves reads.
 pub fn save_profile(profile: &Profile, file: &Path) {
-    if let Err(error) = profile.save(file) {
+    if let Err(error) = crate::choice::with_stored_transport(profile.clone(), file).save(file) {
         tracing::warn!(%error, "cannot write the client profile in the data directory; the next start tries again");
     }
 }

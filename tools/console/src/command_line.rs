@@ -25,7 +25,8 @@ impl CommandLine {
             CommandLine { input: String::new(), words: vec!["quire".to_owned()], trailing: Vec::new() };
         let mut line = line
             .optional("--profile", choice.profile.as_ref())
-            .optional("--broker", choice.broker_address.as_ref());
+            .optional("--broker", choice.broker_address.as_ref())
+            .optional("--transport", choice.transport.map(|transport| transport.name()));
         line.words.push(subcommand.to_owned());
         line
     }
@@ -102,7 +103,7 @@ mod tests {
 
     #[test]
     fn a_command_names_the_profile_and_keeps_hyphens_out_of_the_flags() {
-        let choice = ClusterChoice { profile: Some("my prod".into()), broker_address: None };
+        let choice = ClusterChoice { profile: Some("my prod".into()), ..ClusterChoice::default() };
         let line =
             CommandLine::new(&choice, "group reset").argument("-g").option("--shift", -5).flag("--yes", true);
         assert_eq!(line.to_string(), "quire --profile 'my prod' group reset --shift='-5' --yes -- '-g'");

@@ -21,7 +21,7 @@ use quire_protocol::{BrokerId, limits};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::sleep;
 
-use super::relay::{Conditions, Direction, UdpRelay};
+use super::relay::{Conditions, Direction, FREE_PORT_ATTEMPTS, Relay, UdpRelay};
 
 /// How long a broker may take to become ready.
 pub const START_TIME_MAX: Duration = Duration::from_secs(60);
@@ -122,7 +122,7 @@ pub struct Node {
     peer_listen: SocketAddr,
     admin: SocketAddr,
     /// The relay advertised to clients.
-    relay: Option<UdpRelay>,
+    relay: Option<Relay>,
     /// The relay advertised to other brokers.
     peer_relay: Option<UdpRelay>,
     child: Option<Child>,
@@ -137,7 +137,7 @@ impl Node {
     pub async fn new(setup: NodeSetup) -> Result<Node, ClusterError> {
         let id = setup.id;
         let failed = |what| system_error(id, what);
-        let listen = free_udp_address(Ipv4Addr::LOCALHOST).map_err(failed("no free port"))?;
+        let listen = free_native_address().map_err(failed("no free port"))?;
         // A peer relay identifies brokers by their IP address, so each needs its own.
         let peer_host = match setup.peer_relay {
             Some(_) => Ipv4Addr::new(127, 0, 0, u8::try_from(id.0 + 1).unwrap_or(u8::MAX)),
@@ -147,7 +147,7 @@ impl Node {
         let admin = free_tcp_address().map_err(failed("no free port"))?;
         let (mut relay, mut peer_relay) = (None, None);
         if let Some(seed) = setup.relay {
-            relay = Some(UdpRelay::start(listen, seed).await.map_err(failed("no relay"))?);
+            relay = Some(Relay::start(listen, seed).await.map_err(failed("no relay"))?);
         }
         if let Some(seed) = setup.peer_relay {
             peer_relay = Some(UdpRelay::start(peer_listen, seed).await.map_err(failed("no relay"))?);
@@ -186,7 +186,7 @@ impl Node {
     }
 
     /// Returns the relay between clients and this broker, if any.
-    pub fn relay(&self) -> Option<&UdpRelay> {
+    pub fn relay(&self) -> Option<&Relay> {
         self.relay.as_ref()
     }
 
@@ -324,7 +324,7 @@ impl Node {
         Ok(())
     }
 
-    /// Drops all traffic between clients and this broker. Does nothing without a relay.
+    /// Stops all traffic between clients and this broker. Does nothing without a relay.
     pub fn cut_off_clients(&self) {
         self.relay.iter().for_each(|relay| relay.link().cut());
     }
@@ -372,7 +372,7 @@ impl Node {
     /// # Errors
     /// If the broker has not written its credentials yet.
     pub fn profile(&self) -> Result<Profile, ClusterError> {
-        let address = self.relay.as_ref().map_or(self.listen, UdpRelay::address);
+        let address = self.relay.as_ref().map_or(self.listen, Relay::address);
         if self.setup.first_start != FirstStart::Standalone {
             let profile = Profile::load_file(&self.data().join(CLIENT_PROFILE)).map_err(Error::from)?;
             return Ok(profile.at(format!("quire://{address}")));
@@ -605,6 +605,17 @@ impl Cluster {
 
 fn system_error(broker: BrokerId, what: &'static str) -> impl Fn(io::Error) -> ClusterError {
     move |source| ClusterError::System { broker, what, source }
+}
+
+/// Returns a loopback address that is free for TCP and UDP.
+fn free_native_address() -> io::Result<SocketAddr> {
+    for _ in 0..FREE_PORT_ATTEMPTS {
+        let address = free_tcp_address()?;
+        if UdpSocket::bind(address).is_ok() {
+            return Ok(address);
+        }
+    }
+    Err(io::ErrorKind::AddrInUse.into())
 }
 
 fn free_udp_address(host: Ipv4Addr) -> io::Result<SocketAddr> {

@@ -15,6 +15,7 @@
 pub mod availability;
 pub mod chaos;
 pub mod checks;
+pub mod clients;
 pub mod cluster;
 pub mod group;
 pub mod health;
@@ -37,7 +38,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::Args;
-use quire_client::{BrokerId, Client};
+use quire_client::BrokerId;
 use quire_command::choice::ClusterChoice;
 use quire_command::connect;
 use quire_command::failure::{Exit, Failure, describe_io};
@@ -49,6 +50,7 @@ use tempfile::TempDir;
 use tokio::time::sleep;
 
 use chaos::{FaultOutcome, TargetRole};
+use clients::LoadClients;
 use cluster::{Cluster, ClusterError, ClusterSetup};
 use display::Display;
 use journal::Journal;
@@ -220,24 +222,29 @@ async fn run_drill(choice: &ClusterChoice, args: &DrillArgs, folder: &Path) -> R
             Some(Cluster::start(setup).await.map_err(cluster_failure)?)
         }
     };
-    let client = match &cluster {
-        Some(cluster) => Client::connect_with(cluster.profile().map_err(cluster_failure)?).await?,
-        None => connect::open(choice, &choice.load()?).await?,
+    let clients = match &cluster {
+        Some(cluster) => {
+            LoadClients::connect(choice.with_transport(cluster.profile().map_err(cluster_failure)?)).await?
+        }
+        None => connect::open(choice, &choice.load()?).await?.into(),
     };
+    let client = clients.main();
+    let mut repro_flags = args.repro_flags(seed);
+    repro_flags.extend(choice.transport().map(|transport| format!(" --transport {}", transport.name())));
     let brokers = match &cluster {
         Some(cluster) => cluster.brokers(),
         None => client.admin().describe_cluster().await?.brokers.len() as u32,
     };
     let load = args.load(seed, brokers);
     print_intro(&load, brokers, seed, args.transactions);
-    fs::write(folder.join("seed"), format!("{}\n", args.repro_flags(seed)))
+    fs::write(folder.join("seed"), format!("{repro_flags}\n"))
         .map_err(|error| Failure::file(folder, &error))?;
     let history = folder.join("history.txt");
     let journal =
         Journal::create(&history, load.partitions).map_err(|error| Failure::file(&history, &error))?;
     let journal = Arc::new(journal);
     let topic = load.topic.clone();
-    let mut loaded = run_under_load(args, seed, load, cluster.as_mut(), &client, &journal).await?;
+    let mut loaded = run_under_load(args, seed, load, cluster.as_mut(), &clients, &journal).await?;
     let mut replicas_read = None;
     if let Some(cluster) = &mut cluster {
         match stop_and_read_replicas(cluster, loaded.assignment.as_ref(), u64::from(seed), &journal).await {
@@ -249,7 +256,6 @@ async fn run_drill(choice: &ClusterChoice, args: &DrillArgs, folder: &Path) -> R
     let (verdict, _) = journal.end().map_err(|error| Failure::file(&history, &error))?;
     let LoadOutcome { duration, faults, failures, .. } = loaded;
     let brokers = cluster.map_or(0, |cluster| cluster.brokers());
-    let repro_flags = args.repro_flags(seed);
     let transfers = args.transactions.then(|| journal.end_transfers());
     let report = Report {
         repro_flags,
@@ -267,7 +273,7 @@ async fn run_drill(choice: &ClusterChoice, args: &DrillArgs, folder: &Path) -> R
         // After a failure the topic is kept for inspection.
         client.admin().delete_topic(&topic).await?;
     }
-    client.close().await;
+    clients.close().await;
     Ok(report)
 }
 
@@ -338,13 +344,14 @@ async fn run_under_load(
     seed: u32,
     load: WorkloadConfig,
     mut cluster: Option<&mut Cluster>,
-    client: &Client,
+    clients: &LoadClients,
     journal: &Arc<Journal>,
 ) -> Result<LoadOutcome, Failure> {
+    let client = clients.main();
     let topic = load.topic.clone();
     let mut workload = match args.transactions {
-        true => Load::Transfers(TransferWorkload::start(client.clone(), load, Arc::clone(journal)).await?),
-        false => Load::Records(Workload::start(client.clone(), load, Arc::clone(journal)).await?),
+        true => Load::Transfers(TransferWorkload::start(clients.clone(), load, Arc::clone(journal)).await?),
+        false => Load::Records(Workload::start(clients.clone(), load, Arc::clone(journal)).await?),
     };
     let display = Display::start(Arc::clone(journal), f64::from(args.rate));
     let mut faults = Vec::new();

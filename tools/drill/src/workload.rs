@@ -18,6 +18,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
+use super::clients::LoadClients;
 use super::group::{GroupLoad, GroupReport};
 use super::history::{Action, Kind, Phase, Process, Read, Value};
 use super::journal::Journal;
@@ -76,7 +77,7 @@ impl WorkloadConfig {
 #[derive(Debug)]
 pub struct Workload {
     load: Arc<WorkloadConfig>,
-    client: Client,
+    clients: LoadClients,
     topic: TopicId,
     journal: Arc<Journal>,
     stop: watch::Sender<bool>,
@@ -88,14 +89,14 @@ pub struct Workload {
 impl Workload {
     /// Creates the topic and starts all producers and consumers.
     pub async fn start(
-        client: Client,
+        clients: LoadClients,
         load: WorkloadConfig,
         journal: Arc<Journal>,
     ) -> Result<Workload, Error> {
-        let topic = load.create_topic(&client).await?;
+        let topic = load.create_topic(clients.main()).await?;
         let mut workload = Workload {
             load: Arc::new(load),
-            client,
+            clients,
             topic,
             journal,
             stop: watch::Sender::new(false),
@@ -113,7 +114,7 @@ impl Workload {
             workload.consumers.spawn(reader.run());
         }
         if workload.load.members > 0 {
-            let (client, load) = (workload.client.clone(), &workload.load);
+            let (client, load) = (workload.clients.main().clone(), &workload.load);
             workload.group = Some(GroupLoad::start(client, &load.topic, load.members));
         }
         Ok(workload)
@@ -126,7 +127,7 @@ impl Workload {
     pub async fn end_group(&mut self) -> Result<Option<GroupReport>, Error> {
         let Some(group) = self.group.take() else { return Ok(None) };
         let ends = (0..self.load.partitions).map(|index| (PartitionIndex(index), Position::End));
-        let ends = self.client.admin().list_offsets(&self.load.topic, ends).await?;
+        let ends = self.clients.main().admin().list_offsets(&self.load.topic, ends).await?;
         let ends = ends.into_iter().map(|end| (end.partition, end.offset)).collect();
         Ok(Some(group.finish(&ends, FINAL_READ_TIMEOUT).await))
     }
@@ -165,7 +166,7 @@ impl Workload {
 
     async fn read_to_the_end(&self) -> Result<(), ConsumeError> {
         let ends = (0..self.load.partitions).map(|index| (PartitionIndex(index), Position::End));
-        let ends = self.client.admin().list_offsets(&self.load.topic, ends).await?;
+        let ends = self.clients.main().admin().list_offsets(&self.load.topic, ends).await?;
         for end in &ends {
             let partition = self.partition(end.partition);
             let log_start = Action::LogStart { partition, offset: end.log_start };
@@ -173,7 +174,7 @@ impl Workload {
             let seek = Action::Seek { partition, offset: end.log_start };
             self.journal.append(FINAL_READER_PROCESS, Kind::Ok, seek);
         }
-        let builder = self.client.consumer().topic(&self.load.topic).from(Position::Beginning);
+        let builder = self.clients.main().consumer().topic(&self.load.topic).from(Position::Beginning);
         let mut consumer = builder.until(Position::End).build().await?;
         while let Some(records) = poll(&mut consumer).await? {
             report_poll(&self.journal, &self.load, self.topic, FINAL_READER_PROCESS, Phase::Final, records);
@@ -192,7 +193,7 @@ impl Workload {
             topic: self.topic,
             number,
             start,
-            producer: self.client.producer().delivery_timeout(DELIVERY_TIME_MAX).build(),
+            producer: self.clients.for_process(number).producer().delivery_timeout(DELIVERY_TIME_MAX).build(),
         }
     }
 
@@ -203,7 +204,7 @@ impl Workload {
             journal: Arc::clone(&self.journal),
             topic: self.topic,
             process: Process(FIRST_CONSUMER_PROCESS + number),
-            client: self.client.clone(),
+            client: self.clients.for_process(number).clone(),
             positions: (0..self.load.partitions)
                 .filter(is_its)
                 .map(|index| (PartitionIndex(index), Offset::ZERO))

@@ -15,7 +15,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use quire_broker::ClientCredentials;
 use quire_client::{Client, Profile};
-use quire_command::choice::ClusterChoice;
+use quire_command::choice::{ClusterChoice, with_stored_transport};
 use quire_command::connect;
 use quire_command::embedded::{self, CLIENT_PROFILE};
 use quire_command::failure::{Exit, Failure};
@@ -149,7 +149,12 @@ async fn write_profile(choice: &ClusterChoice, data: &Path, args: &ProfileArgs) 
         Some(address) => profile.at(format!("quire://{}", address.trim_start_matches("quire://"))),
         None => profile,
     };
-    let profile = match timeout(RESPONSE_TIMEOUT, fetch_broker_addresses(&profile)).await {
+    let profile = match timeout(
+        RESPONSE_TIMEOUT,
+        fetch_broker_addresses(&choice.with_transport(profile.clone())),
+    )
+    .await
+    {
         Ok(Ok(brokers)) => {
             let address = bootstrap_list(profile.address(), brokers);
             profile.at(address)
@@ -160,7 +165,7 @@ async fn write_profile(choice: &ClusterChoice, data: &Path, args: &ProfileArgs) 
         }
     };
     let name = &choice.explicit_profile().unwrap_or_else(|| DEFAULT_PROFILE_NAME.to_owned());
-    let path = profile.save_as(name)?;
+    let path = with_stored_transport(profile.clone(), &Profile::path(name)?).save_as(name)?;
     Profile::make_default(name)?;
     output::note(&format!("profile {} reaches {} and is used by default", path.display(), profile.address()));
     Ok(())
@@ -175,7 +180,7 @@ async fn refresh_profile(choice: &ClusterChoice) -> Result<(), Failure> {
     let address = refreshed_address(profile.address(), &brokers);
     let profile = profile.at(address);
     let path = profile.file().expect("it was loaded");
-    profile.save(path)?;
+    with_stored_transport(profile.clone(), path).save(path)?;
     output::note(&format!("profile {} reaches {}", path.display(), profile.address()));
     Ok(())
 }

@@ -59,7 +59,7 @@ impl Addresses {
         let published = kafka.filter(|kafka| kafka.ip().is_unspecified() && kafka.port() != 0);
         let network = published.filter(|kafka| kafka.port() != NETWORK_KAFKA_PORT);
         Ok(Addresses {
-            listen: args.listen.map_or_else(|| next_free_port(ip, DEFAULT_PORT, is_free_udp), Ok)?,
+            listen: args.listen.map_or_else(|| next_free_port(ip, DEFAULT_PORT, is_free_native), Ok)?,
             admin: args.admin.map_or_else(|| next_free_port(ip, ADMIN_PORT, is_free_tcp), Ok)?,
             kafka,
             is_kafka_optional,
@@ -77,7 +77,7 @@ impl Addresses {
         taken.extend(own.iter().flatten().map(SocketAddr::port));
         let mut all = vec![self.clone()];
         for _ in 0..count {
-            let listen = reserve_next_port(self.listen, &mut taken, is_free_udp)?;
+            let listen = reserve_next_port(self.listen, &mut taken, is_free_native)?;
             let mut next_tcp = |first| reserve_next_port(first, &mut taken, is_free_tcp);
             let (admin, kafka) = (next_tcp(self.admin)?, self.kafka.map(&mut next_tcp).transpose()?);
             all.push(Addresses {
@@ -162,6 +162,11 @@ pub(super) fn is_free_udp(address: SocketAddr) -> io::Result<()> {
     UdpSocket::bind(address).map(drop)
 }
 
+/// The native listener needs its port for both protocols.
+fn is_free_native(address: SocketAddr) -> io::Result<()> {
+    is_free_udp(address).and_then(|()| is_free_tcp(address))
+}
+
 fn is_free_tcp(address: SocketAddr) -> io::Result<()> {
     TcpListener::bind(address).map(drop)
 }
@@ -232,12 +237,14 @@ mod tests {
     }
 
     #[test]
-    fn used_port_is_skipped() {
-        let taken = UdpSocket::bind("127.0.0.1:0").expect("a free port");
-        let address = taken.local_addr().expect("it is bound");
-        let next = next_free_port(KAFKA_ADDRESS.ip(), address.port(), is_free_udp)
-            .expect("one of a hundred is free");
-        assert!(next.port() > address.port());
+    fn port_used_by_either_protocol_is_skipped() {
+        let udp = UdpSocket::bind("127.0.0.1:0").expect("a free port");
+        let tcp = TcpListener::bind("127.0.0.1:0").expect("a free port");
+        for address in [udp.local_addr(), tcp.local_addr()] {
+            let port = address.expect("it is bound").port();
+            let next = next_free_port(KAFKA_ADDRESS.ip(), port, is_free_native);
+            assert!(next.expect("one of a hundred is free").port() > port);
+        }
     }
 
     #[test]

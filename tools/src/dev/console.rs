@@ -23,7 +23,7 @@ pub(super) async fn bind(
     }
     let bound = Console::bind(Options {
         listen: args.console,
-        choice: ClusterChoice { profile: Some(profile.name_in_any_directory()), broker_address: None },
+        choice: ClusterChoice { profile: Some(profile.name_in_any_directory()), ..ClusterChoice::default() },
         local_brokers: Some(brokers),
         ..Options::default()
     });

@@ -35,7 +35,7 @@ const DEFAULT_PROFILE_NAME: &str = "dev";
 /// Run a broker on this machine, everything made for you.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-It listens on 127.0.0.1:9440/udp and serves metrics on 127.0.0.1:9644, or on the next free ports. Kafka's clients connect to
+It listens on 127.0.0.1:9440 and serves metrics on 127.0.0.1:9644, or on the next free ports. Kafka's clients connect to
 127.0.0.1:9092, without encryption: everybody on this machine is an administrator there. It makes a certificate
 authority and certificates in its data folder; and writes the profile \"dev\", or the one named, which is then used by
 default. The profile of another running broker is kept and stays the default; the new profile is then named

@@ -46,9 +46,10 @@ impl WrittenProfile {
             }
         };
         let before = is_ephemeral.then(|| PreviousProfile::read(&path, ours.to_string())).transpose()?;
-        cluster.profile().save(&path)?;
+        let saved = choice::with_stored_transport(cluster.profile(), &path);
+        saved.save(&path)?;
         if file.is_some() {
-            let marked = format!("{}{}", profile::FILE_HEADER, cluster.profile().to_toml());
+            let marked = format!("{}{}", profile::FILE_HEADER, saved.to_toml());
             replace_file(&path, marked.as_bytes()).map_err(|error| Failure::file(&path, &error))?;
         }
         let written = WrittenProfile { name, path, is_default, before };

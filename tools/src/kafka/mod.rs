@@ -145,7 +145,7 @@ async fn check(choice: &ClusterChoice, args: &CheckArgs) -> Result<Exit, Failure
     probe.add_system_roots();
     let view = probe.look(first).await.map_err(|why| {
         Failure::failed(format!("{first}: {why}")).hint(match first.port {
-            DEFAULT_PORT => "that is the UDP port of Quire's own clients; Kafka's clients need a TCP listener, usually 9092",
+            DEFAULT_PORT => "that is the port of Quire's own clients; Kafka's clients need a Kafka listener, usually on 9092",
             _ => "--security and --user choose how to connect",
         })
     })?;

@@ -203,7 +203,11 @@ pub async fn run(choice: &ClusterChoice, args: &ReplayArgs) -> Result<Exit, Fail
     quire_command::position::reject_reversed(args.from, args.until)?;
     connect::with_client(choice, async |client| match &args.into_profile {
         Some(other) => {
-            let other = ClusterChoice { profile: Some(other.clone()), broker_address: None };
+            let other = ClusterChoice {
+                profile: Some(other.clone()),
+                broker_address: None,
+                transport: choice.transport,
+            };
             let other = connect::open(&other, &other.load()?).await?;
             let outcome = replay(client, &other, args).await;
             other.close().await;

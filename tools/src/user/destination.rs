@@ -4,7 +4,7 @@ use std::path::Path;
 
 use quire_client::Profile;
 use quire_command::failure::Failure;
-use quire_command::output;
+use quire_command::{choice, output};
 use rustix::fs::{FileType, Mode, fchmod, fstat};
 
 /// A file, or standard output.
@@ -38,7 +38,7 @@ impl<'a> Destination<'a> {
 
     pub(super) fn write(&self, profile: &Profile) -> Result<(), Failure> {
         let Some(file) = self.0 else { return print(profile) };
-        profile.save(file)?;
+        choice::with_stored_transport(profile.clone(), file).save(file)?;
         output::note(&format!("wrote {}", file.display()));
         Ok(())
     }

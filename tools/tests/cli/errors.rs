@@ -126,5 +126,5 @@ fn dropped_datagrams_are_explained_with_udp_and_the_port() {
     let silent = std::net::UdpSocket::bind("127.0.0.1:0").expect("a free port");
     let at = silent.local_addr().expect("it is bound");
     let failure = dev.home.expect_failure(&["topic", "list", "--broker", &at.to_string()], 3);
-    assert!(failure.contains(&format!("allow UDP to port {};", at.port())), "{failure}");
+    assert!(failure.contains(&format!("allow TCP or UDP to port {}\n", at.port())), "{failure}");
 }

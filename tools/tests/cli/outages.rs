@@ -10,7 +10,7 @@ use crate::support::{Dev, words};
 use crate::three::ThreeBrokers;
 
 /// Fetches an admin page. Returns whether the status is 200, and the body.
-fn fetch_admin_page(admin: impl ToSocketAddrs, path: &str) -> Option<(bool, String)> {
+pub fn fetch_admin_page(admin: impl ToSocketAddrs, path: &str) -> Option<(bool, String)> {
     let mut stream = TcpStream::connect(admin).ok()?;
     write!(stream, "GET {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n").ok()?;
     let answer = std::io::read_to_string(stream).ok()?;

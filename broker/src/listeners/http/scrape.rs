@@ -183,6 +183,11 @@ fn write_traffic_metrics(page: &mut Page, context: &Context, image: &Image) {
     for ((api, code), count) in metrics.kafka_responses.values() {
         family.add(&[("api", &api), ("code", &code_name(code))], count);
     }
+    let mut family =
+        page.family("quire_native_connections", "Open connections of native clients, by transport.");
+    for (transport, connections) in [("tcp", &context.tcp_connections), ("quic", &context.quic_connections)] {
+        family.add(&[("transport", &transport)], connections.count());
+    }
     let help = "Native control requests answered, by kind and error code; OK without an error.";
     let mut family = page.family("quire_responses_total", help);
     for ((kind, code), count) in metrics.responses.values() {

@@ -88,6 +88,10 @@ async fn serve_connection(connection: Connection, context: Arc<Context>, slot: &
     }
     tracing::debug!(%address, login.principal, "client connected");
     let _alive = context.connections.enter();
+    let _by_transport = match connection {
+        Connection::Tcp(_) => context.tcp_connections.enter(),
+        Connection::Quic(_) => context.quic_connections.enter(),
+    };
     let caller = Caller::new(Arc::clone(&context), login.principal.clone(), address.ip(), Protocol::Native);
     let session = Arc::new(Session::new(caller, login.clone(), connection.clone()));
     tokio::select! {

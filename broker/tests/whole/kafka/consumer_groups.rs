@@ -42,7 +42,7 @@ async fn change_acl(admin: &RawClient, operation: AclOperation, prefix: &str, re
 }
 
 async fn required_level(admin: &RawClient) -> Result<u32> {
-    match admin.rpc(request::Body::ClusterStatus(ClusterStatusRequest {})).await? {
+    match admin.rpc(request::Body::ClusterStatus(ClusterStatusRequest::default())).await? {
         response::Body::ClusterStatus(status) => Ok(status.feature_level.context("it is reported")?.required),
         other => bail!("{other:?}"),
     }

@@ -20,7 +20,7 @@ pub struct HealthSummary {
 pub fn summarize_health(report: &ClusterReport) -> HealthSummary {
     let status = &report.status;
     let faults = list_problems(report);
-    if let Some(answering) = voters_if_quorum_lost(status) {
+    if let Some(answering) = voters_if_quorum_lost(status).filter(|_| !report.has_quorum_out_of_reach) {
         let (voters, verb) = (status.voters.len(), if answering == 1 { "answers" } else { "answer" });
         let state = format!(
             "no quorum: {answering} of {voters} controllers {verb}, so nothing can be changed, and what follows may be out of date"
@@ -69,6 +69,10 @@ fn list_problems(report: &ClusterReport) -> Vec<String> {
     let silent = &status.unasked;
     match silent.as_slice() {
         [] => {}
+        brokers if report.has_quorum_out_of_reach => faults.push(format!(
+            "the cluster has a quorum, but this client does not reach brokers {}",
+            list(brokers)
+        )),
         [broker] => faults.push(format!("broker {broker} does not answer")),
         brokers => faults.push(format!("brokers {} do not answer", list(brokers))),
     }

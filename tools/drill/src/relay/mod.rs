@@ -6,23 +6,64 @@
 //! sender ◄── queue by due time ◄─ [injector (seed) ◄─ conditions] ◄── target
 //! ```
 //! The faults of the n-th datagram of a sender and direction depend only on the seed and the conditions ([`FaultInjector`]); only
-//! timing depends on the machine. Sockets, senders and queues are bounded.
+//! timing depends on the machine. Sockets, senders and queues are bounded. TCP turns these faults into delays: see `tcp.rs`.
 
+mod tcp;
 mod udp;
 
 pub use udp::UdpRelay;
 
 use std::collections::BTreeMap;
+use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use quire_command::random::hash;
+use tokio::net::TcpListener;
 
-/// Most senders per relay. The UDP relay evicts the one that has been idle longest.
+use tcp::TcpRelay;
+
+/// Most senders per relay. The UDP relay evicts the one that has been idle longest, and the TCP relay closes further connections.
 pub const SENDERS_MAX: usize = 256;
 /// Most delayed datagrams per sender and direction. Further ones are dropped, as in a router.
 pub const QUEUED_MAX: usize = 2048;
+
+/// How many ports the system may pick before one is free for both protocols.
+pub(crate) const FREE_PORT_ATTEMPTS: usize = 32;
+
+/// A relay in front of a broker's native port: UDP and TCP on one port number, under the same conditions. Dropping it stops it.
+#[derive(Debug)]
+pub struct Relay {
+    udp: UdpRelay,
+    _tcp: TcpRelay,
+}
+
+impl Relay {
+    /// Starts a relay to `target` on a free loopback port.
+    ///
+    /// # Errors
+    /// If no port is free for both protocols.
+    pub async fn start(target: SocketAddr, seed: u64) -> io::Result<Relay> {
+        for _ in 0..FREE_PORT_ATTEMPTS {
+            let udp = UdpRelay::start(target, seed).await?;
+            if let Ok(listener) = TcpListener::bind(udp.address()).await {
+                return Ok(Relay { _tcp: TcpRelay::start(listener, target, udp.link().clone(), seed), udp });
+            }
+        }
+        Err(io::ErrorKind::AddrInUse.into())
+    }
+
+    /// Returns the address to connect to.
+    pub fn address(&self) -> SocketAddr {
+        self.udp.address()
+    }
+
+    /// Returns the handle to the relay's network conditions.
+    pub fn link(&self) -> &LinkControl {
+        self.udp.link()
+    }
+}
 
 /// A direction through a relay.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -13,13 +13,13 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use quire_client::{
-    Client, ConsumeError, Error, IsolationLevel, PartitionIndex, Position, TransactionFilter,
-    TransactionState,
+    ConsumeError, Error, IsolationLevel, PartitionIndex, Position, TransactionFilter, TransactionState,
 };
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
+use crate::clients::LoadClients;
 use crate::health::HEAL_TIME_MAX;
 use crate::history::{Phase, Process, TransferAction};
 use crate::journal::Journal;
@@ -37,7 +37,7 @@ pub const PRODUCERS: u32 = 8;
 #[derive(Debug)]
 pub struct TransferWorkload {
     load: Arc<WorkloadConfig>,
-    client: Client,
+    clients: LoadClients,
     journal: Arc<Journal>,
     transactional_ids: Vec<String>,
     stop: watch::Sender<bool>,
@@ -53,14 +53,14 @@ impl TransferWorkload {
     /// # Errors
     /// If the topic cannot be created, or a producer cannot start.
     pub async fn start(
-        client: Client,
+        clients: LoadClients,
         load: WorkloadConfig,
         journal: Arc<Journal>,
     ) -> Result<TransferWorkload, Error> {
-        load.create_topic(&client).await?;
+        load.create_topic(clients.main()).await?;
         let mut workload = TransferWorkload {
             load: Arc::new(load),
-            client,
+            clients,
             journal,
             transactional_ids: Vec::new(),
             stop: watch::Sender::new(false),
@@ -140,7 +140,7 @@ impl TransferWorkload {
     /// Describes the transactions that are open at a coordinator or in a partition, and returns the high watermarks.
     async fn find_open(&self) -> Result<(Vec<String>, Offsets), String> {
         use TransactionState::{Ongoing, PrepareAbort, PrepareCommit};
-        let admin = self.client.admin();
+        let admin = self.clients.main().admin();
         let filter = TransactionFilter::default().states([Ongoing, PrepareCommit, PrepareAbort]);
         let listed = admin.list_transactions(&filter).await.map_err(|error| error.to_string())?;
         if !listed.unknown.is_empty() {
@@ -168,12 +168,12 @@ impl TransferWorkload {
 
     fn producer(&self, number: u32) -> ProducerTask {
         let (load, journal) = (Arc::clone(&self.load), Arc::clone(&self.journal));
-        ProducerTask { load, journal, client: self.client.clone(), number }
+        ProducerTask { load, journal, client: self.clients.for_process(number).clone(), number }
     }
 
     fn reader(&self, process: Process) -> ReaderTask {
         let (load, journal) = (Arc::clone(&self.load), Arc::clone(&self.journal));
-        ReaderTask { load, journal, client: self.client.clone(), process }
+        ReaderTask { load, journal, client: self.clients.for_process(process.0).clone(), process }
     }
 }
 

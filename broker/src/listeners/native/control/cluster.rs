@@ -36,7 +36,11 @@ pub(super) fn describe(context: &Context) -> DescribeClusterResponse {
     }
 }
 
-pub(super) async fn status(caller: &Caller) -> Result<ClusterStatusResponse> {
+pub(super) async fn status(
+    caller: &Caller,
+    request: control::ClusterStatusRequest,
+) -> Result<ClusterStatusResponse> {
+    let live_voters = if request.probe_voters { status::live_voters(caller).await? } else { Vec::new() };
     let Status {
         image,
         quorum,
@@ -68,6 +72,7 @@ pub(super) async fn status(caller: &Caller) -> Result<ClusterStatusResponse> {
         has_lost_controller: caller.context.cluster.has_lost_controller(),
         controller_term: quorum.term,
         voters: brokers_of(&quorum.voters),
+        live_voters: live_voters.iter().map(|voter| voter.0).collect(),
         learners: brokers_of(&quorum.learners),
         brokers: brokers.collect(),
         partitions: counts.partitions,

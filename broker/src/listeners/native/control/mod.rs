@@ -42,7 +42,7 @@ pub(super) async fn respond(caller: &Caller, request: Request) -> Result<Respons
         Request::QuotaUsage(_) => Response::QuotaUsage(throttle::usage(caller)?),
         Request::ListOffsets(request) => Response::ListOffsets(offsets::list(caller, request).await?),
         Request::ReadKey(request) => Response::ReadKey(keys::read(caller, request).await?),
-        Request::ClusterStatus(_) => Response::ClusterStatus(cluster::status(caller).await?),
+        Request::ClusterStatus(asked) => Response::ClusterStatus(cluster::status(caller, asked).await?),
         Request::CheckInSync(_) => Response::CheckInSync(cluster::check_in_sync(caller).await?),
         Request::DrainBroker(request) => Response::DrainBroker(cluster::drain_broker(caller, request).await?),
         Request::RemoveBroker(request) => {

@@ -11,7 +11,9 @@ spec:
   publishNotReadyAddresses: true
   selector: {{- include "quire.selector" . | nindent 4 }}
   ports:
-    - {name: clients, port: 9440, protocol: UDP}
+    # Brokers serve 9440 over UDP too. It is listed once, because Helm and kubectl merge ports by number when they upgrade.
+    # A headless Service forwards nothing, so unlisted ports work.
+    - {name: clients, port: 9440, protocol: TCP}
     - {name: peers, port: 9441, protocol: UDP}
     - {name: admin, port: 9644, protocol: TCP}
     {{- range $listenerName, $listener := $listeners }}

@@ -121,7 +121,8 @@ spec:
             {{- toYaml . | nindent 12 }}
             {{- end }}
           ports:
-            - {name: clients, containerPort: 9440, protocol: UDP}
+            # Also UDP, as in services.yaml. kubectl port-forward refuses a port that is listed only for UDP.
+            - {name: clients, containerPort: 9440, protocol: TCP}
             - {name: peers, containerPort: 9441, protocol: UDP}
             - {name: admin, containerPort: 9644, protocol: TCP}
             {{- range $listenerName, $listener := $listeners }}
