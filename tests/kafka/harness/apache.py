@@ -6,6 +6,9 @@ from .installs import LIGHT_JVM, java
 from .processes import connect, kill, run, start, tcp_address, wait_for
 
 CLUSTER_ID = "cXVpcmUtdGVzdHMtcGVlcg"
+# The heap and the collector of Apache's start script.
+KAFKA_JVM = ["-Xms1g", "-Xmx1g", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20", "-XX:InitiatingHeapOccupancyPercent=35"]
+DELETE_SOON = "log.initial.task.delay.ms=0\nlog.segment.delete.delay.ms=500\n"
 PROPERTIES = """
 process.roles=broker,controller
 node.id=1

@@ -1,4 +1,5 @@
 """Child processes, and waiting for conditions."""
+import os
 import socket
 import subprocess
 import time
@@ -31,6 +32,11 @@ def start(command: Iterable[object], log: Path, **options: Any) -> Process:
 def kill(process: Process) -> None:
     process.kill()
     process.wait()
+
+
+def processor_seconds(process: Process) -> float:
+    user, system = Path(f"/proc/{process.pid}/stat").read_text().rpartition(")")[2].split()[11:13]
+    return (int(user) + int(system)) / os.sysconf("SC_CLK_TCK")
 
 
 def wait_for(what: str, condition: Callable[[], T | None], seconds: float = SECONDS_MAX) -> T:
