@@ -6,7 +6,7 @@ use anyhow::{Context, Result};
 use quire::bench::broker::Target;
 use quire::bench::probe::{BrokerProbe, Probe};
 use quire::drill::cluster::{Cluster, ClusterSetup};
-use quire_client::{Client, NewTopic};
+use quire_client::{Client, NewTopic, Profile, Transport};
 use tempfile::TempDir;
 
 /// The topic that benchmarks use.
@@ -16,6 +16,7 @@ pub const TOPIC: &str = "bars";
 #[derive(Debug)]
 pub struct BrokerProcess {
     cluster: Cluster,
+    transport: Option<Transport>,
     _folder: TempDir,
 }
 
@@ -24,7 +25,13 @@ impl BrokerProcess {
     pub async fn start(dir: &Path) -> Result<BrokerProcess> {
         let folder = tempfile::tempdir_in(dir)?;
         let cluster = Cluster::start(ClusterSetup::new(&std::env::current_exe()?, folder.path(), 1)).await?;
-        Ok(BrokerProcess { cluster, _folder: folder })
+        Ok(BrokerProcess { cluster, transport: None, _folder: folder })
+    }
+
+    /// Makes the broker's clients insist on QUIC, for a comparison with bare QUIC.
+    #[must_use]
+    pub fn over_quic(self) -> BrokerProcess {
+        BrokerProcess { transport: Some(Transport::Quic), ..self }
     }
 
     /// Stops the broker cleanly and starts it again on the same data.
@@ -38,7 +45,7 @@ impl BrokerProcess {
 
     /// Creates [`TOPIC`] with default settings, and returns the client that did it.
     pub async fn client_with_topic(&self, partitions: u32) -> Result<Client> {
-        let client = Client::connect_with(self.cluster.profile()?).await?;
+        let client = Client::connect_with(self.profile()?).await?;
         client.admin().create_topic(NewTopic::new(TOPIC).partitions(partitions)).await?;
         Ok(client)
     }
@@ -50,7 +57,11 @@ impl BrokerProcess {
 
     pub(crate) fn bench_target(&self) -> Result<Target> {
         let probe = Probe::new(vec![BrokerProbe { process: Some(self.pid()?), admin: None }]);
-        Ok(Target::existing(self.cluster.profile()?, probe))
+        Ok(Target::existing(self.profile()?, probe))
+    }
+
+    fn profile(&self) -> Result<Profile> {
+        Ok(self.cluster.profile()?.transport(self.transport))
     }
 
     /// Returns every segment file, sorted by path.

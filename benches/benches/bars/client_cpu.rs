@@ -59,7 +59,7 @@ fn compare_cpu(
 
 /// Does not use `quire bench`, whose timing of each record would count as client CPU time.
 async fn measure_client_cpu(settings: &Settings, record_bytes: u64, count: u64) -> Result<f64> {
-    let broker = BrokerProcess::start(settings.dir.path()).await?;
+    let broker = BrokerProcess::start(settings.dir.path()).await?.over_quic();
     let producer = broker.client_with_topic(1).await?.producer().build();
     let records = RecordGenerator::new(record_bytes as usize);
     producer.send(TOPIC, records.record(0)).await?;

@@ -44,7 +44,7 @@ fn measure(settings: &Settings, name: &str, residency: Residency, partitions: u3
     let mut runs = Vec::new();
     child::runtime(false)?.block_on(async {
         let quic = BareQuic::start(&Tuning::default()).await?;
-        let mut broker = BrokerProcess::start(settings.dir.path()).await?;
+        let mut broker = BrokerProcess::start(settings.dir.path()).await?.over_quic();
         let mut load = fill_topic(&broker, partitions, count).await?;
         for _ in 0..settings.pairs {
             if residency == Residency::Disk {

@@ -146,7 +146,7 @@ impl ProduceCase {
         let flags = format!(
             "--sync {sync} --record-size {record_bytes} --partitions {partitions} --count {count} --warm-up 10ms"
         );
-        let broker = BrokerProcess::start(settings.dir.path()).await?;
+        let broker = BrokerProcess::start(settings.dir.path()).await?.over_quic();
         let mut load = PreparedLoad::prepare(&broker, Scenario::Produce, &flags).await?;
         let _warm = page_cache::prepare_for_run(count * self.record_bytes as u64).await?;
         load.run(&broker).await

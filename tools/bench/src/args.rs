@@ -1,5 +1,6 @@
 //! The benchmark's flags, and their validation into one [`Plan`] per combination of a matrix.
 
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -21,6 +22,8 @@ use super::warm_up;
 const CLIENTS_MAX: i64 = 10_000;
 /// Limit on distinct keys, because they are kept in memory.
 const KEYS_MAX: u64 = 1_000_000;
+/// From the smallest MTU of IPv6 to the default of Linux's loopback.
+const MTU_RANGE: RangeInclusive<i64> = 1280..=65_536;
 const PREFILL_BYTES: u64 = 1024 * 1024 * 1024;
 const DURATION_DEFAULT: Duration = Duration::from_secs(5);
 const WARM_UP_DEFAULT: Duration = Duration::from_secs(1);
@@ -124,6 +127,9 @@ pub struct LoadArgs {
     /// Keep the data of the benchmark's own brokers in a temporary folder in DIR: the disk to measure
     #[arg(long, value_name = "DIR", conflicts_with = "cluster", help_heading = "Broker", value_parser = path_parser())]
     pub(super) data: Option<PathBuf>,
+    /// Run with the benchmark's own brokers in a network namespace whose loopback has this MTU; Ethernet's is 1500 (Linux)
+    #[arg(long, value_name = "BYTES", value_parser = clap::value_parser!(u32).range(MTU_RANGE), help_heading = "Broker")]
+    pub(super) mtu: Option<u32>,
     /// Answer in JSON, one object for each combination
     #[arg(long, help_heading = "Output")]
     pub(super) json: bool,
@@ -333,6 +339,8 @@ impl LoadArgs {
         let settings = Settings {
             scenario,
             broker,
+            transport: None,
+            mtu: self.mtu,
             producers: self.producers,
             consumers: self.consumers(scenario),
             partitions: self.partitions,

@@ -4,14 +4,16 @@
 //! running `bench serve`. It prints its address as one line on standard output. When its standard input
 //! closes, which happens however the parent exits, it stops and removes its data.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use clap::Args;
 use quire_broker::{Broker, Config};
-use quire_client::Profile;
+use quire_client::{Profile, Transport};
 use quire_command::embedded;
 use quire_command::failure::{Exit, Failure, describe_io};
 use quire_command::flags::path_parser;
@@ -90,6 +92,8 @@ pub struct Target {
     /// The brokers' data folder, if known.
     pub data: Option<PathBuf>,
     own: Option<OwnedBrokers>,
+    /// The names of the transports that have carried load.
+    transports: Mutex<BTreeSet<&'static str>>,
 }
 
 #[derive(Debug)]
@@ -109,7 +113,7 @@ struct RunningChild {
 impl Target {
     /// Targets brokers that are already running.
     pub fn existing(profile: Profile, probe: Probe) -> Target {
-        Target { profile, probe, data: None, own: None }
+        Target { profile, probe, data: None, own: None, transports: Mutex::default() }
     }
 
     /// Starts `brokers` brokers, with their data in a temporary folder under `data` or the system default.
@@ -135,7 +139,8 @@ impl Target {
         let profile = cluster.profile().map_err(failed)?;
         tracing::info!(brokers, data = %folder.path().display(), "cluster started");
         let data = Some(folder.path().to_owned());
-        Ok(Target { profile, probe, data, own: Some(OwnedBrokers::Cluster(cluster, folder)) })
+        let own = Some(OwnedBrokers::Cluster(cluster, folder));
+        Ok(Target { data, own, ..Target::existing(profile, probe) })
     }
 
     async fn start_child(data: Option<&Path>) -> Result<Target, Failure> {
@@ -156,7 +161,22 @@ impl Target {
             .authority_pem(ready.authority)
             .identity_pem(ready.certificate, ready.key);
         let own = Some(OwnedBrokers::Child(RunningChild { process, _stdin: stdin }));
-        Ok(Target { profile, probe: Probe::new(vec![probe]), data: Some(ready.data), own })
+        Ok(Target { data: Some(ready.data), own, ..Target::existing(profile, Probe::new(vec![probe])) })
+    }
+
+    /// Records the transport with which a producer or a consumer has connected.
+    pub fn record_transport(&self, transport: Transport) {
+        self.transports.lock().unwrap_or_else(PoisonError::into_inner).insert(transport.name());
+    }
+
+    /// Returns the names of the recorded transports, sorted.
+    pub fn transports_used(&self) -> Vec<String> {
+        self.transports
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .iter()
+            .map(ToString::to_string)
+            .collect()
     }
 
     /// Whether the brokers were started for the benchmark.

@@ -15,6 +15,8 @@ pub mod html;
 pub mod load;
 pub mod machine;
 pub mod measure;
+pub mod namespace;
+pub mod network;
 pub mod pacer;
 pub mod payload;
 pub mod probe;
@@ -40,7 +42,7 @@ use std::io::{self, IsTerminal};
 use std::sync::Arc;
 
 use clap::Subcommand;
-use quire_client::Profile;
+use quire_client::{Profile, Transport};
 use quire_command::choice::ClusterChoice;
 use quire_command::connect;
 use quire_command::failure::{Exit, Failure};
@@ -54,7 +56,7 @@ use measure::Clock;
 use payload::RecordContents;
 use probe::{BrokerProbe, Probe};
 use progress::{ProgressLine, RunLength};
-use report::{FORMAT_VERSION, Report, Scenario, Settings};
+use report::{FORMAT_VERSION, Network, Report, Scenario, Settings};
 use run::{Bench, PreparedTopic};
 use warm_up::HoldArgs;
 
@@ -71,6 +73,8 @@ Examples:
   quire bench consume --partitions 8 --consumers 8
   # on a cluster of three brokers
   quire bench produce --replicas 3
+  # with packets of Ethernet's size (Linux)
+  quire bench produce --mtu 1500
   quire bench produce --matrix --sync always,interval --record-size 100,64KiB
 
 It starts a broker of its own, or with --replicas as many, keeps their data in a temporary folder, and removes it all
@@ -118,8 +122,11 @@ pub async fn run(choice: &ClusterChoice, command: &BenchCommand) -> Result<Exit,
     let profile = cluster_profile(choice, args)?;
     let address = profile.as_ref().map(|profile| profile.address().to_owned());
     let plans = args.plans(scenario, address)?;
+    if let Some(mtu) = args.mtu {
+        namespace::enter(mtu)?;
+    }
     let mut stop = StopSignals::listen()?;
-    let mut session = Session::new(args, profile);
+    let mut session = Session::new(args, profile, choice.transport());
     let outcome = tokio::select! {
         outcome = session.run(&plans) => outcome.map(|()| Exit::Done),
         () = stop.stop() => Ok(Exit::Interrupted),
@@ -142,6 +149,10 @@ pub async fn run(choice: &ClusterChoice, command: &BenchCommand) -> Result<Exit,
 
 /// Returns the profile of the running cluster to load, if `--cluster` is given.
 fn cluster_profile(choice: &ClusterChoice, args: &LoadArgs) -> Result<Option<Profile>, Failure> {
+    if args.cluster && args.mtu.is_some() {
+        return Err(Failure::usage("--mtu with --cluster: a namespace of its own cuts the benchmark off from running brokers")
+            .hint("leave out --mtu to measure the network to the cluster, or --cluster to start brokers in the namespace"));
+    }
     if args.cluster {
         return Ok(Some(choice.load()?));
     }
@@ -163,6 +174,8 @@ pub struct FailedCombination {
 struct Session<'a> {
     args: &'a LoadArgs,
     profile: Option<Profile>,
+    /// The only transport to use with the benchmark's own brokers.
+    transport: Option<Transport>,
     target: Option<Target>,
     topic: Option<String>,
     reports: Vec<Report>,
@@ -170,9 +183,9 @@ struct Session<'a> {
 }
 
 impl<'a> Session<'a> {
-    fn new(args: &'a LoadArgs, profile: Option<Profile>) -> Session<'a> {
+    fn new(args: &'a LoadArgs, profile: Option<Profile>, transport: Option<Transport>) -> Session<'a> {
         let (reports, missing) = (Vec::new(), Vec::new());
-        Session { args, profile, target: None, topic: None, reports, missing }
+        Session { args, profile, transport, target: None, topic: None, reports, missing }
     }
 
     /// Runs every plan. In a matrix, a failed plan stops the others only if its error would affect them too.
@@ -234,38 +247,40 @@ impl<'a> Session<'a> {
 
     /// Runs one plan, on brokers started for it or on the running cluster.
     async fn run_plan(&mut self, plan: &Plan) -> Result<Report, Failure> {
-        let is_here = self.is_on_this_machine();
         let target = match &self.profile {
             Some(profile) => {
                 let broker = BrokerProbe { process: None, admin: self.args.admin.clone() };
                 Target::existing(profile.clone(), Probe::new(vec![broker]))
             }
-            None => Target::start(self.args.data.as_deref(), plan.settings.replicas).await?,
+            None => {
+                let mut target = Target::start(self.args.data.as_deref(), plan.settings.replicas).await?;
+                target.profile = target.profile.transport(self.transport);
+                target
+            }
         };
         let target = self.target.insert(target);
-        let settings = &plan.settings;
-        let title = title::format_title(settings);
+        let is_loopback = network::is_loopback(target.profile.address()).await;
+        let mtu = is_loopback.then(network::loopback_mtu).flatten();
+        let transport = target.profile.required_transport().map(|transport| transport.name().to_owned());
+        let settings = Settings { transport, ..plan.settings.clone() };
+        let title = title::format_title(&settings);
         output::note(&Palette::stderr().bold(&title));
         let contents = Arc::new(RecordContents::new(&plan.contents));
         let bench = Bench { plan, target, contents, clock: Clock::start() };
         let started_at = time::now().0;
-        let machine = machine::describe(target.data.as_deref(), is_here);
+        let machine = machine::describe(target.data.as_deref(), is_loopback);
         let runs = run_repetitions(&bench, &mut self.topic).await?;
         Ok(Report {
             format: FORMAT_VERSION,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             started_at,
             title,
-            settings: settings.clone(),
+            settings,
             machine,
+            network: Some(Network { transports: bench.target.transports_used(), is_loopback, mtu }),
             summary: summary::summarize(&runs),
             runs,
         })
-    }
-
-    fn is_on_this_machine(&self) -> bool {
-        let Some(profile) = &self.profile else { return true };
-        ["127.0.0.1", "localhost", "[::1]"].iter().any(|host| profile.address().contains(host))
     }
 
     /// Stops the benchmark's own brokers, or deletes its topic from the running cluster.
@@ -341,7 +356,7 @@ mod tests {
         };
         let BenchCommand::Produce(args) = sample::parse("quire bench produce") else { panic!("not produce") };
         let verdict = |reports: Vec<Report>, missing| {
-            let mut session = Session::new(&args, None);
+            let mut session = Session::new(&args, None, None);
             (session.reports, session.missing) = (reports, missing);
             session.exit_code()
         };

@@ -12,10 +12,13 @@ const RATE_SHARE_MIN: f64 = 0.98;
 const STEADINESS_SECONDS_MIN: usize = 4;
 /// Throughput is unsteady if one half of a run reaches less than this fraction of the other.
 const HALF_SHARE_MIN: f64 = 0.75;
+/// The largest MTU that is common between machines: that of jumbo frames.
+const NETWORK_MTU_MAX: u32 = 9216;
 
 /// Returns the warnings for these reports, one sentence each.
 pub fn warnings_for(reports: &[Report]) -> Vec<String> {
     let warnings = [
+        loopback_warning(reports),
         acks_none_warning(reports),
         missed_rate_warning(reports),
         unsteady_rate_warning(reports),
@@ -32,6 +35,21 @@ pub fn missed_target_rate(report: &Report) -> bool {
 /// Whether latencies include queueing in the producer, because only its memory limits the records in flight.
 pub fn includes_queueing(settings: &Settings) -> bool {
     settings.scenario != Scenario::Consume && settings.rate.is_none() && settings.in_flight.is_none()
+}
+
+fn loopback_warning(reports: &[Report]) -> Option<String> {
+    let networks = reports.iter().filter_map(|report| report.network.as_ref());
+    let mtus = networks.filter(|network| network.is_loopback).map(|network| network.mtu.unwrap_or(u32::MAX));
+    let warning = match mtus.max()? {
+        ..=NETWORK_MTU_MAX => {
+            "loopback: packets have a network's size, but no delay, no loss and no limit on bandwidth"
+        }
+        _ => {
+            "loopback: packets are larger than on a network and have no delay, so figures between machines are worse; \
+             on Linux, --mtu 1500 measures with packets of Ethernet's size"
+        }
+    };
+    Some(warning.to_owned())
 }
 
 fn acks_none_warning(reports: &[Report]) -> Option<String> {
@@ -124,7 +142,7 @@ fn lowest_rate(report: &Report) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::report::Second;
+    use crate::report::{Network, Second};
     use crate::sample;
 
     #[test]
@@ -176,6 +194,20 @@ mod tests {
         assert!(warnings[0].contains("not steady: 300 records/s in the first half"), "{warnings:?}");
         assert!(warnings[0].contains(", 100 in the second"), "{warnings:?}");
         assert!(warnings_for(&[report.clone(), report])[0].contains("in 2 of 2 benchmarks"));
+    }
+
+    #[test]
+    fn warns_of_loopback_and_suggests_an_mtu_only_for_large_packets() {
+        let warnings = |is_loopback, mtu| {
+            let mut report = sample::report("T", &[1.0]);
+            report.settings.rate = Some(1.0);
+            report.network = Some(Network { transports: Vec::new(), is_loopback, mtu });
+            warnings_for(&[report]).concat()
+        };
+        assert_eq!(warnings(false, None), "");
+        assert!(warnings(true, Some(1500)).starts_with("loopback: packets have a network's size"));
+        assert!(warnings(true, Some(65_536)).contains("--mtu 1500"));
+        assert!(warnings(true, None).contains("--mtu 1500"));
     }
 
     #[test]

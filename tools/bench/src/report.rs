@@ -25,6 +25,8 @@ pub struct Report {
     pub settings: Settings,
     /// The machine that the benchmark ran on.
     pub machine: Machine,
+    /// The transport and the path to the brokers. Reports of earlier releases lack it.
+    pub network: Option<Network>,
     /// Every repetition, in order.
     pub runs: Vec<Run>,
     /// Medians and ranges over all repetitions.
@@ -52,6 +54,10 @@ pub struct Settings {
     pub scenario: Scenario,
     /// The address of the running cluster, or `None` if the benchmark started its own brokers.
     pub broker: Option<String>,
+    /// The transport that a flag, a variable or the profile insisted on: `tcp` or `quic`.
+    pub transport: Option<String>,
+    /// The MTU that `--mtu` gave the loopback of the benchmark's network namespace.
+    pub mtu: Option<u32>,
     /// Producers, each with its own connection and task.
     pub producers: u32,
     /// Consumers, each with its own connection and task.
@@ -119,6 +125,17 @@ pub struct Machine {
     pub file_system: Option<String>,
     /// Whether client and broker share this machine's cores.
     pub is_shared: bool,
+}
+
+/// The connections between a benchmark's clients and its brokers.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Network {
+    /// The transports of the producers' and consumers' first connections: `quic`, `tcp` or both.
+    pub transports: Vec<String>,
+    /// Whether the brokers' address belongs to this machine.
+    pub is_loopback: bool,
+    /// The MTU of loopback, if the path is loopback and the system reports it.
+    pub mtu: Option<u32>,
 }
 
 /// One repetition.

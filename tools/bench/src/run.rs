@@ -132,6 +132,13 @@ impl Bench<'_> {
         Client::connect_configured(self.target.profile.clone(), config).await
     }
 
+    /// Connects a producer's or a consumer's client, whose transport the report names.
+    async fn connect_for_load(&self) -> Result<Client, quire_client::Error> {
+        let client = self.connect().await?;
+        self.target.record_transport(client.transport());
+        Ok(client)
+    }
+
     fn new_topic(&self, name: &str) -> NewTopic {
         let settings = &self.plan.settings;
         let needed = (settings.batch_bytes as usize).max(self.plan.contents.size.max() + 64 * 1024);
@@ -148,7 +155,7 @@ impl Bench<'_> {
     }
 
     async fn connect_producer(&self, number: u32, topic: &Arc<str>) -> Result<LoadProducer, Failure> {
-        let client = self.connect().await?;
+        let client = self.connect_for_load().await?;
         let producer = client
             .producer()
             .linger(self.plan.linger)
@@ -177,7 +184,7 @@ impl Bench<'_> {
         let mut consumers = Vec::with_capacity(settings.consumers as usize);
         for number in 0..settings.consumers {
             consumers.push(LoadConsumer {
-                client: self.connect().await?,
+                client: self.connect_for_load().await?,
                 topic: Arc::clone(topic),
                 partitions: partitions_of(number, settings.consumers, settings.partitions),
                 clock: self.clock,

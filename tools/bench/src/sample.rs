@@ -1,8 +1,8 @@
 //! Test fixtures.
 
 use super::report::{
-    Bucket, FORMAT_VERSION, Latency, LatencyKind, Machine, ProcessUsage, Report, Run, Scenario, Second,
-    Settings, Summary, Throughput, Verification,
+    Bucket, FORMAT_VERSION, Latency, LatencyKind, Machine, Network, ProcessUsage, Report, Run, Scenario,
+    Second, Settings, Summary, Throughput, Verification,
 };
 
 /// Returns the settings of a produce benchmark with five repetitions of three seconds.
@@ -10,6 +10,8 @@ pub fn settings() -> Settings {
     Settings {
         scenario: Scenario::Produce,
         broker: None,
+        transport: None,
+        mtu: None,
         producers: 1,
         consumers: 0,
         partitions: 8,
@@ -53,6 +55,7 @@ pub fn report(title: &str, rates: &[f64]) -> Report {
             file_system: Some("ext4".to_owned()),
             is_shared: true,
         },
+        network: Some(Network { transports: vec!["tcp".to_owned()], is_loopback: false, mtu: None }),
         runs: rates.iter().map(|rate| run(*rate)).collect(),
         summary: Summary { is_clean: Some(true), ..Summary::default() },
     }

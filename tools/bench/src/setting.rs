@@ -3,20 +3,26 @@
 use quire_command::output;
 use quire_protocol::limits;
 
-use super::quantity;
-use super::report::{Machine, Report, Scenario, Settings};
+use super::report::{Machine, Network, Report, Scenario, Settings};
+use super::{network, quantity};
 
 /// A name and its formatted value.
 pub type Row = (&'static str, String);
 
-/// Returns a row for every setting.
-pub fn setting_rows(settings: &Settings) -> Vec<Row> {
+/// Returns a row for every setting, and for the transport and the path that were used.
+pub fn setting_rows(report: &Report) -> Vec<Row> {
+    let settings = &report.settings;
+    let of_network = |format: fn(&Network) -> String| {
+        report.network.as_ref().map_or_else(|| "not known".to_owned(), format)
+    };
     let flat_out = || "flat out".to_owned();
     let of_rate = |rate: f64| format!("{} records/s", quantity::count(rate));
     let bytes = |count: u64| quantity::memory(count as f64);
     vec![
         ("Scenario", scenario_name(settings.scenario).to_owned()),
         ("Broker", settings.broker.clone().unwrap_or_else(|| describe_started_brokers(settings.replicas))),
+        ("Transport", of_network(network::format_transports)),
+        ("Path", of_network(network::format_path)),
         ("Producers", settings.producers.to_string()),
         ("Consumers", settings.consumers.to_string()),
         ("Partitions", settings.partitions.to_string()),
@@ -118,6 +124,12 @@ pub fn repro_command(settings: &Settings) -> String {
     if settings.page_cache_warm_up_bytes > 0 {
         flag("page-cache-warm-up", &settings.page_cache_warm_up_bytes);
     }
+    if let Some(transport) = &settings.transport {
+        flag("transport", transport);
+    }
+    if let Some(mtu) = settings.mtu {
+        flag("mtu", &mtu);
+    }
     flag("repeat", &settings.repeat);
     flag("seed", &settings.seed);
     let is_cold = settings.broker.is_none() && settings.page_cache_warm_up_bytes == 0;
@@ -149,7 +161,7 @@ pub fn scenario_name(scenario: Scenario) -> &'static str {
 
 /// Returns the settings that differ between reports, each with one value per report.
 pub fn differing(reports: &[Report]) -> Vec<(&'static str, Vec<String>)> {
-    let columns: Vec<_> = reports.iter().map(|report| setting_rows(&report.settings)).collect();
+    let columns: Vec<_> = reports.iter().map(setting_rows).collect();
     differing_rows(&columns)
 }
 
@@ -242,6 +254,7 @@ mod tests {
             count: Some(500),
             broker: Some("localhost:9440".to_owned()),
             page_cache_warm_up_bytes: 1 << 30,
+            transport: Some("quic".to_owned()),
             ..sample::settings()
         };
         let command = repro_command(&consume);
@@ -249,7 +262,7 @@ mod tests {
             command.contains("consume --producers 1 --consumers 0") && command.contains("--prefill 500"),
             "{command}"
         );
-        assert!(command.contains("--page-cache-warm-up 1073741824"), "{command}");
+        assert!(command.contains("--page-cache-warm-up 1073741824 --transport quic"), "{command}");
         assert!(command.ends_with("--verify --cluster"), "{command}");
     }
 
@@ -262,7 +275,7 @@ mod tests {
              --rate 12345.6 --duration 1500ms --warm-up 0.25 --no-page-cache-warm-up --repeat 5 --seed 9",
             "produce --record-size 100:9,10000:1 --count 12345 --page-cache-warm-up 0 --verify",
             "consume --producers 2 --partitions 8 --consumers 8 --no-page-cache-warm-up",
-            "consume --count 500 --no-page-cache-warm-up",
+            "consume --count 500 --mtu 1500 --no-page-cache-warm-up",
             "consume --prefill 500 --duration 2m --no-page-cache-warm-up",
             "end-to-end --rate 10000 --verify --cipher aes-256-gcm --no-page-cache-warm-up",
             "mixed --prefill 3000 --count 2000 --no-page-cache-warm-up",
@@ -305,6 +318,24 @@ mod tests {
             [
                 ("Sync", ["always", "interval", "always"].map(str::to_owned).to_vec()),
                 ("Rate", ["flat out", "2k records/s", "flat out"].map(str::to_owned).to_vec()),
+            ]
+        );
+    }
+
+    #[test]
+    fn differing_includes_transport_and_path() {
+        let a = sample::report("a", &[1.0]);
+        let network = Network { transports: vec!["quic".to_owned()], is_loopback: true, mtu: Some(1500) };
+        let (b, earlier) =
+            (Report { network: Some(network), ..a.clone() }, Report { network: None, ..a.clone() });
+        assert_eq!(
+            differing(&[a, b, earlier]),
+            [
+                ("Transport", ["TCP", "QUIC", "not known"].map(str::to_owned).to_vec()),
+                (
+                    "Path",
+                    ["to another machine", "on loopback, MTU 1,500", "not known"].map(str::to_owned).to_vec()
+                ),
             ]
         );
     }

@@ -1,10 +1,12 @@
 //! Terminal output: a line per repetition, a table of medians, and a row per combination of a matrix.
 
+use std::collections::BTreeSet;
+
 use quire_command::output::{Align, Palette, Table, bytes, counted, thousands};
 
 use super::quantity::{self, LATENCY_UNITS};
 use super::report::{LatencyKind, Report, Run, Settings, Spread, Summary, Verification};
-use super::{FailedCombination, remark, title};
+use super::{FailedCombination, network, remark, title};
 
 /// Formats a repetition as one line.
 pub fn format_repetition(number: usize, repeat: u32, run: &Run) -> String {
@@ -84,7 +86,7 @@ pub fn summary(report: &Report, palette: Palette) -> String {
 
 /// Formats the failures and warnings below the table.
 fn format_warnings(report: &Report, palette: Palette) -> String {
-    let mut remarks = String::new();
+    let mut remarks = format_networks(std::slice::from_ref(report));
     if report.summary.failed > 0 {
         let failed = format!("{} failed\n", counted(report.summary.failed, "record"));
         remarks.push_str(&palette.bad(&failed));
@@ -137,7 +139,15 @@ pub fn matrix(reports: &[Report], missing: &[FailedCombination], palette: Palett
         table.row(combination_cells(settings).into_iter().chain(figures).chain(text).collect());
     }
     let remarks = remark::warnings_for(reports).into_iter().map(|text| format!("{text}\n"));
-    format!("{}{}", table.render(palette), remarks.collect::<String>())
+    format!("{}{}{}", table.render(palette), format_networks(reports), remarks.collect::<String>())
+}
+
+/// Formats a line for each distinct network of these reports.
+fn format_networks(reports: &[Report]) -> String {
+    let networks = reports.iter().filter_map(|report| report.network.as_ref());
+    let lines: BTreeSet<_> =
+        networks.map(|network| format!("network: {}\n", network::format_network(network))).collect();
+    lines.into_iter().collect()
 }
 
 fn combination_cells(settings: &Settings) -> [String; 4] {

@@ -6,7 +6,7 @@ use std::path::Path;
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::support::{Dev, Home, path, text};
+use crate::support::{Dev, Home, path, text, words};
 
 const TINY_RUN_FLAGS: &[&str] =
     &["--count", "2000", "--repeat", "1", "--warm-up", "0", "--no-page-cache-warm-up", "--json"];
@@ -160,9 +160,12 @@ fn a_matrix_is_a_report_for_each_combination_and_one_table() {
     let combinations: Vec<_> = reports.iter().map(of).collect();
     assert_eq!(combinations, ["always 100", "always 1024", "interval 100", "interval 1024"]);
     let table = home.stdout(&[&flags[..], &tiny].concat());
-    let [_, rows @ .., remark] = &*table.lines().collect::<Vec<_>>() else { panic!("{table}") };
+    let [_, rows @ .., network, loopback, remark] = &*table.lines().collect::<Vec<_>>() else {
+        panic!("{table}")
+    };
     assert_eq!(rows.len(), 4, "{table}");
     assert!(rows.iter().all(|line| line.contains("AES-128-GCM")), "{table}");
+    assert!(network.starts_with("network: ") && loopback.starts_with("loopback: "), "{table}");
     assert!(remark.starts_with("flat out: "), "{table}");
 }
 
@@ -208,6 +211,10 @@ fn prints_progress_table_and_html_report() {
     for row in ["produced", "acknowledged p50", "CPU, client", "CPU, broker", "memory, broker", "syncs"] {
         assert!(out.contains(&format!("\n {row} ")), "{row}: {out}");
     }
+    assert!(
+        out.contains("\nnetwork: ") && out.contains(" on loopback") && out.contains("\nloopback: "),
+        "{out}"
+    );
     assert!(err.contains("\n  1/2  produced ") && err.contains("\n  2/2  produced "), "{err}");
     assert_eq!(err.contains("not optimized"), cfg!(debug_assertions), "{err}");
     let compared = home.json(&["bench", "compare", path(&page), "--json"]);
@@ -243,6 +250,7 @@ fn conflicting_flags_are_rejected_with_hint() {
         (&["produce", "--acks", "none", "--verify"], "--acks leader"),
         (&["consume", "--acks", "none"], "--acks leader"),
         (&["produce", "--sync", "always,interval"], "add --matrix"),
+        (&["produce", "--cluster", "--mtu", "1500"], "leave out --mtu"),
         (&["produce", "--profile", "dev"], "add --cluster"),
         (&["produce", "--verify", "--record-size", "10"], "--record-size 24 or more"),
         (&["consume", "--rate", "5"], "quire bench mixed"),
@@ -253,6 +261,41 @@ fn conflicting_flags_are_rejected_with_hint() {
         assert!(failure.contains(hint), "{flags:?}: {failure}");
     }
     assert_nothing_left(&home);
+}
+
+#[test]
+fn own_brokers_are_loaded_over_the_chosen_transport() {
+    for transport in ["quic", "tcp"] {
+        let report = bench(&Home::new(), &["end-to-end", "--transport", transport]);
+        assert_eq!(report["settings"]["transport"], transport);
+        assert_eq!(report["network"]["transports"], Value::from([transport]));
+        assert_eq!(report["network"]["is_loopback"], true);
+    }
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn mtu_applies_in_a_namespace_where_the_system_permits_one() {
+    let home = Home::new();
+    let trial = home.command("unshare").args(words("--map-root-user --net ip link set lo up")).output();
+    if !trial.is_ok_and(|trial| trial.status.success()) {
+        return eprintln!("skipped: this user cannot create a network namespace");
+    }
+    let report = bench(&home, &["produce", "--mtu", "1400", "--verify"]);
+    assert_eq!((&report["settings"]["mtu"], &report["network"]["mtu"]), (&1400.into(), &1400.into()));
+    assert_eq!(report["summary"]["is_clean"], true);
+    assert_nothing_left(&home);
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn mtu_without_a_namespace_fails_and_names_what_it_needs() {
+    let home = Home::new();
+    std::os::unix::fs::symlink("/bin/false", home.path().join("unshare")).expect("a link");
+    let ran = home.quire(&["bench", "produce", "--mtu", "1500"]).env("PATH", home.path()).assert().code(1);
+    let failure = text(&ran.get_output().stderr);
+    assert!(failure.contains("cannot create a network namespace for --mtu: unshare: "), "{failure}");
+    assert!(failure.contains("util-linux"), "{failure}");
 }
 
 #[test]

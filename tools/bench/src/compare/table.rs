@@ -8,7 +8,7 @@ use super::report_label;
 use crate::figure::{Comparison, FIGURES, FigureValues, Unit};
 use crate::quantity;
 use crate::report::Report;
-use crate::{remark, setting};
+use crate::{network, remark, setting};
 
 /// Up to this many reports are shown as columns; more are shown as rows.
 const COLUMNS_MAX: usize = 4;
@@ -67,7 +67,10 @@ fn format_report_entry(index: usize, file: &Path, report: &Report, palette: Pale
         failed => format!(", {}", palette.bad(&format!("{} failed", counted(failed, "record")))),
     };
     let repetitions = counted(report.runs.len() as u64, "repetition");
-    let about = format!("{}, Quire {}, {repetitions}", file.display(), printable(&report.version));
+    let mut about = format!("{}, Quire {}, {repetitions}", file.display(), printable(&report.version));
+    if let Some(network) = &report.network {
+        about.push_str(&format!(", {}", printable(&network::format_network(network))));
+    }
     let title = printable(&report.title);
     format!("{}  {title}\n   {}{verified}{failed}\n", palette.bold(&report_label(index)), palette.dim(&about))
 }
@@ -186,8 +189,8 @@ mod tests {
         let page = page.replace(&format!("{remark}\n"), "");
         assert!(
             page.starts_with(
-                "A  first\n   x.json, Quire 0.1.0, 3 repetitions, verified\n\
-                 B  second\n   x.json, Quire 0.1.0, 3 repetitions, verified\n\n \
+                "A  first\n   x.json, Quire 0.1.0, 3 repetitions, TCP to another machine, verified\n\
+                 B  second\n   x.json, Quire 0.1.0, 3 repetitions, TCP to another machine, verified\n\n \
                  SETTINGS THAT DIFFER  A       B\n \
                  Sync                  always  interval\n\n \
                  FIGURE "

@@ -59,7 +59,7 @@ pub fn page(reports: &[Report], missing: &[FailedCombination]) -> String {
     }
     page.push_str(&format!(
         "<h2>Settings and machines</h2>\n{}<h3>Machines</h3>\n{}",
-        tables::side_by_side(reports, |report| setting::setting_rows(&report.settings)),
+        tables::side_by_side(reports, setting::setting_rows),
         tables::side_by_side(reports, |report| setting::machine_rows(&report.machine))
     ));
     let commands = reports.iter().enumerate();

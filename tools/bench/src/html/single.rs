@@ -70,6 +70,9 @@ pub fn badges(report: &Report) -> String {
         0 => ("", "no record failed".to_owned()),
         failed => ("bad", format!("✗ {} failed", counted(failed, "record"))),
     });
+    badges.extend(
+        report.network.as_ref().map(|network| ("", escape(&crate::network::format_network(network)))),
+    );
     let items = badges.iter().map(|(class, text)| format!("<li class=\"{class}\">{text}</li>\n"));
     format!("<ul class=\"badges\">\n{}</ul>\n", items.collect::<String>())
 }
@@ -198,7 +201,7 @@ fn setup_section(report: &Report) -> String {
     format!(
         "<h2>Settings and machine</h2>\n{check}<div class=\"pair\">\n<div>{}</div>\n<div>{}<h3>Again</h3>\n\
          <pre>{}</pre></div>\n</div>\n",
-        tables::name_value_table(&setting::setting_rows(&report.settings)),
+        tables::name_value_table(&setting::setting_rows(report)),
         tables::name_value_table(&setting::machine_rows(&report.machine)),
         command(report),
     )
