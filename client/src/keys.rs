@@ -98,6 +98,15 @@ impl KeyReader {
         self
     }
 
+    /// Returns the partition in which the key is read, according to the client's metadata.
+    ///
+    /// # Errors
+    /// If the topic does not exist, or no broker is reachable.
+    pub async fn find_partition(&self) -> Result<PartitionIndex, Error> {
+        let topic = self.client.metadata().topic(&self.topic).await?;
+        Ok(self.partition_in(&topic))
+    }
+
     /// Returns the key's last record; `None` if it has none.
     ///
     /// # Errors

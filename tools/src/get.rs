@@ -11,7 +11,7 @@ use quire_command::connect;
 use quire_command::failure::{Exit, Failure};
 use quire_command::output::{self, counted};
 
-use crate::consume::{OutputFormat, RecordWriter};
+use crate::consume::{OutputFormat, RecordWriter, held_partition_notice};
 use crate::record_format::Template;
 
 /// Read the last record of one key, or its history.
@@ -76,14 +76,21 @@ async fn print_records(client: &Client, args: &GetArgs) -> Result<Exit, Failure>
         is_deleted = record.value.is_none();
     }
     writer.out.flush()?;
+    let held = match reader.find_partition().await {
+        Ok(partition) => held_partition_notice(client, &args.topic, partition).await,
+        Err(_) => None,
+    };
     if writer.records == 0 {
         let what = format!("the key {:?} has no record in \"{}\"", args.key, args.topic);
-        return Err(Failure::Error { exit: Exit::NoRecord, what, hints: Vec::new() });
+        return Err(Failure::Error { exit: Exit::NoRecord, what, hints: held.into_iter().collect() });
     }
     if args.history {
         output::note(&counted(writer.records, "record"));
     } else if is_deleted {
         output::note("the last record is a tombstone");
+    }
+    if let Some(notice) = held {
+        output::note(&notice);
     }
     Ok(Exit::Done)
 }

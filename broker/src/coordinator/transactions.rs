@@ -56,6 +56,7 @@ pub(super) struct TransactionContext {
     aborts: AtomicU64,
     timeouts: AtomicU64,
     eviction_log: LogThrottle,
+    timeout_log: LogThrottle,
 }
 
 impl TransactionCoordinators {
@@ -68,8 +69,9 @@ impl TransactionCoordinators {
         stopping: Stopping,
     ) -> TransactionCoordinators {
         let (markers, requested) = mpsc::unbounded_channel();
-        let (commits, aborts, timeouts, eviction_log) = Default::default();
-        let context = Arc::new(TransactionContext { markers, commits, aborts, timeouts, eviction_log });
+        let (commits, aborts, timeouts, eviction_log, timeout_log) = Default::default();
+        let context =
+            Arc::new(TransactionContext { markers, commits, aborts, timeouts, eviction_log, timeout_log });
         let runners = Runners::new(metadata, broker, context);
         let (clock, partitions) = (marker_writer.clock.clone(), marker_writer.partitions.clone());
         threads::spawn_task("transactions", runners.clone().supervise(clock, partitions, stopping.clone()));
@@ -228,10 +230,12 @@ impl HostedCoordinator for TransactionMachine {
                 counter.fetch_add(1, Ordering::Relaxed);
                 if end.cause == EndCause::Timeout {
                     context.timeouts.fetch_add(1, Ordering::Relaxed);
-                    tracing::info!(
-                        transactional_id = %transactional_id.escape_debug(), producer = %end.producer.id,
-                        "a transaction timed out and was aborted"
-                    );
+                    if let Some(not_logged) = context.timeout_log.try_log() {
+                        tracing::warn!(
+                            transactional_id = %transactional_id.escape_debug(), producer = %end.producer.id, not_logged,
+                            "a transaction timed out and was aborted; a Kafka client may report its producer as fenced"
+                        );
+                    }
                 }
             }
             Notice::Evicted { transactional_id, principal } => {

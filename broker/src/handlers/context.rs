@@ -20,6 +20,7 @@ use crate::cluster::join::admit::JoinServer;
 use crate::config::{Budgets, Settings};
 use crate::coordinator::{Coordinators, TransactionCoordinators};
 use crate::identity::BrokerIdentity;
+use crate::log_throttle::LogThrottle;
 use crate::metadata_log::{Metadata, ProposalThrottle};
 use crate::metrics::Metrics;
 use crate::shard::Partitions;
@@ -36,6 +37,10 @@ pub(crate) struct Context {
     pub(crate) producer_ids: ProducerIds,
     pub(crate) coordinators: Coordinators,
     pub(crate) transactions: TransactionCoordinators,
+    /// For transactions that an operator aborts.
+    pub(crate) abort_log: LogThrottle,
+    /// For transactions that a topic with `sync=interval` refuses.
+    pub(crate) sync_refusal_log: LogThrottle,
     pub(crate) metrics: Metrics,
     /// `None` while tracing is off.
     pub(crate) tracer: Option<Tracer>,

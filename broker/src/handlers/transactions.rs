@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quire_engine::controller::{self, Feature, Image};
+use quire_engine::controller::{self, Feature};
 use quire_engine::transaction::TransactionError;
 use quire_engine::transaction::request::{
     Enlistment, Participant, Request, Response, TransactionDescription, TransactionFilter,
@@ -29,6 +29,11 @@ const LISTED_ID_BYTES: usize = 64;
 
 /// Returns the coordinator of a transactional id. The first call of a producer enables transactions in the cluster.
 pub(crate) async fn find_coordinator(caller: &Caller, transactional_id: &str) -> Result<CoordinatorLocation> {
+    let resource = Resource::TransactionalId(transactional_id);
+    if !access::is_allowed(&caller.image(), &caller.principal, Operation::Describe, resource) {
+        // The refusal names the permission that a producer needs.
+        authorize(caller, Operation::Write, transactional_id)?;
+    }
     authorize(caller, Operation::Describe, transactional_id)?;
     ensure_coordinators(caller, transactional_id).await?;
     caller.context.transactions.locate(transactional_id)
@@ -37,10 +42,10 @@ pub(crate) async fn find_coordinator(caller: &Caller, transactional_id: &str) ->
 /// Returns the coordinator's broker for a client that may be a producer or an operator. Until the feature level is raised that is this
 /// broker: a producer's next request raises the level, and an operator's does not.
 pub(crate) async fn find_broker(caller: &Caller, transactional_id: &str) -> Result<BrokerId> {
+    authorize(caller, Operation::Describe, transactional_id)?;
     let image = caller.image();
     // While a broker is too old the lookup must fail, because no later response has room for the reason.
     if !image.is_enabled(Feature::Transactions) && image.supports(Feature::Transactions) {
-        authorize(caller, Operation::Describe, transactional_id)?;
         return Ok(caller.context.identity.broker);
     }
     find_coordinator(caller, transactional_id).await.map(|location| location.leader)
@@ -97,7 +102,7 @@ pub(crate) fn check_participant(caller: &Caller, participant: &Participant) -> R
     match participant {
         Participant::Partition(id) => {
             access::check_partition(caller, Operation::Write, *id)?;
-            check_partition_accepts(&caller.image(), *id)
+            check_partition_accepts(caller, *id)
         }
         Participant::Group(group) => access::check_group(caller, GroupAction::Commit, group),
     }
@@ -114,7 +119,7 @@ pub(crate) async fn enlist(
     authorize(caller, Operation::Write, &sender.transactional_id)?;
     for participant in &participants {
         if let (Participant::Partition(id), Enlistment::Add) = (participant, enlistment) {
-            check_partition_accepts(&caller.image(), *id)?;
+            check_partition_accepts(caller, *id)?;
         }
     }
     caller.context.transactions.enlist(&caller.principal, sender, participants, enlistment).await
@@ -144,10 +149,12 @@ pub(crate) async fn abort(caller: &Caller, transactional_id: &str) -> Result<()>
     let change = PendingChange::begin(caller, || Event::change("transaction.abort").on(transactional_id));
     let request = Request::Abort { transactional_id: transactional_id.into() };
     change.finish(send(caller, transactional_id, request).await)?;
-    tracing::info!(
-        transactional_id = %transactional_id.escape_debug(), principal = caller.principal,
-        "an operator aborted a transaction"
-    );
+    if let Some(not_logged) = caller.context.abort_log.try_log() {
+        tracing::warn!(
+            transactional_id = %transactional_id.escape_debug(), principal = caller.principal, not_logged,
+            "an operator aborted a transaction, which fences its producer"
+        );
+    }
     Ok(())
 }
 
@@ -236,7 +243,8 @@ fn authorize(caller: &Caller, operation: Operation, transactional_id: &str) -> R
 }
 
 /// Fails unless the partition exists and accepts transactions.
-fn check_partition_accepts(image: &Image, id: TopicPartition) -> Result<()> {
+fn check_partition_accepts(caller: &Caller, id: TopicPartition) -> Result<()> {
+    let image = caller.image();
     let Some(topic) = image.topic(id.topic) else {
         return Err(RequestError::new(ErrorCode::UnknownTopic, format!("no topic has the id {}", id.topic)));
     };
@@ -246,6 +254,15 @@ fn check_partition_accepts(image: &Image, id: TopicPartition) -> Result<()> {
         (ErrorCode::NotAuthorized, "is internal: only brokers write to it".to_owned())
     } else if topic.config.sync == Sync::Interval {
         let why = "has sync=interval, so a power loss could tear a transaction; set sync=always";
+        // Kafka's clients get only the error code.
+        if let Some(not_logged) = caller.context.sync_refusal_log.try_log() {
+            tracing::warn!(
+                principal = caller.principal,
+                not_logged,
+                "a transaction was refused: topic \"{}\" {why}",
+                topic.name
+            );
+        }
         (ErrorCode::InvalidConfig, why.to_owned())
     } else {
         return Ok(());

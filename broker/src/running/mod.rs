@@ -382,5 +382,7 @@ fn handler_context(
         certificates: Arc::clone(&logs.cluster.certificates),
         access,
         recording: Arc::default(),
+        abort_log: Default::default(),
+        sync_refusal_log: Default::default(),
     }
 }

@@ -4,6 +4,7 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use quire_protocol::rpc::control::{self, request, response};
+use quire_protocol::transaction::TransactionErrorKind;
 use quire_protocol::{BrokerId, ErrorCode};
 use tokio::time::sleep_until;
 
@@ -121,7 +122,10 @@ impl Coordinator {
             if due.duration_since(started) > time {
                 return Err(error);
             }
-            if error.is_unreachable() && !has_warned && started.elapsed() >= slow_warning::WARNING_INTERVAL {
+            // An open transaction can hold a group's offsets until it times out.
+            let may_last =
+                error.is_unreachable() || error.code() == Some(TransactionErrorKind::UnstableOffsets.code());
+            if may_last && !has_warned && started.elapsed() >= slow_warning::WARNING_INTERVAL {
                 has_warned = true;
                 tracing::warn!("waiting for the coordinator of {:?}: {error}. {}", self.key, error.advice());
             }

@@ -217,8 +217,34 @@ pub fn counted(count: u64, noun: &str) -> String {
     format!("{} {noun}{}", thousands(count), if count == 1 { "" } else { "s" })
 }
 
-/// Shell-quotes a name if needed, for commands that users copy.
+/// Returns a command with one positional argument and then `flags`. An argument that starts with a hyphen comes last, after `--`.
+pub fn shell_command(command: &str, argument: &str, flags: &str) -> String {
+    let quoted = shell_quote(argument);
+    let words = match argument.starts_with('-') {
+        true => [command, flags, "--", &quoted],
+        false => [command, &quoted, flags, ""],
+    };
+    words.into_iter().filter(|word| !word.is_empty()).collect::<Vec<_>>().join(" ")
+}
+
+/// Returns a flag with its value. A value that starts with a hyphen follows `=`.
+pub fn shell_option(flag: &str, value: &str) -> String {
+    format!("{flag}{}{}", if value.starts_with('-') { '=' } else { ' ' }, shell_quote(value))
+}
+
+/// Shell-quotes a name if needed, for commands that users copy. Invisible characters become escapes of bash and zsh, so the command shows
+/// what it does.
 pub fn shell_quote(name: &str) -> String {
+    if name.contains(printable::is_invisible) {
+        let escape = |c: char| match c {
+            '\n' | '\t' | '\r' | '\\' | '\'' => c.escape_default().to_string(),
+            c if printable::is_invisible(c) => {
+                c.to_string().bytes().map(|byte| format!("\\x{byte:02x}")).collect()
+            }
+            c => c.to_string(),
+        };
+        return format!("$'{}'", name.chars().map(escape).collect::<String>());
+    }
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./:,@%+=".contains(c);
     match !name.is_empty() && name.chars().all(is_plain) && !name.starts_with('-') {
         true => name.to_owned(),
@@ -409,6 +435,10 @@ mod tests {
         assert_eq!(shell_quote("sp ace"), "'sp ace'");
         assert_eq!(shell_quote("it's"), "'it'\\''s'");
         assert_eq!(shell_quote(""), "''");
+        assert_eq!(shell_quote("a\n\x1b[1m'"), r"$'a\n\x1b[1m\''");
+        assert_eq!(shell_command("reset", "g", "--to end"), "reset g --to end");
+        assert_eq!(shell_command("reset", "-g", "--to end"), "reset --to end -- '-g'");
+        assert_eq!(shell_option("--group", "-g"), "--group='-g'");
         assert_eq!(one_line("two\nlines\tä"), "two\\nlines\\tä");
     }
 

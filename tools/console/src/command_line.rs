@@ -4,9 +4,7 @@ use std::fmt::Display;
 
 use maud::{Markup, Render, html};
 use quire_command::choice::ClusterChoice;
-use quire_command::output::shell_quote;
-
-use crate::view::is_invisible;
+use quire_command::output::{shell_option, shell_quote};
 
 /// A shell command. It renders as a block with a button that copies it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -35,8 +33,8 @@ impl CommandLine {
     pub fn argument(mut self, value: impl Display) -> CommandLine {
         let value = value.to_string();
         match value.starts_with('-') || !self.trailing.is_empty() {
-            true => self.trailing.push(quote(&value)),
-            false => self.words.push(quote(&value)),
+            true => self.trailing.push(shell_quote(&value)),
+            false => self.words.push(shell_quote(&value)),
         }
         self
     }
@@ -49,8 +47,7 @@ impl CommandLine {
 
     /// Adds a flag with its value.
     pub fn option(mut self, name: &str, value: impl Display) -> CommandLine {
-        let value = value.to_string();
-        self.words.push(format!("{name}{}{}", if value.starts_with('-') { '=' } else { ' ' }, quote(&value)));
+        self.words.push(shell_option(name, &value.to_string()));
         self
     }
 
@@ -61,7 +58,7 @@ impl CommandLine {
 
     /// Feeds `text` to the command's standard input.
     pub fn with_input(mut self, text: &str) -> CommandLine {
-        self.input = format!("printf %s {} | ", quote(text));
+        self.input = format!("printf %s {} | ", shell_quote(text));
         self
     }
 }
@@ -84,22 +81,10 @@ impl Render for CommandLine {
     }
 }
 
-/// Quotes a word for bash and zsh. Invisible characters become escapes, so the command shows what it does.
-fn quote(word: &str) -> String {
-    if !word.chars().any(is_invisible) {
-        return shell_quote(word);
-    }
-    let escape = |c: char| match c {
-        '\n' | '\t' | '\r' | '\\' | '\'' => c.escape_default().to_string(),
-        c if is_invisible(c) => c.to_string().bytes().map(|byte| format!("\\x{byte:02x}")).collect(),
-        c => c.to_string(),
-    };
-    format!("$'{}'", word.chars().map(escape).collect::<String>())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::view::is_invisible;
 
     #[test]
     fn a_command_names_the_profile_and_keeps_hyphens_out_of_the_flags() {
@@ -112,7 +97,7 @@ mod tests {
     #[test]
     fn the_shell_reads_back_every_quoted_word() {
         for word in ["plain", "", "it's $(date) `date`", "a\nb\\n'\u{202e}c\u{1b}[0m", "größe *"] {
-            let quoted = quote(word);
+            let quoted = shell_quote(word);
             assert!(!quoted.chars().any(is_invisible), "{quoted:?}");
             let mut bash = std::process::Command::new("bash");
             let printed = bash.args(["-c", &format!("printf %s {quoted}")]).output().expect("bash runs");

@@ -1,6 +1,6 @@
 //! The end of a topic: the stop condition of `--group --no-follow`, and the notice that open transactions hide later records.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use quire_client::{Client, Error, IsolationLevel, Offset, PartitionIndex, Position, TopicDescription};
 use quire_command::flags::PartitionRange;
@@ -44,20 +44,88 @@ impl<'a> EndOffsets<'a> {
     }
 }
 
-/// Prints a notice if open transactions keep the end of some of the chosen partitions from committed readers.
-pub(super) async fn note_open_transactions(client: &Client, topic: &str, chosen: &[PartitionRange]) {
-    let Ok(Ok(open)) = timeout(LIST_OFFSETS_TIMEOUT, client.admin().open_transactions(topic)).await else {
-        return;
-    };
-    let mut partitions: BTreeSet<_> = open.iter().map(|open| open.partition).collect();
+/// The number of partitions in which an open transaction stops a committed reader before the end of its range.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct HeldPartitions(u64);
+
+impl HeldPartitions {
+    /// Looks at the chosen partitions, or at all if none is chosen. A failed lookup finds none.
+    pub(crate) async fn find(
+        client: &Client,
+        topic: &str,
+        chosen: &[PartitionRange],
+        until: Option<Position>,
+        isolation: IsolationLevel,
+    ) -> HeldPartitions {
+        if isolation != IsolationLevel::ReadCommitted {
+            return HeldPartitions::default();
+        }
+        let held = timeout(LIST_OFFSETS_TIMEOUT, count_held(client, topic, chosen, until)).await;
+        HeldPartitions(held.ok().and_then(Result::ok).unwrap_or_default() as u64)
+    }
+
+    /// Says why a read has stopped that neither a count nor the user has ended.
+    pub(crate) fn describe_end(self, has_until: bool) -> &'static str {
+        match (self.0, has_until) {
+            (0, true) => "stopped by --until",
+            (0, false) => "reached the end",
+            _ => "stopped at an open transaction",
+        }
+    }
+
+    /// Prints a notice if there are any.
+    pub(crate) fn note(self) {
+        if self.0 > 0 {
+            let partitions = counted(self.0, "partition");
+            output::note(&format!(
+                "an open transaction holds back later records in {partitions}: --uncommitted reads them"
+            ));
+        }
+    }
+}
+
+async fn count_held(
+    client: &Client,
+    topic: &str,
+    chosen: &[PartitionRange],
+    until: Option<Position>,
+) -> Result<usize, Error> {
+    let mut oldest = BTreeMap::new();
+    for open in client.admin().open_transactions(topic).await? {
+        oldest.entry(open.partition).or_insert(open.first_offset);
+    }
     if !chosen.is_empty() {
-        partitions =
-            chosen.iter().flat_map(PartitionRange::partitions).filter(|it| partitions.contains(it)).collect();
+        let chosen = chosen.iter().flat_map(PartitionRange::partitions);
+        oldest = chosen.filter_map(|partition| Some((partition, *oldest.get(&partition)?))).collect();
     }
-    if !partitions.is_empty() {
-        let partitions = counted(partitions.len() as u64, "partition");
-        output::note(&format!(
-            "an open transaction holds back later records in {partitions}: --uncommitted reads them"
-        ));
+    match until {
+        _ if oldest.is_empty() => Ok(0),
+        None | Some(Position::End) => Ok(oldest.len()),
+        Some(Position::Offset(until)) => Ok(oldest.values().filter(|first| **first < until).count()),
+        Some(until) => {
+            let at: Vec<_> = oldest.keys().map(|partition| (*partition, until)).collect();
+            let ends = client.admin().list_offsets_with(topic, at, IsolationLevel::ReadUncommitted).await?;
+            Ok(ends
+                .iter()
+                .filter(|end| oldest.get(&end.partition).is_some_and(|first| *first < end.offset))
+                .count())
+        }
     }
+}
+
+/// Returns a notice if an open transaction holds back records of this partition, for a command without `--uncommitted`.
+pub(crate) async fn held_partition_notice(
+    client: &Client,
+    topic: &str,
+    partition: PartitionIndex,
+) -> Option<String> {
+    let admin = client.admin();
+    let ends = admin.list_offsets_with(topic, [(partition, Position::End)], IsolationLevel::ReadCommitted);
+    let ends = timeout(LIST_OFFSETS_TIMEOUT, ends).await.ok()?.ok()?;
+    let end = ends.first().filter(|end| end.offset < end.high_watermark)?;
+    let flags = format!("--partition {partition} --from {} --uncommitted", end.offset);
+    let command = output::shell_command("quire consume", topic, &flags);
+    Some(format!(
+        "an open transaction holds back later records in partition {partition}; read them: {command}"
+    ))
 }

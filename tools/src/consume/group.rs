@@ -17,7 +17,7 @@ use quire_command::position::reject_time_as_offset;
 
 use super::at_end::CaughtUpNotice;
 use super::ends::EndOffsets;
-use super::{ConsumeArgs, OutputFormat, RECORDS_PER_STOP_CHECK, RecordWriter, StopReason, describe_stop};
+use super::{ConsumeArgs, OutputFormat, RECORDS_PER_STOP_CHECK, RecordWriter, StopReason, note_stop};
 
 const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
 /// The time between commits while standard output is blocked.
@@ -89,7 +89,7 @@ pub(super) async fn consume(client: &Client, args: &ConsumeArgs, group: &str) ->
     let written = counted(writer.records - writer.out.pending_records(), "record");
     let ending = ending?;
     drained?;
-    output::note(&format!("{written}, {}", describe_stop(ending, args)));
+    note_stop(client, &written, ending, args).await;
     match committed {
         // The final commit also reports commits that were rejected when partitions were lost earlier.
         Err(error) if had_lost && is_fencing_error(error.code()) => {

@@ -27,6 +27,7 @@ use quire_protocol::limits;
 use tokio::time::timeout;
 
 use crate::record_format::{self, RecordView, Template};
+pub(crate) use ends::{HeldPartitions, held_partition_notice};
 use quire_command::position::PositionArg;
 
 use at_end::CaughtUpNotice;
@@ -187,10 +188,7 @@ async fn consume(client: &Client, args: &ConsumeArgs) -> Result<Exit, Failure> {
         0 => failure,
         _ => failure.hint(format!("before it, {written} came through")),
     })?;
-    output::note(&format!("{written}, {}", describe_stop(ending, args)));
-    if ending == StopReason::End && args.until.is_none() && !args.uncommitted {
-        ends::note_open_transactions(client, &args.topic, &args.partition).await;
-    }
+    note_stop(client, &written, ending, args).await;
     let exit = if ending == StopReason::Interrupted { Exit::Interrupted } else { Exit::Done };
     Ok(writer.skipped.exit_code(exit))
 }
@@ -290,13 +288,20 @@ pub(crate) fn consume_failure(command: &str, topic: &str, error: ConsumeError) -
     }
 }
 
-fn describe_stop(ending: StopReason, args: &ConsumeArgs) -> &'static str {
-    match ending {
+/// Prints the number of records, and why the read has stopped.
+async fn note_stop(client: &Client, written: &str, ending: StopReason, args: &ConsumeArgs) {
+    let mut held = HeldPartitions::default();
+    let how = match ending {
         StopReason::Count => "stopped by -n",
-        StopReason::End if args.until.is_some() => "stopped by --until",
-        StopReason::End => "reached the end",
+        StopReason::End => {
+            let until = args.until.map(|until| until.0);
+            held = HeldPartitions::find(client, &args.topic, &args.partition, until, args.isolation()).await;
+            held.describe_end(until.is_some())
+        }
         StopReason::Interrupted => "interrupted",
-    }
+    };
+    output::note(&format!("{written}, {how}"));
+    held.note();
 }
 
 /// Writes records as they arrive. Flushes only when none is ready, so that pipes see records promptly and

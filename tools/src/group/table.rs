@@ -87,8 +87,8 @@ pub(super) fn format_group(snapshot: &Snapshot, compacted: &BTreeSet<String>, pa
         text.push_str(&format!(" subscribed to the pattern {}\n", output::one_line(pattern)));
     }
     if let Some(first) = explain(snapshot, snapshot).first() {
-        let name = output::shell_quote(&output::one_line(&snapshot.group.summary.name));
-        text.push_str(&format!(" {} → quire group explain {name}\n", first.what));
+        let command = output::shell_command("quire group explain", &snapshot.group.summary.name, "");
+        text.push_str(&format!(" {} → {command}\n", first.what));
     }
     text
 }

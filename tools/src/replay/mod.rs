@@ -32,7 +32,7 @@ use quire_command::signals::StopSignals;
 use quire_command::time::{self, parse_duration};
 use serde::Serialize;
 
-use crate::consume::{self, OutputFormat, RECORDS_PER_STOP_CHECK, RecordWriter};
+use crate::consume::{self, HeldPartitions, OutputFormat, RECORDS_PER_STOP_CHECK, RecordWriter};
 use crate::record_format::Template;
 use quire_command::position::PositionArg;
 
@@ -227,6 +227,10 @@ async fn replay(client: &Client, other: &Client, args: &ReplayArgs) -> Result<Ex
         }
     };
     let builder = args.builder(client).await;
+    // The end of a replay is fixed now, and the transaction may have ended when the replay gets there.
+    let (until, isolation) = (args.until.map(|until| until.0), consume::isolation_level(args.uncommitted));
+    let held = HeldPartitions::find(client, &args.topic, &args.partition, until, isolation).await;
+    held.note();
     if args.dry_run && !args.to_origin {
         // Offsets do not show the effect of a filter, `--max-gap` or `--count`.
         let dry_run = match args.is_filtered() || args.max_gap.is_some() || args.count.is_some() {
@@ -251,7 +255,7 @@ async fn replay(client: &Client, other: &Client, args: &ReplayArgs) -> Result<Ex
         is_counted: args.count.is_some() && !args.is_filtered(),
         has_max_gap: args.max_gap.is_some(),
     };
-    let mut run = ReplayRun::start(args, &replay, bounds, producing)?;
+    let mut run = ReplayRun::start(args, &replay, bounds, producing, held)?;
     let ending = run.play(&mut replay).await;
     let skipped = run.skipped;
     run.end(ending).await.map(|exit| skipped.exit_code(exit))
@@ -274,6 +278,7 @@ struct ReplayRun<'a> {
     first: Option<i64>,
     last: Option<i64>,
     skipped: consume::SkippedBatches,
+    held: HeldPartitions,
 }
 
 /// An event that occurs while waiting for the next record.
@@ -291,6 +296,7 @@ impl<'a> ReplayRun<'a> {
         replay: &Replay,
         bounds: ReplayBounds,
         producing: Option<Sink>,
+        held: HeldPartitions,
     ) -> Result<ReplayRun<'a>, Failure> {
         // Handle signals only now, so that Ctrl-C kills the process while it waits for the broker.
         let stop = StopSignals::listen()?;
@@ -318,6 +324,7 @@ impl<'a> ReplayRun<'a> {
             first: None,
             last: None,
             skipped: consume::SkippedBatches::default(),
+            held,
         })
     }
 
@@ -465,7 +472,7 @@ impl<'a> ReplayRun<'a> {
                     0 => failure,
                     _ => failure.hint(format!("before it, {written} came through")),
                 })?;
-                let how = describe_stop(ending, self.args, records);
+                let how = describe_stop(ending, self.args, records, self.held);
                 output::note(&format!("{written}, {how}{}", self.format_pace(took)));
                 Ok(exit_code(ending))
             }
@@ -476,7 +483,7 @@ impl<'a> ReplayRun<'a> {
                     () = self.stop.stop() => ending.and(Ok(StopReason::Interrupted)),
                 };
                 let how = match &ending {
-                    Ok(ending) => describe_stop(*ending, self.args, sender.records()),
+                    Ok(ending) => describe_stop(*ending, self.args, sender.records(), self.held),
                     Err(_) => "stopped by an error",
                 };
                 let has_read_all = self.args.from.0 == Position::Beginning
@@ -496,7 +503,7 @@ impl<'a> ReplayRun<'a> {
         took: Duration,
     ) -> Result<Exit, Failure> {
         let pace = self.format_pace(took);
-        let ReplayRun { args, sink, stop, first, last, .. } = &mut self;
+        let ReplayRun { args, sink, stop, first, last, held, .. } = &mut self;
         let (Sink::Copy(copy), Some(into)) = (sink, &args.into) else { return Ok(Exit::Done) };
         let finished = tokio::select! {
             finished = copy.finish() => Some(finished),
@@ -520,7 +527,10 @@ impl<'a> ReplayRun<'a> {
             (Ok(_), Some(Err(error))) => error.into(),
             (Ok(ending), finished) => {
                 let ending = if finished.is_none() { StopReason::Interrupted } else { ending };
-                output::note(&format!("{summary}, {}{pace}", describe_stop(ending, args, acknowledged)));
+                output::note(&format!(
+                    "{summary}, {}{pace}",
+                    describe_stop(ending, args, acknowledged, *held)
+                ));
                 return Ok(exit_code(ending));
             }
         };
@@ -568,11 +578,10 @@ fn next_speed(speed: Speed, is_faster: bool) -> Speed {
     rungs.into_iter().find(is_next).map_or(speed, Speed::Times)
 }
 
-fn describe_stop(ending: StopReason, args: &ReplayArgs, records: u64) -> &'static str {
+fn describe_stop(ending: StopReason, args: &ReplayArgs, records: u64, held: HeldPartitions) -> &'static str {
     match ending {
         StopReason::End if args.count == Some(records) => "stopped by -n",
-        StopReason::End if args.until.is_some() => "stopped by --until",
-        StopReason::End => "reached the end",
+        StopReason::End => held.describe_end(args.until.is_some()),
         StopReason::Quit => "stopped by q",
         StopReason::Interrupted => "interrupted",
     }

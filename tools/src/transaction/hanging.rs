@@ -6,7 +6,7 @@ use quire_client::acl::{Operation, ResourceType};
 use quire_client::{Client, OpenTransaction, PartitionIndex, TransactionDescription, TransactionFilter};
 use quire_command::failure::Failure;
 use quire_command::output::{self, Align, Palette, Table};
-use quire_command::time;
+use quire_command::{connect, time};
 use quire_protocol::ProducerEpoch;
 use serde::Serialize;
 
@@ -93,6 +93,16 @@ pub(super) async fn abort(
     producer_id: u64,
     args: &AbortArgs,
 ) -> Result<(), Failure> {
+    let described = client.admin().describe_topic_metadata(topic).await;
+    let partitions =
+        described.map_err(|error| connect::existing_topic_failure(topic, error))?.partitions.len();
+    if partition.0 as usize >= partitions {
+        let last = partitions.saturating_sub(1);
+        return Err(Failure::failed(format!(
+            "\"{topic}\" has no partition {partition}: its last one is {last}"
+        ))
+        .hint(format!("see: quire transaction list --topic {topic}")));
+    }
     let place = format!("partition {partition} of {topic}");
     let not_open = || {
         Failure::failed(format!("producer {producer_id} has none of the oldest open transactions in {place}"))
@@ -104,8 +114,8 @@ pub(super) async fn abort(
         (Some(false), Some(id)) => {
             return Err(Failure::failed("the transaction does not hang: its coordinator will end it").hint(
                 format!(
-                    "abort it in all its partitions: quire transaction abort {}",
-                    output::shell_quote(id)
+                    "abort it in all its partitions: {}",
+                    output::shell_command("quire transaction abort", id, "")
                 ),
             ));
         }

@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand};
-use quire_client::{Client, PartitionIndex, TransactionDescription, TransactionFilter, TransactionState};
+use quire_client::{
+    Client, Error, ErrorCode, PartitionIndex, TransactionDescription, TransactionFilter, TransactionState,
+};
 use quire_command::choice::ClusterChoice;
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::JsonArg;
@@ -15,6 +17,10 @@ use quire_command::{connect, time};
 use serde::Serialize;
 
 use crate::question;
+
+/// The states in which a transaction delays its readers.
+const OPEN_STATES: [TransactionState; 3] =
+    [TransactionState::Ongoing, TransactionState::PrepareCommit, TransactionState::PrepareAbort];
 
 /// What to do with transactions.
 #[derive(Debug, Subcommand)]
@@ -40,7 +46,7 @@ pub struct ListArgs {
     /// Only this producer id; may be repeated
     #[arg(long = "producer-id", value_name = "N")]
     producer_ids: Vec<u64>,
-    /// Only transactions that began longer ago than this, such as 5m
+    /// Only transactions that have been open for longer than this, such as 5m; --state can select ended ones
     #[arg(long, value_name = "AGE", value_parser = time::parse_duration)]
     older_than: Option<Duration>,
     /// List the oldest open transactions in each partition of this topic, and mark those that hang
@@ -152,6 +158,9 @@ async fn list(client: &Client, args: &ListArgs) -> Result<(), Failure> {
         TransactionFilter::default().states(args.states.clone()).producer_ids(args.producer_ids.clone());
     if let Some(age) = args.older_than {
         filter = filter.older_than(age);
+        if args.states.is_empty() {
+            filter = filter.states(OPEN_STATES);
+        }
     }
     let listed = client.admin().list_transactions(&filter).await?;
     match &listed.transactions[..] {
@@ -197,7 +206,11 @@ fn print_table(transactions: &[TransactionDescription]) -> Result<(), Failure> {
 
 async fn describe(client: &Client, args: &DescribeArgs) -> Result<(), Failure> {
     for (index, id) in args.ids.iter().enumerate() {
-        let described = client.admin().describe_transaction(id).await?;
+        let described = client
+            .admin()
+            .describe_transaction(id)
+            .await
+            .map_err(|error| id_failure("describe", id, error))?;
         if args.output.json {
             let partitions = described.partitions.iter();
             output::print_json(&DescriptionJson {
@@ -245,17 +258,26 @@ async fn abort(client: &Client, id: &str, args: &AbortArgs) -> Result<(), Failur
     {
         return Err(Failure::failed("nothing aborted: not confirmed"));
     }
-    client.admin().abort_transaction(id).await?;
+    client.admin().abort_transaction(id).await.map_err(|error| id_failure("abort", id, error))?;
     match args.output.json {
         true => output::print_json(&AbortedJson { transactional_id: id, aborted: true }),
         false => output::print(&format!("aborted the transaction of {shown}, and fenced its producer\n")),
     }
 }
 
+/// Names the id in the error for one that is unknown or has no open transaction.
+fn id_failure(verb: &str, id: &str, error: Error) -> Failure {
+    if error.code() != Some(ErrorCode::NotPossible) {
+        return error.into();
+    }
+    Failure::from(error)
+        .context(&format!("cannot {verb} {id:?}"))
+        .replace_hints("see what there is: quire transaction list")
+}
+
 /// Returns the age of a transaction that still delays its readers.
 fn open_for(transaction: &TransactionDescription) -> Option<Duration> {
-    use TransactionState::{Ongoing, PrepareAbort, PrepareCommit};
-    transaction.age.filter(|_| matches!(transaction.state, Ongoing | PrepareCommit | PrepareAbort))
+    transaction.age.filter(|_| OPEN_STATES.contains(&transaction.state))
 }
 
 fn state_parser() -> impl TypedValueParser<Value = TransactionState> {

@@ -5,6 +5,7 @@ use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use quire_client::{Client, Profile, Record};
+use rustix::process::Signal;
 
 use crate::dev_console::{Browser, assert_responds};
 use crate::support::{Dev, wait_until, words};
@@ -23,7 +24,9 @@ fn events_until(lines: &mut Lines<BufReader<TcpStream>>, last: &str) -> String {
 
 #[test]
 fn readers_stop_at_an_open_transaction_and_name_it() {
-    let dev = Dev::with_partitions("t", "1");
+    let dev = Dev::start();
+    dev.home.stdout(&words("topic create t --partitions 1 --config key.index.enable=true"));
+    dev.create_topic("w", "1");
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let profile =
         Profile::load_file(&dev.home.path().join("config/quire/profiles/dev.toml")).expect("it exists");
@@ -45,9 +48,28 @@ fn readers_stop_at_an_open_transaction_and_name_it() {
     let run = |line| dev.home.output(&words(line), 0);
     let (records, notes) = run("consume t");
     assert!(records == "kept\n" && notes.contains("an open transaction holds back"), "{records} {notes}");
-    for command in ["consume t --from -1", "consume t --group g --no-follow", "replay t --flat-out"] {
-        assert_eq!(run(command).0, "kept\n", "{command}");
+    for (command, expected) in [
+        ("consume t --from -1", "kept\n"),
+        ("consume t --until 5", "kept\n"),
+        ("consume t --until end", "kept\n"),
+        ("consume t --until 2999-01-01", "kept\n"),
+        ("consume t --group g --no-follow", "kept\n"),
+        ("replay t --flat-out", "kept\n"),
+        ("replay t --flat-out --into w", ""),
+    ] {
+        let (records, notes) = run(command);
+        assert_eq!(records, expected, "{command}");
+        assert!(
+            notes.contains("stopped at an open transaction") && notes.contains("holds back"),
+            "{command}: {notes}"
+        );
     }
+    assert_eq!(run("consume t --until 4").1, "1 record, stopped by --until\n");
+    for notes in [run("get t k").1, dev.home.expect_failure(&words("get t z"), 7)] {
+        assert!(notes.contains("quire consume t --partition 0 --from 4 --uncommitted"), "{notes}");
+    }
+    assert!(run("group reset g --to end --dry-run").1.contains("the start of an open transaction"));
+    let mut conditional = dev.home.spawn(&words("produce t --key k --if-key-offset 0 later"));
     for command in [
         "consume t --uncommitted",
         "consume t --group u --no-follow --uncommitted",
@@ -55,6 +77,10 @@ fn readers_stop_at_an_open_transaction_and_name_it() {
     ] {
         assert_eq!(run(command).0, "kept\ndropped\npending\n", "{command}");
     }
+    let warning = conditional.error_line();
+    assert!(warning.contains("waits") && warning.contains("is still open"), "{warning}");
+    conditional.signal(Signal::KILL);
+    conditional.end();
     wait_until("the transaction is named", || {
         run("group explain g").0.contains("transaction \"billing-1\" of user")
     });

@@ -64,9 +64,21 @@ fn an_operator_finds_and_aborts_the_transaction_that_delays_readers() {
     );
     let refused = home.expect_failure(&words(&in_partition), 1);
     assert!(refused.contains("quire transaction abort bank-1"), "{refused}");
-    home.expect_failure(&words("transaction describe bank-2"), 1);
+    let unknown = home.expect_failure(&words("transaction describe bank-1 bank-2"), 1);
+    assert!(unknown.contains("\"bank-2\"") && unknown.contains("quire transaction list"), "{unknown}");
+    let beyond =
+        home.expect_failure(&words("transaction abort --topic accounts --partition 9 --producer-id 1"), 1);
+    assert!(beyond.contains("has no partition 9"), "{beyond}");
+    assert!(run("transaction list --older-than 1ms").contains("bank-1"));
     run("transaction abort bank-1");
     wait_until("readers continue", || run("consume accounts --no-follow") == "later\n");
+    wait_until("an ended transaction is not old", || run("transaction list --older-than 1ms").is_empty());
+
+    run("topic alter accounts --config sync=interval");
+    leave_open(admin_profile(&dev), "bank-1").expect_err("the topic refuses transactions");
+    let (_, log) = dev.stop();
+    assert!(log.contains("an operator aborted a transaction") && log.contains("bank-1"), "{log}");
+    assert!(log.contains("topic \"accounts\" has sync=interval"), "{log}");
 }
 
 #[test]
@@ -121,6 +133,9 @@ fn a_refused_deletion_leads_to_the_transaction_that_has_the_groups_offsets() {
     let refused = home.expect_failure(&words("group delete audit --yes"), 1);
     assert!(refused.contains("quire group explain audit") && !refused.contains("consumers"), "{refused}");
     wait_until("the transaction is named", || run("group explain audit").contains("audit-1"));
+    let mut consumer = home.spawn(&words("consume accounts --group audit --no-follow"));
+    let mut notes = std::iter::repeat_with(|| consumer.error_line()).take(4);
+    assert!(notes.any(|note| note.contains("an open transaction has an offset of group")));
 }
 
 #[test]
@@ -132,6 +147,9 @@ fn a_producer_needs_write_on_its_transactional_id() {
     run(&format!("user create bank --may produce:accounts --out {profile}"));
     let refused = leave_open(profile, "bank-1").expect_err("it has no permission").to_string();
     assert!(refused.contains("quire acl add bank write --transactional-id bank-1"), "{refused}");
+
+    let refused = home.expect_failure(&words(&format!("transaction describe bank-1 --profile {profile}")), 4);
+    assert!(refused.contains("quire acl add bank describe --transactional-id bank-1"), "{refused}");
 
     run("acl add bank write --transactional-id bank-*");
     let granted = run("acl check bank write --transactional-id bank-1");

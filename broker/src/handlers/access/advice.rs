@@ -62,13 +62,10 @@ fn suggest_grant(image: &Image, principal: &str, operation: Operation, resource:
         // The flag reads a final `*` as the mark of a prefix.
         let mark = if printable != name || name.ends_with('*') { "*" } else { "" };
         let scope = format!("{exact_flag} {}", shell_quote(&format!("{printable}{mark}")));
-        // A producer's first request needs only Describe.
-        return match operation {
-            Operation::Describe => {
-                grant_command(principal, "write", &scope, " (to only look, 'describe' is enough)")
-            }
-            _ => grant_command(principal, operation.name(), &scope, ""),
-        };
+        // The lookup of the coordinator needs only Describe, whatever request follows it.
+        let note =
+            if operation == Operation::Describe { " (producing and aborting need 'write')" } else { "" };
+        return grant_command(principal, operation.name(), &scope, note);
     }
     let permission = match (resource, operation, has_bindings) {
         (Resource::Group(_), _, false) => "join",

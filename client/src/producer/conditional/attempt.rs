@@ -21,6 +21,7 @@ use crate::leader_requests;
 use crate::metadata::TopicMetadata;
 use crate::producer::error::SendError;
 use crate::producer::ids::request_producer_id;
+use crate::slow_warning::WARNING_INTERVAL;
 use crate::streams::StreamPermit;
 
 use super::machine::{Action, Input};
@@ -64,6 +65,7 @@ impl ConditionalBatch<'_> {
             Input::Append { batch: self.bytes.clone(), records: self.records, timeout: self.timeout };
         let mut action = lease.producer.handle(Duration::ZERO, append);
         let (mut stream, mut has_failed, mut was_written) = (None, false, false);
+        let mut has_warned = false;
         loop {
             let deadline = self.started + lease.producer.deadline().unwrap_or_default();
             let input = match action.expect("a tick is sent only at the deadline") {
@@ -83,6 +85,13 @@ impl ConditionalBatch<'_> {
                     }
                 }
             };
+            if let Input::Failed(error) = &input
+                && error.is_retriable()
+                && self.started.elapsed() >= WARNING_INTERVAL
+                && !std::mem::replace(&mut has_warned, true)
+            {
+                tracing::warn!("a conditional append to \"{}\" waits: {error}", self.topic.name);
+            }
             has_failed |= matches!(input, Input::Failed(_));
             action = lease.producer.handle(self.started.elapsed(), input);
         }

@@ -13,7 +13,7 @@ use std::time::Duration;
 use quire_client::{Client, Error, ErrorCode, GroupProgress, GroupState};
 
 use crate::failure::Failure;
-use crate::output::{counted, shell_quote};
+use crate::output::{counted, shell_command};
 use crate::time;
 use explain::Snapshot;
 
@@ -132,7 +132,8 @@ pub async fn delete_failure(client: &Client, name: &str, error: Error) -> Failur
             return away::not_empty_failure(&report.description, "delete it");
         }
         if !report.pending.is_empty() {
-            let hint = format!("see which transaction it is: quire group explain {}", shell_quote(name));
+            let hint =
+                format!("see which transaction it is: {}", shell_command("quire group explain", name, ""));
             return Failure::from(error).replace_hints(hint);
         }
     }

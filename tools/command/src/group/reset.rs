@@ -50,7 +50,7 @@ impl Request {
 pub struct Plan {
     /// One change for each partition, ordered by topic.
     pub changes: Vec<OffsetChange>,
-    /// One sentence for each topic with partitions that the plan leaves out.
+    /// One sentence for each topic with partitions that the plan leaves out, or that stop at an open transaction.
     pub notes: Vec<String>,
     /// Whether the reset creates the group.
     pub is_new_group: bool,
@@ -211,13 +211,22 @@ async fn plan_topic(
     });
     let planned: Vec<_> = planned.collect();
     if planned.is_empty() {
-        let (group, topic_name) = (output::shell_quote(&request.group), output::shell_quote(topic));
+        let flags = format!("{} --to beginning", output::shell_option("--topic", topic));
+        let command = output::shell_command("quire group reset", &request.group, &flags);
         return Err(Failure::failed(format!("group \"{}\" has committed nothing in {topic}", request.group))
-            .hint(format!("use --to: quire group reset {group} --topic {topic_name} --to beginning")));
+            .hint(format!("use --to: {command}")));
     }
     if planned.len() < found.len() {
         let left = counted((found.len() - planned.len()) as u64, "partition");
         plan.notes.push(format!("a shift does not move {left} of {topic} without a committed offset"));
+    }
+    // A time after the last readable record also resolves to the end.
+    let may_be_end = matches!(request.target, Target::To(to) if !matches!(to, Position::Beginning | Position::Offset(_) | Position::BeforeEnd(_)));
+    let held =
+        found.iter().filter(|found| found.timestamp.is_none() && found.offset < found.high_watermark).count();
+    if may_be_end && held > 0 {
+        let held = counted(held as u64, "partition");
+        plan.notes.push(format!("in {held} of {topic} the new offset is the start of an open transaction: the group still gets the later records"));
     }
     plan.changes.extend(planned);
     Ok(())

@@ -4,6 +4,7 @@
 //! right-to-left text from reordering its surroundings.
 
 use maud::{Markup, PreEscaped, Render, html};
+pub use quire_command::printable::is_invisible;
 
 /// Renders a name or a sentence that may contain users' text.
 pub fn text(text: &str) -> Markup {
@@ -18,12 +19,6 @@ pub fn line(bytes: &[u8], chars_max: usize) -> Markup {
 /// Like [`line`], but keeps line feeds and tabs. The caller puts the result into `pre`.
 pub fn lines(bytes: &[u8], chars_max: usize) -> Markup {
     escape(bytes, chars_max, |c| is_invisible(c) && c != '\n' && c != '\t')
-}
-
-/// Whether a character has no glyph but changes how text looks or compares. Joiners are left alone: scripts and emoji need them.
-pub fn is_invisible(c: char) -> bool {
-    c.is_control()
-        || matches!(c, '\u{ad}' | '\u{61c}' | '\u{200b}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{206f}' | '\u{feff}')
 }
 
 fn escape(bytes: &[u8], chars_max: usize, needs_escape: fn(char) -> bool) -> Markup {

@@ -5,16 +5,16 @@ mod transactions;
 use std::collections::HashMap;
 use std::time::Duration;
 
-use crate::output::{counted, one_line, shell_quote, thousands};
+use crate::output::{counted, one_line, shell_command, shell_option, thousands};
 use crate::time;
 use quire_client::{
     GroupDescription, GroupMember, GroupProgress, GroupReport, GroupState, MemberPartition, PendingOffset,
     ProgressLog, RemovedMember, RewoundOffset, Timestamp,
 };
 
-use transactions::check_transactions;
 pub use transactions::{BlockingTransaction, TransactionOwner, waits_for_transaction};
 pub(super) use transactions::{TRANSACTION_AGE_MIN, position};
+use transactions::{check_transactions, is_group_blocked};
 
 /// A member that is alive sends a heartbeat within this time.
 const HEARTBEAT_AGE_MAX: Duration = Duration::from_secs(8);
@@ -131,10 +131,10 @@ pub fn explain(earlier: &Snapshot, now: &Snapshot) -> Vec<Finding> {
     check_lost_records(now, &mut findings);
     check_beyond_end(now, &mut findings);
     check_rewound(now, &mut findings);
+    check_transactions(now, &mut findings);
     check_empty_group(now, &mut findings);
     check_removed_members(now, &mut findings);
     check_unassigned(now, &mut findings);
-    check_transactions(now, &mut findings);
     check_members(now, &mut findings);
     check_partitions(now, &mut findings);
     check_lag_growth(earlier, now, &mut findings);
@@ -157,6 +157,10 @@ fn add_finding(findings: &mut Vec<Finding>, weight: Severity, what: String, todo
 
 fn group_name(group: &Snapshot) -> &str {
     &group.group.summary.name
+}
+
+fn consume_command(now: &Snapshot, topic: &str) -> String {
+    shell_command("quire consume", topic, &shell_option("--group", group_name(now)))
 }
 
 /// Returns a member's instance id, or else its shortened member id.
@@ -237,10 +241,12 @@ fn check_beyond_end(now: &Snapshot, findings: &mut Vec<Finding>) {
                 thousands(log.end.0)
             ),
             format!(
-                "before the log grows past it, start a consumer, which goes back, or choose the position: quire group reset {} \
-                 --topic {} --partition {partition} --to beginning",
-                shell_quote(group_name(now)),
-                shell_quote(topic)
+                "before the log grows past it, start a consumer, which goes back, or choose the position: {}",
+                shell_command(
+                    "quire group reset",
+                    group_name(now),
+                    &format!("{} --partition {partition} --to beginning", shell_option("--topic", topic))
+                )
             ),
         );
     }
@@ -276,10 +282,13 @@ fn check_empty_group(now: &Snapshot, findings: &mut Vec<Finding>) {
         now.group.since.map(|since| format!(" for {}", time::format_elapsed(since))).unwrap_or_default();
     let topic = now.progress.first().map_or("TOPIC", |progress| progress.topic.as_str());
     let is_known = now.progress.iter().all(|progress| progress.log.is_ok() && !is_beyond_end(progress));
-    let start = || {
-        format!("start its consumers, e.g. quire consume {topic} --group {}", shell_quote(group_name(now)))
-    };
+    let start = || format!("start its consumers, e.g. {}", consume_command(now, topic));
     let (weight, waiting, todo) = match total_lag(now) {
+        lag if is_known && (lag > 0 || now.progress.is_empty()) && is_group_blocked(now) => (
+            Severity::Note,
+            "a new member would wait for an open transaction".to_owned(),
+            format!("when the transaction has ended, {}", start()),
+        ),
         _ if now.progress.is_empty() => (Severity::Stuck, "it has committed nothing".to_owned(), start()),
         0 if is_known => (Severity::Note, "it has processed all records".to_owned(), idle_advice(now)),
         0 => (Severity::Stuck, "it is not known whether records wait".to_owned(), start()),
@@ -429,9 +438,8 @@ fn check_member(now: &Snapshot, member: &GroupMember, findings: &mut Vec<Finding
             true => "the other members get its partitions".to_owned(),
             false if now.protocol_of(member) == "classic" => "its partitions wait for a new one".to_owned(),
             false => format!(
-                "its partitions wait for a new one: quire consume {} --group {}",
-                member.topics.first().map_or("TOPIC", String::as_str),
-                shell_quote(group_name(now))
+                "its partitions wait for a new one: {}",
+                consume_command(now, member.topics.first().map_or("TOPIC", String::as_str))
             ),
         };
         add_finding(

@@ -281,3 +281,29 @@ fn pending_offsets_are_reported_by_producer_id_if_the_owner_is_unknown() {
     let what = "partition 3: a transaction of producer 7 is open with offsets of the group, and a new member cannot start reading there until it ends";
     assert_eq!(problems(&snapshot), [what]);
 }
+
+#[test]
+fn a_transaction_leads_if_an_empty_group_could_read_nothing() {
+    for seconds in [2, 40] {
+        let mut snapshot = snapshot(vec![], vec![progress(3, 20_000, 2000, 41, None)]);
+        snapshot.transactions = vec![open_transaction(2000, seconds)];
+        let found = problems(&snapshot);
+        assert!(found[0].contains("transaction \"pay 1\""), "{found:?}");
+        assert!(found[1].ends_with("a new member would wait for an open transaction"), "{found:?}");
+        snapshot.transactions = vec![open_transaction(9000, seconds)];
+        assert!(
+            problems(&snapshot)[0].contains("no member processes"),
+            "it has records before the transaction"
+        );
+    }
+}
+
+#[test]
+fn the_abort_command_works_for_any_transactional_id() {
+    let mut transaction = open_transaction(2000, 40);
+    transaction.owner.as_mut().expect("it has one").transactional_id = "-a\n\x1b[1m".to_owned();
+    let mut snapshot = snapshot(vec![member("a", &[3])], vec![progress(3, 20_000, 2000, 41, Some(0))]);
+    snapshot.transactions = vec![transaction];
+    let todo = &explain(&snapshot, &snapshot)[0].todo;
+    assert!(todo.ends_with(r"quire transaction abort -- $'-a\n\x1b[1m'"), "{todo}");
+}

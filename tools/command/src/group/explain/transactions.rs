@@ -5,7 +5,7 @@ use std::time::Duration;
 use quire_client::{GroupProgress, Offset, TopicPartition};
 
 use super::{COMMIT_AGE_MAX, Finding, Severity, Snapshot, add_finding, format_partitions};
-use crate::output::{one_line, shell_quote, thousands};
+use crate::output::{one_line, shell_command, shell_option, thousands};
 use crate::time;
 
 /// Younger transactions are not reported, because a busy producer nearly always has one open.
@@ -48,6 +48,17 @@ pub fn waits_for_transaction(now: &Snapshot, progress: &GroupProgress) -> bool {
     let mut first_offsets = now.transactions.iter().flat_map(|transaction| &transaction.first_offsets);
     first_offsets
         .any(|(id, first)| *id == progress.id && position(progress).is_some_and(|at| first.since(at) <= 1))
+}
+
+/// Whether open transactions would keep a new member from reading any of the records that wait.
+pub(super) fn is_group_blocked(now: &Snapshot) -> bool {
+    let pending = || now.transactions.iter().flat_map(|transaction| &transaction.pending);
+    let is_blocked = |progress: &GroupProgress| {
+        waits_for_transaction(now, progress)
+            || pending().any(|(topic, index)| *topic == progress.topic && *index == progress.id.partition.0)
+    };
+    let has_lag = |progress: &&GroupProgress| progress.log.as_ref().is_ok_and(|log| log.lag > 0);
+    !now.transactions.is_empty() && now.progress.iter().filter(has_lag).all(is_blocked)
 }
 
 pub(super) fn check_transactions(now: &Snapshot, findings: &mut Vec<Finding>) {
@@ -119,13 +130,14 @@ fn advice(transaction: &BlockingTransaction, topic: &str) -> String {
                 transaction.producer_id
             ),
             false => format!(
-                "{unknown}; an administrator can check whether it hangs: quire transaction list --topic {topic}"
+                "{unknown}; an administrator can check whether it hangs: quire transaction list {}",
+                shell_option("--topic", topic)
             ),
         };
     };
     format!(
-        "check its producer; it times out within {}, or abort it now: quire transaction abort {}",
+        "check its producer; it times out within {}, or abort it now: {}",
         time::format_elapsed(timeout.saturating_sub(transaction.age.unwrap_or_default())),
-        shell_quote(transactional_id)
+        shell_command("quire transaction abort", transactional_id, "")
     )
 }
