@@ -18,6 +18,13 @@ pub(super) fn load_before(reader: &LogReader, end: Offset) -> ProducerStates {
         let states = ProducerStates::new(ProducerLimits::default());
         (states, reader.log_start())
     });
+    // A truncation below the high watermark may remove committed markers.
+    let keeps_commits = end >= reader.high_watermark();
+    states.close_transactions_before(if keeps_commits {
+        reader.last_stable_offset()
+    } else {
+        reader.log_start()
+    });
     for frame in reader.frames_since(covered) {
         match frame {
             Ok((header, _)) if header.next_offset() > end => break,

@@ -158,6 +158,15 @@ impl ProducerStates {
         }
     }
 
+    /// Closes the transactions of a snapshot that began before `stable`, a last stable offset. Their markers are committed, and the replay
+    /// cannot find those that retention or compaction has removed since the snapshot.
+    pub fn close_transactions_before(&mut self, stable: Offset) {
+        for producer in self.producers.values_mut() {
+            producer.transactions.open_since.take_if(|first| *first < stable);
+        }
+        self.count_batches();
+    }
+
     /// Reverts the transactions that were opened or ended at or after `to`.
     pub(super) fn undo_transactions(&mut self, to: Offset) -> TruncationOutcome {
         if mutant::is_on(Mutant::TruncationUndoesMarker) {

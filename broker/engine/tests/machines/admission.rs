@@ -319,3 +319,19 @@ proptest! {
         }
     }
 }
+
+/// Retention deleted a marker that was appended after the last snapshot. After a crash the transaction stayed open forever.
+#[test]
+fn a_snapshots_transaction_is_closed_without_its_marker_once_it_is_stable() {
+    let mut partition = Partition::new();
+    assert_eq!(partition.send(batch(1, 0, 0, 1), Some(1)), APPENDED);
+    assert_eq!(partition.send(batch(2, 0, 0, 1), Some(1)), APPENDED);
+    partition.states = ProducerStates::decode(&partition.states.encode(), LIMITS).expect("it is intact");
+    partition.states.close_transactions_before(Offset(1));
+    assert_eq!([partition.open_since(1), partition.open_since(2)], [None, Some(1)]);
+    assert_eq!(partition.send(batch(1, 0, 1, 1), None), Err(Refusal::NotEnlisted { producer: ONE }));
+    // The marker may also still be in the log.
+    assert_eq!(partition.end(marker(1, 0, 1)), MarkerCheck::Append);
+    assert_eq!(partition.send(batch(1, 0, 1, 1), Some(2)), APPENDED);
+    assert_eq!(partition.open_since(1), Some(3));
+}
