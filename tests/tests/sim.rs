@@ -164,6 +164,8 @@ fn seeds_that_failed_once_are_clean() {
         0x6c_058c,
         // A static member changed its protocol during a rebalance, and partitions stayed unassigned (`groups/classic/conversion.rs` of the engine).
         0x2788,
+        // A rolled-back leader had appended past the committed end when its last witness became suspect. No guarantee covers that.
+        0x1_024b,
     ];
     for seed in seeds {
         run_seed(seed);
@@ -196,6 +198,33 @@ fn a_rule_left_out_is_noticed() {
     ];
     for mutant in rules {
         assert!(mutants::find_killing_seed(mutant, 500).is_some(), "{mutant:?} was not noticed in 500 seeds");
+    }
+}
+
+/// Each search begins at a seed that detected the rule, so it usually takes one run.
+#[test]
+#[ignore = "slow"]
+fn a_rule_of_transactions_left_out_is_noticed() {
+    let rules = [
+        (Mutant::MarkerAfterDecision, 0x1),
+        (Mutant::RepeatedEndByIdentity, 0xc),
+        (Mutant::StableWhenCommitted, 0x1),
+        (Mutant::RetainOpenTransactions, 0x3b),
+        (Mutant::EnlistBeforeAppend, 0x1),
+        (Mutant::ParticipantsVerified, 0xc),
+        (Mutant::TransactionNumberCompared, 0xc),
+        (Mutant::OffsetsAfterMarker, 0x31),
+        (Mutant::EpochRaisedAtEnd, 0x1),
+        (Mutant::TruncationUndoesMarker, 0x1a),
+        (Mutant::TruncationReopensTransaction, 0x1a),
+        (Mutant::KeepMarkerUntilReplicated, 0x16),
+        (Mutant::AbortedReplacesNothing, 0xc),
+        (Mutant::RequireStable, 0xc),
+        (Mutant::MarkersAfterLoad, 0x1),
+    ];
+    for (mutant, first) in rules {
+        let killed = mutants::find_killing_seed_from(mutant, first, 500);
+        assert!(killed.is_some(), "{mutant:?} was not noticed in 500 seeds");
     }
 }
 

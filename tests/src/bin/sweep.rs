@@ -3,6 +3,7 @@
 //! - `sweep FROM COUNT` runs seeds, and prints failures and the total coverage.
 //! - `sweep SEED` runs one seed, and prints the end of its trace if it fails.
 //! - `sweep mutants [RULE]...` prints how many seeds it takes to detect each disabled rule.
+//! - `sweep mutant RULE SEED` is like `sweep SEED`, with that rule disabled.
 //! - `sweep copies FROM COUNT` runs only seeds that may roll a disk back unnoticed.
 //! - `sweep writers FROM COUNT` runs only seeds with conditional appends.
 //! - `sweep mixed FROM COUNT` runs only seeds whose groups have classic and native members.
@@ -42,10 +43,19 @@ fn main() -> ExitCode {
         }
         [from, count] => sweep_seeds(from, count, |_| true),
         [days] if std::env::args().nth(1).as_deref() == Some("days") => print_long_run_report(days as usize),
-        [seed] => run_one_seed(seed),
+        [seed] if std::env::args().nth(1).as_deref() == Some("mutant") => {
+            let Some(mutant) = all_mutants().find(|it| Some(format!("{it:?}")) == std::env::args().nth(2))
+            else {
+                eprintln!("no rule has this name; `sweep mutants` lists them");
+                return ExitCode::from(2);
+            };
+            mutants::set_mutant(Some(mutant));
+            run_one_seed(mutants::options_for(mutant, seed))
+        }
+        [seed] => run_one_seed(Options::from_seed(seed)),
         _ => {
             eprintln!(
-                "usage: sweep [copies|writers|mixed|transactions] FROM COUNT, or: sweep SEED (decimal, or hexadecimal after 0x), or: sweep days COUNT, or: sweep mutants [RULE]..."
+                "usage: sweep [copies|writers|mixed|transactions] FROM COUNT, or: sweep SEED (decimal, or hexadecimal after 0x), or: sweep days COUNT, or: sweep mutants [RULE]..., or: sweep mutant RULE SEED"
             );
             ExitCode::from(2)
         }
@@ -59,9 +69,9 @@ fn parse_number(word: &str) -> Option<u64> {
     }
 }
 
-fn run_one_seed(seed: u64) -> ExitCode {
-    println!("{:?}", Options::from_seed(seed));
-    match World::new(Options::from_seed(seed)).run() {
+fn run_one_seed(options: Options) -> ExitCode {
+    println!("{options:?}");
+    match World::new(options).run() {
         Ok((coverage, digest)) => {
             println!("clean: {coverage:?}\ntrace {digest}");
             ExitCode::SUCCESS
@@ -88,19 +98,31 @@ fn print_long_run_report(days: usize) -> ExitCode {
     }
 }
 
+fn all_mutants() -> impl Iterator<Item = Mutant> {
+    let others = [Mutant::ALL, Mutant::GROUP_MUTANTS, Mutant::MIXED_GROUP_MUTANTS].concat();
+    others.into_iter().chain(mutants::transaction_mutants())
+}
+
 fn check_mutants(names: &[String]) -> ExitCode {
     std::panic::set_hook(Box::new(|_| {}));
     let mut code = ExitCode::SUCCESS;
     println!("| rule left out | seeds | noticed by |\n|---|---|---|");
-    // The engine's group simulation finds these two fast. This one rarely does with its few partitions.
+    // The engine's group simulation finds these three fast. This one rarely does with its few partitions.
     let is_wanted = |mutant: &Mutant| match names {
-        [] => !matches!(*mutant, Mutant::ConfirmBeforeAnswer | Mutant::ReadableAssignment),
+        [] => !matches!(
+            *mutant,
+            Mutant::ConfirmBeforeAnswer | Mutant::ReadableAssignment | Mutant::EnlistedSinceLoad
+        ),
         names => names.contains(&format!("{mutant:?}")),
     };
-    let others = [Mutant::ALL, Mutant::GROUP_MUTANTS, Mutant::MIXED_GROUP_MUTANTS].concat();
-    for mutant in others.into_iter().chain(mutants::transaction_mutants()).filter(is_wanted) {
+    for mutant in all_mutants().filter(is_wanted) {
         match mutants::find_killing_seed(mutant, SEEDS_TO_KILL_MAX) {
-            Some(killed) => println!("| {mutant:?} | {} | {} |", killed.seeds, killed.how.replace('|', "/")),
+            Some(killed) => println!(
+                "| {mutant:?} | {} | seed {:#x}: {} |",
+                killed.seeds,
+                killed.seed,
+                killed.how.replace('|', "/")
+            ),
             None => {
                 println!("| {mutant:?} | more than {SEEDS_TO_KILL_MAX} | **nothing** |");
                 code = ExitCode::FAILURE;

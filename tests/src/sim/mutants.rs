@@ -17,8 +17,13 @@ pub struct KilledMutant {
 
 /// Disables a rule and runs seeds until one fails; `None` if `seeds_max` seeds pass.
 pub fn find_killing_seed(mutant: Mutant, seeds_max: u64) -> Option<KilledMutant> {
+    find_killing_seed_from(mutant, 0, seeds_max)
+}
+
+/// Like [`find_killing_seed`], but begins at the seed `first`.
+pub fn find_killing_seed_from(mutant: Mutant, first: u64, seeds_max: u64) -> Option<KilledMutant> {
     set_mutant(Some(mutant));
-    let seeds = (0..).filter(|seed| can_matter(mutant, &Options::from_seed(*seed)));
+    let seeds = (first..).filter(|seed| can_matter(mutant, &Options::from_seed(*seed)));
     let killed = (1..=seeds_max).zip(seeds).find_map(|(seeds, seed)| {
         try_options(options_for(mutant, seed)).err().map(|how| KilledMutant { seeds, seed, how })
     });
@@ -60,7 +65,8 @@ fn can_matter(mutant: Mutant, options: &Options) -> bool {
     }
 }
 
-fn set_mutant(mutant: Option<Mutant>) {
+/// Disables this rule, or none, in the runs of this thread.
+pub fn set_mutant(mutant: Option<Mutant>) {
     mutant::set(mutant);
     quire_storage::mutant::forget_synced_end(mutant == Some(Mutant::SyncedEndNoted));
     quire_storage::mutant::delete_before_refetch(mutant == Some(Mutant::KeepUntilReplaced));

@@ -109,7 +109,9 @@ impl World {
                 let has = self.invariants.matching_commit_end(*partition, *id);
                 let is_evident =
                     !evidence.replicas.is_empty() && has.is_none_or(|has| has < evidence.committed);
-                is_untraceable |= leads && is_leader && lacks && !is_evident;
+                let has_lost =
+                    lacks || has.is_some_and(|has| has.0 < self.invariants.max_high_watermark(*partition));
+                is_untraceable |= leads && is_leader && has_lost && !is_evident;
                 leads || is_leader || lacks && (known.in_sync.contains(id) || known.eligible.contains(id))
             });
         }

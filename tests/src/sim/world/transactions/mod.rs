@@ -23,6 +23,7 @@ use super::super::invariants::Violation;
 use super::super::rng::Rng;
 use super::super::transactions::replay::Replay;
 use super::super::transactions::{LOOP_GROUP, Ledger};
+use super::faults::Crash;
 use super::{FAULT_PHASE_DURATION, Process, SimEvent, World};
 use calls::{Call, CallResult};
 use producers::Producer;
@@ -33,6 +34,8 @@ const TRANSFERS_TOPIC: &str = "transfers";
 const BALANCES_TOPIC: &str = "balances";
 /// Producers and their calls are disturbed for this long after the other faults, because those often let no transaction through.
 const DISTURBANCE_AFTER_FAULTS: Duration = Duration::from_millis(1500);
+/// Long enough for a leader to seal a segment and compact it.
+const ABSENCE_DURATION: Duration = Duration::from_secs(3);
 /// Above every id that the controller assigns in a run.
 const FIRST_PRODUCER_ID: u64 = 1 << 40;
 
@@ -41,6 +44,8 @@ pub(super) struct TransactionOptions {
     /// The number of producers beside the loop.
     producers: usize,
     epoch_max: ProducerEpoch,
+    /// Whether a follower of the compacted partition is away after the other faults.
+    has_absence: bool,
     transfers: BTreeMap<String, String>,
     balances: BTreeMap<String, String>,
 }
@@ -74,6 +79,8 @@ pub(super) enum TransactionEvent {
     Response { call: u64, result: CallResult },
     /// A producer is killed or paused, or an operator aborts its transaction.
     Disturb,
+    /// A follower of the compacted partition is killed inside a transaction.
+    StopFollower,
     /// A committed reader reads from a random replica and offset.
     Read,
 }
@@ -100,7 +107,7 @@ impl TransactionOptions {
             setting("delete.retention.ms", rng.below(1000)),
         ]);
         let (producers, epoch_max) = (rng.between(3, 6) as usize, ProducerEpoch(rng.between(2, 12) as u16));
-        Some(TransactionOptions { producers, epoch_max, transfers, balances })
+        Some(TransactionOptions { producers, epoch_max, has_absence: rng.chance(300), transfers, balances })
     }
 }
 
@@ -155,6 +162,12 @@ impl World {
         }
         self.schedule_transaction_event(Duration::from_millis(300), TransactionEvent::Read);
         self.schedule_transaction_event(Duration::from_millis(900), TransactionEvent::Disturb);
+        if self.has_absence() {
+            self.schedule_transaction_event(
+                FAULT_PHASE_DURATION + Duration::from_millis(300),
+                TransactionEvent::StopFollower,
+            );
+        }
     }
 
     /// Enables transactions and creates the missing topics, as the first lookup of a coordinator does.
@@ -192,6 +205,10 @@ impl World {
             TransactionEvent::Response { call, result } => self.on_call_response(call, result),
             TransactionEvent::Disturb => {
                 self.disturb_producer();
+                Ok(())
+            }
+            TransactionEvent::StopFollower => {
+                self.stop_follower();
                 Ok(())
             }
             TransactionEvent::Read => self.read_at_random(),
@@ -244,7 +261,30 @@ impl World {
     }
 
     fn disturbs_transactions(&self) -> bool {
-        self.schedule.now() < Time::ZERO + FAULT_PHASE_DURATION + DISTURBANCE_AFTER_FAULTS
+        let after_faults = if self.has_absence() { ABSENCE_DURATION } else { DISTURBANCE_AFTER_FAULTS };
+        self.schedule.now() < Time::ZERO + FAULT_PHASE_DURATION + after_faults
+    }
+
+    fn has_absence(&self) -> bool {
+        self.options.transactions.as_ref().is_some_and(|options| options.has_absence)
+    }
+
+    /// Kills a follower that lacks a marker, and keeps it down while its leader compacts. Among the other faults a leader rarely gets that far.
+    fn stop_follower(&mut self) {
+        let replicas =
+            self.transactions.partitions.last().map(|id| self.replicas_of(*id)).unwrap_or_default();
+        let mut followers = replicas.iter().filter(|(_, handle)| !handle.role().is_leading);
+        match followers.find(|(_, handle)| !handle.reader().open_transactions().is_empty()) {
+            Some((id, _)) => {
+                self.brokers.get_mut(id).expect("it has a replica").down_until =
+                    self.schedule.now() + ABSENCE_DURATION;
+                self.crash(*id, Crash::Kill);
+            }
+            None if self.disturbs_transactions() => {
+                self.schedule_transaction_event(Duration::from_millis(10), TransactionEvent::StopFollower);
+            }
+            None => {}
+        }
     }
 
     fn schedule_transaction_event(&mut self, delay: Duration, event: TransactionEvent) {
