@@ -455,6 +455,16 @@ fn described(connection: &Connection, answer: response::Body) -> Result<control:
     }
 }
 
+/// Adds the broker's id to a failure to connect, because the user may never have seen its advertised address.
+fn name_broker(error: Error, id: BrokerId) -> Error {
+    match error {
+        Error::Unreachable { address, why } => {
+            Error::Unreachable { address, why: format!("{why}; that is the address of broker {id}") }
+        }
+        other => other,
+    }
+}
+
 #[cfg(test)]
 pub(crate) mod stale_tests;
 
@@ -558,15 +568,5 @@ pub(crate) mod tests {
         let topic = TopicMetadata::parse(topic, BrokerId(1)).expect("complete");
         assert_eq!(topic.message_bytes_max, 5000);
         assert_eq!(topic.timestamp_type, MessageTimestampType::LogAppendTime);
-    }
-}
-
-/// Adds the broker's id to a failure to connect, because the user may never have seen its advertised address.
-fn name_broker(error: Error, id: BrokerId) -> Error {
-    match error {
-        Error::Unreachable { address, why } => {
-            Error::Unreachable { address, why: format!("{why}; that is the address of broker {id}") }
-        }
-        other => other,
     }
 }
