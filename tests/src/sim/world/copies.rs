@@ -112,7 +112,7 @@ impl World {
                 let has_lost =
                     lacks || has.is_some_and(|has| has.0 < self.invariants.max_high_watermark(*partition));
                 is_untraceable |= leads && is_leader && has_lost && !is_evident;
-                leads || is_leader || lacks && (known.in_sync.contains(id) || known.eligible.contains(id))
+                leads || is_leader || has_lost && (known.in_sync.contains(id) || known.eligible.contains(id))
             });
         }
         if is_untraceable { Err(Violation::BeyondPromise) } else { Ok(()) }
