@@ -166,6 +166,10 @@ fn seeds_that_failed_once_are_clean() {
         0x2788,
         // A rolled-back leader had appended past the committed end when its last witness became suspect. No guarantee covers that.
         0x1_024b,
+        // Damage ended the replay of the producer state, and the replica went on with that state (`shard/tests/producers.rs`).
+        0x740_070c,
+        // A rolled-back leader had appended as many records as it lacked. The simulator treated it as caught up when it was deposed.
+        0x740_0b6b,
     ];
     for seed in seeds {
         run_seed(seed);

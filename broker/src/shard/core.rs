@@ -11,12 +11,12 @@ use quire_protocol::topic_config::{Sync, TopicConfig};
 use quire_protocol::{BrokerId, LeaderEpoch, Offset, limits};
 use quire_storage::{
     AppendErrorKind, CompactionSettings, DeletedRange, Job, JobDone, JobEffects, JobKind, JobOptions, Log,
-    LogOptions, MergeSettings, ResourceShortage, RetentionClocks,
+    LogOptions, MergeSettings, ReadError, ResourceShortage, RetentionClocks,
 };
 
 use super::assignment::{Assignment, Election};
 use super::handle::{PartitionState, SharedPartition, damaged_replica_error};
-use super::producers;
+use super::producers::{self, LoadedProducers};
 use super::task::Task;
 use crate::clock::Now;
 use crate::error::RequestError;
@@ -60,6 +60,8 @@ pub(super) struct PartitionCore {
     pub(super) log: Log,
     /// Idempotent producer state, kept in step with the log.
     pub(super) producers: ProducerStates,
+    /// The error that left `producers` incomplete when they were loaded, until the partition has handled it.
+    pub(super) replay_error: Option<ReadError>,
     pub(super) metrics: Arc<ShardMetrics>,
     pub(super) health: Health<RequestError, ResourceShortage>,
     /// The leader epoch of the current role. The assignment is ahead of it while the next role waits for a truncation.
@@ -154,6 +156,7 @@ impl PartitionCore {
             was_in_sync: log.end_offset() == Offset::ZERO,
             log,
             producers: ProducerStates::default(),
+            replay_error: None,
             metrics,
             health,
             role_epoch: LeaderEpoch::default(),
@@ -343,7 +346,7 @@ impl PartitionCore {
     }
 
     /// Applies the result of a log job. `rebuilt` is the producer state that was loaded for a truncation.
-    pub(super) fn on_job_done(&mut self, done: JobDone, rebuilt: Option<ProducerStates>) -> JobEffects {
+    pub(super) fn on_job_done(&mut self, done: JobDone, rebuilt: Option<LoadedProducers>) -> JobEffects {
         self.jobs_under_way -= 1;
         let completed = self.shared.span().in_scope(|| self.log.complete(done));
         if let Some(DeletedRange { from, to, reason }) = completed.retained {
@@ -358,14 +361,19 @@ impl PartitionCore {
 
     /// Updates producer state after a truncation or reset, so that removed batches are not duplicates when
     /// they are resent. Runs in every role, because the state is stored when the log is closed.
-    fn truncate_producers(&mut self, is_reset: bool, rebuilt: Option<ProducerStates>) {
+    fn truncate_producers(&mut self, is_reset: bool, rebuilt: Option<LoadedProducers>) {
         if is_reset {
             self.producers = ProducerStates::default();
         } else if self.producers.truncate(self.log.end_offset()) == TruncationOutcome::Rebuild {
             // The task lacks the state only if the requested offset was inside a frame.
-            self.producers =
+            let loaded =
                 rebuilt.unwrap_or_else(|| self.shared.span().in_scope(|| producers::load(&self.log)));
+            self.set_producers(loaded);
         }
+    }
+
+    pub(super) fn set_producers(&mut self, loaded: LoadedProducers) {
+        (self.producers, self.replay_error) = (loaded.states, loaded.error);
     }
 
     /// Applies retention. Nothing is deleted by age while the wall clock may be wrong.

@@ -53,7 +53,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quire_engine::Time;
-use quire_engine::producer::ProducerStates;
 use quire_engine::replication::{Completeness, Progress};
 use quire_protocol::{BrokerId, ErrorCode, TopicId, TopicPartition};
 use quire_storage::disk::Disk;
@@ -64,6 +63,7 @@ use crate::error::RequestError;
 use crate::metrics::ShardMetrics;
 use compacting::CompactionPass;
 use partition::{OpenedPartition, Partition};
+use producers::LoadedProducers;
 use replication::FollowedLeaders;
 use scrubbing::ScrubSchedule;
 
@@ -400,7 +400,7 @@ impl Shard {
         }
     }
 
-    fn on_job_done(&mut self, now: Now, id: TopicPartition, done: JobDone, rebuilt: Option<ProducerStates>) {
+    fn on_job_done(&mut self, now: Now, id: TopicPartition, done: JobDone, rebuilt: Option<LoadedProducers>) {
         if let Some(Slot::Open { partition, .. }) = self.slots.get_mut(&id) {
             partition.on_job_done(now, done, rebuilt);
         }
@@ -437,6 +437,7 @@ impl Shard {
                 let opened =
                     OpenedPartition { log, producers, trust, shortage: self.shortages.get(&id).copied() };
                 let mut partition = Box::new(Partition::open(now, broker, limits, shared, opened, metrics));
+                partition.check_producers_complete(now);
                 if let Some(end) = &end {
                     partition.reject_writes(closing_error(end));
                 }

@@ -26,6 +26,7 @@ use super::handle::{PartitionRole, PartitionState, SharedPartition, is_damage, n
 use super::key_lookup::KeyLookupDone;
 use super::leading::{LeaderRole, PendingReplies};
 use super::link::Downlink;
+use super::producers::LoadedProducers;
 use super::request::ProduceRequest;
 use super::task::Task;
 use crate::clock::Now;
@@ -55,7 +56,7 @@ pub(super) struct Partition {
 #[derive(Debug)]
 pub(super) struct OpenedPartition {
     pub(super) log: Log,
-    pub(super) producers: ProducerStates,
+    pub(super) producers: LoadedProducers,
     pub(super) trust: Completeness,
     /// The shortage that failed the log before it was reopened. It counts against the broker until it ends.
     pub(super) shortage: Option<ResourceShortage>,
@@ -121,7 +122,7 @@ impl Partition {
             is_touched: false,
             scheduled: None,
         };
-        partition.core.producers = producers;
+        partition.core.set_producers(producers);
         partition.apply_role(now);
         partition.core.publish_offsets();
         partition.core.shared.publish_reader(reader);
@@ -392,7 +393,7 @@ impl Partition {
     }
 
     /// Applies the result of a log job.
-    pub(super) fn on_job_done(&mut self, now: Now, done: JobDone, rebuilt: Option<ProducerStates>) {
+    pub(super) fn on_job_done(&mut self, now: Now, done: JobDone, rebuilt: Option<LoadedProducers>) {
         let completed = self.core.on_job_done(done, rebuilt);
         if completed.space {
             self.core.on_allocation_done();
@@ -413,6 +414,21 @@ impl Partition {
         }
         if let Some(error) = self.core.log.take_compaction_error() {
             self.on_compaction_error(now, &error);
+        }
+        self.check_producers_complete(now);
+    }
+
+    /// Handles a read error that left the producer state incomplete. Damage counts as if a reader had found it: with that state a leader
+    /// would append duplicates, also after retention has deleted the damaged frame.
+    pub(super) fn check_producers_complete(&mut self, now: Now) {
+        let Some(error) = self.core.replay_error.take() else { return };
+        if is_damage(&error, self.core.shared.is_replicated()) {
+            self.on_damage(now, format!("found by loading the state of its producers: {error}"));
+        } else {
+            tracing::error!(
+                partition = %self.core.shared, %error,
+                "cannot read the whole log: the state of its producers lacks the later batches, so their retries may be duplicated"
+            );
         }
     }
 

@@ -2,17 +2,23 @@
 
 use quire_engine::producer::{ProducerLimits, ProducerStates};
 use quire_protocol::{Offset, frame};
-use quire_storage::{Log, LogReader};
+use quire_storage::{Log, LogReader, ReadError};
+
+/// The producer state of a log, as far as the log could be read.
+#[derive(Debug)]
+pub struct LoadedProducers {
+    pub(super) states: ProducerStates,
+    /// The error that ended the replay early. The state then lacks all later batches and markers.
+    pub(super) error: Option<ReadError>,
+}
 
 /// Loads the producer state. Blocks on the disk.
-///
-/// Stops at damage: later frames cannot be read, and a damaged log accepts no writes.
-pub(super) fn load(log: &Log) -> ProducerStates {
+pub(super) fn load(log: &Log) -> LoadedProducers {
     load_before(&log.reader(), log.end_offset())
 }
 
 /// Like [`load`], for the frames that a truncation at `end` leaves. Reads the whole log if the snapshot covers later ones.
-pub(super) fn load_before(reader: &LogReader, end: Offset) -> ProducerStates {
+pub(super) fn load_before(reader: &LogReader, end: Offset) -> LoadedProducers {
     let snapshot = read_snapshot(reader).filter(|(_, covered)| *covered <= end);
     let (mut states, covered) = snapshot.unwrap_or_else(|| {
         let states = ProducerStates::new(ProducerLimits::default());
@@ -25,17 +31,28 @@ pub(super) fn load_before(reader: &LogReader, end: Offset) -> ProducerStates {
     } else {
         reader.log_start()
     });
-    for frame in reader.frames_since(covered) {
-        match frame {
-            Ok((header, _)) if header.next_offset() > end => break,
-            Ok((header, frame)) => states.replay(&header, &frame[frame::HEADER_LEN..]),
-            Err(error) => {
-                tracing::warn!(%error, "cannot read the whole log: the state of its producers lacks the batches after this offset");
-                break;
-            }
+    let error = replay(&mut states, reader, covered, end).err();
+    LoadedProducers { states, error }
+}
+
+/// Replays the frames from `from` to `end`. Damage after `end` is no error, because the truncation removes it.
+fn replay(
+    states: &mut ProducerStates,
+    reader: &LogReader,
+    from: Offset,
+    end: Offset,
+) -> Result<(), ReadError> {
+    let mut next = from.max(reader.log_start());
+    let mut frames = reader.frames_since(next);
+    while next < end
+        && let Some((header, frame)) = frames.next().transpose()?
+    {
+        next = header.next_offset();
+        if next <= end {
+            states.replay(&header, &frame[frame::HEADER_LEN..]);
         }
     }
-    states
+    Ok(())
 }
 
 /// Returns the snapshot and the offset that it covers, unless it is missing or unusable.

@@ -4,7 +4,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Instant;
 
-use quire_engine::producer::ProducerStates;
 use quire_protocol::{Offset, TopicPartition};
 use quire_storage::disk::Disk;
 use quire_storage::{
@@ -13,7 +12,7 @@ use quire_storage::{
 };
 
 use super::key_lookup::{KeyLookup, KeyLookupDone};
-use super::producers;
+use super::producers::{self, LoadedProducers};
 use crate::metrics::ShardMetrics;
 
 /// Bytes read by one scrub step, which occupies the disk for a few milliseconds.
@@ -84,7 +83,7 @@ pub struct OpenedLog {
     /// The findings and repairs of the log's recovery.
     pub report: RecoveryReport,
     /// The producer state, loaded from the log.
-    pub producers: ProducerStates,
+    pub producers: LoadedProducers,
     /// Whether the log was salvaged. Its records define the partition from now on.
     pub is_salvaged: bool,
 }
@@ -97,7 +96,7 @@ pub enum TaskDone {
     /// The result of a log's file job.
     Job(JobDone),
     /// The result of a truncation's job, and the producer state that applies if the log was truncated.
-    Truncated(JobDone, Box<ProducerStates>),
+    Truncated(JobDone, Box<LoadedProducers>),
     /// The result of looking up keys.
     KeysLookedUp(Box<KeyLookupDone>),
     /// The result of syncing and closing a log.

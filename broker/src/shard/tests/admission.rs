@@ -206,6 +206,29 @@ fn a_marker_from_before_a_restart_is_truncated_with_a_rebuild_in_the_pool() {
     assert_eq!(rig.last_stable_offset(), 3);
 }
 
+/// A crash can leave a snapshot that is older than the log start.
+#[test]
+fn a_snapshot_does_not_reopen_a_transaction_whose_marker_is_deleted() {
+    let config = TopicConfig { retention: Some(Duration::from_secs(60)), ..TopicConfig::default() };
+    let mut rig = Rig::with_open_transaction();
+    assert_eq!(rig.close().clean, 1);
+    let snapshot = test_store(&rig.disk).partition_dir(PARTITION).join("producers");
+    let (disk, kept) = (rig.disk.fork(3), PathBuf::from("/data/producers"));
+    disk.rename(&snapshot, &kept).expect("it was stored");
+
+    let mut rig = Rig::on_disk(disk, config.clone());
+    assert_eq!(rig.submit_and_run([rig.marker(1)]), [Ok(1)]);
+    for _ in 0..6 {
+        rig.advance_and_run(Duration::from_secs(61));
+    }
+    assert_eq!(rig.handle().reader().log_start(), Offset(2));
+    assert_eq!(rig.close().clean, 1);
+    rig.disk.rename(&kept, &snapshot).expect("it was kept");
+
+    let mut rig = Rig::on_disk(rig.disk.clone(), config);
+    assert_eq!(rig.submit_and_run([rig.transactional_batch(1, None)]), [Err(ErrorCode::Unavailable)]);
+}
+
 /// Jepsen on Bufstream: readers kept waiting after a marker.
 #[test]
 fn a_marker_wakes_the_readers_of_a_follower_which_remembers_it_as_leader() {
@@ -231,7 +254,7 @@ fn a_marker_wakes_the_readers_of_a_follower_which_remembers_it_as_leader() {
 }
 
 /// Connects a follower to its leader, and returns the slot of its follow request.
-fn connect(rig: &mut Rig) -> u32 {
+pub(super) fn connect(rig: &mut Rig) -> u32 {
     let uplink = rig.shard.take_outgoing().into_iter().find_map(|outgoing| match outgoing {
         Outgoing::Connect(uplink) => Some(uplink),
         _ => None,
@@ -240,6 +263,6 @@ fn connect(rig: &mut Rig) -> u32 {
     last_follow(&uplink.expect("it follows")).expect("it asks").slot
 }
 
-fn from_leader(rig: &mut Rig, message: LeaderMessage, frames: Vec<Bytes>) {
+pub(super) fn from_leader(rig: &mut Rig, message: LeaderMessage, frames: Vec<Bytes>) {
     rig.apply_and_run(Event::FromLeader { leader: OTHER, message, frames: FetchedFrames(frames) });
 }

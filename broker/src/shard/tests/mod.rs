@@ -254,6 +254,14 @@ impl Rig {
         self.run_all();
     }
 
+    /// Flips a bit in the log's first segment, which must hold more than 30,000 bytes.
+    fn damage_first_segment(&self) {
+        let dir = test_store(&self.disk).partition_dir(PARTITION);
+        let names = self.disk.list(&dir).expect("the log exists");
+        let first = names.iter().filter(|name| name.ends_with(".log")).min().expect("it has segments");
+        self.disk.flip_bit(&dir.join(first), 30_000, 1);
+    }
+
     fn memory_in_use(&self) -> usize {
         Semaphore::MAX_PERMITS - self.budget.available_permits()
     }

@@ -5,6 +5,7 @@ use quire_protocol::frame::Chain;
 use quire_protocol::replicate::{Follow, LeaderMessage};
 use quire_protocol::{ProducerEpoch, ProducerId, Sequence};
 
+use super::admission::{connect, from_leader};
 use super::suspects::{OTHER, last_follow, two_replicas};
 use super::*;
 
@@ -226,6 +227,54 @@ fn clean_stop_stores_a_producer_snapshot() {
     let mut again = Stream::new(Acks::All);
     rig.produce_numbered(&again, 5..12);
     assert_eq!(again.take_offsets(), (6..=12).map(Ok).collect::<Vec<_>>());
+}
+
+/// Recovery reads only the log's tail. The replay met damage before it, and the partition went on without the later batches.
+#[test]
+fn damage_that_ends_the_replay_blocks_writes() {
+    let config = TopicConfig { segment_bytes: 64 * 1024, ..TopicConfig::default() };
+    let mut rig = Rig::new(config.clone());
+    let (lost, text) = (Stream::new(Acks::All), "x".repeat(20_000));
+    for sequence in 0..9 {
+        rig.apply_and_run(rig.sequenced_produce_of(&lost, 0, sequence, &text));
+    }
+    let reader = rig.handle().reader().clone();
+    rig.damage_first_segment();
+    let has_error = |end| crate::shard::producers::load_before(&reader, Offset(end)).error.is_some();
+    assert_eq!((has_error(1), has_error(2)), (false, true), "a truncation at 1 removes the damaged frame");
+    assert_eq!(rig.close().clean, 1);
+    let disk = rig.disk.fork(3);
+    disk.remove(&test_store(&disk).partition_dir(PARTITION).join("producers")).expect("it was stored");
+
+    let mut rig = Rig::on_disk(disk, config);
+    let mut again = Stream::new(Acks::All);
+    rig.apply_and_run(rig.sequenced_produce_of(&again, 0, 1, &text));
+    assert_eq!(again.take_offsets(), [Err(ErrorCode::CorruptLog)]);
+}
+
+/// A truncation removes more batches than the state remembers. The rebuilt state lacks everything after the damage.
+#[test]
+fn damage_that_ends_a_rebuild_makes_the_replica_suspect() {
+    let mut rig = Rig::new(TopicConfig { segment_bytes: 64 * 1024, ..TopicConfig::default() });
+    for offset in 0..9 {
+        assert_eq!(rig.produce_once(&"x".repeat(20_000)), [Ok(offset)]);
+    }
+    rig.assign_leader(Some(BrokerId(0)), 2, true);
+    for first in (0..300).step_by(50) {
+        rig.produce_numbered(&Stream::new(Acks::All), first..first + 50);
+    }
+    assert_eq!(rig.close().clean, 1);
+    rig.damage_first_segment();
+
+    let mut rig = Rig::unopened(rig.disk.fork(3), TopicConfig::default(), LeaderEpoch(3));
+    rig.shared.configure(Arc::new(two_replicas(Some(OTHER), 3, true)), Arc::default());
+    rig.open();
+    assert_eq!(*rig.handle().state(), PartitionState::Online);
+    let message = LeaderMessage::Diverging { slot: connect(&mut rig), epoch: LeaderEpoch(1), end: Offset(9) };
+    from_leader(&mut rig, message, Vec::new());
+    let state = rig.handle().state();
+    assert!(matches!(*state, PartitionState::Corrupt { .. }), "{state:?}");
+    assert!(matches!(rig.shard.take_outgoing()[..], [Outgoing::ReportSuspect { partition: PARTITION, .. }]));
 }
 
 /// An isolated leader appends unreplicated batches. It returns as a follower, and stops cleanly during a log
