@@ -168,6 +168,7 @@ fn seeds_that_failed_once_are_clean() {
         0x1_024b,
         // Damage ended the replay of the producer state, and the replica went on with that state (`shard/tests/producers.rs`).
         0x740_070c,
+        0x750_12f0,
         // A rolled-back leader had appended as many records as it lacked. The simulator treated it as caught up when it was deposed.
         0x740_0b6b,
     ];
