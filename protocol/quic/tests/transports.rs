@@ -280,6 +280,27 @@ async fn short_unread_tcp_frames_hold_no_large_buffers() {
     assert!(count < 50 && chunks.concat().len() > 50, "{count} chunks");
 }
 
+#[tokio::test]
+async fn a_tcp_client_closes_before_its_socket_does() {
+    let ((at_client, mut near), (mut far, at_broker)) = (tcp_sockets().await, tcp_sockets().await);
+    let ((mut from_client, mut to_client), (mut from_broker, mut to_broker)) = (near.split(), far.split());
+    // The relay passes on data, and not the end of a socket.
+    let relay = async {
+        let _ = tokio::join!(
+            tokio::io::copy(&mut from_client, &mut to_broker),
+            tokio::io::copy(&mut from_broker, &mut to_client)
+        );
+        std::future::pending().await
+    };
+    let closed = async {
+        let (client, broker) = tcp_handshake(at_client, at_broker, SETTINGS).await;
+        client.close(CODE, b"");
+        broker.closed().await
+    };
+    let reason = tokio::select! { never = relay => never, reason = closed => reason };
+    assert_eq!(reason, ConnectionError::Reset, "and not a timeout");
+}
+
 /// An error with a TLS alert's code would tell the client that its certificate is rejected, which is final.
 #[tokio::test]
 async fn a_damaged_tls_record_is_no_rejection() {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use futures_util::future::select;
 use h2::client::ResponseFuture;
 use h2::{Ping, PingPong};
 use http::{Method, Request, Uri};
@@ -124,11 +125,18 @@ impl ClientTask {
         let error = tokio::select! {
             biased;
             error = transfer => error,
-            () = state.wait_for_close(&mut self.closing) => return,
+            () = state.wait_for_close(&mut self.closing) => ConnectionError::LocallyClosed,
             () = state.activity.wait_for_silence(idle_timeout) => ConnectionError::TimedOut,
             never = ping_forever(pings, crate::keep_alive_interval(idle_timeout)) => never,
         };
+        let is_closed_here = error == ConnectionError::LocallyClosed;
         state.end(ConnectionEnd::Lost(error));
+        if is_closed_here {
+            // This cancels the first stream. The broker then hangs up, which shows that it has read all earlier data.
+            drop(self.close_notice);
+            let hung_up = select(&mut self.http, &mut self.read_error);
+            let _ = tokio::time::timeout(limits::CLIENT_CLOSE_TIME_MAX, hung_up).await;
+        }
     }
 }
 

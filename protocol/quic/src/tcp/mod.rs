@@ -2,7 +2,7 @@
 //!
 //! Each stream is one `POST` request: the request's body is the client's half, and the response's body the broker's. The first request
 //! of a connection carries no data. The broker responds to it only when it closes the connection, with a code and a reason, because
-//! HTTP/2 libraries cannot attach those to `GOAWAY`.
+//! HTTP/2 libraries cannot attach those to `GOAWAY`. A client closes the connection by resetting that stream.
 //!
 //! One task for each connection owns the socket: `client.rs` and `server.rs` have the two kinds.
 

@@ -126,6 +126,7 @@ impl ServerTask {
             biased;
             () = state.wait_for_close(&mut self.closing) => ConnectionError::LocallyClosed,
             error = poll_fn(|context| self.streams.poll(context)) => error,
+            _ = poll_fn(|context| self.close_notice.poll_reset(context)) => ConnectionError::Reset,
             () = state.activity.wait_for_silence(idle_timeout) => ConnectionError::TimedOut,
         };
         if let ConnectionEnd::Closed(notice) = state.end(ConnectionEnd::Lost(error)) {
