@@ -11,7 +11,7 @@ use quire_client::{
 use quire_testing::TestBroker;
 use tokio::time::timeout;
 
-use crate::support::record;
+use crate::support::{record, until};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -426,6 +426,10 @@ async fn the_progress_of_all_groups_equals_that_of_each() {
         }
         all
     };
+    until("all partitions of the new offsets topic are loaded", async || {
+        admin.all_group_reports().await.expect("asked").unknown.is_empty().then_some(())
+    })
+    .await;
     let mut ages = quire_client::RecordAges::default();
     // The second round uses the ages of the first, and "done" has lag by then.
     for _ in 0..2 {

@@ -6,7 +6,7 @@ use std::path::Path;
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::support::{Dev, Home, path, text, words};
+use crate::support::{Dev, Home, path, text};
 
 const TINY_RUN_FLAGS: &[&str] =
     &["--count", "2000", "--repeat", "1", "--warm-up", "0", "--no-page-cache-warm-up", "--json"];

@@ -62,6 +62,8 @@ pub(super) struct Transactions {
     markers: BTreeSet<(ProducerId, u32, Participant)>,
     /// The calls with markers whose sender waits for a result.
     awaited_markers: BTreeSet<u64>,
+    /// The calls whose batch a deposed leader found out of order, because it lacks the batch that its successor has acknowledged.
+    sequence_gaps_at_deposed_leaders: BTreeSet<u64>,
     /// The last active coordinator.
     coordinator: Option<(BrokerId, LeaderEpoch)>,
     next_serial: u64,
@@ -126,6 +128,7 @@ impl Transactions {
             calls: BTreeMap::new(),
             markers: BTreeSet::new(),
             awaited_markers: BTreeSet::new(),
+            sequence_gaps_at_deposed_leaders: BTreeSet::new(),
             coordinator: None,
             next_serial: 0,
             ledger: Ledger::default(),

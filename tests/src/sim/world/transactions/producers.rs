@@ -261,7 +261,7 @@ impl World {
             Err(code) if code.is_retriable() || code == ErrorCode::UnknownTopic => {
                 self.transactions.draw_millis(10, 80)
             }
-            Err(code) => self.on_request_refused(number, code)?,
+            Err(code) => self.on_request_refused(number, call, code)?,
         };
         self.wake_producer_after(number, pause);
         Ok(())
@@ -409,7 +409,12 @@ impl World {
     }
 
     /// Recovers from an error that a retry cannot help: by an abort, then by a new epoch, and then as a new process.
-    fn on_request_refused(&mut self, number: usize, code: ErrorCode) -> Result<Duration, Violation> {
+    fn on_request_refused(
+        &mut self,
+        number: usize,
+        call: u64,
+        code: ErrorCode,
+    ) -> Result<Duration, Violation> {
         let producer = &self.transactions.producers[number];
         let is_expected = matches!(
             code,
@@ -418,7 +423,8 @@ impl World {
                 | ErrorCode::NotPossible
                 | ErrorCode::CorruptLog
         ) || code == ErrorCode::OutOfOrderSequence
-            && producer.protocol == TransactionProtocol::V1;
+            && (producer.protocol == TransactionProtocol::V1
+                || self.transactions.sequence_gaps_at_deposed_leaders.contains(&call));
         if !is_expected {
             return Err(Violation::NotHealed { what: format!("{code:?} was the response to {producer:?}") });
         }
