@@ -283,10 +283,15 @@ impl World {
             (Some(attempt), Operation::Coordinator(Request::End { outcome, .. }), Ok(_)) => {
                 self.transactions.ledger.check_outcome(attempt, outcome, Evidence::Response)?;
             }
-            (_, Operation::Produce(partition, ..), Err(ErrorCode::OutOfOrderSequence)) => {
-                if self.metadata.0.image().partition(partition).is_some_and(|it| it.leader != Some(broker)) {
-                    self.transactions.sequence_gaps_at_deposed_leaders.insert(id);
-                }
+            (_, Operation::Produce(partition, ..), Err(ErrorCode::OutOfOrderSequence))
+                if self
+                    .metadata
+                    .0
+                    .image()
+                    .partition(partition)
+                    .is_some_and(|it| it.leader != Some(broker)) =>
+            {
+                self.transactions.sequence_gaps_at_deposed_leaders.insert(id);
             }
             (Some(attempt), Operation::Produce(..) | Operation::CommitOffsets(_), Err(code)) => {
                 let has_ended = self.transactions.ledger.attempt(attempt).requested.is_some();
