@@ -1,6 +1,6 @@
 //! A running Quire broker, as a library.
 //!
-//! A broker keeps partitions of append-only logs, and lets clients produce and consume over QUIC. The `quire`
+//! A broker keeps partitions of append-only logs, and lets clients produce and consume over TCP or QUIC. The `quire`
 //! binary runs one from a configuration file; the same one runs inside any process:
 //!
 //! ```

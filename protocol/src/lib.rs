@@ -1,7 +1,7 @@
 //! Quire's wire and storage formats.
 //!
 //! Pure code: no files, sockets or clocks. [`batch`] is Kafka's record batch, [`frame`] the envelope in which
-//! it is stored and replicated, [`stream`] the messages on clients' QUIC streams, [`replicate`] those between
+//! it is stored and replicated, [`stream`] the messages on clients' streams, [`replicate`] those between
 //! brokers, and [`rpc`] the control messages. `FORMAT.md` specifies every byte.
 #![forbid(unsafe_code)]
 

@@ -1,4 +1,4 @@
-//! The header that opens each QUIC stream, and the messages on produce and consume streams.
+//! The header that opens each stream, and the messages on produce and consume streams.
 //!
 //! A stream opens with a kind byte and a version byte. Integers are little-endian (`FORMAT.md`). Encoders
 //! append to a buffer. Decoders take a whole fixed-length message, so no untrusted length is allocated.

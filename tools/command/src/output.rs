@@ -232,8 +232,8 @@ pub fn shell_option(flag: &str, value: &str) -> String {
     format!("{flag}{}{}", if value.starts_with('-') { '=' } else { ' ' }, shell_quote(value))
 }
 
-/// Shell-quotes a name if needed, for commands that users copy. Invisible characters become escapes of bash and zsh, so the command shows
-/// what it does.
+/// Shell-quotes a name if needed, for commands that users copy. Invisible characters become escapes of bash and zsh, so the command
+/// contains no hidden text.
 pub fn shell_quote(name: &str) -> String {
     if name.contains(printable::is_invisible) {
         let escape = |c: char| match c {
