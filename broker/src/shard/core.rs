@@ -15,7 +15,7 @@ use quire_storage::{
 };
 
 use super::assignment::{Assignment, Election};
-use super::handle::{PartitionState, SharedPartition, damaged_replica_error};
+use super::handle::{PartitionState, SharedPartition, damaged_replica_error, is_damage};
 use super::producers::{self, LoadedProducers};
 use super::task::Task;
 use crate::clock::Now;
@@ -60,8 +60,8 @@ pub(super) struct PartitionCore {
     pub(super) log: Log,
     /// Idempotent producer state, kept in step with the log.
     pub(super) producers: ProducerStates,
-    /// The error that left `producers` incomplete when they were loaded, until the partition has handled it.
-    pub(super) replay_error: Option<ReadError>,
+    /// The damage that left `producers` incomplete when they were loaded, until the partition has handled it.
+    pub(super) replay_damage: Option<ReadError>,
     pub(super) metrics: Arc<ShardMetrics>,
     pub(super) health: Health<RequestError, ResourceShortage>,
     /// The leader epoch of the current role. The assignment is ahead of it while the next role waits for a truncation.
@@ -156,7 +156,7 @@ impl PartitionCore {
             was_in_sync: log.end_offset() == Offset::ZERO,
             log,
             producers: ProducerStates::default(),
-            replay_error: None,
+            replay_damage: None,
             metrics,
             health,
             role_epoch: LeaderEpoch::default(),
@@ -318,15 +318,15 @@ impl PartitionCore {
             _ if is_reported => {}
             _ if lack.is_some() => tracing::error!(
                 partition = %self.shared, %what,
-                "a write or sync failed for a lack of space or resources: the log takes no records until there are some again"
+                "a disk operation failed for a lack of space or resources: the log takes no records until there are some again"
             ),
             true => tracing::error!(
                 partition = %self.shared, %what,
-                "a write or sync failed: this replica does not lead, and is fetched again from the leader"
+                "a disk operation failed: this replica does not lead, and is fetched again from the leader"
             ),
             false => tracing::error!(
                 partition = %self.shared, %what,
-                "a write or sync failed: the partition takes no records. Check the disk, then restart the broker"
+                "a disk operation failed: the partition takes no records. Check the disk, then restart the broker"
             ),
         }
         let error = RequestError::storage_failed(&what);
@@ -348,13 +348,14 @@ impl PartitionCore {
     /// Applies the result of a log job. `rebuilt` is the producer state that was loaded for a truncation.
     pub(super) fn on_job_done(&mut self, done: JobDone, rebuilt: Option<LoadedProducers>) -> JobEffects {
         self.jobs_under_way -= 1;
-        let completed = self.shared.span().in_scope(|| self.log.complete(done));
+        let mut completed = self.shared.span().in_scope(|| self.log.complete(done));
         if let Some(DeletedRange { from, to, reason }) = completed.retained {
             tracing::info!(partition = %self.shared, from = from.0, to = to.0, %reason, "records were deleted");
         }
         self.offsets_changed |= completed.log_start.is_some() || completed.cut.is_some();
         if completed.cut.is_some() {
             self.truncate_producers(completed.is_reset, rebuilt);
+            completed.poisoned = self.log.poison_reason().cloned();
         }
         completed
     }
@@ -372,8 +373,14 @@ impl PartitionCore {
         }
     }
 
+    /// Replaces the producer state. A read error stops the appends, because retries of the unread batches would be duplicated.
     pub(super) fn set_producers(&mut self, loaded: LoadedProducers) {
-        (self.producers, self.replay_error) = (loaded.states, loaded.error);
+        self.producers = loaded.states;
+        match loaded.error {
+            Some(error) if is_damage(&error, self.shared.is_replicated()) => self.replay_damage = Some(error),
+            Some(error) => self.log.poison_after_read("loading the state of its producers", &error),
+            None => {}
+        }
     }
 
     /// Applies retention. Nothing is deleted by age while the wall clock may be wrong.

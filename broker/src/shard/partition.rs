@@ -139,7 +139,7 @@ impl Partition {
         partition
     }
 
-    /// Handles a log that could only be opened for reading, for lack of room.
+    /// Handles a log that was poisoned while it was opened, and can only be read.
     fn enter_read_only(&mut self, now: Now, reason: PoisonReason) {
         let failed = JobEffects { poisoned: Some(reason), ..JobEffects::default() };
         match &mut self.role {
@@ -418,17 +418,11 @@ impl Partition {
         self.check_producers_complete(now);
     }
 
-    /// Handles a read error that left the producer state incomplete. Damage counts as if a reader had found it: with that state a leader
-    /// would append duplicates, also after retention has deleted the damaged frame.
+    /// Handles damage that left the producer state incomplete, as if a reader had found it: with that state a leader would append
+    /// duplicates, also after retention has deleted the damaged frame.
     pub(super) fn check_producers_complete(&mut self, now: Now) {
-        let Some(error) = self.core.replay_error.take() else { return };
-        if is_damage(&error, self.core.shared.is_replicated()) {
+        if let Some(error) = self.core.replay_damage.take() {
             self.on_damage(now, format!("found by loading the state of its producers: {error}"));
-        } else {
-            tracing::error!(
-                partition = %self.core.shared, %error,
-                "cannot read the whole log: the state of its producers lacks the later batches, so their retries may be duplicated"
-            );
         }
     }
 

@@ -194,16 +194,16 @@ async fn failed_syncs() -> Result<()> {
         ensure!(leads > 0, "broker {failing} leads nothing: the test is vacuous");
         trial.start_fault("a sync of each of broker 2's threads fails");
         let process = trial.node(failing)?.pid().context("it runs")?;
-        let before = trial.count_in_logs("a write or sync failed");
+        let before = trial.count_in_logs("a disk operation failed");
         let syncs = FailingSyncs::fail_next(process)?;
         let end = Instant::now() + Duration::from_secs(10);
-        while trial.count_in_logs("a write or sync failed") == before {
+        while trial.count_in_logs("a disk operation failed") == before {
             ensure!(Instant::now() < end, "no sync failed: the test is vacuous");
             sleep(ms(20)).await;
         }
         trial.wait_for_writes().await?;
         drop(syncs);
-        failed += trial.count_in_logs("a write or sync failed") - before;
+        failed += trial.count_in_logs("a disk operation failed") - before;
 
         trial.start_fault("broker 2 is killed, starts, and loses power");
         trial.node(failing)?.kill()?;

@@ -256,10 +256,13 @@ impl Rig {
 
     /// Flips a bit in the log's first segment, which must hold more than 30,000 bytes.
     fn damage_first_segment(&self) {
+        self.disk.flip_bit(&self.first_segment(), 30_000, 1);
+    }
+
+    fn first_segment(&self) -> PathBuf {
         let dir = test_store(&self.disk).partition_dir(PARTITION);
         let names = self.disk.list(&dir).expect("the log exists");
-        let first = names.iter().filter(|name| name.ends_with(".log")).min().expect("it has segments");
-        self.disk.flip_bit(&dir.join(first), 30_000, 1);
+        dir.join(names.iter().filter(|name| name.ends_with(".log")).min().expect("it has segments"))
     }
 
     fn memory_in_use(&self) -> usize {

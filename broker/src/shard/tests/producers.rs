@@ -5,6 +5,8 @@ use quire_protocol::frame::Chain;
 use quire_protocol::replicate::{Follow, LeaderMessage};
 use quire_protocol::{ProducerEpoch, ProducerId, Sequence};
 
+use quire_storage::disk::Fault;
+
 use super::admission::{connect, from_leader};
 use super::suspects::{OTHER, last_follow, two_replicas};
 use super::*;
@@ -252,9 +254,38 @@ fn damage_that_ends_the_replay_blocks_writes() {
     assert_eq!(again.take_offsets(), [Err(ErrorCode::CorruptLog)]);
 }
 
-/// A truncation removes more batches than the state remembers. The rebuilt state lacks everything after the damage.
+/// An I/O error is not damage on the only replica. The partition accepted retries as new batches, and stored that state when it stopped.
 #[test]
-fn damage_that_ends_a_rebuild_makes_the_replica_suspect() {
+fn a_read_error_that_ends_the_replay_blocks_writes_until_a_restart() {
+    let config = TopicConfig { segment_bytes: 64 * 1024, ..TopicConfig::default() };
+    let mut rig = Rig::new(config.clone());
+    let (lost, text) = (Stream::new(Acks::All), "x".repeat(20_000));
+    for sequence in 0..9 {
+        rig.apply_and_run(rig.sequenced_produce_of(&lost, 0, sequence, &text));
+    }
+    assert_eq!(rig.close().clean, 1);
+    let disk = rig.disk.fork(3);
+    disk.remove(&test_store(&disk).partition_dir(PARTITION).join("producers")).expect("it was stored");
+    disk.inject(Fault::ReadFails { path: rig.first_segment(), range: 30_000..30_001 });
+    let retry = |rig: &mut Rig| {
+        let mut again = Stream::new(Acks::All);
+        rig.apply_and_run(rig.sequenced_produce_of(&again, 0, 8, &text));
+        again.take_offsets()
+    };
+
+    let mut rig = Rig::on_disk(disk, config.clone());
+    assert_eq!(retry(&mut rig), [Err(ErrorCode::StorageFailed)]);
+    assert_eq!(rig.handle().reader().high_watermark(), Offset(9), "the records stay readable");
+    rig.close();
+
+    rig.disk.heal();
+    let mut rig = Rig::on_disk(rig.disk.clone(), config);
+    assert_eq!(retry(&mut rig), [Ok(8)]);
+    assert_eq!(rig.handle().reader().end_offset(), Offset(9));
+}
+
+/// A replica of 309 batches with a snapshot at its end, before it opens as a follower. Truncating it at 9 needs a rebuild.
+fn follower_with_long_tail() -> Rig {
     let mut rig = Rig::new(TopicConfig { segment_bytes: 64 * 1024, ..TopicConfig::default() });
     for offset in 0..9 {
         assert_eq!(rig.produce_once(&"x".repeat(20_000)), [Ok(offset)]);
@@ -264,10 +295,38 @@ fn damage_that_ends_a_rebuild_makes_the_replica_suspect() {
         rig.produce_numbered(&Stream::new(Acks::All), first..first + 50);
     }
     assert_eq!(rig.close().clean, 1);
-    rig.damage_first_segment();
-
-    let mut rig = Rig::unopened(rig.disk.fork(3), TopicConfig::default(), LeaderEpoch(3));
+    let rig = Rig::unopened(rig.disk.fork(3), TopicConfig::default(), LeaderEpoch(3));
     rig.shared.configure(Arc::new(two_replicas(Some(OTHER), 3, true)), Arc::default());
+    rig
+}
+
+#[test]
+fn a_shortage_that_ends_a_rebuild_fails_the_replica_until_it_is_reopened() {
+    let mut rig = follower_with_long_tail();
+    rig.open();
+    let message = LeaderMessage::Diverging { slot: connect(&mut rig), epoch: LeaderEpoch(1), end: Offset(9) };
+    rig.apply(Event::FromLeader { leader: OTHER, message, frames: FetchedFrames(Vec::new()) });
+    let Some((_, Task::RebuildAndTruncate { job, reader, to })) = rig.tasks.pop_back() else {
+        panic!("the truncation needs a rebuild");
+    };
+    // The shortage ends between the task's two halves.
+    rig.disk.inject(Fault::FewDescriptors { count: 0 });
+    let rebuilt = Box::new(crate::shard::producers::load_before(&reader, to));
+    rig.disk.heal();
+    rig.apply_and_run(Event::Done(PARTITION, TaskDone::Truncated(job.run(), rebuilt)));
+    let state = rig.handle().state();
+    assert!(matches!(*state, PartitionState::Failed { .. }), "{state:?}");
+
+    rig.advance_and_run(RETENTION_INTERVAL);
+    assert_eq!(*rig.handle().state(), PartitionState::Online);
+    assert_eq!(rig.handle().reader().end_offset(), Offset(9));
+}
+
+/// A truncation removes more batches than the state remembers. The rebuilt state lacks everything after the damage.
+#[test]
+fn damage_that_ends_a_rebuild_makes_the_replica_suspect() {
+    let mut rig = follower_with_long_tail();
+    rig.damage_first_segment();
     rig.open();
     assert_eq!(*rig.handle().state(), PartitionState::Online);
     let message = LeaderMessage::Diverging { slot: connect(&mut rig), epoch: LeaderEpoch(1), end: Offset(9) };

@@ -30,7 +30,7 @@ use crate::aside::SetAsideFiles;
 use crate::checkpoint::Checkpoint;
 use crate::disk::{Disk, DiskFile};
 use crate::epochs::EpochCache;
-use crate::error::{AppendError, AppendErrorKind, CloseError, OpenError};
+use crate::error::{AppendError, AppendErrorKind, CloseError, OpenError, ReadError};
 use crate::jobs::{SuspicionUpdate, shortage_of};
 use crate::key_index::StepKind;
 use crate::manifest::{Manifest, SEGMENT_LEN_MAX};
@@ -397,6 +397,15 @@ impl Log {
     /// Whether a write or a sync failed.
     pub fn is_poisoned(&self) -> bool {
         self.poison_reason().is_some()
+    }
+
+    /// Poisons the log because the caller could not read state that appends depend on. No snapshot is stored afterwards.
+    pub fn poison_after_read(&mut self, operation: &'static str, error: &ReadError) {
+        let shortage = match error {
+            ReadError::Io { source, .. } => shortage_of(source),
+            _ => None,
+        };
+        self.poison.set(PoisonReason { operation, error: error.to_string(), shortage });
     }
 
     /// The exhausted resource that poisoned the log, if any. Once it is back, reopen as after a crash.
