@@ -11,7 +11,8 @@ use clap::Args;
 use quire_command::failure::Failure;
 use quire_command::flags::path_parser;
 use quire_protocol::limits;
-use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
+use rustix::process::{Signal, kill_current_process_group};
+use rustix::termios::{LocalModes, OptionalActions, SpecialCodeIndex, tcgetattr, tcsetattr};
 
 use crate::question;
 
@@ -108,20 +109,35 @@ fn prompt_twice() -> Result<Vec<u8>, Failure> {
     Ok(typed.into_bytes())
 }
 
-/// Reads a line without showing it.
+/// Reads a line without showing it. Ctrl-C ends the line instead of the process, so that echo is restored before the signal is sent.
 fn prompt_hidden(prompt: &str) -> io::Result<String> {
     let stdin = io::stdin();
     let before = tcgetattr(&stdin)?;
+    let interrupt = before.special_codes[SpecialCodeIndex::VINTR];
     let mut hidden = before.clone();
-    hidden.local_modes = (hidden.local_modes - LocalModes::ECHO) | LocalModes::ECHONL;
+    hidden.local_modes.remove(LocalModes::ECHO | LocalModes::ISIG);
+    hidden.special_codes[SpecialCodeIndex::VEOL] = interrupt;
     tcsetattr(&stdin, OptionalActions::Now, &hidden)?;
     eprint!("{prompt}");
-    let line = io::stdin().lines().next();
+    let mut line = Vec::new();
+    let last = stdin.lock().bytes().find(|byte| match byte {
+        Ok(byte) if *byte != b'\n' && *byte != interrupt => {
+            line.push(*byte);
+            false
+        }
+        _ => true,
+    });
     tcsetattr(&stdin, OptionalActions::Now, &before)?;
-    line.unwrap_or_else(|| {
-        eprintln!();
-        Err(io::ErrorKind::UnexpectedEof.into())
-    })
+    eprintln!();
+    match last.transpose()? {
+        Some(byte) if byte == interrupt => {
+            // The terminal signals the whole group, which includes a script that runs this command.
+            kill_current_process_group(Signal::INT)?;
+            Err(io::ErrorKind::Interrupted.into())
+        }
+        None if line.is_empty() => Err(io::ErrorKind::UnexpectedEof.into()),
+        _ => String::from_utf8(line).map_err(io::Error::other),
+    }
 }
 
 fn random_password() -> Result<Password, Failure> {

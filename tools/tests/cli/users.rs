@@ -5,6 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use crate::support::{Dev, Home, path, text};
+use crate::terminal::Terminal;
 
 fn assert_private(path: &Path) {
     assert_eq!(path.metadata().expect("it exists").permissions().mode() & 0o077, 0, "{}", path.display());
@@ -81,6 +82,23 @@ fn out_writes_a_profile_and_a_failure_destroys_nothing() {
     home.stdout(&["topic", "list", "--profile", out]);
     let listed = home.stdout(&["user", "list"]);
     assert!(listed.lines().any(|line| line.split_whitespace().take(2).eq(["billing", "now"])), "{listed}");
+}
+
+#[test]
+fn the_password_prompt_hides_the_input_and_restores_echo_after_ctrl_c() {
+    let dev = Dev::start();
+    let mut typed = Terminal::start(&dev.home, &["user", "create", "billing", "--password"]);
+    for prompt in ["password (leave empty to generate one): ", "again: "] {
+        typed.wait_for_text(prompt);
+        assert!(!typed.is_canonical(), "echo is off");
+        typed.press(b"correct horse battery\n");
+    }
+    assert_eq!((typed.wait_for_exit(), typed.is_canonical()), (Some(0), true));
+
+    let mut interrupted = Terminal::start(&dev.home, &["user", "password", "billing"]);
+    interrupted.wait_for_text("generate one): ");
+    interrupted.press(b"half\x03");
+    assert_eq!((interrupted.wait_for_exit(), interrupted.is_canonical()), (None, true));
 }
 
 #[test]
