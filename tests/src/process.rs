@@ -1,7 +1,8 @@
 //! Runs brokers as child processes, for tests that kill and trace them.
 
 use std::fs;
-use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::io::ErrorKind;
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
@@ -24,12 +25,18 @@ pub fn quire_binary() -> Result<PathBuf> {
     Ok(binary)
 }
 
-/// A loopback address whose UDP port is free now.
+/// A loopback address whose port is free now, for both TCP and UDP.
 ///
 /// # Errors
 /// If no socket can be bound.
 pub fn free_address() -> Result<SocketAddr> {
-    Ok(UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?)
+    loop {
+        let tcp = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
+        match UdpSocket::bind(tcp.local_addr()?) {
+            Err(error) if error.kind() == ErrorKind::AddrInUse => {}
+            udp => return Ok(udp?.local_addr()?),
+        }
+    }
 }
 
 /// Checks that `strace` works here.
