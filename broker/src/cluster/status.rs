@@ -1,6 +1,7 @@
 //! Status requests between brokers. The metadata shows a stop or a restart only a session timeout later.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use quire_engine::controller::{Image, rolling};
@@ -14,6 +15,8 @@ use crate::metadata_log::Metadata;
 
 /// A broker that lags by more than this many entries is behind in the metadata log.
 const ENTRIES_BEHIND_MAX: u64 = 64;
+/// Clients wait 2 s for a probe of the voters, so a silent voter must not delay the response that long.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum PeerStatus {
@@ -63,7 +66,10 @@ impl ClusterView {
     /// Asks every voter for its status, and returns those that have a controller.
     pub(crate) async fn probe_voters(&self) -> Vec<BrokerId> {
         let voters: BTreeSet<_> = self.metadata.quorum().voters.values().copied().collect();
-        let replies = join_all(voters.iter().map(|voter| query_peer_status(self, *voter))).await;
+        let probe = |voter| async move {
+            timeout(PROBE_TIMEOUT, query_peer_status(self, voter)).await.unwrap_or(PeerStatus::Silent)
+        };
+        let replies = join_all(voters.iter().copied().map(probe)).await;
         let is_live =
             |reply: &PeerStatus| matches!(reply, PeerStatus::Reported(status) if status.has_controller);
         voters.into_iter().zip(replies).filter(|(_, reply)| is_live(reply)).map(|(voter, _)| voter).collect()

@@ -67,17 +67,23 @@ fn list_problems(report: &ClusterReport) -> Vec<String> {
         faults.push(format!("{} {have} no leader", partition_count(status.offline)));
     }
     let silent = &status.unasked;
+    let fenced = status.brokers.iter().filter(|it| it.state == BrokerState::Fenced).map(|it| it.broker.id);
+    let (down, fenced): (Vec<_>, Vec<_>) = fenced.partition(|id| silent.contains(id));
     match silent.as_slice() {
         [] => {}
-        brokers if report.has_quorum_out_of_reach => faults.push(format!(
-            "the cluster has a quorum, but this client does not reach brokers {}",
-            list(brokers)
-        )),
+        _ if report.has_quorum_out_of_reach => {
+            // The controller does not reach a fenced broker either, so the client's network is not the cause.
+            let running: Vec<_> = silent.iter().copied().filter(|id| !down.contains(id)).collect();
+            if !running.is_empty() {
+                let noun = if running.len() == 1 { "broker" } else { "brokers" };
+                let ids = list(&running);
+                faults.push(format!("the cluster has a quorum, but this client does not reach {noun} {ids}"));
+            }
+            faults.extend(down.iter().map(|id| format!("broker {id} is fenced and does not answer")));
+        }
         [broker] => faults.push(format!("broker {broker} does not answer")),
         brokers => faults.push(format!("brokers {} do not answer", list(brokers))),
     }
-    let fenced = status.brokers.iter().filter(|it| it.state == BrokerState::Fenced).map(|it| it.broker.id);
-    let fenced: Vec<_> = fenced.filter(|id| !silent.contains(id)).collect();
     faults.extend(fenced.iter().map(|id| format!("broker {id} is starting or cut off from the controller")));
     if status.under_replicated > 0
         && !(silent.is_empty() && fenced.is_empty() && report.unwritable.is_empty())
@@ -137,6 +143,21 @@ mod tests {
         change(&mut report);
         let HealthSummary { text, is_well, .. } = summarize_health(&report);
         (text, is_well)
+    }
+
+    #[test]
+    fn a_dead_broker_is_named_through_a_forwarded_port() {
+        let mut report = healthy_cluster();
+        report.status.unasked = vec![BrokerId(2), BrokerId(3)];
+        report.status.brokers[2].state = BrokerState::Fenced;
+        report.has_quorum_out_of_reach = true;
+        assert_eq!(
+            list_problems(&report),
+            [
+                "the cluster has a quorum, but this client does not reach broker 2",
+                "broker 3 is fenced and does not answer"
+            ]
+        );
     }
 
     #[test]
