@@ -1,6 +1,6 @@
 //! The end of a topic: the stop condition of `--group --no-follow`, and the notice that open transactions hide later records.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quire_client::{Client, Error, IsolationLevel, Offset, PartitionIndex, Position, TopicDescription};
 use quire_command::flags::PartitionRange;
@@ -64,7 +64,7 @@ impl HeldPartitions {
         HeldPartitions(held.ok().and_then(Result::ok).unwrap_or_default() as u64)
     }
 
-    /// Says why a read has stopped that neither a count nor the user has ended.
+    /// Returns the reason why a read stopped at the end of its range.
     pub(crate) fn describe_end(self, has_until: bool) -> &'static str {
         match (self.0, has_until) {
             (0, true) => "stopped by --until",
@@ -90,21 +90,22 @@ async fn count_held(
     chosen: &[PartitionRange],
     until: Option<Position>,
 ) -> Result<usize, Error> {
-    let mut oldest = BTreeMap::new();
-    for open in client.admin().open_transactions(topic).await? {
-        oldest.entry(open.partition).or_insert(open.first_offset);
-    }
-    if !chosen.is_empty() {
-        let chosen = chosen.iter().flat_map(PartitionRange::partitions);
-        oldest = chosen.filter_map(|partition| Some((partition, *oldest.get(&partition)?))).collect();
-    }
+    let admin = client.admin();
+    let partitions: BTreeSet<_> = match chosen {
+        [] => admin.describe_topic(topic).await?.partitions.iter().map(|it| it.partition).collect(),
+        _ => chosen.iter().flat_map(PartitionRange::partitions).collect(),
+    };
+    let at = partitions.into_iter().map(|partition| (partition, Position::End));
+    let ends = admin.list_offsets_with(topic, at, IsolationLevel::ReadCommitted).await?;
+    let held = ends.into_iter().filter(|end| end.offset < end.high_watermark);
+    let oldest: BTreeMap<_, _> = held.map(|end| (end.partition, end.offset)).collect();
     match until {
         _ if oldest.is_empty() => Ok(0),
         None | Some(Position::End) => Ok(oldest.len()),
         Some(Position::Offset(until)) => Ok(oldest.values().filter(|first| **first < until).count()),
         Some(until) => {
             let at: Vec<_> = oldest.keys().map(|partition| (*partition, until)).collect();
-            let ends = client.admin().list_offsets_with(topic, at, IsolationLevel::ReadUncommitted).await?;
+            let ends = admin.list_offsets_with(topic, at, IsolationLevel::ReadUncommitted).await?;
             Ok(ends
                 .iter()
                 .filter(|end| oldest.get(&end.partition).is_some_and(|first| *first < end.offset))
