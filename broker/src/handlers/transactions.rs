@@ -33,8 +33,8 @@ pub(crate) async fn find_coordinator(caller: &Caller, transactional_id: &str) ->
     if !access::is_allowed(&caller.image(), &caller.principal, Operation::Describe, resource) {
         // The refusal names the permission that a producer needs.
         authorize(caller, Operation::Write, transactional_id)?;
+        authorize(caller, Operation::Describe, transactional_id)?;
     }
-    authorize(caller, Operation::Describe, transactional_id)?;
     ensure_coordinators(caller, transactional_id).await?;
     caller.context.transactions.locate(transactional_id)
 }

@@ -150,7 +150,7 @@ pub async fn run(choice: &ClusterChoice, command: &BenchCommand) -> Result<Exit,
 /// Returns the profile of the running cluster to load, if `--cluster` is given.
 fn cluster_profile(choice: &ClusterChoice, args: &LoadArgs) -> Result<Option<Profile>, Failure> {
     if args.cluster && args.mtu.is_some() {
-        return Err(Failure::usage("--mtu with --cluster: a namespace of its own cuts the benchmark off from running brokers")
+        return Err(Failure::usage("--mtu cannot be used with --cluster: running brokers are unreachable from the network namespace")
             .hint("leave out --mtu to measure the network to the cluster, or --cluster to start brokers in the namespace"));
     }
     if args.cluster {

@@ -11,7 +11,7 @@ use quire_command::failure::{Failure, describe_io};
 
 /// Set in the namespace. The name does not start with `QUIRE_`, because brokers read such variables as options.
 const INSIDE_VARIABLE: &str = "IN_QUIRE_BENCH_NAMESPACE";
-/// The flags of `unshare`, in the order tried. Root goes without a user namespace, in which it would lose access to other users' files.
+/// The flags of `unshare`, in the order tried. Root uses no user namespace, because it would lose access to other users' files.
 const UNSHARE_FLAGS: [&[&str]; 2] = [&["--net"], &["--user", "--map-root-user", "--net"]];
 /// Takes the MTU, and then the command to run.
 const SETUP_SCRIPT: &str = r#"ip link set lo up mtu "$1" && shift && exec "$@""#;

@@ -41,6 +41,9 @@ fn loopback_warning(reports: &[Report]) -> Option<String> {
     let networks = reports.iter().filter_map(|report| report.network.as_ref());
     let mtus = networks.filter(|network| network.is_loopback).map(|network| network.mtu.unwrap_or(u32::MAX));
     let warning = match mtus.max()? {
+        _ if reports.iter().any(|report| report.settings.broker.is_some()) => {
+            "loopback: the broker's address is local; unless it is a tunnel, figures between machines are worse"
+        }
         ..=NETWORK_MTU_MAX => {
             "loopback: packets have a network's size, but no delay, no loss and no limit on bandwidth"
         }
@@ -208,6 +211,15 @@ mod tests {
         assert!(warnings(true, Some(1500)).starts_with("loopback: packets have a network's size"));
         assert!(warnings(true, Some(65_536)).contains("--mtu 1500"));
         assert!(warnings(true, None).contains("--mtu 1500"));
+    }
+
+    #[test]
+    fn a_running_broker_on_loopback_may_be_behind_a_tunnel() {
+        let mut report = sample::report("T", &[1.0]);
+        report.settings.broker = Some("127.0.0.1:19440".to_owned());
+        report.network = Some(Network { transports: Vec::new(), is_loopback: true, mtu: Some(65_536) });
+        let warning = loopback_warning(&[report]).expect("the address is local");
+        assert!(warning.contains("tunnel") && !warning.contains("--mtu"), "{warning}");
     }
 
     #[test]

@@ -93,7 +93,7 @@ pub struct DrillArgs {
     /// Stop every broker in order and start it again, one after the other
     #[arg(long, group = "scenario")]
     rolling_restart: bool,
-    /// Move money between accounts in transactions; every other fault of a leader hits a transaction coordinator
+    /// Move money between accounts in transactions; faults alternate between a leader and a transaction coordinator
     #[arg(long)]
     transactions: bool,
     /// How many brokers; three stay available without any one of them, a single one is unavailable while it restarts

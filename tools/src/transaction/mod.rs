@@ -272,7 +272,7 @@ fn id_failure(verb: &str, id: &str, error: Error) -> Failure {
     }
     Failure::from(error)
         .context(&format!("cannot {verb} {id:?}"))
-        .replace_hints("see what there is: quire transaction list")
+        .replace_hints("list the transactional ids: quire transaction list")
 }
 
 /// Returns the age of a transaction that still delays its readers.

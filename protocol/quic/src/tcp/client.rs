@@ -132,7 +132,7 @@ impl ClientTask {
         let is_closed_here = error == ConnectionError::LocallyClosed;
         state.end(ConnectionEnd::Lost(error));
         if is_closed_here {
-            // This cancels the first stream. The broker then ends the connection, and closes the socket first.
+            // Resets the first stream. The broker then closes the socket.
             drop(self.close_notice);
             let hung_up = select(&mut self.http, &mut self.read_error);
             let _ = tokio::time::timeout(limits::CLIENT_CLOSE_TIME_MAX, hung_up).await;

@@ -32,7 +32,7 @@ pub(super) struct ReaderTask {
 impl ReaderTask {
     /// Follows the topic until `ends` is set and reached. The consumer outlasts faults, so any error is a failure.
     ///
-    /// A reader that `seeks` often resumes behind its last record, so that its reads start amid other transactions.
+    /// With `seeks`, the reader regularly seeks to the offset after its last record, so that fetches start inside other transactions.
     pub(super) async fn follow(
         self,
         seeks: bool,
