@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::select_ok;
-use quinn::{Connection, VarInt};
+use quinn::{Connection, Endpoint, VarInt};
 use quire_protocol::rpc::PROTOCOL_VERSION;
 use quire_protocol::rpc::peer::{self, HelloRequest, HelloResponse, request, response};
 use quire_protocol::{BrokerId, limits};
@@ -22,6 +22,7 @@ use crate::tls::peers::{PeerIdentity, RevokedSerials, broker_name};
 pub(super) struct Link {
     broker: BrokerId,
     lane: Lane,
+    endpoint: Endpoint,
     phase: watch::Sender<LinkState>,
     /// When and why the last attempt failed, unless it succeeded.
     failure: watch::Sender<Option<(Instant, String)>>,
@@ -44,10 +45,11 @@ enum LinkState {
 }
 
 impl Link {
-    pub(super) fn new(broker: BrokerId, lane: Lane) -> Link {
+    pub(super) fn new(broker: BrokerId, lane: Lane, endpoint: Endpoint) -> Link {
         Link {
             broker,
             lane,
+            endpoint,
             phase: watch::Sender::new(LinkState::Idle { failures: 0 }),
             failure: watch::Sender::new(None),
         }
@@ -138,12 +140,8 @@ impl Link {
     }
 
     async fn connect_to(&self, shared: &PeersInner, address: SocketAddr) -> Result<Connection, String> {
-        let endpoint = match self.lane {
-            Lane::Control => &shared.control_calls,
-            Lane::Data => &shared.data_calls,
-        };
         let config = self.lane.client_config(address, Arc::clone(&shared.tls.client));
-        let connecting = endpoint.connect_with(config, address, &broker_name(self.broker));
+        let connecting = self.endpoint.connect_with(config, address, &broker_name(self.broker));
         let connection =
             connecting.map_err(|error| error.to_string())?.await.map_err(|error| error.to_string())?;
         quire_quic::fit_send_window(&connection);

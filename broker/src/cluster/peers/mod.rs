@@ -3,7 +3,7 @@
 //! ```text
 //!            ┌ control link ─► its own socket and runtime ─┐
 //! Peers ─────┤                                             ├─► the other broker's peer address ─► PeerService
-//!            └ data links ───► a socket for bulk ──────────┘
+//!            └ data links ───► four sockets for bulk ──────┘
 //! ```
 //! A broker sends requests on the connections that it opened, and serves those that it accepted. A *link* is the outgoing connection
 //! to one broker in one lane. It connects on demand, one attempt at a time, with exponential backoff. During a backoff, calls fail
@@ -81,6 +81,10 @@ pub(crate) struct PeersOptions {
     pub(crate) control: Handle,
 }
 
+/// The number of endpoints that outgoing data connections use in turn. One task receives all datagrams of an endpoint, so a follower
+/// with a single one could not receive faster than one core.
+const DATA_ENDPOINTS: usize = 4;
+
 /// The peer endpoints could not be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum PeersOpenError {
@@ -142,7 +146,7 @@ struct PeersInner {
     data: Handle,
     listening: Endpoint,
     control_calls: Endpoint,
-    data_calls: Endpoint,
+    data_calls: Vec<Endpoint>,
     held: Mutex<Option<HeldSocket>>,
     tls: PeerTls,
     links: Mutex<Links>,
@@ -160,6 +164,7 @@ struct Links {
     /// Addresses to try for any broker that fails at its known address.
     candidates: Vec<HostPort>,
     links: BTreeMap<(BrokerId, Lane, usize), Arc<Link>>,
+    data_links_created: usize,
 }
 
 impl Peers {
@@ -180,7 +185,9 @@ impl Peers {
                 endpoint::open_client(options.listen.ip(), options.reset_key.clone(), &options.sockets);
             (endpoint, held, calls.map_err(listening)?)
         };
-        let data_calls = endpoint::open_client(options.listen.ip(), options.reset_key, &options.sockets)
+        let data_calls = (0..DATA_ENDPOINTS)
+            .map(|_| endpoint::open_client(options.listen.ip(), options.reset_key.clone(), &options.sockets))
+            .collect::<Result<_, _>>()
             .map_err(listening)?;
         let shared = PeersInner {
             broker: options.broker,
@@ -379,8 +386,10 @@ impl Peers {
     /// Closes every connection and endpoint.
     pub(crate) async fn close(&self) {
         self.shared.service().take();
-        let endpoints = [&self.shared.listening, &self.shared.control_calls, &self.shared.data_calls];
-        for endpoint in endpoints {
+        let shared = &self.shared;
+        let endpoints: Vec<_> =
+            [&shared.listening, &shared.control_calls].into_iter().chain(&shared.data_calls).collect();
+        for endpoint in &endpoints {
             endpoint.close(close_code(ErrorCode::ShuttingDown), b"the broker is shutting down");
         }
         let idle = async {
@@ -412,8 +421,18 @@ impl PeersInner {
         if !links.addresses.contains_key(&to) {
             return Err(PeerError::Unknown(to));
         }
-        let link = links.links.entry((to, lane, index));
-        Ok(Arc::clone(link.or_insert_with(|| Arc::new(Link::new(to, lane)))))
+        let Links { links, data_links_created, .. } = &mut *links;
+        let link = links.entry((to, lane, index)).or_insert_with(|| {
+            let endpoint = match lane {
+                Lane::Control => &self.control_calls,
+                Lane::Data => {
+                    *data_links_created += 1;
+                    &self.data_calls[*data_links_created % DATA_ENDPOINTS]
+                }
+            };
+            Arc::new(Link::new(to, lane, endpoint.clone()))
+        });
+        Ok(Arc::clone(link))
     }
 
     fn address_of(&self, broker: BrokerId) -> Option<HostPort> {

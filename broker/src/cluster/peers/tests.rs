@@ -139,6 +139,18 @@ async fn a_broker_is_known_by_its_certificate_and_reached_in_both_lanes() {
 }
 
 #[tokio::test]
+async fn data_connections_are_spread_over_the_endpoints() {
+    let (_called, caller, _) = Cluster::new().server_and_caller();
+    for spread in 0..2 * limits::PEER_DATA_CONNECTIONS {
+        caller.open_stream(BrokerId(1), StreamKind::Replicate, spread).await.expect("opened");
+    }
+    caller.call_for_transactions(BrokerId(1), heartbeat_request(), TIMEOUT).await.expect("answered");
+    let mut connections: Vec<_> = caller.shared.data_calls.iter().map(Endpoint::open_connections).collect();
+    connections.sort_unstable();
+    assert_eq!(connections, [0, 1, 1, 1]);
+}
+
+#[tokio::test]
 async fn certificates_of_clients_and_other_clusters_are_rejected() {
     let cluster = Cluster::new();
     let (called, _, echo) = cluster.server_and_caller();
