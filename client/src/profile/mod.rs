@@ -22,7 +22,7 @@ use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, de};
 
 use crate::config::{Address, Transport};
 use crate::error::{Error, ProfileError};
@@ -42,7 +42,7 @@ pub struct Profile {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     server_name: Option<String>,
     /// The only transport to use.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "deserialize_transport")]
     transport: Option<Transport>,
     #[serde(default)]
     authority: String,
@@ -225,12 +225,8 @@ impl Profile {
         if let Err(Error::Address { why, .. }) = profile.parsed_addresses() {
             return Err(profile.field_error("address", &format!("is not valid: {why}")));
         }
-        profile.transport = match transport.map(|name| name.trim().to_ascii_lowercase()).as_deref() {
-            None | Some("auto") => None,
-            Some("tcp") => Some(Transport::Tcp),
-            Some("quic") => Some(Transport::Quic),
-            Some(_) => return Err(profile.field_error("transport", "must be \"tcp\", \"quic\" or \"auto\"")),
-        };
+        profile.transport =
+            parse_transport(transport.as_deref()).map_err(|why| profile.field_error("transport", why))?;
         if profile.expected_server_name().is_some_and(|name| ServerName::try_from(name).is_err()) {
             return Err(profile.field_error("server_name", "is not a host name"));
         }
@@ -461,6 +457,20 @@ fn replace_file_with(
     written
 }
 
+fn parse_transport(name: Option<&str>) -> Result<Option<Transport>, &'static str> {
+    match name.map(|name| name.trim().to_ascii_lowercase()).as_deref() {
+        None | Some("auto") => Ok(None),
+        Some("tcp") => Ok(Some(Transport::Tcp)),
+        Some("quic") => Ok(Some(Transport::Quic)),
+        Some(_) => Err("must be \"tcp\", \"quic\" or \"auto\""),
+    }
+}
+
+fn deserialize_transport<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Transport>, D::Error> {
+    let name = Option::<String>::deserialize(deserializer)?;
+    parse_transport(name.as_deref()).map_err(|why| de::Error::custom(format!("transport {why}")))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -514,6 +524,16 @@ mod tests {
             let error = Profile::load_file(&path).expect_err("not a profile").to_string();
             assert!(error.contains(part) && error.contains("p.toml"), "{error}");
         }
+    }
+
+    #[test]
+    fn a_profile_inside_a_programs_configuration_accepts_every_transport_of_a_file() {
+        let parse = |name: &str| {
+            let text = format!("address = \"quire://a:1\"\ntransport = \"{name}\"");
+            toml::from_str::<Profile>(&text).map(|profile| profile.required_transport())
+        };
+        assert_eq!((parse("auto"), parse("TCP")), (Ok(None), Ok(Some(Transport::Tcp))));
+        assert!(parse("udp").is_err_and(|error| error.message().starts_with("transport must be")));
     }
 
     #[test]
