@@ -144,6 +144,7 @@ async fn broker_failures_fire_alerts() -> Result<()> {
         "topic create orders --partitions 1 --replicas 3",
         "topic create single --partitions 3 --replicas 1",
         "topic create strict --partitions 1 --replicas 3 --config min.insync.replicas=3",
+        "quota set --default-user --produce 10MiB",
         "produce orders --file records",
         "consume orders --group billing --from beginning --count 4",
         "user create audit",
