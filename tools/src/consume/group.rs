@@ -1,5 +1,6 @@
 //! `quire consume --group`: consumes as a member of a consumer group.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -16,6 +17,7 @@ use crate::stdout_buffer::StdoutBuffer;
 use quire_command::position::reject_time_as_offset;
 
 use super::at_end::CaughtUpNotice;
+use super::availability::report_outages;
 use super::ends::EndOffsets;
 use super::{ConsumeArgs, OutputFormat, RECORDS_PER_STOP_CHECK, RecordWriter, StopReason, note_stop};
 
@@ -72,7 +74,8 @@ pub(super) async fn consume(client: &Client, args: &ConsumeArgs, group: &str) ->
     let mut consumer = builder.build()?;
     let form = OutputFormat::new(args.format.as_ref(), args.json, args.parse_json);
     let mut writer = RecordWriter::with_output(form, StdoutBuffer::default());
-    let ending = write_group_records(&mut consumer, &mut writer, args, ends.as_ref(), &mut stop).await;
+    let ending =
+        write_group_records(client, &mut consumer, &mut writer, args, ends.as_ref(), &mut stop).await;
     let drained = match ending {
         Ok(StopReason::Interrupted) => Ok(writer.out.pending_records() == 0),
         _ => writer.out.drain(&mut stop).await,
@@ -140,6 +143,7 @@ impl LastCommit {
 
 /// Like [`super::write_records`], for a group. A non-retriable error on any partition ends it.
 async fn write_group_records(
+    client: &Client,
     consumer: &mut GroupConsumer,
     writer: &mut RecordWriter<StdoutBuffer>,
     args: &ConsumeArgs,
@@ -150,6 +154,7 @@ async fn write_group_records(
     // Includes filtered records, whose offsets are committed too.
     let mut read = 0_u64;
     let mut at_end = CaughtUpNotice::new(ends.is_none());
+    let mut outages = pin!(report_outages(client, &args.topic));
     loop {
         let mut is_due = pace.is_due(COMMIT_INTERVAL, read);
         if is_due || writer.out.is_full() {
@@ -179,6 +184,7 @@ async fn write_group_records(
                         true => return Ok(StopReason::End),
                         false => continue,
                     },
+                    never = &mut outages => match never {},
                     () = at_end.tick() => {
                         let lag = consumer.lag();
                         at_end.notify_if(!lag.is_empty() && lag.iter().all(|lag| lag.records == 0));

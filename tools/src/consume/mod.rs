@@ -1,6 +1,7 @@
 //! `quire consume`: writes a range of records to standard output.
 
 mod at_end;
+mod availability;
 mod ends;
 mod group;
 mod skipped;

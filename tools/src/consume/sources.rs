@@ -7,17 +7,12 @@ use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
 use futures_util::{FutureExt, Stream};
-use quire_client::{
-    Client, ConsumeError, ConsumedRecord, Consumer, Error, ErrorCode, IsolationLevel, PartitionIndex,
-    TopicDescription,
-};
+use quire_client::{Client, ConsumeError, ConsumedRecord, Consumer, IsolationLevel, PartitionIndex};
 use quire_command::output::{self, counted};
 use tokio::sync::mpsc;
-use tokio::time::{sleep, timeout};
 
-const POLL_INTERVAL: Duration = Duration::from_secs(3);
-/// Brokers that do not respond in this time are reported as unreachable.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+use super::availability::Availability;
+
 /// The retry timeout: one year, so in effect forever.
 pub(crate) const RETRY_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3600);
 
@@ -103,17 +98,9 @@ impl TopicWatch {
     async fn run(self, mut partitions: u32, adding: mpsc::Sender<Consumer>) -> Infallible {
         let mut reported = Availability::default();
         loop {
-            sleep(POLL_INTERVAL).await;
-            let described =
-                timeout(RESPONSE_TIMEOUT, self.client.admin().describe_topic_metadata(&self.topic)).await;
-            let described = match described {
-                Ok(described) => described.map_err(Some),
-                Err(_) => Err(None),
+            let Some(topic) = reported.check_after_interval(&self.client, &self.topic).await else {
+                continue;
             };
-            if let Some(text) = reported.update(&self.topic, &described) {
-                output::note(&text);
-            }
-            let Ok(topic) = described else { continue };
             let count = topic.partitions.len() as u32;
             if !self.reads_all || count <= partitions {
                 continue;
@@ -135,64 +122,5 @@ impl TopicWatch {
             Some(rack) => consumer.rack(rack).build().await,
             None => consumer.build().await,
         }
-    }
-}
-
-/// The topic's availability as last reported to the user.
-#[derive(Debug, Default, PartialEq, Eq)]
-enum Availability {
-    #[default]
-    Fine,
-    /// No broker responds.
-    Unreachable,
-    /// The number of leaderless partitions.
-    Leaderless(u64),
-}
-
-impl Availability {
-    /// Returns a message if the availability has changed.
-    fn update(&mut self, topic: &str, described: &Result<TopicDescription, Option<Error>>) -> Option<String> {
-        let now = match described {
-            Ok(topic) => match topic.partitions.iter().filter(|partition| partition.leader.is_none()).count()
-            {
-                0 => Availability::Fine,
-                leaderless => Availability::Leaderless(leaderless as u64),
-            },
-            // The consumer reports this error itself.
-            Err(Some(error)) if error.code() == Some(ErrorCode::UnknownTopic) => return None,
-            Err(_) => Availability::Unreachable,
-        };
-        if now == *self {
-            return None;
-        }
-        let text = match (&now, described) {
-            (Availability::Fine, _) => "brokers answer again: reading goes on".to_owned(),
-            (Availability::Unreachable, Err(Some(error))) => format!("waiting: {error}"),
-            (Availability::Unreachable, _) => "waiting: no broker answers".to_owned(),
-            (Availability::Leaderless(partitions), _) => {
-                format!("waiting: {} of {topic} without a leader", counted(*partitions, "partition"))
-            }
-        };
-        *self = now;
-        Some(text)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn availability_change_is_reported_once() {
-        let mut reported = Availability::default();
-        let gone =
-            || Err(Some(Error::Unreachable { address: "a:1".into(), why: "nothing listens there".into() }));
-        let text = reported.update("t", &gone()).expect("a change");
-        assert!(text.starts_with("waiting: ") && text.contains("a:1"), "{text}");
-        assert_eq!(reported.update("t", &gone()), None);
-        assert_eq!(reported.update("t", &Err(None)), None, "it is the same to the user");
-        let there = crate::topic::tests::topic();
-        let text = reported.update("t", &Ok(there)).expect("a change");
-        assert_eq!(text, "waiting: 1 partition of t without a leader");
     }
 }

@@ -36,6 +36,17 @@ fn blocked_produce_reports_cause_and_hint() {
     assert!(advice.starts_with("  check that the broker"), "{advice}");
 }
 
+/// Regression: a member was silent until its session ended, so an outage looked like an idle topic.
+#[test]
+fn a_member_of_a_group_reports_an_outage() {
+    let dev = Dev::with_topic("t");
+    let mut member = dev.home.spawn(&["consume", "t", "--group", "g"]);
+    assert!(member.error_line().starts_with("reading partition"));
+    let (_home, _) = dev.stop();
+    let line = member.error_line();
+    assert!(line.starts_with("waiting: "), "{line}");
+}
+
 /// Without this note, a consumer at the log end seems to hang.
 #[test]
 fn reaching_log_end_is_reported_on_terminal() {

@@ -1,0 +1,96 @@
+//! Reports outages while a consumer waits, because they look like a topic without new records.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use quire_client::{Client, Error, ErrorCode, TopicDescription};
+use quire_command::output::{self, counted};
+use tokio::time::{sleep, timeout};
+
+const POLL_INTERVAL: Duration = Duration::from_secs(3);
+/// Brokers that do not respond in this time are reported as unreachable.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The topic's availability as last reported to the user.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) enum Availability {
+    #[default]
+    Fine,
+    /// No broker responds.
+    Unreachable,
+    /// The number of leaderless partitions.
+    Leaderless(u64),
+}
+
+/// Reports the outages of a topic for as long as it is polled.
+pub(super) async fn report_outages(client: &Client, topic: &str) -> Infallible {
+    let mut availability = Availability::default();
+    loop {
+        availability.check_after_interval(client, topic).await;
+    }
+}
+
+impl Availability {
+    /// Waits for the poll interval, fetches the topic's metadata, and prints a note if the availability has changed.
+    pub(super) async fn check_after_interval(
+        &mut self,
+        client: &Client,
+        topic: &str,
+    ) -> Option<TopicDescription> {
+        sleep(POLL_INTERVAL).await;
+        let described = match timeout(RESPONSE_TIMEOUT, client.admin().describe_topic_metadata(topic)).await {
+            Ok(described) => described.map_err(Some),
+            Err(_) => Err(None),
+        };
+        if let Some(text) = self.update(topic, &described) {
+            output::note(&text);
+        }
+        described.ok()
+    }
+
+    /// Returns a message if the availability has changed.
+    fn update(&mut self, topic: &str, described: &Result<TopicDescription, Option<Error>>) -> Option<String> {
+        let now = match described {
+            Ok(topic) => match topic.partitions.iter().filter(|partition| partition.leader.is_none()).count()
+            {
+                0 => Availability::Fine,
+                leaderless => Availability::Leaderless(leaderless as u64),
+            },
+            // The consumer reports this error itself.
+            Err(Some(error)) if error.code() == Some(ErrorCode::UnknownTopic) => return None,
+            Err(_) => Availability::Unreachable,
+        };
+        if now == *self {
+            return None;
+        }
+        let text = match (&now, described) {
+            (Availability::Fine, _) => "brokers answer again: reading goes on".to_owned(),
+            (Availability::Unreachable, Err(Some(error))) => format!("waiting: {error}"),
+            (Availability::Unreachable, _) => "waiting: no broker answers".to_owned(),
+            (Availability::Leaderless(partitions), _) => {
+                format!("waiting: {} of {topic} without a leader", counted(*partitions, "partition"))
+            }
+        };
+        *self = now;
+        Some(text)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn availability_change_is_reported_once() {
+        let mut reported = Availability::default();
+        let gone =
+            || Err(Some(Error::Unreachable { address: "a:1".into(), why: "nothing listens there".into() }));
+        let text = reported.update("t", &gone()).expect("a change");
+        assert!(text.starts_with("waiting: ") && text.contains("a:1"), "{text}");
+        assert_eq!(reported.update("t", &gone()), None);
+        assert_eq!(reported.update("t", &Err(None)), None, "it is the same to the user");
+        let there = crate::topic::tests::topic();
+        let text = reported.update("t", &Ok(there)).expect("a change");
+        assert_eq!(text, "waiting: 1 partition of t without a leader");
+    }
+}
