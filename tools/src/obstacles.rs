@@ -48,7 +48,7 @@ impl ReportedCauses {
     fn update(&mut self, obstacles: &[Obstacle], now: Instant) -> Vec<String> {
         if obstacles.is_empty() && !self.causes.is_empty() {
             self.causes.clear();
-            return vec!["it goes on: records are acknowledged, or have failed".to_owned()];
+            return vec!["no longer waiting to write".to_owned()];
         }
         let mut texts = Vec::new();
         let lasts = |obstacle: &&Obstacle| now.saturating_duration_since(obstacle.since) >= REPORT_DELAY;
@@ -96,7 +96,7 @@ mod tests {
         let lacking = [rejection(ErrorCode::NotEnoughReplicas, 0, since)];
         let text = &reported.update(&lacking, later)[0];
         assert!(text.contains("partition 0 of \"t\"") && text.contains("min.insync.replicas"), "{text}");
-        assert_eq!(reported.update(&[], later), ["it goes on: records are acknowledged, or have failed"]);
+        assert_eq!(reported.update(&[], later), ["no longer waiting to write"]);
         assert_eq!(reported.update(&[], later), [""; 0]);
         assert_eq!(reported.update(&full, later).len(), 1, "reported again after recovery");
     }

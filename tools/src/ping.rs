@@ -54,7 +54,7 @@ pub async fn run(choice: &ClusterChoice, args: &PingArgs) -> Result<Exit, Failur
         true => {
             responses.iter().try_for_each(|(broker, response)| output::print_json(&json(broker, response)))?
         }
-        false => output::print(&format_results(&responses, Palette::stdout()))?,
+        false => output::print(&format_results(&responses, profile.address(), Palette::stdout()))?,
     }
     let silent = responses.iter().filter(|(_, response)| response.is_err()).count() as u64;
     match silent {
@@ -104,7 +104,12 @@ fn address(broker: &Broker) -> String {
     }
 }
 
-fn format_results(responses: &[(&Broker, Result<PingTimes, String>)], palette: Palette) -> String {
+/// `fallback` is the address from the profile or `--broker`.
+fn format_results(
+    responses: &[(&Broker, Result<PingTimes, String>)],
+    fallback: &str,
+    palette: Palette,
+) -> String {
     let mut table = Table::new(&[
         ("BROKER", Align::Right),
         ("ADDRESS", Align::Left),
@@ -123,7 +128,8 @@ fn format_results(responses: &[(&Broker, Result<PingTimes, String>)], palette: P
                     millis(times.round_trip),
                 ]);
                 if let Some(why) = &times.advertised_error {
-                    let warning = format!("! answers only at the profile's address; {why}");
+                    let warning =
+                        format!("! reached at {fallback}, but not at its advertised address: {why}");
                     cells.push(palette.warning(&warning).into_owned());
                 }
             }

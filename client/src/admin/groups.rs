@@ -264,7 +264,7 @@ impl Admin {
         let mut asked: FuturesUnordered<_> = (coordinators.into_iter())
             .map(|id| async move {
                 let answer = with_broker_timeout(self.client.metadata(), id, self.list_groups_at(id)).await;
-                (id, answer.unwrap_or_else(|after| Err(no_response_error(id, after))))
+                (id, answer.unwrap_or_else(|after| Err(no_response_error(after))))
             })
             .collect();
         while let Some((broker, answer)) = asked.next().await {
@@ -568,8 +568,9 @@ pub(super) fn no_log_error() -> Error {
     Error::TimedOut { address, what: "list offsets", after: PER_BROKER_TIMEOUT }
 }
 
-fn no_response_error(broker: BrokerId, after: Duration) -> Error {
-    Error::TimedOut { address: format!("broker {broker}"), what: "list groups", after }
+/// The caller puts the broker's id before this error.
+fn no_response_error(after: Duration) -> Error {
+    Error::TimedOut { address: "it".to_owned(), what: "list groups", after }
 }
 
 fn topic_deleted_error(name: &str) -> Error {

@@ -164,7 +164,7 @@ impl Error {
         match self {
             Error::Profile(error) => error.advice(),
             Error::Address { .. } => "Write it as quire://HOST:PORT, e.g. quire://127.0.0.1:9440.".into(),
-            Error::Unreachable { .. } => "Check that the broker runs, that the address is right, and that no firewall blocks its port. Either TCP or UDP is enough.".into(),
+            Error::Unreachable { .. } => "Check that the broker runs, that the address is right, and that no firewall blocks its port.".into(),
             Error::ConnectionLost { .. } => "Check that the broker still runs, then try again.".into(),
             Error::CertificateRefused { .. } => "Use the profile that belongs to this cluster. One that was revoked, has expired or missed a rotation of the authority is replaced by 'quire user renew NAME', the administrator's by 'quire cluster profile --data DIR'.".into(),
             Error::CertificateName { .. } => "List the name in the broker's 'tls.names' and start it again; or write 'server_name' with a name that it has into the profile.".into(),

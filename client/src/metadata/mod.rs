@@ -458,9 +458,10 @@ fn described(connection: &Connection, answer: response::Body) -> Result<control:
 /// Adds the broker's id to a failure to connect, because the user may never have seen its advertised address.
 fn name_broker(error: Error, id: BrokerId) -> Error {
     match error {
-        Error::Unreachable { address, why } => {
-            Error::Unreachable { address, why: format!("{why}; that is the address of broker {id}") }
-        }
+        Error::Unreachable { address, why } => Error::Unreachable {
+            address,
+            why: format!("{why}; that is the advertised address of broker {id}"),
+        },
         other => other,
     }
 }

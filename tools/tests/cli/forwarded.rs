@@ -170,7 +170,7 @@ fn cluster_is_administered_and_unreachable_brokers_are_named() {
     // The forwarded broker coordinates some of these groups, and responds for those.
     let is_reported = |number| {
         let line = hidden.home.spawn(&["group", "describe", &format!("group-{number}")]).error_line();
-        line.contains("waiting for the coordinator") && line.contains("the address of broker")
+        line.contains("waiting for the coordinator") && line.contains("the advertised address of broker")
     };
     assert!((0..8).any(is_reported));
     for mut command in waiting {
