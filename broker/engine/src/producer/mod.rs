@@ -318,7 +318,8 @@ pub struct ProducerStates {
     admitted_transactions: usize,
     /// One entry for each uncommitted frame that opened or ended a transaction, oldest first. Not part of snapshots.
     undo: VecDeque<UndoEntry>,
-    /// Producers whose next batch got a retriable error. Not part of snapshots.
+    /// Producers whose next batch got a retriable error. Not part of snapshots. An entry is removed with its producer, because only the
+    /// producer's state shows whether that batch is in the log.
     postponed: BTreeMap<ProducerId, PostponedBatch>,
 }
 
@@ -542,7 +543,7 @@ impl ProducerStates {
     /// Like [`ProducerStates::expire`], but only for producers whose batches all lie before `end`.
     pub fn expire_before(&mut self, now: Timestamp, end: Offset) {
         let ProducerLimits { idle_ms, expiry_ms, .. } = self.limits;
-        self.producers.retain(|_, producer| {
+        self.producers.retain(|id, producer| {
             if producer.end() > Some(end) {
                 return true;
             }
@@ -553,7 +554,11 @@ impl ProducerStates {
                 producer.batches.drain(..superfluous);
                 producer.batches.shrink_to_fit();
             }
-            age < expiry_ms || producer.transactions.is_open()
+            let is_kept = age < expiry_ms || producer.transactions.is_open();
+            if !is_kept {
+                self.postponed.remove(id);
+            }
+            is_kept
         });
         self.count_batches();
     }
@@ -600,7 +605,10 @@ impl ProducerStates {
     fn keep_newest(&mut self, count: usize) {
         let superfluous = self.producers.len().saturating_sub(count);
         if superfluous > 0 {
-            self.producers_by_age().iter().take(superfluous).for_each(|id| _ = self.producers.remove(id));
+            for id in self.producers_by_age().iter().take(superfluous) {
+                self.producers.remove(id);
+                self.postponed.remove(id);
+            }
             self.count_batches();
         }
     }

@@ -399,6 +399,20 @@ fn a_postponed_batch_that_is_a_duplicate_does_not_block_its_successor() {
     assert_eq!(partition.produce(batch(1, 0, 1, 1)), APPENDED);
 }
 
+#[test]
+fn a_forgotten_producer_does_not_wait_for_a_batch_that_is_in_the_log() {
+    for is_evicted in [false, true] {
+        let mut partition =
+            Partition { unknown: UnknownProducerPolicy::Append, ..Partition::with_batches(1) };
+        partition.states.postpone(&batch(1, 0, 0, 1), ErrorCode::NotEnoughReplicas);
+        match is_evicted {
+            true => (2..8).for_each(|id| assert_eq!(partition.produce(batch(id, 0, 0, 1)), APPENDED)),
+            false => partition.states.expire(Timestamp(i64::MAX)),
+        }
+        assert_eq!(partition.produce(batch(1, 0, 1, 1)), APPENDED, "evicted: {is_evicted}");
+    }
+}
+
 /// With the rule disabled a duplicate is appended, which the simulator must detect.
 #[cfg(feature = "mutants")]
 #[test]
