@@ -7,12 +7,12 @@ use quire_engine::mutant::Mutant;
 use quire_tests::chaos::{quick_or_chaos_rounds, rounds};
 use quire_tests::sim::mutants;
 use quire_tests::sim::world::membership::{self, Change};
-use quire_tests::sim::world::{Coverage, Options, World, try_options, try_seed, years};
+use quire_tests::sim::world::{Coverage, FIRST_EXTENDED_SEED, Options, World, try_options, try_seed, years};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-const SWEEP_FIRST_SEED: u64 = 100_000;
+const SWEEP_FIRST_SEED: u64 = FIRST_EXTENDED_SEED + 100_000;
 const SWEEP_SECONDS: u64 = 5;
 
 fn run_seed(seed: u64) -> Coverage {
@@ -85,6 +85,20 @@ fn nothing_acknowledged_is_lost_whatever_fails() {
     assert!(hard.iter().all(|runs| *runs * 10 >= seeds), "groups that have an easy life: {sum:?}");
     assert!(sum.beyond_promise * 30 < seeds, "too many runs end early: {sum:?}");
     assert!(sum.ended_offline * 2 < seeds, "a world so hostile that nothing is left to be checked: {sum:?}");
+}
+
+/// Runs seeds until each scenario has occurred, which takes a few.
+#[test]
+#[ignore = "slow"]
+fn every_extended_scenario_of_transactions_occurs() {
+    let mut sum = Coverage::default();
+    let seeds = (FIRST_EXTENDED_SEED..).filter(|seed| Options::from_seed(*seed).has_transactions());
+    let is_covered = seeds.take(30).any(|seed| {
+        sum.add(&run_seed(seed));
+        let counts = [sum.batches_behind_enlistment, sum.pipelines_postponed];
+        !counts.contains(&0)
+    });
+    assert!(is_covered, "a scenario never occurs: {sum:?}");
 }
 
 /// Runs seeds from `QUIRE_SIM_FROM` for `QUIRE_SIM_SECONDS`.

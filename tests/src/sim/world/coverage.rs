@@ -119,6 +119,10 @@ pub struct Coverage {
     pub inputs_copied: u64,
     /// Fetches of the loop's offset that had to wait for a transaction.
     pub unstable_offsets: u64,
+    /// Pipelined batches that waited while the coordinator confirmed an earlier one.
+    pub batches_behind_enlistment: u64,
+    /// Batches that a shard postponed, or rejected for too few replicas, while later ones were in flight.
+    pub pipelines_postponed: u64,
     /// Runs in which an offline partition excused transactions from ending.
     pub transactions_blocked: u64,
     /// Runs in which damage hid committed records from the checks of transactions.
@@ -151,6 +155,7 @@ impl Coverage {
             conversions, conditions_met, conflicts, abandoned_attempts, clock_jumps, tombstone_releases, truncations, ended_offline, partitions, partitions_offline,
             with_transactions, transactions_committed, transactions_aborted, transaction_timeouts, transactions_fenced, transaction_coordinator_moves,
             epoch_overflows, late_requests_refused, markers_repeated, transactional_cuts, aborted_records_skipped, compacted_records_skipped,
-            inputs_copied, unstable_offsets, transactions_blocked, transactions_unchecked);
+            inputs_copied, unstable_offsets, transactions_blocked, transactions_unchecked,
+            batches_behind_enlistment, pipelines_postponed);
     }
 }

@@ -60,6 +60,7 @@ use disks::{DiskFault, DiskFaults};
 use extra_faults::ExtraFault;
 use operators::Operator;
 use readers::ReadPositions;
+pub use transactions::FIRST_EXTENDED_SEED;
 use transactions::{TransactionEvent, TransactionOptions, Transactions};
 use writers::{WriterEvent, Writers};
 

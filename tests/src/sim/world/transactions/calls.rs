@@ -2,6 +2,9 @@
 //!
 //! Each request is one call over the network, so it may be lost or late, and some are repeated. A broker that needs the coordinator's
 //! confirmation makes a call of its own.
+//!
+//! Pipelined batches share a connection. As in the Kafka listener, each starts after the one before it has gone to the shard, so later
+//! batches wait while the coordinator confirms the first.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,6 +45,8 @@ pub(super) struct Call {
     /// The transaction for which a producer sent the request.
     pub(super) attempt: Option<AttemptId>,
     pub(super) operation: Operation,
+    /// The batches that follow on the same connection. Their calls have the next numbers.
+    pub(super) pipelined: Vec<Operation>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -96,6 +101,11 @@ impl Call {
         };
         running.locate_coordinator(topic, key).map(|(_, leader)| leader)
     }
+
+    fn next_in_pipeline(&self) -> Option<Call> {
+        let (operation, rest) = self.pipelined.split_first()?;
+        Some(Call { operation: operation.clone(), pipelined: rest.to_vec(), ..self.clone() })
+    }
 }
 
 impl World {
@@ -124,8 +134,34 @@ impl World {
         if let Some(due) = self.network.call_arrival_time(sent, call.from, broker_node(broker)) {
             self.schedule.at(due, SimEvent::Transaction(TransactionEvent::Request { broker, call: id }));
         }
+        let mut next = call.next_in_pipeline();
         self.transactions.calls.insert(id, call);
+        while let Some(call) = next {
+            self.next_request += 1;
+            next = call.next_in_pipeline();
+            self.transactions.calls.insert(self.next_request, call);
+        }
         id
+    }
+
+    /// Schedules the batch that follows call `id` on its connection. It may still be on its way.
+    fn start_next_call(&mut self, process: Process, id: u64) {
+        if self.transactions.calls[&id].pipelined.is_empty() {
+            return;
+        }
+        let longest = if self.transactions.rng.chance(300) { 100 } else { 0 };
+        let delay = self.transactions.rng.latency(Duration::ZERO, Duration::from_millis(longest));
+        self.schedule_transaction_event(delay, TransactionEvent::NextRequest { process, call: id + 1 });
+    }
+
+    /// Serves a pipelined batch, unless its connection has ended with the broker's process.
+    pub(super) fn serve_next_call(&mut self, process: Process, id: u64) -> Result<(), Violation> {
+        let event = SimEvent::Transaction(TransactionEvent::NextRequest { process, call: id });
+        if self.deliver_or_defer(process, event).is_none() {
+            return Ok(());
+        }
+        self.log(format_args!("call {id} follows on its connection to broker {}", process.0));
+        self.serve_call(process.0, id)
     }
 
     pub(super) fn serve_call(&mut self, broker: BrokerId, id: u64) -> Result<(), Violation> {
@@ -199,7 +235,10 @@ impl World {
                 {
                     self.continue_write(handler, None)
                 }
-                Err(code) => self.respond_to_call(handler.process.0, handler.call, Err(code)),
+                Err(code) => {
+                    self.start_next_call(handler.process, handler.call);
+                    self.respond_to_call(handler.process.0, handler.call, Err(code))
+                }
             },
             Caller::MarkerSender((broker, _)) if self.transactions.awaited_markers.remove(&id) => {
                 let call = self.transactions.calls[&id].clone();
@@ -275,10 +314,14 @@ impl World {
 
     /// Sends a result to the caller. A reported outcome is checked even if its producer no longer waits for it.
     fn respond_to_call(&mut self, broker: BrokerId, id: u64, result: CallResult) -> Result<(), Violation> {
-        let Some(Call { from, attempt, operation, .. }) = self.transactions.calls.get(&id).cloned() else {
+        let Some(Call { from, attempt, operation, pipelined, .. }) =
+            self.transactions.calls.get(&id).cloned()
+        else {
             return Ok(());
         };
         self.log(format_args!("call {id}: broker {broker} responds {result:?}"));
+        self.coverage.pipelines_postponed +=
+            u64::from(!pipelined.is_empty() && matches!(result, Err(ErrorCode::NotEnoughReplicas)));
         match (attempt, operation, result) {
             (Some(attempt), Operation::Coordinator(Request::End { outcome, .. }), Ok(_)) => {
                 self.transactions.ledger.check_outcome(attempt, outcome, Evidence::Response)?;
@@ -366,11 +409,16 @@ impl World {
         let call = &self.transactions.calls[&id];
         let attempt = self.transactions.ledger.attempt(call.attempt.expect("writes belong to a transaction"));
         let (process, since) = (self.process_id(broker), self.schedule.now());
+        let is_pipelined = !call.pipelined.is_empty();
         let mut handler = WaitingHandler { process, call: id, leader_epoch: LeaderEpoch(0), since };
         if let Participant::Partition(partition) = participant {
             let Some(handle) = self.partition_handle(broker, partition) else {
                 return self.respond_to_call(broker, id, Err(ErrorCode::Unavailable));
             };
+            // The listener rejects the rest of the pipeline too, so that no batch overtakes its producer's first.
+            if is_pipelined && !handle.role().is_leading {
+                return self.respond_to_call(broker, id, Err(ErrorCode::NotLeader));
+            }
             handler.leader_epoch = handle.leader_epoch();
             if handle.reader().has_open_transaction(attempt.sender.producer) {
                 return self.continue_write(handler, None);
@@ -388,10 +436,15 @@ impl World {
             transactional_id: call.transactional_id.clone(),
             attempt: None,
             operation: Operation::Coordinator(request),
+            pipelined: Vec::new(),
         };
         let Some(coordinator) = question.destination(self.running_broker(broker).expect("it serves")) else {
-            return self.respond_to_call(broker, id, Err(ErrorCode::Unavailable));
+            return match is_pipelined {
+                true => self.continue_write(handler, None),
+                false => self.respond_to_call(broker, id, Err(ErrorCode::Unavailable)),
+            };
         };
+        self.coverage.batches_behind_enlistment += call.pipelined.len() as u64;
         self.send_call(question, coordinator, Duration::ZERO);
         Ok(())
     }
@@ -415,6 +468,7 @@ impl World {
                 };
                 let append =
                     TransactionalAppend { partition, leader_epoch, batch, unknown_producer, enlisted };
+                self.start_next_call(handler.process, id);
                 self.with_broker(broker, |running, effects| {
                     running.append_in_transaction(id, append, effects)
                 })
@@ -444,6 +498,7 @@ impl World {
                 transactional_id: transactional_id.clone(),
                 attempt: None,
                 operation: Operation::WriteMarker(marker, participant),
+                pipelined: Vec::new(),
             };
             let Some(leader) = call.destination(running) else {
                 self.report_marker(broker, call, is_deleted)?;

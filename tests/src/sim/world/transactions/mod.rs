@@ -38,6 +38,8 @@ const DISTURBANCE_AFTER_FAULTS: Duration = Duration::from_millis(1500);
 const ABSENCE_DURATION: Duration = Duration::from_secs(3);
 /// Above every id that the controller assigns in a run.
 const FIRST_PRODUCER_ID: u64 = 1 << 40;
+/// Only seeds from this one on have the extended scenarios of transactions, so that the regression seeds below it keep their runs.
+pub const FIRST_EXTENDED_SEED: u64 = 1 << 32;
 
 #[derive(Debug, Clone)]
 pub(super) struct TransactionOptions {
@@ -46,6 +48,8 @@ pub(super) struct TransactionOptions {
     epoch_max: ProducerEpoch,
     /// Whether a follower of the compacted partition is away after the other faults.
     has_absence: bool,
+    /// Whether producers have several batches in flight to one partition.
+    has_pipelining: bool,
     transfers: BTreeMap<String, String>,
     balances: BTreeMap<String, String>,
 }
@@ -56,8 +60,11 @@ pub(super) struct Transactions {
     /// The partitions that transactions write to, once all topics exist.
     pub(super) partitions: Vec<TopicPartition>,
     rng: Rng,
+    has_pipelining: bool,
     producers: Vec<Producer>,
     calls: BTreeMap<u64, Call>,
+    /// The results of pipelined batches whose producer still waits for an earlier batch.
+    early_results: BTreeMap<u64, CallResult>,
     /// The markers that were sent, by producer id, number and participant.
     markers: BTreeSet<(ProducerId, u32, Participant)>,
     /// The calls with markers whose sender waits for a result.
@@ -77,6 +84,8 @@ pub(super) enum TransactionEvent {
     Wake { producer: usize, step: u64 },
     /// A call arrives at a broker.
     Request { broker: BrokerId, call: u64 },
+    /// A broker starts the next call of a connection.
+    NextRequest { process: Process, call: u64 },
     /// The result of a call arrives at its sender.
     Response { call: u64, result: CallResult },
     /// A producer is killed or paused, or an operator aborts its transaction.
@@ -109,7 +118,16 @@ impl TransactionOptions {
             setting("delete.retention.ms", rng.below(1000)),
         ]);
         let (producers, epoch_max) = (rng.between(3, 6) as usize, ProducerEpoch(rng.between(2, 12) as u16));
-        Some(TransactionOptions { producers, epoch_max, has_absence: rng.chance(300), transfers, balances })
+        let has_absence = rng.chance(300);
+        let mut extended = |per_mille| seed >= FIRST_EXTENDED_SEED && rng.chance(per_mille);
+        Some(TransactionOptions {
+            producers,
+            epoch_max,
+            has_absence,
+            has_pipelining: extended(700),
+            transfers,
+            balances,
+        })
     }
 }
 
@@ -125,7 +143,9 @@ impl Transactions {
                 .map(|it| producers::draw_producers(it.producers, &mut rng))
                 .unwrap_or_default(),
             rng,
+            has_pipelining: options.is_some_and(|options| options.has_pipelining),
             calls: BTreeMap::new(),
+            early_results: BTreeMap::new(),
             markers: BTreeSet::new(),
             awaited_markers: BTreeSet::new(),
             sequence_gaps_at_deposed_leaders: BTreeSet::new(),
@@ -205,6 +225,7 @@ impl World {
         match event {
             TransactionEvent::Wake { producer, step } => self.wake_producer(producer, step),
             TransactionEvent::Request { broker, call } => self.serve_call(broker, call),
+            TransactionEvent::NextRequest { process, call } => self.serve_next_call(process, call),
             TransactionEvent::Response { call, result } => self.on_call_response(call, result),
             TransactionEvent::Disturb => {
                 self.disturb_producer();

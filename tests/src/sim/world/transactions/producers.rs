@@ -1,7 +1,9 @@
 //! Transactional producers of both protocols, and the read-process-write loop.
 //!
-//! A producer plans a transaction as a list of requests, and repeats the first until it succeeds. Two producers may share a transactional
-//! id, and then fence each other. The loop copies the committed records of one partition to the others. It fetches its offset before
+//! A producer plans a transaction as a list of requests, and repeats the first until it succeeds. Consecutive batches for one partition
+//! are sent together. Two producers may share a transactional id, and then fence each other.
+//!
+//! The loop copies the committed records of one partition to the others. It fetches its offset before
 //! each transaction, and each of its processes may have another transactional id, as with Kafka Streams.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -29,6 +31,8 @@ use super::{TransactionEvent, Transactions, World};
 const KEY_COUNT: u64 = 12;
 const LOOP_IDS: [&str; 2] = ["copier-0", "copier-1"];
 const LOOP_FETCH_BYTES: usize = 4096;
+/// The limit of Kafka's idempotent producers for one partition.
+const BATCHES_IN_FLIGHT_MAX: usize = 5;
 /// Timeouts are short, so that many requests are repeated while the first is being served.
 const REQUEST_TIMEOUT_MIN: Duration = Duration::from_millis(25);
 const REQUEST_TIMEOUT_MAX: Duration = Duration::from_millis(300);
@@ -102,15 +106,26 @@ impl Producer {
     /// A faulty client of protocol 1 `skips_add`. It does so only in a partition that its epoch has not used, because the batch could
     /// otherwise join an earlier transaction.
     fn plan_batch(&mut self, partition: TopicPartition, payloads: &[Payload], skips_add: bool) {
-        let (producer, is_used) = (self.sender().producer, self.sequences.contains_key(&partition));
-        let next = self.sequences.entry(partition).or_insert(Sequence::ZERO);
-        let first = std::mem::replace(next, next.plus(payloads.len() as u32));
-        let write =
-            Operation::Produce(partition, encode_batch(payloads, Some((producer, first))), payloads[0]);
+        let is_used = self.sequences.contains_key(&partition);
+        let write = self.next_batch(partition, payloads);
         match skips_add && !is_used {
             true => self.plan.push_back(write),
             false => self.plan_write(Participant::Partition(partition), write),
         }
+    }
+
+    fn next_batch(&mut self, partition: TopicPartition, payloads: &[Payload]) -> Operation {
+        let producer = self.sender().producer;
+        let next = self.sequences.entry(partition).or_insert(Sequence::ZERO);
+        let first = std::mem::replace(next, next.plus(payloads.len() as u32));
+        Operation::Produce(partition, encode_batch(payloads, Some((producer, first))), payloads[0])
+    }
+
+    /// The batches that are sent together with the first request.
+    fn pipelined_batches(&self) -> Vec<Operation> {
+        let Operation::Produce(partition, ..) = self.plan[0] else { return Vec::new() };
+        let is_next = |next: &&Operation| matches!(next, Operation::Produce(to, ..) if *to == partition);
+        self.plan.iter().take(BATCHES_IN_FLIGHT_MAX).skip(1).take_while(is_next).cloned().collect()
     }
 }
 
@@ -154,6 +169,13 @@ impl Transactions {
             let payloads: Vec<_> =
                 (0..self.rng.between(1, 2)).map(|_| self.new_payload(Some(attempt))).collect();
             self.producers[number].plan_batch(partition, &payloads, self.rng.chance(50));
+            let further =
+                if self.has_pipelining && self.rng.chance(500) { self.rng.between(1, 6) } else { 0 };
+            for _ in 0..further {
+                let payload = self.new_payload(Some(attempt));
+                let batch = self.producers[number].next_batch(partition, &[payload]);
+                self.producers[number].plan.push_back(batch);
+            }
         }
         self.plan_end(number);
     }
@@ -253,9 +275,13 @@ impl World {
         let producer = &self.transactions.producers[number];
         // The success of an earlier call counts too.
         if producer.calls.last() != Some(&call) && (result.is_err() || !producer.calls.contains(&call)) {
+            self.transactions.early_results.insert(call, result);
             return Ok(());
         }
         let pause = match result {
+            Ok(_) if !self.transactions.calls[&call].pipelined.is_empty() => {
+                return self.await_next_batch(number, call + 1);
+            }
             Ok(success) => self.on_request_done(number, success)?,
             // Clients also retry when a replica has moved away while their batch waited.
             Err(code) if code.is_retriable() || code == ErrorCode::UnknownTopic => {
@@ -294,6 +320,7 @@ impl World {
                     transactional_id,
                     attempt: None,
                     operation,
+                    pipelined: Vec::new(),
                 };
                 if let Some(coordinator) = self.look_up_destination(&call) {
                     self.send_call(call, coordinator, Duration::ZERO);
@@ -337,6 +364,11 @@ impl World {
             transactional_id: producer.transactional_id.clone(),
             attempt: producer.attempt.filter(|_| has_attempt),
             operation,
+            pipelined: if self.transactions.has_pipelining {
+                producer.pipelined_batches()
+            } else {
+                Vec::new()
+            },
         };
         let Some(broker) = self.look_up_destination(&call) else {
             let pause = self.transactions.draw_millis(10, 60);
@@ -375,6 +407,18 @@ impl World {
         self.transactions.producers[number].calls.push(id);
         let timeout = self.transactions.rng.latency(REQUEST_TIMEOUT_MIN, REQUEST_TIMEOUT_MAX);
         self.wake_producer_after(number, timeout);
+    }
+
+    /// Continues with a batch that is already in flight. Results count in the order of their batches, so after an error the producer
+    /// ignores the later ones and sends their batches again.
+    fn await_next_batch(&mut self, number: usize, call: u64) -> Result<(), Violation> {
+        let producer = &mut self.transactions.producers[number];
+        producer.plan.pop_front();
+        producer.calls = vec![call];
+        let timeout = self.transactions.rng.latency(REQUEST_TIMEOUT_MIN, REQUEST_TIMEOUT_MAX);
+        self.wake_producer_after(number, timeout);
+        let result = self.transactions.early_results.remove(&call);
+        result.map_or(Ok(()), |result| self.on_producer_response(number, call, result))
     }
 
     /// Continues after a success. Returns the pause before the next request.
