@@ -95,7 +95,7 @@ fn every_extended_scenario_of_transactions_occurs() {
     let seeds = (FIRST_EXTENDED_SEED..).filter(|seed| Options::from_seed(*seed).has_transactions());
     let is_covered = seeds.take(30).any(|seed| {
         sum.add(&run_seed(seed));
-        let counts = [sum.batches_behind_enlistment, sum.pipelines_postponed];
+        let counts = [sum.batches_behind_enlistment, sum.pipelines_postponed, sum.commits_stalled_over_load];
         !counts.contains(&0)
     });
     assert!(is_covered, "a scenario never occurs: {sum:?}");
@@ -235,6 +235,7 @@ fn a_rule_of_transactions_left_out_is_noticed() {
         (Mutant::ParticipantsVerified, 0xc),
         (Mutant::TransactionNumberCompared, 0xc),
         (Mutant::OffsetsAfterMarker, 0x31),
+        (Mutant::EnlistedSinceLoad, 0x1_0000_000c),
         (Mutant::EpochRaisedAtEnd, 0x1),
         (Mutant::TruncationUndoesMarker, 0x1a),
         (Mutant::TruncationReopensTransaction, 0x1a),

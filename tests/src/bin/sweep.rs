@@ -107,12 +107,9 @@ fn check_mutants(names: &[String]) -> ExitCode {
     std::panic::set_hook(Box::new(|_| {}));
     let mut code = ExitCode::SUCCESS;
     println!("| rule left out | seeds | noticed by |\n|---|---|---|");
-    // The engine's group simulation finds these three fast. This one rarely does with its few partitions.
+    // The engine's group simulation finds these two fast. This one rarely does with its few partitions.
     let is_wanted = |mutant: &Mutant| match names {
-        [] => !matches!(
-            *mutant,
-            Mutant::ConfirmBeforeAnswer | Mutant::ReadableAssignment | Mutant::EnlistedSinceLoad
-        ),
+        [] => !matches!(*mutant, Mutant::ConfirmBeforeAnswer | Mutant::ReadableAssignment),
         names => names.contains(&format!("{mutant:?}")),
     };
     for mutant in all_mutants().filter(is_wanted) {

@@ -2,7 +2,7 @@
 
 use quire_engine::mutant::{self, Mutant};
 
-use super::world::{Options, try_options};
+use super::world::{FIRST_EXTENDED_SEED, Options, try_options};
 
 /// A deliberately disabled safety rule (a mutant) that the simulation detected.
 #[derive(Debug)]
@@ -17,7 +17,8 @@ pub struct KilledMutant {
 
 /// Disables a rule and runs seeds until one fails; `None` if `seeds_max` seeds pass.
 pub fn find_killing_seed(mutant: Mutant, seeds_max: u64) -> Option<KilledMutant> {
-    find_killing_seed_from(mutant, 0, seeds_max)
+    let first = if mutant == Mutant::EnlistedSinceLoad { FIRST_EXTENDED_SEED } else { 0 };
+    find_killing_seed_from(mutant, first, seeds_max)
 }
 
 /// Like [`find_killing_seed`], but begins at the seed `first`.

@@ -108,7 +108,10 @@ impl World {
                 self.send_classic_response(request.0, answer)?;
             }
             Effect::GroupResponse(request, answer) => self.send_group_response(id, request, answer),
-            Effect::Coordinates(partition, epoch) => self.on_coordinator_active(id, partition, epoch),
+            Effect::Coordinates(partition, epoch) => {
+                self.on_coordinator_active(id, partition, epoch);
+                self.resume_stalled_commits(process, partition)?;
+            }
             Effect::GroupsDiffer(partition) => {
                 let what = format!("broker {id} begins with other groups than {partition} has");
                 return Err(Violation::Group { what });

@@ -188,7 +188,12 @@ impl World {
     }
 
     /// Makes a replica the leader, if it is in sync.
-    fn elect_leader(&mut self, partition: TopicPartition, replicas: &[BrokerId], leader: BrokerId) {
+    pub(super) fn elect_leader(
+        &mut self,
+        partition: TopicPartition,
+        replicas: &[BrokerId],
+        leader: BrokerId,
+    ) {
         let rest = replicas.iter().copied().filter(|other| *other != leader);
         let replicas = std::iter::once(leader).chain(rest).collect();
         self.submit(Request::Reassign(Reassign { partition, replicas: Some(replicas) }));

@@ -60,8 +60,8 @@ pub(super) enum Caller {
 /// A broker that waits for the coordinator before it continues with a producer's call.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct WaitingHandler {
-    process: Process,
-    call: u64,
+    pub(super) process: Process,
+    pub(super) call: u64,
     /// The partition's leader epoch and the time before the coordinator was asked.
     leader_epoch: LeaderEpoch,
     since: Time,
@@ -223,7 +223,7 @@ impl World {
             Caller::Producer(producer) => self.on_producer_response(producer, id, result),
             Caller::Operator => Ok(()),
             Caller::Handler(handler) => match result {
-                Ok(Success::Enlisted(number)) => self.continue_write(handler, Some(number)),
+                Ok(Success::Enlisted(number)) => self.continue_or_stall_write(handler, number),
                 Ok(other) => unreachable!("an enlistment is not answered with {other:?}"),
                 // As in Kafka's Produce, the shard then rejects the batch.
                 Err(code)
@@ -449,7 +449,7 @@ impl World {
         Ok(())
     }
 
-    fn continue_write(
+    pub(super) fn continue_write(
         &mut self,
         handler: WaitingHandler,
         enlisted: Option<TransactionNumber>,

@@ -6,6 +6,7 @@
 mod calls;
 mod producers;
 mod reads;
+mod stalled_commits;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,6 +16,7 @@ use quire_engine::Time;
 use quire_engine::controller::{CreateTopic, Feature, Request};
 use quire_engine::transaction::TransactionSettings;
 use quire_engine::transaction::request::Participant;
+use quire_protocol::transaction::TransactionNumber;
 use quire_protocol::{
     BrokerId, LeaderEpoch, OFFSETS_TOPIC, ProducerEpoch, ProducerId, TRANSACTIONS_TOPIC, TopicPartition,
 };
@@ -25,7 +27,7 @@ use super::super::transactions::replay::Replay;
 use super::super::transactions::{LOOP_GROUP, Ledger};
 use super::faults::Crash;
 use super::{FAULT_PHASE_DURATION, Process, SimEvent, World};
-use calls::{Call, CallResult};
+use calls::{Call, CallResult, WaitingHandler};
 use producers::Producer;
 
 /// Two partitions, often with short retention. The first is the loop's input.
@@ -50,6 +52,8 @@ pub(super) struct TransactionOptions {
     has_absence: bool,
     /// Whether producers have several batches in flight to one partition.
     has_pipelining: bool,
+    /// Whether handlers stall between the confirmation of a transaction and the commit of its offsets.
+    has_stalled_commits: bool,
     transfers: BTreeMap<String, String>,
     balances: BTreeMap<String, String>,
 }
@@ -71,6 +75,8 @@ pub(super) struct Transactions {
     awaited_markers: BTreeSet<u64>,
     /// The calls whose batch a deposed leader found out of order, because it lacks the batch that its successor has acknowledged.
     sequence_gaps_at_deposed_leaders: BTreeSet<u64>,
+    /// The confirmed commits of offsets that wait for their group coordinator's next load.
+    stalled_commits: Vec<(WaitingHandler, TransactionNumber)>,
     /// The last active coordinator.
     coordinator: Option<(BrokerId, LeaderEpoch)>,
     next_serial: u64,
@@ -92,6 +98,8 @@ pub(super) enum TransactionEvent {
     Disturb,
     /// A follower of the compacted partition is killed inside a transaction.
     StopFollower,
+    /// An operator moves the loop's group so that this broker loads it again.
+    ReloadGroups(BrokerId),
     /// A committed reader reads from a random replica and offset.
     Read,
 }
@@ -125,6 +133,7 @@ impl TransactionOptions {
             epoch_max,
             has_absence,
             has_pipelining: extended(700),
+            has_stalled_commits: extended(500),
             transfers,
             balances,
         })
@@ -149,6 +158,7 @@ impl Transactions {
             markers: BTreeSet::new(),
             awaited_markers: BTreeSet::new(),
             sequence_gaps_at_deposed_leaders: BTreeSet::new(),
+            stalled_commits: Vec::new(),
             coordinator: None,
             next_serial: 0,
             ledger: Ledger::default(),
@@ -233,6 +243,10 @@ impl World {
             }
             TransactionEvent::StopFollower => {
                 self.stop_follower();
+                Ok(())
+            }
+            TransactionEvent::ReloadGroups(broker) => {
+                self.reload_groups(broker);
                 Ok(())
             }
             TransactionEvent::Read => self.read_at_random(),
