@@ -95,7 +95,12 @@ fn every_extended_scenario_of_transactions_occurs() {
     let seeds = (FIRST_EXTENDED_SEED..).filter(|seed| Options::from_seed(*seed).has_transactions());
     let is_covered = seeds.take(30).any(|seed| {
         sum.add(&run_seed(seed));
-        let counts = [sum.batches_behind_enlistment, sum.pipelines_postponed, sum.commits_stalled_over_load];
+        let counts = [
+            sum.batches_behind_enlistment,
+            sum.pipelines_postponed,
+            sum.commits_stalled_over_load,
+            sum.trims_beyond_stable_offset,
+        ];
         !counts.contains(&0)
     });
     assert!(is_covered, "a scenario never occurs: {sum:?}");

@@ -166,6 +166,8 @@ struct History {
     exposed: u64,
     /// The highest log start offset of any replica.
     deleted_to: Offset,
+    /// The highest offset that an operator asked to trim to.
+    trimmed_to: Offset,
     /// The highest high watermark in each leader epoch.
     exposed_by_epoch: BTreeMap<LeaderEpoch, u64>,
     /// Every frame that was ever in a log.
@@ -214,6 +216,12 @@ impl Invariants {
     pub fn accept_data_loss(&mut self, partition: TopicPartition) {
         self.partitions.remove(&partition);
         self.given_up.insert(partition);
+    }
+
+    /// Records that an operator asked to delete the records before `to`, whatever their age.
+    pub fn on_trim(&mut self, partition: TopicPartition, to: Offset) {
+        let history = self.partitions.entry(partition).or_default();
+        history.trimmed_to = history.trimmed_to.max(to);
     }
 
     pub fn is_loss_accepted(&self, partition: TopicPartition) -> bool {
@@ -417,7 +425,7 @@ impl Invariants {
             }
             return history.extend_committed(broker, partition, handle.leader_epoch()).map(|()| true);
         }
-        if start > log.start && handle.role().is_leading {
+        if start > log.start.max(history.trimmed_to) && handle.role().is_leading {
             let deleted = history.seen_at.range(..=start.0).next_back();
             let (last, age) =
                 deleted.map_or((0, Duration::MAX), |(end, seen_at)| (*end, now.since(*seen_at)));

@@ -125,6 +125,8 @@ pub struct Coverage {
     pub pipelines_postponed: u64,
     /// Commits of offsets that were confirmed before their group coordinator loaded its log, and arrived after that.
     pub commits_stalled_over_load: u64,
+    /// Trims that asked to delete records of a transaction without a committed marker.
+    pub trims_beyond_stable_offset: u64,
     /// Runs in which an offline partition excused transactions from ending.
     pub transactions_blocked: u64,
     /// Runs in which damage hid committed records from the checks of transactions.
@@ -158,6 +160,6 @@ impl Coverage {
             with_transactions, transactions_committed, transactions_aborted, transaction_timeouts, transactions_fenced, transaction_coordinator_moves,
             epoch_overflows, late_requests_refused, markers_repeated, transactional_cuts, aborted_records_skipped, compacted_records_skipped,
             inputs_copied, unstable_offsets, transactions_blocked, transactions_unchecked,
-            batches_behind_enlistment, pipelines_postponed, commits_stalled_over_load);
+            batches_behind_enlistment, pipelines_postponed, commits_stalled_over_load, trims_beyond_stable_offset);
     }
 }

@@ -4,6 +4,7 @@
 //! The topics are separate from those of the other producers, so that a run without transactions does not change.
 
 mod calls;
+mod deletions;
 mod producers;
 mod reads;
 mod stalled_commits;
@@ -54,6 +55,8 @@ pub(super) struct TransactionOptions {
     has_pipelining: bool,
     /// Whether handlers stall between the confirmation of a transaction and the commit of its offsets.
     has_stalled_commits: bool,
+    /// Whether an operator trims the partitions that are not compacted.
+    has_trims: bool,
     transfers: BTreeMap<String, String>,
     balances: BTreeMap<String, String>,
 }
@@ -100,6 +103,8 @@ pub(super) enum TransactionEvent {
     StopFollower,
     /// An operator moves the loop's group so that this broker loads it again.
     ReloadGroups(BrokerId),
+    /// An operator trims a partition.
+    Trim,
     /// A committed reader reads from a random replica and offset.
     Read,
 }
@@ -134,6 +139,7 @@ impl TransactionOptions {
             has_absence,
             has_pipelining: extended(700),
             has_stalled_commits: extended(500),
+            has_trims: extended(500),
             transfers,
             balances,
         })
@@ -186,16 +192,17 @@ impl Transactions {
 
 impl World {
     pub(super) fn start_transactions(&mut self) {
-        if !self.options.has_transactions() {
-            return;
-        }
+        let Some(options) = self.options.transactions.clone() else { return };
         self.coverage.with_transactions = 1;
         for producer in 0..self.transactions.producers.len() {
             self.wake_producer_after(producer, Duration::from_millis(100));
         }
         self.schedule_transaction_event(Duration::from_millis(300), TransactionEvent::Read);
         self.schedule_transaction_event(Duration::from_millis(900), TransactionEvent::Disturb);
-        if self.has_absence() {
+        if options.has_trims {
+            self.schedule_transaction_event(Duration::from_millis(600), TransactionEvent::Trim);
+        }
+        if options.has_absence {
             self.schedule_transaction_event(
                 FAULT_PHASE_DURATION + Duration::from_millis(300),
                 TransactionEvent::StopFollower,
@@ -249,6 +256,7 @@ impl World {
                 self.reload_groups(broker);
                 Ok(())
             }
+            TransactionEvent::Trim => self.trim_at_random(),
             TransactionEvent::Read => self.read_at_random(),
         }
     }
