@@ -91,6 +91,8 @@ pub struct Ledger {
     /// For each log: the offset read so far, and the highest high watermark.
     progress: BTreeMap<TopicPartition, (Offset, Offset)>,
     histories: BTreeMap<TopicPartition, History>,
+    /// The partitions whose topic was deleted.
+    deleted: BTreeSet<TopicPartition>,
     /// The coordinator's last record of each transactional id.
     records: BTreeMap<Arc<str>, TransactionRecord>,
     /// The marker of each decided transaction, by producer id and number.
@@ -121,6 +123,16 @@ impl Ledger {
 
     pub fn on_end_sent(&mut self, id: AttemptId, outcome: TransactionOutcome) {
         self.attempts[id.0 as usize].requested.get_or_insert(outcome);
+    }
+
+    pub fn on_partition_deleted(&mut self, partition: TopicPartition) {
+        self.progress.remove(&partition);
+        self.histories.remove(&partition);
+        self.deleted.insert(partition);
+    }
+
+    pub fn is_deleted(&self, partition: TopicPartition) -> bool {
+        self.deleted.contains(&partition)
     }
 
     /// Whether the producer has begun another transaction in the same epoch.
@@ -206,7 +218,7 @@ impl Ledger {
         at: Offset,
     ) -> Result<(), Violation> {
         let found = self.histories.get(&partition).and_then(|history| history.offset_of(payload));
-        if found == Some(at) || !self.is_complete() {
+        if found == Some(at) || self.is_deleted(partition) || !self.is_complete() {
             return Ok(());
         }
         let what = format!("{payload:?} was acknowledged at {at} of {partition}, and is at {found:?}");

@@ -409,6 +409,7 @@ impl World {
                     self.registrations.check_record(record)?;
                 }
             }
+            self.track_temporary_topic();
             self.check_new_suspects(&before)?;
             self.check_electable_replicas()?;
             self.schedule_controllers(Duration::ZERO, Duration::from_millis(8));

@@ -1,11 +1,22 @@
-//! An operator deletes data that transactions use.
+//! An operator deletes data that transactions use: records by a trim, or a whole topic.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
 
 use quire_broker::simulation::Event;
+use quire_engine::controller::Request;
+use quire_engine::transaction::record::TransactionRecord;
+use quire_engine::transaction::request::Participant;
 
 use super::super::super::broker::Effect;
 use super::super::super::invariants::Violation;
 use super::super::super::transactions::batches::read_stored;
 use super::{TransactionEvent, World};
+
+/// One partition that is repeatedly created and deleted.
+const TEMPORARY_TOPIC: &str = "receipts";
+/// Short, because a transaction is being ended only briefly.
+const DELETION_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 impl World {
     /// Asks a leader to trim its log at a committed batch boundary, as the handler of DeleteRecords does.
@@ -37,5 +48,53 @@ impl World {
             running.events.push(Event::Trim { partition, to });
             effects.push(Effect::Round);
         })
+    }
+
+    /// Creates the temporary topic, or deletes it while it takes part in a transaction.
+    pub(super) fn change_temporary_topic(&mut self) {
+        if !self.disturbs_transactions() {
+            return;
+        }
+        let mut delay = self.transactions.draw_millis(50, 400);
+        let (open, ending) = self.count_temporary_transactions();
+        let deletion_per_mille = if ending > 0 { 200 } else { 10 * open };
+        if self.transactions.temporary.is_none() && !self.transactions.partitions.is_empty() {
+            self.create_transaction_topic(TEMPORARY_TOPIC, 1, BTreeMap::new());
+        } else if self.transactions.rng.chance(deletion_per_mille) {
+            self.submit(Request::DeleteTopic { name: TEMPORARY_TOPIC.to_owned() });
+        } else {
+            delay = DELETION_POLL_INTERVAL;
+        }
+        self.schedule_transaction_event(delay, TransactionEvent::ChangeTemporaryTopic);
+    }
+
+    /// Follows the temporary topic in the committed metadata. The checks of a deleted partition end, because it needs no markers.
+    pub(in super::super) fn track_temporary_topic(&mut self) {
+        let current = self.image().topic_named(TEMPORARY_TOPIC).map(|topic| World::partition_id(topic.id, 0));
+        if current == self.transactions.temporary {
+            return;
+        }
+        let (open, ending) = self.count_temporary_transactions();
+        self.coverage.open_at_topic_deletion += open;
+        self.coverage.ending_at_topic_deletion += ending;
+        let transactions = &mut self.transactions;
+        if let Some(deleted) = std::mem::replace(&mut transactions.temporary, current) {
+            transactions.partitions.retain(|id| *id != deleted);
+            transactions.ledger.on_partition_deleted(deleted);
+        }
+        if let Some(created) = current {
+            transactions.partitions.insert(1, created);
+        }
+    }
+
+    /// Counts the open and the ending transactions in which the temporary topic takes part.
+    fn count_temporary_transactions(&self) -> (u64, u64) {
+        let Some(participant) = self.transactions.temporary.map(Participant::Partition) else {
+            return (0, 0);
+        };
+        let records = self.transactions.ledger.unfinished().map(|(_, record)| record);
+        let (ending, open): (Vec<&TransactionRecord>, Vec<_>) =
+            records.filter(|it| it.participants.contains(&participant)).partition(|it| it.is_ending());
+        (open.len() as u64, ending.len() as u64)
     }
 }

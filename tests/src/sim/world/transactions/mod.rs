@@ -57,6 +57,8 @@ pub(super) struct TransactionOptions {
     has_stalled_commits: bool,
     /// Whether an operator trims the partitions that are not compacted.
     has_trims: bool,
+    /// Whether producers also write to a topic that is repeatedly created and deleted.
+    has_temporary_topic: bool,
     transfers: BTreeMap<String, String>,
     balances: BTreeMap<String, String>,
 }
@@ -64,8 +66,10 @@ pub(super) struct TransactionOptions {
 #[derive(Debug)]
 pub(super) struct Transactions {
     pub(super) settings: TransactionSettings,
-    /// The partitions that transactions write to, once all topics exist.
+    /// The partitions that transactions write to, once all topics exist. The first is the loop's input, and the last is compacted.
     pub(super) partitions: Vec<TopicPartition>,
+    /// The partition of the temporary topic, which is among `partitions` while it exists.
+    temporary: Option<TopicPartition>,
     rng: Rng,
     has_pipelining: bool,
     producers: Vec<Producer>,
@@ -105,6 +109,8 @@ pub(super) enum TransactionEvent {
     ReloadGroups(BrokerId),
     /// An operator trims a partition.
     Trim,
+    /// An operator creates or deletes the temporary topic.
+    ChangeTemporaryTopic,
     /// A committed reader reads from a random replica and offset.
     Read,
 }
@@ -140,6 +146,7 @@ impl TransactionOptions {
             has_pipelining: extended(700),
             has_stalled_commits: extended(500),
             has_trims: extended(500),
+            has_temporary_topic: extended(500),
             transfers,
             balances,
         })
@@ -154,6 +161,7 @@ impl Transactions {
         Transactions {
             settings: TransactionSettings { epoch_max, ..defaults },
             partitions: Vec::new(),
+            temporary: None,
             producers: options
                 .map(|it| producers::draw_producers(it.producers, &mut rng))
                 .unwrap_or_default(),
@@ -202,6 +210,12 @@ impl World {
         if options.has_trims {
             self.schedule_transaction_event(Duration::from_millis(600), TransactionEvent::Trim);
         }
+        if options.has_temporary_topic {
+            self.schedule_transaction_event(
+                Duration::from_millis(300),
+                TransactionEvent::ChangeTemporaryTopic,
+            );
+        }
         if options.has_absence {
             self.schedule_transaction_event(
                 FAULT_PHASE_DURATION + Duration::from_millis(300),
@@ -230,12 +244,15 @@ impl World {
         ];
         for (name, partitions, config) in topics {
             if self.image().topic_named(name).is_none() {
-                let (name, replicas) = (name.to_owned(), Some(3));
-                let topic =
-                    CreateTopic { name, partitions, replicas, config, validate_only: false, creator: None };
-                self.submit(Request::CreateTopic(topic));
+                self.create_transaction_topic(name, partitions, config);
             }
         }
+    }
+
+    fn create_transaction_topic(&mut self, name: &str, partitions: u32, config: BTreeMap<String, String>) {
+        let (name, replicas) = (name.to_owned(), Some(3));
+        let topic = CreateTopic { name, partitions, replicas, config, validate_only: false, creator: None };
+        self.submit(Request::CreateTopic(topic));
     }
 
     pub(super) fn on_transaction_event(&mut self, event: TransactionEvent) -> Result<(), Violation> {
@@ -257,6 +274,10 @@ impl World {
                 Ok(())
             }
             TransactionEvent::Trim => self.trim_at_random(),
+            TransactionEvent::ChangeTemporaryTopic => {
+                self.change_temporary_topic();
+                Ok(())
+            }
             TransactionEvent::Read => self.read_at_random(),
         }
     }

@@ -204,6 +204,17 @@ impl Transactions {
         self.plan_end(number);
     }
 
+    /// Whether the producer's next request names a partition of a deleted topic.
+    fn needs_deleted_partition(&self, number: usize) -> bool {
+        match self.producers[number].plan.front() {
+            Some(Operation::Produce(id, ..)) => self.ledger.is_deleted(*id),
+            Some(Operation::Coordinator(Request::Enlist { participants, .. })) => {
+                matches!(participants[..], [Participant::Partition(id)] if self.ledger.is_deleted(id))
+            }
+            _ => false,
+        }
+    }
+
     /// Gives up the transaction. Under protocol 1 the producer then needs a new epoch, because a batch may or may not be in the log.
     fn plan_abort(&mut self, number: usize) {
         let init = self.init_request(number);
@@ -248,6 +259,10 @@ impl World {
             producer.has_stopped = true;
             producer.calls.clear();
             return Ok(());
+        }
+        // A client retries for a while before it gives up a deleted topic.
+        if self.transactions.needs_deleted_partition(number) && self.transactions.rng.chance(300) {
+            self.transactions.plan_abort(number);
         }
         let producer = &self.transactions.producers[number];
         if producer.plan.is_empty() {
