@@ -381,7 +381,7 @@ impl ProducerStates {
 
     /// Checks a batch's epoch and sequence numbers.
     fn check_batch(
-        &mut self,
+        &self,
         batch: &Numbering,
         unknown: UnknownProducerPolicy,
     ) -> Result<SequenceCheck, SequenceError> {
@@ -389,7 +389,7 @@ impl ProducerStates {
         if unknown != UnknownProducerPolicy::Reject && !self.admitted.contains_key(&id) {
             self.check_postponed(batch)?;
         }
-        let checked = match self.admitted.get(&id) {
+        match self.admitted.get(&id) {
             // The admitted batches may still fail, so only their direct successor can be decided now.
             Some(AdmittedFrames::Plain(expected) | AdmittedFrames::Transactional(expected)) => {
                 match check_sequence(batch, *expected, None) {
@@ -412,15 +412,7 @@ impl ProducerStates {
                 }
                 None => Err(SequenceError::UnknownProducer { producer: id, found }),
             },
-        };
-        // A postponed batch that is in the log already is never appended, so its successor takes its place.
-        if let Ok(SequenceCheck::Duplicate(_)) = checked
-            && let Some(postponed) = self.postponed.get_mut(&id)
-            && (postponed.epoch, postponed.sequence) == (batch.producer.epoch, found)
-        {
-            postponed.sequence = batch.next_sequence();
         }
-        checked
     }
 
     /// Records that a batch got a retriable error.
@@ -441,11 +433,15 @@ impl ProducerStates {
     fn check_postponed(&self, batch: &Numbering) -> Result<(), SequenceError> {
         let (producer, found) = (batch.producer.id, batch.base_sequence);
         let Some(known) = self.postponed.get(&producer) else { return Ok(()) };
-        let is_later = found.after(known.sequence).is_some_and(|distance| distance > 0);
+        // A postponed batch that is already in the log may never be resent here, so the producer's next batch takes its place.
+        let appended = self.producers.get(&producer).filter(|state| state.epoch == known.epoch);
+        let next = appended.map(|state| state.next).filter(|next| next.after(known.sequence).is_some());
+        let expected = next.unwrap_or(known.sequence);
+        let is_later = found.after(expected).is_some_and(|distance| distance > 0);
         if known.epoch != batch.producer.epoch || !is_later {
             return Ok(());
         }
-        Err(SequenceError::Postponed { producer, expected: known.sequence, found, why: known.why })
+        Err(SequenceError::Postponed { producer, expected, found, why: known.why })
     }
 
     /// Records a frame with `batch` that was appended, on a leader or a follower. The log is authoritative,

@@ -117,6 +117,18 @@ fn a_batch_that_the_coordinator_did_not_confirm_holds_back_the_later_ones() {
     assert_eq!(results, [Ok(0), Ok(1)]);
 }
 
+/// Regression: the retry of an appended batch was rejected, and another leader acknowledged it. This replica then waited for that batch
+/// again, and rejected all later ones.
+#[test]
+fn a_rejected_duplicate_does_not_hold_back_the_next_batch() {
+    let mut rig = Rig::with_open_transaction();
+    let retry = rig.transactional_batch(0, None);
+    let assignment = single_replica(LeaderEpoch(2));
+    rig.apply_and_run(Event::Configure { partition: PARTITION, assignment, config: Arc::default() });
+    assert_eq!(rig.submit_and_run([retry]), [Err(ErrorCode::FencedLeaderEpoch)]);
+    assert_eq!(rig.submit_and_run([rig.transactional_batch(1, None)]), [Ok(1)]);
+}
+
 /// Jepsen on Redpanda: a new leader acted on what it had learned in an earlier leadership.
 #[test]
 fn a_confirmation_ends_with_the_leader_epoch() {
