@@ -138,16 +138,20 @@ impl LeaderRole {
     }
 
     /// Ends the role. Queued batches get `refusal`. Appended ones, whose outcome is unknown, get `lost`.
-    pub(super) fn end(mut self, refusal: &RequestError, lost: &RequestError) {
-        self.reject_writes(refusal);
+    pub(super) fn end(mut self, core: &mut PartitionCore, refusal: &RequestError, lost: &RequestError) {
+        self.reject_writes(core, refusal);
         self.waiters.fail(lost);
         self.release_followers();
     }
 
     /// Ends the leader epoch when this broker also leads the next. A stream belongs to one epoch, so its
     /// queued batches are rejected, after the replies to its appended ones.
-    pub(super) fn end_for_reelection(mut self, next: LeaderEpoch) -> PendingReplies {
-        self.reject_writes(&stale_epoch_error(self.leader.leader_epoch(), next));
+    pub(super) fn end_for_reelection(
+        mut self,
+        core: &mut PartitionCore,
+        next: LeaderEpoch,
+    ) -> PendingReplies {
+        self.reject_writes(core, &stale_epoch_error(self.leader.leader_epoch(), next));
         self.release_followers();
         PendingReplies { waiters: self.waiters, broken: self.broken }
     }
@@ -333,7 +337,7 @@ impl LeaderRole {
     /// Handles damage in the log: resigns, unless this is the only replica.
     pub(super) fn on_damage(&mut self, core: &mut PartitionCore, now: Now) {
         if let Some(refusal) = core.health.write_error().cloned() {
-            self.refuse_queued_retriably(core, &refusal);
+            self.refuse_queued(core, &refusal);
         }
         self.awaits_space = false;
         if self.leader.membership().replicas.len() > 1 {
@@ -377,7 +381,7 @@ impl LeaderRole {
         core.next_jobs(now, sync, tasks);
         if self.awaits_space && core.is_idle() {
             tracing::error!(partition = %core.shared, "an append waits for space, and no job allocates any: this is a defect");
-            self.refuse_queued_retriably(core, &RequestError::from(&AppendErrorKind::NoSpaceYet));
+            self.refuse_queued(core, &RequestError::from(&AppendErrorKind::NoSpaceYet));
             self.awaits_space = false;
         }
     }
@@ -455,8 +459,8 @@ impl LeaderRole {
     }
 
     /// Rejects queued batches, and those whose conflict is not final. Appended ones still get their replies.
-    pub(super) fn reject_writes(&mut self, refusal: &RequestError) {
-        self.refuse_queued(refusal);
+    pub(super) fn reject_writes(&mut self, core: &mut PartitionCore, refusal: &RequestError) {
+        self.refuse_queued(core, refusal);
         self.conditional.fail_conflicts(refusal);
         self.awaits_space = false;
     }
@@ -690,11 +694,11 @@ impl LeaderRole {
             AppendErrorKind::NoSpaceYet => self.awaits_space = true,
             AppendErrorKind::DiskFull | AppendErrorKind::Exhausted(_) | AppendErrorKind::TooManySegments => {
                 core.on_shortage(kind);
-                self.refuse_queued_retriably(core, &RequestError::from(kind));
+                self.refuse_queued(core, &RequestError::from(kind));
             }
             AppendErrorKind::Poisoned(_) => self.handle_input(core, now, LeaderInput::SyncFailed),
             AppendErrorKind::Corrupt | AppendErrorKind::OffsetsExhausted => {
-                self.refuse_queued(&RequestError::from(kind));
+                self.refuse_queued(core, &RequestError::from(kind));
             }
         }
     }
@@ -723,7 +727,7 @@ impl LeaderRole {
                     true => core.on_write_failure(&why.to_string()),
                     false => RequestError::storage_failed(&why.to_string()),
                 };
-                self.reject_writes(&error);
+                self.reject_writes(core, &error);
                 self.waiters.fail(&error);
                 core.report_suspect();
             }
@@ -732,15 +736,9 @@ impl LeaderRole {
     }
 
     /// Rejects the queued batches, and remembers that their producers may retry them.
-    fn refuse_queued_retriably(&mut self, core: &mut PartitionCore, error: &RequestError) {
-        for queued in &self.queued {
-            await_producer_retry(&mut core.producers, &queued.batch.header, error);
-        }
-        self.refuse_queued(error);
-    }
-
-    fn refuse_queued(&mut self, error: &RequestError) {
+    fn refuse_queued(&mut self, core: &mut PartitionCore, error: &RequestError) {
         for queued in std::mem::take(&mut self.queued) {
+            await_producer_retry(&mut core.producers, &queued.batch.header, error);
             self.refuse(queued.pending, error.clone());
         }
         for pending in self.conditional.take_undecided() {
@@ -761,7 +759,11 @@ impl LeaderRole {
 }
 
 /// After a retriable error, makes the producer's later batches wait for the retry of this one.
-fn await_producer_retry(producers: &mut ProducerStates, header: &BatchHeader, error: &RequestError) {
+pub(super) fn await_producer_retry(
+    producers: &mut ProducerStates,
+    header: &BatchHeader,
+    error: &RequestError,
+) {
     if let Some(numbering) = producer_sequence(header).filter(|_| error.code.is_retriable()) {
         producers.postpone(&numbering, error.code);
     }

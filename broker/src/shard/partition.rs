@@ -24,7 +24,7 @@ use super::event::{FetchedFrames, Outcome, SlotProgress};
 use super::following::FollowerRole;
 use super::handle::{PartitionRole, PartitionState, SharedPartition, is_damage, not_leader_error};
 use super::key_lookup::KeyLookupDone;
-use super::leading::{LeaderRole, PendingReplies};
+use super::leading::{LeaderRole, PendingReplies, await_producer_retry};
 use super::link::Downlink;
 use super::producers::LoadedProducers;
 use super::request::ProduceRequest;
@@ -182,7 +182,10 @@ impl Partition {
         match &mut self.role {
             Role::Leading(leading) => leading.produce(&mut self.core, request),
             Role::Following(_) | Role::Idle => {
-                request.reply.refuse(not_leader_error(self.assignment.leader));
+                // This broker may lead again before the producer's next batch arrives.
+                let refusal = not_leader_error(self.assignment.leader);
+                await_producer_retry(&mut self.core.producers, &request.header, &refusal);
+                request.reply.refuse(refusal);
             }
         }
     }
@@ -273,9 +276,9 @@ impl Partition {
                     self.earlier = Some(leading.state_machine().clone());
                 }
                 if leads_next && leading.has_same_broker_epoch(&self.assignment) {
-                    return leading.end_for_reelection(self.assignment.leader_epoch);
+                    return leading.end_for_reelection(&mut self.core, self.assignment.leader_epoch);
                 }
-                leading.end(&not_leader_error(self.assignment.leader), &leadership_lost());
+                leading.end(&mut self.core, &not_leader_error(self.assignment.leader), &leadership_lost());
             }
             Role::Following(following) => following.end(&mut self.core),
             Role::Idle => {}
@@ -532,7 +535,7 @@ impl Partition {
     /// Rejects new and queued batches. Appended ones still get their replies.
     pub(super) fn reject_writes(&mut self, refusal: RequestError) {
         if let Role::Leading(leading) = &mut self.role {
-            leading.reject_writes(&refusal);
+            leading.reject_writes(&mut self.core, &refusal);
         } else {
             self.end_role(false);
         }

@@ -117,6 +117,31 @@ fn a_batch_that_the_coordinator_did_not_confirm_holds_back_the_later_ones() {
     assert_eq!(results, [Ok(0), Ok(1)]);
 }
 
+/// Regression: a first batch was rejected because the leadership changed. The second arrived in the new leader epoch, and was appended
+/// before it.
+#[test]
+fn a_batch_that_a_change_of_leader_rejected_holds_back_the_later_ones() {
+    let (reelected, deposed) = (single_replica(LeaderEpoch(2)), Arc::new(two_replicas(None, 2, true)));
+    for (assignment, is_queued) in [(&reelected, true), (&deposed, true), (&deposed, false)] {
+        let configure =
+            |assignment| Event::Configure { partition: PARTITION, assignment, config: Arc::default() };
+        let (mut rig, mut stream) = (Rig::new(TopicConfig::default()), Stream::new(Acks::All));
+        let first =
+            ProduceRequest { reply: stream.reply.clone().into(), ..rig.transactional_batch(0, Some(1)) };
+        let mut events = [Event::Produce(PARTITION, first), configure(Arc::clone(assignment))];
+        if !is_queued {
+            events.reverse();
+        }
+        rig.run_round(events);
+        rig.apply_and_run(configure(single_replica(LeaderEpoch(3))));
+        let rejection = stream.take_offsets();
+        assert!(matches!(rejection[..], [Err(code)] if code.is_retriable()), "{rejection:?}");
+        assert_eq!(rig.submit_and_run([rig.transactional_batch(1, Some(1))]), rejection);
+        let retries = [rig.transactional_batch(0, Some(1)), rig.transactional_batch(1, None)];
+        assert_eq!(rig.submit_and_run(retries), [Ok(0), Ok(1)]);
+    }
+}
+
 /// Regression: the retry of an appended batch was rejected, and another leader acknowledged it. This replica then waited for that batch
 /// again, and rejected all later ones.
 #[test]
