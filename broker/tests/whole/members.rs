@@ -1,12 +1,13 @@
 //! Brokers that form their cluster from a list of members and a shared secret.
 
+use std::io::ErrorKind;
 use std::net::{SocketAddr, UdpSocket};
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use quire_broker::config::HostPort;
-use quire_broker::{Broker, Config};
+use quire_broker::{Broker, Config, StartError};
 use quire_protocol::rpc::control::{CheckInSyncRequest, request, response};
 use quire_protocol::stream::Answer;
 use quire_protocol::{Offset, TopicPartition};
@@ -45,7 +46,18 @@ impl Members {
         config.network.advertise = Some(list[member].clone());
         (config.shards, config.admin_listen) = (1, None);
         config.set_members(&list, secret)?;
-        Ok(Broker::from_config(config).await?)
+        // The system may give a stopped member's port to another test's socket for a while.
+        let deadline = Instant::now() + TIMEOUT;
+        loop {
+            match Broker::from_config(config.clone()).await {
+                Err(StartError::Listen { source, .. })
+                    if source.kind() == ErrorKind::AddrInUse && Instant::now() < deadline =>
+                {
+                    tokio::time::sleep(Duration::from_millis(50)).await;
+                }
+                started => return Ok(started?),
+            }
+        }
     }
 
     async fn start_all(&self) -> Result<[Broker; 3]> {

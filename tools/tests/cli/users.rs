@@ -98,7 +98,9 @@ fn the_password_prompt_hides_the_input_and_restores_echo_after_ctrl_c() {
     let mut interrupted = Terminal::start(&dev.home, &["user", "password", "billing"]);
     interrupted.wait_for_text("generate one): ");
     interrupted.press(b"half\x03");
-    assert_eq!((interrupted.wait_for_exit(), interrupted.is_canonical()), (None, true));
+    // A test run in the background passes an ignored SIGINT on. The command then fails instead of dying.
+    assert!(matches!(interrupted.wait_for_exit(), None | Some(1)));
+    assert!(interrupted.is_canonical(), "echo is on again");
 }
 
 #[test]
