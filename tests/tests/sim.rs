@@ -192,6 +192,8 @@ fn seeds_that_failed_once_are_clean() {
         0x750_12f0,
         // A rolled-back leader had appended as many records as it lacked. The simulator treated it as caught up when it was deposed.
         0x740_0b6b,
+        // A delayed proposal added a rolled-back replica to the ISR. The simulator had stopped tracking it, because it was not electable.
+        0x1_0010_4586,
         // A producer returned to a deposed leader, which rightly found a gap in its sequence. The transaction aborts.
         0x750_1f7a,
     ];

@@ -89,6 +89,9 @@ impl World {
         let mut is_untraceable = false;
         for (id, broker) in self.brokers.iter_mut().filter(|(_, broker)| !broker.unnoticed.is_empty()) {
             let running = broker.running.as_ref();
+            // Until the broker has registered again, a leader's delayed proposal can add it to the ISR.
+            let epoch = image.broker(*id).map(|known| known.epoch);
+            let may_join = running.is_none_or(|running| running.registration != epoch);
             broker.unnoticed.retain(|partition, evidence| {
                 // A suspect broker still leads until the metadata reaches it.
                 let handle = running.and_then(|running| running.partition(*partition));
@@ -112,7 +115,8 @@ impl World {
                 let has_lost =
                     lacks || has.is_some_and(|has| has.0 < self.invariants.max_high_watermark(*partition));
                 is_untraceable |= leads && is_leader && has_lost && !is_evident;
-                leads || is_leader || has_lost && (known.in_sync.contains(id) || known.eligible.contains(id))
+                let is_electable = known.in_sync.contains(id) || known.eligible.contains(id);
+                leads || is_leader || has_lost && (is_electable || may_join)
             });
         }
         if is_untraceable { Err(Violation::BeyondPromise) } else { Ok(()) }
