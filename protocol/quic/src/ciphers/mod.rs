@@ -1,11 +1,13 @@
 //! Chooses the faster implementation of AES-GCM for this processor.
 //!
 //! aws-lc has vector AES only for AVX-512, and ring has it for AVX2. So on processors that have VAES without AVX-512, ring protects
-//! the payload of QUIC packets. Key exchange, signatures, header protection and TLS over TCP always use aws-lc, because ring
+//! QUIC's packets and the records of TLS 1.3. Key exchange, signatures, header protection and TLS 1.2 always use aws-lc, because ring
 //! lacks P-521 certificates and the hybrid key exchange.
 //!
 //! rustls' own `ring` feature must stay off: with two providers compiled in, rustls panics in every program that links this crate and
 //! names no provider for its other connections.
+
+mod records;
 
 use std::sync::LazyLock;
 
@@ -50,7 +52,7 @@ fn is_ring_faster() -> bool {
     false
 }
 
-/// A suite of aws-lc, with ring for the payload of packets.
+/// A suite of aws-lc, with ring for the payload of packets and records.
 struct RingGcm {
     base: &'static SupportedCipherSuite,
     aead: &'static aead::Algorithm,
@@ -59,7 +61,14 @@ struct RingGcm {
 impl RingGcm {
     fn suite(&'static self) -> Tls13CipherSuite {
         let base = self.aws_lc_suite();
-        Tls13CipherSuite { common: CipherSuiteCommon { ..base.common }, quic: Some(self), ..*base }
+        let common = CipherSuiteCommon { ..base.common };
+        Tls13CipherSuite { common, aead_alg: self, quic: Some(self), ..*base }
+    }
+
+    fn key(&self, key: &AeadKey, iv: Iv) -> RingKey {
+        let key =
+            UnboundKey::new(self.aead, key.as_ref()).expect("rustls derives a key of the cipher's length");
+        RingKey { key: LessSafeKey::new(key), iv }
     }
 
     fn aws_lc_suite(&self) -> &'static Tls13CipherSuite {
@@ -69,8 +78,7 @@ impl RingGcm {
 
 impl Algorithm for RingGcm {
     fn packet_key(&self, key: AeadKey, iv: Iv) -> Box<dyn PacketKey> {
-        let key = UnboundKey::new(self.aead, key.as_ref()).expect("rustls derives `aead_key_len` bytes");
-        Box::new(RingKey { key: LessSafeKey::new(key), iv })
+        Box::new(self.key(&key, iv))
     }
 
     fn header_protection_key(&self, key: AeadKey) -> Box<dyn HeaderProtectionKey> {
@@ -88,9 +96,9 @@ struct RingKey {
 }
 
 impl RingKey {
-    /// Unique, because QUIC never repeats a packet number under one key.
-    fn nonce(&self, packet: u64) -> aead::Nonce {
-        aead::Nonce::assume_unique_for_key(Nonce::new(&self.iv, packet).0)
+    /// Unique, because neither a packet number nor a record's sequence number repeats under one key.
+    fn nonce(&self, number: u64) -> aead::Nonce {
+        aead::Nonce::assume_unique_for_key(Nonce::new(&self.iv, number).0)
     }
 }
 
