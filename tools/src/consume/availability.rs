@@ -23,10 +23,10 @@ pub(super) enum Availability {
 }
 
 /// Reports the outages of a topic for as long as it is polled.
-pub(super) async fn report_outages(client: &Client, topic: &str) -> Infallible {
+pub(super) async fn report_outages(client: Client, topic: String) -> Infallible {
     let mut availability = Availability::default();
     loop {
-        availability.check_after_interval(client, topic).await;
+        availability.check_after_interval(&client, &topic).await;
     }
 }
 

@@ -92,7 +92,7 @@ async fn count_held(
 ) -> Result<usize, Error> {
     let admin = client.admin();
     let partitions: BTreeSet<_> = match chosen {
-        [] => admin.describe_topic(topic).await?.partitions.iter().map(|it| it.partition).collect(),
+        [] => admin.describe_topic_metadata(topic).await?.partitions.iter().map(|it| it.partition).collect(),
         _ => chosen.iter().flat_map(PartitionRange::partitions).collect(),
     };
     let at = partitions.into_iter().map(|partition| (partition, Position::End));

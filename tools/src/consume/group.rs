@@ -1,6 +1,5 @@
 //! `quire consume --group`: consumes as a member of a consumer group.
 
-use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -74,8 +73,10 @@ pub(super) async fn consume(client: &Client, args: &ConsumeArgs, group: &str) ->
     let mut consumer = builder.build()?;
     let form = OutputFormat::new(args.format.as_ref(), args.json, args.parse_json);
     let mut writer = RecordWriter::with_output(form, StdoutBuffer::default());
-    let ending =
-        write_group_records(client, &mut consumer, &mut writer, args, ends.as_ref(), &mut stop).await;
+    // A task of its own, because a check that is not polled could hold a connection's lock while records keep this one busy.
+    let outages = tokio::spawn(report_outages(client.clone(), args.topic.clone()));
+    let ending = write_group_records(&mut consumer, &mut writer, args, ends.as_ref(), &mut stop).await;
+    outages.abort();
     let drained = match ending {
         Ok(StopReason::Interrupted) => Ok(writer.out.pending_records() == 0),
         _ => writer.out.drain(&mut stop).await,
@@ -143,7 +144,6 @@ impl LastCommit {
 
 /// Like [`super::write_records`], for a group. A non-retriable error on any partition ends it.
 async fn write_group_records(
-    client: &Client,
     consumer: &mut GroupConsumer,
     writer: &mut RecordWriter<StdoutBuffer>,
     args: &ConsumeArgs,
@@ -154,7 +154,6 @@ async fn write_group_records(
     // Includes filtered records, whose offsets are committed too.
     let mut read = 0_u64;
     let mut at_end = CaughtUpNotice::new(ends.is_none());
-    let mut outages = pin!(report_outages(client, &args.topic));
     loop {
         let mut is_due = pace.is_due(COMMIT_INTERVAL, read);
         if is_due || writer.out.is_full() {
@@ -184,7 +183,6 @@ async fn write_group_records(
                         true => return Ok(StopReason::End),
                         false => continue,
                     },
-                    never = &mut outages => match never {},
                     () = at_end.tick() => {
                         let lag = consumer.lag();
                         at_end.notify_if(!lag.is_empty() && lag.iter().all(|lag| lag.records == 0));

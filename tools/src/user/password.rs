@@ -20,6 +20,8 @@ use crate::question;
 pub(super) const STRONG_CHARS_MIN: usize = 12;
 /// A password with fewer distinct characters causes a warning.
 const DISTINCT_CHARS_MIN: usize = 5;
+/// `_POSIX_VDISABLE`, which turns off a special key of a terminal.
+const DISABLED_KEY: u8 = if cfg!(target_os = "linux") { 0 } else { 0xff };
 
 #[derive(Debug, Args)]
 pub(crate) struct Source {
@@ -115,7 +117,8 @@ fn prompt_hidden(prompt: &str) -> io::Result<String> {
     let before = tcgetattr(&stdin)?;
     let interrupt = before.special_codes[SpecialCodeIndex::VINTR];
     let mut hidden = before.clone();
-    hidden.local_modes.remove(LocalModes::ECHO | LocalModes::ISIG);
+    hidden.local_modes.remove(LocalModes::ECHO);
+    hidden.special_codes[SpecialCodeIndex::VINTR] = DISABLED_KEY;
     hidden.special_codes[SpecialCodeIndex::VEOL] = interrupt;
     tcsetattr(&stdin, OptionalActions::Now, &hidden)?;
     eprint!("{prompt}");

@@ -394,7 +394,7 @@ impl Log {
         self.poison.reason().map(|reason| &**reason)
     }
 
-    /// Whether a write or a sync failed.
+    /// Whether a write or a sync failed, or a read that appends depend on.
     pub fn is_poisoned(&self) -> bool {
         self.poison_reason().is_some()
     }
