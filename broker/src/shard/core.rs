@@ -308,7 +308,7 @@ impl PartitionCore {
         }
     }
 
-    /// Handles a failed write or sync. Returns the error that rejects writes from now on.
+    /// Handles a poisoned log. Returns the error that rejects writes from now on.
     pub(super) fn on_write_failure(&mut self, why: &str) -> RequestError {
         let what = self.log.poison_reason().map_or_else(|| why.to_owned(), ToString::to_string);
         let lack = self.log.poisoning_shortage();

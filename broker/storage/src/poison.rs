@@ -1,7 +1,7 @@
 //! After one failed write or sync, a log accepts no more appends.
 //!
 //! The kernel reports lost pages once and then returns success. The only safe reaction is to stop trusting
-//! everything unsynced and recover from the disk.
+//! everything unsynced and recover from the disk. A failed read of state that appends depend on also poisons the log.
 
 use std::fmt;
 use std::sync::{Arc, OnceLock};
@@ -33,7 +33,7 @@ impl fmt::Display for PoisonReason {
     }
 }
 
-/// The first write or sync failure. Only a reset, which replaces the files, clears it.
+/// The first failure that poisoned the log. Only a reset, which replaces the files, clears it.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Poison(OnceLock<Arc<PoisonReason>>);
 

@@ -275,7 +275,7 @@ fn a_read_error_that_ends_the_replay_blocks_writes_until_a_restart() {
 
     let mut rig = Rig::on_disk(disk, config.clone());
     assert_eq!(retry(&mut rig), [Err(ErrorCode::StorageFailed)]);
-    assert_eq!(rig.handle().reader().high_watermark(), Offset(9), "the records stay readable");
+    assert_eq!(rig.handle().reader().high_watermark(), Offset(9), "the records stay committed");
     rig.close();
 
     rig.disk.heal();
