@@ -4,8 +4,13 @@ use std::fs::{self, File};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use crate::support::{Dev, Home, path, text};
+use crate::support::{Dev, Home, path, text, wait_until};
 use crate::terminal::Terminal;
+
+/// The broker records a login in the background, so the record can arrive after the client has exited.
+fn wait_until_login_is_recorded(home: &Home) {
+    wait_until("the login is recorded", || home.json(&["user", "list", "--json"])[0]["seen_at"].is_i64());
+}
 
 fn assert_private(path: &Path) {
     assert_eq!(path.metadata().expect("it exists").permissions().mode() & 0o077, 0, "{}", path.display());
@@ -28,8 +33,8 @@ fn new_user_gets_private_profile_with_granted_permissions() {
         home.expect_failure(&["produce", "flights", "two", "--profile", path(&file)], 4)
             .contains("may not produce")
     );
-    let user = &home.json(&["user", "list", "--json"])[0];
-    assert!(user["seen_at"].is_i64() && user["has_password"] == true, "{user}");
+    wait_until_login_is_recorded(&home);
+    assert_eq!(home.json(&["user", "list", "--json"])[0]["has_password"], true);
     assert!(home.stdout(&["user", "list"]).contains("in 364 days"));
     for (name, why) in
         [("billing", "exists"), ("admin", "exists"), ("broker-7", "reserved"), ("a/b", "letters")]
@@ -80,6 +85,7 @@ fn out_writes_a_profile_and_a_failure_destroys_nothing() {
     assert!(empty.contains("the file is empty") && empty.contains("user renew NAME --out"), "{empty}");
     home.stdout(&["user", "renew", "billing", "--out", out]);
     home.stdout(&["topic", "list", "--profile", out]);
+    wait_until_login_is_recorded(&home);
     let listed = home.stdout(&["user", "list"]);
     assert!(listed.lines().any(|line| line.split_whitespace().take(2).eq(["billing", "now"])), "{listed}");
 }
