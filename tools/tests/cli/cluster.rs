@@ -84,7 +84,10 @@ fn init_and_two_joins_form_a_replicated_cluster() {
     let home = Home::new();
     let mut brokers = vec![start(&home, 1, &["--init"])];
     let token_file = data_dir(&home, 1).join("join-token");
-    wait_for_file(&token_file);
+    // The broker creates the file before it writes the token.
+    wait_until("the token is written", || {
+        std::fs::read_to_string(&token_file).is_ok_and(|token| token.ends_with('\n'))
+    });
     let token = std::fs::read_to_string(&token_file).expect("it is whole");
     let founder = wait_for_address(&home, 1);
     brokers.push(start(&home, 2, &["--join", &founder, "--token-file", path(&token_file)]));

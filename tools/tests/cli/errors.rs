@@ -1,6 +1,9 @@
 //! Error messages state the problem, its location and the next step.
 
-use crate::support::{Dev, Home, path, text};
+use std::time::{Duration, Instant};
+
+use crate::outages::fetch_admin_page;
+use crate::support::{Dev, Home, path, text, wait_until, words};
 
 #[test]
 fn unknown_topic_suggests_nearest_name() {
@@ -16,9 +19,17 @@ fn unknown_topic_suggests_nearest_name() {
 #[test]
 fn failed_command_closes_its_connection() {
     let dev = Dev::with_topic("t");
-    dev.home.expect_failure(&["consume", "t", "--from", "99"], 1);
-    dev.home.expect_failure(&["consume", "u"], 1);
-    dev.home.expect_failure(&["produce", "u"], 1);
+    let admin = dev.ready["admin"].as_str().expect("an address").trim_start_matches("http://");
+    for line in ["consume t --from 99", "consume u", "produce u"] {
+        dev.home.expect_failure(&words(line), 1);
+        let exited = Instant::now();
+        // The broker can process the close after the client has exited.
+        wait_until("the connection is closed", || {
+            fetch_admin_page(admin, "/metrics").expect("it runs").1.contains("\nquire_connections 0\n")
+        });
+        // An abandoned connection times out after ten seconds.
+        assert!(exited.elapsed() < Duration::from_secs(8), "{line}: the connection was left to time out");
+    }
     let (_, last) = dev.stop();
     assert!(last.contains("stopping: 0 clients told, "), "{last}");
 }

@@ -164,9 +164,11 @@ fn restarted_broker_regains_leadership() {
         leader_counts(status)[2] == 0 && status["offline"] == 0
     });
     three.restart(3);
-    let status =
-        three.wait_for_status(1, "it leads what it did", |status| leader_counts(status) == [2, 2, 2]);
-    assert_eq!((&status["not_on_preferred_leader"], &status["under_replicated"]), (&0.into(), &0.into()));
+    // A broker can lead its preferred partitions before its other replicas are in sync.
+    let status = three.wait_for_status(1, "it leads what it did, and is in sync", |status| {
+        leader_counts(status) == [2, 2, 2] && status["under_replicated"] == 0
+    });
+    assert_eq!(status["not_on_preferred_leader"], 0, "{status}");
 }
 
 #[test]

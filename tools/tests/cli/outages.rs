@@ -64,6 +64,8 @@ fn commands_are_not_misled_by_a_broker_that_is_cut_off() {
     three.wait_for_status(2, "it misses the controller", |status| {
         status["findings"].to_string().contains("broker 1 reaches no quorum")
     });
+    // Broker 1 reports that on its own timer, even if the other two are still electing a controller.
+    three.wait_for_status(2, "broker 1 is fenced", |status| status["brokers"][0]["state"] == "fenced");
     let status = three.home.status(&["--broker", &only]);
     let first = &status["brokers"][0];
     assert!(first["state"] == "fenced" && first["leads"] == 0 && status["controller"] != 1, "{status}");

@@ -63,6 +63,10 @@ impl ThreeBrokers {
             let (name, data) = (format!("broker-{broker}"), three.data(broker));
             three.home.stdout(&["--profile", &name, "cluster", "profile", "--data", path(&data)]);
         }
+        // A broker is ready before it votes. Until all three vote, the loss of one broker can end the quorum.
+        three.wait_for_status(1, "all brokers vote", |status| {
+            status["voters"].as_array().map(Vec::len) == Some(3)
+        });
         three
     }
 

@@ -41,7 +41,11 @@ fn blocked_produce_reports_cause_and_hint() {
 fn a_member_of_a_group_reports_an_outage() {
     let dev = Dev::with_topic("t");
     let mut member = dev.home.spawn(&["consume", "t", "--group", "g"]);
-    assert!(member.error_line().starts_with("reading partition"));
+    // The first join creates the offsets topic. On a slow disk, the client warns about that wait.
+    let first = std::iter::repeat_with(|| member.error_line())
+        .find(|line| !line.contains("joining group"))
+        .expect("there is no last line");
+    assert!(first.starts_with("reading partition"), "{first}");
     let (_home, _) = dev.stop();
     let line = member.error_line();
     assert!(line.starts_with("waiting: "), "{line}");
