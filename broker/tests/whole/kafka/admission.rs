@@ -5,8 +5,9 @@ use std::time::Instant;
 use anyhow::{Result, ensure};
 use kafka_protocol::messages::write_txn_markers_request::{WritableTxnMarker, WritableTxnMarkerTopic};
 use kafka_protocol::messages::{
-    AddPartitionsToTxnRequest, EndTxnRequest, FindCoordinatorRequest, InitProducerIdRequest, ProduceRequest,
-    TransactionalId, WriteTxnMarkersRequest, add_partitions_to_txn_request::AddPartitionsToTxnTopic,
+    AddPartitionsToTxnRequest, DescribeTransactionsRequest, EndTxnRequest, FindCoordinatorRequest,
+    InitProducerIdRequest, ProduceRequest, TransactionalId, WriteTxnMarkersRequest,
+    add_partitions_to_txn_request::AddPartitionsToTxnTopic,
 };
 use quire_protocol::batch::{ProducerIdentity, mark_transactional};
 use quire_protocol::stream::{Acks, Answer, ProduceHeader, TransactionHeader};
@@ -75,12 +76,19 @@ impl Client {
         Ok(())
     }
 
-    /// Aborts, and waits for the marker. Returns the next identity, which only version 5 has.
+    /// Aborts, and waits until the marker is committed. Returns the next identity, which only version 5 has.
     async fn abort_and_wait(&mut self, version: i16, (producer, epoch): Producer) -> Result<Producer> {
         let request = EndTxnRequest::default().with_transactional_id(id()).with_producer_id(producer.into());
         let response = self.call(version, &request.with_producer_epoch(epoch)).await?;
         ensure!(response.error_code == 0, "{response:?}");
         wait_until("the marker", async || Ok(self.transaction_state().await?.1 == -1)).await?;
+        // The partition reports a marker once it is appended. The coordinator begins no transaction until it is committed.
+        let describe = DescribeTransactionsRequest::default().with_transactional_ids(vec![id()]);
+        wait_until("the completion", async || {
+            let described = self.call(0, &describe).await?.transaction_states.remove(0);
+            Ok(described.transaction_state.as_str() == "CompleteAbort")
+        })
+        .await?;
         Ok((response.producer_id.0, response.producer_epoch))
     }
 
