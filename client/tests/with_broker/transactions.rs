@@ -162,7 +162,8 @@ async fn a_new_producer_or_an_operator_fences_the_producer_for_good() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_transaction_that_times_out_aborts_and_its_producer_continues() {
     let rig = KillableBroker::with_topic(1).await;
-    let builder = rig.client.producer().transactional("slow").timeout(Duration::from_secs(1));
+    // The timeout also applies to the second transaction, which needs two syncs before its commit.
+    let builder = rig.client.producer().transactional("slow").timeout(Duration::from_secs(4));
     let mut producer = builder.start().await.expect("it starts");
     let transaction = producer.transaction().await.expect("it begins");
     transaction.send("t", record("late")).await.expect("acknowledged");
