@@ -407,6 +407,7 @@ async fn names_with_control_characters_are_rejected() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn heartbeat_fails_while_too_few_replicas_are_in_sync() -> Result<()> {
     let mut cluster = Cluster::start().await?;
+    cluster.clients[0].wait_until_any_broker_may_stop().await?;
     let (leader, _) =
         poll_until("there is a coordinator", async || cluster.find_coordinator(0).await).await?;
     let joined =

@@ -63,7 +63,9 @@ impl ThreeBrokers {
         let addresses = brokers.iter().flatten().map(Broker::address).collect();
         let peers = brokers.iter().flatten().filter_map(Broker::peer_address).collect();
         let credentials = admin_profile(brokers[0].as_ref().expect("it runs"));
-        ThreeBrokers { brokers, addresses, peers, credentials, started: JoinSet::new(), dirs }
+        let trio = ThreeBrokers { brokers, addresses, peers, credentials, started: JoinSet::new(), dirs };
+        wait_until_any_broker_may_stop(&trio.client(&[0]).await).await;
+        trio
     }
 
     /// A profile that names these brokers, in this order.
@@ -160,6 +162,14 @@ pub async fn until<T>(what: &str, poll: impl AsyncFn() -> Option<T>) -> T {
         }
     };
     tokio::time::timeout(Duration::from_secs(30), polling).await.expect(what)
+}
+
+/// The controller adds voters in the background. With only two, the loss of either ends the quorum.
+pub async fn wait_until_any_broker_may_stop(client: &Client) {
+    until("all brokers vote and are in sync", async || {
+        client.admin().check_in_sync().await.ok()?.waiting_for.is_none().then_some(())
+    })
+    .await;
 }
 
 /// Creates a topic as soon as enough brokers are unfenced.

@@ -335,6 +335,7 @@ async fn follower_forwards_each_record_once_while_the_leader_stops() -> Result<(
     follower.create_topic("before", &[]).await?;
 
     let native = RawClient::connect(&brokers[2]).await?;
+    native.wait_until_any_broker_may_stop().await?;
     let stopping = tokio::spawn(brokers.remove(0).shutdown());
     let mut created = vec!["before".to_owned()];
     while created.len() < 4 || (created.len() < 40 && !stopping.is_finished()) {

@@ -93,7 +93,13 @@ async fn a_throttle_holds_a_reassignment_back_until_it_is_removed() -> Result<()
         [client.elect(0, 0).await?, client.elect(1, 0).await?, client.elect(0, 7).await?],
         [80, 84, 3]
     );
-    assert_eq!(clients[2].describe_settings((4, "3"), 2).await?, [format!("{FOLLOWER_RATE}=100")]);
+    // Broker 1 made the change, and broker 3 applies it later.
+    let rate = [format!("{FOLLOWER_RATE}=100")];
+    wait_until(
+        "broker 3 has its rate",
+        async || Ok(clients[2].describe_settings((4, "3"), 2).await? == rate),
+    )
+    .await?;
 
     assert_eq!(clients[2].alter_broker("3", FOLLOWER_RATE, None).await?, 0);
     assert_eq!(clients[2].describe_settings((4, "3"), 2).await?, [""; 0]);

@@ -137,6 +137,17 @@ impl RawClient {
         Ok(TopicPartition { topic, partition: PartitionIndex(0) })
     }
 
+    /// The controller adds voters in the background. With only two, the loss of either ends the quorum.
+    pub async fn wait_until_any_broker_may_stop(&self) -> Result<()> {
+        poll_until("all brokers vote and are in sync", async || {
+            let checked = self.rpc(request::Body::CheckInSync(Default::default())).await?;
+            let is_ready =
+                matches!(checked, response::Body::CheckInSync(check) if check.waiting_for.is_none());
+            Ok(is_ready.then_some(()))
+        })
+        .await
+    }
+
     /// Opens a produce stream and reads the first response.
     pub async fn produce(&self, partition: TopicPartition) -> Result<(Stream, Answer)> {
         let mut bytes = StreamKind::Produce.prefix().to_vec();
