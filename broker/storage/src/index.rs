@@ -2,7 +2,7 @@
 //!
 //! The active segment's indexes are on the heap. A sealed segment's are loaded whole when a read needs them.
 //! Missing or damaged ones are rebuilt from the frames with [`SegmentIndex::add_frame`]. An index is never ahead
-//! of the log: a file that points past its segment's end counts as damaged. See `FORMAT.md`.
+//! of the log: a file that describes another length of its segment counts as missing. See `FORMAT.md`.
 
 use std::io;
 use std::path::Path;
@@ -19,6 +19,8 @@ use crate::small_file::{self, Format, LoadError};
 
 /// The file header identifies the indexed segment: serial, base offset, end offset and length.
 const HEAD_LEN: usize = 28;
+/// The part of the header that holds the segment's name: serial and base offset.
+const NAME_LEN: usize = 12;
 const OFFSET_ENTRY_LEN: usize = 8;
 const TIME_ENTRY_LEN: usize = 16;
 const OFFSET_FORMAT: Format =
@@ -156,7 +158,8 @@ impl SegmentIndex {
     /// The indexes of a sealed segment.
     ///
     /// # Errors
-    /// If one of the files is missing, damaged, or not of this segment as it is sealed now: rebuild both.
+    /// If one of the files is missing or damaged: rebuild both. An intact file of another length of this segment counts as missing,
+    /// because a crash after an append or a truncation leaves one.
     pub fn load(
         disk: &dyn Disk,
         dir: &Path,
@@ -165,6 +168,14 @@ impl SegmentIndex {
     ) -> Result<SegmentIndex, LoadError> {
         let offsets = small_file::load(disk, dir, &name.file(SegmentFile::OffsetIndex), OFFSET_FORMAT)?;
         let times = small_file::load(disk, dir, &name.file(SegmentFile::TimeIndex), TIME_FORMAT)?;
+        let head = encode_head(name, sealed);
+        let is_outdated = |body: &[u8]| {
+            body.first_chunk::<HEAD_LEN>()
+                .is_some_and(|stored| *stored != head && stored[..NAME_LEN] == head[..NAME_LEN])
+        };
+        if is_outdated(&offsets) || is_outdated(&times) {
+            return Err(LoadError::Missing);
+        }
         SegmentIndex::decode(name, sealed, &offsets, &times).map_err(LoadError::Damaged)
     }
 
@@ -397,10 +408,17 @@ mod tests {
             index.store(&disk, Path::new("/"), SEGMENT_NAME, &sealed).expect("room");
             let loaded = SegmentIndex::load(&disk, Path::new("/"), SEGMENT_NAME, &sealed).expect("intact");
             prop_assert_eq!(&loaded, &index);
-            let cut = SealedBounds { len: sealed.len - 1, ..sealed };
-            prop_assert!(SegmentIndex::load(&disk, Path::new("/"), SEGMENT_NAME, &cut).is_err(), "newer than the log");
+            for len in [sealed.len - 1, sealed.len + 1] {
+                let outdated = SegmentIndex::load(&disk, Path::new("/"), SEGMENT_NAME, &SealedBounds { len, ..sealed });
+                prop_assert!(matches!(outdated, Err(LoadError::Missing)), "{:?}", outdated);
+            }
             let other = SegmentName { serial: SEGMENT_NAME.serial + 1, ..SEGMENT_NAME };
-            prop_assert!(SegmentIndex::load(&disk, Path::new("/"), other, &sealed).is_err(), "another segment's");
+            for file in [SegmentFile::OffsetIndex, SegmentFile::TimeIndex] {
+                let [from, to] = [SEGMENT_NAME, other].map(|name| Path::new("/").join(name.file(file)));
+                disk.rename(&from, &to).expect("it was stored");
+            }
+            let foreign = SegmentIndex::load(&disk, Path::new("/"), other, &sealed);
+            prop_assert!(matches!(foreign, Err(LoadError::Damaged(_))), "{:?}", foreign);
         }
 
         #[test]

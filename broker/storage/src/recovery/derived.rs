@@ -27,7 +27,11 @@ pub(crate) fn load_index(shared: &SharedLog, segment: &Segment) -> io::Result<()
         Ok(index) => segment.set_index_if_absent(index, true),
         Err(LoadError::Io(error)) => return Err(error),
         Err(error) => {
-            tracing::warn!(log = %dir.display(), segment = segment.file_name(), %error, "rebuilding an index");
+            let (log, file) = (dir.display(), segment.file_name());
+            match error {
+                LoadError::Missing => tracing::info!(%log, segment = file, "rebuilding an index"),
+                _ => tracing::warn!(%log, segment = file, %error, "rebuilding an index"),
+            }
             let mut index = SegmentIndex::new(segment.base_offset());
             let bytes = FileBytes(segment.open(disk, dir)?);
             let interval = segment.index_interval();
