@@ -3,8 +3,9 @@
 use std::net::{SocketAddr, UdpSocket};
 use std::path::Path;
 
+use futures_util::future::select_ok;
 use quire::drill::cluster::{Cluster, ClusterSetup};
-use quire_client::{BrokerId, Client, Profile, Record};
+use quire_client::{BrokerId, Client, PartitionIndex, Profile, Record};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::runtime::Runtime;
 
@@ -145,7 +146,7 @@ fn cluster_is_administered_and_unreachable_brokers_are_named() {
     let client = hidden.runtime.block_on(Client::connect_with(profile)).expect("it connects");
     let described = hidden.runtime.block_on(client.admin().describe_cluster()).expect("it responds");
     let forwarded = described.controller.expect("it has one").0 % 3 + 1;
-    hidden.forward(forwarded, "127.0.0.1");
+    let near_profile = hidden.forward(forwarded, "127.0.0.1");
     hidden.administer();
 
     hidden.run("topic create orders --partitions 3 --replicas 3");
@@ -163,6 +164,23 @@ fn cluster_is_administered_and_unreachable_brokers_are_named() {
         [forwarded, other].map(|id| leaders.iter().position(|it| it.0 == id).expect("it leads"));
     hidden.run(&format!("produce orders --partition {near} value"));
     assert_eq!(hidden.run(&format!("consume orders --partition {near} --no-follow")), "value\n");
+
+    let mut producer = hidden.runtime.block_on(async {
+        let client = Client::connect_with(near_profile).await.expect("it connects");
+        // Only a producer whose coordinator is the forwarded broker can start.
+        let start = |number| Box::pin(client.producer().transactional(format!("shop-{number}")).start());
+        select_ok((0..16).map(start)).await.expect("one starts").0
+    });
+    let open = hidden.runtime.block_on(async {
+        let transaction = producer.transaction().await.expect("it begins");
+        let (partition, record) = (PartitionIndex(near as u32), Record::from_value("pending"));
+        transaction.send_to("orders", partition, record).await.expect("acknowledged");
+        transaction
+    });
+    let (records, notes) =
+        hidden.home.output(&words(&format!("consume orders --partition {near} --no-follow")), 0);
+    assert!(records == "value\n" && notes.contains("an open transaction holds back"), "{records} {notes}");
+    hidden.runtime.block_on(open.abort()).expect("it aborts");
 
     let waiting =
         [format!("produce orders --partition {far} value"), format!("consume orders --partition {far}")];

@@ -275,10 +275,11 @@ fn a_read_error_that_ends_the_replay_blocks_writes_until_a_restart() {
 
     let mut rig = Rig::on_disk(disk, config.clone());
     assert_eq!(retry(&mut rig), [Err(ErrorCode::StorageFailed)]);
-    assert_eq!(rig.handle().reader().high_watermark(), Offset(9), "the records stay committed");
+    rig.disk.heal();
+    assert_eq!(rig.read_offsets(), Vec::from_iter(0..9), "the records stay readable");
+    assert_eq!(retry(&mut rig), [Err(ErrorCode::StorageFailed)], "the state is still incomplete");
     rig.close();
 
-    rig.disk.heal();
     let mut rig = Rig::on_disk(rig.disk.clone(), config);
     assert_eq!(retry(&mut rig), [Ok(8)]);
     assert_eq!(rig.handle().reader().end_offset(), Offset(9));
