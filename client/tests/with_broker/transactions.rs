@@ -26,7 +26,7 @@ pub async fn values(client: &Client, topic: &str, level: IsolationLevel) -> Vec<
 }
 
 /// Waits until no transaction is being ended, because a commit waits only a second for its markers.
-async fn wait_for_markers(client: &Client) {
+pub async fn committed_values(client: &Client, topic: &str) -> Vec<String> {
     let ending = TransactionFilter::default()
         .states([TransactionState::PrepareCommit, TransactionState::PrepareAbort]);
     until("the markers are written", async || {
@@ -34,11 +34,6 @@ async fn wait_for_markers(client: &Client) {
         (listed.transactions.is_empty() && listed.unknown.is_empty()).then_some(())
     })
     .await;
-}
-
-/// Returns the values of all committed transactions, sorted.
-pub async fn committed_values(client: &Client, topic: &str) -> Vec<String> {
-    wait_for_markers(client).await;
     values(client, topic, IsolationLevel::ReadCommitted).await
 }
 
@@ -63,8 +58,6 @@ async fn readers_see_committed_transactions_whole_and_no_others() {
     let mut expected = Vec::new();
     for round in 0..9 {
         let transaction = producer.transaction().await.expect("it begins");
-        // A send is retried if the markers of the previous transaction take too long.
-        wait_for_markers(&rig.client).await;
         for index in 0..2 {
             let value = record(format!("{round}.{index}"));
             transaction.send_to("t", partition(index), value).await.expect("acknowledged");
