@@ -166,18 +166,18 @@ async fn propose_topic(caller: &Caller, request: Request) -> Result<Arc<Topic>, 
     }
 }
 
-/// Waits until this broker has opened the topic's partitions and the metadata records that. A timeout is not
+/// Waits until this broker and the in-sync replicas have opened the topic's partitions, and the metadata records that. A timeout is not
 /// an error: the change is made, and requests to the partitions report that they are opening.
 async fn wait_until_open(context: &Context, topic: &Topic) {
     if timeout(limits::MESSAGE_TIME_MAX / 2, context.partitions.wait_topic_recorded(topic.id)).await.is_err()
     {
         tracing::warn!(topic = %topic.name, "partitions are still being opened");
     }
+    wait_for_isr_open(context, topic.id).await;
 }
 
-/// Waits until every in-sync replica has opened the topic's partitions. Kafka's clients contact other brokers at once, and some give
-/// up if a broker does not know the new topic yet.
-pub(crate) async fn wait_for_isr_open(context: &Context, id: TopicId) {
+/// Clients contact other brokers at once, and many give up if a broker does not know the new topic yet.
+async fn wait_for_isr_open(context: &Context, id: TopicId) {
     let is_open = |image: &Arc<Image>| {
         let Some(topic) = image.topic(id) else { return true };
         topic.partitions.iter().all(|partition| {

@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use crate::committed_reads::{begin, start_producer};
 use crate::embedded::EmbeddedCluster;
 use crate::support::{
-    connect, create_when_ready, partition, record, record_values, until, wait_until_any_broker_may_stop,
+    connect, create_when_ready, partition, record, record_values, wait_until_any_broker_may_stop,
 };
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -35,13 +35,6 @@ impl RackCluster {
     /// Creates `t` on all three brokers. Returns its leader, another broker, and that broker's rack.
     async fn topic(&self) -> (BrokerId, BrokerId, &'static str) {
         let topic = create_when_ready(&self.client, NewTopic::new("t").partitions(1).replicas(3)).await;
-        // Other brokers open their logs after the response. A consumer avoids a follower for 5 s after an error.
-        until("all logs are open", async || {
-            let described = self.client.admin().describe_topic("t").await.ok()?;
-            let logs = &described.partitions[0].logs;
-            (logs.len() == 3 && logs.iter().all(|log| log.error.is_none())).then_some(())
-        })
-        .await;
         let leader = topic.partitions[0].leader.expect("it has one");
         // Not the one that the client's profile names, so that it can go away.
         let near = [BrokerId(2), BrokerId(3)].into_iter().find(|id| *id != leader).expect("there are two");

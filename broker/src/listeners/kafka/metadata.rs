@@ -27,7 +27,7 @@ use super::concurrently::concurrently;
 use super::errors::{self, RequestKind};
 use super::{operations, topics};
 use crate::handlers::describe;
-use crate::handlers::topics::find_for_admin;
+use crate::handlers::topics::{create_with_replicas, find_for_admin};
 
 /// From this version on, requests have `allow_auto_topic_creation`.
 const AUTO_CREATION_FLAG_VERSION: i16 = 4;
@@ -166,7 +166,7 @@ async fn describe_topic(
         partitions: topics::default_partitions(client),
         ..CreateTopic::default()
     };
-    match topics::create_and_wait(client, create, None).await {
+    match create_with_replicas(&client.caller, create, None).await {
         Ok(topic) => describe_existing_topic(client, &image, &topic),
         Err(error) => failed(match error.code {
             // Another client created it concurrently; its partitions are being opened.

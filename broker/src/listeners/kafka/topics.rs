@@ -91,7 +91,9 @@ async fn create_one(
         creator: None,
     };
     let is_chosen = chosen.is_some();
-    create_and_wait(client, create, chosen).await.map_err(|error| creation_failure(error, is_chosen))
+    topics::create_with_replicas(&client.caller, create, chosen)
+        .await
+        .map_err(|error| creation_failure(error, is_chosen))
 }
 
 fn manual_assignment(request: &mut CreatableTopic) -> Result<Assignment, Failure> {
@@ -128,17 +130,6 @@ fn creation_failure(error: RequestError, is_chosen: bool) -> Failure {
 pub(super) fn default_partitions(client: &Client) -> u32 {
     let context = &client.caller.context;
     context.image().topic_defaults().partitions().unwrap_or(context.settings.kafka.default_partitions)
-}
-
-/// Creates a topic, and returns when other brokers serve it too.
-pub(super) async fn create_and_wait(
-    client: &Client,
-    create: CreateTopic,
-    chosen: Assignment,
-) -> Result<Arc<Topic>, RequestError> {
-    let topic = topics::create_with_replicas(&client.caller, create, chosen).await?;
-    topics::wait_for_isr_open(&client.caller.context, topic.id).await;
-    Ok(topic)
 }
 
 /// Like Kafka, echoes the request's settings as the client wrote them.
@@ -199,12 +190,9 @@ async fn add_topic_partitions(
     let chosen: Assignment =
         assignments.map(|all| all.iter().map(|one| broker_ids(&one.broker_ids)).collect());
     let is_chosen = chosen.is_some();
-    let topic = topics::add_partitions(&client.caller, &request.name, count, chosen, validate_only)
+    topics::add_partitions(&client.caller, &request.name, count, chosen, validate_only)
         .await
         .map_err(|error| creation_failure(error, is_chosen))?;
-    if !validate_only {
-        topics::wait_for_isr_open(&client.caller.context, topic.id).await;
-    }
     Ok(())
 }
 
