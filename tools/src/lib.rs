@@ -39,6 +39,7 @@ pub mod topic;
 pub mod transaction;
 pub mod user;
 
+mod listing;
 mod logging;
 mod obstacles;
 mod question;

@@ -13,7 +13,7 @@ use quire_protocol::{
 };
 use tokio::time::timeout;
 
-use super::each_broker::{PER_BROKER_TIMEOUT, retry_while_loading, with_broker_timeout};
+use super::each_broker::{PER_BROKER_TIMEOUT, with_broker_timeout};
 use super::{Admin, TopicDescription, unexpected_response};
 use crate::error::Error;
 use crate::group::coordinator::{Coordinator, wrong_response_error};
@@ -263,11 +263,7 @@ impl Admin {
         let coordinators = self.list_coordinators(OFFSETS_TOPIC, unknown).await?;
         let mut asked: FuturesUnordered<_> = (coordinators.into_iter())
             .map(|id| async move {
-                let answer = retry_while_loading(
-                    || with_broker_timeout(self.client.metadata(), id, self.list_groups_at(id)),
-                    |answer| matches!(answer, Ok(Ok(listed)) if !listed.loading.is_empty()),
-                )
-                .await;
+                let answer = with_broker_timeout(self.client.metadata(), id, self.list_groups_at(id)).await;
                 (id, answer.unwrap_or_else(|after| Err(no_response_error(after))))
             })
             .collect();

@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use quire_protocol::rpc::control::{self, request, response};
 use quire_protocol::{BrokerId, ErrorCode, PartitionIndex, TRANSACTIONS_TOPIC, Timestamp};
 
-use super::each_broker::{retry_while_loading, with_broker_timeout};
+use super::each_broker::with_broker_timeout;
 use super::{Admin, OpenTransaction, unexpected_response};
 use crate::error::Error;
 use crate::group::coordinator::{Coordinator, explain_missing_transactions, wrong_response_error};
@@ -153,13 +153,8 @@ impl Admin {
         };
         let mut all = Transactions::default();
         let brokers = self.list_coordinators(TRANSACTIONS_TOPIC, &mut all.unknown).await?;
-        let (request, mut asked) = (&request, Vec::new());
-        for &broker in &brokers {
-            asked.push(retry_while_loading(
-                move || self.list_transactions_at(broker, request.clone()),
-                |listed| matches!(listed, Err(error) if error.code() == Some(ErrorCode::CoordinatorLoading)),
-            ));
-        }
+        let asked: Vec<_> =
+            brokers.iter().map(|broker| self.list_transactions_at(*broker, request.clone())).collect();
         for (broker, listed) in brokers.iter().zip(join_all(asked).await) {
             match listed {
                 Ok(listed) => all.transactions.extend(listed),

@@ -398,9 +398,12 @@ async fn a_group_is_listed_described_moved_and_deleted() {
     assert_eq!((after[1].committed, log.lag, log.lost), (None, log.end.0, 0));
     assert!(log.behind.is_some_and(|behind| behind < TIMEOUT) && log.retention_in.is_some(), "{log:?}");
     admin.reset_group("g", &offsets, &BTreeSet::new()).await.expect("it is empty");
-    let listed = admin.list_groups().await.expect("asked");
+    let listed = until("all coordinators have loaded", async || {
+        Some(admin.list_groups().await.expect("asked")).filter(|listed| listed.unknown.is_empty())
+    })
+    .await;
     let names: Vec<_> = listed.groups.iter().map(|group| (group.name.as_str(), group.state)).collect();
-    assert_eq!((names.as_slice(), listed.unknown.len()), ([("g", GroupState::Empty)].as_slice(), 0));
+    assert_eq!(names, [("g", GroupState::Empty)]);
     let mut again = join_group(rig.client(), "g");
     assert_eq!(next_record(&mut again).await.offset, Offset(3));
     again.leave().await.expect("it leaves");

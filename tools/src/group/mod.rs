@@ -19,6 +19,7 @@ use quire_command::output::{self, Align, Palette, Table, counted, thousands};
 use serde::Serialize;
 use tokio::time::{Instant, timeout_at};
 
+use crate::listing::retry_until_complete;
 use crate::question;
 
 /// The time between the two snapshots that `explain` compares.
@@ -91,7 +92,8 @@ pub async fn run(choice: &ClusterChoice, command: &GroupCommand) -> Result<Exit,
 }
 
 async fn list(client: &Client, json: bool) -> Result<(), Failure> {
-    let mut groups = client.admin().list_groups().await?;
+    let admin = client.admin();
+    let mut groups = retry_until_complete(|| admin.list_groups(), |listed| listed.unknown.is_empty()).await?;
     fill_in_topics(client, &mut groups.groups).await;
     match json {
         true => groups.groups.iter().try_for_each(|group| output::print_json(&SummaryJson::from(group)))?,

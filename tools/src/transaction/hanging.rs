@@ -10,7 +10,7 @@ use quire_command::{connect, time};
 use quire_protocol::ProducerEpoch;
 use serde::Serialize;
 
-use super::{AbortArgs, ListArgs};
+use super::{AbortArgs, ListArgs, list_transactions};
 use crate::question;
 
 /// An open transaction, and what the coordinators report about it.
@@ -157,7 +157,7 @@ async fn check(
         return Ok(Vec::new());
     }
     let producer_ids: BTreeSet<_> = before.iter().map(|open| open.producer_id).collect();
-    let listed = admin.list_transactions(&TransactionFilter::default().producer_ids(producer_ids)).await?;
+    let listed = list_transactions(client, &TransactionFilter::default().producer_ids(producer_ids)).await?;
     // Only an entry for all ids matches the empty name.
     let on_all =
         admin.check_acl(client.principal(), Operation::Describe, ResourceType::TransactionalId, "").await?;

@@ -8,6 +8,7 @@ use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand};
 use quire_client::{
     Client, Error, ErrorCode, PartitionIndex, TransactionDescription, TransactionFilter, TransactionState,
+    Transactions,
 };
 use quire_command::choice::ClusterChoice;
 use quire_command::failure::{Exit, Failure};
@@ -16,6 +17,7 @@ use quire_command::output::{self, Align, Palette, Table};
 use quire_command::{connect, time};
 use serde::Serialize;
 
+use crate::listing::retry_until_complete;
 use crate::question;
 
 /// The states in which a transaction delays its readers.
@@ -162,7 +164,7 @@ async fn list(client: &Client, args: &ListArgs) -> Result<(), Failure> {
             filter = filter.states(OPEN_STATES);
         }
     }
-    let listed = client.admin().list_transactions(&filter).await?;
+    let listed = list_transactions(client, &filter).await?;
     match &listed.transactions[..] {
         all if args.output.json => {
             all.iter().try_for_each(|it| output::print_json(&TransactionJson::from(it)))?
@@ -179,6 +181,11 @@ async fn list(client: &Client, args: &ListArgs) -> Result<(), Failure> {
     let missing = Failure::failed("transactional ids may be missing: not every coordinator responded");
     let missing = listed.unknown.iter().fold(missing, |missing, why| missing.hint(why));
     Err(missing.hint("see which brokers are there: quire cluster status"))
+}
+
+async fn list_transactions(client: &Client, filter: &TransactionFilter) -> Result<Transactions, Error> {
+    let admin = client.admin();
+    retry_until_complete(|| admin.list_transactions(filter), |listed| listed.unknown.is_empty()).await
 }
 
 fn print_table(transactions: &[TransactionDescription]) -> Result<(), Failure> {

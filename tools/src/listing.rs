@@ -1,0 +1,41 @@
+//! Retries of a listing that some coordinators have not answered.
+
+use std::time::Duration;
+
+use quire_client::Error;
+use tokio::time::{Instant, sleep};
+
+/// Short, because a listing stays incomplete for as long as a coordinator is down or lacks replicas.
+const RETRY_TIME_MAX: Duration = Duration::from_millis(1500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Repeats an incomplete listing briefly, and returns the last one. Coordinators load their state after their first use and after a
+/// change of leader, and list nothing until then.
+pub(crate) async fn retry_until_complete<T>(
+    list: impl AsyncFn() -> Result<T, Error>,
+    is_complete: impl Fn(&T) -> bool,
+) -> Result<T, Error> {
+    let deadline = Instant::now() + RETRY_TIME_MAX;
+    loop {
+        let listed = list().await?;
+        if is_complete(&listed) || Instant::now() >= deadline {
+            return Ok(listed);
+        }
+        sleep(RETRY_INTERVAL).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_listing_is_repeated_until_it_is_complete_or_the_time_is_up() {
+        for (complete_at_ms, returned_at_ms) in [(0, 0), (250, 300), (60_000, 1500)] {
+            let start = Instant::now();
+            let elapsed_ms = async || Ok(start.elapsed().as_millis());
+            let listed = retry_until_complete(elapsed_ms, |at_ms| *at_ms >= complete_at_ms).await;
+            assert_eq!(listed.expect("no request fails"), returned_at_ms);
+        }
+    }
+}
