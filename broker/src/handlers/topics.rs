@@ -59,6 +59,7 @@ pub(crate) async fn create_with_replicas(
             "topic created"
         );
         wait_until_open(context, &topic).await;
+        wait_for_isr_open(context, topic.id).await;
     }
     Ok(topic)
 }
@@ -109,10 +110,14 @@ fn check_alteration(caller: &Caller, alter: &AlterTopic) -> Result<(), RequestEr
 }
 
 async fn propose_and_open(caller: &Caller, request: Request) -> Result<Arc<Topic>, RequestError> {
+    let changes_only_settings = matches!(&request, Request::AlterTopic(alter) if alter.partitions.is_none());
     let topic = propose_topic(caller, request).await?;
     log_compression_note(&topic);
     tracing::info!(topic = %topic.name, id = %topic.id, principal = caller.principal, "topic altered");
     wait_until_open(&caller.context, &topic).await;
+    if !changes_only_settings {
+        wait_for_isr_open(&caller.context, topic.id).await;
+    }
     Ok(topic)
 }
 
@@ -166,17 +171,17 @@ async fn propose_topic(caller: &Caller, request: Request) -> Result<Arc<Topic>, 
     }
 }
 
-/// Waits until this broker and the in-sync replicas have opened the topic's partitions, and the metadata records that. A timeout is not
+/// Waits until this broker has opened the topic's partitions and the metadata records that. A timeout is not
 /// an error: the change is made, and requests to the partitions report that they are opening.
 async fn wait_until_open(context: &Context, topic: &Topic) {
     if timeout(limits::MESSAGE_TIME_MAX / 2, context.partitions.wait_topic_recorded(topic.id)).await.is_err()
     {
         tracing::warn!(topic = %topic.name, "partitions are still being opened");
     }
-    wait_for_isr_open(context, topic.id).await;
 }
 
-/// Clients contact other brokers at once, and many give up if a broker does not know the new topic yet.
+/// Waits until every in-sync replica has opened the topic's partitions. Clients contact other brokers at once, and many give up if a
+/// broker has no metadata for the new topic yet.
 async fn wait_for_isr_open(context: &Context, id: TopicId) {
     let is_open = |image: &Arc<Image>| {
         let Some(topic) = image.topic(id) else { return true };

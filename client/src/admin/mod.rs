@@ -293,7 +293,9 @@ impl Admin {
         Admin { client }
     }
 
-    /// Creates a topic, and waits until its replicas are open. With `validate_only`, returns the id that it would have had.
+    /// Creates a topic. With `validate_only`, returns the id that it would have had.
+    ///
+    /// The broker waits up to 5 s for the in-sync replicas to open the partitions. The call succeeds even if they take longer.
     ///
     /// # Errors
     /// If the name is taken or not allowed, a number or a configuration key is out of range, or the request fails.
