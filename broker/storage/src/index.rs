@@ -2,7 +2,7 @@
 //!
 //! The active segment's indexes are on the heap. A sealed segment's are loaded whole when a read needs them.
 //! Missing or damaged ones are rebuilt from the frames with [`SegmentIndex::add_frame`]. An index is never ahead
-//! of the log: a file that describes another length of its segment counts as missing. See `FORMAT.md`.
+//! of the log: a file with an outdated end offset or length counts as missing. See `FORMAT.md`.
 
 use std::io;
 use std::path::Path;
@@ -158,7 +158,7 @@ impl SegmentIndex {
     /// The indexes of a sealed segment.
     ///
     /// # Errors
-    /// If one of the files is missing or damaged: rebuild both. An intact file of another length of this segment counts as missing,
+    /// If one of the files is missing or damaged: rebuild both. An intact file with an outdated end offset or length counts as missing,
     /// because a crash after an append or a truncation leaves one.
     pub fn load(
         disk: &dyn Disk,

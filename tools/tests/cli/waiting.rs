@@ -44,7 +44,7 @@ fn a_member_of_a_group_reports_an_outage() {
     // The first join creates the offsets topic. On a slow disk, the client warns about that wait.
     let first = std::iter::repeat_with(|| member.error_line())
         .find(|line| !line.contains("joining group"))
-        .expect("there is no last line");
+        .expect("the iterator is endless");
     assert!(first.starts_with("reading partition"), "{first}");
     let (_home, _) = dev.stop();
     let line = member.error_line();

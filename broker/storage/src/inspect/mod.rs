@@ -48,7 +48,7 @@ pub enum InspectError {
 pub enum FileState {
     /// The file is intact.
     Intact,
-    /// The file does not exist.
+    /// The file does not exist, or is an outdated index.
     Missing,
     /// The file exists but is unusable.
     Damaged(String),
