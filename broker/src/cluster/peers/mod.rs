@@ -327,7 +327,7 @@ impl Peers {
         });
         let (mut send, mut recv) = opened
             .await
-            .unwrap_or_else(|_| Err(unreachable(format!("no connection within {time_limit:?}"))))?;
+            .unwrap_or_else(|_| Err(unreachable("the connection attempt timed out".to_owned())))?;
         let lost = |why: String| PeerError::Lost { broker: to, why };
         match timeout_at(deadline, message::exchange(&mut send, &mut recv, bytes)).await {
             Ok(Ok(response::Body::Failure(failure))) => {

@@ -512,7 +512,12 @@ impl Node {
                     return Ok(response);
                 }
                 Attempt::Failed(error) => return Err(error),
-                Attempt::Retry(what) if Instant::now() + RETRY_INTERVAL >= deadline => {
+                Attempt::Retry(last) if Instant::now() + RETRY_INTERVAL >= deadline => {
+                    let what = format!(
+                        "no controller accepted the change within {:?}, and one is elected only while a majority of the voters is \
+                         running; last attempt: {last}",
+                        self.timing.propose
+                    );
                     return Err(ProposeError::Unavailable { what });
                 }
                 Attempt::Retry(_) => tokio::time::sleep(RETRY_INTERVAL).await,

@@ -105,6 +105,17 @@ async fn node_recovers_from_a_full_disk_during_sync() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_without_a_controller_names_the_missing_majority() {
+    let timing = Timing { propose: Duration::from_secs(2), ..test_timing() };
+    let cluster = Cluster::start(3, timing).await;
+    for position in [2, 0] {
+        cluster.hosts[position].kill(&cluster.mesh).await;
+    }
+    let refused = cluster.nodes[1].propose(create_request("t")).await.expect_err("it is alone");
+    assert!(refused.to_string().contains("a majority of the voters"), "{refused}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn isolated_leader_commits_nothing_and_reports_an_unknown_outcome() {
     let timing = Timing { propose: Duration::from_secs(2), ..test_timing() };
     let cluster = Cluster::start(3, timing).await;
