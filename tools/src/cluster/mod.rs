@@ -114,7 +114,7 @@ pub async fn run(choice: &ClusterChoice, command: &ClusterCommand) -> Result<Exi
             .await;
     }
     if let ClusterCommand::Ready(args) = command {
-        return connect::with_client(choice, async |client| ready::run(client, args).await).await;
+        return ready::run(choice, args).await;
     }
     if let ClusterCommand::Profile(args) = command {
         let written = match &args.data {

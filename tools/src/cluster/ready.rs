@@ -4,9 +4,10 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use quire_client::{Client, InSyncCheck};
+use quire_command::choice::ClusterChoice;
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::JsonArg;
-use quire_command::{output, time};
+use quire_command::{connect, output, time};
 use serde_json::json;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -27,9 +28,13 @@ pub struct ReadyArgs {
     output: JsonArg,
 }
 
-pub(super) async fn run(client: &Client, args: &ReadyArgs) -> Result<Exit, Failure> {
+pub(super) async fn run(choice: &ClusterChoice, args: &ReadyArgs) -> Result<Exit, Failure> {
+    let mut wait = Wait { began: Instant::now(), limit: args.wait.unwrap_or_default(), last_reason: None };
+    let client = wait_connected(choice, &mut wait).await?;
+    let checked = wait_in_sync(&client, &mut wait).await;
+    client.close().await;
     let InSyncCheck { waiting_for, warnings, .. } =
-        wait_in_sync(client, args.wait.unwrap_or_default()).await?;
+        checked.map_err(|failure| connect::with_profile_hint(choice, failure))?;
     let exit = if waiting_for.is_none() { Exit::Done } else { Exit::Failed };
     if args.output.json {
         let is_ready = waiting_for.is_none();
@@ -46,20 +51,51 @@ pub(super) async fn run(client: &Client, args: &ReadyArgs) -> Result<Exit, Failu
     Ok(exit)
 }
 
-/// Polls until the check passes or `wait` elapses. Retries errors, because the queried broker may restart.
-async fn wait_in_sync(client: &Client, wait: Duration) -> Result<InSyncCheck, Failure> {
-    let (began, mut noted) = (Instant::now(), None);
+/// The time that `--wait` allows, shared by connecting and checking.
+struct Wait {
+    began: Instant,
+    limit: Duration,
+    last_reason: Option<String>,
+}
+
+impl Wait {
+    /// Prints a new reason and sleeps until the next attempt. Returns false at once if the time is up.
+    async fn pause(&mut self, reason: &str) -> bool {
+        if self.began.elapsed() >= self.limit {
+            return false;
+        }
+        if self.last_reason.as_deref() != Some(reason) {
+            output::note(&format!("waiting: {reason}"));
+            self.last_reason = Some(reason.to_owned());
+        }
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        true
+    }
+}
+
+/// Retries while no broker is reachable, because the brokers may have just been started.
+async fn wait_connected(choice: &ClusterChoice, wait: &mut Wait) -> Result<Client, Failure> {
+    let profile = choice.load()?;
+    loop {
+        let opened = connect::open(choice, &profile).await;
+        match &opened {
+            Err(Failure::Error { exit: Exit::Unreachable, what, .. }) if wait.pause(what).await => {}
+            _ => return opened,
+        }
+    }
+}
+
+/// Polls until the check passes. Retries errors, because the queried broker may restart.
+async fn wait_in_sync(client: &Client, wait: &mut Wait) -> Result<InSyncCheck, Failure> {
     loop {
         let checked = client.admin().check_in_sync().await;
-        let why = match &checked {
+        let reason = match &checked {
             Ok(check) => check.waiting_for.clone(),
             Err(error) => error.is_retriable().then(|| error.to_string()),
         };
-        let Some(why) = why.filter(|_| began.elapsed() < wait) else { return Ok(checked?) };
-        if noted.as_ref() != Some(&why) {
-            output::note(&format!("waiting: {why}"));
-            noted = Some(why);
+        match reason {
+            Some(reason) if wait.pause(&reason).await => {}
+            _ => return Ok(checked?),
         }
-        tokio::time::sleep(CHECK_INTERVAL).await;
     }
 }
