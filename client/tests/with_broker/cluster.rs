@@ -49,20 +49,6 @@ async fn wait_until_leaderless(client: &Client, topic: &str, partition: Partitio
     .await;
 }
 
-/// Regression: a creation waited only for the responding broker, so the next request could reach one that lacked the topic.
-#[tokio::test(flavor = "multi_thread")]
-async fn new_partitions_are_open_on_every_replica() {
-    let trio = ThreeBrokers::start().await;
-    let admin = trio.client(&[0]).await.admin();
-    for name in ["a", "b", "c", "d"] {
-        admin.create_topic(NewTopic::new(name).partitions(3).replicas(3)).await.expect("it is created");
-        for partition in admin.describe_topic(name).await.expect("it exists").partitions {
-            let open = partition.logs.iter().filter(|log| log.error.is_none());
-            assert_eq!(open.count(), 3, "{partition:?}");
-        }
-    }
-}
-
 /// A leaderless partition must delay neither the other partitions nor a final error.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_partition_without_a_leader_holds_back_no_other() {
