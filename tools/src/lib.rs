@@ -39,10 +39,10 @@ pub mod topic;
 pub mod transaction;
 pub mod user;
 
-mod listing;
 mod logging;
 mod obstacles;
 mod question;
+mod retry;
 mod stdout_buffer;
 
 pub use quire_bench as bench;

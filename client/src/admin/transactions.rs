@@ -241,7 +241,7 @@ impl Admin {
         let sent = async {
             metadata.broker(broker).await?.rpc(what, request::Body::ListTransactions(request)).await
         };
-        let timed_out = |after| Error::TimedOut { address: format!("broker {broker}"), what, after };
+        let timed_out = |after| Error::TimedOut { address: "it".to_owned(), what, after };
         let response = with_broker_timeout(metadata, broker, sent).await.map_err(timed_out)?;
         match response.map_err(explain_missing_transactions)? {
             response::Body::ListTransactions(listed) => {

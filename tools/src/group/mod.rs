@@ -19,8 +19,8 @@ use quire_command::output::{self, Align, Palette, Table, counted, thousands};
 use serde::Serialize;
 use tokio::time::{Instant, timeout_at};
 
-use crate::listing::retry_until_complete;
 use crate::question;
+use crate::retry::retry_until_complete;
 
 /// The time between the two snapshots that `explain` compares.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);

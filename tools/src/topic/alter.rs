@@ -10,6 +10,7 @@ use quire_command::topic::replicas::ReplicaPlan;
 use quire_command::topic::settings::{key_index_warning, setting_of};
 
 use super::{TopicJson, headline, parse_key_value};
+use crate::retry::retry_if_outcome_unknown;
 
 /// Changes to a topic.
 #[derive(Debug, Args)]
@@ -48,7 +49,8 @@ pub(super) async fn run(client: &Client, args: &AlterArgs) -> Result<(), Failure
     let has_settings = args.partitions.is_some() || !args.config.is_empty() || !args.unset.is_empty();
     let about = |error| connect::topic_failure(&args.topic, error);
     if has_settings {
-        client.admin().alter_topic(alteration).await.map_err(about)?;
+        let admin = client.admin();
+        retry_if_outcome_unknown(|| admin.alter_topic(alteration.clone())).await.map_err(about)?;
     }
     if let Some(replicas) = args.replicas {
         let topic = client.admin().describe_topic_metadata(&args.topic).await.map_err(about)?;

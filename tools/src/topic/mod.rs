@@ -27,6 +27,7 @@ use serde::Serialize;
 
 use crate::election::{Election, ElectionJson};
 use crate::question;
+use crate::retry::{is_outcome_unknown, retry_if_outcome_unknown};
 
 /// Expert columns, shown only with `-v`.
 const EPOCH_COLUMNS: &[&str] = &["ELR", "EPOCH", "PART EPOCH"];
@@ -182,9 +183,14 @@ async fn create_one(client: &Client, args: &CreateArgs, name: &str) -> Result<()
     for (key, value) in &args.config {
         topic = topic.config(key, value);
     }
-    let created = match client.admin().create_topic(topic).await {
+    let create = async || client.admin().create_topic(topic.clone()).await;
+    let created = if args.if_not_exists { retry_if_outcome_unknown(create).await } else { create().await };
+    let created = match created {
         Err(error) if args.if_not_exists && error.code() == Some(ErrorCode::TopicAlreadyExists) => {
             return report_existing(client, args, name).await;
+        }
+        Err(error) if !args.if_not_exists && is_outcome_unknown(&error) => {
+            return Err(Failure::from(error).hint("run the command again with --if-not-exists"));
         }
         created => created?,
     };

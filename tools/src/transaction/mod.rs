@@ -17,8 +17,8 @@ use quire_command::output::{self, Align, Palette, Table};
 use quire_command::{connect, time};
 use serde::Serialize;
 
-use crate::listing::retry_until_complete;
 use crate::question;
+use crate::retry::retry_until_complete;
 
 /// The states in which a transaction delays its readers.
 const OPEN_STATES: [TransactionState; 3] =

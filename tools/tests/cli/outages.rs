@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
-use crate::support::{Dev, words};
+use crate::support::{Dev, text, words};
 use crate::three::ThreeBrokers;
 
 /// Fetches an admin page. Returns whether the status is 200, and the body.
@@ -51,6 +51,39 @@ fn the_next_broker_may_stop_only_once_the_last_one_is_in_sync() {
     });
     three.kill(2);
     three.home.stdout(&["produce", "t", "written"]);
+}
+
+/// Regression: `--wait` began only after the first connection, so a script could not start brokers and then wait for them.
+#[test]
+fn cluster_ready_waits_for_brokers_that_do_not_listen_yet() {
+    let mut three = ThreeBrokers::start();
+    (1..=3).for_each(|broker| three.kill(broker));
+    three.home.expect_failure(&words("cluster ready --wait 300ms"), 3);
+    let mut ready = three.home.spawn(&words("cluster ready --wait 50s"));
+    let line = ready.error_line();
+    assert!(line.starts_with("waiting: no broker answers"), "{line}");
+    (1..=3).for_each(|broker| three.restart(broker));
+    let ended = ready.end();
+    assert!(ended.status.success(), "{}", text(&ended.stderr));
+}
+
+/// Regression: these commands failed with an unknown outcome when their request was forwarded to a controller that had just failed.
+#[test]
+fn repeatable_topic_changes_survive_the_loss_of_the_controller() {
+    let mut three = ThreeBrokers::start();
+    three.home.stdout(&words("topic create t --replicas 3"));
+    three.home.stdout(&words("cluster ready --wait 50s"));
+    let controller = three.status(1)["controller"].as_u64().expect("there is one") as u32;
+    three.pause(controller);
+    let profile = format!("--profile broker-{}", controller % 3 + 1);
+    let changes = ["create u --replicas 2 --if-not-exists", "alter t --config retention.ms=3600000"];
+    for running in changes.map(|change| three.home.spawn(&words(&format!("{profile} topic {change}")))) {
+        let ended = running.end();
+        assert!(ended.status.success(), "{}", text(&ended.stderr));
+    }
+    three.home.stdout(&words(&format!("{profile} topic describe u")));
+    let altered = three.home.json(&words(&format!("{profile} topic describe t --json"))).remove(0);
+    assert_eq!(altered["config"]["retention.ms"], "3600000", "{altered}");
 }
 
 /// Regression: the status showed the isolated broker's stale metadata, in which it still led.

@@ -1,8 +1,8 @@
-//! Retries of a listing that some coordinators have not answered.
+//! Retries that let a command succeed while the controller or a coordinator changes.
 
 use std::time::Duration;
 
-use quire_client::Error;
+use quire_client::{Error, ErrorCode};
 use tokio::time::{Instant, sleep};
 
 /// Short, because a listing stays incomplete for as long as a coordinator is down or lacks replicas.
@@ -23,6 +23,21 @@ pub(crate) async fn retry_until_complete<T>(
         }
         sleep(RETRY_INTERVAL).await;
     }
+}
+
+/// Repeats a change once if the broker does not know its outcome, as when the controller has just failed. The broker holds the second
+/// request until a new controller is elected. Applying the change twice must be harmless.
+pub(crate) async fn retry_if_outcome_unknown<T>(
+    change: impl AsyncFn() -> Result<T, Error>,
+) -> Result<T, Error> {
+    match change().await {
+        Err(error) if is_outcome_unknown(&error) => change().await,
+        result => result,
+    }
+}
+
+pub(crate) fn is_outcome_unknown(error: &Error) -> bool {
+    error.code() == Some(ErrorCode::TimedOut)
 }
 
 #[cfg(test)]
