@@ -55,13 +55,13 @@ pub enum Feature {
 
 impl Level {
     /// The level of this version.
-    pub const CURRENT: Level = Level(2);
+    pub const CURRENT: Level = Level(3);
     /// The level of 0.1.1, the last one that is never recorded.
     pub const IMPLICIT_LEVEL_MAX: Level = Level(1);
 
     /// Returns the first release with this level; `None` for the current level, which has no earlier release to roll back to.
     pub fn first_release(self) -> Option<&'static str> {
-        const RELEASES: [&str; Level::CURRENT.0 as usize] = ["0.1.0", "0.1.1"];
+        const RELEASES: [&str; Level::CURRENT.0 as usize] = ["0.1.0", "0.1.1", "0.1.2"];
         RELEASES.get(self.0 as usize).copied()
     }
 }

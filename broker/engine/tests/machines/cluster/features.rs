@@ -111,6 +111,8 @@ fn rollback_target_follows_what_the_metadata_holds() {
     cluster.request(Request::Login(LoginRequest::User("ann".into(), UserChange::Create(issued))));
     assert_eq!(target(&cluster), Some("0.1.1"));
     cluster.request(Request::enable_feature(GATED_FEATURE));
+    assert_eq!(target(&cluster), Some("0.1.2"));
+    cluster.request(Request::RaiseLevel { level: Level::CURRENT });
     assert_eq!(target(&cluster), None);
 }
 
