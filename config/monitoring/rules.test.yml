@@ -118,6 +118,20 @@ tests:
 
   - interval: 1m
     input_series:
+      - series: 'quire_log_holes{job="quire",instance="one"}'
+        values: 0x55 1 1 1 0 3x60
+    alert_rule_test:
+      - {alertname: QuireRecordsUnreadable, eval_time: 58m}
+      - alertname: QuireRecordsUnreadable
+        eval_time: 2h
+        exp_alerts:
+          - exp_labels: {job: quire, severity: critical, instance: "one"}
+            exp_annotations:
+              summary: one has damaged records that no other replica has supplied.
+              runbook: docs/monitoring.md#quirerecordsunreadable
+
+  - interval: 1m
+    input_series:
       - series: 'quire_disk_free_bytes{job="quire",instance="one"}'
         values: 350x59 350-2x60
       - series: 'quire_disk_size_bytes{job="quire",instance="one"}'

@@ -94,6 +94,14 @@ groups:
           summary: "{{ $labels.instance }} has damaged or missing logs."
           runbook: docs/monitoring.md#quirereplicasdamaged
 
+      - alert: QuireRecordsUnreadable
+        expr: quire_log_holes > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has damaged records that no other replica has supplied."
+          runbook: docs/monitoring.md#quirerecordsunreadable
+
       - alert: QuireDiskFilling
         expr: >-
           quire_disk_free_bytes / quire_disk_size_bytes < 0.1

@@ -32,6 +32,16 @@ impl LogContents {
     pub fn ranges(&self) -> Vec<Range<Offset>> {
         union(self.runs.iter().map(|run| run.offsets.clone()))
     }
+
+    /// Leaves out everything outside these offsets.
+    pub fn keep_only(&mut self, offsets: Range<Offset>) {
+        self.start = self.start.max(offsets.start);
+        self.high_watermark = self.high_watermark.min(offsets.end).max(self.start);
+        self.runs.retain_mut(|run| {
+            run.offsets = run.offsets.start.max(offsets.start)..run.offsets.end.min(offsets.end);
+            !run.offsets.is_empty()
+        });
+    }
 }
 
 /// Merges ranges into sorted ones that neither overlap nor touch.

@@ -248,6 +248,14 @@ pub const PEER_CONNECTION_BYTES: usize = 4 * PEER_MESSAGE_BYTES_MAX;
 pub const PEER_MESSAGE_TIME_MAX: Duration = Duration::from_secs(5);
 /// Most intact offset runs that a replica reports for an unclean election. Each epoch or gap starts one.
 pub const INTACT_RANGES_MAX: usize = 4096;
+/// The pause after the first attempt to fill a hole has failed. It doubles with each further one.
+pub const REPAIR_PAUSE_MIN: Duration = Duration::from_millis(100);
+/// The longest such pause. An attempt may fetch most of a segment before it fails.
+pub const REPAIR_PAUSE_MAX: Duration = Duration::from_secs(15);
+/// A broker that finds new holes in this many different minutes within [`DAMAGE_WINDOW`] is relieved of its leaderships.
+pub const DAMAGE_MINUTES_MAX: usize = 5;
+/// How long a new hole counts against its broker's disk.
+pub const DAMAGE_WINDOW: Duration = Duration::from_secs(3600);
 /// Timeout from the first packet to another broker to the end of the hello exchange.
 pub const PEER_CONNECT_TIME_MAX: Duration = Duration::from_secs(1);
 /// First backoff before reconnecting to another broker; it doubles with each failure.

@@ -7,7 +7,9 @@ use quire_engine::mutant::Mutant;
 use quire_tests::chaos::{quick_or_chaos_rounds, rounds};
 use quire_tests::sim::mutants;
 use quire_tests::sim::world::membership::{self, Change};
-use quire_tests::sim::world::{Coverage, FIRST_EXTENDED_SEED, Options, World, try_options, try_seed, years};
+use quire_tests::sim::world::{
+    Coverage, FIRST_COPIES_SEED, FIRST_EXTENDED_SEED, Options, World, try_options, try_seed, years,
+};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -106,6 +108,21 @@ fn every_extended_scenario_of_transactions_occurs() {
         !counts.contains(&0)
     });
     assert!(is_covered, "a scenario never occurs: {sum:?}");
+}
+
+#[test]
+#[ignore = "slow"]
+fn damage_that_leaves_a_copy_of_each_frame_is_repaired() {
+    let mut sum = Coverage::default();
+    let seeds = (FIRST_COPIES_SEED..).filter(|seed| Options::from_seed(*seed).repairs_holes());
+    seeds.take(30).for_each(|seed| sum.add(&run_seed(seed)));
+    assert!(sum.segments_damaged > 50 && sum.segments_repaired > 30, "little was repaired: {sum:?}");
+    for mutant in Mutant::REPAIR_MUTANTS {
+        assert!(
+            mutants::find_killing_seed(*mutant, 500).is_some(),
+            "{mutant:?} was not noticed in 500 seeds"
+        );
+    }
 }
 
 /// Runs seeds from `QUIRE_SIM_FROM` for `QUIRE_SIM_SECONDS`.

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use quire_client::{Client, ElectionCandidate, ElectionPlan, Error, Offset, PartitionIndex};
+use quire_client::{BrokerId, Client, ElectionCandidate, ElectionPlan, Error, Offset, PartitionIndex};
 use quire_command::output::{self, Align, Palette, Table, counted};
 use serde::Serialize;
 
@@ -15,6 +15,8 @@ pub struct Election {
     pub partition: PartitionIndex,
     /// `None` if the brokers cannot determine the outcome from the logs.
     plan: Option<ElectionPlan>,
+    /// The leader before the election.
+    leader: Option<BrokerId>,
 }
 
 /// An election in `--json` output. All fields are null if there is no plan.
@@ -43,7 +45,9 @@ impl Election {
     /// Asks the brokers to read the partition's logs and plan the election.
     pub async fn plan(client: &Client, topic: &str, partition: PartitionIndex) -> Result<Election, Error> {
         let plan = client.admin().plan_unclean_election(topic, partition).await?;
-        Ok(Election { topic: topic.to_owned(), partition, plan })
+        let partitions = client.admin().describe_topic_metadata(topic).await?.partitions;
+        let leader = partitions.iter().find(|it| it.partition == partition).and_then(|it| it.leader);
+        Ok(Election { topic: topic.to_owned(), partition, plan, leader })
     }
 
     pub async fn execute(&self, client: &Client) -> Result<(), Error> {
@@ -88,9 +92,12 @@ impl Election {
         format!("{name}: broker {} would lead, and {loss}{unread}\n{table}{warnings}", plan.leader)
     }
 
-    /// Whether the partition's only replica is repaired, so that its leader stays.
+    /// Whether the election only removes damaged records, so that the leader stays.
     pub fn is_repair(&self) -> bool {
-        self.plan.as_ref().is_some_and(|plan| plan.replicas.len() == 1)
+        self.plan.as_ref().is_some_and(|plan| {
+            let is_all_damaged = plan.replicas.iter().all(|replica| replica.is_damaged);
+            plan.replicas.len() == 1 || (is_all_damaged && self.leader == Some(plan.leader))
+        })
     }
 
     pub fn json(&self) -> ElectionJson<'_> {

@@ -72,6 +72,10 @@ pub enum Mutant {
     KeepCommitted,
     /// A replica that is fetched again keeps its segments until the new log has passed them.
     KeepUntilReplaced,
+    /// A replica asks every other one for the frames of a hole, and not only the first.
+    RepairFromAnyReplica,
+    /// A replica whose producer state ends at a hole takes no role until the hole is filled.
+    NoStateAcrossHole,
     /// An unclean election chooses the replica with the most intact records.
     ElectByContents,
     /// Only a checksum or the hash chain marks a log as damaged, never the contents that a producer sent.
@@ -148,6 +152,9 @@ impl Mutant {
         Mutant::CommitForwards,
         Mutant::ReadableAssignment,
     ];
+
+    /// The rules of repair by range.
+    pub const REPAIR_MUTANTS: &'static [Mutant] = &[Mutant::RepairFromAnyReplica, Mutant::NoStateAcrossHole];
 
     /// The rules of the transaction coordinator.
     pub const TRANSACTION_COORDINATOR_MUTANTS: &'static [Mutant] = &[

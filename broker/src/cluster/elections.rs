@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared, join_all};
 use quire_engine::controller::election::{self, UncleanElectionPlan};
+use quire_engine::controller::image::Partition;
 use quire_engine::controller::{Feature, Image, Request};
 use quire_protocol::contents::LogContents;
 use quire_protocol::rpc::peer::{Failure, SurveyRequest, SurveyResponse, request, response};
@@ -86,7 +87,10 @@ impl ClusterView {
         let logs = BTreeMap::from_iter(replicas.iter().filter_map(read));
         let mut survey = Survey { partition: id, leader_epoch, replicas, plan: None };
         if !survey.is_pending() {
-            survey.plan = election::plan_unclean_election(partition, &logs);
+            survey.plan = match is_led_replicated(partition) {
+                true => election::plan_giving_up_holes(partition, &logs),
+                false => election::plan_unclean_election(partition, &logs),
+            };
         }
         Some(survey)
     }
@@ -162,10 +166,11 @@ impl LocalSurveys {
         surveys
             .retain(|key, (survey, used_at)| is_current(key) && is_reusable(survey.peek(), now - *used_at));
         let start = || {
-            let readers = Arc::clone(&self.readers);
+            let (readers, is_led) =
+                (Arc::clone(&self.readers), image.partition(key.0).is_some_and(|it| is_led_replicated(it)));
             let read = async move {
                 let _turn = readers.acquire().await;
-                partitions.scan_intact_records(key.0).await
+                partitions.scan_intact_records(key.0, is_led).await
             };
             let survey = read.boxed().shared();
             tokio::spawn(survey.clone());
@@ -175,6 +180,11 @@ impl LocalSurveys {
         *used_at = now;
         Some(survey.clone())
     }
+}
+
+/// Whether the partition has a leader and several replicas. An election then only gives up the offsets of its holes.
+fn is_led_replicated(partition: &Partition) -> bool {
+    partition.leader.is_some() && partition.replicas.len() > 1
 }
 
 /// Whether a cached survey with this result, last requested `idle` ago, may be reused.

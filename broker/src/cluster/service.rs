@@ -102,6 +102,9 @@ impl PeerService for Service {
                 let partitions = self.partitions.get().cloned();
                 async move { surveys.respond(&image, partitions, survey).await }.boxed()
             }
+            request::Body::Repair(request) => {
+                replication::repair::respond(self.partitions.get().cloned(), request).boxed()
+            }
             request::Body::Audit(request) => {
                 audit::respond(self.metadata.clone(), self.partitions.get().cloned(), request).boxed()
             }

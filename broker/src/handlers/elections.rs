@@ -22,7 +22,7 @@ const SURVEY_INTERVAL: Duration = Duration::from_millis(200);
 pub(crate) enum UncleanScope {
     /// Only those without a leader.
     Leaderless,
-    /// Also those whose leader waits for a witness, or is the only replica.
+    /// Also those whose leader waits for a witness, is the only replica, or has holes that no replica can fill.
     IncludingLed,
 }
 
@@ -76,8 +76,10 @@ pub(crate) async fn plan_unclean(
         // The survey has this image's leader epoch, so the controller rejects its plan if a leader returns later.
         Some(leader) if scope == UncleanScope::Leaderless => return Err(has_leader(leader)),
         Some(_) if known.lacks_witness(&image) => return Ok(None),
-        // The only replica leads even while it is damaged.
-        Some(leader) if known.replicas.len() > 1 => return Err(has_leader(leader)),
+        // The only replica leads even while it is damaged, and so does one with holes.
+        Some(leader) if known.replicas.len() > 1 && !image.supports(Feature::RepairByRange) => {
+            return Err(has_leader(leader));
+        }
         _ if !image.supports(Feature::ElectionByContents) => return Ok(None),
         _ => {}
     }
@@ -92,6 +94,7 @@ pub(crate) async fn plan_unclean(
     let reasons = Vec::from_iter(reasons).join("; ");
     let name = image.partition_name(id);
     Err(match known.leader {
+        Some(leader) if known.replicas.len() > 1 => has_leader(leader),
         Some(_) => RequestError::new(
             ErrorCode::NotPossible,
             format!("partition {name} keeps its leader ({reasons})"),

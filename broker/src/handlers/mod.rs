@@ -17,6 +17,7 @@ pub(crate) mod elections;
 pub(crate) mod fetch;
 pub(crate) mod groups;
 pub(crate) mod hanging_transactions;
+mod holes;
 pub(crate) mod internal_topics;
 pub(crate) mod join;
 pub(crate) mod keys;

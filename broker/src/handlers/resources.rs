@@ -8,6 +8,7 @@ use quire_engine::controller::usage::DiskSpace;
 use quire_protocol::{BrokerId, Timestamp, limits};
 
 use super::context::Context;
+use super::holes::hole_findings;
 use crate::clock::Clock;
 use crate::findings::{Finding, HealthCheck, RoundedDuration};
 use crate::process;
@@ -40,6 +41,7 @@ pub(crate) fn update_findings(context: &Context, disk: Option<DiskSpace>) {
             needs_action: true,
         }),
     ];
+    findings.extend(hole_findings(broker, &image, &context.partitions.holes()).into_iter().map(Some));
     if context.cluster.is_controller() {
         findings.push(expiry.authority.and_then(|end| expiry_warning(now, end)).map(|when| Finding {
             summary: "the cluster's certificate authority must be rotated".to_owned(),

@@ -94,6 +94,15 @@ const PARTITIONS_CORRUPT: Metric = count_metric(
     "quire_partitions_corrupt",
     "Replicas on this broker whose log is damaged or missing. They take no records until it is repaired.",
 );
+const LOG_HOLES: Metric = count_metric(
+    "quire_log_holes",
+    "Ranges of damaged records in this broker's replicas that wait for a repair from another replica.",
+);
+const LOG_REPAIRS: Metric = count_metric("quire_log_repairs_total", "Damaged segments that were repaired.");
+const LOG_REPAIRED_BYTES: Metric = bytes_metric(
+    "quire_log_repaired_bytes_total",
+    "Bytes of frames from other replicas that have filled holes.",
+);
 const LOG_BYTES: Metric = bytes_metric("quire_log_bytes", "Size of all replicas on this broker.");
 const LOG_APPENDED_RECORDS: Metric =
     count_metric("quire_log_appended_records_total", "Records appended to partitions.");
@@ -136,7 +145,7 @@ const CLOCK_WRONG_BY_SECONDS: Metric = seconds_metric(
 );
 const CANNOT_WRITE: Metric = count_metric(
     "quire_cannot_write",
-    "1 while this broker cannot write records: its disk is full or does not answer, or the process has no file descriptors or memory left. Otherwise 0.",
+    "1 while this broker cannot write records: its disk is full, does not answer or keeps damaging records, or the process has no file descriptors or memory left. Otherwise 0.",
 );
 const START_TIME: Metric = seconds_metric("quire_start_time_seconds", "When the broker started, since 1970.");
 const READY_SECONDS: Metric =
@@ -198,6 +207,7 @@ pub(crate) struct Metrics {
     pub(crate) partitions: Gauge,
     pub(crate) partitions_impaired: Gauge,
     pub(crate) partitions_corrupt: Gauge,
+    pub(crate) log_holes: Gauge,
     pub(crate) log_bytes: Gauge,
     pub(crate) shard_queue_events: Gauge,
     pub(crate) process_cpu_seconds: Gauge,
@@ -246,6 +256,8 @@ pub struct ShardMetrics {
     pub(crate) sync_seconds: Histogram,
     pub(crate) scrubbed_bytes: Counter,
     pub(crate) scrub_damage: Counter,
+    pub(crate) repairs: Counter,
+    pub(crate) repaired_bytes: Counter,
     pub(crate) chains_compared: Counter,
     pub(crate) chains_different: Counter,
 }
@@ -277,6 +289,7 @@ impl Metrics {
             partitions: registry.gauge(&PARTITIONS),
             partitions_impaired: registry.gauge(&PARTITIONS_IMPAIRED),
             partitions_corrupt: registry.gauge(&PARTITIONS_CORRUPT),
+            log_holes: registry.gauge(&LOG_HOLES),
             log_bytes: registry.gauge(&LOG_BYTES),
             shard_queue_events: registry.gauge(&SHARD_QUEUE_EVENTS),
             process_cpu_seconds: registry.gauge(&PROCESS_CPU_SECONDS),
@@ -311,6 +324,8 @@ impl Metrics {
                 sync_seconds: registry.histogram(&LOG_SYNC_SECONDS),
                 scrubbed_bytes: registry.counter(&SCRUBBED_BYTES),
                 scrub_damage: registry.counter(&SCRUB_DAMAGE),
+                repairs: registry.counter(&LOG_REPAIRS),
+                repaired_bytes: registry.counter(&LOG_REPAIRED_BYTES),
                 chains_compared: registry.counter(&CHAINS_COMPARED),
                 chains_different: registry.counter(&CHAINS_DIFFERENT),
             }),
@@ -379,6 +394,8 @@ impl ShardMetrics {
             sync_seconds: Histogram::noop(),
             scrubbed_bytes: Counter::noop(),
             scrub_damage: Counter::noop(),
+            repairs: Counter::noop(),
+            repaired_bytes: Counter::noop(),
             chains_compared: Counter::noop(),
             chains_different: Counter::noop(),
         })

@@ -1,12 +1,13 @@
 //! Carries out the shards' [`Outgoing`] requests to other brokers and to the controller.
 //!
 //! `follower` keeps one replicate stream for each shard and leader, and `leader` serves the other end.
-//! `proposals` sends ISR changes and suspect reports to the controller.
+//! `proposals` sends ISR changes and suspect reports to the controller. `repair` fetches and serves the frames for holes.
 
 pub(crate) mod feed;
 mod follower;
 pub(crate) mod leader;
 mod proposals;
+pub(crate) mod repair;
 #[cfg(test)]
 pub(crate) mod tests;
 
@@ -15,6 +16,7 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use quinn::{RecvStream, SendStream};
+use quire_protocol::rpc::peer::{RepairRequest, RepairResponse};
 use quire_protocol::{BrokerId, LeaderEpoch, TopicPartition};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -32,6 +34,13 @@ pub(crate) trait StreamDialer: Send + Sync + 'static {
         leader: BrokerId,
         spread: usize,
     ) -> BoxFuture<'static, Result<(SendStream, RecvStream), String>>;
+
+    /// Asks another replica for the frames of a hole.
+    fn request_repair(
+        &self,
+        source: BrokerId,
+        request: RepairRequest,
+    ) -> BoxFuture<'_, Result<RepairResponse, String>>;
 }
 
 /// The task that carries out the shards' outgoing requests.
@@ -98,6 +107,15 @@ impl ReplicationTask {
                     if let Some(stream) = streams.remove(&(shard, leader)) {
                         stream.abort();
                     }
+                }
+                Outgoing::FetchFrames { partition, source, offsets } => {
+                    under_way.spawn(repair::fetch_frames(
+                        Arc::clone(&self.dial),
+                        router,
+                        source,
+                        partition,
+                        offsets,
+                    ));
                 }
                 Outgoing::Propose { partition, proposal } => {
                     under_way.spawn(propose_isr_change(metadata, router, self.broker, partition, proposal));

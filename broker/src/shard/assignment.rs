@@ -30,6 +30,8 @@ pub struct Assignment {
     pub absent_witnesses: Vec<BrokerId>,
     /// This replica's share of the brokers' throttle rates while it catches up (bytes per second).
     pub throttle: Option<u64>,
+    /// Whether the partition has other replicas, and their brokers serve the frames for holes.
+    pub repairs_holes: bool,
 }
 
 /// How a partition's leader was elected.
@@ -69,6 +71,7 @@ impl Assignment {
             unclean_epoch: None,
             election: Election::Clean,
             absent_witnesses: Vec::new(),
+            repairs_holes: false,
             throttle: None,
         }
     }
@@ -104,6 +107,7 @@ impl Assignment {
             unclean_epoch: partition.unclean_epoch,
             election: Election::of(image, partition),
             absent_witnesses: partition.awaited_witnesses().filter(|_| is_stuck).collect(),
+            repairs_holes: partition.replicas.len() > 1 && image.supports(Feature::RepairByRange),
             throttle: None,
         }
     }

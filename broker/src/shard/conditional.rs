@@ -127,7 +127,7 @@ impl ConditionalQueue {
 
     /// Handles a lookup's result, and returns the damage that it found. The result of an abandoned lookup is ignored, even damage:
     /// the log may have been truncated while it was read.
-    pub(super) fn on_lookup_done(&mut self, core: &PartitionCore, done: KeyLookupDone) -> Option<String> {
+    pub(super) fn on_lookup_done(&mut self, core: &PartitionCore, done: KeyLookupDone) -> Option<ReadError> {
         let Group::LookingUp { number, log_end } = self.group else { return None };
         if number != done.number {
             return None;
@@ -137,17 +137,17 @@ impl ConditionalQueue {
             waiting.batch.bytes = bytes;
             written.push_back(keys);
         }
-        let damage = match &done.offsets {
-            Err(KeyLookupError::Read(error)) if is_damage(error, core.shared.is_replicated()) => {
-                Some(format!("found by looking up a key: {error}"))
-            }
-            _ => None,
-        };
         self.is_index_ready = done.offsets.is_ok();
         let has_grown = log_end != core.log.end_offset() && !mutant::is_on(Mutant::LookupAtLogEnd);
-        self.group = match done.offsets {
+        let (offsets, damage) = match done.offsets {
+            Err(KeyLookupError::Read(error)) if is_damage(&error, core.shared.is_replicated()) => {
+                (Err(core.shared.damage_error(&error)), Some(error))
+            }
+            offsets => (offsets.map_err(lookup_error), None),
+        };
+        self.group = match offsets {
             Ok(_) if has_grown => Group::None,
-            offsets => Group::Deciding { offsets: offsets.map_err(lookup_error), written },
+            offsets => Group::Deciding { offsets, written },
         };
         damage
     }
@@ -220,7 +220,7 @@ fn log_bounds(core: &PartitionCore) -> LogBounds {
     LogBounds { start: log.start_offset(), high_watermark: log.high_watermark(), end: log.end_offset() }
 }
 
-/// Returns the reply to a batch whose key could not be looked up. The batch is not appended, and only damage outlasts a retry.
+/// Returns the reply to a batch whose key could not be looked up. The batch is not appended.
 fn lookup_error(error: KeyLookupError) -> RequestError {
     match error {
         KeyLookupError::Read(ReadError::Io { .. } | ReadError::OutOfRange { .. }) => {

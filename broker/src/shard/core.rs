@@ -1,5 +1,6 @@
 //! A partition's state in every role: its log, its health, its running jobs, and the values it publishes.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -97,6 +98,8 @@ pub(super) enum Outbound {
     Unfollow { leader: BrokerId, slot: u32 },
     /// Reports to the leader how far the log is compacted.
     Compacted { leader: BrokerId, slot: u32, end: Offset },
+    /// Asks another replica for the frames of a hole.
+    FetchFrames { source: BrokerId, offsets: Range<Offset> },
     /// Asks the controller to change the ISR.
     Propose(IsrProposal),
     /// Reports to the controller that this replica may lack committed records.
@@ -105,13 +108,14 @@ pub(super) enum Outbound {
     ReportSuspectLeader { leader: BrokerId, leader_epoch: LeaderEpoch },
 }
 
-pub(super) fn log_options(config: &TopicConfig, limits: &Limits) -> LogOptions {
+pub(super) fn log_options(config: &TopicConfig, assignment: &Assignment, limits: &Limits) -> LogOptions {
     LogOptions {
         segment_bytes: config.segment_bytes,
         segment_age_ms: u64::try_from(config.segment_age.as_millis()).unwrap_or(u64::MAX),
         is_synced: config.sync == Sync::Always,
         has_key_index: config.has_key_index,
         key_index_run_entries: limits.key_index_run_entries,
+        repairs_holes: assignment.repairs_holes,
         ..LogOptions::default()
     }
 }
@@ -193,8 +197,9 @@ impl PartitionCore {
         if assignment.leader_epoch < self.log.leader_epoch() {
             return;
         }
+        let is_whole = self.is_intact() && self.log.holes().is_empty();
         let may_lose_records = self.shared.accept_election(assignment);
-        let has_new_fault = self.shared.last_survey.take_missed_fault() && !self.is_intact();
+        let has_new_fault = self.shared.last_survey.take_missed_fault() && !is_whole;
         let mandate = match assignment.election {
             // The election was planned with an intact log. The replica keeps its records, and reports itself again.
             _ if may_lose_records && has_new_fault => ElectionKind::Clean,
@@ -202,7 +207,7 @@ impl PartitionCore {
             Election::Clean if assignment.membership.replicas.len() != 1 => ElectionKind::Clean,
             _ => ElectionKind::OnlyCopy,
         };
-        self.health.on_elected(mandate, self.is_intact(), self.log.has_records_aside());
+        self.health.on_elected(mandate, is_whole, self.log.has_records_aside());
     }
 
     pub(super) fn on_metadata(&mut self, assignment: &Assignment) {
@@ -245,7 +250,7 @@ impl PartitionCore {
 
     /// Applies and publishes new topic settings and a new assignment.
     pub(super) fn configure(&mut self, now: Now, assignment: &Arc<Assignment>, config: Arc<TopicConfig>) {
-        self.log.set_options(log_options(&config, &self.limits));
+        self.log.set_options(log_options(&config, assignment, &self.limits));
         if self.config.cleanup.compacts() && !config.cleanup.compacts() {
             self.log.cancel_compaction();
         }
@@ -269,10 +274,21 @@ impl PartitionCore {
         true
     }
 
-    /// Marks the log as damaged. Returns whether the role must react.
+    /// Handles a log that cannot derive its state across its holes. Returns whether the role must end.
+    pub(super) fn on_blocked_by_holes(&mut self) -> bool {
+        let Some(damage) = self.log.corruption().filter(|_| self.log.awaits_repair()) else { return false };
+        let state = PartitionState::Repairing { what: damage.to_string() };
+        let is_first = state.error().is_some_and(|error| self.health.on_blocked_by_holes(error));
+        if is_first {
+            self.shared.publish_state(state);
+        }
+        is_first
+    }
+
+    /// Marks the log as damaged beyond repair. Returns whether the role must react.
     pub(super) fn on_damage(&mut self, what: String) -> bool {
         // Every reader that hits the damage reports it, so the log may be marked already.
-        if self.log.is_corrupt() {
+        if self.log.is_corrupt() && !self.log.awaits_repair() {
             return false;
         }
         match self.shared.is_replicated() {
@@ -342,6 +358,7 @@ impl PartitionCore {
         self.sync_due = None;
         self.log.cancel_compaction();
         self.log.stop_key_indexing();
+        self.log.stop_repairs();
         self.health.on_stop(refusal);
     }
 
@@ -377,6 +394,7 @@ impl PartitionCore {
     pub(super) fn set_producers(&mut self, loaded: LoadedProducers) {
         self.producers = loaded.states;
         match loaded.error {
+            Some(_) if mutant::is_on(Mutant::NoStateAcrossHole) => {}
             Some(error) if is_damage(&error, self.shared.is_replicated()) => self.replay_damage = Some(error),
             Some(error) => self.log.poison_after_read("loading the state of its producers", &error),
             None => {}

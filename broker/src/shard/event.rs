@@ -1,5 +1,6 @@
 //! A shard's inputs and its outgoing requests.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -8,11 +9,13 @@ use quire_engine::replication::{IsrProposal, Membership, Progress};
 use quire_protocol::replicate::{Follow, LeaderMessage};
 use quire_protocol::topic_config::TopicConfig;
 use quire_protocol::{BrokerId, LeaderEpoch, Offset, TopicPartition};
+use quire_storage::ReadError;
 use tokio::sync::oneshot;
 
 use super::assignment::Assignment;
 use super::handle::SharedPartition;
 use super::link::{Downlink, Uplink};
+use super::repair::RepairFrames;
 use super::request::{ProduceRequest, Request};
 use super::task::{ScrubDone, TaskDone};
 
@@ -36,6 +39,24 @@ pub enum Event {
         reply: oneshot::Sender<Vec<ProducerDescription>>,
     },
     /// A reader found damaged records.
+    ReadFailed {
+        /// The partition.
+        partition: TopicPartition,
+        /// The error of the read.
+        error: ReadError,
+    },
+    /// A request for the frames of a hole has ended.
+    RepairResponse {
+        /// The partition.
+        partition: TopicPartition,
+        /// The replica that was asked.
+        source: BrokerId,
+        /// The first offset that was asked for.
+        from: Offset,
+        /// The response; `None` if there was none.
+        response: Option<RepairFrames>,
+    },
+    /// The whole log must count as damaged.
     Damaged {
         /// The partition.
         partition: TopicPartition,
@@ -143,6 +164,7 @@ impl From<Request> for Event {
             Request::Produce(partition, request) => Event::Produce(partition, request),
             Request::Trim { partition, to } => Event::Trim { partition, to },
             Request::DescribeProducers { partition, reply } => Event::DescribeProducers { partition, reply },
+            Request::ReadFailed { partition, error } => Event::ReadFailed { partition, error },
             Request::Damaged { partition, what } => Event::Damaged { partition, what },
         }
     }
@@ -181,6 +203,15 @@ pub enum Outgoing {
     Connect(Arc<Uplink>),
     /// Close the stream to this leader permanently.
     Disconnect(BrokerId),
+    /// Ask another replica for the frames of a hole. [`Event::RepairResponse`] delivers the outcome.
+    FetchFrames {
+        /// The partition.
+        partition: TopicPartition,
+        /// The replica to ask.
+        source: BrokerId,
+        /// The offsets that are wanted.
+        offsets: Range<Offset>,
+    },
     /// Ask the controller to change the ISR. [`Event::ProposalAnswered`] delivers the outcome.
     Propose {
         /// The partition.

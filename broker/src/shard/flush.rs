@@ -37,7 +37,7 @@ struct SubmittedTask {
 #[derive(Debug, Clone)]
 pub(super) struct FlusherQueue {
     jobs: Sender<SubmittedTask>,
-    /// Opens, closes and rebuilds of the producer state, which may take long.
+    /// Opens, closes, repairs and rebuilds of the producer state, which may take long.
     openings: Sender<SubmittedTask>,
     /// Compaction steps, of at most one log per shard.
     compactions: Sender<SubmittedTask>,
@@ -64,9 +64,11 @@ impl FlusherQueue {
             Task::Job(job) if job.kind() == JobKind::Compact => &self.compactions,
             Task::Job(job) if job.kind() == JobKind::IndexKeys => &self.index_updates,
             Task::Job(job) if job.kind() == JobKind::BuildKeyIndex => &self.index_builds,
+            Task::Job(job) if job.kind() == JobKind::Repair => &self.openings,
             Task::Job(_) => &self.jobs,
             Task::LookUpKeys(_) => &self.key_lookups,
             Task::Open { .. }
+            | Task::OpenRepaired { .. }
             | Task::Replace { .. }
             | Task::Salvage { .. }
             | Task::RebuildAndTruncate { .. }

@@ -17,6 +17,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
 
 use super::assignment::{Assignment, Election};
+use super::repair::Holes;
 use super::reply::{Reply, ReplyCollector};
 use super::request::{ProduceRequest, Request};
 use super::salvage::LastSurvey;
@@ -41,7 +42,12 @@ pub enum PartitionState {
         /// The operation that failed.
         what: String,
     },
-    /// Its log is damaged. Intact records can be read, and nothing can be written.
+    /// Holes hide state on which appends depend. It neither leads nor follows until they are filled, and is not suspect.
+    Repairing {
+        /// A description of the damage.
+        what: String,
+    },
+    /// Its log is damaged beyond repair. Intact records can be read, and nothing can be written.
     Corrupt {
         /// A description of the damage.
         what: String,
@@ -78,6 +84,7 @@ impl PartitionState {
                 Some(RequestError::new(ErrorCode::DiskFull, "the disk that holds the partition is full"))
             }
             PartitionState::Exhausted { what } => Some(RequestError::new(ErrorCode::Unavailable, what)),
+            PartitionState::Repairing { what } => Some(repairing_error(what)),
             PartitionState::Corrupt { what } => Some(RequestError::corrupt_log(what)),
             PartitionState::Lost { what } => Some(RequestError::new(ErrorCode::CorruptLog, what)),
             PartitionState::Failed { what } | PartitionState::Outdated { what } => {
@@ -145,6 +152,7 @@ pub struct SharedPartition {
     /// The last leader epoch in which this process found its replica elected.
     elected_in: AtomicU32,
     pub(super) last_survey: LastSurvey,
+    holes: ArcSwap<Holes>,
     /// Set once, when the log is open.
     reader: OnceLock<LogReader>,
     watermarks: watch::Sender<Watermarks>,
@@ -253,23 +261,22 @@ impl PartitionHandle {
         producers.await.map_err(|_| RequestError::unavailable("this broker's replica is not open; try again"))
     }
 
-    /// Converts an error of [`PartitionHandle::reader`] for the client. Reports damage to the shard first, so
-    /// that later produce requests are rejected. If other replicas exist, the client is redirected.
+    /// Returns the replica's known holes.
+    pub fn holes(&self) -> Arc<Holes> {
+        self.0.holes()
+    }
+
+    /// Converts an error of [`PartitionHandle::reader`] for the client. Reports damage to the shard first, which repairs it or rejects
+    /// later produce requests.
     pub(crate) async fn read_failed(&self, error: ReadError) -> RequestError {
-        let is_replicated = self.0.is_replicated();
-        if !is_damage(&error, is_replicated) {
+        if !is_damage(&error, self.0.is_replicated()) {
             return error.into();
         }
+        let for_client = self.0.damage_error(&error);
         if !matches!(*self.state(), PartitionState::Corrupt { .. }) {
-            let what = match &error {
-                ReadError::Corrupt { offset, segment, position, what } => {
-                    format!("offset {offset} cannot be read; {segment}, byte {position}: {what}")
-                }
-                other => other.to_string(),
-            };
-            self.0.report_damage(what).await;
+            self.0.report_read_error(error).await;
         }
-        if is_replicated { damaged_replica_error() } else { error.into() }
+        for_client
     }
 }
 
@@ -317,6 +324,7 @@ impl SharedPartition {
             is_missing: AtomicBool::new(false),
             elected_in: AtomicU32::new(0),
             last_survey: LastSurvey::default(),
+            holes: ArcSwap::default(),
             reader: OnceLock::new(),
             watermarks: watch::Sender::new(Watermarks::default()),
         }
@@ -335,7 +343,34 @@ impl SharedPartition {
         self.is_missing.load(Ordering::Acquire)
     }
 
+    /// Returns the error for a client whose read has met damage. It is retriable if the partition has other replicas.
+    pub(super) fn damage_error(&self, error: &ReadError) -> RequestError {
+        if self.assignment.load().repairs_holes && !matches!(*self.state(), PartitionState::Corrupt { .. }) {
+            repairing_error(&error.to_string())
+        } else if self.is_replicated() {
+            damaged_replica_error()
+        } else {
+            RequestError::new(ErrorCode::CorruptLog, error.to_string())
+        }
+    }
+
     /// Reports damage that a reader found to the shard.
+    pub(super) async fn report_read_error(&self, error: ReadError) {
+        // A stopped shard accepts no more records anyway.
+        let _ = self.queue.send(Request::ReadFailed { partition: self.id, error }).await;
+    }
+
+    pub(super) fn holes(&self) -> Arc<Holes> {
+        self.holes.load_full()
+    }
+
+    pub(super) fn publish_holes(&self, holes: Holes) {
+        if **self.holes.load() != holes {
+            self.holes.store(Arc::new(holes));
+        }
+    }
+
+    /// Reports to the shard that the whole log must count as damaged.
     pub(super) async fn report_damage(&self, what: String) {
         // A stopped shard accepts no more records anyway.
         let _ = self.queue.send(Request::Damaged { partition: self.id, what }).await;
@@ -469,6 +504,11 @@ pub(crate) fn not_leader_error(leader: Option<BrokerId>) -> RequestError {
 /// Returns the error for a damaged replica whose records other brokers have. The request had no effect.
 pub(super) fn damaged_replica_error() -> RequestError {
     RequestError::new(ErrorCode::NotLeader, "the replica here is damaged, and another takes its place")
+}
+
+/// Returns the error for damage that the replica is repairing. The request had no effect.
+pub(super) fn repairing_error(what: &str) -> RequestError {
+    RequestError::new(ErrorCode::Unavailable, format!("waiting for a repair from another replica: {what}"))
 }
 
 /// Whether the error means data loss. An I/O error may be temporary, so it never counts for the only replica.

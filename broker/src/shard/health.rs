@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use quire_engine::Time;
+use quire_engine::replication::DamageRate;
 use quire_protocol::{TopicPartition, limits};
 use quire_storage::ResourceShortage;
 
@@ -19,11 +20,13 @@ use crate::metadata_log::Metadata;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum WriteBlocker {
+    /// The disk keeps producing holes.
+    Damaging = 1,
     /// A disk call took longer than a follower may lag.
-    Slow = 1,
+    Slow = 2,
     /// The process is out of file descriptors or memory.
-    Exhausted = 2,
-    DiskFull = 3,
+    Exhausted = 3,
+    DiskFull = 4,
 }
 
 impl WriteBlocker {
@@ -46,6 +49,7 @@ impl From<ResourceShortage> for WriteBlocker {
 impl fmt::Display for WriteBlocker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
+            WriteBlocker::Damaging => "the disk keeps damaging records",
             WriteBlocker::Slow => "the disk does not answer in time",
             WriteBlocker::Exhausted => "the process is out of file descriptors or memory",
             WriteBlocker::DiskFull => "the disk is full",
@@ -81,6 +85,7 @@ pub(crate) struct DiskHealth {
     /// When each thread started to wait for the disk, in nanoseconds after `origin`; 0 if it is not waiting.
     waiting: Box<[AtomicU64]>,
     slow: Mutex<SlowDisk>,
+    damage: Mutex<DamageRate>,
     /// Supplies topic names for log messages.
     metadata: Arc<dyn Metadata>,
 }
@@ -99,6 +104,7 @@ impl DiskHealth {
             blockers: (0..shards).map(|_| AtomicU8::new(0)).collect(),
             waiting: (0..shards + flushers).map(|_| AtomicU64::new(0)).collect(),
             slow: Mutex::default(),
+            damage: Mutex::default(),
             metadata,
         })
     }
@@ -113,7 +119,18 @@ impl DiskHealth {
         let is_slow = slow.look(Time::after_origin(now), longest, self.patience);
         let blockers =
             self.blockers.iter().filter_map(|it| WriteBlocker::from_number(it.load(Ordering::Relaxed)));
-        blockers.chain(is_slow.then_some(WriteBlocker::Slow)).max()
+        let is_damaging =
+            self.damage.lock().unwrap_or_else(PoisonError::into_inner).is_failing(Time::after_origin(now));
+        blockers
+            .chain(is_slow.then_some(WriteBlocker::Slow))
+            .chain(is_damaging.then_some(WriteBlocker::Damaging))
+            .max()
+    }
+
+    /// Records that a log has found new holes.
+    pub(super) fn on_holes_found(&self) {
+        let mut damage = self.damage.lock().unwrap_or_else(PoisonError::into_inner);
+        damage.on_holes_found(Time::after_origin(self.origin.elapsed()));
     }
 
     /// Records why a shard's logs cannot write, or that they can.

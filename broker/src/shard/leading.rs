@@ -361,7 +361,11 @@ impl LeaderRole {
     }
 
     /// Handles a completed lookup by key. Returns the damage that it found.
-    pub(super) fn on_key_lookup_done(&mut self, core: &PartitionCore, done: KeyLookupDone) -> Option<String> {
+    pub(super) fn on_key_lookup_done(
+        &mut self,
+        core: &PartitionCore,
+        done: KeyLookupDone,
+    ) -> Option<quire_storage::ReadError> {
         self.conditional.on_lookup_done(core, done)
     }
 

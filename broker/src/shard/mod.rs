@@ -10,7 +10,7 @@
 //! - One `partition`: `core` has its log and health, `leading` and `following` are its roles, `waiters` its
 //!   pending replies. Batches with a condition wait in `conditional` for a `key_lookup`.
 //! - Other brokers: `replication` tracks followed leaders, `link` has the mailboxes of the streams.
-//! - The disk: the threads of `flush` run each `task`, `scrubbing` looks for damage, `health` tracks whether
+//! - The disk: the threads of `flush` run each `task`, `scrubbing` looks for damage, `repair` fills the holes, `health` tracks whether
 //!   the broker can write, `salvage` rebuilds a log after an unclean election.
 //! - `assign` gives each partition its `assignment` from the metadata. `pool` starts and stops everything.
 
@@ -35,6 +35,7 @@ mod partition;
 mod partitions;
 mod pool;
 mod producers;
+mod repair;
 mod replication;
 mod reply;
 mod request;
@@ -79,6 +80,7 @@ pub use health::{SlowDisk, WriteBlocker};
 pub use link::{Downlink, ForFollower, SlotMessage, Uplink};
 pub use partitions::Partitions;
 pub use pool::{Shards, ShardsOptions};
+pub use repair::{Holes, RepairFrames};
 pub use reply::{OnceReply, ProduceReply, Reply, ReplyCollector};
 pub use request::{Permit, ProduceRequest};
 pub(crate) use router::Router;
@@ -121,6 +123,8 @@ pub struct Shard {
     retention_interval: Duration,
     retention_due: Time,
     scrubbing: Option<ScrubSchedule>,
+    /// Whether a log has found new holes since the thread last asked.
+    has_new_holes: bool,
     compacting: CompactionPass,
     closing: Option<ShardShutdown>,
     metrics: Arc<ShardMetrics>,
@@ -194,6 +198,7 @@ impl Shard {
             retention_interval,
             retention_due: now.time + retention_interval,
             scrubbing: None,
+            has_new_holes: false,
             compacting: CompactionPass::default(),
             closing: None,
             metrics,
@@ -205,10 +210,18 @@ impl Shard {
         match event {
             Event::Produce(id, request) => self.produce(id, request),
             Event::Done(id, done) => self.on_task_done(now, id, done, tasks),
+            Event::ReadFailed { partition, error } => {
+                if let Some(Slot::Open { partition: open, .. }) = self.slots.get_mut(&partition) {
+                    open.on_read_error(now, "a reader", &error);
+                    self.mark_dirty(partition);
+                    self.update_leader_link(now, partition);
+                }
+            }
             Event::Damaged { partition, what } => {
                 if let Some(Slot::Open { partition: open, .. }) = self.slots.get_mut(&partition) {
                     open.on_damage(now, what);
                     self.mark_dirty(partition);
+                    self.update_leader_link(now, partition);
                 }
             }
             Event::Trim { partition, to } => {
@@ -247,6 +260,7 @@ impl Shard {
             | Event::LinkUp { .. }
             | Event::LinkDown { .. }
             | Event::FromLeader { .. }
+            | Event::RepairResponse { .. }
             | Event::ProposalAnswered { .. } => self.on_replication_event(now, event),
             Event::BrokerRemoved(broker) => self.replication.forget_leader(broker),
             Event::Remove { partition, done } => {
@@ -269,6 +283,8 @@ impl Shard {
                 Some(CloseReason::Close) => partition.collect_closing_jobs(now, &mut jobs),
                 Some(CloseReason::Remove(_)) => {}
             }
+            let has_repair_failed = end.is_none() && partition.repair(now, &mut jobs);
+            self.has_new_holes |= partition.take_new_holes();
             // A closing partition's role no longer handles its deadline, which would fire again and again.
             let due = end.is_none().then(|| partition.deadline()).flatten();
             if partition.scheduled != due {
@@ -282,6 +298,9 @@ impl Shard {
                 Some(shortage) => self.shortages.insert(id, shortage),
                 None => self.shortages.remove(&id),
             };
+            if has_repair_failed {
+                self.update_leader_link(now, id);
+            }
             self.send_outbound(id);
         }
     }
@@ -296,6 +315,8 @@ impl Shard {
                 self.release_if_idle(id, tasks);
             } else if partition.awaits_salvage() && partition.is_idle() {
                 self.salvage(id, tasks);
+            } else if end.is_none() && partition.is_repaired() {
+                self.reopen_repaired(id, tasks);
             }
         }
         self.finish_close();
@@ -423,8 +444,7 @@ impl Shard {
             Ok(OpenedLog { log, report, producers, is_salvaged }) => {
                 report_recovery(&shared, &report);
                 // A reopened log may have had no room to persist that it is suspect.
-                let is_suspect =
-                    report.is_suspect || report.corruption.is_some() || shared.is_marked_suspect();
+                let is_suspect = report.is_suspect || shared.is_marked_suspect();
                 if is_suspect {
                     shared.mark_suspect();
                 }
@@ -508,7 +528,8 @@ impl Shard {
                 tracing::warn!(partition = %shared, "replacing a log that cannot be opened: its segments are kept until the new log has passed them");
             }
             let (disk, dir) = (self.store.disk.clone(), self.store.partition_dir(id));
-            let (options, readers) = (core::log_options(&shared.config(), &self.limits), shared.reader());
+            let (options, readers) =
+                (core::log_options(&shared.config(), &assignment, &self.limits), shared.reader());
             tasks.push((id, Task::Replace { disk, dir, partition: id, options, readers, salvages }));
             self.slots.insert(id, Slot::Opening { shared, end: None });
         }
@@ -548,6 +569,7 @@ impl Shard {
     /// records are rewritten to new files. The replica is suspect until it catches up. Reads continue.
     fn reopen(&mut self, id: TopicPartition, tasks: &mut Vec<(TopicPartition, Task)>) {
         let shared = self.take_open(id).shared().clone();
+        shared.mark_suspect();
         tasks.push((id, open_task(&self.store, &self.limits, &shared)));
         self.slots.insert(id, Slot::Opening { shared, end: None });
     }
@@ -564,7 +586,7 @@ impl Shard {
         if let Some(scheduled) = partition.scheduled {
             self.deadlines.remove(&(scheduled, id));
         }
-        partition.shared().mark_suspect();
+        partition.shared().publish_holes(Holes::default());
         partition
     }
 
@@ -678,7 +700,7 @@ fn open_task(store: &Store, limits: &Limits, shared: &handle::SharedPartition) -
         dir: store.partition_dir(shared.id),
         partition: shared.id,
         is_held: shared.is_held || readers.is_some(),
-        options: core::log_options(&shared.config(), limits),
+        options: core::log_options(&shared.config(), &shared.assignment(), limits),
         readers,
     }
 }
@@ -711,7 +733,14 @@ fn confirm_removal(end: CloseReason) {
 fn report_recovery(partition: &handle::SharedPartition, report: &RecoveryReport) {
     if let Some(damage) = &report.corruption {
         let damage = damage.to_string();
-        tracing::error!(%partition, damage, "the log is damaged: intact records can be read, and nothing is appended");
+        match report.suspicion.is_damaged {
+            true => {
+                tracing::error!(%partition, damage, "the log is damaged: intact records can be read, and nothing is appended")
+            }
+            false => {
+                tracing::warn!(%partition, damage, "the log is damaged: this replica waits for its repair from another one")
+            }
+        }
     }
     if let Some(torn) = &report.torn_tail {
         tracing::warn!(

@@ -22,11 +22,14 @@ use super::assignment::Assignment;
 use super::core::{Limits, Outbound, PartitionCore, log_options};
 use super::event::{FetchedFrames, Outcome, SlotProgress};
 use super::following::FollowerRole;
-use super::handle::{PartitionRole, PartitionState, SharedPartition, is_damage, not_leader_error};
+use super::handle::{
+    PartitionRole, PartitionState, SharedPartition, is_damage, not_leader_error, repairing_error,
+};
 use super::key_lookup::KeyLookupDone;
 use super::leading::{LeaderRole, PendingReplies, await_producer_retry};
 use super::link::Downlink;
 use super::producers::LoadedProducers;
+use super::repair::{Repair, RepairFrames, RepairProgress};
 use super::request::ProduceRequest;
 use super::task::Task;
 use crate::clock::Now;
@@ -38,6 +41,7 @@ use crate::metrics::ShardMetrics;
 pub(super) struct Partition {
     core: PartitionCore,
     role: Role,
+    repair: Repair,
     /// The assignment of `role`, or of the next role while the log is being truncated.
     assignment: Arc<Assignment>,
     /// `role` does not match `assignment` yet.
@@ -94,12 +98,15 @@ impl Partition {
         let OpenedPartition { mut log, producers, trust, shortage } = opened;
         let (config, assignment) = (shared.config(), shared.assignment());
         // The settings may have changed while the log was being opened.
-        log.set_options(log_options(&config, &limits));
+        log.set_options(log_options(&config, &assignment, &limits));
         // Recovery reads only the log's tail, so it misses damage that a reader found before the last stop.
         let marked = || log.is_corrupt().then(|| "the damage was found before the broker started".to_owned());
         let damage = log.corruption().map(ToString::to_string).or_else(marked);
         let outdated = stale_metadata_reason(assignment.leader_epoch, log.leader_epoch());
         let (writes, state) = match (damage, outdated) {
+            (Some(what), _) if log.awaits_repair() => {
+                (WriteStatus::Repairing(repairing_error(&what)), PartitionState::Repairing { what })
+            }
             (Some(what), _) => {
                 (WriteStatus::Damaged(RequestError::corrupt_log(&what)), PartitionState::Corrupt { what })
             }
@@ -114,6 +121,7 @@ impl Partition {
         let mut partition = Partition {
             core: PartitionCore::new(broker, limits, shared, config, log, health, metrics),
             role: Role::Idle,
+            repair: Repair::default(),
             assignment,
             is_role_pending: true,
             has_new_role: false,
@@ -193,6 +201,7 @@ impl Partition {
     /// Applies a change of the metadata.
     pub(super) fn configure(&mut self, now: Now, assignment: Arc<Assignment>, config: Arc<TopicConfig>) {
         self.core.configure(now, &assignment, config);
+        self.repair.on_replicas_changed(now);
         self.is_role_pending |= self.core.resume_if_epoch_reached(&assignment);
         if assignment.leader_epoch < self.assignment.leader_epoch {
             return;
@@ -237,6 +246,7 @@ impl Partition {
                 self.core.log.cancel_compaction();
                 Role::Idle
             }
+            _ if self.core.log.awaits_repair() => Role::Idle,
             Some(_) if leads => self.become_leader(now, &assignment, pending),
             Some(leader) if leader != self.core.broker && self.core.may_follow(&assignment) => {
                 if assignment.is_counted && self.core.health.is_incomplete() {
@@ -360,10 +370,52 @@ impl Partition {
         std::mem::take(&mut self.core.outbound)
     }
 
-    /// Handles damage. New batches are rejected, appended ones get replies, and intact records stay readable.
+    /// Handles damage that a read has found: the replica keeps its role and repairs it, if the partition has other replicas.
+    pub(super) fn on_read_error(&mut self, now: Now, found_by: &str, error: &ReadError) {
+        if !self.core.log.report_damage(error) {
+            self.on_damage(now, format!("found by {found_by}: {error}"));
+        }
+    }
+
+    /// Handles the response to a request for the frames of a hole.
+    pub(super) fn on_repair_response(&mut self, request: (BrokerId, Offset), response: Option<RepairFrames>) {
+        self.repair.on_response(&mut self.core, &self.assignment, request, response);
+    }
+
+    /// Continues the repair of the log's holes, after [`Partition::write`]. Returns whether it failed, which may change the role.
+    pub(super) fn repair(&mut self, now: Now, tasks: &mut Vec<Task>) -> bool {
+        loop {
+            match self.repair.advance(&mut self.core, now, &self.assignment) {
+                RepairProgress::Waiting => return false,
+                RepairProgress::Continues => self.core.next_jobs(now, false, tasks),
+                RepairProgress::Failed(what) => {
+                    self.on_damage(now, what);
+                    self.core.next_jobs(now, false, tasks);
+                    return true;
+                }
+            }
+        }
+    }
+
+    /// Returns whether holes were found since the last call.
+    pub(super) fn take_new_holes(&mut self) -> bool {
+        std::mem::take(&mut self.repair.has_new_holes)
+    }
+
+    /// Returns whether the holes that blocked the log are filled, and it has no running job.
+    pub(super) fn is_repaired(&self) -> bool {
+        self.repair.needs_reopen(&self.core) && self.core.is_idle()
+    }
+
+    /// Handles damage beyond repair. New batches are rejected, appended ones get replies, and intact records stay readable.
     pub(super) fn on_damage(&mut self, now: Now, what: String) {
+        let was_blocked = self.core.log.awaits_repair();
         if !self.core.on_damage(what) {
             return;
+        }
+        if was_blocked {
+            // The replica may follow again, to fetch the whole log.
+            self.apply_role(now);
         }
         match &mut self.role {
             Role::Leading(leading) => leading.on_damage(&mut self.core, now),
@@ -421,11 +473,17 @@ impl Partition {
         self.check_producers_complete(now);
     }
 
-    /// Handles damage that left the producer state incomplete, as if a reader had found it: with that state a leader would append
+    /// Ends the role if damage has left the state of the producers or the transactions incomplete: with that state a leader would append
     /// duplicates, also after retention has deleted the damaged frame.
     pub(super) fn check_producers_complete(&mut self, now: Now) {
-        if let Some(error) = self.core.replay_damage.take() {
+        if let Some(error) = self.core.replay_damage.take()
+            && !self.core.log.suspend_for_repair(&error)
+        {
             self.on_damage(now, format!("found by loading the state of its producers: {error}"));
+        }
+        if self.core.on_blocked_by_holes() {
+            self.is_role_pending = true;
+            self.apply_role(now);
         }
     }
 
@@ -435,14 +493,14 @@ impl Partition {
         if let Role::Leading(leading) = &mut self.role
             && let Some(damage) = leading.on_key_lookup_done(&self.core, done)
         {
-            self.on_damage(now, damage);
+            self.on_read_error(now, "looking up a key", &damage);
         }
     }
 
     /// Handles a read error of a compaction or of the key index. Damage counts as if a reader had found it.
     fn on_compaction_error(&mut self, now: Now, error: &ReadError) {
         if is_damage(error, self.core.shared.is_replicated()) {
-            self.on_damage(now, format!("found by compacting or indexing it: {error}"));
+            self.on_read_error(now, "compacting or indexing it", error);
         } else {
             tracing::error!(partition = %self.core.shared, %error, "cannot read the log to compact or index it");
         }
@@ -520,7 +578,7 @@ impl Partition {
             Role::Following(following) => following.deadline(),
             Role::Idle => None,
         };
-        [self.core.sync_due(), role].into_iter().flatten().min()
+        [self.core.sync_due(), role, self.repair.deadline()].into_iter().flatten().min()
     }
 
     /// Returns whether the log failed because of a shortage and has no running job.

@@ -160,6 +160,12 @@ impl Shard {
                     self.mark_dirty(id);
                 }
             }
+            Event::RepairResponse { partition: id, source, from, response } => {
+                if let Some(partition) = self.open_partition(id) {
+                    partition.on_repair_response((source, from), response);
+                    self.mark_dirty(id);
+                }
+            }
             other => unreachable!("{other:?} is not about another broker"),
         }
     }
@@ -236,6 +242,9 @@ impl Shard {
                 }
                 Outbound::Compacted { leader, slot, end } => {
                     replication.send(leader, FollowerMessage::Compacted { slot, end });
+                }
+                Outbound::FetchFrames { source, offsets } => {
+                    replication.outgoing.push(Outgoing::FetchFrames { partition: id, source, offsets });
                 }
                 Outbound::Propose(proposal) => {
                     replication.outgoing.push(Outgoing::Propose { partition: id, proposal });

@@ -10,6 +10,7 @@ use quire_protocol::condition::ConditionalAttempt;
 use quire_protocol::stream::Acks;
 use quire_protocol::transaction::TransactionNumber;
 use quire_protocol::{LeaderEpoch, Offset, Timestamp, TopicPartition};
+use quire_storage::ReadError;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use super::reply::Reply;
@@ -21,6 +22,7 @@ pub enum Request {
     Produce(TopicPartition, ProduceRequest),
     Trim { partition: TopicPartition, to: Offset },
     DescribeProducers { partition: TopicPartition, reply: oneshot::Sender<Vec<ProducerDescription>> },
+    ReadFailed { partition: TopicPartition, error: ReadError },
     Damaged { partition: TopicPartition, what: String },
 }
 

@@ -100,6 +100,9 @@ pub(super) fn run(mut shard: Shard, mut inbox: Inbox, outputs: &Outputs<'_>, clo
             write_blocker = shard.write_blocker();
             outputs.health.set_shard_blocker(outputs.number, write_blocker);
         }
+        if shard.take_new_holes() {
+            outputs.health.on_holes_found();
+        }
         let here = if inbox.is_empty() { inline.take(now.time, &mut tasks) } else { None };
         submit(&shard, &mut tasks, &mut inline);
         shard.send_replies(&mut tasks);

@@ -4,8 +4,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use quire_protocol::contents::LogContents;
 use quire_protocol::{ErrorCode, TopicPartition};
+use quire_storage::{ReadError, Residency};
 
-use super::handle::{PartitionState, SharedPartition};
+use super::handle::{PartitionState, SharedPartition, is_damage};
 use super::partitions::Partitions;
 use super::task::Task;
 use super::{Shard, Slot, Store};
@@ -46,6 +47,7 @@ impl Shard {
     pub(super) fn salvage(&mut self, id: TopicPartition, tasks: &mut Vec<(TopicPartition, Task)>) {
         let partition = self.take_open(id);
         let shared = partition.shared().clone();
+        shared.mark_suspect();
         tracing::warn!(partition = %shared, "this replica was elected uncleanly: rebuilding its log from its intact records");
         shared.publish_state(PartitionState::Opening);
         tasks.push((
@@ -57,12 +59,24 @@ impl Shard {
 }
 
 impl Partitions {
-    /// Runs [`SharedPartition::survey`], and reports any damage to the shard.
-    pub(crate) async fn scan_intact_records(&self, id: TopicPartition) -> Result<LogContents, RequestError> {
+    /// Runs [`SharedPartition::survey`], and reports any damage to the shard. While the partition `is_led` by one of several replicas,
+    /// only a replica with holes is read, and it keeps its role.
+    pub(crate) async fn scan_intact_records(
+        &self,
+        id: TopicPartition,
+        is_led: bool,
+    ) -> Result<LogContents, RequestError> {
         let shared = self.local_replicas().get(&id).cloned().ok_or_else(|| self.no_replica_error(id))?;
+        if is_led && shared.holes().offsets.is_empty() {
+            return Err(RequestError::new(ErrorCode::NotPossible, "no damage has been found in its log"));
+        }
         let (read, store) = (shared.clone(), self.store().clone());
-        let contents = blocking(move || read.survey(&store)).await?;
-        if contents.is_damaged {
+        let (gaps, contents) =
+            blocking(move || read.survey(&store).map(|it| (read.errors_at_gaps(&it), it))).await?;
+        for error in gaps {
+            shared.report_read_error(error).await;
+        }
+        if contents.is_damaged && !is_led {
             shared.report_damage("found by reading it for an election".to_owned()).await;
         }
         Ok(contents)
@@ -70,13 +84,28 @@ impl Partitions {
 }
 
 impl SharedPartition {
-    /// Reads all files of a replica that takes no records, and reports what they hold intact. Blocks on the disk.
+    /// Reads at the start of each gap in a survey, so that a repair can fill it before the election. Blocks on the disk.
+    fn errors_at_gaps(&self, contents: &LogContents) -> Vec<ReadError> {
+        let Some(reader) = self.reader().filter(|_| self.assignment().repairs_holes) else {
+            return Vec::new();
+        };
+        let starts =
+            [contents.start].into_iter().chain(contents.ranges().into_iter().map(|intact| intact.end));
+        let errors =
+            starts.filter_map(|start| reader.read(start, 1, reader.end_offset(), Residency::Any).err());
+        errors.filter(|error| is_damage(error, true)).collect()
+    }
+
+    /// Reads all files of a replica, and reports what they hold intact. Blocks on the disk.
     ///
     /// # Errors
     /// `Unavailable` while the log is being opened, `NotPossible` if it takes records, and otherwise if it cannot be read.
     pub fn survey(&self, store: &Store) -> Result<LogContents, RequestError> {
         let (state, reader) = (self.state(), self.reader());
-        let is_marked = matches!(*state, PartitionState::Corrupt { .. } | PartitionState::Lost { .. });
+        let is_marked = matches!(
+            *state,
+            PartitionState::Repairing { .. } | PartitionState::Corrupt { .. } | PartitionState::Lost { .. }
+        );
         let is_readable = is_marked || (reader.is_some() && *state != PartitionState::Opening);
         if let Some(error) = state.error().filter(|_| !is_readable) {
             return Err(error);

@@ -112,20 +112,20 @@ impl Shard {
         let ScrubDone { partition: id, result } = done;
         let (bytes, rest) = match &result {
             Ok(ScrubStepResult { bytes, rest }) => (*bytes, *rest),
-            Err(_) => (SCRUB_STEP_BYTES, None),
+            Err((_, rest)) => (SCRUB_STEP_BYTES, *rest),
         };
         self.metrics.scrubbed_bytes.increment(if result.is_ok() { bytes } else { 0 });
         if let Some(scrubbing) = &mut self.scrubbing {
             scrubbing.on_step_done(now.time, id, bytes, rest);
         }
-        let Err(error) = result else { return };
+        let Err((error, _)) = result else { return };
         let Some(Slot::Open { partition, .. }) = self.slots.get_mut(&id) else { return };
         if !is_damage(&error, partition.shared().is_replicated()) {
             tracing::error!(partition = %partition.shared(), %error, "cannot read the log to check it");
             return;
         }
         self.metrics.scrub_damage.increment(1);
-        partition.on_damage(now, format!("found by reading it again: {error}"));
+        partition.on_read_error(now, "reading it again", &error);
         self.mark_dirty(id);
     }
 }

@@ -36,6 +36,19 @@ pub enum Task {
         /// The reader from before a failed write or sync, which is switched to the reopened log.
         readers: Option<LogReader>,
     },
+    /// Open a log again whose holes were filled, to derive the state that they hid.
+    OpenRepaired {
+        /// The file system.
+        disk: Arc<dyn Disk>,
+        /// The log's directory.
+        dir: PathBuf,
+        /// The log's partition.
+        partition: TopicPartition,
+        /// The log's options.
+        options: LogOptions,
+        /// The reader from before the repair, which is switched to the reopened log.
+        readers: Option<LogReader>,
+    },
     /// Set aside the segments of a log that cannot be opened, and create a new log.
     Replace {
         /// The file system.
@@ -136,6 +149,9 @@ impl Task {
                     .and_then(open);
                 opened_log(opened, readers.as_ref(), false)
             }
+            Task::OpenRepaired { disk, dir, partition, options, readers } => {
+                opened_log(Log::open_existing(disk, &dir, partition, options), readers.as_ref(), false)
+            }
             Task::Replace { disk, dir, partition, options, readers, salvages } => {
                 let created = set_log_aside(&*disk, &dir)
                     .map_err(|source| OpenError::Io { operation: "emptying", path: dir.clone(), source })
@@ -187,13 +203,15 @@ pub struct ScrubStep {
 #[derive(Debug)]
 pub struct ScrubDone {
     pub(super) partition: TopicPartition,
-    pub(super) result: Result<ScrubStepResult, ReadError>,
+    /// An error comes with the place at which the pass can go on.
+    pub(super) result: Result<ScrubStepResult, (ReadError, Option<Scrub>)>,
 }
 
 impl ScrubStep {
     /// Reads and checks the piece of the log, blocking on disk I/O, and returns the result.
     pub fn run(self) -> ScrubDone {
         let result = self.reader.scrub(self.scrub, SCRUB_STEP_BYTES);
+        let result = result.map_err(|error| (error, self.reader.scrub_after_damage(self.scrub)));
         ScrubDone { partition: self.partition, result }
     }
 }

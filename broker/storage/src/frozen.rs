@@ -25,6 +25,7 @@ use crate::manifest::{
     self, CompactionProgress, Manifest, SealedBounds, SegmentEntry, SegmentFile, SegmentName,
 };
 use crate::producers::{self, ProducerSnapshot};
+use crate::repair;
 use crate::suspicion::{self, Suspicion};
 use crate::transactions::{AbortedEntry, AbortedIndex, TransactionSnapshot};
 
@@ -150,6 +151,14 @@ fn suspicion_file_format_is_stable() {
     let written = disk_written_by(|disk| why.add(disk, test_dir()).map(drop));
     let disk = load_golden_files([("suspect", suspicion::FILE_NAME)], &written);
     assert_reads_back(Suspicion::load(&disk, test_dir()), &why);
+}
+
+#[test]
+fn holes_file_format_is_stable() {
+    let holes = [Offset(1100)..Offset(1200), Offset(1300)..Offset(1342)];
+    let written = disk_written_by(|disk| repair::stored::store(disk, test_dir(), &holes));
+    let disk = load_golden_files([("holes", repair::stored::FILE_NAME)], &written);
+    assert_eq!(repair::stored::load(&disk, test_dir()), holes);
 }
 
 #[test]

@@ -15,6 +15,7 @@ use quire_protocol::limits::INDEX_ENTRIES_MAX;
 
 use crate::disk::Disk;
 use crate::manifest::{SealedBounds, SegmentFile, SegmentName};
+use crate::segment::Segment;
 use crate::small_file::{self, Format, LoadError};
 
 /// The file header identifies the indexed segment: serial, base offset, end offset and length.
@@ -85,6 +86,11 @@ impl SegmentIndex {
             self.offsets.push(OffsetEntry { relative_offset, position });
             self.times.push(TimeEntry { max_timestamp, relative_offset, position });
         }
+    }
+
+    /// Adds frames that cannot be read. They may hold any timestamp, so no lookup by time starts behind them.
+    pub fn add_damage(&mut self) {
+        self.max_timestamp = Some(Segment::TIMESTAMP_DAMAGED);
     }
 
     /// The largest record timestamp, if any. After [`SegmentIndex::prefix_below`] it may be a dropped frame's.

@@ -12,7 +12,7 @@
 //!
 //! See `log/` for the owner's side, `jobs/` for background work, `reader/` for reads,
 //! `recovery/` for opening a log, `key_index/` for lookups by key, `transactions/` for committed reads,
-//! `FORMAT.md` for the files.
+//! `repair/` for filling holes from other replicas, `FORMAT.md` for the files.
 
 mod aside;
 mod checkpoint;
@@ -28,6 +28,7 @@ mod jobs;
 mod key_index;
 mod log;
 mod manifest;
+mod manifest_copy;
 mod mmap;
 #[cfg(feature = "mutants")]
 pub mod mutant;
@@ -37,6 +38,7 @@ mod producers;
 mod reader;
 mod recency;
 mod recovery;
+mod repair;
 mod retention;
 mod room;
 mod salvage;
@@ -56,6 +58,7 @@ pub use jobs::{Job, JobDone, JobKind, shortage_of};
 pub use key_index::{KeyLookupError, KeyRecords};
 pub use log::{
     AppendContext, CompactionSettings, JobEffects, JobOptions, Log, LogOptions, MergeSettings, NewBatch,
+    RepairEvent,
 };
 pub use mmap::PrefaultedMemory;
 pub use poison::{PoisonReason, ResourceShortage};
@@ -64,5 +67,5 @@ pub use reader::{Frames, LogReader, ReadAhead, Residency, Scrub, ScrubStepResult
 pub use recovery::{Corruption, RecoveryReport, TornTail};
 pub use retention::{DeletedRange, RetentionClocks, RetentionReason, remove_log};
 pub use room::probe_disk_space;
-pub use salvage::{each_frame_with_aside, survey_intact_ranges};
+pub use salvage::{each_frame_with_aside, read_kept_frames, survey_intact_ranges};
 pub use suspicion::Suspicion;

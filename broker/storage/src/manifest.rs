@@ -10,6 +10,7 @@ use quire_protocol::ids::{Offset, PartitionIndex, Timestamp, TopicId, TopicParti
 use quire_protocol::{frame, limits};
 
 use crate::disk::Disk;
+use crate::manifest_copy;
 use crate::small_file::{self, Format, LoadError, ReplaceError};
 
 pub const FILE_NAME: &str = "manifest";
@@ -35,7 +36,7 @@ const UNSEALED_BOUNDS: SealedBounds = SealedBounds {
     last_append_time: Timestamp(0),
     max_timestamp: Timestamp(0),
 };
-const FORMAT: Format = Format { magic: *b"QMAN", version: 1, body_len_max: BODY_LEN_MAX };
+pub(crate) const FORMAT: Format = Format { magic: *b"QMAN", version: 1, body_len_max: BODY_LEN_MAX };
 const BODY_LEN_MAX: usize = HEAD_LEN + 1 + DELETE_HORIZON_LEN + ENTRY_LEN * limits::SEGMENTS_MAX;
 
 /// A partition's log, segment by segment.
@@ -172,7 +173,7 @@ impl Manifest {
     /// # Panics
     /// If the manifest contradicts itself.
     pub fn try_store(&self, disk: &dyn Disk, dir: &Path) -> Result<(), ReplaceError> {
-        small_file::try_replace(disk, dir, FILE_NAME, FORMAT, &self.encode())
+        manifest_copy::replace_both(disk, dir, &self.encode())
     }
 
     /// Like [`Manifest::try_store`], for callers that treat every error as fatal.

@@ -9,7 +9,7 @@
 //! The newest generation that has an offset provides it. [`survey`] reports the result before an unclean election, and
 //! [`Log::salvage`](crate::Log::salvage) rebuilds the elected replica's log from it.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::ops::Range;
 use std::path::Path;
@@ -25,7 +25,7 @@ use crate::aside::{self, FrameFile, SetAsideFiles, UNKNOWN_END_OFFSET};
 use crate::checkpoint::Checkpoint;
 use crate::disk::{Disk, OpenMode};
 use crate::frames::{self, FrameCursor, FrameSource, WalkError};
-use crate::manifest::Manifest;
+use crate::manifest::{Manifest, SegmentEntry};
 use crate::recovery::FileBytes;
 use crate::retention::ignore_not_found;
 use crate::small_file::LoadError;
@@ -67,7 +67,7 @@ struct LogFileSet<'a> {
 }
 
 /// A file whose unreadable blocks read as zeros.
-struct ErrorTolerantFile(FileBytes);
+pub(crate) struct ErrorTolerantFile(pub(crate) FileBytes);
 
 /// Reads all files of the log in `dir`, and reports the intact ranges. `end` is the log end offset if the log
 /// is open; nothing may be appended meanwhile. Blocks on the disk.
@@ -98,8 +98,17 @@ pub fn survey_intact_ranges(
                 |range: &Range<Offset>| range.start <= first.offsets.start && range.end >= last.offsets.end;
             contents.is_damaged = !alone.first().is_some_and(is_whole);
         }
-        // Retry if a compaction replaced files during the read, which would look like damage.
-        if load_manifest(disk, dir, partition)? == manifest {
+        // Retry if a compaction replaced files during the read, which would look like damage. Rolls and retention go on in a live log.
+        let (Some(before), Some(after)) = (manifest, load_manifest(disk, dir, partition)?) else {
+            return Ok(contents);
+        };
+        let listed = BTreeSet::from_iter(after.segments.iter().map(|entry| entry.name));
+        let is_deleted =
+            |entry: &SegmentEntry| entry.sealed.is_some_and(|it| it.end_offset <= after.log_start);
+        if before.segments.iter().all(|entry| listed.contains(&entry.name) || is_deleted(entry)) {
+            if after.log_start > before.log_start {
+                contents.keep_only(after.log_start..Offset::MAX);
+            }
             return Ok(contents);
         }
     }
@@ -129,6 +138,36 @@ pub fn each_frame_with_aside(
         end = header.next_offset();
     }
     Ok(Some(end))
+}
+
+/// Returns consecutive intact frames within `offsets`, about [`limits::READ_BYTES_MAX`] of them, from files that no reader covers: the
+/// segments that were set aside, and all segments unless the log `is_open`. Empty if they lack the first frame. Blocks on the disk.
+///
+/// # Errors
+/// As [`survey_intact_ranges`].
+pub fn read_kept_frames(
+    disk: &dyn Disk,
+    dir: &Path,
+    partition: TopicPartition,
+    offsets: Range<Offset>,
+    is_open: bool,
+) -> io::Result<Vec<Bytes>> {
+    let names = ignore_not_found(disk.list(dir))?;
+    let live = match is_open {
+        true => Vec::new(),
+        false => live_segments(load_manifest(disk, dir, partition)?.as_ref(), &names, None).1,
+    };
+    let aside = SetAsideFiles::from_file_names(&names);
+    let mut intact = IntactFrames::new(disk, dir, FrameSeed::new(partition), offsets.start, live, &aside);
+    let (mut frames, mut bytes, mut next) = (Vec::new(), 0, offsets.start);
+    while next < offsets.end
+        && bytes < limits::READ_BYTES_MAX
+        && let Some(frame) = intact.next_frame()?.filter(|frame| frame.covers_from <= next)
+    {
+        (bytes, next) = (bytes + frame.bytes.len(), frame.header.next_offset());
+        frames.push(frame.bytes);
+    }
+    Ok(frames)
 }
 
 /// The log start offset and the log's own segments.

@@ -91,6 +91,8 @@ impl Extent {
 impl Segment {
     /// Stands for the largest timestamp of a segment that was not read yet, which may hold any.
     pub(crate) const TIMESTAMP_UNKNOWN: Timestamp = Timestamp(i64::MAX);
+    /// Stands for the largest timestamp of a segment with frames that cannot be read.
+    pub(crate) const TIMESTAMP_DAMAGED: Timestamp = Timestamp(i64::MAX - 1);
 
     pub(crate) fn new(name: SegmentName, size_limit: u64, index_interval: u64, written: u64) -> Segment {
         let extent = Extent {

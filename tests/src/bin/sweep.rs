@@ -100,7 +100,7 @@ fn print_long_run_report(days: usize) -> ExitCode {
 
 fn all_mutants() -> impl Iterator<Item = Mutant> {
     let others = [Mutant::ALL, Mutant::GROUP_MUTANTS, Mutant::MIXED_GROUP_MUTANTS].concat();
-    others.into_iter().chain(mutants::transaction_mutants())
+    others.into_iter().chain(mutants::transaction_mutants()).chain(Mutant::REPAIR_MUTANTS.iter().copied())
 }
 
 fn check_mutants(names: &[String]) -> ExitCode {

@@ -47,7 +47,7 @@ pub trait SimMachine: StateMachine<Topics = Arc<Topics>> {
 pub enum Output<M: SimMachine> {
     Append(ProduceRequest),
     /// The coordinator's log is damaged.
-    Damaged(String),
+    Damaged(quire_storage::ReadError),
     Report(Report<M>),
 }
 
@@ -304,7 +304,7 @@ impl<M: SimMachine> SimCoordinator<M> {
                     self.report(Report::Differs);
                 }
             }
-            Err(error) => self.outputs.push(Output::Damaged(error.to_string())),
+            Err(error) => self.outputs.push(Output::Damaged(error)),
         }
     }
 }

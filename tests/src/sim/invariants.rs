@@ -65,6 +65,10 @@ pub enum Violation {
     SuspectWithoutCause { broker: BrokerId, partition: TopicPartition },
     /// A broker deleted the last intact copy of a committed frame.
     LastCopyDeleted { broker: BrokerId, partition: TopicPartition, end: Offset },
+    /// A replica has given up on a hole, although each of its frames has an intact copy.
+    HoleNotFilled { broker: BrokerId, partition: TopicPartition, offsets: std::ops::Range<Offset> },
+    /// A replica fetched its whole log for damage that a repair of the range removes.
+    RefetchedForHole { partition: TopicPartition },
     /// An unclean election lost more than it had to, or more than its plan said.
     Election { partition: TopicPartition, leader: BrokerId, what: String },
     /// A consumer received something other than the next committed records.

@@ -2,7 +2,7 @@
 
 use quire_engine::mutant::{self, Mutant};
 
-use super::world::{FIRST_EXTENDED_SEED, Options, try_options};
+use super::world::{FIRST_COPIES_SEED, FIRST_EXTENDED_SEED, Options, try_options};
 
 /// A deliberately disabled safety rule (a mutant) that the simulation detected.
 #[derive(Debug)]
@@ -17,7 +17,11 @@ pub struct KilledMutant {
 
 /// Disables a rule and runs seeds until one fails; `None` if `seeds_max` seeds pass.
 pub fn find_killing_seed(mutant: Mutant, seeds_max: u64) -> Option<KilledMutant> {
-    let first = if mutant == Mutant::EnlistedSinceLoad { FIRST_EXTENDED_SEED } else { 0 };
+    let first = match mutant {
+        Mutant::EnlistedSinceLoad => FIRST_EXTENDED_SEED,
+        _ if Mutant::REPAIR_MUTANTS.contains(&mutant) => FIRST_COPIES_SEED,
+        _ => 0,
+    };
     find_killing_seed_from(mutant, first, seeds_max)
 }
 
@@ -57,6 +61,7 @@ fn can_matter(mutant: Mutant, options: &Options) -> bool {
     match mutant {
         Mutant::WitnessFirst => options.allows_hidden_rollback(),
         Mutant::ConvertWithOwners => options.mixes_protocols(),
+        Mutant::RepairFromAnyReplica | Mutant::NoStateAcrossHole => options.repairs_holes(),
         Mutant::ResetForNewChain => options.has_short_retention(),
         Mutant::ConditionOnWholeLog
         | Mutant::ConflictWhenCommitted

@@ -1,5 +1,5 @@
 //! Corruption on one broker of three, running or stopped. Flipped bits are detected and never served, and the
-//! replica is refetched. Damaged or missing auxiliary files are rebuilt, or the replica is.
+//! replica repairs them. Damaged or missing auxiliary files are rebuilt, or the replica is.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -26,6 +26,8 @@ const PARTITIONS: u32 = 2;
 const RECORDS: u64 = 300;
 const RUNNING_ROUNDS: usize = 3;
 const STOPPED_ROUNDS: usize = 2;
+const REPAIRS: &str = "quire_log_repairs_total";
+const FETCHED: &str = "quire_replica_fetched_bytes_total";
 
 struct Node {
     dir: TempDir,
@@ -141,14 +143,13 @@ impl TestCluster {
         Ok(())
     }
 
-    /// Waits until the broker has refetched its logs and is in sync. It had fetched `before` bytes earlier.
-    async fn wait_repaired(&self, node: usize, before: f64) -> Result<()> {
-        let log_bytes = self.nodes[(node + 1) % 3].metric("quire_log_bytes").await?;
-        until(&format!("broker {node} refetches its damaged logs"), async || {
+    /// Waits until the broker has made this many repairs since its start, has no damage left, and is in sync.
+    async fn wait_repaired(&self, node: usize, repairs: f64) -> Result<()> {
+        until(&format!("broker {node} repairs its damaged segments"), async || {
             let node = &self.nodes[node];
-            let fetched = node.metric("quire_replica_fetched_bytes_total").await? - before;
-            let is_well = node.metric("quire_partitions_impaired").await? == 0.0;
-            Ok(fetched >= 0.9 * log_bytes && is_well && self.is_in_sync().await?)
+            let left =
+                node.metric("quire_partitions_impaired").await? + node.metric("quire_log_holes").await?;
+            Ok(node.metric(REPAIRS).await? >= repairs && left == 0.0 && self.is_in_sync().await?)
         })
         .await
     }
@@ -274,21 +275,24 @@ async fn flipped_bits_are_repaired_and_never_served() -> Result<()> {
     let mut records = RECORDS;
     for round in 0..RUNNING_ROUNDS + STOPPED_ROUNDS {
         let node = round % 3;
-        let fetched = "quire_replica_fetched_bytes_total";
-        let before = match round < RUNNING_ROUNDS {
-            true => {
-                let before = three.nodes[node].metric(fetched).await?;
-                ensure!(flip_bits(three.nodes[node].dir.path(), &mut random)? > 4, "many segments");
-                before
-            }
-            false => {
-                three.nodes[node].stop().await?;
-                ensure!(flip_bits(three.nodes[node].dir.path(), &mut random)? > 4, "many segments");
-                three.nodes[node].restart().await?;
-                0.0
-            }
-        };
-        three.wait_repaired(node, before).await?;
+        let (mut repairs, mut fetched) = (0.0, 0.0);
+        if round < RUNNING_ROUNDS {
+            (repairs, fetched) =
+                (three.nodes[node].metric(REPAIRS).await?, three.nodes[node].metric(FETCHED).await?);
+        } else {
+            three.nodes[node].stop().await?;
+        }
+        let segments = flip_bits(three.nodes[node].dir.path(), &mut random)?;
+        ensure!(segments > 4, "many segments");
+        if round >= RUNNING_ROUNDS {
+            three.nodes[node].restart().await?;
+        }
+        three.wait_repaired(node, repairs + segments as f64).await?;
+        let (refetched, log_bytes) = (
+            three.nodes[node].metric(FETCHED).await? - fetched,
+            three.nodes[node].metric("quire_log_bytes").await?,
+        );
+        ensure!(refetched < log_bytes / 10.0, "{refetched} of {log_bytes} bytes were fetched again");
         // After the repair, produce and consume work again.
         three.produce_and_verify(&mut records).await?;
     }
@@ -331,11 +335,12 @@ fn damage_files(dir: &Path, damage: Damage, is_target: impl Fn(&str) -> bool) ->
 async fn damaged_auxiliary_files_lose_no_record() -> Result<()> {
     let mut three = TestCluster::start_with_records().await?;
     let mut records = RECORDS;
-    let kinds = ["manifest", "checkpoint", "epochs", "producers", "clean", ".index", ".timeindex"];
+    let kinds =
+        ["manifest.copy", "manifest", "checkpoint", "epochs", "producers", "clean", ".index", ".timeindex"];
     let mut found = Vec::new();
     for (round, kind) in [Damage::Delete, Damage::Truncate, Damage::Zero].into_iter().enumerate() {
         // Damages several kinds at once, so that recovery cannot rely on the others.
-        for names in [&kinds[..1], &kinds[1..4], &kinds[4..]] {
+        for names in [&kinds[..2], &kinds[1..5], &kinds[5..]] {
             let node = &mut three.nodes[round];
             node.stop().await?;
             for name in names {

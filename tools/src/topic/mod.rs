@@ -134,7 +134,7 @@ pub struct ElectArgs {
     /// The topic's name
     topic: String,
     /// Elect the replica with the most intact records, for a partition that has no leader, a leader that no replica can confirm,
-    /// or only one damaged replica. Acknowledged records may be lost
+    /// only one damaged replica, or records that are damaged on every replica. Acknowledged records may be lost
     #[arg(long, value_name = "PARTITION")]
     unclean: Option<u32>,
     /// Only show what the unclean election would choose and lose

@@ -1,6 +1,7 @@
 //! Unclean elections after damage: what the commands show, and which records are left.
 
 use std::fs;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -127,12 +128,13 @@ fn plan_lists_brokers_that_may_hold_lost_records() {
     produce_values(&three.home, &["--replicas", "3"]);
     three.home.stdout(&["cluster", "ready", "--wait", "50s"]);
     (1..=3).for_each(|broker| three.kill(broker));
-    corrupt_third_value(&three.data(1));
-    corrupt_third_value(&three.data(3));
-    let (file, _) = locate_third_value(&three.data(2));
-    let bytes = fs::read(&file).expect("a file");
-    let damaged = ["second", "fourth"].map(|value| position_of(value, &bytes).expect("it is stored"));
-    flip_bits(&file, &damaged);
+    // No hole can be filled whole, because each includes the third value.
+    for (broker, damaged) in [(1, 2..4), (2, 0..3), (3, 2..4)] {
+        let (file, _) = locate_third_value(&three.data(broker));
+        let bytes = fs::read(&file).expect("a file");
+        let positions = VALUES[damaged].iter().map(|value| position_of(value, &bytes).expect("it is stored"));
+        flip_bits(&file, &Vec::from_iter(positions));
+    }
     let plan = |three: &ThreeBrokers, expected: &str| {
         let shown = three
             .home
@@ -154,6 +156,41 @@ fn plan_lists_brokers_that_may_hold_lost_records() {
     three.kill(2);
     three.wait_for_status(1, "broker 2 is fenced", is_offline(2));
     plan(&three, "broker 2 will delete the records that the new leader lacks");
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_record_that_is_damaged_everywhere_is_shown_and_costs_only_its_offset() {
+    let three = ThreeBrokers::start();
+    let home = &three.home;
+    produce_values(home, &["--replicas", "3"]);
+    home.stdout(&["cluster", "ready", "--wait", "50s"]);
+    let elect = words("topic elect orders --unclean 0");
+    assert!(home.expect_failure(&elect, 1).contains("NOT_POSSIBLE"));
+    for broker in 1..=3 {
+        let (file, position) = locate_third_value(&three.data(broker));
+        let file = fs::OpenOptions::new().write(true).open(file).expect("it is writable");
+        file.write_all_at(b"X", position as u64).expect("it is written");
+    }
+
+    let mut waiting = home.quire(&words("consume orders --from beginning -n 5 --format %o,"));
+    let waiting = waiting.timeout(std::time::Duration::from_secs(100));
+    std::thread::scope(|scope| {
+        let read = scope.spawn(|| waiting.output().expect("it runs"));
+        three.wait_for_status(1, "every broker names the lost offset", |status| {
+            let advice = "offsets 2 cannot be read there; no replica has them intact. To give them up: quire topic elect orders --unclean 0";
+            status["is_well"] == false && status.to_string().matches(advice).count() >= 3
+        });
+        home.stdout_unchecked(&["produce", "orders", "sixth"]);
+        let elected = home.quire(&elect).output().expect("it runs");
+        assert!(
+            elected.status.success() && text(&elected.stderr).contains("1 record would be lost (offsets 2)"),
+            "{elected:?}"
+        );
+        assert_eq!(text(&read.join().expect("it ends").stdout), "0,1,3,4,5,", "the consumer has waited");
+    });
+    three.wait_for_status(1, "all replicas are in sync", |status| status["is_well"] == true);
+    assert_eq!(consume_values(home, "5"), format!("{INTACT_VALUES}5 sixth\n"));
 }
 
 #[test]

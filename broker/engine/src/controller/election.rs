@@ -66,6 +66,23 @@ pub fn plan_unclean_election(
     Some(UncleanElectionPlan { leader, lost: union(lost) })
 }
 
+/// Plans the election by which a partition with a leader gives up the offsets of its holes. `None` unless every in-sync replica was read
+/// as damaged, because an intact one repairs the others.
+pub fn plan_giving_up_holes(
+    partition: &Partition,
+    logs: &BTreeMap<BrokerId, LogContents>,
+) -> Option<UncleanElectionPlan> {
+    let damaged = |id: &BrokerId| Some((*id, logs.get(id).filter(|log| log.is_damaged)?.clone()));
+    let mut logs = partition.in_sync.iter().map(damaged).collect::<Option<BTreeMap<_, _>>>()?;
+    // Appends go on while the logs are read, and every in-sync replica gets those that are committed.
+    let end = |log: &LogContents| {
+        log.runs.last().map_or(log.start, |last| last.offsets.end).max(log.high_watermark)
+    };
+    let common_end = logs.values().map(end).min()?;
+    logs.values_mut().for_each(|log| log.keep_only(Offset::ZERO..common_end));
+    plan_unclean_election(partition, &logs)
+}
+
 /// Returns the leaderless partitions that allow unclean elections and have a live replica. The controller has
 /// not elected one because all live replicas are suspect or new.
 pub fn partitions_to_elect(image: &Image) -> Vec<TopicPartition> {

@@ -51,6 +51,8 @@ pub enum Feature {
     Quotas,
     /// Transactions: their coordinators, markers in logs, and pending offsets of groups.
     Transactions,
+    /// Replicas fill their holes from each other, and an operator can give up the offsets of a hole. Nothing new is stored in the metadata.
+    RepairByRange,
 }
 
 impl Level {
@@ -90,6 +92,7 @@ impl Feature {
             | Feature::ConsumerGroups
             | Feature::Quotas
             | Feature::AclBindings => Level(2),
+            Feature::RepairByRange => Level(3),
         }
     }
 }

@@ -252,7 +252,11 @@ pub(super) fn elect_replica(
     read_in: LeaderEpoch,
 ) -> Result<Vec<Record>, Refusal> {
     let (topic, before) = topics::find_partition(image, id)?;
-    if let Some(leader) = before.leader.filter(|_| before.replicas.len() > 1) {
+    // An in-sync replica has every committed record, except in its holes. An operator elects one to give those up.
+    let gives_up_holes = before.leader_epoch == read_in
+        && before.in_sync.contains(&leader)
+        && image.supports(Feature::RepairByRange);
+    if let Some(leader) = before.leader.filter(|_| before.replicas.len() > 1 && !gives_up_holes) {
         return Err(Refusal::HasLeader { partition: image.partition_name(id), leader });
     }
     if before.leader_epoch != read_in {

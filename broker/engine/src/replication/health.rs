@@ -8,7 +8,8 @@
 //!              elected, and the log must be rebuilt first ─► Salvaging (until the log is opened again)
 //!
 //!   Writes     Outdated ── metadata caught up ─► Accepted ── partition is closed ─► Stopped
-//!              Outdated, Accepted ── damage ───► Damaged ─┬─ log was reset ───────► Accepted
+//!              Outdated, Accepted ── holes ────► Repairing (until the log is opened again)
+//!              those three ── damage ──────────► Damaged ─┬─ log was reset ───────► Accepted
 //!              any ── a write or sync failed ──► Failed ──┘
 //! ```
 //! The two are independent: a log that is refetched accepts writes, and a trusted one may be outdated. Storage persists the reasons for
@@ -53,7 +54,9 @@ pub enum WriteStatus<E> {
     Accepted,
     /// The log has a later leader epoch than the metadata.
     Outdated(E),
-    /// Records in the log are damaged.
+    /// Holes hide state on which appends depend. The log is opened again once they are filled.
+    Repairing(E),
+    /// Records in the log are damaged beyond repair.
     Damaged(E),
     /// A write or a sync failed.
     Failed(E),
@@ -98,6 +101,7 @@ impl<E, S: Copy> Health<E, S> {
         match &self.writes {
             WriteStatus::Accepted => None,
             WriteStatus::Outdated(it)
+            | WriteStatus::Repairing(it)
             | WriteStatus::Damaged(it)
             | WriteStatus::Failed(it)
             | WriteStatus::Stopped(it) => Some(it),
@@ -177,9 +181,21 @@ impl<E, S: Copy> Health<E, S> {
         resumes
     }
 
+    /// Handles holes that hide state on which appends depend. Returns whether the state changed.
+    pub fn on_blocked_by_holes(&mut self, error: E) -> bool {
+        let is_first = matches!(self.writes, WriteStatus::Accepted | WriteStatus::Outdated(_));
+        if is_first {
+            (self.writes, self.shortage) = (WriteStatus::Repairing(error), None);
+        }
+        is_first
+    }
+
     /// Handles damage in the log. Returns whether the state changed: an earlier reason to reject writes stays, unless it is temporary.
     pub fn on_damage(&mut self, error: E) -> bool {
-        let is_first = matches!(self.writes, WriteStatus::Accepted | WriteStatus::Outdated(_));
+        let is_first = matches!(
+            self.writes,
+            WriteStatus::Accepted | WriteStatus::Outdated(_) | WriteStatus::Repairing(_)
+        );
         if is_first {
             // A damaged log neither appends nor looks for room, so a shortage would never end.
             (self.writes, self.shortage) = (WriteStatus::Damaged(error), None);
@@ -221,7 +237,7 @@ impl<E, S: Copy> Health<E, S> {
 #[cfg(test)]
 mod tests {
     use super::Completeness::{Refetching, Salvaging, Suspect, Trusted, Unreported};
-    use super::WriteStatus::{Accepted, Damaged, Failed, Outdated, Stopped};
+    use super::WriteStatus::{Accepted, Damaged, Failed, Outdated, Repairing, Stopped};
     use super::*;
 
     type Input = fn(&mut Health<u8, ()>);
@@ -273,13 +289,23 @@ mod tests {
 
     #[test]
     fn writes_follow_their_transition_table() {
-        let from = [Accepted, Outdated(0), Damaged(0), Failed(0), Stopped(0)];
-        let table: [(Input, _); 5] = [
-            (|it| _ = it.on_metadata_caught_up(), [Accepted, Accepted, Damaged(0), Failed(0), Stopped(0)]),
-            (|it| _ = it.on_damage(1), [Damaged(1), Damaged(1), Damaged(0), Failed(0), Stopped(0)]),
-            (|it| it.on_failure(1, None), [const { Failed(1) }; 5]),
-            (|it| _ = it.on_reset_done(), [const { Accepted }; 5]),
-            (|it| it.on_stop(1), [Stopped(1), Outdated(0), Damaged(0), Failed(0), Stopped(0)]),
+        let from = [Accepted, Outdated(0), Repairing(0), Damaged(0), Failed(0), Stopped(0)];
+        let table: [(Input, _); 6] = [
+            (
+                |it| _ = it.on_metadata_caught_up(),
+                [Accepted, Accepted, Repairing(0), Damaged(0), Failed(0), Stopped(0)],
+            ),
+            (
+                |it| _ = it.on_blocked_by_holes(1),
+                [Repairing(1), Repairing(1), Repairing(0), Damaged(0), Failed(0), Stopped(0)],
+            ),
+            (
+                |it| _ = it.on_damage(1),
+                [Damaged(1), Damaged(1), Damaged(1), Damaged(0), Failed(0), Stopped(0)],
+            ),
+            (|it| it.on_failure(1, None), [const { Failed(1) }; 6]),
+            (|it| _ = it.on_reset_done(), [const { Accepted }; 6]),
+            (|it| it.on_stop(1), [Stopped(1), Outdated(0), Repairing(0), Damaged(0), Failed(0), Stopped(0)]),
         ];
         for (row, (input, expected)) in table.into_iter().enumerate() {
             let mut replicas = from.clone().map(|writes| Health::new(Trusted, writes, None));

@@ -9,7 +9,7 @@
 //! ```
 //! `leader` and `follower` are the state machines, `message` lists their inputs and `action` their outputs. `membership` is the partition's
 //! metadata, `epochs` compares two logs, `progress` derives the high watermark, and `in_sync` measures lag. `health` is the state machine
-//! that decides whether a replica is suspect and whether it accepts writes.
+//! that decides whether a replica is suspect and whether it accepts writes, and `repair` chooses the replicas that fill its holes.
 
 pub mod action;
 pub mod epochs;
@@ -20,6 +20,7 @@ pub mod leader;
 pub mod membership;
 pub mod message;
 pub mod progress;
+pub mod repair;
 
 pub use action::{FollowRejection, FollowResponse, FollowerAction, IsrProposal, LeaderAction, ResignReason};
 pub use epochs::{EpochEnd, FollowRequest};
@@ -29,3 +30,4 @@ pub use leader::{Leader, LeaderStart};
 pub use membership::{Membership, Replica};
 pub use message::{FollowerInput, LeaderInput, ProposalOutcome};
 pub use progress::Progress;
+pub use repair::{DamageRate, HoleRepair, RemainingDamage, RepairAction, RoundEnd, SourceResponse};

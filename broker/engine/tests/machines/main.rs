@@ -13,6 +13,7 @@ mod liveness;
 mod preferred;
 mod producer;
 mod proposals;
+mod repair;
 mod replication;
 mod scale;
 mod transactions;

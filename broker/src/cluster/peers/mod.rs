@@ -464,4 +464,23 @@ impl StreamDialer for Peers {
             opened.map_err(|error| error.to_string())
         })
     }
+
+    fn request_repair(
+        &self,
+        source: BrokerId,
+        request: peer::RepairRequest,
+    ) -> BoxFuture<'_, Result<peer::RepairResponse, String>> {
+        Box::pin(async move {
+            // A data connection, so that heartbeats do not wait behind the frames.
+            let link = self.shared.link(source, Lane::Data, 0).map_err(|error| error.to_string())?;
+            match self
+                .call_on(&link, source, request::Body::Repair(request), limits::PEER_MESSAGE_TIME_MAX)
+                .await
+            {
+                Ok(response::Body::Repair(response)) => Ok(response),
+                Ok(_) => Err("it sent an unexpected response".to_owned()),
+                Err(error) => Err(error.to_string()),
+            }
+        })
+    }
 }

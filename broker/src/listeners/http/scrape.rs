@@ -60,6 +60,9 @@ fn update_gauges(context: &Context) {
     metrics.partitions.set(partitions.len() as f64);
     metrics.partitions_impaired.set(impaired as f64);
     metrics.partitions_corrupt.set(corrupt as f64);
+    metrics
+        .log_holes
+        .set(partitions.iter().map(|partition| partition.holes().offsets.len()).sum::<usize>() as f64);
     metrics.log_bytes.set(bytes as f64);
     metrics.shard_queue_events.set(context.partitions.queued_requests() as f64);
     metrics.streams.set(context.streams.count() as f64);

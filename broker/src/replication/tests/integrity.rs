@@ -1,4 +1,5 @@
-//! Damaged, lost and suspect replicas leave the ISR, do not lead, refetch their log, and then regain trust.
+//! Damaged, lost and suspect replicas leave the ISR, do not lead, refetch their log, and then regain trust. These brokers
+//! have a feature level without repair by range.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -33,7 +34,7 @@ impl Cluster {
         *self.brokers.keys().find(|broker| **broker != leader).expect("two follow")
     }
 
-    fn handle(&self, broker: u32, id: TopicPartition) -> PartitionHandle {
+    pub(super) fn handle(&self, broker: u32, id: TopicPartition) -> PartitionHandle {
         self.brokers[&broker].shards.partitions().find_replica(id).expect("its log is open")
     }
 
@@ -65,12 +66,12 @@ impl Cluster {
     }
 }
 
-fn dir_of(id: TopicPartition) -> PathBuf {
+pub(super) fn dir_of(id: TopicPartition) -> PathBuf {
     Path::new("/data/topics").join(id.topic.to_string()).join(id.partition.to_string())
 }
 
 /// Reads all committed records like a consumer, and reports any damage to the shard.
-async fn read_all(handle: &PartitionHandle) -> Result<(), ErrorCode> {
+pub(super) async fn read_all(handle: &PartitionHandle) -> Result<(), ErrorCode> {
     let reader = handle.reader();
     let (mut next, end) = (reader.log_start(), reader.high_watermark());
     while next < end {

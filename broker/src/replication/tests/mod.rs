@@ -2,6 +2,7 @@
 
 mod integrity;
 mod reassignment;
+mod repair;
 mod tombstones;
 
 use std::collections::BTreeMap;
@@ -128,12 +129,17 @@ pub(crate) fn test_broker(id: u32, incarnation: u8) -> RegisterBroker {
     }
 }
 
-/// Serves replicate streams.
+/// Serves replicate streams and repairs.
 struct Service(Partitions);
 
 impl PeerService for Service {
-    fn serve(&self, _from: BrokerId, _request: request::Body) -> BoxFuture<'static, response::Body> {
-        Box::pin(std::future::pending())
+    fn serve(&self, _from: BrokerId, request: request::Body) -> BoxFuture<'static, response::Body> {
+        match request {
+            request::Body::Repair(request) => {
+                Box::pin(crate::replication::repair::respond(Some(self.0.clone()), request))
+            }
+            _ => Box::pin(std::future::pending()),
+        }
     }
 
     fn serve_stream(
@@ -153,6 +159,8 @@ struct Cluster {
     brokers: BTreeMap<u32, Broker>,
     disks: BTreeMap<u32, SimDisk>,
     starts: u8,
+    /// The feature level with which brokers register.
+    level: quire_engine::controller::Level,
     /// How long the files of removed replicas stay.
     deletion_grace: Duration,
     /// How often a scrubbing pass starts.
@@ -188,6 +196,7 @@ impl Cluster {
             brokers: BTreeMap::new(),
             disks: (0..3).map(|id| (id, SimDisk::new(id.into()))).collect(),
             starts: 0,
+            level: Default::default(),
             deletion_grace: Duration::ZERO,
             scrub_interval,
             retention_interval,
@@ -263,6 +272,7 @@ impl Cluster {
             suspects: suspects.clone(),
             host: "127.0.0.1".to_owned(),
             port: 1,
+            level: self.level,
             ..self::test_broker(id, self.starts)
         };
         registered.send_replace(Some(metadata.register(registration)));

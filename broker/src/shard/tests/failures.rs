@@ -315,7 +315,11 @@ fn damage_removes_the_clean_marker() {
     assert_eq!(rig.close().clean, 0);
 
     let dir = test_store(&rig.disk).partition_dir(PARTITION);
-    let options = super::super::core::log_options(&TopicConfig::default(), &Limits::default());
+    let options = super::super::core::log_options(
+        &TopicConfig::default(),
+        &single_replica(LeaderEpoch(1)),
+        &Limits::default(),
+    );
     let (_, report) = quire_storage::Log::open_existing(Arc::new(rig.disk.clone()), &dir, PARTITION, options)
         .expect("it opens");
     assert!(!report.was_clean, "the next start looks at the log");
@@ -334,11 +338,11 @@ async fn handle_reports_damage_to_the_shard_before_the_client() {
         what: "the checksum differs".to_owned(),
     };
     assert_eq!(handle.read_failed(error).await.code, ErrorCode::CorruptLog);
-    let Ok(Event::Damaged { partition, what }) = events.try_recv().map(Event::from) else {
+    let Ok(Event::ReadFailed { partition, error }) = events.try_recv().map(Event::from) else {
         panic!("the damage is reported")
     };
     assert_eq!(partition, PARTITION);
-    assert_eq!(what, "offset 7 cannot be read; 0.log, byte 64: the checksum differs");
+    assert_eq!(error.to_string(), "damaged record at offset 7: 0.log, byte 64: the checksum differs");
 }
 
 #[test]

@@ -239,6 +239,7 @@ fn scan_from_start(manifest: &Manifest, point: Option<&Checkpoint>) -> Scan {
         totals: ScanTotals::default(),
         is_behind: point.is_some_and(|point| point.is_behind),
         is_rewriting: false,
+        is_end_damaged: false,
     }
 }
 

@@ -21,7 +21,7 @@ use crate::aside::{self, SetAsideFiles};
 use crate::checkpoint::{self, Checkpoint};
 use crate::disk::{DiskFile, OpenMode};
 use crate::epochs::EpochCache;
-use crate::frames::{FrameCursor, WalkError};
+use crate::frames::{self, FrameCursor, WalkError};
 use crate::index::SegmentIndex;
 use crate::manifest::{Manifest, SealedBounds, SegmentEntry};
 use crate::producers::ProducerSnapshot;
@@ -53,6 +53,8 @@ pub(crate) struct TruncateWork {
     pub(crate) may_have_key_index: bool,
     /// Whether the log never had a segment, and has only the marker file that says so.
     pub(crate) is_new: bool,
+    /// A hole before the cut stays, because a repair fills it.
+    pub(crate) repairs_holes: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -243,7 +245,18 @@ impl JobContext {
                 }
                 Ok(_) => break,
                 Err(WalkError::Read(error)) => return Err(error),
-                Err(WalkError::Frame { error, .. }) => return Err(io::Error::other(error)),
+                Err(WalkError::Frame { position, error }) => {
+                    let (seed, end) = (work.shared.seed, segment.position());
+                    let behind = frames::skip_bad_frame(&bytes, seed, position..end, |_| true)?;
+                    // The log needs the chain of its last frame, so that frame must be intact.
+                    match frames::find_intact_frame(&bytes, seed, behind..end)? {
+                        Some((intact, header)) if work.repairs_holes && header.next_offset() <= to => {
+                            walk.seek(intact)
+                        }
+                        _ => return Err(io::Error::other(error)),
+                    }
+                    index.add_damage();
+                }
             }
         }
         let Some((position, header)) = last else { return Ok(None) };

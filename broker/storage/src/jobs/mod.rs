@@ -19,9 +19,11 @@ use crate::error::CloseError;
 use crate::index::SegmentIndex;
 use crate::key_index::{self, Backlog, KeyIndexError, KeyIndexStep, StepKind};
 use crate::manifest::{Manifest, SealedBounds, SegmentEntry, SegmentFile, SegmentName};
+use crate::manifest_copy;
 use crate::poison::ResourceShortage;
 use crate::producers::ProducerSnapshot;
 use crate::recovery;
+use crate::repair::{InstallWork, RepairOutcome, RepairStep, Replacement};
 use crate::room::write_zeros;
 use crate::segment::Segment;
 use crate::shared::SharedLog;
@@ -71,6 +73,10 @@ pub enum JobKind {
     IndexKeys,
     /// Indexes the keys of some old records. The owner paces these steps, and must queue no other kind behind them.
     BuildKeyIndex,
+    /// Runs one step of a repair, which may read and write a whole segment. The owner must not queue syncs behind it.
+    Repair,
+    /// Replaces a damaged segment with its repaired copy.
+    InstallRepair,
 }
 
 /// The result of a job, for [`crate::Log::complete`].
@@ -92,6 +98,7 @@ enum Task {
     Remove(JobContext, Vec<SegmentName>),
     IndexKeys(KeyIndexStep),
     DeleteKeyIndex(Arc<SharedLog>),
+    Repair(RepairStep),
 }
 
 #[derive(Debug)]
@@ -102,6 +109,7 @@ pub(crate) enum Outcome {
     Compacted { result: Result<StepOutcome, StepError> },
     KeysIndexed { step: KeyIndexStep, result: Result<Backlog, KeyIndexError> },
     KeyIndexDeleted { result: io::Result<()> },
+    Repair { result: io::Result<RepairOutcome> },
 }
 
 #[derive(Debug)]
@@ -135,6 +143,7 @@ pub(crate) enum MaintenanceWork {
     DeleteAside(Vec<SetAsideFile>),
     UpdateSuspicion(SuspicionUpdate),
     Swap(SwapWork),
+    InstallRepair(InstallWork),
     /// Stores a manifest whose only change is to allow compacted frames.
     MarkCompacted(Manifest),
     /// Stores the first snapshot of the transactions, and then a manifest whose only change is to allow their frames.
@@ -151,6 +160,7 @@ pub(crate) enum SuspicionUpdate {
 pub(crate) struct OpenSegmentWork {
     pub(crate) shared: Arc<SharedLog>,
     pub(crate) segment: Arc<Segment>,
+    pub(crate) repairs_holes: bool,
 }
 
 #[derive(Debug)]
@@ -176,6 +186,7 @@ pub(crate) struct RollWork {
     pub(crate) is_zeroed: bool,
     /// This is the log's first segment, so the `unwritten` marker must be removed.
     pub(crate) is_first: bool,
+    pub(crate) repairs_holes: bool,
 }
 
 #[derive(Debug)]
@@ -211,6 +222,13 @@ pub(crate) enum MaintenanceDone {
     Opened {
         file: Arc<dyn DiskFile>,
         writable: u64,
+    },
+    /// The active segment's file is missing or too short.
+    ActiveDamaged(SegmentName),
+    Repaired {
+        replacement: Box<Replacement>,
+        name: SegmentName,
+        manifest: Option<Manifest>,
     },
     Grown {
         end: u64,
@@ -295,6 +313,10 @@ impl Job {
         Job { task: Task::DeleteKeyIndex(shared) }
     }
 
+    pub(crate) fn repair(step: RepairStep) -> Job {
+        Job { task: Task::Repair(step) }
+    }
+
     /// Returns what the job does.
     pub fn kind(&self) -> JobKind {
         match &self.task {
@@ -309,6 +331,8 @@ impl Job {
             Task::Maintenance(_, MaintenanceWork::Cut(_) | MaintenanceWork::CutNothing) => JobKind::Cut,
             Task::Maintenance(_, MaintenanceWork::UpdateSuspicion(_)) => JobKind::UpdateSuspicion,
             Task::Maintenance(_, MaintenanceWork::Swap(_)) => JobKind::Swap,
+            Task::Maintenance(_, MaintenanceWork::InstallRepair(_)) => JobKind::InstallRepair,
+            Task::Repair(_) => JobKind::Repair,
             Task::Maintenance(
                 _,
                 MaintenanceWork::MarkCompacted(_) | MaintenanceWork::MarkTransactional(..),
@@ -337,6 +361,7 @@ impl Job {
             | Task::Cancel(_)
             | Task::Remove(..)
             | Task::IndexKeys(_)
+            | Task::Repair(_)
             | Task::DeleteKeyIndex(_) => 0,
         }
     }
@@ -351,6 +376,7 @@ impl Job {
             | Task::Maintenance(..)
             | Task::Cancel(_)
             | Task::Remove(..)
+            | Task::Repair(_)
             | Task::DeleteKeyIndex(_) => 0,
         }
     }
@@ -389,6 +415,7 @@ impl Job {
                 Outcome::Compacted { result: Ok(StepOutcome::Finished) }
             }
             Task::IndexKeys(step) => Outcome::KeysIndexed { result: step.run(), step },
+            Task::Repair(step) => Outcome::Repair { result: step.run() },
             Task::DeleteKeyIndex(shared) => {
                 let _files = shared.lock_key_index_files();
                 Outcome::KeyIndexDeleted {
@@ -410,6 +437,7 @@ impl JobDone {
             Outcome::Maintenance { result: Ok(_) }
             | Outcome::Compacted { .. }
             | Outcome::KeysIndexed { .. }
+            | Outcome::Repair { .. }
             | Outcome::KeyIndexDeleted { .. } => Ok(()),
             Outcome::Maintenance { result: Err(Failure { operation, error: source, .. }) } => {
                 Err(CloseError::Io { operation, source })
@@ -425,7 +453,15 @@ impl JobContext {
                 .map_err(Failure::of("removing the clean marker"))?;
         }
         match work {
-            MaintenanceWork::Open(work) => self.open_active_segment(&work),
+            MaintenanceWork::Open(work) => match self.open_active_segment(&work) {
+                Err(failure)
+                    if work.repairs_holes && !work.segment.is_empty() && is_file_damaged(&failure.error) =>
+                {
+                    Ok(MaintenanceDone::ActiveDamaged(work.segment.name()))
+                }
+                opened => opened,
+            },
+            MaintenanceWork::InstallRepair(work) => self.install_replacement(work),
             MaintenanceWork::Grow(work) => self.grow_segment(&work),
             MaintenanceWork::Roll(work) => self.roll_segment(work),
             MaintenanceWork::Retain(work) => self.apply_retention(work),
@@ -514,8 +550,15 @@ impl JobContext {
         }
         let mut manifest = work.manifest.clone();
         if let Some(active) = &work.active {
-            recovery::load_active_index(&work.shared, active)
-                .map_err(Failure::of("reading the active segment"))?;
+            match recovery::load_active_index(&work.shared, active) {
+                // The repair builds the index.
+                Err(error) if work.repairs_holes && is_file_damaged(&error) => {
+                    let mut index = SegmentIndex::new(active.base_offset());
+                    index.add_damage();
+                    active.set_active_index(index);
+                }
+                loaded => loaded.map_err(Failure::of("reading the active segment"))?,
+            }
             let last = manifest.segments.last_mut().expect("the active segment is listed");
             *last = active.sealed_entry();
         }
@@ -540,11 +583,14 @@ impl JobContext {
                 kind: FailureKind::Fatal,
             })?;
         }
+        if work.repairs_holes {
+            manifest_copy::refresh(&*self.disk, &self.dir);
+        }
         Ok(MaintenanceDone::Rolled { manifest, name, file, writable })
     }
 
     /// Replaces the manifest. A failure is retriable only if the old manifest is certainly still in place.
-    fn replace_manifest(&self, new: &Manifest) -> Result<(), Failure> {
+    pub(crate) fn replace_manifest(&self, new: &Manifest) -> Result<(), Failure> {
         new.try_store(&*self.disk, &self.dir).map_err(|ReplaceError { error, is_unchanged }| {
             let kind = if is_unchanged { FailureKind::of(&error) } else { FailureKind::Fatal };
             Failure { operation: "replacing the manifest", error, kind }
@@ -638,6 +684,11 @@ pub fn shortage_of(error: &io::Error) -> Option<ResourceShortage> {
             (error.kind() == io::ErrorKind::QuotaExceeded).then_some(ResourceShortage::Space)
         }
     }
+}
+
+/// Whether a segment's file is missing, or shorter than what was written to it.
+fn is_file_damaged(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof)
 }
 
 fn is_disk_full(error: &io::Error) -> bool {

@@ -149,7 +149,8 @@ impl Log {
     }
 
     fn may_start_rewrite(&self, now: Timestamp) -> bool {
-        !(self.is_poisoned() || self.is_corrupt() || self.is_truncating() || self.is_compacting())
+        let is_damaged = self.is_corrupt() || self.repairs.has_damage();
+        !(self.is_poisoned() || is_damaged || self.is_truncating() || self.is_compacting())
             && self.compacting.postponed_until.is_none_or(|until| until <= now)
     }
 
@@ -242,7 +243,7 @@ impl Log {
             Some(Timestamp(self.compacting.decided_at.0.saturating_add(wait_ms)));
     }
 
-    /// Takes the read error of compaction or of the key index, if any. Handle it like a reader's, with [`Log::mark_corrupt`].
+    /// Takes the read error of compaction or of the key index, if any. Handle it like a reader's.
     pub fn take_compaction_error(&mut self) -> Option<ReadError> {
         self.compacting.damage.take()
     }

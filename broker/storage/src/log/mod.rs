@@ -11,6 +11,7 @@
 mod compacting;
 mod key_indexing;
 mod merging;
+mod repairing;
 mod replica;
 mod salvaging;
 mod schedule;
@@ -46,11 +47,13 @@ use crate::suspicion::Suspicion;
 
 use compacting::CompactionState;
 use key_indexing::KeyIndexing;
+use repairing::RepairState;
 use schedule::FlushState;
 use schedule::state::{AllocationStatus, DueJob, Maintenance, SpaceJob};
 
 pub use compacting::CompactionSettings;
 pub use merging::MergeSettings;
+pub use repairing::RepairEvent;
 pub use schedule::{JobEffects, JobOptions};
 
 /// After a full disk, the log is writable again once this many bytes (at most a segment) are allocated.
@@ -75,6 +78,8 @@ pub struct LogOptions {
     pub has_key_index: bool,
     /// The entries in a new file of the key index. All its sizes and steps scale with this, so tests use a small number.
     pub key_index_run_entries: usize,
+    /// Whether the owner fills holes with frames of other replicas ([`Log::report_damage`]). The manifest then has a second copy.
+    pub repairs_holes: bool,
 }
 
 impl Default for LogOptions {
@@ -88,6 +93,7 @@ impl Default for LogOptions {
             is_synced: true,
             has_key_index: false,
             key_index_run_entries: limits::KEY_INDEX_RUN_ENTRIES,
+            repairs_holes: false,
         }
     }
 }
@@ -141,9 +147,10 @@ pub struct Log {
     maintenance: Maintenance,
     compacting: CompactionState,
     key_indexing: KeyIndexing,
+    repairs: RepairState,
     poison: Poison,
     corruption: Option<Corruption>,
-    /// A reader found damage, now or in an earlier process.
+    /// The log has damage that no repair will remove, found now or in an earlier process.
     is_marked_corrupt: bool,
     suspicion: Suspicion,
     /// Segments of the log before it was reset, until this log has replaced them.
@@ -211,7 +218,7 @@ impl Log {
     }
 
     fn from_recovered(
-        (recovered, OtherFiles { aside, has_key_index_files }): (RecoveredLog, OtherFiles),
+        (recovered, OtherFiles { aside, has_key_index_files, damage }): (RecoveredLog, OtherFiles),
         options: LogOptions,
     ) -> (Log, RecoveryReport) {
         let RecoveredLog {
@@ -247,9 +254,10 @@ impl Log {
             maintenance: Maintenance::new(directory, checkpoint, high_watermark),
             compacting: CompactionState::default(),
             key_indexing: KeyIndexing::new(has_key_index_files),
+            repairs: RepairState::default(),
             poison: failure.map(Poison::from).unwrap_or_default(),
             corruption: report.corruption.clone(),
-            is_marked_corrupt: report.suspicion.is_damaged && report.corruption.is_none(),
+            is_marked_corrupt: report.suspicion.is_damaged,
             suspicion: report.suspicion,
             aside,
             producers: None,
@@ -257,6 +265,7 @@ impl Log {
         };
         log.renew_key_index();
         log.store_rebuilt_transactions();
+        log.resume_repairs(damage);
         (log, report)
     }
 
@@ -528,10 +537,12 @@ impl Log {
             || self.maintenance.running.is_some()
             || self.compacting.is_running
             || self.key_indexing.is_running()
+            || self.repairs.is_running
         {
             return Err(CloseError::JobUnderWay);
         }
         self.discard_compaction();
+        self.discard_repair();
         if let Some(reason) = self.poison.reason() {
             return Err(CloseError::Poisoned(Arc::clone(reason)));
         }
@@ -587,6 +598,9 @@ impl Log {
         let Some(active) = self.active.as_ref().filter(|_| !self.maintenance.is_rolling()) else {
             return Err(SpaceJob::Roll { bytes });
         };
+        if self.repairs.is_damaged(active.segment.name()) && !active.segment.is_empty() {
+            return Err(SpaceJob::Roll { bytes });
+        }
         let Some(file) = &active.file else {
             return Err(SpaceJob::Open);
         };

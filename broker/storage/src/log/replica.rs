@@ -193,6 +193,7 @@ impl Log {
             is_synced: self.options.is_synced,
             may_have_key_index: self.key_indexing.may_have_files,
             is_new: self.maintenance.directory == DirectoryState::Unwritten,
+            repairs_holes: self.options.repairs_holes,
         }
     }
 
@@ -202,7 +203,7 @@ impl Log {
             done;
         let end = point.next_offset;
         let is_reset = matches!(self.maintenance.due.cut, Some(TruncateTarget::Reset(_)));
-        let is_damaged = transactions.as_ref().is_some_and(|state| state.damage.is_some());
+        let damage = transactions.as_ref().and_then(|state| state.damage.clone());
         self.shared.publish_truncation(segments, manifest.log_start..end, transactions);
         self.manifest = manifest;
         self.active = None;
@@ -233,7 +234,8 @@ impl Log {
         self.maintenance.due.suspicion_update = suspicion_update;
         self.reset_compaction_state();
         self.store_rebuilt_transactions();
-        if is_damaged {
+        self.forget_deleted_damage();
+        if damage.is_some_and(|damage| !self.suspend(damage)) {
             self.mark_corrupt();
         }
         end

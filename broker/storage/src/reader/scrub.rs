@@ -75,6 +75,13 @@ impl LogReader {
         }
     }
 
+    /// Returns where a pass continues after the step from `scrub` has failed: at the next segment.
+    pub fn scrub_after_damage(&self, scrub: Scrub) -> Option<Scrub> {
+        let (segments, next) = (self.shared.segments(), scrub.next.max(self.log_start()));
+        let damaged = segments.partition_point(|segment| segment.end() <= next);
+        Some(Scrub { next: segments.get(damaged + 1)?.base_offset().max(next), place: None, chain: None })
+    }
+
     fn scrub_segment(
         &self,
         segment: &Arc<Segment>,

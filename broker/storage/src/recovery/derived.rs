@@ -37,9 +37,7 @@ pub(crate) fn load_index(shared: &SharedLog, segment: &Segment) -> io::Result<()
             let interval = segment.index_interval();
             // A short file is indexed as far as it goes. A read beyond that reports the damage.
             let end = segment.position().min(bytes.0.len()?);
-            each_intact_frame(&bytes, shared.seed, 0..end, |header, batch, position| {
-                index.add_frame(header, batch, position, interval);
-            })?;
+            index_frames(&mut index, &bytes, shared.seed, 0..end, interval)?;
             segment.set_index_if_absent(index, false);
         }
     }
@@ -92,10 +90,29 @@ pub(super) fn load_or_rebuild_index(
         Err(_) => (SegmentIndex::new(covered.name.base_offset), covered.len == 0),
     };
     let from = index.resume_appending();
-    each_intact_frame(bytes, seed, from..covered.len, |header, batch, position| {
-        index.add_frame(header, batch, position, covered.interval);
-    })?;
+    index_frames(&mut index, bytes, seed, from..covered.len, covered.interval)?;
     Ok((index, is_good))
+}
+
+fn index_frames(
+    index: &mut SegmentIndex,
+    bytes: &FileBytes,
+    seed: FrameSeed,
+    range: Range<u64>,
+    interval: u64,
+) -> io::Result<()> {
+    let mut expected = range.start;
+    each_intact_frame(bytes, seed, range.clone(), |header, batch, position| {
+        if position != expected {
+            index.add_damage();
+        }
+        index.add_frame(header, batch, position, interval);
+        expected = position + header.frame_len() as u64;
+    })?;
+    if expected < range.end {
+        index.add_damage();
+    }
+    Ok(())
 }
 
 /// Calls `each` for every intact frame in a range. Damaged frames are skipped and left to readers.

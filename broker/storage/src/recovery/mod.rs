@@ -12,6 +12,7 @@
 
 mod clean;
 mod derived;
+mod holes;
 mod rewrite_tail;
 pub(crate) mod scan;
 mod unclean;
@@ -34,7 +35,8 @@ use crate::frames::FrameSource;
 use crate::index::SegmentIndex;
 use crate::key_index;
 use crate::log::{ActiveSegment, LogOptions};
-use crate::manifest::{self, Manifest, SegmentName};
+use crate::manifest::{self, Manifest, SegmentEntry, SegmentName};
+use crate::manifest_copy;
 use crate::poison::PoisonReason;
 use crate::producers::{self, ProducerSnapshot};
 use crate::reader::LogReader;
@@ -49,6 +51,7 @@ use crate::unwritten;
 const NEW_PARENTS_MAX: usize = 3;
 
 pub(crate) use derived::{load_active_index, load_index};
+pub(crate) use holes::KnownDamage;
 pub(crate) use unclean::{remove_garbage, remove_indexes, remove_segment};
 
 /// What opening a log found and did.
@@ -56,7 +59,7 @@ pub(crate) use unclean::{remove_garbage, remove_indexes, remove_segment};
 pub struct RecoveryReport {
     /// Whether the log is new or was closed cleanly, so that nothing was scanned.
     pub was_clean: bool,
-    /// Whether the replica must catch up with a leader before it may lead, because it is suspect or corrupt.
+    /// Whether the replica must catch up with a leader before it may lead, because it is suspect, or corrupt beyond repair.
     pub is_suspect: bool,
     /// Why the replica may lack committed records, including reasons stored earlier.
     pub suspicion: Suspicion,
@@ -130,6 +133,7 @@ pub(crate) struct RecoveredLog {
 pub(crate) struct OtherFiles {
     pub(crate) aside: SetAsideFiles,
     pub(crate) has_key_index_files: bool,
+    pub(crate) damage: KnownDamage,
 }
 
 /// The state of a log's directory, as far as the next job has to respect it.
@@ -185,6 +189,8 @@ pub(crate) fn recover(
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
         listed => listed.map_err(OpenError::io("listing", dir))?,
     };
+    manifest_copy::restore_manifest(&*disk, dir, &mut names)
+        .map_err(OpenError::io("restoring the manifest in", dir))?;
     aside::undo_interrupted_reset(&*disk, dir, &mut names)
         .map_err(OpenError::io("restoring segments in", dir))?;
     let opening = OpenContext { disk, dir: dir.to_owned(), partition, options, has_failed, names };
@@ -193,8 +199,12 @@ pub(crate) fn recover(
     if recovered.manifest.is_transactional {
         load_transactions(&mut recovered).map_err(OpenError::io("replaying the transactions in", dir))?;
     }
+    let damage = match options.repairs_holes {
+        true => holes::prepare_repairs(&opening, &mut recovered),
+        false => KnownDamage::default(),
+    };
     let report = &mut recovered.report;
-    report.suspicion.is_damaged |= report.corruption.is_some();
+    report.suspicion.is_damaged |= report.corruption.is_some() && !options.repairs_holes;
     report.is_suspect = report.suspicion.is_suspect();
     let mut aside = SetAsideFiles::from_file_names(&opening.names);
     if !report.is_suspect {
@@ -207,7 +217,7 @@ pub(crate) fn recover(
             .map_err(OpenError::io("removing outdated files of the key index in", dir))?;
     }
     let has_key_index_files = opening.names.iter().any(|name| key_index::is_key_index_file(name));
-    Ok((recovered, OtherFiles { aside, has_key_index_files }))
+    Ok((recovered, OtherFiles { aside, has_key_index_files, damage }))
 }
 
 /// Restores the state of the log's transactions. Damage that hides it makes the log corrupt.
@@ -362,7 +372,13 @@ impl OpenContext<'_> {
                 }
             },
         };
-        ends_there && manifest.segments.iter().all(|segment| self.has_file(&segment_file_name(segment.name)))
+        // A missing file is a hole if the marker or the manifest says which frames it had.
+        let is_hole = |entry: &SegmentEntry| {
+            self.options.repairs_holes
+                && entry.sealed.map_or(clean.segment_serial == entry.name.serial, |sealed| sealed.len > 0)
+        };
+        ends_there
+            && manifest.segments.iter().all(|it| is_hole(it) || self.has_file(&segment_file_name(it.name)))
     }
 
     /// Loads the times for the active segment (for retention) and for the first dirty one (for compaction).

@@ -62,6 +62,8 @@ pub(crate) struct Scan {
     pub(crate) is_behind: bool,
     /// Whether good frames are rewritten in place and synced.
     pub(crate) is_rewriting: bool,
+    /// Whether no intact frame follows damage to synced records.
+    pub(crate) is_end_damaged: bool,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -118,6 +120,7 @@ pub(crate) fn run(
         scan.skip_to(damage.intact_from);
         corruption.get_or_insert(damage);
         let Some((skipped, position, offset)) = intact else {
+            scan.is_end_damaged = true;
             break;
         };
         at += skipped;

@@ -51,7 +51,9 @@ pub(super) fn open(opening: &OpenContext<'_>, manifest: Manifest) -> Result<Reco
     report.suspicion.is_unclean |= !(opening.options.is_synced && loaded.is_none_or(|point| point.is_synced));
     let start = loaded.and_then(|point| locate_checkpoint(&manifest, point));
     let start = start.unwrap_or_else(|| start_of_log(&manifest, opening.options.is_synced));
-    report.corruption = find_missing_segment(opening, &manifest.segments[..start.segment]);
+    if !opening.options.repairs_holes {
+        report.corruption = find_missing_segment(opening, &manifest.segments[..start.segment]);
+    }
     let mut pieces = segments_to_scan(opening, &manifest, &start, &mut report)?;
     if report.suspicion != noted {
         // Stored before anything changes, because the next open may find no evidence left.
@@ -68,6 +70,9 @@ pub(super) fn open(opening: &OpenContext<'_>, manifest: Manifest) -> Result<Reco
         Ok(())
     };
     let scanned = scan::run(&mut scan, &mut pieces, &mut report.corruption, &mut copy);
+    // No other replica can prove where this log ended.
+    let may_lack_end = scan.is_end_damaged || matches!(&scanned, Ok(Some(cut)) if cut.is_loss_possible);
+    report.suspicion.is_damaged |= report.corruption.is_some() && may_lack_end;
     report.frames_scanned = scan.totals.frames;
     report.bytes_scanned = scan.totals.bytes;
     let ending = ScannedLog { opening, manifest, start, pieces, scan, report };
@@ -187,6 +192,7 @@ impl RecoveryStart {
             totals: ScanTotals::default(),
             is_behind: self.point.is_behind,
             is_rewriting,
+            is_end_damaged: false,
         }
     }
 }

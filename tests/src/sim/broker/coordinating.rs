@@ -117,7 +117,7 @@ impl RunningBroker {
         for output in outputs {
             match output {
                 Output::Append(request) => self.events.push(Event::Produce(partition, request)),
-                Output::Damaged(what) => self.events.push(Event::Damaged { partition, what }),
+                Output::Damaged(error) => self.events.push(Event::ReadFailed { partition, error }),
                 Output::Report(report) => effects.extend(translate(partition, report)),
             }
         }

@@ -4,6 +4,7 @@
 
 mod coordinating;
 mod message;
+mod repairs;
 mod streams;
 mod transactions;
 mod watching;
@@ -69,6 +70,8 @@ pub enum Effect {
     Run(TopicPartition, Task),
     /// Check a part of a log for damage.
     Scrub(ScrubStep),
+    /// Ask another replica for the frames of a hole.
+    FetchFrames(BrokerId, TopicPartition, std::ops::Range<Offset>),
     /// Send a request to the controller.
     Call(CallPurpose, Request),
     /// The leader responded that this replica's log diverges.
@@ -134,6 +137,7 @@ pub struct Broker {
     /// The earliest time of the next start.
     pub down_until: Time,
     pub scrub_interval: Duration,
+    pub repairs_holes: bool,
     /// The number of the current process.
     pub incarnation: u64,
     pub running: Option<RunningBroker>,
@@ -268,6 +272,7 @@ pub struct RunningBroker {
     logs_reported: BTreeSet<(TopicId, usize)>,
     /// The unused ids of the current block.
     producer_ids: Vec<ProducerId>,
+    repairs_holes: bool,
     pub wants_drain: bool,
     pub wall: WallClock,
     closing: Option<oneshot::Receiver<Closed>>,
@@ -310,6 +315,7 @@ impl Broker {
             directory: seed,
             down_until: Time::ZERO,
             scrub_interval: SCRUB_SETTINGS.interval,
+            repairs_holes: false,
             incarnation: 0,
             running: None,
             left: BTreeMap::new(),
@@ -398,6 +404,7 @@ impl Broker {
             removed: BTreeSet::new(),
             logs_reported: BTreeSet::new(),
             producer_ids: Vec::new(),
+            repairs_holes: self.repairs_holes,
             wants_drain: false,
             wall: WallClock::new(ClockStatus::Pending),
             closing: None,
@@ -553,7 +560,7 @@ impl RunningBroker {
                     continue;
                 }
                 is_replicated.insert(id);
-                let assignment = Assignment::of(&image, partition, self.id, self.registration);
+                let assignment = self.assignment(&image, partition);
                 let config = Arc::clone(&topic.config);
                 match self.held.get_mut(&id) {
                     Some(held) => configure_replica(held, id, assignment, config, &mut self.events),
@@ -609,10 +616,10 @@ impl RunningBroker {
         let elsewhere: Vec<_> = self.held.keys().copied().filter(|id| !is_replicated.contains(id)).collect();
         for id in elsewhere {
             let Some(partition) = image.partition(id) else { continue };
+            let assignment = self.assignment(image, partition);
             if may_remove_replica(self.id, image, self.registration, id) {
                 self.schedule_removal(RemovalTarget::Replica(id), vec![id]);
             } else if let Some(held) = self.held.get_mut(&id) {
-                let assignment = Assignment::of(image, partition, self.id, self.registration);
                 let config = Arc::clone(&held.config);
                 configure_replica(held, id, assignment, config, &mut self.events);
             }
@@ -851,6 +858,9 @@ impl RunningBroker {
             Outgoing::Disconnect(leader) => {
                 let stream = self.ups.remove(&leader).and_then(|up| up.stream);
                 effects.extend(stream.map(|stream| Effect::Disconnect(stream, StreamEnd::Opener)));
+            }
+            Outgoing::FetchFrames { partition, source, offsets } => {
+                effects.push(Effect::FetchFrames(source, partition, offsets))
             }
             Outgoing::Propose { partition, proposal } => {
                 let purpose = CallPurpose::Propose(partition, proposal.leader_epoch, proposal.number);

@@ -63,7 +63,7 @@ impl RunningBroker {
                         Next::Read(read) => next = down.feed.on_read(read.slot, read.run()),
                         Next::Failed { slot, handle, error } => {
                             if let ReadError::Corrupt { .. } = &error {
-                                damaged.push((handle.id(), error.to_string()));
+                                damaged.push((handle.id(), error));
                             }
                             down.feed.refuse(slot, ErrorCode::CorruptLog);
                         }
@@ -71,8 +71,8 @@ impl RunningBroker {
                 }
             }
         }
-        for (partition, what) in damaged {
-            self.events.push(Event::Damaged { partition, what });
+        for (partition, error) in damaged {
+            self.events.push(Event::ReadFailed { partition, error });
             effects.push(Effect::Round);
         }
         self.send_acks(effects);

@@ -20,6 +20,7 @@ pub(super) struct ReplicaState {
     offsets: [Offset; 3],
     role: PartitionRole,
     is_suspect: bool,
+    holes: usize,
     registration: Option<u64>,
     retention: Option<Duration>,
 }
@@ -50,6 +51,7 @@ impl RunningBroker {
                 offsets: [reader.log_start(), reader.high_watermark(), reader.end_offset()],
                 role: held.handle.role(),
                 is_suspect: held.shared.is_suspect(),
+                holes: held.handle.holes().offsets.len(),
                 registration: self.registration,
                 retention: held.config.retention,
             });

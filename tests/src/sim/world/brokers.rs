@@ -15,6 +15,7 @@ use super::super::invariants::Violation;
 use super::super::network::{StreamEnd, StreamId};
 use super::clients::is_client;
 use super::controllers::Requester;
+use super::repairs::FrameRequest;
 use super::{ControllerCall, Heartbeat, STREAM_IDLE_TIMEOUT, SimEvent, World, broker_node};
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
@@ -73,6 +74,9 @@ impl World {
             Effect::Scrub(step) => {
                 let delay = self.rng.latency(Duration::from_micros(100), Duration::from_millis(5));
                 self.schedule.after(delay, SimEvent::Scrubbed { process, step });
+            }
+            Effect::FetchFrames(source, partition, offsets) => {
+                self.send_frame_request(FrameRequest { process, source, partition, offsets });
             }
             Effect::Diverges(partition) => self.suspicions.record_divergence(id, partition),
             Effect::ReportsItself(partition) => self.record_suspect_report(id, partition),
@@ -255,6 +259,7 @@ impl World {
             self.invariants.forget_log(id, partition);
         }
         self.record_reset_task(id, partition, &task);
+        self.record_repair_task(id, partition, &task);
         self.forget_replaced_replay(id, partition, &task);
         let is_replaced = matches!(task, Task::Replace { .. });
         let at_risk = self.frames_at_risk(id, partition, &task);
@@ -579,6 +584,7 @@ impl World {
             ),
             None => running.apply_entries(&self.quorum.committed_from(0)[..known]),
         };
+        broker.repairs_holes = self.options.repairs_holes;
         broker.start(now, restore, &mut effects);
         let process = self.process_id(id);
         self.log(format_args!("broker {id}: starts"));

@@ -28,13 +28,17 @@ const MALFORMED_TIME: Timestamp = Timestamp(4_000_000_000_000);
 #[derive(Debug)]
 pub(super) struct IntactFrame {
     pub(super) header: FrameHeader,
-    path: PathBuf,
+    pub(super) path: PathBuf,
     position: u64,
 }
 
 impl IntactFrame {
     pub(super) fn offsets(&self) -> Range<Offset> {
         self.header.base_offset..self.header.next_offset()
+    }
+
+    pub(super) fn bytes(&self) -> Range<u64> {
+        self.position..self.position + self.header.frame_len() as u64
     }
 
     pub(super) fn is_set_aside(&self) -> bool {
@@ -61,7 +65,9 @@ pub(super) fn log_dir(id: TopicPartition) -> PathBuf {
 impl World {
     /// Whether bits of this broker's logs may have flipped.
     pub(super) fn may_be_damaged(&self, id: BrokerId) -> bool {
-        self.options.damaged == Some(id) || self.options.extra_faults.contains(&ExtraFault::DamagedReplicas)
+        self.options.damaged == Some(id)
+            || self.repairs.has_damaged
+            || self.options.extra_faults.contains(&ExtraFault::DamagedReplicas)
     }
 
     fn damageable_partitions(&self) -> Vec<TopicPartition> {
@@ -85,7 +91,7 @@ impl World {
             self.coverage.malformed_found += u64::from(matches!(found, Ok(Some(_))));
             self.with_broker(id, |running, effects| {
                 if let Err(error @ ReadError::Corrupt { .. }) = found {
-                    running.events.push(Event::Damaged { partition, what: error.to_string() });
+                    running.events.push(Event::ReadFailed { partition, error });
                 }
                 if handle.role().is_leading {
                     running.produce_without_acks(&handle, malformed_batch());
@@ -198,12 +204,17 @@ impl World {
     }
 }
 
-fn frames_in(disk: &dyn Disk, path: &Path, seed: FrameSeed) -> Vec<IntactFrame> {
+/// The bytes of a file; none if it cannot be read.
+pub(super) fn read_file(disk: &dyn Disk, path: &Path) -> Vec<u8> {
     let read = disk.open(path, OpenMode::Read).and_then(|file| {
         let mut bytes = vec![0; file.len()? as usize];
         file.read_exact_at(0, &mut bytes).map(|()| bytes)
     });
-    let bytes = read.unwrap_or_default();
+    read.unwrap_or_default()
+}
+
+pub(super) fn frames_in(disk: &dyn Disk, path: &Path, seed: FrameSeed) -> Vec<IntactFrame> {
+    let bytes = read_file(disk, path);
     let (mut found, mut at) = (Vec::new(), 0);
     while let Some(skipped) = bytes[at..].iter().position(|byte| *byte == frame::MAGIC[0]) {
         at += skipped;

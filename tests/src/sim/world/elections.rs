@@ -30,10 +30,19 @@ impl World {
     fn elect_uncleanly(&mut self, partition: TopicPartition) -> Result<(), Violation> {
         let known = self.image().partition(partition).expect("it is offline").clone();
         let mut logs = BTreeMap::new();
-        for id in &known.replicas {
-            logs.extend(self.scan_replica_log(*id, partition)?.map(|log| (*id, log)));
-        }
-        let Some(plan) = election::plan_unclean_election(&known, &logs) else { return Ok(()) };
+        let plan = if known.leader.is_some() {
+            self.check_holes_are_lost(partition)?;
+            self.coverage.holes_given_up += 1;
+            let scan = |id: &BrokerId| Some((*id, self.running_broker(*id)?.scan_log(partition)?));
+            logs.extend(known.in_sync.iter().filter_map(scan));
+            election::plan_giving_up_holes(&known, &logs)
+        } else {
+            for id in &known.replicas {
+                logs.extend(self.scan_replica_log(*id, partition)?.map(|log| (*id, log)));
+            }
+            election::plan_unclean_election(&known, &logs)
+        };
+        let Some(plan) = plan else { return Ok(()) };
         let start = logs.values().map(|log| log.start).max().expect("one leads");
         let held =
             BTreeMap::from_iter(logs.keys().map(|id| (*id, self.committed_offsets(*id, partition, start))));
@@ -44,14 +53,18 @@ impl World {
         let leader = plan.leader;
         let request = Request::ElectReplica { partition, leader, leader_epoch: known.leader_epoch };
         self.submit_until(&request, |image| {
-            image.partition(partition).is_some_and(|it| it.leader.is_some())
+            image
+                .partition(partition)
+                .is_some_and(|it| it.leader.is_some() && it.leader_epoch > known.leader_epoch)
         })?;
         // The election can complete a reassignment, which removes the elected replica between two polls.
         let has_moved = |world: &World| {
             world.image().partition(partition).is_some_and(|it| !it.replicas.contains(&leader))
         };
         let leads = |world: &World| {
-            world.partition_handle(leader, partition).is_some_and(|handle| handle.role().is_leading)
+            world
+                .partition_handle(leader, partition)
+                .is_some_and(|it| it.role().is_leading && it.leader_epoch() > known.leader_epoch)
         };
         self.wait_until("the elected replica leads", |world| leads(world) || has_moved(world))?;
         if !leads(self) {
@@ -136,7 +149,11 @@ impl World {
         }
         self.run_until_ready(|world| {
             let known = world.image().partition(partition).expect("it exists");
-            let is_behind = known.leader.is_none() || known.is_under_replicated();
+            let has_holes = |id: &BrokerId| {
+                world.partition_handle(*id, partition).is_some_and(|it| !it.holes().offsets.is_empty())
+            };
+            let is_behind =
+                known.leader.is_none() || known.is_under_replicated() || known.replicas.iter().any(has_holes);
             is_behind.then(|| format!("after an unclean election, {partition} is {known:?}"))
         })
     }

@@ -15,12 +15,13 @@ use quire_engine::Time;
 use std::time::Duration;
 
 impl World {
-    /// Whether a partition needs an unclean election, because all complete replicas are suspect.
+    /// Whether a partition needs an unclean election, because all complete replicas are suspect, or have holes that no replica fills.
     pub(super) fn needs_unclean_election(&self, id: TopicPartition) -> bool {
         let known = self.metadata.0.image().partition(id);
-        known.is_some_and(|known| {
+        let is_offline = known.is_some_and(|known| {
             known.leader.is_none() && known.in_sync.is_empty() && known.eligible.is_empty()
-        })
+        });
+        is_offline || (self.options.repairs_holes && self.has_lost_frames(id))
     }
 
     pub(super) fn partitions(&self) -> Vec<TopicPartition> {
@@ -119,6 +120,9 @@ impl World {
                     return Some(format!("{other} has {ends:?} of {id}, its leader {end}"));
                 }
                 let running = self.brokers[other].running.as_ref().expect("just looked");
+                if let Some(own) = running.partition(id).filter(|own| !own.holes().offsets.is_empty()) {
+                    return Some(format!("{other} has {:?} in {id}", own.holes()));
+                }
                 if running.is_suspect(id) {
                     return Some(format!("{id} is suspect at {other}"));
                 }

@@ -22,6 +22,7 @@ mod members;
 pub mod membership;
 mod operators;
 mod readers;
+mod repairs;
 mod script;
 mod suspects;
 mod transactions;
@@ -33,7 +34,7 @@ use std::fmt;
 use std::panic::{self, AssertUnwindSafe};
 use std::time::Duration;
 
-use quire_broker::simulation::{ScrubStep, Task};
+use quire_broker::simulation::{RepairFrames, ScrubStep, Task};
 use quire_engine::Time;
 use quire_engine::controller::Request;
 use quire_engine::controller::clocks::ClockStatus;
@@ -63,6 +64,9 @@ use readers::ReadPositions;
 pub use transactions::FIRST_EXTENDED_SEED;
 use transactions::{TransactionEvent, TransactionOptions, Transactions};
 use writers::{WriterEvent, Writers};
+
+/// Only seeds from this one on have the scenarios of copies and repairs, so that the regression seeds below it keep their runs.
+pub const FIRST_COPIES_SEED: u64 = 2 << 32;
 
 const FAULT_PHASE_DURATION: Duration = Duration::from_secs(6);
 /// How long producers continue after the last fault.
@@ -95,6 +99,8 @@ pub struct Options {
     fault_every: Duration,
     /// The broker whose logs get bit flips.
     damaged: Option<BrokerId>,
+    /// Whether replicas fill their holes from each other.
+    repairs_holes: bool,
     /// How many members each group has.
     groups: Vec<u32>,
     /// Whether the processes of those members are classic or native by turns.
@@ -131,6 +137,7 @@ impl Options {
             topics,
             fault_every,
             damaged,
+            repairs_holes: repairs::draw_repairs(seed),
             mixes_protocols: members::draw_mixed_protocols(seed, &groups),
             groups,
             extra_faults,
@@ -153,6 +160,11 @@ impl Options {
     #[must_use]
     pub fn without_transactions(self) -> Options {
         Options { transactions: None, ..self }
+    }
+
+    /// Whether replicas fill their holes from each other.
+    pub fn repairs_holes(&self) -> bool {
+        self.repairs_holes
     }
 
     /// Whether classic and native members share groups.
@@ -360,6 +372,9 @@ enum SimEvent {
     },
     Fault,
     DamageReplicas,
+    /// A request for the frames of a hole reaches the other replica.
+    FrameRequest(repairs::FrameRequest),
+    FrameResponse(repairs::FrameRequest, Option<RepairFrames>),
     SendMalformed,
     /// A copy of a broker's disk is started.
     SecondStarts(BrokerId),
@@ -426,6 +441,7 @@ pub struct World {
     consumers: consumers::Consumers,
     snapshot_rng: Rng,
     damage_rng: Rng,
+    repairs: repairs::Repairs,
     operator: Operator,
     invariants: Invariants,
     next_value: u64,
@@ -473,6 +489,7 @@ impl World {
         };
         World {
             disks: DiskFaults::new(seed, &options.extra_faults),
+            repairs: repairs::Repairs::new(seed, options.repairs_holes),
             clocks: WallClocks::new(&options),
             writers: Writers::new(seed, options.writers),
             transactions: Transactions::new(seed, options.transactions.as_ref()),
@@ -599,7 +616,10 @@ impl World {
                 (moved_most, end) = (moved, look + HEALING_TIME_MAX);
             }
             match self.why_not_healed() {
-                None if self.test_disk_handover()? && self.test_clock_handover()? => {
+                None if self.test_disk_handover()?
+                    && self.test_clock_handover()?
+                    && self.test_repairs()? =>
+                {
                     self.check_healed()?;
                     return self.elect_offline_partitions();
                 }
@@ -655,6 +675,7 @@ impl World {
         let process = match &event {
             SimEvent::Ran { process, .. }
             | SimEvent::Scrubbed { process, .. }
+            | SimEvent::FrameResponse(repairs::FrameRequest { process, .. }, _)
             | SimEvent::Round(process)
             | SimEvent::Tick { process, .. }
             | SimEvent::Dial { process, .. }
@@ -726,6 +747,8 @@ impl World {
             }
             SimEvent::Fault => self.inject_fault()?,
             SimEvent::DamageReplicas => self.damage_replicas(),
+            SimEvent::FrameRequest(request) => self.serve_frame_request(request)?,
+            SimEvent::FrameResponse(request, response) => self.deliver_frames(request, response)?,
             SimEvent::SendMalformed => self.send_malformed()?,
             SimEvent::SecondStarts(broker) => self.start_cloned_broker(broker)?,
             SimEvent::Snapshot(broker) => self.snapshot_disk(broker),

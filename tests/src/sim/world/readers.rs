@@ -210,8 +210,7 @@ impl RunningBroker {
             Ok(slice) => FetchResult::Frames(frames_of(concat_bytes(slice.frames))),
             Err(error) => {
                 if let ReadError::Corrupt { .. } = &error {
-                    let (partition, what) = (fetch.partition, error.to_string());
-                    self.events.push(Event::Damaged { partition, what });
+                    self.events.push(Event::ReadFailed { partition: fetch.partition, error });
                     effects.push(Effect::Round);
                 }
                 FetchResult::Unavailable

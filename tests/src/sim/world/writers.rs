@@ -239,7 +239,7 @@ impl World {
             Ok(record) => record.map(|record| record.offset),
             Err(KeyLookupError::Read(error @ ReadError::Corrupt { .. })) => {
                 self.with_broker(leader, |running, effects| {
-                    running.events.push(Event::Damaged { partition: handle.id(), what: error.to_string() });
+                    running.events.push(Event::ReadFailed { partition: handle.id(), error });
                     effects.push(Effect::Round);
                 })?;
                 return Ok(None);

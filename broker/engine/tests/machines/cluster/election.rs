@@ -113,6 +113,47 @@ fn election_plan_applies_only_in_the_leader_epoch_of_its_survey() {
 }
 
 #[test]
+fn holes_are_given_up_only_if_every_in_sync_replica_has_some() {
+    let (mut cluster, partition) = Cluster::with_three_brokers("2");
+    for broker in 0..3 {
+        let registration = RegisterBroker { level: Level::CURRENT, ..cluster.registration(broker) };
+        cluster.request(Request::RegisterBroker(registration));
+        cluster.unfence(broker);
+        cluster.expand_isr_to_all(partition);
+    }
+    let before = cluster.partition(partition);
+    let log = |runs: &[(u64, u64)], end| {
+        let run = |(from, to): &(u64, u64)| Run {
+            leader_epoch: before.leader_epoch,
+            offsets: Offset(*from)..Offset(*to),
+        };
+        let (runs, is_damaged) = (runs.iter().map(run).collect(), runs.len() > 1);
+        LogContents { start: Offset::ZERO, high_watermark: Offset(end), runs, is_damaged }
+    };
+    // The replicas are read at different times, while records are appended.
+    let mut logs = BTreeMap::from([
+        (BrokerId(0), log(&[(0, 10), (30, 500)], 500)),
+        (BrokerId(1), log(&[(0, 10), (20, 100)], 90)),
+        (BrokerId(2), log(&[(0, 5), (20, 300)], 300)),
+    ]);
+    let plan = election::plan_giving_up_holes(&before, &logs).expect("all are damaged");
+    assert_eq!(
+        (plan.leader, plan.lost.first(), plan.lost.len()),
+        (BrokerId(1), Some(&(Offset(10)..Offset(20))), 1)
+    );
+    logs.insert(BrokerId(2), log(&[(0, 300)], 300));
+    assert_eq!(election::plan_giving_up_holes(&before, &logs), None);
+    logs.remove(&BrokerId(2));
+    assert_eq!(election::plan_giving_up_holes(&before, &logs), None);
+
+    let elect = Request::ElectReplica { partition, leader: plan.leader, leader_epoch: before.leader_epoch };
+    cluster.request(elect.clone());
+    let after = cluster.partition(partition);
+    assert_eq!((after.leader, after.unclean_epoch), (Some(plan.leader), Some(after.leader_epoch)));
+    assert!(matches!(cluster.try_request(elect), Err(Refusal::HasLeader { .. })));
+}
+
+#[test]
 fn the_only_replica_is_elected_into_a_new_leader_epoch_each_time() {
     let (mut cluster, _) = Cluster::with_three_brokers("2");
     let partition = cluster.create_topic(CreateTopic { replicas: Some(1), ..small_topic("single") });

@@ -93,14 +93,14 @@ pub(super) struct UnsyncedSegment {
 impl Log {
     /// Returns the next due job. Run it on a thread that may block, and pass its result to [`Log::complete`].
     /// After appends and completions, call this until it returns `None`. At most one sync, one maintenance
-    /// job, one compaction step and two steps of the key index are outstanding at a time.
+    /// job, one step each of a compaction and a repair, and two steps of the key index are outstanding at a time.
     pub fn next_job(&mut self, want: JobOptions) -> Option<Job> {
         // A reset replaces damaged files and those whose I/O failed, so it runs on a poisoned log too.
         let is_reset = matches!(self.maintenance.due.cut, Some(TruncateTarget::Reset(_)));
         if self.is_poisoned() && !is_reset {
             // A compaction holds memory, and other logs wait for it to end.
             self.cancel_compaction();
-            return self.next_compaction();
+            return self.next_compaction().or_else(|| self.next_repair_job());
         }
         if self.is_truncating() || self.is_corrupt() {
             self.cancel_compaction();
@@ -108,7 +108,10 @@ impl Log {
         // The owner waits for a requested cut, so it runs even on a corrupt log.
         if self.is_corrupt() && !self.is_truncating() {
             self.key_indexing.report_corrupt_log();
-            return self.next_suspicion_update().or_else(|| self.next_compaction());
+            return self
+                .next_job_of_corrupt_log()
+                .or_else(|| self.next_compaction())
+                .or_else(|| self.next_repair_job());
         }
         if (want.sync || self.flush.written_back.is_some())
             && !self.is_truncating()
@@ -124,16 +127,17 @@ impl Log {
         {
             return Some(self.maintenance_job(work));
         }
-        self.next_compaction().or_else(|| self.next_key_index_job())
+        self.next_compaction().or_else(|| self.next_repair_job()).or_else(|| self.next_key_index_job())
     }
 
-    /// Returns the only maintenance job that a corrupt log runs: storing the suspicion for the next open.
-    fn next_suspicion_update(&mut self) -> Option<Job> {
+    /// Returns the only maintenance jobs that a corrupt log runs: storing the suspicion for the next open, and replacing a repaired segment.
+    fn next_job_of_corrupt_log(&mut self) -> Option<Job> {
         if self.maintenance.running.is_some() {
             return None;
         }
-        let suspicion_update = self.maintenance.due.suspicion_update.take()?;
-        Some(self.maintenance_job(MaintenanceWork::UpdateSuspicion(suspicion_update)))
+        let update = self.maintenance.due.suspicion_update.take().map(MaintenanceWork::UpdateSuspicion);
+        let work = update.or_else(|| self.install_work().map(MaintenanceWork::InstallRepair))?;
+        Some(self.maintenance_job(work))
     }
 
     fn maintenance_job(&mut self, work: MaintenanceWork) -> Job {
@@ -159,6 +163,10 @@ impl Log {
             Outcome::Compacted { result } => self.on_compaction_step(result),
             Outcome::KeysIndexed { step, result } => {
                 self.on_key_index_step(&step, result);
+                JobEffects::default()
+            }
+            Outcome::Repair { result } => {
+                self.on_repair_step(result);
                 JobEffects::default()
             }
             Outcome::KeyIndexDeleted { result } => {
@@ -346,6 +354,9 @@ impl Log {
         if let Some(work) = self.swap_work() {
             return Some(MaintenanceWork::Swap(work));
         }
+        if let Some(work) = self.install_work() {
+            return Some(MaintenanceWork::InstallRepair(work));
+        }
         // Deletion frees space, so it does not wait for a checkpoint that failed; recovery then just reads
         // more. It does wait for a running compaction.
         if let Some(Deletion { before, .. }) = self.maintenance.due.deletion
@@ -390,6 +401,7 @@ impl Log {
         Some(MaintenanceWork::Open(OpenSegmentWork {
             shared: Arc::clone(&self.shared),
             segment: Arc::clone(&active.segment),
+            repairs_holes: self.options.repairs_holes,
         }))
     }
 
@@ -431,6 +443,7 @@ impl Log {
             end: first,
             is_zeroed: self.has_small_syncs() || self.maintenance.allocation.is_unreserved,
             is_first: self.maintenance.directory == DirectoryState::Unwritten,
+            repairs_holes: self.options.repairs_holes,
         })
     }
 
@@ -556,6 +569,14 @@ impl Log {
                 self.maintenance.due.space = None;
                 completed.space = true;
             }
+            MaintenanceDone::ActiveDamaged(name) => {
+                self.check_segment(name);
+                self.maintenance.due.space = None;
+                completed.space = true;
+            }
+            MaintenanceDone::Repaired { replacement, name, manifest } => {
+                self.on_replaced(*replacement, name, manifest)
+            }
             MaintenanceDone::Grown { end } => {
                 self.active.as_mut().expect("the job grew the active segment").writable = end;
                 self.on_space_allocated();
@@ -632,8 +653,9 @@ impl Log {
         completed
     }
 
-    fn on_manifest_stored(&mut self, manifest: Manifest) {
+    pub(super) fn on_manifest_stored(&mut self, manifest: Manifest) {
         self.manifest = manifest;
+        self.forget_deleted_damage();
         self.key_indexing.request_update();
         self.maintenance.directory.leave(DirectoryState::StaleManifest);
     }

@@ -109,7 +109,7 @@ impl World {
             Ok(read) => read,
             Err(error @ ReadError::Corrupt { .. }) => {
                 self.with_broker(broker, |running, effects| {
-                    running.events.push(Event::Damaged { partition, what: error.to_string() });
+                    running.events.push(Event::ReadFailed { partition, error });
                     effects.push(Effect::Round);
                 })?;
                 return Ok(None);

@@ -1,0 +1,58 @@
+//! Reports the holes that this broker's replicas could not fill at the first attempt.
+
+use std::sync::Arc;
+
+use quire_engine::controller::Image;
+use quire_protocol::{BrokerId, TopicPartition};
+
+use crate::findings::Finding;
+use crate::shard::Holes;
+
+/// The most partitions with a finding of their own, and the most ranges that each names.
+const NAMED_MAX: usize = 5;
+
+pub(super) fn hole_findings(
+    broker: BrokerId,
+    image: &Image,
+    replicas: &[(TopicPartition, Arc<Holes>)],
+) -> Vec<Finding> {
+    let mut delayed = replicas.iter().filter(|(_, holes)| holes.is_delayed);
+    let named = delayed.by_ref().take(NAMED_MAX).filter_map(|(id, holes)| {
+        let (topic, partition) = (&image.topic(id.topic)?.name, id.partition);
+        Some(Finding {
+            summary: format!("{topic}-{partition} has damaged records on broker {broker}"),
+            detail: format!("{}; {}", describe_offsets(holes), advice(holes, topic, partition.0)),
+            needs_action: true,
+        })
+    });
+    let mut findings = Vec::from_iter(named);
+    if let more @ 1.. = delayed.count() {
+        findings.push(Finding {
+            summary: format!("more partitions have damaged records on broker {broker}"),
+            detail: format!("the broker's log names the other {more}"),
+            needs_action: true,
+        });
+    }
+    findings
+}
+
+fn describe_offsets(holes: &Holes) -> String {
+    let named = holes.offsets.iter().take(NAMED_MAX).map(|hole| match (hole.start.0, hole.end.0 - 1) {
+        (first, last) if first == last => first.to_string(),
+        (first, last) => format!("{first} to {last}"),
+    });
+    let more = holes.offsets.len().saturating_sub(NAMED_MAX);
+    let more = (more > 0).then(|| format!("and {more} more ranges"));
+    format!("offsets {} cannot be read there", Vec::from_iter(named.chain(more)).join(", "))
+}
+
+fn advice(holes: &Holes, topic: &str, partition: u32) -> String {
+    match holes.is_exhausted {
+        true => format!(
+            "no replica has them intact. To give them up: quire topic elect {topic} --unclean {partition}"
+        ),
+        false => {
+            "the repair is repeated; start the brokers that are down, and check this broker's disk".to_owned()
+        }
+    }
+}

@@ -1,0 +1,386 @@
+//! Repair by range: carries the requests for frames, and damages all replicas of the recovered cluster at once.
+//!
+//! That damage always leaves one intact copy of each frame. Every replica must then become whole again without an operator.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::IoSlice;
+use std::ops::Range;
+use std::path::Path;
+use std::time::Duration;
+
+use quire_broker::simulation::{Event, RepairFrames, Task};
+use quire_protocol::frame::{Chain, FrameSeed};
+use quire_protocol::{BrokerId, Offset, TopicPartition};
+use quire_storage::disk::{Disk, OpenMode, SimDisk};
+use quire_storage::{JobKind, inspect};
+
+use super::super::broker::{Effect, RunningBroker};
+use super::super::invariants::Violation;
+use super::super::rng::Rng;
+use super::damage::{IntactFrame, frames_in, log_dir, read_file};
+use super::faults::Crash;
+use super::{FIRST_COPIES_SEED, Process, SimEvent, World, broker_node};
+
+/// A request for frames fails after this time.
+const REQUEST_TIME_MAX: Duration = Duration::from_millis(500);
+/// How long producers write after the damage.
+const WRITE_TIME: Duration = Duration::from_millis(1500);
+const ZEROED_BLOCK_BYTES: u64 = 512;
+
+#[derive(Debug)]
+pub(super) struct Repairs {
+    rng: Rng,
+    /// Whether the recovered cluster is still to be damaged.
+    is_due: bool,
+    /// Whether it was.
+    pub(super) has_damaged: bool,
+    /// The partitions of which a replica was reset since.
+    reset: BTreeSet<TopicPartition>,
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct FrameRequest {
+    pub(super) process: Process,
+    pub(super) source: BrokerId,
+    pub(super) partition: TopicPartition,
+    pub(super) offsets: Range<Offset>,
+}
+
+/// What happens to all brokers when their files are damaged.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Outage {
+    None,
+    Shutdown,
+    Crash(Crash),
+}
+
+#[derive(Debug, Clone)]
+enum Damage {
+    FlipBit(u64),
+    Zero(Range<u64>),
+    Shorten(u64),
+    Remove,
+}
+
+/// Whether the brokers of this seed repair holes. Those of the other seeds refetch whole logs, as beside a broker of an older release.
+pub(super) fn draw_repairs(seed: u64) -> bool {
+    seed >= FIRST_COPIES_SEED && Rng::new(seed ^ 0x4e9a_14ed).chance(900)
+}
+
+impl Repairs {
+    pub(super) fn new(seed: u64, repairs_holes: bool) -> Repairs {
+        let mut rng = Rng::new(seed ^ 0x401e_5a11);
+        Repairs { is_due: repairs_holes && rng.chance(500), rng, has_damaged: false, reset: BTreeSet::new() }
+    }
+}
+
+impl Damage {
+    fn bytes(&self) -> Range<u64> {
+        match self {
+            Damage::FlipBit(position) => *position..position + 1,
+            Damage::Zero(range) => range.clone(),
+            Damage::Shorten(len) => *len..u64::MAX,
+            Damage::Remove => 0..u64::MAX,
+        }
+    }
+
+    fn apply(&self, disk: &SimDisk, path: &Path) {
+        let write = |mode, position, bytes: &[u8]| {
+            let file = disk.open(path, mode).expect("the disk is healthy");
+            file.write_at(position, &[IoSlice::new(bytes)])
+                .and_then(|()| file.sync_data())
+                .expect("it has room");
+        };
+        match self {
+            Damage::FlipBit(position) => disk.flip_bit(path, *position, 0),
+            Damage::Zero(range) => {
+                write(OpenMode::ReadWrite, range.start, &vec![0; (range.end - range.start) as usize])
+            }
+            Damage::Shorten(len) => {
+                let bytes = read_file(disk, path);
+                disk.remove(path).expect("it exists");
+                write(OpenMode::CreateNew, 0, &bytes[..*len as usize]);
+            }
+            Damage::Remove => disk.remove(path).expect("it exists"),
+        }
+        disk.sync_dir(path.parent().expect("the log's directory")).expect("the disk is healthy");
+    }
+}
+
+impl World {
+    pub(super) fn send_frame_request(&mut self, request: FrameRequest) {
+        let now = self.schedule.now();
+        match self.network.call_arrival_time(now, broker_node(request.process.0), broker_node(request.source))
+        {
+            Some(due) if due.since(now) < REQUEST_TIME_MAX => {
+                self.schedule.at(due, SimEvent::FrameRequest(request))
+            }
+            _ => self.schedule.after(REQUEST_TIME_MAX, SimEvent::FrameResponse(request, None)),
+        }
+    }
+
+    pub(super) fn serve_frame_request(&mut self, request: FrameRequest) -> Result<(), Violation> {
+        let mut response = None;
+        if self.running_broker(request.source).is_some_and(|running| !running.is_paused) {
+            self.with_broker(request.source, |running, effects| {
+                response = running.read_for_repair(request.partition, request.offsets.clone(), effects);
+            })?;
+        }
+        let now = self.schedule.now();
+        match self.network.call_arrival_time(now, broker_node(request.source), broker_node(request.process.0))
+        {
+            Some(due) if due.since(now) < REQUEST_TIME_MAX => {
+                self.schedule.at(due, SimEvent::FrameResponse(request, response))
+            }
+            _ => self.schedule.after(REQUEST_TIME_MAX, SimEvent::FrameResponse(request, None)),
+        }
+        Ok(())
+    }
+
+    pub(super) fn deliver_frames(
+        &mut self,
+        request: FrameRequest,
+        response: Option<RepairFrames>,
+    ) -> Result<(), Violation> {
+        let FrameRequest { process: (id, _), source, partition, offsets } = request;
+        let count = response.as_ref().map(|sent| sent.frames.len());
+        self.log(format_args!(
+            "broker {id}: gets {count:?} frames for {offsets:?} of {partition} from broker {source}"
+        ));
+        self.with_broker(id, |running, effects| {
+            running.events.push(Event::RepairResponse { partition, source, from: offsets.start, response });
+            effects.push(Effect::Round);
+        })
+    }
+
+    pub(super) fn record_repair_task(&mut self, id: BrokerId, partition: TopicPartition, task: &Task) {
+        match task {
+            Task::Job(job) if job.kind() == JobKind::InstallRepair => self.coverage.segments_repaired += 1,
+            Task::Job(job) if job.is_reset() => drop(self.repairs.reset.insert(partition)),
+            Task::Replace { .. } => drop(self.repairs.reset.insert(partition)),
+            Task::OpenRepaired { .. } => {
+                self.coverage.reopened_after_repair += 1;
+                self.invariants.forget_log(id, partition);
+            }
+            _ => {}
+        }
+    }
+
+    /// Whether a partition has a leader, and holes on every in-sync replica that no other replica has filled.
+    pub(super) fn has_lost_frames(&self, id: TopicPartition) -> bool {
+        let is_stuck =
+            |broker: &BrokerId| self.partition_handle(*broker, id).is_some_and(|it| it.holes().is_exhausted);
+        self.image()
+            .partition(id)
+            .is_some_and(|known| known.leader.is_some() && known.in_sync.iter().all(is_stuck))
+    }
+
+    /// Checks that every replica with holes that an operator must give up lacks a frame of which no broker has an intact copy.
+    pub(super) fn check_holes_are_lost(&self, partition: TopicPartition) -> Result<(), Violation> {
+        let replicas = &self.image().partition(partition).expect("it has holes").replicas;
+        let copies = replicas.iter().flat_map(|id| self.live_frames(*id, partition));
+        let intact = BTreeMap::from_iter(copies.map(|frame| (frame.offsets().start, frame.offsets().end)));
+        for (broker, handle) in
+            replicas.iter().filter_map(|id| Some((*id, self.partition_handle(*id, partition)?)))
+        {
+            for hole in handle.holes().offsets.iter().filter(|_| handle.holes().is_exhausted) {
+                let mut next = hole.start;
+                while let Some((_, end)) = intact.range(..=next).next_back().filter(|(_, end)| **end > next) {
+                    next = *end;
+                }
+                // The frame behind a hole proves its frames, so that one must be intact too.
+                if next > hole.end {
+                    return Err(Violation::HoleNotFilled { broker, partition, offsets: hole.clone() });
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Damages the recovered cluster, and waits for its repair. Returns `true` if no such test was left.
+    pub(super) fn test_repairs(&mut self) -> Result<bool, Violation> {
+        if !std::mem::take(&mut self.repairs.is_due) {
+            return Ok(true);
+        }
+        let outages = [
+            Outage::None,
+            Outage::None,
+            Outage::Shutdown,
+            Outage::Crash(Crash::Kill),
+            Outage::Crash(Crash::PowerLoss),
+        ];
+        // The broker whose bits flip never crashes.
+        let outages = &outages[..if self.options.damaged.is_some() { 3 } else { outages.len() }];
+        let outage = *self.repairs.rng.pick(outages).expect("not empty");
+        let survives = |id: &TopicPartition| {
+            self.invariants.syncs_before_ack(*id) || !matches!(outage, Outage::Crash(_))
+        };
+        let partitions = Vec::from_iter(
+            self.partitions().into_iter().filter(|id| !self.needs_unclean_election(*id)).filter(survives),
+        );
+        self.stop_all_brokers(outage)?;
+        (self.repairs.has_damaged, self.repairs.reset) = (true, BTreeSet::new());
+        for partition in &partitions {
+            self.damage_all_replicas(*partition, outage);
+        }
+        self.sends_until = self.schedule.now() + WRITE_TIME;
+        for client in 0..self.options.clients {
+            self.schedule.after(Duration::from_millis(1), SimEvent::Produce { client });
+        }
+        self.run_until(self.sends_until)?;
+        self.run_until_ready(|world| {
+            world
+                .why_brokers_are_not_healed()
+                .or_else(|| partitions.iter().find_map(|id| world.why_not_repaired(*id)))
+        })?;
+        let has_moved_on = |id: &TopicPartition| {
+            self.image()
+                .topic(id.topic)
+                .is_some_and(|it| it.config.retention.is_some_and(|time| time < WRITE_TIME * 4))
+        };
+        let may_refetch = |id: &TopicPartition| {
+            self.is_compacted(*id)
+                || matches!(outage, Outage::Crash(_))
+                || (outage == Outage::Shutdown && has_moved_on(id))
+        };
+        match partitions.into_iter().find(|id| self.repairs.reset.contains(id) && !may_refetch(id)) {
+            Some(partition) => Err(Violation::RefetchedForHole { partition }),
+            None => Ok(false),
+        }
+    }
+
+    fn stop_all_brokers(&mut self, outage: Outage) -> Result<(), Violation> {
+        self.log(format_args!("all replicas are about to be damaged, outage: {outage:?}"));
+        let ids = Vec::from_iter(self.brokers.keys().copied());
+        match outage {
+            Outage::None => {}
+            Outage::Crash(crash) => ids.into_iter().for_each(|id| self.crash(id, crash)),
+            Outage::Shutdown => {
+                let until = self.schedule.now() + Duration::from_secs(1);
+                for id in ids {
+                    self.brokers.get_mut(&id).expect("it exists").down_until = until;
+                    self.with_broker(id, RunningBroker::start_shutdown)?;
+                }
+                self.wait_until("all have stopped", |world| {
+                    world.brokers.values().all(|it| it.running.is_none())
+                })?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns why a partition is not led, or one of its replicas is not whole.
+    fn why_not_repaired(&self, partition: TopicPartition) -> Option<String> {
+        let known = self.image().partition(partition)?;
+        if known.leader.is_none() || known.is_under_replicated() {
+            return Some(format!("after damage that left a copy of each frame, {partition} is {known:?}"));
+        }
+        known.replicas.iter().find_map(|id| {
+            let Some(handle) = self.partition_handle(*id, partition) else {
+                return Some(format!("{id} has no {partition}"));
+            };
+            let (reader, mut scrub) = (handle.reader(), Some(quire_storage::Scrub::new()));
+            while let Some(from) = scrub {
+                match reader.scrub(from, u64::MAX) {
+                    Ok(step) => scrub = step.rest,
+                    Err(error) => {
+                        return Some(format!(
+                            "broker {id} has not repaired {partition}: {error}; {:?}",
+                            handle.holes()
+                        ));
+                    }
+                }
+            }
+            None
+        })
+    }
+
+    /// Damages the manifest, an index and segments of every replica. Compacted frames differ between replicas, so those of only one are
+    /// damaged.
+    fn damage_all_replicas(&mut self, partition: TopicPartition, outage: Outage) {
+        let replicas =
+            self.image().partition(partition).map(|known| known.replicas.clone()).unwrap_or_default();
+        let chosen = self.repairs.rng.pick(&replicas).copied();
+        for id in replicas.iter().copied().filter(|_| replicas.len() > 1) {
+            for _ in 0..self.repairs.rng.between(1, 3) {
+                if !self.is_compacted(partition) || chosen == Some(id) {
+                    self.damage_segment(id, partition, &replicas, outage);
+                }
+            }
+        }
+        for id in replicas.iter().copied().filter(|_| replicas.len() > 1) {
+            let (disk, dir) = (self.brokers[&id].disk.clone(), log_dir(partition));
+            let names = disk.list(&dir).unwrap_or_default();
+            let has_copy =
+                read_file(&disk, &dir.join("manifest.copy")) == read_file(&disk, &dir.join("manifest"));
+            let is_target = |name: &&String| name.ends_with("index") || (*name == "manifest" && has_copy);
+            for path in names.iter().filter(is_target).map(|name| dir.join(name)) {
+                let len = read_file(&disk, &path).len() as u64;
+                if len > 0 && self.repairs.rng.chance(400) {
+                    let damage = self.draw_damage(len);
+                    self.apply_damage(id, &path, &damage);
+                }
+            }
+        }
+    }
+
+    /// Damages a segment, unless that would destroy the last copy of a frame, or look like an interrupted write.
+    fn damage_segment(
+        &mut self,
+        id: BrokerId,
+        partition: TopicPartition,
+        replicas: &[BrokerId],
+        outage: Outage,
+    ) {
+        let own = self.live_frames(id, partition);
+        let Some(path) = self.repairs.rng.pick(&own).map(|frame| frame.path.clone()) else { return };
+        let end = own.iter().filter(|frame| frame.path == path).map(|frame| frame.bytes().end).max();
+        let damage = self.draw_damage(end.expect("it has a frame"));
+        let is_hit = |frame: &&IntactFrame| {
+            frame.path == path
+                && frame.bytes().start < damage.bytes().end
+                && damage.bytes().start < frame.bytes().end
+        };
+        let (hit, left): (Vec<_>, Vec<_>) = own.iter().partition(is_hit);
+        let others = replicas
+            .iter()
+            .filter(|other| **other != id)
+            .flat_map(|other| self.live_frames(*other, partition));
+        let copies = Vec::from_iter(others.map(|frame| frame.header.chain));
+        let has_copy = |chain: Chain| self.is_compacted(partition) || copies.contains(&chain);
+        let proven_to = left.iter().map(|frame| frame.header.durable_floor).max().unwrap_or_default();
+        // After a crash, only a later frame shows that a damaged one was committed.
+        let is_clear =
+            !matches!(outage, Outage::Crash(_)) || hit.iter().all(|frame| frame.offsets().end <= proven_to);
+        if is_clear && !hit.is_empty() && hit.iter().all(|frame| has_copy(frame.header.chain)) {
+            self.coverage.segments_damaged += 1;
+            self.apply_damage(id, &path, &damage);
+        }
+    }
+
+    /// Draws damage within the first `len` bytes of a file.
+    fn draw_damage(&mut self, len: u64) -> Damage {
+        let position = self.repairs.rng.below(len);
+        match self.repairs.rng.below(6) {
+            0..=2 => Damage::FlipBit(position),
+            3 => Damage::Zero(position..len.min(position + ZEROED_BLOCK_BYTES)),
+            4 => Damage::Shorten(position),
+            _ => Damage::Remove,
+        }
+    }
+
+    fn apply_damage(&mut self, id: BrokerId, path: &Path, damage: &Damage) {
+        self.log(format_args!("broker {id}: {damage:?} in {}", path.display()));
+        damage.apply(&self.brokers[&id].disk, path);
+    }
+
+    /// The intact frames in a replica's segments from its log start on, in order, found without the product's readers.
+    fn live_frames(&self, id: BrokerId, partition: TopicPartition) -> Vec<IntactFrame> {
+        let (disk, dir) = (&self.brokers[&id].disk, log_dir(partition));
+        let start = inspect::inspect(disk, &dir).map_or(Offset::ZERO, |log| log.log_start);
+        let names = disk.list(&dir).unwrap_or_default();
+        let files = names.iter().filter(|name| name.ends_with(".log"));
+        let frames = files.flat_map(|name| frames_in(disk, &dir.join(name), FrameSeed::new(partition)));
+        frames.filter(|frame| frame.offsets().end > start && !frame.is_beyond_its_segment(&names)).collect()
+    }
+}
