@@ -38,7 +38,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 static CLUSTER_LOCK: Mutex<()> = Mutex::const_new(());
 
-/// Takes the lock that allows one cluster of processes at a time.
+/// Takes the lock that allows one cluster of processes at a time. nextest runs each test in a process of its own, so an ignored
+/// test that takes it must also be in the group `cluster` of `.config/nextest.toml`.
 pub async fn lock_cluster() -> MutexGuard<'static, ()> {
     CLUSTER_LOCK.lock().await
 }

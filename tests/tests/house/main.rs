@@ -5,6 +5,7 @@ mod cycles;
 mod dependencies;
 mod early_returns;
 mod floors;
+mod gate;
 mod generated;
 mod links;
 mod metrics;

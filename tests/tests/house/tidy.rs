@@ -27,6 +27,7 @@ const CRATE_FOLDERS: &[&str] = &[
 const ROOT_ENTRIES: &[&str] = &[
     ".cargo",
     ".ci",
+    ".config",
     ".dockerignore",
     ".gitattributes",
     ".gitignore",

@@ -291,8 +291,7 @@ fn ci_runs_the_first_readme_commands() -> Result<()> {
     };
     assert_eq!(script, "cargo run -- demo\ncargo test --workspace");
     let gate = fs::read_to_string(repo_root().join(".ci/run"))?;
-    // The CI checks build the same program from the workspace's packages.
-    for command in ["quire\" demo", "cargo test --workspace --locked"] {
+    for command in ["cargo run --locked -- demo\n", "cargo test --workspace --locked --no-fail-fast\n"] {
         assert!(gate.contains(command), ".ci/run lacks {command}");
     }
     Ok(())

@@ -1,0 +1,22 @@
+//! The gate's configuration agrees with the tests.
+
+use quire_tests::repository::rust_files;
+
+use crate::generated::read;
+
+const PRODUCT_TESTS: &str = "tests/tests/product/";
+
+/// nextest runs each test in a process of its own, where `CLUSTER_LOCK` excludes no other test.
+#[test]
+fn tests_that_lock_the_cluster_are_in_its_test_group() {
+    let config = read(".config/nextest.toml");
+    let mut overrides = config.split("[[profile.default.overrides]]");
+    let group = overrides.find(|it| it.contains("test-group = \"cluster\"")).expect("the group has tests");
+    let takes_lock = |text: &str| text.contains("lock_cluster()") || text.contains("Trial::start(");
+    let files = rust_files(PRODUCT_TESTS).into_iter();
+    let locking: Vec<_> = files.filter(|it| takes_lock(&it.text) && it.text.contains("#[ignore")).collect();
+    assert!(locking.len() > 5, "the tests were found");
+    let modules = locking.iter().filter_map(|file| file.path[PRODUCT_TESTS.len()..].split(['/', '.']).next());
+    let missing: Vec<_> = modules.filter(|module| !group.contains(&format!("test({module}::"))).collect();
+    assert!(missing.is_empty(), "add these to the group `cluster` in .config/nextest.toml: {missing:?}");
+}
