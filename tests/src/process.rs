@@ -1,8 +1,6 @@
 //! Runs brokers as child processes, for tests that kill and trace them.
 
 use std::fs;
-use std::io::ErrorKind;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
@@ -23,20 +21,6 @@ pub fn quire_binary() -> Result<PathBuf> {
         bail!("{} is not built; run: cargo build -p quire", binary.display());
     }
     Ok(binary)
-}
-
-/// A loopback address whose port is free now, for both TCP and UDP.
-///
-/// # Errors
-/// If no socket can be bound.
-pub fn free_address() -> Result<SocketAddr> {
-    loop {
-        let tcp = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
-        match UdpSocket::bind(tcp.local_addr()?) {
-            Err(error) if error.kind() == ErrorKind::AddrInUse => {}
-            udp => return Ok(udp?.local_addr()?),
-        }
-    }
 }
 
 /// Checks that `strace` works here.

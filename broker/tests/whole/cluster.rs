@@ -14,6 +14,7 @@ use quire_protocol::rpc::control::{DescribeClusterRequest, request, response};
 use quire_storage::disk::{Disk, OsDisk};
 
 use crate::embedded::EmbeddedCluster;
+use crate::ports::reserve_address;
 use crate::support::{DiskHooks, HookedDisk, RawClient, poll_until};
 
 const JOIN_TOKEN_TTL: Duration = Duration::from_secs(3600);
@@ -67,7 +68,9 @@ async fn three_brokers_form_one_cluster() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cluster_recovers_after_a_full_stop() -> Result<()> {
-    let EmbeddedCluster { dirs, brokers } = EmbeddedCluster::start(3, |_, builder| builder).await?;
+    let reserve = || reserve_address().expect("a port");
+    let EmbeddedCluster { dirs, brokers } =
+        EmbeddedCluster::start(3, |_, builder| builder.listen(reserve()).peer_listen(reserve())).await?;
     let cluster = brokers[0].cluster_id().to_owned();
     let mut places = Vec::new();
     for broker in brokers {

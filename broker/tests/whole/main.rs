@@ -7,6 +7,8 @@ mod groups;
 mod kafka;
 mod lifecycle;
 mod members;
+#[path = "../../../tools/drill/src/ports.rs"]
+mod ports;
 mod racks;
 mod streams;
 mod support;

@@ -1,7 +1,7 @@
 //! Brokers that form their cluster from a list of members and a shared secret.
 
 use std::io::ErrorKind;
-use std::net::{SocketAddr, UdpSocket};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -14,6 +14,7 @@ use quire_protocol::{Offset, TopicPartition};
 use tempfile::TempDir;
 use tokio::time::timeout;
 
+use crate::ports::reserve_address;
 use crate::support::{RawClient, TIMEOUT, batch};
 
 const SECRET: &str = "0123456789abcdef0123456789abcdef";
@@ -29,9 +30,8 @@ struct Members {
 
 impl Members {
     fn new() -> Result<Members> {
-        let sockets = (0..6).map(|_| UdpSocket::bind("127.0.0.1:0")).collect::<Result<Vec<_>, _>>()?;
-        let free = sockets.iter().map(UdpSocket::local_addr).collect::<Result<Vec<_>, _>>()?;
-        Ok(Members { dir: tempfile::tempdir()?, addresses: free.as_chunks().0.to_vec() })
+        let reserved = (0..6).map(|_| reserve_address()).collect::<Result<Vec<_>, _>>()?;
+        Ok(Members { dir: tempfile::tempdir()?, addresses: reserved.as_chunks().0.to_vec() })
     }
 
     fn data_dir(&self, member: usize) -> PathBuf {
@@ -46,7 +46,7 @@ impl Members {
         config.network.advertise = Some(list[member].clone());
         (config.shards, config.admin_listen) = (1, None);
         config.set_members(&list, secret)?;
-        // The system may give a stopped member's port to another test's socket for a while.
+        // A member that was dropped releases its sockets a moment later.
         let deadline = Instant::now() + TIMEOUT;
         loop {
             match Broker::from_config(config.clone()).await {

@@ -14,6 +14,8 @@ mod managing;
 mod migrating;
 mod own_loops;
 mod permissions;
+#[path = "../../../tools/drill/src/ports.rs"]
+mod ports;
 mod producing;
 mod rack;
 mod replaying;

@@ -18,6 +18,7 @@ use tokio::net::UdpSocket;
 use tokio::task::JoinSet;
 
 use crate::embedded::EmbeddedCluster;
+use crate::ports::reserve_address;
 
 /// A broker on the test's own runtime. Unlike `quire_testing::TestBroker` it exposes the [`Broker`], so a test can configure it, or
 /// kill it with a drop.
@@ -30,7 +31,7 @@ pub struct KillableBroker {
 impl KillableBroker {
     pub async fn start() -> KillableBroker {
         let dir = tempfile::tempdir().expect("a temporary folder");
-        let broker = start_broker(dir.path(), "127.0.0.1:0".parse().expect("an address")).await;
+        let broker = start_broker(dir.path(), reserve_address().expect("a port")).await;
         let client = connect(&broker).await;
         KillableBroker { broker, client, dir }
     }
@@ -57,7 +58,8 @@ pub struct ThreeBrokers {
 
 impl ThreeBrokers {
     pub async fn start() -> ThreeBrokers {
-        let started = EmbeddedCluster::start(3, |_, builder| builder).await;
+        let reserve = || reserve_address().expect("a port");
+        let started = EmbeddedCluster::start(3, |_, builder| builder.listen(reserve()).peer_listen(reserve())).await;
         let EmbeddedCluster { dirs, brokers } = started.expect("they start");
         let brokers: Vec<_> = brokers.into_iter().map(Some).collect();
         let addresses = brokers.iter().flatten().map(Broker::address).collect();

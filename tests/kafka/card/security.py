@@ -3,7 +3,7 @@ import functools
 import json
 import random
 
-from harness.processes import assert_equal, tcp_address
+from harness.processes import assert_equal, reserve_address
 from harness.quire import Cluster
 from harness.records import Record, contents, numbered
 
@@ -15,7 +15,7 @@ class SecuredCluster(Cluster):
     """Has a listener for each kind of security. Only the topics of the TLS row are open to clients without a name."""
 
     def listeners(self):
-        self.at = {kind: tcp_address() for kind in ("tls", "mtls", "sasl_tls", "sasl_plaintext")}
+        self.at = {kind: reserve_address() for kind in ("tls", "mtls", "sasl_tls", "sasl_plaintext")}
         return {"listen": self.at, "security": {kind: kind for kind in self.at}}
 
     def grant(self):

@@ -3,7 +3,7 @@ import contextlib
 import types
 
 from .installs import LIGHT_JVM, java
-from .processes import connect, kill, run, start, tcp_address, wait_for
+from .processes import connect, kill, reserve_address, run, start, wait_for
 
 CLUSTER_ID = "cXVpcmUtdGVzdHMtcGVlcg"
 # The heap and the collector of Apache's start script.
@@ -31,8 +31,9 @@ group.consumer.assignor.offload.enable=false
 @contextlib.contextmanager
 def apache_kafka(folder, jvm=LIGHT_JVM, more_properties=""):
     folder.mkdir()
-    address, properties = tcp_address(), folder / "server.properties"
-    properties.write_text((PROPERTIES + more_properties).format(address=address, controller=tcp_address(), data=folder / "data"))
+    address, properties = reserve_address(), folder / "server.properties"
+    text = (PROPERTIES + more_properties).format(address=address, controller=reserve_address(), data=folder / "data")
+    properties.write_text(text)
     run(*java("kafka.tools.StorageTool"), "format", "-t", CLUSTER_ID, "-c", properties)
     process = start([*java("kafka.Kafka", jvm=jvm), properties], folder / "broker.log")
     try:

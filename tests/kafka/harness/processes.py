@@ -1,5 +1,6 @@
 """Child processes, and waiting for conditions."""
 import os
+import random
 import socket
 import subprocess
 import time
@@ -67,19 +68,20 @@ def assert_equal(got: object, expected: object) -> None:
 _reserved: list[socket.socket] = []
 
 
-def tcp_address() -> str:
-    """A free address on loopback. A bound socket that never listens reserves it, also while its server restarts."""
-    holder = socket.socket()
-    holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-    holder.bind(("127.0.0.1", 0))
-    _reserved.append(holder)
-    return "%s:%d" % holder.getsockname()
-
-
-def udp_address() -> str:
-    with socket.socket(type=socket.SOCK_DGRAM) as probe:
-        probe.bind(("127.0.0.1", 0))
-        return "%s:%d" % probe.getsockname()
+def reserve_address() -> str:
+    """An address on loopback for UDP and TCP, reserved until this program ends. tools/drill/src/ports.rs explains the lock."""
+    for lock_port in random.sample(range(20_000, 30_000, 2), 5_000):
+        lock, address = socket.socket(type=socket.SOCK_DGRAM), ("127.0.0.1", lock_port + 1)
+        try:
+            lock.bind(("127.0.0.1", lock_port))
+            with socket.socket(type=socket.SOCK_DGRAM) as udp, socket.create_server(address):
+                udp.bind(address)
+        except OSError:
+            lock.close()
+            continue
+        _reserved.append(lock)
+        return "%s:%d" % address
+    raise AssertionError("no port is free")
 
 
 def connect(address: str) -> socket.socket:

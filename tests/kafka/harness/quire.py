@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any, Self
 
 from .installs import TARGET
-from .processes import SECONDS_MAX, Process, kill, run, start, tcp_address, udp_address, wait_for
+from .processes import SECONDS_MAX, Process, kill, reserve_address, run, start, wait_for
 from .records import Record, by_partition
 from .relay import Relay
 
@@ -109,7 +109,7 @@ class Standalone(Quire):
     name, replicas = "standalone", 1
 
     def start(self) -> None:
-        self.address, data = tcp_address(), self.folder / "data"
+        self.address, data = reserve_address(), self.folder / "data"
         env = self.env | {"QUIRE_KAFKA_LISTEN": self.address, "QUIRE_BROKER_DELETION_GRACE_MS": "0"}
         command = [binary(), "broker", "--data", data, "--listen", "127.0.0.1:0", "--no-admin", "--stop-on-eof"]
         self.process = self.processes[1] = start(command, self.folder / "broker.log", env=env)
@@ -136,8 +136,8 @@ class Cluster(Quire):
     def start(self) -> None:
         self.relay, self.direct, self.relayed, native = Relay(), [], [], {}
         for number in self.BROKERS:
-            native[number] = udp_address()
-            config = self.CONFIG.format(number=number, native=native[number], peer=udp_address())
+            native[number] = reserve_address()
+            config = self.CONFIG.format(number=number, native=native[number], peer=reserve_address())
             for option, values in self.listeners().items():
                 config += f"{option} = {json.dumps(list(map('='.join, values.items())))}\n"
             (self.folder / f"{number}.toml").write_text(config)
@@ -153,7 +153,7 @@ class Cluster(Quire):
 
     def listeners(self) -> dict[str, dict[str, str]]:
         """The next broker's options under [kafka], each with a value for each listener's name."""
-        listen = {"direct": tcp_address(), "relayed": tcp_address()}
+        listen = {"direct": reserve_address(), "relayed": reserve_address()}
         self.direct.append(listen["direct"])
         self.relayed.append(self.relay.add(listen["relayed"]))
         return {"listen": listen, "advertise": {"relayed": self.relayed[-1]}}

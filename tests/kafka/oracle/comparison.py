@@ -5,7 +5,7 @@ from typing import NamedTuple
 
 from harness.apache import apache_kafka
 from harness.installs import HERE
-from harness.processes import tcp_address
+from harness.processes import reserve_address
 from harness.quire import Dev, Standalone
 
 from .connection import offered
@@ -124,7 +124,7 @@ def explains(row, difference):
 
 
 def run(_, folder, report):
-    sasl = tcp_address()
+    sasl = reserve_address()
     with (
         apache_kafka(folder / "apache", more_properties=WITH_ACLS + WITH_LOGINS.format(sasl=sasl)) as kafka,
         Dev(folder / "oracle") as quire,

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from harness.installs import Skipped
-from harness.processes import SECONDS_MAX, assert_equal, run, start, tcp_address, wait_for
+from harness.processes import SECONDS_MAX, assert_equal, reserve_address, run, start, wait_for
 from harness.quire import Quire
 from tools.connect import worker
 
@@ -64,7 +64,7 @@ def postgresql(port: str, log: Path) -> Iterator[Callable[[str], str]]:
 
 
 def capture(quire: Quire, plugin: list[object]) -> None:
-    port = tcp_address().split(":")[1]
+    port = reserve_address().split(":")[1]
     properties = f"plugin.path={plugin[0]}\n"
     expected: list[tuple[int, str, str | None]] = []
 

@@ -13,7 +13,7 @@ from pathlib import Path
 from harness import installs
 from harness.apache import CLUSTER_ID, DELETE_SOON, KAFKA_JVM
 from harness.installs import installed, java
-from harness.processes import Process, connect, kill, processor_seconds, run, start, tcp_address, wait_for
+from harness.processes import Process, connect, kill, processor_seconds, reserve_address, run, start, wait_for
 from harness.quire import binary
 
 from .rows import BATCH_BYTES, RECORD_BYTES, Figures, Row, per_gb
@@ -70,7 +70,7 @@ class KafkaSide:
         folder.mkdir()
         self.folder, self.stack = folder, stack
         self.topics = (f"race-{number}" for number in itertools.count(1))
-        self.addresses = [tcp_address() for _ in range(brokers)]
+        self.addresses = [reserve_address() for _ in range(brokers)]
         tls = self.create_certificate()
         self.brokers = self.start_brokers(tls)
         self.config, self.payloads = folder / "client.properties", folder / "payloads"
@@ -144,7 +144,7 @@ class KafkaSide:
         return TLS.format(store=store, password=STORE_PASSWORD)
 
     def start_brokers(self, tls: str) -> list[Process]:
-        controllers = [tcp_address() for _ in self.addresses]
+        controllers = [reserve_address() for _ in self.addresses]
         voters = ",".join(f"{number}@{controller}" for number, controller in enumerate(controllers, 1))
         shared = {"voters": voters, "brokers": len(controllers), "majority": len(controllers) // 2 + 1}
         files = []

@@ -11,7 +11,7 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from harness.processes import connect, run, start, tcp_address, wait_for
+from harness.processes import connect, reserve_address, run, start, wait_for
 from harness.quire import Cluster, Quire, binary
 
 TEST_SECONDS_MAX = 150
@@ -42,7 +42,7 @@ class ClusterWithLogins(Cluster):
     USER, PASSWORD = "tester", "only-for-this-test"
 
     def listeners(self) -> dict[str, dict[str, str]]:
-        options, self.sasl = super().listeners(), tcp_address()
+        options, self.sasl = super().listeners(), reserve_address()
         options["listen"]["sasl"] = self.sasl
         return options | {"security": {"direct": "plaintext", "relayed": "plaintext", "sasl": "sasl_plaintext"}}
 

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 from harness.installs import connect_jars, java
-from harness.processes import SECONDS_MAX, assert_equal, kill, start, tcp_address, wait_for
+from harness.processes import SECONDS_MAX, assert_equal, kill, reserve_address, start, wait_for
 from harness.quire import Quire
 
 PROPERTIES = """
@@ -34,7 +34,7 @@ status.storage.replication.factor={quire.replicas}
 @contextlib.contextmanager
 def worker(quire: Quire, more_properties: str = "") -> Iterator[Callable[..., Any]]:
     """Yields a function that calls the worker's REST interface."""
-    address, properties = tcp_address(), quire.folder / "worker.properties"
+    address, properties = reserve_address(), quire.folder / "worker.properties"
     properties.write_text(PROPERTIES.format(quire=quire, address=address) + more_properties)
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 

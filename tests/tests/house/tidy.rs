@@ -193,6 +193,20 @@ fn shipped_code_has_no_unwrap() {
     assert_none("handle it, or expect() with the invariant", violating_lines(&shipped_sources(), is_unwrap));
 }
 
+/// Between the release of a port and its use, the system can give it to another socket.
+#[test]
+fn no_port_is_released_and_bound_later() {
+    // The broker picks another port if this one is taken.
+    let retries = "broker/src/cluster/peer_port.rs";
+    let keeps_only_address = |statement: &str| {
+        let after_bind = statement.split_once(concat!("::bi", "nd(")).map(|(_, rest)| rest);
+        after_bind.is_some_and(|rest| rest.contains(".local_addr()") && !rest.contains('{'))
+    };
+    let probes = |file: &SourceFile| file.path != retries && file.text.split([';', '}']).any(keeps_only_address);
+    let probing = rust_files("").into_iter().filter(probes).map(|file| file.path).collect();
+    assert_none("keep the socket, or reserve the port with tools/drill/src/ports.rs", probing);
+}
+
 #[test]
 fn nothing_unfinished_is_left_behind() {
     let words = ["todo!", "unimplemented!", "dbg!"];

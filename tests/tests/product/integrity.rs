@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use quire::drill::ports::reserve_address;
 use quire_broker::config::FirstStart;
 use quire_broker::{Broker, Config};
 use quire_client::{Client, NewTopic, PartitionIndex, Position, Record};
@@ -39,9 +40,9 @@ impl Node {
     fn config(dir: &Path, first_start: FirstStart) -> Config {
         let loopback = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         let mut config = Config::new(dir);
-        config.network.listen = loopback;
+        config.network.listen = reserve_address().expect("a port");
         config.admin_listen = Some(loopback);
-        config.cluster.peer_listen = loopback;
+        config.cluster.peer_listen = reserve_address().expect("a port");
         config.cluster.replica_lag = Duration::from_secs(2);
         config.shards = 1;
         config.scrub.bytes_per_second = 1 << 30;

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
+use quire::drill::ports::reserve_address;
 use quire_tests::repository::repo_root;
 use serde_json::{Value, json};
 
@@ -112,7 +113,7 @@ impl Prometheus {
             "scrape_configs": [{"job_name": "quire", "static_configs": [{"targets": targets}]}],
         });
         fs::write(operator.folder.path().join("prometheus.yml"), config.to_string())?;
-        let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?;
+        let address = reserve_address()?;
         let process = tokio::process::Command::new("prometheus")
             .args(["--config.file=prometheus.yml", "--storage.tsdb.path=series"])
             .arg(format!("--web.listen-address={address}"))

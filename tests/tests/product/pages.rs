@@ -15,7 +15,8 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use quire_tests::process::{free_address, quire_binary};
+use quire::drill::ports::reserve_address;
+use quire_tests::process::quire_binary;
 use quire_tests::repository::repo_root;
 
 const READY_TIME_MAX: Duration = Duration::from_secs(60);
@@ -74,7 +75,7 @@ fn is_server(script: &str) -> bool {
 struct PageSandbox {
     page: &'static str,
     folder: tempfile::TempDir,
-    /// Free addresses, keyed by the port on the page.
+    /// Reserved addresses, keyed by the port on the page.
     addresses: BTreeMap<String, String>,
 }
 
@@ -90,7 +91,7 @@ impl PageSandbox {
         fs::write(&cargo, FAKE_CARGO_SCRIPT)?;
         fs::set_permissions(&cargo, fs::Permissions::from_mode(0o755))?;
         symlink(repo_root().join("config"), path.join("checkout/config"))?;
-        let address = free_address()?.to_string();
+        let address = reserve_address()?.to_string();
         Ok(PageSandbox { page, folder, addresses: [(DEFAULT_PORT.to_owned(), address)].into() })
     }
 
@@ -125,7 +126,7 @@ impl PageSandbox {
             let (port, rest) = part.split_at(end);
             let address = match self.addresses.get(port) {
                 Some(address) => address.clone(),
-                None => self.addresses.entry(port.to_owned()).or_insert(free_address()?.to_string()).clone(),
+                None => self.addresses.entry(port.to_owned()).or_insert(reserve_address()?.to_string()).clone(),
             };
             freed.push_str(&address);
             freed.push_str(rest);

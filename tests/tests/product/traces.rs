@@ -8,6 +8,7 @@ use anyhow::{Context, Result, ensure};
 use prost::Message;
 use quire_broker::traces::TraceParent;
 use quire_broker::traces::otlp::{Attribute, Request, Span};
+use quire::drill::ports::reserve_address;
 use quire_client::{Client, Compression, Header, Record, Timestamp};
 use quire_protocol::batch::BatchBuilder;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
@@ -64,7 +65,7 @@ async fn produce_as_kafka(broker: SocketAddr, topic: &str, parents: &[String]) -
 
 /// Starts a broker with the topic `orders`. Also returns its Kafka address.
 async fn start_broker(variables: &str) -> Result<(Operator, SocketAddr)> {
-    let kafka = TcpListener::bind("127.0.0.1:0").await?.local_addr()?;
+    let kafka = reserve_address()?;
     let variables = format!("{variables} QUIRE_KAFKA_LISTEN=local={kafka}");
     let operator = Operator::start_one(&Vec::from_iter(variables.split_whitespace())).await?;
     operator.run("topic create orders --partitions 1").await?;

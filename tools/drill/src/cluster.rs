@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -21,7 +21,8 @@ use quire_protocol::{BrokerId, limits};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::sleep;
 
-use super::relay::{Conditions, Direction, FREE_PORT_ATTEMPTS, Relay, UdpRelay};
+use super::ports::ReservedPort;
+use super::relay::{Conditions, Direction, Relay, UdpRelay};
 
 /// How long a broker may take to become ready.
 pub const START_TIME_MAX: Duration = Duration::from_secs(60);
@@ -121,6 +122,8 @@ pub struct Node {
     listen: SocketAddr,
     peer_listen: SocketAddr,
     admin: SocketAddr,
+    /// Keeps the three ports from other sockets while the broker does not run.
+    _ports: [ReservedPort; 3],
     /// The relay advertised to clients.
     relay: Option<Relay>,
     /// The relay advertised to other brokers.
@@ -130,21 +133,21 @@ pub struct Node {
 }
 
 impl Node {
-    /// Picks free ports and writes the configuration, without starting the broker.
+    /// Reserves ports and writes the configuration, without starting the broker.
     ///
     /// # Errors
     /// If the folder cannot be written, or no port is free.
     pub async fn new(setup: NodeSetup) -> Result<Node, ClusterError> {
         let id = setup.id;
         let failed = |what| system_error(id, what);
-        let listen = free_native_address().map_err(failed("no free port"))?;
         // A peer relay identifies brokers by their IP address, so each needs its own.
         let peer_host = match setup.peer_relay {
             Some(_) => Ipv4Addr::new(127, 0, 0, u8::try_from(id.0 + 1).unwrap_or(u8::MAX)),
             None => Ipv4Addr::LOCALHOST,
         };
-        let peer_listen = free_udp_address(peer_host).map_err(failed("no free port"))?;
-        let admin = free_tcp_address().map_err(failed("no free port"))?;
+        let reserve = |host| ReservedPort::on(host).map_err(failed("no free port"));
+        let ports = [reserve(Ipv4Addr::LOCALHOST)?, reserve(peer_host)?, reserve(Ipv4Addr::LOCALHOST)?];
+        let [listen, peer_listen, admin] = ports.each_ref().map(ReservedPort::address);
         let (mut relay, mut peer_relay) = (None, None);
         if let Some(seed) = setup.relay {
             relay = Some(Relay::start(listen, seed).await.map_err(failed("no relay"))?);
@@ -153,7 +156,7 @@ impl Node {
             peer_relay = Some(UdpRelay::start(peer_listen, seed).await.map_err(failed("no relay"))?);
         }
         let node =
-            Node { setup, listen, peer_listen, admin, relay, peer_relay, child: None, is_paused: false };
+            Node { setup, listen, peer_listen, admin, _ports: ports, relay, peer_relay, child: None, is_paused: false };
         fs::create_dir_all(&node.setup.folder).map_err(failed("its folder cannot be made"))?;
         fs::write(node.file("toml"), node.config()).map_err(failed("its configuration cannot be written"))?;
         Ok(node)
@@ -605,25 +608,6 @@ impl Cluster {
 
 fn system_error(broker: BrokerId, what: &'static str) -> impl Fn(io::Error) -> ClusterError {
     move |source| ClusterError::System { broker, what, source }
-}
-
-/// Returns a loopback address that is free for TCP and UDP.
-fn free_native_address() -> io::Result<SocketAddr> {
-    for _ in 0..FREE_PORT_ATTEMPTS {
-        let address = free_tcp_address()?;
-        if UdpSocket::bind(address).is_ok() {
-            return Ok(address);
-        }
-    }
-    Err(io::ErrorKind::AddrInUse.into())
-}
-
-fn free_udp_address(host: Ipv4Addr) -> io::Result<SocketAddr> {
-    UdpSocket::bind((host, 0))?.local_addr()
-}
-
-fn free_tcp_address() -> io::Result<SocketAddr> {
-    TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()
 }
 
 async fn is_ready(admin: SocketAddr) -> bool {

@@ -23,6 +23,7 @@ pub mod history;
 pub mod journal;
 pub mod payload;
 pub mod plan;
+pub mod ports;
 pub mod relay;
 pub mod replicas;
 pub mod report;

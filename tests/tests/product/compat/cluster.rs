@@ -11,7 +11,7 @@ use quire_broker::config::HostPort;
 use quire_broker::{Broker, Config};
 use quire_client::{BrokerId, Client, NewTopic, PartitionIndex};
 use quire_tests::embedded::EmbeddedCluster;
-use quire_tests::process::free_address;
+use quire::drill::ports::reserve_address;
 use tempfile::TempDir;
 
 use super::fixture::{pack, unpack};
@@ -22,9 +22,9 @@ const BROKERS: usize = 3;
 
 fn config(data: &Path) -> Result<Config> {
     let mut config = Config::new(data);
-    // Only the peers' ports must be known in advance. Another socket can take a port between its choice and its use.
+    // Only the peers' ports must be known in advance.
     config.network.listen = "127.0.0.1:0".parse()?;
-    config.cluster.peer_listen = free_address()?;
+    config.cluster.peer_listen = reserve_address()?;
     config.admin_listen = None;
     config.shards = 1;
     Ok(config)

@@ -30,7 +30,7 @@ pub const SENDERS_MAX: usize = 256;
 pub const QUEUED_MAX: usize = 2048;
 
 /// How many ports the system may pick before one is free for both protocols.
-pub(crate) const FREE_PORT_ATTEMPTS: usize = 32;
+const FREE_PORT_ATTEMPTS: usize = 32;
 
 /// A relay in front of a broker's native port: UDP and TCP on one port number, under the same conditions. Dropping it stops it.
 #[derive(Debug)]
