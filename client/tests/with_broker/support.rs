@@ -59,7 +59,8 @@ pub struct ThreeBrokers {
 impl ThreeBrokers {
     pub async fn start() -> ThreeBrokers {
         let reserve = || reserve_address().expect("a port");
-        let started = EmbeddedCluster::start(3, |_, builder| builder.listen(reserve()).peer_listen(reserve())).await;
+        let started =
+            EmbeddedCluster::start(3, |_, builder| builder.listen(reserve()).peer_listen(reserve())).await;
         let EmbeddedCluster { dirs, brokers } = started.expect("they start");
         let brokers: Vec<_> = brokers.into_iter().map(Some).collect();
         let addresses = brokers.iter().flatten().map(Broker::address).collect();

@@ -65,6 +65,7 @@ pub fn standard_load(seed: u64) -> WorkloadConfig {
         partitions: 8,
         replicas: 3,
         in_sync_min: 2,
+        segment_bytes: 1 << 20,
         producers: 4,
         consumers: 2,
         members: 3,

@@ -202,7 +202,8 @@ fn no_port_is_released_and_bound_later() {
         let after_bind = statement.split_once(concat!("::bi", "nd(")).map(|(_, rest)| rest);
         after_bind.is_some_and(|rest| rest.contains(".local_addr()") && !rest.contains('{'))
     };
-    let probes = |file: &SourceFile| file.path != retries && file.text.split([';', '}']).any(keeps_only_address);
+    let probes =
+        |file: &SourceFile| file.path != retries && file.text.split([';', '}']).any(keeps_only_address);
     let probing = rust_files("").into_iter().filter(probes).map(|file| file.path).collect();
     assert_none("keep the socket, or reserve the port with tools/drill/src/ports.rs", probing);
 }

@@ -126,7 +126,9 @@ impl PageSandbox {
             let (port, rest) = part.split_at(end);
             let address = match self.addresses.get(port) {
                 Some(address) => address.clone(),
-                None => self.addresses.entry(port.to_owned()).or_insert(reserve_address()?.to_string()).clone(),
+                None => {
+                    self.addresses.entry(port.to_owned()).or_insert(reserve_address()?.to_string()).clone()
+                }
             };
             freed.push_str(&address);
             freed.push_str(rest);

@@ -6,9 +6,9 @@ use std::sync::{Arc, Mutex};
 
 use anyhow::{Context, Result, ensure};
 use prost::Message;
+use quire::drill::ports::reserve_address;
 use quire_broker::traces::TraceParent;
 use quire_broker::traces::otlp::{Attribute, Request, Span};
-use quire::drill::ports::reserve_address;
 use quire_client::{Client, Compression, Header, Record, Timestamp};
 use quire_protocol::batch::BatchBuilder;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use quire_client::{Client, TransactionFilter};
+use quire_client::{Client, ConsumeError, TransactionFilter};
 use quire_protocol::BrokerId;
 use tokio::time::{sleep, timeout};
 
 use super::cluster::{Cluster, ClusterError, Node};
+use super::damage::{self, FILL_TIME_MAX, REPAIR_TIME_MAX, Repair};
 use super::journal::Journal;
 use super::plan::{Fault, Step};
 
@@ -26,13 +27,32 @@ pub struct FaultOutcome {
     pub unavailable: Duration,
     /// Whether writes resumed on every partition.
     pub has_resumed: bool,
+    /// The repair of each replica that the fault damaged.
+    pub repairs: Vec<Repair>,
+}
+
+/// Why a fault could not be injected, or did not end.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum FaultError {
+    #[error(transparent)]
+    Cluster(#[from] ClusterError),
+    #[error(transparent)]
+    Client(#[from] quire_client::Error),
+    #[error("the load did not fill enough segments to damage within {FILL_TIME_MAX:?}; raise --rate")]
+    TooFewSegments,
+    #[error("{what}: {source}")]
+    Io { what: String, source: std::io::Error },
+    #[error("{what}: the read failed: {source}")]
+    Read { what: String, source: ConsumeError },
+    #[error("{0}: not repaired within {REPAIR_TIME_MAX:?}")]
+    NotRepaired(String),
 }
 
 /// The role by which a fault finds its broker.
 #[derive(Debug, Clone, Copy)]
 pub enum TargetRole<'a> {
-    /// The leader of a partition of this topic.
-    Leader(&'a str),
+    /// The leader of a partition of the load's topic.
+    Leader,
     /// The coordinator of one of these transactional ids, which leads a partition of `__transaction_state`.
     Coordinator(&'a [String]),
 }
@@ -40,24 +60,30 @@ pub enum TargetRole<'a> {
 /// Executes one step of a plan. Returns when writes resume, or [`RESUME_TIME_MAX`] after the fault ended.
 ///
 /// # Errors
-/// If a broker cannot be signalled, stopped or restarted.
-pub async fn inject(
+/// If a broker cannot be signalled, stopped or restarted, or does not repair its replica.
+pub(crate) async fn inject(
     step: Step,
     cluster: &mut Cluster,
     client: &Client,
+    topic: &str,
     role: TargetRole<'_>,
     journal: &Journal,
     announce: impl Fn(&str),
-) -> Result<FaultOutcome, ClusterError> {
+) -> Result<FaultOutcome, FaultError> {
     sleep(step.at.saturating_sub(journal.elapsed())).await;
     let target = match step.fault {
         Fault::KillLeader { partition, .. }
         | Fault::PauseLeader { partition, .. }
-        | Fault::Partition { partition, .. } => Some(pick_target(client, role, partition, cluster).await),
-        Fault::KillAll { .. } | Fault::RollingRestart => None,
+        | Fault::Partition { partition, .. } => {
+            Some(pick_target(client, topic, role, partition, cluster).await)
+        }
+        Fault::KillAll { .. } | Fault::RollingRestart | Fault::Damage(_) => None,
     };
     let what = describe_fault(step.fault, target.as_ref(), cluster.brokers());
     announce(&what);
+    if let Fault::Damage(round) = step.fault {
+        return damage::inject(round, cluster, client, topic, journal, what).await;
+    }
     let at = journal.start_fault(&what);
     match (step.fault, target) {
         (Fault::KillLeader { downtime, .. }, Some(target)) => {
@@ -88,13 +114,14 @@ pub async fn inject(
                 node.wait_ready().await?;
             }
         }
-        (Fault::KillLeader { .. } | Fault::PauseLeader { .. } | Fault::Partition { .. }, None) => {}
+        (Fault::KillLeader { .. } | Fault::PauseLeader { .. } | Fault::Partition { .. }, None)
+        | (Fault::Damage(_), _) => {}
     }
     cluster.heal().await?;
     journal.note("everything runs again");
     let has_resumed = wait_for_writes(journal).await;
     let unavailable = journal.end_fault().unwrap_or_default();
-    Ok(FaultOutcome { at, what, unavailable, has_resumed })
+    Ok(FaultOutcome { at, what, unavailable, has_resumed, repairs: Vec::new() })
 }
 
 /// The broker that a fault hits.
@@ -106,16 +133,17 @@ struct FaultTarget {
 
 async fn pick_target(
     client: &Client,
+    topic: &str,
     role: TargetRole<'_>,
     partition: u32,
     cluster: &mut Cluster,
 ) -> FaultTarget {
     let brokers =
-        timeout(LOOKUP_TIME_MAX, find_brokers(client, role)).await.ok().flatten().unwrap_or_default();
+        timeout(LOOKUP_TIME_MAX, find_brokers(client, topic, role)).await.ok().flatten().unwrap_or_default();
     let chosen = brokers.get(partition as usize % brokers.len().max(1)).copied().flatten();
     match chosen.filter(|broker| cluster.node(*broker).is_some()) {
         Some(broker) => {
-            let name = if matches!(role, TargetRole::Leader(_)) { "leader" } else { "coordinator" };
+            let name = if matches!(role, TargetRole::Leader) { "leader" } else { "coordinator" };
             let count = brokers.iter().filter(|found| **found == chosen).count();
             FaultTarget { broker, role: Some((name, count)) }
         }
@@ -125,9 +153,9 @@ async fn pick_target(
 }
 
 /// Returns the leader of each partition, or the coordinator of each transactional id, in order.
-async fn find_brokers(client: &Client, role: TargetRole<'_>) -> Option<Vec<Option<BrokerId>>> {
+async fn find_brokers(client: &Client, topic: &str, role: TargetRole<'_>) -> Option<Vec<Option<BrokerId>>> {
     match role {
-        TargetRole::Leader(topic) => {
+        TargetRole::Leader => {
             let topic = client.admin().describe_topic(topic).await.ok()?;
             Some(topic.partitions.iter().map(|partition| partition.leader).collect())
         }
@@ -158,6 +186,7 @@ fn describe_fault(fault: Fault, target: Option<&FaultTarget>, brokers: u32) -> S
         }
         Fault::KillAll { .. } => format!("kill -9 {who}"),
         Fault::RollingRestart => format!("restart {who}"),
+        Fault::Damage(round) => format!("damage every replica of partition {}", round.partition),
     }
 }
 

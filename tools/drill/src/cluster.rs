@@ -155,8 +155,17 @@ impl Node {
         if let Some(seed) = setup.peer_relay {
             peer_relay = Some(UdpRelay::start(peer_listen, seed).await.map_err(failed("no relay"))?);
         }
-        let node =
-            Node { setup, listen, peer_listen, admin, _ports: ports, relay, peer_relay, child: None, is_paused: false };
+        let node = Node {
+            setup,
+            listen,
+            peer_listen,
+            admin,
+            _ports: ports,
+            relay,
+            peer_relay,
+            child: None,
+            is_paused: false,
+        };
         fs::create_dir_all(&node.setup.folder).map_err(failed("its folder cannot be made"))?;
         fs::write(node.file("toml"), node.config()).map_err(failed("its configuration cannot be written"))?;
         Ok(node)

@@ -69,10 +69,14 @@ impl Display {
         let palette = Palette::stderr();
         let took = format_elapsed(done.unavailable);
         let outcome = match done.has_resumed {
+            true if !done.repairs.is_empty() => format!("writes paused for at most {}", palette.good(&took)),
             true => format!("writes resumed in {}", palette.good(&took)),
             false => palette.bad(&format!("writes have not resumed after {took}")).into_owned(),
         };
         self.note(&format!(" {}   {:<FAULT_WIDTH$} {outcome}", format_clock(done.at), done.what));
+        for repair in &done.repairs {
+            self.note(&format!("           {}; {}", repair.what, repair.outcome()));
+        }
     }
 
     /// Clears the status line.

@@ -17,6 +17,7 @@ pub mod chaos;
 pub mod checks;
 pub mod clients;
 pub mod cluster;
+pub mod damage;
 pub mod group;
 pub mod health;
 pub mod history;
@@ -47,6 +48,7 @@ use quire_command::flags::{JsonArg, path_parser};
 use quire_command::output::{self, Palette, thousands};
 use quire_command::signals::StopSignals;
 use quire_command::time;
+use quire_protocol::limits;
 use tempfile::TempDir;
 use tokio::time::sleep;
 
@@ -65,6 +67,9 @@ const DEFAULT_BROKERS: u32 = 3;
 const DEFAULT_PARTITIONS: u32 = 8;
 const DEFAULT_PRODUCERS: u32 = 4;
 const DEFAULT_CONSUMERS: u32 = 2;
+const SEGMENT_BYTES: u64 = 1 << 20;
+/// With `--damage`, a segment's bytes for each record a second. The load then fills more than a segment a second in each partition.
+const DAMAGE_SEGMENT_BYTES_PER_RATE: u64 = 200;
 
 /// Kill leaders under load, then account for every record.
 #[derive(Debug, Args)]
@@ -76,6 +81,9 @@ once nothing is done to it: exit code 0 if it is clean, 1 if not. What failed is
 
 With --transactions, 8 producers move money between accounts in transactions, and commit, abort or abandon them. The verdict
 is then whether committed readers got exactly the committed transfers. It combines with every flag but --cluster.
+
+With --damage, every replica of a partition is damaged at once, each in another old segment. The brokers must repair each
+other while writes go on.
 
 The same seed does the same to the cluster at the same times.")]
 pub struct DrillArgs {
@@ -94,6 +102,9 @@ pub struct DrillArgs {
     /// Stop every broker in order and start it again, one after the other
     #[arg(long, group = "scenario")]
     rolling_restart: bool,
+    /// Damage old segments of all replicas of a partition at once, so that the brokers repair each other
+    #[arg(long, group = "scenario")]
+    damage: bool,
     /// Move money between accounts in transactions; faults alternate between a leader and a transaction coordinator
     #[arg(long)]
     transactions: bool,
@@ -128,6 +139,7 @@ impl DrillArgs {
             DrillArgs { partition: true, .. } => Some(Scenario::Partition),
             DrillArgs { kill_all: true, .. } => Some(Scenario::KillAll),
             DrillArgs { rolling_restart: true, .. } => Some(Scenario::RollingRestart),
+            DrillArgs { damage: true, .. } => Some(Scenario::Damage),
             DrillArgs { .. } => Some(Scenario::KillLeader),
         }
     }
@@ -148,12 +160,23 @@ impl DrillArgs {
         repro_flags
     }
 
+    fn segment_bytes(&self) -> u64 {
+        let by_rate = u64::from(self.rate) * DAMAGE_SEGMENT_BYTES_PER_RATE;
+        match self {
+            DrillArgs { damage: false, .. } => SEGMENT_BYTES,
+            // A transfer's records are small.
+            DrillArgs { transactions: true, .. } => limits::SEGMENT_BYTES_MIN,
+            DrillArgs { .. } => by_rate.clamp(limits::SEGMENT_BYTES_MIN, SEGMENT_BYTES),
+        }
+    }
+
     fn load(&self, seed: u32, brokers: u32) -> WorkloadConfig {
         WorkloadConfig {
             topic: format!("drill-{seed:08x}"),
             partitions: DEFAULT_PARTITIONS,
             replicas: brokers.min(3),
             in_sync_min: 2.min(brokers),
+            segment_bytes: self.segment_bytes(),
             producers: if self.transactions { transfers::PRODUCERS } else { DEFAULT_PRODUCERS },
             consumers: DEFAULT_CONSUMERS,
             members: 0,
@@ -173,6 +196,10 @@ pub async fn run(choice: &ClusterChoice, args: &DrillArgs) -> Result<Exit, Failu
         return Err(
             Failure::usage(why).hint("leave out --cluster, and the drill starts a cluster of its own")
         );
+    }
+    if args.damage && args.brokers < DEFAULT_BROKERS {
+        let why = "--damage needs three brokers: one is stopped while the others take writes";
+        return Err(Failure::usage(why).hint("leave out --brokers"));
     }
     if let Some(flag) = choice.flag().filter(|_| !args.cluster) {
         let hint = match args.transactions {
@@ -220,6 +247,10 @@ async fn run_drill(choice: &ClusterChoice, args: &DrillArgs, folder: &Path) -> R
             let mut setup = ClusterSetup::new(&binary, folder, args.brokers);
             // A relay costs CPU time for every datagram, so use it only to cut links.
             setup.relays = (args.scenario() == Some(Scenario::Partition)).then_some(u64::from(seed));
+            if args.damage {
+                setup.wrappers =
+                    (1..=args.brokers).map(BrokerId).map(|id| (id, damage::rack_wrapper(id))).collect();
+            }
             Some(Cluster::start(setup).await.map_err(cluster_failure)?)
         }
     };
@@ -286,12 +317,12 @@ enum Load {
 
 impl Load {
     /// Returns the role that the fault with this number hits. Coordinators and leaders take turns.
-    fn target_role<'a>(&'a self, fault: usize, topic: &'a str) -> TargetRole<'a> {
+    fn target_role(&self, fault: usize) -> TargetRole<'_> {
         match self {
             Load::Transfers(load) if fault.is_multiple_of(2) => {
                 TargetRole::Coordinator(load.transactional_ids())
             }
-            _ => TargetRole::Leader(topic),
+            _ => TargetRole::Leader,
         }
     }
 
@@ -360,8 +391,8 @@ async fn run_under_load(
     if let (Some(cluster), Some(scenario)) = (cluster.as_mut(), args.scenario()) {
         for step in plan(scenario, args.duration, DEFAULT_PARTITIONS, u64::from(seed)) {
             let announce = |what: &str| display.show_fault(what);
-            let role = workload.target_role(faults.len(), &topic);
-            let done = chaos::inject(step, cluster, client, role, journal, announce).await;
+            let role = workload.target_role(faults.len());
+            let done = chaos::inject(step, cluster, client, &topic, role, journal, announce).await;
             match done {
                 Ok(done) => {
                     display.print_fault_outcome(&done);

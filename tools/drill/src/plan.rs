@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use quire_command::random::hash;
 
+use super::damage::Round;
+
 /// Bounds of the time between two faults.
 const INTERVAL_MAX: Duration = Duration::from_secs(10);
 const INTERVAL_MIN: Duration = Duration::from_secs(3);
@@ -21,6 +23,8 @@ pub enum Scenario {
     Partition,
     /// Each broker in turn is stopped cleanly and restarted.
     RollingRestart,
+    /// Old segments of all replicas of a partition are damaged at once.
+    Damage,
 }
 
 impl Scenario {
@@ -32,6 +36,7 @@ impl Scenario {
             Scenario::KillAll => "--kill-all",
             Scenario::Partition => "--partition",
             Scenario::RollingRestart => "--rolling-restart",
+            Scenario::Damage => "--damage",
         }
     }
 }
@@ -67,6 +72,8 @@ pub enum Fault {
     },
     /// SIGTERM and a restart for each broker in turn.
     RollingRestart,
+    /// Damage to a different segment in each replica of a partition.
+    Damage(Round),
 }
 
 /// A scheduled fault.
@@ -99,6 +106,9 @@ pub fn plan(scenario: Scenario, duration: Duration, partitions: u32, seed: u64) 
             Scenario::Partition => Fault::Partition { partition, downtime: downtime + interval / 4 },
             Scenario::KillAll => Fault::KillAll { downtime },
             Scenario::RollingRestart => Fault::RollingRestart,
+            Scenario::Damage => {
+                Fault::Damage(Round { number: steps.len() as u32, partition, seed: draw(u64::MAX) })
+            }
         };
         steps.push(Step { at: next + jitter, fault });
         next += interval;
@@ -110,12 +120,13 @@ pub fn plan(scenario: Scenario, duration: Duration, partitions: u32, seed: u64) 
 mod tests {
     use super::*;
 
-    const SCENARIOS: [Scenario; 5] = [
+    const SCENARIOS: [Scenario; 6] = [
         Scenario::KillLeader,
         Scenario::PauseLeader,
         Scenario::Partition,
         Scenario::KillAll,
         Scenario::RollingRestart,
+        Scenario::Damage,
     ];
 
     #[test]

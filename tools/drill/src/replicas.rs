@@ -93,10 +93,14 @@ pub fn read<'a>(
     Ok(count)
 }
 
+/// Returns the directory of a partition's log in the data directory `data`.
+pub(crate) fn log_directory(data: &Path, partition: TopicPartition) -> PathBuf {
+    data.join("topics").join(partition.topic.to_string()).join(partition.partition.to_string())
+}
+
 impl Replica {
     fn find(broker: BrokerId, data: &Path, partition: TopicPartition) -> Result<Replica, ReplicaError> {
-        let TopicPartition { topic, partition } = partition;
-        let directory = data.join("topics").join(topic.to_string()).join(partition.to_string());
+        let (directory, partition) = (log_directory(data, partition), partition.partition);
         let report = inspect(&OsDisk, &directory).map_err(|source| ReplicaError::Inspect {
             partition,
             broker,

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use quire_command::output::{Palette, thousands};
+use quire_command::output::{self, Palette, thousands};
 use quire_command::time::format_elapsed;
 use serde::Serialize;
 
@@ -11,6 +11,7 @@ use super::availability::percentile;
 use super::chaos::FaultOutcome;
 use super::checks::transfers::{Anomaly, TransferReport};
 use super::checks::{CheckReport, Property};
+use super::damage::RepairTotals;
 
 /// The result of a drill.
 #[derive(Debug)]
@@ -43,6 +44,8 @@ struct ReportJson<'a> {
     #[serde(flatten)]
     totals: TotalsJson,
     replicas_read: Option<u32>,
+    #[serde(flatten)]
+    repairs: Option<RepairTotals>,
     violations: serde_json::Map<String, serde_json::Value>,
     unavailable_ms: UnavailableJson,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -118,6 +121,7 @@ impl Report {
             verdict: if self.is_clean() { "clean" } else { "unclean" },
             totals: self.totals_json(),
             replicas_read: self.replicas_read,
+            repairs: RepairTotals::of(&self.faults),
             violations: violations.collect(),
             unavailable_ms: UnavailableJson {
                 p50: percentile(0.5),
@@ -180,6 +184,14 @@ impl Report {
                 None => String::new(),
             },
         );
+        if let Some(RepairTotals { damaged_segments, repairs, repaired_bytes }) =
+            RepairTotals::of(&self.faults)
+        {
+            let fetched = output::bytes(repaired_bytes);
+            page.push_str(&format!(
+                " damaged segments {damaged_segments}   repairs {repairs}   fetched {fetched}\n"
+            ));
+        }
         let outages = self.outages();
         if let (Some(p50), Some(p99), Some(max)) =
             (percentile(&outages, 0.5), percentile(&outages, 0.99), outages.last())
@@ -281,6 +293,7 @@ mod tests {
     use super::*;
     use crate::checks::check;
     use crate::checks::transfers::check_transfers;
+    use crate::damage::Repair;
     use crate::history::Operation;
 
     fn test_report(lines: &str) -> Report {
@@ -290,6 +303,7 @@ mod tests {
             what: "kill -9 broker 1 (leader of 3)".to_owned(),
             unavailable: Duration::from_millis(710),
             has_resumed: true,
+            repairs: Vec::new(),
         };
         Report {
             repro_flags: "--kill-leader --seed 0x5eed1f2a".to_owned(),
@@ -323,6 +337,18 @@ mod tests {
         assert_eq!((&json["verdict"], &json["lost"]), (&"clean".into(), &0.into()));
         assert_eq!(json["unavailable_ms"]["p99"], 710);
         assert_eq!(json["seed"], 0x5eed_1f2a_u32);
+    }
+
+    #[test]
+    fn repairs_are_summed() {
+        let mut report = test_report(&format!("{SEND_HISTORY}{READ_HISTORY}"));
+        let json = |report: &Report| serde_json::to_value(report.json()).expect("it is JSON");
+        assert_eq!(json(&report).get("repairs"), None);
+        let repair = |count| Repair { what: String::new(), took: Duration::ZERO, count, bytes: 1024 };
+        report.faults[0].repairs = vec![repair(1), repair(2)];
+        let page = report.render(Palette::PLAIN);
+        assert!(page.contains("\n damaged segments 2   repairs 3   fetched 2.0 KiB\n"), "{page}");
+        assert_eq!(json(&report)["repaired_bytes"], 2048);
     }
 
     #[test]

@@ -47,6 +47,8 @@ pub struct WorkloadConfig {
     pub replicas: u32,
     /// The topic's `min.insync.replicas`.
     pub in_sync_min: u32,
+    /// The topic's `segment.bytes`.
+    pub segment_bytes: u64,
     /// The number of producers.
     pub producers: u32,
     /// The number of consumers, which divide the partitions among them.
@@ -64,7 +66,7 @@ impl WorkloadConfig {
         let topic = NewTopic::new(self.topic.as_str())
             .partitions(self.partitions)
             .replicas(self.replicas)
-            .config("segment.bytes", "1048576");
+            .config("segment.bytes", self.segment_bytes.to_string());
         let topic = match self.replicas {
             1 => topic,
             _ => topic.config("min.insync.replicas", self.in_sync_min.to_string()),

@@ -58,6 +58,28 @@ fn killed_brokers_lose_no_acked_record() {
 }
 
 #[test]
+#[ignore = "slow"]
+fn replicas_that_are_all_damaged_repair_each_other() {
+    let home = Home::new();
+    let ran = home
+        .quire(&["drill", "--damage", "--duration", "9s", "--rate", "300", "--seed", "7", "--json"])
+        .output();
+    let ran = ran.expect("it runs");
+    let (report, shown) = (serde_json::from_slice::<Value>(&ran.stdout), text(&ran.stderr));
+    let report = report.unwrap_or_else(|_| panic!("{shown}"));
+    assert_eq!((&report["verdict"], &report["replicas_read"]), (&"clean".into(), &24.into()), "{report}");
+    assert_eq!(report["read_back"], report["sent"], "{report}");
+    assert_eq!(report["damaged_segments"], 9, "three rounds: {report}");
+    assert!(report["repairs"].as_u64().is_some_and(|count| count >= 9), "{report}");
+    for damage in ["a flipped bit", "a zeroed block", "stopped: a shortened file", "stopped: a missing file"]
+    {
+        assert!(shown.contains(damage), "{shown}");
+    }
+    // A segment has 64 KiB, or one larger batch. Each broker holds about 8 MiB.
+    assert!(report["repaired_bytes"].as_u64().is_some_and(|bytes| (1..2 << 20).contains(&bytes)), "{report}");
+}
+
+#[test]
 fn drills_a_standalone_broker() {
     let home = Home::new();
     let args = ["drill", "--kill-all", "--brokers", "1", "--duration", "4s", "--rate", "200", "--json"];
@@ -128,6 +150,7 @@ fn invalid_flags_are_rejected() {
     for (args, what) in [
         (&["drill", "--cluster", "--kill-all"][..], "cannot be used with"),
         (&["drill", "--transactions", "--cluster"][..], "cannot roll back after its first transaction"),
+        (&["drill", "--damage", "--brokers", "1"][..], "needs three brokers"),
         (&["drill", "--duration", "1s"][..], "from 4s to 24h"),
         (&["drill", "--seed", "x"][..], "0x5eed1f2a"),
         (&["drill", "--profile", "p"][..], "add --cluster"),

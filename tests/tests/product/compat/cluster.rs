@@ -7,11 +7,11 @@ use std::path::Path;
 
 use anyhow::{Result, ensure};
 use futures_util::future::try_join_all;
+use quire::drill::ports::reserve_address;
 use quire_broker::config::HostPort;
 use quire_broker::{Broker, Config};
 use quire_client::{BrokerId, Client, NewTopic, PartitionIndex};
 use quire_tests::embedded::EmbeddedCluster;
-use quire::drill::ports::reserve_address;
 use tempfile::TempDir;
 
 use super::fixture::{pack, unpack};
