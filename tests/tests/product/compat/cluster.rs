@@ -1,6 +1,6 @@
 //! The fixture of a cluster: two brokers were stopped cleanly, the third was killed.
 //!
-//! It includes test-only keys and certificates that are valid for centuries.
+//! It includes keys and certificates that only these tests use.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -11,11 +11,10 @@ use quire::drill::ports::reserve_address;
 use quire_broker::config::HostPort;
 use quire_broker::{Broker, Config};
 use quire_client::{BrokerId, Client, NewTopic, PartitionIndex};
-use quire_tests::embedded::EmbeddedCluster;
 use tempfile::TempDir;
 
-use super::fixture::{pack, unpack};
-use super::{EMPTY_TOPIC, PARTITIONS, TOPICS, check_test_data, client_of, record, write_test_data};
+use super::fixture::unpack;
+use super::{EMPTY_TOPIC, PARTITIONS, TOPICS, check_test_data, client_of, record};
 use crate::support::eventually;
 
 const BROKERS: usize = 3;
@@ -28,33 +27,6 @@ fn config(data: &Path) -> Result<Config> {
     config.admin_listen = None;
     config.shards = 1;
     Ok(config)
-}
-
-/// Writes the cluster fixture.
-pub async fn write_fixture(target: &Path) -> Result<()> {
-    let start = |_, dir: &Path, first_start| {
-        let mut config = config(dir).expect("free ports");
-        config.first_start = first_start;
-        Broker::from_config(config)
-    };
-    let EmbeddedCluster { dirs: folders, brokers } = EmbeddedCluster::start_by(BROKERS, start).await?;
-    let client = client_of(&brokers[0]).await?;
-    write_test_data(&client).await?;
-    wait_in_sync(&client).await?;
-    client.close().await;
-    let mut number = BROKERS;
-    for (broker, folder) in brokers.into_iter().zip(&folders).rev() {
-        let target = target.join(number.to_string());
-        if number == BROKERS {
-            pack(folder.path(), &target, &[])?;
-        }
-        broker.shutdown().await;
-        if number < BROKERS {
-            pack(folder.path(), &target, &[])?;
-        }
-        number -= 1;
-    }
-    Ok(())
 }
 
 async fn wait_in_sync(client: &Client) -> Result<()> {
@@ -71,7 +43,7 @@ async fn wait_in_sync(client: &Client) -> Result<()> {
 }
 
 /// Starts the current brokers on the fixture twice, on new ports.
-pub async fn check_fixture_opens(fixture: &Path, version: &str) -> Result<()> {
+pub async fn check_fixture_opens(fixture: &Path, version: u32) -> Result<()> {
     let folders: Vec<TempDir> = (0..BROKERS).map(|_| tempfile::tempdir()).collect::<Result<_, _>>()?;
     for (number, folder) in (1..).zip(&folders) {
         unpack(&fixture.join(number.to_string()), folder.path())?;

@@ -10,16 +10,16 @@ use flate2::{Compression as Level, read::GzDecoder, write::GzEncoder};
 /// Files that a broker recreates at each start.
 const SKIPPED_FILES: &[&str] = &["lock", "client-profile.toml"];
 
-/// Compresses the directory `data` into `target`, skipping the entries in `without`.
-pub fn pack(data: &Path, target: &Path, without: &[&str]) -> Result<()> {
+/// Compresses the directory `data` into `target`.
+pub fn pack(data: &Path, target: &Path) -> Result<()> {
     for entry in fs::read_dir(data)? {
         let path = entry?.path();
         let name = path.file_name().context("an entry has a name")?.to_string_lossy().into_owned();
-        if SKIPPED_FILES.contains(&&*name) || without.contains(&&*name) {
+        if SKIPPED_FILES.contains(&&*name) {
             continue;
         }
         if path.is_dir() {
-            pack(&path, &target.join(name), without)?;
+            pack(&path, &target.join(name))?;
         } else {
             fs::create_dir_all(target)?;
             let mut encoder =

@@ -1,25 +1,32 @@
 //! The current broker reads, and appends to, the data directories of earlier versions.
 //!
-//! `fixtures/<version>/<name>/` holds the compressed files, except a standalone broker's certificates, which
-//! are recreated. Fixtures are never changed: `QUIRE_FREEZE=1` writes those of [`NEWEST_VERSION`] if missing.
+//! `fixtures/<version>/<name>/` holds the compressed files. Up to `v3` a standalone broker's certificates are left out, and
+//! recreated. Fixtures are never changed. For a new release, add it to [`VERSIONS`] and run [`directories_of_every_version_open`] with
+//! `QUIRE_FREEZE=1`, and with the release's binary in `QUIRE_RELEASED`: that binary writes the first version that has no folder.
 
 mod cluster;
+mod compacted;
 mod fixture;
+mod key_index;
+mod transactions;
 
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use fixture::{pack, unpack};
+use quire::drill::cluster::{Cluster, ClusterSetup};
 use quire_broker::Broker;
 use quire_client::{
-    Client, Compression, GroupConsumer, Header, NewTopic, Offset, PartitionIndex, Position, Record, Timestamp,
+    Client, Compression, GroupConsumer, Header, NewTopic, Offset, PartitionIndex, Position, Record,
+    Timestamp, TransactionalProducer,
 };
 use quire_tests::repository::repo_root;
 
-/// The newest fixture version. `v3` is the first release.
-const NEWEST_VERSION: &str = "v3";
-/// Versions that must stay readable.
-const READABLE_VERSIONS: &[&str] = &["v1", "v2", "v3"];
+use crate::support::wait_in_sync;
+
+/// Versions that must stay readable. The release 338ecd8 wrote `v3`, and 00572dba wrote `v4`.
+const VERSIONS: RangeInclusive<u32> = 1..=4;
 /// Topics with records, named after their sync policy.
 const TOPICS: &[&str] = &["always", "interval"];
 /// An empty topic, whose logs are only markers; since `v2`.
@@ -42,23 +49,34 @@ fn record(partition: u32, number: u64) -> Record {
     }
 }
 
-fn has_empty_topic(version: &str) -> bool {
-    version != "v1"
+/// A record of about 1 KB, which compresses well.
+fn padded_record(key: String, number: u64) -> Record {
+    Record::new(key, format!("{number:<1000}"))
 }
 
-fn has_cluster(version: &str) -> bool {
-    has_group(version)
+fn has_empty_topic(version: u32) -> bool {
+    version >= 2
 }
 
-fn has_group(version: &str) -> bool {
-    !["v1", "v2"].contains(&version)
+fn has_cluster(version: u32) -> bool {
+    version >= 3
+}
+
+fn has_group(version: u32) -> bool {
+    version >= 3
+}
+
+/// Returns whether the version has a compacted topic, a key index and transactions.
+fn has_derived_state(version: u32) -> bool {
+    version >= 4
 }
 
 async fn client_of(broker: &Broker) -> Result<Client> {
     Ok(Client::connect_with(quire::embedded::profile(broker)).await?)
 }
 
-async fn write_test_data(client: &Client) -> Result<()> {
+/// Returns the producer of an open transaction, if the version has transactions.
+async fn write_test_data(client: &Client, version: u32) -> Result<Option<TransactionalProducer>> {
     let admin = client.admin();
     for topic in TOPICS {
         let new =
@@ -84,7 +102,17 @@ async fn write_test_data(client: &Client) -> Result<()> {
         member.next().await?;
     }
     member.commit_sync().await?;
-    Ok(member.leave().await?)
+    member.leave().await?;
+    let mut open = None;
+    if has_derived_state(version) {
+        key_index::write(client).await?;
+        compacted::write(client).await?;
+        open = Some(transactions::write(client).await?);
+    }
+    for topic in admin.list_topics().await? {
+        wait_in_sync(client, &topic.name).await?;
+    }
+    Ok(open)
 }
 
 fn join_group(client: &Client) -> Result<GroupConsumer> {
@@ -104,13 +132,16 @@ async fn check_group(client: &Client) -> Result<()> {
 }
 
 /// Checks that everything [`write_test_data`] wrote in this version is present.
-async fn check_test_data(client: &Client, version: &str) -> Result<()> {
+async fn check_test_data(client: &Client, version: u32) -> Result<()> {
     let mut names: Vec<_> = client.admin().list_topics().await?.into_iter().map(|topic| topic.name).collect();
     // Ignores internal topics.
     names.retain(|name| !name.starts_with("__"));
     names.sort();
     let mut expected = TOPICS.to_vec();
     expected.extend(has_empty_topic(version).then_some(EMPTY_TOPIC));
+    if has_derived_state(version) {
+        expected.extend([compacted::TOPIC, key_index::TOPIC, transactions::TOPIC]);
+    }
     expected.sort_unstable();
     ensure!(names == expected, "the topics are {names:?}");
     for topic in TOPICS {
@@ -122,6 +153,11 @@ async fn check_test_data(client: &Client, version: &str) -> Result<()> {
     }
     if has_group(version) {
         check_group(client).await?;
+    }
+    if has_derived_state(version) {
+        compacted::check(client).await?;
+        key_index::check(client).await?;
+        transactions::check(client).await?;
     }
     Ok(())
 }
@@ -150,7 +186,7 @@ async fn check_partition(client: &Client, topic: &str, partition: u32) -> Result
 }
 
 /// Starts the current broker on a fixture twice, appending each time.
-async fn check_fixture_opens(fixture: &Path, version: &str) -> Result<()> {
+async fn check_fixture_opens(fixture: &Path, version: u32) -> Result<()> {
     let data = tempfile::tempdir()?;
     unpack(fixture, data.path())?;
     let mut ends: Vec<_> = TOPICS.iter().map(|topic| (*topic, RECORDS)).collect();
@@ -170,18 +206,19 @@ async fn check_fixture_opens(fixture: &Path, version: &str) -> Result<()> {
     Ok(())
 }
 
-fn fixtures_dir() -> PathBuf {
-    repo_root().join("tests/fixtures")
+fn fixtures_of(version: u32) -> PathBuf {
+    repo_root().join(format!("tests/fixtures/v{version}"))
 }
 
 #[tokio::test]
 async fn directories_of_every_version_open() -> Result<()> {
-    if std::env::var_os("QUIRE_FREEZE").is_some() && !fixtures_dir().join(NEWEST_VERSION).exists() {
-        write_fixtures(&fixtures_dir().join(NEWEST_VERSION)).await?;
+    let missing = VERSIONS.into_iter().find(|version| !fixtures_of(*version).exists());
+    if let Some(version) = missing.filter(|_| std::env::var_os("QUIRE_FREEZE").is_some()) {
+        write_fixtures(version).await?;
     }
-    for version in READABLE_VERSIONS {
+    for version in VERSIONS {
         for name in ["stopped", "killed"] {
-            let fixture = fixtures_dir().join(version).join(name);
+            let fixture = fixtures_of(version).join(name);
             check_fixture_opens(&fixture, version).await.with_context(|| fixture.display().to_string())?;
         }
     }
@@ -190,8 +227,8 @@ async fn directories_of_every_version_open() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clusters_of_every_version_open() -> Result<()> {
-    for version in READABLE_VERSIONS.iter().filter(|version| has_cluster(version)) {
-        let fixture = fixtures_dir().join(version).join("cluster");
+    for version in VERSIONS.filter(|version| has_cluster(*version)) {
+        let fixture = fixtures_of(version).join("cluster");
         cluster::check_fixture_opens(&fixture, version)
             .await
             .with_context(|| fixture.display().to_string())?;
@@ -199,15 +236,28 @@ async fn clusters_of_every_version_open() -> Result<()> {
     Ok(())
 }
 
-/// Writes the fixtures of a killed broker, a stopped broker and a cluster.
-async fn write_fixtures(target: &Path) -> Result<()> {
-    let data = tempfile::tempdir()?;
-    let broker = Broker::builder().data_dir(data.path()).start().await?;
-    let client = client_of(&broker).await?;
-    write_test_data(&client).await?;
-    client.close().await;
-    pack(data.path(), &target.join("killed"), &["tls"])?;
-    ensure!(broker.shutdown().await.clean);
-    pack(data.path(), &target.join("stopped"), &["tls"])?;
-    cluster::write_fixture(&target.join("cluster")).await
+/// Has a release write the fixtures of a killed broker, a stopped broker, and a cluster whose last broker was killed.
+async fn write_fixtures(version: u32) -> Result<()> {
+    let binary =
+        std::env::var_os("QUIRE_RELEASED").context("QUIRE_RELEASED must name the release's binary")?;
+    let fixtures: [&[_]; 3] = [
+        &[("killed", true)],
+        &[("stopped", false)],
+        &[("cluster/1", false), ("cluster/2", false), ("cluster/3", true)],
+    ];
+    for brokers in fixtures {
+        let folder = tempfile::tempdir()?;
+        let setup = ClusterSetup::new(binary.as_ref(), folder.path(), brokers.len() as u32);
+        let mut cluster = Cluster::start(setup).await?;
+        let client = Client::connect_with(cluster.profile()?).await?;
+        let _open = write_test_data(&client, version).await?;
+        for (node, (name, is_killed)) in cluster.nodes_mut().iter_mut().zip(brokers).rev() {
+            match is_killed {
+                true => node.kill()?,
+                false => node.terminate().await.map(drop)?,
+            }
+            pack(&node.data(), &fixtures_of(version).join(name))?;
+        }
+    }
+    Ok(())
 }
