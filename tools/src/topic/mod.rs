@@ -121,7 +121,7 @@ pub struct ReassignArgs {
     /// The brokers for its replicas, the preferred leader first, e.g. 1,2,3
     #[arg(long, value_name = "BROKERS", value_delimiter = ',')]
     replicas: Vec<u32>,
-    /// Cancel the running reassignment
+    /// Cancel the running reassignment, and restore the replicas from before it
     #[arg(long)]
     cancel: bool,
     #[command(flatten)]

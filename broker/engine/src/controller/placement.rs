@@ -111,6 +111,7 @@ impl<'a> Placement<'a> {
             eligible: Vec::new(),
             adding: Vec::new(),
             removing: Vec::new(),
+            original: Vec::new(),
             is_recovering: false,
             suspects: Vec::new(),
             unclean_epoch: None,

@@ -1,4 +1,6 @@
 //! Partition reassignment: the replica set grows first, and shrinks once all target replicas are in sync.
+//!
+//! A new target replaces that of a running reassignment. A cancellation restores the replicas from before the first target.
 
 use quire_protocol::{BrokerId, limits};
 
@@ -41,35 +43,48 @@ pub(super) fn complete_if_in_sync(partition: &mut Partition) {
     }
     let removed = std::mem::take(&mut partition.removing);
     partition.adding.clear();
+    partition.original.clear();
     partition.replicas.retain(|id| !removed.contains(id));
     partition.in_sync.retain(|id| !removed.contains(id));
 }
 
-/// Returns the partition with both current and target replicas. Replicas that an earlier reassignment was
-/// adding still count as added, so that a cancellation removes them.
+/// Returns the partition with both current and target replicas. Replicas that only an earlier target named stay until the
+/// reassignment ends, because they may be in sync.
 fn with_target_replicas(before: &Partition, target: &[BrokerId]) -> Partition {
-    let has = |id: &BrokerId| before.replicas.contains(id) && !before.adding.contains(id);
+    let original = original_replicas(before);
+    let adding: Vec<_> = target.iter().copied().filter(|id| !original.contains(id)).collect();
     let removing: Vec<_> = before.replicas.iter().copied().filter(|id| !target.contains(id)).collect();
     // Once a replica is no longer listed as added, only `suspects` shows that it has not caught up.
     let is_partial = |id: &&BrokerId| !before.relies_on_replica(**id) && !before.suspects.contains(id);
     let abandoned = before.adding.iter().filter(|id| !target.contains(id)).filter(is_partial);
     Partition {
         suspects: before.suspects.iter().chain(abandoned).copied().collect(),
-        adding: target.iter().copied().filter(|id| !has(id)).collect(),
         replicas: target.iter().chain(&removing).copied().collect(),
+        // A new order of the same replicas takes effect at once.
+        original: if adding.is_empty() && removing.is_empty() { Vec::new() } else { original },
+        adding,
         removing,
         ..before.clone()
     }
 }
 
 fn revert_reassignment(before: &Partition) -> Partition {
-    let stays = |id: &BrokerId| !before.adding.contains(id);
+    let replicas = original_replicas(before);
     Partition {
-        replicas: before.replicas.iter().copied().filter(stays).collect(),
-        in_sync: before.in_sync.iter().copied().filter(stays).collect(),
+        in_sync: before.in_sync.iter().copied().filter(|id| replicas.contains(id)).collect(),
+        replicas,
         adding: Vec::new(),
         removing: Vec::new(),
+        original: Vec::new(),
         ..before.clone()
+    }
+}
+
+/// Returns the replicas from before the running reassignment. If none are recorded, these are the ones that are not being added.
+fn original_replicas(partition: &Partition) -> Vec<BrokerId> {
+    match partition.original.is_empty() {
+        true => partition.replicas.iter().copied().filter(|id| !partition.adding.contains(id)).collect(),
+        false => partition.original.clone(),
     }
 }
 

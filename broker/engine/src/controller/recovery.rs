@@ -130,6 +130,7 @@ fn make_sole_leader(before: &Partition, survivor: BrokerId, is_complete: bool) -
         eligible: Vec::new(),
         adding: Vec::new(),
         removing: Vec::new(),
+        original: Vec::new(),
         is_recovering: !is_complete || before.is_recovering,
         suspects: Vec::new(),
         unclean_epoch: before.unclean_epoch,

@@ -83,8 +83,9 @@ async fn a_throttle_holds_a_reassignment_back_until_it_is_removed() -> Result<()
     assert_eq!(client.alter_broker("3", FOLLOWER_RATE, Some("100")).await?, 0);
     // Broker 3 may still have its old log, which lacks the records.
     assert_eq!(client.reassign(Some(&[3, 2]), false).await?, 0);
+    assert_eq!(client.reassign(Some(&[2, 3]), false).await?, 0);
     assert_eq!(client.reassign(None, true).await?, 0);
-    assert_eq!(client.placement().await?, (1, vec![2, 1], vec![2, 1]));
+    assert_eq!(client.placement().await?, (1, vec![1, 2], vec![1, 2]));
     assert_eq!(client.reassign(Some(&[3, 2, 1]), true).await?, 0);
     // Without the throttle, the copy takes a few milliseconds.
     tokio::time::sleep(std::time::Duration::from_secs(1)).await;

@@ -161,6 +161,9 @@ pub struct Partition {
     pub adding: Vec<BrokerId>,
     /// Replicas that a reassignment removes once all others are in sync.
     pub removing: Vec<BrokerId>,
+    /// The replicas before a reassignment, in their order, which a cancellation restores. Empty if none is under way, or if a
+    /// controller of 0.1.2 or earlier has changed the partition since.
+    pub original: Vec<BrokerId>,
     /// Whether the leader was elected uncleanly, and no follower has caught up with it yet.
     pub is_recovering: bool,
     /// Replicas that are damaged or may lack committed records, until they catch up; latest report last.

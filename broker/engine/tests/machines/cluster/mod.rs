@@ -6,6 +6,7 @@ mod election;
 mod features;
 mod membership;
 mod quotas;
+mod reassignments;
 mod rebalance_plans;
 mod recovery;
 mod relieved;
@@ -770,6 +771,7 @@ fn check_partition(image: &Image, min: usize, partition: &Partition) {
     assert!(leader.is_none_or(|leader| in_sync.contains(&leader)), "the leader is in sync: {partition:?}");
     assert!(adding.iter().chain(removing).all(|id| replicas.contains(id)), "{partition:?}");
     assert!(adding.iter().all(|id| !removing.contains(id)), "{partition:?}");
+    assert_eq!(partition.original.is_empty(), !partition.is_reassigning(), "{partition:?}");
     let is_done = partition.target_replicas().all(|id| in_sync.contains(&id));
     assert!(
         !partition.is_reassigning() || !is_done,
@@ -852,7 +854,7 @@ fn frozen_image() -> Image {
     cluster.fence(1);
     cluster.start_broker(3);
     cluster.drain(3);
-    cluster.request(Request::Reassign(Reassign { partition: id, replicas: Some(broker_ids(&[3, 2])) }));
+    cluster.reassign_on_older_controller(id, &[3, 2]);
     let missing = BTreeSet::new();
     cluster.request(Request::HoldTopic { id: id.topic, broker: BrokerId(2), partitions: 1, missing });
     cluster.create_topic(small_topic("gone"));
