@@ -102,6 +102,7 @@ fn every_extended_scenario_of_transactions_occurs() {
             sum.pipelines_postponed,
             sum.commits_stalled_over_load,
             sum.trims_beyond_stable_offset,
+            sum.trims_inside_batch,
             sum.open_at_topic_deletion,
             sum.ending_at_topic_deletion,
         ];

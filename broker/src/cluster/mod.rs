@@ -14,6 +14,7 @@ pub(crate) mod elections;
 mod heartbeat;
 mod isolation;
 pub(crate) mod join;
+mod log_starts;
 mod peer_port;
 mod peer_updates;
 pub(crate) mod peers;

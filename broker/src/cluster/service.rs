@@ -23,7 +23,7 @@ use super::elections::LocalSurveys;
 use super::heartbeat::HeartbeatHandle;
 use super::join::admit::{JoinStore, RedeemError, check_host_names};
 use super::peers::PeerService;
-use super::{audit, transactions, usage};
+use super::{audit, log_starts, transactions, usage};
 use crate::clock::Clock;
 use crate::config::HostPort;
 use crate::controller::raft::{Heartbeat, HeartbeatOutcome, RaftMetadata};
@@ -104,6 +104,9 @@ impl PeerService for Service {
             }
             request::Body::Repair(request) => {
                 replication::repair::respond(self.partitions.get().cloned(), request).boxed()
+            }
+            request::Body::LogStarts(request) => {
+                std::future::ready(log_starts::respond(self.partitions.get(), &request)).boxed()
             }
             request::Body::Audit(request) => {
                 audit::respond(self.metadata.clone(), self.partitions.get().cloned(), request).boxed()

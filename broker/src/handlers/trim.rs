@@ -1,25 +1,33 @@
 //! Deletes records before an offset. As with retention, the log start moves on the leader, then on followers.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use futures_util::future::join_all;
+use quire_engine::controller::{self, Feature};
 use quire_protocol::{ErrorCode, Offset, PartitionIndex, TopicId, TopicPartition, limits};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::access::{self, Operation, Resource};
-use super::audit::PendingChange;
+use super::audit::{self, PendingChange};
 use super::caller::Caller;
 use super::internal_topics::{self, TopicChange};
 use super::offsets;
 use crate::audit::Event;
 use crate::error::{RequestError, Result};
+use crate::metadata_log::ProposeError;
 use crate::shard::PartitionHandle;
+
+/// The longest wait for the leader's log, and again for the followers.
+const WAIT_TIME_MAX: Duration = Duration::from_secs(limits::MESSAGE_TIME_MAX.as_secs() / 2);
 
 /// Which records to delete.
 pub(crate) struct TrimRequest {
     pub(crate) topic: TopicId,
     pub(crate) before: Vec<(PartitionIndex, TrimPoint)>,
     pub(crate) validate_only: bool,
+    /// How long to wait until the in-sync followers have deleted the records too; `None` does not wait.
+    pub(crate) follower_timeout: Option<Duration>,
 }
 
 /// The first record to keep.
@@ -29,7 +37,7 @@ pub(crate) enum TrimPoint {
     HighWatermark,
 }
 
-/// Returns the new log starts after the local deletion; partitions fail independently. With `validate_only`
+/// Returns the new log starts after the deletion; partitions fail independently. With `validate_only`
 /// nothing is deleted. Fails if the topic is unknown or internal, or the caller may not delete it.
 pub(crate) async fn trim(caller: &Caller, request: TrimRequest) -> Result<Vec<Result<Offset, RequestError>>> {
     let topic = request.topic;
@@ -46,9 +54,9 @@ pub(crate) async fn trim(caller: &Caller, request: TrimRequest) -> Result<Vec<Re
     }
     let mut found = Vec::with_capacity(request.before.len());
     // Sequential, because each lookup may read a batch from disk. The deletions then run concurrently.
-    for (partition, before) in request.before {
-        let id = TopicPartition { topic, partition };
-        found.push(find_new_log_start(caller, id, before).await);
+    for (partition, before) in &request.before {
+        let id = TopicPartition { topic, partition: *partition };
+        found.push(find_new_log_start(caller, id, *before, request.validate_only).await);
     }
     let trimmed = found.into_iter().map(async |found| match found {
         Ok((_, to)) if request.validate_only => Ok(to),
@@ -61,7 +69,30 @@ pub(crate) async fn trim(caller: &Caller, request: TrimRequest) -> Result<Vec<Re
         }
         Err(error) => Err(error),
     });
-    Ok(join_all(trimmed).await)
+    let mut starts = join_all(trimmed).await;
+    if let Some(time) = request.follower_timeout {
+        wait_for_followers(caller, &request, &mut starts, time.min(WAIT_TIME_MAX)).await;
+    }
+    Ok(starts)
+}
+
+/// Fails the partitions in which an in-sync follower still has the records after `time`: they would return if it became the leader.
+async fn wait_for_followers(
+    caller: &Caller,
+    request: &TrimRequest,
+    starts: &mut [Result<Offset>],
+    time: Duration,
+) {
+    let partitions = || request.before.iter().map(|(partition, _)| *partition);
+    let trimmed = partitions()
+        .zip(starts.iter())
+        .filter_map(|(partition, start)| Some((partition, *start.as_ref().ok()?)));
+    let (trimmed, deadline) = (Vec::from_iter(trimmed), Instant::now() + time);
+    let late = caller.context.cluster.wait_for_log_starts(request.topic, &trimmed, deadline).await;
+    for (_, start) in partitions().zip(starts).filter(|(partition, _)| late.contains(partition)) {
+        let message = "the leader has deleted the records, but an in-sync follower has not yet";
+        *start = Err(RequestError::new(ErrorCode::TimedOut, message));
+    }
 }
 
 fn reject_duplicates(partitions: &[(PartitionIndex, TrimPoint)]) -> Result<()> {
@@ -79,6 +110,7 @@ async fn find_new_log_start(
     caller: &Caller,
     id: TopicPartition,
     before: TrimPoint,
+    validate_only: bool,
 ) -> Result<(PartitionHandle, Offset)> {
     let partition = caller.context.partitions.leader_replica(id)?;
     offsets::check_end_known(&partition)?;
@@ -95,19 +127,38 @@ async fn find_new_log_start(
         return Err(RequestError::out_of_range(before, reader.log_start(), reader.high_watermark()));
     }
     // The records of a transaction stay until its marker is committed.
-    let to = batch_start(caller, &partition, before.min(reader.last_stable_offset())).await?;
-    Ok((partition, to))
+    let to = before.min(reader.last_stable_offset()).max(reader.log_start());
+    if caller.image().is_enabled(Feature::LogStartInsideBatch) {
+        return Ok((partition, to));
+    }
+    let boundary = batch_start(caller, &partition, to).await?;
+    let is_exact = boundary < to && allow_start_inside_batch(caller, validate_only).await?;
+    Ok((partition, if is_exact { to } else { boundary }))
+}
+
+/// Raises the feature level, unless the request only validates. Returns `false` if a registered broker is too old for it.
+async fn allow_start_inside_batch(caller: &Caller, validate_only: bool) -> Result<bool> {
+    let is_supported = caller.image().supports(Feature::LogStartInsideBatch);
+    if validate_only || !is_supported {
+        return Ok(is_supported);
+    }
+    match audit::propose(caller, controller::Request::enable_feature(Feature::LogStartInsideBatch)).await {
+        Ok(_) => Ok(true),
+        // An older broker has registered meanwhile.
+        Err(ProposeError::Refused(refusal)) if refusal.code() == ErrorCode::NotPossible => Ok(false),
+        Err(error) => Err(error.into()),
+    }
 }
 
 /// Returns the resulting log start.
 async fn delete_before(partition: &PartitionHandle, to: Offset) -> Result<Offset> {
-    timeout(limits::MESSAGE_TIME_MAX / 2, partition.trim(to)).await.unwrap_or_else(|_| {
+    timeout(WAIT_TIME_MAX, partition.trim(to)).await.unwrap_or_else(|_| {
         let message = "the records are not deleted yet: the log is busy, or its disk does not answer";
         Err(RequestError::new(ErrorCode::TimedOut, message))
     })
 }
 
-/// Returns the base offset of `offset`'s batch. A new replica cannot copy a log that starts inside a batch.
+/// Returns the base offset of `offset`'s batch, or the log start if that is later.
 async fn batch_start(caller: &Caller, partition: &PartitionHandle, offset: Offset) -> Result<Offset> {
     let reader = partition.reader();
     let (log_start, high_watermark) = (reader.log_start(), reader.high_watermark());

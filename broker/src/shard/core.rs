@@ -380,10 +380,10 @@ impl PartitionCore {
     /// Updates producer state after a truncation or reset, so that removed batches are not duplicates when
     /// they are resent. Runs in every role, because the state is stored when the log is closed.
     fn truncate_producers(&mut self, is_reset: bool, rebuilt: Option<LoadedProducers>) {
-        if is_reset {
+        if is_reset && self.log.start_offset() == self.log.end_offset() {
             self.producers = ProducerStates::default();
-        } else if self.producers.truncate(self.log.end_offset()) == TruncationOutcome::Rebuild {
-            // The task lacks the state only if the requested offset was inside a frame.
+        } else if is_reset || self.producers.truncate(self.log.end_offset()) == TruncationOutcome::Rebuild {
+            // The task lacks the state only if the requested offset, or the start of a reset log, was inside a frame.
             let loaded =
                 rebuilt.unwrap_or_else(|| self.shared.span().in_scope(|| producers::load(&self.log)));
             self.set_producers(loaded);

@@ -329,11 +329,10 @@ impl FollowerRole {
     }
 
     fn on_truncated(&mut self, core: &mut PartitionCore, now: Now) {
-        match self.resets_at.take() {
-            Some(at) => {
-                core.on_reset_done();
-                self.handle_input(core, now, FollowerInput::ResetDone { at });
-            }
+        let reset_at = self.resets_at.take().inspect(|_| core.on_reset_done());
+        // A log that was reset with its first frame is not empty.
+        match reset_at.filter(|at| *at == core.log.end_offset()) {
+            Some(at) => self.handle_input(core, now, FollowerInput::ResetDone { at }),
             None => {
                 let (ends, last_epoch) = (core.end_offsets(), last_epoch(core));
                 self.handle_input(core, now, FollowerInput::Truncated { ends, last_epoch });
@@ -364,6 +363,12 @@ impl FollowerRole {
     }
 
     fn append_group(&mut self, core: &mut PartitionCore, now: Now) {
+        if let Some(first) = self.queued.pop_front_if(|frame| core.log.starts_inside(frame)) {
+            self.cancel_follow(core);
+            self.handle_input(core, now, FollowerInput::StartsInsideFrame);
+            core.log.restart_with(first);
+            return;
+        }
         let bytes_max = core.append_bytes_max();
         let (mut bytes, mut count) = (0, 0);
         for frame in &self.queued {

@@ -233,7 +233,7 @@ impl PartitionHandle {
         replies.take().remove(0).ok_or_else(RequestError::shutting_down)?.map(drop)
     }
 
-    /// Deletes committed records before `to`, which must be a batch boundary. Returns the new log start.
+    /// Deletes committed records before `to`. Returns the new log start.
     ///
     /// # Errors
     /// If this broker no longer leads the partition, or is shutting down.

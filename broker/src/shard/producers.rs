@@ -26,11 +26,10 @@ pub(super) fn load_before(reader: &LogReader, end: Offset) -> LoadedProducers {
     });
     // A truncation below the high watermark may remove committed markers.
     let keeps_commits = end >= reader.high_watermark();
-    states.close_transactions_before(if keeps_commits {
-        reader.last_stable_offset()
-    } else {
-        reader.log_start()
-    });
+    let stable = if keeps_commits { reader.last_stable_offset() } else { reader.log_start() };
+    // A new replica can have an open transaction in a first batch that begins before the log start.
+    let oldest_open = reader.open_transactions().first().map_or(stable, |open| open.first_offset);
+    states.close_transactions_before(stable.min(oldest_open));
     let error = replay(&mut states, reader, covered, end).err();
     LoadedProducers { states, error }
 }

@@ -222,18 +222,12 @@ impl<'a> IntactFrames<'a> {
         self.start
     }
 
-    /// The next frame. It leaves a gap where no generation has an intact one.
+    /// The next frame. It leaves a gap where no generation has an intact one. The first may begin before the log start.
     pub(crate) fn next_frame(&mut self) -> io::Result<Option<IntactFrame>> {
         let next = self.previous.map_or(self.start, |previous| previous.next_offset());
         let mut nearest: Option<(Offset, usize)> = None;
         for (at, generation) in self.generations.iter_mut().enumerate() {
-            // A frame that begins before the log start was partly deleted.
-            let first = generation.first_frame_after(next)?.map(|frame| frame.header);
-            let partial = first.filter(|first| self.previous.is_none() && first.base_offset < next);
-            let Some(frame) = generation.first_frame_after(partial.map_or(next, |it| it.next_offset()))?
-            else {
-                continue;
-            };
+            let Some(frame) = generation.first_frame_after(next)? else { continue };
             if self.previous.is_some_and(|previous| !frame.may_follow(&previous)) {
                 // The generation diverges here: a later leader replaced this history.
                 generation.discard();

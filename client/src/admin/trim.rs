@@ -29,8 +29,8 @@ enum TrimMode {
 }
 
 impl Admin {
-    /// Deletes records of these partitions before these offsets. Returns the oldest offset that is left in each: batches are
-    /// deleted whole, so that a few records before the one named may stay.
+    /// Deletes records of these partitions before these offsets. Returns the oldest offset that is left in each. It is lower
+    /// than the one named if an open transaction begins earlier. While a broker runs 0.1.2 or earlier, only whole batches are deleted.
     ///
     /// It returns after all in-sync replicas have deleted them, or after ten seconds: a replica that is slow deletes them later.
     ///

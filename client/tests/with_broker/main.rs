@@ -23,5 +23,6 @@ mod support;
 mod throttling;
 mod transactions;
 mod transforming;
+mod trimming;
 mod users;
 mod workers;

@@ -185,19 +185,18 @@ impl LogRecords<'_> {
             Position::Timestamp(time) => (Some(time), found),
             _ => (None, found),
         });
-        let mut read = None;
+        let (start, mut read) = (self.start_offset()?, None);
         if !is_known(from) || !(is_known(until) || until == Position::End) {
             read = Some(self.read(&mut |header, batch| {
                 for (time, found) in &mut times {
                     if let (Some(time), None) = (*time, *found) {
-                        *found = first_at_time(header, batch, time);
+                        *found = first_at_time(header, batch, start, time);
                     }
                 }
                 Ok(())
             })?);
         }
         let end = read.as_ref().map_or(Offset::MAX, |read| read.report.end_offset);
-        let start = self.start_offset()?;
         let offset = |position, found: Option<Offset>| match position {
             Position::Beginning => start,
             Position::End => end,
@@ -272,17 +271,18 @@ impl LogRecords<'_> {
     }
 }
 
-/// Returns the batch's first offset with a timestamp at or after `time`. As in the broker, an unreadable
-/// record matches if the batch's max timestamp does.
-fn first_at_time(header: &BatchHeader, batch: &Bytes, time: Timestamp) -> Option<Offset> {
+/// Returns the batch's first offset from `start` on with a timestamp at or after `time`. As in the broker, an
+/// unreadable record matches if the batch's max timestamp does.
+fn first_at_time(header: &BatchHeader, batch: &Bytes, start: Offset, time: Timestamp) -> Option<Offset> {
     let is_late_enough = header.max_timestamp >= time;
-    if !is_late_enough && header.max_timestamp != Timestamp::NONE {
+    if header.last_offset() < start || !is_late_enough && header.max_timestamp != Timestamp::NONE {
         return None;
     }
-    let mut unread = header.base_offset;
+    let mut unread = header.base_offset.max(start);
     let Ok(records) = Records::open(header, batch) else { return is_late_enough.then_some(unread) };
     for record in records {
         match record {
+            Ok(record) if record.offset < start => {}
             Ok(record) if record.timestamp >= time => return Some(record.offset),
             Ok(record) => unread = Offset(record.offset.0 + 1),
             Err(_) => return (is_late_enough && unread <= header.last_offset()).then_some(unread),

@@ -18,8 +18,7 @@ use crate::question;
 Positions: beginning, end, an offset (18422), -100 (all but the last hundred records of each partition),
 a time (2013-06-13T08:00Z; UTC unless it says otherwise), a date (2013-06-13), an age (30d).
 
-Records are deleted in whole batches and cannot be brought back: records before the position that share a batch with later ones
-stay.
+Deleted records cannot be brought back. A trim stops at an open transaction.
 
 Examples:
   quire topic trim flights --before 2013-06-13 --dry-run

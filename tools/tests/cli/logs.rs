@@ -120,6 +120,26 @@ fn a_running_brokers_directory_is_warned_about() {
 }
 
 #[test]
+fn export_starts_at_a_log_start_inside_a_batch() {
+    let data = Home::new();
+    let dev = Dev::start_in(Home::new(), &["--data", path(data.path())]);
+    dev.create_topic("t", "1");
+    // The deleted record is later than the first one that is kept.
+    let records = [("deleted", 3000), ("early", 1000), ("late", 2000)];
+    let lines = records.map(|(value, time)| format!("{{\"value\":\"{value}\",\"timestamp\":{time}}}\n"));
+    dev.home.run_with_stdin(&["produce", "t", "--input", "ndjson"], lines.concat());
+    dev.home.stdout(&["topic", "trim", "t", "--before", "1", "--yes"]);
+    let home = dev.stop().0;
+    for (from, expected) in
+        [("beginning", "early late "), ("-3", "early late "), ("1970-01-01T00:00:02Z", "late ")]
+    {
+        let export = ["log", "export", path(data.path()), "t", "--from", from, "--format", "%s "];
+        assert_eq!(home.stdout(&export), expected, "{from}");
+    }
+    home.stdout(&["log", "verify", path(data.path())]);
+}
+
+#[test]
 fn logs_are_labelled_with_topic_name() {
     let (home, data) = stopped_broker_data();
     for command in ["inspect", "verify"] {

@@ -133,8 +133,8 @@ fn trimmed_topic_is_read_from_log_start() {
     home.run_with_stdin(&["produce", "t"], "0\n1\n2\n");
     home.run_with_stdin(&["produce", "t"], "3\n4\n");
     let (table, notes) = home.output(&["topic", "trim", "t", "--before", "2", "--dry-run"], 0);
-    assert!(table.ends_with("    0          0   0        0\n"), "what is deleted in fact: {table}");
-    assert!(notes.starts_with("2 records before that position stay"), "{notes}");
+    assert!(table.ends_with("    0          0   2        2\n"), "{table}");
+    assert!(!notes.contains("stay"), "{notes}");
     home.stdout(&["topic", "trim", "t", "--before", "3", "--yes"]);
 
     for command in [&["consume", "t", "--from", "0"][..], &["replay", "t", "--from", "0", "--flat-out"]] {

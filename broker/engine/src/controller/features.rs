@@ -53,6 +53,8 @@ pub enum Feature {
     Transactions,
     /// Replicas fill their holes from each other, and an operator can give up the offsets of a hole. Nothing new is stored in the metadata.
     RepairByRange,
+    /// A log start offset inside a batch. Older brokers cannot copy that batch to a new replica.
+    LogStartInsideBatch,
 }
 
 impl Level {
@@ -92,7 +94,7 @@ impl Feature {
             | Feature::ConsumerGroups
             | Feature::Quotas
             | Feature::AclBindings => Level(2),
-            Feature::RepairByRange => Level(3),
+            Feature::RepairByRange | Feature::LogStartInsideBatch => Level(3),
         }
     }
 }

@@ -432,6 +432,11 @@ impl EventMachine for Follower {
                 self.reset_log_at(self.ends.log_end, actions)
             }
             FollowerInput::FramesMismatch => self.schedule_reset(actions),
+            FollowerInput::StartsInsideFrame => {
+                assert!(self.is_fetching(), "only what is fetched is stored");
+                (self.log_start, self.high_watermark) = (self.ends.log_end, self.ends.log_end);
+                self.reset_log_at(self.log_start, actions);
+            }
             FollowerInput::LocalDurable { end } => {
                 self.ends.durable_end = self.ends.durable_end.max(end.min(self.ends.log_end));
                 self.report_progress(actions);

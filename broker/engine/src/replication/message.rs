@@ -113,6 +113,9 @@ pub enum FollowerInput {
     },
     /// The leader's frames do not continue the log.
     FramesMismatch,
+    /// The log is empty, and the leader's first frame begins before its start. The log is reset with that frame, and
+    /// [`FollowerInput::Truncated`] reports its new end.
+    StartsInsideFrame,
     /// A sync succeeded.
     LocalDurable {
         /// The offset up to which the log is now on disk.

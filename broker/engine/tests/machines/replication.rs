@@ -409,6 +409,17 @@ fn follower_does_not_reset_while_the_metadata_relies_on_it() {
 }
 
 #[test]
+fn follower_that_starts_inside_a_frame_asks_again_from_its_end() {
+    let mut follower = connected_follower(7, 7, false);
+    follower.on(time_ms(0), accepted_input(7, 20));
+    let reset = FollowerAction::Reset { at: Offset(7), is_committed: false };
+    assert_eq!(follower.on(time_ms(0), FollowerInput::StartsInsideFrame), [reset]);
+    assert!(follower.is_truncating());
+    let stored = FollowerInput::Truncated { ends: log_progress(10, 10), last_epoch: Some(LeaderEpoch(4)) };
+    assert_eq!(follower.on(time_ms(0), stored), [follow_request(Some(4), 10)]);
+}
+
+#[test]
 fn follower_behind_the_leaders_log_start_resets_to_it() {
     let mut follower = connected_follower(3, 3, false);
     let restart = FollowerAction::Reset { at: Offset(7), is_committed: false };

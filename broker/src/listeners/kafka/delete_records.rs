@@ -1,6 +1,7 @@
 //! DeleteRecords: moves the log start of partitions. Kafka Streams purges its repartition topics with it.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use kafka_protocol::messages::delete_records_response::{
     DeleteRecordsPartitionResult, DeleteRecordsTopicResult,
@@ -23,13 +24,15 @@ const HIGH_WATERMARK: i64 = -1;
 
 /// Returns one result per partition. If a partition is named twice, the last offset counts, as in Kafka.
 pub(super) async fn delete(client: &Client, request: DeleteRecordsRequest) -> DeleteRecordsResponse {
+    let follower_timeout =
+        u64::try_from(request.timeout_ms).ok().filter(|ms| *ms > 0).map(Duration::from_millis);
     let mut wanted = BTreeMap::<TopicName, BTreeMap<i32, i64>>::new();
     for topic in request.topics.into_iter().filter(|topic| !topic.partitions.is_empty()) {
         let offsets = topic.partitions.iter().map(|partition| (partition.partition_index, partition.offset));
         wanted.entry(topic.name).or_default().extend(offsets);
     }
     let topics = concurrently(Vec::from_iter(wanted), |(name, offsets)| async move {
-        let starts = delete_in_topic(client, &name, &offsets).await;
+        let starts = delete_in_topic(client, &name, &offsets, follower_timeout).await;
         let starts = starts.unwrap_or_else(|error_code| vec![Err(error_code); offsets.len()]);
         let partitions = offsets.keys().zip(starts).map(|(index, start)| {
             DeleteRecordsPartitionResult::default()
@@ -47,6 +50,7 @@ async fn delete_in_topic(
     client: &Client,
     name: &str,
     offsets: &BTreeMap<i32, i64>,
+    follower_timeout: Option<Duration>,
 ) -> Result<Vec<Result<Offset, i16>>, i16> {
     let topic = topics::find_for_admin(&client.caller, Operation::Delete, name).map_err(error_code)?;
     let topic = topic.ok_or(errors::UNKNOWN_TOPIC_OR_PARTITION)?.id;
@@ -62,7 +66,7 @@ async fn delete_in_topic(
         };
         (partitions::topic_partition(topic, *index).partition, before)
     });
-    let request = TrimRequest { topic, before: before.collect(), validate_only: false };
+    let request = TrimRequest { topic, before: before.collect(), validate_only: false, follower_timeout };
     let starts = trim::trim(&client.caller, request).await.map_err(error_code)?;
     Ok(starts.into_iter().map(|start| start.map_err(error_code)).collect())
 }

@@ -13,6 +13,7 @@
 use std::io;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use quire_protocol::frame::{self, Chain};
 use quire_protocol::ids::{LeaderEpoch, Offset, Timestamp};
 
@@ -46,6 +47,8 @@ pub(crate) struct TruncateWork {
     pub(crate) unsynced: Vec<Arc<dyn DiskFile>>,
     pub(crate) durable_end: Offset,
     pub(crate) to: TruncateTarget,
+    /// The frame that holds the log start after a reset, if it begins before it.
+    pub(crate) first_frame: Option<Bytes>,
     pub(crate) index_interval: u64,
     /// The log syncs before it acknowledges.
     pub(crate) is_synced: bool,
@@ -123,6 +126,12 @@ impl JobContext {
         if is_reset && held != Suspicion::UNCLEAN {
             Suspicion::UNCLEAN.store(&*self.disk, &self.dir).map_err(fatal_failure(RESET_OPERATION_NAME))?;
         }
+        let done = match work.first_frame.as_ref().filter(|_| is_reset) {
+            Some(frame) => {
+                self.add_first_frame(&work, done, frame).map_err(fatal_failure("writing the first frame"))?
+            }
+            None => done,
+        };
         Ok(MaintenanceDone::Cut(Box::new(done)))
     }
 

@@ -2,6 +2,7 @@
 
 mod compact;
 mod cut;
+mod first_frame;
 
 use std::io;
 use std::ops::Range;

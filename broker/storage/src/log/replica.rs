@@ -146,6 +146,26 @@ impl Log {
     /// passed them again, and the replica is suspect until [`Log::clear_suspicion`]. Takes effect as [`Log::truncate`] does.
     pub fn restart_at(&mut self, at: Offset) {
         self.maintenance.due.cut = Some(TruncateTarget::Reset(at));
+        self.maintenance.due.first_frame = None;
+    }
+
+    /// Whether this log is empty, and its start lies inside this intact frame. Only [`Log::restart_with`] can add such a frame.
+    pub fn starts_inside(&self, frame: &[u8]) -> bool {
+        let start = self.start_offset();
+        let holds_start = |header: FrameHeader| {
+            header.base_offset < start && start < header.next_offset() && header.frame_len() == frame.len()
+        };
+        start == self.end_offset() && FrameHeader::check(self.shared.seed, frame).is_ok_and(holds_start)
+    }
+
+    /// Like [`Log::restart_at`] the log start, but the log then ends after `frame`, which is synced.
+    ///
+    /// # Panics
+    /// Unless the log [starts inside](Log::starts_inside) the frame.
+    pub fn restart_with(&mut self, frame: Bytes) {
+        assert!(self.starts_inside(&frame), "the frame holds the start of an empty log");
+        self.restart_at(self.start_offset());
+        self.maintenance.due.first_frame = Some(frame);
     }
 
     /// Schedules moving the log start to `to`, and deleting the whole segments below it. The log start stops at the last stable offset.
@@ -156,8 +176,8 @@ impl Log {
         }
     }
 
-    /// Like [`Log::advance_log_start`], for a request to delete records. `to` must be a frame boundary,
-    /// because a replicated log starts with a whole frame.
+    /// Like [`Log::advance_log_start`], for a request to delete records. If `to` is inside a frame, the frame
+    /// stays whole, and readers skip its earlier records.
     pub fn delete_before(&mut self, to: Offset) {
         let to = self.limit_log_start(to);
         if to > self.start_offset() {
@@ -189,6 +209,7 @@ impl Log {
             unsynced: sealed.chain(active.and_then(|active| active.file.clone())).collect(),
             durable_end: self.durable.next_offset,
             to,
+            first_frame: self.maintenance.due.first_frame.clone(),
             index_interval: self.options.index_interval_bytes,
             is_synced: self.options.is_synced,
             may_have_key_index: self.key_indexing.may_have_files,

@@ -50,7 +50,12 @@ impl Log {
             committed = committed.max(intact.header.durable_floor);
             group_bytes += intact.bytes.len() as u64;
             let end = intact.header.next_offset();
-            group.push(self.frame_for_offset(next, intact));
+            if self.starts_inside(&intact.bytes) {
+                self.restart_with(intact.bytes);
+                self.run_jobs_and_sync()?;
+            } else {
+                group.push(self.frame_for_offset(next, intact));
+            }
             next = end;
         }
         self.append_synced(group)?;

@@ -192,7 +192,8 @@ impl Transactions {
     }
 }
 
-/// Calls `each` with the header and the batch of every frame that starts within `range`, which ends at a frame boundary.
+/// Calls `each` with the header and the batch of every frame with offsets in `range`, which ends at a frame boundary. The log start may
+/// lie inside the first.
 fn replay(
     reader: &LogReader,
     range: Range<Offset>,
@@ -201,11 +202,7 @@ fn replay(
     let mut next = range.start;
     while next < range.end {
         let slice = reader.read(next, limits::READ_BYTES_MAX, range.end, Residency::Any)?;
-        slice.batches().filter(|(header, _)| header.base_offset >= range.start).for_each(
-            |(header, batch)| {
-                each(&header, batch);
-            },
-        );
+        slice.batches().for_each(|(header, batch)| each(&header, batch));
         if slice.next_offset <= next {
             break;
         }

@@ -33,6 +33,8 @@ enum Step {
     Maintenance,
     Cancel,
     Retain,
+    /// The log start moves by this many offsets, or to the high watermark.
+    Trim(u64),
     Tick {
         ms: i64,
     },
@@ -70,6 +72,7 @@ fn any_steps() -> impl Strategy<Value = Vec<Step>> {
         4 => Just(Step::Maintenance),
         1 => Just(Step::Cancel),
         1 => Just(Step::Retain),
+        1 => (1u64..12).prop_map(Step::Trim),
         3 => (0i64..400_000).prop_map(|ms| Step::Tick { ms }),
         1 => Just(Step::Epoch),
         1 => Just(Step::Close),
@@ -101,6 +104,10 @@ fn run_step(log: &mut KeyedLog, step: &Step) -> bool {
         Step::Maintenance => log.run_all_jobs(NO_SYNC),
         Step::Cancel => log.log.cancel_compaction(),
         Step::Retain => log.log.retain(log.now, None, Some(log.log.size_bytes() / 2)),
+        Step::Trim(offsets) => {
+            let to = Offset(log.log.start_offset().0 + offsets).min(log.log.high_watermark());
+            log.log.delete_before(to);
+        }
         Step::Tick { ms } => log.now.0 += ms,
         Step::Epoch => log.epoch = LeaderEpoch(log.epoch.0 + 1),
         Step::Close => log.close(),

@@ -1,13 +1,14 @@
-//! The log start and records that are not synced.
+//! The log start: beside records that are not synced, and inside a frame.
 
 use std::io::IoSlice;
 use std::path::Path;
 
 use quire_protocol::ids::{LeaderEpoch, Offset, Timestamp};
-use quire_storage::disk::{Disk, OpenMode, SimDisk};
-use quire_storage::{LogOptions, OpenError};
+use quire_storage::disk::{CrashOptions, Disk, Fault, OpenMode, SimDisk};
+use quire_storage::{Log, LogOptions, OpenError, inspect};
 
-use crate::harness::{DIR, Harness, NO_SYNC, SYNC, new_batch, open, small_options};
+use crate::harness::*;
+use crate::replica::{append_frames, leader_log};
 
 /// A log that acknowledges before it syncs, with one synced and five unsynced records, all committed.
 /// `between` runs after the first.
@@ -69,4 +70,91 @@ fn a_log_that_ends_before_its_start_opens_empty_and_suspect() {
         let names = disk.list(Path::new(DIR)).expect("it is there");
         assert!(!names.iter().any(|name| name.ends_with(".log")), "{names:?}");
     }
+}
+
+/// Frames of 1 to 3 records. The log starts at offset 4, inside the third, which has the offsets 3 to 5.
+fn trimmed_inside_a_frame() -> Harness {
+    let mut leader = leader_log(&[300; 8]);
+    leader.is_trimmed = true;
+    leader.log.delete_before(Offset(4));
+    leader.run_all_jobs(SYNC);
+    assert_eq!((leader.log.start_offset(), leader.frames[0].header.base_offset), (Offset(4), Offset(3)));
+    leader
+}
+
+fn assert_copy_of(leader: &Harness, disk: &SimDisk, log: &Log) {
+    assert_eq!((log.start_offset(), log.chain()), (Offset(4), leader.log.chain()));
+    let frames = read_all(&log.reader(), Offset(4), log.end_offset()).expect("intact");
+    assert_eq!(split_frames(&frames), leader.frames);
+    let found = log.reader().offset_at_time(Timestamp(0), log.end_offset());
+    assert_eq!(found.expect("intact"), Some((Offset(4), Timestamp(6))));
+    assert!(inspect::verify(disk, Path::new(DIR), None).expect("readable").is_intact());
+}
+
+#[test]
+fn a_new_replica_starts_inside_its_first_frame_after_a_power_loss_at_any_step() {
+    let leader = trimmed_inside_a_frame();
+    for operations in 0.. {
+        let Harness { disk, mut log, .. } = Harness::new(SimDisk::new(operations), small_options());
+        log.restart_at(Offset(4));
+        log.run_jobs(SYNC);
+        disk.inject(Fault::StopsAfter { operations });
+        log.restart_with(leader.frames[0].bytes.clone().into());
+        let is_done = log.run_jobs(SYNC).cut == Some(Offset(6)) && !disk.is_stopped();
+        disk.crash(&CrashOptions::default());
+        disk.heal();
+        let (mut log, report) = open(&disk, &small_options()).expect("it opens");
+        assert_eq!((report.corruption, log.start_offset()), (None, Offset(4)));
+        let has_frame = log.end_offset() == Offset(6);
+        assert!(has_frame || !is_done);
+        append_frames(&mut log, &leader.frames[usize::from(has_frame)..]).expect("they continue the log");
+        log.run_jobs(SYNC);
+        assert_copy_of(&leader, &disk, &log);
+        if is_done {
+            break;
+        }
+    }
+}
+
+#[test]
+fn only_an_empty_log_starts_inside_a_frame_and_only_an_intact_one() {
+    let leader = trimmed_inside_a_frame();
+    let frame = &leader.frames[0].bytes;
+    assert!(!leader.log.starts_inside(frame));
+    let Harness { mut log, .. } = Harness::new(SimDisk::new(1), small_options());
+    for (start, expected) in [(3, false), (6, false), (5, true), (4, true)] {
+        log.restart_at(Offset(start));
+        log.run_jobs(SYNC);
+        assert_eq!(log.starts_inside(frame), expected, "{start}");
+    }
+    let mut damaged = frame.clone();
+    damaged[200] ^= 1;
+    assert!(!log.starts_inside(&damaged));
+}
+
+#[test]
+fn a_salvage_keeps_the_frame_that_holds_the_log_start_after_a_power_loss_at_any_step() {
+    let leader = trimmed_inside_a_frame();
+    for operations in (0..).step_by(if is_full_run() { 1 } else { 5 }) {
+        let Harness { disk, mut log, .. } = trimmed_inside_a_frame();
+        disk.inject(Fault::StopsAfter { operations });
+        let is_done = log.salvage().is_ok() && !disk.is_stopped();
+        disk.crash(&CrashOptions::default());
+        disk.heal();
+        let (mut log, _) = open(&disk, &small_options()).expect("it opens");
+        assert_eq!(log.salvage().expect("the disk works"), []);
+        assert_copy_of(&leader, &disk, &log);
+        if is_done {
+            break;
+        }
+    }
+}
+
+#[test]
+fn a_truncation_keeps_the_frame_that_holds_the_log_start_or_is_refused() {
+    let Harness { mut log, .. } = trimmed_inside_a_frame();
+    log.truncate(Offset(6));
+    assert_eq!((log.run_jobs(SYNC).cut, log.start_offset()), (Some(Offset(6)), Offset(4)));
+    log.truncate(Offset(4));
+    assert!(log.run_jobs(SYNC).is_cut_refused);
 }

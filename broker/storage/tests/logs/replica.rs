@@ -28,6 +28,10 @@ fn empty_follower(seed: u64) -> Harness {
 /// Appends frames unchanged, allocating space as needed.
 pub fn append_frames(log: &mut Log, frames: &[ModelFrame]) -> Result<(), AppendFramesErrorKind> {
     let mut frames: Vec<Bytes> = frames.iter().map(|frame| frame.bytes.clone().into()).collect();
+    if frames.first().is_some_and(|first| log.starts_inside(first)) {
+        log.restart_with(frames.remove(0));
+        assert!(log.run_jobs(NO_SYNC).is_reset);
+    }
     for _ in 0..6 {
         match log.append_frames(frames) {
             Ok(_) => return Ok(()),
@@ -44,6 +48,7 @@ fn replicate_frames(follower: &mut Harness, frames: &[ModelFrame]) {
     for frame in frames {
         append_frames(&mut follower.log, std::slice::from_ref(frame)).expect("they continue the log");
         follower.frames.push(frame.clone());
+        follower.durable_end = follower.log.durable_end();
     }
 }
 
@@ -412,7 +417,7 @@ fn run_step(follower: &mut Harness, leader: &mut Harness, step: &Step, tag: u8) 
         Step::Follow { frames } => {
             truncate_to_leader(follower, leader);
             let end = follower.end();
-            let missing = leader.frames.iter().filter(|frame| frame.header.base_offset >= end).take(*frames);
+            let missing = leader.frames.iter().filter(|frame| frame.header.next_offset() > end).take(*frames);
             let missing: Vec<_> = missing.cloned().collect();
             replicate_frames(follower, &missing);
         }
@@ -445,8 +450,9 @@ fn run_step(follower: &mut Harness, leader: &mut Harness, step: &Step, tag: u8) 
         }
         Step::Trim { percent } => {
             let to = Offset(leader.end().0 * percent / 100);
-            let to = leader.frames.iter().map(|frame| frame.header.base_offset).rfind(|base| *base <= to);
-            let Some(to) = to.filter(|to| *to > leader.log_start) else { return };
+            if to <= leader.log_start {
+                return;
+            }
             (leader.is_trimmed, follower.is_trimmed) = (true, true);
             leader.log.advance_log_start(to);
             leader.run_all_jobs(SYNC);

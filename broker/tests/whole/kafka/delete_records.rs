@@ -3,9 +3,10 @@
 use std::path::Path;
 
 use anyhow::Result;
-use kafka_protocol::messages::DeleteRecordsRequest;
 use kafka_protocol::messages::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
+use kafka_protocol::messages::{ApiVersionsRequest, DeleteRecordsRequest};
 
+use super::cluster::start_three_brokers;
 use super::records::{TOPIC, batch, record_values};
 use super::{Client, start, start_with_topic, topic_name, wait_until};
 
@@ -21,14 +22,23 @@ impl Client {
         });
         let topic =
             DeleteRecordsTopic::default().with_name(topic_name(topic)).with_partitions(partitions.collect());
-        let response = self.call(2, &DeleteRecordsRequest::default().with_topics(vec![topic])).await?;
+        let request = DeleteRecordsRequest::default().with_topics(vec![topic]).with_timeout_ms(30_000);
+        let response = self.call(2, &request).await?;
         let partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
         Ok(partitions.map(|partition| (partition.error_code, partition.low_watermark)).collect())
     }
 }
 
+/// Checks the earliest offset, the lookup of a time before all records, and fetches on both sides of the log start.
+async fn assert_starts_at(client: &mut Client, start: i64) -> Result<()> {
+    assert_eq!([client.list_offset(7, -2).await?.1, client.list_offset(7, 0).await?.1], [start; 2]);
+    let (before, first) = (client.fetch(start - 1).await?, client.fetch(start).await?);
+    assert_eq!((before.error_code, first.error_code, first.log_start_offset), (1, 0, start));
+    Ok(())
+}
+
 #[tokio::test]
-async fn the_log_starts_at_the_batch_of_the_offset() -> Result<()> {
+async fn the_log_starts_at_the_offset() -> Result<()> {
     let (_broker, mut client) = start_with_topic(&[]).await?;
     for values in [&["a"][..], &["b"], &["c", "d"], &["e"]] {
         client.produce(batch(1, values)).await?;
@@ -38,15 +48,56 @@ async fn the_log_starts_at_the_batch_of_the_offset() -> Result<()> {
         (&[(0, -2)], &[(1, -1)]),
         (&[(0, 5), (0, 1), (1, 0), (-1, 0)], &[(3, -1), (0, 1), (3, -1)]),
         (&[(0, 0)], &[(0, 1)]),
-        (&[(0, 3)], &[(0, 2)]),
+        (&[(0, 3)], &[(0, 3)]),
+        (&[(0, 2)], &[(0, 3)]),
         (&[], &[]),
     ] {
         assert_eq!(client.delete_records(TOPIC, offsets).await?, expected, "{offsets:?}");
     }
-    assert_eq!((client.fetch(1).await?.error_code, client.list_offset(7, -2).await?.1), (1, 2));
-    assert_eq!(record_values(&client.fetch(2).await?)?, ["c", "d", "e"]);
+    assert_starts_at(&mut client, 3).await?;
+    assert_eq!(record_values(&client.fetch(3).await?)?, ["c", "d", "e"], "a batch is sent whole");
     assert_eq!(client.delete_records(TOPIC, &[(0, -1)]).await?, [(0, 5)]);
     assert_eq!(client.produce(batch(1, &["f"])).await?.base_offset, 5);
+    Ok(())
+}
+
+/// A raised level rules out a rollback.
+#[tokio::test]
+async fn only_a_start_inside_a_batch_raises_the_feature_level() -> Result<()> {
+    let (_broker, mut client) = start_with_topic(&[]).await?;
+    for (offset, level) in [(2, None), (3, Some(3))] {
+        client.produce(batch(1, &["a", "b"])).await?;
+        client.produce(batch(1, &["c", "d"])).await?;
+        assert_eq!(client.delete_records(TOPIC, &[(0, offset)]).await?, [(0, offset)]);
+        let features = client.call(4, &ApiVersionsRequest::default()).await?.finalized_features;
+        let raised = features.iter().find(|feature| feature.name.as_str() == "quire.feature.level");
+        assert_eq!(raised.map(|feature| feature.max_version_level), level);
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn followers_and_new_replicas_start_inside_the_batch() -> Result<()> {
+    let (_brokers, mut clients, _) = start_three_brokers().await?;
+    clients[0].alter_configs(&["min.insync.replicas=1".to_owned()]).await?;
+    assert_eq!(clients[0].reassign(Some(&[1, 2]), true).await?, 0);
+    // The removal of a replica starts a new leader epoch, so the first attempts may fail.
+    let leader = &mut clients[0];
+    wait_until("it leads", async || Ok(leader.list_offset(7, -1).await? == (0, 0, -1, 2))).await?;
+    assert_eq!(leader.produce(batch(1, &["a", "b", "c", "d"])).await?.error_code, 0);
+    assert_eq!(leader.delete_records(TOPIC, &[(0, 2)]).await?, [(0, 2)]);
+    // Broker 2 leads at once, so it must have moved its log start before the response. Broker 3 copies the batch from it.
+    for broker in [2, 3] {
+        assert_eq!(clients[0].reassign(Some(&[broker]), true).await?, 0);
+        let leader = &mut clients[broker as usize - 1];
+        wait_until("it leads alone", async || {
+            let replicas = leader.topic_metadata(TOPIC).await?.partitions.remove(0).replica_nodes;
+            Ok(replicas.len() == 1 && leader.list_offset(7, -1).await?.1 == 4)
+        })
+        .await?;
+        assert_starts_at(leader, 2).await?;
+        assert_eq!(record_values(&leader.fetch(2).await?)?, ["a", "b", "c", "d"]);
+    }
     Ok(())
 }
 

@@ -86,6 +86,10 @@ impl Replay {
         let (start, stable, high) = (reader.log_start(), reader.last_stable_offset(), self.high_watermark);
         let unstable = self.open.values().chain(self.ended.iter().map(|(first, _)| first));
         let expected = unstable.copied().fold(high, Offset::min);
+        // A replica that copies the batch around the log start has its transaction open until the marker follows.
+        let first = reader.frames_since(start).next().filter(|_| expected < start).and_then(Result::ok);
+        let expected =
+            if first.is_some_and(|(frame, _)| frame.base_offset == expected) { start } else { expected };
         let led = role.is_leading.then_some((role.leader_epoch, stable));
         let before = std::mem::replace(&mut self.led, led);
         let has_fallen = before.zip(led).is_some_and(|(before, led)| before.0 == led.0 && before.1 > led.1);

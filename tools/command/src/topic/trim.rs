@@ -27,8 +27,8 @@ pub struct PartitionTrim {
     pub partition: PartitionIndex,
     /// The log start offset before the trim.
     pub log_start: Offset,
-    /// The log start offset after the trim. It is below the requested one if that lies within a batch, or behind an open
-    /// transaction.
+    /// The log start offset after the trim. It is below the requested one if that lies behind an open transaction, or within a
+    /// batch while a broker runs 0.1.2 or earlier.
     pub new_log_start: Offset,
     requested: Offset,
     high_watermark: Offset,
@@ -101,15 +101,17 @@ impl TrimPlan {
         self.partitions.iter().any(|at| at.requested >= at.high_watermark)
     }
 
-    /// Describes the records before the position that stay, because of an open transaction or because they share a batch with later ones.
+    /// Describes the records before the position that stay, because of an open transaction or an older broker.
     pub fn kept_note(&self) -> Option<String> {
         let note = |(is_held, why): (bool, &str)| {
             let partitions = self.partitions.iter().filter(|at| at.is_held == is_held);
             let kept: u64 = partitions.map(|at| at.requested.since(at.new_log_start)).sum();
             (kept > 0).then(|| format!("{} before that position stay: {why}", counted(kept, "record")))
         };
-        let reasons =
-            [(true, "a trim stops at an open transaction"), (false, "they are in one batch with later ones")];
+        let reasons = [
+            (true, "a trim stops at an open transaction"),
+            (false, "they are in one batch with later ones, and a broker runs 0.1.2 or earlier"),
+        ];
         let notes: Vec<_> = reasons.into_iter().filter_map(note).collect();
         (!notes.is_empty()).then(|| notes.join("; "))
     }

@@ -134,7 +134,7 @@ fn a_cancellation_restores_the_last_settled_replicas_after_any_requests() {
             // Another controller continues from a snapshot.
             if random.below(10) == 0 {
                 let restored = Image::decode_snapshot(&cluster.image().encode_snapshot());
-                cluster.controller = Controller::from_image(restored.expect("it was encoded here"));
+                cluster.controller = Controller::with_image(restored.expect("it was encoded here").into());
             }
         }
         check_replay(&cluster, seed);

@@ -60,6 +60,8 @@ pub(super) async fn trim_topic(caller: &Caller, request: TrimTopicRequest) -> Re
         topic: decode_topic_id(&request.topic_id)?,
         before: before.collect(),
         validate_only: request.validate_only,
+        // The client asks the followers itself.
+        follower_timeout: None,
     };
     let starts = trim::trim(caller, wanted).await?;
     let partitions = request

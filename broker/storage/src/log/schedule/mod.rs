@@ -63,7 +63,7 @@ pub struct JobEffects {
     pub space: bool,
     /// The new log end, if the log was truncated or reset.
     pub cut: Option<Offset>,
-    /// Whether the cut was a reset, which leaves the log empty.
+    /// Whether the cut was a reset, which leaves the log empty or with the frame of [`Log::restart_with`].
     pub is_reset: bool,
     /// Whether truncation was impossible and the log is unchanged: compaction has removed records in favour
     /// of ones beyond the cut, or the log start is not a frame boundary. The log must be reset instead.

@@ -41,6 +41,8 @@ impl Maintenance {
 pub(crate) struct DueJobs {
     /// Stays set, and blocks appends, until the cut is complete.
     pub(crate) cut: Option<TruncateTarget>,
+    /// The frame that the log starts inside, once it is reset.
+    pub(crate) first_frame: Option<bytes::Bytes>,
     pub(crate) suspicion_update: Option<SuspicionUpdate>,
     pub(crate) space: Option<SpaceJob>,
     pub(crate) deletion: Option<Deletion>,

@@ -354,7 +354,7 @@ impl Harness {
 
     pub fn trim_model(&mut self, log_start: Offset) {
         self.log_start = log_start;
-        self.frames.retain(|frame| frame.header.base_offset >= log_start);
+        self.frames.retain(|frame| frame.header.next_offset() > log_start);
     }
 
     fn expected_bytes_from(&self, from: Offset) -> Vec<u8> {

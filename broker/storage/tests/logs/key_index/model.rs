@@ -102,7 +102,11 @@ impl World {
                 self.log.set_high_watermark(self.log.durable_end().max(self.log.start_offset()));
             }
             355..362 => self.log.compact(self.now, &eager_compaction()),
-            362..366 => self.log.retain(self.now, None, Some(self.rng.below(60_000))),
+            362..365 => self.log.retain(self.now, None, Some(self.rng.below(60_000))),
+            365 if !self.is_truncating => {
+                let (start, end) = (self.log.start_offset(), self.log.high_watermark());
+                self.log.delete_before(Offset(start.0 + self.rng.below(40)).min(end));
+            }
             366..368 if !self.is_truncating => self.truncate_or_reset(),
             368..371 => self.restart_process(),
             371..375 => self.damage_index_file(),

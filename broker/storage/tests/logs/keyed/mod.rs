@@ -467,15 +467,12 @@ impl KeyedLog {
             follower.run_all_jobs(NO_SYNC);
         }
         let reader = self.log.reader();
-        let first = reader.read(start, 1, reader.end_offset(), Residency::Any).expect("intact");
-        let first = first.frames.first().and_then(|bytes| FrameHeader::parse(bytes).ok());
-        if first.is_some_and(|first| first.base_offset < start) {
-            // The log start is inside a frame, and a leader sends only whole frames.
-            follower.log.restart_at(first.expect("looked at").base_offset);
-            follower.run_all_jobs(NO_SYNC);
-        }
         for frame in reader.frames_since(start) {
             let mut frames = vec![frame.expect("intact").1];
+            if follower.log.starts_inside(&frames[0]) {
+                follower.log.restart_with(frames.remove(0));
+                follower.run_all_jobs(NO_SYNC);
+            }
             loop {
                 match follower.log.append_frames(frames) {
                     Ok(_) => break,

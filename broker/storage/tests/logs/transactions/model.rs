@@ -119,7 +119,8 @@ impl World {
             }
             Step::Retain(bytes) => self.delete(|log| log.retain(Timestamp(1), None, Some(*bytes))),
             Step::Trim(to) => {
-                let to = self.boundary(to, self.log.start_offset()).min(self.log.high_watermark());
+                let (start, high_watermark) = (self.log.start_offset(), self.log.high_watermark());
+                let to = Offset(start.0 + to.index(high_watermark.since(start) as usize + 1) as u64);
                 self.delete(|log| log.delete_before(to));
             }
             Step::Merge => {
@@ -239,7 +240,11 @@ impl World {
     fn check(&self) {
         let reader = self.log.reader();
         let (start, high_watermark) = (reader.log_start().0, reader.high_watermark().0);
-        let kept = &self.batches[self.batches.partition_point(|(offset, _)| *offset < start)..];
+        // The log start may lie inside the first batch.
+        let first =
+            reader.frames_since(Offset(start)).next().map(|frame| frame.expect("intact").0.base_offset.0);
+        let kept =
+            &self.batches[self.batches.partition_point(|(offset, _)| *offset < first.unwrap_or(start))..];
         // A replay cannot see the deleted records of a transaction, and a snapshot can. Either answer is right.
         let stable_in = |batches| {
             let oldest = unended(batches, high_watermark).first().map_or(u64::MAX, |(offset, _)| *offset);
@@ -263,7 +268,7 @@ impl World {
             batch => batch == Batch::Plain,
         };
         let visible: Vec<_> = (0..kept.len())
-            .filter(|at| kept[*at].0 < stable && is_visible(*at))
+            .filter(|at| kept[*at].0.max(start) < stable && is_visible(*at))
             .map(|at| kept[at].0)
             .collect();
         for max_bytes in [1, 1500] {

@@ -7,6 +7,7 @@ use quire_broker::simulation::Event;
 use quire_engine::controller::Request;
 use quire_engine::transaction::record::TransactionRecord;
 use quire_engine::transaction::request::Participant;
+use quire_protocol::Offset;
 
 use super::super::super::broker::Effect;
 use super::super::super::invariants::Violation;
@@ -19,7 +20,7 @@ const TEMPORARY_TOPIC: &str = "receipts";
 const DELETION_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 impl World {
-    /// Asks a leader to trim its log at a committed batch boundary, as the handler of DeleteRecords does.
+    /// Asks a leader to trim its log at a committed offset, also inside a batch, as the handler of DeleteRecords does.
     ///
     /// The handler also limits the offset to the last stable offset. This model does not, because the log must enforce that itself.
     pub(super) fn trim_at_random(&mut self) -> Result<(), Violation> {
@@ -40,7 +41,9 @@ impl World {
         } else {
             self.transactions.rng.pick(&batches)
         };
-        let Some(to) = batch.map(|batch| batch.frame.next_offset()) else { return Ok(()) };
+        let Some(frame) = batch.map(|batch| batch.frame) else { return Ok(()) };
+        let to = Offset(self.transactions.rng.between(frame.base_offset.0 + 1, frame.next_offset().0));
+        self.coverage.trims_inside_batch += u64::from(to < frame.next_offset());
         self.log(format_args!("broker {broker}: trims {partition} before {to}"));
         self.coverage.trims_beyond_stable_offset += u64::from(to > reader.last_stable_offset());
         self.invariants.on_trim(partition, to);
