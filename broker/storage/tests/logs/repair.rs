@@ -255,6 +255,22 @@ fn damage_before_the_log_start_needs_no_copy() {
 }
 
 #[test]
+fn the_frame_that_holds_the_log_start_is_filled_whole() {
+    for (damage, frame) in [(Damage::Flip, 6), (Damage::Zero, 5), (Damage::Remove, 6)] {
+        let mut harness = filled_log(5, 1);
+        let (path, position) = locate(&harness.disk, &harness.frames[frame]).expect("intact");
+        harness.is_trimmed = true;
+        harness.log.delete_before(Offset(13));
+        harness.run_all_jobs(SYNC);
+        damage_at(&harness.disk, damage, &path, position + 300);
+        repair_all(&mut harness);
+        assert!(!harness.log.has_damaged_segments(), "{damage:?}");
+        harness.restart(|disk| disk.crash(&CrashOptions::default()));
+        assert_eq!(harness.log.start_offset(), Offset(13));
+    }
+}
+
+#[test]
 fn a_truncation_keeps_a_hole_before_it() {
     let mut harness = filled_log(6, 1);
     damage_frame(&harness, Damage::Flip, 20, 300);
