@@ -100,7 +100,17 @@ fn readers_stop_at_an_open_transaction_and_name_it() {
     };
     events_until(&mut stream("/group/stream?name=g"), "quire transaction abort billing-1");
     events_until(&mut stream("/group-list/events"), "waits for a transaction");
+    let held = "An open transaction holds back later records in 1 partition (0)";
     let page = events_until(&mut stream("/topics/t/records/events"), "This page shows");
+    assert!(page.contains(held), "{page}");
+    for (path, is_held) in [
+        ("/topics/t/records/events?until=2999-01-01", true),
+        ("/topics/t/records/events?partition=0&until=5", true),
+        ("/topics/t/records/events?partition=0&until=4", false),
+    ] {
+        let found = events_until(&mut stream(path), "The search is complete");
+        assert_eq!(found.contains(held), is_held, "{path}: {found}");
+    }
     assert!(page.contains("kept") && !page.contains("dropped") && !page.contains("pending"), "{page}");
     assert_responds(browser.send("GET", "/topics/t/records/0/2", ""), "an aborted record");
     assert_responds(
@@ -108,7 +118,7 @@ fn readers_stop_at_an_open_transaction_and_name_it() {
         "A transaction is open from offset 4 on",
     );
     let mut tail = stream("/topics/t/records/events?tail=true");
-    events_until(&mut tail, "Waiting for new records");
+    assert!(events_until(&mut tail, "Waiting for new records").contains(held));
     runtime.block_on(open.commit()).expect("it commits");
     assert!(events_until(&mut tail, "1 record arrived").contains("pending"));
 

@@ -140,6 +140,19 @@ pub fn unreadable_notice(partitions: &[&PartitionDescription]) -> Markup {
     }
 }
 
+/// Names the partitions in which an open transaction holds back later records. Renders nothing if there are none.
+pub fn held_back_notice(topic: &str, held: &[u32]) -> Markup {
+    html! {
+        @if !held.is_empty() {
+            p.notice.warning {
+                "An open transaction holds back later records in " (counted(held.len() as u64, "partition"))
+                " (" (list(&held[..held.len().min(8)])) @if held.len() > 8 { ", …" } "). "
+                code { (view::text(&format!("quire transaction list --topic {topic}"))) } " names it."
+            }
+        }
+    }
+}
+
 /// Counts the batches that a read skipped. Renders nothing if there were none.
 pub fn skipped_batches_notice(batches: u64) -> Markup {
     html! { @if batches > 0 { p.notice.warning { "Batches with malformed records were skipped: " (thousands(batches)) "." } } }

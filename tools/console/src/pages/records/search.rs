@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use maud::{Markup, html};
-use quire_client::{Client, Position};
+use quire_client::{Client, PartitionOffset, Position};
 use quire_command::failure::Failure;
 use quire_command::output::{counted, thousands};
 use quire_command::time;
@@ -14,7 +14,7 @@ use tokio::sync::mpsc::Sender;
 use tokio::time::{Instant, timeout_at};
 
 use super::matches::{Matches, Order, SortKey};
-use super::query::{Query, Selection, skipped_batches_notice, unreadable_notice};
+use super::query::{Query, Selection, held_back_notice, skipped_batches_notice, unreadable_notice};
 use super::scan::Scan;
 use super::source::{OffsetRange, TopicSource};
 use crate::address;
@@ -62,13 +62,8 @@ pub async fn run(
     };
     let is_by_time =
         state.after.map_or(partitions.len() > 1 && source.indexed_key.is_none(), |key| key.time.is_some());
-    let mut scan = Scan::new(
-        &source,
-        &selection.filter,
-        narrow(&source, ranges, &selection).await?,
-        query.order(),
-        is_by_time,
-    );
+    let (ranges, held) = narrow(&source, ranges, &selection).await?;
+    let mut scan = Scan::new(&source, &selection.filter, ranges, query.order(), is_by_time);
     if let Some(after) = state.after {
         scan.skip_to(after).await?;
     }
@@ -91,11 +86,12 @@ pub async fn run(
             }
         } @else if state.shown > 0 {
             p { "This page shows " strong { (counted(state.shown as u64, "record")) } " of " (scope) ", newest first." }
-        } @else if covers_topic {
+        } @else if covers_topic && held.is_empty() {
             p { "The topic has no " @if selection.after.is_some() { "older " } "records." }
         } @else {
-            p { "There are no " @if selection.after.is_some() { "older " } "records in " (scope) "." }
+            p { "There are no " @if selection.after.is_some() { "older " } @if !held.is_empty() { "committed " } "records in " (scope) "." }
         }
+        (held_back_notice(name, &held))
         (unreadable_notice(&partitions))
         (skipped_batches_notice(unreadable))
     };
@@ -116,24 +112,30 @@ pub async fn run(
     Ok(())
 }
 
-/// Limits `ranges` to the selection's positions, as `quire consume` does.
+/// Limits `ranges` to the selection's positions, as `quire consume` does. Also returns the partitions in which an open transaction ends
+/// the range early.
 async fn narrow(
     source: &TopicSource<'_>,
     mut ranges: Vec<OffsetRange>,
     selection: &Selection,
-) -> Result<Vec<OffsetRange>, Failure> {
+) -> Result<(Vec<OffsetRange>, Vec<u32>), Failure> {
     let (until, end_max) = match selection.until {
         // An end beyond the log is no error.
         Position::Offset(offset) => (Position::End, offset.0),
         until => (until, u64::MAX),
     };
     let found = source.find(&ranges, until).await?;
+    // A time that no committed record has resolves to the last stable offset, like the end.
+    let is_held =
+        |it: &&PartitionOffset| it.timestamp.is_none() && it.offset.0 < it.high_watermark.0.min(end_max);
+    let ends_late = matches!(until, Position::End | Position::Timestamp(_));
+    let held = found.iter().filter(|it| ends_late && is_held(it)).map(|it| it.partition.0).collect();
     ranges.iter_mut().zip(found).for_each(|(range, found)| range.end = found.offset.0.min(end_max));
     if selection.from != Position::Beginning {
         let found = source.find(&ranges, selection.from).await?;
         ranges.iter_mut().zip(found).for_each(|(range, found)| range.start = found.offset.0);
     }
-    Ok(ranges)
+    Ok((ranges, held))
 }
 
 /// Scans until the page is full. Returns whether further records may match.

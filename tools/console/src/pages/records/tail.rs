@@ -16,7 +16,7 @@ use tokio::sync::mpsc::Sender;
 
 use super::RowLimiter;
 use super::matches::{MatchReader, Order};
-use super::query::{Query, skipped_batches_notice, unreadable_notice};
+use super::query::{Query, held_back_notice, skipped_batches_notice, unreadable_notice};
 use super::source::{OffsetRange, TopicSource, count_offsets};
 use crate::live::Update;
 use crate::view;
@@ -101,7 +101,7 @@ impl Tail<'_> {
             .iter()
             .map(|it| (it.partition.0, has_known_offsets(it).then_some(it.high_watermark.0)))
             .collect();
-        self.stop_at_open_transactions(&mut ends).await?;
+        let held = self.stop_at_open_transactions(&mut ends).await?;
         let mut state = self.state.clone();
         let arrived = state.advance(topic.id.as_bytes(), &ends);
 
@@ -131,12 +131,13 @@ impl Tail<'_> {
         state.matched += matches.matched;
         state.shown += self.limiter.admit(matches.rows.len(), Instant::now()) as u64;
         self.state = state;
-        let status = html! { (self.state.describe(self.query)) (unreadable_notice(&partitions)) };
+        let status = html! { (self.state.describe(self.query)) (held_back_notice(&topic.name, &held)) (unreadable_notice(&partitions)) };
         Ok(((!matches.rows.is_empty()).then(|| matches.render_rows()), status))
     }
 
-    /// Lowers each high watermark that has moved to the last stable offset, so that held back records are read later.
-    async fn stop_at_open_transactions(&self, ends: &mut [(u32, Option<u64>)]) -> Result<(), Failure> {
+    /// Lowers each high watermark that has moved to the last stable offset, so that held back records are read later. Returns the partitions
+    /// that have such records.
+    async fn stop_at_open_transactions(&self, ends: &mut [(u32, Option<u64>)]) -> Result<Vec<u32>, Failure> {
         let known = |index: usize| match &self.state.ends {
             Ends::Each(known) => known.get(index).copied().flatten(),
             Ends::NotStarted | Ends::Sum(_) => None,
@@ -145,10 +146,12 @@ impl Tail<'_> {
             (0..ends.len()).filter(|at| ends[*at].1.is_some() && ends[*at].1 != known(*at)).collect();
         let ranges: Vec<_> =
             moved.iter().map(|at| OffsetRange { partition: ends[*at].0, start: 0, end: 0 }).collect();
+        let mut held = Vec::new();
         for (at, found) in moved.into_iter().zip(self.source.find(&ranges, Position::End).await?) {
             ends[at].1 = Some(found.offset.0);
+            held.extend((found.offset < found.high_watermark).then_some(found.partition.0));
         }
-        Ok(())
+        Ok(held)
     }
 }
 
