@@ -179,7 +179,7 @@ pub(crate) struct PreallocateWork {
 pub(crate) struct RollWork {
     pub(crate) shared: Arc<SharedLog>,
     pub(crate) manifest: Manifest,
-    /// The segment to seal at its current end.
+    /// The segment to seal at its current end. An empty one is removed.
     pub(crate) active: Option<Arc<Segment>>,
     pub(crate) base_offset: Offset,
     pub(crate) needed: u64,
@@ -550,7 +550,10 @@ impl JobContext {
             return Err(Failure { operation: "adding a segment", error, kind: FailureKind::TooManySegments });
         }
         let mut manifest = work.manifest.clone();
-        if let Some(active) = &work.active {
+        let replaced = work.active.as_ref().filter(|active| active.is_empty());
+        if replaced.is_some() {
+            manifest.segments.pop();
+        } else if let Some(active) = &work.active {
             match recovery::load_active_index(&work.shared, active) {
                 // The repair builds the index.
                 Err(error) if work.repairs_holes && is_file_damaged(&error) => {
@@ -576,6 +579,9 @@ impl JobContext {
         // A manifest that lists a segment must not be durable before the segment's name is.
         self.disk.sync_dir(&self.dir).map_err(Failure::of_sync("syncing the log's directory"))?;
         self.replace_manifest(&manifest)?;
+        if let Some(replaced) = replaced {
+            recovery::remove_segment(&*self.disk, &self.dir, replaced.name());
+        }
         if work.is_first {
             // A leftover marker would make the log look empty if the manifest were ever lost.
             unwritten::remove(&*self.disk, &self.dir, manifest.partition).map_err(|error| Failure {

@@ -622,7 +622,7 @@ impl Log {
     ) -> Result<Vec<FrameHeader>, AppendErrorKind> {
         let is_transactional = batches.iter().any(|batch| batch.header.is_transactional);
         if is_transactional {
-            self.gate_transactional_frames()?;
+            self.gate_transactional_frames(batches.iter().map(|batch| &batch.bytes[..]))?;
         }
         let active = self.active.as_ref().expect("space was found in it");
         let position = active.segment.position();

@@ -41,7 +41,7 @@ impl Log {
             let batches = frames.iter().map(|frame| &frame[frame::HEADER_LEN..]);
             let is_transactional = batches.clone().any(batch::is_transactional);
             if is_transactional {
-                self.gate_transactional_frames()?;
+                self.gate_transactional_frames(batches.clone())?;
             }
             self.gate_catch_up_frames(&headers)?;
             self.write_frames(&*file, &frames)?;

@@ -1,15 +1,15 @@
 //! The owner's part of a log's transactions: it applies appended frames, moves the last stable offset, and stores snapshots.
 
-use quire_protocol::frame::FrameHeader;
+use quire_protocol::frame::{self, FrameHeader};
 use quire_protocol::ids::Offset;
-use quire_protocol::limits;
+use quire_protocol::{batch, limits};
 
 use super::Log;
-use super::schedule::state::DueJob;
+use super::schedule::state::{DueJob, SpaceJob};
 use crate::error::AppendErrorKind;
 use crate::jobs::MaintenanceWork;
 use crate::manifest::Manifest;
-use crate::transactions::TransactionSnapshot;
+use crate::transactions::{FIRST_FRAME_POSITION_LIMIT, TransactionSnapshot};
 
 impl Log {
     /// As [`crate::LogReader::last_stable_offset`].
@@ -33,21 +33,34 @@ impl Log {
     }
 
     /// Holds back the first transactional frame until the manifest has a newer log version, because older releases would serve aborted
-    /// records, and an open would not look for transactions.
-    pub(super) fn gate_transactional_frames(&mut self) -> Result<(), AppendErrorKind> {
-        if self.manifest.is_transactional {
+    /// records. It also gets a new segment if it would start beyond [`FIRST_FRAME_POSITION_LIMIT`].
+    pub(super) fn gate_transactional_frames<'a>(
+        &mut self,
+        batches: impl Iterator<Item = &'a [u8]> + Clone,
+    ) -> Result<(), AppendErrorKind> {
+        let frame_len = |batch: &[u8]| (frame::HEADER_LEN + batch.len()) as u64;
+        let active = &self.active.as_ref().expect("space was found in it").segment;
+        let needs_roll = self.maintenance.segment_at_mark == Some(active.name()) && {
+            let before = batches.clone().take_while(|batch| !batch::is_transactional(batch));
+            active.position() + before.map(frame_len).sum::<u64>() >= FIRST_FRAME_POSITION_LIMIT
+        };
+        if self.manifest.is_transactional && !needs_roll {
             return Ok(());
         }
         // The error is returned once; the next append triggers another attempt.
         if let Some(refusal) = self.maintenance.allocation.error.take() {
             return Err(refusal);
         }
-        self.maintenance.due.insert(DueJob::MarkTransactional);
+        match self.manifest.is_transactional {
+            true => self.maintenance.due.space = Some(SpaceJob::Roll { bytes: batches.map(frame_len).sum() }),
+            false => self.maintenance.due.insert(DueJob::MarkTransactional),
+        }
         Err(AppendErrorKind::NoSpaceYet)
     }
 
     /// Returns the job that raises the manifest's version. Its snapshot spares the next open a replay of the log's earlier frames.
-    pub(super) fn mark_transactional_work(&self) -> MaintenanceWork {
+    pub(super) fn mark_transactional_work(&mut self) -> MaintenanceWork {
+        self.maintenance.segment_at_mark = self.active.as_ref().map(|active| active.segment.name());
         let stored = &self.maintenance.checkpoint;
         let snapshot = TransactionSnapshot::empty(stored.offset.min(stored.high_watermark));
         MaintenanceWork::MarkTransactional(
@@ -58,10 +71,11 @@ impl Log {
 
     /// Applies written frames, before the log end passes them.
     pub(super) fn track_transactions<'a>(
-        &self,
+        &mut self,
         frames: &[FrameHeader],
         batches: impl Iterator<Item = &'a [u8]>,
     ) {
+        self.maintenance.segment_at_mark = None;
         self.shared.transactions.update(self.high_watermark(), |state| {
             frames.iter().zip(batches).for_each(|(frame, batch)| state.apply(frame, batch));
         });

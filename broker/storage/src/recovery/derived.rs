@@ -116,7 +116,7 @@ fn index_frames(
 }
 
 /// Calls `each` for every intact frame in a range. Damaged frames are skipped and left to readers.
-fn each_intact_frame(
+pub(super) fn each_intact_frame(
     bytes: &FileBytes,
     seed: FrameSeed,
     range: Range<u64>,

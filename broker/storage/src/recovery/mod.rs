@@ -13,6 +13,7 @@
 mod clean;
 mod derived;
 mod holes;
+mod restored;
 mod rewrite_tail;
 pub(crate) mod scan;
 mod unclean;
@@ -233,7 +234,7 @@ fn load_transactions(recovered: &mut RecoveredLog) -> io::Result<()> {
 impl OpenContext<'_> {
     fn recover(&self, if_missing: IfMissing) -> Result<RecoveredLog, OpenError> {
         let (disk, dir) = (&*self.disk, self.dir.as_path());
-        let Some(manifest) = self.load_manifest()? else {
+        let Some(mut manifest) = self.load_manifest()? else {
             return match if_missing {
                 IfMissing::Create => self.create_unwritten_log(),
                 IfMissing::Fail => Err(OpenError::Missing { directory: dir.to_owned() }),
@@ -248,11 +249,14 @@ impl OpenContext<'_> {
             return self.new_log(manifest, self.remove_garbage(unwritten::is_garbage));
         }
         self.finish_first_roll()?;
+        restored::find_transactions(self, &mut manifest)?;
         let clean = Checkpoint::read_clean_marker(disk, dir)
             .map_err(OpenError::io("reading", dir.join(checkpoint::CLEAN_MARKER_NAME)))?;
         match clean.filter(|clean| self.clean_marker_matches(&manifest, clean)) {
-            Some(clean) => clean::open(self, manifest, clean),
-            None => unclean::open(self, manifest),
+            Some(clean) if !restored::has_frames_after(self, &manifest, &clean)? => {
+                clean::open(self, manifest, clean)
+            }
+            _ => unclean::open(self, manifest),
         }
     }
 

@@ -39,7 +39,7 @@ pub(super) struct RecoveryStart {
     chain: Option<Chain>,
 }
 
-pub(super) fn open(opening: &OpenContext<'_>, manifest: Manifest) -> Result<RecoveredLog, OpenError> {
+pub(super) fn open(opening: &OpenContext<'_>, mut manifest: Manifest) -> Result<RecoveredLog, OpenError> {
     let (disk, dir) = (&*opening.disk, opening.dir.as_path());
     Checkpoint::take_clean_marker(disk, dir)
         .map_err(OpenError::io("removing", dir.join(checkpoint::CLEAN_MARKER_NAME)))?;
@@ -63,7 +63,9 @@ pub(super) fn open(opening: &OpenContext<'_>, manifest: Manifest) -> Result<Reco
     let is_in_place = !report.suspicion.has_lost_writes || keeps_failed_files();
     let mut rewrite = (!is_in_place).then(|| TailRewrite::new(opening, &manifest, &start, &pieces));
     let mut scan = start.initial_scan(opening, is_in_place);
+    let mut has_transactions = false;
     let mut copy = |header: &FrameHeader, batch: Bytes| {
+        has_transactions |= quire_protocol::batch::is_transactional(&batch);
         if let Some(rewrite) = &mut rewrite {
             rewrite.push(header, batch);
         }
@@ -73,6 +75,9 @@ pub(super) fn open(opening: &OpenContext<'_>, manifest: Manifest) -> Result<Reco
     // No other replica can prove where this log ended.
     let may_lack_end = scan.is_end_damaged || matches!(&scanned, Ok(Some(cut)) if cut.is_loss_possible);
     report.suspicion.is_damaged |= report.corruption.is_some() && may_lack_end;
+    if has_transactions {
+        super::restored::mark_transactional(opening, &mut manifest)?;
+    }
     report.frames_scanned = scan.totals.frames;
     report.bytes_scanned = scan.totals.bytes;
     let ending = ScannedLog { opening, manifest, start, pieces, scan, report };

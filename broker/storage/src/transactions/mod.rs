@@ -29,6 +29,10 @@ use crate::recovery::Corruption;
 pub(crate) use aborted::{AbortedEntry, AbortedIndex, Block};
 pub(crate) use snapshot::{FILE_NAME as SNAPSHOT_FILE_NAME, TransactionSnapshot, remove_files};
 
+/// The first transactional frame of a log starts before this position, or else in a segment that no manifest of an older version lists.
+/// An open reads that far, so it finds the frame even if a backup has the manifest from before it.
+pub(crate) const FIRST_FRAME_POSITION_LIMIT: u64 = 4096;
+
 /// The state of a log's transactions, as its owner and its readers share it. Its lock is never held during I/O.
 #[derive(Debug)]
 pub(crate) struct SharedTransactions {

@@ -50,9 +50,10 @@ impl TransactionSnapshot {
     }
 
     /// Whether the snapshot fits the log's other files. In a restored backup it may be newer than the segments, and lack the ranges of
-    /// records that retention or compaction removed during the copy.
+    /// records that retention or compaction removed during the copy. Or it may be older, so that a replay from it would miss the markers
+    /// that they removed.
     pub(crate) fn fits(&self, manifest: &Manifest) -> bool {
-        self.covers >= manifest.log_start && self.aborted.complete_from <= manifest.compacted_end()
+        (self.aborted.complete_from..=self.covers).contains(&manifest.compacted_end())
     }
 
     /// Durably writes the new blocks and then the snapshot, and removes the files of other blocks.

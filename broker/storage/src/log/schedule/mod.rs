@@ -673,6 +673,10 @@ impl Log {
     }
 
     fn on_segment_rolled(&mut self, name: SegmentName, file: Arc<dyn DiskFile>, writable: u64) {
+        if self.active.take_if(|active| active.segment.is_empty()).is_some() {
+            let count = self.segments().len();
+            self.shared.swap_segments(count - 1..count, Vec::new());
+        }
         if let Some(ActiveSegment { segment, file: Some(file), .. }) = self.active.take()
             && segment.end() > self.durable.next_offset
         {

@@ -4,6 +4,7 @@ use quire_protocol::ids::Offset;
 
 use crate::error::AppendErrorKind;
 use crate::jobs::{JobKind, SuspicionUpdate, TruncateTarget};
+use crate::manifest::SegmentName;
 use crate::recovery::DirectoryState;
 use crate::retention::RetentionReason;
 
@@ -17,6 +18,8 @@ pub(crate) struct Maintenance {
     pub(crate) directory: DirectoryState,
     pub(crate) allocation: Allocation,
     pub(crate) checkpoint: StoredCheckpoint,
+    /// The segment that was active when the manifest was marked as transactional, until the first such frame is written.
+    pub(crate) segment_at_mark: Option<SegmentName>,
     /// The reason of the latest request to delete segments.
     pub(crate) retention_reason: Option<RetentionReason>,
     /// The owner's uptime (ms) at the last check of record ages.

@@ -1,5 +1,6 @@
 //! A compacted log that transactions write, with a follower, checked against a list of every record and its outcome.
 
+mod backups;
 mod cases;
 mod model;
 
