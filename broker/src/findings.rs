@@ -29,6 +29,7 @@ pub(crate) enum HealthCheck {
     Resources,
     RoundTrips,
     Traces,
+    Transactions,
 }
 
 /// The current findings of one broker. Cheap to clone.

@@ -46,6 +46,7 @@ mod descriptors;
 mod error;
 mod findings;
 mod handlers;
+mod hanging;
 mod hex;
 mod identity;
 mod listeners;

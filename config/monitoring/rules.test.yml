@@ -256,6 +256,21 @@ tests:
 
   - interval: 1m
     input_series:
+      - series: 'quire_transaction_hanging{job="quire",instance="one",topic="accounts",partition="2",producer_id="7004"}'
+        values: _x4 1x10 stale
+    alert_rule_test:
+      - {alertname: QuireTransactionHanging, eval_time: 3m}
+      - alertname: QuireTransactionHanging
+        eval_time: 7m
+        exp_alerts:
+          - exp_labels: {job: quire, severity: critical, topic: accounts, partition: "2", producer_id: "7004"}
+            exp_annotations:
+              summary: A transaction of producer 7004 hangs in accounts-2.
+              runbook: docs/monitoring.md#quiretransactionhanging
+      - {alertname: QuireTransactionHanging, eval_time: 17m}
+
+  - interval: 1m
+    input_series:
       - series: 'quire_open_transaction_age_seconds_max{job="quire",instance="one"}'
         values: 0+60x120
     alert_rule_test:

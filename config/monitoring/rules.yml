@@ -172,6 +172,14 @@ groups:
           summary: "Group {{ $labels.group }} has members but makes no progress in {{ $labels.topic }}."
           runbook: docs/monitoring.md#quiregroupstalled
 
+      - alert: QuireTransactionHanging
+        expr: max by (job, topic, partition, producer_id) (quire_transaction_hanging) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "A transaction of producer {{ $labels.producer_id }} hangs in {{ $labels.topic }}-{{ $labels.partition }}."
+          runbook: docs/monitoring.md#quiretransactionhanging
+
       - alert: QuireTransactionOpenTooLong
         expr: quire_open_transaction_age_seconds_max > 3600
         for: 5m

@@ -15,6 +15,7 @@ mod heartbeat;
 mod isolation;
 pub(crate) mod join;
 mod log_starts;
+mod participants;
 mod peer_port;
 mod peer_updates;
 pub(crate) mod peers;

@@ -23,7 +23,7 @@ use super::elections::LocalSurveys;
 use super::heartbeat::HeartbeatHandle;
 use super::join::admit::{JoinStore, RedeemError, check_host_names};
 use super::peers::PeerService;
-use super::{audit, log_starts, transactions, usage};
+use super::{audit, log_starts, participants, transactions, usage};
 use crate::clock::Clock;
 use crate::config::HostPort;
 use crate::controller::raft::{Heartbeat, HeartbeatOutcome, RaftMetadata};
@@ -116,6 +116,9 @@ impl PeerService for Service {
             }
             request::Body::Enlist(request) => {
                 transactions::enlist(self.transactions.get().cloned(), request).boxed()
+            }
+            request::Body::Participants(request) => {
+                participants::respond(self.transactions.get().cloned(), request).boxed()
             }
             request::Body::Hello(_) => {
                 let failure = Failure::new(ErrorCode::InvalidRequest, "hello was already sent");

@@ -31,7 +31,7 @@ use crate::threads;
 /// A handle to this broker's transaction coordinators. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct TransactionCoordinators {
-    runners: Arc<Runners<TransactionMachine>>,
+    pub(super) runners: Arc<Runners<TransactionMachine>>,
     peers: Arc<dyn TransactionPeers>,
     /// Writes markers to the partitions and groups of this broker.
     pub(crate) marker_writer: MarkerWriter,

@@ -19,6 +19,7 @@ use crate::cluster::certificates::Certificates;
 use crate::cluster::join::admit::JoinServer;
 use crate::config::{Budgets, Settings};
 use crate::coordinator::{Coordinators, TransactionCoordinators};
+use crate::hanging::PartitionTransaction;
 use crate::identity::BrokerIdentity;
 use crate::log_throttle::LogThrottle;
 use crate::metadata_log::{Metadata, ProposalThrottle};
@@ -37,6 +38,8 @@ pub(crate) struct Context {
     pub(crate) producer_ids: ProducerIds,
     pub(crate) coordinators: Coordinators,
     pub(crate) transactions: TransactionCoordinators,
+    /// The transactions that hang in the partitions that this broker leads, as of the last check.
+    pub(crate) hanging_transactions: watch::Sender<Vec<PartitionTransaction>>,
     /// For transactions that an operator aborts.
     pub(crate) abort_log: LogThrottle,
     /// For transactions that a topic with `sync=interval` refuses.

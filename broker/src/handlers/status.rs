@@ -16,6 +16,7 @@ use super::resources;
 use crate::controller::raft::progress::{ProgressError, QuorumProgress};
 use crate::error::{RequestError, Result};
 use crate::findings::Finding;
+use crate::hanging;
 use crate::metadata_log::Quorum;
 
 /// The state of the cluster, and this broker's own problems.
@@ -72,9 +73,11 @@ pub(crate) async fn status(caller: &Caller) -> Result<Status> {
     let mut suspects = suspect_replicas(context, &image);
     let suspect_count = suspects.len();
     // Administrators see all of them, because they repair them.
-    if !access::is_allowed(&image, &caller.principal, Operation::Alter, Resource::Cluster) {
-        suspects.retain(|suspect| access::may_describe(&image, &caller.principal, &suspect.topic));
-    }
+    let is_administrator = access::is_allowed(&image, &caller.principal, Operation::Alter, Resource::Cluster);
+    let is_visible = |topic: &str| is_administrator || access::may_describe(&image, &caller.principal, topic);
+    suspects.retain(|suspect| is_visible(&suspect.topic));
+    let mut findings = context.cluster.findings.all();
+    findings.extend(hanging::findings(&context.hanging_transactions.borrow(), &image, is_visible));
     Ok(Status {
         quorum: context.metadata.quorum(),
         counts: count_partitions(&image),
@@ -84,7 +87,7 @@ pub(crate) async fn status(caller: &Caller) -> Result<Status> {
             .map(|why| format!("{why}: {}", context.settings.broker.data_dir.display())),
         clock_ahead_ms: context.clock.wrong_by_ms(),
         disk,
-        findings: context.cluster.findings.all(),
+        findings,
         image,
     })
 }

@@ -6,6 +6,7 @@
 mod audit;
 mod credentials;
 mod error;
+mod hanging;
 mod listening;
 mod maintenance;
 mod opening;
@@ -152,6 +153,7 @@ impl Running {
             admin.attach(Arc::clone(&context));
         }
         tokio::spawn(maintenance::run(Arc::clone(&context)));
+        tokio::spawn(hanging::run(Arc::clone(&context)));
         let native = native.serve(&context);
         let kafka = kafka::serve(kafka.into_iter().map(|(listener, _)| listener).collect(), &context, &disk);
 
@@ -382,6 +384,7 @@ fn handler_context(
         certificates: Arc::clone(&logs.cluster.certificates),
         access,
         recording: Arc::default(),
+        hanging_transactions: watch::Sender::default(),
         abort_log: Default::default(),
         sync_refusal_log: Default::default(),
     }

@@ -1,7 +1,9 @@
 //! The manual has every metric, rule and alert, and names no others.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
 use std::net::SocketAddr;
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -42,6 +44,9 @@ async fn the_manual_has_each_metric() -> Result<()> {
     // The leader rejects this producer's stream, because a replica is missing.
     let producer = client.producer().build();
     let _refused = producer.enqueue("strict", Record::new("key", "value")).await?;
+
+    let restored = tempfile::tempdir()?;
+    cluster.brokers.push(timeout(TIMEOUT, start_with_hanging_transaction(restored.path())).await??);
 
     let (mut metrics, deadline) = (BTreeMap::<String, Metric>::new(), Instant::now() + TIMEOUT);
     loop {
@@ -91,6 +96,33 @@ async fn exercise_cluster(broker: &Broker) -> Result<Client> {
     let listener = HostPort { host: kafka.ip().to_string(), port: kafka.port() };
     KafkaProbe::default().look(&listener).await.map_err(anyhow::Error::msg)?;
     Ok(client)
+}
+
+/// Starts a standalone broker whose only partition is restored from before the commit of a transaction.
+async fn start_with_hanging_transaction(data: &Path) -> Result<Broker> {
+    let admin = Some(SocketAddr::from(([127, 0, 0, 1], 0)));
+    let start = || Broker::builder().data_dir(data).shards(1).admin(admin).start();
+    let broker = start().await?;
+    let client = Client::connect_with(quire::embedded::profile(&broker)).await?;
+    client.admin().create_topic(NewTopic::new("accounts").partitions(1)).await?;
+    let topic = client.admin().describe_topic_metadata("accounts").await?.id;
+    let dir = data.join(format!("topics/{topic}/0"));
+    let mut producer = client.producer().transactional("bank").start().await?;
+    let transaction = producer.transaction().await?;
+    transaction.send("accounts", Record::new("key", "value")).await?;
+    // A temporary file may vanish during the copy.
+    let files =
+        fs::read_dir(&dir)?.flatten().filter_map(|file| Some((file.path(), fs::read(file.path()).ok()?)));
+    let backup: Vec<_> = files.collect();
+    transaction.commit().await?;
+    // The next producer replaces the stored outcome, whose markers would be written again.
+    client.producer().transactional("bank").start().await?;
+    client.close().await;
+    broker.shutdown().await;
+    fs::remove_dir_all(&dir)?;
+    fs::create_dir(&dir)?;
+    backup.into_iter().try_for_each(|(path, bytes)| fs::write(path, bytes))?;
+    Ok(start().await?)
 }
 
 async fn scrape(address: SocketAddr) -> Result<String> {

@@ -189,7 +189,8 @@ async fn broker_failures_fire_alerts() -> Result<()> {
     }
     let rules = fs::read_to_string(shipped_file("rules.yml"))?;
     let words = rules.split(|c: char| !c.is_alphanumeric() && !"_:".contains(c));
-    for metric in words.filter(|word| word.starts_with("quire_")) {
+    // Only a restore or a loss of records gives this metric a series. The test of the manual's metrics causes one.
+    for metric in words.filter(|word| word.starts_with("quire_") && *word != "quire_transaction_hanging") {
         prometheus.wait_for_result(metric).await?;
     }
     for broker in [1, 3] {

@@ -39,7 +39,7 @@ impl Browser {
     }
 }
 
-fn read_all(mut stream: TcpStream) -> String {
+pub fn read_all(mut stream: TcpStream) -> String {
     let mut response = String::new();
     stream.read_to_string(&mut response).expect("a response");
     response

@@ -7,6 +7,7 @@ use quire_client::{Client, Profile, Record};
 use serde_json::json;
 use tokio::runtime::Runtime;
 
+use crate::dev_console::{Browser, read_all};
 use crate::support::{Dev, Home, path, wait_until, words};
 
 /// Writes a record to `accounts` in a transaction, and ends like a killed program.
@@ -104,11 +105,28 @@ fn a_transaction_that_its_coordinator_has_lost_is_aborted_in_its_partition() {
     let dev = start(home);
     let open = || dev.home.json(&words("transaction list --topic accounts --json"));
     wait_until("it hangs", || open()[0]["hanging"] == true);
-    let abort = format!(
-        "transaction abort --topic accounts --partition 0 --producer-id {}",
-        open()[0]["producer_id"]
+    let producer = &open()[0]["producer_id"];
+    let abort = format!("transaction abort --topic accounts --partition 0 --producer-id {producer}");
+    let named = format!("a transaction of producer {producer} hangs in accounts-0");
+    wait_until("the status names it", || dev.home.status(&[])["verdict"] == named.as_str());
+    let text = dev.home.output(&words("cluster status"), 1).0;
+    assert!(
+        text.contains(&format!("stop at offset 0; abort it in this partition: quire {abort}\n")),
+        "{text}"
     );
+    let status = dev.home.status(&[]);
+    assert_eq!((&status["is_well"], &status["findings"][0]["summary"]), (&json!(false), &json!(named)));
+    let browser = Browser::sign_in(&dev);
+    wait_until("the console names it", || read_all(browser.send("GET", "/cluster", "")).contains(&named));
+
+    let profile = dev.home.file("monitor.toml", "");
+    dev.home.stdout(&["user", "create", "monitor", "--out", path(&profile)]);
+    dev.home.stdout(&words("acl add monitor describe --cluster"));
+    let hidden = dev.home.output(&["cluster", "status", "--profile", path(&profile)], 1).0;
+    assert!(hidden.contains("transactions hang") && !hidden.contains("accounts"), "{hidden}");
+
     dev.home.stdout(&words(&abort));
+    wait_until("all is well", || dev.home.status(&[])["is_well"] == true);
     assert_eq!(dev.home.stdout(&words("consume accounts --no-follow")), "later\n");
     dev.home.expect_failure(&words(&abort), 1);
 }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quire_protocol::transaction::TransactionOutcome;
-use quire_protocol::{Offset, Timestamp, limits};
+use quire_protocol::{Offset, ProducerId, Timestamp, TopicPartition, limits};
 
 use super::TransactionSettings;
 use super::ending::{Continuation, Ending, ParkedRequest};
@@ -168,6 +168,23 @@ impl TransactionMachine {
     /// Returns the record of each transactional id, including uncommitted changes.
     pub fn records(&self) -> &BTreeMap<Arc<str>, TransactionRecord> {
         self.store.records()
+    }
+
+    /// Returns those of the `wanted` producers and partitions for which this coordinator will write a marker.
+    pub fn find_participants(
+        &self,
+        wanted: &BTreeSet<(ProducerId, TopicPartition)>,
+    ) -> Vec<(ProducerId, TopicPartition)> {
+        let mut found = Vec::new();
+        for record in self.store.records().values() {
+            // After the last epoch, the record has the next producer id while the markers have the old one.
+            let producer = record.marker().map_or(record.producer, |marker| marker.producer).id;
+            found.extend(record.participants.iter().filter_map(|participant| match participant {
+                Participant::Partition(id) => wanted.get(&(producer, *id)),
+                Participant::Group(_) => None,
+            }));
+        }
+        found
     }
 
     fn rules(&self, now: Now) -> Rules {

@@ -36,6 +36,7 @@ pub(super) async fn scrape(context: Arc<Context>) -> Page {
         write_quota_metrics(&mut page, &context);
         write_replica_metrics(&mut page, &context, &image);
         write_open_transaction_age(&mut page, &context);
+        write_hanging_transactions(&mut page, &context, &image);
         write_group_metrics(&mut page, &coordinated, &image);
         write_transaction_counts(&mut page, &transactions);
         if context.cluster.is_controller() {
@@ -292,6 +293,16 @@ fn write_open_transaction_age(page: &mut Page, context: &Context) {
         "Age of the oldest open transaction in the partitions that this broker leads; 0 without one.",
         age_ms as f64 / 1000.0,
     );
+}
+
+fn write_hanging_transactions(page: &mut Page, context: &Context, image: &Image) {
+    let help = "1 for each transaction that is open in a partition that this broker leads, and that no coordinator will end.";
+    let mut family = page.family("quire_transaction_hanging", help);
+    for hanging in context.hanging_transactions.borrow().iter() {
+        let Some(topic) = image.topic(hanging.partition.topic) else { continue };
+        let (partition, producer) = (hanging.partition.partition.to_string(), hanging.producer.to_string());
+        family.add(&[("topic", &topic.name), ("partition", &partition), ("producer_id", &producer)], 1);
+    }
 }
 
 fn write_group_metrics(page: &mut Page, groups: &[GroupOffsets], image: &Image) {

@@ -4,6 +4,9 @@ use quire_client::{BrokerState, ClusterReport, ClusterStatus};
 
 use crate::output::{counted, list};
 
+/// The most findings that the verdict names. The status lists all of them below it.
+const NAMED_FINDINGS_MAX: usize = 4;
+
 /// The verdict on a cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
@@ -100,7 +103,11 @@ fn list_problems(report: &ClusterReport) -> Vec<String> {
             counted(status.suspect_count.into(), "replica")
         ));
     }
-    faults.extend(report.findings.iter().filter(|it| it.needs_action).map(|it| it.summary.clone()));
+    let mut findings = report.findings.iter().filter(|it| it.needs_action);
+    faults.extend(findings.by_ref().take(NAMED_FINDINGS_MAX).map(|it| it.summary.clone()));
+    if let more @ 1.. = findings.count() {
+        faults.push(format!("and {}", counted(more as u64, "more problem")));
+    }
     faults
 }
 

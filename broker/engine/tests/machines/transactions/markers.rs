@@ -1,15 +1,15 @@
 //! When markers are sent and repeated, and which responses wait for an append or for them.
 
-use quire_engine::transaction::TransactionError;
 use quire_engine::transaction::request::TransactionProtocol::{V1, V2};
 use quire_engine::transaction::request::{
     Enlistment, Markers, Participant, Request, Response, TransactionState, TransactionalProducer,
 };
-use quire_protocol::limits;
+use quire_engine::transaction::{TransactionError, TransactionSettings};
 use quire_protocol::transaction::TransactionNumber;
 use quire_protocol::transaction::TransactionOutcome::Commit;
+use quire_protocol::{ProducerEpoch, ProducerId, limits};
 
-use super::rig::{ID, Rig, add, end, identity, partition, producer, verify};
+use super::rig::{ID, Rig, SPARE, add, end, identity, init, partition, producer, verify};
 
 fn open() -> Rig {
     let mut rig = Rig::initialized();
@@ -128,4 +128,26 @@ fn a_late_result_does_not_complete_the_next_transaction() {
     rig.commit_all();
     rig.report(first, true);
     assert_eq!(rig.records()[ID].state, TransactionState::PrepareCommit);
+}
+
+/// The last epoch changes the producer id while the markers of the old one are written.
+#[test]
+fn a_partition_is_listed_for_its_producer_until_the_markers_are_written() {
+    let mut rig =
+        Rig::new(TransactionSettings { epoch_max: ProducerEpoch(1), ..TransactionSettings::default() });
+    let pair = |id, index| match partition(index) {
+        Participant::Partition(partition) => (ProducerId(id), partition),
+        Participant::Group(_) => unreachable!("it is a partition"),
+    };
+    let wanted = [pair(1, 0), pair(1, 1), pair(2, 0), pair(SPARE, 0)].into();
+    assert_eq!(rig.call(init(ID, None, 1)), producer(1, 0));
+    assert_eq!(rig.machine().find_participants(&wanted), []);
+    rig.call(add(identity(1, 0), &[0, 2])).expect("it begins a transaction");
+    assert_eq!(rig.machine().find_participants(&wanted), [pair(1, 0)]);
+    rig.send(end(identity(1, 0), Commit, V2));
+    rig.commit_all();
+    assert_eq!(rig.records()[ID].producer, identity(SPARE, 0));
+    assert_eq!(rig.machine().find_participants(&wanted), [pair(1, 0)]);
+    rig.settle();
+    assert_eq!(rig.machine().find_participants(&wanted), []);
 }

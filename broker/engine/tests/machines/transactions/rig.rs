@@ -66,8 +66,12 @@ impl Rig {
         rig
     }
 
+    pub fn machine(&self) -> &TransactionMachine {
+        self.driver.coordinator().machine()
+    }
+
     pub fn records(&self) -> &BTreeMap<Arc<str>, TransactionRecord> {
-        self.driver.coordinator().machine().records()
+        self.machine().records()
     }
 
     pub fn send(&mut self, request: Request) -> RequestId {

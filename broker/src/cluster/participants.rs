@@ -1,0 +1,89 @@
+//! Asks all transaction coordinators whether they will end transactions that are open in partitions.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use quire_protocol::rpc::peer::{
+    Failure, ParticipantsRequest, ParticipantsResponse, PartitionProducer, request, response,
+};
+use quire_protocol::{ErrorCode, PartitionIndex, ProducerId, TRANSACTIONS_TOPIC, TopicId, TopicPartition};
+
+use super::ClusterView;
+use crate::coordinator::{FoundParticipants, TransactionCoordinators};
+use crate::metadata_log::Metadata;
+
+const RESPONSE_TIME_MAX: Duration = Duration::from_secs(5);
+/// Keeps a request at about half a megabyte.
+const PRODUCERS_PER_REQUEST_MAX: usize = 16_384;
+
+impl ClusterView {
+    /// Returns the producers and partitions for which a coordinator will write a marker, and whether every coordinator has responded.
+    pub(crate) async fn find_participants(
+        &self,
+        local: &TransactionCoordinators,
+        wanted: &[(ProducerId, TopicPartition)],
+    ) -> (BTreeSet<(ProducerId, TopicPartition)>, bool) {
+        let image = self.metadata.image();
+        let partitions = || image.topic_named(TRANSACTIONS_TOPIC).into_iter().flat_map(|it| &it.partitions);
+        let brokers: BTreeSet<_> = partitions().filter_map(|partition| partition.leader).collect();
+        let (mut found, mut is_complete) = (BTreeSet::new(), true);
+        for wanted in wanted.chunks(PRODUCERS_PER_REQUEST_MAX) {
+            let ask = |broker| async move {
+                if broker == self.broker {
+                    return (broker, local.find_participants(wanted.iter().copied().collect()).await);
+                }
+                let producers = wanted.iter().map(encode).collect();
+                let request = request::Body::Participants(ParticipantsRequest { producers });
+                match self.peers.call_for_transactions(broker, request, RESPONSE_TIME_MAX).await {
+                    Ok(response::Body::Participants(response)) => (broker, decode_response(&response)),
+                    _ => (broker, FoundParticipants::default()),
+                }
+            };
+            let replies = join_all(brokers.iter().copied().map(ask)).await;
+            // A deposed coordinator lacks the transactions that began after it, so only the leader's response counts.
+            is_complete &= partitions().all(|partition| {
+                replies.iter().any(|(broker, reply)| {
+                    partition.leader == Some(*broker) && reply.coordinators.contains(&partition.index)
+                })
+            });
+            found.extend(replies.into_iter().flat_map(|(_, reply)| reply.found));
+        }
+        (found, is_complete)
+    }
+}
+
+/// Serves another broker's request. `coordinators` is `None` while this broker starts.
+pub(super) async fn respond(
+    coordinators: Option<TransactionCoordinators>,
+    request: ParticipantsRequest,
+) -> response::Body {
+    let Some(coordinators) = coordinators else {
+        return response::Body::Failure(Failure::new(ErrorCode::Unavailable, "the broker is starting"));
+    };
+    let reply = coordinators.find_participants(request.producers.iter().filter_map(decode).collect()).await;
+    response::Body::Participants(ParticipantsResponse {
+        coordinators: reply.coordinators.iter().map(|index| index.0).collect(),
+        found: reply.found.iter().map(encode).collect(),
+    })
+}
+
+fn decode_response(response: &ParticipantsResponse) -> FoundParticipants {
+    FoundParticipants {
+        coordinators: response.coordinators.iter().copied().map(PartitionIndex).collect(),
+        found: response.found.iter().filter_map(decode).collect(),
+    }
+}
+
+fn encode((producer, id): &(ProducerId, TopicPartition)) -> PartitionProducer {
+    PartitionProducer {
+        producer_id: producer.0,
+        topic_id: id.topic.0.to_vec().into(),
+        partition: id.partition.0,
+    }
+}
+
+fn decode(it: &PartitionProducer) -> Option<(ProducerId, TopicPartition)> {
+    let (topic, partition) = (TopicId::from_slice(&it.topic_id)?, PartitionIndex(it.partition));
+    Some((ProducerId(it.producer_id), TopicPartition { topic, partition }))
+}
