@@ -6,8 +6,10 @@
 use std::io;
 use std::ops::Range;
 
+use bytes::Bytes;
 use quire_protocol::batch;
 use quire_protocol::frame::{self, FrameHeader, FrameSeed};
+use rustix::io::Errno;
 
 use super::{FileBytes, OpenContext, derived, segment_file_name};
 use crate::checkpoint::Checkpoint;
@@ -108,7 +110,11 @@ fn starts_with_transactions(file: &FileBytes) -> io::Result<bool> {
     Ok(false)
 }
 
-fn read_existing(file: &FileBytes, range: Range<u64>) -> io::Result<bytes::Bytes> {
+/// Reads the part of `range` that the file has. A bad block gives no bytes: it does not fail the open, and readers report it.
+fn read_existing(file: &FileBytes, range: Range<u64>) -> io::Result<Bytes> {
     let len = file.0.len()?;
-    file.bytes(range.start.min(len)..range.end.min(len))
+    match file.bytes(range.start.min(len)..range.end.min(len)) {
+        Err(error) if Errno::from_io_error(&error) == Some(Errno::IO) => Ok(Bytes::new()),
+        read => read,
+    }
 }
