@@ -145,6 +145,16 @@ pub enum LeaderMessage {
         /// Every replica has compacted its log up to this offset.
         end: Offset,
     },
+    /// Tag 9: what compaction has removed from the leader's log. Precedes each [`LeaderMessage::Accepted`] on streams with
+    /// [`FollowerMessage::READS_REMOVALS`].
+    Removals {
+        /// The number that identifies the partition on this stream.
+        slot: u32,
+        /// The log may lack tombstones and markers below this offset.
+        removed_to: Offset,
+        /// No record below this offset is replaced by another below it.
+        compacted_to: Offset,
+    },
 }
 
 const TAG_FOLLOW: u8 = 1;
@@ -160,10 +170,13 @@ const TAG_REFUSED: u8 = 5;
 const TAG_CHAIN: u8 = 6;
 const TAG_TOMBSTONES: u8 = 7;
 const TAG_MARKERS: u8 = 8;
+const TAG_REMOVALS: u8 = 9;
 
 impl FollowerMessage {
     /// Announces that the follower reads [`LeaderMessage::Tombstones`]. Version 0.1.0 ignores an empty vector, and never sends one.
     pub const READS_TOMBSTONES: FollowerMessage = FollowerMessage::Progress(Vec::new());
+    /// The same announcement, sent a second time: the follower also reads [`LeaderMessage::Removals`]. Earlier releases send at most one.
+    pub const READS_REMOVALS: FollowerMessage = FollowerMessage::READS_TOMBSTONES;
     /// Longest body (bytes), the entries of a progress vector excluded.
     pub const BODY_LEN_MAX: usize = Self::FOLLOW_LEN;
     const FOLLOW_LEN: usize = 52;
@@ -297,6 +310,7 @@ impl LeaderMessage {
     const CHAIN_LEN: usize = 44;
     const TOMBSTONES_LEN: usize = 12;
     const MARKERS_LEN: usize = 12;
+    const REMOVALS_LEN: usize = 20;
 
     /// Length of the body after this tag.
     ///
@@ -312,6 +326,7 @@ impl LeaderMessage {
             TAG_CHAIN => Ok(Self::CHAIN_LEN),
             TAG_TOMBSTONES => Ok(Self::TOMBSTONES_LEN),
             TAG_MARKERS => Ok(Self::MARKERS_LEN),
+            TAG_REMOVALS => Ok(Self::REMOVALS_LEN),
             _ => Err(StreamError::Field("replicate tag")),
         }
     }
@@ -356,6 +371,11 @@ impl LeaderMessage {
             },
             TAG_TOMBSTONES => LeaderMessage::Tombstones { slot: fields.u32()?, end: fields.offset()? },
             TAG_MARKERS => LeaderMessage::Markers { slot: fields.u32()?, end: fields.offset()? },
+            TAG_REMOVALS => LeaderMessage::Removals {
+                slot: fields.u32()?,
+                removed_to: fields.offset()?,
+                compacted_to: fields.offset()?,
+            },
             _ => return Err(StreamError::Field("replicate tag")),
         })
     }
@@ -401,6 +421,11 @@ impl LeaderMessage {
                 out.extend_from_slice(&slot.to_le_bytes());
                 encode_offsets(&[*end], out);
             }
+            LeaderMessage::Removals { slot, removed_to, compacted_to } => {
+                out.push(TAG_REMOVALS);
+                out.extend_from_slice(&slot.to_le_bytes());
+                encode_offsets(&[*removed_to, *compacted_to], out);
+            }
             LeaderMessage::Tombstones { slot, end } => {
                 out.push(TAG_TOMBSTONES);
                 out.extend_from_slice(&slot.to_le_bytes());
@@ -419,7 +444,8 @@ impl LeaderMessage {
             | LeaderMessage::Refused { slot, .. }
             | LeaderMessage::Chain { slot, .. }
             | LeaderMessage::Tombstones { slot, .. }
-            | LeaderMessage::Markers { slot, .. } => *slot,
+            | LeaderMessage::Markers { slot, .. }
+            | LeaderMessage::Removals { slot, .. } => *slot,
         }
     }
 }

@@ -139,6 +139,12 @@ pub enum Mutant {
     EnlistedSinceLoad,
     /// A marker ends no offsets of a later transaction.
     MarkerNumberOnOffsets,
+    /// A follower does not join two histories below the offset to which its leader has removed tombstones and markers.
+    OneHistoryBelowRemovals,
+    /// A follower inherits that offset from the leader that it copies.
+    RemovalsInherited,
+    /// A follower with an open transaction does not continue below that offset, however far its earlier leaders had compacted.
+    OpenTransactionNeedsMarker,
 }
 
 impl Mutant {
@@ -196,6 +202,10 @@ impl Mutant {
         Mutant::EnlistedSinceLoad,
         Mutant::MarkerNumberOnOffsets,
     ];
+
+    /// The rules of copying compacted logs.
+    pub const COMPACTED_COPY_MUTANTS: &'static [Mutant] =
+        &[Mutant::OneHistoryBelowRemovals, Mutant::RemovalsInherited, Mutant::OpenTransactionNeedsMarker];
 
     /// The rules of replication and of the controller.
     pub const ALL: &'static [Mutant] = &[

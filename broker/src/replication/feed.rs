@@ -89,7 +89,7 @@ impl Requests {
                 Ok(partition.map(event).into_iter().collect())
             }
             announcement if announcement == FollowerMessage::READS_TOMBSTONES => {
-                self.link.enable_tombstones();
+                self.link.on_announcement();
                 Ok(Vec::new())
             }
             FollowerMessage::Progress(entries) => Ok(self.progress_events(&entries, shards, shard_of)),
@@ -328,6 +328,11 @@ impl Feed {
     fn on_message(&mut self, answer: SlotMessage, find: impl Fn(TopicPartition) -> Option<PartitionHandle>) {
         let SlotMessage { partition, leader_epoch, message } = answer;
         let slot = message.slot();
+        // The response that takes the request's credit comes after this message.
+        if matches!(message, LeaderMessage::Removals { .. }) {
+            self.answers.push_back(message);
+            return;
+        }
         let credit = self.early_credit.remove(&slot);
         let LeaderMessage::Accepted { from, high_watermark, log_start, .. } = message else {
             self.answers.push_back(message);

@@ -125,6 +125,7 @@ impl RequestedSlots {
 async fn send_all(uplink: &Uplink, slots: &RequestedSlots, send: &mut SendStream) -> StreamEnd {
     let mut bytes = Vec::new();
     FollowerMessage::READS_TOMBSTONES.encode(&mut bytes);
+    FollowerMessage::READS_REMOVALS.encode(&mut bytes);
     loop {
         let messages = uplink.take();
         if messages.is_empty() {
@@ -190,7 +191,8 @@ async fn receive(
         | LeaderMessage::Watermarks { .. }
         | LeaderMessage::Chain { .. }
         | LeaderMessage::Tombstones { .. }
-        | LeaderMessage::Markers { .. } => FetchedFrames::default(),
+        | LeaderMessage::Markers { .. }
+        | LeaderMessage::Removals { .. } => FetchedFrames::default(),
     };
     Ok((message, frames))
 }

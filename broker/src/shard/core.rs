@@ -7,7 +7,7 @@ use std::time::Duration;
 use quire_engine::Time;
 use quire_engine::mutant::{self, Mutant};
 use quire_engine::producer::{ProducerStates, TruncationOutcome};
-use quire_engine::replication::{Completeness, ElectionKind, Health, IsrProposal, Progress};
+use quire_engine::replication::{Completeness, CopyOrigin, ElectionKind, Health, IsrProposal, Progress};
 use quire_protocol::topic_config::{Sync, TopicConfig};
 use quire_protocol::{BrokerId, LeaderEpoch, Offset, limits};
 use quire_storage::{
@@ -67,6 +67,8 @@ pub(super) struct PartitionCore {
     pub(super) health: Health<RequestError, ResourceShortage>,
     /// The leader epoch of the current role. The assignment is ahead of it while the next role waits for a truncation.
     pub(super) role_epoch: LeaderEpoch,
+    /// Where the log's records came from, across leaders.
+    pub(super) origin: CopyOrigin,
     /// Messages for other brokers and the controller, sent at the end of each round.
     pub(super) outbound: Vec<Outbound>,
     /// The log start offset or the high watermark changed since they were last published.
@@ -164,6 +166,7 @@ impl PartitionCore {
             metrics,
             health,
             role_epoch: LeaderEpoch::default(),
+            origin: CopyOrigin::default(),
             outbound: Vec::new(),
             offsets_changed: true,
             jobs_under_way: 0,

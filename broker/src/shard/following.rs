@@ -12,7 +12,8 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use quire_engine::Time;
 use quire_engine::machine::EventMachine;
-use quire_engine::replication::{EpochEnd, Follower, FollowerAction, FollowerInput, FollowerStart};
+use quire_engine::mutant::{self, Mutant};
+use quire_engine::replication::{EpochEnd, Follower, FollowerAction, FollowerInput, FollowerStart, Join};
 use quire_protocol::frame::{self, Chain};
 use quire_protocol::replicate::{LeaderMessage, Progress};
 use quire_protocol::{BrokerId, LeaderEpoch, Offset};
@@ -53,6 +54,8 @@ pub(super) struct FollowerRole {
     tombstones_to: Offset,
     /// The end of the compacted segments, as last reported for the current request.
     compacted_to: Offset,
+    /// The offsets to which the leader has removed tombstones and compacted. Leaders of earlier releases do not send them.
+    removals: Option<(Offset, Offset)>,
     /// Progress to report to the leader.
     report: Option<quire_engine::replication::Progress>,
     /// The new start offset, while the log is being reset.
@@ -94,6 +97,7 @@ impl FollowerRole {
             watermarks: None,
             tombstones_to: Offset::ZERO,
             compacted_to: Offset::ZERO,
+            removals: None,
             report: None,
             resets_at: None,
             has_logged_lack: false,
@@ -171,6 +175,7 @@ impl FollowerRole {
         self.watermarks = None;
         self.tombstones_to = Offset::ZERO;
         self.compacted_to = Offset::ZERO;
+        self.removals = None;
         self.report = None;
         self.owed = 0;
     }
@@ -188,11 +193,10 @@ impl FollowerRole {
         }
         match message {
             LeaderMessage::Accepted { from, high_watermark, log_start, .. } => {
-                core.health.on_leader_high_watermark(high_watermark);
-                self.handle_input(core, now, FollowerInput::Accepted { from, high_watermark, log_start });
-                if self.follower.is_fetching() {
-                    core.on_progress();
-                }
+                self.on_accepted(core, now, from, (high_watermark, log_start));
+            }
+            LeaderMessage::Removals { removed_to, compacted_to, .. } => {
+                self.removals = Some((removed_to, compacted_to));
             }
             LeaderMessage::Diverging { epoch, end, .. } => {
                 let own = core.log.epochs().end_offset_for(epoch, core.log.end_offset());
@@ -220,6 +224,43 @@ impl FollowerRole {
                 self.forget_request();
                 self.handle_input(core, now, FollowerInput::Refused);
             }
+        }
+    }
+
+    fn on_accepted(
+        &mut self,
+        core: &mut PartitionCore,
+        now: Now,
+        from: Offset,
+        watermarks: (Offset, Offset),
+    ) {
+        let (high_watermark, log_start) = watermarks;
+        core.health.on_leader_high_watermark(high_watermark);
+        let (removed_to, compacted_to) = self.removals.unwrap_or((Offset::ZERO, Offset::ZERO));
+        let join = Join {
+            log_start: core.log.start_offset(),
+            log_end: core.log.end_offset(),
+            has_open_transaction: !core.log.reader().open_transactions().is_empty(),
+            leader_epoch: self.follower.leader_epoch(),
+            leader_start: log_start,
+            removed_to,
+            compacted_to,
+        };
+        if from == join.log_end && !core.origin.allows(&join) {
+            tracing::info!(
+                partition = %core.shared, leader = %self.leader, end = %from, %removed_to,
+                "the leader has removed tombstones or markers beyond the end of this log, which is therefore fetched again"
+            );
+            return self.handle_input(core, now, FollowerInput::NeedsRemovedRecords);
+        }
+        self.handle_input(core, now, FollowerInput::Accepted { from, high_watermark, log_start });
+        if self.follower.is_fetching() {
+            core.origin.on_joined(&join);
+            if !mutant::is_on(Mutant::RemovalsInherited) {
+                // A leader of an earlier release may have removed anything that is committed.
+                core.log.inherit_removals(if self.removals.is_some() { removed_to } else { high_watermark });
+            }
+            core.on_progress();
         }
     }
 

@@ -16,8 +16,8 @@ use quire_engine::condition::ConditionCheck;
 use quire_engine::machine::EventMachine;
 use quire_engine::producer::{AppendedBatch, ProducerBatch, ProducerStates};
 use quire_engine::replication::{
-    EpochEnd, FollowRejection, FollowRequest, FollowResponse, Leader, LeaderAction, LeaderInput, LeaderStart,
-    ProposalOutcome,
+    CopyOrigin, EpochEnd, FollowRejection, FollowRequest, FollowResponse, Leader, LeaderAction, LeaderInput,
+    LeaderStart, ProposalOutcome,
 };
 use quire_protocol::batch::{BatchHeader, Numbering, TimestampType};
 use quire_protocol::frame::{Chain, FrameHeader};
@@ -104,6 +104,7 @@ impl LeaderRole {
         if assignment.leader_epoch >= core.log.leader_epoch() {
             core.log.start_epoch(assignment.leader_epoch);
         }
+        core.origin = CopyOrigin::default();
         let mut actions = Vec::new();
         let leader = Leader::start(
             now.time,
@@ -228,6 +229,9 @@ impl LeaderRole {
         link: &Arc<Downlink>,
         request: &replicate::Follow,
     ) {
+        if core.log.is_removing_from(request.end) {
+            return link.refuse(request, ErrorCode::Unavailable);
+        }
         let known = request.last_epoch.and_then(|last| {
             let (epoch, end) = core.log.epochs().end_offset_for(last, core.log.end_offset())?;
             Some(EpochEnd { epoch, end })
@@ -257,7 +261,8 @@ impl LeaderRole {
         request: &replicate::Follow,
         response: FollowResponse,
     ) {
-        let slot = request.slot;
+        let (slot, leader_epoch) = (request.slot, self.leader.leader_epoch());
+        let send = |message| link.send(SlotMessage { partition: request.partition, leader_epoch, message });
         let message = match response {
             FollowResponse::Accepted { from } => {
                 let sent = FollowerStream {
@@ -269,6 +274,10 @@ impl LeaderRole {
                     markers_to: Offset::ZERO,
                 };
                 self.followers.insert(link.follower(), sent);
+                if link.reads_removals() {
+                    let (removed_to, compacted_to) = (core.log.removed_to(), core.log.compacted_to());
+                    send(LeaderMessage::Removals { slot, removed_to, compacted_to });
+                }
                 LeaderMessage::Accepted {
                     slot,
                     from,
@@ -281,8 +290,7 @@ impl LeaderRole {
             }
             FollowResponse::Refused(why) => LeaderMessage::Refused { slot, code: FollowRejection::code(why) },
         };
-        let leader_epoch = self.leader.leader_epoch();
-        link.send(SlotMessage { partition: request.partition, leader_epoch, message });
+        send(message);
     }
 
     pub(super) fn on_unfollow(&mut self, link: &Arc<Downlink>, slot: u32) {

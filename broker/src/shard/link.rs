@@ -18,6 +18,7 @@ pub struct Downlink {
     wake: Notify,
     is_closed: AtomicBool,
     reads_tombstones: AtomicBool,
+    reads_removals: AtomicBool,
 }
 
 /// A shard's message about a follow request.
@@ -63,6 +64,7 @@ impl Downlink {
             wake: Notify::new(),
             is_closed: AtomicBool::new(false),
             reads_tombstones: AtomicBool::new(false),
+            reads_removals: AtomicBool::new(false),
         }
     }
 
@@ -71,9 +73,14 @@ impl Downlink {
         self.follower
     }
 
-    /// Records that the follower sent [`FollowerMessage::READS_TOMBSTONES`].
-    pub(crate) fn enable_tombstones(&self) {
-        self.reads_tombstones.store(true, Ordering::Relaxed);
+    /// Records that the follower sent [`FollowerMessage::READS_TOMBSTONES`], or after it [`FollowerMessage::READS_REMOVALS`].
+    pub(crate) fn on_announcement(&self) {
+        let is_second = self.reads_tombstones.swap(true, Ordering::Relaxed);
+        self.reads_removals.store(is_second, Ordering::Relaxed);
+    }
+
+    pub(super) fn reads_removals(&self) -> bool {
+        self.reads_removals.load(Ordering::Relaxed)
     }
 
     pub(super) fn reads_tombstones(&self) -> bool {

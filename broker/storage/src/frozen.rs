@@ -25,6 +25,7 @@ use crate::manifest::{
     self, CompactionProgress, Manifest, SealedBounds, SegmentEntry, SegmentFile, SegmentName,
 };
 use crate::producers::{self, ProducerSnapshot};
+use crate::removals::{self, Removals};
 use crate::repair;
 use crate::suspicion::{self, Suspicion};
 use crate::transactions::{AbortedEntry, AbortedIndex, TransactionSnapshot};
@@ -93,6 +94,14 @@ fn checkpoint_and_clean_marker_formats_are_stable() {
     let disk = load_golden_files(names, &written);
     assert_reads_back(Checkpoint::load(&disk, test_dir()), &checkpoint);
     assert_reads_back(Checkpoint::read_clean_marker(&disk, test_dir()), &Some(checkpoint));
+}
+
+#[test]
+fn removals_format_is_stable() {
+    let removals = Removals { end: Offset(1342), next_serial: 6 };
+    let written = disk_written_by(|disk| removals.store(disk, test_dir()));
+    let disk = load_golden_files([("removals", removals::FILE_NAME)], &written);
+    assert_reads_back(Removals::load(&disk, test_dir()), &removals);
 }
 
 #[test]

@@ -38,6 +38,7 @@ mod producers;
 mod reader;
 mod recency;
 mod recovery;
+mod removals;
 mod repair;
 mod retention;
 mod room;

@@ -397,6 +397,10 @@ fn replicate_messages_are_frozen() {
         ("replicate-refused", LeaderMessage::Refused { slot, code: ErrorCode::FencedLeaderEpoch }),
         ("replicate-chain", LeaderMessage::Chain { slot, end: Offset(18_400), chain: Chain([0xc4; 32]) }),
         ("replicate-markers", LeaderMessage::Markers { slot, end: Offset(18_400) }),
+        (
+            "replicate-removals",
+            LeaderMessage::Removals { slot, removed_to: Offset(17_000), compacted_to: Offset(18_400) },
+        ),
     ];
     for (name, message) in leader_messages {
         let mut encoded = Vec::new();

@@ -41,7 +41,7 @@ fn any_follower_message() -> impl Strategy<Value = FollowerMessage> {
 fn any_leader_message() -> impl Strategy<Value = LeaderMessage> {
     let offsets = (any_offset(), any_offset(), any_offset());
     let code = proptest::sample::select(ErrorCode::ALL.to_vec());
-    (any::<[u32; 2]>(), offsets, 1..=Frames::LENGTH_MAX as u32, code, 0..8).prop_map(
+    (any::<[u32; 2]>(), offsets, 1..=Frames::LENGTH_MAX as u32, code, 0..9).prop_map(
         |([slot, epoch], (from, high_watermark, log_start), length, code, which)| match which {
             0 => LeaderMessage::Accepted { slot, from, high_watermark, log_start },
             1 => LeaderMessage::Diverging { slot, epoch: LeaderEpoch(epoch), end: from },
@@ -50,6 +50,7 @@ fn any_leader_message() -> impl Strategy<Value = LeaderMessage> {
             4 => LeaderMessage::Refused { slot, code },
             5 => LeaderMessage::Tombstones { slot, end: from },
             6 => LeaderMessage::Markers { slot, end: from },
+            7 => LeaderMessage::Removals { slot, removed_to: from, compacted_to: high_watermark },
             _ => LeaderMessage::Chain { slot, end: from, chain: Chain([epoch as u8; 32]) },
         },
     )

@@ -407,6 +407,13 @@ impl EventMachine for Follower {
             FollowerInput::Accepted { from, high_watermark, log_start } => {
                 self.on_follow_accepted(now, from, high_watermark, log_start, actions);
             }
+            FollowerInput::NeedsRemovedRecords => {
+                if matches!(self.phase, Phase::Asking | Phase::Comparing) {
+                    // The leader has accepted the whole log, so it has its committed records.
+                    self.reset = ResetState::Due;
+                    self.schedule_reset(actions);
+                }
+            }
             FollowerInput::Diverging { leader, own } => self.on_diverging_epoch(now, leader, own, actions),
             FollowerInput::Refused => {
                 if matches!(self.phase, Phase::Asking | Phase::Comparing | Phase::Fetching) {

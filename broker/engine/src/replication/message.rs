@@ -88,6 +88,8 @@ pub enum FollowerInput {
         /// The leader's log start offset.
         log_start: Offset,
     },
+    /// The leader accepted the request at the log end, but may have removed tombstones or markers that the log's records need.
+    NeedsRemovedRecords,
     /// The two logs diverge.
     Diverging {
         /// The leader's largest epoch that is not after the follower's last, and its end offset.

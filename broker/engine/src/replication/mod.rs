@@ -10,12 +10,14 @@
 //! `leader` and `follower` are the state machines, `message` lists their inputs and `action` their outputs. `membership` is the partition's
 //! metadata, `epochs` compares two logs, `progress` derives the high watermark, and `in_sync` measures lag. `health` is the state machine
 //! that decides whether a replica is suspect and whether it accepts writes, and `repair` chooses the replicas that fill its holes.
+//! `joining` decides whether a log may continue with a compacted leader's frames.
 
 pub mod action;
 pub mod epochs;
 pub mod follower;
 pub mod health;
 mod in_sync;
+pub mod joining;
 pub mod leader;
 pub mod membership;
 pub mod message;
@@ -26,6 +28,7 @@ pub use action::{FollowRejection, FollowResponse, FollowerAction, IsrProposal, L
 pub use epochs::{EpochEnd, FollowRequest};
 pub use follower::{Follower, FollowerStart};
 pub use health::{Completeness, ElectionKind, Health, WriteStatus};
+pub use joining::{CopyOrigin, Join};
 pub use leader::{Leader, LeaderStart};
 pub use membership::{Membership, Replica};
 pub use message::{FollowerInput, LeaderInput, ProposalOutcome};

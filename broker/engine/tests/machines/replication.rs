@@ -420,6 +420,20 @@ fn follower_that_starts_inside_a_frame_asks_again_from_its_end() {
 }
 
 #[test]
+fn follower_that_needs_removed_tombstones_fetches_the_whole_log() {
+    let mut new = connected_follower(10, 10, false);
+    assert_eq!(new.on(time_ms(0), FollowerInput::NeedsRemovedRecords), [follow_request(None, 0)]);
+    let reset = FollowerAction::Reset { at: Offset(2), is_committed: true };
+    assert_eq!(new.on(time_ms(0), accepted_input(2, 30)), [reset]);
+    assert_eq!(new.on(time_ms(0), FollowerInput::NeedsRemovedRecords), [], "it has not asked again");
+
+    let mut restored = connected_follower(10, 10, true);
+    let actions = restored.on(time_ms(0), FollowerInput::NeedsRemovedRecords);
+    assert_eq!(actions, [ReportSuspect, follow_request(None, 0)]);
+    assert_eq!(restored.on(time_ms(0), accepted_input(2, 30)), [Unfollow], "it is counted on still");
+}
+
+#[test]
 fn follower_behind_the_leaders_log_start_resets_to_it() {
     let mut follower = connected_follower(3, 3, false);
     let restart = FollowerAction::Reset { at: Offset(7), is_committed: false };

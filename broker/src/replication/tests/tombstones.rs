@@ -99,3 +99,30 @@ async fn replicas_drop_an_abort_marker_once_all_of_them_have_compacted() {
     cluster.start_broker(away).await;
     cluster.churn_until_dropped(id, marker).await;
 }
+
+/// The backup has a value, and the leader has removed its tombstone since. The restored replica kept the value forever.
+#[tokio::test]
+async fn a_replica_restored_from_before_a_removed_tombstone_fetches_the_log_again() {
+    let mut cluster =
+        Cluster::start_with_intervals(Duration::from_secs(3600), Duration::from_millis(20)).await;
+    let config = [("cleanup.policy", "compact"), ("segment.bytes", "65536"), ("delete.retention.ms", "0")];
+    let id =
+        TopicPartition { topic: cluster.create_topic("t", 1, &config).await, partition: PartitionIndex(0) };
+    let handle = cluster.wait_for_leader(id).await;
+    // The first frame of a leader epoch stays.
+    produce_keyed(&handle, "other", Some(1)).await;
+    let value = produce_keyed(&handle, "deleted", Some(1)).await;
+    cluster.wait_for_same_logs(id).await;
+    let restored = (cluster.leader(id).expect("it leads") + 1) % 3;
+    cluster.crash(restored).await;
+    let backup = cluster.disks[&restored].fork(9);
+    cluster.start_broker(restored).await;
+    let tombstone = produce_keyed(&cluster.wait_for_leader(id).await, "deleted", None).await;
+    cluster.churn_until_dropped(id, tombstone).await;
+
+    cluster.crash(restored).await;
+    cluster.disks.insert(restored, backup);
+    cluster.start_broker(restored).await;
+    cluster.wait_until("the replica is in sync", |cluster| cluster.isr_size(id) == 3).await;
+    assert_eq!(cluster.count_compacted_away(id, value), 3);
+}

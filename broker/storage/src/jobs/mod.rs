@@ -24,6 +24,7 @@ use crate::manifest_copy;
 use crate::poison::ResourceShortage;
 use crate::producers::ProducerSnapshot;
 use crate::recovery;
+use crate::removals::Removals;
 use crate::repair::{InstallWork, RepairOutcome, RepairStep, Replacement};
 use crate::room::write_zeros;
 use crate::segment::Segment;
@@ -145,8 +146,8 @@ pub(crate) enum MaintenanceWork {
     UpdateSuspicion(SuspicionUpdate),
     Swap(SwapWork),
     InstallRepair(InstallWork),
-    /// Stores a manifest whose only change is to allow compacted frames.
-    MarkCompacted(Manifest),
+    /// Stores the offset of the leader's removals, and then a manifest whose only change is to allow compacted frames.
+    MarkCompacted(Manifest, Option<Removals>),
     /// Stores the first snapshot of the transactions, and then a manifest whose only change is to allow their frames.
     MarkTransactional(Manifest, TransactionSnapshot),
 }
@@ -206,6 +207,7 @@ pub(crate) struct CheckpointWork {
     /// The snapshot of the producer state to store; it covers only durable records.
     pub(crate) producers: Option<ProducerSnapshot>,
     pub(crate) transactions: Option<Box<TransactionSnapshot>>,
+    pub(crate) removals: Option<Removals>,
 }
 
 #[derive(Debug)]
@@ -336,7 +338,7 @@ impl Job {
             Task::Repair(_) => JobKind::Repair,
             Task::Maintenance(
                 _,
-                MaintenanceWork::MarkCompacted(_) | MaintenanceWork::MarkTransactional(..),
+                MaintenanceWork::MarkCompacted(..) | MaintenanceWork::MarkTransactional(..),
             ) => JobKind::MarkCompacted,
             Task::Compact(_) | Task::Cancel(_) | Task::Remove(..) => JobKind::Compact,
             Task::IndexKeys(step) if step.kind == StepKind::Build => JobKind::BuildKeyIndex,
@@ -477,7 +479,8 @@ impl JobContext {
             }
             MaintenanceWork::UpdateSuspicion(suspicion_update) => self.update_suspicion(suspicion_update),
             MaintenanceWork::Swap(work) => self.swap_segments(work),
-            MaintenanceWork::MarkCompacted(manifest) => {
+            MaintenanceWork::MarkCompacted(manifest, removals) => {
+                self.store_removals(removals)?;
                 self.replace_manifest(&manifest)?;
                 Ok(MaintenanceDone::Marked { manifest })
             }
@@ -604,6 +607,13 @@ impl JobContext {
         })
     }
 
+    fn store_removals(&self, removals: Option<Removals>) -> Result<(), Failure> {
+        let Some(removals) = removals else { return Ok(()) };
+        removals
+            .store(&*self.disk, &self.dir)
+            .map_err(Failure::of("writing the offset of removed tombstones"))
+    }
+
     fn apply_retention(&self, work: RetentionWork) -> Result<MaintenanceDone, Failure> {
         let RetentionWork { shared, manifest, removed } = work;
         self.replace_manifest(&manifest).or_else(|failure| {
@@ -636,6 +646,7 @@ impl JobContext {
         if let Some(transactions) = &work.transactions {
             transactions.store(disk, dir).map_err(Failure::of("writing the state of the transactions"))?;
         }
+        self.store_removals(work.removals)?;
         let stored = work.indexes.into_iter().filter(|index| index.is_final).map(|index| index.segment);
         Ok(MaintenanceDone::Checkpointed {
             checkpoint: work.checkpoint,

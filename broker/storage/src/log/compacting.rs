@@ -194,7 +194,7 @@ impl Log {
         self.compacting.markers_to = offset;
     }
 
-    /// No record below this offset is aborted, or replaced by another below it. Zero for a log without transactions.
+    /// As [`Log::compacted_to`], but zero for a log without transactions.
     pub fn transactions_compacted_to(&self) -> Offset {
         if self.manifest.is_transactional { self.manifest.compacted_end() } else { Offset::ZERO }
     }
@@ -460,8 +460,9 @@ impl Log {
         let is_unchanged = names.skip(first).take(count).eq(written.sources.iter().copied());
         let after =
             self.manifest.segments.len() - count.min(self.manifest.segments.len()) + written.entries.len();
-        // The tombstone limit may have decreased meanwhile, because a replica lost records.
-        let is_early = written.tombstones_gone_to > self.compacting.tombstones_to;
+        // The limits may have decreased meanwhile, because a replica was added or lost records.
+        let is_early = written.tombstones_gone_to > self.compacting.tombstones_to
+            || written.removed_to > self.compacting.tombstones_to.max(self.compacting.markers_to);
         if !is_unchanged || is_early || after > limits::SEGMENTS_MAX {
             self.compacting.written = Some(written);
             self.compacting.is_cancelled = true;
@@ -478,6 +479,8 @@ impl Log {
             manifest.compacted = Some(CompactionProgress { next_horizon });
         }
         manifest.segments.splice(first..first + count, written.entries.iter().copied());
+        self.removals.raise(written.removed_to);
+        let removals = self.removals.start_store(&manifest);
         let (size_limit, interval) = (self.options.segment_bytes, self.options.index_interval_bytes);
         let segment = |entry: &SegmentEntry| {
             let extent = Extent::of(&entry.sealed.expect("it was written to its end"));
@@ -491,6 +494,7 @@ impl Log {
         Some(SwapWork {
             shared: Arc::clone(&self.shared),
             manifest,
+            removals,
             segments: written.entries.iter().map(segment).collect(),
             first,
             replaced: written.sources,

@@ -11,6 +11,7 @@
 mod compacting;
 mod key_indexing;
 mod merging;
+mod removed;
 mod repairing;
 mod replica;
 mod salvaging;
@@ -47,6 +48,7 @@ use crate::suspicion::Suspicion;
 
 use compacting::CompactionState;
 use key_indexing::KeyIndexing;
+use removed::RemovalState;
 use repairing::RepairState;
 use schedule::FlushState;
 use schedule::state::{AllocationStatus, DueJob, Maintenance, SpaceJob};
@@ -146,6 +148,7 @@ pub struct Log {
     flush: FlushState,
     maintenance: Maintenance,
     compacting: CompactionState,
+    removals: RemovalState,
     key_indexing: KeyIndexing,
     repairs: RepairState,
     poison: Poison,
@@ -253,6 +256,7 @@ impl Log {
             flush: FlushState::default(),
             maintenance: Maintenance::new(directory, checkpoint, high_watermark),
             compacting: CompactionState::default(),
+            removals: RemovalState::default(),
             key_indexing: KeyIndexing::new(has_key_index_files),
             repairs: RepairState::default(),
             poison: failure.map(Poison::from).unwrap_or_default(),
@@ -263,6 +267,7 @@ impl Log {
             producers: None,
             producer_snapshot_offset: tail.next_offset,
         };
+        log.load_removals();
         log.renew_key_index();
         log.store_rebuilt_transactions();
         log.resume_repairs(damage);
@@ -300,6 +305,7 @@ impl Log {
     /// Records that `leader_epoch` starts at the log end. The next checkpoint makes this durable.
     pub fn start_epoch(&mut self, leader_epoch: LeaderEpoch) {
         assert!(leader_epoch >= self.tail.leader_epoch, "leader epochs never decrease");
+        self.limit_removals_to_end();
         if self.enter_epoch(leader_epoch, self.tail.next_offset) {
             self.maintenance.due.insert(DueJob::Checkpoint);
         }

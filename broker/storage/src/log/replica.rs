@@ -9,6 +9,7 @@ use quire_protocol::frame::{self, FrameHeader};
 use quire_protocol::ids::Offset;
 
 use super::Log;
+use super::removed::RemovalState;
 use super::schedule::state::{DueJob, Maintenance};
 use crate::disk::DiskFile;
 use crate::error::{AppendErrorKind, AppendFramesError, AppendFramesErrorKind};
@@ -56,9 +57,9 @@ impl Log {
     }
 
     /// Holds back the first compacted frame until the manifest has a newer log version, because older
-    /// releases treat compaction gaps as damage.
+    /// releases treat compaction gaps as damage, and until the offset of the leader's removals is stored.
     fn gate_compacted_frames(&mut self, headers: &[FrameHeader]) -> Result<(), AppendErrorKind> {
-        let is_noted = self.manifest.compacted.is_some();
+        let is_noted = self.manifest.compacted.is_some() && self.removals.is_inheritance_stored();
         if is_noted || !headers.iter().any(|header| header.is_compacted) {
             return Ok(());
         }
@@ -254,6 +255,9 @@ impl Log {
         self.maintenance = Maintenance::new(directory, end, self.high_watermark());
         self.maintenance.due.suspicion_update = suspicion_update;
         self.reset_compaction_state();
+        if self.manifest.compacted.is_none() {
+            self.removals = RemovalState::default();
+        }
         self.store_rebuilt_transactions();
         self.forget_deleted_damage();
         if damage.is_some_and(|damage| !self.suspend(damage)) {

@@ -41,6 +41,7 @@ use crate::manifest::{SealedBounds, SegmentEntry, SegmentName};
 use crate::output::{OutputOptions, SegmentWriter};
 use crate::reader::LogReader;
 use crate::recovery::{self, FileBytes};
+use crate::removals::Removals;
 use crate::segment::Segment;
 use crate::shared::SharedLog;
 
@@ -98,6 +99,8 @@ pub(crate) struct Compaction {
     next_horizon: Option<Timestamp>,
     /// The end of the last batch whose expired tombstones were removed. Removing a marker raises it to all that is compacted.
     tombstones_gone_to: Offset,
+    /// The end of the last removed marker, or of the last batch whose expired tombstones were removed.
+    removed_to: Offset,
     has_waiting_markers: bool,
 }
 
@@ -131,6 +134,7 @@ pub(crate) struct CompactionOutput {
     pub(crate) entries: Vec<SegmentEntry>,
     pub(crate) next_horizon: Option<Timestamp>,
     pub(crate) tombstones_gone_to: Offset,
+    pub(crate) removed_to: Offset,
     /// Whether expired markers were kept, because another replica has not compacted far enough.
     pub(crate) has_waiting_markers: bool,
 }
@@ -173,6 +177,7 @@ impl Compaction {
             outputs,
             next_horizon: None,
             tombstones_gone_to: Offset::ZERO,
+            removed_to: Offset::ZERO,
             has_waiting_markers: false,
             plan,
         };
@@ -231,6 +236,7 @@ impl Compaction {
             entries: self.outputs.done,
             next_horizon: self.next_horizon,
             tombstones_gone_to: self.tombstones_gone_to,
+            removed_to: self.removed_to,
             has_waiting_markers: self.has_waiting_markers,
         }
     }
@@ -349,6 +355,7 @@ impl Compaction {
             && batch_header.delete_horizon.is_some_and(|horizon| horizon <= self.plan.now);
         if are_tombstones_due {
             self.tombstones_gone_to = self.tombstones_gone_to.max(end);
+            self.removed_to = end;
         }
         let mut horizon = None;
         // Beyond the offset map, the producers are unknown too.
@@ -515,6 +522,8 @@ pub(crate) struct SwapWork {
     pub(crate) shared: Arc<SharedLog>,
     /// The manifest with the new segments.
     pub(crate) manifest: crate::manifest::Manifest,
+    /// Stored before the manifest.
+    pub(crate) removals: Option<Removals>,
     pub(crate) segments: Vec<Arc<Segment>>,
     /// The index of the first replaced segment.
     pub(crate) first: usize,
@@ -524,8 +533,8 @@ pub(crate) struct SwapWork {
 
 impl super::JobContext {
     pub(super) fn swap_segments(&self, work: SwapWork) -> Result<super::MaintenanceDone, Failure> {
-        let SwapWork { shared, manifest, segments, first, replaced } = work;
-        if let Err(failure) = self.replace_manifest(&manifest) {
+        let SwapWork { shared, manifest, removals, segments, first, replaced } = work;
+        if let Err(failure) = self.store_removals(removals).and_then(|()| self.replace_manifest(&manifest)) {
             if failure.kind != FailureKind::Fatal {
                 for segment in &segments {
                     recovery::remove_segment(&*self.disk, &self.dir, segment.name());

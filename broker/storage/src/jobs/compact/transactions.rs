@@ -2,8 +2,8 @@
 //!
 //! The sources end at or below the last stable offset, so every transaction in them has an outcome. A marker stays while a record of
 //! its transaction does. An abort marker and a producer's last marker also stay until every replica has compacted those records: a new
-//! replica may copy them from one leader and continue from another. Without the marker it would give them the outcome of the producer's
-//! next transaction, or keep their transaction open forever.
+//! replica of an earlier release may copy them from one leader and continue from another. Without the marker it would give them the outcome
+//! of the producer's next transaction, or keep their transaction open forever.
 
 use std::collections::HashSet;
 use std::ops::Range;
@@ -87,7 +87,7 @@ impl Compaction {
                 *horizon = Some(self.plan.now);
                 return FrameAction::Keep;
             }
-            return self.remove_marker();
+            return self.remove_marker(end);
         }
         let Some(due_at) = header.delete_horizon else {
             let new_horizon = self.new_delete_horizon();
@@ -106,10 +106,11 @@ impl Compaction {
             self.has_waiting_markers = true;
             return FrameAction::Keep;
         }
-        self.remove_marker()
+        self.remove_marker(end)
     }
 
-    fn remove_marker(&mut self) -> FrameAction {
+    fn remove_marker(&mut self, end: Offset) -> FrameAction {
+        self.removed_to = end;
         self.tombstones_gone_to = self.tombstones_gone_to.max(self.mapped_to.min(self.plan.tombstones_to));
         FrameAction::Remove
     }

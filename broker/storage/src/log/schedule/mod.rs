@@ -332,7 +332,9 @@ impl Log {
         if self.maintenance.due.remove(DueJob::MarkCompacted) {
             self.maintenance.allocation.is_for_append = true;
             let compacted = self.manifest.compacted.or(Some(CompactionProgress::default()));
-            return Some(MaintenanceWork::MarkCompacted(Manifest { compacted, ..self.manifest.clone() }));
+            let manifest = Manifest { compacted, ..self.manifest.clone() };
+            let removals = self.removals.start_inheriting(&manifest);
+            return Some(MaintenanceWork::MarkCompacted(manifest, removals));
         }
         if self.maintenance.due.remove(DueJob::MarkTransactional) && !self.manifest.is_transactional {
             self.maintenance.allocation.is_for_append = true;
@@ -483,6 +485,7 @@ impl Log {
             indexes: self.unstored_indexes(),
             producers,
             transactions: self.transaction_snapshot().map(Box::new),
+            removals: self.removals.start_store(&self.manifest),
         }
     }
 
@@ -539,6 +542,7 @@ impl Log {
         let is_fatal = result.as_ref().is_err_and(|failure| failure.kind == FailureKind::Fatal);
         self.maintenance.is_roll_abandoned = is_fatal && self.maintenance.is_rolling();
         self.maintenance.running = None;
+        self.removals.on_job_done(result.is_ok());
         let effects = match result {
             Ok(done) => {
                 self.maintenance.directory.leave(DirectoryState::MarkedClean);

@@ -56,7 +56,7 @@ pub(crate) struct DueJobs {
 /// A job without arguments.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum DueJob {
-    /// An append waits for a manifest that allows compacted frames.
+    /// An append waits for a manifest that allows compacted frames, and for the offset of its leader's removals.
     MarkCompacted,
     /// An append waits for a manifest that allows transactional frames.
     MarkTransactional,

@@ -3,6 +3,7 @@
 mod backups;
 mod cases;
 mod model;
+mod removals;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
