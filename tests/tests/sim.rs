@@ -126,6 +126,16 @@ fn damage_that_leaves_a_copy_of_each_frame_is_repaired() {
     }
 }
 
+#[test]
+#[ignore = "slow"]
+fn replicas_that_copy_a_compacted_log_from_several_leaders_say_the_same() {
+    let mut sum = Coverage::default();
+    let seeds = (FIRST_COPIES_SEED..).filter(|seed| Options::from_seed(*seed).has_first_copies());
+    seeds.take(20).for_each(|seed| sum.add(&run_seed(seed)));
+    let counts = [sum.compacted_moves, sum.leader_changes_during_copies, sum.follows_after_removals];
+    assert!(counts.iter().all(|count| *count >= 20), "something hardly ever happens: {sum:?}");
+}
+
 /// Runs seeds from `QUIRE_SIM_FROM` for `QUIRE_SIM_SECONDS`.
 #[test]
 #[ignore = "slow"]
@@ -270,6 +280,21 @@ fn a_rule_of_transactions_left_out_is_noticed() {
         (Mutant::AbortedReplacesNothing, 0xc),
         (Mutant::RequireStable, 0xc),
         (Mutant::MarkersAfterLoad, 0x1),
+    ];
+    for (mutant, first) in rules {
+        let killed = mutants::find_killing_seed_from(mutant, first, 500);
+        assert!(killed.is_some(), "{mutant:?} was not noticed in 500 seeds");
+    }
+}
+
+/// Each search begins at a seed that detected the rule, so it usually takes one run.
+#[test]
+#[ignore = "slow"]
+fn a_rule_of_compacted_copies_left_out_is_noticed() {
+    let rules = [
+        (Mutant::OneHistoryBelowRemovals, FIRST_COPIES_SEED),
+        (Mutant::RemovalsInherited, FIRST_COPIES_SEED),
+        (Mutant::OpenTransactionNeedsMarker, FIRST_COPIES_SEED),
     ];
     for (mutant, first) in rules {
         let killed = mutants::find_killing_seed_from(mutant, first, 500);

@@ -8,6 +8,7 @@
 //! - `sweep writers FROM COUNT` runs only seeds with conditional appends.
 //! - `sweep mixed FROM COUNT` runs only seeds whose groups have classic and native members.
 //! - `sweep transactions FROM COUNT` runs only seeds with transactions.
+//! - `sweep moves FROM COUNT` runs only seeds whose new replicas copy a compacted topic from several leaders.
 //! - `sweep days COUNT` simulates days, and prints resource use and failover costs.
 #![forbid(unsafe_code)]
 
@@ -15,7 +16,7 @@ use std::process::ExitCode;
 
 use quire_engine::mutant::Mutant;
 use quire_tests::sim::mutants;
-use quire_tests::sim::world::{Coverage, Options, World, try_seed, years};
+use quire_tests::sim::world::{Coverage, FIRST_COPIES_SEED, Options, World, try_seed, years};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -41,6 +42,11 @@ fn main() -> ExitCode {
         [from, count] if std::env::args().nth(1).as_deref() == Some("transactions") => {
             sweep_seeds(from, count, |seed| Options::from_seed(*seed).has_transactions())
         }
+        [from, count] if std::env::args().nth(1).as_deref() == Some("moves") => {
+            sweep_seeds(from.max(FIRST_COPIES_SEED), count, |seed| {
+                Options::from_seed(*seed).has_first_copies()
+            })
+        }
         [from, count] => sweep_seeds(from, count, |_| true),
         [days] if std::env::args().nth(1).as_deref() == Some("days") => print_long_run_report(days as usize),
         [seed] if std::env::args().nth(1).as_deref() == Some("mutant") => {
@@ -55,7 +61,7 @@ fn main() -> ExitCode {
         [seed] => run_one_seed(Options::from_seed(seed)),
         _ => {
             eprintln!(
-                "usage: sweep [copies|writers|mixed|transactions] FROM COUNT, or: sweep SEED (decimal, or hexadecimal after 0x), or: sweep days COUNT, or: sweep mutants [RULE]..., or: sweep mutant RULE SEED"
+                "usage: sweep [copies|writers|mixed|transactions|moves] FROM COUNT, or: sweep SEED (decimal, or hexadecimal after 0x), or: sweep days COUNT, or: sweep mutants [RULE]..., or: sweep mutant RULE SEED"
             );
             ExitCode::from(2)
         }
@@ -99,7 +105,9 @@ fn print_long_run_report(days: usize) -> ExitCode {
 }
 
 fn all_mutants() -> impl Iterator<Item = Mutant> {
-    let others = [Mutant::ALL, Mutant::GROUP_MUTANTS, Mutant::MIXED_GROUP_MUTANTS].concat();
+    let others =
+        [Mutant::ALL, Mutant::GROUP_MUTANTS, Mutant::MIXED_GROUP_MUTANTS, Mutant::COMPACTED_COPY_MUTANTS]
+            .concat();
     others.into_iter().chain(mutants::transaction_mutants()).chain(Mutant::REPAIR_MUTANTS.iter().copied())
 }
 

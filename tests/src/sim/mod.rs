@@ -7,6 +7,7 @@
 
 mod broker;
 mod classic_member;
+mod committed_view;
 mod conditions;
 mod coordinator;
 mod group_log;

@@ -20,6 +20,7 @@ pub fn find_killing_seed(mutant: Mutant, seeds_max: u64) -> Option<KilledMutant>
     let first = match mutant {
         Mutant::EnlistedSinceLoad => FIRST_EXTENDED_SEED,
         _ if Mutant::REPAIR_MUTANTS.contains(&mutant) => FIRST_COPIES_SEED,
+        _ if Mutant::COMPACTED_COPY_MUTANTS.contains(&mutant) => FIRST_COPIES_SEED,
         _ => 0,
     };
     find_killing_seed_from(mutant, first, seeds_max)
@@ -67,6 +68,7 @@ fn can_matter(mutant: Mutant, options: &Options) -> bool {
         | Mutant::ConflictWhenCommitted
         | Mutant::SequenceBeforeCondition
         | Mutant::LookupAtLogEnd => options.has_writers(),
+        _ if Mutant::COMPACTED_COPY_MUTANTS.contains(&mutant) => options.has_first_copies(),
         _ => options.has_transactions() || !is_about_transactions(mutant),
     }
 }

@@ -176,6 +176,14 @@ impl<M> Network<M> {
         Some(channel.latest)
     }
 
+    /// Sends a message in one write with the next, so that it has no delay of its own.
+    pub fn send_with_next(&mut self, id: StreamId, to: StreamEnd, message: M) {
+        let channel = self.streams.get_mut(&id).map(|stream| stream.channel(to));
+        if let Some(channel) = channel.filter(|channel| !channel.is_ended) {
+            channel.queue.push_back((channel.latest, message));
+        }
+    }
+
     /// The messages that have arrived at an end by now, in order. None while the link is cut.
     pub fn take_arrived(&mut self, now: Time, id: StreamId, at: StreamEnd) -> Vec<M> {
         let Some(stream) = self.streams.get_mut(&id) else { return Vec::new() };

@@ -5,6 +5,7 @@
 mod coordinating;
 mod message;
 mod repairs;
+mod settings;
 mod streams;
 mod transactions;
 mod watching;
@@ -44,6 +45,8 @@ use super::quorum::{self, Index};
 
 use coordinating::Coordinators;
 pub use message::Message;
+pub use settings::PROFILES_TOPIC;
+use settings::{configure_replica, local_config};
 pub use transactions::{TransactionEffect, TransactionalAppend};
 use watching::ReplicaState;
 
@@ -561,7 +564,7 @@ impl RunningBroker {
                 }
                 is_replicated.insert(id);
                 let assignment = self.assignment(&image, partition);
-                let config = Arc::clone(&topic.config);
+                let config = local_config(self.id, topic);
                 match self.held.get_mut(&id) {
                     Some(held) => configure_replica(held, id, assignment, config, &mut self.events),
                     None => {
@@ -889,19 +892,4 @@ impl RunningBroker {
             }
         }
     }
-}
-
-fn configure_replica(
-    held: &mut Replica,
-    partition: TopicPartition,
-    assignment: Assignment,
-    config: Arc<TopicConfig>,
-    events: &mut Vec<Event>,
-) {
-    if held.configured == assignment && *held.config == *config {
-        return;
-    }
-    held.configured = assignment.clone();
-    held.config = Arc::clone(&config);
-    events.push(Event::Configure { partition, assignment: Arc::new(assignment), config });
 }

@@ -1,7 +1,7 @@
 //! A broker process's part in transactions: its coordinators, and the batches and markers that wait for their shard.
 
 use bytes::Bytes;
-use quire_broker::simulation::{Event, Now, ProduceReply, ProduceRequest};
+use quire_broker::simulation::{Event, Now, PartitionHandle, ProduceReply, ProduceRequest};
 use quire_engine::Time;
 use quire_engine::coordination::RequestId;
 use quire_engine::producer::{ProducerDescription, UnknownProducerPolicy};
@@ -95,6 +95,29 @@ impl RunningBroker {
             reply: reply.into(),
         };
         self.events.push(Event::Produce(partition, request));
+        effects.push(Effect::Round);
+    }
+
+    /// Passes a batch or a marker to the shard, without a coordinator and without a reply.
+    pub fn append_directly(
+        &mut self,
+        handle: &PartitionHandle,
+        batch: &Bytes,
+        enlisted: Option<TransactionNumber>,
+        effects: &mut Vec<Effect>,
+    ) {
+        let request = ProduceRequest {
+            header: BatchHeader::check(batch).expect("it was just built"),
+            batch: batch[..].into(),
+            leader_epoch: handle.leader_epoch(),
+            acks: Acks::None,
+            unknown_producer: UnknownProducerPolicy::Reject,
+            condition: None,
+            enlisted,
+            permit: Default::default(),
+            reply: mpsc::channel(1).0.into(),
+        };
+        self.events.push(Event::Produce(handle.id(), request));
         effects.push(Effect::Round);
     }
 

@@ -308,6 +308,16 @@ impl World {
     }
 
     pub(super) fn send(&mut self, stream: StreamId, to: StreamEnd, wire: Message) {
+        match &wire {
+            Message::ToFollower(LeaderMessage::Removals { .. }, _) => {
+                return self.network.send_with_next(stream, to, wire);
+            }
+            // A follower writes both announcements at once, and they are equal.
+            Message::ToLeader(message) if *message == FollowerMessage::READS_TOMBSTONES => {
+                self.network.send_with_next(stream, to, Message::ToLeader(FollowerMessage::READS_REMOVALS));
+            }
+            _ => {}
+        }
         let now = self.schedule.now();
         if let Some(due) = self.network.send(now, stream, to, wire) {
             self.schedule.at(due, SimEvent::Arrival(stream, to));
@@ -364,6 +374,12 @@ impl World {
                 | LeaderMessage::Refused { .. }),
                 _,
             ) => self.log(format_args!("broker {id}: hears {message:?}")),
+            Message::ToFollower(message @ LeaderMessage::Removals { removed_to, .. }, _)
+                if removed_to.0 > 0 =>
+            {
+                self.coverage.follows_after_removals += 1;
+                self.log(format_args!("broker {id}: hears {message:?}"));
+            }
             Message::ToFollower(LeaderMessage::Tombstones { end, .. }, _) => {
                 self.coverage.tombstone_releases += u64::from(end.0 > 0)
             }

@@ -149,6 +149,12 @@ pub struct Coverage {
     pub clock_jumps: u64,
     /// Times that a leader allowed a follower to drop tombstones.
     pub tombstone_releases: u64,
+    /// Follow requests that a leader accepted after it had removed tombstones or markers.
+    pub follows_after_removals: u64,
+    /// Moves of the compacted partition whose replicas compact at different times.
+    pub compacted_moves: u64,
+    /// Leader changes while the new replica of such a move was copying.
+    pub leader_changes_during_copies: u64,
     /// Log truncations.
     pub truncations: u64,
     /// Runs that ended with an offline partition.
@@ -172,6 +178,7 @@ impl Coverage {
             topic_changes, reassignments, id_blocks, with_groups, with_coordinator_move, with_fenced_member,
             with_rebalance, coordinator_moves, members_fenced, members_removed, rebalances, commits, stale_commits, classic_assignments,
             conversions, conditions_met, conflicts, abandoned_attempts, clock_jumps, tombstone_releases, truncations, ended_offline, partitions, partitions_offline,
+            follows_after_removals, compacted_moves, leader_changes_during_copies,
             with_transactions, transactions_committed, transactions_aborted, transaction_timeouts, transactions_fenced, transaction_coordinator_moves,
             epoch_overflows, late_requests_refused, markers_repeated, transactional_cuts, aborted_records_skipped, compacted_records_skipped,
             inputs_copied, unstable_offsets, transactions_blocked, transactions_unchecked,

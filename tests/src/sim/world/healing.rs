@@ -1,13 +1,12 @@
 //! Detects that the cluster has recovered, and runs the final checks.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use bytes::Bytes;
 use quire_broker::simulation::PartitionHandle;
 use quire_protocol::{BrokerId, Offset, TopicPartition};
 use quire_storage::{LogReader, ReadError, Residency};
 
-use super::super::group_log::read_batches;
+use super::super::committed_view::CommittedView;
 use super::super::invariants::Violation;
 use super::readers::STANDALONE_READER;
 use super::{FAULT_PHASE_DURATION, World};
@@ -164,6 +163,7 @@ impl World {
                 let follower = self.partition_handle(other, id).expect("it is healed");
                 self.check_logs_equal(id, (leader, &own), (other, &follower))?;
             }
+            self.check_committed_views(id)?;
             logs.push(own);
         }
         self.coverage.ended_offline = u64::from(!offline.is_empty());
@@ -185,11 +185,8 @@ impl World {
         (one, left): (BrokerId, &PartitionHandle),
         (other, right): (BrokerId, &PartitionHandle),
     ) -> Result<(), Violation> {
-        if self.is_internal(partition) {
-            return self.check_compacted_equal(partition, (one, left), (other, right));
-        }
         if self.is_compacted(partition) {
-            // The checks of transactions compare the committed values.
+            // Replicas compact independently, so only their committed views are compared.
             return Ok(());
         }
         let (left, right) = (left.reader(), right.reader());
@@ -206,39 +203,36 @@ impl World {
         Err(Violation::Diverged { partition, one, other, what })
     }
 
-    /// Checks that two independently compacted logs have the same value for every key.
-    fn check_compacted_equal(
-        &self,
-        partition: TopicPartition,
-        (one, left): (BrokerId, &PartitionHandle),
-        (other, right): (BrokerId, &PartitionHandle),
-    ) -> Result<(), Violation> {
-        let read = |handle| match (last_values(handle), self.options.damaged) {
-            (Ok(values), _) => Ok(Some(values)),
-            // The damage is not detected yet.
-            (Err(_), Some(damaged)) if damaged == one || damaged == other => Ok(None),
-            (Err(error), _) => Err(Violation::Diverged { partition, one, other, what: error.to_string() }),
-        };
-        match (read(left)?, read(right)?) {
-            (Some(ours), Some(theirs)) if ours != theirs => {
-                let what = format!("keys say {ours:?}, and {theirs:?}");
-                Err(Violation::Diverged { partition, one, other, what })
+    /// Checks that a committed read of every replica gives the same last value for each key, and the same outcome for each transaction.
+    pub(super) fn check_committed_views(&self, partition: TopicPartition) -> Result<(), Violation> {
+        let replicas = &self.image().partition(partition).expect("it is healed").replicas;
+        let handles =
+            replicas.iter().map(|id| (*id, self.partition_handle(*id, partition).expect("it is healed")));
+        let handles = Vec::from_iter(handles);
+        let from = handles.iter().map(|(_, handle)| handle.reader().log_start()).max().unwrap_or_default();
+        let mut views: Vec<(BrokerId, CommittedView)> = Vec::new();
+        for (other, handle) in handles {
+            let may_be_damaged = match self.is_internal(partition) {
+                true => self.options.damaged == Some(other),
+                false => self.may_be_damaged(other),
+            };
+            let view = match CommittedView::read(handle.reader(), from) {
+                Ok(view) => view,
+                // The damage is not detected yet.
+                Err(_) if may_be_damaged => continue,
+                Err(error) => {
+                    return Err(Violation::Unreadable { broker: other, partition, what: error.to_string() });
+                }
+            };
+            if let Some((one, what)) =
+                views.iter().find_map(|(id, ours)| Some((*id, ours.difference(&view)?)))
+            {
+                return Err(Violation::Diverged { partition, one, other, what });
             }
-            _ => Ok(()),
+            views.push((other, view));
         }
+        Ok(())
     }
-}
-
-fn last_values(handle: &PartitionHandle) -> Result<BTreeMap<Bytes, Bytes>, ReadError> {
-    let reader = handle.reader();
-    let mut values = BTreeMap::new();
-    for (key, value) in read_batches(handle, reader.log_start(), reader.end_offset())?.into_iter().flatten() {
-        match value {
-            Some(value) => drop(values.insert(key, value)),
-            None => drop(values.remove(&key)),
-        }
-    }
-    Ok(values)
 }
 
 /// The frames between two offsets, up to the first that cannot be read.

@@ -15,6 +15,7 @@ mod disks;
 mod elections;
 mod extra_faults;
 mod faults;
+mod first_copies;
 pub mod footprint;
 mod healing;
 mod hosting;
@@ -59,6 +60,7 @@ use controllers::{Controller, Requester};
 pub use coverage::Coverage;
 use disks::{DiskFault, DiskFaults};
 use extra_faults::ExtraFault;
+use first_copies::FirstCopies;
 use operators::Operator;
 use readers::ReadPositions;
 pub use transactions::FIRST_EXTENDED_SEED;
@@ -93,6 +95,8 @@ pub struct Options {
     writers: u32,
     /// The transactional producers and their topics, if the run has any.
     transactions: Option<TransactionOptions>,
+    /// Whether a compacted topic is moved, while its replicas compact at different times.
+    has_first_copies: bool,
     /// The settings of the initial topics.
     topics: Vec<BTreeMap<String, String>>,
     /// Mean time between faults.
@@ -134,6 +138,7 @@ impl Options {
             clients,
             writers,
             transactions: TransactionOptions::draw(seed),
+            has_first_copies: first_copies::draw_first_copies(seed),
             topics,
             fault_every,
             damaged,
@@ -154,6 +159,11 @@ impl Options {
     /// Whether producers write in transactions.
     pub fn has_transactions(&self) -> bool {
         self.transactions.is_some()
+    }
+
+    /// Whether new replicas of a compacted topic copy from several leaders.
+    pub fn has_first_copies(&self) -> bool {
+        self.has_first_copies
     }
 
     /// Returns the same options without transactions.
@@ -326,6 +336,8 @@ enum SimEvent {
     /// A writer of conditional appends takes a step.
     Writer(WriterEvent),
     Transaction(TransactionEvent),
+    /// A record or a marker is written to the compacted topic that is moved.
+    WriteProfile,
     /// The standalone consumer polls.
     ReadOn,
     FetchRequest {
@@ -428,6 +440,7 @@ pub struct World {
     clients: Vec<Client>,
     writers: Writers,
     transactions: Transactions,
+    first_copies: FirstCopies,
     readings: ReadPositions,
     next_request: u64,
     reader_rng: Rng,
@@ -493,6 +506,7 @@ impl World {
             clocks: WallClocks::new(&options),
             writers: Writers::new(seed, options.writers),
             transactions: Transactions::new(seed, options.transactions.as_ref()),
+            first_copies: FirstCopies::new(seed),
             registrations: Registrations::default(),
             suspicions: suspects::SuspectCauses::default(),
             network: Network::new(rng.split()),
@@ -580,6 +594,9 @@ impl World {
         }
         self.start_writers();
         self.start_transactions();
+        if self.options.has_first_copies {
+            self.schedule.after(Duration::from_millis(200), SimEvent::WriteProfile);
+        }
         self.schedule.after(Duration::from_millis(200), SimEvent::ReadOn);
         for member in 0..self.members.len() {
             self.schedule.after(Duration::from_millis(300), SimEvent::MemberWakes(member));
@@ -620,6 +637,7 @@ impl World {
                     && self.test_clock_handover()?
                     && self.test_repairs()? =>
                 {
+                    self.test_first_copies()?;
                     self.check_healed()?;
                     return self.elect_offline_partitions();
                 }
@@ -728,6 +746,7 @@ impl World {
             SimEvent::ClientTick { client } => self.client_tick(client)?,
             SimEvent::Writer(event) => self.on_writer_event(event)?,
             SimEvent::Transaction(event) => self.on_transaction_event(event)?,
+            SimEvent::WriteProfile => self.write_profile_under_faults()?,
             SimEvent::ReadOn => self.step_standalone_reader(),
             SimEvent::FetchRequest { leader, fetch } => self.deliver_fetch(leader, fetch)?,
             SimEvent::Read { fetch, result } => self.on_fetched(fetch, result)?,

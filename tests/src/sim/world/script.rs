@@ -32,6 +32,7 @@ impl World {
             clients: 1,
             writers: 0,
             transactions: None,
+            has_first_copies: false,
             topics: Vec::new(),
             fault_every: Duration::MAX,
             damaged: None,
