@@ -1,17 +1,20 @@
 //! Sends heartbeats to the active controller. Runs on the control runtime, so that load cannot delay them.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, RwLock};
 use std::time::Duration;
 
 use quire_engine::Time;
 use quire_engine::controller::clocks::ClockStatus;
 use quire_engine::controller::{Feature, Level};
+use quire_protocol::BrokerId;
 use quire_protocol::rpc::peer::{self, ClockState, HeartbeatRequest, request, response};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::lease::{Grant, LeaseStatus, MetadataLease};
 use super::peers::Peers;
 use super::session::{HeartbeatSchedule, Outcome, SessionStatus};
+use super::status::{PeerStatus, query_status_within};
 use crate::clock::{Clock, ClockSkew, Now, SystemClock};
 use crate::controller::raft::RaftMetadata;
 use crate::findings::RESOLVED_TARGET;
@@ -42,6 +45,7 @@ struct HeartbeatState {
     /// The last broker epoch that the controller reported as stale.
     stale: watch::Sender<Option<u64>>,
     has_session: watch::Sender<bool>,
+    lease: RwLock<MetadataLease>,
     /// When the session expired, if it has.
     expired_at: watch::Sender<Option<Instant>>,
     /// Whether the broker's removal is known and logged.
@@ -58,6 +62,7 @@ impl HeartbeatHandle {
             status: watch::Sender::new(fenced),
             stale: watch::Sender::new(None),
             has_session: watch::Sender::new(true),
+            lease: RwLock::default(),
             expired_at: watch::Sender::new(None),
             is_removed: watch::Sender::new(false),
             health: OnceLock::new(),
@@ -81,9 +86,16 @@ impl HeartbeatHandle {
         *self.shared.wants_drain.borrow()
     }
 
-    /// Watches whether a heartbeat was accepted within the session timeout. If not, metadata may be stale.
+    /// Watches whether the broker has a session. It ends when no heartbeat was accepted within the session timeout, and resumes only
+    /// once the metadata have caught up. It changes between heartbeats, so it can be late; [`Self::lease_status`] is exact.
     pub(super) fn watch_session(&self) -> watch::Receiver<bool> {
         self.shared.has_session.subscribe()
+    }
+
+    /// Returns whether the metadata are current at this moment.
+    pub(super) fn lease_status(&self, metadata: &RaftMetadata) -> LeaseStatus {
+        let applied = *metadata.applied().borrow();
+        self.shared.lease.read().expect("the lock is not poisoned").status(Instant::now(), applied)
     }
 
     /// Returns how long ago the session expired; zero if it has not.
@@ -164,7 +176,11 @@ pub(super) async fn run(heartbeats: Heartbeats, handle: HeartbeatHandle) {
             *shown = schedule.status();
             is_news
         });
-        if schedule.has_expired(now()) != has_expired {
+        let is_changed = match has_expired {
+            true => handle.lease_status(&heartbeats.metadata) == LeaseStatus::Current,
+            false => schedule.has_expired(now()),
+        };
+        if is_changed {
             has_expired = !has_expired;
             handle.shared.has_session.send_replace(!has_expired);
             handle.shared.expired_at.send_replace(has_expired.then(Instant::now));
@@ -228,7 +244,7 @@ impl Heartbeats {
         let Some(epoch) = *self.registration.borrow() else { return Outcome::Lost };
         let quorum = self.metadata.quorum();
         let Some((_, controller)) = quorum.leader else { return Outcome::NotController };
-        let shown = self.clock.now();
+        let (shown, lease_end) = (self.clock.now(), self.lease_end());
         let beat = HeartbeatRequest {
             broker_epoch: epoch,
             applied: quorum.applied,
@@ -257,6 +273,44 @@ impl Heartbeats {
             return Outcome::Lost;
         }
         self.on_clock_verdict(shown, reply.clock.as_ref());
+        let entries = match reply.applied {
+            Some(entries) => Some(entries),
+            None => self.entries_of_older_controller(controller, response_timeout, handle).await,
+        };
+        if let Some(entries) = entries {
+            let (applied, grant) = (*self.metadata.applied().borrow(), Grant { until: lease_end, entries });
+            let mut lease = handle.shared.lease.write().expect("the lock is not poisoned");
+            lease.extend(Instant::now(), applied, grant);
+        }
         Outcome::Accepted(SessionStatus { is_fenced: reply.is_fenced, may_stop: reply.may_stop })
+    }
+
+    /// Returns the earliest time at which a controller may fence this broker, if it accepts a heartbeat that is sent now.
+    ///
+    /// A controller that is cut off accepts its own heartbeats for a while. Its successor counts the session from their last contact, and
+    /// can fence it as soon as it is elected.
+    fn lease_end(&self) -> Instant {
+        let (now, timing) = (Instant::now(), self.metadata.timing());
+        let until_replaced = self.session.max(timing.election_max + timing.election_min);
+        let silent_for = self.metadata.quorum_silent_for().unwrap_or_default();
+        now + self.session.min(until_replaced.saturating_sub(silent_for))
+    }
+
+    /// An older controller reports its applied entries only in its status. That request is needed only after the lease has lapsed,
+    /// because the broker cannot have been fenced before.
+    async fn entries_of_older_controller(
+        &self,
+        controller: BrokerId,
+        time_limit: Duration,
+        handle: &HeartbeatHandle,
+    ) -> Option<u64> {
+        if handle.lease_status(&self.metadata) == LeaseStatus::Current {
+            return Some(0);
+        }
+        match query_status_within(&self.peers, controller, time_limit).await {
+            PeerStatus::Reported(status) => Some(status.applied),
+            PeerStatus::Older => Some(0),
+            PeerStatus::Silent => None,
+        }
     }
 }

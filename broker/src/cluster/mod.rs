@@ -14,6 +14,7 @@ pub(crate) mod elections;
 mod heartbeat;
 mod isolation;
 pub(crate) mod join;
+mod lease;
 mod log_starts;
 mod participants;
 mod peer_port;

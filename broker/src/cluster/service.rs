@@ -178,6 +178,7 @@ async fn handle_heartbeat(
             is_fenced,
             may_stop,
             clock: Some(encode_clock_verdict(clock, metadata.image().supported_level())),
+            applied: Some(*metadata.applied().borrow()),
             ..HeartbeatResponse::default()
         },
         HeartbeatOutcome::Stale => HeartbeatResponse { is_stale: true, ..HeartbeatResponse::default() },

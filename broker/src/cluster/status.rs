@@ -10,7 +10,7 @@ use quire_protocol::{BrokerId, ErrorCode};
 use tokio::time::timeout;
 
 use super::ClusterView;
-use super::peers::PeerError;
+use super::peers::{PeerError, Peers};
 use crate::metadata_log::Metadata;
 
 /// A broker that lags by more than this many entries is behind in the metadata log.
@@ -27,8 +27,11 @@ pub(super) enum PeerStatus {
 }
 
 pub(super) async fn query_peer_status(view: &ClusterView, broker: BrokerId) -> PeerStatus {
-    let time_limit = view.metadata.timing().election_max;
-    match view.peers.call(broker, request::Body::Status(StatusRequest {}), time_limit).await {
+    query_status_within(&view.peers, broker, view.metadata.timing().election_max).await
+}
+
+pub(super) async fn query_status_within(peers: &Peers, broker: BrokerId, time_limit: Duration) -> PeerStatus {
+    match peers.call(broker, request::Body::Status(StatusRequest {}), time_limit).await {
         Ok(response::Body::Status(status)) => PeerStatus::Reported(status),
         Err(PeerError::Failed { code: ErrorCode::InvalidRequest, .. }) => PeerStatus::Older,
         _ => PeerStatus::Silent,

@@ -10,6 +10,7 @@ use tokio::sync::watch;
 
 use super::heartbeat::HeartbeatHandle;
 use super::isolation::Isolation;
+use super::lease::LeaseStatus;
 use super::peers::Peers;
 use super::usage;
 use crate::controller::raft::RaftMetadata;
@@ -40,6 +41,20 @@ impl ClusterView {
     /// brokers unready.
     pub(crate) fn has_lost_controller(&self) -> bool {
         self.heartbeat.expired_for() > 7 * self.metadata.timing().election_max
+    }
+
+    /// Whether the metadata have every change that is older than one session, and the controller has not timed this broker out.
+    pub(crate) fn has_current_metadata(&self) -> bool {
+        self.heartbeat.lease_status(&self.metadata) == LeaseStatus::Current
+    }
+
+    /// Whether the metadata may be outdated, and newer ones can be expected: the controller responds, or was lost only a moment ago.
+    pub(crate) fn expects_newer_metadata(&self) -> bool {
+        match self.heartbeat.lease_status(&self.metadata) {
+            LeaseStatus::Current => false,
+            LeaseStatus::Behind => true,
+            LeaseStatus::Expired => !self.has_lost_controller(),
+        }
     }
 
     /// Returns `Some` while this broker has lost the controller, and the other brokers may have one.

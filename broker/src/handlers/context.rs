@@ -63,7 +63,7 @@ pub(crate) struct Context {
     pub(crate) stopping: Stopping,
     /// Admits brokers that join the cluster.
     pub(crate) gate: Arc<JoinServer>,
-    /// Whether a heartbeat of this broker reached the controller within the session timeout.
+    /// Whether this broker has a session with the controller. After an outage it resumes only once the metadata have caught up.
     pub(crate) is_alive: watch::Receiver<bool>,
     pub(crate) clock: SystemClock,
     pub(crate) certificates: Arc<Certificates>,

@@ -10,6 +10,7 @@ use quire_storage::{KeyLookupError, KeyRecords};
 use super::access::{self, Operation};
 use super::authorized::ReadablePartition;
 use super::caller::Caller;
+use super::leadership;
 use super::reading::readable_end;
 use crate::error::RequestError;
 use crate::shard::PartitionHandle;
@@ -82,20 +83,6 @@ pub(super) fn check_partition_count(
     }
 }
 
-/// Fails with a retriable error if the controller may have elected another leader without this broker's knowledge.
-pub(super) fn check_controller_session(
-    caller: &Caller,
-    partition: TopicPartition,
-) -> Result<(), RequestError> {
-    let has_followers = || caller.image().partition(partition).is_some_and(|known| known.replicas.len() > 1);
-    if !*caller.context.is_alive.borrow() && has_followers() {
-        return Err(RequestError::unavailable(
-            "the broker has no session with the controller, so the partition may have another leader",
-        ));
-    }
-    Ok(())
-}
-
 impl ReadablePartition<'_> {
     async fn read_key(&self, query: KeyQuery) -> Result<KeyPage, RequestError> {
         check_index_enabled(self.caller, &self.handle)?;
@@ -128,12 +115,13 @@ impl ReadablePartition<'_> {
 
     /// Fails with a retriable error if another leader may have acknowledged records that this broker does not expose.
     fn check_current_leader(&self, client_epoch: LeaderEpoch) -> Result<(), RequestError> {
+        leadership::check_confirmed(self.caller, &self.handle)?;
         self.check_end_known()?;
         if client_epoch > self.leader_epoch() {
             let message = format!("this broker has no metadata yet for leader epoch {client_epoch}");
             return Err(RequestError::new(ErrorCode::NotLeader, message));
         }
-        check_controller_session(self.caller, self.id())
+        Ok(())
     }
 }
 

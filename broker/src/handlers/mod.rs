@@ -21,6 +21,7 @@ mod holes;
 pub(crate) mod internal_topics;
 pub(crate) mod join;
 pub(crate) mod keys;
+mod leadership;
 pub(crate) mod login;
 pub(crate) mod offsets;
 pub(crate) mod produce;

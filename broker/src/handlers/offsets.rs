@@ -8,6 +8,7 @@ use quire_storage::{ReadError, Residency};
 use super::access::{self, Operation, Resource};
 use super::authorized::AuthorizedPartition;
 use super::caller::Caller;
+use super::leadership;
 use super::reading::{VisibleLog, readable_end};
 use crate::clock::{Clock, SystemClock};
 use crate::error::{RequestError, Result};
@@ -85,9 +86,9 @@ impl<'a> OffsetFinder<'a> {
 
 /// Every permission on a topic reveals its offsets.
 impl<P> AuthorizedPartition<'_, P> {
-    /// Fails on a follower, and on a new leader whose high watermark is not confirmed yet.
+    /// Fails on a follower, on a new leader whose high watermark is not confirmed yet, and on a leader that may have been replaced.
     pub(crate) fn check_end_known(&self) -> Result<()> {
-        check_end_known(&self.handle)
+        check_end_current(self.caller, &self.handle)
     }
 
     /// Finds the first record below the readable end with this timestamp or a later one. As in Kafka, it may be aborted.
@@ -168,7 +169,7 @@ async fn find_offset(
     isolation: IsolationLevel,
 ) -> Result<FoundOffset> {
     if at != OffsetSpec::Beginning {
-        check_end_known(partition)?;
+        check_end_current(caller, partition)?;
     }
     let (log_start, end) = (partition.reader().log_start(), readable_end(partition, isolation));
     let offset = match at {
@@ -198,6 +199,14 @@ pub(super) fn check_end_known(partition: &PartitionHandle) -> Result<()> {
         return Err(RequestError::new(ErrorCode::Unavailable, message));
     }
     Ok(())
+}
+
+/// Like [`check_end_known`], but also fails on a leader that may have been replaced. Its successor may have a later end.
+pub(super) fn check_end_current(caller: &Caller, partition: &PartitionHandle) -> Result<()> {
+    if partition.role().is_leading {
+        leadership::check_confirmed_or_alone(caller, partition)?;
+    }
+    check_end_known(partition)
 }
 
 /// Checks that the offset is between log start and high watermark, inclusive. The error names the range.

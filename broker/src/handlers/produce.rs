@@ -22,7 +22,7 @@ pub(crate) use super::access::StreamPermission;
 use super::access::{self, Operation, Resource};
 use super::authorized::WritablePartition;
 use super::caller::Caller;
-use super::{keys, transactions};
+use super::{keys, leadership, transactions};
 use crate::budget::{Upload, UploadError};
 use crate::error::RequestError;
 use crate::shard::{PartitionHandle, Permit, ProduceRequest, Reply};
@@ -91,7 +91,7 @@ pub(crate) fn open_stream<'a>(
         }
         keys::check_partition_count(caller, to.partition, attempt.partition_count)?;
         // A deposed leader would report conflicts with an outdated log.
-        keys::check_controller_session(caller, to.partition)?;
+        leadership::check_confirmed(caller, &partition)?;
         opened.window = 1;
     }
     let appender =

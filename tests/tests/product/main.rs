@@ -20,6 +20,7 @@ mod operator;
 mod orders;
 mod pages;
 mod readers;
+mod replaced_leaders;
 mod retries;
 mod support;
 mod traces;

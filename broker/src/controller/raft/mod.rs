@@ -383,6 +383,14 @@ impl RaftMetadata {
         self.node.has_quorum(&self.node.metrics())
     }
 
+    /// Returns how long ago a majority acknowledged this node, if it leads other voters.
+    pub(crate) fn quorum_silent_for(&self) -> Option<Duration> {
+        let metrics = self.node.metrics();
+        let leads_others =
+            metrics.current_leader == Some(self.node.id) && metrics.membership_config.voter_ids().count() > 1;
+        metrics.last_quorum_acked.as_ref().filter(|_| leads_others).map(|acked| acked.elapsed())
+    }
+
     /// Transfers leadership to another voter, if this node leads and there is one. Waits for at most `time`.
     pub async fn resign(&self, time: Duration) {
         let _ = tokio::time::timeout(time, self.node.resign()).await;

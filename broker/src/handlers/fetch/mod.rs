@@ -127,7 +127,7 @@ async fn resolve_start(
     match start {
         Start::Beginning => Ok(reader.log_start()),
         Start::End => {
-            offsets::check_end_known(partition)?;
+            offsets::check_end_current(caller, partition)?;
             Ok(readable_end(partition, isolation))
         }
         // The consumer may have read further at the leader. This follower's high watermark soon catches up.
@@ -138,12 +138,12 @@ async fn resolve_start(
         }
         Start::Offset(offset) | Start::After { offset, .. } => {
             if offset > reader.high_watermark() {
-                offsets::check_end_known(partition)?;
+                offsets::check_end_current(caller, partition)?;
             }
             offsets::check_in_range(partition, offset)
         }
         Start::Timestamp(timestamp) => {
-            offsets::check_end_known(partition)?;
+            offsets::check_end_current(caller, partition)?;
             let found = offsets::find_by_timestamp(caller, partition, timestamp, isolation).await?;
             Ok(found.offset)
         }

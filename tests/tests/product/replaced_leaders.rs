@@ -1,0 +1,142 @@
+//! A leader that was replaced without noticing it reports neither an overwritten value nor an outdated end offset.
+
+use anyhow::{Context, Result, ensure};
+use quire::drill::relay::Conditions;
+use quire_client::{BrokerId, Client, Condition, NewTopic, Offset, PartitionIndex, Position, Record};
+use quire_tests::load::TOPIC;
+
+use crate::operator::Operator;
+use crate::support::{describe_partitions, eventually, until, wait_in_sync};
+
+const KEY: &str = "k";
+const PARTITION: PartitionIndex = PartitionIndex(0);
+
+/// Three brokers, and one partition whose key has the value `old`.
+struct Scenario {
+    operator: Operator,
+    leader: BrokerId,
+    others: [BrokerId; 2],
+}
+
+impl Scenario {
+    async fn start(is_leader_controller: bool) -> Result<Scenario> {
+        let mut operator = Operator::start_three(&[], Some(1)).await?;
+        let status = operator.wait_for_status(|status| status["controller"].is_u64()).await?;
+        let mut replicas = [1, 2, 3].map(BrokerId);
+        replicas.sort_by_key(|id| (status["controller"] == id.0) != is_leader_controller);
+        let [leader, others @ ..] = replicas;
+        let client = operator.node(leader.0.into()).client().await?;
+        let topic = NewTopic::new(TOPIC).partitions(1).replicas(3).config("key.index.enable", "true");
+        client.admin().create_topic(topic).await?;
+        client.admin().reassign(TOPIC, PARTITION, Some(&replicas)).await?;
+        until("the chosen broker leads", async || {
+            client.admin().elect_preferred_leaders(Some(TOPIC)).await?;
+            Ok(describe_partitions(&client).await?[0].leader == Some(leader))
+        })
+        .await?;
+        client.producer().build().send(TOPIC, Record::new(KEY, "old")).await?;
+        wait_in_sync(&client, TOPIC).await?;
+        Ok(Scenario { operator, leader, others })
+    }
+
+    /// Connects without waiting for the broker to be ready.
+    async fn connect(&mut self, broker: BrokerId) -> Result<Client> {
+        Ok(Client::connect_with(self.operator.node(broker.0.into()).profile()?).await?)
+    }
+
+    /// Returns a client that has the old leader in its metadata.
+    async fn client_of_leader(&mut self) -> Result<Client> {
+        let client = self.connect(self.leader).await?;
+        client.latest(TOPIC, KEY).await?.context("the key has a record")?;
+        Ok(client)
+    }
+
+    /// Sets the links between the leader and the other brokers. Clients reach all brokers throughout.
+    fn set_links(&self, conditions: Conditions) {
+        for other in self.others {
+            self.operator.cluster.set_link(self.leader, other, conditions);
+            self.operator.cluster.set_link(other, self.leader, conditions);
+        }
+    }
+
+    /// Waits for a successor, and writes the value `new` there.
+    async fn overwrite(&mut self) -> Result<Offset> {
+        let client = self.connect(self.others[0]).await?;
+        until("another broker leads", async || {
+            let topic = client.admin().describe_topic_metadata(TOPIC).await?;
+            Ok(topic.partitions[0].leader.is_some_and(|id| id != self.leader))
+        })
+        .await?;
+        Ok(client.producer().build().send(TOPIC, Record::new(KEY, "new")).await?.offset)
+    }
+}
+
+async fn read_value(client: &Client) -> Result<String> {
+    let record = client.latest(TOPIC, KEY).await?.context("the key has a record")?;
+    Ok(record.value_str().context("text")?.to_owned())
+}
+
+async fn read_end(client: &Client) -> Result<Offset> {
+    Ok(client.admin().list_offsets(TOPIC, [(PARTITION, Position::End)]).await?[0].offset)
+}
+
+/// Regression: the first accepted heartbeat ended the outage, although the metadata arrived later.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_whose_link_returns_serves_no_key_until_its_metadata_have_caught_up() -> Result<()> {
+    let mut scenario = Scenario::start(false).await?;
+    let leader = scenario.leader;
+    scenario.set_links(Conditions::CUT);
+    scenario.overwrite().await?;
+    scenario.operator.ensure_logged_once(leader.0.into(), "may be cut off from the others").await?;
+    scenario.set_links(Conditions::default());
+
+    // Each new client takes its metadata from the old leader as soon as that reports a controller.
+    let profile = scenario.operator.node(leader.0.into()).profile()?;
+    let observer = scenario.connect(scenario.others[0]).await?;
+    let read_repeatedly = async {
+        loop {
+            let read = async || read_value(&Client::connect_with(profile.clone()).await?).await;
+            let value = eventually(read).await?;
+            ensure!(value == "new", "the key had the value {value:?}");
+        }
+    };
+    tokio::select! {
+        failed = read_repeatedly => failed,
+        is_back = wait_in_sync(&observer, TOPIC) => is_back,
+    }
+}
+
+/// Regression: the process served requests before its heartbeat task had noticed the expired session.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_paused_leader_reports_no_outdated_value_end_or_conflict_when_it_resumes() -> Result<()> {
+    let mut scenario = Scenario::start(false).await?;
+    let node = scenario.leader.0.into();
+    let (reader, lister) = (scenario.client_of_leader().await?, scenario.client_of_leader().await?);
+    let producer = scenario.client_of_leader().await?.producer().build();
+    scenario.operator.node(node).pause()?;
+    // Otherwise the new metadata would race with the requests.
+    scenario.set_links(Conditions::CUT);
+    let written = scenario.overwrite().await?;
+    scenario.operator.node(node).resume()?;
+
+    // The old leader's log ends one record earlier. The key is another, so that the read is not affected.
+    let append = producer.send_if(
+        TOPIC,
+        [Record::new("other", "next")],
+        Condition::end_offset(PARTITION, Offset(written.0 + 1)),
+    );
+    let (value, end, appended) = tokio::join!(read_value(&reader), read_end(&lister), append);
+    assert_eq!((value?.as_str(), end? > written, appended?.offset.0), ("new", true, written.0 + 1));
+    Ok(())
+}
+
+/// Regression: a controller that was cut off accepted its own heartbeats, and so kept its session after it was replaced.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_controller_that_is_cut_off_serves_no_key_once_it_is_replaced() -> Result<()> {
+    let mut scenario = Scenario::start(true).await?;
+    let reader = scenario.client_of_leader().await?;
+    scenario.set_links(Conditions::CUT);
+    scenario.overwrite().await?;
+    assert_eq!(read_value(&reader).await?, "new");
+    Ok(())
+}
