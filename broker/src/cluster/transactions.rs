@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use quire_engine::transaction::request::{Enlistment, Participant, TransactionalProducer};
+use quire_engine::transaction::request::{Enlistment, MarkerOutcome, Participant, TransactionalProducer};
 use quire_protocol::batch::{Marker, ProducerIdentity};
 use quire_protocol::rpc::peer::{
     self, EnlistRequest, EnlistResponse, Failure, MarkersRequest, MarkersResponse, request, response,
@@ -22,6 +22,11 @@ use crate::error::{RequestError, Result};
 /// Ends before the coordinator repeats the markers.
 const MARKERS_TIME_MAX: Duration = limits::MARKER_COMMIT_TIME_MAX.saturating_add(Duration::from_secs(1));
 
+/// A marker's reason is cut to this length, so that the reasons of one request fit a response.
+const REASON_CHARS_MAX: usize = 512;
+const _: () =
+    assert!(limits::MARKERS_PER_REQUEST_MAX * (4 * REASON_CHARS_MAX + 8) <= limits::PEER_MESSAGE_BYTES_MAX);
+
 /// The kinds of error that a coordinator has for an enlistment.
 const ENLIST_ERRORS: [TransactionErrorKind; 4] = [
     TransactionErrorKind::Fenced,
@@ -31,17 +36,28 @@ const ENLIST_ERRORS: [TransactionErrorKind; 4] = [
 ];
 
 impl TransactionPeers for ClusterView {
-    fn send_markers(&self, to: BrokerId, markers: Vec<(Marker, Participant)>) -> BoxFuture<'_, Vec<bool>> {
+    fn send_markers(
+        &self,
+        to: BrokerId,
+        markers: Vec<(Marker, Participant)>,
+    ) -> BoxFuture<'_, Vec<MarkerOutcome>> {
         let request =
             request::Body::Markers(MarkersRequest { markers: markers.iter().map(encode_marker).collect() });
         let call = self.peers.call_for_transactions(to, request, MARKERS_TIME_MAX);
         call.map(move |response| match response {
             Ok(response::Body::Markers(response)) if response.is_written.len() == markers.len() => {
-                response.is_written
+                decode_outcomes(response)
             }
             response => {
                 tracing::debug!(broker = to.0, ?response, "markers were not written");
-                vec![false; markers.len()]
+                let reason = match response {
+                    Ok(_) => "it sent an unexpected response".to_owned(),
+                    Err(PeerError::Unreachable { why, .. }) => format!("it cannot be reached: {why}"),
+                    Err(PeerError::Lost { why, .. }) => format!("it did not respond: {why}"),
+                    Err(PeerError::Failed { message, .. }) => message,
+                    Err(error) => error.to_string(),
+                };
+                vec![Err(reason.into()); markers.len()]
             }
         })
         .boxed()
@@ -90,9 +106,7 @@ pub(super) async fn write_markers(
     let Some(markers) = markers.filter(|it| it.len() <= limits::MARKERS_PER_REQUEST_MAX) else {
         return malformed();
     };
-    response::Body::Markers(MarkersResponse {
-        is_written: coordinators.marker_writer.write_all(markers).await,
-    })
+    response::Body::Markers(encode_outcomes(&coordinators.marker_writer.write_all(markers).await))
 }
 
 /// Serves an enlistment that another broker has authorized.
@@ -116,6 +130,25 @@ fn still_starting() -> response::Body {
 
 fn malformed() -> response::Body {
     response::Body::Failure(Failure::new(ErrorCode::InvalidRequest, "a field of the request is out of range"))
+}
+
+fn encode_outcomes(outcomes: &[MarkerOutcome]) -> MarkersResponse {
+    let reasons = outcomes.iter().filter_map(|outcome| outcome.as_ref().err());
+    MarkersResponse {
+        is_written: outcomes.iter().map(|outcome| outcome.is_ok()).collect(),
+        failures: reasons.map(|reason| reason.chars().take(REASON_CHARS_MAX).collect()).collect(),
+    }
+}
+
+fn decode_outcomes(response: MarkersResponse) -> Vec<MarkerOutcome> {
+    let mut reasons = response.failures.iter().map(String::as_str);
+    let decode = |is_written| match is_written {
+        true => Ok(()),
+        false => {
+            Err(reasons.next().unwrap_or("the marker failed; an older release reports no reason").into())
+        }
+    };
+    response.is_written.iter().copied().map(decode).collect()
 }
 
 fn encode_enlisted(result: Result<TransactionNumber>) -> EnlistResponse {
@@ -193,6 +226,18 @@ mod tests {
             assert_eq!(decode_marker(peer::Marker { producer_epoch: 1 << 15, ..encoded.clone() }), None);
             assert_eq!(decode_marker(peer::Marker { number: 1 << 31, ..encoded }), None);
         }
+    }
+
+    #[test]
+    fn each_failed_marker_keeps_its_reason_and_an_older_broker_may_send_none() {
+        let outcomes = [Ok(()), Err("disk full".into()), Ok(()), Err("no leader".into())];
+        let response = encode_outcomes(&outcomes);
+        assert_eq!(response.is_written, [true, false, true, false], "an older coordinator reads only this");
+        assert_eq!(decode_outcomes(response.clone()), outcomes);
+        let older = decode_outcomes(MarkersResponse { failures: Vec::new(), ..response });
+        assert_eq!(Vec::from_iter(older.iter().map(|outcome| outcome.is_ok())), [true, false, true, false]);
+        let long = encode_outcomes(&[Err("é".repeat(2 * REASON_CHARS_MAX).into())]);
+        assert_eq!(long.failures, ["é".repeat(REASON_CHARS_MAX)]);
     }
 
     #[test]

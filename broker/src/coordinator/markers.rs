@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use quire_engine::transaction::TransactionMachine;
-use quire_engine::transaction::request::{Markers, Participant, Request};
+use quire_engine::transaction::request::{MarkerOutcome, Markers, Participant, Request};
 use quire_protocol::batch::Marker;
 use quire_protocol::{BrokerId, limits};
 use tokio::sync::mpsc;
@@ -53,18 +53,21 @@ enum Destination {
 }
 
 impl MarkerWriter {
-    /// Writes all markers concurrently, and returns for each whether it is committed.
-    pub(crate) async fn write_all(&self, markers: Vec<(Marker, Participant)>) -> Vec<bool> {
+    /// Writes all markers concurrently, and returns the outcome of each.
+    pub(crate) async fn write_all(&self, markers: Vec<(Marker, Participant)>) -> Vec<MarkerOutcome> {
         join_all(markers.into_iter().map(|(marker, participant)| self.write_in_time(marker, participant)))
             .await
     }
 
-    async fn write_in_time(&self, marker: Marker, participant: Participant) -> bool {
-        let result = timeout(limits::MARKER_COMMIT_TIME_MAX, self.write(marker, &participant)).await;
-        if let Ok(Err(error)) = &result {
-            tracing::debug!(?participant, %error, "a marker was not written");
-        }
-        matches!(result, Ok(Ok(())))
+    async fn write_in_time(&self, marker: Marker, participant: Participant) -> MarkerOutcome {
+        let time_limit = limits::MARKER_COMMIT_TIME_MAX;
+        let reason = match timeout(time_limit, self.write(marker, &participant)).await {
+            Ok(Ok(())) => return Ok(()),
+            Ok(Err(error)) => error.message,
+            Err(_) => format!("the in-sync replicas did not store the marker within {time_limit:?}"),
+        };
+        tracing::debug!(?participant, reason, "a marker was not written");
+        Err(reason.into())
     }
 
     async fn write(&self, marker: Marker, participant: &Participant) -> Result<()> {
@@ -130,39 +133,45 @@ impl MarkerSender {
 
     /// Writes a batch, and reports the results to the coordinators.
     async fn deliver(self: Arc<Self>, destination: Destination, writes: Vec<MarkerWrite>) {
-        let markers = writes.iter().map(|write| (write.marker, write.participant.clone())).collect();
         let results = match destination {
-            Destination::Broker(broker) if broker == self.runners.broker => {
-                self.local.write_all(markers).await
+            Destination::Broker(broker) => {
+                let results = self.write_at(broker, &writes).await;
+                let with_broker = |reason| format!("broker {broker}: {reason}").into();
+                results.into_iter().map(|result| result.map_err(with_broker)).collect()
             }
-            Destination::Broker(broker) => tokio::select! {
-                results = self.peers.send_markers(broker, markers) => results,
-                // A broker that has died sends no response.
-                () = self.wait_for_move(destination, &writes) => vec![false; writes.len()],
-            },
-            Destination::NoLeader | Destination::Deleted => {
-                vec![destination == Destination::Deleted; writes.len()]
-            }
+            Destination::NoLeader => vec![Err("the partition has no leader".into()); writes.len()],
+            Destination::Deleted => vec![Ok(()); writes.len()],
         };
-        let mut reports: Vec<(Markers, bool)> = Vec::new();
-        for (MarkerWrite { transactional_id, marker, participant }, is_written) in
-            writes.into_iter().zip(results)
+        let mut reports: Vec<(Markers, MarkerOutcome)> = Vec::new();
+        for (MarkerWrite { transactional_id, marker, participant }, result) in writes.into_iter().zip(results)
         {
             match reports.last_mut() {
-                Some((last, result)) if (last.marker, *result) == (marker, is_written) => {
+                Some((last, last_result)) if last.marker == marker && *last_result == result => {
                     last.participants.push(participant);
                 }
-                _ => reports.push((
-                    Markers { transactional_id, marker, participants: vec![participant] },
-                    is_written,
-                )),
+                _ => reports
+                    .push((Markers { transactional_id, marker, participants: vec![participant] }, result)),
             }
         }
-        for (markers, is_written) in reports {
+        for (markers, result) in reports {
             // A coordinator that misses a result repeats the marker.
             if let Ok(location) = self.runners.locate(&markers.transactional_id) {
-                let result = Request::MarkerResult { markers, is_written };
-                let _ = self.runners.send_to("", location.partition, result).await;
+                let report = Request::MarkerResult { markers, result };
+                let _ = self.runners.send_to("", location.partition, report).await;
+            }
+        }
+    }
+
+    async fn write_at(&self, broker: BrokerId, writes: &[MarkerWrite]) -> Vec<MarkerOutcome> {
+        let markers = writes.iter().map(|write| (write.marker, write.participant.clone())).collect();
+        if broker == self.runners.broker {
+            return self.local.write_all(markers).await;
+        }
+        tokio::select! {
+            results = self.peers.send_markers(broker, markers) => results,
+            // A broker that has died sends no response.
+            () = self.wait_for_move(Destination::Broker(broker), writes) => {
+                vec![Err("leaders changed before it responded".into()); writes.len()]
             }
         }
     }

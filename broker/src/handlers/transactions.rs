@@ -167,14 +167,16 @@ pub(crate) async fn describe(caller: &Caller, transactional_id: &str) -> Result<
         return Err(unexpected_response());
     };
     let (mut description, image) = (found.pop().ok_or_else(unexpected_response)?, caller.image());
-    description.participants.retain(|participant| match participant {
+    let may_describe = |participant: &Participant| match participant {
         Participant::Partition(id) => image
             .topic(id.topic)
             .is_some_and(|topic| access::may_describe(&image, &caller.principal, &topic.name)),
         Participant::Group(group) => {
             access::is_allowed(&image, &caller.principal, Operation::Describe, Resource::Group(group))
         }
-    });
+    };
+    description.participants.retain(may_describe);
+    description.missing_markers.retain(|participant, _| may_describe(participant));
     Ok(description)
 }
 

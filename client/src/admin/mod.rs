@@ -46,7 +46,9 @@ pub use quota_usage::{QuotaMeter, QuotaUsage};
 pub use quotas::{AppliedQuota, AppliedQuotas, QuotaEntry};
 pub use reports::{BrokerDetails, BrokerLoad, FeatureLevel, Finding, InSyncCheck, RebalancePlan};
 
-pub use transactions::{TransactionDescription, TransactionFilter, TransactionState, Transactions};
+pub use transactions::{
+    MissingMarkers, TransactionDescription, TransactionFilter, TransactionState, Transactions,
+};
 pub use users::{Authority, User};
 
 pub use defaults::TopicDefaults;

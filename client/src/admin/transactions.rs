@@ -74,6 +74,21 @@ pub struct TransactionDescription {
     pub groups: Vec<String>,
     /// The coordinator.
     pub coordinator: BrokerId,
+    /// The markers that a decided transaction waits for, by reason: at most 1,000, as far as the user may describe their topics and
+    /// groups. A coordinator of an older release reports none.
+    pub missing_markers: Vec<MissingMarkers>,
+}
+
+/// Partitions and groups that do not have a transaction's marker yet, for one reason. The coordinator keeps retrying.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct MissingMarkers {
+    /// The topics and partitions.
+    pub partitions: Vec<(String, PartitionIndex)>,
+    /// The groups.
+    pub groups: Vec<String>,
+    /// Why the last attempt failed; `None` until the first attempt has a result.
+    pub reason: Option<String>,
 }
 
 impl TransactionState {
@@ -256,11 +271,11 @@ fn decode_description(description: control::TransactionDescription) -> Result<Tr
     let malformed = || wrong_response_error("describe transaction");
     let producer = description.producer.ok_or_else(malformed)?;
     let state = TransactionState::ALL.iter().find(|state| state.encode() == description.state);
-    let partitions = description.partitions.iter().flat_map(|entry| {
-        entry.partitions.iter().map(|partition| (entry.topic.clone(), PartitionIndex(*partition)))
+    let missing_markers = description.missing_markers.into_iter().map(|missing| MissingMarkers {
+        partitions: decode_partitions(&missing.partitions),
+        groups: missing.groups,
+        reason: missing.reason,
     });
-    let mut partitions: Vec<_> = partitions.collect();
-    partitions.sort();
     Ok(TransactionDescription {
         transactional_id: description.transactional_id,
         producer_id: producer.id,
@@ -270,8 +285,18 @@ fn decode_description(description: control::TransactionDescription) -> Result<Tr
         timeout: Duration::from_millis(description.timeout_ms.into()),
         started_at: description.started_at.map(Timestamp),
         age: description.age_ms.map(Duration::from_millis),
-        partitions,
+        partitions: decode_partitions(&description.partitions),
         groups: description.groups,
         coordinator: BrokerId(description.broker_id),
+        missing_markers: missing_markers.collect(),
     })
+}
+
+fn decode_partitions(topics: &[control::TopicPartitions]) -> Vec<(String, PartitionIndex)> {
+    let partitions = topics.iter().flat_map(|entry| {
+        entry.partitions.iter().map(|partition| (entry.topic.clone(), PartitionIndex(*partition)))
+    });
+    let mut partitions: Vec<_> = partitions.collect();
+    partitions.sort();
+    partitions
 }

@@ -26,3 +26,4 @@ mod support;
 mod traces;
 mod turmoil;
 mod upgrades;
+mod waiting_commits;

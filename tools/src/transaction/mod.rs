@@ -7,8 +7,8 @@ use std::time::Duration;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand};
 use quire_client::{
-    Client, Error, ErrorCode, PartitionIndex, TransactionDescription, TransactionFilter, TransactionState,
-    Transactions,
+    Client, Error, ErrorCode, MissingMarkers, PartitionIndex, TransactionDescription, TransactionFilter,
+    TransactionState, Transactions,
 };
 use quire_command::choice::ClusterChoice;
 use quire_command::failure::{Exit, Failure};
@@ -119,6 +119,14 @@ struct DescriptionJson<'a> {
     transaction: TransactionJson<'a>,
     partitions: Vec<PartitionJson<'a>>,
     groups: &'a [String],
+    missing_markers: Vec<MissingMarkersJson<'a>>,
+}
+
+#[derive(Serialize)]
+struct MissingMarkersJson<'a> {
+    partitions: Vec<PartitionJson<'a>>,
+    groups: &'a [String],
+    reason: Option<&'a str>,
 }
 
 #[derive(Serialize)]
@@ -219,13 +227,11 @@ async fn describe(client: &Client, args: &DescribeArgs) -> Result<(), Failure> {
             .await
             .map_err(|error| id_failure("describe", id, error))?;
         if args.output.json {
-            let partitions = described.partitions.iter();
             output::print_json(&DescriptionJson {
                 transaction: (&described).into(),
-                partitions: partitions
-                    .map(|(topic, index)| PartitionJson { topic, partition: index.0 })
-                    .collect(),
+                partitions: partitions_json(&described.partitions),
                 groups: &described.groups,
+                missing_markers: described.missing_markers.iter().map(MissingMarkersJson::from).collect(),
             })?;
         } else {
             output::print(&format!(
@@ -248,14 +254,27 @@ fn format_description(transaction: &TransactionDescription) -> String {
         time::format_duration(transaction.timeout),
         output::one_line(&transaction.principal),
     );
-    for partitions in transaction.partitions.chunk_by(|a, b| a.0 == b.0) {
-        let indexes: Vec<_> = partitions.iter().map(|(_, index)| index).collect();
-        text.push_str(&format!(" topic {}   partitions {}\n", partitions[0].0, output::list(&indexes)));
-    }
-    for group in &transaction.groups {
-        text.push_str(&format!(" offsets of group {}\n", output::one_line(group)));
+    text.push_str(&format_participants(" ", &transaction.partitions, &transaction.groups));
+    for missing in &transaction.missing_markers {
+        let reason = missing.reason.as_deref().unwrap_or("the first attempt has no result yet");
+        text.push_str(&format!(" waits for markers: {}\n", output::one_line(reason)));
+        text.push_str(&format_participants("   ", &missing.partitions, &missing.groups));
     }
     text
+}
+
+/// Returns a line for each topic and each group.
+fn format_participants(indent: &str, partitions: &[(String, PartitionIndex)], groups: &[String]) -> String {
+    let topics = partitions.chunk_by(|a, b| a.0 == b.0).map(|of_topic| {
+        let indexes: Vec<_> = of_topic.iter().map(|(_, index)| index).collect();
+        format!("{indent}topic {}   partitions {}\n", of_topic[0].0, output::list(&indexes))
+    });
+    let groups = groups.iter().map(|group| format!("{indent}offsets of group {}\n", output::one_line(group)));
+    topics.chain(groups).collect()
+}
+
+fn partitions_json(partitions: &[(String, PartitionIndex)]) -> Vec<PartitionJson<'_>> {
+    partitions.iter().map(|(topic, index)| PartitionJson { topic, partition: index.0 }).collect()
 }
 
 async fn abort(client: &Client, id: &str, args: &AbortArgs) -> Result<(), Failure> {
@@ -305,6 +324,16 @@ impl<'a> From<&'a TransactionDescription> for TransactionJson<'a> {
             timeout_ms: transaction.timeout.as_millis() as u64,
             started_at: transaction.started_at.map(|at| at.0),
             age_ms: transaction.age.map(|age| age.as_millis() as u64),
+        }
+    }
+}
+
+impl<'a> From<&'a MissingMarkers> for MissingMarkersJson<'a> {
+    fn from(missing: &'a MissingMarkers) -> MissingMarkersJson<'a> {
+        MissingMarkersJson {
+            partitions: partitions_json(&missing.partitions),
+            groups: &missing.groups,
+            reason: missing.reason.as_deref(),
         }
     }
 }

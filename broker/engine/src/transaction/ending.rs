@@ -2,21 +2,22 @@
 //!
 //! Markers are sent in rounds. The next round begins a pause after the last result of a round, or after a longer time if a result is lost.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
 use quire_protocol::batch::Marker;
 use quire_protocol::limits;
 
-use super::request::{Participant, Request, Response};
+use super::request::{MarkerOutcome, Participant, Request, Response};
 use crate::Time;
 use crate::coordination::RequestId;
 
 #[derive(Debug)]
 pub(super) struct Ending {
     pub(super) marker: Marker,
-    /// The participants whose marker is not known to be committed.
-    missing: BTreeSet<Participant>,
+    /// The participants whose marker is not known to be committed, each with the reason of its last failure.
+    pub(super) missing: BTreeMap<Participant, Option<Arc<str>>>,
     /// The participants of the current round without a result.
     awaited: BTreeSet<Participant>,
     /// When the next round begins; `None` until the decision is committed.
@@ -46,7 +47,7 @@ impl Ending {
     pub(super) fn new(marker: Marker, participants: BTreeSet<Participant>) -> Ending {
         Ending {
             marker,
-            missing: participants,
+            missing: participants.into_iter().map(|participant| (participant, None)).collect(),
             awaited: BTreeSet::new(),
             next_round: None,
             pause: limits::MARKER_RETRY_PAUSE_MIN,
@@ -77,17 +78,20 @@ impl Ending {
         if self.next_round.is_none_or(|at| at > now) {
             return Vec::new();
         }
-        self.awaited.clone_from(&self.missing);
+        self.awaited = self.missing.keys().cloned().collect();
         self.next_round = Some(now + limits::MARKER_RESULT_TIME_MAX);
-        self.missing.iter().cloned().collect()
+        self.missing.keys().cloned().collect()
     }
 
-    pub(super) fn on_result(&mut self, now: Time, participants: &[Participant], is_written: bool) {
+    pub(super) fn on_result(&mut self, now: Time, participants: &[Participant], result: &MarkerOutcome) {
         let was_waiting = !self.awaited.is_empty();
         for participant in participants {
             self.awaited.remove(participant);
-            if is_written {
-                self.missing.remove(participant);
+            match (result, self.missing.get_mut(participant)) {
+                (Ok(()), _) => drop(self.missing.remove(participant)),
+                (Err(reason), Some(failure)) => *failure = Some(Arc::clone(reason)),
+                // An earlier attempt has succeeded.
+                (Err(_), None) => {}
             }
         }
         if was_waiting && self.awaited.is_empty() {

@@ -18,7 +18,8 @@ use super::ending::{Continuation, Ending, ParkedRequest};
 use super::error::TransactionError;
 use super::record::{self, DecodeError, EndCause, TransactionEnd, TransactionRecord};
 use super::request::{
-    Markers, Participant, Request, Response, TransactionDescription, TransactionFilter, TransactionState,
+    MarkerOutcome, Markers, Participant, Request, Response, TransactionDescription, TransactionFilter,
+    TransactionState,
 };
 use super::store::Store;
 use super::transition::{End, Init, Rules, Transition};
@@ -195,8 +196,8 @@ impl TransactionMachine {
     fn serve(&mut self, now: Now, id: RequestId, request: Request, may_wait: bool, output: &mut Output) {
         let key = match &request {
             Request::List(filter) => return output.respond(id, Ok(self.list(now, filter)), false),
-            Request::MarkerResult { markers, is_written } => {
-                self.on_marker_result(now, markers, *is_written, output);
+            Request::MarkerResult { markers, result } => {
+                self.on_marker_result(now, markers, result, output);
                 return output.respond_at_once(id, Ok(Response::Done));
             }
             Request::Init { transactional_id, .. }
@@ -273,7 +274,9 @@ impl TransactionMachine {
             },
             (Request::Describe { .. }, Some(record)) => {
                 let participants = record.participants.iter().cloned().collect();
-                let description = TransactionDescription { participants, ..summarize(key, record) };
+                let missing_markers = self.endings.get(key).map(|it| it.missing.clone()).unwrap_or_default();
+                let description =
+                    TransactionDescription { participants, missing_markers, ..summarize(key, record) };
                 Ok(Transition::Unchanged(Response::Transactions(vec![description])))
             }
             (Request::Enlist { .. } | Request::End { .. }, None) => Err(TransactionError::ProducerIdMismatch),
@@ -359,10 +362,10 @@ impl TransactionMachine {
         }
     }
 
-    fn on_marker_result(&mut self, now: Now, markers: &Markers, is_written: bool, output: &mut Output) {
+    fn on_marker_result(&mut self, now: Now, markers: &Markers, result: &MarkerOutcome, output: &mut Output) {
         let id = &markers.transactional_id;
         if let Some(ending) = self.endings.get_mut(id).filter(|ending| ending.marker == markers.marker) {
-            ending.on_result(now.time, &markers.participants, is_written);
+            ending.on_result(now.time, &markers.participants, result);
             self.advance_ending(now, id, output);
         }
     }
@@ -454,5 +457,6 @@ fn summarize(id: &Arc<str>, record: &TransactionRecord) -> TransactionDescriptio
         timeout: record.timeout,
         started_at: record.started_at,
         participants: Vec::new(),
+        missing_markers: BTreeMap::new(),
     }
 }

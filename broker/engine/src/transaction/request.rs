@@ -1,6 +1,6 @@
 //! The requests to a transaction coordinator, and their responses.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -96,8 +96,8 @@ pub enum Request {
     MarkerResult {
         /// The markers, for any of the participants.
         markers: Markers,
-        /// Whether all of them are committed. Otherwise their outcome may be unknown.
-        is_written: bool,
+        /// The result for all of them.
+        result: MarkerOutcome,
     },
 }
 
@@ -111,6 +111,9 @@ pub struct Markers {
     /// The participants.
     pub participants: Vec<Participant>,
 }
+
+/// `Ok` if a marker is committed. Otherwise the reason, for operators; the marker may be committed all the same.
+pub type MarkerOutcome = Result<(), Arc<str>>;
 
 /// Selects transactional ids. The default selects all.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -170,4 +173,6 @@ pub struct TransactionDescription {
     pub started_at: Option<Timestamp>,
     /// The participants of the transaction that is open or being ended.
     pub participants: Vec<Participant>,
+    /// The participants whose marker is not known to be committed, each with the reason of its last failure.
+    pub missing_markers: BTreeMap<Participant, Option<Arc<str>>>,
 }

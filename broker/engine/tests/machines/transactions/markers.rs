@@ -151,3 +151,26 @@ fn a_partition_is_listed_for_its_producer_until_the_markers_are_written() {
     rig.settle();
     assert_eq!(rig.machine().find_participants(&wanted), []);
 }
+
+#[test]
+fn a_description_has_the_last_failure_of_each_missing_marker() {
+    let missing = |rig: &mut Rig| match rig.call(Request::Describe { transactional_id: ID.into() }) {
+        Ok(Response::Transactions(mut found)) => Vec::from_iter(found.remove(0).missing_markers),
+        other => panic!("{other:?}"),
+    };
+    let mut rig = open();
+    assert_eq!(missing(&mut rig), []);
+    rig.send(end(identity(1, 0), Commit, V2));
+    rig.commit_all();
+    let markers = take_markers(&mut rig);
+    let [first, second] = [0, 1].map(|index| markers.participants[index].clone());
+    let only = |one: &Participant| Markers { participants: vec![one.clone()], ..markers.clone() };
+    rig.report_outcome(only(&first), Err("no leader".into()));
+    assert_eq!(missing(&mut rig), [(first.clone(), Some("no leader".into())), (second.clone(), None)]);
+
+    rig.report_outcome(only(&second), Ok(()));
+    rig.report_outcome(markers.clone(), Err("too few replicas".into()));
+    assert_eq!(missing(&mut rig), [(first.clone(), Some("too few replicas".into()))]);
+    rig.report_outcome(only(&first), Ok(()));
+    assert_eq!(missing(&mut rig), []);
+}

@@ -9,7 +9,8 @@ use quire_engine::coordination::{
 };
 use quire_engine::transaction::record::TransactionRecord;
 use quire_engine::transaction::request::{
-    Enlistment, Markers, Participant, Request, Response, TransactionProtocol, TransactionalProducer,
+    Enlistment, MarkerOutcome, Markers, Participant, Request, Response, TransactionProtocol,
+    TransactionalProducer,
 };
 use quire_engine::transaction::{Notice, TransactionError, TransactionMachine, TransactionSettings};
 use quire_engine::{SplitMix64, Time};
@@ -97,7 +98,11 @@ impl Rig {
     }
 
     pub fn report(&mut self, markers: Markers, is_written: bool) {
-        let id = self.send(Request::MarkerResult { markers, is_written });
+        self.report_outcome(markers, if is_written { Ok(()) } else { Err("it failed".into()) });
+    }
+
+    pub fn report_outcome(&mut self, markers: Markers, result: MarkerOutcome) {
+        let id = self.send(Request::MarkerResult { markers, result });
         self.replies.remove(&id).expect("a result needs no append").ok();
     }
 

@@ -1,7 +1,9 @@
 //! Messages about transactions. Native clients follow Kafka's second protocol.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
+use quire_engine::controller::Image;
 use quire_engine::group::Partitions;
 use quire_engine::transaction::request::{
     Enlistment, Participant, TransactionDescription, TransactionFilter, TransactionProtocol,
@@ -18,6 +20,9 @@ use crate::clock::Clock;
 use crate::error::{RequestError, Result};
 use crate::handlers::caller::Caller;
 use crate::handlers::{hanging_transactions, transactional_offsets, transactions};
+
+/// A description names at most this many missing markers, because each may have a reason of its own.
+const MISSING_MARKERS_MAX: usize = 1000;
 
 pub(super) async fn find_coordinator(
     caller: &Caller,
@@ -160,13 +165,8 @@ fn encode_description(
     caller: &Caller,
     description: &TransactionDescription,
 ) -> control::TransactionDescription {
-    let (mut partitions, mut group_names) = (Partitions::new(), Vec::new());
-    for participant in &description.participants {
-        match participant {
-            Participant::Partition(partition) => _ = partitions.insert(*partition),
-            Participant::Group(group) => group_names.push(group.to_string()),
-        }
-    }
+    let image = caller.image();
+    let (partitions, group_names) = encode_participants(&image, &description.participants);
     let now = caller.context.clock.now().wall;
     control::TransactionDescription {
         transactional_id: description.transactional_id.to_string(),
@@ -176,8 +176,39 @@ fn encode_description(
         timeout_ms: groups::to_millis(description.timeout),
         started_at: description.started_at.map(|at| at.0),
         age_ms: description.started_at.map(|at| now.0.saturating_sub(at.0).max(0) as u64),
-        partitions: groups::encode_partitions(&caller.image(), &partitions),
+        partitions,
         groups: group_names,
         broker_id: caller.context.identity.broker.0,
+        missing_markers: encode_missing_markers(&image, description),
     }
+}
+
+fn encode_missing_markers(
+    image: &Image,
+    description: &TransactionDescription,
+) -> Vec<control::MissingMarkers> {
+    let mut by_reason = BTreeMap::<_, Vec<_>>::new();
+    for (participant, reason) in description.missing_markers.iter().take(MISSING_MARKERS_MAX) {
+        by_reason.entry(reason.as_deref()).or_default().push(participant.clone());
+    }
+    let encode = |(reason, participants): (Option<&str>, Vec<Participant>)| {
+        let (partitions, groups) = encode_participants(image, &participants);
+        control::MissingMarkers { partitions, groups, reason: reason.map(str::to_owned) }
+    };
+    by_reason.into_iter().map(encode).collect()
+}
+
+/// Returns the partitions and the groups.
+fn encode_participants(
+    image: &Image,
+    participants: &[Participant],
+) -> (Vec<control::TopicPartitions>, Vec<String>) {
+    let (mut partitions, mut group_names) = (Partitions::new(), Vec::new());
+    for participant in participants {
+        match participant {
+            Participant::Partition(partition) => _ = partitions.insert(*partition),
+            Participant::Group(group) => group_names.push(group.to_string()),
+        }
+    }
+    (groups::encode_partitions(image, &partitions), group_names)
 }

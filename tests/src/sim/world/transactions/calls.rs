@@ -524,7 +524,8 @@ impl World {
         let markers = Markers { transactional_id: key.clone(), marker, participants: vec![participant] };
         // No call has this number, so the response is dropped.
         self.next_request += 1;
-        let (id, request) = (RequestId(self.next_request), Request::MarkerResult { markers, is_written });
+        let result = if is_written { Ok(()) } else { Err("the call failed".into()) };
+        let (id, request) = (RequestId(self.next_request), Request::MarkerResult { markers, result });
         self.with_broker(broker, |running, effects| {
             running.on_transaction_request(id, &key, request, effects)
         })
