@@ -113,7 +113,7 @@ async fn find_new_log_start(
     validate_only: bool,
 ) -> Result<(PartitionHandle, Offset)> {
     let partition = caller.context.partitions.leader_replica(id)?;
-    offsets::check_end_known(&partition)?;
+    offsets::check_end_current(caller, &partition)?;
     if !partition.config().cleanup.deletes() {
         let message = "the topic is compacted: its old records are the last ones of their keys";
         return Err(RequestError::new(ErrorCode::NotPossible, message));
