@@ -1,5 +1,6 @@
 //! Restoring a cluster from data directories that were copied one by one while it was serving.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 use std::process::Command;
@@ -7,7 +8,8 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use quire::drill::cluster::{FirstStart, Node};
-use quire_client::{BrokerState, Client, NewTopic, PartitionIndex, Position, Record};
+use quire_client::{BrokerState, Client, NewTopic, OpenTransaction, PartitionIndex, Position, Record};
+use quire_protocol::TRANSACTIONS_TOPIC;
 use quire_tests::chaos::lock_cluster;
 use quire_tests::load::{self, Producers, TOPIC};
 use quire_tests::process::{node_setup, quire_binary};
@@ -138,5 +140,76 @@ async fn directories_copied_from_running_brokers_are_a_backup() -> Result<()> {
         node.terminate().await?;
     }
     println!("{} records acknowledged before the copies, all of them there", before.iter().sum::<u64>());
+    Ok(())
+}
+
+/// The partitions are copied during a transaction, and its coordinator after it. The status said that all is well.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn the_status_names_the_transactions_that_a_restore_leaves_hanging() -> Result<()> {
+    let _alone = lock_cluster().await;
+    let folder = tempfile::tempdir()?;
+    let (original, copies) = (folder.path().join("original"), folder.path().join("copies"));
+    let (mut cluster, client) = start_three(&original).await?;
+    client.admin().create_topic(NewTopic::new(TOPIC).partitions(BROKERS)).await?;
+    let mut producer = client.producer().transactional("copied").start().await?;
+    let transaction = producer.transaction().await?;
+    for partition in (0..BROKERS).map(PartitionIndex) {
+        transaction.send_to(TOPIC, partition, Record::from_value("torn")).await?;
+    }
+    for node in cluster.nodes() {
+        copy_all(&node.data(), &copies.join(format!("broker-{}", node.id())))?;
+    }
+    transaction.commit().await?;
+    // The next producer replaces the stored outcome, whose markers would be written again.
+    client.producer().transactional("copied").start().await?;
+    let state = format!("topics/{}", client.admin().describe_topic_metadata(TRANSACTIONS_TOPIC).await?.id);
+    for node in cluster.nodes() {
+        let copy = copies.join(format!("broker-{}", node.id())).join(&state);
+        fs::remove_dir_all(&copy)?;
+        copy_all(&node.data().join(&state), &copy)?;
+    }
+    client.close().await;
+    cluster.terminate().await?;
+
+    let mut restored = start_from_copies(&copies).await?;
+    let client = Client::connect_with(restored[0].profile()?).await?;
+    wait_in_sync(&client, &copies).await?;
+    let admin = client.admin();
+    let hanging = eventually(async || Ok(admin.open_transactions(TOPIC).await?)).await?;
+    ensure!(hanging.len() == BROKERS as usize, "{hanging:?}");
+    let mut producer = client.producer().transactional("live").timeout(10 * TIMEOUT).start().await?;
+    let live = producer.transaction().await?;
+    for partition in (0..BROKERS).map(PartitionIndex) {
+        live.send_to(TOPIC, partition, Record::from_value("live")).await?;
+    }
+    // The brokers must have asked their coordinators about the live transaction too.
+    eventually(async || {
+        let open = admin.open_transactions(TOPIC).await?;
+        ensure!(open.iter().all(|it| it.age > Duration::from_secs(5)), "{open:?}");
+        Ok(())
+    })
+    .await?;
+    for ended in 0..=hanging.len() {
+        let summary = |it: &OpenTransaction| {
+            format!("a transaction of producer {} hangs in {TOPIC}-{}", it.producer_id, it.partition)
+        };
+        let expected: BTreeSet<_> = hanging[ended..].iter().map(summary).collect();
+        eventually(async || {
+            let findings = admin.cluster_report().await?.findings.into_iter().map(|it| it.summary);
+            let named: BTreeSet<_> = findings.filter(|it| it.contains("transaction")).collect();
+            ensure!(named == expected, "{named:?}");
+            Ok(())
+        })
+        .await?;
+        if let Some(next) = hanging.get(ended) {
+            ensure!(admin.abort_hanging_transaction(TOPIC, next).await?, "{next:?} was not open");
+        }
+    }
+    live.commit().await?;
+    client.close().await;
+    for node in &mut restored {
+        node.terminate().await?;
+    }
     Ok(())
 }
