@@ -22,7 +22,8 @@ impl Cluster {
     /// Starts a reassignment with the records of 0.1.2, which lack the original replicas.
     pub(super) fn reassign_on_older_controller(&mut self, partition: TopicPartition, replicas: &[u32]) {
         let request = Request::Reassign(Reassign { partition, replicas: Some(broker_ids(replicas)) });
-        let decision = self.controller.decide(NOW, &mut self.random, request).expect("it can be done");
+        let mut older = Controller::with_image(self.controller.image().clone());
+        let decision = older.decide(NOW, &mut self.random, request).expect("it can be done");
         for mut record in decision.records {
             if let Record::PartitionsChanged { partitions, .. } = &mut record {
                 partitions.iter_mut().for_each(|partition| partition.original.clear());
