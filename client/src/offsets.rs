@@ -71,8 +71,8 @@ impl OffsetError {
 
     /// Whether the topic may have changed since it was looked up.
     fn is_metadata_stale(&self) -> bool {
-        use ErrorCode::{FencedLeaderEpoch, NotLeader, UnknownPartition, UnknownTopic};
-        let codes = [UnknownTopic, UnknownPartition, NotLeader, FencedLeaderEpoch];
+        use ErrorCode::{FencedLeaderEpoch, NotLeader, Unavailable, UnknownPartition, UnknownTopic};
+        let codes = [UnknownTopic, UnknownPartition, NotLeader, FencedLeaderEpoch, Unavailable];
         match self {
             OffsetError::UnknownPartition(_) | OffsetError::Other(Error::NoLeader { .. }) => true,
             OffsetError::OutOfRange { .. } => false,
@@ -123,7 +123,18 @@ pub(crate) async fn list_by_topic_name(
     if !answers.iter().any(|answer| answer.as_ref().is_err_and(OffsetError::is_metadata_stale)) {
         return Ok((known, answers));
     }
-    let refreshed = match client.metadata().refresh(&known).await {
+    // A leader without current metadata is unavailable, and would name itself again.
+    let is_unavailable = |answer: &OffsetResult| match answer {
+        Err(OffsetError::Other(error)) => error.code() == Some(ErrorCode::Unavailable),
+        _ => false,
+    };
+    let refreshed = match answers.iter().position(is_unavailable) {
+        Some(index) => {
+            client.metadata().refresh_from_others(&known, known.leadership(positions[index].0)).await
+        }
+        None => client.metadata().refresh(&known).await,
+    };
+    let refreshed = match refreshed {
         // No newer metadata is available.
         Err(error) if error.is_retriable() => return Ok((known, answers)),
         refreshed => refreshed?,

@@ -77,7 +77,8 @@ async fn read_value(client: &Client) -> Result<String> {
 }
 
 async fn read_end(client: &Client) -> Result<Offset> {
-    Ok(client.admin().list_offsets(TOPIC, [(PARTITION, Position::End)]).await?[0].offset)
+    eventually(async || Ok(client.admin().list_offsets(TOPIC, [(PARTITION, Position::End)]).await?[0].offset))
+        .await
 }
 
 /// Regression: the first accepted heartbeat ended the outage, although the metadata arrived later.
