@@ -33,7 +33,7 @@ use segments::{Damage, Segment};
 pub(crate) const FILL_TIME_MAX: Duration = Duration::from_secs(120);
 /// How long the brokers may take to find and repair the damage.
 pub(crate) const REPAIR_TIME_MAX: Duration = Duration::from_secs(60);
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// One round of damage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -149,7 +149,7 @@ async fn find_targets(
         match segments::choose(&replicas, round.seed) {
             Some(chosen) => break chosen,
             None if Instant::now() > deadline => return Err(FaultError::TooFewSegments),
-            None => sleep(4 * POLL_INTERVAL).await,
+            None => sleep(POLL_INTERVAL).await,
         }
     };
     let targets = nodes.iter().zip(chosen).enumerate().map(|(index, (node, segment))| {
@@ -211,9 +211,14 @@ impl Target {
     }
 
     async fn counters(&self, node: &Node) -> Result<Counters, FaultError> {
-        let metric = async |name| match node.metric(name).await {
-            Ok(value) => Ok(value as u64),
-            Err(source) => Err(self.io_error(source)),
+        let deadline = Instant::now() + REPAIR_TIME_MAX;
+        let metric = async |name| loop {
+            match node.metric(name).await {
+                Ok(value) => return Ok(value as u64),
+                Err(source) if Instant::now() > deadline => return Err(self.io_error(source)),
+                // A busy broker can respond late.
+                Err(_) => sleep(POLL_INTERVAL).await,
+            }
         };
         Ok(Counters {
             repairs: metric("quire_log_repairs_total").await?,
