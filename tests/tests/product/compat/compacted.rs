@@ -3,9 +3,8 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, ensure};
-use quire_client::{Client, NewTopic, Position};
+use quire_client::{Client, NewTopic, Position, Record};
 
-use super::padded_record;
 use crate::support::until;
 
 pub const TOPIC: &str = "state";
@@ -16,8 +15,10 @@ const RECORDS: u64 = 300;
 const DELETED: u64 = 7;
 const COMPACTED_BYTES_MAX: u64 = 100_000;
 
-fn key(number: u64) -> String {
-    if number == DELETED { "deleted".to_owned() } else { format!("key {}", number % KEYS) }
+/// A record of about 1 KB, which compresses well in the repository.
+fn record(number: u64) -> Record {
+    let key = if number == DELETED { "deleted".to_owned() } else { format!("key {}", number % KEYS) };
+    Record::new(key, format!("{number:<1000}"))
 }
 
 pub async fn write(client: &Client) -> Result<()> {
@@ -26,7 +27,7 @@ pub async fn write(client: &Client) -> Result<()> {
     client.admin().create_topic(topic).await?;
     let producer = client.producer().build();
     for number in 0..RECORDS {
-        let mut record = padded_record(key(number), number);
+        let mut record = record(number);
         producer.send(TOPIC, record.clone()).await?;
         if number == DELETED {
             record.value = None;
@@ -54,7 +55,7 @@ pub async fn check(client: &Client) -> Result<()> {
     ensure!(count < RECORDS / 2, "{count} records are left, so the log is not compacted");
     // The tombstone may have expired.
     latest.retain(|_, value| value.is_some());
-    let last = (RECORDS - KEYS..RECORDS).map(|number| padded_record(key(number), number));
+    let last = (RECORDS - KEYS..RECORDS).map(record);
     let expected: BTreeMap<_, _> = last.filter_map(|record| Some((record.key?, record.value))).collect();
     ensure!(latest == expected, "the latest values are {latest:?}");
     Ok(())

@@ -49,11 +49,6 @@ fn record(partition: u32, number: u64) -> Record {
     }
 }
 
-/// A record of about 1 KB, which compresses well.
-fn padded_record(key: String, number: u64) -> Record {
-    Record::new(key, format!("{number:<1000}"))
-}
-
 fn has_empty_topic(version: u32) -> bool {
     version >= 2
 }
