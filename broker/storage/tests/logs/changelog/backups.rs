@@ -180,18 +180,19 @@ impl History {
             (replica.log.reader(), replica.log.start_offset(), replica.log.end_offset());
         let Moment { stable, table, .. } =
             self.moments.iter().find(|it| it.end == end).expect("it is a prefix");
-        if replica.log.transactions_compacted_to() > *stable.max(&start) {
-            // The copy has the result of a compaction, and lacks a marker that the compaction relied on. That transaction is torn.
+        let mut consumer = Consumer { position: start, ..Consumer::default() };
+        consumer.read_to_end(replica);
+        self.log.check_only_committed(&consumer.seen);
+        if replica.log.transactions_compacted_to() > *stable {
+            // A trim or a compaction has passed a transaction whose marker the copy lacks. It may have no record left, and then is not open.
             return Ok(());
         }
-        prop_assert_eq!(reader.last_stable_offset(), *stable.max(&start));
+        prop_assert_eq!(reader.last_stable_offset(), *stable);
         let frames = split_frames(&read_all(&reader, start, end).expect("it was read before"));
         let stored = frames.iter().flat_map(|frame| frame.records()).map(|(offset, _)| offset);
         let is_committed =
             |at: &Offset| self.log.records.get(at).is_some_and(|it| it.outcome == Some(Commit));
         let committed: Vec<_> = stored.filter(|at| at < stable && is_committed(at)).collect();
-        let mut consumer = Consumer { position: start, ..Consumer::default() };
-        consumer.read_to_end(replica);
         prop_assert_eq!(&consumer.seen, &committed);
         let kept = |table: &Table| Table::from_iter(table.clone().into_iter().filter(|(_, at)| *at >= start));
         prop_assert_eq!(kept(&consumer.table), kept(table));
