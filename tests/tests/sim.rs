@@ -136,6 +136,14 @@ fn replicas_that_copy_a_compacted_log_from_several_leaders_say_the_same() {
     assert!(counts.iter().all(|count| *count >= 20), "something hardly ever happens: {sum:?}");
 }
 
+/// Runs seeds until that has occurred, which takes a few.
+#[test]
+#[ignore = "slow"]
+fn a_replica_copies_a_log_that_starts_inside_a_batch() {
+    let seeds = (FIRST_EXTENDED_SEED..).filter(|seed| Options::from_seed(*seed).has_trims());
+    assert!(seeds.take(40).any(|seed| run_seed(seed).trimmed_batches_copied > 0));
+}
+
 /// Runs seeds from `QUIRE_SIM_FROM` for `QUIRE_SIM_SECONDS`.
 #[test]
 #[ignore = "slow"]

@@ -199,6 +199,8 @@ pub struct Invariants {
     /// The longest latency of a write.
     pub longest_wait: Duration,
     truncations: u64,
+    /// How often an empty replica has copied a batch that begins before its log start.
+    pub trimmed_batches_copied: u64,
     /// The start and end of each allocated block of producer ids.
     blocks: BTreeMap<u64, u64>,
     /// The assigned producer ids.
@@ -465,6 +467,8 @@ impl Invariants {
         log.start = start;
         let from = log.frames.last().map_or(start, |frame| frame.end);
         let read = grown.map_or_else(|| read_frames(broker, handle, from, end), Ok)?;
+        let is_trimmed = read.first().is_some_and(|(first, _)| first.base_offset < start);
+        self.trimmed_batches_copied += u64::from(is_trimmed && known_end == start && written_at == now);
         if read.last().map_or(from, |(header, _)| header.next_offset()) < end {
             history.is_damaged = true;
             history.grown_unseen_at.entry(end.0).or_insert(written_at);

@@ -137,6 +137,8 @@ pub struct Coverage {
     pub trims_beyond_stable_offset: u64,
     /// Trims that asked for a log start inside a batch.
     pub trims_inside_batch: u64,
+    /// Empty replicas that copied the batch around their log start.
+    pub trimmed_batches_copied: u64,
     /// Transactions that were open when one of their topics was deleted.
     pub open_at_topic_deletion: u64,
     /// Transactions that were being ended when one of their topics was deleted.
@@ -182,6 +184,6 @@ impl Coverage {
             with_transactions, transactions_committed, transactions_aborted, transaction_timeouts, transactions_fenced, transaction_coordinator_moves,
             epoch_overflows, late_requests_refused, markers_repeated, transactional_cuts, aborted_records_skipped, compacted_records_skipped,
             inputs_copied, unstable_offsets, transactions_blocked, transactions_unchecked,
-            batches_behind_enlistment, pipelines_postponed, commits_stalled_over_load, trims_beyond_stable_offset, trims_inside_batch, open_at_topic_deletion, ending_at_topic_deletion);
+            batches_behind_enlistment, pipelines_postponed, commits_stalled_over_load, trims_beyond_stable_offset, trims_inside_batch, trimmed_batches_copied, open_at_topic_deletion, ending_at_topic_deletion);
     }
 }

@@ -170,6 +170,7 @@ impl World {
         self.coverage.partitions = (logs.len() + offline.len()) as u64;
         self.coverage.partitions_offline = offline.len() as u64;
         self.coverage.truncations = self.invariants.truncations();
+        self.coverage.trimmed_batches_copied = self.invariants.trimmed_batches_copied;
         self.invariants.check_final(&logs)?;
         self.coverage.with_coordinator_move = u64::from(self.coverage.coordinator_moves > 0);
         self.coverage.with_fenced_member = u64::from(self.coverage.members_fenced > 0);

@@ -161,6 +161,11 @@ impl Options {
         self.transactions.is_some()
     }
 
+    /// Whether an operator trims partitions.
+    pub fn has_trims(&self) -> bool {
+        self.transactions.as_ref().is_some_and(|options| options.has_trims)
+    }
+
     /// Whether new replicas of a compacted topic copy from several leaders.
     pub fn has_first_copies(&self) -> bool {
         self.has_first_copies

@@ -56,7 +56,7 @@ pub(super) struct TransactionOptions {
     /// Whether handlers stall between the confirmation of a transaction and the commit of its offsets.
     has_stalled_commits: bool,
     /// Whether an operator trims the partitions that are not compacted.
-    has_trims: bool,
+    pub(super) has_trims: bool,
     /// Whether producers also write to a topic that is repeatedly created and deleted.
     has_temporary_topic: bool,
     transfers: BTreeMap<String, String>,
