@@ -406,7 +406,7 @@ async fn send(handle: &PartitionHandle, text: &str, acks: Acks) -> mpsc::Receive
 
 async fn send_batch(handle: &PartitionHandle, batch: Vec<u8>, acks: Acks) -> mpsc::Receiver<ProduceReply> {
     let (reply, replies) = mpsc::channel(2);
-    let permit = Arc::new(Semaphore::new(1 << 20)).acquire_many_owned(batch.len() as u32).await;
+    let permit = Arc::new(Semaphore::new(batch.len())).acquire_many_owned(batch.len() as u32).await;
     let request = produce_request(handle, &batch, acks, permit.expect("never closed"), reply);
     handle.produce(request).await.expect("the shard runs");
     replies

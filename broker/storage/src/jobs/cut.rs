@@ -58,6 +58,8 @@ pub(crate) struct TruncateWork {
     pub(crate) is_new: bool,
     /// A hole before the cut stays, because a repair fills it.
     pub(crate) repairs_holes: bool,
+    /// The end of the log, if its chain is known.
+    pub(crate) tail: Option<Checkpoint>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -225,6 +227,7 @@ impl JobContext {
         while let Some(at) = count.checked_sub(1) {
             let found = self
                 .scan_kept_frames(work, &segments[at], count, to)
+                .or_else(|error| keep_all_frames(work, &segments[at], count, to)?.map(Some).ok_or(error))
                 .map_err(fatal_failure("looking for the cut"))?;
             if found.is_some() {
                 return Ok(found);
@@ -368,6 +371,35 @@ impl JobContext {
         }
         Ok(done)
     }
+}
+
+/// Describes a cut at the log end without reading the last frame, which may be in a hole. Such a cut only removes leader epochs that have
+/// no records, as after every change of the leader of an idle partition.
+fn keep_all_frames(
+    work: &TruncateWork,
+    segment: &Arc<Segment>,
+    count: usize,
+    to: Offset,
+) -> io::Result<Option<LastKeptSegment>> {
+    let Some(tail) = work.tail.filter(|tail| work.repairs_holes && tail.next_offset <= to) else {
+        return Ok(None);
+    };
+    let Some(leader_epoch) = work.epochs.epoch_at(Offset(tail.next_offset.0 - 1)) else { return Ok(None) };
+    if segment.end() != tail.next_offset {
+        return Ok(None);
+    }
+    super::load_index_for_seal(&work.shared, segment, true)?;
+    let sealed = segment.sealed_bounds();
+    let point = Checkpoint {
+        segment_serial: segment.name().serial,
+        position: sealed.len,
+        leader_epoch,
+        high_watermark: work.shared.high_watermark().min(sealed.end_offset),
+        is_synced: work.is_synced,
+        is_behind: false,
+        ..tail
+    };
+    Ok(Some(LastKeptSegment { count, segment: Arc::clone(segment), sealed, point }))
 }
 
 /// Returns the state of the transactions at the cut, and removes a snapshot of them that lies beyond it.

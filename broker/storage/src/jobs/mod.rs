@@ -557,15 +557,8 @@ impl JobContext {
         if replaced.is_some() {
             manifest.segments.pop();
         } else if let Some(active) = &work.active {
-            match recovery::load_active_index(&work.shared, active) {
-                // The repair builds the index.
-                Err(error) if work.repairs_holes && is_file_damaged(&error) => {
-                    let mut index = SegmentIndex::new(active.base_offset());
-                    index.add_damage();
-                    active.set_active_index(index);
-                }
-                loaded => loaded.map_err(Failure::of("reading the active segment"))?,
-            }
+            load_index_for_seal(&work.shared, active, work.repairs_holes)
+                .map_err(Failure::of("reading the active segment"))?;
             let last = manifest.segments.last_mut().expect("the active segment is listed");
             *last = active.sealed_entry();
         }
@@ -704,9 +697,18 @@ pub fn shortage_of(error: &io::Error) -> Option<ResourceShortage> {
     }
 }
 
-/// Whether a segment's file is missing, or shorter than what was written to it.
-fn is_file_damaged(error: &io::Error) -> bool {
-    matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof)
+/// Loads the index of the active segment. If its file is missing or too short, the repair builds the index later.
+fn load_index_for_seal(shared: &SharedLog, active: &Segment, repairs_holes: bool) -> io::Result<()> {
+    let is_damage = |kind| matches!(kind, io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof);
+    match recovery::load_active_index(shared, active) {
+        Err(error) if repairs_holes && is_damage(error.kind()) => {
+            let mut index = SegmentIndex::new(active.base_offset());
+            index.add_damage();
+            active.set_active_index(index);
+            Ok(())
+        }
+        loaded => loaded,
+    }
 }
 
 fn is_disk_full(error: &io::Error) -> bool {

@@ -73,8 +73,11 @@ pub(super) fn find(
     let (mut position, mut next) = (0, base_offset);
     while next < end {
         match walk.next_frame(seed) {
+            // A frame that ends in zeros passes its checksum although the file is too short for it.
             Ok(Some((_, header, frame)))
-                if header.next_offset() <= end && continues(&header, &frame, next, chain) =>
+                if position + frame.len() as u64 <= bytes.len
+                    && header.next_offset() <= end
+                    && continues(&header, &frame, next, chain) =>
             {
                 index.add_frame(
                     &header,

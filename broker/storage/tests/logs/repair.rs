@@ -271,6 +271,32 @@ fn the_frame_that_holds_the_log_start_is_filled_whole() {
 }
 
 #[test]
+fn a_truncation_to_the_log_end_keeps_a_hole_there() {
+    for damage in [Damage::Flip, Damage::Shorten, Damage::Remove] {
+        let mut harness = filled_log(1, 1);
+        harness.log.start_epoch(LeaderEpoch(9));
+        reopen(&mut harness, |_| {});
+        damage_frame(&harness, damage, FRAMES - 1, 300);
+        harness.log.truncate(harness.log.end_offset());
+        harness.log.run_jobs(SYNC);
+        assert_eq!(harness.log.epochs().latest().map(|it| it.epoch), Some(harness.epoch), "{damage:?}");
+        repair_all(&mut harness);
+        harness.commit_batch(new_batch(1, 10, 9, Timestamp(5)));
+        check_whole(&harness);
+    }
+}
+
+#[test]
+fn a_file_that_lost_only_zeros_is_repaired() {
+    let mut harness = filled_log(1, 1);
+    let frame = &harness.frames[3].bytes;
+    assert_eq!(frame.last(), Some(&0));
+    damage_frame(&harness, Damage::Shorten, 3, frame.len() as u64 - 1);
+    repair_all(&mut harness);
+    check_whole(&harness);
+}
+
+#[test]
 fn a_truncation_keeps_a_hole_before_it() {
     let mut harness = filled_log(6, 1);
     damage_frame(&harness, Damage::Flip, 20, 300);
