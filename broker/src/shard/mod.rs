@@ -231,9 +231,11 @@ impl Shard {
                 }
             }
             Event::DescribeProducers { partition, reply } => {
-                if let Some(Slot::Open { partition: open, end: None }) = self.slots.get(&partition) {
+                if let Some(Slot::Open { partition: open, end: None }) = self.slots.get(&partition)
+                    && let Some(producers) = open.producers()
+                {
                     // The client may have disconnected.
-                    let _ = reply.send(open.producers().describe());
+                    let _ = reply.send(producers.describe());
                 }
             }
             Event::Scrubbed(done) => self.on_scrubbed(now, done),

@@ -531,8 +531,9 @@ impl Partition {
         self.core.compact(now)
     }
 
-    pub(super) fn producers(&self) -> &ProducerStates {
-        &self.core.producers
+    /// `None` while a hole hides a part of the state.
+    pub(super) fn producers(&self) -> Option<&ProducerStates> {
+        Some(&self.core.producers).filter(|_| !self.core.log.awaits_repair())
     }
 
     pub(super) fn is_compacting(&self) -> bool {

@@ -173,7 +173,7 @@ fn a_record_that_is_damaged_everywhere_is_shown_and_costs_only_its_offset() {
         file.write_all_at(b"X", position as u64).expect("it is written");
     }
 
-    let mut waiting = home.quire(&words("consume orders --from beginning -n 5 --format %o,"));
+    let mut waiting = home.quire(&words("consume orders --from beginning --follow -n 5 --format %o,"));
     let waiting = waiting.timeout(std::time::Duration::from_secs(100));
     std::thread::scope(|scope| {
         let read = scope.spawn(|| waiting.output().expect("it runs"));

@@ -699,9 +699,8 @@ pub fn shortage_of(error: &io::Error) -> Option<ResourceShortage> {
 
 /// Loads the index of the active segment. If its file is missing or too short, the repair builds the index later.
 fn load_index_for_seal(shared: &SharedLog, active: &Segment, repairs_holes: bool) -> io::Result<()> {
-    let is_damage = |kind| matches!(kind, io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof);
     match recovery::load_active_index(shared, active) {
-        Err(error) if repairs_holes && is_damage(error.kind()) => {
+        Err(error) if repairs_holes && is_file_damaged(&error) => {
             let mut index = SegmentIndex::new(active.base_offset());
             index.add_damage();
             active.set_active_index(index);
@@ -709,6 +708,11 @@ fn load_index_for_seal(shared: &SharedLog, active: &Segment, repairs_holes: bool
         }
         loaded => loaded,
     }
+}
+
+/// Whether a segment's file is missing, or shorter than what was written to it.
+fn is_file_damaged(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof)
 }
 
 fn is_disk_full(error: &io::Error) -> bool {
