@@ -264,7 +264,7 @@ async fn a_leader_that_may_be_deposed_reports_no_conflict() {
     trio.kill(&[(leader + 1) % 3, (leader + 2) % 3]);
     let reader = client.key_reader("t", "k").retry_timeout(Duration::ZERO);
     until("the session ends", async || {
-        reader.latest().await.err().filter(|error| error.to_string().contains("no session"))
+        reader.latest().await.err().filter(|error| error.to_string().contains("no current metadata"))
     })
     .await;
     let newer = Condition::last_offset("k", Offset(50));
