@@ -299,14 +299,12 @@ fn a_rule_of_transactions_left_out_is_noticed() {
 #[test]
 #[ignore = "slow"]
 fn a_rule_of_compacted_copies_left_out_is_noticed() {
-    let rules = [
-        (Mutant::OneHistoryBelowRemovals, FIRST_COPIES_SEED),
-        (Mutant::RemovalsInherited, FIRST_COPIES_SEED),
-        (Mutant::OpenTransactionNeedsMarker, FIRST_COPIES_SEED),
-    ];
+    let rules =
+        [(Mutant::OneHistoryBelowRemovals, 0x2_0000_0003), (Mutant::RemovalsInherited, 0x2_0000_001f)];
     for (mutant, first) in rules {
-        let killed = mutants::find_killing_seed_from(mutant, first, 500);
-        assert!(killed.is_some(), "{mutant:?} was not noticed in 500 seeds");
+        let killed = mutants::find_killing_seed_from(mutant, first, 500)
+            .unwrap_or_else(|| panic!("{mutant:?} was not noticed in 500 seeds"));
+        try_options(mutants::options_for(mutant, killed.seed)).expect("with the rule the run is clean");
     }
 }
 

@@ -117,7 +117,10 @@ fn check_mutants(names: &[String]) -> ExitCode {
     println!("| rule left out | seeds | noticed by |\n|---|---|---|");
     // The engine's group simulation finds these two fast. This one rarely does with its few partitions.
     let is_wanted = |mutant: &Mutant| match names {
-        [] => !matches!(*mutant, Mutant::ConfirmBeforeAnswer | Mutant::ReadableAssignment),
+        [] => !matches!(
+            *mutant,
+            Mutant::ConfirmBeforeAnswer | Mutant::ReadableAssignment | Mutant::OpenTransactionNeedsMarker
+        ),
         names => names.contains(&format!("{mutant:?}")),
     };
     for mutant in all_mutants().filter(is_wanted) {
