@@ -48,6 +48,9 @@ fn describe_offsets(holes: &Holes) -> String {
 
 fn advice(holes: &Holes, topic: &str, partition: u32) -> String {
     match holes.is_exhausted {
+        true if holes.has_other_copy => "another damaged replica has them, but its batches differ. An unclean election keeps the records of \
+            only one replica, so save those of the others first with 'quire log export'"
+            .to_owned(),
         true => format!(
             "no replica has them intact. To give them up: quire topic elect {topic} --unclean {partition}"
         ),

@@ -33,6 +33,8 @@ pub struct Holes {
     pub is_delayed: bool,
     /// Whether all other replicas responded to that attempt.
     pub is_exhausted: bool,
+    /// Whether one of them has those offsets in frames that cannot fill the holes.
+    pub has_other_copy: bool,
 }
 
 /// A replica's response to a request for the frames of a hole.
@@ -54,6 +56,8 @@ pub(super) struct Repair {
     pub(super) has_new_holes: bool,
     /// Whether the log had damage when it was last looked at.
     is_active: bool,
+    /// Whether the log had nothing to do but wait for the next round, when it was last looked at.
+    is_between_rounds: bool,
 }
 
 /// What the partition must do after [`Repair::advance`].
@@ -91,8 +95,13 @@ impl Repair {
             }
             None => RepairProgress::Waiting,
         };
-        let (is_delayed, is_exhausted) = (self.machine.is_delayed(), self.machine.is_exhausted());
-        core.shared.publish_holes(Holes { offsets: core.log.holes(), is_delayed, is_exhausted });
+        self.is_between_rounds = core.log.is_repair_round_over() && !self.needs_reopen(core);
+        core.shared.publish_holes(Holes {
+            offsets: core.log.holes(),
+            is_delayed: self.machine.is_delayed(),
+            is_exhausted: self.machine.is_exhausted(),
+            has_other_copy: self.machine.has_other_copy(),
+        });
         progress
     }
 
@@ -123,8 +132,9 @@ impl Repair {
         self.machine.on_replicas_changed(now.time);
     }
 
+    /// When the next round starts. While the log checks newly reported damage, the end of that job wakes the shard instead.
     pub(super) fn deadline(&self) -> Option<Time> {
-        self.machine.deadline()
+        self.machine.deadline().filter(|_| self.is_between_rounds)
     }
 
     /// Whether the log was blocked by holes, and must now be opened again to derive its state from the repaired frames.

@@ -25,6 +25,8 @@ pub struct HoleRepair {
     retry_at: Option<Time>,
     /// Whether every replica that was asked in the last round responded, and a hole was left.
     is_exhausted: bool,
+    /// Whether a replica sent other frames for a hole that the last round has left.
+    has_other_copy: bool,
 }
 
 /// The search for one hole.
@@ -47,6 +49,7 @@ struct Search {
 struct Round {
     silent: BTreeSet<BrokerId>,
     has_skipped: bool,
+    has_other_copy: bool,
     needs_refetch: bool,
 }
 
@@ -123,6 +126,7 @@ impl HoleRepair {
         let rank = |id: &BrokerId| (!membership.in_sync.contains(id), search.sender != Some(*id));
         let Some(source) = sources.into_iter().min_by_key(rank) else {
             self.round.has_skipped = true;
+            self.round.has_other_copy |= !search.rejected.is_empty();
             self.round.needs_refetch |= search.has_other_frames;
             return RepairAction::Skip;
         };
@@ -157,9 +161,10 @@ impl HoleRepair {
 
     /// Ends a round that has left damage.
     pub fn end_round(&mut self, now: Time, damage: RemainingDamage) -> RoundEnd {
-        let Round { silent, has_skipped, needs_refetch } = std::mem::take(&mut self.round);
+        let Round { silent, has_skipped, has_other_copy, needs_refetch } = std::mem::take(&mut self.round);
         self.search = None;
         self.is_exhausted = has_skipped && silent.is_empty();
+        self.has_other_copy = has_other_copy;
         let needs_refetch = needs_refetch
             || match damage.blocks_role {
                 // Another replica must be able to lead, unless a good copy may still appear.
@@ -196,6 +201,11 @@ impl HoleRepair {
     /// Whether no replica had the frames of a hole in the last round, although all responded.
     pub fn is_exhausted(&self) -> bool {
         self.is_exhausted
+    }
+
+    /// Whether a replica has the offsets of a remaining hole in frames that cannot fill it, as after a different compaction.
+    pub fn has_other_copy(&self) -> bool {
+        self.has_other_copy
     }
 }
 

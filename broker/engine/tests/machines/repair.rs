@@ -59,6 +59,7 @@ fn only_other_frames_of_a_complete_replica_cause_a_refetch() {
         exchange(&mut repair, 10, 2, Lacking);
         exchange(&mut repair, 10, 1, Lacking);
         assert_eq!((want(&mut repair, 10), repair.end_round(Time::ZERO, COMMITTED)), (Skip, expected));
+        assert!(repair.has_other_copy());
     }
 }
 
@@ -80,7 +81,7 @@ fn a_replica_keeps_a_committed_hole_unless_that_blocks_its_role_for_good() {
             (Skip, expected),
             "{damage:?}"
         );
-        assert_eq!(repair.is_exhausted(), response == Lacking);
+        assert_eq!((repair.is_exhausted(), repair.has_other_copy()), (response == Lacking, false));
     }
 }
 

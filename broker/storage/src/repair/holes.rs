@@ -7,6 +7,7 @@ use std::path::Path;
 use bytes::Bytes;
 use quire_protocol::frame::{self, Chain, FrameHeader};
 use quire_protocol::ids::Offset;
+use rustix::io::Errno;
 
 use super::DamagedSegment;
 use crate::disk::{Disk, OpenMode};
@@ -34,9 +35,15 @@ pub(super) struct SegmentBytes {
 
 impl SegmentBytes {
     pub(super) fn open(disk: &dyn Disk, path: &Path) -> io::Result<SegmentBytes> {
-        match disk.open(path, OpenMode::Read) {
-            Ok(file) => Ok(SegmentBytes { len: file.len()?, file: Some(ErrorTolerantFile(FileBytes(file))) }),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(SegmentBytes { file: None, len: 0 }),
+        match disk.open(path, OpenMode::Read).and_then(|file| Ok((file.len()?, file))) {
+            Ok((len, file)) => Ok(SegmentBytes { len, file: Some(ErrorTolerantFile(FileBytes(file))) }),
+            // A file with a bad inode is as lost as a missing one.
+            Err(error)
+                if error.kind() == io::ErrorKind::NotFound
+                    || Errno::from_io_error(&error) == Some(Errno::IO) =>
+            {
+                Ok(SegmentBytes { file: None, len: 0 })
+            }
             Err(error) => Err(error),
         }
     }
