@@ -8,6 +8,8 @@ use quire_client::{BrokerId, Client, Consumer, GroupConsumer, NewTopic, Offset, 
 use quire_tests::chaos::Trial;
 use tokio::time::timeout;
 
+use crate::support::eventually;
+
 const BROKERS: [BrokerId; 3] = [BrokerId(1), BrokerId(2), BrokerId(3)];
 const PARTITION: PartitionIndex = PartitionIndex(0);
 /// Time for a consumer to find the new leader. Well below the idle timeout, which would close the connection
@@ -116,7 +118,10 @@ async fn deposed_leader_does_not_rewind_group() -> Result<()> {
     set_links(&trial, leader, Conditions::CUT);
     trial.wait_leaders_moved(leader).await?;
     trial.wait_for_writes().await?;
-    let ends = client.admin().list_offsets(&topic, [(PARTITION, Position::End)]).await?;
+    // A leader reports no end offset while the controller is being replaced.
+    let ends =
+        eventually(async || Ok(client.admin().list_offsets(&topic, [(PARTITION, Position::End)]).await?))
+            .await?;
     let end = ends.first().context("one was asked for")?.offset;
     timeout(FAILOVER_TIME_MAX, read_in_group(member(&client, &group)?, end)).await.context("not read")??;
 
