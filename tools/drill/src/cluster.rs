@@ -291,10 +291,7 @@ impl Node {
     /// # Errors
     /// If the broker does not respond or has no such metric.
     pub async fn metric(&self, name: &str) -> io::Result<f64> {
-        let page = get(self.admin, "/metrics", RESPONSE_TIME_MAX).await?.into_body();
-        let values = page.lines().filter_map(|line| line.split_once(' '));
-        let value = values.filter(|(found, _)| *found == name).find_map(|(_, value)| value.parse().ok());
-        value.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, format!("no metric {name}")))
+        metric_in(get(self.admin, "/metrics", RESPONSE_TIME_MAX).await?.body(), name)
     }
 
     /// Sets the binary for later starts.
@@ -613,6 +610,13 @@ impl Cluster {
         }
         first_failure
     }
+}
+
+/// Returns the value of a metric without labels in a page of metrics.
+pub(crate) fn metric_in(page: &str, name: &str) -> io::Result<f64> {
+    let values = page.lines().filter_map(|line| line.split_once(' '));
+    let value = values.filter(|(found, _)| *found == name).find_map(|(_, value)| value.parse().ok());
+    value.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, format!("no metric {name}")))
 }
 
 fn system_error(broker: BrokerId, what: &'static str) -> impl Fn(io::Error) -> ClusterError {

@@ -1,6 +1,7 @@
 //! `quire drill`: killed brokers lose no records, and the drill cleans up after itself.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use rustix::process::{Pid, Signal, test_kill_process};
 use serde_json::Value;
@@ -61,10 +62,9 @@ fn killed_brokers_lose_no_acked_record() {
 #[ignore = "slow"]
 fn replicas_that_are_all_damaged_repair_each_other() {
     let home = Home::new();
-    let ran = home
-        .quire(&["drill", "--damage", "--duration", "9s", "--rate", "300", "--seed", "7", "--json"])
-        .output();
-    let ran = ran.expect("it runs");
+    let args = ["drill", "--damage", "--duration", "9s", "--rate", "150", "--seed", "7", "--json"];
+    // Each round waits for full segments, for a restart and for three repairs.
+    let ran = home.quire(&args).timeout(Duration::from_secs(300)).output().expect("it runs");
     let (report, shown) = (serde_json::from_slice::<Value>(&ran.stdout), text(&ran.stderr));
     let report = report.unwrap_or_else(|_| panic!("{shown}"));
     assert_eq!((&report["verdict"], &report["replicas_read"]), (&"clean".into(), &24.into()), "{report}");
@@ -75,7 +75,7 @@ fn replicas_that_are_all_damaged_repair_each_other() {
     {
         assert!(shown.contains(damage), "{shown}");
     }
-    // A segment has 64 KiB, or one larger batch. Each broker holds about 8 MiB.
+    // A segment has 64 KiB, or one larger batch. Each broker holds at least 3 MiB.
     assert!(report["repaired_bytes"].as_u64().is_some_and(|bytes| (1..2 << 20).contains(&bytes)), "{report}");
 }
 

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use quire_client::{Client, ConsumeError, IsolationLevel, Position};
+use quire_command::admin::get;
 use quire_command::output;
 use quire_command::random::hash;
 use quire_command::time::format_elapsed;
@@ -23,7 +24,7 @@ use serde::Serialize;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::chaos::{FaultError, FaultOutcome, wait_for_writes};
-use super::cluster::{Cluster, ClusterError, Node};
+use super::cluster::{Cluster, ClusterError, Node, metric_in};
 use super::journal::Journal;
 use super::replicas::log_directory;
 use super::workload::poll;
@@ -211,19 +212,16 @@ impl Target {
     }
 
     async fn counters(&self, node: &Node) -> Result<Counters, FaultError> {
-        let deadline = Instant::now() + REPAIR_TIME_MAX;
-        let metric = async |name| loop {
-            match node.metric(name).await {
-                Ok(value) => return Ok(value as u64),
-                Err(source) if Instant::now() > deadline => return Err(self.io_error(source)),
-                // A busy broker can respond late.
-                Err(_) => sleep(POLL_INTERVAL).await,
-            }
+        let page =
+            get(node.admin(), "/metrics", REPAIR_TIME_MAX).await.map_err(|source| self.io_error(source))?;
+        let metric = |name| match metric_in(page.body(), name) {
+            Ok(value) => Ok(value as u64),
+            Err(source) => Err(self.io_error(source)),
         };
         Ok(Counters {
-            repairs: metric("quire_log_repairs_total").await?,
-            holes: metric("quire_log_holes").await?,
-            bytes: metric("quire_log_repaired_bytes_total").await?,
+            holes: metric("quire_log_holes")?,
+            repairs: metric("quire_log_repairs_total")?,
+            bytes: metric("quire_log_repaired_bytes_total")?,
         })
     }
 
