@@ -54,6 +54,8 @@ impl From<FoundOffset> for PartitionOffset {
 }
 
 pub(crate) const PARTITIONS_PER_REQUEST: usize = 2048;
+/// About twice the time in which a cluster replaces its controller.
+const CONFIRMATION_TIME_MAX: Duration = Duration::from_secs(3);
 
 /// Why a position has no offset.
 #[derive(Debug)]
@@ -124,10 +126,6 @@ pub(crate) async fn list_by_topic_name(
         return Ok((known, answers));
     }
     // A leader without current metadata is unavailable, and would name itself again.
-    let is_unavailable = |answer: &OffsetResult| match answer {
-        Err(OffsetError::Other(error)) => error.code() == Some(ErrorCode::Unavailable),
-        _ => false,
-    };
     let refreshed = match answers.iter().position(is_unavailable) {
         Some(index) => {
             client.metadata().refresh_from_others(&known, known.leadership(positions[index].0)).await
@@ -149,6 +147,34 @@ pub(crate) async fn list_by_topic_name(
         answers[index] = answer;
     }
     Ok((refreshed, answers))
+}
+
+/// As [`list_by_topic_name`], but waits a moment for leaders that cannot confirm their end offsets, as while the controller is replaced. A
+/// partition without a reachable leader fails at once.
+///
+/// # Errors
+/// As [`list_by_topic_name`].
+pub(crate) async fn list_when_confirmed(
+    client: &Client,
+    topic: &str,
+    positions: &[(PartitionIndex, Position)],
+    isolation: IsolationLevel,
+) -> Result<ListedOffsets, Error> {
+    let begun = Instant::now();
+    let mut retry = Retry::new(client.brokers().config().backoff, Jitter::from_entropy());
+    loop {
+        let listed = list_by_topic_name(client, topic, positions, isolation).await?;
+        let mut failed = listed.1.iter().filter(|answer| answer.is_err()).peekable();
+        let due = retry.failed(Instant::now());
+        if failed.peek().is_none() || !failed.all(is_unavailable) || due - begun > CONFIRMATION_TIME_MAX {
+            return Ok(listed);
+        }
+        sleep_until(due.into()).await;
+    }
+}
+
+fn is_unavailable(answer: &OffsetResult) -> bool {
+    matches!(answer, Err(OffsetError::Other(error)) if error.code() == Some(ErrorCode::Unavailable))
 }
 
 /// How long failed lookups are retried.

@@ -438,7 +438,7 @@ impl Admin {
     ) -> Result<Vec<PartitionOffset>, Error> {
         let positions: Vec<_> = positions.into_iter().collect();
         let (topic, answers) =
-            offsets::list_by_topic_name(&self.client, topic, &positions, isolation).await?;
+            offsets::list_when_confirmed(&self.client, topic, &positions, isolation).await?;
         let public = |answer: Result<offsets::FoundOffset, offsets::OffsetError>| {
             answer.map(PartitionOffset::from).map_err(|refused| refused.into_error(&topic))
         };

@@ -108,6 +108,8 @@ pub struct SyncedPoint {
     pub high_watermark: Offset,
     /// The latest leader epoch when the recovery point was written.
     pub leader_epoch: LeaderEpoch,
+    /// Whether the replica was catching up. After a crash, any damage beyond the point then looks like an interrupted write.
+    pub is_behind: bool,
 }
 
 /// One segment, as described by the manifest and its files.
@@ -190,6 +192,7 @@ impl SyncedPoint {
             chain: checkpoint.chain,
             high_watermark: checkpoint.high_watermark,
             leader_epoch: checkpoint.leader_epoch,
+            is_behind: checkpoint.is_behind,
         }
     }
 }

@@ -348,8 +348,11 @@ impl World {
             .flat_map(|other| self.live_frames(*other, partition));
         let copies = Vec::from_iter(others.map(|frame| frame.header.chain));
         let has_copy = |chain: Chain| self.is_compacted(partition) || copies.contains(&chain);
+        // After a crash, only a later frame shows that a damaged one was synced, and not even that on a replica that was catching up.
+        let report = inspect::inspect(&self.brokers[&id].disk, &log_dir(partition)).ok();
         let proven_to = left.iter().map(|frame| frame.header.durable_floor).max().unwrap_or_default();
-        // After a crash, only a later frame shows that a damaged one was committed.
+        let behind_at = report.and_then(|log| log.recovery_point).filter(|point| point.is_behind);
+        let proven_to = behind_at.map_or(proven_to, |point| point.next_offset.min(proven_to));
         let is_clear =
             !matches!(outage, Outage::Crash(_)) || hit.iter().all(|frame| frame.offsets().end <= proven_to);
         if is_clear && !hit.is_empty() && hit.iter().all(|frame| has_copy(frame.header.chain)) {
