@@ -59,7 +59,7 @@ pub(crate) struct TruncateWork {
     /// A hole before the cut stays, because a repair fills it.
     pub(crate) repairs_holes: bool,
     /// The end of the log, if its chain is known.
-    pub(crate) tail: Option<Checkpoint>,
+    pub(crate) tail: Option<Box<Checkpoint>>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -381,7 +381,9 @@ fn keep_all_frames(
     count: usize,
     to: Offset,
 ) -> io::Result<Option<LastKeptSegment>> {
-    let Some(tail) = work.tail.filter(|tail| work.repairs_holes && tail.next_offset <= to) else {
+    let Some(tail) =
+        work.tail.as_deref().copied().filter(|tail| work.repairs_holes && tail.next_offset <= to)
+    else {
         return Ok(None);
     };
     let Some(leader_epoch) = work.epochs.epoch_at(Offset(tail.next_offset.0 - 1)) else { return Ok(None) };

@@ -216,7 +216,7 @@ impl Log {
             may_have_key_index: self.key_indexing.may_have_files,
             is_new: self.maintenance.directory == DirectoryState::Unwritten,
             repairs_holes: self.options.repairs_holes,
-            tail: self.is_chain_known.then_some(self.tail),
+            tail: self.is_chain_known.then(|| Box::new(self.tail)),
         }
     }
 
