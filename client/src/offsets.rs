@@ -164,9 +164,10 @@ pub(crate) async fn list_when_confirmed(
     let mut retry = Retry::new(client.brokers().config().backoff, Jitter::from_entropy());
     loop {
         let listed = list_by_topic_name(client, topic, positions, isolation).await?;
-        let mut failed = listed.1.iter().filter(|answer| answer.is_err()).peekable();
+        let is_unconfirmed =
+            listed.1.iter().any(is_unavailable) && listed.1.iter().all(|it| it.is_ok() || is_unavailable(it));
         let due = retry.failed(Instant::now());
-        if failed.peek().is_none() || !failed.all(is_unavailable) || due - begun > CONFIRMATION_TIME_MAX {
+        if !is_unconfirmed || due - begun > CONFIRMATION_TIME_MAX {
             return Ok(listed);
         }
         sleep_until(due.into()).await;
