@@ -167,7 +167,9 @@ pub(crate) struct OpenSegmentWork {
 
 #[derive(Debug)]
 pub(crate) struct PreallocateWork {
-    pub(crate) file_name: String,
+    pub(crate) segment: SegmentName,
+    /// Whether the segment has frames that a repair can fetch if its file is gone.
+    pub(crate) is_repairable: bool,
     /// The end of the allocated space. Appends stay below it during the job.
     pub(crate) from: u64,
     /// The end that a waiting append needs.
@@ -465,7 +467,12 @@ impl JobContext {
                 opened => opened,
             },
             MaintenanceWork::InstallRepair(work) => self.install_replacement(work),
-            MaintenanceWork::Grow(work) => self.grow_segment(&work),
+            MaintenanceWork::Grow(work) => match self.grow_segment(&work) {
+                Err(failure) if work.is_repairable && is_file_damaged(&failure.error) => {
+                    Ok(MaintenanceDone::ActiveDamaged(work.segment))
+                }
+                grown => grown,
+            },
             MaintenanceWork::Roll(work) => self.roll_segment(work),
             MaintenanceWork::Retain(work) => self.apply_retention(work),
             MaintenanceWork::Checkpoint(work) => self.write_checkpoint(work),
@@ -512,7 +519,7 @@ impl JobContext {
     }
 
     fn grow_segment(&self, work: &PreallocateWork) -> Result<MaintenanceDone, Failure> {
-        let path = self.dir.join(&work.file_name);
+        let path = self.dir.join(work.segment.file(SegmentFile::Log));
         // Uses its own descriptor: a lost write is reported once per open descriptor, and this job must not
         // consume the report that the log's sync needs.
         let file =

@@ -287,6 +287,20 @@ fn a_truncation_to_the_log_end_keeps_a_hole_there() {
 }
 
 #[test]
+fn an_active_segment_that_is_deleted_does_not_fail_the_log_when_it_grows() {
+    let options = LogOptions { segment_bytes: 64 << 20, ..options() };
+    let mut harness = Harness::new(SimDisk::new(1), options);
+    harness.commit_batch(new_batch(1, 400, 1, Timestamp(5)));
+    damage_frame(&harness, Damage::Remove, 0, 0);
+    while !harness.log.has_damaged_segments() {
+        harness.commit_batch(new_batch(1, 20_000, 1, Timestamp(5)));
+        assert!(harness.frames.len() < 200, "the segment has not grown");
+    }
+    repair_all(&mut harness);
+    check_whole(&harness);
+}
+
+#[test]
 fn a_file_that_lost_only_zeros_is_repaired() {
     let mut harness = filled_log(1, 1);
     let frame = &harness.frames[3].bytes;

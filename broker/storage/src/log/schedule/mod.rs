@@ -423,7 +423,8 @@ impl Log {
         let step = self.allocation_step(active.writable);
         let end = (active.writable + step).min(active.segment.size_limit()).max(needed);
         Some(MaintenanceWork::Grow(PreallocateWork {
-            file_name: active.segment.file_name(),
+            segment: active.segment.name(),
+            is_repairable: self.options.repairs_holes && !active.segment.is_empty(),
             from: active.writable,
             needed,
             end,
