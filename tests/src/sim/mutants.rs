@@ -54,7 +54,8 @@ pub fn transaction_mutants() -> impl Iterator<Item = Mutant> {
 }
 
 fn is_about_transactions(mutant: Mutant) -> bool {
-    transaction_mutants().any(|other| other == mutant)
+    // Only the runs with transactions compare the producer state with a replay.
+    mutant == Mutant::NoStateAcrossHole || transaction_mutants().any(|other| other == mutant)
 }
 
 /// Returns whether a run has what the rule is about. Other runs are skipped.
@@ -62,7 +63,8 @@ fn can_matter(mutant: Mutant, options: &Options) -> bool {
     match mutant {
         Mutant::WitnessFirst => options.allows_hidden_rollback(),
         Mutant::ConvertWithOwners => options.mixes_protocols(),
-        Mutant::RepairFromAnyReplica | Mutant::NoStateAcrossHole => options.repairs_holes(),
+        Mutant::RepairFromAnyReplica => options.repairs_holes(),
+        Mutant::NoStateAcrossHole => options.repairs_holes() && options.has_transactions(),
         Mutant::ResetForNewChain => options.has_short_retention(),
         Mutant::ConditionOnWholeLog
         | Mutant::ConflictWhenCommitted
