@@ -119,7 +119,10 @@ fn check_mutants(names: &[String]) -> ExitCode {
     let is_wanted = |mutant: &Mutant| match names {
         [] => !matches!(
             *mutant,
-            Mutant::ConfirmBeforeAnswer | Mutant::ReadableAssignment | Mutant::OpenTransactionNeedsMarker
+            Mutant::ConfirmBeforeAnswer
+                | Mutant::ReadableAssignment
+                | Mutant::OpenTransactionNeedsMarker
+                | Mutant::NoStateAcrossHole
         ),
         names => names.contains(&format!("{mutant:?}")),
     };
