@@ -188,6 +188,8 @@ async fn a_client_gets_the_close_code_on_its_waiting_streams(client: Connection,
     unaccepted_send.write_all(b"hello").await.expect("written");
     broker.close(CODE, b"the reason");
     assert!(broker_send.write_all(b"late").await.is_err() && broker_recv.read(&mut [0]).await.is_err());
+    // QUIC still hands out the second stream if it has arrived before the close.
+    let _arrived = broker.accept_stream().await;
     assert_eq!(broker.accept_stream().await.err(), Some(ConnectionError::LocallyClosed));
 
     let expected = quinn::ApplicationClose { error_code: CODE, reason: "the reason".into() };
