@@ -64,6 +64,10 @@ impl EntryBuffer {
                     *self = EntryBuffer::new(log_start, self.compaction_generation);
                     continue;
                 }
+                // A run that was written after a trim can start inside a frame, and a restore can bring back the records before it.
+                Ok(slice) if slice.next_offset <= from => {
+                    log.read(from, 1, log.end_offset(), Residency::Any)?
+                }
                 slice => slice?,
             };
             if slice.next_offset <= from {

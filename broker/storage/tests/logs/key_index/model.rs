@@ -304,9 +304,12 @@ impl World {
             self.log.record_segment_growth(self.now.into(), false);
             self.run_all_jobs();
             let reader = self.log.reader();
-            if (0..=KEYS).all(|key| read_history(&reader, &key_of(key), ALL, 1000).is_ok())
-                && reader.last_record_of_key(b"never written", Offset::MAX).is_ok()
-            {
+            // The two kinds of lookups read different blocks of a run.
+            let is_served = |key: Bytes| {
+                read_history(&reader, &key, ALL, 1000).is_ok()
+                    && reader.last_record_of_key(&key, Offset::MAX).is_ok()
+            };
+            if (0..=KEYS).map(key_of).chain([Bytes::from("never written")]).all(is_served) {
                 break;
             }
         }
