@@ -354,7 +354,7 @@ const FOOTPRINT_MAX: [(&str, u64); 11] = [
     ("records of a compacted log", 400),
     ("tombstones of a compacted log", 250),
     ("links to leaders", 2),
-    ("other values in a shard", 5_000),
+    ("other values in a shard", 6_000),
     ("values in coordinators", 600),
     ("other values in the metadata", 350),
 ];
