@@ -2,5 +2,5 @@ apiVersion: v2
 name: quire
 description: A cluster of Quire brokers, which also serve Kafka's clients
 type: application
-version: 0.1.2
+version: 0.1.3
 kubeVersion: ">=1.25.0-0"
