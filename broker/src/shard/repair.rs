@@ -60,7 +60,7 @@ pub(super) struct Repair {
     is_between_rounds: bool,
 }
 
-/// What the partition must do after [`Repair::advance`].
+/// The next step of the partition after [`Repair::advance`].
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum RepairProgress {
     /// Nothing, until the next event.

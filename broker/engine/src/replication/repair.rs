@@ -53,7 +53,7 @@ struct Round {
     needs_refetch: bool,
 }
 
-/// What to do for the frames that the log wants.
+/// The next action for the frames that the log needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RepairAction {
     /// Ask this replica.
@@ -89,7 +89,7 @@ pub struct RemainingDamage {
     pub blocks_role: bool,
 }
 
-/// What follows a round that has left damage.
+/// The outcome of a round that has left damage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RoundEnd {
     /// Keep the role, and try again at [`HoleRepair::deadline`].

@@ -20,7 +20,7 @@ use crate::repair::{
     DamagedSegment, Hole, InstallWork, RepairOutcome, RepairStep, Replacement, SegmentRepair,
 };
 
-/// What a log reports about its repairs.
+/// An event in the repair of a log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RepairEvent {
     /// A segment has holes that were not known.

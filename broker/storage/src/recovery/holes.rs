@@ -1,4 +1,4 @@
-//! What an open does for a log that repairs its holes from other replicas.
+//! Prepares the repair of holes when a log opens.
 
 use std::ops::Range;
 use std::sync::Arc;
