@@ -117,6 +117,7 @@ fn damage_that_leaves_a_copy_of_each_frame_is_repaired() {
     let mut sum = Coverage::default();
     let seeds = (FIRST_COPIES_SEED..).filter(|seed| Options::from_seed(*seed).repairs_holes());
     seeds.take(30).for_each(|seed| sum.add(&run_seed(seed)));
+    assert!(sum.compacted_damaged > 5, "few compacted logs were damaged: {sum:?}");
     assert!(sum.segments_damaged > 50 && sum.segments_repaired > 30, "little was repaired: {sum:?}");
     let killed = mutants::find_killing_seed_from(Mutant::RepairFromAnyReplica, 0x2_0000_0013, 500);
     assert!(killed.is_some(), "a repair that asks only one replica was not noticed in 500 seeds");
@@ -295,8 +296,11 @@ fn a_rule_of_transactions_left_out_is_noticed() {
 #[test]
 #[ignore = "slow"]
 fn a_rule_of_compacted_copies_left_out_is_noticed() {
-    let rules =
-        [(Mutant::OneHistoryBelowRemovals, 0x2_0000_0003), (Mutant::RemovalsInherited, 0x2_0000_001f)];
+    let rules = [
+        (Mutant::OneHistoryBelowRemovals, 0x2_0000_000d),
+        (Mutant::RemovalsInherited, 0x2_0000_001f),
+        (Mutant::SubstituteBeyondRemovals, 0x2_0000_000e),
+    ];
     for (mutant, first) in rules {
         let killed = mutants::find_killing_seed_from(mutant, first, 500)
             .unwrap_or_else(|| panic!("{mutant:?} was not noticed in 500 seeds"));

@@ -145,6 +145,8 @@ pub enum Mutant {
     RemovalsInherited,
     /// A follower with an open transaction does not continue below that offset, however far its earlier leaders had compacted.
     OpenTransactionNeedsMarker,
+    /// Differently compacted frames fill a hole only if each log is compacted beyond the other's removed tombstones and markers.
+    SubstituteBeyondRemovals,
 }
 
 impl Mutant {
@@ -204,8 +206,12 @@ impl Mutant {
     ];
 
     /// The rules of copying compacted logs.
-    pub const COMPACTED_COPY_MUTANTS: &'static [Mutant] =
-        &[Mutant::OneHistoryBelowRemovals, Mutant::RemovalsInherited, Mutant::OpenTransactionNeedsMarker];
+    pub const COMPACTED_COPY_MUTANTS: &'static [Mutant] = &[
+        Mutant::OneHistoryBelowRemovals,
+        Mutant::RemovalsInherited,
+        Mutant::OpenTransactionNeedsMarker,
+        Mutant::SubstituteBeyondRemovals,
+    ];
 
     /// The rules of replication and of the controller.
     pub const ALL: &'static [Mutant] = &[

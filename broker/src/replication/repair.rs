@@ -5,8 +5,11 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use quire_protocol::frame::{self, FrameSeed};
-use quire_protocol::rpc::peer::{Failure, RepairRequest, RepairResponse, response};
-use quire_protocol::{BrokerId, ErrorCode, Offset, PartitionIndex, TopicId, TopicPartition, limits};
+use quire_protocol::rpc::peer::{Failure, RepairRequest, RepairResponse, RepairSource, response};
+use quire_protocol::{
+    BrokerId, ErrorCode, LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition, limits,
+};
+use quire_storage::{CompactionBounds, SourceState};
 
 use super::{StreamDialer, split};
 use crate::shard::{Event, Partitions, RepairFrames, Router};
@@ -35,7 +38,7 @@ async fn fetch_pieces(
     partition: TopicPartition,
     offsets: &Range<Offset>,
 ) -> Result<RepairFrames, String> {
-    let mut bytes = BytesMut::new();
+    let (mut bytes, mut first_state) = (BytesMut::new(), None::<Option<SourceState>>);
     loop {
         let request = RepairRequest {
             topic_id: partition.topic.0.to_vec().into(),
@@ -44,13 +47,24 @@ async fn fetch_pieces(
             to: offsets.end.0,
             skip: bytes.len() as u32,
         };
-        let RepairResponse { piece, length, has_damage } = peers.request_repair(source, request).await?;
+        let RepairResponse { piece, length, has_damage, source: state, intact_from } =
+            peers.request_repair(source, request).await?;
+        let state = state.map(decode_state);
+        let bounds = |state: &Option<SourceState>| state.as_ref().map(|state| state.compaction);
+        if bounds(first_state.get_or_insert_with(|| state.clone())) != bounds(&state) {
+            return Err("it has compacted its log between two pieces".to_owned());
+        }
         bytes.extend_from_slice(&piece);
         if bytes.len() >= length as usize {
             // The checksums also reject pieces of different frames, which a compaction between two requests can cause.
             let frames =
                 split(FrameSeed::new(partition), bytes.freeze()).map_err(|error| error.to_string())?.0;
-            return Ok(RepairFrames { frames, has_damage });
+            return Ok(RepairFrames {
+                frames,
+                has_damage,
+                source: state,
+                intact_from: intact_from.map(Offset),
+            });
         }
         if piece.is_empty() || length as usize > RESPONSE_BYTES_MAX {
             return Err("its response is malformed".to_owned());
@@ -69,12 +83,42 @@ pub(crate) async fn respond(partitions: Option<Partitions>, request: RepairReque
     };
     let id = TopicPartition { topic, partition: PartitionIndex(request.partition) };
     match partitions.read_for_repair(id, Offset(request.from)..Offset(request.to)).await {
-        Ok(RepairFrames { frames, has_damage }) => {
+        Ok(RepairFrames { frames, has_damage, source, intact_from }) => {
             let all = Bytes::from(frames.concat());
             let start = all.len().min(request.skip as usize);
             let piece = all.slice(start..all.len().min(start + PIECE_BYTES_MAX));
-            response::Body::Repair(RepairResponse { piece, length: all.len() as u32, has_damage })
+            response::Body::Repair(RepairResponse {
+                piece,
+                length: all.len() as u32,
+                has_damage,
+                source: source.map(encode_state),
+                intact_from: intact_from.map(|offset| offset.0),
+            })
         }
         Err(error) => failure(error.code, &error.message),
+    }
+}
+
+fn encode_state(state: SourceState) -> RepairSource {
+    RepairSource {
+        high_watermark: state.high_watermark.0,
+        stable_offset: state.stable_offset.0,
+        aborted: state.aborted.into_iter().map(|offset| offset.0).collect(),
+        removed_to: state.compaction.removed_to.0,
+        compacted_to: state.compaction.compacted_to.0,
+        compacted_epoch: state.compacted_epoch.map(|epoch| epoch.0),
+    }
+}
+
+fn decode_state(source: RepairSource) -> SourceState {
+    SourceState {
+        high_watermark: Offset(source.high_watermark),
+        stable_offset: Offset(source.stable_offset),
+        aborted: source.aborted.into_iter().map(Offset).collect(),
+        compaction: CompactionBounds {
+            removed_to: Offset(source.removed_to),
+            compacted_to: Offset(source.compacted_to),
+        },
+        compacted_epoch: source.compacted_epoch.map(LeaderEpoch),
     }
 }

@@ -122,10 +122,10 @@ impl FollowerRole {
         self.tombstones_to
     }
 
-    /// Reports how far a log with transactions is compacted, if that has changed.
+    /// Reports how far the log is compacted, if that has changed.
     pub(super) fn report_compaction(&mut self, core: &mut PartitionCore) {
         let Some(slot) = self.slot.filter(|_| self.follower.is_fetching()) else { return };
-        let end = core.log.transactions_compacted_to();
+        let end = core.log.compaction_to_report();
         if std::mem::replace(&mut self.compacted_to, end) != end {
             core.outbound.push(Outbound::Compacted { leader: self.leader, slot, end });
         }
@@ -256,6 +256,7 @@ impl FollowerRole {
         self.handle_input(core, now, FollowerInput::Accepted { from, high_watermark, log_start });
         if self.follower.is_fetching() {
             core.origin.on_joined(&join);
+            core.log.inherit_compaction(compacted_to);
             if !mutant::is_on(Mutant::RemovalsInherited) {
                 // A leader of an earlier release may have removed anything that is committed.
                 core.log.inherit_removals(if self.removals.is_some() { removed_to } else { high_watermark });

@@ -91,6 +91,8 @@ struct FollowerStream {
     compacted_to: Offset,
     /// The offset before which the follower was allowed to drop markers.
     markers_to: Offset,
+    /// The follower knows of this log's removals up to here, or had those records before.
+    removed_to: Offset,
 }
 
 impl LeaderRole {
@@ -272,6 +274,7 @@ impl LeaderRole {
                     tombstones_to: Offset::ZERO,
                     compacted_to: Offset::ZERO,
                     markers_to: Offset::ZERO,
+                    removed_to: core.log.removed_to().max(from),
                 };
                 self.followers.insert(link.follower(), sent);
                 if link.reads_removals() {
@@ -398,10 +401,14 @@ impl LeaderRole {
         }
     }
 
-    /// Lets the log drop the tombstones that every replica has, and followers drop those that the log has dropped.
+    /// Lets the log drop the tombstones that every replica has and the in-sync ones have compacted, and followers
+    /// drop those that the log has dropped.
     pub(super) fn release_tombstones(&mut self, core: &mut PartitionCore) {
         let (everywhere, gone) = (self.leader.min_durable_end(), core.log.tombstones_removed_to());
         core.log.allow_tombstone_removal(everywhere);
+        let others = self.leader.membership().in_sync.iter().filter(|id| **id != core.broker);
+        let ends = others.map(|id| self.followers.get(id).map_or(Offset::ZERO, |sent| sent.compacted_to));
+        core.log.hold_tombstones_from(ends.min().filter(|_| core.shared.assignment().repairs_holes));
         let end = if gone <= everywhere { gone } else { Offset::ZERO };
         let (partition, leader_epoch) = (core.shared.id, self.leader.leader_epoch());
         for sent in self.followers.values_mut().filter(|sent| sent.link.reads_tombstones()) {
@@ -412,11 +419,26 @@ impl LeaderRole {
         }
     }
 
+    /// A repair can bring in another replica's removals. Followers that have not copied that far must join again, to learn of them.
+    pub(super) fn refuse_followers_below_removals(&mut self, core: &PartitionCore) {
+        let (partition, leader_epoch, removed_to) =
+            (core.shared.id, self.leader.leader_epoch(), core.log.removed_to());
+        self.followers.retain(|id, sent| {
+            let is_informed = removed_to <= sent.removed_to
+                || self.leader.progress_of(*id).is_some_and(|progress| removed_to <= progress.durable_end);
+            if !is_informed {
+                let message = LeaderMessage::Refused { slot: sent.slot, code: ErrorCode::Unavailable };
+                sent.link.send(SlotMessage { partition, leader_epoch, message });
+            }
+            is_informed
+        });
+    }
+
     /// Lets every replica drop the markers whose records all replicas have compacted.
     pub(super) fn release_markers(&mut self, core: &mut PartitionCore) {
         let others = self.leader.membership().replicas.keys().filter(|id| **id != core.broker);
         let ends = others.map(|id| self.followers.get(id).map_or(Offset::ZERO, |sent| sent.compacted_to));
-        let end = ends.fold(core.log.transactions_compacted_to(), Offset::min);
+        let end = ends.fold(core.log.compaction_to_report(), Offset::min);
         core.log.allow_marker_removal(end);
         let (partition, leader_epoch) = (core.shared.id, self.leader.leader_epoch());
         for sent in self.followers.values_mut().filter(|sent| sent.compacted_to > Offset::ZERO) {

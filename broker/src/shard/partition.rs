@@ -546,6 +546,7 @@ impl Partition {
         if self.core.config.cleanup.compacts() {
             match &mut self.role {
                 Role::Leading(leading) => {
+                    leading.refuse_followers_below_removals(&self.core);
                     leading.release_tombstones(&mut self.core);
                     leading.release_markers(&mut self.core);
                 }

@@ -8,10 +8,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quire_engine::Time;
-use quire_engine::replication::{HoleRepair, RemainingDamage, RepairAction, RoundEnd, SourceResponse};
-use quire_protocol::frame::FrameHeader;
-use quire_protocol::{BrokerId, Offset, TopicPartition, limits};
-use quire_storage::{ReadError, RepairEvent, Residency, read_kept_frames};
+use quire_engine::replication::{
+    HoleRepair, RemainingDamage, RepairAction, RoundEnd, SourceResponse, Substitution,
+};
+use quire_protocol::{BrokerId, Offset, TopicPartition};
+use quire_storage::{ReadError, RepairEvent, SourceState, next_intact_offset, read_kept_frames};
 
 use super::assignment::Assignment;
 use super::core::{Outbound, PartitionCore, log_options};
@@ -44,6 +45,10 @@ pub struct RepairFrames {
     pub frames: Vec<Bytes>,
     /// Whether the replica knows of damage in its own log.
     pub has_damage: bool,
+    /// The state of its log, if the frames are from an open one.
+    pub source: Option<SourceState>,
+    /// Without frames: the next offset that it has intact.
+    pub intact_from: Option<Offset>,
 }
 
 /// The repair of one replica.
@@ -115,7 +120,9 @@ impl Repair {
     ) {
         let kind = match &response {
             None => SourceResponse::Silent,
-            Some(sent) if sent.frames.is_empty() => SourceResponse::Lacking,
+            Some(sent) if sent.frames.is_empty() => {
+                sent.intact_from.map_or(SourceResponse::Lacking, SourceResponse::LackingTo)
+            }
             Some(sent) => SourceResponse::Frames {
                 is_complete: !sent.has_damage && assignment.membership.in_sync.contains(&source),
             },
@@ -124,7 +131,15 @@ impl Repair {
             && let Some(sent) = response.filter(|sent| !sent.frames.is_empty())
             && core.log.wanted_frames().is_some_and(|wanted| wanted.start == from)
         {
-            core.log.fill_hole(sent.frames);
+            let own = core.log.bounds_after_repair();
+            let substitution = |source: &SourceState| Substitution {
+                from,
+                removed_to: own.removed_to,
+                compacted_to: own.compacted_to,
+                source_removed_to: source.compaction.removed_to,
+                source_compacted_to: source.compaction.compacted_to,
+            };
+            core.log.fill_hole(sent.frames, sent.source.filter(|source| substitution(source).is_safe()));
         }
     }
 
@@ -153,6 +168,10 @@ impl Repair {
                 core.outbound.push(Outbound::FetchFrames { source, offsets: wanted })
             }
             RepairAction::Wait => {}
+            RepairAction::SkipTo(offset) => {
+                core.log.skip_hole_to(offset);
+                return RepairProgress::Continues;
+            }
             RepairAction::Skip => {
                 core.log.skip_hole();
                 return RepairProgress::Continues;
@@ -274,39 +293,22 @@ impl SharedPartition {
         {
             return Err(error);
         }
-        let read = reader
-            .as_ref()
-            .map(|log| log.read(offsets.start, limits::READ_BYTES_MAX, log.end_offset(), Residency::Any));
-        let (mut frames, damage) = match read {
-            Some(Ok(slice)) => (split_frames(slice.frames, offsets.end), None),
-            Some(Err(error)) if is_damage(&error, true) => (Vec::new(), Some(error)),
-            Some(Err(ReadError::OutOfRange { .. })) | None => (Vec::new(), None),
+        let has_damage = self.is_suspect() || !self.holes().offsets.is_empty();
+        let mut sent = RepairFrames { has_damage, ..RepairFrames::default() };
+        let damage = match reader.as_ref().map(|log| log.read_for_hole(offsets.clone())) {
+            Some(Ok((frames, source))) if !frames.is_empty() => {
+                return Ok((RepairFrames { frames, source: Some(source), ..sent }, None));
+            }
+            Some(Err(error)) if is_damage(&error, true) => Some(error),
+            Some(Ok(_) | Err(ReadError::OutOfRange { .. })) | None => None,
             Some(Err(error)) => return Err(error.into()),
         };
-        if frames.is_empty() {
-            frames = read_kept_frames(
-                &*store.disk,
-                &store.partition_dir(self.id),
-                self.id,
-                offsets,
-                reader.is_some(),
-            )
-            .map_err(|error| RequestError::storage_failed(&error.to_string()))?;
+        let (disk, dir, from) = (&*store.disk, store.partition_dir(self.id), offsets.start);
+        let failed = |error: std::io::Error| RequestError::storage_failed(&error.to_string());
+        sent.frames = read_kept_frames(disk, &dir, self.id, offsets, reader.is_some()).map_err(failed)?;
+        if sent.frames.is_empty() {
+            sent.intact_from = next_intact_offset(disk, &dir, self.id, from).map_err(failed)?;
         }
-        let has_damage = self.is_suspect() || !self.holes().offsets.is_empty();
-        Ok((RepairFrames { frames, has_damage }, damage))
+        Ok((sent, damage))
     }
-}
-
-/// Returns the frames that begin before `end`. The first frame is always kept, because a gap before it shows that the logs differ.
-fn split_frames(buffers: Vec<Bytes>, end: Offset) -> Vec<Bytes> {
-    let mut frames = Vec::new();
-    for mut bytes in buffers {
-        while let Some(header) =
-            FrameHeader::parse(&bytes).ok().filter(|it| it.base_offset < end || frames.is_empty())
-        {
-            frames.push(bytes.split_to(header.frame_len()));
-        }
-    }
-    frames
 }

@@ -98,7 +98,7 @@ fn checkpoint_and_clean_marker_formats_are_stable() {
 
 #[test]
 fn removals_format_is_stable() {
-    let removals = Removals { end: Offset(1342), next_serial: 6 };
+    let removals = Removals { end: Offset(1342), next_serial: 6, compacted_to: Offset::ZERO };
     let written = disk_written_by(|disk| removals.store(disk, test_dir()));
     let disk = load_golden_files([("removals", removals::FILE_NAME)], &written);
     assert_reads_back(Removals::load(&disk, test_dir()), &removals);

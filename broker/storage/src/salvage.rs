@@ -170,6 +170,23 @@ pub fn read_kept_frames(
     Ok(frames)
 }
 
+/// Returns the first offset from `from` on that is intact in any of a log's files. Blocks on the disk.
+///
+/// # Errors
+/// As [`survey_intact_ranges`].
+pub fn next_intact_offset(
+    disk: &dyn Disk,
+    dir: &Path,
+    partition: TopicPartition,
+    from: Offset,
+) -> io::Result<Option<Offset>> {
+    let names = ignore_not_found(disk.list(dir))?;
+    let (start, live) = live_segments(load_manifest(disk, dir, partition)?.as_ref(), &names, None);
+    let aside = SetAsideFiles::from_file_names(&names);
+    let mut intact = IntactFrames::new(disk, dir, FrameSeed::new(partition), from.max(start), live, &aside);
+    Ok(intact.next_frame()?.map(|frame| frame.covers_from))
+}
+
 /// The log start offset and the log's own segments.
 fn live_segments(
     manifest: Option<&Manifest>,

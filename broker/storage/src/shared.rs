@@ -15,6 +15,7 @@ use crate::disk::{Disk, DiskFile};
 use crate::epochs::EpochCache;
 use crate::key_index::KeyIndex;
 use crate::recency::WriteRecency;
+use crate::removals::CompactionBounds;
 use crate::segment::Segment;
 use crate::transactions::{SharedTransactions, Transactions};
 
@@ -42,6 +43,7 @@ pub(crate) struct SharedLog {
     opened: Mutex<VecDeque<Arc<Segment>>>,
     /// How often segments were replaced by compacted or merged copies.
     swap_count: AtomicU64,
+    compaction: Mutex<CompactionBounds>,
     key_index: ArcSwapOption<KeyIndex>,
     key_index_files: Mutex<()>,
     pub(crate) transactions: SharedTransactions,
@@ -70,6 +72,7 @@ impl SharedLog {
             recency: WriteRecency::default(),
             opened: Mutex::default(),
             swap_count: AtomicU64::new(0),
+            compaction: Mutex::default(),
             key_index: ArcSwapOption::empty(),
             key_index_files: Mutex::default(),
             transactions: SharedTransactions::default(),
@@ -108,6 +111,15 @@ impl SharedLog {
 
     pub(crate) fn swap_count(&self) -> u64 {
         self.swap_count.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn compaction_bounds(&self) -> CompactionBounds {
+        let bounds = *self.compaction.lock().unwrap_or_else(PoisonError::into_inner);
+        CompactionBounds { compacted_to: bounds.compacted_to.min(self.end()), ..bounds }
+    }
+
+    pub(crate) fn publish_compaction_bounds(&self, bounds: CompactionBounds) {
+        *self.compaction.lock().unwrap_or_else(PoisonError::into_inner) = bounds;
     }
 
     pub(crate) fn key_index(&self) -> Option<Arc<KeyIndex>> {
@@ -222,6 +234,7 @@ impl SharedLog {
             self.high_watermark()
         });
         self.epochs.store(other.epochs());
+        self.publish_compaction_bounds(other.compaction_bounds());
         self.publish_key_index(other.key_index());
     }
 

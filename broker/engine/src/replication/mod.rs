@@ -10,7 +10,7 @@
 //! `leader` and `follower` are the state machines, `message` lists their inputs and `action` their outputs. `membership` is the partition's
 //! metadata, `epochs` compares two logs, `progress` derives the high watermark, and `in_sync` measures lag. `health` is the state machine
 //! that decides whether a replica is suspect and whether it accepts writes, and `repair` chooses the replicas that fill its holes.
-//! `joining` decides whether a log may continue with a compacted leader's frames.
+//! `joining` decides whether a log may continue with a compacted leader's frames, and `substitution` whether such frames may fill a hole.
 
 pub mod action;
 pub mod epochs;
@@ -23,6 +23,7 @@ pub mod membership;
 pub mod message;
 pub mod progress;
 pub mod repair;
+pub mod substitution;
 
 pub use action::{FollowRejection, FollowResponse, FollowerAction, IsrProposal, LeaderAction, ResignReason};
 pub use epochs::{EpochEnd, FollowRequest};
@@ -34,3 +35,4 @@ pub use membership::{Membership, Replica};
 pub use message::{FollowerInput, LeaderInput, ProposalOutcome};
 pub use progress::Progress;
 pub use repair::{DamageRate, HoleRepair, RemainingDamage, RepairAction, RoundEnd, SourceResponse};
+pub use substitution::Substitution;

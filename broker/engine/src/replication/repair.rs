@@ -35,13 +35,15 @@ struct Search {
     wanted: Range<Offset>,
     /// Replicas that lack the first wanted frame.
     lacking: BTreeSet<BrokerId>,
+    /// The first wanted offset that one of them has.
+    intact_from: Option<Offset>,
     /// Replicas whose frames were not the lost ones.
     rejected: BTreeSet<BrokerId>,
     /// The sender of the latest frames.
     sender: Option<BrokerId>,
     /// Whether one of the frames so far came from a replica that is not in sync, or has holes of its own.
     is_doubtful: bool,
-    /// An intact in-sync replica has other frames, because it compacted differently or gave up the offsets.
+    /// An intact in-sync replica has other frames, which cannot substitute the lost ones.
     has_other_frames: bool,
 }
 
@@ -60,8 +62,10 @@ pub enum RepairAction {
     Ask(BrokerId),
     /// A request is in flight.
     Wait,
-    /// No replica supplies them in this round: leave the hole.
+    /// No replica supplies them in this round: leave the rest of the hole.
     Skip,
+    /// Leave the offsets before this one, from which a replica has frames again.
+    SkipTo(Offset),
 }
 
 /// A replica's response to a request for frames.
@@ -74,6 +78,8 @@ pub enum SourceResponse {
     },
     /// It does not have the first frame intact.
     Lacking,
+    /// It has no intact frame before this offset.
+    LackingTo(Offset),
     /// It did not respond, or its log is not open yet.
     Silent,
 }
@@ -113,7 +119,7 @@ impl HoleRepair {
         let same_hole = self.search.take().filter(|search| search.wanted.end == wanted.end);
         let mut search = same_hole.unwrap_or_default();
         if search.wanted != wanted {
-            (search.wanted, search.lacking) = (wanted, BTreeSet::new());
+            (search.wanted, search.lacking, search.intact_from) = (wanted, BTreeSet::new(), None);
         }
         let mut sources = Vec::from_iter(membership.replicas.keys().copied().filter(|id| *id != broker));
         sources.truncate(if mutant::is_on(Mutant::RepairFromAnyReplica) { 1 } else { usize::MAX });
@@ -128,7 +134,7 @@ impl HoleRepair {
             self.round.has_skipped = true;
             self.round.has_other_copy |= !search.rejected.is_empty();
             self.round.needs_refetch |= search.has_other_frames;
-            return RepairAction::Skip;
+            return search.intact_from.map_or(RepairAction::Skip, RepairAction::SkipTo);
         };
         self.asked = Some((source, search.wanted.start));
         self.search = Some(search);
@@ -147,6 +153,12 @@ impl HoleRepair {
                 search.is_doubtful |= !is_complete;
             }
             SourceResponse::Lacking => drop(search.lacking.insert(source)),
+            SourceResponse::LackingTo(offset) => {
+                search.lacking.insert(source);
+                if from < offset && offset < search.intact_from.unwrap_or(search.wanted.end) {
+                    search.intact_from = Some(offset);
+                }
+            }
             SourceResponse::Silent => drop(self.round.silent.insert(source)),
         }
         true
@@ -203,7 +215,7 @@ impl HoleRepair {
         self.is_exhausted
     }
 
-    /// Whether a replica has the offsets of a remaining hole in frames that cannot fill it, as after a different compaction.
+    /// Whether a replica has the offsets of a remaining hole in frames that cannot fill it.
     pub fn has_other_copy(&self) -> bool {
         self.has_other_copy
     }

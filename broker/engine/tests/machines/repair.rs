@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use quire_engine::Time;
-use quire_engine::replication::RepairAction::{Ask, Skip, Wait};
-use quire_engine::replication::SourceResponse::{Frames, Lacking, Silent};
+use quire_engine::replication::RepairAction::{Ask, Skip, SkipTo, Wait};
+use quire_engine::replication::SourceResponse::{Frames, Lacking, LackingTo, Silent};
 use quire_engine::replication::{
     DamageRate, HoleRepair, Membership, RemainingDamage, RepairAction, Replica, RoundEnd, SourceResponse,
 };
@@ -46,6 +46,19 @@ fn a_hole_is_filled_from_several_replicas_and_in_sync_ones_come_first() {
     exchange(&mut repair, 15, 1, Lacking);
     assert_eq!(want(&mut repair, 15), Skip);
     assert_eq!((repair.end_round(Time::ZERO, COMMITTED), repair.is_exhausted()), (RoundEnd::Retry, false));
+}
+
+#[test]
+fn the_search_continues_at_the_first_offset_that_any_replica_has() {
+    let mut repair = HoleRepair::default();
+    for (source, intact_from) in [(2, 16), (3, 12), (1, 14)] {
+        exchange(&mut repair, 10, source, LackingTo(Offset(intact_from)));
+    }
+    assert_eq!(want(&mut repair, 10), SkipTo(Offset(12)));
+    for (source, intact_from) in [(2, 20), (3, 12), (1, 25)] {
+        exchange(&mut repair, 12, source, LackingTo(Offset(intact_from)));
+    }
+    assert_eq!(want(&mut repair, 12), Skip);
 }
 
 #[test]

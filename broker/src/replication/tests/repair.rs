@@ -91,6 +91,19 @@ async fn replicas_with_a_hole_take_writes_until_the_good_copy_returns() {
     assert_eq!(cluster.leader(id), Some(leader));
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_hole_shrinks_to_the_record_that_no_replica_has() {
+    let (cluster, id) = Cluster::with_batches(&[1_000; 8]).await;
+    let leader = cluster.leader(id).expect("there is a leader");
+    (0..3).for_each(|broker| cluster.flip_in_record(broker, id, 3));
+    [1, 2, 4, 5].into_iter().for_each(|record| cluster.flip_in_record(leader, id, record));
+    let handle = cluster.handle(leader, id);
+    assert_eq!(read_all(&handle).await, Err(ErrorCode::Unavailable));
+    cluster.wait_until("every replica was asked", |_| handle.holes().is_exhausted).await;
+    let lost = Offset(3)..Offset(4);
+    assert_eq!(handle.holes().offsets, [lost]);
+}
+
 /// Recovery finds this damage, because no checkpoint covers it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replicas_that_all_crash_with_damage_need_no_election() {

@@ -35,7 +35,7 @@ use crate::transactions::TransactionSnapshot;
 use crate::unwritten;
 
 pub(crate) use compact::{
-    Compaction, CompactionOutput, Plan, SourceSegment, StepError, StepOutcome, SwapWork,
+    Compaction, CompactionOutput, HeldForRepairs, Plan, SourceSegment, StepError, StepOutcome, SwapWork,
 };
 pub(crate) use cut::{TruncateDone, TruncateTarget, TruncateWork};
 
@@ -607,7 +607,7 @@ impl JobContext {
         })
     }
 
-    fn store_removals(&self, removals: Option<Removals>) -> Result<(), Failure> {
+    pub(crate) fn store_removals(&self, removals: Option<Removals>) -> Result<(), Failure> {
         let Some(removals) = removals else { return Ok(()) };
         removals
             .store(&*self.disk, &self.dir)

@@ -11,8 +11,8 @@ use super::schedule::state::DueJob;
 use super::{Log, MergeSettings};
 use crate::error::ReadError;
 use crate::jobs::{
-    Compaction, CompactionOutput, Failure, FailureKind, Job, Plan, SourceSegment, StepError, StepOutcome,
-    SwapWork,
+    Compaction, CompactionOutput, Failure, FailureKind, HeldForRepairs, Job, Plan, SourceSegment, StepError,
+    StepOutcome, SwapWork,
 };
 use crate::manifest::{CompactionProgress, SegmentEntry, SegmentName};
 use crate::recovery::DirectoryState;
@@ -70,10 +70,16 @@ pub(super) struct CompactionState {
     tombstones_to: Offset,
     /// Every replica has compacted its log up to this offset.
     markers_to: Offset,
+    /// The other in-sync replicas have compacted their logs up to this offset; `None` if tombstones do not wait for that.
+    tombstones_held_from: Option<Offset>,
+    /// From the last compaction.
+    held: HeldForRepairs,
     /// The last compaction kept expired markers, because `markers_to` was too low.
     has_waiting_markers: bool,
     /// The leader has removed tombstones since this log last checked for expired ones.
     is_behind_leader: bool,
+    /// The offset up to which the leader has removed tombstones.
+    leader_removed_to: Offset,
     /// The end of the last batch whose tombstones were removed since the log was opened.
     tombstones_gone_to: Offset,
     /// The read error that ended a compaction or a step of the key index.
@@ -119,22 +125,30 @@ impl Log {
             self.seal_active();
         }
         let dirty = eligible.dirty_bytes;
-        let is_dirty = dirty > 0
-            && u128::from(dirty) * 1_000_000
+        let have_all_compacted = self.compaction_to_report() <= self.compacting.markers_to;
+        let held = self.compacting.held;
+        let removable =
+            dirty + if have_all_compacted { held.marker_bytes.min(eligible.compacted_bytes) } else { 0 };
+        let is_dirty = removable > 0
+            && u128::from(removable) * 1_000_000
                 >= u128::from(dirty + eligible.compacted_bytes) * u128::from(settings.dirty_millionths_min);
         let is_overdue = eligible.compacted < eligible.count
             && dirty > 0
             && is_older(self.dirty_since(eligible.compacted), now, settings.lag_ms_max);
+        // A replica that was out of sync cannot exchange compacted frames with the others until it has passed their removals.
+        let is_lagging = dirty > 0
+            && self.options.repairs_holes
+            && self.compacted_to() < self.compacting.leader_removed_to;
         let has_expired = eligible.count > 0
+            && held.first_tombstone.is_none_or(|end| end <= self.tombstones_held_from())
             && self.next_delete_horizon().is_some_and(|at| at <= now)
             && (std::mem::take(&mut self.compacting.is_behind_leader)
                 || self.manifest.segments[eligible.count - 1]
                     .sealed
                     .is_some_and(|sealed| sealed.end_offset <= self.compacting.tombstones_to));
-        let are_markers_released = eligible.count > 0
-            && self.compacting.has_waiting_markers
-            && self.transactions_compacted_to() <= self.compacting.markers_to;
-        if is_dirty || is_overdue || has_expired || are_markers_released {
+        let are_markers_released =
+            eligible.count > 0 && self.compacting.has_waiting_markers && have_all_compacted;
+        if is_dirty || is_overdue || is_lagging || has_expired || are_markers_released {
             self.schedule_rewrite(RewriteKind::Compaction(*settings), eligible.count, now);
         }
     }
@@ -185,18 +199,31 @@ impl Log {
     /// Each increase allows one compaction, even if nothing is dirty.
     pub fn follow_tombstone_removal(&mut self, offset: Offset) {
         self.compacting.is_behind_leader |= offset > self.compacting.tombstones_to;
+        self.compacting.leader_removed_to = offset;
         self.allow_tombstone_removal(offset);
+        self.hold_tombstones_from(None);
+    }
+
+    /// Makes a leader keep the tombstones from `offset` on. Pass the lowest [`Log::compaction_to_report`] of the other in-sync replicas:
+    /// one that still has a deleted value needs the tombstone if it loses its own copy.
+    pub fn hold_tombstones_from(&mut self, offset: Option<Offset>) {
+        self.compacting.tombstones_held_from = offset;
+    }
+
+    fn tombstones_held_from(&self) -> Offset {
+        self.compacting.tombstones_held_from.unwrap_or(Offset::MAX)
     }
 
     /// Allows removing the expired markers whose records compaction has removed below `offset`. Pass the lowest
-    /// [`Log::transactions_compacted_to`] of all replicas, or zero if unknown.
+    /// [`Log::compaction_to_report`] of all replicas, or zero if unknown.
     pub fn allow_marker_removal(&mut self, offset: Offset) {
         self.compacting.markers_to = offset;
     }
 
-    /// As [`Log::compacted_to`], but zero for a log without transactions.
-    pub fn transactions_compacted_to(&self) -> Offset {
-        if self.manifest.is_transactional { self.manifest.compacted_end() } else { Offset::ZERO }
+    /// How far this replica has compacted its log. Zero without transactions and repairs, because older leaders accept no such report.
+    pub fn compaction_to_report(&self) -> Offset {
+        let is_needed = self.manifest.is_transactional || self.options.repairs_holes;
+        if is_needed { self.manifest.compacted_end() } else { Offset::ZERO }
     }
 
     /// The offset up to which tombstones were removed since the log was opened.
@@ -381,6 +408,8 @@ impl Log {
             log_start: self.start_offset(),
             tombstones_to: Offset::ZERO,
             markers_to: Offset::ZERO,
+            tombstones_held_from: Offset::ZERO,
+            holds_commit_markers: true,
             now,
             delete_retention_ms: i64::MAX,
             keys_max: 0,
@@ -419,6 +448,8 @@ impl Log {
             log_start: self.start_offset(),
             tombstones_to: self.compacting.tombstones_to,
             markers_to: self.compacting.markers_to,
+            tombstones_held_from: self.tombstones_held_from(),
+            holds_commit_markers: self.options.repairs_holes,
             now,
             delete_retention_ms: i64::try_from(settings.delete_retention_ms).unwrap_or(i64::MAX),
             keys_max: settings.keys_max,
@@ -472,6 +503,7 @@ impl Log {
         let mut manifest = self.manifest.clone();
         if !written.is_merge {
             self.compacting.has_waiting_markers = written.has_waiting_markers;
+            self.compacting.held = written.held;
             // Compacted segments after the sources were not read this time, so their horizon still counts.
             let is_all = manifest.segments.get(count).is_none_or(|next| !next.is_compacted);
             let before = self.next_delete_horizon().filter(|_| !is_all);
@@ -480,7 +512,7 @@ impl Log {
         }
         manifest.segments.splice(first..first + count, written.entries.iter().copied());
         self.removals.raise(written.removed_to);
-        let removals = self.removals.start_store(&manifest);
+        let removals = self.removals.start_store(&manifest, self.durable.next_offset);
         let (size_limit, interval) = (self.options.segment_bytes, self.options.index_interval_bytes);
         let segment = |entry: &SegmentEntry| {
             let extent = Extent::of(&entry.sealed.expect("it was written to its end"));

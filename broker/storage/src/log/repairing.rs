@@ -12,12 +12,14 @@ use bytes::Bytes;
 use quire_protocol::ids::Offset;
 
 use super::Log;
+use super::schedule::state::DueJob;
 use crate::error::ReadError;
 use crate::jobs::{Job, JobKind};
 use crate::manifest::{Manifest, SealedBounds, SegmentEntry, SegmentName};
 use crate::recovery::{Corruption, KnownDamage};
+use crate::removals::CompactionBounds;
 use crate::repair::{
-    DamagedSegment, Hole, InstallWork, RepairOutcome, RepairStep, Replacement, SegmentRepair,
+    DamagedSegment, Hole, InstallWork, RepairOutcome, RepairStep, Replacement, SegmentRepair, SourceState,
 };
 
 /// An event in the repair of a log.
@@ -30,7 +32,7 @@ pub enum RepairEvent {
         /// The offsets from its first hole to its last.
         offsets: Range<Offset>,
     },
-    /// The frames that were passed in last are not the lost ones. The log wants the whole hole again.
+    /// The frames that were passed in last cannot be used. The log wants the unproven frames before them again.
     Mismatch,
     /// A segment was replaced by one with fewer holes.
     Repaired {
@@ -65,7 +67,7 @@ enum Stage {
     #[default]
     Idle,
     /// The repair waits for frames, or has been given some.
-    Filling(Box<SegmentRepair>, Option<Vec<Bytes>>),
+    Filling(Box<SegmentRepair>, Option<(Vec<Bytes>, Option<SourceState>)>),
     /// The replacement waits for its turn among the maintenance jobs.
     Written(Box<Replacement>),
 }
@@ -141,20 +143,35 @@ impl Log {
     }
 
     /// Passes in consecutive frames of another replica, from the start of [`Log::wanted_frames`] on. The next job checks them.
-    pub fn fill_hole(&mut self, frames: Vec<Bytes>) {
+    ///
+    /// With a `source`, they may be compacted differently than the lost ones. Pass it only if neither log has removed a tombstone or a
+    /// marker that records of the other need, by [`Log::bounds_after_repair`].
+    pub fn fill_hole(&mut self, frames: Vec<Bytes>, source: Option<SourceState>) {
         if let Stage::Filling(repair, given @ None) = &mut self.repairs.stage
             && repair.wanted().is_some()
         {
-            *given = Some(frames);
+            *given = Some((frames, source));
         }
     }
 
-    /// Leaves the hole of [`Log::wanted_frames`] for a later round.
+    /// How far the log is compacted, with the frames that the running repair has accepted.
+    pub fn bounds_after_repair(&self) -> CompactionBounds {
+        let own = CompactionBounds { removed_to: self.removed_to(), compacted_to: self.compacted_to() };
+        match &self.repairs.stage {
+            Stage::Filling(repair, _) => own.combine(repair.compaction()),
+            _ => own,
+        }
+    }
+
+    /// Leaves the offsets of [`Log::wanted_frames`] for a later round.
     pub fn skip_hole(&mut self) {
-        if let Stage::Filling(repair, None) = &mut self.repairs.stage
-            && repair.wanted().is_some()
-        {
-            repair.skip_hole();
+        self.skip_hole_to(Offset::MAX);
+    }
+
+    /// Like [`Log::skip_hole`], for the offsets before `offset` only.
+    pub fn skip_hole_to(&mut self, offset: Offset) {
+        if let Stage::Filling(repair, None) = &mut self.repairs.stage {
+            repair.skip_to(offset);
         }
     }
 
@@ -247,9 +264,19 @@ impl Log {
             Ok(RepairOutcome::Found(target, holes)) => self.on_holes_found(&target, holes),
             Ok(RepairOutcome::Filled { repair, is_mismatch }) => {
                 self.repairs.events.extend(is_mismatch.then_some(RepairEvent::Mismatch));
+                if repair.needs_next_sealed {
+                    self.seal_active();
+                }
                 self.repairs.stage = Stage::Filling(repair, None);
             }
-            Ok(RepairOutcome::Written(replacement)) => self.repairs.stage = Stage::Written(replacement),
+            Ok(RepairOutcome::Written(replacement)) => {
+                // Raised before the segment changes, so that a leader can make its followers join again in time.
+                self.removals.raise(replacement.compaction.unwrap_or_default().removed_to);
+                if self.awaits_checkpoint(&replacement) {
+                    self.maintenance.due.insert(DueJob::Checkpoint);
+                }
+                self.repairs.stage = Stage::Written(replacement);
+            }
             Ok(RepairOutcome::Done) => {}
             // The log's own files are unchanged.
             Err(error) => tracing::warn!(log = %self.shared.dir.display(), %error, "a repair is postponed"),
@@ -260,24 +287,33 @@ impl Log {
     pub(super) fn install_work(&mut self) -> Option<InstallWork> {
         let Stage::Written(replacement) = &self.repairs.stage else { return None };
         let old = replacement.target.segment.name();
-        let place = self
-            .place_of(old)
-            .filter(|_| self.is_current(&replacement.target) && !self.compacting.is_busy())?;
+        let is_ready = replacement.replaced().all(|it| self.is_current(it))
+            && !self.compacting.is_busy()
+            && !self.awaits_checkpoint(replacement);
+        let place = self.place_of(old).filter(|_| is_ready)?;
         let Stage::Written(replacement) = std::mem::take(&mut self.repairs.stage) else { return None };
         let (mut manifest, mut name) = (self.manifest.clone(), old);
-        if replacement.base_offset != old.base_offset {
+        if replacement.is_changed {
             name = SegmentName { base_offset: replacement.base_offset, serial: manifest.next_serial };
             manifest.next_serial += 1;
         }
-        let entry = manifest.segments[place];
+        let last = place + replacement.replaced().count() - 1;
+        let entry = manifest.segments[last];
         let sealed = entry
             .sealed
             .map(|sealed| SealedBounds { last_append_time: sealed.last_append_time, ..replacement.bounds });
-        manifest.segments[place] = SegmentEntry { name, sealed, ..entry };
+        manifest.segments.splice(place..=last, [SegmentEntry { name, sealed, ..entry }]);
+        if let Some(effect) = replacement.compaction {
+            self.apply_substitutes(effect, &mut manifest);
+            // The substitutes may have records that the runs lack.
+            self.key_indexing.retire_index();
+        }
         Some(InstallWork {
+            synced_end: self.outdates_checkpoint(&replacement).then_some(self.maintenance.checkpoint.offset),
             replacement,
             place,
             name,
+            removals: self.removals.start_store(&manifest, self.durable.next_offset),
             manifest: (manifest != self.manifest).then_some(manifest),
         })
     }
@@ -288,8 +324,12 @@ impl Log {
         name: SegmentName,
         manifest: Option<Manifest>,
     ) {
-        let Replacement { target, holes, fetched_bytes, .. } = replacement;
+        let Replacement { target, holes, fetched_bytes, compaction, .. } = replacement;
         manifest.into_iter().for_each(|manifest| self.on_manifest_stored(manifest));
+        if compaction.is_some() && self.manifest.is_transactional {
+            self.shared.transactions.lock().mark_complete_from(self.manifest.compacted_end());
+            self.maintenance.due.insert(DueJob::Checkpoint);
+        }
         self.repairs.damaged.remove(&target.segment.name());
         if !holes.is_empty() {
             self.repairs.damaged.insert(name, Damage { holes, is_checked: true, is_tried: true });
@@ -303,6 +343,24 @@ impl Log {
     pub(super) fn discard_repair(&mut self) {
         self.stop_repairs();
         let _ = self.discard_step().map(RepairStep::run);
+    }
+
+    /// Whether the checkpoint, or one that is written now, may name a position that the replacement changes.
+    fn outdates_checkpoint(&self, replacement: &Replacement) -> bool {
+        let is_passed = replacement.bounds.end_offset <= self.maintenance.checkpoint.offset;
+        replacement.is_changed && !(is_passed && replacement.replaced().all(|it| it.is_sealed))
+    }
+
+    /// A corrupt log writes no checkpoint. Its next open reads all segments if the old one does not fit.
+    fn awaits_checkpoint(&self, replacement: &Replacement) -> bool {
+        self.outdates_checkpoint(replacement) && !self.is_corrupt()
+    }
+
+    /// Whether the checkpoint for a replacement has failed, or has not reached it because its frames are not synced yet.
+    fn has_missed_checkpoint(&self, replacement: &Replacement) -> bool {
+        self.awaits_checkpoint(replacement)
+            && self.maintenance.running.is_none()
+            && !self.maintenance.due.contains(DueJob::Checkpoint)
     }
 
     /// A segment is replaced only once it is sealed, because appends would go to the old file.
@@ -339,12 +397,14 @@ impl Log {
     }
 
     fn discard_step(&mut self) -> Option<RepairStep> {
-        let target = match &self.repairs.stage {
+        let (target, is_usable) = match &self.repairs.stage {
             Stage::Idle => return None,
-            Stage::Filling(repair, _) => &repair.target,
-            Stage::Written(replacement) => &replacement.target,
+            Stage::Filling(repair, _) => (&repair.target, self.is_current(&repair.target)),
+            Stage::Written(it) => {
+                (&it.target, it.replaced().all(|old| self.is_current(old)) && !self.has_missed_checkpoint(it))
+            }
         };
-        let step = (!self.is_current(target)).then(|| RepairStep::Discard(target.clone()))?;
+        let step = (!is_usable).then(|| RepairStep::Discard(target.clone()))?;
         self.repairs.stage = Stage::Idle;
         Some(step)
     }
@@ -366,16 +426,19 @@ impl Log {
         if matches!(self.repairs.stage, Stage::Idle) && self.may_repair() {
             let (name, place) = self.next_damaged_segment()?;
             let target = self.damaged_segment(name, place)?;
+            let next =
+                self.manifest.segments.get(place + 1).and_then(|it| self.damaged_segment(it.name, place + 1));
+            let next = next.filter(|next| next.bounds.len > 0 && (next.is_sealed || self.is_corrupt()));
             let damage = self.repairs.damaged.get_mut(&name)?;
             damage.is_tried = true;
             if !damage.is_checked {
                 return Some(RepairStep::FindHoles(target));
             }
             self.repairs.stage =
-                Stage::Filling(Box::new(SegmentRepair::new(target, damage.holes.clone())), None);
+                Stage::Filling(Box::new(SegmentRepair::new(target, next, damage.holes.clone())), None);
         }
         match std::mem::take(&mut self.repairs.stage) {
-            Stage::Filling(repair, Some(frames)) => Some(RepairStep::Fill(repair, frames)),
+            Stage::Filling(repair, Some((frames, source))) => Some(RepairStep::Fill(repair, frames, source)),
             Stage::Filling(repair, None) if repair.wanted().is_none() => Some(RepairStep::Finish(repair)),
             waiting => {
                 self.repairs.stage = waiting;
@@ -396,6 +459,7 @@ impl Log {
             is_sealed: sealed.is_some(),
             end_chain: self.known_chain().filter(|_| bounds.end_offset == self.end_offset()),
             log_start: self.start_offset(),
+            may_be_compacted: self.manifest.compacted.is_some(),
         })
     }
 

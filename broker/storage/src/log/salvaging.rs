@@ -32,7 +32,7 @@ impl Log {
     pub fn salvage(&mut self) -> io::Result<Vec<Range<Offset>>> {
         let shared = Arc::clone(&self.shared);
         let (disk, dir, seed) = (&*shared.disk, shared.dir.as_path(), shared.seed);
-        let mut committed = self.high_watermark();
+        let (mut committed, removed_to) = (self.high_watermark(), self.removed_to());
         let live = aside::listed_segments(&self.manifest, Offset::ZERO..self.end_offset());
         let start = IntactFrames::new(disk, dir, seed, self.start_offset(), live, &self.aside).start_offset();
         self.restart_at(start);
@@ -54,6 +54,10 @@ impl Log {
                 self.restart_with(intact.bytes);
                 self.run_jobs_and_sync()?;
             } else {
+                if intact.header.is_compacted || !intact.header.follows(next) {
+                    // The reset has dropped the record of removals, and a gap may have held tombstones or markers.
+                    self.inherit_removals(removed_to.max(end));
+                }
                 group.push(self.frame_for_offset(next, intact));
             }
             next = end;

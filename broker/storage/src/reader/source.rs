@@ -135,7 +135,7 @@ impl<'a> SegmentView<'a> {
         let mut damage = None;
         loop {
             match walk.next_frame(self.shared.seed) {
-                Ok(Some((_, header, _))) if header.last_offset() < from => {}
+                Ok(Some((_, header, _))) if header.last_offset() < from => damage = None,
                 Ok(Some((position, header, _))) if header.base_offset <= from => return Ok(position),
                 // Without damage before it, the gap can only come from compaction.
                 Ok(Some((position, header, _))) if header.is_compacted && damage.is_none() => {

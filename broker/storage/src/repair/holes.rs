@@ -27,6 +27,12 @@ pub(crate) struct Hole {
     pub(super) chain_before: Option<Chain>,
 }
 
+impl Hole {
+    pub(super) fn len(&self) -> u64 {
+        self.bytes.end - self.bytes.start
+    }
+}
+
 /// A segment's file in which missing and unreadable bytes read as zeros.
 pub(super) struct SegmentBytes {
     file: Option<ErrorTolerantFile>,

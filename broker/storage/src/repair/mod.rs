@@ -5,13 +5,14 @@
 //!   other replicas           ███    ██
 //!   replacement      ███████████████████      written beside the segment, synced, renamed
 //! ```
-//! Frames that are not compacted have the same bytes on every replica, so the replacement equals the segment as it was written, and
-//! checkpoints and the key index stay valid. `holes` finds the damage, `fill` proves the fetched frames, and `replace` writes the
-//! replacement. `log/repairing.rs` schedules these steps.
+//! Frames that are not compacted have the same bytes on every replica, so the replacement usually equals the segment as it was written.
+//! Otherwise it is a new segment, as after a compaction. `holes` finds the damage, `source` reads frames for other replicas, `fill` proves
+//! them, and `replace` writes the replacement. `log/repairing.rs` schedules these steps.
 
 mod fill;
 mod holes;
 mod replace;
+mod source;
 pub(crate) mod stored;
 
 use std::io;
@@ -24,7 +25,7 @@ use quire_protocol::frame::Chain;
 use quire_protocol::ids::Offset;
 
 use crate::index::SegmentIndex;
-use crate::manifest::SealedBounds;
+use crate::manifest::{SEGMENT_LEN_MAX, SealedBounds};
 use crate::reader::{LogReader, Residency};
 use crate::recovery;
 use crate::segment::Segment;
@@ -34,6 +35,7 @@ use fill::Fills;
 pub(crate) use holes::Hole;
 use holes::SegmentBytes;
 pub(crate) use replace::{InstallWork, Replacement};
+pub use source::SourceState;
 
 /// The end of the names of the files that a repair writes before it replaces the segment.
 const SCRATCH_SUFFIX: &str = ".repair.tmp";
@@ -49,13 +51,21 @@ pub(crate) struct DamagedSegment {
     /// The chain at the end of the segment, if the log ends there.
     pub(crate) end_chain: Option<Chain>,
     pub(crate) log_start: Offset,
+    /// Whether the log may hold compacted frames.
+    pub(crate) may_be_compacted: bool,
 }
 
 /// The repair of one segment, from its first request for frames to its replacement.
 #[derive(Debug)]
 pub(crate) struct SegmentRepair {
     pub(crate) target: DamagedSegment,
+    /// The segment behind the target, if it has frames and gets no more.
+    next: Option<DamagedSegment>,
+    /// A fill was left for a later round, because it needs that segment.
+    pub(crate) needs_next_sealed: bool,
     holes: Vec<Hole>,
+    /// The bytes of the target outside its holes.
+    intact_len: u64,
     fills: Fills,
 }
 
@@ -63,7 +73,7 @@ pub(crate) struct SegmentRepair {
 #[derive(Debug)]
 pub(crate) enum RepairStep {
     FindHoles(DamagedSegment),
-    Fill(Box<SegmentRepair>, Vec<Bytes>),
+    Fill(Box<SegmentRepair>, Vec<Bytes>, Option<SourceState>),
     /// Writes the replacement, if a hole was filled.
     Finish(Box<SegmentRepair>),
     /// Removes the files of a repair that has lost its segment.
@@ -88,7 +98,7 @@ impl RepairStep {
                 target.segment.release_file();
                 Ok(RepairOutcome::Found(target, holes))
             }
-            RepairStep::Fill(mut repair, frames) => match repair.fill(&frames) {
+            RepairStep::Fill(mut repair, frames, source) => match repair.fill(&frames, source.as_ref()) {
                 Ok(fits) => Ok(RepairOutcome::Filled { repair, is_mismatch: !fits }),
                 Err(error) => {
                     repair.target.remove_scratch_files();
@@ -115,10 +125,13 @@ impl RepairStep {
 }
 
 impl SegmentRepair {
-    pub(crate) fn new(target: DamagedSegment, holes: Vec<Hole>) -> SegmentRepair {
-        let mut repair = SegmentRepair { target, holes, fills: Fills::default() };
-        repair.skip_deleted_holes();
-        repair
+    pub(crate) fn new(
+        target: DamagedSegment,
+        next: Option<DamagedSegment>,
+        holes: Vec<Hole>,
+    ) -> SegmentRepair {
+        let intact_len = target.bounds.len.saturating_sub(holes.iter().map(Hole::len).sum());
+        SegmentRepair { target, next, needs_next_sealed: false, holes, intact_len, fills: Fills::default() }
     }
 }
 
@@ -137,6 +150,12 @@ impl DamagedSegment {
 
     fn reader(&self) -> LogReader {
         LogReader::new(Arc::clone(&self.shared))
+    }
+
+    /// Whether one segment can hold `len` bytes of this one's offsets, and all of `next`.
+    fn can_absorb(&self, next: &DamagedSegment, len: u64) -> bool {
+        len + next.bounds.len <= SEGMENT_LEN_MAX
+            && next.bounds.end_offset.since(self.segment.base_offset()) <= u64::from(u32::MAX)
     }
 
     fn find_holes(&self, bytes: &SegmentBytes) -> io::Result<(Vec<Hole>, SegmentIndex)> {

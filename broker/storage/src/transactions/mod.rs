@@ -169,6 +169,11 @@ impl Transactions {
         self.ended.push_back(ended);
     }
 
+    /// Records that no aborted record from `offset` on lacks its range, so that snapshots fit a manifest that is compacted only that far.
+    pub(crate) fn mark_complete_from(&mut self, offset: Offset) {
+        self.aborted.complete_from = self.aborted.complete_from.min(offset);
+    }
+
     /// Drops the ended transactions whose markers lie below `settled`, which is committed and durable.
     pub(crate) fn settle(&mut self, settled: Offset) {
         let count = self.ended.partition_point(|ended| ended.marker_offset < settled);

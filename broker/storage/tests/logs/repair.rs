@@ -8,14 +8,16 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use quire_protocol::ids::{LeaderEpoch, Offset, Timestamp};
 use quire_storage::disk::{CrashOptions, Disk, Fault, OpenMode, SimDisk};
-use quire_storage::{Log, LogOptions, OpenError, ReadError, RepairEvent, Residency, Scrub, inspect};
+use quire_storage::{
+    Log, LogOptions, OpenError, ReadError, RepairEvent, Residency, Scrub, inspect, next_intact_offset,
+};
 
 use crate::harness::*;
 
 const FRAMES: usize = 24;
 
 #[derive(Debug, Clone, Copy)]
-enum Damage {
+pub enum Damage {
     Flip,
     Zero,
     Shorten,
@@ -50,13 +52,17 @@ fn read_file(disk: &SimDisk, path: &Path) -> Vec<u8> {
 }
 
 fn locate(disk: &SimDisk, frame: &ModelFrame) -> Option<(PathBuf, u64)> {
+    locate_bytes(disk, &frame.bytes)
+}
+
+pub fn locate_bytes(disk: &SimDisk, frame: &[u8]) -> Option<(PathBuf, u64)> {
     files_with_suffix(disk, ".log").into_iter().find_map(|path| {
-        let position = read_file(disk, &path).windows(frame.bytes.len()).position(|it| it == frame.bytes)?;
+        let position = read_file(disk, &path).windows(frame.len()).position(|it| it == frame)?;
         Some((path, position as u64))
     })
 }
 
-fn damage_at(disk: &SimDisk, damage: Damage, path: &Path, position: u64) {
+pub fn damage_at(disk: &SimDisk, damage: Damage, path: &Path, position: u64) {
     let write = |mode, position, bytes: &[u8]| {
         let file = disk.open(path, mode).expect("it opens");
         file.write_at(position, &[IoSlice::new(bytes)]).and_then(|()| file.sync_data()).expect("room");
@@ -83,7 +89,7 @@ fn damage_frame(harness: &Harness, damage: Damage, frame: usize, byte: u64) {
 }
 
 /// Reports the damage of every segment, as a broker's scrubber does.
-fn scrub(log: &mut Log) {
+pub fn scrub(log: &mut Log) {
     let (reader, mut next) = (log.reader(), Some(Scrub::new()));
     while let Some(from) = next {
         next = reader.scrub(from, u64::MAX).map(|step| step.rest).unwrap_or_else(|error| {
@@ -109,9 +115,28 @@ fn repair(log: &mut Log, source: &[ModelFrame]) -> Vec<RepairEvent> {
         let frames = Vec::from_iter(within.take(2));
         match frames.first() {
             Some(first) if first.header.base_offset <= wanted.start && !is_rejected => {
-                log.fill_hole(frames.iter().map(|it| Bytes::from(it.bytes.clone())).collect());
+                log.fill_hole(frames.iter().map(|it| Bytes::from(it.bytes.clone())).collect(), None);
             }
             _ => log.skip_hole(),
+        }
+    }
+}
+
+/// Runs one round of repairs from an open log, three frames at a time.
+pub fn repair_from_log(log: &mut Log, source: &Log, disk: &SimDisk) {
+    log.retry_repairs();
+    loop {
+        log.run_jobs(SYNC);
+        let is_rejected = log.take_repair_events().contains(&RepairEvent::Mismatch);
+        let Some(wanted) = log.wanted_frames() else { return };
+        match source.reader().read_for_hole(wanted.clone()) {
+            _ if is_rejected => log.skip_hole(),
+            Ok((frames, state)) => log.fill_hole(frames.into_iter().take(3).collect(), Some(state)),
+            Err(_) => {
+                let intact = next_intact_offset(disk, Path::new(DIR), test_partition(), wanted.start)
+                    .expect("readable");
+                log.skip_hole_to(intact.unwrap_or(Offset::MAX));
+            }
         }
     }
 }
@@ -236,6 +261,48 @@ fn a_hole_that_cannot_be_filled_does_not_hold_up_the_others() {
     assert!(harness.log.reader().offset_at_time(latest, Offset::MAX).is_err());
     repair(&mut harness.log, &harness.frames);
     check_whole(&harness);
+}
+
+#[test]
+fn frames_that_are_lost_everywhere_cost_only_their_own_offsets() {
+    for lost in [&[4][..], &[5], &[7], &[8], &[4, 6], &[5, 7, 10]] {
+        let (mut harness, source) = (filled_log(4, 1), filled_log(4, 1));
+        [4, 8].into_iter().for_each(|frame| damage_frame(&harness, Damage::Remove, frame, 0));
+        lost.iter().for_each(|frame| damage_frame(&source, Damage::Flip, *frame, 200));
+        scrub(&mut harness.log);
+        repair_from_log(&mut harness.log, &source.log, &source.disk);
+        let expected = Vec::from_iter(lost.iter().map(|frame| offsets(&harness.frames[*frame])));
+        assert_eq!(harness.log.holes(), expected);
+        let mut elected = open(&harness.disk.fork(1), &options()).expect("it opens").0;
+        assert_eq!(elected.salvage().expect("room"), expected);
+
+        // A replica with those frames returns.
+        reopen(&mut harness, |_| {});
+        repair_all(&mut harness);
+        harness.commit_batch(new_batch(1, 10, 9, Timestamp(5)));
+        check_whole(&harness);
+    }
+}
+
+#[test]
+fn a_part_of_a_hole_is_not_filled_with_frames_that_are_uncommitted_or_of_another_epoch() {
+    for (epoch, high_watermark) in [(0, 12), (1, 10)] {
+        let mut harness = filled_log(2, 1);
+        let mut other = Harness::new(SimDisk::new(3), options());
+        for (number, own) in harness.frames[..6].iter().enumerate() {
+            other.epoch = LeaderEpoch(if number < 5 { 0 } else { epoch });
+            other.commit_batch(new_batch(2, 400, if number < 5 { 1 } else { 2 }, own.records()[0].1));
+        }
+        damage_frame(&harness, Damage::Shorten, 5, 0);
+        scrub(&mut harness.log);
+        harness.log.run_jobs(SYNC);
+        let hole = harness.log.wanted_frames().expect("a hole");
+        let (frames, mut state) = other.log.reader().read_for_hole(hole.clone()).expect("intact");
+        state.high_watermark = Offset(high_watermark);
+        harness.log.fill_hole(frames, Some(state));
+        repair(&mut harness.log, &[]);
+        assert_eq!(harness.log.holes(), [hole]);
+    }
 }
 
 /// Other replicas cut their segments elsewhere, and may have deleted the frames before the log start.

@@ -51,6 +51,8 @@ pub struct Coverage {
     pub replicas_damaged: u64,
     /// Segments of the recovered cluster that were damaged, while a copy of each frame was left.
     pub segments_damaged: u64,
+    /// Compacted partitions that had such damage on all replicas at once.
+    pub compacted_damaged: u64,
     /// Damaged segments that were replaced by repaired copies.
     pub segments_repaired: u64,
     /// Logs that were opened again, because holes had hidden their state.
@@ -176,7 +178,7 @@ impl Coverage {
     pub fn add(&mut self, other: &Coverage) {
         sum_fields!(self, other: steps, acknowledged, consumed, unknown, resent, elections, elections_under_way, crashes,
             power_losses, wipes, put_back, put_back_unnoticed, beyond_promise, second_processes, rolls, disk_faults, disk_troubles, reliefs, flips, replicas_damaged, malformed_found, unclean_elections, cuts, in_sync_changes, controller_elections, snapshots,
-            segments_damaged, segments_repaired, reopened_after_repair, holes_given_up,
+            segments_damaged, compacted_damaged, segments_repaired, reopened_after_repair, holes_given_up,
             topic_changes, reassignments, id_blocks, with_groups, with_coordinator_move, with_fenced_member,
             with_rebalance, coordinator_moves, members_fenced, members_removed, rebalances, commits, stale_commits, classic_assignments,
             conversions, conditions_met, conflicts, abandoned_attempts, clock_jumps, tombstone_releases, truncations, ended_offline, partitions, partitions_offline,

@@ -13,7 +13,7 @@ use quire_protocol::batch::{self, BatchBuilder, Compression, Marker, ProducerIde
 use quire_protocol::transaction::{TransactionNumber, TransactionOutcome};
 use quire_protocol::{BrokerId, ProducerEpoch, ProducerId, Sequence, Timestamp, TopicPartition, limits};
 
-use super::super::broker::PROFILES_TOPIC;
+use super::super::broker::{PROFILES_TOPIC, RunningBroker};
 use super::super::invariants::Violation;
 use super::super::rng::Rng;
 use super::{FIRST_COPIES_SEED, SimEvent, World};
@@ -118,6 +118,12 @@ impl World {
                 let lag = self.draw_lagging_brokers();
                 self.alter_profiles_and_wait("max.compaction.lag.ms", lag)?;
                 self.write_profiles_for_compaction(partition)?;
+                if self.options.repairs_holes() && self.first_copies.rng.chance(500) {
+                    self.compact_without_lagging_replica(partition, lag)?;
+                }
+            }
+            if self.options.repairs_holes() && self.first_copies.rng.chance(600) {
+                self.test_compacted_repair(partition)?;
             }
             let (target, new) = self.start_move(partition)?;
             self.change_leaders_at_random_offsets(partition, &target, new)?;
@@ -142,6 +148,25 @@ impl World {
             self.change_leader_during_copy(partition, &target, new)?;
         }
         Err(Violation::NotHealed { what: format!("the copy of {partition} to broker {new} does not end") })
+    }
+
+    /// Stops a replica that does not compact, because tombstones wait for it while it is in sync.
+    fn compact_without_lagging_replica(
+        &mut self,
+        partition: TopicPartition,
+        lag: u64,
+    ) -> Result<(), Violation> {
+        let replicas = &self.profiles_state(partition).replicas;
+        let Some(id) = replicas.iter().copied().find(|id| lag & (1 << id.0) != 0) else { return Ok(()) };
+        self.alter_profiles_and_wait("max.compaction.lag.ms", LAG_MAX_MS | (1 << id.0))?;
+        self.run_until_ready(|world| world.why_logs_are_not_healed())?;
+        self.brokers.get_mut(&id).expect("it has a replica").down_until =
+            self.schedule.now() + COMPACTION_TIME;
+        self.with_broker(id, RunningBroker::start_shutdown)?;
+        self.run_for(COMPACTION_TIME)?;
+        self.run_until_ready(|world| {
+            world.why_brokers_are_not_healed().or_else(|| world.why_logs_are_not_healed())
+        })
     }
 
     fn write_profiles_for_compaction(&mut self, partition: TopicPartition) -> Result<(), Violation> {

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use quire_broker::simulation::{Event, RepairFrames, Task};
-use quire_protocol::frame::{Chain, FrameSeed};
+use quire_protocol::frame::FrameSeed;
 use quire_protocol::{BrokerId, Offset, TopicPartition};
 use quire_storage::disk::{Disk, OpenMode, SimDisk};
 use quire_storage::{JobKind, inspect};
@@ -175,21 +175,17 @@ impl World {
             .is_some_and(|known| known.leader.is_some() && known.in_sync.iter().all(is_stuck))
     }
 
-    /// Checks that every replica with holes that an operator must give up lacks a frame of which no broker has an intact copy.
+    /// Checks that every replica with holes that an operator must give up lacks only frames of which no broker has an intact copy.
     pub(super) fn check_holes_are_lost(&self, partition: TopicPartition) -> Result<(), Violation> {
         let replicas = &self.image().partition(partition).expect("it has holes").replicas;
         let copies = replicas.iter().flat_map(|id| self.live_frames(*id, partition));
+        let copies = copies.filter(|frame| self.invariants.is_committed(partition, &frame.header));
         let intact = BTreeMap::from_iter(copies.map(|frame| (frame.offsets().start, frame.offsets().end)));
         for (broker, handle) in
             replicas.iter().filter_map(|id| Some((*id, self.partition_handle(*id, partition)?)))
         {
             for hole in handle.holes().offsets.iter().filter(|_| handle.holes().is_exhausted) {
-                let mut next = hole.start;
-                while let Some((_, end)) = intact.range(..=next).next_back().filter(|(_, end)| **end > next) {
-                    next = *end;
-                }
-                // The frame behind a hole proves its frames, so that one must be intact too.
-                if next > hole.end {
+                if intact.range(..hole.end).next_back().is_some_and(|(_, end)| *end > hole.start) {
                     return Err(Violation::HoleNotFilled { broker, partition, offsets: hole.clone() });
                 }
             }
@@ -218,10 +214,12 @@ impl World {
         let partitions = Vec::from_iter(
             self.partitions().into_iter().filter(|id| !self.needs_unclean_election(*id)).filter(survives),
         );
+        let incompatible =
+            Vec::from_iter(partitions.iter().copied().filter(|id| self.has_missed_removals(*id)));
         self.stop_all_brokers(outage)?;
         (self.repairs.has_damaged, self.repairs.reset) = (true, BTreeSet::new());
         for partition in &partitions {
-            self.damage_all_replicas(*partition, outage);
+            self.damage_all_replicas(*partition, outage, incompatible.contains(partition));
         }
         self.sends_until = self.schedule.now() + WRITE_TIME;
         for client in 0..self.options.clients {
@@ -239,7 +237,7 @@ impl World {
                 .is_some_and(|it| it.config.retention.is_some_and(|time| time < WRITE_TIME * 4))
         };
         let may_refetch = |id: &TopicPartition| {
-            self.is_compacted(*id)
+            incompatible.contains(id)
                 || matches!(outage, Outage::Crash(_))
                 || (outage == Outage::Shutdown && has_moved_on(id))
         };
@@ -247,6 +245,34 @@ impl World {
             Some(partition) => Err(Violation::RefetchedForHole { partition }),
             None => Ok(false),
         }
+    }
+
+    /// Damages the running replicas of a compacted partition, and compares them after their repair.
+    pub(super) fn test_compacted_repair(&mut self, partition: TopicPartition) -> Result<(), Violation> {
+        self.run_until_ready(|world| {
+            world.why_logs_are_not_healed().or_else(|| world.why_not_repaired(partition))
+        })?;
+        let is_incompatible = self.has_missed_removals(partition);
+        self.log(format_args!("{partition} is about to be damaged; incompatible: {is_incompatible}"));
+        (self.repairs.has_damaged, self.repairs.reset) = (true, BTreeSet::new());
+        self.damage_all_replicas(partition, Outage::None, is_incompatible);
+        self.run_until_ready(|world| {
+            world.why_not_repaired(partition).or_else(|| world.why_logs_are_not_healed())
+        })?;
+        if self.repairs.reset.contains(&partition) && !is_incompatible {
+            return Err(Violation::RefetchedForHole { partition });
+        }
+        self.check_committed_views(partition)
+    }
+
+    /// Whether a replica has not compacted as far as another has removed tombstones, which happens while it is out of sync.
+    fn has_missed_removals(&self, partition: TopicPartition) -> bool {
+        let replicas = self.image().partition(partition).into_iter().flat_map(|known| &known.replicas);
+        let bounds = Vec::from_iter(
+            replicas
+                .filter_map(|id| Some(self.partition_handle(*id, partition)?.reader().compaction_bounds())),
+        );
+        bounds.iter().map(|it| it.removed_to).max() > bounds.iter().map(|it| it.compacted_to).min()
     }
 
     fn stop_all_brokers(&mut self, outage: Outage) -> Result<(), Violation> {
@@ -295,19 +321,24 @@ impl World {
         })
     }
 
-    /// Damages the manifest, an index and segments of every replica. Compacted frames differ between replicas, so those of only one are
-    /// damaged.
-    fn damage_all_replicas(&mut self, partition: TopicPartition, outage: Outage) {
+    /// Damages the manifest, an index and segments of every replica. If their compacted frames are incompatible, the segments of only
+    /// one are damaged.
+    fn damage_all_replicas(&mut self, partition: TopicPartition, outage: Outage, is_incompatible: bool) {
         let replicas =
             self.image().partition(partition).map(|known| known.replicas.clone()).unwrap_or_default();
         let chosen = self.repairs.rng.pick(&replicas).copied();
+        let mut damaged = BTreeSet::new();
         for id in replicas.iter().copied().filter(|_| replicas.len() > 1) {
-            for _ in 0..self.repairs.rng.between(1, 3) {
-                if !self.is_compacted(partition) || chosen == Some(id) {
-                    self.damage_segment(id, partition, &replicas, outage);
+            for _ in 0..self.repairs.rng.between(1, if is_incompatible { 12 } else { 3 }) {
+                if (!is_incompatible || chosen == Some(id))
+                    && self.damage_segment(id, partition, &replicas, outage)
+                {
+                    damaged.insert(id);
                 }
             }
         }
+        self.coverage.compacted_damaged +=
+            u64::from(self.is_compacted(partition) && damaged.len() == replicas.len());
         for id in replicas.iter().copied().filter(|_| replicas.len() > 1) {
             let (disk, dir) = (self.brokers[&id].disk.clone(), log_dir(partition));
             let names = disk.list(&dir).unwrap_or_default();
@@ -324,16 +355,16 @@ impl World {
         }
     }
 
-    /// Damages a segment, unless that would destroy the last copy of a frame, or look like an interrupted write.
+    /// Damages a segment, unless that would destroy the last copy of a frame, or look like an interrupted write. Returns whether it did.
     fn damage_segment(
         &mut self,
         id: BrokerId,
         partition: TopicPartition,
         replicas: &[BrokerId],
         outage: Outage,
-    ) {
+    ) -> bool {
         let own = self.live_frames(id, partition);
-        let Some(path) = self.repairs.rng.pick(&own).map(|frame| frame.path.clone()) else { return };
+        let Some(path) = self.repairs.rng.pick(&own).map(|frame| frame.path.clone()) else { return false };
         let end = own.iter().filter(|frame| frame.path == path).map(|frame| frame.bytes().end).max();
         let damage = self.draw_damage(end.expect("it has a frame"));
         let is_hit = |frame: &&IntactFrame| {
@@ -342,12 +373,16 @@ impl World {
                 && damage.bytes().start < frame.bytes().end
         };
         let (hit, left): (Vec<_>, Vec<_>) = own.iter().partition(is_hit);
-        let others = replicas
-            .iter()
-            .filter(|other| **other != id)
-            .flat_map(|other| self.live_frames(*other, partition));
-        let copies = Vec::from_iter(others.map(|frame| frame.header.chain));
-        let has_copy = |chain: Chain| self.is_compacted(partition) || copies.contains(&chain);
+        let others = replicas.iter().filter(|other| **other != id);
+        let others = Vec::from_iter(others.map(|other| self.live_frames(*other, partition)));
+        let has_copy = if self.is_compacted(partition) {
+            let elsewhere = others.iter().flat_map(|frames| known_offsets(frames.iter()));
+            let known = BTreeSet::from_iter(elsewhere.chain(known_offsets(left.iter().copied())));
+            known_offsets(own.iter()).iter().all(|offset| known.contains(offset))
+        } else {
+            hit.iter()
+                .all(|frame| others.iter().flatten().any(|copy| copy.header.chain == frame.header.chain))
+        };
         // After a crash, only a later frame shows that a damaged one was synced, and not even that on a replica that was catching up.
         let report = inspect::inspect(&self.brokers[&id].disk, &log_dir(partition)).ok();
         let proven_to = left.iter().map(|frame| frame.header.durable_floor).max().unwrap_or_default();
@@ -355,10 +390,12 @@ impl World {
         let proven_to = behind_at.map_or(proven_to, |point| point.next_offset.min(proven_to));
         let is_clear =
             !matches!(outage, Outage::Crash(_)) || hit.iter().all(|frame| frame.offsets().end <= proven_to);
-        if is_clear && !hit.is_empty() && hit.iter().all(|frame| has_copy(frame.header.chain)) {
+        let is_allowed = is_clear && !hit.is_empty() && has_copy;
+        if is_allowed {
             self.coverage.segments_damaged += 1;
             self.apply_damage(id, &path, &damage);
         }
+        is_allowed
     }
 
     /// Draws damage within the first `len` bytes of a file.
@@ -380,10 +417,29 @@ impl World {
     /// The intact frames in a replica's segments from its log start on, in order, found without the product's readers.
     fn live_frames(&self, id: BrokerId, partition: TopicPartition) -> Vec<IntactFrame> {
         let (disk, dir) = (&self.brokers[&id].disk, log_dir(partition));
-        let start = inspect::inspect(disk, &dir).map_or(Offset::ZERO, |log| log.log_start);
-        let names = disk.list(&dir).unwrap_or_default();
+        let report = inspect::inspect(disk, &dir).ok();
+        let start = report.as_ref().map_or(Offset::ZERO, |log| log.log_start);
+        let mut names = disk.list(&dir).unwrap_or_default();
+        // A running compaction has files that are not in the log.
+        names.retain(|name| {
+            report.as_ref().is_none_or(|log| log.segments.iter().any(|it| it.file_name == *name))
+        });
         let files = names.iter().filter(|name| name.ends_with(".log"));
         let frames = files.flat_map(|name| frames_in(disk, &dir.join(name), FrameSeed::new(partition)));
         frames.filter(|frame| frame.offsets().end > start && !frame.is_beyond_its_segment(&names)).collect()
     }
+}
+
+/// The offsets that these frames of one replica hold, or show as removed by compaction. A gap beside damage shows nothing.
+fn known_offsets<'a>(frames: impl Iterator<Item = &'a IntactFrame>) -> Vec<u64> {
+    let (mut known, mut previous) = (Vec::new(), None::<&IntactFrame>);
+    for frame in frames {
+        let adjacent = previous.filter(|it| it.path == frame.path && it.bytes().end == frame.bytes().start);
+        let name = frame.path.file_name().and_then(|name| name.to_str()).filter(|_| frame.bytes().start == 0);
+        let base_offset = name.and_then(|name| name.split('-').next()?.parse().ok());
+        let start = adjacent.map(|it| it.offsets().end.0).or(base_offset).unwrap_or(frame.offsets().start.0);
+        known.extend(start..frame.offsets().end.0);
+        previous = Some(frame);
+    }
+    known
 }

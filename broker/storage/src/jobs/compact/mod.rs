@@ -66,6 +66,10 @@ pub(crate) struct Plan {
     pub(crate) tombstones_to: Offset,
     /// Every replica has compacted its log up to this offset.
     pub(crate) markers_to: Offset,
+    /// Tombstones that end beyond this offset stay, because a replica may still have the values that they delete.
+    pub(crate) tombstones_held_from: Offset,
+    /// Whether other replicas repair from this log, so that commit markers wait for `markers_to` too.
+    pub(crate) holds_commit_markers: bool,
     pub(crate) now: Timestamp,
     /// How long tombstones are kept (ms).
     pub(crate) delete_retention_ms: i64,
@@ -99,9 +103,18 @@ pub(crate) struct Compaction {
     next_horizon: Option<Timestamp>,
     /// The end of the last batch whose expired tombstones were removed. Removing a marker raises it to all that is compacted.
     tombstones_gone_to: Offset,
-    /// The end of the last removed marker, or of the last batch whose expired tombstones were removed.
+    /// A log that is compacted up to this offset needs none of the removed tombstones and markers.
     removed_to: Offset,
     has_waiting_markers: bool,
+    held: HeldForRepairs,
+}
+
+/// The tombstones and commit markers that a compaction kept only because other replicas have not compacted far enough.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct HeldForRepairs {
+    /// The end of the first batch with such tombstones.
+    pub(crate) first_tombstone: Option<Offset>,
+    pub(crate) marker_bytes: u64,
 }
 
 /// A position between two frames of the sources.
@@ -137,6 +150,7 @@ pub(crate) struct CompactionOutput {
     pub(crate) removed_to: Offset,
     /// Whether expired markers were kept, because another replica has not compacted far enough.
     pub(crate) has_waiting_markers: bool,
+    pub(crate) held: HeldForRepairs,
 }
 
 /// Why a step failed. Its output has been removed.
@@ -179,6 +193,7 @@ impl Compaction {
             tombstones_gone_to: Offset::ZERO,
             removed_to: Offset::ZERO,
             has_waiting_markers: false,
+            held: HeldForRepairs::default(),
             plan,
         };
         if compaction.plan.is_merge {
@@ -238,6 +253,7 @@ impl Compaction {
             tombstones_gone_to: self.tombstones_gone_to,
             removed_to: self.removed_to,
             has_waiting_markers: self.has_waiting_markers,
+            held: self.held,
         }
     }
 
@@ -349,13 +365,16 @@ impl Compaction {
         let is_mapped = header.base_offset < self.mapped_to;
         let end = header.next_offset();
         // Tombstones stay until every replica has them: one that missed them would keep deleted values.
-        let are_tombstones_due = is_mapped
+        let have_tombstones_expired = is_mapped
             && !batch_header.is_control
             && end <= self.plan.tombstones_to
             && batch_header.delete_horizon.is_some_and(|horizon| horizon <= self.plan.now);
+        let are_tombstones_due = have_tombstones_expired && end <= self.plan.tombstones_held_from;
         if are_tombstones_due {
             self.tombstones_gone_to = self.tombstones_gone_to.max(end);
-            self.removed_to = end;
+            self.removed_to = self.removed_to.max(end);
+        } else if have_tombstones_expired {
+            self.held.first_tombstone.get_or_insert(end);
         }
         let mut horizon = None;
         // Beyond the offset map, the producers are unknown too.
@@ -380,7 +399,10 @@ impl Compaction {
         let mut written = batch_header;
         let seed = self.plan.shared.seed;
         let (header, frame) = match frame_action {
-            FrameAction::Remove => return Ok(true),
+            FrameAction::Remove => {
+                self.transactions.on_read(&batch_header);
+                return Ok(true);
+            }
             FrameAction::Keep if self.outputs.next == header.base_offset => (*header, [frame, Bytes::new()]),
             FrameAction::Keep => {
                 let header = header.compacted(seed, &batch_header, &batch);
@@ -396,6 +418,7 @@ impl Compaction {
             return Ok(false);
         }
         self.outputs.push(&header, frame).map_err(StepError::Failed)?;
+        self.transactions.on_read(&batch_header);
         self.transactions.on_written(&written);
         self.next_horizon = self.next_horizon.into_iter().chain(horizon).min();
         Ok(true)

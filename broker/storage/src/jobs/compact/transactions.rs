@@ -3,13 +3,15 @@
 //! The sources end at or below the last stable offset, so every transaction in them has an outcome. A marker stays while a record of
 //! its transaction does. An abort marker and a producer's last marker also stay until every replica has compacted those records: a new
 //! replica of an earlier release may copy them from one leader and continue from another. Without the marker it would give them the outcome
-//! of the producer's next transaction, or keep their transaction open forever.
+//! of the producer's next transaction, or keep their transaction open forever. A repair joins two logs at any offset, so every marker
+//! waits like that where replicas repair each other.
 
 use std::collections::HashSet;
 use std::ops::Range;
 
 use quire_protocol::aborted::AbortedTransactions;
 use quire_protocol::batch::{BatchHeader, Compactable, Marker};
+use quire_protocol::frame;
 use quire_protocol::ids::{Offset, ProducerId, Timestamp};
 use quire_protocol::transaction::TransactionOutcome;
 
@@ -29,12 +31,20 @@ pub(super) struct Transactions {
     aborted: AbortedTransactions,
     /// The producers that have transactional records in the output after their last marker.
     awaiting_marker: HashSet<ProducerId>,
+    /// The same for the sources.
+    open_in_sources: HashSet<ProducerId>,
 }
 
 impl Transactions {
     pub(super) fn new(log: LogReader) -> Transactions {
         let window = Offset::ZERO..Offset::ZERO;
-        Transactions { log, window, aborted: AbortedTransactions::default(), awaiting_marker: HashSet::new() }
+        Transactions {
+            log,
+            window,
+            aborted: AbortedTransactions::default(),
+            awaiting_marker: HashSet::new(),
+            open_in_sources: HashSet::new(),
+        }
     }
 
     /// Whether the batch has records of an aborted transaction. Blocks on the disk.
@@ -54,12 +64,12 @@ impl Transactions {
 
     /// Records a batch as it was written to the output.
     pub(super) fn on_written(&mut self, batch: &BatchHeader) {
-        let Some(producer) = transactional_producer(batch) else { return };
-        if batch.is_control {
-            self.awaiting_marker.remove(&producer);
-        } else if has_records(batch) {
-            self.awaiting_marker.insert(producer);
-        }
+        track_open(&mut self.awaiting_marker, batch);
+    }
+
+    /// Records a batch as it was in the sources.
+    pub(super) fn on_read(&mut self, batch: &BatchHeader) {
+        track_open(&mut self.open_in_sources, batch);
     }
 }
 
@@ -82,12 +92,17 @@ impl Compaction {
         let end = Offset(header.last_offset().0 + 1);
         let is_last = !self.producers.has_later_marker(marker.producer.id, end);
         if marker.outcome == TransactionOutcome::Commit && !is_last {
+            let gone_at = self.records_gone_at(marker.producer.id, end);
+            if self.plan.holds_commit_markers && gone_at > self.plan.markers_to {
+                self.held.marker_bytes += (frame::HEADER_LEN + batch.len()) as u64;
+                return FrameAction::Keep;
+            }
             // The records were replaced, so their outcome does not matter, and the later marker ends the transaction.
             if end > self.plan.tombstones_to {
                 *horizon = Some(self.plan.now);
                 return FrameAction::Keep;
             }
-            return self.remove_marker(end);
+            return self.remove_marker(end, gone_at);
         }
         let Some(due_at) = header.delete_horizon else {
             let new_horizon = self.new_delete_horizon();
@@ -101,17 +116,29 @@ impl Compaction {
             return FrameAction::Keep;
         }
         // A last marker also stands for the removed commit markers before it. Later records replaced theirs.
-        let records_gone_at = if is_last { end.max(self.compacted_end()) } else { end };
+        let records_gone_at = match is_last {
+            true if self.plan.holds_commit_markers => self.records_gone_at(marker.producer.id, end),
+            true => end.max(self.compacted_end()),
+            false => end,
+        };
         if records_gone_at > self.plan.markers_to {
             self.has_waiting_markers = true;
             return FrameAction::Keep;
         }
-        self.remove_marker(end)
+        self.remove_marker(end, records_gone_at)
     }
 
-    fn remove_marker(&mut self, end: Offset) -> FrameAction {
-        self.removed_to = end;
-        self.tombstones_gone_to = self.tombstones_gone_to.max(self.mapped_to.min(self.plan.tombstones_to));
+    /// How far a log must be compacted to have no record of the transaction whose marker ends at `end`.
+    fn records_gone_at(&self, producer: ProducerId, end: Offset) -> Offset {
+        let were_gone = end <= self.compacted_end() && !self.transactions.open_in_sources.contains(&producer);
+        if were_gone { self.compacted_end() } else { self.mapped_to }
+    }
+
+    fn remove_marker(&mut self, end: Offset, records_gone_at: Offset) -> FrameAction {
+        let plan = &self.plan;
+        self.removed_to = self.removed_to.max(if plan.holds_commit_markers { records_gone_at } else { end });
+        let released = self.mapped_to.min(plan.tombstones_to).min(plan.tombstones_held_from);
+        self.tombstones_gone_to = self.tombstones_gone_to.max(released);
         FrameAction::Remove
     }
 
@@ -123,6 +150,15 @@ impl Compaction {
 
 pub(super) fn transactional_producer(batch: &BatchHeader) -> Option<ProducerId> {
     u64::try_from(batch.producer_id).ok().filter(|_| batch.is_transactional).map(ProducerId)
+}
+
+fn track_open(producers: &mut HashSet<ProducerId>, batch: &BatchHeader) {
+    let Some(producer) = transactional_producer(batch) else { return };
+    if batch.is_control {
+        producers.remove(&producer);
+    } else if has_records(batch) {
+        producers.insert(producer);
+    }
 }
 
 fn has_records(batch: &BatchHeader) -> bool {

@@ -143,6 +143,7 @@ impl Log {
     fn maintenance_job(&mut self, work: MaintenanceWork) -> Job {
         let job = Job::maintenance(self.job_context(), work);
         self.maintenance.running = Some(job.kind());
+        self.publish_compaction_bounds();
         job
     }
 
@@ -333,7 +334,7 @@ impl Log {
             self.maintenance.allocation.is_for_append = true;
             let compacted = self.manifest.compacted.or(Some(CompactionProgress::default()));
             let manifest = Manifest { compacted, ..self.manifest.clone() };
-            let removals = self.removals.start_inheriting(&manifest);
+            let removals = self.removals.start_inheriting(&manifest, self.durable.next_offset);
             return Some(MaintenanceWork::MarkCompacted(manifest, removals));
         }
         if self.maintenance.due.remove(DueJob::MarkTransactional) && !self.manifest.is_transactional {
@@ -486,7 +487,7 @@ impl Log {
             indexes: self.unstored_indexes(),
             producers,
             transactions: self.transaction_snapshot().map(Box::new),
-            removals: self.removals.start_store(&self.manifest),
+            removals: self.removals.start_store(&self.manifest, durable),
         }
     }
 
@@ -551,6 +552,7 @@ impl Log {
             }
             Err(failure) => self.on_maintenance_failed(failure),
         };
+        self.publish_compaction_bounds();
         // A failed truncation leaves the files in an unknown state, so the index stays retired until a reset or a reopen.
         if self.key_indexing.is_retired() && !self.is_poisoned() {
             self.renew_key_index();

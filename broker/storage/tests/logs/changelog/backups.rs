@@ -105,7 +105,7 @@ impl History {
             Step::Roll => self.log.leader.roll(now),
             Step::Compact => {
                 log.allow_tombstone_removal(log.end_offset());
-                log.allow_marker_removal(log.transactions_compacted_to());
+                log.allow_marker_removal(log.compaction_to_report());
                 self.log.leader.compact(now);
             }
             Step::Trim(ref to) => log.delete_before(to.get(&self.moments).end.max(log.start_offset())),
@@ -183,7 +183,7 @@ impl History {
         let mut consumer = Consumer { position: start, ..Consumer::default() };
         consumer.read_to_end(replica);
         self.log.check_only_committed(&consumer.seen);
-        if replica.log.transactions_compacted_to() > *stable {
+        if replica.log.compaction_to_report() > *stable {
             // A trim or a compaction has passed a transaction whose marker the copy lacks. It may have no record left, and then is not open.
             return Ok(());
         }

@@ -4,6 +4,7 @@ mod backups;
 mod cases;
 mod model;
 mod removals;
+mod repairs;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -145,8 +146,7 @@ impl Changelog {
         let (everywhere, gone) = (self.follower.log.durable_end(), self.leader.log.tombstones_removed_to());
         self.leader.log.allow_tombstone_removal(everywhere);
         self.follower.log.follow_tombstone_removal(if gone <= everywhere { gone } else { Offset::ZERO });
-        let compacted =
-            self.leader.log.transactions_compacted_to().min(self.follower.log.transactions_compacted_to());
+        let compacted = self.leader.log.compaction_to_report().min(self.follower.log.compaction_to_report());
         self.leader.log.allow_marker_removal(compacted);
         self.follower.log.allow_marker_removal(compacted);
     }

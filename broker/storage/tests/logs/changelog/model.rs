@@ -6,7 +6,7 @@ use super::*;
 use crate::harness::proptest_cases;
 
 #[derive(Debug, Clone)]
-enum Step {
+pub(super) enum Step {
     Write(Option<u64>, Vec<(u8, bool)>),
     End(u64, TransactionOutcome),
     Roll {
@@ -34,7 +34,7 @@ enum Step {
     Epoch,
 }
 
-fn any_step() -> impl Strategy<Value = Step> {
+pub(super) fn any_step() -> impl Strategy<Value = Step> {
     let records = prop::collection::vec((0..KEYS, prop::bool::weighted(0.8)), 1..4);
     let is_leader = || prop::bool::weighted(0.65);
     let compact = (is_leader(), prop_oneof![Just(2usize), Just(1000)], prop_oneof![1usize..8, Just(1000)]);
@@ -53,11 +53,11 @@ fn any_step() -> impl Strategy<Value = Step> {
 }
 
 impl Changelog {
-    fn replica(&mut self, is_leader: bool) -> &mut Replica {
+    pub(super) fn replica(&mut self, is_leader: bool) -> &mut Replica {
         if is_leader { &mut self.leader } else { &mut self.follower }
     }
 
-    fn run_step(&mut self, step: &Step, consumer: &mut Consumer) {
+    pub(super) fn run_step(&mut self, step: &Step, consumer: &mut Consumer) {
         let now = self.now;
         self.release_tombstones();
         match *step {

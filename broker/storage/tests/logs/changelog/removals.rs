@@ -134,6 +134,14 @@ fn an_incomplete_copy_that_leads_keeps_the_offset_within_its_log() {
     assert_eq!(new.log.removed_to(), Offset(1));
 }
 
+#[test]
+fn a_salvage_keeps_the_offset() {
+    let mut log = with_removed_tombstone();
+    log.leader.log.salvage().expect("there is room");
+    log.leader.restart();
+    assert!(log.leader.log.removed_to() >= TOMBSTONE_END);
+}
+
 /// Earlier releases write no such file, and leave an old one in place after a rollback.
 #[test]
 fn without_a_current_file_everything_committed_counts_as_removed() {
