@@ -236,6 +236,8 @@ pub const CHAIN_SEND_INTERVAL: Duration = Duration::from_secs(1);
 pub const REDIAL_PAUSE_MIN: Duration = Duration::from_millis(20);
 /// Longest backoff before a follower reopens a lost replicate stream.
 pub const REDIAL_PAUSE_MAX: Duration = Duration::from_millis(500);
+/// Longest time for which a follower stays out of the ISR to store its leader's log start.
+pub const LOG_START_WAIT_MAX: Duration = Duration::from_secs(5);
 /// A rejected follower retries after this time, or sooner if the metadata changes.
 pub const FOLLOW_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// A follower retries after this time if the leader lacks committed records.

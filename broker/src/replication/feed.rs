@@ -333,6 +333,9 @@ impl Feed {
             self.answers.push_back(message);
             return;
         }
+        if let LeaderMessage::Refused { code, .. } = message {
+            return self.refuse(slot, code);
+        }
         let credit = self.early_credit.remove(&slot);
         let LeaderMessage::Accepted { from, high_watermark, log_start, .. } = message else {
             if matches!(message, LeaderMessage::Refused { .. }) {

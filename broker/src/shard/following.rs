@@ -44,6 +44,7 @@ pub(super) struct FollowerRole {
     pace: Option<TokenBucket>,
     throttle: Option<u64>,
     is_counted: bool,
+    is_in_sync: bool,
     /// Frames not yet in the log, in order.
     queued: VecDeque<Bytes>,
     /// The log is allocating space for the first queued frame.
@@ -92,6 +93,7 @@ impl FollowerRole {
             pace: None,
             throttle: assignment.throttle,
             is_counted: assignment.is_counted,
+            is_in_sync: assignment.membership.in_sync.contains(&core.broker),
             queued: VecDeque::new(),
             awaits_space: false,
             watermarks: None,
@@ -140,6 +142,7 @@ impl FollowerRole {
     pub(super) fn configure(&mut self, core: &mut PartitionCore, now: Now, assignment: &Assignment) {
         let (sync, is_counted) = (core.config.sync, assignment.is_counted);
         self.is_counted = is_counted;
+        self.is_in_sync = assignment.membership.in_sync.contains(&core.broker);
         self.throttle = assignment.throttle;
         self.log_wait(core, assignment);
         if is_counted && core.health.is_incomplete() {
@@ -294,7 +297,7 @@ impl FollowerRole {
     /// Takes the progress report for the leader, if one is due. A replica that cannot write and is not
     /// counted on reports nothing: it would rejoin the ISR and stall commits.
     pub(super) fn take_progress(&mut self, cannot_write: bool) -> Option<Progress> {
-        if cannot_write && !self.is_counted {
+        if cannot_write && !self.is_counted || self.follower.awaits_log_start() && !self.is_in_sync {
             return None;
         }
         let slot = self.slot?;

@@ -756,6 +756,13 @@ impl LeaderRole {
                 core.offsets_changed = true;
             }
             LeaderAction::Propose(proposal) => core.outbound.push(Outbound::Propose(proposal)),
+            LeaderAction::DropFollower(follower) => {
+                if let Some(FollowerStream { link, slot, .. }) = self.followers.remove(&follower) {
+                    let (partition, leader_epoch) = (core.shared.id, self.leader.leader_epoch());
+                    let message = LeaderMessage::Refused { slot, code: ErrorCode::Unavailable };
+                    link.send(SlotMessage { partition, leader_epoch, message });
+                }
+            }
             LeaderAction::Resign { why } => {
                 let error = match core.log.is_poisoned() {
                     true => core.on_write_failure(&why.to_string()),

@@ -19,6 +19,8 @@ pub enum LeaderAction {
     Respond(FollowResponse),
     /// Ask the controller to change the ISR, and feed the outcome back.
     Propose(IsrProposal),
+    /// End this follower's request, and pass on no more of its reports. It then follows again.
+    DropFollower(BrokerId),
     /// Append and acknowledge nothing more in this leader epoch.
     Resign {
         /// Why the leader resigns.

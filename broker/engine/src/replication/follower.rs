@@ -18,6 +18,7 @@ use quire_protocol::{LeaderEpoch, Offset, limits};
 
 use super::action::FollowerAction;
 use super::epochs::{EpochEnd, truncation_point};
+use super::log_start::LogStartWait;
 use super::message::FollowerInput;
 use super::progress::Progress;
 use crate::Time;
@@ -74,6 +75,7 @@ pub struct Follower {
     has_failed: bool,
     /// The leader's log start offset when it last accepted this replica.
     leader_start: Option<Offset>,
+    start_wait: LogStartWait,
     /// Where the log was last reset.
     reset_at: Option<Offset>,
     discardable_before: LeaderEpoch,
@@ -128,6 +130,7 @@ impl Follower {
             retry_at: None,
             has_failed: false,
             leader_start: None,
+            start_wait: LogStartWait::default(),
             reset_at: None,
             discardable_before: start.discardable_before,
         };
@@ -157,6 +160,11 @@ impl Follower {
     /// Returns whether the leader's frames are appended.
     pub fn is_fetching(&self) -> bool {
         self.phase == Phase::Fetching
+    }
+
+    /// Returns whether progress reports must wait if the replica is not in sync, because it has records that the leader has deleted.
+    pub fn awaits_log_start(&self) -> bool {
+        self.start_wait.holds_report(self.ends.log_end)
     }
 
     /// Returns whether the log is being truncated or reset. Nothing else may be done to it meanwhile.
@@ -262,7 +270,7 @@ impl Follower {
         }
         if let Some(to) = self.cut_later.take() {
             self.phase = Phase::Fetching;
-            self.advance_offsets(high_watermark, log_start, actions);
+            self.advance_offsets(now, high_watermark, log_start, actions);
             self.phase = Phase::Truncating;
             actions.push(FollowerAction::Truncate { to, is_committed: true });
             return;
@@ -281,7 +289,7 @@ impl Follower {
         self.leader_start = Some(log_start);
         self.reported = None;
         self.report_progress(actions);
-        self.advance_offsets(high_watermark, log_start, actions);
+        self.advance_offsets(now, high_watermark, log_start, actions);
     }
 
     fn on_diverging_epoch(
@@ -330,6 +338,7 @@ impl Follower {
 
     fn advance_offsets(
         &mut self,
+        now: Time,
         high_watermark: Offset,
         log_start: Offset,
         actions: &mut Vec<FollowerAction>,
@@ -344,6 +353,7 @@ impl Follower {
         }
         let to = log_start.min(self.high_watermark);
         if to > self.log_start {
+            self.start_wait.on_watermarks(now, high_watermark, to);
             actions.push(FollowerAction::AdvanceLogStart { to });
         }
     }
@@ -422,7 +432,7 @@ impl EventMachine for Follower {
                 }
             }
             FollowerInput::Watermarks { high_watermark, log_start } => {
-                self.advance_offsets(high_watermark, log_start, actions);
+                self.advance_offsets(now, high_watermark, log_start, actions);
             }
             FollowerInput::Appended { end, last_epoch } => {
                 assert!(self.is_fetching() && end >= self.ends.log_end, "only what is fetched is appended");
@@ -501,10 +511,11 @@ impl EventMachine for Follower {
                 }
             }
         }
+        self.start_wait.update(now, self.log_start);
         self.assert_invariants();
     }
 
     fn deadline(&self) -> Option<Time> {
-        self.retry_at
+        self.retry_at.into_iter().chain(self.start_wait.deadline()).min()
     }
 }

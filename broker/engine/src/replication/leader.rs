@@ -272,7 +272,13 @@ impl Leader {
         peer.update_lag(now, sync, log_end);
     }
 
-    fn on_proposal_outcome(&mut self, now: Time, number: u64, outcome: ProposalOutcome) {
+    fn on_proposal_outcome(
+        &mut self,
+        now: Time,
+        number: u64,
+        outcome: ProposalOutcome,
+        actions: &mut Vec<LeaderAction>,
+    ) {
         // Ignore a late response: a newer partition epoch has resolved its proposal.
         let Some(proposal) = self.proposal.take_if(|proposal| proposal.number == number) else { return };
         match outcome {
@@ -281,7 +287,7 @@ impl Leader {
                     // Nothing changed, so back off before the next proposal.
                     self.propose_after = Some(now + limits::IN_SYNC_RETRY_INTERVAL);
                 }
-                self.apply_membership(now, membership);
+                self.apply_membership(now, membership, actions);
             }
             // This resolves only this proposal. An earlier one with an unknown outcome may still be applied.
             ProposalOutcome::Refused => self.propose_after = Some(now + limits::IN_SYNC_RETRY_INTERVAL),
@@ -293,7 +299,7 @@ impl Leader {
     }
 
     /// Applies new metadata. After a later partition epoch, earlier proposals were applied or never will be.
-    fn apply_membership(&mut self, now: Time, membership: Membership) {
+    fn apply_membership(&mut self, now: Time, membership: Membership, actions: &mut Vec<LeaderAction>) {
         match membership.partition_epoch.cmp(&self.membership.partition_epoch) {
             Ordering::Less => return,
             Ordering::Equal => {}
@@ -313,6 +319,16 @@ impl Leader {
                 && peer.followed_as != Some(replica.broker_epoch)
             {
                 *peer = FollowerState::before_follow(now, log_end);
+            }
+            // No trim waits for a fenced follower, so its last report does not prove that it has the log start.
+            let is_back = replica.is_eligible && earlier.replicas.get(id).is_some_and(|it| !it.is_eligible);
+            if is_back
+                && self.log_start > Offset::ZERO
+                && !self.membership.in_sync.contains(id)
+                && let Some(peer) = self.peers.get_mut(id).filter(|peer| peer.followed_as.is_some())
+            {
+                peer.has_reported = false;
+                actions.push(LeaderAction::DropFollower(*id));
             }
         }
         self.update_follower_set(now);
@@ -444,11 +460,11 @@ impl EventMachine for Leader {
                 self.on_progress(now, follower, broker_epoch, ends);
             }
             LeaderInput::ProposalAnswered { number, outcome } => {
-                self.on_proposal_outcome(now, number, outcome)
+                self.on_proposal_outcome(now, number, outcome, actions)
             }
             LeaderInput::Reconfigured { membership, sync, min_insync_replicas } => {
                 self.rule = CommitRule { sync, min_insync_replicas };
-                self.apply_membership(now, membership);
+                self.apply_membership(now, membership, actions);
                 let log_end = self.local.log_end;
                 self.peers.values_mut().for_each(|peer| peer.update_lag(now, sync, log_end));
             }

@@ -19,6 +19,7 @@ pub mod health;
 mod in_sync;
 pub mod joining;
 pub mod leader;
+mod log_start;
 pub mod membership;
 pub mod message;
 pub mod progress;

@@ -116,6 +116,23 @@ fn high_watermark_is_the_durable_end_that_the_whole_isr_reported_in_this_epoch()
     assert_eq!(leader.replicas_on_disk(Offset(8)), 3);
 }
 
+/// Regression: the follower was cut off during a trim, and rejoined with a report from before it.
+#[test]
+fn a_follower_that_was_fenced_during_a_trim_follows_again_before_it_rejoins() {
+    let mut leader = start_leader(&[0, 1], 1, 8, 8);
+    connect_follower(&mut leader, 1, 1, 8);
+    leader.on(time_ms(2), progress(1, 8));
+    let mut fenced = membership(2, &[0]);
+    fenced.replicas.insert(BrokerId(1), Replica { broker_epoch: 11, is_eligible: false });
+    assert_eq!(leader.on(time_ms(3), config_input(fenced, 1)), []);
+    let back = || config_input(membership(2, &[0]), 1);
+    assert_eq!(leader.clone().on(time_ms(4), back()), [isr_proposal(1, 2, &[0, 1])], "nothing is deleted");
+    leader.on(time_ms(4), LeaderInput::Trimmed { start: Offset(5) });
+    assert_eq!(leader.on(time_ms(5), back()), [LeaderAction::DropFollower(BrokerId(1))]);
+    connect_follower(&mut leader, 6, 1, 8);
+    assert_eq!(leader.on(time_ms(7), progress(1, 8)), [isr_proposal(1, 2, &[0, 1])]);
+}
+
 #[test]
 fn follower_needs_the_current_leader_epoch_and_broker_epoch() {
     let mut leader = start_leader(&[0, 1, 2], 2, 8, 3);

@@ -146,3 +146,28 @@ fn the_lower_of_the_throttle_and_the_topics_rate_applies() {
         assert_eq!(follower.take_granted_credit(), expected, "{throttle}");
     }
 }
+
+/// Regression: the replica rejoined the ISR before it had stored a trim. The deleted records returned when it became the leader.
+#[test]
+fn a_replica_that_missed_a_trim_reports_once_it_has_stored_the_log_start() {
+    for (is_in_sync, is_disk_stuck) in [(false, false), (false, true), (true, false)] {
+        let mut follower = Follower::start(throttled_config());
+        follower.configure(is_in_sync, TopicConfig::default());
+        follower.fetch(&leader_frames(2));
+        let Follower { mut rig, uplink, .. } = follower;
+        let has_reported = || uplink.take().iter().any(|it| matches!(it, FollowerMessage::Progress(_)));
+        rig.apply(Event::LinkUp { leader: OTHER });
+        let (slot, end) = (last_follow(&uplink).expect("it asks").slot, Offset(2));
+        let message = LeaderMessage::Accepted { slot, from: end, high_watermark: end, log_start: Offset(1) };
+        rig.apply(Event::FromLeader { leader: OTHER, message, frames: FetchedFrames(Vec::new()) });
+        assert_eq!(has_reported(), is_in_sync, "commits wait only for a replica that is in sync");
+        if is_disk_stuck {
+            rig.advance(limits::LOG_START_WAIT_MAX);
+            rig.run_round([]);
+        } else {
+            rig.run_all();
+            assert_eq!(rig.handle().reader().log_start(), Offset(1));
+        }
+        assert_eq!(has_reported(), !is_in_sync);
+    }
+}
