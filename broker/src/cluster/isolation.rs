@@ -7,6 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -59,6 +60,7 @@ pub(super) async fn track_isolation(view: ClusterView) {
             () = poll_peers(&view) => {}
             _ = has_session.wait_for(|has_session| *has_session) => {}
         }
+        view.has_checked_isolation.store(false, Ordering::Release);
         publish_isolation(&view, None);
     }
 }
@@ -77,6 +79,7 @@ async fn poll_peers(view: &ClusterView) {
         if view.has_lost_controller() {
             let without_controller = valid_until.keys().copied().chain([view.broker]).collect();
             publish_isolation(view, Isolation::detect(&view.metadata.quorum().voters, without_controller));
+            view.has_checked_isolation.store(true, Ordering::Release);
         }
     }
     std::future::pending().await

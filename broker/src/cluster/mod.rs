@@ -309,6 +309,7 @@ impl Cluster {
             peers: peers.clone(),
             heartbeat: heartbeat.clone(),
             isolation: watch::Sender::new(None),
+            has_checked_isolation: Arc::default(),
         };
         let mut tasks = vec![
             control.handle().spawn(isolation::track_isolation(view.clone())),

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use quire_engine::controller::usage::Usage;
@@ -29,6 +30,8 @@ pub(crate) struct ClusterView {
     pub(super) peers: Peers,
     pub(super) heartbeat: HeartbeatHandle,
     pub(super) isolation: watch::Sender<Option<Arc<Isolation>>>,
+    /// Whether the controller is lost, and `isolation` has a result since.
+    pub(super) has_checked_isolation: Arc<AtomicBool>,
 }
 
 impl ClusterView {
@@ -53,7 +56,7 @@ impl ClusterView {
         match self.heartbeat.lease_status(&self.metadata) {
             LeaseStatus::Current => false,
             LeaseStatus::Behind => true,
-            LeaseStatus::Expired => !self.has_lost_controller(),
+            LeaseStatus::Expired => !self.has_checked_isolation.load(Ordering::Acquire),
         }
     }
 

@@ -2,9 +2,45 @@
 //!
 //! Such a leader commits nothing, and its committed records stay valid. But its last record of a key and its end offset may be outdated.
 
+use std::time::Duration;
+
+use quire_protocol::TopicPartition;
+use tokio::time::{Instant, sleep};
+
 use super::caller::Caller;
 use crate::error::{RequestError, Result};
 use crate::shard::{PartitionHandle, not_leader_error};
+
+/// Longer than a broker takes to give up on the controller, and shorter than the request timeout of clients.
+const LEASE_WAIT_MAX: Duration = Duration::from_secs(12);
+/// Native clients ask other brokers for the leader when a response takes 0.5 s.
+const CUT_OFF_DELAY: Duration = Duration::from_millis(1500);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Holds a native request that arrived at `since`, while the partition may have another leader. An error would not do, because clients of
+/// 0.1.2 and earlier do not repeat lookups and trims. They leave for another leader during the wait.
+pub(super) async fn wait_for_lease(caller: &Caller, id: TopicPartition, since: Instant) {
+    let context = &caller.context;
+    let must_wait = || {
+        let leads_followers = caller
+            .image()
+            .partition(id)
+            .is_some_and(|it| it.replicas.len() > 1 && it.leader == Some(context.identity.broker));
+        leads_followers
+            && match context.cluster.expects_newer_metadata() {
+                true => since.elapsed() < LEASE_WAIT_MAX,
+                false => is_cut_off(caller, id) && since.elapsed() < CUT_OFF_DELAY,
+            }
+    };
+    while must_wait() && !context.stopping.is_requested() {
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// For trims. Fails on a broker that may be cut off from a successor, which would keep the records.
+pub(super) fn check_not_cut_off(caller: &Caller, partition: &PartitionHandle) -> Result<()> {
+    check(caller, partition, !is_cut_off(caller, partition.id()))
+}
 
 /// For reads of a key and conditional appends. Fails with a retriable error if another broker may lead the partition.
 pub(super) fn check_confirmed(caller: &Caller, partition: &PartitionHandle) -> Result<()> {
@@ -15,6 +51,13 @@ pub(super) fn check_confirmed(caller: &Caller, partition: &PartitionHandle) -> R
 /// read the records of a cluster's last broker. Clients leave such a broker if they reach another.
 pub(super) fn check_confirmed_or_alone(caller: &Caller, partition: &PartitionHandle) -> Result<()> {
     check(caller, partition, !caller.context.cluster.expects_newer_metadata())
+}
+
+fn is_cut_off(caller: &Caller, id: TopicPartition) -> bool {
+    let Some(isolation) = caller.context.cluster.isolation() else { return false };
+    let image = caller.image();
+    let known = image.topic(id.topic).zip(image.partition(id));
+    known.is_some_and(|(topic, partition)| isolation.leader_may_have_moved(topic, partition))
 }
 
 /// The caller judges the metadata before this reads the image, so the image is at least as new as that judgement.

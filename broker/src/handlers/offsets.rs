@@ -4,6 +4,7 @@ use quire_protocol::frame::FrameHeader;
 use quire_protocol::transaction::{IsolationLevel, OpenTransaction};
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition};
 use quire_storage::{ReadError, Residency};
+use tokio::time::Instant;
 
 use super::access::{self, Operation, Resource};
 use super::authorized::AuthorizedPartition;
@@ -43,13 +44,14 @@ pub(crate) struct ListedOffset {
 pub(crate) struct OffsetFinder<'a> {
     caller: &'a Caller,
     topic: TopicId,
+    opened_at: Instant,
 }
 
 impl<'a> OffsetFinder<'a> {
     /// Fails if the caller may not describe the topic.
     pub(crate) fn open(caller: &'a Caller, topic: TopicId) -> Result<OffsetFinder<'a>> {
         check_topic_exists(caller, topic)?;
-        Ok(OffsetFinder { caller, topic })
+        Ok(OffsetFinder { caller, topic, opened_at: Instant::now() })
     }
 
     pub(crate) async fn find(
@@ -58,7 +60,11 @@ impl<'a> OffsetFinder<'a> {
         at: OffsetSpec,
         isolation: IsolationLevel,
     ) -> ListedOffset {
-        match self.caller.context.partitions.leader_replica(TopicPartition { topic: self.topic, partition }) {
+        let id = TopicPartition { topic: self.topic, partition };
+        if at != OffsetSpec::Beginning {
+            leadership::wait_for_lease(self.caller, id, self.opened_at).await;
+        }
+        match self.caller.context.partitions.leader_replica(id) {
             Ok(partition) => ListedOffset {
                 log_start: partition.reader().log_start(),
                 found: find_offset(self.caller, &partition, at, isolation).await,

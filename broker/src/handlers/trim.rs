@@ -12,7 +12,7 @@ use super::access::{self, Operation, Resource};
 use super::audit::{self, PendingChange};
 use super::caller::Caller;
 use super::internal_topics::{self, TopicChange};
-use super::offsets;
+use super::{leadership, offsets};
 use crate::audit::Event;
 use crate::error::{RequestError, Result};
 use crate::metadata_log::ProposeError;
@@ -53,9 +53,14 @@ pub(crate) async fn trim(caller: &Caller, request: TrimRequest) -> Result<Vec<Re
         tracing::info!(topic = %known.name, partitions, principal = caller.principal, "deleting records on request");
     }
     let mut found = Vec::with_capacity(request.before.len());
+    let arrived_at = Instant::now();
     // Sequential, because each lookup may read a batch from disk. The deletions then run concurrently.
     for (partition, before) in &request.before {
         let id = TopicPartition { topic, partition: *partition };
+        // Kafka's clients set a timeout, and retry.
+        if request.follower_timeout.is_none() {
+            leadership::wait_for_lease(caller, id, arrived_at).await;
+        }
         found.push(find_new_log_start(caller, id, *before, request.validate_only).await);
     }
     let trimmed = found.into_iter().map(async |found| match found {
@@ -114,6 +119,7 @@ async fn find_new_log_start(
 ) -> Result<(PartitionHandle, Offset)> {
     let partition = caller.context.partitions.leader_replica(id)?;
     offsets::check_end_current(caller, &partition)?;
+    leadership::check_not_cut_off(caller, &partition)?;
     if !partition.config().cleanup.deletes() {
         let message = "the topic is compacted: its old records are the last ones of their keys";
         return Err(RequestError::new(ErrorCode::NotPossible, message));

@@ -86,9 +86,13 @@ async fn read_end(client: &Client) -> Result<Offset> {
 async fn a_leader_whose_link_returns_serves_no_key_until_its_metadata_have_caught_up() -> Result<()> {
     let mut scenario = Scenario::start(false).await?;
     let leader = scenario.leader;
+    let (lister, trimmer) = (scenario.client_of_leader().await?, scenario.client_of_leader().await?);
     scenario.set_links(Conditions::CUT);
-    scenario.overwrite().await?;
+    let written = scenario.overwrite().await?;
     scenario.operator.ensure_logged_once(leader.0.into(), "may be cut off from the others").await?;
+    // Regression: once it had given up on the controller, it reported its own end, and accepted trims that its successor never saw.
+    let trim = trimmer.admin().plan_trim(TOPIC, [(PARTITION, written)]).await;
+    assert_eq!((read_end(&lister).await? > written, trim.is_err()), (true, true));
     scenario.set_links(Conditions::default());
 
     // Each new client takes its metadata from the old leader as soon as that reports a controller.
@@ -139,5 +143,23 @@ async fn a_controller_that_is_cut_off_serves_no_key_once_it_is_replaced() -> Res
     scenario.set_links(Conditions::CUT);
     scenario.overwrite().await?;
     assert_eq!(read_value(&reader).await?, "new");
+    Ok(())
+}
+
+/// Regression: a leader without a lease failed the lookup at once, and clients of 0.1.2 do not repeat it. This outage is longer than the
+/// retries of today's client.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn one_lookup_of_the_end_outlasts_the_loss_of_the_controller() -> Result<()> {
+    let mut scenario = Scenario::start(false).await?;
+    let client = scenario.client_of_leader().await?;
+    for other in scenario.others {
+        scenario.operator.node(other.0.into()).kill()?;
+    }
+    scenario
+        .operator
+        .ensure_logged_once(scenario.leader.0.into(), "no heartbeat of this broker is answered")
+        .await?;
+    assert_eq!(client.admin().list_offsets(TOPIC, [(PARTITION, Position::End)]).await?[0].offset, Offset(1));
     Ok(())
 }
