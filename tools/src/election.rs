@@ -4,10 +4,13 @@ use std::ops::Range;
 
 use quire_client::{BrokerId, Client, ElectionCandidate, ElectionPlan, Error, Offset, PartitionIndex};
 use quire_command::output::{self, Align, Palette, Table, counted};
+use quire_command::topic::settings::CLEANUP_POLICY_KEY;
 use serde::Serialize;
 
 /// More ranges than this are counted and not listed.
 const RANGES_SHOWN: usize = 4;
+/// A replica that was copying a compacted log lacks the values that its leader had removed in favour of later ones.
+const COMPACTION_WARNING: &str = "the topic is compacted: a key whose last record is lost gets an earlier value, or none if compaction has removed those\n";
 
 /// A planned unclean election of one partition.
 pub struct Election {
@@ -17,6 +20,7 @@ pub struct Election {
     plan: Option<ElectionPlan>,
     /// The leader before the election.
     leader: Option<BrokerId>,
+    is_compacted: bool,
 }
 
 /// An election in `--json` output. All fields are null if there is no plan.
@@ -45,9 +49,12 @@ impl Election {
     /// Asks the brokers to read the partition's logs and plan the election.
     pub async fn plan(client: &Client, topic: &str, partition: PartitionIndex) -> Result<Election, Error> {
         let plan = client.admin().plan_unclean_election(topic, partition).await?;
-        let partitions = client.admin().describe_topic_metadata(topic).await?.partitions;
-        let leader = partitions.iter().find(|it| it.partition == partition).and_then(|it| it.leader);
-        Ok(Election { topic: topic.to_owned(), partition, plan, leader })
+        let described = client.admin().describe_topic_metadata(topic).await?;
+        let is_compacted =
+            described.config.get(CLEANUP_POLICY_KEY).is_some_and(|policy| policy.contains("compact"));
+        let leader =
+            described.partitions.iter().find(|it| it.partition == partition).and_then(|it| it.leader);
+        Ok(Election { topic: topic.to_owned(), partition, plan, leader, is_compacted })
     }
 
     pub async fn execute(&self, client: &Client) -> Result<(), Error> {
@@ -59,9 +66,10 @@ impl Election {
 
     pub fn describe(&self, palette: Palette) -> String {
         let name = format!("{} partition {}", self.topic, self.partition);
+        let keys = if self.is_compacted { COMPACTION_WARNING } else { "" };
         let Some(plan) = &self.plan else {
             return format!(
-                "{name}: the loss is unknown, because its leader waits for a replica that is down, or a broker runs an older version\n"
+                "{name}: the loss is unknown, because its leader waits for a replica that is down, or a broker runs an older version\n{keys}"
             );
         };
         let mut table = Table::new(&[
@@ -89,7 +97,7 @@ impl Election {
         let warnings =
             String::from_iter(plan.replicas.iter().filter_map(|replica| truncation_warning(plan, replica)));
         let table = table.render(palette);
-        format!("{name}: broker {} would lead, and {loss}{unread}\n{table}{warnings}", plan.leader)
+        format!("{name}: broker {} would lead, and {loss}{unread}\n{table}{warnings}{keys}", plan.leader)
     }
 
     /// Whether the election only removes damaged records, so that the leader stays.
