@@ -204,7 +204,9 @@ impl From<SequenceError> for RequestError {
             SequenceError::NotEnlisted { .. } | SequenceError::TooManyTransactions { .. } => {
                 return of_transaction(TransactionErrorKind::Concurrent);
             }
-            SequenceError::TransactionEnded { .. } | SequenceError::TransactionOpen { .. } => {
+            SequenceError::TransactionEnded { .. }
+            | SequenceError::MarkerLost { .. }
+            | SequenceError::TransactionOpen { .. } => {
                 return of_transaction(TransactionErrorKind::InvalidState);
             }
             SequenceError::Fenced { .. } => ErrorCode::FencedProducerEpoch,

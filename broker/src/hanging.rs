@@ -1,11 +1,13 @@
-//! Decides which transactions hang: they are open in a partition, and no coordinator will write their marker.
+//! Decides which transactions hang: they are open in a partition or group, and no coordinator will write their marker.
 //!
 //! The coordinators are asked about each transaction that two checks in a row have seen. A coordinator lists a partition from before the
 //! first batch until the marker is committed, so a transaction that is open both before and after its response must be listed.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use quire_engine::controller::Image;
+use quire_engine::transaction::request::Participant;
 use quire_protocol::{Offset, ProducerId, TopicPartition};
 
 use crate::findings::Finding;
@@ -15,26 +17,79 @@ const UNLISTED_CHECKS_MIN: u8 = 2;
 /// The most transactions that a broker names. It counts the others.
 const NAMED_MAX: usize = 100;
 
-/// A transaction that is open in a partition.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+/// An open transaction that holds back readers of a partition.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct PartitionTransaction {
     pub(crate) partition: TopicPartition,
-    pub(crate) first_offset: Offset,
+    pub(crate) write: PendingWrite,
     pub(crate) producer: ProducerId,
+}
+
+/// The write that waits for a marker. It differs between the transactions of one producer.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum PendingWrite {
+    Records { first_offset: Offset },
+    GroupOffset { group: Arc<str>, transaction_number: u32 },
 }
 
 /// The transactions that were open at the last check, and in how many checks in a row each was unlisted.
 #[derive(Debug, Default)]
 pub(crate) struct HangingCheck(BTreeMap<PartitionTransaction, u8>);
 
+impl PartitionTransaction {
+    pub(crate) fn group(&self) -> Option<&str> {
+        match &self.write {
+            PendingWrite::Records { .. } => None,
+            PendingWrite::GroupOffset { group, .. } => Some(group),
+        }
+    }
+
+    /// Returns the entry that a coordinator has for this transaction.
+    fn listing(&self) -> (ProducerId, Participant) {
+        let participant = match &self.write {
+            PendingWrite::Records { .. } => Participant::Partition(self.partition),
+            PendingWrite::GroupOffset { group, .. } => Participant::Group(Arc::clone(group)),
+        };
+        (self.producer, participant)
+    }
+
+    fn finding(&self, topic: &str) -> Finding {
+        let (partition, producer) = (self.partition.partition, self.producer);
+        let (place, detail) = match &self.write {
+            PendingWrite::Records { first_offset } => (
+                format!("{topic}-{partition}"),
+                format!(
+                    "committed reads stop at offset {first_offset}; abort it in this partition: quire transaction abort --topic {topic} \
+                     --partition {partition} --producer-id {producer}"
+                ),
+            ),
+            PendingWrite::GroupOffset { group, .. } => {
+                // Clients choose the name, and operators paste the command into a shell.
+                let is_plain = group.starts_with(char::is_alphanumeric)
+                    && group.chars().all(|it| it.is_alphanumeric() || "._-".contains(it));
+                let name: &str = if is_plain { group } else { "GROUP" };
+                (
+                    format!("the offset of group {group:?} for {topic}-{partition}"),
+                    format!(
+                        "the group cannot start to read there; stop its members, and keep the last committed offset (without one, use \
+                         --to): quire group reset {name} --topic {topic} --partition {partition} --shift 0"
+                    ),
+                )
+            }
+        };
+        Finding {
+            summary: format!("a transaction of producer {producer} hangs in {place}"),
+            detail,
+            needs_action: true,
+        }
+    }
+}
+
 impl HangingCheck {
-    /// Begins a check. Returns the producers and partitions to ask the coordinators about.
-    pub(crate) fn begin(
-        &mut self,
-        open: &BTreeSet<PartitionTransaction>,
-    ) -> Vec<(ProducerId, TopicPartition)> {
+    /// Begins a check. Returns the producers and participants to ask the coordinators about.
+    pub(crate) fn begin(&mut self, open: &BTreeSet<PartitionTransaction>) -> Vec<(ProducerId, Participant)> {
         self.0.retain(|transaction, _| open.contains(transaction));
-        self.0.keys().map(|it| (it.producer, it.partition)).collect()
+        BTreeSet::from_iter(self.0.keys().map(PartitionTransaction::listing)).into_iter().collect()
     }
 
     /// Ends a check, and returns the hanging transactions. `open` is read after the responses. Unless they are complete, an unlisted
@@ -42,41 +97,32 @@ impl HangingCheck {
     pub(crate) fn finish(
         &mut self,
         open: &BTreeSet<PartitionTransaction>,
-        listed: &BTreeSet<(ProducerId, TopicPartition)>,
+        listed: &BTreeSet<(ProducerId, Participant)>,
         is_complete: bool,
     ) -> Vec<PartitionTransaction> {
         let checks = |it: &PartitionTransaction| match self.0.get(it) {
-            Some(checks) if !listed.contains(&(it.producer, it.partition)) => {
-                checks.saturating_add(is_complete.into())
-            }
+            Some(checks) if !listed.contains(&it.listing()) => checks.saturating_add(is_complete.into()),
             _ => 0,
         };
-        self.0 = open.iter().map(|it| (*it, checks(it))).collect();
-        self.0.iter().filter(|(_, checks)| **checks >= UNLISTED_CHECKS_MIN).map(|(it, _)| *it).collect()
+        self.0 = open.iter().map(|it| (it.clone(), checks(it))).collect();
+        self.0
+            .iter()
+            .filter(|(_, checks)| **checks >= UNLISTED_CHECKS_MIN)
+            .map(|(it, _)| it.clone())
+            .collect()
     }
 }
 
-/// Names the hanging transactions of the topics that are `visible`, and counts the others.
+/// Names the hanging transactions whose topic and group are `visible`, and counts the others.
 pub(crate) fn findings(
     hanging: &[PartitionTransaction],
     image: &Image,
-    visible: impl Fn(&str) -> bool,
+    visible: impl Fn(&str, Option<&str>) -> bool,
 ) -> Vec<Finding> {
     let existing: Vec<_> =
         hanging.iter().filter_map(|it| Some((&image.topic(it.partition.topic)?.name, it))).collect();
-    let named = existing.iter().filter(|(topic, _)| visible(topic)).take(NAMED_MAX);
-    let finding = |(topic, it): &(_, &PartitionTransaction)| {
-        let (partition, producer, offset) = (it.partition.partition, it.producer, it.first_offset);
-        Finding {
-            summary: format!("a transaction of producer {producer} hangs in {topic}-{partition}"),
-            detail: format!(
-                "committed reads stop at offset {offset}; abort it in this partition: quire transaction abort --topic {topic} \
-                 --partition {partition} --producer-id {producer}"
-            ),
-            needs_action: true,
-        }
-    };
-    let mut findings: Vec<_> = named.map(finding).collect();
+    let named = existing.iter().filter(|(topic, it)| visible(topic, it.group())).take(NAMED_MAX);
+    let mut findings: Vec<_> = named.map(|(topic, it)| it.finding(topic)).collect();
     let others = existing.len() - findings.len();
     findings.extend((others > 0).then(|| Finding {
         summary: "transactions hang that are not named here".to_owned(),
@@ -109,8 +155,12 @@ mod tests {
     /// Runs checks, each with the first offset of the open transaction before and after the reply. Returns which of them report it.
     fn run<const N: usize>(checks: [(u64, Reply, u64); N]) -> [bool; N] {
         let open = |at| {
-            [PartitionTransaction { partition: PARTITION, first_offset: Offset(at), producer: PRODUCER }]
-                .into()
+            [PartitionTransaction {
+                partition: PARTITION,
+                write: PendingWrite::Records { first_offset: Offset(at) },
+                producer: PRODUCER,
+            }]
+            .into()
         };
         let mut check = HangingCheck::default();
         checks.map(|(before, reply, after)| {

@@ -173,7 +173,7 @@ groups:
           runbook: docs/monitoring.md#quiregroupstalled
 
       - alert: QuireTransactionHanging
-        expr: max by (job, topic, partition, producer_id) (quire_transaction_hanging) == 1
+        expr: max by (job, topic, partition, producer_id, group) (quire_transaction_hanging) == 1
         for: 1m
         labels: {severity: critical}
         annotations:

@@ -1,29 +1,31 @@
-//! Asks all transaction coordinators whether they will end transactions that are open in partitions.
+//! Asks all transaction coordinators whether they will end transactions that are open in partitions and groups.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quire_engine::transaction::request::Participant;
 use quire_protocol::rpc::peer::{
-    Failure, ParticipantsRequest, ParticipantsResponse, PartitionProducer, request, response,
+    Failure, ParticipantsRequest, ParticipantsResponse, ProducerParticipant, request, response,
 };
-use quire_protocol::{ErrorCode, PartitionIndex, ProducerId, TRANSACTIONS_TOPIC, TopicId, TopicPartition};
+use quire_protocol::{ErrorCode, PartitionIndex, ProducerId, TRANSACTIONS_TOPIC, limits};
 
 use super::ClusterView;
+use super::transactions::{decode_participant, encode_participant};
 use crate::coordinator::{FoundParticipants, TransactionCoordinators};
 use crate::metadata_log::Metadata;
 
 const RESPONSE_TIME_MAX: Duration = Duration::from_secs(5);
-/// Keeps a request at about half a megabyte.
-const PRODUCERS_PER_REQUEST_MAX: usize = 16_384;
+/// An entry is no longer than a marker.
+const PRODUCERS_PER_REQUEST_MAX: usize = limits::MARKERS_PER_REQUEST_MAX;
 
 impl ClusterView {
-    /// Returns the producers and partitions for which a coordinator will write a marker, and whether every coordinator has responded.
+    /// Returns the producers and participants for which a coordinator will write a marker, and whether every coordinator has responded.
     pub(crate) async fn find_participants(
         &self,
         local: &TransactionCoordinators,
-        wanted: &[(ProducerId, TopicPartition)],
-    ) -> (BTreeSet<(ProducerId, TopicPartition)>, bool) {
+        wanted: &[(ProducerId, Participant)],
+    ) -> (BTreeSet<(ProducerId, Participant)>, bool) {
         let image = self.metadata.image();
         let partitions = || image.topic_named(TRANSACTIONS_TOPIC).into_iter().flat_map(|it| &it.partitions);
         let brokers: BTreeSet<_> = partitions().filter_map(|partition| partition.leader).collect();
@@ -31,7 +33,7 @@ impl ClusterView {
         for wanted in wanted.chunks(PRODUCERS_PER_REQUEST_MAX) {
             let ask = |broker| async move {
                 if broker == self.broker {
-                    return (broker, local.find_participants(wanted.iter().copied().collect()).await);
+                    return (broker, local.find_participants(wanted.iter().cloned().collect()).await);
                 }
                 let producers = wanted.iter().map(encode).collect();
                 let request = request::Body::Participants(ParticipantsRequest { producers });
@@ -75,15 +77,10 @@ fn decode_response(response: &ParticipantsResponse) -> FoundParticipants {
     }
 }
 
-fn encode((producer, id): &(ProducerId, TopicPartition)) -> PartitionProducer {
-    PartitionProducer {
-        producer_id: producer.0,
-        topic_id: id.topic.0.to_vec().into(),
-        partition: id.partition.0,
-    }
+fn encode((producer, participant): &(ProducerId, Participant)) -> ProducerParticipant {
+    ProducerParticipant { producer_id: producer.0, participant: Some(encode_participant(participant)) }
 }
 
-fn decode(it: &PartitionProducer) -> Option<(ProducerId, TopicPartition)> {
-    let (topic, partition) = (TopicId::from_slice(&it.topic_id)?, PartitionIndex(it.partition));
-    Some((ProducerId(it.producer_id), TopicPartition { topic, partition }))
+fn decode(it: &ProducerParticipant) -> Option<(ProducerId, Participant)> {
+    Some((ProducerId(it.producer_id), decode_participant(it.participant.clone()?)?))
 }

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use quire_engine::transaction::request::{Enlistment, MarkerOutcome, Participant, TransactionalProducer};
+use quire_engine::transaction::request::{
+    Enlistment, MarkerOutcome, MarkerStatus, Participant, TransactionalProducer,
+};
 use quire_protocol::batch::{Marker, ProducerIdentity};
 use quire_protocol::rpc::peer::{
     self, EnlistRequest, EnlistResponse, Failure, MarkersRequest, MarkersResponse, request, response,
@@ -136,19 +138,21 @@ fn encode_outcomes(outcomes: &[MarkerOutcome]) -> MarkersResponse {
     let reasons = outcomes.iter().filter_map(|outcome| outcome.as_ref().err());
     MarkersResponse {
         is_written: outcomes.iter().map(|outcome| outcome.is_ok()).collect(),
+        is_superseded: outcomes.iter().map(|outcome| *outcome == Ok(MarkerStatus::Superseded)).collect(),
         failures: reasons.map(|reason| reason.chars().take(REASON_CHARS_MAX).collect()).collect(),
     }
 }
 
 fn decode_outcomes(response: MarkersResponse) -> Vec<MarkerOutcome> {
     let mut reasons = response.failures.iter().map(String::as_str);
-    let decode = |is_written| match is_written {
-        true => Ok(()),
+    let decode = |(index, is_written): (usize, bool)| match is_written {
+        true if response.is_superseded.get(index) == Some(&true) => Ok(MarkerStatus::Superseded),
+        true => Ok(MarkerStatus::Written),
         false => {
             Err(reasons.next().unwrap_or("the marker failed; an older release reports no reason").into())
         }
     };
-    response.is_written.iter().copied().map(decode).collect()
+    response.is_written.iter().copied().enumerate().map(decode).collect()
 }
 
 fn encode_enlisted(result: Result<TransactionNumber>) -> EnlistResponse {
@@ -191,7 +195,7 @@ fn decode_producer(id: u64, epoch: u32) -> Option<ProducerIdentity> {
         .then_some(ProducerIdentity { id: ProducerId(id), epoch })
 }
 
-fn encode_participant(participant: &Participant) -> peer::Participant {
+pub(super) fn encode_participant(participant: &Participant) -> peer::Participant {
     match participant {
         Participant::Partition(id) => {
             peer::Participant { topic_id: id.topic.0.to_vec().into(), partition: id.partition.0, group: None }
@@ -202,7 +206,7 @@ fn encode_participant(participant: &Participant) -> peer::Participant {
     }
 }
 
-fn decode_participant(participant: peer::Participant) -> Option<Participant> {
+pub(super) fn decode_participant(participant: peer::Participant) -> Option<Participant> {
     if let Some(group) = participant.group {
         return Some(Participant::Group(group.into()));
     }
@@ -230,11 +234,17 @@ mod tests {
 
     #[test]
     fn each_failed_marker_keeps_its_reason_and_an_older_broker_may_send_none() {
-        let outcomes = [Ok(()), Err("disk full".into()), Ok(()), Err("no leader".into())];
+        let outcomes = [
+            Ok(MarkerStatus::Written),
+            Err("disk full".into()),
+            Ok(MarkerStatus::Superseded),
+            Err("no leader".into()),
+        ];
         let response = encode_outcomes(&outcomes);
         assert_eq!(response.is_written, [true, false, true, false], "an older coordinator reads only this");
         assert_eq!(decode_outcomes(response.clone()), outcomes);
-        let older = decode_outcomes(MarkersResponse { failures: Vec::new(), ..response });
+        let older =
+            decode_outcomes(MarkersResponse { failures: Vec::new(), is_superseded: Vec::new(), ..response });
         assert_eq!(Vec::from_iter(older.iter().map(|outcome| outcome.is_ok())), [true, false, true, false]);
         let long = encode_outcomes(&[Err("é".repeat(2 * REASON_CHARS_MAX).into())]);
         assert_eq!(long.failures, ["é".repeat(REASON_CHARS_MAX)]);

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use quire_engine::transaction::TransactionMachine;
-use quire_engine::transaction::request::{MarkerOutcome, Markers, Participant, Request};
+use quire_engine::transaction::request::{MarkerOutcome, MarkerStatus, Markers, Participant, Request};
 use quire_protocol::batch::Marker;
 use quire_protocol::{BrokerId, limits};
 use tokio::sync::mpsc;
@@ -62,7 +62,7 @@ impl MarkerWriter {
     async fn write_in_time(&self, marker: Marker, participant: Participant) -> MarkerOutcome {
         let time_limit = limits::MARKER_COMMIT_TIME_MAX;
         let reason = match timeout(time_limit, self.write(marker, &participant)).await {
-            Ok(Ok(())) => return Ok(()),
+            Ok(Ok(status)) => return Ok(status),
             Ok(Err(error)) => error.message,
             Err(_) => format!("the in-sync replicas did not store the marker within {time_limit:?}"),
         };
@@ -70,12 +70,14 @@ impl MarkerWriter {
         Err(reason.into())
     }
 
-    async fn write(&self, marker: Marker, participant: &Participant) -> Result<()> {
+    async fn write(&self, marker: Marker, participant: &Participant) -> Result<MarkerStatus> {
         match participant {
             Participant::Partition(id) => {
                 self.partitions.leader_replica(*id)?.write_marker(marker, self.clock.now().timestamp).await
             }
-            Participant::Group(group) => self.groups.write_group_marker(group, marker).await,
+            Participant::Group(group) => {
+                self.groups.write_group_marker(group, marker).await.map(|()| MarkerStatus::Written)
+            }
         }
     }
 }
@@ -140,7 +142,7 @@ impl MarkerSender {
                 results.into_iter().map(|result| result.map_err(with_broker)).collect()
             }
             Destination::NoLeader => vec![Err("the partition has no leader".into()); writes.len()],
-            Destination::Deleted => vec![Ok(()); writes.len()],
+            Destination::Deleted => vec![Ok(MarkerStatus::Written); writes.len()],
         };
         let mut reports: Vec<(Markers, MarkerOutcome)> = Vec::new();
         for (MarkerWrite { transactional_id, marker, participant }, result) in writes.into_iter().zip(results)

@@ -23,7 +23,7 @@ use futures_util::future::join_all;
 use quire_engine::Time;
 use quire_engine::group::coordinator::{Coordinator, GroupMachine};
 use quire_engine::group::description::GroupOffsets;
-use quire_engine::group::{CoordinatorError, GroupSettings, Request, Response};
+use quire_engine::group::{CoordinatorError, GroupSettings, Groups, Request, Response, UnstableOffset};
 use quire_protocol::batch::Marker;
 use quire_protocol::{BrokerId, ErrorCode, PartitionIndex, TopicPartition, limits};
 use tokio::sync::oneshot;
@@ -169,21 +169,31 @@ impl Coordinators {
     /// Returns the committed offsets of the groups that this broker coordinates, sorted by group id, for metrics. They are read
     /// from memory, because a request would wait for a commit, and may include uncommitted changes.
     pub(crate) async fn committed_offsets(&self) -> Vec<GroupOffsets> {
+        // One more than is shown, so that the excess is reported.
+        let mut groups =
+            self.inspect_all(|groups| groups.committed_offsets(limits::METRIC_SERIES_MAX + 1)).await;
+        groups.sort_unstable_by(|a, b| a.group.cmp(&b.group));
+        groups
+    }
+
+    /// Returns the offsets of open transactions in the groups that this broker coordinates.
+    pub(crate) async fn unstable_offsets(&self) -> Vec<UnstableOffset> {
+        self.inspect_all(Groups::unstable_offsets).await
+    }
+
+    /// Reads the memory of the active coordinators that respond in time.
+    async fn inspect_all<T: Send + 'static>(&self, read: fn(&Groups) -> Vec<T>) -> Vec<T> {
         let mut replies = Vec::new();
         for queue in self.groups.lock_queues().values() {
             let (sender, reply) = oneshot::channel();
-            let inspect = |coordinator: &Coordinator| {
-                // One more than is shown, so that the excess is reported.
-                let _ = sender.send(coordinator.groups().committed_offsets(limits::METRIC_SERIES_MAX + 1));
+            let inspect = move |coordinator: &Coordinator| {
+                let _ = sender.send(read(coordinator.groups()));
             };
             if queue.messages.try_send(Message::Inspect(Box::new(inspect))).is_ok() {
                 replies.push(timeout(METRICS_TIMEOUT, reply));
             }
         }
-        let mut groups: Vec<_> =
-            join_all(replies).await.into_iter().filter_map(|it| it.ok()?.ok()).flatten().collect();
-        groups.sort_unstable_by(|a, b| a.group.cmp(&b.group));
-        groups
+        join_all(replies).await.into_iter().filter_map(|it| it.ok()?.ok()).flatten().collect()
     }
 }
 

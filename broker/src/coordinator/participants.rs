@@ -1,4 +1,4 @@
-//! Looks up whether this broker's coordinators will end transactions that are open in partitions.
+//! Looks up whether this broker's coordinators will end transactions that are open in partitions and groups.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -6,7 +6,8 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 use quire_engine::coordination::Coordinator;
 use quire_engine::transaction::TransactionMachine;
-use quire_protocol::{PartitionIndex, ProducerId, TopicPartition};
+use quire_engine::transaction::request::Participant;
+use quire_protocol::{PartitionIndex, ProducerId};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
@@ -18,15 +19,15 @@ use super::{METRICS_TIMEOUT, TransactionCoordinators};
 pub(crate) struct FoundParticipants {
     /// The partitions of `__transaction_state` whose coordinators have responded.
     pub(crate) coordinators: BTreeSet<PartitionIndex>,
-    /// The producers and partitions for which one of them will write a marker.
-    pub(crate) found: BTreeSet<(ProducerId, TopicPartition)>,
+    /// The producers and participants for which one of them will write a marker.
+    pub(crate) found: BTreeSet<(ProducerId, Participant)>,
 }
 
 impl TransactionCoordinators {
     /// Asks the active coordinators of this broker. It reads their memory, because a request would append a record to each.
     pub(crate) async fn find_participants(
         &self,
-        wanted: BTreeSet<(ProducerId, TopicPartition)>,
+        wanted: BTreeSet<(ProducerId, Participant)>,
     ) -> FoundParticipants {
         let (wanted, mut replies) = (Arc::new(wanted), Vec::new());
         for (id, queue) in self.runners.lock_queues().iter() {

@@ -38,7 +38,7 @@ pub(crate) struct Context {
     pub(crate) producer_ids: ProducerIds,
     pub(crate) coordinators: Coordinators,
     pub(crate) transactions: TransactionCoordinators,
-    /// The transactions that hang in the partitions that this broker leads, as of the last check.
+    /// The transactions that hang in the partitions and groups that this broker leads, as of the last check.
     pub(crate) hanging_transactions: watch::Sender<Vec<PartitionTransaction>>,
     /// For transactions that an operator aborts.
     pub(crate) abort_log: LogThrottle,

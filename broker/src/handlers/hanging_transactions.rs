@@ -44,7 +44,7 @@ pub(crate) async fn abort(
             "the marker is not committed yet; check the partition's replicas",
         ))
     });
-    change.finish(written).map(|()| true)
+    change.finish(written).map(|_| true)
 }
 
 /// Returns the marker that aborts the open transaction, if there is one.

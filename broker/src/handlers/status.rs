@@ -77,7 +77,12 @@ pub(crate) async fn status(caller: &Caller) -> Result<Status> {
     let is_visible = |topic: &str| is_administrator || access::may_describe(&image, &caller.principal, topic);
     suspects.retain(|suspect| is_visible(&suspect.topic));
     let mut findings = context.cluster.findings.all();
-    findings.extend(hanging::findings(&context.hanging_transactions.borrow(), &image, is_visible));
+    let is_group_visible = |group: &str| {
+        is_administrator
+            || access::is_allowed(&image, &caller.principal, Operation::Describe, Resource::Group(group))
+    };
+    let is_named = |topic: &str, group: Option<&str>| is_visible(topic) && group.is_none_or(is_group_visible);
+    findings.extend(hanging::findings(&context.hanging_transactions.borrow(), &image, is_named));
     Ok(Status {
         quorum: context.metadata.quorum(),
         counts: count_partitions(&image),

@@ -1,15 +1,15 @@
 //! Decides by the topic's settings and the producer state whether a leader appends a batch.
 
 use quire_engine::producer::{
-    AppendedBatch, MarkerCheck, ProducerBatch, ProducerStates, SequenceCheck, SequenceError,
-    UnknownProducerPolicy,
+    AppendedBatch, MarkerCheck, ProducerBatch, SequenceCheck, SequenceError, UnknownProducerPolicy,
 };
 use quire_protocol::ErrorCode;
-use quire_protocol::batch::BatchHeader;
+use quire_protocol::batch::{BatchHeader, Marker};
 use quire_protocol::topic_config::{Sync, TopicConfig};
-use quire_protocol::transaction::TransactionNumber;
+use quire_protocol::transaction::{TransactionNumber, TransactionOutcome};
 use quire_storage::NewBatch;
 
+use super::core::PartitionCore;
 use crate::error::RequestError;
 
 /// Why a queued batch is not part of the next write.
@@ -45,13 +45,14 @@ pub(super) fn transaction_error(
     (config.sync == Sync::Interval).then(|| RequestError::new(ErrorCode::InvalidConfig, message))
 }
 
-/// Admits a batch to the next write.
+/// Admits a batch to the next write. A marker that would commit another transaction's records becomes an abort marker.
 pub(super) fn admit(
-    producers: &mut ProducerStates,
-    batch: &NewBatch,
+    core: &mut PartitionCore,
+    batch: &mut NewBatch,
     unknown: UnknownProducerPolicy,
     enlisted: Option<TransactionNumber>,
 ) -> Result<(), NotAppended> {
+    let producers = &mut core.producers;
     let checked = match ProducerBatch::parse(&batch.header, &batch.bytes) {
         None => return Ok(()),
         Some(ProducerBatch::Plain(numbering)) => producers.admit(&numbering, unknown),
@@ -68,6 +69,16 @@ pub(super) fn admit(
         Some(ProducerBatch::Marker(marker)) => {
             return match producers.admit_marker(&marker) {
                 MarkerCheck::Append => Ok(()),
+                MarkerCheck::AppendAbort(since) => {
+                    tracing::warn!(
+                        partition = %core.shared, producer = %marker.producer.id, %since,
+                        "aborting a transaction whose marker was lost; it may be committed in other partitions"
+                    );
+                    let abort = Marker { outcome: TransactionOutcome::Abort, ..marker };
+                    batch.bytes = abort.encode(batch.header.max_timestamp);
+                    batch.header = BatchHeader::parse(&batch.bytes).expect("the marker was just encoded");
+                    Ok(())
+                }
                 MarkerCheck::Duplicate => Err(NotAppended::DuplicateMarker),
                 MarkerCheck::Undecided => Err(NotAppended::Undecided),
             };

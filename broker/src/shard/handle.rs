@@ -9,7 +9,9 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use quire_engine::coordination::Leadership;
 use quire_engine::producer::ProducerDescription;
+use quire_engine::transaction::request::MarkerStatus;
 use quire_protocol::batch::Marker;
+use quire_protocol::frame::Chain;
 use quire_protocol::topic_config::TopicConfig;
 use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, Offset, Timestamp, TopicPartition};
 use quire_storage::{LogReader, ReadError};
@@ -224,13 +226,17 @@ impl PartitionHandle {
     ///
     /// # Errors
     /// If this broker does not lead the partition, or cannot commit. The marker can always be sent again.
-    pub async fn write_marker(&self, marker: Marker, now: Timestamp) -> Result<(), RequestError> {
+    pub async fn write_marker(&self, marker: Marker, now: Timestamp) -> Result<MarkerStatus, RequestError> {
         let (replies, mut slots) = ReplyCollector::new(1);
         let request =
             ProduceRequest::of_marker(marker, now, self.leader_epoch(), Reply::Once(slots.remove(0)));
         self.produce(request).await.map_err(|refused| refused.0)?;
         replies.wait_for_all().await;
-        replies.take().remove(0).ok_or_else(RequestError::shutting_down)?.map(drop)
+        let ack = replies.take().remove(0).ok_or_else(RequestError::shutting_down)??;
+        // A marker that was not appended has no chain.
+        let is_superseded = ack.chain == Chain::START
+            && self.producers().await?.iter().any(|known| known.supersedes(&marker));
+        Ok(if is_superseded { MarkerStatus::Superseded } else { MarkerStatus::Written })
     }
 
     /// Deletes committed records before `to`. Returns the new log start.

@@ -637,14 +637,14 @@ impl LeaderRole {
     fn check_queued(&mut self, core: &mut PartitionCore) -> Result<usize, NotAppended> {
         let bytes_max = core.append_bytes_max();
         let (mut bytes, mut count) = (0, 0);
-        while let Some(QueuedBatch { batch, enlisted, pending }) = self.queued.get(count) {
+        while let Some(QueuedBatch { batch, enlisted, pending }) = self.queued.get_mut(count) {
             bytes += batch.bytes.len();
             if count > 0 && bytes > bytes_max {
                 break;
             }
             let checked = match has_stream_failed(&mut self.broken, &pending.reply) {
                 true => Err(NotAppended::Dropped),
-                false => admission::admit(&mut core.producers, batch, pending.unknown_producer, *enlisted),
+                false => admission::admit(core, batch, pending.unknown_producer, *enlisted),
             };
             match checked {
                 Ok(()) => count += 1,

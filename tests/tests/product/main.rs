@@ -23,6 +23,7 @@ mod readers;
 mod replaced_leaders;
 mod retries;
 mod support;
+mod torn_backups;
 mod traces;
 mod turmoil;
 mod upgrades;

@@ -48,6 +48,7 @@ use crate::Random;
 use crate::machine::{Decision, ReplicatedMachine};
 pub use assignment::Assignor;
 pub use error::CoordinatorError;
+pub use pending::UnstableOffset;
 pub use quota::EvictedGroup;
 use quota::Quotas;
 pub use records::{Generation, Record};

@@ -19,6 +19,19 @@ use crate::mutant::{self, Mutant};
 /// An upper bound of an offset record's size in a batch, without its group id and metadata string.
 const RECORD_BYTES: usize = 64;
 
+/// A group's offset for one partition that waits for the marker of a transaction.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct UnstableOffset {
+    /// The group.
+    pub group: Arc<str>,
+    /// The partition that the group reads.
+    pub partition: TopicPartition,
+    /// The transaction's producer.
+    pub producer: ProducerId,
+    /// The transaction's number.
+    pub number: TransactionNumber,
+}
+
 /// The open transaction that a commit belongs to.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Transaction {
@@ -104,6 +117,20 @@ impl PendingOffset {
 }
 
 impl Groups {
+    /// Lists the pending offsets of all groups.
+    pub fn unstable_offsets(&self) -> Vec<UnstableOffset> {
+        let mut all = Vec::new();
+        for (group, state) in &self.groups {
+            all.extend(state.pending.iter().map(|(partition, producer, pending)| UnstableOffset {
+                group: Arc::clone(group),
+                partition,
+                producer,
+                number: pending.number,
+            }));
+        }
+        all
+    }
+
     pub(super) fn commit_in_transaction(
         &mut self,
         now: Timestamp,

@@ -204,6 +204,16 @@ pub enum SequenceError {
         /// The transaction for which the batch was enlisted.
         number: TransactionNumber,
     },
+    /// A transaction of an earlier epoch is still open, and would share the outcome of the batch.
+    #[error(
+        "producer {producer} has an earlier transaction at offset {since} whose marker was lost; abort, which discards those records too, and begin another"
+    )]
+    MarkerLost {
+        /// The producer.
+        producer: ProducerId,
+        /// The first offset of the earlier transaction.
+        since: Offset,
+    },
     /// The batch is not transactional, but its producer has an open transaction.
     #[error("producer {producer} has an open transaction, and must end it before it writes outside one")]
     TransactionOpen {

@@ -9,6 +9,9 @@
 //! A marker also ends a transaction that has no records here, because its first batch may still be on the way. A marker with a later epoch
 //! fences the earlier ones, and sequences restart at 0. With the same epoch, sequences continue.
 //!
+//! A restore or an unclean election can lose a marker. The outcome of that transaction is unknown, so a later one must not commit its records.
+//! Batches carry no transaction number, so only the epoch shows that a batch or marker belongs to a later transaction.
+//!
 //! A truncation often removes a marker or a first batch, and a rebuild may read the whole log. So the state keeps a copy of the producer
 //! from before each of these frames, until the frame is committed.
 
@@ -18,8 +21,8 @@ use quire_protocol::transaction::TransactionNumber;
 use quire_protocol::{Offset, ProducerId, Sequence, limits};
 
 use super::{
-    AdmittedFrames, Producer, ProducerStates, SequenceCheck, SequenceError, TruncationOutcome,
-    UnknownProducerPolicy,
+    AdmittedFrames, Producer, ProducerDescription, ProducerStates, SequenceCheck, SequenceError,
+    TruncationOutcome, UnknownProducerPolicy,
 };
 use crate::mutant::{self, Mutant};
 
@@ -39,6 +42,8 @@ pub enum ProducerBatch {
 pub enum MarkerCheck {
     /// The marker must be appended.
     Append,
+    /// The marker belongs to a later transaction than the one that is open since this offset. It must be appended as an abort marker.
+    AppendAbort(Offset),
     /// The log shows that its transaction has ended. Acknowledge it once the log is committed.
     Duplicate,
     /// The result depends on admitted batches that are not appended yet. Check again afterwards.
@@ -79,6 +84,14 @@ impl ProducerBatch {
             true => ProducerBatch::Transactional(numbering),
             false => ProducerBatch::Plain(numbering),
         })
+    }
+}
+
+impl ProducerDescription {
+    /// Whether the partition has seen a later transaction or epoch of the marker's producer.
+    pub fn supersedes(&self, marker: &Marker) -> bool {
+        let has_later_marker = self.last_ended.is_some_and(|last| last.is_after(marker.number));
+        self.id == marker.producer.id && (has_later_marker || self.epoch > marker.producer.epoch)
     }
 }
 
@@ -137,7 +150,11 @@ impl ProducerStates {
             return MarkerCheck::Duplicate;
         }
         self.admitted.insert(id, AdmittedFrames::Marker);
-        MarkerCheck::Append
+        // The end of a transaction raises the epoch by one at most.
+        let earlier = self.producers.get(&id).filter(|known| marker.producer.epoch.0 - known.epoch.0 > 1);
+        earlier
+            .and_then(|known| known.transactions.open_since)
+            .map_or(MarkerCheck::Append, MarkerCheck::AppendAbort)
     }
 
     /// Records a frame that was appended, on a leader or a follower. The log is authoritative, even for a batch that would have been
@@ -209,14 +226,14 @@ impl ProducerStates {
             }
             Some(_) => {}
         }
-        // A transaction whose marker was lost continues in the later epoch, as in Kafka.
-        if !transactions.is_open() {
-            let limit = self.limits.open_transactions;
-            if self.open_transactions + self.admitted_transactions >= limit {
-                return Err(SequenceError::TooManyTransactions { limit });
-            }
-            self.admitted_transactions += 1;
+        if let Some(since) = transactions.open_since {
+            return Err(SequenceError::MarkerLost { producer, since });
         }
+        let limit = self.limits.open_transactions;
+        if self.open_transactions + self.admitted_transactions >= limit {
+            return Err(SequenceError::TooManyTransactions { limit });
+        }
+        self.admitted_transactions += 1;
         Ok(())
     }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use quire_protocol::batch::Marker;
 use quire_protocol::limits;
 
-use super::request::{MarkerOutcome, Participant, Request, Response};
+use super::request::{MarkerOutcome, MarkerStatus, Participant, Request, Response};
 use crate::Time;
 use crate::coordination::RequestId;
 
@@ -18,6 +18,8 @@ pub(super) struct Ending {
     pub(super) marker: Marker,
     /// The participants whose marker is not known to be committed, each with the reason of its last failure.
     pub(super) missing: BTreeMap<Participant, Option<Arc<str>>>,
+    /// Whether a partition is ahead of this transaction, which proves that the coordinator has lost later ones.
+    pub(super) is_superseded: bool,
     /// The participants of the current round without a result.
     awaited: BTreeSet<Participant>,
     /// When the next round begins; `None` until the decision is committed.
@@ -48,6 +50,7 @@ impl Ending {
         Ending {
             marker,
             missing: participants.into_iter().map(|participant| (participant, None)).collect(),
+            is_superseded: false,
             awaited: BTreeSet::new(),
             next_round: None,
             pause: limits::MARKER_RETRY_PAUSE_MIN,
@@ -84,11 +87,12 @@ impl Ending {
     }
 
     pub(super) fn on_result(&mut self, now: Time, participants: &[Participant], result: &MarkerOutcome) {
+        self.is_superseded |= *result == Ok(MarkerStatus::Superseded);
         let was_waiting = !self.awaited.is_empty();
         for participant in participants {
             self.awaited.remove(participant);
             match (result, self.missing.get_mut(participant)) {
-                (Ok(()), _) => drop(self.missing.remove(participant)),
+                (Ok(_), _) => drop(self.missing.remove(participant)),
                 (Err(reason), Some(failure)) => *failure = Some(Arc::clone(reason)),
                 // An earlier attempt has succeeded.
                 (Err(_), None) => {}

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quire_protocol::transaction::TransactionOutcome;
-use quire_protocol::{Offset, ProducerId, Timestamp, TopicPartition, limits};
+use quire_protocol::{Offset, ProducerId, Timestamp, limits};
 
 use super::TransactionSettings;
 use super::ending::{Continuation, Ending, ParkedRequest};
@@ -171,19 +171,17 @@ impl TransactionMachine {
         self.store.records()
     }
 
-    /// Returns those of the `wanted` producers and partitions for which this coordinator will write a marker.
+    /// Returns those of the `wanted` producers and participants for which this coordinator will write a marker.
     pub fn find_participants(
         &self,
-        wanted: &BTreeSet<(ProducerId, TopicPartition)>,
-    ) -> Vec<(ProducerId, TopicPartition)> {
+        wanted: &BTreeSet<(ProducerId, Participant)>,
+    ) -> Vec<(ProducerId, Participant)> {
         let mut found = Vec::new();
         for record in self.store.records().values() {
             // After the last epoch, the record has the next producer id while the markers have the old one.
             let producer = record.marker().map_or(record.producer, |marker| marker.producer).id;
-            found.extend(record.participants.iter().filter_map(|participant| match participant {
-                Participant::Partition(id) => wanted.get(&(producer, *id)),
-                Participant::Group(_) => None,
-            }));
+            let listed = record.participants.iter().map(|participant| (producer, participant.clone()));
+            found.extend(listed.filter(|it| wanted.contains(it)));
         }
         found
     }
@@ -403,8 +401,12 @@ impl TransactionMachine {
 
     /// Makes the id idle in memory. The timer appends the record.
     fn complete(&mut self, now: Now, id: &Arc<str>, outcome: TransactionOutcome) {
-        self.endings.remove(id);
-        let record = self.store.remove(id).expect("a transaction that ends has a record");
+        let superseded = self.endings.remove(id).filter(|ending| ending.is_superseded);
+        let mut record = self.store.remove(id).expect("a transaction that ends has a record");
+        // After a restore, partitions may have any later epoch and number. Using up the epochs gives the next producer a new producer id.
+        if superseded.is_some_and(|ending| ending.marker.producer.id == record.producer.id) {
+            record.producer.epoch = self.settings.epoch_max;
+        }
         let state = match outcome {
             TransactionOutcome::Commit => TransactionState::CompleteCommit,
             TransactionOutcome::Abort => TransactionState::CompleteAbort,

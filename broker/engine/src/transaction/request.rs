@@ -113,7 +113,16 @@ pub struct Markers {
 }
 
 /// `Ok` if a marker is committed. Otherwise the reason, for operators; the marker may be committed all the same.
-pub type MarkerOutcome = Result<(), Arc<str>>;
+pub type MarkerOutcome = Result<MarkerStatus, Arc<str>>;
+
+/// The state of a participant that needs a marker no longer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum MarkerStatus {
+    /// The participant has the marker.
+    Written,
+    /// The partition has a later transaction or epoch of the producer.
+    Superseded,
+}
 
 /// Selects transactional ids. The default selects all.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

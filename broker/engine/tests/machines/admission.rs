@@ -130,6 +130,26 @@ fn a_marker_of_an_earlier_epoch_does_not_end_a_transaction() {
     assert_eq!(partition.end(marker(1, 4, 7)), MarkerCheck::Duplicate);
 }
 
+#[test]
+fn a_transaction_whose_marker_was_lost_shares_no_later_outcome() {
+    let mut partition = Partition::new();
+    assert_eq!(partition.send(batch(1, 4, 0, 1), Some(2)), APPENDED);
+    let lost = Refusal::MarkerLost { producer: ONE, since: Offset(0) };
+    assert_eq!(partition.send(batch(1, 5, 0, 1), Some(3)), Err(lost));
+    assert_eq!(partition.end(marker(1, 6, 3)), MarkerCheck::AppendAbort(Offset(0)));
+    assert_eq!(partition.end(marker(1, 5, 2)), MarkerCheck::Append);
+    assert_eq!(partition.end(marker(1, 9, 5)), MarkerCheck::Append, "no records are open");
+}
+
+#[test]
+fn only_a_later_transaction_or_epoch_supersedes_a_marker() {
+    let mut partition = Partition::new();
+    partition.end(marker(1, 4, 7));
+    let known = partition.producer(1).expect("it has a marker");
+    let markers = [marker(1, 4, 7), marker(2, 0, 1), marker(1, 5, 6), marker(1, 3, 8)];
+    assert_eq!(markers.map(|it| known.supersedes(&it)), [false, false, true, true]);
+}
+
 /// Jepsen on Bufstream: commits within one epoch were mixed up. The numbers also wrap around here.
 #[test]
 fn reordered_markers_of_one_epoch_each_end_their_own_transaction() {

@@ -554,7 +554,7 @@ proptest! {
                 Err(Refusal::AttemptForgotten { .. }) => prop_assert!(false, "the batch has no condition"),
                 Err(
                     Refusal::NotEnlisted { .. }
-                    | Refusal::TransactionEnded { .. }
+                    | Refusal::TransactionEnded { .. } | Refusal::MarkerLost { .. }
                     | Refusal::TransactionOpen { .. }
                     | Refusal::TooManyTransactions { .. },
                 ) => prop_assert!(false, "no producer has a transaction"),

@@ -296,12 +296,21 @@ fn write_open_transaction_age(page: &mut Page, context: &Context) {
 }
 
 fn write_hanging_transactions(page: &mut Page, context: &Context, image: &Image) {
-    let help = "1 for each transaction that is open in a partition that this broker leads, and that no coordinator will end.";
+    let help = "1 for each transaction that is open in a partition or group that this broker leads, and that no coordinator will end.";
     let mut family = page.family("quire_transaction_hanging", help);
     for hanging in context.hanging_transactions.borrow().iter() {
         let Some(topic) = image.topic(hanging.partition.topic) else { continue };
         let (partition, producer) = (hanging.partition.partition.to_string(), hanging.producer.to_string());
-        family.add(&[("topic", &topic.name), ("partition", &partition), ("producer_id", &producer)], 1);
+        let group = hanging.group().unwrap_or_default();
+        family.add(
+            &[
+                ("topic", &topic.name),
+                ("partition", &partition),
+                ("producer_id", &producer),
+                ("group", &group),
+            ],
+            1,
+        );
     }
 }
 

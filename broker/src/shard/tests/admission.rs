@@ -93,6 +93,23 @@ fn batches_and_markers_of_one_round_are_decided_in_order() {
     assert_eq!(rig.memory_in_use(), 0);
 }
 
+/// Regression: a restored coordinator repeated the commit marker of a later transaction, and so committed aborted records.
+#[test]
+fn the_commit_marker_of_a_later_transaction_aborts_the_open_one() {
+    for (epoch, stored) in [(1, TransactionOutcome::Commit), (2, TransactionOutcome::Abort)] {
+        let mut rig = Rig::with_open_transaction();
+        let producer = ProducerIdentity { epoch: ProducerEpoch(epoch), ..PRODUCER };
+        let marker = Marker { producer, number: TransactionNumber(2), outcome: TransactionOutcome::Commit };
+        let reply = Stream::new(Acks::All).reply.into();
+        let request = ProduceRequest::of_marker(marker, rig.now.wall, rig.handle().leader_epoch(), reply);
+        assert_eq!(rig.submit_and_run([request]), [Ok(1)]);
+        let read = rig.handle().reader().read(Offset(1), 1024, Offset(2), Residency::Any);
+        let batch = read.expect("it is committed").frames[0].slice(quire_protocol::frame::HEADER_LEN..);
+        let header = BatchHeader::check(&batch).expect("it is intact");
+        assert_eq!(Marker::parse(&header, &batch), Some(Marker { outcome: stored, ..marker }));
+    }
+}
+
 /// KAFKA-19999: a repeated marker was refused forever. Jepsen on Bufstream: readers kept waiting after a marker.
 #[test]
 fn a_marker_wakes_readers_and_its_repetition_waits_for_the_commit() {

@@ -20,7 +20,8 @@ use crate::manifest::{Manifest, SegmentName};
 use crate::transactions::{self, FIRST_FRAME_POSITION_LIMIT, SNAPSHOT_FILE_NAME, TransactionSnapshot};
 
 /// Raises the version of a manifest whose active segment has transactional frames. The first of them is at the start of the segment.
-/// Earlier releases wrote it anywhere, so the segment is also searched if a snapshot of transactions exists.
+/// Earlier releases wrote it anywhere, so the segment is also searched if a snapshot of transactions exists, even an empty one.
+/// The manual's restore creates that file, because a search after every crash would read all active segments.
 pub(super) fn find_transactions(opening: &OpenContext<'_>, manifest: &mut Manifest) -> Result<(), OpenError> {
     let Some(name) = active_segment(manifest).filter(|_| !manifest.is_transactional) else { return Ok(()) };
     let has_snapshot = opening.has_file(SNAPSHOT_FILE_NAME);

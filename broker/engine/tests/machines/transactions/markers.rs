@@ -2,7 +2,8 @@
 
 use quire_engine::transaction::request::TransactionProtocol::{V1, V2};
 use quire_engine::transaction::request::{
-    Enlistment, Markers, Participant, Request, Response, TransactionState, TransactionalProducer,
+    Enlistment, MarkerStatus, Markers, Participant, Request, Response, TransactionState,
+    TransactionalProducer,
 };
 use quire_engine::transaction::{TransactionError, TransactionSettings};
 use quire_protocol::transaction::TransactionNumber;
@@ -130,15 +131,42 @@ fn a_late_result_does_not_complete_the_next_transaction() {
     assert_eq!(rig.records()[ID].state, TransactionState::PrepareCommit);
 }
 
+#[test]
+fn a_coordinator_that_is_behind_a_partition_replaces_the_producer_id() {
+    for is_late in [false, true] {
+        let mut rig = open();
+        rig.send(end(identity(1, 0), Commit, V1));
+        rig.commit_all();
+        let markers = rig.markers[0].clone();
+        if is_late {
+            rig.call(add(identity(1, 0), &[0, 1])).expect("it begins after the markers");
+            rig.send(end(identity(1, 0), Commit, V1));
+        }
+        rig.report_outcome(markers, Ok(MarkerStatus::Superseded));
+        rig.settle();
+        rig.pass(limits::TRANSACTION_COMPLETION_DELAY);
+        rig.commit_all();
+        rig.fail_over();
+        assert_eq!(rig.call(init(ID, None, 2)), if is_late { producer(1, 1) } else { producer(2, 0) });
+    }
+}
+
+#[test]
+fn a_group_is_listed_for_its_open_transaction() {
+    let (mut rig, group) = (Rig::initialized(), Participant::Group("billing".into()));
+    let sender = TransactionalProducer { transactional_id: ID.into(), producer: identity(1, 0) };
+    let request = Request::Enlist { sender, participants: vec![group.clone()], enlistment: Enlistment::Add };
+    rig.call(request).expect("it begins");
+    let wanted = [(ProducerId(1), group.clone()), (ProducerId(1), Participant::Group("other".into()))];
+    assert_eq!(rig.machine().find_participants(&wanted.into()), [(ProducerId(1), group)]);
+}
+
 /// The last epoch changes the producer id while the markers of the old one are written.
 #[test]
 fn a_partition_is_listed_for_its_producer_until_the_markers_are_written() {
     let mut rig =
         Rig::new(TransactionSettings { epoch_max: ProducerEpoch(1), ..TransactionSettings::default() });
-    let pair = |id, index| match partition(index) {
-        Participant::Partition(partition) => (ProducerId(id), partition),
-        Participant::Group(_) => unreachable!("it is a partition"),
-    };
+    let pair = |id, index| (ProducerId(id), partition(index));
     let wanted = [pair(1, 0), pair(1, 1), pair(2, 0), pair(SPARE, 0)].into();
     assert_eq!(rig.call(init(ID, None, 1)), producer(1, 0));
     assert_eq!(rig.machine().find_participants(&wanted), []);
@@ -168,9 +196,9 @@ fn a_description_has_the_last_failure_of_each_missing_marker() {
     rig.report_outcome(only(&first), Err("no leader".into()));
     assert_eq!(missing(&mut rig), [(first.clone(), Some("no leader".into())), (second.clone(), None)]);
 
-    rig.report_outcome(only(&second), Ok(()));
+    rig.report_outcome(only(&second), Ok(MarkerStatus::Written));
     rig.report_outcome(markers.clone(), Err("too few replicas".into()));
     assert_eq!(missing(&mut rig), [(first.clone(), Some("too few replicas".into()))]);
-    rig.report_outcome(only(&first), Ok(()));
+    rig.report_outcome(only(&first), Ok(MarkerStatus::Written));
     assert_eq!(missing(&mut rig), []);
 }

@@ -9,7 +9,7 @@ use quire_engine::coordination::{
 };
 use quire_engine::transaction::record::TransactionRecord;
 use quire_engine::transaction::request::{
-    Enlistment, MarkerOutcome, Markers, Participant, Request, Response, TransactionProtocol,
+    Enlistment, MarkerOutcome, MarkerStatus, Markers, Participant, Request, Response, TransactionProtocol,
     TransactionalProducer,
 };
 use quire_engine::transaction::{Notice, TransactionError, TransactionMachine, TransactionSettings};
@@ -98,7 +98,10 @@ impl Rig {
     }
 
     pub fn report(&mut self, markers: Markers, is_written: bool) {
-        self.report_outcome(markers, if is_written { Ok(()) } else { Err("it failed".into()) });
+        self.report_outcome(
+            markers,
+            if is_written { Ok(MarkerStatus::Written) } else { Err("it failed".into()) },
+        );
     }
 
     pub fn report_outcome(&mut self, markers: Markers, result: MarkerOutcome) {

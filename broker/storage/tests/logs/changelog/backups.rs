@@ -277,6 +277,33 @@ fn a_manifest_from_before_the_first_transaction_hides_no_abort() {
     }
 }
 
+/// Release 0.1.2 wrote the first transactional frame anywhere. A later checkpoint hides it from the scan, so the manual's restore creates
+/// an empty snapshot.
+#[test]
+fn the_first_transaction_of_an_earlier_release_is_found_deep_in_its_segment() {
+    let (plain, transactional) =
+        (Step::Write(None, LONG_BATCH.to_vec()), Step::Write(Some(1), vec![(1, true)]));
+    let (mut history, mut twin) = (History::new(), History::new());
+    history.run(&plain);
+    let manifest = read_files(&history.log.leader.disk)["manifest"].clone();
+    // A restart between the new manifest and the frame gives the same layout.
+    twin.run(&plain);
+    twin.run(&transactional);
+    let frame = twin.log.leader.log.reader().frames_since(Offset::ZERO).last().expect("it has two");
+    let (log, frame) = (&mut history.log.leader.log, frame.expect("it is intact").1);
+    log.append_frames(vec![frame]).expect_err("it waits for the manifest");
+    for step in [Step::Tick(1), Step::Close, transactional, Step::End(1, Abort), Step::Checkpoint] {
+        history.run(&step);
+    }
+    let mut files = read_files(&history.log.leader.disk);
+    assert_eq!(segment_names(&files).len(), 1);
+    files.insert("manifest".to_owned(), manifest);
+    files.insert("transactions".to_owned(), Vec::new());
+    history
+        .check_committed_reads(&restore(&files).expect("nothing is damaged"))
+        .expect("the reads are right");
+}
+
 /// A follower appends many frames at once, so the first transactional one can lie deep inside a segment that was empty.
 #[test]
 fn a_long_append_with_the_first_transaction_replaces_an_empty_segment() {

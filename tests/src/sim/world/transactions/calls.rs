@@ -17,7 +17,7 @@ use quire_engine::group::request::{Commit, CommitOutcome, FetchOffsets, Transact
 use quire_engine::producer::UnknownProducerPolicy;
 use quire_engine::transaction::Notice;
 use quire_engine::transaction::request::{
-    Enlistment, Markers, Participant, Request, Response, TransactionProtocol,
+    Enlistment, MarkerStatus, Markers, Participant, Request, Response, TransactionProtocol,
 };
 use quire_protocol::batch::{Marker, ProducerIdentity};
 use quire_protocol::transaction::TransactionNumber;
@@ -524,7 +524,7 @@ impl World {
         let markers = Markers { transactional_id: key.clone(), marker, participants: vec![participant] };
         // No call has this number, so the response is dropped.
         self.next_request += 1;
-        let result = if is_written { Ok(()) } else { Err("the call failed".into()) };
+        let result = if is_written { Ok(MarkerStatus::Written) } else { Err("the call failed".into()) };
         let (id, request) = (RequestId(self.next_request), Request::MarkerResult { markers, result });
         self.with_broker(broker, |running, effects| {
             running.on_transaction_request(id, &key, request, effects)
