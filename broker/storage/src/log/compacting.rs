@@ -546,9 +546,10 @@ impl Log {
     }
 }
 
+/// A time that far in the future counts too: a wrong clock gave it, so it says nothing about the age.
 fn is_older(time: Option<Timestamp>, now: Timestamp, age_ms: Option<u64>) -> bool {
     let (Some(time), Some(age_ms)) = (time, age_ms) else { return false };
-    u64::try_from(now.0.saturating_sub(time.0)).is_ok_and(|age| age > age_ms)
+    now.0.abs_diff(time.0) > age_ms
 }
 
 fn is_younger(time: Timestamp, now: Timestamp, age_ms: u64) -> bool {

@@ -297,6 +297,18 @@ fn max_lag_counts_from_the_first_dirty_record() {
     }
 }
 
+/// A new replica whose first frame had the time of a wrong clock did not compact until that time.
+#[test]
+fn an_append_time_in_the_future_does_not_suspend_the_max_lag() {
+    let mut log = KeyedLog::new(1);
+    log.now.0 += 100_000;
+    log.append(&uncompressed_batch(vec![keyed_record(1, 100)]));
+    log.commit();
+    log.now.0 -= 100_000;
+    log.compact(&CompactionSettings { lag_ms_max: Some(1000), ..eager_compaction() });
+    assert_eq!(log.segment_count(), 2);
+}
+
 #[test]
 fn an_active_segment_is_sealed_when_it_is_old_or_large_beside_the_rest() {
     let mut log = KeyedLog::new(1);
