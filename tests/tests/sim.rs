@@ -298,7 +298,8 @@ fn a_rule_of_transactions_left_out_is_noticed() {
 fn a_rule_of_compacted_copies_left_out_is_noticed() {
     let rules = [
         (Mutant::OneHistoryBelowRemovals, 0x2_0000_000d),
-        (Mutant::RemovalsInherited, 0x2_0000_001f),
+        (Mutant::RemovalsInherited, 0x2_0000_023f),
+        (Mutant::TombstonesAwaitCompaction, 0x2_0000_000d),
         (Mutant::SubstituteBeyondRemovals, 0x2_0000_000e),
     ];
     for (mutant, first) in rules {

@@ -147,6 +147,8 @@ pub enum Mutant {
     OpenTransactionNeedsMarker,
     /// Differently compacted frames fill a hole only if each log is compacted beyond the other's removed tombstones and markers.
     SubstituteBeyondRemovals,
+    /// A tombstone stays until the in-sync replicas have compacted past it.
+    TombstonesAwaitCompaction,
 }
 
 impl Mutant {
@@ -211,6 +213,7 @@ impl Mutant {
         Mutant::RemovalsInherited,
         Mutant::OpenTransactionNeedsMarker,
         Mutant::SubstituteBeyondRemovals,
+        Mutant::TombstonesAwaitCompaction,
     ];
 
     /// The rules of replication and of the controller.

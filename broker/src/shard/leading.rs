@@ -14,6 +14,7 @@ use std::sync::Arc;
 use quire_engine::Time;
 use quire_engine::condition::ConditionCheck;
 use quire_engine::machine::EventMachine;
+use quire_engine::mutant::{self, Mutant};
 use quire_engine::producer::{AppendedBatch, ProducerBatch, ProducerStates};
 use quire_engine::replication::{
     CopyOrigin, EpochEnd, FollowRejection, FollowRequest, FollowResponse, Leader, LeaderAction, LeaderInput,
@@ -408,7 +409,9 @@ impl LeaderRole {
         core.log.allow_tombstone_removal(everywhere);
         let others = self.leader.membership().in_sync.iter().filter(|id| **id != core.broker);
         let ends = others.map(|id| self.followers.get(id).map_or(Offset::ZERO, |sent| sent.compacted_to));
-        core.log.hold_tombstones_from(ends.min().filter(|_| core.shared.assignment().repairs_holes));
+        let is_held =
+            core.shared.assignment().repairs_holes && !mutant::is_on(Mutant::TombstonesAwaitCompaction);
+        core.log.hold_tombstones_from(ends.min().filter(|_| is_held));
         let end = if gone <= everywhere { gone } else { Offset::ZERO };
         let (partition, leader_epoch) = (core.shared.id, self.leader.leader_epoch());
         for sent in self.followers.values_mut().filter(|sent| sent.link.reads_tombstones()) {
@@ -514,8 +517,7 @@ impl LeaderRole {
 
     #[cfg(feature = "mutants")]
     pub(super) fn keeps_stale_progress(&self) -> bool {
-        use quire_engine::mutant::{Mutant, is_on};
-        is_on(Mutant::ProgressReset) || is_on(Mutant::FollowedInEpoch)
+        mutant::is_on(Mutant::ProgressReset) || mutant::is_on(Mutant::FollowedInEpoch)
     }
 
     fn can_append(&self) -> bool {

@@ -65,7 +65,9 @@ fn can_matter(mutant: Mutant, options: &Options) -> bool {
         Mutant::ConvertWithOwners => options.mixes_protocols(),
         Mutant::RepairFromAnyReplica => options.repairs_holes(),
         Mutant::NoStateAcrossHole => options.repairs_holes() && options.has_transactions(),
-        Mutant::SubstituteBeyondRemovals => options.has_first_copies() && options.repairs_holes(),
+        Mutant::SubstituteBeyondRemovals | Mutant::TombstonesAwaitCompaction => {
+            options.has_first_copies() && options.repairs_holes()
+        }
         // With repairs, tombstones wait for the in-sync replicas, so that far fewer runs need this rule.
         Mutant::RemovalsInherited => options.has_first_copies() && !options.repairs_holes(),
         Mutant::ResetForNewChain => options.has_short_retention(),

@@ -171,6 +171,7 @@ impl World {
 
     fn write_profiles_for_compaction(&mut self, partition: TopicPartition) -> Result<(), Violation> {
         let end = self.schedule.now() + COMPACTION_TIME;
+        let could_repair = self.options.repairs_holes() && !self.has_missed_removals(partition);
         // Sometimes plain records replace those of the transactions, and no later marker is removed.
         let per_mille = self.first_copies.transactional_per_mille;
         if self.first_copies.rng.chance(300) {
@@ -181,6 +182,12 @@ impl World {
             self.run_for(WRITE_INTERVAL)?;
         }
         self.first_copies.transactional_per_mille = per_mille;
+        if could_repair && self.has_missed_removals(partition) {
+            let what = format!(
+                "{partition} has lost tombstones or markers that an in-sync replica needs for a repair"
+            );
+            return Err(Violation::NotHealed { what });
+        }
         Ok(())
     }
 

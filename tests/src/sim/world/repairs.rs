@@ -266,7 +266,7 @@ impl World {
     }
 
     /// Whether a replica has not compacted as far as another has removed tombstones, which happens while it is out of sync.
-    fn has_missed_removals(&self, partition: TopicPartition) -> bool {
+    pub(super) fn has_missed_removals(&self, partition: TopicPartition) -> bool {
         let replicas = self.image().partition(partition).into_iter().flat_map(|known| &known.replicas);
         let bounds = Vec::from_iter(
             replicas
