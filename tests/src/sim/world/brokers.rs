@@ -38,6 +38,9 @@ impl World {
         };
         let mut effects = Vec::new();
         what(running, &mut effects);
+        if let Some(trace) = &mut self.trace {
+            trace.take_messages(self.schedule.now(), id);
+        }
         self.execute_effects(id, effects)
     }
 

@@ -562,6 +562,12 @@ impl World {
     pub fn run(mut self) -> Result<(Coverage, blake3::Hash), Box<Failure>> {
         self.trace = Some(Trace::default());
         let ran = self.run_catching_panics();
+        if ran.is_err() {
+            for id in Vec::from_iter(self.brokers.keys().copied()) {
+                let shard = self.running_broker(id).map(|running| running.debug_dump().0);
+                self.log(format_args!("broker {id}: ends with {}", shard.as_deref().unwrap_or("no process")));
+            }
+        }
         let trace = self.trace.unwrap_or_default();
         match ran {
             Ok(()) => Ok((self.coverage, trace.digest())),
