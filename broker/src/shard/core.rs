@@ -228,6 +228,7 @@ impl PartitionCore {
         if !self.is_intact() {
             return;
         }
+        self.log.finish_catch_up();
         if self.health.on_in_sync() {
             self.shared.clear_suspect();
             if self.shared.is_replicated() {

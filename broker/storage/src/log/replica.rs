@@ -90,6 +90,17 @@ impl Log {
         Ok(())
     }
 
+    /// Schedules a checkpoint for a replica that has caught up. Until there is one, recovery cannot tell damage to the copied frames, or
+    /// to any later ones, from an interrupted write, and cuts the log instead of repairing it.
+    pub fn finish_catch_up(&mut self) {
+        // Without syncs, a replica's disk is behind the high watermark most of the time.
+        let is_needed =
+            self.maintenance.checkpoint.is_behind && self.options.is_synced && self.options.repairs_holes;
+        if is_needed && self.durable.next_offset >= self.behind_to {
+            self.maintenance.due.insert(DueJob::Checkpoint);
+        }
+    }
+
     fn write_frames(&mut self, file: &dyn DiskFile, frames: &[Bytes]) -> Result<(), AppendErrorKind> {
         let position = self.active.as_ref().expect("space was found in it").segment.position();
         let slices: Vec<_> = frames.iter().map(|frame| IoSlice::new(frame)).collect();

@@ -8,7 +8,7 @@ use proptest::prelude::*;
 use quire_protocol::ids::{LeaderEpoch, Offset, Timestamp};
 use quire_storage::disk::{CrashOptions, Disk, Fault, SimDisk};
 use quire_storage::epochs::EpochCache;
-use quire_storage::{AppendErrorKind, AppendFramesErrorKind, JobKind, Log};
+use quire_storage::{AppendErrorKind, AppendFramesErrorKind, JobKind, Log, LogOptions};
 
 /// Frames of a leader in epochs 0, 1, 2 …, one batch each; as many as there are lengths.
 pub fn leader_log(lens: &[usize]) -> Harness {
@@ -161,6 +161,29 @@ fn frames_from_behind_wait_while_a_caught_up_checkpoint_is_written() {
     replicate_frames(&mut follower, pairs[2]);
     let report = follower.restart(|disk| disk.crash(&CrashOptions::default()));
     assert_eq!(report.corruption, None);
+}
+
+/// A replica that had once caught up treated all damage since as a torn write, and was suspect after a crash.
+#[test]
+fn damage_after_a_catch_up_is_repaired_and_not_cut_off() {
+    let mut leader = leader_log(&[40]);
+    for _ in 0..4 {
+        leader.commit_batch(new_batch(1, 40, 9, Timestamp(5)));
+    }
+    let options = LogOptions { repairs_holes: true, ..small_options() };
+    for is_finished in [false, true] {
+        let mut follower = Harness::new(SimDisk::new(2), options.clone());
+        replicate_frames(&mut follower, &leader.frames);
+        follower.commit();
+        if is_finished {
+            follower.log.finish_catch_up();
+            follower.log.run_jobs(SYNC);
+        }
+        let disk = follower.disk.fork(1);
+        disk.flip_bit(&files_with_suffix(&disk, ".log")[0], leader.frames[0].bytes.len() as u64 + 100, 0);
+        let (log, report) = open(&disk, &options).expect("it opens");
+        assert_eq!((log.end_offset() == leader.end(), report.is_suspect), (is_finished, !is_finished));
+    }
 }
 
 proptest! {

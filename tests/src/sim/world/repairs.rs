@@ -383,11 +383,8 @@ impl World {
             hit.iter()
                 .all(|frame| others.iter().flatten().any(|copy| copy.header.chain == frame.header.chain))
         };
-        // After a crash, only a later frame shows that a damaged one was synced, and not even that on a replica that was catching up.
-        let report = inspect::inspect(&self.brokers[&id].disk, &log_dir(partition)).ok();
+        // After a crash, only a later frame shows that a damaged one was synced.
         let proven_to = left.iter().map(|frame| frame.header.durable_floor).max().unwrap_or_default();
-        let behind_at = report.and_then(|log| log.recovery_point).filter(|point| point.is_behind);
-        let proven_to = behind_at.map_or(proven_to, |point| point.next_offset.min(proven_to));
         let is_clear =
             !matches!(outage, Outage::Crash(_)) || hit.iter().all(|frame| frame.offsets().end <= proven_to);
         let is_allowed = is_clear && !hit.is_empty() && has_copy;
