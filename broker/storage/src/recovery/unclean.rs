@@ -22,7 +22,7 @@ use crate::error::OpenError;
 use crate::index::SegmentIndex;
 use crate::jobs::{Failure, shortage_of};
 use crate::log::ActiveSegment;
-use crate::manifest::{Manifest, SegmentEntry, SegmentFile, SegmentName};
+use crate::manifest::{Manifest, SealedBounds, SegmentEntry, SegmentFile, SegmentName};
 use crate::poison::PoisonReason;
 use crate::segment::{Extent, Segment};
 use crate::small_file::{self, LoadError, ReplaceError};
@@ -551,7 +551,12 @@ impl ScannedLog<'_> {
             }
         }
         for piece in self.pieces.drain(..) {
-            let extent = Extent::of(&piece.sealed_bounds());
+            // A segment that ends in a hole keeps its bounds, or readers would take the hole's offsets for deleted ones.
+            let is_cut_short = |listed: &SealedBounds| {
+                piece.end < listed.end_offset && listed.end_offset <= self.scan.expected
+            };
+            let extent =
+                Extent::of(&piece.entry.sealed.filter(is_cut_short).unwrap_or(piece.sealed_bounds()));
             let loads_lazily = is_stored && piece.entry.sealed.is_some() && piece.position > 0;
             let index = (!loads_lazily).then_some(piece.index);
             segments.push(Arc::new(self.opening.segment(piece.entry.name, extent, index)));

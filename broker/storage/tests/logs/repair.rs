@@ -408,6 +408,26 @@ fn damage_that_recovery_finds_is_no_suspicion_unless_it_reaches_the_end() {
     }
 }
 
+/// A missing first segment looked deleted by retention, which failed the load of the producers' state and poisoned the log.
+#[test]
+fn every_offset_of_a_hole_that_recovery_finds_reads_as_damaged() {
+    let harness = filled_log(7, 1);
+    let checkpoint = files_with_suffix(&harness.disk, "checkpoint").pop().expect("there is one");
+    harness.disk.remove(&checkpoint).expect("it exists");
+    for frame in [0, 3, 4, 6] {
+        for damage in [Damage::Remove, Damage::Shorten, Damage::Zero] {
+            let disk = harness.disk.fork(1);
+            let (path, position) = locate(&disk, &harness.frames[frame]).expect("intact");
+            damage_at(&disk, damage, &path, position);
+            let (log, _) = open(&disk, &options()).expect("it opens");
+            let read =
+                log.reader().read(harness.frames[frame].header.base_offset, 1, Offset::MAX, Residency::Any);
+            assert!(matches!(read, Err(ReadError::Corrupt { .. })), "{damage:?} in frame {frame}: {read:?}");
+            assert_eq!(log.size_bytes(), harness.log.size_bytes(), "{damage:?} in frame {frame}");
+        }
+    }
+}
+
 #[test]
 fn a_manifest_is_restored_from_its_copy_unless_the_log_went_on_without_that() {
     let (manifest, copy) = (Path::new(DIR).join("manifest"), Path::new(DIR).join("manifest.copy"));
