@@ -321,7 +321,8 @@ impl Log {
         settings: &CompactionSettings,
         eligible: &EligibleSegments,
     ) -> bool {
-        let Some(active) = &self.active else { return false };
+        // A truncation has sealed the last segment, and only a roll makes it eligible.
+        let Some(active) = &self.active else { return true };
         let len = active.segment.position();
         let is_large = len >= limits::COMPACTION_SEAL_BYTES_MIN.min(active.segment.size_limit() / 2)
             && len >= eligible.compacted_bytes + eligible.dirty_bytes;

@@ -9,7 +9,7 @@ use crate::keyed::{
 };
 use proptest::prelude::*;
 use quire_protocol::batch::{Compression, ProducerIdentity};
-use quire_protocol::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId};
+use quire_protocol::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Timestamp};
 use quire_protocol::limits;
 use quire_storage::disk::{CrashOptions, Disk, Fault, SimDisk, Survival};
 use quire_storage::{CompactionSettings, JobKind, JobOptions, Residency, inspect};
@@ -307,6 +307,31 @@ fn an_append_time_in_the_future_does_not_suspend_the_max_lag() {
     log.now.0 -= 100_000;
     log.compact(&CompactionSettings { lag_ms_max: Some(1000), ..eager_compaction() });
     assert_eq!(log.segment_count(), 2);
+}
+
+/// A truncation leaves no active segment. A quiet log then kept the records of its last segment forever.
+#[test]
+fn a_log_that_stays_quiet_after_a_truncation_is_compacted_and_expires() {
+    let mut log = KeyedLog::new(1);
+    for _ in 0..3 {
+        log.append(&uncompressed_batch(vec![keyed_record(1, 100)]));
+    }
+    log.commit();
+    let truncated = || {
+        let (mut copy, _) = harness::open(&log.disk.fork(1), &harness::small_options()).expect("it opens");
+        copy.truncate(Offset(2));
+        assert_eq!(copy.run_jobs(SYNC).cut, Some(Offset(2)));
+        copy.set_high_watermark(Offset(2));
+        copy
+    };
+    let (mut compacted, mut expired, later) = (truncated(), truncated(), Timestamp(log.now.0 + 2000));
+    for _ in 0..2 {
+        compacted.compact(later, &CompactionSettings { lag_ms_max: Some(1000), ..eager_compaction() });
+        compacted.run_jobs(SYNC);
+        expired.retain(later, Some(Duration::from_secs(1)), None);
+        expired.run_jobs(SYNC);
+    }
+    assert_eq!((compacted.compacted_to(), expired.start_offset()), (Offset(2), Offset(2)));
 }
 
 #[test]

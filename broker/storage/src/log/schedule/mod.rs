@@ -348,7 +348,7 @@ impl Log {
             self.maintenance.allocation.is_for_append = true;
             return Some(MaintenanceWork::Checkpoint(self.checkpoint_work(true)));
         }
-        if self.maintenance.due.remove(DueJob::Seal) && self.has_active_frames() {
+        if self.maintenance.due.remove(DueJob::Seal) && self.has_frames_in_last_segment() {
             return Some(self.roll_work(0));
         }
         if self.is_growth_due() {
@@ -394,9 +394,10 @@ impl Log {
         to >= end && self.epochs.latest().is_none_or(|latest| latest.start_offset < end)
     }
 
-    /// Whether the active segment has frames. An empty one is never sealed.
-    fn has_active_frames(&self) -> bool {
-        self.active.as_ref().is_some_and(|active| !active.segment.is_empty())
+    /// Whether a roll would let retention and compaction reach more frames. They leave the last segment alone, also one that a
+    /// truncation has sealed.
+    fn has_frames_in_last_segment(&self) -> bool {
+        self.shared.segments().last().is_some_and(|last| !last.is_empty())
     }
 
     fn open_work(&self) -> Option<MaintenanceWork> {
