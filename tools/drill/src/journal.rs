@@ -133,6 +133,11 @@ impl Journal {
         Ok((verdict, inner.availability.outages().to_vec()))
     }
 
+    /// Returns whether enough transfers have ended in each way for a verdict.
+    pub fn has_enough_transfers(&self) -> bool {
+        self.lock().transfers.load_shortfalls().is_empty()
+    }
+
     /// Returns the verdict on the history's transfers.
     pub fn end_transfers(&self) -> TransferReport {
         std::mem::take(&mut self.lock().transfers).finish()

@@ -67,6 +67,8 @@ const DEFAULT_BROKERS: u32 = 3;
 const DEFAULT_PARTITIONS: u32 = 8;
 const DEFAULT_PRODUCERS: u32 = 4;
 const DEFAULT_CONSUMERS: u32 = 2;
+/// How long transfers go on beyond `--duration` while too few have ended for a verdict, as on a busy machine.
+const OVERTIME_MAX: Duration = Duration::from_secs(20);
 const SEGMENT_BYTES: u64 = 1 << 20;
 /// With `--damage`, a segment's bytes for each record a second. The load then fills more than a segment a second in each partition.
 const DAMAGE_SEGMENT_BYTES_PER_RATE: u64 = 200;
@@ -406,6 +408,10 @@ async fn run_under_load(
         }
     }
     sleep(args.duration.saturating_sub(journal.elapsed())).await;
+    let overtime_end = journal.elapsed() + OVERTIME_MAX;
+    while args.transactions && !journal.has_enough_transfers() && journal.elapsed() < overtime_end {
+        sleep(Duration::from_millis(100)).await;
+    }
     let duration = journal.elapsed();
     failures.extend(workload.stop_producers().await);
     let reading = match cluster {

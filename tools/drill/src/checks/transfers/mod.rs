@@ -193,8 +193,22 @@ impl TransferChecker {
         self.transfers.get(&transfer).map_or(&[], |transfer| &transfer.entries)
     }
 
+    /// Returns why the transfers so far prove too little, one sentence each.
+    pub fn load_shortfalls(&self) -> Vec<String> {
+        let ended_as = |outcome| self.transfers.values().filter(move |found| found.outcome == Some(outcome));
+        let was_stored = |outcome| ended_as(outcome).any(|found| found.is_stored);
+        let too_few = format!("fewer than {COMMITS_MIN} transfers were committed");
+        let conditions = [
+            (ended_as(Outcome::Committed).count() as u64 >= COMMITS_MIN, too_few.as_str()),
+            (was_stored(Outcome::Aborted), "no transfer was aborted after its entries were stored"),
+            (was_stored(Outcome::Abandoned), "no transfer was abandoned after its entries were stored"),
+        ];
+        conditions.into_iter().filter(|(is_met, _)| !is_met).map(|(_, text)| text.to_owned()).collect()
+    }
+
     /// Returns the verdict on all observed operations.
-    pub fn finish(self) -> TransferReport {
+    pub fn finish(mut self) -> TransferReport {
+        self.report.shortfalls = self.load_shortfalls();
         let TransferChecker { transfers, mut readers, mut report } = self;
         readers.retain(|_, reader| reader.finished.is_some());
         let finished: Vec<Process> = readers.keys().copied().collect();
@@ -213,19 +227,13 @@ impl TransferChecker {
                 report.balance_sum = Some(sum);
             }
         }
-        let was_stored =
-            |outcome| transfers.values().any(|found| found.is_stored && found.outcome() == outcome);
         let has_finished = |phase| readers.values().any(|reader| reader.finished == Some(phase));
-        let too_few = format!("fewer than {COMMITS_MIN} transfers were committed");
         let conditions = [
-            (report.committed >= COMMITS_MIN, too_few.as_str()),
-            (was_stored(Outcome::Aborted), "no transfer was aborted after its entries were stored"),
-            (was_stored(Outcome::Abandoned), "no transfer was abandoned after its entries were stored"),
             (has_finished(Phase::Live), "no live reader reached the end"),
             (has_finished(Phase::Final), "the final read did not reach the end"),
         ];
         let unmet = conditions.into_iter().filter(|(is_met, _)| !is_met);
-        report.shortfalls = unmet.map(|(_, text)| text.to_owned()).collect();
+        report.shortfalls.extend(unmet.map(|(_, text)| text.to_owned()));
         report
     }
 
