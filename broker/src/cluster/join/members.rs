@@ -5,7 +5,6 @@
 //! Only the first member creates the cluster, and only if every other member reports an empty directory in
 //! the same round. An unresponsive member may hold the cluster, so the wait has no limit.
 
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,9 +20,9 @@ use tokio::time::{sleep, timeout};
 
 use super::admit::{encode_frame, read_frame, wrong_secret_error};
 use super::client::{JoinError, check_certificate, resolve_host, send_join_request};
-use crate::cluster::{BootstrapError, WaitLogger};
+use crate::cluster::{BootstrapError, ClusterError, ControlRuntime, WaitLogger};
 use crate::config::{HostPort, Members, Settings};
-use crate::net::endpoint;
+use crate::net::endpoint::{self, HeldSocket};
 use crate::net::reset::ResetKey;
 use crate::net::sockets::Sockets;
 use crate::random::random;
@@ -36,8 +35,8 @@ use crate::tls::peers::broker_subject;
 use crate::tls::trust::Trust;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// How long to wait for the client port to be released.
-const PORT_RELEASE_WAIT_MAX: Duration = Duration::from_secs(5);
+/// How long the connections of a waiting broker get to close, before they are dropped.
+const CLOSE_WAIT_MAX: Duration = Duration::from_millis(250);
 /// The most requests that a waiting broker handles at once.
 const REQUESTS_MAX: usize = 64;
 
@@ -64,6 +63,16 @@ struct MemberClient<'a> {
     sockets: &'a Sockets,
 }
 
+/// Responds on the client port that this broker's directory is empty.
+///
+/// It has a runtime of its own, because a closing connection holds the socket for several round trips, and the cluster's clients connect
+/// here too. Dropping the runtime frees the port at once.
+struct WaitingServer {
+    runtime: ControlRuntime,
+    endpoint: Endpoint,
+    socket: HeldSocket,
+}
+
 /// Waits until this broker is admitted or may create the cluster. The client port is then free again.
 pub(crate) async fn wait_for_cluster(
     settings: &Settings,
@@ -71,20 +80,36 @@ pub(crate) async fn wait_for_cluster(
     keys: &JoiningKeys,
     names: &[String],
 ) -> Result<JoinDecision, BootstrapError> {
-    let (address, sockets) = (settings.network.listen, &settings.network.sockets);
-    let server = server_config()?;
-    let (listening, socket) = endpoint::open(address, server.clone(), ResetKey(random()), sockets)
-        .map_err(|source| BootstrapError::Listen { address, source })?;
-    let asking = MemberClient { members, keys, names, sockets };
-    let entry = tokio::select! {
-        entry = asking.run() => entry,
-        never = serve_while_waiting(&listening, &server, members) => match never {},
-    };
-    listening.close(VarInt::from_u32(0), b"the broker starts");
-    drop(listening);
-    // If the port is still in use, the later bind reports it.
-    let _ = timeout(PORT_RELEASE_WAIT_MAX, socket.wait_until_released()).await;
-    Ok(entry)
+    let sockets = &settings.network.sockets;
+    let server = WaitingServer::start(settings.network.listen, sockets, members.clone())?;
+    let decision = MemberClient { members, keys, names, sockets }.run().await;
+    server.stop().await;
+    Ok(decision)
+}
+
+impl WaitingServer {
+    fn start(
+        address: SocketAddr,
+        sockets: &Sockets,
+        members: Members,
+    ) -> Result<WaitingServer, BootstrapError> {
+        let (runtime, config) = (ControlRuntime::start().map_err(ClusterError::Threads)?, server_config()?);
+        let handle = runtime.handle().clone();
+        let _on_runtime = handle.enter();
+        let (endpoint, socket) = endpoint::open(address, config.clone(), ResetKey(random()), sockets)
+            .map_err(|source| BootstrapError::Listen { address, source })?;
+        let listening = endpoint.clone();
+        handle.spawn(async move { serve_while_waiting(&listening, &config, &members).await });
+        Ok(WaitingServer { runtime, endpoint, socket })
+    }
+
+    /// Returns once the port is free.
+    async fn stop(self) {
+        self.endpoint.close(VarInt::from_u32(0), b"the broker starts");
+        let _ = timeout(CLOSE_WAIT_MAX, self.endpoint.wait_idle()).await;
+        drop((self.endpoint, self.runtime));
+        self.socket.wait_until_released().await;
+    }
 }
 
 /// Decides from the responses of the round so far. The error is the reason to keep waiting.
@@ -224,7 +249,7 @@ fn server_config() -> Result<ServerConfig, BootstrapError> {
     Ok(endpoint::server_config(tls))
 }
 
-async fn serve_while_waiting(listening: &Endpoint, server: &ServerConfig, members: &Members) -> Infallible {
+async fn serve_while_waiting(listening: &Endpoint, server: &ServerConfig, members: &Members) {
     let mut answering = FuturesUnordered::new();
     loop {
         tokio::select! {
@@ -232,7 +257,7 @@ async fn serve_while_waiting(listening: &Endpoint, server: &ServerConfig, member
                 answering.push(timeout(limits::JOIN_TIME_MAX, respond_empty(incoming, server, members)));
             }
             Some(_) = answering.next() => {}
-            else => return std::future::pending().await,
+            else => return,
         }
     }
 }
@@ -350,6 +375,21 @@ mod tests {
             matches!(&refused, MemberResponse::Failed(why) if why.contains("joining broker's secret differs")),
             "{refused:?}"
         );
+    }
+
+    /// Clients connected to a broker that had lost its disk. Their connections still held the port when it started, so it exited.
+    #[tokio::test]
+    async fn no_connection_of_a_waiting_member_keeps_its_port() {
+        let address = "127.0.0.1:0".parse().expect("an address");
+        let server =
+            WaitingServer::start(address, &Sockets::default(), test_members(false, 's')).expect("a port");
+        let endpoint = server.endpoint.clone();
+        // This task holds the socket, as the driver of a connection does.
+        server.runtime.handle().spawn(async move {
+            let _held = endpoint;
+            std::future::pending::<()>().await;
+        });
+        timeout(Duration::from_secs(60), server.stop()).await.expect("the socket is closed");
     }
 
     #[tokio::test]
