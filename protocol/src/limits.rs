@@ -69,6 +69,8 @@ pub const KAFKA_ITEMS_AT_ONCE: usize = 192;
 pub const KAFKA_CONNECTIONS_MAX: usize = 8192;
 /// An idle Kafka connection is closed after this time. Clients close theirs a minute earlier.
 pub const KAFKA_IDLE_TIME_MAX: Duration = Duration::from_secs(600);
+/// The same between librdkafka's AddOffsetsToTxn and its EndTxn. It is well below usual transaction timeouts.
+pub const KAFKA_IDLE_TIME_AFTER_ADD_OFFSETS_MAX: Duration = Duration::from_secs(3);
 /// How long a Kafka listener pauses after `accept` fails.
 pub const KAFKA_ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// How long a large Kafka response waits for memory before its connection is closed.

@@ -21,6 +21,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use super::api::{self, Api, EncodedResponse};
 use super::client::Client;
 use super::frames::{CloseReason, Request, RequestMemory, RequestReader};
+use super::idle::IdlePolicy;
 use super::oauthbearer::TokenSession;
 use super::throttle::ConnectionQuotas;
 use super::{produce, sasl};
@@ -79,6 +80,7 @@ async fn serve_requests(
     let mut waiting: Option<Request> = None;
     let mut stopping = client.caller.context.stopping.clone();
     let mut last = Instant::now();
+    let mut idle_policy = IdlePolicy::Normal;
     let mut quotas = ConnectionQuotas::new(client);
     let accounts = [&client.caller.produce, &client.caller.cold_read, &client.requests, &client.responses];
     loop {
@@ -94,6 +96,7 @@ async fn serve_requests(
             waiting.take_if(|request| PipelineAdmission::behind_queue(&queue).admits_api(request.api))
         {
             client.fetch_interrupt.set(false);
+            idle_policy = idle_policy.after_request(request.api.key, request.version);
             let throttle_time = quotas.start_request(client, &request)?;
             let is_produce = request.api.key == api::PRODUCE;
             let (metrics, at) = (&client.listener.metrics[&request.api.key], Instant::now());
@@ -144,7 +147,7 @@ async fn serve_requests(
             () = quotas.wait_until_unmuted(), if is_muted => last = Instant::now(),
             () = stopping.wait_for_stop(), if is_idle => {}
             // This includes a muted connection, because its unread request hides that the client has disconnected.
-            () = sleep_until(last + limits::KAFKA_IDLE_TIME_MAX), if is_idle => return Ok(()),
+            () = sleep_until(last + idle_policy.idle_time_max()), if is_idle => return Ok(()),
         }
     }
 }

@@ -6,6 +6,7 @@
 //! | `handshake.rs`, `sasl.rs`, `scram.rs`, `oauthbearer.rs` | TLS and logins |
 //! | `probe.rs` | the client of `quire kafka check` |
 //! | `connection.rs` | pipelines requests and writes responses in order |
+//! | `idle.rs` | decides how long a connection may be idle |
 //! | `frames.rs` | reads requests, within limits and memory budgets |
 //! | `throttle.rs` | holds back clients that exceed a quota |
 //! | `api.rs` | the table of supported APIs, and the dispatch |
@@ -38,6 +39,7 @@ mod frames;
 mod group_admin;
 mod groups;
 mod handshake;
+mod idle;
 mod isolation;
 mod listener;
 mod markers;

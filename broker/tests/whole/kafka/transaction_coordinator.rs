@@ -9,6 +9,7 @@ use kafka_protocol::messages::{
 };
 use quire_protocol::acl::Operation::{Describe, Write};
 use quire_protocol::acl::{AclBinding, ResourceType};
+use quire_protocol::limits;
 
 use super::acls::Setup;
 use super::groups::group_id;
@@ -83,6 +84,28 @@ async fn end_on_a_replaced_connection_does_not_end_the_next_transaction() -> Res
     assert!(old.is_closed().await);
     assert_eq!(commit(&mut new, &producer).await?, 0);
     Ok(())
+}
+
+/// librdkafka stayed in `send_offsets_to_transaction` after the group's coordinator had left the metadata.
+#[tokio::test]
+async fn idle_connection_closes_after_add_offsets_and_the_transaction_stays_open() -> Result<()> {
+    let (broker, mut stuck) = start_with_topic(&[]).await?;
+    let producer = init_when_ready(&mut stuck).await?;
+    let add_group = AddOffsetsToTxnRequest::default()
+        .with_transactional_id(id())
+        .with_producer_id(producer.producer_id)
+        .with_producer_epoch(producer.producer_epoch)
+        .with_group_id(group_id());
+    wait_until("the added group", async || Ok(stuck.call(0, &add_group).await?.error_code == 0)).await?;
+    // librdkafka adds partitions on a timer, so this request can come second.
+    assert_eq!(add(&mut stuck, &producer, &[TOPIC]).await?, [0]);
+    tokio::time::pause();
+    tokio::time::advance(limits::KAFKA_IDLE_TIME_AFTER_ADD_OFFSETS_MAX).await;
+    tokio::time::resume();
+    assert!(stuck.is_closed().await);
+
+    let mut new = Client::connect(&broker).await?;
+    wait_until("the commit", async || Ok(commit(&mut new, &producer).await? == 0)).await
 }
 
 /// redpanda#17827: a transaction stayed in its commit forever.
