@@ -13,7 +13,7 @@ use tokio_rustls::TlsAcceptor;
 
 use super::fetch::session::SessionSlot;
 use super::fetch::state::FetchState;
-use super::produce::first_batches::RejectedFirstBatches;
+use super::produce::rejected_batches::RejectedBatches;
 use super::transactions::late_ends::TransactionEnds;
 use crate::audit::Protocol;
 use crate::budget::{Account, Budget};
@@ -81,7 +81,7 @@ pub(super) struct Client {
     pub(super) close_soon: Notify,
     pub(super) fetch_state: Mutex<FetchState>,
     pub(super) fetch_session: Mutex<SessionSlot>,
-    pub(super) first_batches: Mutex<RejectedFirstBatches>,
+    pub(super) rejected_batches: Mutex<RejectedBatches>,
 }
 
 impl Client {
@@ -108,7 +108,7 @@ impl Client {
             fetch_interrupt: FetchInterrupt::default(),
             close_soon: Notify::new(),
             fetch_state: Mutex::default(),
-            first_batches: Mutex::default(),
+            rejected_batches: Mutex::default(),
         }
     }
 }

@@ -298,6 +298,22 @@ async fn no_batch_overtakes_a_rejected_first_batch() -> Result<()> {
     Ok(())
 }
 
+/// A broker became the leader between two batches, and reported a gap. librdkafka raised its epoch, and duplicated records.
+#[tokio::test]
+async fn a_gap_behind_a_rejected_batch_is_retriable() -> Result<()> {
+    let (broker, mut client) = start_connected().await?;
+    assert_eq!(client.produce(idempotent_batch(7, 0, 5)).await?.error_code, 3);
+    let mut other = Client::connect(&broker).await?;
+    other.create_topic(TOPIC, &[]).await?;
+    assert_eq!(other.produce(idempotent_batch(7, 0, 4)).await?.error_code, 0);
+    assert_eq!(other.produce(idempotent_batch(7, 0, 6)).await?.error_code, 45);
+    for (sequence, expected) in [(6, (6, -1)), (7, (6, -1)), (5, (0, 1)), (6, (0, 2)), (8, (45, -1))] {
+        let response = client.produce(idempotent_batch(7, 0, sequence)).await?;
+        assert_eq!((response.error_code, response.base_offset), expected, "sequence {sequence}");
+    }
+    Ok(())
+}
+
 #[tokio::test]
 async fn pipelined_produce_responses_keep_order_and_per_partition_results() -> Result<()> {
     let (_broker, mut client) = start_with_topic(&[("max.message.bytes", "4000000")]).await?;

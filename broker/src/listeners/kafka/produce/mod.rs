@@ -1,6 +1,6 @@
 //! Produce: one batch for each partition. All are queued at their shards before the next request is read.
 
-pub(super) mod first_batches;
+pub(super) mod rejected_batches;
 mod rejection;
 pub(super) mod request;
 mod transaction;
@@ -15,7 +15,7 @@ use kafka_protocol::messages::produce_response::{
     BatchIndexAndErrorMessage, LeaderIdAndEpoch, NodeEndpoint, PartitionProduceResponse, TopicProduceResponse,
 };
 use quire_engine::producer::UnknownProducerPolicy;
-use quire_protocol::batch::{self, BatchHeader, Compression};
+use quire_protocol::batch::{self, BatchHeader, Compression, Numbering};
 use quire_protocol::stream::{Ack, Acks};
 use quire_protocol::topic_config::MessageTimestampType;
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, TopicPartition, limits};
@@ -34,7 +34,7 @@ use crate::handlers::authorized::{AuthorizedTopic, ToProduce};
 use crate::handlers::produce::{self, Appender, Batch};
 use crate::handlers::validation::UnvalidatedBatch;
 use crate::shard::{OnceReply, Permit, ProduceReply, Reply, ReplyCollector};
-use first_batches::RejectedFirstBatches;
+use rejected_batches::RejectedBatches;
 use rejection::Rejection;
 use request::ProduceTarget;
 use transaction::{ADDS_PARTITIONS_VERSION, RequestTransaction};
@@ -49,6 +49,8 @@ const INVALID_REQUIRED_ACKS: i16 = 21;
 struct PartitionWrite {
     index: i32,
     id: Result<TopicPartition, i16>,
+    /// The producer and sequence number, if the batch is idempotent.
+    numbering: Option<Numbering>,
     rejection: Option<Rejection>,
     /// Whether the topic uses `LogAppendTime`.
     has_append_time: bool,
@@ -81,14 +83,14 @@ pub(super) async fn start_produce<'a>(
     let received = Instant::now();
     let memory =
         Permit::from(request.memory.expect("records are received into memory that was taken for them"));
-    let mut first_batches = client.first_batches.lock().await;
-    first_batches.expire(received);
+    let mut rejected_batches = client.rejected_batches.lock().await;
+    rejected_batches.expire(received);
     let mut checker = BatchChecker {
         client,
         version: head.version,
         acks,
         memory,
-        first_batches: &mut first_batches,
+        rejected_batches: &mut rejected_batches,
         transaction: RequestTransaction::new(message.transactional_id),
         passed: Vec::new(),
     };
@@ -127,7 +129,8 @@ pub(super) async fn start_produce<'a>(
         if acks == Some(Acks::None) {
             return close_if_acks0_failed(&topics, &replies).map(|()| None);
         }
-        let response = build_response(client, head.version, topics, replies);
+        let mut rejected = client.rejected_batches.lock().await;
+        let response = build_response(client, head.version, topics, replies, &mut rejected);
         head.encode(&response.with_throttle_time_ms(throttle_time_ms(throttle_time.saturating_sub(elapsed))))
             .map(Some)
     })
@@ -173,7 +176,7 @@ struct BatchChecker<'a, 'b> {
     acks: Option<Acks>,
     /// The request's memory permit. Its batches share it.
     memory: Permit,
-    first_batches: &'b mut RejectedFirstBatches,
+    rejected_batches: &'b mut RejectedBatches,
     transaction: RequestTransaction,
     passed: Vec<(Appender<'a>, UnvalidatedBatch)>,
 }
@@ -185,15 +188,18 @@ impl<'a> BatchChecker<'a, '_> {
         batches: Vec<(i32, BytesMut)>,
     ) -> (ProduceTarget, Vec<PartitionWrite>) {
         let found = partitions::authorize::<ToProduce>(self.client, &target.name, target.id);
-        let sent = batches.into_iter().map(|(index, bytes)| {
+        let sent = batches.into_iter().map(|(index, mut bytes)| {
             let id = found.map(|topic| partitions::topic_partition(topic.id(), index));
-            let checked = self.check_batch((&target, index), found, bytes);
+            let prepared = self.prepare_batch(&mut bytes);
+            let numbering = BatchHeader::parse(&bytes).and_then(|header| header.numbering()).ok().flatten();
+            let checked = prepared.and_then(|acks| self.check_batch((&target, index), found, acks, bytes));
             if checked.is_err() {
                 self.client.caller.context.metrics.produce_refused.increment(1);
             }
             PartitionWrite {
                 index,
                 id,
+                numbering,
                 has_append_time: matches!(checked, Ok(MessageTimestampType::LogAppendTime)),
                 rejection: checked.err(),
             }
@@ -202,18 +208,24 @@ impl<'a> BatchChecker<'a, '_> {
         (target, sent)
     }
 
+    /// Makes the batch's header readable. Returns the request's acks, if they are valid.
+    fn prepare_batch(&self, bytes: &mut BytesMut) -> Result<Acks, Rejection> {
+        let acks = self.acks.ok_or(INVALID_REQUIRED_ACKS)?;
+        drop_partial_batch(bytes);
+        produce::check_batch_len(bytes.len(), limits::BATCH_BYTES_MAX)?;
+        // Producers may send any values in these fields.
+        batch::stamp(bytes, Offset::ZERO, LeaderEpoch::default());
+        batch::clear_ignored_fields(bytes);
+        Ok(acks)
+    }
+
     fn check_batch(
         &mut self,
         to: (&ProduceTarget, i32),
         topic: Result<AuthorizedTopic<'a, ToProduce>, i16>,
-        mut bytes: BytesMut,
+        acks: Acks,
+        bytes: BytesMut,
     ) -> Result<MessageTimestampType, Rejection> {
-        let acks = self.acks.ok_or(INVALID_REQUIRED_ACKS)?;
-        drop_partial_batch(&mut bytes);
-        produce::check_batch_len(bytes.len(), limits::BATCH_BYTES_MAX)?;
-        // Producers may send any values in these fields.
-        batch::stamp(&mut bytes, Offset::ZERO, LeaderEpoch::default());
-        batch::clear_ignored_fields(&mut bytes);
         let found = topic.map_err(Rejection::from).and_then(|topic| {
             let id = partitions::topic_partition(topic.id(), to.1);
             self.client.check_leader_known(id)?;
@@ -222,7 +234,7 @@ impl<'a> BatchChecker<'a, '_> {
         if found.is_err()
             && let Ok(Some(numbering)) = BatchHeader::parse(&bytes).and_then(|header| header.numbering())
         {
-            self.first_batches.record_rejection(Instant::now(), to, &numbering);
+            self.rejected_batches.record_rejection(Instant::now(), to, &numbering);
         }
         let partition = found?;
         let config = partition.config();
@@ -232,7 +244,7 @@ impl<'a> BatchChecker<'a, '_> {
         if header.compression == Compression::Zstd && self.version < ZSTD_VERSION {
             return Err(errors::UNSUPPORTED_COMPRESSION_TYPE.into());
         }
-        if numbering.is_some_and(|numbering| !self.first_batches.may_append(to, &numbering)) {
+        if numbering.is_some_and(|numbering| !self.rejected_batches.may_append(to, &numbering)) {
             return Err(RequestError::new(
                 ErrorCode::NotLeader,
                 "the producer's first batch was refused, and must come first",
@@ -293,12 +305,18 @@ fn build_response(
     version: i16,
     topics: Vec<(ProduceTarget, Vec<PartitionWrite>)>,
     replies: Vec<Option<ProduceReply>>,
+    rejected: &mut RejectedBatches,
 ) -> ProduceResponse {
-    let (mut replies, mut endpoints) = (replies.into_iter(), BTreeMap::new());
-    let mut of_partition = |sent: PartitionWrite| {
+    let (mut replies, mut endpoints, now) = (replies.into_iter(), BTreeMap::new(), Instant::now());
+    let mut of_partition = |topic: &ProduceTarget, sent: PartitionWrite| {
         let reply = if sent.rejection.is_none() { replies.next().flatten() } else { None };
         let id = sent.id.ok().filter(|_| version >= LEADER_HINT_VERSION);
+        let numbering = sent.numbering;
         let mut response = partition_response(sent, reply, version);
+        if let Some(batch) = numbering {
+            response.error_code =
+                rejected.on_response(now, (topic, response.index), &batch, response.error_code);
+        }
         if let Some(NewLeader { endpoint, epoch }) =
             id.and_then(|id| client.new_leader_hint(id, response.error_code))
         {
@@ -313,9 +331,9 @@ fn build_response(
     };
     let result = topics.into_iter().map(|(topic, sent)| {
         TopicProduceResponse::default()
+            .with_partition_responses(sent.into_iter().map(|sent| of_partition(&topic, sent)).collect())
             .with_name(topic.name)
             .with_topic_id(topic.id)
-            .with_partition_responses(sent.into_iter().map(&mut of_partition).collect())
     });
     ProduceResponse::default()
         .with_responses(result.collect())

@@ -1,0 +1,91 @@
+//! Handles the batches that an idempotent producer has in flight behind a rejected one.
+//!
+//! A partition never sees a batch that is rejected because this broker is not its leader yet. So the connection remembers it:
+//!
+//! - A partition accepts any sequence number from an unknown producer, so the second batch would overtake a rejected first one.
+//! - It reports a gap for a known producer. librdkafka then raises its epoch and sends all unacknowledged batches with new sequence
+//!   numbers, which duplicates those that were appended.
+//!
+//! In both cases the later batches get a retriable error.
+
+use std::collections::HashMap;
+use std::hash::BuildHasher;
+use std::time::Duration;
+
+use kafka_protocol::error::ResponseError;
+use quire_protocol::batch::Numbering;
+use quire_protocol::{Sequence, limits};
+use tokio::time::Instant;
+
+use super::request::ProduceTarget;
+
+/// Batches in flight have arrived after this time. A rejected batch may never be retried here, because another
+/// broker may have accepted it.
+const REJECTION_TTL: Duration = Duration::from_secs(5);
+const ENTRIES_MAX: usize = limits::BROKER_PARTITIONS_MAX as usize;
+
+/// A connection's recent rejections, keyed by a hash of producer and partition.
+#[derive(Debug, Default)]
+pub(in crate::listeners::kafka) struct RejectedBatches {
+    /// When a first batch was rejected.
+    first: HashMap<u64, Instant>,
+    /// The latest batch whose response had a retriable error.
+    retriable: HashMap<u64, (Instant, Sequence)>,
+}
+
+impl RejectedBatches {
+    pub(super) fn expire(&mut self, now: Instant) {
+        self.first.retain(|_, rejected_at| now < *rejected_at + REJECTION_TTL);
+        self.retriable.retain(|_, (rejected_at, _)| now < *rejected_at + REJECTION_TTL);
+    }
+
+    /// Records a batch that was rejected because this broker does not lead the partition.
+    pub(super) fn record_rejection(&mut self, now: Instant, to: (&ProduceTarget, i32), batch: &Numbering) {
+        if batch.base_sequence == Sequence::ZERO && self.first.len() < ENTRIES_MAX {
+            self.first.insert(self.producer_hash(to, batch), now);
+        }
+    }
+
+    /// Whether a batch may go to its partition.
+    pub(super) fn may_append(&mut self, to: (&ProduceTarget, i32), batch: &Numbering) -> bool {
+        if self.first.is_empty() {
+            return true;
+        }
+        let key = self.producer_hash(to, batch);
+        if batch.base_sequence == Sequence::ZERO {
+            self.first.remove(&key);
+        }
+        !self.first.contains_key(&key)
+    }
+
+    /// Records the error code of a batch, in the order of the responses. Returns the code to send.
+    pub(super) fn on_response(
+        &mut self,
+        now: Instant,
+        to: (&ProduceTarget, i32),
+        batch: &Numbering,
+        code: i16,
+    ) -> i16 {
+        if code == 0 && self.retriable.is_empty() {
+            return code;
+        }
+        let key = self.producer_hash(to, batch);
+        let is_behind_rejected = self.retriable.get(&key).is_some_and(|(_, rejected)| {
+            batch.base_sequence.after(*rejected).is_some_and(|distance| distance > 0)
+        });
+        match ResponseError::try_from_code(code) {
+            Some(ResponseError::OutOfOrderSequenceNumber) if is_behind_rejected => {
+                return ResponseError::NotLeaderOrFollower.code();
+            }
+            Some(error) if error.is_retriable() && self.retriable.len() < ENTRIES_MAX => {
+                self.retriable.insert(key, (now, batch.base_sequence));
+            }
+            _ => drop(self.retriable.remove(&key)),
+        }
+        code
+    }
+
+    fn producer_hash(&self, to: (&ProduceTarget, i32), batch: &Numbering) -> u64 {
+        self.first.hasher().hash_one((to, batch.producer.id.0, batch.producer.epoch.0))
+    }
+}
