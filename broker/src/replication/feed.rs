@@ -338,9 +338,6 @@ impl Feed {
         }
         let credit = self.early_credit.remove(&slot);
         let LeaderMessage::Accepted { from, high_watermark, log_start, .. } = message else {
-            if matches!(message, LeaderMessage::Refused { .. }) {
-                self.remove_slot(slot);
-            }
             self.answers.push_back(message);
             return;
         };

@@ -94,6 +94,8 @@ struct FollowerStream {
     markers_to: Offset,
     /// The follower knows of this log's removals up to here, or had those records before.
     removed_to: Offset,
+    /// The follower relies on this log being compacted up to here; zero if it had those records before.
+    leader_compacted_to: Offset,
 }
 
 impl LeaderRole {
@@ -268,6 +270,8 @@ impl LeaderRole {
         let send = |message| link.send(SlotMessage { partition: request.partition, leader_epoch, message });
         let message = match response {
             FollowResponse::Accepted { from } => {
+                let (removed_to, compacted_to) =
+                    (core.log.removed_to(), core.log.compacted_to_for_followers());
                 let sent = FollowerStream {
                     link: Arc::clone(link),
                     slot,
@@ -275,11 +279,11 @@ impl LeaderRole {
                     tombstones_to: Offset::ZERO,
                     compacted_to: Offset::ZERO,
                     markers_to: Offset::ZERO,
-                    removed_to: core.log.removed_to().max(from),
+                    removed_to: removed_to.max(from),
+                    leader_compacted_to: if from < compacted_to { compacted_to } else { Offset::ZERO },
                 };
                 self.followers.insert(link.follower(), sent);
                 if link.reads_removals() {
-                    let (removed_to, compacted_to) = (core.log.removed_to(), core.log.compacted_to());
                     send(LeaderMessage::Removals { slot, removed_to, compacted_to });
                 }
                 LeaderMessage::Accepted {
@@ -422,13 +426,17 @@ impl LeaderRole {
         }
     }
 
-    /// A repair can bring in another replica's removals. Followers that have not copied that far must join again, to learn of them.
+    /// A repair can bring in another replica's removals, or frames that are compacted less. Followers that have not copied that far must
+    /// join again, to get the new offsets.
     pub(super) fn refuse_followers_below_removals(&mut self, core: &PartitionCore) {
         let (partition, leader_epoch, removed_to) =
             (core.shared.id, self.leader.leader_epoch(), core.log.removed_to());
         self.followers.retain(|id, sent| {
-            let is_informed = removed_to <= sent.removed_to
-                || self.leader.progress_of(*id).is_some_and(|progress| removed_to <= progress.durable_end);
+            let copied_to =
+                self.leader.progress_of(*id).map_or(Offset::ZERO, |progress| progress.durable_end);
+            let is_informed = removed_to <= sent.removed_to.max(copied_to)
+                && (sent.leader_compacted_to <= copied_to
+                    || sent.leader_compacted_to <= core.log.compacted_to_for_followers());
             if !is_informed {
                 let message = LeaderMessage::Refused { slot: sent.slot, code: ErrorCode::Unavailable };
                 sent.link.send(SlotMessage { partition, leader_epoch, message });

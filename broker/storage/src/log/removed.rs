@@ -68,6 +68,12 @@ impl Log {
         self.manifest.compacted_end().max(self.removals.copied_compacted_to.min(self.end_offset()))
     }
 
+    /// The [`Log::compacted_to`] on which a follower may rely. It is zero while the log is damaged, because the repair can bring in frames
+    /// that are compacted less.
+    pub fn compacted_to_for_followers(&self) -> Offset {
+        if self.has_damaged_segments() { Offset::ZERO } else { self.compacted_to() }
+    }
+
     /// Announces the [`Log::compacted_to`] of the leader whose frames are appended from now on.
     pub fn inherit_compaction(&mut self, compacted_to: Offset) {
         let end = self.end_offset();

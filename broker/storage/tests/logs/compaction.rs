@@ -12,7 +12,7 @@ use quire_protocol::batch::{Compression, ProducerIdentity};
 use quire_protocol::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Timestamp};
 use quire_protocol::limits;
 use quire_storage::disk::{CrashOptions, Disk, Fault, SimDisk, Survival};
-use quire_storage::{CompactionSettings, JobKind, JobOptions, Residency, inspect};
+use quire_storage::{CompactionSettings, JobKind, JobOptions, LogOptions, Residency, inspect};
 
 #[derive(Debug, Clone)]
 enum Step {
@@ -307,6 +307,20 @@ fn an_append_time_in_the_future_does_not_suspend_the_max_lag() {
     log.now.0 -= 100_000;
     log.compact(&CompactionSettings { lag_ms_max: Some(1000), ..eager_compaction() });
     assert_eq!(log.segment_count(), 2);
+}
+
+#[test]
+fn followers_cannot_rely_on_the_compaction_of_a_damaged_log() {
+    let mut log = filled_log(1, 3);
+    log.compact_all();
+    log.log.set_options(LogOptions { repairs_holes: true, ..harness::small_options() });
+    let compacted_to = log.log.compacted_to();
+    assert!(compacted_to > Offset::ZERO && log.log.compacted_to_for_followers() == compacted_to);
+    log.disk.flip_bit(&harness::files_with_suffix(&log.disk, ".log")[0], 20, 0);
+    let error =
+        log.log.reader().read(Offset::ZERO, 1, Offset::MAX, Residency::Any).expect_err("it is damaged");
+    assert!(log.log.report_damage(&error));
+    assert_eq!((log.log.compacted_to(), log.log.compacted_to_for_followers()), (compacted_to, Offset::ZERO));
 }
 
 /// A truncation leaves no active segment. A quiet log then kept the records of its last segment forever.
