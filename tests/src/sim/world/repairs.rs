@@ -154,9 +154,14 @@ impl World {
     }
 
     pub(super) fn record_repair_task(&mut self, id: BrokerId, partition: TopicPartition, task: &Task) {
+        // An empty log is reset to continue its leader's new chain, and fetches nothing again.
+        let is_empty = || {
+            self.partition_handle(id, partition)
+                .is_some_and(|it| it.reader().log_start() == it.reader().end_offset())
+        };
         match task {
             Task::Job(job) if job.kind() == JobKind::InstallRepair => self.coverage.segments_repaired += 1,
-            Task::Job(job) if job.is_reset() => drop(self.repairs.reset.insert(partition)),
+            Task::Job(job) if job.is_reset() && !is_empty() => drop(self.repairs.reset.insert(partition)),
             Task::Replace { .. } => drop(self.repairs.reset.insert(partition)),
             Task::OpenRepaired { .. } => {
                 self.coverage.reopened_after_repair += 1;
