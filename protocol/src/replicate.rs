@@ -25,7 +25,7 @@ pub enum FollowerMessage {
     },
     /// Tag 3: the progress of some slots; one vector per flush round.
     Progress(Vec<Progress>),
-    /// Tag 4: how far the follower has compacted its log. Below feature level 3, only for logs with transactions.
+    /// Tag 4: how far the follower has compacted its log. Beside a broker without feature level 3, only for logs with transactions.
     Compacted {
         /// The number that identifies the partition on this stream.
         slot: u32,

@@ -16,7 +16,7 @@ use crate::coordinator::{FoundParticipants, TransactionCoordinators};
 use crate::metadata_log::Metadata;
 
 const RESPONSE_TIME_MAX: Duration = Duration::from_secs(5);
-/// An entry is no longer than a marker.
+/// An entry is at most as large as a marker, so the same limit applies.
 const PRODUCERS_PER_REQUEST_MAX: usize = limits::MARKERS_PER_REQUEST_MAX;
 
 impl ClusterView {

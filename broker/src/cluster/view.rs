@@ -30,7 +30,7 @@ pub(crate) struct ClusterView {
     pub(super) peers: Peers,
     pub(super) heartbeat: HeartbeatHandle,
     pub(super) isolation: watch::Sender<Option<Arc<Isolation>>>,
-    /// Whether the controller is lost, and `isolation` has a result since.
+    /// Whether `isolation` was computed after the controller was lost.
     pub(super) has_checked_isolation: Arc<AtomicBool>,
 }
 

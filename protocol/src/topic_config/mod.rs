@@ -221,7 +221,8 @@ pub const KEYS: &[Key] = &[
     Key {
         name: "delete.retention.ms",
         doc: "How long a tombstone (a record without a value) is kept after its first compaction. A consumer that starts at \
-              the beginning must reach the end within this time, or it can miss deletions.",
+              the beginning must reach the end within this time, or it can miss deletions. A tombstone also stays until every \
+              in-sync replica has compacted past it.",
         set: |c, v| parse_in_range(v, 0, LONG_MAX).map(|n| c.delete_retention = Duration::from_millis(n)),
         show: |c| c.delete_retention.as_millis().to_string(),
     },
