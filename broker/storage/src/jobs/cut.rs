@@ -14,7 +14,7 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quire_protocol::frame::{self, Chain};
+use quire_protocol::frame::{self, Chain, FrameHeader};
 use quire_protocol::ids::{LeaderEpoch, Offset, Timestamp};
 
 use super::{Failure, FailureKind, JobContext, MaintenanceDone};
@@ -248,8 +248,9 @@ impl JobContext {
         let bytes = FileBytes(file);
         let mut walk = FrameCursor::new(&bytes, 0..segment.position(), READ_CHUNK_BYTES);
         let mut index = SegmentIndex::new(segment.base_offset());
-        let mut last = None;
-        loop {
+        let mut last: Option<(u64, FrameHeader)> = None;
+        // The frames beyond the cut are not read, so damage to them does not matter.
+        while last.is_none_or(|(_, header)| header.next_offset() < to) {
             match walk.next_frame(work.shared.seed) {
                 Ok(Some((position, header, frame))) if header.next_offset() <= to => {
                     index.add_frame(&header, &frame[frame::HEADER_LEN..], position, work.index_interval);

@@ -378,6 +378,16 @@ fn a_file_that_lost_only_zeros_is_repaired() {
 }
 
 #[test]
+fn a_truncation_removes_a_damaged_frame_behind_it() {
+    let mut harness = filled_log(6, 1);
+    damage_frame(&harness, Damage::Flip, 23, 300);
+    let to = harness.frames.pop().expect("there are frames").header.base_offset;
+    harness.log.truncate(to);
+    assert_eq!(harness.log.run_jobs(SYNC).cut, Some(to));
+    check_whole(&harness);
+}
+
+#[test]
 fn a_truncation_keeps_a_hole_before_it() {
     let mut harness = filled_log(6, 1);
     damage_frame(&harness, Damage::Flip, 20, 300);
