@@ -243,6 +243,12 @@ impl Invariants {
         known.is_some_and(|known| known.chain == header.chain)
     }
 
+    /// Whether other records were committed at the first offset of this frame.
+    pub fn is_superseded(&self, partition: TopicPartition, header: &FrameHeader) -> bool {
+        let history = self.partitions.get(&partition);
+        history.is_some_and(|it| it.is_committed_in_other_epoch(header.base_offset, header.leader_epoch))
+    }
+
     /// The highest high watermark that any replica ever had.
     pub fn max_high_watermark(&self, partition: TopicPartition) -> u64 {
         self.partitions.get(&partition).map_or(0, |history| history.exposed)

@@ -174,7 +174,8 @@ pub struct RollbackEvidence {
 /// A snapshot of a broker's disk.
 #[derive(Debug)]
 pub struct DiskSnapshot {
-    disk: SimDisk,
+    /// The copied files.
+    pub disk: SimDisk,
     stored: Index,
     /// The log ends; `None` if the broker was not running.
     pub ends: Option<BTreeMap<TopicPartition, Progress>>,

@@ -4,12 +4,15 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quire_engine::controller::{Level, RegisterBroker, Request};
-use quire_protocol::{BrokerId, TopicPartition};
+use quire_protocol::frame::FrameSeed;
+use quire_protocol::{BrokerId, Offset, TopicPartition};
+use quire_storage::disk::Disk;
 
 use super::super::broker::{DiskSnapshot, RollbackEvidence};
 use super::super::invariants::Violation;
 use super::super::network::Node;
 use super::controllers::Requester;
+use super::damage::{frames_in, log_dir};
 use super::faults::Crash;
 use super::{SimEvent, World};
 
@@ -136,7 +139,8 @@ impl World {
             for known in topic.partitions.iter().filter(|known| known.replicas.contains(&id)) {
                 let partition = TopicPartition { topic: topic.id, partition: known.index };
                 let copied = ends.get(&partition).copied().unwrap_or_default();
-                if self.invariants.max_high_watermark(partition) <= copied.durable_end.0 {
+                let shared_end = self.divergence_of(copy, partition).min(copied.log_end);
+                if self.invariants.max_high_watermark(partition) <= copied.durable_end.min(shared_end).0 {
                     continue;
                 }
                 let is_intact =
@@ -151,13 +155,25 @@ impl World {
                 // With `min.insync.replicas=1` the leader acknowledges alone.
                 let is_safe =
                     self.invariants.syncs_before_ack(partition) && topic.config.min_insync_replicas > 1;
-                if !is_safe || committed <= copied.log_end {
+                if !is_safe || committed <= shared_end {
                     return None;
                 }
                 lacks.insert(partition, RollbackEvidence { replicas, committed });
             }
         }
         Some(lacks)
+    }
+
+    /// The first offset at which a snapshot has other records than were committed since. Its log end then hides that it lacks those.
+    fn divergence_of(&self, copy: &DiskSnapshot, partition: TopicPartition) -> Offset {
+        let dir = log_dir(partition);
+        let names = copy.disk.list(&dir).unwrap_or_default();
+        let files = names.iter().filter(|name| name.ends_with(".log"));
+        let frames = files.flat_map(|name| frames_in(&copy.disk, &dir.join(name), FrameSeed::new(partition)));
+        let other = frames.filter(|it| {
+            self.invariants.is_superseded(partition, &it.header) && !it.is_beyond_its_segment(&names)
+        });
+        other.map(|frame| frame.header.base_offset).min().unwrap_or(Offset::MAX)
     }
 
     /// Tries to register a second process from a clone of a broker's disk.
