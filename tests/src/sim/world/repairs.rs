@@ -36,6 +36,8 @@ pub(super) struct Repairs {
     pub(super) has_damaged: bool,
     /// The partitions of which a replica was reset since.
     reset: BTreeSet<TopicPartition>,
+    /// The replicas that had to truncate at a damaged end since. A log cannot continue from a frame that it lacks, so they may be reset.
+    cut_at_damage: BTreeSet<(BrokerId, TopicPartition)>,
 }
 
 #[derive(Debug, Clone)]
@@ -70,7 +72,13 @@ pub(super) fn draw_repairs(seed: u64) -> bool {
 impl Repairs {
     pub(super) fn new(seed: u64, repairs_holes: bool) -> Repairs {
         let mut rng = Rng::new(seed ^ 0x401e_5a11);
-        Repairs { is_due: repairs_holes && rng.chance(500), rng, has_damaged: false, reset: BTreeSet::new() }
+        Repairs {
+            is_due: repairs_holes && rng.chance(500),
+            rng,
+            has_damaged: false,
+            reset: BTreeSet::new(),
+            cut_at_damage: BTreeSet::new(),
+        }
     }
 }
 
@@ -161,6 +169,14 @@ impl World {
         };
         match task {
             Task::Job(job) if job.kind() == JobKind::InstallRepair => self.coverage.segments_repaired += 1,
+            Task::Job(job) | Task::RebuildAndTruncate { job, .. }
+                if job.kind() == JobKind::Cut && !job.is_reset() =>
+            {
+                if self.repairs.has_damaged && self.has_damaged_tail(id, partition) {
+                    self.repairs.cut_at_damage.insert((id, partition));
+                }
+            }
+            Task::Job(job) if job.is_reset() && self.repairs.cut_at_damage.contains(&(id, partition)) => {}
             Task::Job(job) if job.is_reset() && !is_empty() => drop(self.repairs.reset.insert(partition)),
             Task::Replace { .. } => drop(self.repairs.reset.insert(partition)),
             Task::OpenRepaired { .. } => {
@@ -169,6 +185,16 @@ impl World {
             }
             _ => {}
         }
+    }
+
+    /// Whether a replica has uncommitted records, and one of them or the last committed one is damaged.
+    fn has_damaged_tail(&self, id: BrokerId, partition: TopicPartition) -> bool {
+        let Some(handle) = self.partition_handle(id, partition) else { return false };
+        let (reader, frames) = (handle.reader(), self.live_frames(id, partition));
+        let mut tail =
+            reader.high_watermark().0.saturating_sub(1).max(reader.log_start().0)..reader.end_offset().0;
+        reader.high_watermark() < reader.end_offset()
+            && tail.any(|offset| !frames.iter().any(|frame| frame.offsets().contains(&Offset(offset))))
     }
 
     /// Whether a partition has a leader, and holes on every in-sync replica that no other replica has filled.
