@@ -272,14 +272,20 @@ impl Log {
             Ok(RepairOutcome::Written(replacement)) => {
                 // Raised before the segment changes, so that a leader can make its followers join again in time.
                 self.removals.raise(replacement.compaction.unwrap_or_default().removed_to);
-                if self.awaits_checkpoint(&replacement) {
-                    self.maintenance.due.insert(DueJob::Checkpoint);
-                }
                 self.repairs.stage = Stage::Written(replacement);
+                self.request_checkpoint_for_repair();
             }
             Ok(RepairOutcome::Done) => {}
             // The log's own files are unchanged.
             Err(error) => tracing::warn!(log = %self.shared.dir.display(), %error, "a repair is postponed"),
+        }
+    }
+
+    /// Schedules the checkpoint that a written replacement waits for, once its frames are synced.
+    pub(super) fn request_checkpoint_for_repair(&mut self) {
+        if matches!(&self.repairs.stage, Stage::Written(replacement) if self.is_ready_for_checkpoint(replacement))
+        {
+            self.maintenance.due.insert(DueJob::Checkpoint);
         }
     }
 
@@ -356,9 +362,13 @@ impl Log {
         self.outdates_checkpoint(replacement) && !self.is_corrupt()
     }
 
-    /// Whether the checkpoint for a replacement has failed, or has not reached it because its frames are not synced yet.
+    fn is_ready_for_checkpoint(&self, replacement: &Replacement) -> bool {
+        self.awaits_checkpoint(replacement) && replacement.bounds.end_offset <= self.durable.next_offset
+    }
+
+    /// Whether the checkpoint for a replacement has failed.
     fn has_missed_checkpoint(&self, replacement: &Replacement) -> bool {
-        self.awaits_checkpoint(replacement)
+        self.is_ready_for_checkpoint(replacement)
             && self.maintenance.running.is_none()
             && !self.maintenance.due.contains(DueJob::Checkpoint)
     }

@@ -321,6 +321,30 @@ fn damage_before_the_log_start_needs_no_copy() {
     }
 }
 
+/// The replacement was discarded because no checkpoint could reach it yet, and the replica fetched its whole log.
+#[test]
+fn a_shortened_replacement_waits_for_the_sync_of_its_frames() {
+    let mut harness = Harness::new(SimDisk::new(1), options());
+    let batch = || new_batch(2, 100, 1, Timestamp(5));
+    harness.commit_batch(batch());
+    harness.commit_batch(batch());
+    let (path, _) = locate(&harness.disk, &harness.frames[0]).expect("intact");
+    harness.is_trimmed = true;
+    harness.log.advance_log_start(Offset(2));
+    harness.run_all_jobs(SYNC);
+    harness.append(vec![batch()]).expect("room");
+    damage_at(&harness.disk, Damage::Remove, &path, 0);
+    scrub(&mut harness.log);
+    harness.log.run_jobs(NO_SYNC);
+    assert_eq!(harness.log.wanted_frames(), Some(Offset(2)..Offset(6)));
+    let frames = harness.frames.iter().filter(|it| it.header.base_offset >= Offset(2));
+    harness.log.fill_hole(frames.map(|it| Bytes::from(it.bytes.clone())).collect(), None);
+    harness.log.run_jobs(NO_SYNC);
+    assert!(!harness.log.is_repair_round_over());
+    harness.log.run_jobs(SYNC);
+    assert!(!harness.log.has_damaged_segments());
+}
+
 #[test]
 fn the_frame_that_holds_the_log_start_is_filled_whole() {
     for (damage, frame) in [(Damage::Flip, 6), (Damage::Zero, 5), (Damage::Remove, 6)] {

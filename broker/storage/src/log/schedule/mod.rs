@@ -528,6 +528,7 @@ impl Log {
             self.maintenance.due.insert(DueJob::Checkpoint);
         }
         self.durable = point;
+        self.request_checkpoint_for_repair();
         self.flush.unsynced_bytes -= bytes;
         self.flush.average_bytes = match self.flush.average_bytes {
             0 => bytes,
