@@ -297,10 +297,10 @@ fn a_rule_of_transactions_left_out_is_noticed() {
 #[ignore = "slow"]
 fn a_rule_of_compacted_copies_left_out_is_noticed() {
     let rules = [
-        (Mutant::OneHistoryBelowRemovals, 0x2_0000_000d),
-        (Mutant::RemovalsInherited, 0x2_0000_023f),
-        (Mutant::TombstonesAwaitCompaction, 0x2_0000_000d),
-        (Mutant::SubstituteBeyondRemovals, 0x2_0000_000e),
+        (Mutant::OneHistoryBelowRemovals, 0x2_0000_002d),
+        (Mutant::RemovalsInherited, 0x2_0000_05b5),
+        (Mutant::TombstonesAwaitCompaction, 0x2_0000_001f),
+        (Mutant::SubstituteBeyondRemovals, 0x2_0000_000d),
     ];
     for (mutant, first) in rules {
         let killed = mutants::find_killing_seed_from(mutant, first, 500)
