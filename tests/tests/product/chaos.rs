@@ -362,8 +362,12 @@ async fn failover_storm() -> Result<()> {
     for _ in 0..rounds(1, 10) {
         let before = epochs(&trial.partitions().await?);
         trial.start_fault("leaders change every 50 to 300 ms");
-        let end = Instant::now() + Duration::from_secs(10);
-        while Instant::now() < end {
+        let start = Instant::now();
+        // A busy machine needs longer for enough changes.
+        while start.elapsed() < Duration::from_secs(10)
+            || (start.elapsed() < Duration::from_secs(60)
+                && epochs(&trial.partitions().await?) <= before + 15)
+        {
             let (topic, partitions) =
                 if trial.random_below(4) == 0 { (UNWRITTEN_TOPIC, 2) } else { (written.as_str(), 8) };
             let partition = PartitionIndex(trial.random_below(partitions) as u32);
