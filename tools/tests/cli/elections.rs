@@ -128,11 +128,13 @@ fn plan_lists_brokers_that_may_hold_lost_records() {
     produce_values(&three.home, &["--replicas", "3"]);
     three.home.stdout(&["cluster", "ready", "--wait", "50s"]);
     (1..=3).for_each(|broker| three.kill(broker));
-    // No hole can be filled whole, because each includes the third value.
-    for (broker, damaged) in [(1, 2..4), (2, 0..3), (3, 2..4)] {
+    // Brokers 1 and 3 end before the last value. Broker 2 has that one, and cannot confirm the first two without its leader epochs.
+    for (broker, damaged) in [(1, &[2, 4][..]), (2, &[0, 1, 2]), (3, &[2, 4])] {
         let (file, _) = locate_third_value(&three.data(broker));
+        let derived = ["checkpoint", "epochs"].map(|name| file.with_file_name(name));
+        derived.iter().filter(|it| it.exists()).for_each(|it| fs::remove_file(it).expect("it is writable"));
         let bytes = fs::read(&file).expect("a file");
-        let positions = VALUES[damaged].iter().map(|value| position_of(value, &bytes).expect("it is stored"));
+        let positions = damaged.iter().map(|at| position_of(VALUES[*at], &bytes).expect("it is stored"));
         flip_bits(&file, &Vec::from_iter(positions));
     }
     let plan = |three: &ThreeBrokers, expected: &str| {
