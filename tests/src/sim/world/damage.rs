@@ -47,15 +47,21 @@ impl IntactFrame {
 
     /// Whether a later segment among `names` replaces this frame. A truncation seals a file without shortening it.
     pub(super) fn is_beyond_its_segment(&self, names: &[String]) -> bool {
-        let base_offset = |name: &str| name.strip_suffix(".log")?.split('-').next()?.parse::<u64>().ok();
-        let Some(own) = self.path.file_name().and_then(|name| base_offset(name.to_str()?)) else {
+        let Some((log, own)) = self.path.file_name().and_then(|name| parse_segment_name(name.to_str()?))
+        else {
             return false;
         };
         names
             .iter()
-            .filter_map(|name| base_offset(name))
-            .any(|base| own < base && base <= self.header.base_offset.0)
+            .filter_map(|name| parse_segment_name(name))
+            .any(|(other, base)| other == log && own < base && base <= self.header.base_offset.0)
     }
+}
+
+/// Returns the reset that set a segment aside, which is empty for the current log, and the segment's base offset.
+fn parse_segment_name(name: &str) -> Option<(&str, u64)> {
+    let (segment, suffix) = name.split_once(".log")?;
+    Some((suffix.split('-').next()?, segment.split('-').next()?.parse().ok()?))
 }
 
 pub(super) fn log_dir(id: TopicPartition) -> PathBuf {
@@ -147,16 +153,20 @@ impl World {
         {
             return BTreeMap::new();
         }
-        let has_aside = || {
-            let names = self.brokers[&id].disk.list(&log_dir(partition)).unwrap_or_default();
-            names.iter().any(|name| name.ends_with(".aside"))
-        };
+        let names = || self.brokers[&id].disk.list(&log_dir(partition)).unwrap_or_default();
+        let has_aside = || names().iter().any(|name| name.ends_with(".aside"));
         let is_risky = match task {
             Task::Job(job) => job.is_reset() || job.kind() == JobKind::Retain && has_aside(),
             Task::Replace { .. } => true,
             _ => false,
         };
-        if is_risky { self.committed_frames(id, partition) } else { BTreeMap::new() }
+        if !is_risky {
+            return BTreeMap::new();
+        }
+        // The rewrite after a failed sync leaves the old bytes behind the end of their segment. No log has them, so they are no copy.
+        let (mut frames, names) = (self.committed_frames(id, partition), names());
+        frames.retain(|_, frame| !frame.is_beyond_its_segment(&names));
+        frames
     }
 
     /// No broker deletes the last intact copy of a committed frame.
