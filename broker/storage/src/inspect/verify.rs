@@ -337,9 +337,9 @@ impl Finding {
             what: corruption.why.clone(),
             is_suspicious: false,
             meaning: format!(
-                "{affected}. The broker serves what is intact and takes no more records for this partition. It fetches the log again \
-                 from an intact replica. Without one, restore it from a backup, or give up the damaged records with \
-                 'quire topic elect --unclean'."
+                "{affected}. The broker serves what is intact. Start it: once it reads the damaged records, it fetches them from any \
+                 replica that has them. A partition with one replica then takes no more records. If no replica has them, restore \
+                 the log from a backup, or give up the damaged records with 'quire topic elect --unclean'."
             ),
         }
     }
