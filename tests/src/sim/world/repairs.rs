@@ -170,11 +170,12 @@ impl World {
         match task {
             Task::Job(job) if job.kind() == JobKind::InstallRepair => self.coverage.segments_repaired += 1,
             Task::Job(job) | Task::RebuildAndTruncate { job, .. }
-                if job.kind() == JobKind::Cut && !job.is_reset() =>
+                if job.kind() == JobKind::Cut
+                    && !job.is_reset()
+                    && self.repairs.has_damaged
+                    && self.has_damaged_tail(id, partition) =>
             {
-                if self.repairs.has_damaged && self.has_damaged_tail(id, partition) {
-                    self.repairs.cut_at_damage.insert((id, partition));
-                }
+                self.repairs.cut_at_damage.insert((id, partition));
             }
             Task::Job(job) if job.is_reset() && self.repairs.cut_at_damage.contains(&(id, partition)) => {}
             Task::Job(job) if job.is_reset() && !is_empty() => drop(self.repairs.reset.insert(partition)),
