@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use rustix::ioctl;
+use rustix::process::{Pid, Signal, kill_process};
 
 /// How long a file system may be in use after the processes on it were killed.
 const UNMOUNT_TIME_MAX: Duration = Duration::from_secs(20);
@@ -77,13 +78,18 @@ impl LossyDisk {
         &self.point
     }
 
-    /// Drops all unsynced data and fails further I/O. Kill its processes, then call
-    /// [`LossyDisk::restore_power`].
+    /// Kills the process that uses the disk, and drops all unsynced data. Reap the process, then call [`LossyDisk::restore_power`].
+    ///
+    /// The signal comes first, because ext4 can report success for a sync that its shutdown interrupts, and a machine without power
+    /// acknowledges nothing. The shutdown does not wait for the exit, so it still tears the writes that are in progress.
     ///
     /// # Errors
     /// If the file system does not support it.
-    pub fn cut_power(&self) -> Result<()> {
+    pub fn cut_power(&self, process: Option<u32>) -> Result<()> {
         let root = File::open(&self.point)?;
+        if let Some(process) = process {
+            kill_process(Pid::from_raw(process.try_into()?).context("0 is no process id")?, Signal::KILL)?;
+        }
         // SAFETY: FS_IOC_SHUTDOWN reads one u32 through the pointer, which `Setter` gives it, and keeps nothing of it.
         let shut = unsafe {
             let flags = ioctl::Setter::<FS_IOC_SHUTDOWN, u32>::new(NO_LOG_FLUSH);

@@ -121,7 +121,7 @@ async fn power_loss_of_one() -> Result<()> {
         trial.node(first)?.pause()?;
         trial.wait_for_writes().await?;
         trial.start_fault("broker 2 loses power, broker 3 is paused; 1 and 2 come back");
-        disk.cut_power()?;
+        disk.cut_power(trial.node(second)?.pid())?;
         trial.node(second)?.kill()?;
         disk.restore_power()?;
         trial.node(third)?.pause()?;
@@ -152,8 +152,8 @@ async fn power_loss_of_all() -> Result<()> {
     for _ in 0..rounds(8, 30) {
         sleep(trial.random_duration(ms(100), ms(1000))).await;
         trial.start_fault("all lose power");
-        for disk in &disks {
-            disk.cut_power()?;
+        for (broker, disk) in BROKERS.into_iter().zip(&disks) {
+            disk.cut_power(trial.node(broker)?.pid())?;
         }
         for broker in BROKERS {
             trial.node(broker)?.kill()?;
@@ -210,7 +210,7 @@ async fn failed_syncs() -> Result<()> {
         trial.node(failing)?.start()?;
         trial.node(failing)?.wait_ready().await?;
         sleep(trial.random_duration(ms(0), ms(1000))).await;
-        disk.cut_power()?;
+        disk.cut_power(trial.node(failing)?.pid())?;
         trial.node(failing)?.kill()?;
         disk.restore_power()?;
         trial.node(failing)?.start()?;

@@ -69,13 +69,13 @@ async fn acked_records_survive_power_loss() -> Result<()> {
     for loss in 0..POWER_LOSSES {
         let more = 1 + random.next_u64() % ACKNOWLEDGED_MAX;
         load.wait_for(more).await.with_context(|| format!("loss {loss}\n{}", broker.log_tail()))?;
-        // Alternates whether the power or the process goes first. The page cache is lost either way.
+        // Alternates whether the syncs in progress can finish. The page cache is lost either way.
         if loss % 2 == 0 {
-            disk.cut_power()?;
+            disk.cut_power(broker.pid())?;
         }
         broker.kill()?;
         if loss % 2 == 1 {
-            disk.cut_power()?;
+            disk.cut_power(None)?;
         }
         disk.restore_power()?;
         broker.start()?;
@@ -105,7 +105,7 @@ fn power_loss_drops_unsynced_data() -> Result<()> {
     std::fs::File::open(disk.path().join("synced"))?.sync_all()?;
     std::fs::File::open(disk.path())?.sync_all()?;
     std::fs::write(disk.path().join("unsynced"), b"lost")?;
-    disk.cut_power()?;
+    disk.cut_power(None)?;
     disk.restore_power()?;
     assert_eq!(std::fs::read(disk.path().join("synced"))?, b"kept");
     let unsynced = std::fs::read(disk.path().join("unsynced"));
@@ -156,7 +156,7 @@ async fn acked_records_survive_failed_write_back() -> Result<()> {
     let client = broker.client().await?;
     ensure_acked_present(&acknowledged, &read_record_numbers(&client, "failing").await?)
         .with_context(|| broker.log_tail())?;
-    disk.cut_power()?;
+    disk.cut_power(broker.pid())?;
     broker.kill()?;
     disk.restore_power()?;
     broker.start()?;
