@@ -107,7 +107,7 @@ pub(crate) fn find_topics(
 pub(crate) async fn producers(
     partition: &ReadablePartition<'_>,
 ) -> Result<Vec<ProducerDescription>, RequestError> {
-    partition.handle.producers().await
+    partition.handle.producers(None).await
 }
 
 /// Whether a partition that this broker should lead is not available yet.

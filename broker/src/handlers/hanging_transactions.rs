@@ -53,8 +53,8 @@ async fn plan_marker(
     producer: ProducerIdentity,
     last_ended: Option<TransactionNumber>,
 ) -> Result<Option<Marker>> {
-    let producers = partition.producers().await?;
-    let Some(known) = producers.iter().find(|known| known.id == producer.id) else { return Ok(None) };
+    let producers = partition.producers(Some(producer.id)).await?;
+    let Some(known) = producers.first() else { return Ok(None) };
     if producer.epoch < known.epoch {
         let message = format!("producer {} is in epoch {} now; describe it again", known.id, known.epoch);
         return Err(RequestError::of_transaction(TransactionErrorKind::Fenced, message));

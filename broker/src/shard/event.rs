@@ -8,7 +8,7 @@ use quire_engine::producer::ProducerDescription;
 use quire_engine::replication::{IsrProposal, Membership, Progress};
 use quire_protocol::replicate::{Follow, LeaderMessage};
 use quire_protocol::topic_config::TopicConfig;
-use quire_protocol::{BrokerId, LeaderEpoch, Offset, TopicPartition};
+use quire_protocol::{BrokerId, LeaderEpoch, Offset, ProducerId, TopicPartition};
 use quire_storage::ReadError;
 use tokio::sync::oneshot;
 
@@ -35,6 +35,8 @@ pub enum Event {
     DescribeProducers {
         /// The partition.
         partition: TopicPartition,
+        /// The producer, or `None` for all.
+        only: Option<ProducerId>,
         /// Receives the producers. Dropped if the replica is not open.
         reply: oneshot::Sender<Vec<ProducerDescription>>,
     },
@@ -163,7 +165,9 @@ impl From<Request> for Event {
         match request {
             Request::Produce(partition, request) => Event::Produce(partition, request),
             Request::Trim { partition, to } => Event::Trim { partition, to },
-            Request::DescribeProducers { partition, reply } => Event::DescribeProducers { partition, reply },
+            Request::DescribeProducers { partition, only, reply } => {
+                Event::DescribeProducers { partition, only, reply }
+            }
             Request::ReadFailed { partition, error } => Event::ReadFailed { partition, error },
             Request::Damaged { partition, what } => Event::Damaged { partition, what },
         }

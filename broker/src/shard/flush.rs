@@ -4,7 +4,7 @@
 //! other threads, so no acknowledgement waits behind a recovery. Results return as events.
 
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -14,6 +14,7 @@ use quire_storage::JobKind;
 use tracing::Span;
 
 use super::event::Event;
+use super::fair_queue::FairQueue;
 use super::health::DiskHealth;
 use super::router::DirectSender;
 use super::task::{ScrubStep, Task, TaskDone};
@@ -34,19 +35,19 @@ struct SubmittedTask {
 }
 
 /// Submits blocking disk work to the pool of I/O threads.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub(super) struct FlusherQueue {
-    jobs: Sender<SubmittedTask>,
+    jobs: TaskSender,
     /// Opens, closes, repairs and rebuilds of the producer state, which may take long.
-    openings: Sender<SubmittedTask>,
+    openings: TaskSender,
     /// Compaction steps, of at most one log per shard.
-    compactions: Sender<SubmittedTask>,
+    compactions: TaskSender,
     /// Updates of key indexes, at most one per log.
-    index_updates: Sender<SubmittedTask>,
+    index_updates: TaskSender,
     /// Steps that index old records, at most one per log.
-    index_builds: Sender<SubmittedTask>,
+    index_builds: TaskSender,
     /// Lookups for conditional appends, whose cost the clients choose.
-    key_lookups: Sender<SubmittedTask>,
+    key_lookups: TaskSender,
     /// Steps of the background check of logs for damage, at most one per shard.
     scrubs: Sender<(ScrubStep, DirectSender)>,
 }
@@ -74,7 +75,38 @@ impl FlusherQueue {
             | Task::RebuildAndTruncate { .. }
             | Task::Close(_) => &self.openings,
         };
-        queue.send(submitted).expect("flushers run as long as a shard can reach them");
+        queue.send(submitted);
+    }
+}
+
+/// One end of a queue of tasks. The channel carries one signal for each task.
+#[derive(Clone)]
+struct TaskChannel<End> {
+    tasks: Arc<Mutex<FairQueue<SubmittedTask>>>,
+    signals: End,
+}
+
+type TaskSender = TaskChannel<Sender<()>>;
+type TaskReceiver = TaskChannel<Receiver<()>>;
+
+fn task_channel() -> (TaskSender, TaskReceiver) {
+    let (tasks, (sender, receiver)) =
+        (Arc::new(Mutex::new(FairQueue::new())), crossbeam_channel::unbounded());
+    (TaskChannel { tasks: Arc::clone(&tasks), signals: sender }, TaskChannel { tasks, signals: receiver })
+}
+
+impl TaskSender {
+    fn send(&self, task: SubmittedTask) {
+        self.tasks.lock().unwrap_or_else(PoisonError::into_inner).push(task.partition.topic, task);
+        self.signals.send(()).expect("flushers run as long as a shard can reach them");
+    }
+}
+
+impl TaskReceiver {
+    /// Waits for a task. Returns `None` once the queue is empty and has no sender.
+    fn recv(&self) -> Option<SubmittedTask> {
+        self.signals.recv().ok()?;
+        self.tasks.lock().unwrap_or_else(PoisonError::into_inner).pop()
     }
 }
 
@@ -121,7 +153,7 @@ impl Flushers {
         };
         started.push(threads::spawn("scrubber".to_owned(), scrub)?);
         let mut start_paced_thread = |name: &str| -> io::Result<_> {
-            let ((submit, submitted), metrics) = (crossbeam_channel::unbounded(), metrics.clone());
+            let ((submit, submitted), metrics) = (task_channel(), metrics.clone());
             started.push(threads::spawn(name.to_owned(), move || run_paced_steps(&submitted, &metrics))?);
             Ok(submit)
         };
@@ -149,8 +181,8 @@ fn start_threads<P: Fn(TopicPartition, Task) -> TaskDone + Send + 'static>(
     count: usize,
     started: &mut Vec<JoinHandle<()>>,
     perform: impl Fn(usize) -> P,
-) -> io::Result<Sender<SubmittedTask>> {
-    let (submit, submitted) = crossbeam_channel::unbounded();
+) -> io::Result<TaskSender> {
+    let (submit, submitted) = task_channel();
     for number in 0..count {
         let (submitted, perform) = (submitted.clone(), perform(number));
         started.push(threads::spawn(format!("{name}-{number}"), move || run_flusher(&submitted, &perform))?);
@@ -159,8 +191,8 @@ fn start_threads<P: Fn(TopicPartition, Task) -> TaskDone + Send + 'static>(
 }
 
 /// Runs steps at up to [`limits::COMPACTION_BYTES_PER_SECOND`], to leave room for other disk work.
-fn run_paced_steps(submitted: &Receiver<SubmittedTask>, metrics: &ShardMetrics) {
-    while let Ok(SubmittedTask { partition, task, back, span }) = submitted.recv() {
+fn run_paced_steps(submitted: &TaskReceiver, metrics: &ShardMetrics) {
+    while let Some(SubmittedTask { partition, task, back, span }) = submitted.recv() {
         let bytes = match &task {
             Task::Job(job) => job.paced_bytes(),
             _ => 0,
@@ -172,8 +204,8 @@ fn run_paced_steps(submitted: &Receiver<SubmittedTask>, metrics: &ShardMetrics) 
     }
 }
 
-fn run_flusher(submitted: &Receiver<SubmittedTask>, perform: &impl Fn(TopicPartition, Task) -> TaskDone) {
-    while let Ok(SubmittedTask { partition, task, back, span }) = submitted.recv() {
+fn run_flusher(submitted: &TaskReceiver, perform: &impl Fn(TopicPartition, Task) -> TaskDone) {
+    while let Some(SubmittedTask { partition, task, back, span }) = submitted.recv() {
         back.send(Event::Done(partition, span.in_scope(|| perform(partition, task))));
     }
 }

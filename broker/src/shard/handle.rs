@@ -13,7 +13,7 @@ use quire_engine::transaction::request::MarkerStatus;
 use quire_protocol::batch::Marker;
 use quire_protocol::frame::Chain;
 use quire_protocol::topic_config::TopicConfig;
-use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, Offset, Timestamp, TopicPartition};
+use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, Offset, ProducerId, Timestamp, TopicPartition};
 use quire_storage::{LogReader, ReadError};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
@@ -235,7 +235,7 @@ impl PartitionHandle {
         let ack = replies.take().remove(0).ok_or_else(RequestError::shutting_down)??;
         // A marker that was not appended has no chain.
         let is_superseded = ack.chain == Chain::START
-            && self.producers().await?.iter().any(|known| known.supersedes(&marker));
+            && self.producers(Some(marker.producer.id)).await?.iter().any(|known| known.supersedes(&marker));
         Ok(if is_superseded { MarkerStatus::Superseded } else { MarkerStatus::Written })
     }
 
@@ -259,10 +259,13 @@ impl PartitionHandle {
         }
     }
 
-    /// Describes the replica's idempotent producers. Fails if the replica is not open.
-    pub(crate) async fn producers(&self) -> Result<Vec<ProducerDescription>, RequestError> {
+    /// Describes the replica's idempotent producers, or `only` that one. Fails if the replica is not open.
+    pub(crate) async fn producers(
+        &self,
+        only: Option<ProducerId>,
+    ) -> Result<Vec<ProducerDescription>, RequestError> {
         let (reply, producers) = oneshot::channel();
-        let request = Request::DescribeProducers { partition: self.0.id, reply };
+        let request = Request::DescribeProducers { partition: self.0.id, only, reply };
         self.0.queue.send(request).await.map_err(|_| RequestError::shutting_down())?;
         producers.await.map_err(|_| RequestError::unavailable("this broker's replica is not open; try again"))
     }

@@ -22,6 +22,7 @@ mod conditional;
 mod core;
 mod doorbell;
 mod event;
+mod fair_queue;
 mod flush;
 mod following;
 mod handle;
@@ -230,12 +231,12 @@ impl Shard {
                     self.mark_dirty(partition);
                 }
             }
-            Event::DescribeProducers { partition, reply } => {
+            Event::DescribeProducers { partition, only, reply } => {
                 if let Some(Slot::Open { partition: open, end: None }) = self.slots.get(&partition)
                     && let Some(producers) = open.producers()
                 {
                     // The client may have disconnected.
-                    let _ = reply.send(producers.describe());
+                    let _ = reply.send(producers.describe(only));
                 }
             }
             Event::Scrubbed(done) => self.on_scrubbed(now, done),

@@ -9,7 +9,7 @@ use quire_protocol::batch::{BatchHeader, Marker};
 use quire_protocol::condition::ConditionalAttempt;
 use quire_protocol::stream::Acks;
 use quire_protocol::transaction::TransactionNumber;
-use quire_protocol::{LeaderEpoch, Offset, Timestamp, TopicPartition};
+use quire_protocol::{LeaderEpoch, Offset, ProducerId, Timestamp, TopicPartition};
 use quire_storage::ReadError;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
@@ -20,10 +20,23 @@ use crate::budget::Reservation;
 #[derive(Debug)]
 pub enum Request {
     Produce(TopicPartition, ProduceRequest),
-    Trim { partition: TopicPartition, to: Offset },
-    DescribeProducers { partition: TopicPartition, reply: oneshot::Sender<Vec<ProducerDescription>> },
-    ReadFailed { partition: TopicPartition, error: ReadError },
-    Damaged { partition: TopicPartition, what: String },
+    Trim {
+        partition: TopicPartition,
+        to: Offset,
+    },
+    DescribeProducers {
+        partition: TopicPartition,
+        only: Option<ProducerId>,
+        reply: oneshot::Sender<Vec<ProducerDescription>>,
+    },
+    ReadFailed {
+        partition: TopicPartition,
+        error: ReadError,
+    },
+    Damaged {
+        partition: TopicPartition,
+        what: String,
+    },
 }
 
 /// A request to append one batch.

@@ -29,6 +29,7 @@ mod snapshot;
 mod transactions;
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Bound;
 
 use quire_protocol::batch::{BatchHeader, Numbering};
 use quire_protocol::frame::{Chain, FrameHeader};
@@ -349,9 +350,10 @@ impl ProducerStates {
         self.producers.is_empty()
     }
 
-    /// Describes the known producers, in the order of their ids.
-    pub fn describe(&self) -> Vec<ProducerDescription> {
-        let described = self.producers.iter().map(|(id, producer)| ProducerDescription {
+    /// Describes the known producers in the order of their ids, or `only` that one.
+    pub fn describe(&self, only: Option<ProducerId>) -> Vec<ProducerDescription> {
+        let bound = only.map_or(Bound::Unbounded, Bound::Included);
+        let described = self.producers.range((bound, bound)).map(|(id, producer)| ProducerDescription {
             id: *id,
             epoch: producer.epoch,
             last_sequence: (!producer.batches.is_empty()).then(|| producer.next.minus(1)),

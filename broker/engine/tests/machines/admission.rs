@@ -77,7 +77,7 @@ impl Partition {
     }
 
     fn producer(&self, id: u64) -> Option<ProducerDescription> {
-        self.states.describe().into_iter().find(|known| known.id.0 == id)
+        self.states.describe(None).into_iter().find(|known| known.id.0 == id)
     }
 
     fn open_since(&self, id: u64) -> Option<u64> {
@@ -284,7 +284,7 @@ fn the_largest_snapshot_with_transactions_fits() {
 
 /// Returns the state that decisions depend on. The remembered batches may be fewer after a truncation.
 fn decisive(states: &ProducerStates, id: u64) -> impl PartialEq + std::fmt::Debug + use<> {
-    let known = states.describe().into_iter().find(|known| known.id.0 == id);
+    let known = states.describe(None).into_iter().find(|known| known.id.0 == id);
     let next = (0..40).find(|sequence| {
         let next = batch(id, known.map_or(0, |known| known.epoch.0), *sequence, 1);
         states.clone().admit_transactional(&next, KAFKA, Some(TransactionNumber(1000))) == APPENDED
@@ -299,7 +299,7 @@ proptest! {
     ) {
         let mut partition = Partition::new();
         for (kind, id, value) in steps {
-            let replayed = partition.replayed().describe().into_iter().find(|known| known.id.0 == id);
+            let replayed = partition.replayed().describe(None).into_iter().find(|known| known.id.0 == id);
             let epoch = replayed.map_or(0, |known| known.epoch.0);
             let sequence = replayed.and_then(|known| known.last_sequence).map_or(0, |last| last.0 + 1);
             let number = replayed.and_then(|known| known.last_ended).map_or(0, |last| last.0) + value as u32 % 3;

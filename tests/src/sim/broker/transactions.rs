@@ -138,7 +138,7 @@ impl RunningBroker {
         partition: TopicPartition,
     ) -> Option<Vec<ProducerDescription>> {
         let (reply, mut described) = oneshot::channel();
-        self.shard.apply(now, Event::DescribeProducers { partition, reply }, &mut Vec::new());
+        self.shard.apply(now, Event::DescribeProducers { partition, only: None, reply }, &mut Vec::new());
         described.try_recv().ok()
     }
 }
