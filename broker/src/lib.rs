@@ -55,6 +55,7 @@ mod metadata_log;
 mod metrics;
 mod net;
 mod oauth;
+mod offload;
 mod process;
 mod progress;
 mod random;

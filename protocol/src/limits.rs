@@ -138,6 +138,12 @@ pub const COLD_READ_MEMORY_BYTES_DEFAULT: usize = 64 * 1024 * 1024;
 pub const UNSET_TIMESTAMP_LEAD_MAX: Duration = Duration::from_secs(60 * 60);
 /// Concurrent timestamp lookups, broker-wide. Each holds a batch and its decompressed records.
 pub const TIME_LOOKUPS_MAX: usize = 2;
+/// Threads on which a broker computes for long requests, lists and descriptions.
+pub const REQUEST_THREADS_MAX: usize = 8;
+/// Threads that the requests of one connection use at once. With two, one long request does not delay the connection's others.
+pub const REQUEST_THREADS_PER_CONNECTION: usize = 2;
+/// A frequent request up to this length is handled on its connection's thread, which takes a few milliseconds at most (bytes).
+pub const REQUEST_INLINE_BYTES_MAX: usize = 32 * 1024;
 /// Reads of a key that a broker runs at once.
 pub const KEY_READS_MAX: usize = 16;
 /// Reads of a key that a broker runs at once for one connection.

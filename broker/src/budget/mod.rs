@@ -94,7 +94,11 @@ impl Budget {
     pub(crate) fn open_account(self: &Arc<Budget>, user: &str) -> Account {
         let users = &mut self.lock_state().users;
         let of_user = users.get(user).cloned().unwrap_or_else(|| {
-            users.retain(|_, held| Arc::strong_count(held) > 1);
+            // Users without a connection are removed only from a full map, so that a login does not cost the number of users.
+            if users.len() == users.capacity() {
+                users.retain(|_, held| Arc::strong_count(held) > 1);
+                users.reserve(users.len());
+            }
             Arc::clone(users.entry(user.to_owned()).or_default())
         });
         Account(Arc::new(Balance { budget: Arc::clone(self), of_user, of_connection: AtomicUsize::new(0) }))

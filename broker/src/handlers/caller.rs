@@ -27,6 +27,7 @@ pub(crate) struct Caller {
     pub(crate) cold_read: Account,
     pub(crate) time_lookups: Account,
     pub(crate) key_reads: Account,
+    pub(crate) request_threads: Account,
     /// Bounds the total announced length of batches that are still arriving (bytes). Together they must fit
     /// the connection's share of produce memory, or they could deadlock.
     pub(crate) receiving: Semaphore,
@@ -41,6 +42,7 @@ impl Caller {
             cold_read: context.memory.cold_read.open_account(&principal),
             time_lookups: context.memory.time_lookups.open_account(&principal),
             key_reads: context.memory.key_reads.open_account(&principal),
+            request_threads: context.memory.request_threads.open_account(&principal),
             receiving: Semaphore::new(context.memory.produce.connection_max()),
             matches: MatchCache::default(),
             context,

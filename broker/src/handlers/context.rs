@@ -85,6 +85,8 @@ pub(crate) struct MemoryBudgets {
     pub(crate) read_aheads: Arc<Semaphore>,
     /// Permits for timestamp lookups. Unlike reads, which wait for clients, they wait only for the disk.
     pub(crate) time_lookups: Arc<Budget>,
+    /// Permits for the threads of requests that can compute for long.
+    pub(crate) request_threads: Arc<Budget>,
     /// Permits for reads of a key.
     pub(crate) key_reads: Arc<Budget>,
     /// One permit for each subscription pattern being matched.
@@ -125,6 +127,7 @@ impl MemoryBudgets {
             cold_read: Budget::new(cold_read, cold_read / 4),
             read_aheads: Arc::new(Semaphore::new(limits::READ_AHEADS)),
             time_lookups: Budget::new(limits::TIME_LOOKUPS_MAX, 1),
+            request_threads: Budget::new(limits::REQUEST_THREADS_MAX, limits::REQUEST_THREADS_PER_CONNECTION),
             key_reads: Budget::new(limits::KEY_READS_MAX, limits::KEY_READS_PER_CONNECTION),
             pattern_matchers: Arc::new(Semaphore::new(PATTERN_MATCHERS)),
             validation: ValidationPool::new(budgets.threads),

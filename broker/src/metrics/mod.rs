@@ -127,6 +127,14 @@ const SCRUB_DAMAGE: Metric =
     count_metric("quire_scrub_damage_total", "Times that the background check of logs found damage.");
 const SHARD_QUEUE_EVENTS: Metric =
     count_metric("quire_shard_queue_events", "Requests that wait for a shard.");
+const NETWORK_THREADS_HELD_SECONDS: Metric = seconds_metric(
+    "quire_network_threads_held_seconds",
+    "How long a task that was due waited for the threads that serve connections. It is sampled 20 times a second.",
+);
+const SHARD_THREADS_HELD_SECONDS: Metric = seconds_metric(
+    "quire_shard_threads_held_seconds",
+    "How long a shard worked before it took new requests. Times below 1 ms are left out.",
+);
 const PROCESS_CPU_SECONDS: Metric = seconds_metric(
     "quire_process_cpu_seconds",
     "Processor time of the broker's process since its start, user and system.",
@@ -210,6 +218,7 @@ pub(crate) struct Metrics {
     pub(crate) log_holes: Gauge,
     pub(crate) log_bytes: Gauge,
     pub(crate) shard_queue_events: Gauge,
+    pub(crate) network_threads_held_seconds: Histogram,
     pub(crate) process_cpu_seconds: Gauge,
     pub(crate) process_memory: Gauge,
     pub(crate) process_anonymous_memory: Gauge,
@@ -254,6 +263,7 @@ pub struct ShardMetrics {
     pub(crate) lacking_leaders: Counter,
     pub(crate) syncs: Counter,
     pub(crate) sync_seconds: Histogram,
+    pub(crate) held_seconds: Histogram,
     pub(crate) scrubbed_bytes: Counter,
     pub(crate) scrub_damage: Counter,
     pub(crate) repairs: Counter,
@@ -264,7 +274,13 @@ pub struct ShardMetrics {
 
 impl Metrics {
     pub(crate) fn new() -> Metrics {
-        let times = [&PRODUCE_SECONDS, &LOG_SYNC_SECONDS, &KAFKA_REQUEST_SECONDS];
+        let times = [
+            &PRODUCE_SECONDS,
+            &LOG_SYNC_SECONDS,
+            &KAFKA_REQUEST_SECONDS,
+            &NETWORK_THREADS_HELD_SECONDS,
+            &SHARD_THREADS_HELD_SECONDS,
+        ];
         let builder = times.into_iter().fold(PrometheusBuilder::new(), |builder, time| {
             let matcher = Matcher::Full(time.name.to_owned());
             builder.set_buckets_for_metric(matcher, TIME_BUCKETS).expect("there are buckets")
@@ -292,6 +308,7 @@ impl Metrics {
             log_holes: registry.gauge(&LOG_HOLES),
             log_bytes: registry.gauge(&LOG_BYTES),
             shard_queue_events: registry.gauge(&SHARD_QUEUE_EVENTS),
+            network_threads_held_seconds: registry.histogram(&NETWORK_THREADS_HELD_SECONDS),
             process_cpu_seconds: registry.gauge(&PROCESS_CPU_SECONDS),
             process_memory: registry.gauge(&PROCESS_MEMORY),
             process_anonymous_memory: registry.gauge(&PROCESS_ANONYMOUS_MEMORY),
@@ -322,6 +339,7 @@ impl Metrics {
                 lacking_leaders: registry.counter(&LEADERS_MISSING_RECORDS),
                 syncs: registry.counter(&LOG_SYNCS),
                 sync_seconds: registry.histogram(&LOG_SYNC_SECONDS),
+                held_seconds: registry.histogram(&SHARD_THREADS_HELD_SECONDS),
                 scrubbed_bytes: registry.counter(&SCRUBBED_BYTES),
                 scrub_damage: registry.counter(&SCRUB_DAMAGE),
                 repairs: registry.counter(&LOG_REPAIRS),
@@ -392,6 +410,7 @@ impl ShardMetrics {
             lacking_leaders: Counter::noop(),
             syncs: Counter::noop(),
             sync_seconds: Histogram::noop(),
+            held_seconds: Histogram::noop(),
             scrubbed_bytes: Counter::noop(),
             scrub_damage: Counter::noop(),
             repairs: Counter::noop(),

@@ -11,6 +11,7 @@ mod listening;
 mod maintenance;
 mod opening;
 mod outages;
+mod thread_delay;
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -153,6 +154,10 @@ impl Running {
             admin.attach(Arc::clone(&context));
         }
         tokio::spawn(maintenance::run(Arc::clone(&context)));
+        tokio::spawn(thread_delay::run(
+            context.metrics.network_threads_held_seconds.clone(),
+            context.stopping.clone(),
+        ));
         tokio::spawn(hanging::run(Arc::clone(&context)));
         let native = native.serve(&context);
         let kafka = kafka::serve(kafka.into_iter().map(|(listener, _)| listener).collect(), &context, &disk);

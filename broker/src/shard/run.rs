@@ -2,6 +2,7 @@
 
 use std::task::{Context, Poll};
 use std::thread;
+use std::time::Duration;
 
 use crossbeam_channel::Receiver;
 use quire_engine::time::Time;
@@ -17,6 +18,9 @@ use super::request::Request;
 use super::router::DirectSender;
 use super::task::Task;
 use crate::clock::{Clock, Now};
+
+/// Shorter rounds are not recorded, because a busy shard has 100,000 of them in a second.
+const RECORDED_ROUND_TIME_MIN: Duration = Duration::from_millis(1);
 
 /// A shard's two queues. Handlers wait for room in `requests`; `direct` never blocks.
 pub(super) struct Inbox {
@@ -115,6 +119,10 @@ pub(super) fn run(mut shard: Shard, mut inbox: Inbox, outputs: &Outputs<'_>, clo
             let perform = || sync.perform(shard.metrics());
             events.push(Event::Done(partition, outputs.health.timed_io(outputs.number, partition, perform)));
             inline.record_duration(now.time, clock.now().time);
+        }
+        let held = clock.now().time.since(now.time);
+        if held >= RECORDED_ROUND_TIME_MIN {
+            shard.metrics().held_seconds.record(held);
         }
     }
     refuse_queued(shard, inbox, clock.now());

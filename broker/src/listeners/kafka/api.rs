@@ -1,5 +1,7 @@
 //! The supported APIs. The ApiVersions response, the dispatch and the request checks all derive from this.
 
+use std::pin::pin;
+
 use bytes::{BufMut, Bytes, BytesMut};
 use kafka_protocol::messages::InitProducerIdRequest;
 use kafka_protocol::protocol::{Decodable, Encodable};
@@ -17,6 +19,7 @@ use super::{
 };
 use crate::budget::Reservation;
 use crate::handlers::reading::ColdRead;
+use crate::offload::offload;
 
 #[derive(Debug)]
 pub(super) struct Api {
@@ -274,7 +277,8 @@ pub(super) async fn respond(
     client: &Client,
     mut request: Request,
 ) -> Result<EncodedResponse<'_>, CloseReason> {
-    let response = dispatch(client, &mut request).await?;
+    let threads = may_compute_long(&request).then_some(&client.caller.request_threads);
+    let response = offload(threads, pin!(dispatch(client, &mut request))).await?;
     // Release the request's memory before acquiring the response's.
     let is_fetch = request.api.key == FETCH;
     drop(request);
@@ -291,6 +295,25 @@ pub(super) async fn respond(
         .await
         .map_err(|_| is_full())?;
     Ok(EncodedResponse { control: Some(memory), ..response })
+}
+
+/// The exceptions are short requests that running producers and consumers send all the time. Any other can list much of the cluster.
+fn may_compute_long(request: &Request) -> bool {
+    const FREQUENT: &[i16] = &[
+        FETCH,
+        LIST_OFFSETS,
+        OFFSET_COMMIT,
+        FIND_COORDINATOR,
+        HEARTBEAT,
+        API_VERSIONS,
+        INIT_PRODUCER_ID,
+        ADD_PARTITIONS_TO_TXN,
+        ADD_OFFSETS_TO_TXN,
+        END_TXN,
+        TXN_OFFSET_COMMIT,
+        CONSUMER_GROUP_HEARTBEAT,
+    ];
+    request.body.len() > limits::REQUEST_INLINE_BYTES_MAX || !FREQUENT.contains(&request.api.key)
 }
 
 async fn dispatch<'a>(client: &'a Client, request: &mut Request) -> Result<EncodedResponse<'a>, CloseReason> {

@@ -3,6 +3,7 @@
 //! The memory of both counts first against the connection, so that a stalled client delays only itself, and
 //! then against the broker. A request's memory is released before its response's is acquired.
 
+use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::BytesMut;
@@ -20,6 +21,7 @@ use super::{control, hello};
 use crate::budget::{Reservation, Upload};
 use crate::error::RequestError;
 use crate::net::endpoint::close_code;
+use crate::offload::offload;
 
 pub(super) async fn serve(session: &Arc<Session>, send: &mut SendStream, recv: &mut RecvStream) {
     // One connection must not fill the queues of the coordinators and the controller.
@@ -94,7 +96,8 @@ async fn respond(session: &Session, request: Request) -> Result<response::Body, 
         Some(message) => {
             // The stream may have been opened before a revocation.
             session.check_login().await?;
-            let response = control::respond(&session.caller, message).await?;
+            let threads = control::may_compute_long(&message).then_some(&session.caller.request_threads);
+            let response = offload(threads, pin!(control::respond(&session.caller, message))).await?;
             if matches!(response, response::Body::CertifyUser(_) | response::Body::CreateJoinToken(_)) {
                 // Credentials created during a revocation would outlive it.
                 session.check_login().await?;

@@ -13,6 +13,7 @@ mod transactions;
 mod users;
 mod values;
 
+use quire_protocol::limits;
 use quire_protocol::rpc::control::InitProducerResponse;
 use quire_protocol::rpc::control::request::Body as Request;
 use quire_protocol::rpc::control::response::Body as Response;
@@ -116,6 +117,22 @@ pub(super) async fn respond(caller: &Caller, request: Request) -> Result<Respons
             producer_epoch: 0,
         }),
     })
+}
+
+/// The exceptions are short requests that running producers and consumers send all the time. Any other can list much of the cluster.
+pub(super) fn may_compute_long(request: &Request) -> bool {
+    let is_frequent = matches!(
+        request,
+        Request::ListOffsets(_)
+            | Request::ReadKey(_)
+            | Request::FindCoordinator(_)
+            | Request::GroupHeartbeat(_)
+            | Request::CommitOffsets(_)
+            | Request::InitProducer(_)
+            | Request::CommitTransactionOffsets(_)
+            | Request::EndTransaction(_)
+    );
+    !is_frequent || request.encoded_len() > limits::REQUEST_INLINE_BYTES_MAX
 }
 
 pub(super) fn request_label(request: Option<&Request>) -> &'static str {
