@@ -11,6 +11,7 @@
 //! - [`group`]: consumer groups and their offsets.
 //! - [`transaction`]: transactional ids and their transactions.
 //! - [`coordination`]: runs a machine on a partition.
+//! - [`shared_map`]: the map that makes versions of the metadata cheap to keep and to compare.
 //! - [`token_bucket`]: how long a client with a quota waits.
 //! - [`wall_clock`]: whether a broker can trust its own clock.
 #![forbid(unsafe_code)]
@@ -23,6 +24,7 @@ pub mod machine;
 pub mod mutant;
 pub mod producer;
 pub mod replication;
+pub mod shared_map;
 pub mod time;
 pub mod token_bucket;
 pub mod transaction;

@@ -63,10 +63,11 @@ pub fn recover_from_survivor(image: &Image, survivor: BrokerId) -> Option<Recove
     recovered.removed_brokers.extend(removed.iter().map(|broker| broker.id).chain(skipped));
     recovered.next_producer_id =
         recovered.next_producer_id().saturating_add(u64::from(EPOCHS_SKIPPED) * limits::PRODUCER_ID_BLOCK);
-    recovered.deleted.retain(|_, topic| {
-        topic.unconfirmed.retain(|broker| *broker == survivor);
-        !topic.unconfirmed.is_empty()
-    });
+    for topic in image.deleted_topics() {
+        for broker in topic.unconfirmed.iter().filter(|broker| **broker != survivor) {
+            recovered.confirm_deletion(topic.id, *broker);
+        }
+    }
     let mut topics = Vec::new();
     for topic in image.topics() {
         let (topic, report) = recover_topic(topic, survivor);

@@ -16,4 +16,5 @@ mod proposals;
 mod repair;
 mod replication;
 mod scale;
+mod shared_map;
 mod transactions;

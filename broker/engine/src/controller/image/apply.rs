@@ -132,23 +132,25 @@ impl Image {
 
     fn bump_leader_epochs(&mut self, broker: BrokerId) {
         let leads = |partition: &Partition| partition.leader == Some(broker);
-        for topic in self.topics.values_mut().filter(|topic| topic.partitions.iter().any(|p| leads(p))) {
-            for partition in Arc::make_mut(topic).partitions.iter_mut().filter(|p| leads(p)) {
+        let bump = |topic: &mut Topic| {
+            for partition in topic.partitions.iter_mut().filter(|p| leads(p)) {
                 let partition = Arc::make_mut(partition);
                 partition.leader_epoch.0 += 1;
                 partition.partition_epoch += 1;
             }
-        }
+        };
+        self.change_topics(|topic| topic.partitions.iter().any(|p| leads(p)), bump);
     }
 
     /// Forgets the logs that a broker had in its previous data directory, where other replicas exist. A sole
     /// replica stays recorded, so that it does not silently restart empty.
     fn forget_reported_logs(&mut self, broker: BrokerId) {
-        for topic in self.topics.values_mut().filter(|topic| topic.held.contains_key(&broker)) {
-            if topic.partitions.iter().all(|partition| partition.replicas.len() > 1) {
-                Arc::make_mut(topic).held.remove(&broker);
-            }
-        }
+        self.change_topics(
+            |topic| {
+                topic.held.contains_key(&broker) && topic.partitions.iter().all(|it| it.replicas.len() > 1)
+            },
+            |topic| _ = topic.held.remove(&broker),
+        );
     }
 
     fn registered_broker(&mut self, broker: BrokerId, epoch: u64) -> Result<&mut Broker, Conflict> {
@@ -170,13 +172,18 @@ impl Image {
         self.brokers.remove(&broker);
         self.removed_brokers.insert(broker);
         self.throttles.remove(&Some(broker));
-        for topic in self.topics.values_mut().filter(|topic| topic.held.contains_key(&broker)) {
-            Arc::make_mut(topic).held.remove(&broker);
+        self.change_topics(|topic| topic.held.contains_key(&broker), |topic| _ = topic.held.remove(&broker));
+        for id in self.deleted.clone().keys() {
+            self.confirm_deletion(*id, broker);
         }
-        self.deleted.retain(|_, topic| {
-            topic.unconfirmed.remove(&broker);
-            !topic.unconfirmed.is_empty()
-        });
+    }
+
+    fn change_topics(&mut self, is_affected: impl Fn(&Topic) -> bool, change: impl Fn(&mut Topic)) {
+        for known in self.topics.clone().values().filter(|topic| is_affected(topic)) {
+            let mut topic = Topic::clone(known);
+            change(&mut topic);
+            self.topics.insert(topic.id, Arc::new(topic));
+        }
     }
 
     fn create_topic(&mut self, topic: Topic) -> Result<(), Conflict> {
@@ -227,7 +234,7 @@ impl Image {
         *held = held.merge_report(partitions, missing);
     }
 
-    fn confirm_deletion(&mut self, id: TopicId, broker: BrokerId) {
+    pub(in crate::controller) fn confirm_deletion(&mut self, id: TopicId, broker: BrokerId) {
         let Some(topic) = self.deleted.get_mut(&id) else { return };
         topic.unconfirmed.remove(&broker);
         if topic.unconfirmed.is_empty() {

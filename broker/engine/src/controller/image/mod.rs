@@ -19,6 +19,7 @@ use super::quotas::Quotas;
 use super::records::Record;
 use super::throttles::Rates;
 use super::{ConfigNotes, Level, TopicDefaults};
+use crate::shared_map::{Difference, SharedMap};
 
 /// The cluster's committed metadata.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -27,9 +28,9 @@ pub struct Image {
     pub(super) brokers: BTreeMap<BrokerId, Broker>,
     pub(super) removed_brokers: BTreeSet<BrokerId>,
     pub(super) next_broker: BrokerId,
-    pub(super) topics: BTreeMap<TopicId, Arc<Topic>>,
-    pub(super) names: BTreeMap<Arc<str>, TopicId>,
-    pub(super) deleted: BTreeMap<TopicId, DeletedTopic>,
+    pub(super) topics: SharedMap<TopicId, Arc<Topic>>,
+    pub(super) names: SharedMap<Arc<str>, TopicId>,
+    pub(super) deleted: SharedMap<TopicId, DeletedTopic>,
     pub(super) next_producer_id: u64,
     pub(super) acls: Arc<Acls>,
     pub(super) quotas: Arc<Quotas>,
@@ -399,7 +400,15 @@ impl Image {
 
     /// Every topic, by name.
     pub fn topics(&self) -> impl ExactSizeIterator<Item = &Arc<Topic>> {
-        self.names.values().map(|id| &self.topics[id])
+        self.names.values().map(|id| self.topics.get(id).expect("every name has a topic"))
+    }
+
+    /// The topics that were created, changed or deleted since `earlier`, by id. Unchanged topics cost nothing.
+    pub fn topic_changes<'a>(
+        &'a self,
+        earlier: &'a Image,
+    ) -> impl Iterator<Item = Difference<'a, TopicId, Arc<Topic>>> {
+        earlier.topics.diff(&self.topics)
     }
 
     /// One partition, if topic and partition exist.
