@@ -93,7 +93,6 @@ impl Groups {
             return Err(CoordinatorError::OtherProtocol { group: request.group.clone(), have });
         }
         self.check_partitions(&request.group, &request.member, topics)?;
-        self.check_principal(&request.group, &request.member, &request.principal)?;
         let holder = request.instance.as_ref().and_then(|instance| state.instances.get(instance));
         let predecessor = holder.filter(|holder| **holder != request.member);
         // A static classic member sends nothing when it stops.
@@ -101,8 +100,12 @@ impl Groups {
             state.current_assignment(member).epoch == Generation::STATIC_LEAVE_EPOCH
                 || state.classic().contains_key(member)
         };
+        // An instance id belongs to the group, so a static member may return as another principal.
+        if holder != Some(&request.member) || !is_away(&request.member) {
+            self.check_principal(&request.group, &request.member, &request.principal)?;
+        }
         if let (Some(instance), Some(member)) = (&request.instance, predecessor)
-            && (!is_away(member) || !state.native().members[member].accepts_principal(&request.principal))
+            && !is_away(member)
         {
             return Err(CoordinatorError::InstanceInUse {
                 instance: instance.clone(),

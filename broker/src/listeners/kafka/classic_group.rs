@@ -95,10 +95,6 @@ pub(super) async fn join(
         Err(GroupError::Rejected(CoordinatorError::MemberIdRequired { member })) => {
             failed(errors::MEMBER_ID_REQUIRED, str_bytes(&member))
         }
-        // The instance id belongs to another principal, so rejoining would not help.
-        Err(GroupError::Rejected(CoordinatorError::WrongPrincipal { .. })) if member.is_empty() => {
-            failed(errors::GROUP_AUTHORIZATION_FAILED, member)
-        }
         Err(rejected) => failed(rejected.error_code(), member),
     }
 }

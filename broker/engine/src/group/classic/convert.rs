@@ -125,7 +125,7 @@ impl GroupTransition<'_> {
         Ok(members.into_iter().map(with_revoking).collect())
     }
 
-    /// Checks that the joining member takes neither a classic member's id, nor the instance id of another principal.
+    /// Checks that the joining member does not take a classic member's id.
     fn check_joining_identity(&self, request: &Heartbeat) -> Result<()> {
         if self.members().contains_key(&request.member) {
             return Err(CoordinatorError::OtherProtocol {
@@ -133,16 +133,7 @@ impl GroupTransition<'_> {
                 have: "classic".into(),
             });
         }
-        let Some(instance) = &request.instance else { return Ok(()) };
-        let is_foreign = |member: &ClassicMember| {
-            member.instance.as_ref() == Some(instance) && member.principal != request.principal
-        };
-        match self.members().iter().find(|(_, member)| is_foreign(member)) {
-            Some((member, _)) => {
-                Err(CoordinatorError::InstanceInUse { instance: instance.clone(), member: member.clone() })
-            }
-            None => Ok(()),
-        }
+        Ok(())
     }
 
     /// Checks the limits of the converted group, with the joining member.

@@ -68,7 +68,6 @@ impl GroupTransition<'_> {
         let known = replaces.as_ref().unwrap_or(&member);
         let mut record = classic.to_member_record(&subscription);
         record.topics.retain(|topic| !request.denied_topics.contains(topic));
-        self.change.groups.check_principal(&request.group, known, &request.principal)?;
         // A native member may process its partitions until its session ends, unless it has left.
         if let (Some(holder), Some(instance)) = (&replaces, &request.instance)
             && !self.can_remove(holder)

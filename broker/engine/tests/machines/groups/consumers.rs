@@ -189,3 +189,20 @@ fn the_previous_epoch_commits_only_partitions_that_the_member_still_owns() {
         [None, Some(ErrorCode::StaleMemberEpoch), Some(ErrorCode::UnknownMember)]
     );
 }
+
+/// A rotation of credentials ended the restarted consumer with a fatal error.
+#[test]
+fn a_static_member_that_has_left_returns_as_another_principal() {
+    let by = |principal: &str, heartbeat| consumer(Heartbeat { principal: principal.into(), ..heartbeat });
+    for (id, while_present) in [("new", ErrorCode::InstanceInUse), ("old", ErrorCode::NotAuthorized)] {
+        let mut rig = Rig::with_topics(topics(&[("a", 2)]));
+        let first = rig.join_group(by("blue", static_join_request("i", "old", &["a"])));
+        let join = by("green", static_join_request("i", id, &["a"]));
+        assert_eq!(rig.rejection(join.clone()), while_present);
+        rig.request(Request::Heartbeat(by("blue", heartbeat_request("old", -2)))).expect("it leaves");
+        assert_eq!(rig.join_group(join), first);
+        rig.become_leader();
+        assert_eq!(rig.rejection(by("blue", heartbeat_request(id, 1))), ErrorCode::NotAuthorized);
+        rig.expect_heartbeat(by("green", heartbeat_request(id, 1)));
+    }
+}

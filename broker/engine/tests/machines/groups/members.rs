@@ -298,11 +298,13 @@ fn requests_from_another_principal_are_rejected() {
     let paused =
         rig.request(Request::Heartbeat(by("ann", heartbeat_request("m1", Generation::STATIC_LEAVE_EPOCH.0))));
     assert_eq!(paused, Ok(Response::Left));
-    let refused =
-        rig.heartbeat(by("bob", static_join_request("i1", "m2", &["a"]))).expect_err("its place is kept");
-    assert_eq!(refused.code(), ErrorCode::InstanceInUse);
-    let joined = rig.join_group(by("ann", static_join_request("i1", "m3", &["a"])));
-    assert_eq!(joined, (1, partitions("a", 0..2)));
+    assert_eq!(
+        rig.rejection(by("bob", join_request("m1", &["a"]))),
+        ErrorCode::NotAuthorized,
+        "without the instance id"
+    );
+    let joined = rig.join_group(by("bob", static_join_request("i1", "m2", &["a"])));
+    assert_eq!(joined, (1, partitions("a", 0..2)), "a static member may return as another principal");
 }
 
 /// Older releases stored members without a principal.

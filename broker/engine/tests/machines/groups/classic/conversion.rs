@@ -161,7 +161,7 @@ fn a_static_member_changes_its_protocol_and_keeps_its_partitions() {
     let fenced = classic.commit(Some(sender), vec![offset(partition("a", 0), 5)]);
     assert_eq!(error_code(fenced), ErrorCode::InstanceInUse);
     let stranger = JoinGroup { principal: "other".into(), ..static_join("i1") };
-    assert_eq!(error_code(classic.request(ClassicRequest::Join(stranger))), ErrorCode::NotAuthorized);
+    assert_eq!(error_code(classic.request(ClassicRequest::Join(stranger))), ErrorCode::InstanceInUse);
     assert_eq!(
         error_code(classic.request(ClassicRequest::Join(static_join("i1")))),
         ErrorCode::InstanceInUse
@@ -183,10 +183,34 @@ fn a_static_takeover_during_a_rebalance_assigns_every_partition() {
 }
 
 #[test]
+fn a_static_member_changes_its_principal_with_or_without_its_protocol() {
+    let (mut classic, _) = group_owning_all(static_join("i1"));
+    let by = |principal: &str, heartbeat| Heartbeat { principal: principal.into(), ..heartbeat };
+    let restart_as = |classic: &mut ClassicRig, principal: &str| {
+        let new = classic.join_now(JoinGroup { principal: principal.into(), ..static_join("i1") }).member;
+        let member =
+            classic.rig.describe().members.into_iter().find(|it| it.member == new).expect("it has joined");
+        assert_eq!(
+            (member.assigned, member.record.principal),
+            (partitions("a", 0..4), Some(principal.into()))
+        );
+    };
+    restart_as(&mut classic, "blue");
+    assert_eq!(
+        classic.rig.join_group(by("green", static_join_request("i1", "m1", &["a"]))).1,
+        partitions("a", 0..4)
+    );
+    // This member keeps the group mixed.
+    classic.rig.join("m2", &["other"]);
+    classic.rig.try_heartbeat(by("green", heartbeat_request("m1", -2)));
+    restart_as(&mut classic, "blue");
+    restart_as(&mut classic, "green");
+}
+
+#[test]
 fn an_invalid_join_converts_nothing() {
     let (mut classic, member) = group_owning_all(static_join("i1"));
-    let stranger = Heartbeat { principal: "other".into(), ..static_join_request("i1", "m1", &["a"]) };
-    for join in [join_request("m1", &[]), join_request(&member, &["a"]), stranger] {
+    for join in [join_request("m1", &[]), join_request(&member, &["a"])] {
         classic.rig.rejection(join);
         assert_eq!(classic.phase(), Some(Phase::Stable));
     }
