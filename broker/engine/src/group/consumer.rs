@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::error::Result;
 use super::heartbeat::validate_heartbeat;
 use super::records::{CurrentAssignment, Generation, MemberKind};
-use super::request::{Commit, Heartbeat, MemberRef};
+use super::request::{Commit, Heartbeat, MemberRef, OffsetToCommit};
 use super::{CoordinatorError, Groups};
 
 impl Groups {
@@ -35,18 +35,18 @@ impl Groups {
         })
     }
 
-    /// Checks the sender of a commit. A commit can cross the heartbeat response that raises the epoch, so the previous
-    /// epoch is accepted for partitions that the member still owns.
+    /// Checks the sender of a commit.
     pub(super) fn check_consumer_commit(&self, request: &Commit, sender: &MemberRef) -> Result<()> {
         let current = self.sender_assignment(&request.group, sender)?;
         if sender.epoch == Generation::STATIC_LEAVE_EPOCH {
             let (group, member) = (request.group.clone(), sender.member.clone());
             return Err(CoordinatorError::UnknownMember { group, member });
         }
-        let has_crossed = sender.epoch == current.previous
-            && sender.epoch > Generation::JOIN_EPOCH
-            && request.offsets.iter().all(|offset| current.is_owner_of(&offset.partition));
-        if has_crossed { Ok(()) } else { check_current_epoch(sender, current) }
+        if current.has_held_since(sender.epoch, &request.offsets) {
+            Ok(())
+        } else {
+            check_current_epoch(sender, current)
+        }
     }
 
     /// Checks a member that fetches offsets. As in Kafka, a classic or unknown group accepts any member. Classic members are not checked.
@@ -63,6 +63,16 @@ impl Groups {
         let (_, current) = self.member(group, &sender.member)?;
         self.check_principal(group, &sender.member, &sender.principal)?;
         Ok(current)
+    }
+}
+
+impl CurrentAssignment {
+    /// Returns whether `epoch` is an earlier one, since which the member has held the partitions of these offsets. Such a commit is
+    /// valid, because no other member can have processed them meanwhile (KIP-1251).
+    pub(super) fn has_held_since(&self, epoch: Generation, offsets: &[OffsetToCommit]) -> bool {
+        Generation::JOIN_EPOCH < epoch
+            && epoch < self.epoch
+            && offsets.iter().all(|offset| self.assignment_epoch(&offset.partition) <= epoch)
     }
 }
 

@@ -26,6 +26,11 @@ impl CurrentAssignment {
         self.assigned.contains(partition) || self.revoking.contains(partition)
     }
 
+    /// Returns the member epoch in which the member got a partition. It is the current one for a partition that it does not hold.
+    pub(super) fn assignment_epoch(&self, partition: &TopicPartition) -> Generation {
+        self.held_since.get(partition).copied().unwrap_or(self.epoch)
+    }
+
     /// Returns whether a heartbeat acknowledges the pending revocation. A heartbeat from an earlier revision
     /// does not: the member may have received the partition since.
     pub(super) fn is_revocation_acknowledged(&self, owned: Option<&Partitions>, seen: Option<u32>) -> bool {
@@ -60,6 +65,9 @@ impl CurrentAssignment {
         }
         if next != *self {
             next.revision = self.revision.wrapping_add(1);
+            // A step keeps each assigned partition, or starts to revoke it.
+            let held = self.assigned.iter().map(|id| (*id, self.assignment_epoch(id)));
+            next.held_since = held.filter(|(_, since)| *since < next.epoch).collect();
         }
         next
     }

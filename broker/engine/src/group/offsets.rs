@@ -42,7 +42,7 @@ impl Groups {
         let is_consumer =
             request.sender.as_ref().is_some_and(|it| self.is_consumer(&request.group, &it.member));
         match &request.sender {
-            Some(sender) if is_classic => self.check_classic_sender(&request.group, sender, transaction)?,
+            Some(sender) if is_classic => self.check_classic_sender(&request, sender, transaction)?,
             Some(sender) if is_consumer => self.check_consumer_commit(&request, sender)?,
             Some(sender) => self.check_sender(&request.group, sender)?,
             None if is_kafka_transaction && has_members => {}
@@ -176,14 +176,16 @@ impl Groups {
     /// A transaction's commit is accepted then too, because its producer does not take part in the rebalance.
     fn check_classic_sender(
         &self,
-        group: &Arc<str>,
+        Commit { group, offsets, .. }: &Commit,
         sender: &MemberRef,
         transaction: Option<Transaction>,
     ) -> Result<()> {
         self.check_classic_member(group, sender)?;
         let state = self.existing_group(group)?;
         let (have, given) = (state.classic_generation(&sender.member), sender.epoch);
-        if have != given && !mutant::is_on(Mutant::GenerationOnCommit) {
+        // Only a mixed group has current assignments.
+        let has_held = state.current_assignment(&sender.member).has_held_since(given, offsets);
+        if have != given && !has_held && !mutant::is_on(Mutant::GenerationOnCommit) {
             return Err(CoordinatorError::StaleMemberEpoch { member: sender.member.clone(), have, given });
         }
         if transaction.is_none()

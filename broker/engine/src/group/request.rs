@@ -149,7 +149,7 @@ pub struct Rematch {
 pub struct Commit {
     /// The group. It is created if it does not exist and no member sends the request.
     pub group: Arc<str>,
-    /// The member, in its current epoch; `None`: a consumer that is not a member, while the group has no members.
+    /// The member, with its epoch; `None`: a consumer that is not a member, while the group has no members.
     pub sender: Option<MemberRef>,
     /// The offsets. A native member can commit partitions that it owns or is revoking; Kafka's members, any.
     pub offsets: Vec<OffsetToCommit>,

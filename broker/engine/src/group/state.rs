@@ -25,6 +25,7 @@ static EMPTY_ASSIGNMENT: CurrentAssignment = CurrentAssignment {
     revision: 0,
     assigned: Partitions::new(),
     revoking: Partitions::new(),
+    held_since: BTreeMap::new(),
 };
 
 static NO_NATIVE_MEMBERS: NativeMembers = NativeMembers {
@@ -478,7 +479,8 @@ impl MemberRecord {
 impl CurrentAssignment {
     /// Returns an estimate of the memory that this value uses, in bytes.
     pub(super) fn stored_bytes(&self) -> usize {
-        RECORD_OVERHEAD_BYTES + (self.assigned.len() + self.revoking.len()) * PARTITION_BYTES
+        RECORD_OVERHEAD_BYTES
+            + (self.assigned.len() + self.revoking.len() + self.held_since.len()) * PARTITION_BYTES
     }
 }
 

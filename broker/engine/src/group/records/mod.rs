@@ -15,13 +15,16 @@
 //! A value's version is 1, with these exceptions. A member has had a principal since version 2. A member of
 //! Kafka's consumer protocol has version 3: the principal is optional there, and an optional pattern follows it.
 //! A group with classic members has version 2, and more fields.
-//! Two values can have a [`note`]: a group has its owner's name, and an offset that a Kafka client committed has `kafka`.
+//! Three values can have a [`note`]: a group has its owner's name, an offset that a Kafka client committed has `kafka`,
+//! and a current assignment has the epochs in which the member got its partitions.
 //! Only a key's latest value counts, so compaction and a second replay change nothing.
 
+mod assignment_epochs;
 mod classic;
 mod pending;
 
-use std::collections::BTreeSet;
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -171,6 +174,8 @@ pub struct CurrentAssignment {
     pub assigned: Partitions,
     /// The partitions that it must revoke, until it acknowledges that.
     pub revoking: Partitions,
+    /// The member epoch in which it got each of these partitions, unless that is the current one.
+    pub held_since: BTreeMap<TopicPartition, Generation>,
 }
 
 /// A group's committed offset for one partition.
@@ -330,16 +335,19 @@ impl Record {
                 value.as_ref().map(pending::encode)
             }
         };
-        (key.0.into(), value.map(|value| note::prepend_note(value.into(), self.note())))
+        (key.0.into(), value.map(|value| note::prepend_note(value.into(), &self.note())))
     }
 
-    fn note(&self) -> &[u8] {
+    fn note(&self) -> Cow<'_, [u8]> {
         match self {
-            Record::Group { value: Some(GroupRecord { owner: Some(owner), .. }), .. } => owner.as_bytes(),
-            Record::Offset { value: Some(CommittedOffset { is_by_kafka_client: true, .. }), .. } => {
-                KAFKA_CLIENT_NOTE
+            Record::Group { value: Some(GroupRecord { owner: Some(owner), .. }), .. } => {
+                owner.as_bytes().into()
             }
-            _ => &[],
+            Record::Offset { value: Some(CommittedOffset { is_by_kafka_client: true, .. }), .. } => {
+                KAFKA_CLIENT_NOTE.into()
+            }
+            Record::Current { value: Some(current), .. } => assignment_epochs::encode(current).into(),
+            _ => Cow::default(),
         }
     }
 
@@ -351,6 +359,9 @@ impl Record {
             }
             Record::Offset { value: Some(offset), .. } => {
                 offset.is_by_kafka_client = note == KAFKA_CLIENT_NOTE
+            }
+            Record::Current { value: Some(current), .. } => {
+                current.held_since = assignment_epochs::decode(current, note)
             }
             _ => {}
         }
@@ -524,6 +535,7 @@ fn decode_current(fields: &mut FieldReader<'_>) -> Result<CurrentAssignment, Dec
         revision: fields.u32()?,
         assigned: fields.partitions()?,
         revoking: fields.partitions()?,
+        held_since: BTreeMap::new(),
     };
     if !current.assigned.is_disjoint(&current.revoking) {
         return Err(DecodeError::Field("partition, kept and given up"));

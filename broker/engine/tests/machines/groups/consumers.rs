@@ -8,9 +8,10 @@ use quire_engine::group::{Assignor, CoordinatorError, Generation, Heartbeat, Req
 use quire_protocol::{ErrorCode, limits};
 
 use crate::groups::rig::{
-    GROUP, Rig, commit, commit_outcomes, error_code, heartbeat_owning, heartbeat_request, join_request,
-    offset, partition, partitions, static_join_request, topics,
+    GROUP, Rig, commit, commit_outcomes, compact_log, error_code, heartbeat_owning, heartbeat_request,
+    join_request, offset, partition, partitions, static_join_request, topics,
 };
+use crate::groups::transactions::{kafka_commit, send_commit, transaction};
 
 fn consumer(heartbeat: Heartbeat) -> Heartbeat {
     Heartbeat { kind: MemberKind::Consumer, ..heartbeat }
@@ -205,4 +206,43 @@ fn a_static_member_that_has_left_returns_as_another_principal() {
         assert_eq!(rig.rejection(by("blue", heartbeat_request(id, 1))), ErrorCode::NotAuthorized);
         rig.expect_heartbeat(by("green", heartbeat_request(id, 1)));
     }
+}
+
+/// The restart of another member raised the epoch twice, and failed the transaction of a member that had kept its partition.
+#[test]
+fn every_epoch_since_a_partition_was_assigned_commits_it() {
+    let mut rig = Rig::with_topics(topics(&[("a", 2)]));
+    rig.join_group(consumer(join_request("k", &["a"])));
+    rig.join("n", &["a"]);
+    let kept = rig.expect_heartbeat(consumer(heartbeat_request("k", 1))).assignment.expect("it must revoke");
+    let own = *kept.first().expect("it keeps one");
+    let returned = partition("a", 1 - own.partition.0);
+    rig.expect_heartbeat(consumer(heartbeat_owning("k", 1, kept)));
+    rig.leave_group("n", Generation::LEAVE_EPOCH).expect("it leaves");
+    rig.expect_heartbeat(consumer(heartbeat_request("k", 2)));
+    rig.join("o", &["other"]);
+    assert_eq!(rig.expect_heartbeat(consumer(heartbeat_request("k", 3))).epoch, Generation(4));
+    let check = |rig: &mut Rig| {
+        for (ids, first) in [(&[own][..], 1), (&[returned], 3), (&[own, returned], 3)] {
+            for epoch in 0..=5 {
+                let sender =
+                    MemberRef { member: "k".into(), epoch: Generation(epoch), ..MemberRef::default() };
+                let commit = kafka_commit(Some(sender), ids.iter().map(|id| offset(*id, 5)).collect());
+                let plain = rig.request(Request::Commit(commit.clone())).map(commit_outcomes);
+                assert_eq!(plain.is_ok(), (first..=4).contains(&epoch), "{ids:?} in epoch {epoch}");
+                assert_eq!(send_commit(rig, transaction(7, 0, 1), commit), plain);
+            }
+        }
+    };
+    check(&mut rig);
+    // A partition that is being revoked keeps its epoch.
+    rig.join("p", &["a"]);
+    assert_eq!(
+        rig.expect_heartbeat(consumer(heartbeat_request("k", 4))).assignment.map(|it| it.len()),
+        Some(1)
+    );
+    check(&mut rig);
+    rig.log = compact_log(&rig.log);
+    rig.become_leader();
+    check(&mut rig);
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use proptest::prelude::*;
+use quire_engine::coordination::note::split_note;
 use quire_engine::group::records::{
     ClassicMember, ClassicProtocol, CommittedOffset, CurrentAssignment, GroupRecord, KeyValue, MemberKind,
     MemberProtocol, MemberRecord, Pattern, PendingOffset, Phase, Protocol,
@@ -112,6 +113,7 @@ fn any_current_assignment() -> impl Strategy<Value = CurrentAssignment> {
             revision,
             revoking: &revoking - &assigned,
             assigned,
+            held_since: BTreeMap::new(),
         },
     )
 }
@@ -280,12 +282,37 @@ fn record_encoding_is_stable() {
         revision: 4,
         assigned: [partition("a", 0), partition("a", 2)].into(),
         revoking: Partitions::new(),
+        held_since: BTreeMap::new(),
     };
     let (key, value) =
         hex(Record::Current { group: "g".into(), member: "m".into(), value: Some(current) }.encode());
     assert_eq!(key, "010401006701006d");
     let set = "01000000".to_owned() + "61" + &"09".repeat(15) + "020000000000000002000000";
     assert_eq!(value, format!("01feffffff0100000004000000{set}00000000"));
+}
+
+#[test]
+fn assignment_epochs_are_a_note_of_runs() {
+    let record = |count: u32, epoch_of: &dyn Fn(u32) -> u32| {
+        let held_since = (0..count).map(|index| (partition("a", index), Generation(epoch_of(index) as i32)));
+        let current = CurrentAssignment {
+            epoch: Generation(9),
+            assigned: (1..count).map(|index| partition("a", index)).collect(),
+            revoking: [partition("a", 0)].into(),
+            held_since: held_since.filter(|(_, epoch)| epoch.0 < 9).collect(),
+            ..CurrentAssignment::default()
+        };
+        Record::Current { group: "g".into(), member: "m".into(), value: Some(current) }
+    };
+    let small = record(4, &|index| [3, 5, 5, 9][index as usize]);
+    let (key, value) = small.encode();
+    let (without_note, note) = split_note(value.as_deref().expect("a value"));
+    assert_eq!(note, [2u32, 5, 1, 9, 1, 3].map(u32::to_le_bytes).concat());
+    assert_eq!(Record::decode(&key, value.as_deref()), Ok(small));
+    assert_eq!(Record::decode(&key, Some(without_note)), Ok(record(4, &|_| 9)));
+    let (key, value) = record(9000, &|index| 1 + index % 2).encode();
+    let fitting = record(9000, &|index| if (1..=8191).contains(&index) { 1 + index % 2 } else { 9 });
+    assert_eq!(Record::decode(&key, value.as_deref()), Ok(fitting));
 }
 
 proptest! {

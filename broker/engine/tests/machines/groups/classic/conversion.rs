@@ -405,3 +405,25 @@ fn subscriptions_and_assignments_decode_whole_or_not_at_all() {
         assert!(owned.max(assigned) * 4 <= bytes.len());
     }
 }
+
+#[test]
+fn a_classic_member_of_a_mixed_group_commits_kept_partitions_in_an_earlier_generation() {
+    let (mut classic, member) = group_owning_all(consumer_join("c0"));
+    classic.rig.join("m1", &["a"]);
+    assert!(classic.join_now(rejoin(&member)).generation.0 > 1);
+    let kept = classic
+        .rig
+        .describe()
+        .members
+        .into_iter()
+        .find(|it| it.member == member)
+        .expect("it has joined")
+        .assigned;
+    assert_eq!(kept.len(), 2);
+    for id in partitions("a", 0..4) {
+        assert_eq!(
+            classic.commit(Some(member_ref(&member, 1)), vec![offset(id, 5)]).is_ok(),
+            kept.contains(&id)
+        );
+    }
+}

@@ -1,0 +1,37 @@
+//! The note of a current assignment: the member epoch in which the member got each partition.
+//!
+//! ```text
+//! | count | epoch |    repeated, for the assigned partitions and then the revoking ones, in their order
+//! | u32   | i32   |
+//! ```
+//! A partition that the note does not cover counts from the current epoch, which only rejects more commits. That happens
+//! after a release without this note has written the record, and beyond [`RUNS_MAX`].
+
+use std::collections::BTreeMap;
+
+use quire_protocol::TopicPartition;
+
+use super::{CurrentAssignment, FieldReader, Generation, VERSION, Writer};
+
+/// As many runs as fit into a note.
+const RUNS_MAX: usize = u16::MAX as usize / 8;
+
+pub(super) fn encode(current: &CurrentAssignment) -> Vec<u8> {
+    if current.held_since.is_empty() {
+        return Vec::new();
+    }
+    let epochs: Vec<_> = current.held_partitions().map(|id| current.assignment_epoch(id)).collect();
+    let mut out = Writer(Vec::new());
+    for run in epochs.chunk_by(Generation::eq).take(RUNS_MAX) {
+        out.u32(run.len() as u32).u32(run[0].0 as u32);
+    }
+    out.0
+}
+
+/// Returns [`CurrentAssignment::held_since`].
+pub(super) fn decode(current: &CurrentAssignment, note: &[u8]) -> BTreeMap<TopicPartition, Generation> {
+    let mut fields = FieldReader { rest: note, what: "note", version: VERSION };
+    let runs = std::iter::from_fn(|| fields.u32().ok().zip(fields.read_generation().ok()));
+    let epochs = runs.flat_map(|(count, epoch)| std::iter::repeat_n(epoch, count as usize));
+    current.held_partitions().copied().zip(epochs).filter(|(_, epoch)| *epoch < current.epoch).collect()
+}
