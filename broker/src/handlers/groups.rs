@@ -7,11 +7,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Instant;
 
-use quire_engine::controller::Image;
+use quire_engine::controller::{self, Feature, Image};
 use quire_engine::group::description::{GroupDescription, GroupSummary};
 use quire_engine::group::records::CommittedOffset;
 use quire_engine::group::request::{
-    Commit, CommitOutcome, FetchOffsets, Heartbeat, HeartbeatResponse, Request, ResetOffsets, Response,
+    Commit, CommitOutcome, FetchOffsets, Heartbeat, HeartbeatResponse, OffsetChange, Request, ResetOffsets,
+    Response, TransactionalCommit,
 };
 use quire_engine::group::{CoordinatorError, Generation};
 use quire_protocol::transaction::TransactionErrorKind;
@@ -23,6 +24,7 @@ use super::audit::{self, PendingChange};
 use super::caller::Caller;
 use crate::coordinator::{CoordinatorLocation, MemberTimeout, OffsetRewind, topic};
 use crate::error::{RequestError, Result};
+use crate::metadata_log::ProposeError;
 
 /// A group that the caller may use for one action.
 pub(crate) struct AuthorizedGroup<'a> {
@@ -53,7 +55,12 @@ impl<'a> AuthorizedGroup<'a> {
 
     /// Sends a request to the coordinator and keeps its rejection untranslated. Partitions in the request must come from an
     /// [`AuthorizedTopic`](super::authorized::AuthorizedTopic). A fetch of all offsets returns only those of topics that the caller may describe.
-    pub(crate) async fn send_raw(&self, request: Request) -> Result<Response, CoordinatorError> {
+    pub(crate) async fn send_raw(&self, mut request: Request) -> Result<Response, CoordinatorError> {
+        if let Request::Commit(commit) | Request::CommitInTransaction(TransactionalCommit { commit, .. }) =
+            &mut request
+        {
+            prepare_negative_offsets(self.caller, commit).await?;
+        }
         let Caller { context, principal, .. } = self.caller;
         let fetches_all = matches!(
             request,
@@ -256,6 +263,30 @@ pub(crate) async fn delete(caller: &Caller, group: &str) -> Result<()> {
         }
         _ => Err(unexpected_response()),
     }
+}
+
+/// Raises the feature level for a commit with negative offsets. While a broker is too old for them, they remove the committed ones.
+async fn prepare_negative_offsets(caller: &Caller, commit: &mut Commit) -> Result<(), CoordinatorError> {
+    let is_negative = |change: OffsetChange| matches!(change, OffsetChange::SetNegative(_));
+    let feature = Feature::NegativeOffsets;
+    if !commit.offsets.iter().any(|it| is_negative(it.change)) || caller.image().is_enabled(feature) {
+        return Ok(());
+    }
+    if caller.image().supports(feature) {
+        // Boxed, to keep the future of every other request small.
+        match Box::pin(audit::propose(caller, controller::Request::enable_feature(feature))).await {
+            Ok(_) => return Ok(()),
+            // An older broker has registered meanwhile.
+            Err(ProposeError::Refused(refusal)) if refusal.code() == ErrorCode::NotPossible => {}
+            Err(_) => return Err(CoordinatorError::Loading),
+        }
+    }
+    commit
+        .offsets
+        .iter_mut()
+        .filter(|it| is_negative(it.change))
+        .for_each(|it| it.change = OffsetChange::Remove);
+    Ok(())
 }
 
 /// Checks only the length. The coordinator applies the rules for new names, because a Kafka client may have

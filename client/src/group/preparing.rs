@@ -67,6 +67,8 @@ pub(super) struct CommittedOffset {
     pub committed_at: Timestamp,
     /// Kafka's tools commit any number, also one that was copied from another cluster.
     pub is_by_kafka_client: bool,
+    /// A Kafka client has reset the group to the log start, without naming its offset.
+    pub is_log_start: bool,
 }
 
 impl CommittedOffset {
@@ -224,6 +226,9 @@ fn resolve_start(
         }
     };
     let mut committed = committed.get(&topic.partition(partition)).copied();
+    if committed.take_if(|stored| stored.is_log_start).is_some() {
+        offset = log_start;
+    }
     // An offset beyond the log end does not show which records the group has processed.
     let is_foreign =
         |stored: &mut CommittedOffset| stored.is_by_kafka_client && stored.reached.offset > high_watermark;
@@ -252,6 +257,7 @@ fn decode_committed(committed: &control::CommittedOffset) -> Option<(TopicPartit
         reached: ReadPosition { offset: Offset(committed.offset), last_epoch },
         committed_at: Timestamp(committed.committed_at),
         is_by_kafka_client: committed.is_by_kafka_client,
+        is_log_start: committed.is_log_start,
     };
     Some((TopicPartition { topic, partition }, stored))
 }
@@ -265,7 +271,7 @@ mod tests {
 
     fn by_kafka_client(offset: u64) -> CommittedOffset {
         let reached = Offset(offset).into();
-        CommittedOffset { reached, committed_at: Timestamp(0), is_by_kafka_client: true }
+        CommittedOffset { reached, committed_at: Timestamp(0), is_by_kafka_client: true, is_log_start: false }
     }
 
     fn test_partition(topic: u8) -> TopicPartition {

@@ -55,6 +55,8 @@ pub enum Feature {
     RepairByRange,
     /// A log start offset inside a batch. Older brokers cannot copy that batch to a new replica.
     LogStartInsideBatch,
+    /// Negative committed offsets. Older coordinators cannot load their records.
+    NegativeOffsets,
 }
 
 impl Level {
@@ -94,7 +96,7 @@ impl Feature {
             | Feature::ConsumerGroups
             | Feature::Quotas
             | Feature::AclBindings => Level(2),
-            Feature::RepairByRange | Feature::LogStartInsideBatch => Level(3),
+            Feature::RepairByRange | Feature::LogStartInsideBatch | Feature::NegativeOffsets => Level(3),
         }
     }
 }

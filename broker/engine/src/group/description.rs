@@ -167,7 +167,8 @@ impl Groups {
     pub fn committed_offsets(&self, limit: usize) -> Vec<GroupOffsets> {
         let mut left = limit;
         let positions = self.groups.iter().take(limit).map(|(id, group)| {
-            let offsets: Vec<_> = group.offsets.iter().take(left).map(|(id, it)| (*id, it.offset)).collect();
+            let offsets: Vec<_> =
+                group.offsets.iter().filter_map(|(id, it)| Some((*id, it.position()?))).take(left).collect();
             left -= offsets.len();
             GroupOffsets { group: Arc::clone(id), members: group.member_count(), offsets }
         });

@@ -329,6 +329,7 @@ impl GroupUpdate<'_> {
         for partition in new {
             let value = CommittedOffset {
                 offset: Offset::ZERO,
+                negative: None,
                 leader_epoch: None,
                 metadata: Arc::default(),
                 committed_at,
@@ -422,14 +423,20 @@ impl OffsetToCommit {
     /// removed the committed position, and is accepted.
     fn is_behind(&self, have: &CommittedOffset) -> bool {
         match (self.leader_epoch, have.leader_epoch) {
+            _ if have.negative.is_some() => false,
             (Some(given), Some(known)) if given != known => given < known,
             _ => self.offset < have.offset,
         }
     }
 
     fn to_committed(&self, now: Timestamp) -> CommittedOffset {
+        let (offset, negative) = match self.change {
+            OffsetChange::SetNegative(number @ ..0) => (Offset::ZERO, Some(number)),
+            _ => (self.offset, None),
+        };
         CommittedOffset {
-            offset: self.offset,
+            offset,
+            negative,
             leader_epoch: self.leader_epoch,
             metadata: self.metadata.clone(),
             committed_at: now,

@@ -204,7 +204,9 @@ pub enum OffsetChange {
         /// When the offset was committed.
         committed_at: Timestamp,
     },
-    /// Removes the committed offset, because a Kafka client committed a negative offset.
+    /// Stores this negative number of a Kafka client in place of an offset.
+    SetNegative(i64),
+    /// Removes the committed offset. It stands in for a negative number while a broker is too old to load one.
     Remove,
 }
 

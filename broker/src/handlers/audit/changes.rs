@@ -184,7 +184,11 @@ fn known_setting(name: &str) -> Option<&str> {
 /// Omits the text that a client may commit beside an offset.
 fn with_offsets(event: Event, image: &Image, offsets: &[OffsetToCommit]) -> Event {
     let described = offsets.iter().map(|it| {
-        let offset = (it.change != OffsetChange::Remove).then_some(it.offset.0);
+        let offset = match it.change {
+            OffsetChange::Set | OffsetChange::Replace { .. } => json!(it.offset.0),
+            OffsetChange::SetNegative(number) => json!(number),
+            OffsetChange::Remove => Value::Null,
+        };
         json!({"partition": image.partition_name(it.partition), "offset": offset})
     });
     event.list("offsets", described)

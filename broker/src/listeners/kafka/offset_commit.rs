@@ -103,7 +103,7 @@ pub(super) async fn commit(client: &Client, request: OffsetCommitRequest) -> Off
     OffsetCommitResponse::default().with_topics(topics.collect())
 }
 
-/// Converts a partition's commit. A negative offset removes the stored offset, as Kafka's consumers expect.
+/// Converts a partition's commit.
 ///
 /// A leader epoch that the partition has not reached was copied from another cluster, and is dropped.
 /// Consumers would wait for a leader of that epoch, or treat the log as truncated.
@@ -121,7 +121,11 @@ pub(super) fn to_offset_commit(
         offset: offset.map_or(Offset::ZERO, Offset),
         leader_epoch: u32::try_from(request.committed_leader_epoch).ok().map(LeaderEpoch).filter(is_reached),
         metadata: request.committed_metadata.as_deref().unwrap_or_default().into(),
-        change: if offset.is_some() { OffsetChange::Set } else { OffsetChange::Remove },
+        change: if offset.is_some() {
+            OffsetChange::Set
+        } else {
+            OffsetChange::SetNegative(request.committed_offset)
+        },
     }
 }
 
@@ -315,7 +319,7 @@ fn partition_response(
     OffsetFetchResponsePartitions::default()
         .with_partition_index(index)
         .with_error_code(error_code)
-        .with_committed_offset(committed.map_or(-1, |committed| committed.offset.0 as i64))
+        .with_committed_offset(committed.map_or(-1, CommittedOffset::signed))
         .with_committed_leader_epoch(epoch.map_or(-1, |epoch| epoch.0 as i32))
         .with_metadata(Some(str_bytes(committed.map_or("", |committed| &committed.metadata))))
 }

@@ -17,7 +17,7 @@ use kafka_protocol::messages::{
 };
 
 use super::records::{TOPIC, fetch_request, only_partition};
-use super::{Client, start, str_bytes, topic_name, wait_until};
+use super::{Client, start, start_in, str_bytes, topic_name, wait_until};
 use crate::support::TestBroker;
 
 pub(super) const GROUP: &str = "billing";
@@ -237,16 +237,21 @@ async fn commits_are_accepted_while_members_rejoin_but_not_while_the_leader_assi
     wait_until("the commit is accepted", async || Ok(outcome().await? == 0)).await
 }
 
-/// KafkaJS commits −1 or −2 when its position is out of range, and crashed at every start.
+/// KafkaJS commits −1 or −2 when its position is out of range, and crashed at every start. It also resets a group
+/// to the earliest offset with −2, and skipped every record when it read −1 back.
 #[tokio::test]
-async fn a_negative_offset_is_accepted_and_leaves_the_group_without_one() -> Result<()> {
-    let (_broker, mut client) = start_with_coordinator().await?;
-    for negative in [-1, -2, -1001] {
+async fn a_negative_offset_is_read_back() -> Result<()> {
+    let (TestBroker { broker, dir }, mut client) = start_with_coordinator().await?;
+    for negative in [-1, -1001, i64::MIN, -2] {
         for offset in [negative, 2, negative] {
             assert_eq!(client.call(7, &commit_request(offset)).await?.topics[0].partitions[0].error_code, 0);
-            assert_eq!(fetch_committed(&mut client, 5, TOPIC).await?.1, offset.max(-1));
+            assert_eq!(fetch_committed(&mut client, 5, TOPIC).await?, (0, offset, "by a test".to_owned()));
         }
     }
+    drop(client);
+    broker.shutdown().await;
+    let broker = start_in(dir).await?;
+    assert_eq!(fetch_committed(&mut connect_to_coordinator(&broker).await?, 5, TOPIC).await?.1, -2);
     Ok(())
 }
 

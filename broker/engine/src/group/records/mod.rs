@@ -14,7 +14,7 @@
 //! its elements, which ascend strictly. Partitions are a set of topics, each with the set of its partitions' numbers.
 //! A value's version is 1, with these exceptions. A member has had a principal since version 2. A member of
 //! Kafka's consumer protocol has version 3: the principal is optional there, and an optional pattern follows it.
-//! A group with classic members has version 2, and more fields.
+//! A group with classic members has version 2, and more fields. A negative offset has version 2, and the same fields.
 //! Three values can have a [`note`]: a group has its owner's name, an offset that a Kafka client committed has `kafka`,
 //! and a current assignment has the epochs in which the member got its partitions.
 //! Only a key's latest value counts, so compaction and a second replay change nothing.
@@ -47,6 +47,8 @@ const CLASSIC_VERSION: u8 = 2;
 const MEMBER_VERSION: u8 = 2;
 /// The version of a member record of [`MemberKind::Consumer`].
 const CONSUMER_VERSION: u8 = 3;
+/// The version of a committed or pending offset that is negative.
+const NEGATIVE_VERSION: u8 = 2;
 
 /// The note of an offset that a Kafka client committed.
 const KAFKA_CLIENT_NOTE: &[u8] = b"kafka";
@@ -181,8 +183,10 @@ pub struct CurrentAssignment {
 /// A group's committed offset for one partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CommittedOffset {
-    /// The next record to be processed.
+    /// The next record to be processed; 0 if `negative` is set.
     pub offset: Offset,
+    /// The negative number that a Kafka client committed in place of an offset. Clients give these their own meanings.
+    pub negative: Option<i64>,
     /// The leader epoch of the last processed record, if it is known.
     pub leader_epoch: Option<LeaderEpoch>,
     /// The client's metadata string.
@@ -191,6 +195,27 @@ pub struct CommittedOffset {
     pub committed_at: Timestamp,
     /// Whether a Kafka client committed it. Kafka's tools store any number, also one that was copied from another cluster.
     pub is_by_kafka_client: bool,
+}
+
+impl CommittedOffset {
+    /// Returns the number that was committed.
+    pub fn signed(&self) -> i64 {
+        self.negative.unwrap_or(self.offset.0 as i64)
+    }
+
+    /// Returns the next record to be processed; `None` if a negative number was committed.
+    pub fn position(&self) -> Option<Offset> {
+        self.negative.is_none().then_some(self.offset)
+    }
+
+    /// Returns whether the group must start at the log start. KafkaJS commits −2 for that, the number that ListOffsets uses.
+    pub fn is_log_start(&self) -> bool {
+        self.negative == Some(-2)
+    }
+
+    fn version(&self) -> u8 {
+        if self.negative.is_some() { NEGATIVE_VERSION } else { VERSION }
+    }
 }
 
 /// A record of the internal topic. A `value` of `None` is a tombstone.
@@ -398,7 +423,7 @@ impl Record {
             5 => Record::Offset {
                 group,
                 partition: key.partition()?,
-                value: decode_value(value, VERSION, decode_committed)?,
+                value: decode_value(value, NEGATIVE_VERSION, decode_committed)?,
             },
             6 => Record::Classic {
                 group,
@@ -409,7 +434,7 @@ impl Record {
                 group,
                 partition: key.partition()?,
                 producer: ProducerId(key.i64()?.try_into().map_err(|_| DecodeError::Field("producer id"))?),
-                value: decode_value(value, VERSION, pending::decode)?,
+                value: decode_value(value, NEGATIVE_VERSION, pending::decode)?,
             },
             _ => return Err(DecodeError::Field("kind")),
         };
@@ -544,18 +569,19 @@ fn decode_current(fields: &mut FieldReader<'_>) -> Result<CurrentAssignment, Dec
 }
 
 fn encode_committed(committed: &CommittedOffset) -> Vec<u8> {
-    let mut out = Writer(vec![VERSION]);
+    let mut out = Writer(vec![committed.version()]);
     out.committed(committed);
     out.0
 }
 
 fn decode_committed(fields: &mut FieldReader<'_>) -> Result<CommittedOffset, DecodeError> {
-    let offset = Offset(fields.i64()? as u64);
-    if offset > Offset::MAX {
+    let number = fields.i64()?;
+    if (number < 0) != (fields.version == NEGATIVE_VERSION) {
         return Err(DecodeError::Field("offset"));
     }
     Ok(CommittedOffset {
-        offset,
+        offset: Offset(number.max(0) as u64),
+        negative: (number < 0).then_some(number),
         leader_epoch: fields.option(|fields| fields.u32().map(LeaderEpoch))?,
         metadata: fields.text(limits::COMMIT_METADATA_BYTES_MAX)?,
         committed_at: Timestamp(fields.i64()?),
@@ -611,7 +637,7 @@ impl Writer {
     }
 
     fn committed(&mut self, committed: &CommittedOffset) -> &mut Writer {
-        self.i64(committed.offset.0 as i64);
+        self.i64(committed.signed());
         self.option(committed.leader_epoch, |out, epoch| out.u32(epoch.0));
         self.text(&committed.metadata).i64(committed.committed_at.0)
     }

@@ -19,7 +19,7 @@ pub struct PendingOffset {
 }
 
 pub(super) fn encode(pending: &PendingOffset) -> Vec<u8> {
-    let mut out = Writer(vec![VERSION]);
+    let mut out = Writer(vec![pending.offset.as_ref().map_or(VERSION, CommittedOffset::version)]);
     out.bytes(&pending.epoch.0.to_le_bytes()).u32(pending.number.0).bytes(&pending.order.to_le_bytes());
     out.option(pending.offset.as_ref(), |out, offset| {
         out.committed(offset).u8(offset.is_by_kafka_client.into())
@@ -39,5 +39,8 @@ pub(super) fn decode(fields: &mut FieldReader<'_>) -> Result<PendingOffset, Deco
         let is_by_kafka_client = fields.option(|_| Ok(()))?.is_some();
         Ok(CommittedOffset { is_by_kafka_client, ..offset })
     })?;
+    if offset.is_none() && fields.version != VERSION {
+        return Err(DecodeError::Field("offset"));
+    }
     Ok(PendingOffset { epoch, number, order, offset })
 }

@@ -119,9 +119,10 @@ fn any_current_assignment() -> impl Strategy<Value = CurrentAssignment> {
 }
 
 fn any_committed_offset() -> impl Strategy<Value = CommittedOffset> {
-    (0..=i64::MAX as u64, any::<Option<u32>>(), any_text(), any::<i64>()).prop_map(
+    (any::<i64>(), any::<Option<u32>>(), any_text(), any::<i64>()).prop_map(
         |(offset, leader_epoch, metadata, committed_at)| CommittedOffset {
-            offset: Offset(offset),
+            offset: Offset(offset.max(0) as u64),
+            negative: (offset < 0).then_some(offset),
             leader_epoch: leader_epoch.map(LeaderEpoch),
             metadata,
             committed_at: Timestamp(committed_at),
@@ -184,7 +185,11 @@ fn any_request() -> impl Strategy<Value = Request> {
                 offset: Offset(offset),
                 leader_epoch: leader_epoch.map(LeaderEpoch),
                 metadata,
-                change: if offset == 0 { OffsetChange::Remove } else { OffsetChange::Set },
+                change: match offset {
+                    0 => OffsetChange::Remove,
+                    1 => OffsetChange::SetNegative(-2),
+                    _ => OffsetChange::Set,
+                },
             },
         );
         proptest::collection::vec(one, 0..4)
@@ -243,11 +248,15 @@ fn record_encoding_is_stable() {
     };
     let committed = CommittedOffset {
         offset: Offset(258),
+        negative: None,
         leader_epoch: Some(LeaderEpoch(3)),
         metadata: "x".into(),
         committed_at: Timestamp(5),
         is_by_kafka_client: false,
     };
+    let value = Some(CommittedOffset { offset: Offset::ZERO, negative: Some(-2), ..committed.clone() });
+    let (_, value) = hex(Record::Offset { group: "g".into(), partition: partition("a", 7), value }.encode());
+    assert_eq!(value, "02feffffffffffffff0103000000010078".to_owned() + "0500000000000000");
     let (key, value) =
         hex(Record::Offset { group: "g".into(), partition: partition("a", 7), value: Some(committed) }
             .encode());

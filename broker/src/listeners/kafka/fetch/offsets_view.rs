@@ -137,7 +137,7 @@ fn offset_record(
     key.put_u32(partition.partition.0);
     let value = committed.map(|committed| {
         let mut value = VALUE_VERSION.to_be_bytes().to_vec();
-        value.put_u64(committed.offset.0);
+        value.put_i64(committed.signed());
         value.put_i32(committed.leader_epoch.map_or(-1, |epoch| epoch.0 as i32));
         put_text(&mut value, Some(&committed.metadata));
         value.put_i64(committed.committed_at.0);

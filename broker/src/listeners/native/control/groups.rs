@@ -104,8 +104,9 @@ pub(super) async fn fetch_offsets(
     let partitions = (!wanted.is_empty()).then(|| wanted.into_iter().collect());
     let offsets = groups::fetch(caller, FetchOffsets { group: request.group.into(), partitions }).await?;
     let image = caller.image();
+    let usable = offsets.iter().filter(|(_, it)| it.position().is_some() || it.is_log_start());
     Ok(control::FetchOffsetsResponse {
-        offsets: offsets.iter().map(|(id, committed)| encode_offset(&image, *id, committed)).collect(),
+        offsets: usable.map(|(id, committed)| encode_offset(&image, *id, committed)).collect(),
     })
 }
 
@@ -243,12 +244,13 @@ fn encode_offset(image: &Image, id: TopicPartition, committed: &CommittedOffset)
         topic_id: id.topic.as_bytes().to_vec(),
         partition: id.partition.0,
         offset: committed.offset.0,
-        leader_epoch: committed.leader_epoch.map(|epoch| epoch.0),
+        leader_epoch: committed.position().and(committed.leader_epoch).map(|epoch| epoch.0),
         metadata: committed.metadata.to_string(),
         committed_at: committed.committed_at.0,
         topic: topic_name(image, id.topic),
         replaces: None,
         is_by_kafka_client: committed.is_by_kafka_client,
+        is_log_start: committed.is_log_start(),
     }
 }
 
@@ -276,6 +278,7 @@ fn encode_description(
     let now = crate::clock::Clock::now(&crate::clock::SystemClock::new()).timestamp;
     let empty_for = group.empty_since.map(|since| now.0.saturating_sub(since.0).max(0) as u64);
     let rebalancing_for = group.rebalancing_for.map(|time| time.as_millis() as u64);
+    let positions = group.offsets.iter().filter(|(_, committed)| committed.position().is_some());
     control::DescribeGroupResponse {
         group: Some(encode_summary(&group.summary)),
         broker_id: context.identity.broker.0,
@@ -285,7 +288,7 @@ fn encode_description(
         },
         protocol: group.protocol_name().to_owned(),
         members: group.members.iter().map(|member| encode_member(image, member)).collect(),
-        offsets: group.offsets.iter().map(|(id, committed)| encode_offset(image, *id, committed)).collect(),
+        offsets: positions.map(|(id, committed)| encode_offset(image, *id, committed)).collect(),
         pending: group
             .pending
             .iter()
@@ -295,7 +298,7 @@ fn encode_description(
                 partition: id.partition.0,
                 producer_id: producer.0,
                 producer_epoch: pending.epoch.0.into(),
-                offset: pending.offset.as_ref().map(|offset| offset.offset.0),
+                offset: pending.offset.as_ref().and_then(CommittedOffset::position).map(|offset| offset.0),
             })
             .collect(),
         since_ms: rebalancing_for.or(empty_for),

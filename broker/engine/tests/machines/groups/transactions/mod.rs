@@ -18,7 +18,7 @@ use quire_engine::group::{
 use quire_protocol::batch::{Marker, ProducerIdentity};
 use quire_protocol::transaction::TransactionNumber;
 use quire_protocol::transaction::TransactionOutcome::{self, Abort, Commit as Committed};
-use quire_protocol::{ErrorCode, Offset, ProducerEpoch, ProducerId, TopicPartition, limits};
+use quire_protocol::{ErrorCode, LeaderEpoch, Offset, ProducerEpoch, ProducerId, TopicPartition, limits};
 
 use super::rig::{
     GROUP, Rig, commit_outcomes, commit_request, compact_log, error_code, join_request, offset, partition,
@@ -261,7 +261,23 @@ fn resets_and_deletions_remove_pending_offsets() {
 }
 
 #[test]
-fn negative_offset_removes_the_committed_one_at_the_marker() {
+fn negative_offset_is_committed_at_the_marker_and_is_no_position() {
+    let mut rig = empty_rig();
+    let in_epoch =
+        |epoch| OffsetToCommit { leader_epoch: Some(LeaderEpoch(epoch)), ..offset(partition("a", 0), 0) };
+    let negative = OffsetToCommit { change: OffsetChange::SetNegative(-2), ..in_epoch(5) };
+    send_commit(&mut rig, transaction(7, 0, 1), kafka_commit(None, vec![negative])).expect("it is pending");
+    rig.become_leader();
+    end(&mut rig, transaction(7, 0, 1), Committed);
+    rig.become_leader();
+    assert_eq!(rig.describe().offsets[0].1.signed(), -2);
+    assert_eq!(rig.coordinator().groups().committed_offsets(9)[0].offsets, []);
+    rig.request(Request::Commit(commit_request(GROUP, None, vec![in_epoch(1)]))).expect("it commits");
+    assert_eq!(rig.describe().offsets[0].1.signed(), 0, "no native commit is behind it");
+}
+
+#[test]
+fn removal_takes_effect_at_the_marker() {
     let mut rig = empty_rig();
     rig.request(Request::Commit(kafka_commit(None, at(0, 3)))).expect("it commits");
     let remove = OffsetToCommit { change: OffsetChange::Remove, ..offset(partition("a", 0), 0) };
