@@ -22,12 +22,15 @@ use super::records::{TOPIC, fetch_request, only_partition};
 use super::{Client, start_in, str_bytes, topic_name};
 use crate::support::{TIMEOUT, TestBroker};
 
+const PLACEHOLDER_KEY: &[u8] = b"\0\x02\0\x13__quire_placeholder";
+
 impl Client {
     /// Reads all partitions to their ends. Returns a summary of each record, and the length of the longest response.
+    /// Fails unless the last offset of each partition has a record, without which kminion never became ready.
     async fn read_offsets_topic(&mut self, bytes_max: i32) -> Result<(Vec<String>, usize)> {
         let (mut summaries, mut longest) = (Vec::new(), 0);
         for partition in 0..limits::OFFSETS_PARTITIONS as i32 {
-            let (mut next, mut end) = (0, 1);
+            let (mut next, mut end, mut received) = (0, 1, 0);
             while next < end {
                 let mut request = fetch_request(11, Uuid::nil(), next).with_max_bytes(bytes_max);
                 request.topics[0].topic = topic_name(OFFSETS_TOPIC);
@@ -45,11 +48,15 @@ impl Client {
                     ensure!(header.record_count > 0 || batches.is_empty(), "a batch follows an empty one");
                     for record in Records::open(&header, &batch)? {
                         let record = record?;
-                        summaries.push(summary(record.key.unwrap_or_default(), record.value));
+                        received = record.offset.0 as i64 + 1;
+                        if record.key.as_deref() != Some(PLACEHOLDER_KEY) || record.value.is_some() {
+                            summaries.push(summary(record.key.unwrap_or_default(), record.value));
+                        }
                     }
                     next = header.last_offset().0 as i64 + 1;
                 }
             }
+            ensure!(received == end, "partition {partition} ends in a gap from {received} to {end}");
         }
         Ok((summaries, longest))
     }
@@ -129,13 +136,13 @@ async fn commits_groups_and_tombstones_are_converted_up_to_the_log_end() -> Resu
 #[tokio::test]
 async fn responses_are_bounded_and_lead_past_the_commits_of_a_deleted_topic() -> Result<()> {
     let (_broker, mut client) = start_with_coordinator().await?;
-    for offset in 0..80 {
+    for offset in -2..80 {
         let mut request = commit_request(offset);
         request.topics[0].partitions[0].committed_metadata = Some(str_bytes(&"m".repeat(4000)));
         client.call(5, &request).await?;
     }
     let (records, longest) = client.read_offsets_topic(1 << 20).await?;
-    assert_eq!(records, Vec::from_iter((0..80).map(|offset| format!("{TOPIC}-0 at {offset}"))));
+    assert_eq!(records, Vec::from_iter((-2..80).map(|offset| format!("{TOPIC}-0 at {offset}"))));
     assert!(longest < limits::KAFKA_CONVERTED_BYTES_MAX + 5000, "{longest}");
     assert!(client.read_offsets_topic(10_000).await?.1 <= 10_000);
     client.call(5, &DeleteTopicsRequest::default().with_topic_names(vec![topic_name(TOPIC)])).await?;

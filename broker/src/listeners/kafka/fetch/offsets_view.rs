@@ -10,6 +10,9 @@
 //! Kafka's group metadata contains the members, which are separate records here. They come from the coordinator, which has
 //! only those of the current generation. Earlier generations are gaps, as if they had been compacted. So is group
 //! metadata that needs a coordinator that cannot load its log, or that exceeds the limit for its batch.
+//!
+//! The log never ends in a gap, because readers such as kminion wait for a record at its last offset. They get a placeholder
+//! there: the tombstone of a group that does not exist. Every reader can decode that, and it changes no reader's state.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,6 +32,7 @@ const OFFSET_KEY: i16 = 1;
 const GROUP_KEY: i16 = 2;
 /// The last version without tagged fields, which every reader of the topic supports.
 const VALUE_VERSION: i16 = 3;
+const PLACEHOLDER_GROUP: &str = "__quire_placeholder";
 
 /// The key and the value of a record in Kafka's format.
 type Converted = (Vec<u8>, Option<Vec<u8>>);
@@ -46,9 +50,9 @@ impl<'a> OffsetsView<'a> {
     }
 
     /// Fails if the batch is malformed, or the coordinator is needed and not available yet.
-    pub(super) async fn convert(&mut self, batch: &Bytes) -> Result<Bytes> {
+    pub(super) async fn convert(&mut self, batch: &Bytes, ends_log: bool) -> Result<Bytes> {
         let header = BatchHeader::parse(batch).map_err(malformed)?;
-        let (image, mut converted) = (self.client.caller.image(), Vec::new());
+        let (image, mut converted) = (self.client.caller.image(), Vec::<RecordView>::new());
         let stored: Vec<_> = Records::open(&header, batch).and_then(Iterator::collect).map_err(malformed)?;
         // A short group record expands to all members, and a batch can hold many such records.
         let mut room = limits::KAFKA_FETCH_BYTES_MAX;
@@ -73,6 +77,15 @@ impl<'a> OffsetsView<'a> {
                 value: value.map(Bytes::from),
                 headers: Vec::new(),
             }));
+        }
+        if ends_log && converted.last().is_none_or(|last| last.offset < header.last_offset()) {
+            converted.push(RecordView {
+                offset: header.last_offset(),
+                timestamp: header.max_timestamp,
+                key: Some(group_key(PLACEHOLDER_GROUP).into()),
+                value: None,
+                headers: Vec::new(),
+            });
         }
         Ok(replace_records(&header, batch, converted))
     }

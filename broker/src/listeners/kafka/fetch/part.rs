@@ -221,7 +221,7 @@ impl<'a> PartitionRead<'a> {
                 break;
             }
             for (stored, end) in read.slice.frames.into_iter().flat_map(split_batches) {
-                let batch = view.convert(&stored).await?;
+                let batch = view.convert(&stored, end.0 as i64 >= self.readable_end).await?;
                 fetch.converted += stored.len().max(batch.len());
                 // A batch without records stays only at the end, where it moves the client past the gap.
                 if let Some(empty) = self.batches.pop_if(|last| has_no_records(last)) {
