@@ -41,6 +41,10 @@ impl Groups {
             });
         let is_consumer =
             request.sender.as_ref().is_some_and(|it| self.is_consumer(&request.group, &it.member));
+        if request.may_rewind && request.sender.is_some() {
+            // Kafka's clients get different errors for an unknown group and an unknown member.
+            self.existing_group(&request.group)?;
+        }
         match &request.sender {
             Some(sender) if is_classic => self.check_classic_sender(&request, sender, transaction)?,
             Some(sender) if is_consumer => self.check_consumer_commit(&request, sender)?,

@@ -10,6 +10,7 @@ use tokio::time::timeout;
 
 use super::client::Client;
 use super::frames::{CloseReason, Request};
+use super::offset_codec::{self, TOPIC_ID_VERSION, TXN_TOPIC_ID_VERSION};
 use super::outcomes::{ErrorCodes, HasErrors};
 use super::schema::{self, Schema};
 use super::{
@@ -97,8 +98,8 @@ pub(super) static APIS: &[Api] = &[
     api(FETCH, "Fetch", 4, 17, &schemas::FETCH),
     api(LIST_OFFSETS, "ListOffsets", 1, 10, &schemas::LIST_OFFSETS),
     api(METADATA, "Metadata", 0, 13, &schemas::METADATA),
-    api(OFFSET_COMMIT, "OffsetCommit", 1, 9, &schemas::OFFSET_COMMIT),
-    api(OFFSET_FETCH, "OffsetFetch", 1, 9, &schemas::OFFSET_FETCH),
+    api(OFFSET_COMMIT, "OffsetCommit", 1, 10, &schemas::OFFSET_COMMIT),
+    api(OFFSET_FETCH, "OffsetFetch", 1, 10, &schemas::OFFSET_FETCH),
     api(FIND_COORDINATOR, "FindCoordinator", 0, 6, &schemas::FIND_COORDINATOR),
     api(JOIN_GROUP, "JoinGroup", 0, 9, &schemas::JOIN_GROUP),
     api(HEARTBEAT, "Heartbeat", 0, 4, &schemas::HEARTBEAT),
@@ -117,7 +118,7 @@ pub(super) static APIS: &[Api] = &[
     api(ADD_OFFSETS_TO_TXN, "AddOffsetsToTxn", 0, 4, &schemas::ADD_OFFSETS_TO_TXN),
     api(END_TXN, "EndTxn", 0, 5, &schemas::END_TXN),
     api(WRITE_TXN_MARKERS, "WriteTxnMarkers", 1, 1, &schemas::WRITE_TXN_MARKERS),
-    api(TXN_OFFSET_COMMIT, "TxnOffsetCommit", 0, 5, &schemas::TXN_OFFSET_COMMIT),
+    api(TXN_OFFSET_COMMIT, "TxnOffsetCommit", 0, 6, &schemas::TXN_OFFSET_COMMIT),
     api(DESCRIBE_ACLS, "DescribeAcls", 1, 3, &schemas::DESCRIBE_ACLS),
     api(CREATE_ACLS, "CreateAcls", 1, 3, &schemas::CREATE_ACLS),
     api(DELETE_ACLS, "DeleteAcls", 1, 3, &schemas::DELETE_ACLS),
@@ -272,6 +273,13 @@ pub(super) fn decode<Q: Decodable>(request: &mut Request) -> Result<Q, CloseReas
     })
 }
 
+/// Like [`decode`], for a version that `kafka-protocol` lacks.
+fn decode_with<Q>(request: &mut Request, decoder: fn(Bytes) -> Option<Q>) -> Result<Q, CloseReason> {
+    let (name, version) = (request.api.name, request.version);
+    decoder(validated_body(request)?.freeze())
+        .ok_or_else(|| CloseReason::rejected(format!("malformed {name} request, version {version}")))
+}
+
 /// Handles every request except Produce, which `produce/` handles.
 pub(super) async fn respond(
     client: &Client,
@@ -364,18 +372,35 @@ async fn dispatch<'a>(client: &'a Client, request: &mut Request) -> Result<Encod
             head.encode(&consumer_group::heartbeat(client, &client_id, decode(request)?, head.version).await)
         }
         CONSUMER_GROUP_DESCRIBE => head.encode(&consumer_group::describe(client, decode(request)?).await),
-        OFFSET_COMMIT if head.version == 1 => {
-            let request = offset_commit::decode_v1(validated_body(request)?.freeze());
-            let request =
-                request.ok_or_else(|| CloseReason::rejected("malformed OffsetCommit request, version 1"))?;
-            // The response is the same in version 2.
-            head.encode_as_version(2, &offset_commit::commit(client, request).await)
+        OFFSET_COMMIT => {
+            let request = match head.version {
+                1 => decode_with(request, offset_commit::decode_v1)?,
+                TOPIC_ID_VERSION => decode_with(request, offset_codec::decode_commit)?,
+                _ => decode(request)?,
+            };
+            // The response of version 1 is that of version 2.
+            head.encode_as_version(
+                head.version.max(2),
+                &offset_commit::commit(client, request, head.version).await,
+            )
         }
-        OFFSET_COMMIT => head.encode(&offset_commit::commit(client, decode(request)?).await),
+        TXN_OFFSET_COMMIT if head.version == TXN_TOPIC_ID_VERSION => {
+            let (request, ids) = decode_with(request, offset_codec::decode_txn_commit)?;
+            let response = txn_offset_commit::commit(client, request, &ids, head.version).await;
+            let mut bytes = head.start_response(0);
+            offset_codec::encode_txn_commit(&mut bytes, &response, &ids);
+            Ok(EncodedResponse { errors: response.errors(), ..EncodedResponse::of(bytes) })
+        }
         TXN_OFFSET_COMMIT => {
-            head.encode(&txn_offset_commit::commit(client, decode(request)?, head.version).await)
+            head.encode(&txn_offset_commit::commit(client, decode(request)?, &[], head.version).await)
         }
-        OFFSET_FETCH => head.encode(&offset_commit::fetch(client, decode(request)?, head.version).await),
+        OFFSET_FETCH => {
+            let request = match head.version {
+                TOPIC_ID_VERSION => decode_with(request, offset_codec::decode_fetch)?,
+                _ => decode(request)?,
+            };
+            head.encode(&offset_commit::fetch(client, request, head.version).await)
+        }
         INIT_PRODUCER_ID => {
             let request: InitProducerIdRequest = decode(request)?;
             head.encode(&match request.transactional_id.as_ref().filter(|id| !id.is_empty()) {

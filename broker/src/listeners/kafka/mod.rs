@@ -45,6 +45,7 @@ mod listener;
 mod markers;
 mod metadata;
 mod oauthbearer;
+mod offset_codec;
 mod offset_commit;
 mod offsets;
 mod operations;

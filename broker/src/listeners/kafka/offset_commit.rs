@@ -27,35 +27,46 @@ use quire_engine::group::request::{
     Commit, CommitOutcome, FetchOffsets, OffsetChange, OffsetToCommit, Request, Response,
 };
 use quire_protocol::{LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition};
+use uuid::Uuid;
 
 use super::classic_group::{GroupError, member_identity, send_to_group};
 use super::client::Client;
 use super::concurrently::concurrently;
 use super::errors;
 use super::metadata::str_bytes;
+use super::offset_codec::TOPIC_ID_VERSION;
 use super::partitions::{self, topic_partition};
+use crate::handlers::authorized::{ToConsume, ToDescribe};
 
 /// The first OffsetFetch version with a top-level error code, and the first with several groups.
 const TOP_LEVEL_ERROR_VERSION: i16 = 2;
 const MULTI_GROUP_VERSION: i16 = 8;
+/// The first OffsetCommit version whose clients handle GROUP_ID_NOT_FOUND.
+const GROUP_NOT_FOUND_VERSION: i16 = 9;
 
 /// A group's committed offsets. `None` stands for one that an open transaction can replace.
 type FetchedOffsets = BTreeMap<TopicPartition, Option<CommittedOffset>>;
 
 /// Commits offsets, one result each. An offset may move back, so that a consumer resumes where it seeked.
-pub(super) async fn commit(client: &Client, request: OffsetCommitRequest) -> OffsetCommitResponse {
+pub(super) async fn commit(
+    client: &Client,
+    request: OffsetCommitRequest,
+    version: i16,
+) -> OffsetCommitResponse {
     let image = client.caller.image();
     let mut offsets = Vec::new();
     let mut topics = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
-        let found = partitions::authorize_consume(client, &topic.name).map(|topic| topic.id());
+        let id = (version >= TOPIC_ID_VERSION).then_some(topic.topic_id);
+        let found =
+            partitions::authorize_either::<ToConsume>(client, &topic.name, id).map(|topic| topic.id());
         let mut results = Vec::with_capacity(topic.partitions.len());
         for partition in topic.partitions {
             let checked = found.map(|topic| to_offset_commit(&image, topic, &partition));
             results.push((partition.partition_index, checked.as_ref().err().copied(), checked.is_ok()));
             offsets.extend(checked);
         }
-        topics.push((topic.name, results));
+        topics.push((topic.name, topic.topic_id, results));
     }
     let is_memberless = request.generation_id_or_member_epoch < 0 && request.member_id.is_empty();
     let generation = request.generation_id_or_member_epoch;
@@ -82,13 +93,17 @@ pub(super) async fn commit(client: &Client, request: OffsetCommitRequest) -> Off
     let outcomes = match response {
         Ok(Response::Commit(outcomes)) => Ok(outcomes),
         Ok(_) => Err(errors::UNKNOWN_SERVER_ERROR),
-        Err(GroupError::Rejected(CoordinatorError::UnknownGroup { .. })) => Err(errors::UNKNOWN_MEMBER_ID),
+        Err(GroupError::Rejected(CoordinatorError::UnknownGroup { .. }))
+            if version < GROUP_NOT_FOUND_VERSION =>
+        {
+            Err(errors::ILLEGAL_GENERATION)
+        }
         Err(rejected) => Err(rejected.error_code()),
     };
     // The outcomes are in request order.
     let mut numbers =
         outcomes.as_ref().map(|outcomes| outcomes.iter().map(|(_, outcome)| error_code(*outcome)));
-    let topics = topics.into_iter().map(|(name, results)| {
+    let topics = topics.into_iter().map(|(name, id, results)| {
         let results = results.into_iter().map(|(index, rejection, was_sent)| {
             let error_code = match (&mut numbers, was_sent) {
                 (_, false) => rejection.unwrap_or(errors::UNKNOWN_SERVER_ERROR),
@@ -98,7 +113,7 @@ pub(super) async fn commit(client: &Client, request: OffsetCommitRequest) -> Off
             OffsetCommitResponsePartition::default().with_partition_index(index).with_error_code(error_code)
         });
         let results = results.collect();
-        OffsetCommitResponseTopic::default().with_name(name).with_partitions(results)
+        OffsetCommitResponseTopic::default().with_name(name).with_topic_id(id).with_partitions(results)
     });
     OffsetCommitResponse::default().with_topics(topics.collect())
 }
@@ -183,7 +198,8 @@ pub(super) async fn fetch(client: &Client, request: OffsetFetchRequest, version:
         // Drop duplicates, or a short request could cause a very long response.
         let mut seen = BTreeSet::new();
         let groups = request.groups.into_iter().filter(|group| seen.insert(group.group_id.clone())).collect();
-        let groups = concurrently(groups, |group| fetch_as_member(client, group, require_stable)).await;
+        let groups =
+            concurrently(groups, |group| fetch_as_member(client, group, require_stable, version)).await;
         return OffsetFetchResponse::default().with_groups(groups);
     }
     let named = |topic: OffsetFetchRequestTopic| {
@@ -192,7 +208,7 @@ pub(super) async fn fetch(client: &Client, request: OffsetFetchRequest, version:
             .with_partition_indexes(topic.partition_indexes)
     };
     let topics = request.topics.map(|topics| topics.into_iter().map(named).collect());
-    let group = fetch_group_offsets(client, request.group_id, topics, require_stable).await;
+    let group = fetch_group_offsets(client, request.group_id, topics, require_stable, version).await;
     // Versions without a top-level error code repeat it in each partition.
     let in_each = if version < TOP_LEVEL_ERROR_VERSION { group.error_code } else { errors::NONE };
     let topics = group.topics.into_iter().map(|topic| {
@@ -216,6 +232,7 @@ async fn fetch_as_member(
     client: &Client,
     request: OffsetFetchRequestGroup,
     require_stable: bool,
+    version: i16,
 ) -> OffsetFetchResponseGroup {
     let member = request.member_id.unwrap_or_default();
     if !member.is_empty() || request.member_epoch >= 0 {
@@ -226,7 +243,7 @@ async fn fetch_as_member(
             return failed.with_group_id(request.group_id);
         }
     }
-    fetch_group_offsets(client, request.group_id, request.topics, require_stable).await
+    fetch_group_offsets(client, request.group_id, request.topics, require_stable, version).await
 }
 
 async fn fetch_group_offsets(
@@ -234,13 +251,16 @@ async fn fetch_group_offsets(
     group: GroupId,
     mut topics: Option<Vec<OffsetFetchRequestTopics>>,
     require_stable: bool,
+    version: i16,
 ) -> OffsetFetchResponseGroup {
-    let mut seen = BTreeSet::new();
+    let mut seen = BTreeMap::new();
     for topic in topics.iter_mut().flatten() {
-        topic.partition_indexes.retain(|index| seen.insert((topic.name.clone(), *index)));
+        let indexes = seen.entry((topic.name.clone(), topic.topic_id)).or_insert_with(BTreeSet::new);
+        topic.partition_indexes.retain(|index| indexes.insert(*index));
     }
     let found = |topic: &OffsetFetchRequestTopics| {
-        partitions::authorize_describe(client, &topic.name).map(|topic| topic.id())
+        let id = (version >= TOPIC_ID_VERSION).then_some(topic.topic_id);
+        partitions::authorize_either::<ToDescribe>(client, &topic.name, id).map(|topic| topic.id())
     };
     let request =
         topics.map(|topics| topics.into_iter().map(|topic| (found(&topic), topic)).collect::<Vec<_>>());
@@ -288,7 +308,10 @@ fn topic_response(
             Err(error_code) => response.with_error_code(error_code),
         }
     });
-    OffsetFetchResponseTopics::default().with_partitions(partitions.collect()).with_name(request.name)
+    OffsetFetchResponseTopics::default()
+        .with_partitions(partitions.collect())
+        .with_name(request.name)
+        .with_topic_id(request.topic_id)
 }
 
 /// Groups all committed offsets by topic.
@@ -299,7 +322,8 @@ fn offsets_by_topic(client: &Client, committed: &FetchedOffsets) -> Vec<OffsetFe
     for (id, committed) in committed {
         let Some(topic) = image.topic(id.topic) else { continue };
         if last.replace(id.topic) != Some(id.topic) {
-            topics.push(OffsetFetchResponseTopics::default().with_name(TopicName(str_bytes(&topic.name))));
+            let named = OffsetFetchResponseTopics::default().with_name(TopicName(str_bytes(&topic.name)));
+            topics.push(named.with_topic_id(Uuid::from_bytes(topic.id.0)));
         }
         if let Some(topic) = topics.last_mut() {
             topic.partitions.push(partition_response(id.partition.0 as i32, Some(committed)));

@@ -20,7 +20,16 @@ pub(super) fn authorize<'a, P: AuthorizedOperation>(
     name: &TopicName,
     id: Uuid,
 ) -> Result<AuthorizedTopic<'a, P>, i16> {
-    let topic = if id.is_nil() { TopicRef::Name(name) } else { TopicRef::Id(topic_id(id)) };
+    authorize_either(client, name, Some(id).filter(|id| !id.is_nil()))
+}
+
+/// Authorizes the topic with this id, even if it is nil. The name counts only without an id.
+pub(super) fn authorize_either<'a, P: AuthorizedOperation>(
+    client: &'a Client,
+    name: &TopicName,
+    id: Option<Uuid>,
+) -> Result<AuthorizedTopic<'a, P>, i16> {
+    let topic = id.map_or(TopicRef::Name(name), |id| TopicRef::Id(topic_id(id)));
     AuthorizedTopic::authorize(&client.caller, topic).map_err(|denial| match denial {
         TopicDenial::UnknownId => errors::UNKNOWN_TOPIC_ID,
         TopicDenial::NotAuthorized => errors::TOPIC_AUTHORIZATION_FAILED,

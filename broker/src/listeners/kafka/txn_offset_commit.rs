@@ -12,25 +12,30 @@ use quire_engine::group::request::{Commit, OffsetToCommit};
 use quire_engine::transaction::request::{Enlistment, TransactionalProducer};
 use quire_protocol::batch::ProducerIdentity;
 use quire_protocol::{ProducerEpoch, ProducerId, TopicId};
+use uuid::Uuid;
 
 use super::classic_group::member_identity;
 use super::client::Client;
 use super::errors::{self, TransactionRequest};
 use super::{offset_commit, partitions};
+use crate::handlers::authorized::ToConsume;
 use crate::handlers::groups::GroupAction;
 use crate::handlers::transactional_offsets::{AuthorizedCommit, CommitError};
 
 /// The first version that adds the group to the transaction, without AddOffsetsToTxn.
 const ADDS_GROUP_VERSION: i16 = 5;
+/// The first version whose clients handle GROUP_ID_NOT_FOUND and STALE_MEMBER_EPOCH.
+const CONSUMER_ERRORS_VERSION: i16 = 6;
 
-/// Stores offsets that take effect if the transaction commits, one result each.
+/// Stores offsets that take effect if the transaction commits, one result each. `topic_ids` is empty in versions with names.
 pub(super) async fn commit(
     client: &Client,
     request: TxnOffsetCommitRequest,
+    topic_ids: &[Uuid],
     version: i16,
 ) -> TxnOffsetCommitResponse {
     // The error codes are in request order.
-    let (mut codes, for_all) = match store(client, &request, version).await {
+    let (mut codes, for_all) = match store(client, &request, topic_ids, version).await {
         Ok(codes) => (codes.into_iter(), errors::UNKNOWN_SERVER_ERROR),
         Err(error) => (Vec::new().into_iter(), error_code(error, version)),
     };
@@ -49,6 +54,7 @@ pub(super) async fn commit(
 async fn store(
     client: &Client,
     request: &TxnOffsetCommitRequest,
+    topic_ids: &[Uuid],
     version: i16,
 ) -> Result<Vec<i16>, CommitError> {
     let group = request.group_id.as_str();
@@ -74,8 +80,10 @@ async fn store(
 
     let image = client.caller.image();
     let mut rejections = Vec::new();
-    for topic in &request.topics {
-        let found = partitions::authorize_consume(client, &topic.name).map(|topic| topic.id());
+    for (index, topic) in request.topics.iter().enumerate() {
+        let found =
+            partitions::authorize_either::<ToConsume>(client, &topic.name, topic_ids.get(index).copied())
+                .map(|topic| topic.id());
         for partition in &topic.partitions {
             let checked = found.and_then(|topic| to_offset(&image, topic, partition));
             rejections.push(checked.as_ref().err().copied());
@@ -118,10 +126,10 @@ fn error_code(error: CommitError, version: i16) -> i16 {
         CommitError::Transaction(error) => request.error_code(&error),
         CommitError::GroupNotAuthorized(_) => errors::GROUP_AUTHORIZATION_FAILED,
         CommitError::Group(error) if error.transaction_kind().is_some() => request.error_code(&error.into()),
-        // Producers know only the classic protocol's code for a member that is behind.
+        // Older producers know only the classic protocol's code for a member that is behind.
         CommitError::Group(
             CoordinatorError::UnknownGroup { .. } | CoordinatorError::StaleConsumerEpoch { .. },
-        ) => errors::ILLEGAL_GENERATION,
+        ) if version < CONSUMER_ERRORS_VERSION => errors::ILLEGAL_GENERATION,
         CommitError::Group(error) => errors::group_error_code(&error),
     }
 }

@@ -267,3 +267,13 @@ async fn a_leader_epoch_of_another_cluster_is_not_stored() -> Result<()> {
     assert_eq!((found.committed_offset, found.committed_leader_epoch), (5, -1));
     Ok(())
 }
+
+#[tokio::test]
+async fn a_member_of_an_unknown_group_gets_the_error_of_its_version() -> Result<()> {
+    let (_broker, mut client) = start_with_coordinator().await?;
+    let request = commit_request(5).with_member_id(str_bytes("nobody")).with_generation_id_or_member_epoch(1);
+    for (version, code) in [(8, 22), (9, 69)] {
+        assert_eq!(client.call(version, &request).await?.topics[0].partitions[0].error_code, code);
+    }
+    Ok(())
+}

@@ -20,6 +20,7 @@ mod leniency;
 mod logins;
 mod malformed;
 mod oauth;
+mod offsets_by_id;
 mod offsets_topic;
 mod operators;
 mod permissions;

@@ -17,7 +17,7 @@ use super::logins::start_with_sections;
 use super::records::TOPIC;
 use super::{Client, start_with_topic, str_bytes, topic_name, wait_until};
 
-const ID: &str = "billing";
+pub(super) const ID: &str = "billing";
 
 fn id() -> TransactionalId {
     TransactionalId(str_bytes(ID))
@@ -33,7 +33,7 @@ async fn init(client: &mut Client) -> Result<InitProducerIdResponse> {
     client.call(4, &request.with_transaction_timeout_ms(60_000)).await
 }
 
-async fn init_when_ready(client: &mut Client) -> Result<InitProducerIdResponse> {
+pub(super) async fn init_when_ready(client: &mut Client) -> Result<InitProducerIdResponse> {
     wait_until("a coordinator", async || {
         Ok(find_coordinator(client).await? == 0 && init(client).await?.error_code == 0)
     })
@@ -54,7 +54,7 @@ async fn add(client: &mut Client, producer: &InitProducerIdResponse, topics: &[&
     Ok(results.iter().map(|topic| topic.results_by_partition[0].partition_error_code).collect())
 }
 
-async fn commit(client: &mut Client, producer: &InitProducerIdResponse) -> Result<i16> {
+pub(super) async fn commit(client: &mut Client, producer: &InitProducerIdResponse) -> Result<i16> {
     let request = EndTxnRequest::default()
         .with_transactional_id(id())
         .with_producer_id(producer.producer_id)

@@ -100,6 +100,10 @@ def consumer_offsets(talk: Dialogue) -> None:
     for step, member, epoch in [("consumer", "a", second), ("previous epoch", "a", first), ("unknown consumer", "z", second)]:
         fetch(step, member, epoch)
     fetch("no consumer", None, -1)
+    group.beat(None, "b", -1)
+    group.beat(None, "a", second)
+    group.commit("first epoch, kept partition", "a", first)
+    group.commit("previous epoch, returned partition", "a", second, PartitionIndex=1)
 
 
 def static_consumers(talk: Dialogue) -> None:

@@ -87,6 +87,19 @@ def commits(talk):
         group.committed("all topics", everything=True)
 
 
+def recreated_topic(talk: Dialogue) -> None:
+    if talk.versions["OffsetCommit"] < 10:
+        return
+    group = Group(talk)
+    talk.connection.call("DeleteTopics", 5, TopicNames=[group.name], TimeoutMs=30_000)
+    talk.settle()
+    new = talk.create(group.name, 2)
+    for step, id in [("deleted topic", group.ids[group.name]), ("nil topic id", bytes(16)), ("topic created again", new)]:
+        group.ids[group.name] = id
+        group.committed(step)
+        group.commit(step)
+
+
 def membership(talk):
     group = Group(talk)
     group.heartbeat("unknown group", "nobody", 1)
@@ -233,4 +246,4 @@ def administration(talk):
     group.committed("group deleted")
 
 
-SCRIPTS = [commits, membership, static_members, absent_members, odd_members, administration]
+SCRIPTS = [commits, recreated_topic, membership, static_members, absent_members, odd_members, administration]

@@ -167,7 +167,8 @@ def odd_group_ids(talk: Dialogue) -> None:
         talk.probe("FindCoordinator", step, Key=id, CoordinatorKeys=[id])
         talk.probe("OffsetCommit", step, GroupId=id, Topics=[group.topic(None, Partitions=[dict(CommittedOffset=5)])])
         wanted = [dict(Name=talk.name, PartitionIndexes=[0])]
-        talk.probe("OffsetFetch", step, GroupId=id, Topics=wanted, Groups=[dict(GroupId=id, Topics=wanted)])
+        with_ids = [group.topic(None, PartitionIndexes=[0])]
+        talk.probe("OffsetFetch", step, GroupId=id, Topics=wanted, Groups=[dict(GroupId=id, Topics=with_ids)])
         talk.probe("Heartbeat", step, GroupId=id, MemberId="nobody")
         talk.probe("SyncGroup", step, GroupId=id, MemberId="nobody", ProtocolType="consumer", ProtocolName="range")
         talk.probe("LeaveGroup", step, GroupId=id, MemberId="nobody", Members=[dict(MemberId="nobody")])
@@ -185,7 +186,7 @@ def odd_commits(talk: Dialogue) -> None:
 
     def committed(step: str, partitions: list[int], times: int = 1, **fields: Any) -> None:
         topics = [dict(Name=talk.name, PartitionIndexes=partitions)]
-        groups = [dict(GroupId=group.name, Topics=topics, **fields)] * times
+        groups = [dict(GroupId=group.name, Topics=[group.topic(None, PartitionIndexes=partitions)], **fields)] * times
         talk.probe("OffsetFetch", step, GroupId=group.name, Topics=topics, Groups=groups)
 
     commit("member id without a generation", dict(MemberId="nobody"))
@@ -198,8 +199,9 @@ def odd_commits(talk: Dialogue) -> None:
     commit("one partition twice", times=2)
     commit("negative partition", PartitionIndex=-1)
     commit("largest offset", CommittedOffset=2**63 - 1)
-    commit("offset -2", CommittedOffset=-2)
-    committed("offset -2", [0])
+    for offset in (-1, -2, -(2**63)):
+        commit(f"offset {offset}", CommittedOffset=offset, CommittedMetadata="note")
+        committed(f"offset {offset}", [0])
     commit("future leader epoch", CommittedLeaderEpoch=2**31 - 1)
     committed("future leader epoch", [0])
     commit("wide metadata", CommittedMetadata="é" * 4096)

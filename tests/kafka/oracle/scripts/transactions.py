@@ -1,4 +1,5 @@
 """Transactions by both protocols: their coordinator, their records and their offsets."""
+import itertools
 import struct
 from collections.abc import Callable
 from typing import Any
@@ -7,6 +8,7 @@ from harness.processes import wait_for
 
 from ..batches import batch, split
 from ..dialogue import Dialogue
+from .consumer_groups import ConsumerGroup
 from .descriptions import OFFSETS, records
 from .groups import Group
 from .records import Log
@@ -74,7 +76,7 @@ class Producer:
         self.ask("AddOffsetsToTxn", step, **self.identity(GroupId=self.group.name) | fields)
 
     def commit_offset(self, step: str | None, offset: int, partition: dict[str, Any] = {}, **fields: Any) -> None:
-        topics = [dict(Name=self.log.name, Partitions=[dict(CommittedOffset=offset) | partition])]
+        topics = [self.group.topic(None, Partitions=[dict(CommittedOffset=offset) | partition])]
         self.ask("TxnOffsetCommit", step, **self.identity(GroupId=self.group.name, Topics=topics) | fields)
 
     def send_offset(self, step: str | None, offset: int) -> None:
@@ -114,7 +116,8 @@ class Producer:
 
     def committed(self, step: str, stable: bool, everything: bool = False) -> None:
         by_name = None if everything else [dict(Name=self.log.name, PartitionIndexes=[0, 1])]
-        groups = [dict(GroupId=self.group.name, Topics=by_name)]
+        with_ids = None if everything else [self.group.topic(None, PartitionIndexes=[0, 1])]
+        groups = [dict(GroupId=self.group.name, Topics=with_ids)]
         self.talk.ask("OffsetFetch", step, GroupId=self.group.name, Topics=by_name, Groups=groups, RequireStable=stable)
 
     def in_partition(self, step: str | None) -> Any:
@@ -255,9 +258,12 @@ def offsets(talk: Dialogue, protocol: int) -> None:
     producer.commit_offset("backwards", 1, dict(CommittedMetadata="note"))
     producer.commit_offset("large metadata", 2, dict(CommittedMetadata="x" * 4097))
     producer.commit_offset("unknown partition", 2, dict(PartitionIndex=2))
-    producer.commit_offset("unknown topic", 2, Topics=[dict(Name="unknown", Partitions=[{}])])
+    producer.commit_offset("unknown topic", 2, Topics=[group.topic("unknown", Partitions=[{}])])
     producer.end(None, True)
     producer.committed("rewound in a transaction", stable=True)
+    producer.send_offset(None, -2)
+    producer.end(None, True)
+    producer.committed("offset -2 of a transaction", stable=True)
     member = group.enter("member")()["MemberId"]
     group.sync(None, member, 1, [member])
     producer.send_offset("outside a group with members", 4)
@@ -265,6 +271,25 @@ def offsets(talk: Dialogue, protocol: int) -> None:
         producer.commit_offset(step, 6, MemberId=name, GenerationIdOrMemberEpoch=generation)
     producer.end(None, True)
     producer.committed("offset of a member's transaction", stable=True)
+
+
+def assignment_epochs(talk: Dialogue) -> None:
+    """A member keeps partition 0 for three epochs, and gets partition 1 back in the third."""
+    if talk.versions["TxnOffsetCommit"] < 5:
+        return
+    group = ConsumerGroup(talk)
+    producer = Producer(group, 2).init(None)
+    producer.commit_offset("member of an unknown group", 1, MemberId="a", GenerationIdOrMemberEpoch=1)
+    first = group.add(None, "a", ServerAssignor="range")["MemberEpoch"]
+    group.add(None, "b")
+    group.beat(None, "a", first)
+    group.beat(None, "a", first, [0])
+    group.beat(None, "b", -1)
+    group.beat(None, "a", first + 1)
+    for later, partition in itertools.product(range(4), range(2)):
+        step, epoch = f"partition {partition} in epoch first+{later}", first + later
+        producer.commit_offset(step, 1, dict(PartitionIndex=partition), MemberId="a", GenerationIdOrMemberEpoch=epoch)
+    producer.end(None, True)
 
 
 def verification(talk: Dialogue) -> None:
@@ -381,4 +406,4 @@ def in_protocol(script: Callable[[Dialogue, int], None], protocol: int) -> Calla
 
 IN_BOTH_PROTOCOLS = [outcomes, interleaving, repeated_ends, fencing, offsets]
 SCRIPTS = [in_protocol(script, protocol) for script in IN_BOTH_PROTOCOLS for protocol in (1, 2)]
-SCRIPTS += [verification, odd_transactions, listing, operator_markers, timeout]
+SCRIPTS += [assignment_epochs, verification, odd_transactions, listing, operator_markers, timeout]

@@ -131,10 +131,11 @@ static TXN_OFFSET_COMMIT_REQUEST_PARTITION: &[Field] = &[
     text("committed_metadata").nullable_from(0),
 ];
 static TXN_OFFSET_COMMIT_REQUEST_TOPIC: &[Field] = &[
-    text("name"),
+    text("name").until(5),
+    uuid("topic_id").since(6),
     list::<TxnOffsetCommitRequestPartition>("partitions", &Kind::Struct(TXN_OFFSET_COMMIT_REQUEST_PARTITION)),
 ];
-/// The fields of Kafka's TxnOffsetCommit request, versions 0-5.
+/// The fields of Kafka's TxnOffsetCommit request, versions 0-6.
 pub(crate) static TXN_OFFSET_COMMIT: Schema = Schema {
     flexible_from: 3,
     fields: &[

@@ -8,8 +8,8 @@ use kafka_protocol::protocol::{Decodable, Encodable};
 use quire_engine::rng::{Random, SplitMix64};
 
 use super::super::api::{APIS, Api};
-use super::super::produce;
 use super::super::schema::{Field, Kind, SchemaError, check};
+use super::super::{offset_codec, offset_commit, produce};
 
 fn check_body(api: &Api, version: i16, body: &[u8]) -> Result<BytesMut, SchemaError> {
     check(api.schema, version, body.into())
@@ -187,9 +187,16 @@ impl RequestGenerator<'_> {
     }
 }
 
-/// Whether `kafka-protocol` lacks this version, so that it is decoded by hand.
-fn is_decoded_by_hand(api: &Api, version: i16) -> bool {
-    api.name == "OffsetCommit" && version == 1
+/// Returns whether our own decoder accepts a request; `None` for the versions that `kafka-protocol` decodes.
+fn decodes_by_hand(api: &Api, version: i16, body: &[u8]) -> Option<bool> {
+    let body = Bytes::copy_from_slice(body);
+    match (api.name, version) {
+        ("OffsetCommit", 1) => Some(offset_commit::decode_v1(body).is_some()),
+        ("OffsetCommit", 10) => Some(offset_codec::decode_commit(body).is_some()),
+        ("OffsetFetch", 10) => Some(offset_codec::decode_fetch(body).is_some()),
+        ("TxnOffsetCommit", 6) => Some(offset_codec::decode_txn_commit(body).is_some()),
+        _ => None,
+    }
 }
 
 fn random_request(api: &Api, version: i16, random: &mut SplitMix64) -> Vec<u8> {
@@ -208,15 +215,16 @@ fn request_that_matches_its_schema_is_decoded_completely() {
     let mut random = SplitMix64::new(1);
     for api in APIS {
         for version in api.since..=api.until {
-            if is_decoded_by_hand(api, version) {
-                continue;
-            }
             for _ in 0..1000 {
                 let bytes = random_request(api, version, &mut random);
                 let name = api.name;
                 // librdkafka sends bytes after the last field of a Metadata request.
                 let longer = [&bytes[..], &[0, 1, 0xff][..random.next_u64() as usize % 4]].concat();
                 assert_eq!(check_body(api, version, &longer), Ok(bytes[..].into()), "{name} {version}");
+                if let Some(is_decoded) = decodes_by_hand(api, version, &bytes) {
+                    assert!(is_decoded, "{name} {version}");
+                    continue;
+                }
                 let decoded = round_trip_for(api)(bytes.clone().into(), version);
                 assert_eq!(decoded, Some((0, bytes)), "{name} {version}");
             }
@@ -318,6 +326,12 @@ fn damaged_requests_take_no_memory() {
                 match check_body(api, version, &bytes) {
                     Ok(bytes) => {
                         passed += 1;
+                        assert_ne!(
+                            decodes_by_hand(api, version, &bytes),
+                            Some(false),
+                            "{} {version}",
+                            api.name
+                        );
                         if let Some((left, _)) = round_trip_for(api)(bytes.into(), version) {
                             assert_eq!(left, 0, "{} {version}", api.name);
                         }
