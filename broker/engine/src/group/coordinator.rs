@@ -10,6 +10,7 @@ use quire_protocol::{Offset, TopicId, limits};
 
 use super::classic::{ClassicTimers, TransitionOutput};
 use super::description::{GroupDescription, GroupState, MemberState};
+use super::expiry::ExpirySchedule;
 use super::markers::RecentMarkers;
 use super::records::{DecodeError, Generation, NO_OP_KEY, Record};
 use super::request::{Heartbeat, Request};
@@ -65,7 +66,7 @@ pub struct GroupMachine {
     /// The timers and parked requests of classic members.
     classic: ClassicTimers,
     markers: RecentMarkers,
-    next_offset_expiry: Option<Time>,
+    expiry: ExpirySchedule,
     /// Groups that started a generation during the current input.
     reassigned: BTreeSet<Arc<str>>,
 }
@@ -105,12 +106,12 @@ impl StateMachine for GroupMachine {
         }
         self.sessions.clear();
         self.markers = RecentMarkers::default();
-        self.next_offset_expiry = None;
+        self.expiry = ExpirySchedule::default();
     }
 
     fn resume(&mut self, now: Now, output: &mut Output) {
         self.markers.start(now.time);
-        self.next_offset_expiry.get_or_insert(now.time + limits::OFFSETS_EXPIRY_INTERVAL);
+        self.expiry.start(now.time);
         self.groups.set_topics(self.topics.clone().expect("the topics are set before the machine resumes"));
         self.track_added_partitions(now, &AddedPartitions::new());
         let added = self.added.iter().map(|(topic, (_, added))| (*topic, added.clone())).collect();
@@ -208,7 +209,7 @@ impl StateMachine for GroupMachine {
     }
 
     fn deadline(&self) -> Option<Time> {
-        [self.sessions.deadline(), self.classic.deadline(), self.next_offset_expiry]
+        [self.sessions.deadline(), self.classic.deadline(), self.expiry.deadline()]
             .into_iter()
             .flatten()
             .min()
@@ -226,13 +227,9 @@ impl StateMachine for GroupMachine {
         while let Some((group, outcome)) = self.classic.expire(&mut self.groups, now) {
             self.emit_classic_output(now, &group, None, outcome, output);
         }
-        if self.next_offset_expiry.is_some_and(|at| at <= now.time) {
-            self.next_offset_expiry = Some(now.time + limits::OFFSETS_EXPIRY_INTERVAL);
-            let ids: Vec<Arc<str>> = self.groups.ids().filter(|_| now.is_trusted).cloned().collect();
-            for id in ids {
-                let records = self.groups.expire_offsets(now.wall, &id);
-                self.append(now, &records, output);
-            }
+        for id in self.expiry.take_due(now.time, &self.groups).iter().filter(|_| now.is_trusted) {
+            let records = self.groups.expire_offsets(now.wall, id);
+            self.append(now, &records, output);
         }
     }
 

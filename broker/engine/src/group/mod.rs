@@ -22,6 +22,7 @@ mod consumer;
 pub mod coordinator;
 pub mod description;
 mod error;
+mod expiry;
 mod heartbeat;
 mod markers;
 mod member;

@@ -1,6 +1,6 @@
 //! Commits, fetches, resets, deletes and expires offsets.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -91,13 +91,7 @@ impl Groups {
             }
         }
         let kept = self.groups.get(&request.group).map(|state| &state.offsets);
-        let mut after: BTreeSet<TopicPartition> =
-            kept.into_iter().flat_map(BTreeMap::keys).copied().collect();
-        let pending = self.group(&request.group).into_iter().flat_map(|state| state.pending.iter());
-        after.extend(pending.map(|(partition, ..)| partition));
-        request.forget.iter().for_each(|partition| _ = after.remove(partition));
-        after.extend(request.offsets.iter().map(|offset| offset.partition));
-        check_offset_count(after.len())?;
+        self.check_count_after_reset(&request)?;
         let more = request.offsets.iter().map(|offset| {
             let known =
                 kept.and_then(|kept| kept.get(&offset.partition)).map_or(0, CommittedOffset::stored_bytes);
@@ -113,6 +107,17 @@ impl Groups {
             change.store_offset(offset.partition, offset.to_committed(now));
         }
         Ok(change.finish())
+    }
+
+    /// Checks the number of offsets that a reset leaves. It visits the pending offsets, but not the committed ones.
+    fn check_count_after_reset(&self, request: &ResetOffsets) -> Result<()> {
+        let Some(state) = self.group(&request.group) else { return Ok(()) };
+        let set: BTreeSet<_> = request.offsets.iter().map(|offset| offset.partition).collect();
+        let forgotten: BTreeSet<_> = request.forget.iter().filter(|id| !set.contains(id)).collect();
+        let pending = state.pending.iter().map(|(id, ..)| id).filter(|id| !forgotten.contains(id));
+        let added: BTreeSet<_> = pending.chain(set).filter(|id| !state.offsets.contains_key(id)).collect();
+        let removed = forgotten.iter().filter(|id| state.offsets.contains_key(id)).count();
+        check_offset_count(state.offsets.len() + added.len() - removed)
     }
 
     pub(super) fn delete_offsets(

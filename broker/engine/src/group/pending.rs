@@ -3,7 +3,7 @@
 //! Of two requests for one partition the later one wins, as in Kafka, in whichever order their transactions end. An offset that
 //! takes effect therefore removes the pending offsets that were stored before it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quire_protocol::batch::{Marker, ProducerIdentity};
@@ -43,12 +43,13 @@ pub(super) struct Transaction {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct PendingOffsets {
     offsets: BTreeMap<(TopicPartition, ProducerId), PendingOffset>,
+    by_producer: BTreeMap<ProducerId, BTreeSet<TopicPartition>>,
     metadata_bytes: usize,
 }
 
 impl PendingOffsets {
     pub(super) const fn new() -> PendingOffsets {
-        PendingOffsets { offsets: BTreeMap::new(), metadata_bytes: 0 }
+        PendingOffsets { offsets: BTreeMap::new(), by_producer: BTreeMap::new(), metadata_bytes: 0 }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -93,6 +94,14 @@ impl PendingOffsets {
             Some(value) => self.offsets.insert((partition, producer), value.clone()),
             None => self.offsets.remove(&(partition, producer)),
         };
+        let own = self.by_producer.entry(producer).or_default();
+        match value {
+            Some(_) => own.insert(partition),
+            None => own.remove(&partition),
+        };
+        if own.is_empty() {
+            self.by_producer.remove(&producer);
+        }
         self.metadata_bytes += value.map_or(0, PendingOffset::metadata_len);
         self.metadata_bytes -= before.as_ref().map_or(0, PendingOffset::metadata_len);
     }
@@ -104,9 +113,8 @@ impl PendingOffsets {
     }
 
     fn of_producer(&self, producer: ProducerId) -> impl Iterator<Item = (TopicPartition, &PendingOffset)> {
-        self.iter()
-            .filter(move |(_, id, _)| *id == producer)
-            .map(|(partition, _, pending)| (partition, pending))
+        let own = self.by_producer.get(&producer).into_iter().flatten();
+        own.map(move |partition| (*partition, &self.offsets[&(*partition, producer)]))
     }
 }
 

@@ -209,6 +209,24 @@ fn offsets_expire_when_a_group_was_empty_for_long() {
     rig.handle(Input::TimePassed);
 }
 
+#[test]
+fn many_offsets_expire_in_slices() {
+    let settings =
+        GroupSettings { offsets_retention: Some(Duration::from_secs(60)), ..GroupSettings::default() };
+    let mut rig = Rig::with_settings(settings, topics(&[("a", 2048)]));
+    for group in ["a", "b", "c", "d", "e"] {
+        let offsets = (0..2048).map(|index| offset(partition("a", index), 1)).collect();
+        rig.request(Request::Commit(commit_request(group, None, offsets))).expect("it has no members");
+    }
+    let first = rig.now.time + limits::OFFSETS_EXPIRY_INTERVAL;
+    for left in [3, 1, 0] {
+        rig.wait(rig.coordinator().deadline().expect("a slice is scheduled").since(rig.now.time));
+        assert_eq!(rig.coordinator().groups().ids().count(), left);
+    }
+    assert!(rig.now.time.since(first) < Duration::from_secs(1));
+    assert_eq!(rig.coordinator().deadline(), Some(rig.now.time + limits::OFFSETS_EXPIRY_INTERVAL));
+}
+
 /// A clock that is days ahead would delete recent offsets.
 #[test]
 fn offsets_do_not_expire_by_a_clock_that_may_be_wrong() {
