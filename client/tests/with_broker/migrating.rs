@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use bytes::BufMut;
 use quire_broker::Broker;
-use quire_client::{Client, ConsumeError, GroupConsumer, NewTopic, Offset, PartitionIndex, TopicPartition};
+use quire_client::{
+    Client, ConsumeError, GroupConsumer, NewTopic, Offset, PartitionIndex, Position, TopicPartition,
+};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -128,4 +130,20 @@ async fn offsets_that_kafka_clients_commit_are_where_a_native_member_starts() {
         assert_eq!(process_one(&rig.client).await, first, "after a commit of {offset}");
     }
     assert_eq!(rewound_offsets(&rig.client).await, []);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_commit_of_minus_two_is_the_log_start_and_other_negative_ones_are_no_offset() {
+    let rig = start_with_commit(9, 5).await;
+    let admin = rig.client.admin();
+    admin.trim_topic("t", [(PartitionIndex(0), Offset(3))]).await.expect("trimmed");
+    for (committed, start) in [(-2, 3), (-1, 7), (-1001, 7)] {
+        kafka_commit(&rig.broker, committed, 1).await;
+        assert_eq!(admin.describe_group("g").await.expect("it is there").offsets, []);
+        let builder = rig.client.consumer().group("g").topics(["t"]).from(Position::Offset(Offset(7)));
+        let mut consumer = builder.commit_manually().build().expect("settings that hold");
+        assert_eq!(next_offset(&mut consumer).await.expect("a record"), start);
+        consumer.leave().await.expect("it leaves");
+        assert_eq!(process_one(&rig.client).await, start, "the member has committed its start");
+    }
 }

@@ -367,7 +367,7 @@ impl World {
         let consumer = &mut self.consumers.all[number];
         match refusal {
             CoordinatorError::MemberIdRequired { member } => consumer.member = member,
-            CoordinatorError::UnknownMember { .. } => {
+            CoordinatorError::UnknownMember { .. } | CoordinatorError::UnknownGroup { .. } => {
                 consumer.member = Arc::default();
                 consumer.rejoin();
             }

@@ -173,8 +173,10 @@ struct Run {
     consumers: Vec<Consumer>,
     /// Commits that ended or stalled processes have not sent yet.
     late_commits: Vec<Commit>,
-    /// For each commit in flight, the partitions that were processed by another member, or in a later epoch, when it was sent.
+    /// For each commit in flight, the partitions that were being processed when it was sent, and that it must not commit.
     taken_over: BTreeMap<u64, Partitions>,
+    /// The last epoch in which each member has processed each partition.
+    processed_in: BTreeMap<TopicPartition, BTreeMap<Arc<str>, Generation>>,
     was_classic: bool,
     coverage: Coverage,
 }
@@ -208,6 +210,12 @@ impl Run {
                 && let Some((_, sent)) = consumer.pending.take()
             {
                 consumer.on_response(sent, response, &self.known);
+                for partition in consumer.owned.iter().filter(|_| now < consumer.owns_until) {
+                    self.processed_in
+                        .entry(*partition)
+                        .or_default()
+                        .insert(consumer.id.clone(), consumer.epoch);
+                }
             }
             let mut seen = Partitions::new();
             if let Some(twice) = self.processed().find(|partition| !seen.insert(**partition)) {
@@ -223,8 +231,21 @@ impl Run {
         commit_request(GROUP, Some(consumer.sender()), offsets)
     }
 
+    /// In a mixed group, a classic member may commit with an earlier epoch if no other member has had the partition since.
+    fn has_kept(&self, sender: &MemberRef, partition: &TopicPartition) -> bool {
+        let summary = self.rig.coordinator().groups().summary(GROUP);
+        let is_owner =
+            |it: &Consumer| it.id == sender.member && it.kind != Kind::Native && it.owned.contains(partition);
+        summary.is_some_and(|summary| summary.protocol == Protocol::Native)
+            && self.consumers.iter().any(is_owner)
+            && self.processed_in[partition]
+                .iter()
+                .all(|(id, epoch)| *id == sender.member || *epoch <= sender.epoch)
+    }
+
     fn send_late_commit(&mut self, commit: Commit) -> Result<(), String> {
-        let taken = self.processed().copied().collect();
+        let sender = commit.sender.as_ref().expect("a member sends it");
+        let taken = self.processed().filter(|partition| !self.has_kept(sender, partition)).copied().collect();
         let (id, responses) = self.rig.send(Request::Commit(commit));
         self.taken_over.insert(id, taken);
         self.deliver(responses)
@@ -341,6 +362,7 @@ fn run(seed: u64) -> Result<Coverage, String> {
         consumers: (0..2 + seed % 3).map(|_| Consumer::default()).collect(),
         late_commits: Vec::new(),
         taken_over: BTreeMap::new(),
+        processed_in: BTreeMap::new(),
         was_classic: true,
         coverage: Coverage::default(),
     };
