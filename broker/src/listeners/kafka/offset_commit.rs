@@ -62,7 +62,7 @@ pub(super) async fn commit(
             partitions::authorize_either::<ToConsume>(client, &topic.name, id).map(|topic| topic.id());
         let mut results = Vec::with_capacity(topic.partitions.len());
         for partition in topic.partitions {
-            let checked = found.map(|topic| to_offset_commit(&image, topic, &partition));
+            let checked = found.and_then(|topic| to_offset_commit(&image, topic, &partition));
             results.push((partition.partition_index, checked.as_ref().err().copied(), checked.is_ok()));
             offsets.extend(checked);
         }
@@ -101,14 +101,17 @@ pub(super) async fn commit(
         Err(rejected) => Err(rejected.error_code()),
     };
     // The outcomes are in request order.
-    let mut numbers =
-        outcomes.as_ref().map(|outcomes| outcomes.iter().map(|(_, outcome)| error_code(*outcome)));
+    let mut numbers = outcomes
+        .as_ref()
+        .map_err(|code| *code)
+        .map(|outcomes| outcomes.iter().map(|(_, outcome)| error_code(*outcome)));
     let topics = topics.into_iter().map(|(name, id, results)| {
         let results = results.into_iter().map(|(index, rejection, was_sent)| {
             let error_code = match (&mut numbers, was_sent) {
+                (Err(errors::GROUP_AUTHORIZATION_FAILED), _) => errors::GROUP_AUTHORIZATION_FAILED,
                 (_, false) => rejection.unwrap_or(errors::UNKNOWN_SERVER_ERROR),
                 (Ok(numbers), true) => numbers.next().unwrap_or(errors::UNKNOWN_SERVER_ERROR),
-                (Err(error_code), true) => **error_code,
+                (Err(error_code), true) => *error_code,
             };
             OffsetCommitResponsePartition::default().with_partition_index(index).with_error_code(error_code)
         });
@@ -126,12 +129,12 @@ pub(super) fn to_offset_commit(
     image: &Image,
     topic: TopicId,
     request: &OffsetCommitRequestPartition,
-) -> OffsetToCommit {
+) -> Result<OffsetToCommit, i16> {
     let partition = TopicPartition { topic, partition: PartitionIndex(request.partition_index as u32) };
     let offset = u64::try_from(request.committed_offset).ok();
-    let is_reached =
-        |epoch: &LeaderEpoch| image.partition(partition).is_some_and(|it| *epoch <= it.leader_epoch);
-    OffsetToCommit {
+    let reached = image.partition(partition).ok_or(errors::UNKNOWN_TOPIC_OR_PARTITION)?.leader_epoch;
+    let is_reached = |epoch: &LeaderEpoch| *epoch <= reached;
+    Ok(OffsetToCommit {
         partition,
         offset: offset.map_or(Offset::ZERO, Offset),
         leader_epoch: u32::try_from(request.committed_leader_epoch).ok().map(LeaderEpoch).filter(is_reached),
@@ -141,7 +144,7 @@ pub(super) fn to_offset_commit(
         } else {
             OffsetChange::SetNegative(request.committed_offset)
         },
-    }
+    })
 }
 
 pub(super) fn error_code(outcome: CommitOutcome) -> i16 {
@@ -286,6 +289,7 @@ async fn fetch_group_offsets(
         Err(rejected) => (BTreeMap::new(), rejected.error_code()),
     };
     let topics = match request {
+        _ if error != errors::NONE && version >= TOP_LEVEL_ERROR_VERSION => Vec::new(),
         Some(topics) => {
             topics.into_iter().map(|(found, topic)| topic_response(found, topic, &committed)).collect()
         }

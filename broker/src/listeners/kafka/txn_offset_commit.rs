@@ -113,11 +113,7 @@ fn to_offset(
         .with_committed_offset(request.committed_offset)
         .with_committed_leader_epoch(request.committed_leader_epoch)
         .with_committed_metadata(request.committed_metadata.clone());
-    let offset = offset_commit::to_offset_commit(image, topic, &plain);
-    match image.partition(offset.partition) {
-        Some(_) => Ok(offset),
-        None => Err(errors::UNKNOWN_TOPIC_OR_PARTITION),
-    }
+    offset_commit::to_offset_commit(image, topic, &plain)
 }
 
 fn error_code(error: CommitError, version: i16) -> i16 {

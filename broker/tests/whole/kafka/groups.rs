@@ -272,6 +272,13 @@ async fn a_leader_epoch_of_another_cluster_is_not_stored() -> Result<()> {
 async fn a_member_of_an_unknown_group_gets_the_error_of_its_version() -> Result<()> {
     let (_broker, mut client) = start_with_coordinator().await?;
     let request = commit_request(5).with_member_id(str_bytes("nobody")).with_generation_id_or_member_epoch(1);
+    let mut elsewhere = request.clone();
+    elsewhere.topics[0].partitions[0].partition_index = 1;
+    assert_eq!(
+        client.call(9, &elsewhere).await?.topics[0].partitions[0].error_code,
+        3,
+        "the partition is checked first"
+    );
     for (version, code) in [(8, 22), (9, 69)] {
         assert_eq!(client.call(version, &request).await?.topics[0].partitions[0].error_code, code);
     }
