@@ -8,6 +8,7 @@ use quire_broker::simulation::PartitionHandle;
 use quire_engine::group::records::{
     CurrentAssignment, DecodeError, GroupRecord, KeyValue, NO_OP_KEY, Protocol,
 };
+use quire_engine::group::request::MemberRef;
 use quire_engine::group::{Generation, GroupSettings, Groups, Partitions, Record, Topics};
 use quire_engine::machine::ReplicatedMachine;
 use quire_protocol::batch::{BatchHeader, RecordView, Records};
@@ -35,6 +36,7 @@ struct GroupState {
     /// The group's partition of the offsets topic.
     kept_in: Option<TopicPartition>,
     members: BTreeMap<Arc<str>, CurrentAssignment>,
+    classic_members: BTreeSet<Arc<str>>,
     generation: Generation,
     /// Whether the group's members may commit lower offsets.
     is_classic: bool,
@@ -76,6 +78,8 @@ impl GroupLog {
                     state.members.insert(member, current);
                 }
                 Record::Current { member, value: None, .. } => drop(state.members.remove(&member)),
+                Record::Classic { member, value: Some(_), .. } => _ = state.classic_members.insert(member),
+                Record::Classic { member, value: None, .. } => _ = state.classic_members.remove(&member),
                 Record::Group { group, value } => {
                     let is_classic = |value: &GroupRecord| matches!(value.protocol, Protocol::Classic(_));
                     let was_classic =
@@ -131,6 +135,22 @@ impl GroupLog {
     pub fn member_epoch(&self, group: &str, member: &str) -> Option<Generation> {
         let state = self.groups.get(group)?;
         if state.is_classic { Some(state.generation) } else { Some(state.members.get(member)?.epoch) }
+    }
+
+    /// Whether the sender is a classic member of a mixed group, and has held the partition since the earlier epoch that it sends.
+    pub fn has_classic_member_kept(
+        &self,
+        group: &str,
+        sender: &MemberRef,
+        partition: TopicPartition,
+    ) -> bool {
+        let state =
+            self.groups.get(group).filter(|it| !it.is_classic && it.classic_members.contains(&sender.member));
+        let Some(current) = state.and_then(|state| state.members.get(&sender.member)) else { return false };
+        current
+            .held_since
+            .get(&partition)
+            .is_some_and(|since| (*since..current.epoch).contains(&sender.epoch))
     }
 
     /// The assignments of a group, by member id.

@@ -38,7 +38,7 @@ pub(super) struct SentRequest {
     request: Request,
     /// The offsets reported as committed before the request was sent.
     reported: Offsets,
-    /// Whether the log had another epoch for the sender when it arrived.
+    /// Whether the log ruled out the sender's epoch when the request arrived.
     was_stale: bool,
 }
 
@@ -291,8 +291,11 @@ impl World {
         }
         let Some(asked) = self.group_requests.get_mut(&id) else { return Ok(()) };
         let group = self.members[asked.member].group.clone();
-        if let Request::Commit(Commit { sender: Some(sender), .. }) = &asked.request {
-            asked.was_stale = self.group_log.member_epoch(&group, &sender.member) != Some(sender.epoch);
+        if let Request::Commit(Commit { sender: Some(sender), offsets, .. }) = &asked.request {
+            let has_kept =
+                offsets.iter().all(|it| self.group_log.has_classic_member_kept(&group, sender, it.partition));
+            asked.was_stale =
+                !has_kept && self.group_log.member_epoch(&group, &sender.member) != Some(sender.epoch);
         }
         let request = asked.request.clone();
         self.with_broker(broker, |running, effects| {
