@@ -53,6 +53,8 @@ def read_all(meter: Meter, topics: Topics) -> None:
     meter.measure("commit all offsets", LINEAR, [requests.commit("reader", topics)] * 3)
     meter.measure("commit one of them", CONSTANT, [requests.commit("reader", {next(iter(topics)): 1})] * 15)
     meter.measure("fetch all offsets", LINEAR, [requests.fetch_offsets("reader")] * 3)
+    indexes = [dict(Name=name, Partitions=[dict(PartitionIndex=at) for at in range(topics[name])]) for name in topics]
+    meter.measure("delete all offsets", LINEAR, [Request("OffsetDelete", 0, GroupId="reader", Topics=indexes)])
     with meter.measuring("`quire cluster status`, `quire topic list`", LINEAR):
         meter.quire("cluster", "status")
         meter.quire("topic", "list")
