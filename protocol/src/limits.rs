@@ -325,16 +325,23 @@ pub const FORWARDED_PROPOSAL_WEIGHT: u32 = 3;
 pub const METADATA_SNAPSHOT_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// Longest principal in a permission (bytes).
 pub const PRINCIPAL_BYTES_MAX: usize = 256;
-/// Most permissions that a cluster stores, and most filters in one DeleteAcls request.
-pub const ACLS_MAX: usize = 4096;
+/// Most permissions that a cluster stores.
+pub const ACLS_MAX: usize = 200_000;
 /// Longest resource name in a permission (bytes).
 pub const ACL_NAME_BYTES_MAX: usize = 255;
+/// Longest host in a permission (bytes).
+pub const ACL_HOST_BYTES_MAX: usize = 128;
+/// Most filters in one DeleteAcls request. Kafka removes at most this many entries at once.
+pub const ACL_FILTERS_MAX: usize = 10_000;
 /// Most entries in one DeleteAcls response, which lists an entry for each filter that matches it.
-pub const ACL_MATCHES_MAX: usize = 8 * ACLS_MAX;
-/// Most entities with quotas that a cluster stores, and most entities in one AlterClientQuotas request.
-pub const QUOTA_ENTITIES_MAX: usize = 4096;
+pub const ACL_MATCHES_MAX: usize = ACLS_MAX;
+/// Most entities with quotas that a cluster stores.
+pub const QUOTA_ENTITIES_MAX: usize = 50_000;
 /// Most users of a cluster.
-pub const USERS_MAX: usize = 4096;
+pub const USERS_MAX: usize = 50_000;
+/// Most permissions, quota entries or users in one decision of the controller, and in one page of a native list. Below feature
+/// level 3, a cluster stores no more of each.
+pub const ACCESS_ITEMS_AT_ONCE: usize = 4096;
 /// Longest user name: the limit of a certificate's common name.
 pub const USER_NAME_BYTES_MAX: usize = 64;
 /// Longest password.
@@ -645,6 +652,12 @@ const _: () = {
     assert!(RAFT_HEARTBEAT_INTERVAL.as_millis() * 3 < RAFT_ELECTION_TIME_MIN.as_millis());
     assert!(RAFT_ELECTION_TIME_MIN.as_millis() < RAFT_ELECTION_TIME_MAX.as_millis());
     assert!(SEGMENT_BYTES_MIN <= METADATA_SEGMENT_BYTES);
+    // The largest permission, with its principal's type and its framing. A quota entry is smaller.
+    let acl_bytes = PRINCIPAL_BYTES_MAX + ACL_NAME_BYTES_MAX + ACL_HOST_BYTES_MAX + 100;
+    assert!(RAFT_APPEND_BYTES + ACCESS_ITEMS_AT_ONCE * acl_bytes < RPC_BYTES_MAX);
+    assert!((ACLS_MAX + QUOTA_ENTITIES_MAX) * acl_bytes + USERS_MAX * 1024 < METADATA_SNAPSHOT_BYTES_MAX);
+    // The status of a rotation can name every user.
+    assert!(USERS_MAX * (USER_NAME_BYTES_MAX + 8) < RPC_BYTES_MAX);
     // Heartbeats and changes of in-sync replicas use the same connection and the same queue.
     let forwarded = 2 * TOPIC_PROPOSALS_AT_ONCE / FORWARDED_PROPOSAL_WEIGHT as usize;
     assert!(forwarded < PEER_REQUESTS_MAX as usize);

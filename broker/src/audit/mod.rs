@@ -12,6 +12,7 @@ mod queue;
 mod tests;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use metrics::{Counter, Gauge};
 use quire_protocol::BrokerId;
@@ -25,6 +26,11 @@ pub(crate) use event::{Event, Kind, Origin, Outcome, Protocol};
 use queue::Queue;
 pub(crate) use queue::QueuedRecord;
 
+/// A queue of at most this many records has room for the largest change.
+const SHORT_QUEUE_RECORDS: usize = 1024;
+/// A large change waits this long for room, so that a stalled topic does not prevent it.
+const ROOM_WAIT_MAX: Duration = Duration::from_secs(5);
+
 /// A handle to this broker's queue of audit records. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct AuditLog(Arc<AuditState>);
@@ -32,6 +38,7 @@ pub(crate) struct AuditLog(Arc<AuditState>);
 struct AuditState {
     queue: Mutex<Queue>,
     changed: Notify,
+    confirmed: Notify,
     clock: SystemClock,
     written: Counter,
     dropped: Counter,
@@ -45,6 +52,7 @@ impl AuditLog {
         let log = AuditLog(Arc::new(AuditState {
             queue: Mutex::new(Queue::new(broker)),
             changed: Notify::new(),
+            confirmed: Notify::new(),
             clock,
             written: metrics.audit_records.clone(),
             dropped: metrics.audit_events_dropped.clone(),
@@ -91,6 +99,21 @@ impl AuditLog {
         let now = self.0.clock.now().timestamp;
         self.update(|queue| queue.confirm(now, records));
         self.0.written.increment(records as u64);
+        self.0.confirmed.notify_waiters();
+    }
+
+    /// Waits until the queue is short, for at most [`ROOM_WAIT_MAX`].
+    pub(crate) async fn wait_for_room(&self) {
+        let draining = async {
+            loop {
+                let confirmed = self.0.confirmed.notified();
+                if self.lock().records().len() <= SHORT_QUEUE_RECORDS {
+                    return;
+                }
+                confirmed.await;
+            }
+        };
+        let _ = timeout(ROOM_WAIT_MAX, draining).await;
     }
 
     /// Returns the records that are not confirmed, oldest first.

@@ -103,13 +103,18 @@ impl Certificates {
         blocking(move || signer.sign(&authorities.of_brokers, &subject, &key)).await
     }
 
-    /// Proposes a change of users or of the rotation. The first one needs [`Feature::Users`]: older brokers stop at these records.
-    pub(crate) async fn propose_login_change(&self, request: LoginRequest) -> Result<(), RequestError> {
+    /// The first change of users or of the rotation needs [`Feature::Users`]: older brokers stop at these records.
+    pub(crate) fn check_logins_supported(&self) -> Result<(), RequestError> {
         if **self.metadata.image().logins() == Logins::default() && !self.metadata.supports(Feature::Users) {
             return Err(RequestError::unavailable(
                 "the first user, and a rotation, need every broker to be running and upgraded",
             ));
         }
+        Ok(())
+    }
+
+    async fn propose_login_change(&self, request: LoginRequest) -> Result<(), RequestError> {
+        self.check_logins_supported()?;
         self.metadata.propose(Request::Login(request)).await?;
         Ok(())
     }

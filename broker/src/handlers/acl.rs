@@ -1,54 +1,79 @@
 //! Permissions. Changing them needs Alter on the cluster, and listing them Describe.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use quire_engine::controller::acls::{Acl, AclChange, Acls};
-use quire_engine::controller::{Feature, Refusal, Request};
+use quire_engine::controller::{Feature, Refusal, Request, check_acl_binding};
 use quire_protocol::acl::AclBinding;
-use quire_protocol::{ErrorCode, is_internal_topic};
+use quire_protocol::{ErrorCode, is_internal_topic, limits};
 
-use super::access::{self, Operation, Resource};
-use super::audit;
+use super::access::{self, Operation, Requester, Resource};
 use super::caller::Caller;
+use super::{bulk, topics};
 use crate::error::{RequestError, Result};
 use crate::metadata_log::ProposeError;
 
 pub(crate) async fn add(caller: &Caller, acl: Acl) -> Result<()> {
     check_may_change(caller)?;
-    audit::propose(caller, Request::AddAcl(acl.clone())).await?;
+    topics::propose(caller, Request::AddAcl(acl.clone())).await?;
     tracing::info!(acl.principal, ?acl.operation, acl.prefix, by = caller.principal, "permission added");
     Ok(())
 }
 
 pub(crate) async fn remove(caller: &Caller, acl: Acl) -> Result<()> {
     check_may_change(caller)?;
-    audit::propose(caller, Request::RemoveAcl(acl.clone())).await?;
+    topics::propose(caller, Request::RemoveAcl(acl.clone())).await?;
     tracing::info!(acl.principal, ?acl.operation, acl.prefix, by = caller.principal, "permission removed");
     Ok(())
 }
 
-/// Stores all entries, or none.
+/// Stores entries. Up to [`limits::ACCESS_ITEMS_AT_ONCE`] take effect together.
 pub(crate) async fn add_bindings(caller: &Caller, add: BTreeSet<AclBinding>) -> Result<()> {
     check_may_change(caller)?;
     check_supported(caller)?;
-    Ok(propose(caller, AclChange { add, ..AclChange::default() }).await?)
+    add.iter().try_for_each(|entry| check_storable(caller, entry))?;
+    propose(caller, AclChange { add, ..AclChange::default() }).await.map(drop)
+}
+
+/// Fails if the entry is invalid, or has a host that a broker of the cluster would ignore.
+pub(crate) fn check_storable(caller: &Caller, entry: &AclBinding) -> Result<()> {
+    check_acl_binding(entry)?;
+    if entry.has_host() && !caller.context.metadata.supports(Feature::AclHosts) {
+        let message =
+            "a permission for a host needs feature level 3 on every broker: upgrade the older brokers";
+        return Err(RequestError::new(ErrorCode::NotPossible, message));
+    }
+    Ok(())
 }
 
 /// Removes stored entries, and leaves roles as they are. Fails if none of them exists.
 pub(crate) async fn remove_bindings(caller: &Caller, remove: BTreeSet<AclBinding>) -> Result<()> {
     check_may_change(caller)?;
-    if !caller.context.metadata.supports(Feature::AclBindings) {
-        return Err(Refusal::UnknownAcl.into());
+    if remove.is_empty() {
+        return Ok(());
     }
-    Ok(propose(caller, AclChange { remove, ..AclChange::default() }).await?)
+    let remove = remove.into_iter().filter(|entry| check_storable(caller, entry).is_ok()).collect();
+    let has_removed = caller.context.metadata.supports(Feature::AclBindings)
+        && propose(caller, AclChange { remove, ..AclChange::default() }).await?;
+    if has_removed { Ok(()) } else { Err(Refusal::UnknownAcl.into()) }
+}
+
+/// Prepares the deletion of a user that has more grants than one decision can remove.
+pub(super) async fn remove_excess_grants(caller: &Caller, user: &str) -> Result<()> {
+    let change = list_to_change(caller)?.plan_removal_of_grants(user);
+    let can_be_deleted = user != Acl::ADMINISTRATOR && caller.image().logins().user(user).is_some();
+    if can_be_deleted && change.count() > limits::ACCESS_ITEMS_AT_ONCE {
+        propose(caller, change).await?;
+    }
+    Ok(())
 }
 
 /// Removes entries whether they are stored or part of a role. Entries that do not exist are skipped.
-pub(crate) async fn delete_bindings(caller: &Caller, deleted: &BTreeSet<AclBinding>) -> Result<()> {
-    let change = list_to_change(caller)?.plan_deletion(deleted);
-    let splits_a_role = !change.add.is_empty();
-    if splits_a_role {
+pub(crate) async fn delete_bindings(caller: &Caller, deleted: &[&AclBinding]) -> Result<()> {
+    let change = list_to_change(caller)?.plan_deletion(&deleted.iter().copied().cloned().collect());
+    if !change.add.is_empty() {
         check_supported(caller)?;
     }
     if !caller.context.metadata.supports(Feature::AclBindings) {
@@ -58,15 +83,7 @@ pub(crate) async fn delete_bindings(caller: &Caller, deleted: &BTreeSet<AclBindi
         }
         return Ok(());
     }
-    match propose(caller, change).await {
-        // Another request removed them first. A removal has no other refusal with this code.
-        Err(ProposeError::Refused(refusal))
-            if !splits_a_role && refusal.code() == Refusal::UnknownAcl.code() =>
-        {
-            Ok(())
-        }
-        done => Ok(done?),
-    }
+    propose(caller, change).await.map(drop)
 }
 
 pub(crate) fn list(caller: &Caller) -> Result<Arc<Acls>> {
@@ -83,6 +100,7 @@ pub(crate) fn list_to_change(caller: &Caller) -> Result<Arc<Acls>> {
 pub(crate) fn check(
     caller: &Caller,
     principal: &str,
+    host: Option<IpAddr>,
     operation: Operation,
     resource: Resource,
 ) -> Result<(bool, String)> {
@@ -95,8 +113,10 @@ pub(crate) fn check(
         return Ok((false, "the topic is internal, so no permission allows that".to_owned()));
     }
     let image = caller.image();
-    let found = image.acls().authorize(principal, operation, resource);
-    Ok((found.is_allowed(), access::explain(&image, principal, operation, resource, found)))
+    let requester =
+        Requester { principal, host: host.or((principal == caller.principal).then_some(caller.host)) };
+    let found = image.acls().authorize(requester, operation, resource);
+    Ok((found.is_allowed(), access::explain(&image, requester, operation, resource, found)))
 }
 
 pub(crate) fn check_may_change(caller: &Caller) -> Result<()> {
@@ -113,11 +133,30 @@ fn check_supported(caller: &Caller) -> Result<()> {
     Err(RequestError::new(ErrorCode::NotPossible, message))
 }
 
-async fn propose(caller: &Caller, change: AclChange) -> Result<(), ProposeError> {
-    if change == AclChange::default() {
-        return Ok(());
+/// Proposes a change in slices. Returns `false` if it only removes permissions that do not exist.
+async fn propose(caller: &Caller, change: AclChange) -> Result<bool> {
+    let (total, mut done) = (change.count(), 0);
+    for slice in change.into_slices(limits::ACCESS_ITEMS_AT_ONCE) {
+        match propose_slice(caller, &slice).await {
+            Ok(()) => done += slice.count(),
+            // A removal has no other refusal with this code.
+            Err(ProposeError::Refused(refusal))
+                if slice.add.is_empty() && refusal.code() == Refusal::UnknownAcl.code() => {}
+            Err(error) if done == 0 => return Err(error.into()),
+            Err(error) => {
+                let error = RequestError::from(error);
+                return Err(RequestError::new(
+                    error.code,
+                    format!("{}; {done} of {total} changes were made before", error.message),
+                ));
+            }
+        }
     }
-    audit::propose(caller, Request::ChangeAcls(change.clone())).await?;
+    Ok(done > 0)
+}
+
+async fn propose_slice(caller: &Caller, change: &AclChange) -> Result<(), ProposeError> {
+    bulk::propose(caller, change.count(), Request::ChangeAcls(change.clone())).await?;
     let by = &caller.principal;
     change.add.iter().for_each(|entry| tracing::info!(?entry, by, "permission added"));
     change.remove.iter().for_each(|entry| tracing::info!(?entry, by, "permission removed"));

@@ -92,7 +92,7 @@ impl<'a, P: AuthorizedOperation> AuthorizedTopic<'a, P> {
                 (&*found.name, Some(found))
             }
         };
-        if !access::is_allowed(&image, &caller.principal, P::OPERATION, Resource::Topic(name)) {
+        if !access::is_allowed(&image, caller.requester(), P::OPERATION, Resource::Topic(name)) {
             record_refusal(caller, P::OPERATION, Resource::Topic(name));
             return Err(TopicDenial::NotAuthorized);
         }

@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use quire_engine::controller::Image;
+use quire_engine::controller::acls::Requester;
 use quire_protocol::limits;
 use tokio::sync::{Semaphore, watch};
 
@@ -55,6 +56,11 @@ impl Caller {
 
     pub(crate) fn image(&self) -> Arc<Image> {
         self.context.image()
+    }
+
+    /// Identifies the caller in checks of permissions.
+    pub(crate) fn requester(&self) -> Requester<'_> {
+        Requester { principal: &self.principal, host: Some(self.host) }
     }
 
     /// Identifies the caller in the audit log.

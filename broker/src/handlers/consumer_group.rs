@@ -16,7 +16,7 @@ use quire_engine::group::request::{
 use quire_engine::group::{CoordinatorError, Generation};
 use quire_protocol::{ErrorCode, is_internal_topic, limits};
 
-use super::access::{self, GroupAction, Operation, Resource};
+use super::access::{self, GroupAction, Operation, Requester, Resource};
 use super::audit;
 use super::caller::Caller;
 use super::groups::AuthorizedGroup;
@@ -108,7 +108,7 @@ pub(crate) fn denied_topics(caller: &Caller, join: &JoinGroup) -> BTreeSet<Arc<s
     let topics = topics.into_iter().take(limits::GROUP_CONSUMER_TOPICS_MAX);
     topics
         .filter(|topic| {
-            !access::is_allowed(&image, &caller.principal, Operation::Read, Resource::Topic(topic))
+            !access::is_allowed(&image, caller.requester(), Operation::Read, Resource::Topic(topic))
         })
         .collect()
 }
@@ -135,10 +135,10 @@ async fn match_pattern(caller: &Caller, source: &Arc<str>) -> Result<PatternMatc
     }
     let permit = Arc::clone(&caller.context.memory.pattern_matchers).acquire_owned().await;
     let (image, principal, source) = (caller.image(), caller.principal.clone(), Arc::clone(source));
-    let matched_in = Arc::downgrade(&image);
+    let (matched_in, host) = (Arc::downgrade(&image), Some(caller.host));
     let matching = tokio::task::spawn_blocking(move || {
         let _permit = permit;
-        matching_topics(&image, &principal, source)
+        matching_topics(&image, Requester { principal: &principal, host }, source)
     });
     let matches = matching.await.map_err(|_| CoordinatorError::NotCoordinator)??;
     caller.matches.put(matched_in, &matches);
@@ -146,12 +146,16 @@ async fn match_pattern(caller: &Caller, source: &Arc<str>) -> Result<PatternMatc
 }
 
 /// Internal topics never match, so that an administrator's `.*` does not read them.
-fn matching_topics(image: &Image, principal: &str, source: Arc<str>) -> Result<PatternMatches, PatternError> {
+fn matching_topics(
+    image: &Image,
+    requester: Requester,
+    source: Arc<str>,
+) -> Result<PatternMatches, PatternError> {
     let mut pattern = TopicPattern::compile(&source)?;
     let mut matches = PatternMatches { source, ..PatternMatches::default() };
     for topic in image.topics().filter(|topic| !is_internal_topic(&topic.name)) {
         if pattern.matches(&topic.name)?
-            && access::is_allowed(image, principal, Operation::Read, Resource::Topic(&topic.name))
+            && access::is_allowed(image, requester, Operation::Read, Resource::Topic(&topic.name))
         {
             matches.topics.insert(Arc::clone(&topic.name));
         }

@@ -1,13 +1,13 @@
 //! Broker state shared by all connections.
 
-use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use quire_engine::controller::Image;
 use quire_protocol::limits;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Mutex, Semaphore, watch};
 
 use super::consumer_group::PATTERN_MATCHERS;
+use super::login::UserUpdates;
 use super::producer_ids::ProducerIds;
 use super::throttle::{ConnectionCounts, Meters};
 use super::validation::ValidationPool;
@@ -67,8 +67,9 @@ pub(crate) struct Context {
     pub(crate) is_alive: watch::Receiver<bool>,
     pub(crate) clock: SystemClock,
     pub(crate) certificates: Arc<Certificates>,
-    /// Users whose login (`true`) or certificate renewal (`false`) is being proposed to the controller.
-    pub(crate) recording: Arc<Mutex<BTreeSet<(String, bool)>>>,
+    pub(crate) user_updates: Arc<UserUpdates>,
+    /// Held while a change of many permissions or quotas is proposed.
+    pub(crate) bulk_change: Mutex<()>,
     /// Changes when permissions, quotas, users or revocations do.
     pub(crate) access: watch::Receiver<Arc<Image>>,
 }

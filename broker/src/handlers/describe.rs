@@ -45,7 +45,7 @@ pub(crate) fn visible_topics<'a>(
     caller: &'a Caller,
     image: &'a Image,
 ) -> impl Iterator<Item = &'a Arc<Topic>> {
-    image.topics().filter(|topic| access::may_describe(image, &caller.principal, &topic.name))
+    image.topics().filter(|topic| access::may_describe(image, caller.requester(), &topic.name))
 }
 
 /// Returns the topic with this id, if the caller may describe it.
@@ -70,7 +70,7 @@ pub(crate) fn admits(caller: &Caller, image: &Image, operation: Operation, resou
 
 /// Whether the caller could perform an operation. This refuses no request, so nothing is recorded.
 pub(crate) fn is_permitted(caller: &Caller, image: &Image, operation: Operation, resource: Resource) -> bool {
-    access::is_allowed(image, &caller.principal, operation, resource)
+    access::is_allowed(image, caller.requester(), operation, resource)
 }
 
 /// Finds each topic; an unknown one does not fail the others. Fails if their partitions exceed one response.
@@ -79,7 +79,7 @@ pub(crate) fn find_topics(
     names: &[String],
 ) -> Result<Vec<Result<Arc<Topic>, TopicLookupError>>, RequestError> {
     let image = caller.image();
-    let may_describe = |name: &str| access::may_describe(&image, &caller.principal, name);
+    let may_describe = |name: &str| access::may_describe(&image, caller.requester(), name);
     let known = names.iter().filter_map(|name| image.topic_named(name));
     let partitions: usize = known.map(|topic| topic.partitions.len()).sum();
     // Checked before the response is built, so that a name repeated thousands of times costs nothing.

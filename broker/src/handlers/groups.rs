@@ -80,7 +80,7 @@ impl<'a> AuthorizedGroup<'a> {
             let may_describe = |id: &TopicPartition| {
                 image
                     .topic(id.topic)
-                    .is_some_and(|topic| access::may_describe(&image, principal, &topic.name))
+                    .is_some_and(|topic| access::may_describe(&image, self.caller.requester(), &topic.name))
             };
             offsets.retain(|(id, _)| may_describe(id));
             if let Response::StableOffsets { unstable, .. } = &mut response {
@@ -197,12 +197,12 @@ pub(crate) async fn list(caller: &Caller) -> (Vec<GroupSummary>, Vec<PartitionIn
         _ => Vec::new(),
     });
     let may_describe =
-        |resource: Resource| access::is_allowed(&image, &caller.principal, Operation::Describe, resource);
+        |resource: Resource| access::is_allowed(&image, caller.requester(), Operation::Describe, resource);
     // As in Kafka, Describe on the cluster lists all groups.
     let lists_all = may_describe(Resource::Cluster);
     let visible = groups.filter(|group| lists_all || may_describe(Resource::Group(&group.group)));
     let shown = |mut group: GroupSummary| {
-        group.topics.retain(|topic| access::may_describe(&image, &caller.principal, topic));
+        group.topics.retain(|topic| access::may_describe(&image, caller.requester(), topic));
         group
     };
     (visible.map(shown).collect(), loading)
@@ -317,7 +317,7 @@ fn check_may_describe(caller: &Caller, image: &Image, group: &GroupDescription) 
 }
 
 fn may_describe_id(caller: &Caller, image: &Image, topic: TopicId) -> bool {
-    image.topic(topic).is_none_or(|topic| access::may_describe(image, &caller.principal, &topic.name))
+    image.topic(topic).is_none_or(|topic| access::may_describe(image, caller.requester(), &topic.name))
 }
 
 pub(super) fn unexpected_response() -> RequestError {

@@ -16,7 +16,7 @@ pub(crate) async fn create_token(caller: &Caller, age: Duration) -> Result<JoinT
     let (context, principal) = (&caller.context, &caller.principal);
     let change =
         PendingChange::begin(caller, || Event::change("token.create").detail("valid_seconds", age.as_secs()));
-    if !context.metadata.image().acls().is_named_administrator(principal) {
+    if !context.metadata.image().acls().is_named_administrator(caller.requester()) {
         let message = format!("{principal} is no administrator, and may not let brokers into the cluster");
         return change.finish(Err(RequestError::new(ErrorCode::NotAuthorized, message)));
     }

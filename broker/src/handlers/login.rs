@@ -1,6 +1,7 @@
 //! Authenticates clients. A login ends when its certificate, its password or its user is revoked.
 
-use std::sync::Arc;
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quire_engine::controller::logins::{
@@ -9,7 +10,7 @@ use quire_engine::controller::logins::{
 use quire_engine::controller::{Image, Request};
 use quire_protocol::{Timestamp, limits};
 use rustls_pki_types::{CertificateDer, UnixTime};
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 
 use super::audit::record_login;
@@ -26,6 +27,8 @@ use crate::tls::peers::parse_broker_name;
 
 /// The time after which a metadata change has reached every healthy broker.
 pub(super) const PROPAGATION_TIME: Duration = Duration::from_secs(1);
+
+const USER_UPDATES_AT_ONCE: usize = 4;
 
 pub(crate) const REVOKED_MESSAGE: &str = "the certificate is revoked; an administrator makes a new profile with 'quire user renew', and gets its own with 'quire cluster profile --data DIR'";
 
@@ -48,6 +51,19 @@ enum Credential {
     Password(ScramMechanism, Arc<ScramCredential>),
     /// An OAuth token, with the series that its principal had at the login. The listener enforces its expiry.
     Token(Series),
+}
+
+/// The logins and renewals that a broker reports to the controller. Thousands of users can connect at once, and must not fill its queue.
+pub(crate) struct UserUpdates {
+    /// Users whose login (`true`) or certificate renewal (`false`) waits or is being proposed.
+    pending: Mutex<BTreeSet<(String, bool)>>,
+    proposals: Semaphore,
+}
+
+impl Default for UserUpdates {
+    fn default() -> UserUpdates {
+        UserUpdates { pending: Mutex::default(), proposals: Semaphore::new(USER_UPDATES_AT_ONCE) }
+    }
 }
 
 impl Login {
@@ -230,15 +246,16 @@ impl Login {
 
     /// Proposes the change in the background: it only informs operators, and a login must not need a quorum.
     fn update_user(&self, context: &Context, change: UserChange) {
-        // One proposal per kind at a time, so one user's connections cannot fill the controller's queue.
         let key = (self.principal.clone(), change == UserChange::Seen);
-        let recording = Arc::clone(&context.recording);
-        if recording.lock().expect("the lock is not poisoned").insert(key.clone()) {
-            let proposed =
-                context.metadata.propose(Request::Login(LoginRequest::User(self.principal.clone(), change)));
+        let (updates, metadata) = (Arc::clone(&context.user_updates), Arc::downgrade(&context.metadata));
+        if updates.pending.lock().expect("the lock is not poisoned").insert(key.clone()) {
             tokio::spawn(async move {
-                let _ = proposed.await;
-                recording.lock().expect("the lock is not poisoned").remove(&key);
+                let _permit = updates.proposals.acquire().await;
+                let request = Request::Login(LoginRequest::User(key.0.clone(), change));
+                if let Some(proposed) = metadata.upgrade().map(|metadata| metadata.propose(request)) {
+                    let _ = proposed.await;
+                }
+                updates.pending.lock().expect("the lock is not poisoned").remove(&key);
             });
         }
     }
@@ -283,9 +300,7 @@ pub(crate) fn watch_access(
 }
 
 fn has_same_access(before: &Image, now: &Image) -> bool {
-    let [users_before, users_now] = [before, now]
-        .map(|image| image.logins().users().map(|user| (&user.name, user.series, &user.password)));
-    (Arc::ptr_eq(before.logins(), now.logins()) || users_before.eq(users_now))
+    before.logins().has_same_credentials(now.logins())
         && before.acls() == now.acls()
         && before.quotas() == now.quotas()
         && before.revoked_serials().eq(now.revoked_serials())

@@ -7,6 +7,7 @@ pub(crate) mod audit;
 pub(crate) mod authority;
 pub(crate) mod authorized;
 pub(crate) mod broker_config;
+mod bulk;
 pub(crate) mod caller;
 pub(crate) mod cluster;
 pub(crate) mod consumer_group;

@@ -36,7 +36,7 @@ pub(crate) async fn next_id_if_producer(caller: &Caller) -> Result<ProducerId, R
 
 /// Whether the caller may produce to at least one topic.
 pub(crate) fn is_producer(caller: &Caller) -> bool {
-    caller.image().acls().may_write_some_topic(&caller.principal)
+    caller.image().acls().may_write_some_topic(caller.requester())
 }
 
 impl ProducerIds {

@@ -8,7 +8,7 @@ use quire_protocol::quota::{self, QuotaChange};
 
 use super::access::{self, Operation, Resource};
 use super::caller::Caller;
-use super::topics;
+use super::{bulk, topics};
 use crate::error::Result;
 
 /// Makes all changes, or none.
@@ -18,7 +18,7 @@ pub(crate) async fn change(caller: &Caller, changes: Vec<QuotaChange>) -> Result
         // An older controller could not decode the request. No quota exists yet, so only a removal passes, and it changes nothing.
         return validate(caller, changes);
     }
-    topics::propose(caller, Request::ChangeQuotas(changes.clone())).await?;
+    bulk::propose(caller, changes.len(), Request::ChangeQuotas(changes.clone())).await?;
     for QuotaChange { entity, set, unset, .. } in changes {
         let set = quota::encode_values(&set);
         tracing::info!(%entity, ?set, ?unset, by = caller.principal, "quota changed");

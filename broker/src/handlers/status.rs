@@ -73,13 +73,15 @@ pub(crate) async fn status(caller: &Caller) -> Result<Status> {
     let mut suspects = suspect_replicas(context, &image);
     let suspect_count = suspects.len();
     // Administrators see all of them, because they repair them.
-    let is_administrator = access::is_allowed(&image, &caller.principal, Operation::Alter, Resource::Cluster);
-    let is_visible = |topic: &str| is_administrator || access::may_describe(&image, &caller.principal, topic);
+    let is_administrator =
+        access::is_allowed(&image, caller.requester(), Operation::Alter, Resource::Cluster);
+    let is_visible =
+        |topic: &str| is_administrator || access::may_describe(&image, caller.requester(), topic);
     suspects.retain(|suspect| is_visible(&suspect.topic));
     let mut findings = context.cluster.findings.all();
     let is_group_visible = |group: &str| {
         is_administrator
-            || access::is_allowed(&image, &caller.principal, Operation::Describe, Resource::Group(group))
+            || access::is_allowed(&image, caller.requester(), Operation::Describe, Resource::Group(group))
     };
     let is_named = |topic: &str, group: Option<&str>| is_visible(topic) && group.is_none_or(is_group_visible);
     findings.extend(hanging::findings(&context.hanging_transactions.borrow(), &image, is_named));
@@ -117,7 +119,7 @@ pub(crate) async fn quorum_progress(caller: &Caller) -> Result<QuorumProgress> {
 
 /// Returns the path of the data directory. It is hidden from callers without Describe on the cluster.
 pub(crate) fn data_dir(caller: &Caller) -> Option<PathBuf> {
-    access::is_allowed(&caller.image(), &caller.principal, Operation::Describe, Resource::Cluster)
+    access::is_allowed(&caller.image(), caller.requester(), Operation::Describe, Resource::Cluster)
         .then(|| caller.context.settings.broker.data_dir.clone())
 }
 

@@ -30,7 +30,7 @@ const LISTED_ID_BYTES: usize = 64;
 /// Returns the coordinator of a transactional id. The first call of a producer enables transactions in the cluster.
 pub(crate) async fn find_coordinator(caller: &Caller, transactional_id: &str) -> Result<CoordinatorLocation> {
     let resource = Resource::TransactionalId(transactional_id);
-    if !access::is_allowed(&caller.image(), &caller.principal, Operation::Describe, resource) {
+    if !access::is_allowed(&caller.image(), caller.requester(), Operation::Describe, resource) {
         // The refusal names the permission that a producer needs.
         authorize(caller, Operation::Write, transactional_id)?;
         authorize(caller, Operation::Describe, transactional_id)?;
@@ -170,9 +170,9 @@ pub(crate) async fn describe(caller: &Caller, transactional_id: &str) -> Result<
     let may_describe = |participant: &Participant| match participant {
         Participant::Partition(id) => image
             .topic(id.topic)
-            .is_some_and(|topic| access::may_describe(&image, &caller.principal, &topic.name)),
+            .is_some_and(|topic| access::may_describe(&image, caller.requester(), &topic.name)),
         Participant::Group(group) => {
-            access::is_allowed(&image, &caller.principal, Operation::Describe, Resource::Group(group))
+            access::is_allowed(&image, caller.requester(), Operation::Describe, Resource::Group(group))
         }
     };
     description.participants.retain(may_describe);
@@ -187,7 +187,7 @@ pub(crate) async fn list(caller: &Caller, filter: TransactionFilter) -> Result<V
     listed.retain(|it| {
         access::is_allowed(
             &image,
-            &caller.principal,
+            caller.requester(),
             Operation::Describe,
             Resource::TransactionalId(&it.transactional_id),
         )

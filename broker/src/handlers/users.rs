@@ -4,12 +4,13 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use quire_engine::controller::logins::{
-    IssuedCertificate, LoginRequest, ScramCredential, ScramMechanism, Series, User, UserChange,
+    IssuedCertificate, LoginRequest, Logins, ScramCredential, ScramMechanism, Series, UserChange,
 };
 use quire_engine::controller::{Feature, Request};
 use quire_protocol::{ErrorCode, limits};
 
 use super::access::{self, Operation, Resource};
+use super::acl;
 use super::audit::PendingChange;
 use super::caller::Caller;
 use crate::cluster::certificates::SignedCert;
@@ -97,13 +98,13 @@ pub(crate) async fn revoke(caller: &Caller, name: &str) -> Result<()> {
 }
 
 pub(crate) async fn delete(caller: &Caller, name: &str) -> Result<()> {
+    acl::remove_excess_grants(caller, name).await?;
     update_user(caller, name, UserChange::Delete, "user deleted").await
 }
 
-/// Lists all users, sorted by name.
-pub(crate) fn list(caller: &Caller) -> Result<Vec<Arc<User>>> {
+pub(crate) fn list(caller: &Caller) -> Result<Arc<Logins>> {
     access::authorize(caller, Operation::Describe, Resource::Cluster)?;
-    Ok(caller.image().logins().users().cloned().collect())
+    Ok(Arc::clone(caller.image().logins()))
 }
 
 /// Runs before the metadata change, so that a broker that cannot sign changes nothing. The client gets the
@@ -124,9 +125,13 @@ async fn sign_certificate(
 
 async fn update_user(caller: &Caller, name: &str, change: UserChange, done: &str) -> Result<()> {
     access::authorize(caller, Operation::Alter, Resource::Cluster)?;
-    let request = LoginRequest::User(name.to_owned(), change);
-    let change = PendingChange::of_metadata(caller, &Request::Login(request.clone()));
-    change.finish_for_user(name, caller.context.certificates.propose_login_change(request).await)?;
+    let (context, request) = (&caller.context, Request::Login(LoginRequest::User(name.to_owned(), change)));
+    let change = PendingChange::of_metadata(caller, &request);
+    let proposed = async {
+        context.certificates.check_logins_supported()?;
+        context.topic_changes.propose(&*context.metadata, request).await.map(drop).map_err(RequestError::from)
+    };
+    change.finish_for_user(name, proposed.await)?;
     tracing::info!(user = name, by = caller.principal, "{done}");
     Ok(())
 }

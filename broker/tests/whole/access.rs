@@ -70,7 +70,7 @@ async fn every_request_is_rejected_without_permission() -> Result<()> {
         request::Body::PlanRebalance(control::PlanRebalanceRequest::default()),
         request::Body::Reassign(control::ReassignRequest { topic: "flights".into(), ..Default::default() }),
         request::Body::ElectLeaders(control::ElectLeadersRequest::default()),
-        request::Body::ListAcls(control::ListAclsRequest {}),
+        request::Body::ListAcls(control::ListAclsRequest::default()),
         change_acl_request(AclOperation::Administer, "", false),
         request::Body::ListOffsets(control::ListOffsetsRequest {
             with_ages: false,

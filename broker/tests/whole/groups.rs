@@ -355,7 +355,7 @@ async fn acl_has_either_a_topic_or_a_group_prefix() -> Result<()> {
     let (_broker, _dir, admin, _anonymous) = start_with_anonymous().await?;
     change_acl(&admin, AclOperation::Join, "bill", false).await?;
     let response::Body::ListAcls(reported) =
-        admin.rpc(request::Body::ListAcls(control::ListAclsRequest {})).await?
+        admin.rpc(request::Body::ListAcls(control::ListAclsRequest::default())).await?
     else {
         bail!("ACLs are listed")
     };

@@ -1,8 +1,10 @@
 //! Permissions with exact names, single operations and denials.
 
-use quire_protocol::ErrorCode;
+use std::net::IpAddr;
+
 use quire_protocol::acl::{AclBinding, Operation, ResourceType};
 use quire_protocol::rpc::control::{self, request, response};
+use quire_protocol::{ErrorCode, limits};
 
 use super::cluster::decode_acl;
 use super::{Acl, Admin, unexpected_response};
@@ -10,7 +12,10 @@ use crate::connection::Connection;
 use crate::error::{Error, UNKNOWN_REQUEST_TEXT};
 use crate::leader_requests::old_broker_error;
 
-/// All permissions of a cluster.
+/// The items that a client requests in one page of a list.
+pub(super) const PAGE_ITEMS: u32 = limits::ACCESS_ITEMS_AT_ONCE as u32;
+
+/// All permissions of a cluster, or of one principal.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Permissions {
@@ -36,31 +41,56 @@ impl Admin {
     /// # Errors
     /// If the client may not describe the cluster, or the request fails.
     pub async fn list_permissions(&self) -> Result<Permissions, Error> {
-        let (answer, _) = ask!(self, "list permissions", ListAcls, control::ListAclsRequest {});
-        // Skips operations that this version does not know.
-        Ok(Permissions {
-            acls: answer.acls.into_iter().filter_map(decode_acl).collect(),
-            bindings: answer.bindings.into_iter().filter_map(|binding| binding.try_into().ok()).collect(),
-        })
+        self.read_permissions(None).await
     }
 
-    /// Adds all entries, or none. The first entry raises the cluster's feature level to 2.
+    /// Lists the permissions that name this principal. Those of `*` also apply to it.
+    ///
+    /// # Errors
+    /// If the client may not describe the cluster, or the request fails.
+    pub async fn list_permissions_of(&self, principal: &str) -> Result<Permissions, Error> {
+        let mut permissions = self.read_permissions(Some(principal)).await?;
+        // An older broker lists all.
+        permissions.acls.retain(|acl| acl.principal == principal);
+        permissions.bindings.retain(|binding| binding.principal == principal);
+        Ok(permissions)
+    }
+
+    /// Adds entries. Up to 4,096 take effect together; of more, the denials go first. The first entry raises the cluster's feature
+    /// level to 2, and the first with a host to 3.
     ///
     /// # Errors
     /// If the client is not an administrator, an entry is invalid, a broker is too old, or the request fails.
     pub async fn add_acl_bindings(&self, bindings: &[AclBinding]) -> Result<(), Error> {
-        self.change_acl_bindings("add permissions", bindings, false).await
+        let mut ordered = Vec::from_iter(bindings);
+        ordered.sort_by_key(|binding| !binding.is_denial());
+        for slice in ordered.chunks(limits::ACCESS_ITEMS_AT_ONCE) {
+            self.change_acl_bindings("add permissions", slice, false).await?;
+        }
+        Ok(())
     }
 
-    /// Removes those of the entries that exist.
+    /// Removes those of the entries that exist. Up to 4,096 go together; of more, the denials go last.
     ///
     /// # Errors
     /// If the client is not an administrator, none of the entries exists, or the request fails.
     pub async fn remove_acl_bindings(&self, bindings: &[AclBinding]) -> Result<(), Error> {
-        self.change_acl_bindings("remove permissions", bindings, true).await
+        let mut ordered = Vec::from_iter(bindings);
+        ordered.sort_by_key(|binding| binding.is_denial());
+        let mut outcome = None;
+        for slice in ordered.chunks(limits::ACCESS_ITEMS_AT_ONCE) {
+            outcome = match self.change_acl_bindings("remove permissions", slice, true).await {
+                Ok(()) => Some(Ok(())),
+                // No entry of this slice exists.
+                Err(error) if error.code() == Some(ErrorCode::InvalidRequest) => outcome.or(Some(Err(error))),
+                Err(error) => return Err(error),
+            };
+        }
+        outcome.unwrap_or(Ok(()))
     }
 
     /// Asks whether a principal may perform an operation on a topic, a group, a transactional id or the cluster. The cluster's name is ignored.
+    /// Entries for hosts count only if the client asks about itself.
     ///
     /// # Errors
     /// If the client asks about another principal and may not describe the cluster, the broker is too old, or the request fails.
@@ -71,12 +101,28 @@ impl Admin {
         resource_type: ResourceType,
         name: &str,
     ) -> Result<AclCheck, Error> {
+        self.check_acl_from(principal, None, operation, resource_type, name).await
+    }
+
+    /// Like [`Admin::check_acl`], for a client with this address if one is given.
+    ///
+    /// # Errors
+    /// As [`Admin::check_acl`].
+    pub async fn check_acl_from(
+        &self,
+        principal: &str,
+        host: Option<IpAddr>,
+        operation: Operation,
+        resource_type: ResourceType,
+        name: &str,
+    ) -> Result<AclCheck, Error> {
         const WHAT: &str = "check permission";
         let request = request::Body::CheckAcl(control::CheckAclRequest {
             principal: principal.to_owned(),
             operation: operation.code().into(),
             resource_type: resource_type.code().into(),
             name: name.to_owned(),
+            host: host.map(|host| host.to_string()),
         });
         let connection = self.client.brokers().any_connection().await?;
         match connection.rpc(WHAT, request).await {
@@ -88,21 +134,56 @@ impl Admin {
         }
     }
 
+    async fn read_permissions(&self, principal: Option<&str>) -> Result<Permissions, Error> {
+        const WHAT: &str = "list permissions";
+        let unknown = || {
+            Error::broker(
+                ErrorCode::UnsupportedVersion,
+                "the cluster has a permission that this client cannot list: upgrade the client".to_owned(),
+            )
+        };
+        let connection = self.client.brokers().any_connection().await?;
+        let (mut permissions, mut from) = (Permissions::default(), None);
+        loop {
+            let request =
+                control::ListAclsRequest { limit: PAGE_ITEMS, from, principal: principal.map(str::to_owned) };
+            let response::Body::ListAcls(page) =
+                connection.rpc(WHAT, request::Body::ListAcls(request)).await?
+            else {
+                return Err(unexpected_response(&connection, WHAT));
+            };
+            for acl in page.acls {
+                permissions.acls.push(decode_acl(acl).ok_or_else(unknown)?);
+            }
+            for binding in page.bindings {
+                permissions.bindings.push(binding.try_into().map_err(|_| unknown())?);
+            }
+            from = page.next;
+            if from.is_none() {
+                return Ok(permissions);
+            }
+        }
+    }
+
     async fn change_acl_bindings(
         &self,
         what: &'static str,
-        bindings: &[AclBinding],
+        bindings: &[&AclBinding],
         remove: bool,
     ) -> Result<(), Error> {
-        let request =
-            control::ChangeAclBindingsRequest { bindings: bindings.iter().map(Into::into).collect(), remove };
+        let request = control::ChangeAclBindingsRequest {
+            bindings: bindings.iter().copied().map(Into::into).collect(),
+            remove,
+        };
+        let (request, feature) = match bindings.iter().any(|binding| binding.has_host()) {
+            true => (request::Body::ChangeHostAclBindings(request), "permissions for hosts"),
+            false => (request::Body::ChangeAclBindings(request), "exact names, single operations or denials"),
+        };
         let connection = self.client.brokers().any_connection().await?;
-        match connection.rpc(what, request::Body::ChangeAclBindings(request)).await {
+        match connection.rpc(what, request).await {
             Ok(response::Body::ChangeAclBindings(_)) => Ok(()),
             Ok(_) => Err(unexpected_response(&connection, what)),
-            Err(error) => {
-                Err(explain_unsupported(error, &connection, "exact names, single operations or denials"))
-            }
+            Err(error) => Err(explain_unsupported(error, &connection, feature)),
         }
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use quire_protocol::quota::{self, QuotaChange, QuotaEntity, QuotaKind, QuotaValues};
 use quire_protocol::rpc::control::{self, request, response};
 
-use super::acls::explain_unsupported;
+use super::acls::{PAGE_ITEMS, explain_unsupported};
 use super::{Admin, unexpected_response};
 use crate::error::Error;
 
@@ -75,12 +75,37 @@ impl Admin {
     /// # Errors
     /// If the client has no permission to describe the cluster's settings, the broker is too old, or the request fails.
     pub async fn list_quotas(&self) -> Result<Vec<QuotaEntry>, Error> {
-        let answer = ask_about_quotas!(self, "list quotas", ListQuotas, control::ListQuotasRequest {});
-        let entries = answer.entries.into_iter().map(|entry| QuotaEntry {
+        let (mut entries, mut next) = (Vec::new(), Some(QuotaEntity::default()));
+        while let Some(from) = next {
+            next = self.read_quotas(&from, PAGE_ITEMS, &mut entries).await?;
+        }
+        Ok(entries)
+    }
+
+    /// Returns the quotas that are set for exactly this entity, if there are any.
+    ///
+    /// # Errors
+    /// As [`Admin::list_quotas`].
+    pub async fn find_quota(&self, entity: &QuotaEntity) -> Result<Option<QuotaEntry>, Error> {
+        let mut entries = Vec::new();
+        self.read_quotas(entity, 1, &mut entries).await?;
+        Ok(entries.into_iter().find(|entry| entry.entity == *entity))
+    }
+
+    /// Appends one page to `entries`, and returns the start of the next.
+    async fn read_quotas(
+        &self,
+        from: &QuotaEntity,
+        limit: u32,
+        entries: &mut Vec<QuotaEntry>,
+    ) -> Result<Option<QuotaEntity>, Error> {
+        let request = control::ListQuotasRequest { limit, from: Some(from.into()) };
+        let answer = ask_about_quotas!(self, "list quotas", ListQuotas, request);
+        entries.extend(answer.entries.into_iter().map(|entry| QuotaEntry {
             entity: entry.entity.unwrap_or_default().into(),
             values: quota::decode_values(entry.values),
-        });
-        Ok(entries.collect())
+        }));
+        Ok(answer.next.map(Into::into))
     }
 
     /// Returns the quotas that apply to a client of `user` with this client id. `None` is this client's own user.

@@ -5,6 +5,7 @@ use quire_protocol::Timestamp;
 use quire_protocol::rpc::control::change_user_request::Change;
 use quire_protocol::rpc::control::{self, RotationStep, request, response};
 
+use super::acls::PAGE_ITEMS;
 use super::{Admin, unexpected_response};
 use crate::error::Error;
 use crate::profile::Profile;
@@ -72,7 +73,7 @@ impl Admin {
         self.change_user(name, Change::Revoke(true)).await
     }
 
-    /// Revokes a user, and deletes it with its permissions.
+    /// Revokes a user, and deletes it with its grants. Its denials stay, because a token or another certificate can have its name.
     ///
     /// # Errors
     /// If there is no such user, or the request fails.
@@ -85,18 +86,42 @@ impl Admin {
     /// # Errors
     /// If this client is not an administrator, or the request fails.
     pub async fn list_users(&self) -> Result<Vec<User>, Error> {
-        let body = request::Body::ListUsers(control::ListUsersRequest {});
+        let (mut users, mut next) = (Vec::new(), Some(String::new()));
+        while let Some(from) = next {
+            next = self.read_users(from, PAGE_ITEMS, &mut users).await?;
+        }
+        Ok(users)
+    }
+
+    /// Returns the user with this name, if there is one.
+    ///
+    /// # Errors
+    /// As [`Admin::list_users`].
+    pub async fn find_user(&self, name: &str) -> Result<Option<User>, Error> {
+        let mut users = Vec::new();
+        self.read_users(name.to_owned(), 1, &mut users).await?;
+        Ok(users.into_iter().find(|user| user.name == name))
+    }
+
+    /// Appends one page to `users`, and returns the start of the next.
+    async fn read_users(
+        &self,
+        from: String,
+        limit: u32,
+        users: &mut Vec<User>,
+    ) -> Result<Option<String>, Error> {
+        let body = request::Body::ListUsers(control::ListUsersRequest { limit, from });
         let (answer, connection) = self.client.brokers().request_any("list users", body).await?;
         let response::Body::ListUsers(answer) = answer else {
             return Err(unexpected_response(&connection, "list users"));
         };
-        let users = answer.users.into_iter().map(|user| User {
+        users.extend(answer.users.into_iter().map(|user| User {
             name: user.name,
             expires_at: user.expires_at.map(Timestamp),
             seen_at: user.seen_at.map(Timestamp),
             has_password: user.has_password,
-        });
-        Ok(users.collect())
+        }));
+        Ok(answer.next)
     }
 
     /// Returns the certificate authority and the state of its rotation.

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quire_broker::Broker;
+use quire_client::acl::{AclBinding, Operation, ResourceType};
 use quire_client::{
     Acl, AclOperation, Client, Condition, ConsumeError, Error, ErrorCode, GroupConsumer,
     GroupConsumerBuilder, Groups, NewTopic, Profile, Record, SendIfError,
@@ -175,4 +176,24 @@ async fn a_key_is_read_with_consume_and_appended_to_with_produce() {
     assert!(append("written").await.is_err_and(|error| error.is_conflict()));
     let denied = two.guest.history("written", "k").await.expect_err("it may not consume");
     assert_eq!(denied.code(), Some(ErrorCode::NotAuthorized));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn more_permissions_than_a_page_are_added_listed_and_deleted_with_their_user() -> Result<(), Error> {
+    let two = AdminAndGuest::start().await;
+    let admin = two.admin.admin();
+    admin.create_user("billing").await?;
+    two.grant(AclOperation::Join, "g").await;
+    let entry =
+        |index| AclBinding::new("billing", Operation::Read, ResourceType::Topic, format!("{index:04}"));
+    let entries: Vec<_> = (0..4200).map(entry).chain([entry(4200).denied()]).collect();
+    admin.add_acl_bindings(&entries).await?;
+    let listed = admin.list_permissions().await?;
+    assert!(listed.acls.len() == 1 && listed.bindings == entries);
+    assert!(admin.list_permissions_of("billing").await?.bindings == entries);
+    admin.delete_user("billing").await?;
+    assert_eq!(admin.list_permissions().await?.bindings, entries[4200..]);
+    admin.remove_acl_bindings(&entries).await?;
+    assert!(admin.remove_acl_bindings(&entries).await.is_err(), "none of them is left");
+    Ok(())
 }

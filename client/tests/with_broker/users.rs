@@ -61,7 +61,7 @@ async fn revoking_ends_connections_and_no_old_profile_comes_back() -> Result<()>
     assert!(login_error(&second).await.contains("revoked"));
 
     admin.delete_user("billing").await?;
-    assert_eq!(admin.list_acls().await?, []);
+    assert_eq!(admin.list_permissions().await?.acls, []);
     login(&admin.create_user("billing").await?).await?;
     assert!(login_error(&third).await.contains("revoked"), "the new user is another one");
     Ok(())

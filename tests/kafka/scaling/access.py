@@ -6,8 +6,8 @@ from .meter import CONSTANT, LINEAR, Meter
 from .wire import Request
 
 # The limits leave room for the entries that the measurements add.
-ACLS = 99_900
-USERS = 4000
+ACLS = 199_900
+USERS = 49_900
 TOPIC, PREFIXED, ALL, ALLOW = 2, 4, 2, 3
 PRINCIPAL = "User:anonymous"
 

@@ -95,8 +95,7 @@ fn modules_import_only_lower_layers() {
 
 /// The handlers that may reach the controller or a coordinator directly. They record the change, or make none for a client.
 const AUDITING_HANDLERS: &[(&str, &[&str])] = &[
-    (".propose(", &["audit/mod.rs", "topics.rs", "login.rs", "producer_ids.rs"]),
-    (".propose_login_change(", &["users.rs"]),
+    (".propose(", &["audit/mod.rs", "topics.rs", "login.rs", "producer_ids.rs", "users.rs"]),
     ("coordinators.send", &["groups.rs"]),
 ];
 

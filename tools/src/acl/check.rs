@@ -1,5 +1,7 @@
 //! `quire acl check`: asks a broker why an operation is allowed or refused.
 
+use std::net::IpAddr;
+
 use clap::Args;
 use quire_client::Client;
 use quire_client::acl::{AclBinding, Operation, ResourceType};
@@ -36,6 +38,9 @@ pub struct CheckArgs {
     /// With the cluster [default for 'administer' and 'view']
     #[arg(long, group = "resource")]
     cluster: bool,
+    /// For a client with this IP address [default: your own if you check yourself, otherwise none]
+    #[arg(long, value_name = "ADDRESS")]
+    host: Option<IpAddr>,
     #[command(flatten)]
     output: JsonArg,
 }
@@ -93,7 +98,8 @@ pub(super) async fn run(
     let (principal, (resource_type, name)) = (args.principal.as_str(), args.resource());
     let mut exit = Exit::Done;
     for &operation in operations {
-        let check = client.admin().check_acl(principal, operation, resource_type, name).await?;
+        let check =
+            client.admin().check_acl_from(principal, args.host, operation, resource_type, name).await?;
         let (allowed, reason) = (check.is_allowed, check.reason.as_str());
         if !allowed {
             exit = Exit::Failed;

@@ -5,11 +5,11 @@ mod operation;
 mod permission;
 pub mod spelling;
 
-use clap::Subcommand;
+use clap::{Args, Subcommand};
 use quire_client::acl::{AclBinding, PermissionType, ResourceType};
 use quire_client::{Acl, AclOperation, Client};
 use quire_command::choice::ClusterChoice;
-use quire_command::cluster::users::{operation_name, permission_rows};
+use quire_command::cluster::users::{operation_name, permission_rows, permissions_for, permissions_naming};
 use quire_command::connect;
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::JsonArg;
@@ -26,11 +26,21 @@ pub enum AclCommand {
     /// Grant a permission, or deny it
     Add(PermissionArgs),
     /// List all permissions
-    List(JsonArg),
+    List(ListArgs),
     /// Show why a user is allowed or refused an operation
     Check(CheckArgs),
     /// Revoke a permission, or lift a denial
     Remove(PermissionArgs),
+}
+
+/// The permissions to list.
+#[derive(Debug, Args)]
+pub struct ListArgs {
+    /// Only the permissions that apply to this principal: its own, and those of '*'
+    #[arg(long, value_name = "NAME")]
+    principal: Option<String>,
+    #[command(flatten)]
+    output: JsonArg,
 }
 
 /// Runs an `acl` subcommand.
@@ -45,7 +55,7 @@ pub async fn run(choice: &ClusterChoice, command: &AclCommand) -> Result<Exit, F
             connect::with_client(choice, work).await
         }
         AclCommand::List(args) => {
-            connect::with_client(choice, async |client: &Client| list(client, args.json).await).await
+            connect::with_client(choice, async |client: &Client| list(client, args).await).await
         }
         AclCommand::Check(args) => {
             let operations = args.operations()?;
@@ -66,7 +76,7 @@ async fn add(client: &Client, permission: &Permission, json: bool) -> Result<(),
 }
 
 async fn remove(client: &Client, args: &PermissionArgs) -> Result<(), Failure> {
-    let permission = args.find_existing(&client.admin().list_permissions().await?)?;
+    let permission = args.find_existing(&permissions_naming(client, &args.principal).await?)?;
     let (on_groups, only_denials) = match &permission {
         Permission::Role(acl) => {
             client.admin().remove_acl(acl.clone()).await?;
@@ -103,17 +113,20 @@ fn print_permission(permission: &Permission, label: &str, json: bool) -> Result<
     }
 }
 
-async fn list(client: &Client, json: bool) -> Result<(), Failure> {
-    let permissions = client.admin().list_permissions().await?;
-    if json {
+async fn list(client: &Client, args: &ListArgs) -> Result<(), Failure> {
+    let permissions = permissions_for(client, args.principal.as_deref()).await?;
+    if args.output.json {
         permissions.acls.iter().try_for_each(|acl| output::print_json(&AclJson::from(acl)))?;
         return permissions.bindings.iter().try_for_each(|entry| output::print_json(&EntryJson::from(entry)));
     }
     let rows = permission_rows(&permissions);
     if rows.is_empty() {
-        output::note(
-            "no permissions granted: only the administrator's profile may do anything   next: quire acl add",
-        );
+        output::note(match args.principal {
+            Some(_) => "no permission names this principal or '*'   next: quire acl add",
+            None => {
+                "no permissions granted: only the administrator's profile may do anything   next: quire acl add"
+            }
+        });
         return Ok(());
     }
     let mut table = Table::new(&[("PRINCIPAL", Align::Left), ("MAY", Align::Left), ("WITH", Align::Left)]);
@@ -133,6 +146,7 @@ struct EntryJson<'a> {
     resource_type: &'static str,
     pattern_type: &'static str,
     name: &'a str,
+    host: &'a str,
 }
 
 impl<'a> From<&'a AclBinding> for EntryJson<'a> {
@@ -145,6 +159,7 @@ impl<'a> From<&'a AclBinding> for EntryJson<'a> {
             resource_type: entry.resource_type.name(),
             pattern_type: entry.pattern_type.name(),
             name: &entry.name,
+            host: &entry.host,
         }
     }
 }

@@ -9,6 +9,7 @@ use quire_command::cluster::users::{
 use quire_command::failure::Failure;
 use quire_command::flags::JsonArg;
 use quire_command::output::shell_quote;
+use quire_protocol::acl::Subnet;
 
 use super::{PermissionOperation, spelling};
 
@@ -19,7 +20,7 @@ const PREFIX_FLAGS: [&str; 4] = ["prefix", "group", "all_topics", "all_groups"];
 #[derive(Debug, Args)]
 pub struct PermissionArgs {
     /// A user's name, or '*' for all clients, anonymous ones included
-    principal: String,
+    pub(super) principal: String,
     /// The role or operation
     operation: PermissionOperation,
     /// With the topic of exactly this name
@@ -49,6 +50,9 @@ pub struct PermissionArgs {
     /// With another of Kafka's resources, such as delegation-token:NAME; a final * makes the name a prefix
     #[arg(long, value_name = "TYPE:NAME", group = "named", conflicts_with_all = PREFIX_FLAGS)]
     resource: Option<String>,
+    /// Only for clients with this IP address, or in a subnet such as 10.1.0.0/16 [default: all hosts]
+    #[arg(long, value_name = "ADDRESS")]
+    host: Option<String>,
     /// Deny the operation, whatever other permissions allow
     #[arg(long)]
     deny: bool,
@@ -156,12 +160,23 @@ impl PermissionArgs {
     fn prefix_role(&self) -> Option<AclOperation> {
         let names = [&self.topic, &self.exact_group, &self.transactional_id, &self.resource];
         let is_named = self.cluster || names.iter().any(|name| name.is_some());
-        self.operation.prefix_role().filter(|_| !is_named && !self.deny)
+        self.operation.prefix_role().filter(|_| !is_named && !self.deny && self.host().is_none())
+    }
+
+    fn host(&self) -> Option<&str> {
+        self.host.as_deref().filter(|host| *host != AclBinding::WILDCARD)
     }
 
     /// Returns the entries with their principal validated and their name normalized.
     fn entries(&self) -> Result<Vec<AclBinding>, Failure> {
         spelling::check_principal(&self.principal)?;
+        if let Some(host) = self.host().filter(|host| Subnet::parse(host).is_none()) {
+            return Err(Failure::usage(format!(
+                "--host {} is not an IP address or a subnet",
+                shell_quote(host)
+            ))
+            .hint("brokers resolve no names; write 10.1.2.3 or 10.1.0.0/16"));
+        }
         let name = match (&self.prefix, &self.group, &self.topic, &self.exact_group) {
             (Some(given), ..) => Some(spelling::parse_prefix(given, "--prefix", "--all-topics")?),
             (_, Some(given), ..) => Some(spelling::parse_prefix(given, "--group", "--all-groups")?),
@@ -189,6 +204,8 @@ impl PermissionArgs {
             );
         }
         let (entries, operation) = (entries(&self.principal, self.operation, scope), self.operation.name());
+        let host = self.host().unwrap_or(AclBinding::WILDCARD);
+        let entries: Vec<_> = entries.into_iter().map(|entry| entry.with_host(host)).collect();
         match (entries.is_empty(), scope) {
             (false, _) if self.deny => Ok(entries.into_iter().map(AclBinding::denied).collect()),
             (false, _) => Ok(entries),
@@ -307,10 +324,11 @@ fn entries(principal: &str, role: PermissionOperation, scope: Option<Scope>) -> 
     entries
 }
 
-/// Compares entries as `quire acl list` shows them, where a principal of another type is `TYPE:NAME`.
+/// Compares entries as `quire acl list` shows them, where a principal of another type is `TYPE:NAME`. A host can have several spellings.
 fn is_same_entry(a: &AclBinding, b: &AclBinding) -> bool {
     (principal_of(a), a.resource_type, a.pattern_type, &a.name, a.operation, a.permission)
         == (principal_of(b), b.resource_type, b.pattern_type, &b.name, b.operation, b.permission)
+        && (a.host == b.host || Subnet::parse(&a.host).is_some_and(|it| Subnet::parse(&b.host) == Some(it)))
 }
 
 fn parse_resource(given: &str) -> Result<Scope<'_>, Failure> {

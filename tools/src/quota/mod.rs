@@ -80,15 +80,19 @@ pub async fn run(choice: &ClusterChoice, command: &QuotaCommand) -> Result<Exit,
 async fn set(client: &Client, args: &SetArgs) -> Result<(), Failure> {
     let change = args.change();
     client.admin().alter_quota(&change).await?;
-    let entries = client.admin().list_quotas().await?;
-    let entry = entries.iter().find(|entry| entry.entity == change.entity);
-    print_entries(entry.cloned().as_slice(), args.output.json)?;
-    // A user that may change quotas is not always allowed to list users.
-    let users = client.admin().list_users().await.ok();
-    let users: Option<Vec<_>> = users.map(|users| users.into_iter().map(|user| user.name).collect());
+    print_entries(client.admin().find_quota(&change.entity).await?.as_slice(), args.output.json)?;
+    let (entries, is_known) = match change.entity.user.as_ref().map(QuotaName::as_str) {
+        // Any user's entry can take precedence.
+        None => (client.admin().list_quotas().await?, None),
+        Some(None) => (Vec::new(), None),
+        // A user that may change quotas is not always allowed to list users.
+        Some(Some(name)) => {
+            (Vec::new(), client.admin().find_user(name).await.ok().map(|user| user.is_some()))
+        }
+    };
     let about_limits =
         args.limits().flat_map(|(kind, limit)| notes::about_limit(&change.entity, kind, limit, &entries));
-    for note in notes::about_names(&change.entity, users.as_deref()).into_iter().chain(about_limits) {
+    for note in notes::about_names(&change.entity, is_known).into_iter().chain(about_limits) {
         output::note(&note);
     }
     Ok(())
@@ -130,7 +134,8 @@ async fn show(client: &Client, args: &ShowArgs) -> Result<(), Failure> {
 
 async fn delete(client: &Client, args: &DeleteArgs) -> Result<(), Failure> {
     let mut change = QuotaChange::new(args.entity.entity());
-    let stored = find_entry(client, &change.entity).await?.map(|entry| entry.values).unwrap_or_default();
+    let stored =
+        client.admin().find_quota(&change.entity).await?.map(|entry| entry.values).unwrap_or_default();
     let kinds = args.kinds();
     let is_chosen = |key: &String| kinds.is_empty() || kinds.iter().any(|kind| kind.quota().key() == key);
     change.unset = stored.into_keys().filter(is_chosen).collect();
@@ -147,10 +152,6 @@ async fn delete(client: &Client, args: &DeleteArgs) -> Result<(), Failure> {
         return output::print_json(&DeletedJson { entity: entity_json(&change.entity), deleted: &deleted });
     }
     output::print(&format!("deleted for {}: {}\n", change.entity, deleted.join(", ")))
-}
-
-async fn find_entry(client: &Client, entity: &QuotaEntity) -> Result<Option<QuotaEntry>, Failure> {
-    Ok(client.admin().list_quotas().await?.into_iter().find(|entry| entry.entity == *entity))
 }
 
 fn print_entries(entries: &[QuotaEntry], json: bool) -> Result<(), Failure> {

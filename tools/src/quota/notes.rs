@@ -9,22 +9,21 @@ const BUILT_IN_USERS: [&str; 2] = ["admin", "anonymous"];
 /// A rate below this one probably lacks its unit.
 const USUAL_RATE_MIN: u64 = 1000;
 
-/// Returns a note for each name that probably matches no client. `users` is `None` if the caller may not list them.
-pub(super) fn about_names(entity: &QuotaEntity, users: Option<&[String]>) -> Vec<String> {
+/// Returns a note for each name that probably matches no client. `is_known_user` is `None` if the caller may not list users.
+pub(super) fn about_names(entity: &QuotaEntity, is_known_user: Option<bool>) -> Vec<String> {
     let wildcard = |name: &str, flag: &str| {
         matches!(name, "*" | "<default>")
             .then(|| format!("{name:?} is an ordinary name here; the default is {flag}"))
     };
     let user = entity.user.as_ref().and_then(QuotaName::as_str).and_then(|name| {
-        if BUILT_IN_USERS.contains(&name) || users.is_some_and(|users| users.iter().any(|user| user == name))
-        {
+        if BUILT_IN_USERS.contains(&name) || is_known_user == Some(true) {
             return None;
         }
         wildcard(name, "--default-user").or_else(|| match name.strip_prefix("User:") {
             Some(bare) => {
                 Some(format!("\"User:\" is part of the name here; the user {bare:?} needs no prefix"))
             }
-            None => users.map(|_| {
+            None => is_known_user.map(|_| {
                 format!("no user {name:?} is known; the quota applies once a client logs in with this name")
             }),
         })

@@ -33,7 +33,7 @@ pub enum UserCommand {
     Password(PasswordArgs),
     /// Make all profiles and the password of a user invalid, and end its connections
     Revoke(LockOutArgs),
-    /// Revoke a user, and delete it with its permissions
+    /// Revoke a user, and delete it with its permissions; its denials stay
     Delete(LockOutArgs),
 }
 
@@ -127,8 +127,7 @@ pub async fn run(choice: &ClusterChoice, command: &UserCommand) -> Result<Exit, 
         }
         UserCommand::Delete(args) => {
             let name = args.confirmed_name("Delete the profiles, the password and the permissions of")?;
-            client.admin().delete_user(name).await?;
-            output::print(&format!("deleted {name} and its permissions\n"))
+            delete(client, name).await
         }
     };
     connect::with_client(choice, work).await.map(|()| Exit::Done)
@@ -174,6 +173,21 @@ async fn create(client: &Client, args: &CreateArgs) -> Result<(), Failure> {
         Some(password) => set_password(client, name, password).await,
         None => Ok(()),
     }
+}
+
+async fn delete(client: &Client, name: &str) -> Result<(), Failure> {
+    client.admin().delete_user(name).await?;
+    output::print(&format!("deleted {name} and its permissions\n"))?;
+    // A user that has deleted itself can list nothing.
+    if name != client.principal()
+        && let Ok(left) = client.admin().list_permissions_of(name).await
+        && left.bindings.iter().any(|entry| entry.is_of_user(name) && entry.is_denial())
+    {
+        output::note(&format!(
+            "its denials stay, and apply to every client with this name   see: quire acl list --principal {name}"
+        ));
+    }
+    Ok(())
 }
 
 async fn set_password(client: &Client, name: &str, password: Password) -> Result<(), Failure> {
@@ -248,10 +262,11 @@ async fn list(client: &Client, json: bool) -> Result<(), Failure> {
         return Ok(());
     }
     let permissions = client.admin().list_permissions().await?;
+    let mut summaries = users::summarize_permissions(&permissions);
     let mut table =
         Table::new(&["USER", "LAST SEEN", "EXPIRES", "PASSWORD", "MAY"].map(|name| (name, Align::Left)));
     for user in users {
-        let granted = users::summarize_permissions(&permissions, &user.name);
+        let granted = summaries.remove(user.name.as_str()).unwrap_or_default();
         table.row(vec![
             user.name.clone(),
             users::describe_last_seen(&user, time::now()),

@@ -105,9 +105,50 @@ fn flags_that_do_not_fit_are_usage_errors() {
         ("add billing read --prefix t --group g", "on topics or on groups"),
         ("add billing write --resource t", "not TYPE:NAME"),
         ("add billing read --topic t --cluster", "cannot be used with"),
+        ("add billing consume --host db.example.org", "not an IP address"),
         ("check billing consume", "needs a resource"),
     ] {
         let error = home.expect_failure(&words(&format!("acl {line}")), 2);
         assert!(error.contains(message), "{line}: {error}");
     }
+}
+
+#[test]
+fn a_permission_for_a_host_applies_only_there_and_a_denial_outlives_its_user() {
+    let dev = Dev::with_topic("flights");
+    let (home, billing) = (&dev.home, create_user(&dev.home, ""));
+    let run = |line: &str| home.stdout(&words(line));
+    run("produce flights one");
+    assert_eq!(
+        run("acl add billing consume --host 127.0.0.2"),
+        "billing may read all topics from 127.0.0.2\n"
+    );
+    let refused = home.expect_failure(&words(&format!("consume flights --no-follow {billing}")), 4);
+    assert!(refused.contains("the client's address is 127.0.0.1"), "{refused}");
+    assert!(
+        run("acl check billing consume --topic flights --host 127.0.0.2")
+            .ends_with("read --all-topics --host 127.0.0.2\n")
+    );
+    assert!(
+        home.output(&words("acl check billing consume --topic flights"), 1).0.contains("only with --host")
+    );
+
+    run("acl add * consume --host 127.0.0.0/8");
+    run(&format!("acl check billing consume --topic flights {billing}"));
+    let mut consumer = home.spawn(&words(&format!("consume flights --from beginning --follow {billing}")));
+    assert_eq!(consumer.line().trim_end(), "one");
+    run("acl add billing consume --host 127.0.0.1 --deny");
+    assert_eq!(consumer.end().status.code(), Some(4));
+
+    run("acl add other consume");
+    assert!(home.output(&words("user delete billing --yes"), 0).1.contains("its denials stay"));
+    let listed = home.json(&words("acl list --principal billing --json"));
+    assert_eq!(
+        Vec::from_iter(listed.iter().filter_map(|entry| entry["host"].as_str())),
+        ["127.0.0.1", "127.0.0.0/8"]
+    );
+    assert_eq!(listed.len(), 2);
+    home.output(&words("acl check billing consume --topic flights --host 127.0.0.1"), 1);
+    run("acl remove billing consume --host 127.0.0.1/32 --deny");
+    run("acl check billing consume --topic flights --host 127.0.0.1");
 }

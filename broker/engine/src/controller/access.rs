@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use quire_protocol::acl::{AclBinding, PermissionType, ResourceType};
+use quire_protocol::acl::{AclBinding, ResourceType, Subnet};
 use quire_protocol::group_name::control_character;
 use quire_protocol::{BrokerId, Timestamp, is_internal_topic, limits};
 
@@ -15,13 +15,11 @@ const PRINCIPAL_TYPE_BYTES_MAX: usize = 64;
 
 pub(super) fn add_acl(image: &Image, acl: Acl) -> Result<Vec<Record>, Refusal> {
     check_acl(&acl)?;
-    if image.acls.roles().contains(&acl) {
+    if image.acls.has_role(&acl) {
         return Ok(Vec::new());
     }
-    if image.acls.count() >= limits::ACLS_MAX {
-        return Err(Refusal::TooMany { what: "permissions", max: limits::ACLS_MAX });
-    }
-    Ok(vec![Record::AclAdded(acl)])
+    let level = features::level_for_count(image.acls.count() + 1, "permissions", limits::ACLS_MAX)?;
+    Ok([features::raise_level(image, level)?, vec![Record::AclAdded(acl)]].concat())
 }
 
 fn check_acl(acl: &Acl) -> Result<(), Refusal> {
@@ -55,7 +53,7 @@ fn check_acl(acl: &Acl) -> Result<(), Refusal> {
 }
 
 pub(super) fn remove_acl(image: &Image, acl: Acl) -> Result<Vec<Record>, Refusal> {
-    if !image.acls.roles().contains(&acl) {
+    if !image.acls.has_role(&acl) {
         return Err(Refusal::UnknownAcl);
     }
     Ok(vec![Record::AclRemoved(acl)])
@@ -66,28 +64,31 @@ pub(super) fn change_acls(image: &Image, change: AclChange) -> Result<Vec<Record
     let AclChange { mut add, mut remove, mut remove_roles } = change;
     add.iter().try_for_each(check_acl_binding)?;
     let (wanted_entries, wanted_roles) = (remove.len(), remove_roles.len());
-    remove.retain(|binding| image.acls.bindings().contains(binding));
-    remove_roles.retain(|acl| image.acls.roles().contains(acl));
+    remove.retain(|binding| image.acls.has_binding(binding));
+    remove_roles.retain(|acl| image.acls.has_role(acl));
     let removed = remove.len() + remove_roles.len();
     // The remainder of a role must not be stored after another request has revoked the role.
     let is_stale = !add.is_empty() && remove_roles.len() < wanted_roles;
     if is_stale || (removed == 0 && wanted_entries + wanted_roles > 0) {
         return Err(Refusal::UnknownAcl);
     }
-    add.retain(|binding| !image.acls.bindings().contains(binding));
+    add.retain(|binding| !image.acls.has_binding(binding));
     let mut records = Vec::new();
     if !add.is_empty() {
-        if image.acls.count() + add.len() - removed > limits::ACLS_MAX {
-            return Err(Refusal::TooMany { what: "permissions", max: limits::ACLS_MAX });
-        }
-        records = features::raise_level(image, Feature::AclBindings.level())?;
+        let level = features::level_for_count(
+            image.acls.count() + add.len() - removed,
+            "permissions",
+            limits::ACLS_MAX,
+        )?;
+        let form =
+            if add.iter().any(AclBinding::has_host) { Feature::AclHosts } else { Feature::AclBindings };
+        records = features::raise_level(image, level.max(form.level()))?;
     }
     // Denials are added first and removed last, so that no state between the records allows more than the result or the start.
-    let is_denial = |binding: &AclBinding| binding.permission == PermissionType::Deny;
-    let (denials, grants): (Vec<_>, Vec<_>) = add.into_iter().partition(is_denial);
+    let (denials, grants): (Vec<_>, Vec<_>) = add.into_iter().partition(AclBinding::is_denial);
     records.extend(denials.into_iter().chain(grants).map(Record::AclBindingAdded));
     records.extend(remove_roles.into_iter().map(Record::AclRemoved));
-    let (denials, grants): (Vec<_>, Vec<_>) = remove.into_iter().partition(is_denial);
+    let (denials, grants): (Vec<_>, Vec<_>) = remove.into_iter().partition(AclBinding::is_denial);
     records.extend(grants.into_iter().chain(denials).map(Record::AclBindingRemoved));
     Ok(records)
 }
@@ -95,7 +96,7 @@ pub(super) fn change_acls(image: &Image, change: AclChange) -> Result<Vec<Record
 /// Checks an entry before it is stored. Like Kafka, this accepts entries that can have no effect.
 ///
 /// # Errors
-/// If the principal or the name is too long, or the name is empty or not the cluster's.
+/// If the principal or the name is too long, the name is empty or not the cluster's, or the host is invalid.
 pub fn check_acl_binding(binding: &AclBinding) -> Result<(), Refusal> {
     let why = if binding.principal.len() > limits::PRINCIPAL_BYTES_MAX {
         "a principal has at most 256 bytes"
@@ -106,6 +107,10 @@ pub fn check_acl_binding(binding: &AclBinding) -> Result<(), Refusal> {
         "a resource's name has 1 to 255 bytes; the literal name * matches all"
     } else if binding.resource_type == ResourceType::Cluster && binding.name != AclBinding::CLUSTER_NAME {
         "the cluster's name in a permission is kafka-cluster"
+    } else if binding.host.is_empty() || binding.host.len() > limits::ACL_HOST_BYTES_MAX {
+        "a host has 1 to 128 bytes; the host * matches all"
+    } else if binding.host.contains('/') && Subnet::parse(&binding.host).is_none() {
+        "write a subnet as 10.1.0.0/16 or 2001:db8::/32"
     } else {
         return Ok(());
     };

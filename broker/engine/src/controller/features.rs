@@ -8,7 +8,7 @@
 
 use std::fmt;
 
-use quire_protocol::BrokerId;
+use quire_protocol::{BrokerId, limits};
 
 use super::image::{Broker, Image};
 use super::logins::Logins;
@@ -47,6 +47,11 @@ pub enum Feature {
     ScramCredentials,
     /// Permissions in Kafka's form: exact names, single operations and denials.
     AclBindings,
+    /// Permissions for one host or subnet. Older brokers would apply them to all hosts.
+    AclHosts,
+    /// More permissions, quota entries or users than one decision holds. Older brokers would remove them in a decision that is too
+    /// large to replicate, and cannot list them.
+    LargeAccessLists,
     /// Client quotas. Older brokers stop at their record.
     Quotas,
     /// Transactions: their coordinators, markers in logs, and pending offsets of groups.
@@ -96,7 +101,11 @@ impl Feature {
             | Feature::ConsumerGroups
             | Feature::Quotas
             | Feature::AclBindings => Level(2),
-            Feature::RepairByRange | Feature::LogStartInsideBatch | Feature::NegativeOffsets => Level(3),
+            Feature::AclHosts
+            | Feature::LargeAccessLists
+            | Feature::RepairByRange
+            | Feature::LogStartInsideBatch
+            | Feature::NegativeOffsets => Level(3),
         }
     }
 }
@@ -150,6 +159,14 @@ pub(super) fn raise_level(image: &Image, level: Level) -> Result<Vec<Record>, Re
         None if level <= image.level.max(Level::IMPLICIT_LEVEL_MAX) => Ok(Vec::new()),
         None => Ok(vec![Record::LevelRaised { level }]),
     }
+}
+
+/// Returns the level that a cluster needs for `count` permissions, quota entries or users.
+pub(super) fn level_for_count(count: usize, what: &'static str, max: usize) -> Result<Level, Refusal> {
+    if count > max {
+        return Err(Refusal::TooMany { what, max });
+    }
+    Ok(if count > limits::ACCESS_ITEMS_AT_ONCE { Feature::LargeAccessLists.level() } else { Level(0) })
 }
 
 /// Records a broker's level, even if this image has it, because another broker's image may not.

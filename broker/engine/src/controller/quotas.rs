@@ -2,7 +2,8 @@
 //!
 //! The controller enforces the quota on partitions. Each broker enforces the others by itself.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use quire_protocol::limits;
 use quire_protocol::quota::{
@@ -13,6 +14,7 @@ use quire_protocol::rpc::metadata as stored;
 use super::acls::Acl;
 use super::refusal::Result;
 use super::{Feature, Image, Record, Refusal, features};
+use crate::shared_map::SharedMap;
 
 /// Kafka treats a value as a whole number if its fraction is at most this.
 const FRACTION_MAX: f64 = 1e-6;
@@ -23,7 +25,7 @@ const SHOWN_KEY_CHARS_MAX: usize = 64;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Quotas {
     /// No entry is empty.
-    entries: BTreeMap<QuotaEntity, QuotaValues>,
+    entries: SharedMap<QuotaEntity, Arc<QuotaValues>>,
 }
 
 /// The quota that applies to a client. The two flags say which names identify the meter that it shares with other clients.
@@ -44,8 +46,13 @@ impl Quotas {
     }
 
     /// The entries, ordered by user and then by client id.
-    pub fn entries(&self) -> &BTreeMap<QuotaEntity, QuotaValues> {
-        &self.entries
+    pub fn entries(&self) -> impl Iterator<Item = (&QuotaEntity, &QuotaValues)> {
+        self.entries_from(QuotaEntity::default())
+    }
+
+    /// The entries from this entity on.
+    pub fn entries_from(&self, first: QuotaEntity) -> impl Iterator<Item = (&QuotaEntity, &QuotaValues)> {
+        self.entries.iter_from(&first).map(|(entity, values)| (entity, &**values))
     }
 
     /// Returns the quota of this kind that applies to a client, as [`Quotas::find`] chooses it.
@@ -74,7 +81,7 @@ impl Quotas {
             client_ids.iter().map(move |client_id| QuotaEntity::new(user.clone(), client_id.clone()))
         });
         entities.find_map(|entity| {
-            let (entity, values) = self.entries.get_key_value(&entity)?;
+            let (entity, values) = self.entries.last_up_to(&entity).filter(|(found, _)| **found == entity)?;
             Some((entity, values.get(kind.key())?.limit()))
         })
     }
@@ -84,7 +91,7 @@ impl Quotas {
         if values.is_empty() {
             self.entries.remove(&entity);
         } else {
-            self.entries.insert(entity, values);
+            self.entries.insert(entity, Arc::new(values));
         }
     }
 }
@@ -124,7 +131,8 @@ pub(super) fn change(image: &Image, changes: Vec<QuotaChange>) -> Result<Vec<Rec
         if !seen.insert(entity.clone()) {
             return invalid(format!("{entity} is changed twice in one request: combine the changes"));
         }
-        let before = image.quotas.entries.get(&entity).cloned().unwrap_or_default();
+        let before =
+            image.quotas.entries.get(&entity).map(|values| QuotaValues::clone(values)).unwrap_or_default();
         let mut values = before.clone();
         values.retain(|key, _| !unset.contains(key));
         values.extend(set);
@@ -136,10 +144,8 @@ pub(super) fn change(image: &Image, changes: Vec<QuotaChange>) -> Result<Vec<Rec
     if records.is_empty() {
         return Ok(records);
     }
-    if count > limits::QUOTA_ENTITIES_MAX {
-        return Err(Refusal::TooMany { what: "quota entries", max: limits::QUOTA_ENTITIES_MAX });
-    }
-    Ok(features::raise_level(image, Feature::Quotas.level())?.into_iter().chain(records).collect())
+    let level = features::level_for_count(count, "quota entries", limits::QUOTA_ENTITIES_MAX)?;
+    Ok(features::raise_level(image, level.max(Feature::Quotas.level()))?.into_iter().chain(records).collect())
 }
 
 /// Checks that the topics of `creator` may get `added` more partitions. Topics without a creator have no quota.

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use quire_protocol::{Timestamp, limits};
 
-use super::Refusal;
 use super::features::{self, Feature};
 use super::image::{Acl, Image};
 use super::logins::{
@@ -12,6 +11,7 @@ use super::logins::{
 };
 use super::records::Record;
 use super::refusal::Result;
+use super::{Level, Refusal, access};
 
 pub(super) fn decide_login(image: &Image, now: Timestamp, request: LoginRequest) -> Result<Vec<Record>> {
     let set = |rotation| Record::Login(LoginRecord::RotationSet(rotation));
@@ -22,9 +22,13 @@ pub(super) fn decide_login(image: &Image, now: Timestamp, request: LoginRequest)
             change @ (UserChange::SetCredential(..) | UserChange::DeleteCredential(_)),
         ) => {
             let changed = change_user(image, now, &name, change)?;
-            Ok([features::raise_level(image, Feature::ScramCredentials.level())?, changed].concat())
+            let level = level_for_user(image, &name)?.max(Feature::ScramCredentials.level());
+            Ok([features::raise_level(image, level)?, changed].concat())
         }
-        LoginRequest::User(name, change) => change_user(image, now, &name, change),
+        LoginRequest::User(name, change) => {
+            let changed = change_user(image, now, &name, change)?;
+            Ok([features::raise_level(image, level_for_user(image, &name)?)?, changed].concat())
+        }
         LoginRequest::BeginRotation(_) if rotation.is_some() => Err(Refusal::Rotating),
         LoginRequest::BeginRotation(other)
             if other.is_empty() || other.len() > limits::AUTHORITY_BYTES_MAX =>
@@ -73,11 +77,11 @@ fn change_user(image: &Image, now: Timestamp, name: &str, change: UserChange) ->
     let shown = || name.chars().take(limits::USER_NAME_BYTES_MAX).collect();
     let user = match (known, change) {
         (None, UserChange::Create(issued)) => {
-            check_new_user(image, name)?;
+            check_name(name)?;
             User { series: issued.series, expires_at: Some(issued.expires_at), ..new() }
         }
         (None, UserChange::SetCredential(mechanism, credential, series)) => {
-            check_new_user(image, name)?;
+            check_name(name)?;
             with_credential(User { series, ..new() }, mechanism, credential)
         }
         (None, _) => return Err(Refusal::UnknownUser { name: shown() }),
@@ -96,7 +100,7 @@ fn change_user(image: &Image, now: Timestamp, name: &str, change: UserChange) ->
             let user = without_credential(user, mechanism)?;
             // The administrator keeps its record, because its revoked certificates have the default series.
             // A user with permissions keeps it, or an external certificate with its name would get them.
-            if user.is_revoked() && !is_administrator && permission_removals(image, name).next().is_none() {
+            if user.is_revoked() && !is_administrator && !image.acls.names_user(name) {
                 return Ok(vec![Record::Login(LoginRecord::UserRemoved(user.name))]);
             }
             user
@@ -111,17 +115,25 @@ fn change_user(image: &Image, now: Timestamp, name: &str, change: UserChange) ->
         }
         (Some(user), UserChange::Delete) => {
             let removal = Record::Login(LoginRecord::UserRemoved(user.name));
-            return Ok(permission_removals(image, name).chain([removal]).collect());
+            let grants = image.acls.plan_removal_of_grants(name);
+            // The client's broker removes so many in slices before it asks for the deletion.
+            if grants.count() > limits::ACCESS_ITEMS_AT_ONCE {
+                return Err(Refusal::InvalidUser {
+                    why: "the user got many permissions meanwhile: delete it again",
+                });
+            }
+            return Ok([access::change_acls(image, grants)?, vec![removal]].concat());
         }
     };
     Ok(vec![Record::Login(LoginRecord::UserSet(Arc::new(user)))])
 }
 
-/// Returns a record that removes each permission of the user.
-fn permission_removals(image: &Image, name: &str) -> impl Iterator<Item = Record> {
-    let roles = image.acls.roles().iter().filter(move |acl| acl.principal == name);
-    let bindings = image.acls.bindings().iter().filter(move |binding| binding.is_of_user(name));
-    roles.cloned().map(Record::AclRemoved).chain(bindings.cloned().map(Record::AclBindingRemoved))
+/// Returns the level that the cluster needs once it has this user.
+fn level_for_user(image: &Image, name: &str) -> Result<Level> {
+    if name == Acl::ADMINISTRATOR || image.logins().user(name).is_some() {
+        return Ok(Level(0));
+    }
+    features::level_for_count(image.logins().users.len() + 1, "users", limits::USERS_MAX)
 }
 
 fn with_credential(user: User, mechanism: ScramMechanism, credential: ScramCredential) -> User {
@@ -138,7 +150,7 @@ fn without_credential(user: User, mechanism: ScramMechanism) -> Result<User> {
     Ok(User { password: (!credentials.is_empty()).then(|| Arc::new(Password(credentials))), ..user })
 }
 
-fn check_new_user(image: &Image, name: &str) -> Result<()> {
+fn check_name(name: &str) -> Result<()> {
     let is_valid = name.len() <= limits::USER_NAME_BYTES_MAX
         && name.starts_with(|first: char| first.is_ascii_alphanumeric())
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.@".contains(&byte));
@@ -149,9 +161,6 @@ fn check_new_user(image: &Image, name: &str) -> Result<()> {
     }
     if name == "anonymous" || name.strip_prefix("broker-").is_some_and(|id| id.parse::<u32>().is_ok()) {
         return Err(Refusal::InvalidUser { why: "the names anonymous and broker-NUMBER are reserved" });
-    }
-    if image.logins().users().len() >= limits::USERS_MAX {
-        return Err(Refusal::TooMany { what: "users", max: limits::USERS_MAX });
     }
     Ok(())
 }

@@ -139,11 +139,15 @@ impl Request {
                 partitions,
                 missing: missing.into_iter().map(|index| index.0).collect(),
             }),
-            Request::ChangeAcls(change) => Body::ChangeAcls(sent::ChangeAcls {
-                add: change.add.iter().map(Into::into).collect(),
-                remove: change.remove.iter().map(Into::into).collect(),
-                remove_roles: change.remove_roles.iter().map(Acl::to_stored).collect(),
-            }),
+            Request::ChangeAcls(change) => {
+                let has_host = change.add.iter().chain(&change.remove).any(|entry| entry.has_host());
+                let kind = if has_host { Body::ChangeHostAcls } else { Body::ChangeAcls };
+                kind(sent::ChangeAcls {
+                    add: change.add.iter().map(Into::into).collect(),
+                    remove: change.remove.iter().map(Into::into).collect(),
+                    remove_roles: change.remove_roles.iter().map(Acl::to_stored).collect(),
+                })
+            }
             Request::ChangeQuotas(changes) => {
                 Body::ChangeQuotas(sent::ChangeQuotas { changes: changes.iter().map(Into::into).collect() })
             }
@@ -253,7 +257,7 @@ impl Request {
                 partitions: sent.partitions,
                 missing: sent.missing.into_iter().map(PartitionIndex).collect(),
             },
-            Body::ChangeAcls(sent) => Request::ChangeAcls(AclChange {
+            Body::ChangeAcls(sent) | Body::ChangeHostAcls(sent) => Request::ChangeAcls(AclChange {
                 add: sent.add.into_iter().map(decode_acl_binding).collect::<Result<_, _>>()?,
                 remove: sent.remove.into_iter().map(decode_acl_binding).collect::<Result<_, _>>()?,
                 remove_roles: sent

@@ -15,6 +15,7 @@ use quire_engine::controller::Image;
 use quire_engine::controller::proposals::RaftTerm;
 use quire_protocol::limits;
 use quire_storage::shortage_of;
+use tokio::task::spawn_blocking;
 
 use super::driver::SharedDriver;
 use super::files::Files;
@@ -63,7 +64,7 @@ fn store_if_newer(files: &Files, newest: &NewestSnapshot, snapshot: Snapshot) ->
 async fn store_snapshot(files: &Files, newest: &NewestSnapshot, snapshot: Snapshot) -> io::Result<()> {
     loop {
         let (files, newest, snapshot) = (files.clone(), Arc::clone(newest), snapshot.clone());
-        let kept = tokio::task::spawn_blocking(move || store_if_newer(&files, &newest, snapshot)).await;
+        let kept = spawn_blocking(move || store_if_newer(&files, &newest, snapshot)).await;
         match kept.map_err(|_| io::Error::other("the snapshot's thread is gone"))? {
             Err(error) if shortage_of(&error).is_some() => tokio::time::sleep(DISK_FULL_RETRY_INTERVAL).await,
             kept => return kept,
@@ -121,7 +122,9 @@ impl RaftStateMachine<Types> for StateMachine {
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: Bytes) -> Result<(), io::Error> {
         let captured = convert::to_snapshot_contents(&snapshot).map_err(io::Error::other)?;
-        let image = Image::decode_snapshot(&captured.image).map_err(io::Error::other)?;
+        let encoded = captured.image;
+        let image =
+            spawn_blocking(move || Image::decode_snapshot(&encoded)).await?.map_err(io::Error::other)?;
         if captured.meta != *meta {
             return Err(io::Error::other("the snapshot is another than was announced"));
         }
@@ -152,10 +155,13 @@ impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
     type SnapshotData = Bytes;
 
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
-        let image = Bytes::from(self.image.encode_snapshot());
-        let captured = SnapshotContents { meta: self.meta.clone(), position: self.position, image };
-        let bytes = Bytes::from(convert::from_snapshot_contents(&captured).encode_to_vec());
-        let snapshot = Snapshot { meta: captured.meta, snapshot: bytes };
+        let (meta, position, image) = (self.meta.clone(), self.position, Arc::clone(&self.image));
+        let encoding = spawn_blocking(move || {
+            let captured = SnapshotContents { meta, position, image: image.encode_snapshot().into() };
+            let bytes = Bytes::from(convert::from_snapshot_contents(&captured).encode_to_vec());
+            Snapshot { meta: captured.meta, snapshot: bytes }
+        });
+        let snapshot = encoding.await?;
         store_snapshot(&self.files, &self.newest, snapshot.clone()).await?;
         Ok(snapshot)
     }

@@ -7,19 +7,20 @@ use quire_engine::controller::{Feature, Image};
 use quire_protocol::acl::{AclBinding, PatternType, PermissionType, ResourceType};
 use quire_protocol::{AUDIT_TOPIC, limits};
 
-use super::{Operation, Resource};
+use super::{Operation, Requester, Resource};
 
 const NEEDS_ADMINISTRATOR: &str = "only administrators may do that";
 
 /// Names the entry that decides, or the narrowest command that grants the operation.
 pub(in crate::handlers) fn explain(
     image: &Image,
-    principal: &str,
+    requester: Requester,
     operation: Operation,
     resource: Resource,
     found: Authorization,
 ) -> String {
-    match found {
+    let principal = requester.principal;
+    let advice = match found {
         Authorization::Administrator => "the built-in administrator may do everything".to_owned(),
         Authorization::Public => "every client may do that unless an entry denies it".to_owned(),
         Authorization::Allowed(entry) => format!("granted by: quire acl add {}", arguments_of(entry)),
@@ -34,6 +35,11 @@ pub(in crate::handlers) fn explain(
         }
         Authorization::InternalTopic => NEEDS_ADMINISTRATOR.to_owned(),
         Authorization::NotGranted => suggest_grant(image, principal, operation, resource),
+    };
+    match requester.host {
+        _ if !image.acls().depends_on_host(principal) => advice,
+        None => format!("entries for hosts count only with --host; {advice}"),
+        Some(host) => format!("the client's address is {}; {advice}", host.to_canonical()),
     }
 }
 
@@ -90,8 +96,8 @@ fn grant_command(principal: &str, permission: &str, scope: &str, note: &str) -> 
 }
 
 /// Returns the arguments with which `quire acl` adds or removes an entry.
-fn arguments_of(entry: Entry) -> String {
-    let binding = entry.to_binding();
+fn arguments_of(entry: &Entry) -> String {
+    let binding = entry.binding();
     let (principal, name) = (shell_quote(&binding.principal), shell_quote(&binding.name));
     let permission = match entry.role() {
         Some(Role::Administer) => return format!("{principal} administer"),
@@ -116,7 +122,9 @@ fn arguments_of(entry: Entry) -> String {
         _ => format!("--resource 'cluster:{name}*'"),
     };
     let deny = if binding.permission == PermissionType::Deny { " --deny" } else { "" };
-    format!("{principal} {permission} {scope}{deny}")
+    let host =
+        if binding.has_host() { format!(" --host {}", shell_quote(&binding.host)) } else { String::new() };
+    format!("{principal} {permission} {scope}{host}{deny}")
 }
 
 fn shell_quote(text: &str) -> Cow<'_, str> {

@@ -12,8 +12,8 @@ mod tests;
 use std::sync::Arc;
 
 use quire_engine::controller::Image;
-pub(super) use quire_engine::controller::acls::Resource;
 use quire_engine::controller::acls::{Authorization, Role};
+pub(super) use quire_engine::controller::acls::{Requester, Resource};
 use quire_engine::group::request::{Commit, Request};
 pub(super) use quire_protocol::acl::Operation;
 use quire_protocol::{ErrorCode, TopicPartition, is_internal_topic};
@@ -127,29 +127,34 @@ pub(super) fn authorize_in(
     operation: Operation,
     resource: Resource,
 ) -> Result<()> {
-    check(image, &caller.principal, operation, resource)
+    check(image, caller.requester(), operation, resource)
         .inspect_err(|_| record_refusal(caller, operation, resource))
 }
 
 /// Like [`authorize`], but also needs a permission where every client has the operation by default.
 pub(super) fn require_grant(caller: &Caller, operation: Operation, resource: Resource) -> Result<()> {
-    let (image, principal) = (caller.image(), &caller.principal);
-    if matches!(image.acls().authorize(principal, operation, resource), Authorization::Public) {
-        let advice = explain(&image, principal, operation, resource, Authorization::NotGranted);
+    let (image, requester) = (caller.image(), caller.requester());
+    if matches!(image.acls().authorize(requester, operation, resource), Authorization::Public) {
+        let advice = explain(&image, requester, operation, resource, Authorization::NotGranted);
         record_refusal(caller, operation, resource);
-        return Err(refusal(principal, &describe_operation(operation, resource), &advice));
+        return Err(refusal(requester, &describe_operation(operation, resource), &advice));
     }
     authorize_in(caller, &image, operation, resource)
 }
 
-pub(super) fn is_allowed(image: &Image, principal: &str, operation: Operation, resource: Resource) -> bool {
-    image.acls().authorize(principal, operation, resource).is_allowed()
+pub(super) fn is_allowed(
+    image: &Image,
+    requester: Requester,
+    operation: Operation,
+    resource: Resource,
+) -> bool {
+    image.acls().authorize(requester, operation, resource).is_allowed()
 }
 
 /// Fails unless the caller may use the group for this purpose.
 pub(super) fn check_group(caller: &Caller, action: GroupAction, group: &str) -> Result<()> {
-    let (image, principal, resource) = (caller.image(), &caller.principal, Resource::Group(group));
-    let found = image.acls().authorize(principal, action.operation(), resource);
+    let (image, requester, resource) = (caller.image(), caller.requester(), Resource::Group(group));
+    let found = image.acls().authorize(requester, action.operation(), resource);
     if found.is_allowed() {
         return Ok(());
     }
@@ -160,13 +165,13 @@ pub(super) fn check_group(caller: &Caller, action: GroupAction, group: &str) -> 
         GroupAction::Commit | GroupAction::CommitFromOutside => format!("commit offsets of group {group:?}"),
         _ => describe_operation(wanted, resource),
     };
-    Err(refusal(principal, &what, &explain(&image, principal, wanted, resource, found)))
+    Err(refusal(requester, &what, &explain(&image, requester, wanted, resource, found)))
 }
 
 /// Whether only the role `join` allows an operation on a group. That role is limited to groups whose topics its holder may use.
 pub(super) fn is_granted_by_join(caller: &Caller, operation: Operation, group: &str) -> bool {
     let image = caller.image();
-    let found = image.acls().authorize(&caller.principal, operation, Resource::Group(group));
+    let found = image.acls().authorize(caller.requester(), operation, Resource::Group(group));
     matches!(found, Authorization::Allowed(entry) if entry.role() == Some(Role::Join))
 }
 
@@ -186,22 +191,22 @@ pub(super) fn check_partition(caller: &Caller, operation: Operation, id: TopicPa
 }
 
 /// Whether a principal may describe a topic.
-pub(super) fn may_describe(image: &Image, principal: &str, topic: &str) -> bool {
-    is_allowed(image, principal, Operation::Describe, Resource::Topic(topic))
+pub(super) fn may_describe(image: &Image, requester: Requester, topic: &str) -> bool {
+    is_allowed(image, requester, Operation::Describe, Resource::Topic(topic))
 }
 
 /// Fails unless the principal may perform the operation. The error is the same whether or not the resource exists.
-fn check(image: &Image, principal: &str, operation: Operation, resource: Resource) -> Result<()> {
-    let found = image.acls().authorize(principal, operation, resource);
+fn check(image: &Image, requester: Requester, operation: Operation, resource: Resource) -> Result<()> {
+    let found = image.acls().authorize(requester, operation, resource);
     if found.is_allowed() {
         return Ok(());
     }
-    let advice = explain(image, principal, operation, resource, found);
-    Err(refusal(principal, &describe_operation(operation, resource), &advice))
+    let advice = explain(image, requester, operation, resource, found);
+    Err(refusal(requester, &describe_operation(operation, resource), &advice))
 }
 
-fn refusal(principal: &str, what: &str, advice: &str) -> RequestError {
-    RequestError::new(ErrorCode::NotAuthorized, format!("{principal:?} may not {what}; {advice}"))
+fn refusal(requester: Requester, what: &str, advice: &str) -> RequestError {
+    RequestError::new(ErrorCode::NotAuthorized, format!("{:?} may not {what}; {advice}", requester.principal))
 }
 
 /// Returns the words that follow "may not".

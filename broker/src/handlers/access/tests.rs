@@ -16,7 +16,8 @@ fn image_with(roles: &[(&str, Role, &str)]) -> Image {
 }
 
 fn refusal(image: &Image, principal: &str, operation: Operation, resource: Resource) -> String {
-    let error = check(image, principal, operation, resource).expect_err("no such permission");
+    let error = check(image, Requester::without_host(principal), operation, resource)
+        .expect_err("no such permission");
     assert_eq!(error.code, ErrorCode::NotAuthorized);
     error.message
 }
@@ -24,14 +25,20 @@ fn refusal(image: &Image, principal: &str, operation: Operation, resource: Resou
 #[test]
 fn refusal_names_principal_operation_and_fix() {
     let mut image = image_with(&[("billing", Role::Consume, "bill.")]);
-    assert!(check(&image, "billing", Operation::Read, Resource::Topic("bill.eu")).is_ok());
-    assert!(may_describe(&image, "billing", "bill.eu") && !may_describe(&image, "billing", "flights"));
+    assert!(
+        check(&image, Requester::without_host("billing"), Operation::Read, Resource::Topic("bill.eu"))
+            .is_ok()
+    );
+    assert!(
+        may_describe(&image, Requester::without_host("billing"), "bill.eu")
+            && !may_describe(&image, Requester::without_host("billing"), "flights")
+    );
     assert_eq!(
         refusal(&image, "billing", Operation::Write, Resource::Topic("bill.eu")),
         "\"billing\" may not produce to topic \"bill.eu\"; an administrator grants the permission with: \
          quire acl add billing produce --topic bill.eu"
     );
-    assert!(check(&image, "admin", Operation::Alter, Resource::Cluster).is_ok());
+    assert!(check(&image, Requester::without_host("admin"), Operation::Alter, Resource::Cluster).is_ok());
     let denial = AclBinding::new("*", Operation::All, ResourceType::Topic, "bill.e").prefixed().denied();
     image.apply(&Record::AclBindingAdded(denial)).expect("an entry applies to any image");
     assert_eq!(
@@ -62,14 +69,22 @@ fn only_administrators_read_internal_topics() {
         ("ops", Role::Administer, ""),
     ]);
     let own = quire_protocol::OFFSETS_TOPIC;
-    assert!(check(&image, "all", Operation::Read, Resource::Topic("flights")).is_ok());
-    assert!(!may_describe(&image, "all", own) && may_describe(&image, "ops", own));
-    assert!(is_allowed(&image, "all", Operation::Read, Resource::Group(own)), "a group is no topic");
+    assert!(
+        check(&image, Requester::without_host("all"), Operation::Read, Resource::Topic("flights")).is_ok()
+    );
+    assert!(
+        !may_describe(&image, Requester::without_host("all"), own)
+            && may_describe(&image, Requester::without_host("ops"), own)
+    );
+    assert!(
+        is_allowed(&image, Requester::without_host("all"), Operation::Read, Resource::Group(own)),
+        "a group is no topic"
+    );
     assert_eq!(
         refusal(&image, "all", Operation::Read, Resource::Topic(own)),
         "\"all\" may not consume topic \"__consumer_offsets\"; only administrators may do that"
     );
-    assert!(check(&image, "ops", Operation::Read, Resource::Topic(own)).is_ok());
+    assert!(check(&image, Requester::without_host("ops"), Operation::Read, Resource::Topic(own)).is_ok());
 }
 
 #[test]

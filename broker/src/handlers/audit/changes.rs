@@ -215,6 +215,7 @@ fn binding_change(action: &'static str, entry: &AclBinding) -> Event {
         .detail("resource_type", entry.resource_type.name())
         .detail("pattern_type", entry.pattern_type.name())
         .detail("name", entry.name.as_str())
+        .detail("host", entry.has_host().then_some(entry.host.as_str()))
 }
 
 /// Omits unknown keys, as [`with_settings`] does.

@@ -188,7 +188,7 @@ pub(crate) fn admit_connection(caller: &Caller, client_id: &str) -> Result<Conne
     let is_exempt = || {
         [Operation::Alter, Operation::AlterConfigs]
             .into_iter()
-            .any(|operation| access::is_allowed(&image, &caller.principal, operation, Resource::Cluster))
+            .any(|operation| access::is_allowed(&image, caller.requester(), operation, Resource::Cluster))
     };
     let admitted = context.connection_counts.admit(image.quotas(), &caller.principal, client_id, is_exempt);
     admitted.map_err(|(key, limit)| {

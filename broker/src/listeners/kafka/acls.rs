@@ -12,36 +12,19 @@ use kafka_protocol::messages::{
     DescribeAclsResponse,
 };
 use kafka_protocol::protocol::StrBytes;
-use quire_engine::controller::check_acl_binding;
+use quire_engine::controller::acls::AclFilter;
 use quire_protocol::acl::{AclBinding, Operation, PatternType, PermissionType, ResourceType};
-use quire_protocol::{ErrorCode, limits};
+use quire_protocol::limits;
 
 use super::client::Client;
 use super::errors::{self, Failure, SharedFailure};
 use super::metadata::str_bytes;
-use crate::error::RequestError;
 use crate::handlers::acl;
-use crate::threads::blocking;
 
 /// In a filter, the number that every resource type, pattern type, operation and permission type matches.
 const ANY: i8 = 1;
 /// In a filter, the pattern type that selects the entries that cover the filter's name.
 const MATCH: i8 = 2;
-/// The only host of entries.
-const ANY_HOST: &str = "*";
-
-/// Selects entries. `None` matches every value.
-struct Filter {
-    resource_type: Option<ResourceType>,
-    pattern_type: Option<PatternType>,
-    name: Option<StrBytes>,
-    /// Whether `name` selects the entries that cover it, and not those that have it.
-    is_by_coverage: bool,
-    principal: Option<StrBytes>,
-    host: Option<StrBytes>,
-    operation: Option<Operation>,
-    permission: Option<PermissionType>,
-}
 
 /// Lists the matching entries, grouped by resource.
 pub(super) fn describe(client: &Client, request: DescribeAclsRequest) -> DescribeAclsResponse {
@@ -53,8 +36,8 @@ pub(super) fn describe(client: &Client, request: DescribeAclsRequest) -> Describ
         .with_host_filter(request.host_filter)
         .with_operation(request.operation)
         .with_permission_type(request.permission_type);
-    let listed = acl::list(&client.caller).map_err(to_failure);
-    let (acls, filter) = match listed.and_then(|acls| Ok((acls, Filter::parse(filter)?))) {
+    let listed = acl::list(&client.caller).map_err(Failure::of_cluster);
+    let (acls, filter) = match listed.and_then(|acls| Ok((acls, parse_filter(filter)?))) {
         Ok(found) => found,
         Err(Failure { error_code, message }) => {
             return DescribeAclsResponse::default()
@@ -63,34 +46,42 @@ pub(super) fn describe(client: &Client, request: DescribeAclsRequest) -> Describ
         }
     };
     let mut resources = BTreeMap::<_, Vec<_>>::new();
-    for entry in acls.all_bindings().into_iter().filter(|entry| filter.matches(entry)) {
+    for entry in acls.matching(&filter) {
         let description = AclDescription::default()
-            .with_principal(principal_of(&entry))
-            .with_host(ANY_HOST.into())
+            .with_principal(principal_of(entry))
+            .with_host(str_bytes(&entry.host))
             .with_operation(entry.operation.code())
             .with_permission_type(entry.permission.code());
-        resources.entry((entry.resource_type, entry.name, entry.pattern_type)).or_default().push(description);
+        resources
+            .entry((entry.resource_type, entry.name.as_str(), entry.pattern_type))
+            .or_default()
+            .push(description);
     }
     let resources = resources.into_iter().map(|((resource_type, name, pattern_type), acls)| {
         DescribeAclsResource::default()
             .with_resource_type(resource_type.code())
-            .with_resource_name(name.into())
+            .with_resource_name(str_bytes(name))
             .with_pattern_type(pattern_type.code())
             .with_acls(acls)
     });
     DescribeAclsResponse::default().with_resources(resources.collect())
 }
 
-/// Stores the valid entries together, and returns one result for each entry.
+/// Stores the valid entries, and returns one result for each entry.
 pub(super) async fn create(client: &Client, request: CreateAclsRequest) -> CreateAclsResponse {
-    let parsed: Vec<_> = request.creations.iter().map(parse_creation).collect();
+    let parsed: Vec<_> = request.creations.iter().map(|creation| parse_creation(client, creation)).collect();
     let valid: BTreeSet<_> = parsed.iter().flatten().cloned().collect();
-    let failure = acl::add_bindings(&client.caller, valid).await.err().map(to_failure);
+    let failure = acl::add_bindings(&client.caller, valid).await.err().map(Failure::of_cluster);
     let is_denied = failure.as_ref().is_some_and(|it| it.error_code == errors::CLUSTER_AUTHORIZATION_FAILED);
+    // Earlier slices of a large request stay stored.
+    let stored = (failure.is_some() && !is_denied && parsed.len() > limits::ACCESS_ITEMS_AT_ONCE)
+        .then(|| acl::list_to_change(&client.caller).ok())
+        .flatten();
     let mut shared = SharedFailure(failure);
     let results = parsed.into_iter().map(|entry| {
         let (error_code, message) = match entry {
             Err(why) if !is_denied => (errors::INVALID_REQUEST, Some(why.into())),
+            Ok(entry) if stored.as_ref().is_some_and(|acls| acls.has_binding(&entry)) => (errors::NONE, None),
             _ => shared.code_and_message(),
         };
         AclCreationResult::default().with_error_code(error_code).with_error_message(message)
@@ -98,7 +89,7 @@ pub(super) async fn create(client: &Client, request: CreateAclsRequest) -> Creat
     CreateAclsResponse::default().with_results(results.collect())
 }
 
-/// Removes the entries that match any filter together, and returns the matches of each filter.
+/// Removes the entries that match any filter, and returns the matches of each filter.
 pub(super) async fn delete(client: &Client, request: DeleteAclsRequest) -> DeleteAclsResponse {
     let count = request.filters.len();
     let results = delete_matching(client, request.filters).await.unwrap_or_else(|failure| {
@@ -112,39 +103,29 @@ async fn delete_matching(
     client: &Client,
     filters: Vec<DeleteAclsFilter>,
 ) -> Result<Vec<DeleteAclsFilterResult>, Failure> {
-    let acls = acl::list_to_change(&client.caller).map_err(to_failure)?;
-    let (results, deleted) = blocking(move || find_matches(&acls.all_bindings(), filters)).await?;
-    acl::delete_bindings(&client.caller, &deleted).await.map_err(to_failure)?;
-    Ok(results)
-}
-
-/// Returns the result of each filter, and all entries that matched.
-fn find_matches(
-    all: &BTreeSet<AclBinding>,
-    filters: Vec<DeleteAclsFilter>,
-) -> Result<(Vec<DeleteAclsFilterResult>, BTreeSet<AclBinding>), Failure> {
+    let acls = acl::list_to_change(&client.caller).map_err(Failure::of_cluster)?;
     let too_many = |what: &str, max: usize| {
         Failure::new(
             errors::INVALID_REQUEST,
-            format!("a request has at most {max} {what}: send fewer filters"),
+            format!("a request has at most {max} {what}: send fewer or narrower filters"),
         )
     };
-    if filters.len() > limits::ACLS_MAX {
-        return Err(too_many("filters", limits::ACLS_MAX));
+    if filters.len() > limits::ACL_FILTERS_MAX {
+        return Err(too_many("filters", limits::ACL_FILTERS_MAX));
     }
-    let (mut results, mut deleted, mut matches) = (Vec::new(), BTreeSet::new(), 0);
-    for filter in filters.into_iter().map(Filter::parse) {
-        let matching: Vec<_> =
-            filter.iter().flat_map(|filter| all.iter().filter(|entry| filter.matches(entry))).collect();
-        matches += matching.len();
-        if matches > limits::ACL_MATCHES_MAX {
-            return Err(too_many("matches", limits::ACL_MATCHES_MAX));
-        }
-        let result = filter_result(Failure::code_and_message(filter.err()));
-        results.push(result.with_matching_acls(matching.iter().copied().map(encode_match).collect()));
-        deleted.extend(matching);
-    }
-    Ok((results, deleted.into_iter().cloned().collect()))
+    let filters: Vec<_> = filters.into_iter().map(parse_filter).collect();
+    let valid: Vec<_> = filters.iter().flatten().collect();
+    let matches = acls
+        .matching_each(&valid, limits::ACL_MATCHES_MAX)
+        .ok_or_else(|| too_many("matches", limits::ACL_MATCHES_MAX))?;
+    acl::delete_bindings(&client.caller, &matches.concat()).await.map_err(Failure::of_cluster)?;
+    let mut matches = matches.into_iter();
+    let results = filters.into_iter().map(|filter| {
+        let matching = if filter.is_ok() { matches.next().unwrap_or_default() } else { Vec::new() };
+        filter_result(Failure::code_and_message(filter.err()))
+            .with_matching_acls(matching.into_iter().map(encode_match).collect())
+    });
+    Ok(results.collect())
 }
 
 fn filter_result((error_code, message): (i16, Option<StrBytes>)) -> DeleteAclsFilterResult {
@@ -158,13 +139,13 @@ fn encode_match(entry: &AclBinding) -> DeleteAclsMatchingAcl {
         .with_resource_name(str_bytes(&entry.name))
         .with_pattern_type(entry.pattern_type.code())
         .with_principal(principal_of(entry))
-        .with_host(ANY_HOST.into())
+        .with_host(str_bytes(&entry.host))
         .with_operation(entry.operation.code())
         .with_permission_type(entry.permission.code())
 }
 
 /// Fails with the reason why the entry cannot be stored.
-fn parse_creation(creation: &AclCreation) -> Result<AclBinding, String> {
+fn parse_creation(client: &Client, creation: &AclCreation) -> Result<AclBinding, String> {
     let resource_type = decode("resource type", creation.resource_type, ResourceType::from_code)?;
     let operation = decode("operation", creation.operation, Operation::from_code)?;
     let (principal_type, principal) =
@@ -173,10 +154,8 @@ fn parse_creation(creation: &AclCreation) -> Result<AclBinding, String> {
     entry.principal_type = principal_type.to_owned();
     entry.pattern_type = decode("pattern type", creation.resource_pattern_type, PatternType::from_code)?;
     entry.permission = decode("permission type", creation.permission_type, PermissionType::from_code)?;
-    if creation.host.as_str() != ANY_HOST {
-        return Err("permissions do not depend on the client's address: use the host *".to_owned());
-    }
-    check_acl_binding(&entry).map_err(|refusal| refusal.to_string())?;
+    entry.host = creation.host.to_string();
+    acl::check_storable(&client.caller, &entry).map_err(|error| error.message)?;
     Ok(entry)
 }
 
@@ -188,49 +167,26 @@ fn principal_of(entry: &AclBinding) -> StrBytes {
     format!("{}:{}", entry.principal_type, entry.principal).into()
 }
 
-fn to_failure(error: RequestError) -> Failure {
-    match error.code {
-        ErrorCode::NotAuthorized => Failure::new(errors::CLUSTER_AUTHORIZATION_FAILED, error.message),
-        _ => error.into(),
-    }
-}
-
-impl Filter {
-    fn parse(filter: DeleteAclsFilter) -> Result<Filter, Failure> {
-        fn optional<T>(code: i8, from_code: fn(i8) -> Option<T>) -> Result<Option<T>, Failure> {
-            match from_code(code) {
-                None if code != ANY => Err(Failure::new(
-                    errors::INVALID_REQUEST,
-                    format!("the filter has the unknown code {code}: use ANY or a value that Kafka defines"),
-                )),
-                known => Ok(known),
-            }
+fn parse_filter(filter: DeleteAclsFilter) -> Result<AclFilter, Failure> {
+    fn optional<T>(code: i8, from_code: fn(i8) -> Option<T>) -> Result<Option<T>, Failure> {
+        match from_code(code) {
+            None if code != ANY => Err(Failure::new(
+                errors::INVALID_REQUEST,
+                format!("the filter has the unknown code {code}: use ANY or a value that Kafka defines"),
+            )),
+            known => Ok(known),
         }
-        let is_by_coverage = filter.pattern_type_filter == MATCH;
-        let pattern_type = if is_by_coverage { ANY } else { filter.pattern_type_filter };
-        Ok(Filter {
-            resource_type: optional(filter.resource_type_filter, ResourceType::from_code)?,
-            pattern_type: optional(pattern_type, PatternType::from_code)?,
-            name: filter.resource_name_filter,
-            is_by_coverage,
-            principal: filter.principal_filter,
-            host: filter.host_filter,
-            operation: optional(filter.operation, Operation::from_code)?,
-            permission: optional(filter.permission_type, PermissionType::from_code)?,
-        })
     }
-
-    fn matches(&self, entry: &AclBinding) -> bool {
-        let has_name = |name: &str| if self.is_by_coverage { entry.covers(name) } else { entry.name == name };
-        let has_principal = |principal: &str| {
-            principal.split_once(':') == Some((entry.principal_type.as_str(), entry.principal.as_str()))
-        };
-        self.resource_type.is_none_or(|wanted| wanted == entry.resource_type)
-            && self.pattern_type.is_none_or(|wanted| wanted == entry.pattern_type)
-            && self.operation.is_none_or(|wanted| wanted == entry.operation)
-            && self.permission.is_none_or(|wanted| wanted == entry.permission)
-            && self.host.as_deref().is_none_or(|host| host == ANY_HOST)
-            && self.name.as_deref().is_none_or(has_name)
-            && self.principal.as_deref().is_none_or(has_principal)
-    }
+    let is_by_coverage = filter.pattern_type_filter == MATCH;
+    let pattern_type = if is_by_coverage { ANY } else { filter.pattern_type_filter };
+    Ok(AclFilter {
+        resource_type: optional(filter.resource_type_filter, ResourceType::from_code)?,
+        pattern_type: optional(pattern_type, PatternType::from_code)?,
+        name: filter.resource_name_filter.as_deref().map(str::to_owned),
+        is_by_coverage,
+        principal: filter.principal_filter.as_deref().map(str::to_owned),
+        host: filter.host_filter.as_deref().map(str::to_owned),
+        operation: optional(filter.operation, Operation::from_code)?,
+        permission: optional(filter.permission_type, PermissionType::from_code)?,
+    })
 }

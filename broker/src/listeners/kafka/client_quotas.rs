@@ -10,7 +10,7 @@ use kafka_protocol::messages::{
     describe_client_quotas_response as described,
 };
 use kafka_protocol::protocol::StrBytes;
-use quire_engine::controller::quotas::check_change;
+use quire_engine::controller::quotas::{Quotas, check_change};
 use quire_protocol::limits;
 use quire_protocol::quota::{QuotaChange, QuotaEntity, QuotaName, QuotaValue, QuotaValues};
 
@@ -41,7 +41,7 @@ pub(super) fn describe(
 ) -> DescribeClientQuotasResponse {
     let entries = quotas::list(&client.caller).map_err(Failure::of_cluster).and_then(|quotas| {
         let filter = Filter::parse(request)?;
-        let matching = quotas.entries().iter().filter(|(entity, _)| filter.matches(entity));
+        let matching = filter.candidates(&quotas).filter(|(entity, _)| filter.matches(entity));
         Ok(matching.map(|(entity, values)| describe_entry(entity, values)).collect())
     });
     let response = DescribeClientQuotasResponse::default();
@@ -53,11 +53,18 @@ pub(super) fn describe(
     }
 }
 
-/// Makes the valid changes together. An entity with an invalid change keeps all its values.
+/// Makes the valid changes, in slices. An entity with an invalid change keeps all its values.
 pub(super) async fn alter(client: &Client, request: AlterClientQuotasRequest) -> AlterClientQuotasResponse {
     let entries = errors::reject_duplicates(request.entries, requested_entity);
-    let results = match check_request(client, entries.len()) {
-        Ok(()) => alter_entries(client, entries, request.validate_only).await,
+    let results = match quotas::check_may_change(&client.caller).map_err(Failure::of_cluster) {
+        Ok(()) => {
+            let (mut rest, mut results) = (entries.into_iter(), Vec::new());
+            while !rest.as_slice().is_empty() {
+                let slice = rest.by_ref().take(limits::ACCESS_ITEMS_AT_ONCE).collect();
+                results.extend(alter_entries(client, slice, request.validate_only).await);
+            }
+            results
+        }
         Err(failure) => {
             let mut shared = SharedFailure(Some(failure));
             entries.into_iter().map(|(entity, _)| result(entity, shared.code_and_message())).collect()
@@ -91,6 +98,18 @@ impl Filter {
         Ok(Filter { parts, is_strict: request.strict })
     }
 
+    /// Returns the range of entries that can match: one entity's, one user's, or all.
+    fn candidates<'a>(&self, quotas: &'a Quotas) -> impl Iterator<Item = (&'a QuotaEntity, &'a QuotaValues)> {
+        let name =
+            |entity_type: &'static str| self.parts.get(&StrBytes::from(entity_type)).cloned().flatten();
+        let (user, is_exact) = (name("user"), self.is_strict && self.parts.values().all(Option::is_some));
+        let mut first = QuotaEntity::new(user.clone(), name("client-id"));
+        first.ip = name("ip");
+        let of_user =
+            quotas.entries_from(first).take_while(move |(entity, _)| user.is_none() || entity.user == user);
+        of_user.take(if is_exact { 1 } else { usize::MAX })
+    }
+
     fn matches(&self, entity: &QuotaEntity) -> bool {
         let has_part = |(wanted_type, wanted): (&StrBytes, &Option<QuotaName>)| {
             entity.parts().any(|(entity_type, name)| {
@@ -111,15 +130,6 @@ fn describe_entry(entity: &QuotaEntity, values: &QuotaValues) -> described::Entr
         described::ValueData::default().with_key(str_bytes(key)).with_value(value.as_f64())
     });
     described::EntryData::default().with_entity(parts.collect()).with_values(values.collect())
-}
-
-fn check_request(client: &Client, entities: usize) -> Result<(), Failure> {
-    quotas::check_may_change(&client.caller).map_err(Failure::of_cluster)?;
-    if entities > limits::QUOTA_ENTITIES_MAX {
-        let max = limits::QUOTA_ENTITIES_MAX;
-        return Err(invalid(format!("the request has {entities} entities: send at most {max} at once")));
-    }
-    Ok(())
 }
 
 async fn alter_entries(

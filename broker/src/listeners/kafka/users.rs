@@ -1,7 +1,5 @@
 //! DescribeUserScramCredentials and AlterUserScramCredentials, on the users of `quire user`.
 
-use std::collections::BTreeMap;
-
 use kafka_protocol::messages::alter_user_scram_credentials_request::{
     ScramCredentialDeletion, ScramCredentialUpsertion,
 };
@@ -40,8 +38,8 @@ pub(super) fn describe_credentials(
 ) -> DescribeUserScramCredentialsResponse {
     let asked = errors::reject_duplicates(request.users.unwrap_or_default(), |user| user.name.clone());
     let response = DescribeUserScramCredentialsResponse::default();
-    let users = match users::list(&client.caller) {
-        Ok(users) => users,
+    let logins = match users::list(&client.caller) {
+        Ok(logins) => logins,
         Err(error) => {
             let (code, message) = Failure::code_and_message(Some(cluster_failure(error)));
             let refused = asked.into_iter().map(|(name, _)| described(name, Err(Failure::new(code, ""))));
@@ -51,18 +49,15 @@ pub(super) fn describe_credentials(
                 .with_results(refused.collect());
         }
     };
-    let passwords: BTreeMap<&str, &Password> =
-        users.iter().filter_map(|user| Some((&*user.name, user.password.as_deref()?))).collect();
     let results = if asked.is_empty() {
-        passwords
-            .iter()
-            .map(|(name, password)| described(StrBytes::from_string((*name).to_owned()), Ok(password)))
-            .collect()
+        let passwords =
+            logins.users().filter_map(|user| Some((user.name.to_string(), user.password.as_deref()?)));
+        passwords.map(|(name, password)| described(name.into(), Ok(password))).collect()
     } else {
         let find = |name: &str| {
-            passwords
-                .get(name)
-                .copied()
+            logins
+                .user(name)
+                .and_then(|user| user.password.as_deref())
                 .ok_or_else(|| Failure::new(RESOURCE_NOT_FOUND, "the user has no password"))
         };
         let one = |(name, once): (StrBytes, Result<_, Failure>)| {

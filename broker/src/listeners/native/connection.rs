@@ -41,12 +41,19 @@ const REVOCATION_GRACE: Duration = Duration::from_millis(500);
 const CLIENT_SILENCE_MAX: Duration = Duration::from_secs(1);
 
 /// Serves a connection whose handshake is done, until it ends.
-pub(super) async fn serve(connection: Connection, context: Arc<Context>, slots: &Arc<Slots>) {
-    let Some(slot) = slots.admit(connection.remote_address().ip(), Instant::now()) else {
+///
+/// `address` is the one that completed the handshake. Permissions depend on it, and QUIC reports a later one before it has validated it.
+pub(super) async fn serve(
+    connection: Connection,
+    address: SocketAddr,
+    context: Arc<Context>,
+    slots: &Arc<Slots>,
+) {
+    let Some(slot) = slots.admit(address.ip(), Instant::now()) else {
         return reject_as_full(&connection, &context);
     };
     tokio::select! {
-        () = serve_connection(connection.clone(), context, &slot) => {}
+        () = serve_connection(connection.clone(), address, context, &slot) => {}
         () = slot.wait_for_eviction() => connection.close(close_code(ErrorCode::Unavailable), EVICTED_REASON.as_bytes()),
     }
 }
@@ -57,8 +64,7 @@ fn reject_as_full(connection: &Connection, context: &Context) {
         .close(close_code(ErrorCode::Unavailable), b"the broker is full: raise network.connections_max");
 }
 
-async fn serve_connection(connection: Connection, context: Arc<Context>, slot: &Slot) {
-    let address = connection.remote_address();
+async fn serve_connection(connection: Connection, address: SocketAddr, context: Arc<Context>, slot: &Slot) {
     if context.cluster.is_removed() {
         return close_as_removed(&connection, &context);
     }

@@ -61,5 +61,5 @@ async fn serve(
     let Some(connecting) = endpoint::accept(incoming, &server, transport) else { return };
     let Some(connection) = connection::shake_hands(connecting, address, &context).await else { return };
     drop(handshake);
-    connection::serve(Connection::Quic(connection), context, &slots).await;
+    connection::serve(Connection::Quic(connection), address, context, &slots).await;
 }

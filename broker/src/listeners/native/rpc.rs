@@ -97,7 +97,7 @@ async fn respond(session: &Session, request: Request) -> Result<response::Body, 
             // The stream may have been opened before a revocation.
             session.check_login().await?;
             let threads = control::may_compute_long(&message).then_some(&session.caller.request_threads);
-            let response = offload(threads, pin!(control::respond(&session.caller, message))).await?;
+            let response = offload(threads, pin!(control::respond(session, message))).await?;
             if matches!(response, response::Body::CertifyUser(_) | response::Body::CreateJoinToken(_)) {
                 // Credentials created during a revocation would outlive it.
                 session.check_login().await?;

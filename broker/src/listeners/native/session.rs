@@ -35,6 +35,7 @@ pub(super) struct Session {
 struct AdmittedClient {
     client_id: String,
     accepts_throttled: bool,
+    reads_acl_bindings: bool,
     _permit: ConnectionPermit,
 }
 
@@ -69,6 +70,8 @@ impl Session {
             let _ = self.admitted.set(AdmittedClient {
                 client_id,
                 accepts_throttled: hello.accepts_throttled,
+                // 0.1.1 also reports this version.
+                reads_acl_bindings: hello.client_version != "0.1.0",
                 _permit,
             });
         }
@@ -82,6 +85,10 @@ impl Session {
 
     pub(super) fn accepts_throttled(&self) -> bool {
         self.admitted.get().is_some_and(|client| client.accepts_throttled)
+    }
+
+    pub(super) fn reads_acl_bindings(&self) -> bool {
+        self.admitted.get().is_some_and(|client| client.reads_acl_bindings)
     }
 
     /// Marks the hello exchange as done, which enables all other requests.

@@ -79,7 +79,7 @@ impl Acceptor {
         };
         drop(handshake);
         if let Some(connection) = accepted {
-            connection::serve(connection, self.context, &self.slots).await;
+            connection::serve(connection, address, self.context, &self.slots).await;
         }
     }
 }

@@ -14,8 +14,8 @@ use quire_protocol::acl::Operation::{
 };
 use quire_protocol::acl::{AclBinding, ResourceType};
 use quire_protocol::rpc::control::{
-    Acl, AclOperation, ChangeAclBindingsRequest, ChangeAclRequest, ListAclsRequest, ListAclsResponse,
-    request, response,
+    Acl, AclOperation, ChangeAclBindingsRequest, ChangeAclRequest, HelloRequest, ListAclsRequest,
+    ListAclsResponse, request, response,
 };
 use uuid::Uuid;
 
@@ -51,7 +51,7 @@ impl Setup {
     }
 
     async fn list(&self) -> Result<ListAclsResponse> {
-        match self.admin.rpc(request::Body::ListAcls(ListAclsRequest {})).await? {
+        match self.admin.rpc(request::Body::ListAcls(ListAclsRequest::default())).await? {
             response::Body::ListAcls(listed) => Ok(listed),
             other => anyhow::bail!("{other:?}"),
         }
@@ -62,7 +62,7 @@ fn entry(operation: Operation, resource_type: ResourceType, name: &str) -> AclBi
     AclBinding::new("anonymous", operation, resource_type, name)
 }
 
-fn creation(principal: &str, host: &str) -> AclCreation {
+pub(super) fn creation(principal: &str, host: &str) -> AclCreation {
     AclCreation::default()
         .with_resource_type(2)
         .with_resource_name(str_bytes("t"))
@@ -73,7 +73,7 @@ fn creation(principal: &str, host: &str) -> AclCreation {
         .with_permission_type(2)
 }
 
-fn filter(principal: &str, operation: i8) -> DeleteAclsFilter {
+pub(super) fn filter(principal: &str, operation: i8) -> DeleteAclsFilter {
     DeleteAclsFilter::default()
         .with_resource_type_filter(1)
         .with_resource_name_filter(None)
@@ -85,7 +85,7 @@ fn filter(principal: &str, operation: i8) -> DeleteAclsFilter {
 }
 
 /// Returns the error code, and the name, pattern type and operation of each entry of a principal.
-async fn describe(client: &mut Client, principal: &str) -> Result<(i16, Vec<(String, i8, i8)>)> {
+pub(super) async fn describe(client: &mut Client, principal: &str) -> Result<(i16, Vec<(String, i8, i8)>)> {
     let request = DescribeAclsRequest::default()
         .with_resource_type_filter(1)
         .with_resource_name_filter(None)
@@ -217,12 +217,12 @@ async fn removing_read_from_join_does_not_allow_deleting_more_groups() -> Result
 }
 
 #[tokio::test]
-async fn kafkas_requests_see_and_delete_roles_and_old_clients_see_no_entries() -> Result<()> {
+async fn kafkas_requests_see_and_delete_roles() -> Result<()> {
     let setup = Setup::start().await?;
     let mut client = Client::connect(&setup.broker).await?;
     let create = CreateAclsRequest::default().with_creations(vec![
         creation("User:a", "*"),
-        creation("User:b", "127.0.0.1"),
+        creation("User:b", "127.0.0.1/33"),
         creation("Group:a", "*"),
     ]);
     let delete = |filters| DeleteAclsRequest::default().with_filters(filters);
@@ -236,7 +236,7 @@ async fn kafkas_requests_see_and_delete_roles_and_old_clients_see_no_entries() -
     setup.change(&on_cluster(Alter), false).await?;
     let created = client.call(3, &create).await?.results;
     assert_eq!(created.iter().map(|result| result.error_code).collect::<Vec<_>>(), [0, 42, 0]);
-    assert!(created[1].error_message.as_ref().is_some_and(|message| message.contains("use the host *")));
+    assert!(created[1].error_message.as_ref().is_some_and(|message| message.contains("write a subnet")));
     assert_eq!(describe(&mut client, "Group:a").await?.1, [("t".to_owned(), 3, Read.code())]);
     assert_eq!(setup.list().await?.acls, []);
 
@@ -256,8 +256,69 @@ async fn kafkas_requests_see_and_delete_roles_and_old_clients_see_no_entries() -
     assert_eq!(describe(&mut client, "User:c").await?.1, both[..1]);
     assert_eq!(setup.list().await?.acls, []);
 
-    let flood = delete(vec![filter("User:c", 1); quire_protocol::limits::ACLS_MAX + 1]);
+    let flood = delete(vec![filter("User:c", 1); quire_protocol::limits::ACL_FILTERS_MAX + 1]);
     assert_eq!(client.call(3, &flood).await?.filter_results[0].error_code, 42);
     assert_eq!(describe(&mut client, "User:c").await?.1.len(), 1);
+    Ok(())
+}
+
+#[tokio::test]
+async fn an_entry_for_a_host_applies_only_to_its_clients() -> Result<()> {
+    let setup = Setup::start().await?;
+    let mut client = Client::connect(&setup.broker).await?;
+    let read = |host| entry(Read, ResourceType::Topic, TOPIC).with_host(host);
+    for (added, code) in [(read("127.0.0.2"), 29), (read("127.0.0.0/8"), 0), (read("127.0.0.2").denied(), 0)]
+    {
+        setup.change(&added, false).await?;
+        assert_eq!(client.fetch(0).await?.error_code, code, "{added:?}");
+    }
+    client.send(11, &fetch_request(11, Uuid::nil(), 0).with_max_wait_ms(600_000)).await?;
+    setup.change(&read("127.0.0.1").denied(), false).await?;
+    tokio::time::timeout(TIMEOUT, client.read::<FetchRequest>(11)).await??;
+    assert_eq!(client.fetch(0).await?.error_code, 29);
+
+    setup.change(&entry(Alter, ResourceType::Cluster, AclBinding::CLUSTER_NAME), false).await?;
+    let of_host = filter("User:anonymous", 1).with_host_filter(Some(str_bytes("127.0.0.1")));
+    let deleted = client.call(3, &DeleteAclsRequest::default().with_filters(vec![of_host])).await?;
+    assert_eq!(
+        Vec::from_iter(deleted.filter_results[0].matching_acls.iter().map(|it| it.host.as_str())),
+        ["127.0.0.1"]
+    );
+    assert_eq!(client.fetch(0).await?.error_code, 0);
+    Ok(())
+}
+
+/// Regression: an older client listed permissions without the denials that it could not read.
+#[tokio::test]
+async fn an_older_client_gets_the_whole_list_or_an_error() -> Result<()> {
+    let setup = Setup::start().await?;
+    let listing_versions = async || {
+        let mut versions = Vec::new();
+        for (version, limit) in [("0.1.0", 0), ("0.1.2", 0), ("0.1.3", 10)] {
+            let broker = &setup.broker.broker;
+            let client = RawClient::connect_without_hello(broker.address(), &broker.credentials()).await?;
+            let hello = HelloRequest {
+                version_min: 1,
+                version_max: 1,
+                client_version: version.into(),
+                ..HelloRequest::default()
+            };
+            client.rpc(request::Body::Hello(hello)).await?;
+            match client
+                .rpc(request::Body::ListAcls(ListAclsRequest { limit, ..ListAclsRequest::default() }))
+                .await?
+            {
+                response::Body::ListAcls(_) => versions.push(version),
+                other => assert!(format!("{other:?}").contains("upgrade the client"), "{other:?}"),
+            }
+        }
+        anyhow::Ok(versions)
+    };
+    assert_eq!(listing_versions().await?, ["0.1.0", "0.1.2", "0.1.3"]);
+    let denial = entry(Read, ResourceType::Topic, TOPIC).denied();
+    setup.change(&denial, false).await?;
+    assert_eq!(listing_versions().await?, ["0.1.2", "0.1.3"]);
+    setup.change(&denial.with_host("127.0.0.2"), false).await?;
+    assert_eq!(listing_versions().await?, ["0.1.3"]);
     Ok(())
 }

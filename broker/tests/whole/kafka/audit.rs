@@ -370,3 +370,37 @@ async fn follower_forwards_each_record_once_while_the_leader_stops() -> Result<(
     );
     Ok(())
 }
+
+/// The deletion exceeds a message between brokers, and the records exceed one user's share of the audit queue.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_large_change_of_permissions_is_forwarded_and_recorded_in_full() -> Result<()> {
+    use kafka_protocol::messages::{CreateAclsRequest, DeleteAclsRequest};
+
+    use super::acls::{creation, describe, filter};
+    const HALF: usize = 5500;
+    let any_port = Some("127.0.0.1:0".parse()?);
+    let cluster =
+        EmbeddedCluster::start(2, |_, builder| builder.config(auditing_config()).kafka(any_port)).await?;
+    let (mut client, principal) =
+        (Client::of(&cluster.brokers[1]).await?, format!("User:{}", "u".repeat(256)));
+    wait_until("two replicas", async || Ok(client.audit_partition().await? == Some((1, 2)))).await?;
+    for host in ["*", "127.0.0.2"] {
+        let entries = (0..HALF)
+            .map(|index| creation(&principal, host).with_resource_name(format!("{index:0255}").into()));
+        let created = client.call(3, &CreateAclsRequest::default().with_creations(entries.collect())).await?;
+        assert_eq!(created.results.iter().find(|result| result.error_code != 0), None);
+    }
+    assert_eq!(describe(&mut client, &principal).await?.1.len(), 2 * HALF);
+    let deleted =
+        client.call(3, &DeleteAclsRequest::default().with_filters(vec![filter(&principal, 1)])).await?;
+    assert_eq!(deleted.filter_results[0].matching_acls.len(), 2 * HALF);
+    assert_eq!(describe(&mut client, &principal).await?.1, []);
+    client.create_topic("last", &[]).await?;
+    let records =
+        Client::of(&cluster.brokers[0]).await?.audit_until("admin kafka topic.create last ok").await?;
+    for action in ["acl.add", "acl.remove"] {
+        assert_eq!(lines(&records, |record| record["action"] == action).len(), 2 * HALF);
+    }
+    assert_eq!(lines(&records, |record| record["details"]["host"] == "127.0.0.2").len(), 2 * HALF);
+    Ok(())
+}

@@ -1,7 +1,10 @@
 //! The words for users and their permissions.
 
+use std::collections::BTreeMap;
+
 use quire_client::acl::{AclBinding, Operation, PatternType, PermissionType, ResourceType};
-use quire_client::{Acl, AclOperation, Permissions, Timestamp, User};
+use quire_client::{Acl, AclOperation, Client, Error, Permissions, Timestamp, User};
+use quire_protocol::acl::Subnet;
 
 use crate::time;
 
@@ -16,6 +19,34 @@ pub struct PermissionRow {
     pub with: String,
     /// Whether the row is a denial.
     pub is_denial: bool,
+}
+
+/// Lists all permissions, or those that apply to a principal: its own, and those of `*`.
+///
+/// # Errors
+/// If a request fails.
+pub async fn permissions_for(client: &Client, principal: Option<&str>) -> Result<Permissions, Error> {
+    let Some(principal) = principal else { return client.admin().list_permissions().await };
+    let mut permissions = permissions_naming(client, principal).await?;
+    if principal != AclBinding::WILDCARD {
+        let of_all = permissions_naming(client, AclBinding::WILDCARD).await?;
+        permissions.acls.extend(of_all.acls);
+        permissions.bindings.extend(of_all.bindings);
+    }
+    Ok(permissions)
+}
+
+/// Lists the permissions of a principal, which is written as [`principal_of`] returns it.
+///
+/// # Errors
+/// If a request fails.
+pub async fn permissions_naming(client: &Client, principal: &str) -> Result<Permissions, Error> {
+    let mut permissions = client.admin().list_permissions_of(principal).await?;
+    if let Some((_, name)) = principal.split_once(':') {
+        permissions.bindings.extend(client.admin().list_permissions_of(name).await?.bindings);
+    }
+    permissions.bindings.retain(|entry| principal_of(entry) == principal);
+    Ok(permissions)
 }
 
 /// Returns a row for each permission, ordered by principal.
@@ -41,19 +72,27 @@ pub fn permission_rows(permissions: &Permissions) -> Vec<PermissionRow> {
     rows
 }
 
-/// Returns a user's permissions on one line.
-pub fn summarize_permissions(permissions: &Permissions, user: &str) -> String {
-    let roles = permissions.acls.iter().filter(|acl| acl.principal == user).map(format_permission);
-    let entries = permissions.bindings.iter().filter(|entry| entry.is_of_user(user)).map(|entry| {
-        let may =
-            format!("{}{}:{}", negation(entry, "-"), entry.operation.name(), entry.resource_type.name());
-        match (entry.resource_type, entry.pattern_type) {
-            (ResourceType::Cluster, _) => may,
-            (_, PatternType::Prefixed) => format!("{may}:{}*", entry.name.escape_debug()),
-            _ => format!("{may}:{}", entry.name.escape_debug()),
-        }
-    });
-    roles.chain(entries).collect::<Vec<_>>().join(" ")
+/// Returns each user's permissions on one line.
+pub fn summarize_permissions(permissions: &Permissions) -> BTreeMap<&str, String> {
+    let roles = permissions.acls.iter().map(|acl| (acl.principal.as_str(), format_permission(acl)));
+    let entries = permissions.bindings.iter().filter(|entry| entry.principal_type == AclBinding::USER_TYPE);
+    let mut by_user = BTreeMap::<_, Vec<_>>::new();
+    for (user, permission) in
+        roles.chain(entries.map(|entry| (entry.principal.as_str(), format_entry(entry))))
+    {
+        by_user.entry(user).or_default().push(permission);
+    }
+    by_user.into_iter().map(|(user, all)| (user, all.join(" "))).collect()
+}
+
+fn format_entry(entry: &AclBinding) -> String {
+    let may = format!("{}{}:{}", negation(entry, "-"), entry.operation.name(), entry.resource_type.name());
+    let host = host_suffix(entry, "@");
+    match (entry.resource_type, entry.pattern_type) {
+        (ResourceType::Cluster, _) => format!("{may}{host}"),
+        (_, PatternType::Prefixed) => format!("{may}:{}*{host}", entry.name.escape_debug()),
+        _ => format!("{may}:{}{host}", entry.name.escape_debug()),
+    }
 }
 
 /// Returns an entry's principal, with its type unless that is a user.
@@ -84,19 +123,28 @@ pub fn describe_binding(entry: &AclBinding) -> String {
     format!("{}{verb} {resources}", negation(entry, " "))
 }
 
-/// Describes an entry's resources. `exact` and `prefixed` get the resource type and the escaped name.
+/// Describes an entry's resources and its host. `exact` and `prefixed` get the resource type and the escaped name.
 fn binding_resources(
     entry: &AclBinding,
     exact: fn(&str, &str) -> String,
     prefixed: fn(&str, &str) -> String,
 ) -> String {
     let (kind, name) = (entry.resource_type.name(), entry.name.escape_debug().to_string());
-    match entry.pattern_type {
+    let resources = match entry.pattern_type {
         _ if entry.resource_type == ResourceType::Cluster => "the cluster".to_owned(),
         _ if entry.is_wildcard() => format!("all {kind}s"),
         PatternType::Prefixed => prefixed(kind, &name),
         _ => exact(kind, &name),
+    };
+    resources + &host_suffix(entry, " from ")
+}
+
+fn host_suffix(entry: &AclBinding, separator: &str) -> String {
+    if !entry.has_host() {
+        return String::new();
     }
+    let note = if Subnet::parse(&entry.host).is_none() { " (no effect: not an IP address)" } else { "" };
+    format!("{separator}{}{note}", entry.host.escape_debug())
 }
 
 fn negation(entry: &AclBinding, separator: &str) -> String {

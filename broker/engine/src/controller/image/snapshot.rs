@@ -71,14 +71,9 @@ impl Image {
             removed_brokers: self.removed_brokers.iter().map(|id| id.0).collect(),
             next_broker_id: self.next_broker.0,
             next_producer_id: self.next_producer_id,
-            acls: self.acls.roles().iter().map(Acl::to_stored).collect(),
-            acl_bindings: self.acls.bindings().iter().map(Into::into).collect(),
-            quotas: self
-                .quotas
-                .entries()
-                .iter()
-                .map(|(entity, values)| quotas::to_stored(entity, values))
-                .collect(),
+            acls: self.acls.roles().map(Acl::to_stored).collect(),
+            acl_bindings: self.acls.bindings().map(Into::into).collect(),
+            quotas: self.quotas.entries().map(|(entity, values)| quotas::to_stored(entity, values)).collect(),
             tokens: self.tokens.iter().map(token).collect(),
             authority: self.authority.as_deref().unwrap_or_default().to_vec(),
             logins: self.logins.to_stored(),

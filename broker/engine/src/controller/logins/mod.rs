@@ -18,10 +18,12 @@ use std::sync::Arc;
 
 use quire_protocol::{Timestamp, limits};
 
+use crate::shared_map::SharedMap;
+
 /// The cluster's users, and any rotation of the certificate authority that is under way.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Logins {
-    pub(super) users: BTreeMap<Arc<str>, Arc<User>>,
+    pub(super) users: SharedMap<Arc<str>, Arc<User>>,
     pub(super) rotation: Option<Rotation>,
 }
 
@@ -130,7 +132,7 @@ pub enum UserChange {
     Seen,
     /// Its certificates and its password become invalid; later certificates carry this series.
     Revoke(Series),
-    /// Deletes the user and its permissions.
+    /// Deletes the user and its grants.
     Delete,
 }
 
@@ -154,6 +156,20 @@ impl Logins {
     /// Every user, by name.
     pub fn users(&self) -> impl ExactSizeIterator<Item = &Arc<User>> {
         self.users.values()
+    }
+
+    /// The users from this name on.
+    pub fn users_from(&self, first: &str) -> impl Iterator<Item = &Arc<User>> {
+        self.users.iter_from(first).map(|(_, user)| user)
+    }
+
+    /// Whether both have the same users, with the same series and passwords. Reads only the users that differ.
+    pub fn has_same_credentials(&self, other: &Logins) -> bool {
+        self.users.diff(&other.users).all(|user| {
+            user.before
+                .zip(user.after)
+                .is_some_and(|(a, b)| (a.series, &a.password) == (b.series, &b.password))
+        })
     }
 
     /// The series that a valid certificate of this principal carries.

@@ -1,7 +1,7 @@
 //! ACLs: prefix matching for topics and groups, and a stable encoding.
 
 use prost::Message;
-use quire_engine::controller::acls::{AclChange, Resource};
+use quire_engine::controller::acls::{AclChange, Requester, Resource};
 use quire_engine::controller::image::{Acl, Role};
 use quire_engine::controller::{Image, Record, Refusal, Request};
 use quire_protocol::acl::{AclBinding, Operation, ResourceType};
@@ -21,7 +21,7 @@ fn has_role(image: &Image, principal: &str, role: Role, name: &str) -> bool {
             ResourceType::Group => Resource::Group(name),
             _ => Resource::Cluster,
         };
-        image.acls().authorize(principal, binding.operation, resource).is_allowed()
+        image.acls().authorize(Requester::without_host(principal), binding.operation, resource).is_allowed()
     })
 }
 
@@ -38,14 +38,14 @@ fn entries_raise_the_level_and_survive_snapshots_and_roles_do_not_raise_it() {
     cluster.request(Request::AddAcl(join.clone()));
     let split = change(cluster.image().acls().plan_deletion(&[read].into()));
     cluster.request(change(cluster.image().acls().plan_deletion(&join.bindings().collect())));
-    assert_eq!((cluster.image().level().0, cluster.image().acls().all_bindings().len()), (0, 0));
+    assert_eq!((cluster.image().level().0, cluster.image().acls().count()), (0, 0));
     assert_eq!(cluster.try_request(split.clone()), Err(Refusal::UnknownAcl), "the role is revoked");
 
     cluster.request(Request::AddAcl(join));
     cluster.request(split);
     cluster.request(add);
     let image = cluster.image();
-    assert_eq!((image.level().0, image.acls().roles().len(), image.acls().bindings().len()), (2, 0, 2));
+    assert_eq!((image.level().0, image.acls().roles().count(), image.acls().bindings().count()), (2, 0, 2));
     assert_eq!(Image::decode_snapshot(&image.encode_snapshot()).expect("a snapshot").acls(), image.acls());
 }
 
@@ -58,7 +58,10 @@ fn entries_and_roles_share_one_limit() {
     };
     let mut cluster = Cluster::with_upgraded_brokers();
     cluster.request(Request::AddAcl(acl("billing", Role::Join, "g")));
-    cluster.request(add(1..limits::ACLS_MAX));
+    cluster.request(add(1..limits::ACCESS_ITEMS_AT_ONCE));
+    assert_eq!(cluster.image().level().0, 2);
+    cluster.request(add(limits::ACCESS_ITEMS_AT_ONCE..limits::ACLS_MAX));
+    assert_eq!(cluster.image().level().0, 3);
     cluster.request(add(1..3));
     for request in [add(0..2), Request::AddAcl(acl("billing", Role::Join, "h"))] {
         assert!(matches!(cluster.try_request(request), Err(Refusal::TooMany { .. })));
@@ -156,4 +159,26 @@ fn stored_acl_has_either_a_topic_or_a_group_prefix() {
     assert!(Record::decode(&encoded(stored::AclOperation::Join, "", "g")).is_ok());
     assert!(Record::decode(&encoded(stored::AclOperation::Join, "t", "g")).is_err());
     assert!(Record::decode(&encoded(stored::AclOperation::Consume, "t", "g")).is_err());
+}
+
+#[test]
+fn a_host_needs_level_3_and_a_request_that_older_controllers_reject() {
+    use quire_protocol::rpc::controller::{self as sent, request::Body};
+    let add = |host: &str| {
+        let entry = AclBinding::new("billing", Operation::Read, ResourceType::Topic, "t").with_host(host);
+        Request::ChangeAcls(AclChange { add: [entry].into(), ..AclChange::default() })
+    };
+    let mut cluster = Cluster::with_upgraded_brokers();
+    for host in ["", "10.0.0.0/33", "example.org/8", "::ffff:10.0.0.0/8", &"h".repeat(129)] {
+        assert!(matches!(cluster.try_request(add(host)), Err(Refusal::InvalidAcl { .. })), "{host}");
+    }
+    for (host, level) in [("*", 2), ("10.0.0.0/8", 3), ("example.org", 3)] {
+        let bytes = add(host).encode();
+        assert_eq!(Request::decode(&bytes), Ok(add(host)));
+        let body = sent::Request::decode(&bytes[..]).expect("a request").body;
+        assert_eq!(matches!(body, Some(Body::ChangeAcls(_))), level == 2);
+        cluster.request(add(host));
+        assert_eq!(cluster.image().level().0, level);
+    }
+    assert_eq!(Image::decode_snapshot(&cluster.image().encode_snapshot()).as_ref(), Ok(cluster.image()));
 }

@@ -66,7 +66,7 @@ fn the_most_specific_of_eight_entries_applies() {
         cluster.request(change([QuotaChange::new(entity).unset(ProduceBytes)]));
     }
     assert_eq!(cluster.image().quotas().resolve("billing", "app", ProduceBytes), None);
-    assert_eq!(cluster.image().quotas().entries().len(), 1, "an entry goes with its last value");
+    assert_eq!(cluster.image().quotas().entries().count(), 1, "an entry goes with its last value");
     (0..cluster.log.len() as u64).for_each(|seed| check_replay(&cluster, seed));
 }
 
@@ -125,8 +125,10 @@ fn only_a_stored_quota_raises_the_level_and_entries_have_a_limit() {
     assert!(cluster.try_request(change([set(0), set(0)])).is_err());
     assert_eq!(cluster.image().level(), Level(0));
     let max = limits::QUOTA_ENTITIES_MAX;
-    cluster.request(change((0..max).map(set)));
+    cluster.request(change((0..limits::ACCESS_ITEMS_AT_ONCE).map(set)));
     assert_eq!(cluster.image().level(), Level(2));
+    cluster.request(change((0..max).map(set)));
+    assert_eq!(cluster.image().level(), Level(3));
     assert!(matches!(cluster.try_request(change([set(max)])), Err(Refusal::TooMany { .. })));
     cluster.request(change([set(max), of_user("0").unset(ProduceBytes)]));
 }

@@ -118,3 +118,21 @@ fn rotation_waits_for_fenced_brokers() {
         assert_eq!(cluster.image().logins().rotation().map(|rotation| rotation.other[0]), other);
     }
 }
+
+#[test]
+fn more_users_than_older_brokers_store_raise_the_level() {
+    let mut cluster = Cluster::with_upgraded_brokers();
+    let issued = IssuedCertificate { series: Series(7), expires_at: Timestamp(100) };
+    for index in 0..=quire_protocol::limits::ACCESS_ITEMS_AT_ONCE {
+        assert_eq!(cluster.image().level(), Level(0));
+        cluster.request(Request::Login(LoginRequest::User(index.to_string(), UserChange::Create(issued))));
+    }
+    assert_eq!(cluster.image().level(), Level(3));
+    for (change, is_same) in
+        [(UserChange::Seen, true), (UserChange::Revoke(Series(8)), false), (UserChange::Delete, false)]
+    {
+        let before = Arc::clone(cluster.image().logins());
+        cluster.request(Request::Login(LoginRequest::User("2000".into(), change)));
+        assert_eq!(before.has_same_credentials(cluster.image().logins()), is_same);
+    }
+}

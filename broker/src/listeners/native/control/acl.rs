@@ -2,15 +2,18 @@
 
 use quire_engine::controller::acls::{Acl, Resource, Role};
 use quire_protocol::acl::{AclBinding, Operation, ResourceType, UnknownAclCode, decode};
+use quire_protocol::rpc::control::acl_cursor::At;
 use quire_protocol::rpc::control::{
-    self, AclOperation, ChangeAclBindingsRequest, ChangeAclRequest, ChangeAclResponse, CheckAclRequest,
-    CheckAclResponse, ListAclsResponse,
+    self, AclCursor, AclOperation, ChangeAclBindingsRequest, ChangeAclRequest, ChangeAclResponse,
+    CheckAclRequest, CheckAclResponse, ListAclsRequest, ListAclsResponse,
 };
 use quire_protocol::{ErrorCode, limits};
 
+use super::page::{old_client_error, take_page};
 use crate::error::{RequestError, Result};
 use crate::handlers::acl;
 use crate::handlers::caller::Caller;
+use crate::listeners::native::session::Session;
 
 pub(super) async fn change(caller: &Caller, request: ChangeAclRequest) -> Result<ChangeAclResponse> {
     let permission = decode_acl(request.acl)?;
@@ -21,12 +24,35 @@ pub(super) async fn change(caller: &Caller, request: ChangeAclRequest) -> Result
     Ok(ChangeAclResponse {})
 }
 
-pub(super) fn list(caller: &Caller) -> Result<ListAclsResponse> {
-    let acls = acl::list(caller)?;
-    Ok(ListAclsResponse {
-        acls: acls.roles().iter().map(encode_acl).collect(),
-        bindings: acls.bindings().iter().map(Into::into).collect(),
-    })
+/// Refuses an older client that would omit entries, or show an entry for one host as one for all.
+pub(super) fn list(session: &Session, request: ListAclsRequest) -> Result<ListAclsResponse> {
+    let (acls, principal) = (acl::list(&session.caller)?, request.principal.as_deref());
+    let (first_role, first_binding) = match request.from.and_then(|cursor| cursor.at) {
+        None => (None, None),
+        Some(At::Acl(role)) => (Some(decode_acl(Some(role))?), None),
+        Some(At::Binding(binding)) => {
+            (None, Some(AclBinding::try_from(binding).map_err(unknown_code_error)?))
+        }
+    };
+    let roles = first_binding.is_none().then(|| acls.roles_from(principal, first_role));
+    let roles = roles.into_iter().flatten().map(|role| At::Acl(encode_acl(role)));
+    let bindings = acls.bindings_from(principal, first_binding).map(|binding| At::Binding(binding.into()));
+    let (page, next) = take_page(roles.chain(bindings), request.limit, "permissions")?;
+    let mut response =
+        ListAclsResponse { next: next.map(|at| AclCursor { at: Some(at) }), ..ListAclsResponse::default() };
+    for permission in page {
+        match permission {
+            At::Acl(role) => response.acls.push(role),
+            At::Binding(_) if request.limit == 0 && !session.reads_acl_bindings() => {
+                return Err(old_client_error("permissions with exact names, single operations or denials"));
+            }
+            At::Binding(binding) if request.limit == 0 && binding.host.is_some() => {
+                return Err(old_client_error("permissions for hosts"));
+            }
+            At::Binding(binding) => response.bindings.push(binding),
+        }
+    }
+    Ok(response)
 }
 
 pub(super) async fn change_bindings(
@@ -59,7 +85,9 @@ pub(super) fn check(caller: &Caller, request: &CheckAclRequest) -> Result<CheckA
             ));
         }
     };
-    let (allowed, reason) = acl::check(caller, &request.principal, operation, resource)?;
+    let host = request.host.as_deref().map(str::parse).transpose();
+    let host = host.map_err(|_| RequestError::invalid("the host is not an IP address"))?;
+    let (allowed, reason) = acl::check(caller, &request.principal, host, operation, resource)?;
     Ok(CheckAclResponse { allowed, reason })
 }
 

@@ -6,6 +6,7 @@ mod elections;
 mod groups;
 mod keys;
 mod offsets;
+mod page;
 mod quotas;
 mod throttle;
 mod topics;
@@ -18,13 +19,13 @@ use quire_protocol::rpc::control::InitProducerResponse;
 use quire_protocol::rpc::control::request::Body as Request;
 use quire_protocol::rpc::control::response::Body as Response;
 
+use super::session::Session;
 use crate::error::RequestError;
-use crate::handlers::caller::Caller;
 use crate::handlers::producer_ids;
 
 /// Handles every request after the hello.
-pub(super) async fn respond(caller: &Caller, request: Request) -> Result<Response, RequestError> {
-    let context = &caller.context;
+pub(super) async fn respond(session: &Session, request: Request) -> Result<Response, RequestError> {
+    let (caller, context) = (&session.caller, &session.caller.context);
     Ok(match request {
         Request::Hello(_) => return Err(RequestError::invalid("hello was already sent")),
         Request::DescribeCluster(_) => Response::DescribeCluster(cluster::describe(context)),
@@ -62,15 +63,15 @@ pub(super) async fn respond(caller: &Caller, request: Request) -> Result<Respons
             Response::CertifyUser(users::issue_certificate(caller, request).await?)
         }
         Request::ChangeUser(request) => Response::ChangeUser(users::change(caller, request).await?),
-        Request::ListUsers(_) => Response::ListUsers(users::list(caller)?),
+        Request::ListUsers(request) => Response::ListUsers(users::list(caller, &request)?),
         Request::Authority(request) => Response::Authority(users::manage_authority(caller, request).await?),
-        Request::ChangeAclBindings(request) => {
+        Request::ChangeAclBindings(request) | Request::ChangeHostAclBindings(request) => {
             Response::ChangeAclBindings(acl::change_bindings(caller, request).await?)
         }
         Request::CheckAcl(request) => Response::CheckAcl(acl::check(caller, &request)?),
-        Request::ListAcls(_) => Response::ListAcls(acl::list(caller)?),
+        Request::ListAcls(request) => Response::ListAcls(acl::list(session, request)?),
         Request::ChangeQuota(request) => Response::ChangeQuota(quotas::change(caller, request).await?),
-        Request::ListQuotas(_) => Response::ListQuotas(quotas::list(caller)?),
+        Request::ListQuotas(request) => Response::ListQuotas(quotas::list(caller, request)?),
         Request::ResolveQuotas(request) => Response::ResolveQuotas(quotas::resolve(caller, request)?),
         Request::FindCoordinator(request) => {
             Response::FindCoordinator(groups::find_coordinator(caller, request).await?)
@@ -164,7 +165,7 @@ pub(super) fn request_label(request: Option<&Request>) -> &'static str {
         Request::ChangeUser(_) => "change_user",
         Request::ListUsers(_) => "list_users",
         Request::Authority(_) => "authority",
-        Request::ChangeAclBindings(_) => "change_acl_bindings",
+        Request::ChangeAclBindings(_) | Request::ChangeHostAclBindings(_) => "change_acl_bindings",
         Request::CheckAcl(_) => "check_acl",
         Request::ListAcls(_) => "list_acls",
         Request::ChangeQuota(_) => "change_quota",

@@ -2,10 +2,11 @@
 
 use quire_protocol::quota::{self, QuotaKind};
 use quire_protocol::rpc::control::{
-    AppliedQuota, ChangeQuotaResponse, ListQuotasResponse, QuotaChange, QuotaEntry, ResolveQuotasRequest,
-    ResolveQuotasResponse,
+    AppliedQuota, ChangeQuotaResponse, ListQuotasRequest, ListQuotasResponse, QuotaChange, QuotaEntry,
+    ResolveQuotasRequest, ResolveQuotasResponse,
 };
 
+use super::page::take_page;
 use crate::error::Result;
 use crate::handlers::caller::Caller;
 use crate::handlers::quotas;
@@ -14,13 +15,15 @@ pub(super) async fn change(caller: &Caller, request: QuotaChange) -> Result<Chan
     quotas::change(caller, vec![request.into()]).await.map(|()| ChangeQuotaResponse {})
 }
 
-pub(super) fn list(caller: &Caller) -> Result<ListQuotasResponse> {
+pub(super) fn list(caller: &Caller, request: ListQuotasRequest) -> Result<ListQuotasResponse> {
     let quotas = quotas::list(caller)?;
-    let entries = quotas.entries().iter().map(|(entity, values)| QuotaEntry {
+    let rest = quotas.entries_from(request.from.unwrap_or_default().into());
+    let (page, next) = take_page(rest, request.limit, "quota entries")?;
+    let entries = page.into_iter().map(|(entity, values)| QuotaEntry {
         entity: Some(entity.into()),
         values: quota::encode_values(values),
     });
-    Ok(ListQuotasResponse { entries: entries.collect() })
+    Ok(ListQuotasResponse { entries: entries.collect(), next: next.map(|(entity, _)| entity.into()) })
 }
 
 pub(super) fn resolve(caller: &Caller, request: ResolveQuotasRequest) -> Result<ResolveQuotasResponse> {

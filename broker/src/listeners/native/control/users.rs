@@ -3,9 +3,10 @@
 use quire_protocol::rpc::control::change_user_request::Change;
 use quire_protocol::rpc::control::{
     self, AuthorityRequest, AuthorityResponse, Certificate, CertifyUserRequest, ChangeUserRequest,
-    ChangeUserResponse, ListUsersResponse, RotationStep,
+    ChangeUserResponse, ListUsersRequest, ListUsersResponse, RotationStep,
 };
 
+use super::page::take_page;
 use crate::cluster::certificates::SignedCert;
 use crate::error::{RequestError, Result};
 use crate::handlers::caller::Caller;
@@ -30,14 +31,16 @@ pub(super) async fn change(caller: &Caller, request: ChangeUserRequest) -> Resul
     Ok(ChangeUserResponse {})
 }
 
-pub(super) fn list(caller: &Caller) -> Result<ListUsersResponse> {
-    let users = users::list(caller)?.into_iter().map(|user| control::User {
+pub(super) fn list(caller: &Caller, request: &ListUsersRequest) -> Result<ListUsersResponse> {
+    let logins = users::list(caller)?;
+    let (page, next) = take_page(logins.users_from(&request.from), request.limit, "users")?;
+    let users = page.into_iter().map(|user| control::User {
         name: user.name.to_string(),
         expires_at: user.expires_at.map(|at| at.0),
         seen_at: user.seen_at.map(|at| at.0),
         has_password: user.password.is_some(),
     });
-    Ok(ListUsersResponse { users: users.collect() })
+    Ok(ListUsersResponse { users: users.collect(), next: next.map(|user| user.name.to_string()) })
 }
 
 pub(super) async fn manage_authority(

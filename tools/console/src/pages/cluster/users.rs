@@ -34,11 +34,18 @@ const PERMISSION_COMMANDS: [(&str, &str); 6] = [
     ("Revoke a permission", "acl remove NAME produce --prefix PREFIX"),
 ];
 
-/// The page of each table.
-#[derive(Clone, Copy, Serialize, Deserialize)]
+/// The only principal to show, and the page of each table.
+#[derive(Clone, Serialize, Deserialize)]
 pub struct Query {
+    principal: Option<String>,
     users: Option<usize>,
     permissions: Option<usize>,
+}
+
+impl Query {
+    fn principal(&self) -> Option<&str> {
+        self.principal.as_deref().filter(|name| !name.is_empty())
+    }
 }
 
 pub async fn page(
@@ -46,11 +53,22 @@ pub async fn page(
     Params(query): Params<Query>,
 ) -> Result<Page, PageError> {
     let admin = context.client.admin();
-    let content = match tokio::try_join!(admin.list_users(), admin.list_permissions()).map_err(Failure::from)
-    {
+    let principal = query.principal();
+    let listed_users = async {
+        match principal {
+            Some(name) => admin.find_user(name).await.map(Vec::from_iter),
+            None => admin.list_users().await,
+        }
+    };
+    let listed = tokio::try_join!(listed_users, users::permissions_for(&context.client, principal));
+    let content = match listed.map_err(Failure::from) {
         Ok((users, permissions)) => html! {
-            (view::panel("Users", user_table(&users, &permissions, query)))
-            (view::panel("Permissions", permission_table(&permissions, query)))
+            form.toolbar method="get" action="/cluster/users" role="search" {
+                input type="search" name="principal" value=[principal] placeholder="Exact name" aria-label="Principal" data-key="/";
+                button { "Find" }
+            }
+            (view::panel("Users", user_table(&users, &permissions, &query)))
+            (view::panel("Permissions", permission_table(&permissions, &query)))
             .columns {
                 (commands(&context, "Change users", &USER_COMMANDS))
                 (commands(&context, "Change permissions", &PERMISSION_COMMANDS))
@@ -64,12 +82,17 @@ pub async fn page(
     Ok(Page::new(Section::Cluster, "Users", html! { (super::header("Users")) (content) }))
 }
 
-fn user_table(all: &[User], permissions: &Permissions, query: Query) -> Markup {
+fn user_table(all: &[User], permissions: &Permissions, query: &Query) -> Markup {
     if all.is_empty() {
-        return view::empty_state("There are no users besides the administrator.");
+        return view::empty_state(match query.principal() {
+            Some(_) => "No user has this name.",
+            None => "There are no users besides the administrator.",
+        });
     }
     let (paging, now) = (Paging::new(query.users, all.len()), time::now());
-    let rows = html! { @for user in &all[paging.range()] { (user_row(user, permissions, now)) } };
+    let summaries = users::summarize_permissions(permissions);
+    let granted = |user: &User| summaries.get(user.name.as_str()).map_or("", String::as_str);
+    let rows = html! { @for user in &all[paging.range()] { (user_row(user, granted(user), now)) } };
     let columns = [
         ("User", ""),
         ("Last seen", "optional"),
@@ -79,12 +102,11 @@ fn user_table(all: &[User], permissions: &Permissions, query: Query) -> Markup {
     ];
     html! {
         (view::table("Users", &columns, rows))
-        (paging.links(|page| address::with_query("/cluster/users", &Query { users: Some(page), ..query })))
+        (paging.links(|page| address::with_query("/cluster/users", &Query { users: Some(page), ..query.clone() })))
     }
 }
 
-fn user_row(user: &User, permissions: &Permissions, now: Timestamp) -> Markup {
-    let granted = users::summarize_permissions(permissions, &user.name);
+fn user_row(user: &User, granted: &str, now: Timestamp) -> Markup {
     html! {
         tr {
             td.clip { (view::text(&user.name)) }
@@ -99,12 +121,13 @@ fn user_row(user: &User, permissions: &Permissions, now: Timestamp) -> Markup {
     }
 }
 
-fn permission_table(permissions: &Permissions, query: Query) -> Markup {
+fn permission_table(permissions: &Permissions, query: &Query) -> Markup {
     let all = users::permission_rows(permissions);
     if all.is_empty() {
-        return view::empty_state(
-            "No permissions are granted: only the administrator's profile may do anything.",
-        );
+        return view::empty_state(match query.principal() {
+            Some(_) => "No permission applies to this principal.",
+            None => "No permissions are granted: only the administrator's profile may do anything.",
+        });
     }
     let paging = Paging::new(query.permissions, all.len());
     let rows = html! {
@@ -118,7 +141,7 @@ fn permission_table(permissions: &Permissions, query: Query) -> Markup {
     };
     html! {
         (view::table("Permissions", &[("Principal", ""), ("Operation", ""), ("Resource", "")], rows))
-        (paging.links(|page| address::with_query("/cluster/users", &Query { permissions: Some(page), ..query })))
+        (paging.links(|page| address::with_query("/cluster/users", &Query { permissions: Some(page), ..query.clone() })))
     }
 }
 

@@ -2,7 +2,10 @@
 //!
 //! Every enum has Kafka's numbers, on the wire and in the metadata log.
 
+mod subnet;
+
 use crate::rpc::{control, metadata};
+pub use subnet::Subnet;
 
 /// Defines an enum with Kafka's number and the command line's name for each variant.
 macro_rules! numbered {
@@ -128,6 +131,8 @@ pub struct AclBinding {
     pub operation: Operation,
     /// Whether the operation is allowed or denied.
     pub permission: PermissionType,
+    /// The client's IP address, a subnet such as `10.1.0.0/16`, or [`AclBinding::WILDCARD`]. As in Kafka, a host name matches no client.
+    pub host: String,
 }
 
 /// An entry with a number that this version does not know.
@@ -137,7 +142,7 @@ pub struct AclBinding {
 pub struct UnknownAclCode;
 
 impl AclBinding {
-    /// The principal that matches all clients, and the literal name that matches all resources.
+    /// The principal and the host that match all clients, and the literal name that matches all resources.
     pub const WILDCARD: &'static str = "*";
     /// The name of the cluster as a resource.
     pub const CLUSTER_NAME: &'static str = "kafka-cluster";
@@ -159,6 +164,7 @@ impl AclBinding {
             name: name.into(),
             operation,
             permission: PermissionType::Allow,
+            host: AclBinding::WILDCARD.to_owned(),
         }
     }
 
@@ -172,6 +178,22 @@ impl AclBinding {
     #[must_use]
     pub fn denied(self) -> AclBinding {
         AclBinding { permission: PermissionType::Deny, ..self }
+    }
+
+    /// Limits the entry to the clients with this IP address, or in this subnet.
+    #[must_use]
+    pub fn with_host(self, host: impl Into<String>) -> AclBinding {
+        AclBinding { host: host.into(), ..self }
+    }
+
+    /// Whether the entry depends on the client's address.
+    pub fn has_host(&self) -> bool {
+        self.host != AclBinding::WILDCARD
+    }
+
+    /// Whether the entry is a denial.
+    pub fn is_denial(&self) -> bool {
+        self.permission == PermissionType::Deny
     }
 
     /// Whether the entry belongs to the user with this name. An entry for all clients belongs only to `*`.
@@ -206,6 +228,7 @@ macro_rules! conversions {
                     name: binding.name.clone(),
                     operation: binding.operation.code().into(),
                     permission: binding.permission.code().into(),
+                    host: binding.has_host().then(|| binding.host.clone()),
                 }
             }
         }
@@ -222,6 +245,7 @@ macro_rules! conversions {
                     name: message.name,
                     operation: decode(message.operation, Operation::from_code)?,
                     permission: decode(message.permission, PermissionType::from_code)?,
+                    host: message.host.unwrap_or_else(|| AclBinding::WILDCARD.to_owned()),
                 })
             }
         }
