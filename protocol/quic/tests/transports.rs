@@ -222,6 +222,42 @@ async fn dropping_the_last_handle_closes_the_connection(client: Connection, brok
     broker.closed().await;
 }
 
+/// A tunnel accepts everything at once and delivers it slowly, so pings wait behind the data and no write ever blocks.
+#[tokio::test(start_paused = true)]
+async fn a_slow_tcp_transfer_outlasts_the_idle_timeout_in_both_directions() {
+    let ((at_client, near), (far, at_broker)) = (tcp_sockets().await, tcp_sockets().await);
+    let transfers = async {
+        let (client, broker) = tcp_handshake(at_client, at_broker, SETTINGS).await;
+        let ((mut client_send, mut client_recv), (mut broker_send, mut broker_recv)) =
+            open(&client, &broker).await;
+        let sent: Vec<u8> = (0..=250).cycle().take(400_000).collect();
+        for (send, recv) in [(&mut client_send, &mut broker_recv), (&mut broker_send, &mut client_recv)] {
+            let mut received = vec![0; sent.len()];
+            send.write_all(&sent).await.expect("written");
+            recv.read_exact(&mut received).await.expect("read");
+            assert!(received == sent);
+            assert_eq!((client.close_reason(), broker.close_reason()), (None, None));
+        }
+    };
+    tokio::select! {
+        () = relay_slowly(&near, &far) => {}
+        () = relay_slowly(&far, &near) => {}
+        () = transfers => {}
+    }
+}
+
+/// Relays 10,000 bytes a second, forever.
+async fn relay_slowly(from: &TcpStream, to: &TcpStream) {
+    to.set_nodelay(true).expect("an open socket");
+    let (mut queue, mut ticks) = (Vec::new(), tokio::time::interval(Duration::from_millis(50)));
+    loop {
+        ticks.tick().await;
+        while from.try_read_buf(&mut queue).is_ok_and(|count| count > 0) {}
+        let count = to.try_write(&queue[..queue.len().min(500)]).unwrap_or(0);
+        queue.drain(..count);
+    }
+}
+
 #[tokio::test]
 async fn an_idle_tcp_connection_stays_open_and_a_cut_one_times_out_at_both_ends() {
     let ((at_client, mut near), (mut far, at_broker)) = (tcp_sockets().await, tcp_sockets().await);

@@ -21,7 +21,8 @@ use tokio_rustls::client::TlsStream;
 
 use super::connection::{Connection, ConnectionEnd, ConnectionState, Side, TaskGuard};
 use super::diverted::DivertErrors;
-use super::socket::{Socket, TLS_BUFFER_BYTES};
+use super::receipts::WithReceipts;
+use super::socket::{Activity, Socket, TLS_BUFFER_BYTES};
 use super::stream::Payload;
 use super::{
     Endpoint, FRAME_BYTES_MAX, HEADERS_BYTES_MAX, Settings, close_notice, handshake_error, http_error,
@@ -50,6 +51,7 @@ impl Endpoint {
             return Err(other_protocol_error("the server chose no protocol"));
         }
         let certificates = session.peer_certificates().unwrap_or_default().to_vec();
+        let tls = WithReceipts::new(tls, Arc::clone(&activity), settings.idle_timeout);
         let (tls, read_error) = DivertErrors::new(tls);
         let handshake = builder(settings).handshake(tls).await;
         let (mut requests, http) = handshake.map_err(|error| http_error(&error))?;
@@ -95,7 +97,7 @@ fn builder(settings: Settings) -> h2::client::Builder {
 struct ClientTask {
     /// Declared first, so that the connection has its reason before dropping `http` fails the streams.
     state: TaskGuard,
-    http: h2::client::Connection<DivertErrors<TlsStream<Socket>>, Payload>,
+    http: h2::client::Connection<DivertErrors<WithReceipts<TlsStream<Socket>>>, Payload>,
     close_notice: ResponseFuture,
     read_error: oneshot::Receiver<io::Error>,
     closing: watch::Receiver<Option<ApplicationClose>>,
@@ -127,7 +129,7 @@ impl ClientTask {
             error = transfer => error,
             () = state.wait_for_close(&mut self.closing) => ConnectionError::LocallyClosed,
             () = state.activity.wait_for_silence(idle_timeout) => ConnectionError::TimedOut,
-            never = ping_forever(pings, crate::keep_alive_interval(idle_timeout)) => never,
+            never = ping_forever(pings, &state.activity, crate::keep_alive_interval(idle_timeout)) => never,
         };
         let is_closed_here = error == ConnectionError::LocallyClosed;
         state.end(ConnectionEnd::Lost(error));
@@ -140,10 +142,12 @@ impl ClientTask {
     }
 }
 
-/// Pings even while data arrives, because the broker needs a sign of life from a client that only reads.
-async fn ping_forever<T>(mut pings: PingPong, interval: Duration) -> T {
+/// Pings only a silent broker. A broker that sends data gets receipts, and h2 would not read them while a ping's response waits for
+/// room in the socket.
+async fn ping_forever<T>(mut pings: PingPong, activity: &Activity, interval: Duration) -> T {
     loop {
         tokio::time::sleep(interval).await;
+        activity.wait_for_silence(interval).await;
         // HTTP/2 allows one ping at a time, so this collects the last one's response, and sends none without it.
         let _ = pings.poll_pong(&mut Context::from_waker(Waker::noop()));
         let _ = pings.send_ping(Ping::opaque());

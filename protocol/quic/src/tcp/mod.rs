@@ -11,6 +11,7 @@ mod close_notice;
 mod connection;
 mod diverted;
 mod inbox;
+mod receipts;
 mod server;
 mod socket;
 mod stream;

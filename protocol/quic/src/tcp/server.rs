@@ -20,6 +20,7 @@ use tokio_rustls::server::TlsStream;
 
 use super::connection::{Connection, ConnectionEnd, ConnectionState, IncomingStream, Side, TaskGuard};
 use super::inbox::{self, InboxFiller};
+use super::receipts::WithReceipts;
 use super::socket::{Socket, TLS_BUFFER_BYTES};
 use super::stream::Payload;
 use super::{
@@ -60,6 +61,7 @@ impl Endpoint {
             return Err(other_protocol_error("the client offered no protocol"));
         }
         let certificates = session.peer_certificates().unwrap_or_default().to_vec();
+        let tls = WithReceipts::new(tls, Arc::clone(&activity), settings.idle_timeout);
         let mut http = builder(settings).handshake(tls).await.map_err(|error| http_error(&error))?;
         let first_request = http.accept().await.ok_or(ConnectionError::Reset)?;
         let (_, close_notice) = first_request.map_err(|error| http_error(&error))?;
@@ -113,7 +115,7 @@ struct ServerTask {
 }
 
 struct Streams {
-    http: h2::server::Connection<TlsStream<Socket>, Payload>,
+    http: h2::server::Connection<WithReceipts<TlsStream<Socket>>, Payload>,
     /// Declared after `http`, so that they find its error when they are dropped.
     inboxes: FuturesUnordered<InboxFiller>,
     queue: mpsc::Sender<IncomingStream>,

@@ -3,7 +3,7 @@
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -26,8 +26,15 @@ pub(super) struct Socket {
 /// The peer's signs of life.
 #[derive(Debug)]
 pub(super) struct Activity {
-    last: Mutex<Instant>,
+    times: Mutex<ActivityTimes>,
     is_write_blocked: AtomicBool,
+}
+
+#[derive(Debug)]
+struct ActivityTimes {
+    last: Instant,
+    /// The first read since the last write.
+    only_reading_since: Option<Instant>,
 }
 
 impl Socket {
@@ -35,8 +42,8 @@ impl Socket {
         // This only affects speed, so its error is ignored.
         let _ = stream.set_nodelay(true);
         let stream = BufReader::with_capacity(READ_BUFFER_BYTES, stream);
-        let activity =
-            Arc::new(Activity { last: Mutex::new(Instant::now()), is_write_blocked: false.into() });
+        let times = Mutex::new(ActivityTimes { last: Instant::now(), only_reading_since: None });
+        let activity = Arc::new(Activity { times, is_write_blocked: false.into() });
         (Socket { stream, activity: Arc::clone(&activity) }, activity)
     }
 }
@@ -45,7 +52,7 @@ impl Activity {
     /// Returns once the peer has neither sent nor accepted anything for this long.
     pub(super) async fn wait_for_silence(&self, duration: Duration) {
         loop {
-            let deadline = *self.last.lock().unwrap_or_else(PoisonError::into_inner) + duration;
+            let deadline = self.times().last + duration;
             if deadline <= Instant::now() {
                 return;
             }
@@ -58,8 +65,29 @@ impl Activity {
         self.is_write_blocked.load(Ordering::Relaxed)
     }
 
-    fn record(&self) {
-        *self.last.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
+    /// Returns whether reads have continued for `interval` without a write. If so, the caller must send a receipt.
+    pub(super) fn take_due_receipt(&self, interval: Duration) -> bool {
+        let ActivityTimes { last, only_reading_since } = &mut *self.times();
+        only_reading_since.take_if(|since| *since + interval <= *last).is_some()
+    }
+
+    fn record_read(&self) {
+        let (mut times, now) = (self.times(), Instant::now());
+        times.last = now;
+        times.only_reading_since.get_or_insert(now);
+    }
+
+    fn record_write(&self, is_blocked: bool) {
+        let mut times = self.times();
+        times.only_reading_since = None;
+        // A full socket gets room only when the peer acknowledges data. Peers of release 0.1.2 send no receipts.
+        if self.is_write_blocked.swap(is_blocked, Ordering::Relaxed) && !is_blocked {
+            times.last = Instant::now();
+        }
+    }
+
+    fn times(&self) -> MutexGuard<'_, ActivityTimes> {
+        self.times.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -71,7 +99,7 @@ impl AsyncRead for Socket {
     ) -> Poll<io::Result<()>> {
         let polled = Pin::new(&mut self.stream).poll_read(context, out);
         if polled.is_ready() {
-            self.activity.record();
+            self.activity.record_read();
         }
         polled
     }
@@ -88,10 +116,7 @@ impl AsyncWrite for Socket {
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let polled = Pin::new(&mut self.stream).poll_write_vectored(context, slices);
-        // A full socket gets room only when the peer acknowledges data. On a slow link, pings can wait behind that data.
-        if self.activity.is_write_blocked.swap(polled.is_pending(), Ordering::Relaxed) && polled.is_ready() {
-            self.activity.record();
-        }
+        self.activity.record_write(polled.is_pending());
         polled
     }
 
