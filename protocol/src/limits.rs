@@ -118,7 +118,7 @@ pub const PRODUCE_MEMORY_SHARES: usize = 4;
 pub const REPLICATING_BATCHES_MAX: usize = 64 * 1024;
 /// While other clients wait for memory, one that holds some must transfer one step of it within this time.
 pub const STALL_TIME_MAX: Duration = Duration::from_secs(2);
-/// The steps of one transfer: about the rate that [`MESSAGE_TIME_MAX`] requires anyway.
+/// The steps of one transfer.
 pub const STALL_STEPS: usize = 16;
 /// How often the broker checks whether a slow client keeps others waiting.
 pub const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -182,14 +182,14 @@ pub const STREAMS_INITIAL: u32 = 64;
 pub const RPC_MEMORY_BYTES: usize = 64 * 1024 * 1024;
 /// Timeout from the end of the handshake to the end of the hello exchange.
 pub const HELLO_TIME_MAX: Duration = Duration::from_secs(10);
-/// Timeout from the first byte of a stream header, a control message or a batch to its last.
+/// The time for a header or a short request to arrive, and the longest pause inside a longer request or a batch.
 pub const MESSAGE_TIME_MAX: Duration = Duration::from_secs(30);
 /// How long a produce stream waits for memory before it is rejected.
 pub const PRODUCE_MEMORY_WAIT_MAX: Duration = Duration::from_millis(500);
 /// Disk reads that one connection's consumers may hold at once, so that a stalled client pins little memory
 /// (mapped pages, or heap where files are not mapped).
 pub const COLD_READS_PER_CONNECTION: usize = 4;
-/// How long a consumer may leave frames unread for which it granted credit.
+/// How long a native client may read nothing of a response, or of frames for which it granted credit.
 pub const CONSUME_STALL_MAX: Duration = Duration::from_secs(60);
 
 /// Largest UDP payload sent and accepted (bytes). Each connection discovers its path's MTU: all of this on
@@ -215,6 +215,8 @@ pub const CONGESTION_WINDOW_INITIAL_BYTES: u64 = 1024 * 1024;
 pub const RTT_INITIAL: Duration = Duration::from_millis(50);
 /// A connection that receives nothing for this long is closed.
 pub const IDLE_TIME_MAX: Duration = Duration::from_secs(30);
+/// A Kafka or HTTP connection is closed if its peer acknowledges nothing for this long.
+pub const TCP_SILENCE_MAX: Duration = Duration::from_secs(60);
 /// An idle connection sends a ping this often.
 pub const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(8);
 /// A client's default idle timeout. Shorter than a broker's, because a killed broker sends no close, and the
@@ -254,7 +256,9 @@ pub const LACKING_LEADER_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 pub const PEER_MESSAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Memory for requests being read on one peer connection (bytes), so that a stalled peer blocks only itself.
 pub const PEER_CONNECTION_BYTES: usize = 4 * PEER_MESSAGE_BYTES_MAX;
-/// Timeout from the first byte of a message between brokers to its last.
+/// The slowest link that long messages between brokers get time for.
+pub const PEER_BYTES_PER_SECOND_MIN: usize = 8 * 1024;
+/// Timeout from the first byte of a short message between brokers to its last.
 pub const PEER_MESSAGE_TIME_MAX: Duration = Duration::from_secs(5);
 /// Most intact offset runs that a replica reports for an unclean election. Each epoch or gap starts one.
 pub const INTACT_RANGES_MAX: usize = 4096;

@@ -171,7 +171,8 @@ async fn upload_at_rate(rate: usize, is_contended: bool) -> (Result<(), UploadEr
 #[tokio::test(start_paused = true)]
 async fn a_slow_upload_loses_its_memory_only_while_others_wait() {
     assert_eq!(upload_at_rate(10, true).await, (Err(Stalled.into()), 2));
-    assert_eq!(upload_at_rate(10, false).await, (Err(UploadError::TooSlow), 30));
+    assert_eq!(upload_at_rate(KIB, false).await, (Ok(()), 127));
+    assert_eq!(upload_at_rate(0, false).await, (Err(UploadError::TooSlow), 30));
     assert_eq!(upload_at_rate(8 * KIB, true).await, (Ok(()), 15));
 }
 

@@ -21,7 +21,7 @@ pub(crate) struct Upload {
     bytes: BytesMut,
     memory: Reservation,
     pace: StallDetector,
-    /// The deadline. Time spent waiting for memory extends it.
+    /// The deadline for the next bytes. Time spent waiting for memory extends it.
     due: Instant,
     waiting_since: Option<Instant>,
     wait_max: Option<Duration>,
@@ -32,7 +32,7 @@ pub(crate) struct Upload {
 pub(crate) enum UploadError {
     #[error("the client has left")]
     Gone,
-    #[error("a request did not arrive within {:?}", limits::MESSAGE_TIME_MAX)]
+    #[error("the client sent no more of its request for {:?}", limits::MESSAGE_TIME_MAX)]
     TooSlow,
     #[error(transparent)]
     Stalled(#[from] Stalled),
@@ -67,6 +67,7 @@ impl Upload {
                 Ok(0) | Err(_) => return Err(UploadError::Gone),
                 Ok(count) => self.pace.record_progress(count),
             }
+            self.due = Instant::now() + limits::MESSAGE_TIME_MAX;
         }
         Ok(())
     }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use quire_protocol::rpc::peer::{request, response};
 
-use super::peers::{PeerError, Peers};
+use super::peers::{PeerError, Peers, transfer_time};
 use crate::config::HostPort;
 use crate::controller::raft::{Member, Transport, TransportError};
 
@@ -29,6 +29,8 @@ impl Transport for PeerTransport {
         time: Duration,
     ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
         let (peers, to) = (self.peers.clone(), to.clone());
+        // Raft resends the same entries or snapshot after a timeout, so a node behind a slow link would never catch up.
+        let time = time + transfer_time(request.len());
         Box::pin(async move {
             let call = |request| peers.call(to.broker, request::Body::Raft(request), time);
             let reply = match call(request.clone()).await {

@@ -218,8 +218,7 @@ async fn serve_request(
     mut send: SendStream,
     mut recv: RecvStream,
 ) {
-    let received = timeout(limits::PEER_MESSAGE_TIME_MAX, read_request(memory, &mut recv)).await;
-    let body = match received.unwrap_or_else(|_| Err("the request did not come in time".to_owned())) {
+    let body = match read_request(memory, &mut recv).await {
         Ok(request) => tokio::select! {
             body = service.serve(from, request) => body,
             // The caller has cancelled the request.
@@ -228,7 +227,9 @@ async fn serve_request(
         Err(why) => response::Body::Failure(Failure::new(ErrorCode::InvalidRequest, why)),
     };
     let bytes = message::encode_response(&limit_response_size(body));
-    match timeout(limits::PEER_MESSAGE_TIME_MAX, send.write_all(&bytes)).await {
+    match timeout(limits::PEER_MESSAGE_TIME_MAX + message::transfer_time(bytes.len()), send.write_all(&bytes))
+        .await
+    {
         Ok(Ok(())) => drop(send.finish()),
         // Reset the stream, so that a partial response is not mistaken for a complete one.
         _ => drop(send.reset(close_code(ErrorCode::TimedOut))),
@@ -236,9 +237,14 @@ async fn serve_request(
 }
 
 async fn read_request(memory: &Semaphore, recv: &mut RecvStream) -> Result<request::Body, String> {
-    let length = message::read_length(recv, limits::PEER_MESSAGE_BYTES_MAX).await?;
-    let _memory = memory.acquire_many(length as u32).await.map_err(|error| error.to_string())?;
-    let bytes = message::read_body(recv, length).await?;
+    let late = |_| "the request did not come in time";
+    let length = message::read_length(recv, limits::PEER_MESSAGE_BYTES_MAX);
+    let length = timeout(limits::PEER_MESSAGE_TIME_MAX, length).await.map_err(late)??;
+    let receiving = timeout(limits::PEER_MESSAGE_TIME_MAX + message::transfer_time(length), async {
+        let _memory = memory.acquire_many(length as u32).await.map_err(|error| error.to_string())?;
+        message::read_body(recv, length).await
+    });
+    let bytes = receiving.await.map_err(late)??;
     let request = peer::Request::decode(bytes).map_err(|error| error.to_string())?;
     match request.body {
         Some(request::Body::Hello(_)) => Err("hello was already sent".to_owned()),

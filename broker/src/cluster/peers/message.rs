@@ -1,5 +1,7 @@
 //! The framing of requests and responses on a control stream: stream kind (requests only), length, protobuf.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use prost::Message;
 use quinn::{RecvStream, SendStream};
@@ -8,6 +10,12 @@ use quire_protocol::rpc::peer::{self, response};
 use quire_protocol::stream::{PREFIX_LEN, StreamKind};
 
 use super::PeerError;
+
+/// Returns the extra time that a message gets for its length, so that it also arrives over a slow link. A dead peer does not use this
+/// time, because its connection times out.
+pub(crate) fn transfer_time(length: usize) -> Duration {
+    Duration::from_secs((length / limits::PEER_BYTES_PER_SECOND_MIN) as u64)
+}
 
 /// Encodes a request with the stream prefix and its length.
 pub(super) fn encode(request: &peer::Request) -> Result<Vec<u8>, PeerError> {

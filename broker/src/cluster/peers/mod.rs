@@ -50,6 +50,7 @@ use crate::tls::trust::Trust;
 use accept::InboundConnections;
 use lane::Lane;
 use link::Link;
+pub(crate) use message::transfer_time;
 
 /// Handles requests from other brokers. The sender is authenticated, but its input is untrusted.
 pub(crate) trait PeerService: Send + Sync + 'static {

@@ -290,6 +290,22 @@ async fn messages_are_as_long_as_the_limit_and_no_longer() {
 }
 
 #[tokio::test]
+async fn a_long_request_gets_time_for_a_slow_link() {
+    let (_called, caller, echo) = Cluster::new().server_and_caller();
+    let request = peer::Request { body: Some(request::Body::Raft(vec![7; 80_000].into())) };
+    let request = message::encode(&request).expect("within the limit");
+    let (mut send, mut recv) = caller.open_stream(BrokerId(1), StreamKind::Rpc, 0).await.expect("opened");
+    tokio::time::pause();
+    for piece in request[quire_protocol::stream::PREFIX_LEN..].chunks(500) {
+        tokio::time::advance(Duration::from_millis(50)).await;
+        send.write_all(piece).await.expect("the broker still reads");
+    }
+    tokio::time::resume();
+    recv.read_to_end(limits::PEER_MESSAGE_BYTES_MAX).await.expect("a response");
+    assert_eq!(echo.served.load(Ordering::Relaxed), 1);
+}
+
+#[tokio::test]
 async fn oversized_length_prefix_is_rejected_before_allocation() {
     let (_called, caller, echo) = Cluster::new().server_and_caller();
     let link = caller.shared.link(BrokerId(1), Lane::Control, 0).expect("known");

@@ -563,7 +563,10 @@ impl Node {
         let request = wire_form::ProposeRequest { request: request.encode().into() };
         let body = wire_form::request::Body::Propose(request);
         let time = deadline.saturating_duration_since(Instant::now());
-        match self.call(node, member, body, time).await {
+        // The transport gives a long request extra time, but its client does not wait longer.
+        let called = tokio::time::timeout(time + RETRY_INTERVAL, self.call(node, member, body, time)).await;
+        match called.unwrap_or_else(|_| Err(TransportError::Unanswered(format!("timed out after {time:?}"))))
+        {
             Ok(wire_form::response::Body::Propose(response)) => service::decode_propose_response(response),
             Ok(wire_form::response::Body::Unserved(unserved)) => Attempt::Retry(unserved.why),
             Ok(_) => Attempt::unknown_outcome("an unexpected response"),

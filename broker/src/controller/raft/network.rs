@@ -25,7 +25,7 @@ use super::wire as convert;
 
 /// Carries a request to another node, and its response back.
 pub trait Transport: Debug + Send + Sync + 'static {
-    /// Sends one request. Fails when `time` has passed or the connection is lost.
+    /// Sends one request. Fails when `time` has passed or the connection is lost. A long request may get extra time for its transfer.
     fn call(
         &self,
         to: &Member,

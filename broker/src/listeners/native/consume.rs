@@ -12,7 +12,6 @@ use quire_protocol::stream::{Answer, ConsumeHeader, Frames, Opened};
 use quire_protocol::transaction::{AbortedTransaction, IsolationLevel};
 use quire_protocol::{ErrorCode, Offset, limits};
 use quire_quic::{RecvStream, SendStream};
-use tokio::time::timeout;
 
 use super::message::{StreamEnd, write_or_evict};
 use super::session::Session;
@@ -22,7 +21,6 @@ use crate::handlers::caller::Caller;
 use crate::handlers::fetch::{self, Reader};
 use crate::handlers::reading::{Read, remove_aborted_records};
 use crate::handlers::throttle::Throttle;
-use crate::net::endpoint::close_code;
 
 const CREDIT_MESSAGE_LEN: usize = 8;
 /// One read takes at most this fraction of a second's quota, so that the streams of a quota take short turns.
@@ -217,14 +215,7 @@ async fn write_response(
     answers.into_iter().for_each(|answer| answer.encode(&mut head));
     let mut chunks = vec![head.into()];
     chunks.extend(frames.into_iter().flat_map(quire_quic::pieces));
-    match timeout(limits::CONSUME_STALL_MAX, write_or_evict(send, &mut chunks, memory.as_slice())).await {
-        Ok(Ok(written)) => written.map_err(|_| StreamEnd::Gone),
-        Ok(Err(_)) | Err(_) => {
-            // Part of the response may be written. Only a reset keeps the client from seeing it as complete.
-            send.reset(close_code(ErrorCode::TimedOut));
-            Err(StreamEnd::Gone)
-        }
-    }
+    write_or_evict(send, &mut chunks, memory.as_slice()).await
 }
 
 #[cfg(test)]

@@ -1,14 +1,13 @@
 //! Reads fixed-size messages within their deadline, and writes error responses.
 
 use bytes::Bytes;
-use quinn::WriteError;
 use quire_protocol::ErrorCode;
 use quire_protocol::limits;
 use quire_protocol::stream::{Answer, StreamError};
 use quire_quic::{RecvStream, SendStream};
 use tokio::time::timeout;
 
-use crate::budget::{Account, StallDetector, Stalled, UploadError};
+use crate::budget::{Account, StallDetector, UploadError};
 use crate::error::{RequestError, Result};
 use crate::net::endpoint::close_code;
 
@@ -40,24 +39,31 @@ impl From<UploadError> for StreamEnd {
     }
 }
 
-/// Writes all chunks. Fails if the client reads too slowly while others wait for the memory in `accounts`.
-/// The inner error means that the client is gone.
+/// Writes all chunks. Resets the stream if the client stops reading, or reads too slowly while others wait for the memory in `accounts`.
 pub(super) async fn write_or_evict(
     send: &mut SendStream,
     mut chunks: &mut [Bytes],
     accounts: &[&Account],
-) -> Result<Result<(), WriteError>, Stalled> {
+) -> Result<(), StreamEnd> {
     let mut pace = StallDetector::new(chunks.iter().map(Bytes::len).sum());
     while !chunks.is_empty() {
-        match pace.run_io(accounts, send.write_chunks(chunks)).await? {
-            Ok(written) => {
-                pace.record_progress(written.bytes);
-                chunks = &mut chunks[written.chunks..];
-            }
-            Err(error) => return Ok(Err(error)),
-        }
+        let writing = timeout(limits::CONSUME_STALL_MAX, send.write_chunks(chunks));
+        let Ok(Ok(written)) = pace.run_io(accounts, writing).await else {
+            // Only a reset keeps the client from treating a partial response as complete.
+            send.reset(close_code(ErrorCode::TimedOut));
+            return Err(StreamEnd::Gone);
+        };
+        let written = written.map_err(|_| StreamEnd::Gone)?;
+        pace.record_progress(written.bytes);
+        chunks = &mut chunks[written.chunks..];
     }
-    Ok(Ok(()))
+    Ok(())
+}
+
+/// Fills a short buffer within the time for a message.
+pub(super) async fn read_short(recv: &mut RecvStream, out: &mut [u8], what: &str) -> Result<(), StreamEnd> {
+    let read = timeout(limits::MESSAGE_TIME_MAX, recv.read_exact(out)).await;
+    read.map_err(|_| read_timeout_error(what))?.map_err(|_| StreamEnd::Gone)
 }
 
 /// Reads a stream's header; `None` if the client ended the stream or is gone.

@@ -22,7 +22,6 @@ use quire_protocol::{ErrorCode, limits};
 use quire_quic::{RecvStream, SendStream};
 use tokio::io::AsyncReadExt;
 use tokio::sync::{Semaphore, mpsc};
-use tokio::time::timeout;
 
 use super::message::{self, StreamEnd};
 use super::session::Session;
@@ -177,8 +176,7 @@ impl BatchReceiver<'_> {
             };
             let Some(mut first) = first else { return Ok(()) };
             if throttle.has_quota() {
-                let len = timeout(limits::MESSAGE_TIME_MAX, self.receive_len(recv, &mut first)).await;
-                let len = len.map_err(|_| message::read_timeout_error("a batch"))??;
+                let len = self.receive_len(recv, &mut first).await?;
                 tokio::select! {
                     biased;
                     // Boxed, to keep the future of a stream without a quota small.
@@ -187,8 +185,7 @@ impl BatchReceiver<'_> {
                     () = recv.abandoned() => return Err(StreamEnd::Gone),
                 }
             }
-            let received = timeout(limits::MESSAGE_TIME_MAX, self.receive(recv, first)).await;
-            let batch = received.map_err(|_| message::read_timeout_error("a batch"))??;
+            let batch = self.receive(recv, first).await?;
             // The native protocol allows records without a key in a compacted topic.
             for batch in self.validator.validate(vec![UnvalidatedBatch { batch, needs_keys: false }]).await? {
                 let batch = batch.map_err(RequestError::from)?;
@@ -207,7 +204,7 @@ impl BatchReceiver<'_> {
 
     /// Completes the prefix, and returns the batch's length.
     async fn receive_len(&self, recv: &mut RecvStream, prefix: &mut BatchPrefix) -> Result<usize, StreamEnd> {
-        recv.read_exact(&mut prefix.bytes[prefix.filled..]).await.map_err(|_| StreamEnd::Gone)?;
+        message::read_short(recv, &mut prefix.bytes[prefix.filled..], "a batch").await?;
         prefix.filled = BATCH_PREFIX_LEN;
         Ok(batch_len(&prefix.bytes, self.appender.partition.config().message_bytes_max)?)
     }

@@ -1,4 +1,4 @@
-//! One control request and its response, each length-prefixed and with a deadline.
+//! One control request and its response, each length-prefixed.
 //!
 //! The memory of both counts first against the connection, so that a stalled client delays only itself, and
 //! then against the broker. A request's memory is released before its response's is acquired.
@@ -18,7 +18,7 @@ use tokio::time::timeout;
 use super::message::{self, StreamEnd};
 use super::session::Session;
 use super::{control, hello};
-use crate::budget::{Reservation, Upload};
+use crate::budget::{Reservation, Upload, UploadError};
 use crate::error::RequestError;
 use crate::net::endpoint::close_code;
 use crate::offload::offload;
@@ -26,15 +26,13 @@ use crate::offload::offload;
 pub(super) async fn serve(session: &Arc<Session>, send: &mut SendStream, recv: &mut RecvStream) {
     // One connection must not fill the queues of the coordinators and the controller.
     let _permit = session.requests.acquire().await;
-    let received = timeout(limits::MESSAGE_TIME_MAX, read_request(session, recv)).await;
-    let (kind, outcome) =
-        match received.unwrap_or_else(|_| Err(message::read_timeout_error("the request").into())) {
-            Err(StreamEnd::Gone) => return,
-            Ok((request, _memory)) => {
-                (control::request_label(request.body.as_ref()), respond(session, request).await)
-            }
-            Err(StreamEnd::Rejected(error)) => (control::request_label(None), Err(error)),
-        };
+    let (kind, outcome) = match read_request(session, recv).await {
+        Err(StreamEnd::Gone) => return,
+        Ok((request, _memory)) => {
+            (control::request_label(request.body.as_ref()), respond(session, request).await)
+        }
+        Err(StreamEnd::Rejected(error)) => (control::request_label(None), Err(error)),
+    };
     let metrics = &session.caller.context.metrics;
     metrics.requests.increment(1);
     let code = outcome.as_ref().map_or_else(|error| error.code.name(), |_| "OK");
@@ -43,16 +41,12 @@ pub(super) async fn serve(session: &Arc<Session>, send: &mut SendStream, recv: &
         metrics.requests_failed.increment(1);
     }
     let body = outcome.unwrap_or_else(|error| response::Body::Error(error.into()));
-    let written = timeout(limits::MESSAGE_TIME_MAX, async {
-        let response = limit_response_size(body);
-        let memory = MessageMemory::of_response(session, response.encoded_len()).await;
-        let account = memory.as_ref().map(|_| &session.rpc_memory);
-        message::write_or_evict(send, &mut [encode(&response).into()], account.as_slice()).await
-    });
-    if !matches!(written.await, Ok(Ok(_))) {
-        // Reset, so that the client does not treat a partial response as complete.
-        send.reset(close_code(ErrorCode::TimedOut));
-    }
+    let response = limit_response_size(body);
+    let memory =
+        timeout(limits::MESSAGE_TIME_MAX, MessageMemory::of_response(session, response.encoded_len()));
+    let Ok(memory) = memory.await else { return send.reset(close_code(ErrorCode::TimedOut)) };
+    let account = memory.as_ref().map(|_| &session.rpc_memory);
+    let _ = message::write_or_evict(send, &mut [encode(&response).into()], account.as_slice()).await;
 }
 
 async fn read_request<'a>(
@@ -60,7 +54,7 @@ async fn read_request<'a>(
     recv: &mut RecvStream,
 ) -> Result<(Request, Option<MessageMemory<'a>>), StreamEnd> {
     let mut length = [0; 4];
-    recv.read_exact(&mut length).await.map_err(|_| StreamEnd::Gone)?;
+    message::read_short(recv, &mut length, "the request").await?;
     let length = u32::from_le_bytes(length) as usize;
     let limit = if session.has_hello() { limits::RPC_BYTES_MAX } else { limits::HELLO_BYTES_MAX };
     if length > limit {
@@ -69,13 +63,19 @@ async fn read_request<'a>(
     }
     let (bytes, memory) = if length <= limits::HELLO_BYTES_MAX {
         let mut bytes = BytesMut::zeroed(length);
-        recv.read_exact(&mut bytes).await.map_err(|_| StreamEnd::Gone)?;
+        message::read_short(recv, &mut bytes, "the request").await?;
         (bytes, None)
     } else {
         let of_connection =
-            session.rpc_bytes.acquire_many(length as u32).await.map_err(|_| StreamEnd::Gone)?;
-        let mut upload = Upload::new(&session.rpc_memory, length, None);
-        upload.receive(recv).await?;
+            timeout(limits::MESSAGE_TIME_MAX, session.rpc_bytes.acquire_many(length as u32)).await;
+        let of_connection = of_connection
+            .map_err(|_| message::read_timeout_error("the request"))?
+            .map_err(|_| StreamEnd::Gone)?;
+        let mut upload = Upload::new(&session.rpc_memory, length, Some(limits::MESSAGE_TIME_MAX));
+        upload.receive(recv).await.map_err(|error| match error {
+            UploadError::NoMemory => message::read_timeout_error("the request").into(),
+            error => StreamEnd::from(error),
+        })?;
         let (bytes, of_broker) = upload.finish();
         (bytes, Some(MessageMemory { _of_broker: of_broker, _of_connection: of_connection }))
     };
