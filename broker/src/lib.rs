@@ -112,6 +112,10 @@ pub use identity::DataDirectoryError;
 pub use listeners::kafka::probe::{KafkaProbe, KafkaView};
 #[doc(hidden)]
 pub use net::sockets::Sockets;
+#[doc(hidden)]
+pub use net::tcp;
+#[doc(hidden)]
+pub use oauth::check_issuer;
 pub use progress::{StartPhase, StartProgress};
 pub use running::{ClientCredentials, StartError, TokenError};
 pub use shutdown::ShutdownReport;

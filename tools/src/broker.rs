@@ -85,7 +85,7 @@ pub struct BrokerArgs {
     /// Read the members' shared secret, at least 32 characters, from this file [default: the variable QUIRE_JOIN_SECRET]
     #[arg(long, value_name = "FILE", requires = "members", value_parser = path_parser())]
     secret_file: Option<PathBuf>,
-    /// Only check the configuration
+    /// Only check the configuration, and the keys of its OAuth issuer
     #[arg(long)]
     check: bool,
     /// Log in JSON, one object a line
@@ -192,11 +192,15 @@ pub async fn run(args: &BrokerArgs) -> Result<Exit, Failure> {
     let config = args.load_config()?;
     if args.check {
         let checked = args.config.as_ref().map_or("the environment".into(), |file| file.to_string_lossy());
-        // Only a warning, because the broker would still start.
-        output::note(&match quire_broker::traces::variables_error() {
-            Some(why) => format!("warning: the broker would start, but export no traces: {why}"),
-            None => format!("{checked}: fine"),
-        });
+        let mut warnings = quire_broker::check_issuer(config).await.map_err(Failure::usage)?;
+        let traces = quire_broker::traces::variables_error();
+        warnings.extend(traces.map(|why| format!("the broker would start, but export no traces: {why}")));
+        for warning in &warnings {
+            output::note(&format!("warning: {warning}"));
+        }
+        if warnings.is_empty() {
+            output::note(&format!("{checked}: fine"));
+        }
         return Ok(Exit::Done);
     }
     let mut stop = StopSignals::listen()?;

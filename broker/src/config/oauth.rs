@@ -19,7 +19,9 @@ const LEEWAY_MS_MAX: u64 = 300_000;
 pub(super) struct OAuth {
     issuer: String,
     audiences: Vec<String>,
+    audience_claim: String,
     jwks: String,
+    jwks_token_file: String,
     authorities: String,
     principal_claim: String,
     refresh_ms: u64,
@@ -31,7 +33,11 @@ pub(super) struct OAuth {
 pub(crate) struct OAuthConfig {
     pub(crate) issuer: String,
     pub(crate) audiences: Vec<String>,
+    /// `None`: `aud`, or `client_id` in an access token of Amazon Cognito.
+    pub(crate) audience_claim: Option<String>,
     pub(crate) jwks: KeySource,
+    /// The file with a bearer token for the URL.
+    pub(crate) jwks_token_file: Option<PathBuf>,
     /// The authorities for an https URL; `None`: the system's.
     pub(crate) authorities: Option<PathBuf>,
     pub(crate) principal_claim: String,
@@ -51,7 +57,9 @@ impl Default for OAuth {
         OAuth {
             issuer: String::new(),
             audiences: Vec::new(),
+            audience_claim: String::new(),
             jwks: String::new(),
+            jwks_token_file: String::new(),
             authorities: String::new(),
             principal_claim: "sub".to_owned(),
             refresh_ms: 300_000,
@@ -81,11 +89,21 @@ impl OAuth {
         if self.principal_claim.is_empty() {
             return Err(invalid_value("oauth.principal_claim", "", "the name of a claim, such as \"sub\""));
         }
+        // Every JWT starts with these letters, and the log would show it as the name of a missing file.
+        if self.jwks_token_file.starts_with("eyJ") {
+            return Err(invalid_value(
+                "oauth.jwks_token_file",
+                "...",
+                "the path of a file, not its contents",
+            ));
+        }
         Ok(Some(OAuthConfig {
             jwks: parse_key_source(&self.jwks)?,
+            jwks_token_file: parse_file_option("oauth.jwks_token_file", &self.jwks_token_file)?,
             authorities: parse_file_option("oauth.authorities", &self.authorities)?,
             issuer: self.issuer,
             audiences: self.audiences,
+            audience_claim: Some(self.audience_claim).filter(|claim| !claim.is_empty()),
             principal_claim: self.principal_claim,
             refresh: Duration::from_millis(refresh_ms),
             leeway: Duration::from_millis(leeway_ms),

@@ -2,12 +2,13 @@
 
 use std::error::Error;
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};
+use hyper::body::Incoming;
 use hyper::client::conn::http1;
 use hyper::http::request::Builder;
 use hyper::{Method, Request, header};
@@ -15,8 +16,11 @@ use hyper_util::rt::TokioIo;
 use rustls::ClientConfig;
 use rustls_pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, lookup_host};
+use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
+
+use super::tcp::race_addresses;
 
 /// The limit for the head of a response.
 const HEAD_BYTES_MAX: usize = 64 * 1024;
@@ -75,17 +79,23 @@ impl Url {
     }
 
     /// Sends a request on a new connection. A response that is not HTTP gives [`io::ErrorKind::Unsupported`].
+    /// `wait_max` limits each wait: for the addresses, the connection, the head of the response, and each further part of its body.
     pub(crate) async fn send(
         &self,
         tls: Option<Arc<ClientConfig>>,
         request: Request<Full<Bytes>>,
         body_bytes_max: usize,
+        wait_max: Duration,
     ) -> io::Result<HttpResponse> {
-        let stream = TcpStream::connect((&*self.host.to_str(), self.port)).await?;
-        stream.set_nodelay(true)?;
-        let Some(tls) = tls else { return exchange(stream, request, body_bytes_max).await };
-        exchange(TlsConnector::from(tls).connect(self.host.clone(), stream).await?, request, body_bytes_max)
-            .await
+        let addresses = timeout(wait_max, lookup_host((&*self.host.to_str(), self.port))).await??.collect();
+        let Some(tls) = &tls.map(TlsConnector::from) else {
+            let stream = timeout(wait_max, race_addresses(addresses, connect)).await??;
+            return exchange(stream, request, body_bytes_max, wait_max).await;
+        };
+        // An attempt includes the handshake, because a load balancer accepts connections even if its server is dead.
+        let attempt = |address| async move { tls.connect(self.host.clone(), connect(address).await?).await };
+        let stream = timeout(wait_max, race_addresses(addresses, attempt)).await??;
+        exchange(stream, request, body_bytes_max, wait_max).await
     }
 
     pub(crate) fn append_path(&mut self, relative: &str) {
@@ -94,22 +104,29 @@ impl Url {
     }
 }
 
+async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
+    let stream = TcpStream::connect(address).await?;
+    stream.set_nodelay(true)?;
+    Ok(stream)
+}
+
 async fn exchange(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send,
     request: Request<Full<Bytes>>,
     body_bytes_max: usize,
+    wait_max: Duration,
 ) -> io::Result<HttpResponse> {
     let handshake = http1::Builder::new().max_buf_size(HEAD_BYTES_MAX).handshake(TokioIo::new(stream));
     let (mut sender, connection) = handshake.await.map_err(to_io_error)?;
     let sent = sender.send_request(request);
     let mut response = std::pin::pin!(async {
-        let (head, body) = sent.await.map_err(to_io_error)?.into_parts();
+        let (head, body) = timeout(wait_max, sent).await?.map_err(to_io_error)?.into_parts();
         let seconds =
             head.headers.get(header::RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
         let (status, retry_after) = (head.status.as_u16(), Duration::from_secs(seconds.unwrap_or(0)));
         // The status counts even if the body is truncated or too long.
         let body = match head.status.is_success() {
-            true => Limited::new(body, body_bytes_max).collect().await.unwrap_or_default().to_bytes(),
+            true => read_body(Limited::new(body, body_bytes_max), wait_max).await?,
             false => Bytes::new(),
         };
         Ok(HttpResponse { status, retry_after, body })
@@ -121,6 +138,16 @@ async fn exchange(
     }
 }
 
+/// Returns an empty body for one that is truncated or too long.
+async fn read_body(mut body: Limited<Incoming>, wait_max: Duration) -> io::Result<Bytes> {
+    let mut bytes = Vec::new();
+    while let Some(frame) = timeout(wait_max, body.frame()).await? {
+        let Ok(frame) = frame else { return Ok(Bytes::new()) };
+        bytes.extend_from_slice(&frame.into_data().unwrap_or_default());
+    }
+    Ok(bytes.into())
+}
+
 fn to_io_error(error: hyper::Error) -> io::Error {
     // An error that comes before the request is written, such as a gRPC server's first frame, is wrapped in a cancellation.
     let error = error.source().and_then(|source| source.downcast_ref::<hyper::Error>()).unwrap_or(&error);
@@ -130,5 +157,31 @@ fn to_io_error(error: hyper::Error) -> io::Error {
             io::Error::other("it closed the connection without a whole answer")
         }
         None => io::Error::new(io::ErrorKind::Unsupported, "it does not answer in HTTP/1.1"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncWriteExt, duplex};
+    use tokio::time::sleep;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_response_arrives_and_one_that_stops_times_out() {
+        let parts = ["HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\n", "a", "b", "c"];
+        let timed_out = Err(io::ErrorKind::TimedOut);
+        for (count, expected) in [(4, Ok(3)), (3, timed_out), (0, timed_out)] {
+            let (client, mut server) = duplex(1024);
+            let serving = async {
+                for part in &parts[..count] {
+                    sleep(Duration::from_secs(9)).await;
+                    server.write_all(part.as_bytes()).await.expect("the client waits");
+                }
+            };
+            let (response, ()) =
+                tokio::join!(exchange(client, Request::default(), 3, Duration::from_secs(10)), serving);
+            assert_eq!(response.map(|it| it.body.len()).map_err(|error| error.kind()), expected);
+        }
     }
 }

@@ -4,3 +4,4 @@ pub(crate) mod endpoint;
 pub(crate) mod http;
 pub(crate) mod reset;
 pub(crate) mod sockets;
+pub mod tcp;

@@ -1,15 +1,24 @@
 //! Loads an issuer's key set from its URL or file.
 
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
 use http_body_util::Full;
+use hyper::header::HeaderValue;
 use hyper::{Method, header};
 use quire_protocol::limits;
+use rustls::ClientConfig;
 
-use super::token::KeySet;
+use super::keys::KeySet;
 use crate::config::{KeySource, OAuthConfig};
 use crate::net::http::Url;
 use crate::threads::blocking;
 use crate::tls::https;
 use crate::whole_file;
+
+/// A download fails after this time without progress.
+const WAIT_MAX: Duration = Duration::from_secs(10);
 
 pub(super) async fn load(config: &OAuthConfig) -> Result<KeySet, String> {
     let json = match config.jwks.clone() {
@@ -30,23 +39,43 @@ pub(super) async fn load(config: &OAuthConfig) -> Result<KeySet, String> {
     })
 }
 
-async fn download(url: &Url, config: &OAuthConfig) -> Result<Vec<u8>, String> {
-    // The authorities are read for each load, so a changed file needs no restart.
+/// Returns `None` for a URL without TLS.
+pub(super) async fn tls_config(url: &Url, config: &OAuthConfig) -> Result<Option<Arc<ClientConfig>>, String> {
+    if !url.is_secure {
+        return Ok(None);
+    }
     let authorities = config.authorities.as_ref().map(|path| path.to_string_lossy().into_owned());
-    let tls = match url.is_secure {
-        true => Some(
-            blocking(move || https::client_config(authorities.as_deref(), "oauth.authorities", None)).await?,
-        ),
-        false => None,
-    };
-    let request =
+    blocking(move || https::client_config(authorities.as_deref(), "oauth.authorities", None)).await.map(Some)
+}
+
+/// Reads the authorities and the bearer token for each load, so changed files need no restart.
+async fn download(url: &Url, config: &OAuthConfig) -> Result<Vec<u8>, String> {
+    let tls = tls_config(url, config).await?;
+    let mut request =
         url.request(Method::GET).header(header::ACCEPT, "application/jwk-set+json, application/json");
+    if let Some(path) = config.jwks_token_file.clone() {
+        request = request.header(header::AUTHORIZATION, blocking(move || read_bearer_token(&path)).await?);
+    }
     let request = request.body(Full::default()).map_err(|error| error.to_string())?;
-    let response =
-        url.send(tls, request, limits::OAUTH_KEY_SET_BYTES_MAX).await.map_err(|error| error.to_string())?;
+    let response = url
+        .send(tls, request, limits::OAUTH_KEY_SET_BYTES_MAX, WAIT_MAX)
+        .await
+        .map_err(|error| error.to_string())?;
     match response.status {
         200 => Ok(response.body.into()),
-        status @ 300..400 => Err(format!("it redirects with HTTP status {status}: configure the final URL")),
+        status @ 300..=399 => Err(format!("it redirects with HTTP status {status}: configure the final URL")),
+        status @ (401 | 403) => {
+            Err(format!("it answers with HTTP status {status}: check oauth.jwks_token_file"))
+        }
         status => Err(format!("it answers with HTTP status {status}")),
     }
+}
+
+/// No error quotes the file's contents.
+fn read_bearer_token(path: &Path) -> Result<HeaderValue, String> {
+    let text = whole_file::read_text(path, limits::PEM_FILE_BYTES_MAX)
+        .map_err(|error| format!("cannot read {}: {error}", path.display()))?;
+    let token = Some(text.trim()).filter(|token| !token.is_empty());
+    let value = token.and_then(|token| HeaderValue::try_from(format!("Bearer {token}")).ok());
+    value.ok_or_else(|| format!("{} must hold one token on one line", path.display()))
 }

@@ -3,15 +3,18 @@
 use std::cell::{Cell, RefCell};
 
 use aws_lc_rs::hmac;
-use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair};
-use base64::prelude::{BASE64_URL_SAFE_NO_PAD as BASE64, Engine};
+use aws_lc_rs::rand::SystemRandom;
+use aws_lc_rs::rsa::KeySize;
+use aws_lc_rs::signature::{self, EcdsaKeyPair, Ed25519KeyPair, KeyPair, RsaKeyPair};
+use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD as BASE64, Engine};
 use futures_util::future::join_all;
 use quire_engine::rng::{Random, SplitMix64};
 use serde_json::{Value, json};
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::time::sleep;
 
 use super::*;
-use crate::config::KeySource;
+use crate::net::http::Url;
 
 const NOW: Timestamp = Timestamp(1_000_000);
 
@@ -20,6 +23,8 @@ fn config() -> OAuthConfig {
         issuer: "issuer".into(),
         audiences: vec!["quire".into()],
         jwks: KeySource::File("unused".into()),
+        audience_claim: None,
+        jwks_token_file: None,
         authorities: None,
         principal_claim: "azp".into(),
         refresh: Duration::from_secs(300),
@@ -115,19 +120,19 @@ fn only_the_issuers_public_signature_keys_verify() {
         changed(jwk(3), &json!({"use": "enc"})),
         changed(jwk(4), &json!({"alg": "ES256"})),
     ]);
-    assert_eq!(keys.count(), 3);
+    assert_eq!(keys.count(), 2);
     let verify = |token: &str| keys.verify(token, &config(), NOW).map(drop);
     let with_header = |number, header: Value| signed(number, &unsigned(&header, &json!({})));
     assert_eq!(verify(&with_header(2, json!({"alg": "EdDSA"}))), Ok(()), "the key id is optional");
     for token in [
         token(3, &json!({})),
-        token(4, &json!({})),
         with_header(2, json!({"alg": "EdDSA", "kid": "1"})),
         with_header(1, json!({"alg": "RS256", "kid": "1"})),
         with_header(5, json!({"alg": "EdDSA", "jwk": jwk(5)})),
     ] {
         assert_eq!(verify(&token), Err(TokenError::UnknownKey), "{token}");
     }
+    assert_eq!(verify(&token(4, &json!({}))), Err(TokenError::UnusableKey));
     let shared = unsigned(&json!({"alg": "HS256", "kid": "shared"}), &json!({}));
     let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, b"secret"), shared.as_bytes());
     for token in [
@@ -137,6 +142,122 @@ fn only_the_issuers_public_signature_keys_verify() {
     ] {
         assert!(matches!(verify(&token), Err(TokenError::Invalid(_))), "{token}");
     }
+}
+
+#[test]
+fn the_audience_comes_from_one_claim() {
+    let cognito = json!({"aud": null, "client_id": "quire", "token_use": "access"});
+    for (claim, changes, is_accepted) in [
+        (None, cognito.clone(), true),
+        (None, json!({"aud": null, "client_id": "other", "token_use": "access"}), false),
+        (None, json!({"aud": "other", "client_id": "quire", "token_use": "access"}), false),
+        (None, json!({"aud": null, "client_id": "quire"}), false),
+        (Some("aud"), cognito, false),
+        (Some("cid"), json!({"aud": null, "cid": "quire"}), true),
+        (Some("cid"), json!({"aud": "other", "cid": ["a", "quire"]}), true),
+        (Some("cid"), json!({"cid": "other"}), false),
+        (Some("cid"), json!({}), false),
+    ] {
+        let config = OAuthConfig { audience_claim: claim.map(str::to_owned), ..config() };
+        let outcome = key_set(&[jwk(1)]).verify(&token(1, &changes), &config, NOW);
+        assert_eq!(outcome.is_ok(), is_accepted, "{claim:?} {changes}");
+    }
+}
+
+#[test]
+fn every_spelling_of_a_key_verifies() -> Result<(), aws_lc_rs::error::Unspecified> {
+    let [by_rsa, by_ecdsa] =
+        ["RS256", "ES256"].map(|alg| unsigned(&json!({"alg": alg, "kid": "1"}), &json!({})));
+    let (rsa, mut rsa_signature) = (RsaKeyPair::generate(KeySize::Rsa2048)?, [0; 256]);
+    rsa.sign(&signature::RSA_PKCS1_SHA256, &SystemRandom::new(), by_rsa.as_bytes(), &mut rsa_signature)?;
+    let modulus = x509_parser::der_parser::parse_der(rsa.public_key().as_ref()).expect("DER").1[0]
+        .as_slice()
+        .expect("a number")[1..]
+        .to_vec();
+    // One key in 256 has a first coordinate with a leading zero.
+    let ecdsa = loop {
+        let key = EcdsaKeyPair::generate(&signature::ECDSA_P256_SHA256_FIXED_SIGNING)?;
+        if key.public_key().as_ref()[1] == 0 {
+            break key;
+        }
+    };
+    let (x, y) = ecdsa.public_key().as_ref()[1..].split_at(32);
+    let tokens = [
+        format!("{by_rsa}.{}", BASE64.encode(rsa_signature)),
+        format!("{by_ecdsa}.{}", BASE64.encode(ecdsa.sign(&SystemRandom::new(), by_ecdsa.as_bytes())?)),
+    ];
+    let spellings: [fn(&[u8]) -> String; 4] = [
+        |number| BASE64.encode(number),
+        |number| BASE64.encode([&[0], number].concat()),
+        |number| BASE64.encode(number.strip_prefix(&[0]).unwrap_or(number)),
+        |number| number.chunks(57).map(|line| BASE64_STANDARD.encode(line) + "\r\n").collect(),
+    ];
+    for spell in spellings {
+        for fields in [json!({"kid": "1"}), json!({"kid": 1, "x5c": "", "use": "", "alg": ""}), json!({})] {
+            let keys = [
+                json!({"kty": "RSA", "alg": "RSA", "n": spell(&modulus), "e": spell(&[1, 0, 1])}),
+                json!({"kty": "EC", "crv": "P-256", "x": spell(x), "y": spell(y)}),
+            ];
+            let listed = format!("\u{feff}{}", json!({"keys": keys.map(|key| changed(key, &fields))}));
+            let keys = KeySet::parse(listed.as_bytes()).expect("a key set");
+            assert!(tokens.iter().all(|token| keys.verify(token, &config(), NOW).is_ok()), "{listed}");
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn an_unusable_key_is_named_with_its_cause() {
+    let rsa = |modulus: &[u8], exponent| json!({"kty": "RSA", "n": BASE64.encode(modulus), "e": exponent});
+    for (changes, expected) in [
+        (rsa(&[255; 128], "AQAB"), "modulus has 1024 bits"),
+        (rsa(&[254; 256], "AQAB"), "modulus is even"),
+        (rsa(&[255; 256], "AA"), "exponent has 0 bits"),
+        (rsa(&[255; 256], "?"), "field e is not Base64"),
+        (rsa(&[], "AQAB"), "lacks the field n"),
+        (json!({"kty": "EC", "crv": "P-384", "y": "AQ"}), "not on its curve"),
+        (json!({"crv": "Ed448"}), "curve is not"),
+        (json!({"x": "AQ"}), "32 bytes"),
+        (json!({"alg": "RS256"}), "field alg"),
+        (json!({"use": "tls"}), "field use"),
+        (json!({"kty": "oct"}), "shared secret"),
+    ] {
+        let keys = key_set(&[changed(jwk(1), &changes), jwk(2), changed(jwk(3), &json!({"use": "enc"}))]);
+        assert_eq!((keys.count(), keys.unusable.len()), (1, 1), "{changes}");
+        let text = keys.unusable[0].to_string();
+        assert!(text.starts_with("key \"1\" of") && text.contains(expected), "{text}");
+    }
+}
+
+#[tokio::test]
+async fn each_load_sends_the_current_bearer_token() -> std::io::Result<()> {
+    let (listener, file) =
+        (tokio::net::TcpListener::bind("127.0.0.1:0").await?, tempfile::NamedTempFile::new()?);
+    let jwks = KeySource::Url(Url::parse(&format!("http://{}", listener.local_addr()?)).expect("a URL"));
+    let config = OAuthConfig { jwks, jwks_token_file: Some(file.path().into()), ..config() };
+    for token in ["first", "second"] {
+        std::fs::write(&file, format!("{token}\n"))?;
+        let issuer = async {
+            let (mut lines, mut status) = (BufReader::new(listener.accept().await?.0).lines(), 401);
+            while let Some(line) = lines.next_line().await?.filter(|line| !line.is_empty()) {
+                if line == format!("authorization: Bearer {token}") {
+                    status = 200;
+                }
+            }
+            let response = format!("HTTP/1.1 {status} \r\n\r\n{}", json!({"keys": [jwk(1)]}));
+            lines.get_mut().write_all(response.as_bytes()).await
+        };
+        let (served, keys) = tokio::join!(issuer, source::load(&config));
+        served?;
+        assert_eq!(keys.map(|keys| keys.count()), Ok(1));
+    }
+    for contents in ["", "secret\nsecret"] {
+        std::fs::write(&file, contents)?;
+        assert!(
+            source::load(&config).await.is_err_and(|why| why.contains("one line") && !why.contains("secret"))
+        );
+    }
+    Ok(())
 }
 
 #[test]

@@ -1,29 +1,17 @@
 //! Verifies a JSON Web Token against a key set. No error quotes a part of the token.
 
 use jsonwebtoken::errors::ErrorKind;
-use jsonwebtoken::jwk::{Jwk, KeyAlgorithm, PublicKeyUse};
-use jsonwebtoken::{AlgorithmFamily, DecodingKey, Header, Validation};
+use jsonwebtoken::{AlgorithmFamily, Validation};
 use quire_protocol::Timestamp;
-use serde::Deserialize;
 use serde_json::{Map, Value};
 
+use super::keys::KeySet;
 use crate::config::OAuthConfig;
 
 /// The most keys that are tried for one token. A token without a key id fits every key of its algorithm.
 const KEYS_TRIED_MAX: usize = 8;
 const MALFORMED: TokenError =
     TokenError::Invalid("the token is not a JWT with a supported signature algorithm");
-
-/// An issuer's public keys for signatures.
-#[derive(Default)]
-pub(super) struct KeySet(Vec<Key>);
-
-struct Key {
-    id: Option<String>,
-    /// The only algorithm that the key is for, if the issuer names one.
-    algorithm: Option<KeyAlgorithm>,
-    public: DecodingKey,
-}
 
 /// The facts of a valid token.
 #[derive(Debug, PartialEq, Eq)]
@@ -39,6 +27,8 @@ pub(crate) struct VerifiedToken {
 pub(crate) enum TokenError {
     /// No known key verifies the signature.
     UnknownKey,
+    /// The token names a key that the issuer publishes and the broker cannot use.
+    UnusableKey,
     /// As `UnknownKey`, but the issuer's current keys could not be loaded, so the token may be valid.
     KeysUnavailable,
     /// The client gets this message.
@@ -46,29 +36,6 @@ pub(crate) enum TokenError {
 }
 
 impl KeySet {
-    /// Parses a JWKS (RFC 7517); `None` if it is not one. Skips keys that are symmetric, for encryption, or of an unknown type.
-    pub(super) fn parse(json: &[u8]) -> Option<KeySet> {
-        #[derive(Deserialize)]
-        struct Listed {
-            keys: Vec<Value>,
-        }
-        let keys = serde_json::from_slice::<Listed>(json).ok()?.keys.into_iter().filter_map(|key| {
-            let jwk: Jwk = serde_json::from_value(key).ok()?;
-            let public = DecodingKey::from_jwk(&jwk).ok()?;
-            let signs = matches!(jwk.common.public_key_use, None | Some(PublicKeyUse::Signature));
-            (signs && public.family() != AlgorithmFamily::Hmac).then_some(Key {
-                id: jwk.common.key_id,
-                algorithm: jwk.common.key_algorithm,
-                public,
-            })
-        });
-        Some(KeySet(keys.collect()))
-    }
-
-    pub(super) fn count(&self) -> usize {
-        self.0.len()
-    }
-
     pub(super) fn verify(
         &self,
         token: &str,
@@ -83,11 +50,11 @@ impl KeySet {
         }
         let mut validation = Validation::new(header.alg);
         validation.set_issuer(&[&config.issuer]);
-        validation.set_audience(&config.audiences);
-        validation.set_required_spec_claims(&["iss", "aud"]);
+        validation.validate_aud = false;
+        validation.set_required_spec_claims(&["iss"]);
         // The crate would read the system's clock.
         validation.validate_exp = false;
-        for key in self.0.iter().filter(|key| key.fits(&header)).take(KEYS_TRIED_MAX) {
+        for key in self.usable.iter().filter(|key| key.fits(&header)).take(KEYS_TRIED_MAX) {
             let why = match jsonwebtoken::decode(token, &key.public, &validation)
                 .map_err(|error| error.into_kind())
             {
@@ -96,25 +63,15 @@ impl KeySet {
                 }
                 Err(ErrorKind::InvalidSignature) => continue,
                 Err(ErrorKind::InvalidIssuer) => "the token's claim iss is not the broker's oauth.issuer",
-                Err(ErrorKind::InvalidAudience) => {
-                    "the token's claim aud has none of the broker's oauth.audiences"
-                }
                 Err(ErrorKind::MissingRequiredClaim(_)) => {
-                    "the token lacks the claim iss or aud, or it has the wrong type"
+                    "the token lacks the claim iss, or it has the wrong type"
                 }
                 Err(_) => return Err(MALFORMED),
             };
             return Err(TokenError::Invalid(why));
         }
-        Err(TokenError::UnknownKey)
-    }
-}
-
-impl Key {
-    fn fits(&self, header: &Header) -> bool {
-        self.public.family() == header.alg.family()
-            && self.algorithm.is_none_or(|only| only == KeyAlgorithm::from(header.alg))
-            && (header.kid.is_none() || header.kid == self.id)
+        let is_unusable = header.kid.is_some() && self.unusable.iter().any(|key| key.id == header.kid);
+        Err(if is_unusable { TokenError::UnusableKey } else { TokenError::UnknownKey })
     }
 }
 
@@ -123,6 +80,7 @@ fn check_claims(
     config: &OAuthConfig,
     now: Timestamp,
 ) -> Result<VerifiedToken, &'static str> {
+    check_audience(claims, config)?;
     let time = |seconds: &Value| seconds.as_f64().map(|seconds| Timestamp((seconds * 1000.0) as i64));
     let leeway_ms = config.leeway.as_millis() as i64;
     let expires_at = claims.get("exp").and_then(time).ok_or("the token lacks a number in the claim exp")?;
@@ -137,4 +95,23 @@ fn check_claims(
     let principal = principal
         .ok_or("the claim that the broker's oauth.principal_claim names is missing or not a string")?;
     Ok(VerifiedToken { principal: principal.to_owned(), expires_at, accepted_until })
+}
+
+fn check_audience(claims: &Map<String, Value>, config: &OAuthConfig) -> Result<(), &'static str> {
+    // Cognito puts the app client into `aud` of its ID tokens, and into `client_id` of its access tokens.
+    let is_cognito_access =
+        !claims.contains_key("aud") && claims.get("token_use").is_some_and(|it| it == "access");
+    let claim =
+        config.audience_claim.as_deref().unwrap_or(if is_cognito_access { "client_id" } else { "aud" });
+    let audiences = match claims.get(claim) {
+        Some(one @ Value::String(_)) => std::slice::from_ref(one),
+        Some(Value::Array(all)) if all.iter().all(Value::is_string) => all,
+        _ => {
+            return Err(
+                "the token lacks the claim for its audience, or it has the wrong type: see the broker's oauth.audience_claim",
+            );
+        }
+    };
+    let is_accepted = audiences.iter().any(|found| config.audiences.iter().any(|wanted| found == wanted));
+    is_accepted.then_some(()).ok_or("the token's audience is none of the broker's oauth.audiences")
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use http_body_util::Full;
@@ -24,7 +25,9 @@ pub(super) struct Collector {
 
 impl Collector {
     pub(super) async fn post(&self, message: &[u8]) -> io::Result<HttpResponse> {
-        let response = self.url.send(self.tls.clone(), self.request(message)?, RESPONSE_BYTES_MAX).await;
+        // OTLP limits the time of a whole export, so the caller does that.
+        let response =
+            self.url.send(self.tls.clone(), self.request(message)?, RESPONSE_BYTES_MAX, Duration::MAX).await;
         response.map_err(|error| match error.kind() {
             io::ErrorKind::Unsupported => io::Error::other(format!(
                 "{error}; gRPC (port 4317) is not supported, use its HTTP port (4318)"

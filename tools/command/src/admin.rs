@@ -7,6 +7,7 @@ use std::time::Duration;
 use http_body_util::{BodyExt, Limited};
 use hyper::{Request, Response, header};
 use hyper_util::rt::TokioIo;
+use quire_broker::tcp;
 use tokio::net::TcpStream;
 
 const BODY_BYTES_MAX: usize = 16 * 1024 * 1024;
@@ -17,8 +18,7 @@ const BODY_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// If the connection fails or `timeout` passes. The kind is `InvalidData` if the response is not complete HTTP, or too large.
 pub async fn get(admin: impl ToString, path: &str, timeout: Duration) -> io::Result<Response<String>> {
     let admin = admin.to_string();
-    let response =
-        async { send_http_get(TcpStream::connect(&admin).await?, &admin, path).await.map_err(io_error) };
+    let response = async { send_http_get(tcp::connect(&admin).await?, &admin, path).await.map_err(io_error) };
     tokio::time::timeout(timeout, response).await?
 }
 

@@ -24,3 +24,5 @@ pub mod schedule;
 pub mod signals;
 pub mod time;
 pub mod topic;
+
+pub use quire_broker::tcp::detect_dead_peer;

@@ -35,6 +35,7 @@ impl serve::Listener for Listener {
         };
         // Nagle's algorithm would hold back small events.
         drop(stream.set_nodelay(true));
+        quire_command::detect_dead_peer(&stream);
         (stream, address)
     }
 

@@ -147,6 +147,30 @@ fn broker_starts_despite_unwritable_profile() {
 }
 
 #[test]
+fn check_names_unusable_oauth_keys_and_missing_authorities() {
+    let home = Home::new();
+    let check = |jwks: &str, code: i32, expected: &str| {
+        let config =
+            home.file("quire.toml", format!("[oauth]\nissuer = 'i'\naudiences = ['a']\njwks = '{jwks}'"));
+        let mut command = home.quire(&["broker", "--check", "--config", path(&config)]);
+        let ended = command.env("SSL_CERT_FILE", home.file("empty.pem", "")).assert().code(code);
+        let stderr = String::from_utf8_lossy(&ended.get_output().stderr);
+        assert!(stderr.contains(expected), "{stderr}");
+    };
+    let good = format!(r#"{{"kty": "RSA", "e": "AQAB", "n": "{}"}}"#, "_".repeat(344));
+    let short = r#"{"kty": "RSA", "e": "AQAB", "n": "AQAB", "kid": "old"}"#;
+    let named = "key \"old\" of oauth.jwks cannot be used: its modulus has 17 bits";
+    for (keys, code, expected) in
+        [(&*good, 0, "fine"), (&format!("{good},{short}"), 0, named), (short, 2, named)]
+    {
+        check(path(&home.file("keys.json", format!(r#"{{"keys": [{keys}]}}"#))), code, expected);
+    }
+    check(path(&home.path().join("missing.json")), 0, "warning: cannot load the keys");
+    let issuer = TcpListener::bind("127.0.0.1:0").expect("a port");
+    check(&format!("https://{}", issuer.local_addr().expect("bound")), 2, "no trusted authorities");
+}
+
+#[test]
 fn kubernetes_and_empty_variables_are_ignored() {
     let home = Home::new();
     let check = || home.quire(&["broker", "--check", "--config", path(&write_config(&home))]);

@@ -15,6 +15,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::Instant;
 
 use crate::listeners::slots::Slots;
+use crate::net::tcp::detect_dead_peer;
 
 /// Accepts connections. The server has no logins, so a new connection may evict an old one.
 pub(super) struct LimitedListener {
@@ -43,6 +44,7 @@ impl Listener for LimitedListener {
         loop {
             let (stream, address) = Listener::accept(&mut self.socket).await;
             if let Some(slot) = self.slots.admit(address.ip(), Instant::now()) {
+                detect_dead_peer(&stream);
                 let evicted = Some(async move { slot.wait_for_eviction().await }.boxed());
                 return (EvictableConnection { stream, evicted }, address);
             }

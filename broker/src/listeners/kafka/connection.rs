@@ -9,18 +9,20 @@
 
 use std::collections::VecDeque;
 use std::future::{Future, pending};
-use std::io::IoSlice;
-use std::pin::Pin;
+use std::io::{self, IoSlice};
+use std::pin::{Pin, pin};
+use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use futures_util::FutureExt;
 use quire_protocol::limits;
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::io::{AsyncWrite, AsyncWriteExt};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::api::{self, Api, EncodedResponse};
 use super::client::Client;
 use super::frames::{CloseReason, Request, RequestMemory, RequestReader};
+use super::handshake::Stream;
 use super::idle::IdlePolicy;
 use super::oauthbearer::TokenSession;
 use super::throttle::ConnectionQuotas;
@@ -34,6 +36,8 @@ use crate::metrics::{KafkaApiMetrics, Metrics};
 const WRITE_BUFFERS_MAX: usize = 256;
 /// A connection starts no request with this many bytes in flight: more would cost memory and sync no faster.
 const IN_FLIGHT_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// How often a connection that may not be reading checks whether the kernel has closed its socket.
+const SOCKET_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Yields `None` if the request has no response (`acks=0`).
 type PendingResponse<'a> =
@@ -54,7 +58,7 @@ struct InFlightRequest<'a> {
 
 /// Serves a client until it disconnects, or the broker stops.
 pub(super) async fn serve(
-    stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    stream: &mut Box<dyn Stream>,
     client: &Client,
     slot: &Slot,
     session: Option<&TokenSession>,
@@ -70,7 +74,7 @@ pub(super) async fn serve(
 }
 
 async fn serve_requests(
-    stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    stream: &mut Box<dyn Stream>,
     client: &Client,
     slot: &Slot,
     session: Option<&TokenSession>,
@@ -82,6 +86,7 @@ async fn serve_requests(
     let mut last = Instant::now();
     let mut idle_policy = IdlePolicy::Normal;
     let mut quotas = ConnectionQuotas::new(client);
+    let mut socket_check = pin!(sleep(SOCKET_CHECK_INTERVAL));
     let accounts = [&client.caller.produce, &client.caller.cold_read, &client.requests, &client.responses];
     loop {
         if let Some(session) = session
@@ -146,8 +151,17 @@ async fn serve_requests(
             }
             () = quotas.wait_until_unmuted(), if is_muted => last = Instant::now(),
             () = stopping.wait_for_stop(), if is_idle => {}
+            () = &mut socket_check, if !is_idle || is_muted => {
+                stream.socket().peer_addr()?;
+                socket_check.as_mut().reset(Instant::now() + SOCKET_CHECK_INTERVAL);
+            }
             // This includes a muted connection, because its unread request hides that the client has disconnected.
-            () = sleep_until(last + idle_policy.idle_time_max()), if is_idle => return Ok(()),
+            () = sleep_until(last + idle_policy.idle_time_max()), if is_idle => {
+                if is_muted || !requests.is_receiving() {
+                    return Ok(());
+                }
+                last = Instant::now();
+            }
         }
     }
 }
@@ -214,8 +228,7 @@ pub(super) async fn write_response(
     accounts: &[&Account],
 ) -> Result<(), CloseReason> {
     let EncodedResponse { pieces, cold_read: _cold_read, control: _control, errors: _ } = response;
-    let written = timeout(limits::CONSUME_STALL_MAX, write_all(to, pieces, accounts)).await;
-    written.unwrap_or_else(|_| Err(CloseReason::rejected("the client did not take an answer in time")))
+    write_all(to, pieces, accounts).await
 }
 
 /// Writes the buffers with vectored writes, without copying.
@@ -232,11 +245,11 @@ async fn write_all(
             continue;
         }
         let mut written = if pieces.len() == 1 {
-            pace.run_io(accounts, to.write(piece)).await??
+            run_write(&pace, accounts, to.write(piece)).await?
         } else {
             let slices: Vec<IoSlice<'_>> =
                 pieces.iter().take(WRITE_BUFFERS_MAX).map(|piece| IoSlice::new(piece)).collect();
-            pace.run_io(accounts, to.write_vectored(&slices)).await??
+            run_write(&pace, accounts, to.write_vectored(&slices)).await?
         };
         pace.record_progress(written);
         if written == 0 {
@@ -252,5 +265,38 @@ async fn write_all(
             pieces.pop_front();
         }
     }
-    Ok(pace.run_io(accounts, to.flush()).await??)
+    run_write(&pace, accounts, to.flush()).await
+}
+
+/// The timeout is long, because a full socket accepts more only after the client has read a megabyte or so. Linux sees each
+/// acknowledgement, and closes the socket of a client that reads nothing sooner.
+async fn run_write<T>(
+    pace: &StallDetector,
+    accounts: &[&Account],
+    write: impl Future<Output = io::Result<T>>,
+) -> Result<T, CloseReason> {
+    let written = pace.run_io(accounts, timeout(limits::KAFKA_IDLE_TIME_MAX, write)).await?;
+    Ok(written.map_err(|_| CloseReason::rejected("the client stopped reading a response"))??)
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt, duplex};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_response_takes_any_time_while_the_client_reads() {
+        for (reads, is_written) in [(100, true), (50, false)] {
+            let (mut socket, mut client) = duplex(1);
+            let writing = async move { write_all(&mut socket, vec![vec![0; 100].into()], &[]).await };
+            let reading = async {
+                for _ in 0..reads {
+                    sleep(limits::TCP_SILENCE_MAX / 2).await;
+                    client.read_u8().await.expect("the connection is open");
+                }
+            };
+            assert_eq!(tokio::join!(writing, reading).0.is_ok(), is_written);
+        }
+    }
 }

@@ -85,7 +85,7 @@ pub(super) struct RequestReader<'a> {
     budget: RequestMemory<'a>,
     start: [u8; REQUEST_PREFIX_LEN],
     filled: usize,
-    /// The deadline for the current request to arrive completely.
+    /// The deadline for the first eight bytes of the current request, and for the rest of a short one.
     due: Option<Instant>,
     rest: Option<PartialRequest>,
 }
@@ -114,6 +114,11 @@ enum RequestBody {
 impl<'a> RequestReader<'a> {
     pub(super) fn new(budget: RequestMemory<'a>) -> RequestReader<'a> {
         RequestReader { budget, start: [0; REQUEST_PREFIX_LEN], filled: 0, due: None, rest: None }
+    }
+
+    /// Returns whether a part of the next request has arrived.
+    pub(super) fn is_receiving(&self) -> bool {
+        self.due.is_some()
     }
 
     /// Reads the next request. Calls `can_start` before acquiring memory for it; if that returns `false`,

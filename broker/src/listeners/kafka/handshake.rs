@@ -8,6 +8,7 @@ use quire_protocol::limits;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
+use tokio_rustls::TlsStream;
 
 use super::client::{Client, ListenerState};
 use super::frames::CloseReason;
@@ -19,6 +20,7 @@ use crate::handlers::audit::record_login;
 use crate::handlers::context::Context;
 use crate::handlers::login::{CERTIFICATE_MECHANISM, Login};
 use crate::listeners::slots::{EVICTED_REASON, Slot};
+use crate::net::tcp::detect_dead_peer;
 use crate::tls::peers::parse_broker_name;
 
 const TLS_HELLO_BYTE: u8 = 0x16;
@@ -27,9 +29,21 @@ pub(super) const LISTENER_FULL_REASON: &str =
     "the listener is full: raise kafka.connections_max, or the limit of open files";
 
 /// A connection, with or without TLS.
-pub(super) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+pub(super) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {
+    fn socket(&self) -> &TcpStream;
+}
 
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
+impl Stream for TcpStream {
+    fn socket(&self) -> &TcpStream {
+        self
+    }
+}
+
+impl Stream for TlsStream<TcpStream> {
+    fn socket(&self) -> &TcpStream {
+        self.get_ref().0
+    }
+}
 
 struct AuthenticatedStream {
     stream: Box<dyn Stream>,
@@ -113,6 +127,7 @@ async fn authenticate(
 ) -> Result<AuthenticatedStream, CloseReason> {
     // Responses are written whole, so Nagle's algorithm would only delay them.
     socket.set_nodelay(true)?;
+    detect_dead_peer(&socket);
     let mut host = socket.local_addr()?.ip().to_canonical().to_string();
     let peer = socket.peer_addr()?.ip();
     let client = Origin::unknown(peer, Protocol::Kafka);
@@ -143,7 +158,7 @@ async fn authenticate(
                         .await
                         .map_err(CloseReason::rejected)?;
             }
-            Box::new(stream)
+            Box::new(TlsStream::from(stream))
         }
     };
     let mut session = None;

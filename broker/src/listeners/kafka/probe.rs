@@ -8,13 +8,13 @@ use quire_protocol::limits;
 use rustls::{CertificateError, Error as RustlsError};
 use rustls_pki_types::ServerName;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::time::timeout;
-use tokio_rustls::TlsConnector;
+use tokio_rustls::{TlsConnector, TlsStream};
 
 use super::handshake::Stream;
 use super::{api, errors, scram};
 use crate::config::HostPort;
+use crate::net;
 use crate::tls::roots::Bundle;
 use crate::tls::tcp;
 
@@ -97,7 +97,7 @@ impl KafkaProbe {
 
     /// Connects, and also returns the missing issuer if the broker's certificates lead to no trusted root.
     async fn connect(&self, at: &HostPort) -> Result<(Box<dyn Stream>, Option<String>), String> {
-        let socket = TcpStream::connect((at.host.as_str(), at.port))
+        let socket = net::tcp::connect((at.host.as_str(), at.port))
             .await
             .map_err(|error| format!("cannot connect: {error}"))?;
         let Some(authority) = &self.authority else { return Ok((Box::new(socket), None)) };
@@ -112,7 +112,7 @@ impl KafkaProbe {
             .await
             .map_err(|error| explain_tls_error(&error))?;
         let chain = Bundle::from_der(stream.get_ref().1.peer_certificates().unwrap_or_default());
-        Ok((Box::new(stream), chain.missing_root(&Bundle::from_pem(authority))))
+        Ok((Box::new(TlsStream::from(stream)), chain.missing_root(&Bundle::from_pem(authority))))
     }
 }
 

@@ -259,6 +259,10 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> SaslExchange<'a, S> {
                     .challenge_with_error("the token is not signed by a key in the broker's oauth.jwks")
                     .await);
             }
+            Err(TokenError::UnusableKey) => {
+                let why = "the broker cannot use the issuer's key for this token; its log has the cause";
+                return Err(self.challenge_with_error(why).await);
+            }
             // Clients retry after a closed connection, but not after an error.
             Err(TokenError::KeysUnavailable) => {
                 return Err(CloseReason::rejected(

@@ -45,6 +45,8 @@ config: {}
 env: []
 volumes: []
 volumeMounts: []
+# Brokers need their pod's token only for oauth.jwks_token_file, if Kubernetes is the OAuth issuer.
+automountServiceAccountToken: false
 
 monitoring:
   # A PodMonitor of the Prometheus Operator.

@@ -64,7 +64,7 @@ spec:
       annotations: {{- toYaml . | nindent 8 }}
       {{- end }}
     spec:
-      automountServiceAccountToken: false
+      automountServiceAccountToken: {{ .Values.automountServiceAccountToken | default false }}
       enableServiceLinks: false
       # A stop waits for up to broker.drain_ms, and then syncs the logs.
       terminationGracePeriodSeconds: 60
