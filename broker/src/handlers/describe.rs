@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
+use quire_engine::controller::acls::Authorization;
 use quire_engine::controller::image::{Image, Topic};
 use quire_engine::producer::ProducerDescription;
-use quire_protocol::{ErrorCode, Offset, TopicId, TopicPartition, limits};
+use quire_protocol::{ErrorCode, Offset, TopicPartition, limits};
 
 use super::access::{self, Operation, Resource};
 use super::authorized::ReadablePartition;
@@ -48,9 +49,23 @@ pub(crate) fn visible_topics<'a>(
     image.topics().filter(|topic| access::may_describe(image, caller.requester(), &topic.name))
 }
 
-/// Returns the topic with this id, if the caller may describe it.
-pub(crate) fn topic_by_id<'a>(caller: &Caller, image: &'a Image, id: TopicId) -> Option<&'a Arc<Topic>> {
-    image.topic(id).filter(|topic| admits(caller, image, Operation::Describe, Resource::Topic(&topic.name)))
+/// Returns the topics for a request that needs `operation` on the cluster in Kafka. That permission also shows the topics on which
+/// the caller has neither a permission nor a denial. Fails if the operation is denied.
+pub(crate) fn cluster_topics<'a>(
+    caller: &'a Caller,
+    image: &'a Image,
+    operation: Operation,
+) -> Result<impl Iterator<Item = &'a Arc<Topic>>, RequestError> {
+    let on_cluster = image.acls().authorize(caller.requester(), operation, Resource::Cluster);
+    if matches!(on_cluster, Authorization::Denied(_)) {
+        access::authorize_in(caller, image, operation, Resource::Cluster)?;
+    }
+    let is_granted = matches!(on_cluster, Authorization::Allowed(_));
+    Ok(image.topics().filter(move |topic| {
+        let found =
+            image.acls().authorize(caller.requester(), Operation::Describe, Resource::Topic(&topic.name));
+        found.is_allowed() || (is_granted && found == Authorization::NotGranted)
+    }))
 }
 
 /// Returns the topic with this name, if it exists. Fails if the caller may not describe the name.

@@ -235,13 +235,15 @@ async fn admit_producer(caller: &Caller, transactional_id: &str) -> Result<()> {
     ensured.map_err(|error| RequestError::new(ErrorCode::NotCoordinator, error.message))
 }
 
-/// Fails unless the transactional id is valid, and the caller may perform the operation on it.
-fn authorize(caller: &Caller, operation: Operation, transactional_id: &str) -> Result<()> {
-    if transactional_id.is_empty() || transactional_id.len() > limits::TRANSACTIONAL_ID_BYTES_MAX {
+/// Fails unless the caller may perform the operation on the transactional id, and the id is valid.
+pub(crate) fn authorize(caller: &Caller, operation: Operation, transactional_id: &str) -> Result<()> {
+    // The length comes first, because a refusal quotes the id.
+    if transactional_id.len() > limits::TRANSACTIONAL_ID_BYTES_MAX {
         return Err(TransactionError::InvalidId.into());
     }
     access::authorize(caller, operation, Resource::TransactionalId(transactional_id))
-        .map_err(|error| RequestError::of_transaction(TransactionErrorKind::NotAuthorized, error.message))
+        .map_err(|error| RequestError::of_transaction(TransactionErrorKind::NotAuthorized, error.message))?;
+    if transactional_id.is_empty() { Err(TransactionError::InvalidId.into()) } else { Ok(()) }
 }
 
 /// Fails unless the partition exists and accepts transactions.

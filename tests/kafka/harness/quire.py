@@ -108,9 +108,12 @@ class Standalone(Quire):
 
     name, replicas = "standalone", 1
 
+    def listeners(self) -> str:
+        return self.address
+
     def start(self) -> None:
         self.address, data = reserve_address(), self.folder / "data"
-        env = self.env | {"QUIRE_KAFKA_LISTEN": self.address, "QUIRE_BROKER_DELETION_GRACE_MS": "0"}
+        env = self.env | {"QUIRE_KAFKA_LISTEN": self.listeners(), "QUIRE_BROKER_DELETION_GRACE_MS": "0"}
         command = [binary(), "broker", "--data", data, "--listen", "127.0.0.1:0", "--no-admin", "--stop-on-eof"]
         self.process = self.processes[1] = start(command, self.folder / "broker.log", env=env)
         wait_for("the broker", lambda: self("cluster", "profile", "--data", data) is not None)

@@ -1,6 +1,7 @@
 """Runs the same scripts against Apache Kafka and Quire, and holds the differences against DIFFERENCES.md."""
 import collections
 import re
+from collections.abc import Callable
 from typing import NamedTuple
 
 from harness.apache import apache_kafka
@@ -19,6 +20,7 @@ from .scripts import (
     logins,
     odd,
     operators,
+    permissions,
     quotas,
     records,
     settings,
@@ -28,12 +30,14 @@ from .scripts import (
 )
 from .shapes import UNLISTED
 
-SCRIPTS = topics.SCRIPTS + settings.SCRIPTS + records.SCRIPTS + groups.SCRIPTS + batches.SCRIPTS
+SCRIPTS: list[Callable[..., None]] = topics.SCRIPTS + settings.SCRIPTS + records.SCRIPTS + groups.SCRIPTS + batches.SCRIPTS
 SCRIPTS += consumer_groups.SCRIPTS
 SCRIPTS += odd.SCRIPTS + logins.SCRIPTS + users.SCRIPTS
 SCRIPTS += operators.SCRIPTS + descriptions.SCRIPTS
 SCRIPTS += acls.SCRIPTS + quotas.SCRIPTS + transactions.SCRIPTS
-# Lets Kafka store ACLs. The scripts' client may do everything, as with `quire dev`.
+# Last, because their users and open transactions stay in Kafka.
+SCRIPTS += permissions.SCRIPTS
+# A client without a login may do everything, as with `quire dev`.
 WITH_ACLS = """
 authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer
 super.users=User:ANONYMOUS
@@ -50,11 +54,25 @@ listener.name.sasl_plaintext.scram-sha-256.sasl.jaas.config=org.apache.kafka.com
 
 
 class QuireWithLogins(Standalone):
+    """Has a second listener, with SASL."""
+
+    def listeners(self) -> str:
+        return f"plain={self.address},sasl={self.login_address}"
+
     def start(self) -> None:
-        self.env["QUIRE_KAFKA_SECURITY"] = "sasl_plaintext"
+        self.login_address = reserve_address()
+        self.env["QUIRE_KAFKA_SECURITY"] = "plain=plaintext,sasl=sasl_plaintext"
         (keys := self.folder / "keys.json").write_text('{"keys": []}')
         self.env |= {"QUIRE_OAUTH_ISSUER": "issuer", "QUIRE_OAUTH_AUDIENCES": "oracle", "QUIRE_OAUTH_JWKS": str(keys)}
         super().start()
+
+
+class Addresses(NamedTuple):
+    """The listeners of one side. `admin` and `login` belong to the same broker."""
+
+    plain: str
+    admin: str
+    login: str
 
 
 class Difference(NamedTuple):
@@ -83,21 +101,25 @@ def unequal(kafka, quire, path=""):
         yield path or "answer", shown(kafka), shown(quire)
 
 
-def answers(address, script, versions, name):
-    with Dialogue(address, versions, name) as talk:
-        script(talk)
+def answers(side, script, versions, name):
+    if script in permissions.SCRIPTS:
+        with Dialogue(side.admin, versions, name) as talk:
+            script(talk, side.login)
+    else:
+        with Dialogue(side.login if script in logins.SCRIPTS else side.plain, versions, name) as talk:
+            script(talk)
     return talk.answers
 
 
-def compare(plain, with_logins, served, report):
+def compare(sides, served, report):
     """Returns each difference with the versions that show it. Round n uses the version of each API that is nearest to n."""
     found, compared = collections.defaultdict(set), collections.Counter()
     for script in SCRIPTS:
         with report.catching(f"oracle: {script.__name__}"):
-            addresses, level, last = with_logins if script in logins.SCRIPTS else plain, 0, 0
+            level = last = min(served[script.api]) if script in permissions.SCRIPTS else 0
             while level <= last:
                 versions = {api: min(max(level, min(all)), max(all)) for api, all in served.items()}
-                kafka, quire = (answers(address, script, versions, f"{script.__name__}-{level}") for address in addresses)
+                kafka, quire = (answers(side, script, versions, f"{script.__name__}-{level}") for side in sides)
                 for (api, step), answer in kafka.items():
                     compared[api, versions[api]] += 1
                     for difference in unequal(answer, quire[api, step]):
@@ -106,6 +128,8 @@ def compare(plain, with_logins, served, report):
                 last = max(max(served[api]) for api in {api for api, _ in kafka} or served)
     if missed := [f"{api} v{one}" for api, all in served.items() for one in all if not compared[api, one]]:
         report.fail("oracle", f"no script sends {', '.join(missed)}")
+    if missed := set(served) - {script.api for script in permissions.SCRIPTS}:
+        report.fail("oracle", f"scripts/permissions.py has no script for {', '.join(sorted(missed))}")
     print(f"oracle: {compared.total()} answers compared, in {len(compared)} versions of {len(served)} APIs")
     return found
 
@@ -131,7 +155,8 @@ def run(_, folder, report):
         QuireWithLogins(folder / "oracle-logins") as second,
     ):
         served = {api: all - UNLISTED.get(api, set()) for api, all in offered(quire.address).items()}
-        found = compare([kafka.address, quire.address], [sasl, second.address], served, report)
+        sides = Addresses(kafka.address, kafka.address, sasl), Addresses(quire.address, second.address, second.login_address)
+        found = compare(sides, served, report)
     known = known_differences()
     for one, versions in found.items():
         if not any(explains(row, one) for row in known):

@@ -27,6 +27,9 @@ impl Groups {
         mut request: Heartbeat,
     ) -> HeartbeatResult {
         validate_heartbeat(&request)?;
+        if request.kind == MemberKind::Consumer && request.epoch != Generation::JOIN_EPOCH {
+            self.existing_group(&request.group)?;
+        }
         self.check_instance(&request)?;
         match request.epoch {
             Generation::JOIN_EPOCH => {
@@ -207,8 +210,12 @@ impl Groups {
             current.is_revocation_acknowledged(request.owned.as_ref(), request.seen),
         );
         let after = change.state().current_assignment(&request.member);
-        let knows_assigned = after.revision == current.revision
-            && after.epoch == request.epoch
+        // Kafka's consumers get a new epoch without the partitions that they have just confirmed.
+        let has_confirmed = request.kind == MemberKind::Consumer
+            && request.epoch == current.epoch
+            && request.owned.as_ref() == Some(&current.assigned);
+        let knows_assigned = (has_confirmed
+            || (after.revision == current.revision && after.epoch == request.epoch))
             && request.seen.is_none_or(|seen| seen == after.revision)
             && request.owned.as_ref().is_none_or(|owned| *owned == after.assigned)
             && !request.is_full_consumer_state();

@@ -165,6 +165,8 @@ impl Rules {
             (EndCause::Fencing, _) | (EndCause::Timeout | EndCause::OwnInit, false) => {
                 return Err(TransactionError::Fenced);
             }
+            // A later epoch has opened the next transaction.
+            (_, false) if record.state == TransactionState::Ongoing => return Err(TransactionError::Fenced),
             (_, false) => {
                 return Err(TransactionError::InvalidState(match last.outcome {
                     TransactionOutcome::Commit => "the transaction is already committed",

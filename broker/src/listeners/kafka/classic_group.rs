@@ -75,6 +75,9 @@ pub(super) async fn join(
             .with_protocol_name(no_protocol.clone())
             .with_member_id(member)
     };
+    if AuthorizedGroup::authorize(&client.caller, GroupAction::Join, &request.group).is_err() {
+        return failed(errors::GROUP_AUTHORIZATION_FAILED, StrBytes::default());
+    }
     // Kafka reports an empty group id before any other invalid field.
     if request.group.is_empty() {
         return failed(errors::INVALID_GROUP_ID, member);
@@ -220,10 +223,6 @@ async fn send_classic_request(
     group: &str,
     request: ClassicRequest,
 ) -> Result<ClassicResponse, GroupError> {
-    // Clients would rejoin after UNKNOWN_MEMBER_ID, which cannot help here.
-    if group.is_empty() {
-        return Err(GroupError::Rejected(CoordinatorError::InvalidName(GroupNameError::Empty)));
-    }
     match send_to_group(client, group, Request::Classic(request)).await? {
         Response::Classic(response) => Ok(response),
         _ => Err(GroupError::Rejected(CoordinatorError::Unknown)),
@@ -238,6 +237,10 @@ pub(super) async fn send_to_group(
 ) -> Result<Response, GroupError> {
     let authorized = AuthorizedGroup::authorize(&client.caller, GroupAction::of(&request), group)
         .map_err(|_| GroupError::NotAuthorized)?;
+    // As in Kafka, the group without a name can only store offsets.
+    if group.is_empty() && matches!(request, Request::Classic(_) | Request::DeleteOffsets(_)) {
+        return Err(GroupError::Rejected(CoordinatorError::InvalidName(GroupNameError::Empty)));
+    }
     client
         .check_coordinator_known(group)
         .map_err(|_| GroupError::Rejected(CoordinatorError::NotCoordinator))?;

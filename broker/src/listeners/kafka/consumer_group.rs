@@ -27,7 +27,8 @@ use super::metadata::{str_bytes, topic_id, topic_uuid};
 use super::operations;
 use super::partitions::topic_partition;
 use crate::handlers::consumer_group::{self, HeartbeatError};
-use crate::handlers::groups;
+use crate::handlers::describe::topic_by_name;
+use crate::handlers::groups::{self, AuthorizedGroup, GroupAction};
 
 /// librdkafka uses the interval as the heartbeat's timeout, and then closes the connection with the commits that are in flight.
 const HEARTBEAT_INTERVAL_MIN: Duration = Duration::from_secs(1);
@@ -49,8 +50,9 @@ pub(super) async fn heartbeat(
     version: i16,
 ) -> ConsumerGroupHeartbeatResponse {
     let handling = async {
-        check_required_fields(&request, version)?;
-        let heartbeat = decode_heartbeat(client, client_id, &request)?;
+        let heartbeat = check_required_fields(&request, version)
+            .and_then(|()| decode_heartbeat(client, client_id, &request))
+            .map_err(|invalid| missing_permission(client, &request).unwrap_or(invalid))?;
         client
             .check_coordinator_known(&request.group_id)
             .map_err(|error| Failure::new(errors::NOT_COORDINATOR, error.message))?;
@@ -65,6 +67,15 @@ pub(super) async fn heartbeat(
             empty.with_error_code(failure.error_code).with_error_message(Some(failure.message.into()))
         }
     }
+}
+
+/// Kafka reports a missing permission before an invalid field.
+fn missing_permission(client: &Client, request: &ConsumerGroupHeartbeatRequest) -> Option<Failure> {
+    if let Err(error) = AuthorizedGroup::authorize(&client.caller, GroupAction::Join, &request.group_id) {
+        return Some(Failure::new(errors::GROUP_AUTHORIZATION_FAILED, error.message));
+    }
+    let (image, mut names) = (client.caller.image(), request.subscribed_topic_names.iter().flatten());
+    names.find_map(|name| topic_by_name(&client.caller, &image, name).err()).map(Failure::from)
 }
 
 fn check_required_fields(request: &ConsumerGroupHeartbeatRequest, version: i16) -> Result<(), Failure> {
@@ -176,7 +187,7 @@ pub(super) async fn describe(
     let results = concurrently(request.group_ids, |group| async move {
         let describing = async {
             client.check_coordinator_known(&group)?;
-            groups::describe(&client.caller, &group).await.map(|(_, description)| description)
+            groups::describe_members(&client.caller, &group).await
         };
         let failed = |error_code, message: String| {
             described::DescribedGroup::default()
@@ -185,7 +196,13 @@ pub(super) async fn describe(
         };
         let mut response = match describing.await {
             Ok(description) if is_consumer_group(&description.summary) => {
-                encode_group(&client.caller.image(), &description)
+                match may_describe_assignments(client, &description) {
+                    true => encode_group(&client.caller.image(), &description),
+                    false => failed(
+                        errors::TOPIC_AUTHORIZATION_FAILED,
+                        "no permission to describe a topic of the group".to_owned(),
+                    ),
+                }
             }
             // Clients send DescribeGroups after this error.
             Ok(_) => {
@@ -200,6 +217,16 @@ pub(super) async fn describe(
         response.with_group_id(group)
     });
     ConsumerGroupDescribeResponse::default().with_groups(results.await)
+}
+
+fn may_describe_assignments(client: &Client, group: &GroupDescription) -> bool {
+    let image = client.caller.image();
+    let partitions = group.members.iter().flat_map(|member| &held_partitions(member) | &member.target);
+    let topics: BTreeSet<_> = partitions.map(|id| id.topic).collect();
+    topics
+        .into_iter()
+        .filter_map(|id| image.topic(id))
+        .all(|topic| topic_by_name(&client.caller, &image, &topic.name).is_ok())
 }
 
 /// Returns whether a group has Kafka's type `consumer`. A group that has offsets but never had a member is classic.
@@ -230,12 +257,7 @@ fn encode_member(image: &Image, member: &MemberDescription) -> described::Member
     let record = &member.record;
     // Kafka reports a member without a pattern as having the empty one.
     let pattern = record.pattern.as_ref().map_or("", |pattern| &pattern.source);
-    // Kafka also lists the partitions that no other member can get yet.
-    let held = match &member.state {
-        MemberState::Revoking { partitions, .. } => &member.assigned | partitions,
-        MemberState::Away => member.target.clone(),
-        _ => member.assigned.clone(),
-    };
+
     described::Member::default()
         .with_member_id(str_bytes(&member.member))
         .with_instance_id(record.instance.as_deref().map(str_bytes))
@@ -247,9 +269,18 @@ fn encode_member(image: &Image, member: &MemberDescription) -> described::Member
             record.named_topics().iter().map(|name| TopicName(str_bytes(name))).collect(),
         )
         .with_subscribed_topic_regex(Some(str_bytes(pattern)))
-        .with_assignment(encode_assignment(image, &held))
+        .with_assignment(encode_assignment(image, &held_partitions(member)))
         .with_target_assignment(encode_assignment(image, &member.target))
         .with_member_type(if member.classic.is_some() { MEMBER_TYPE_CLASSIC } else { MEMBER_TYPE_CONSUMER })
+}
+
+/// Kafka also lists the partitions that no other member can get yet.
+fn held_partitions(member: &MemberDescription) -> Partitions {
+    match &member.state {
+        MemberState::Revoking { partitions, .. } => &member.assigned | partitions,
+        MemberState::Away => member.target.clone(),
+        _ => member.assigned.clone(),
+    }
 }
 
 fn encode_assignment(image: &Image, partitions: &Partitions) -> described::Assignment {

@@ -62,7 +62,8 @@ async fn abort(
         return Err(errors::INVALID_REQUEST);
     };
     let producer = ProducerIdentity { id: ProducerId(id), epoch: ProducerEpoch(epoch) };
-    let partition = partitions::topic_partition(partitions::authorize_describe(client, topic)?.id(), index);
+    let (partition, _) = partitions::find_in_image(&client.caller.image(), topic, index)
+        .map_err(|failure| failure.error_code)?;
     // DescribeProducers shows the last ended number as the coordinator epoch, and -1 before the first marker.
     let last_ended = TransactionNumber(marker.coordinator_epoch.try_into().unwrap_or(0));
     match hanging_transactions::abort(&client.caller, partition, producer, Some(last_ended)).await {

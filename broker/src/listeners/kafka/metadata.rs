@@ -58,7 +58,8 @@ pub(super) async fn describe(client: &Client, request: MetadataRequest, version:
     };
     let image = client.caller.image();
     if request.include_topic_authorized_operations {
-        for topic in topics.iter_mut().filter(|topic| topic.error_code == errors::NONE) {
+        let without_operations = [errors::TOPIC_AUTHORIZATION_FAILED, errors::UNKNOWN_TOPIC_ID];
+        for topic in topics.iter_mut().filter(|topic| !without_operations.contains(&topic.error_code)) {
             let name = topic.name.as_ref().map_or("", |name| name.as_str());
             topic.topic_authorized_operations = operations::allowed_on_topic(client, &image, name);
         }
@@ -138,13 +139,17 @@ async fn describe_topic(
 ) -> MetadataResponseTopic {
     let image = client.caller.image();
     let Some(name) = requested_topic_name(&request) else {
-        return match describe::topic_by_id(&client.caller, &image, topic_id(request.topic_id)) {
-            Some(topic) => describe_existing_topic(client, &image, topic),
-            None => MetadataResponseTopic::default()
-                .with_error_code(errors::UNKNOWN_TOPIC_ID)
-                .with_topic_id(request.topic_id)
-                .with_name((version < NULL_TOPIC_NAME_VERSION).then(TopicName::default)),
+        let error_code = match image.topic(topic_id(request.topic_id)) {
+            None => errors::UNKNOWN_TOPIC_ID,
+            Some(topic) if describe::topic_by_name(&client.caller, &image, &topic.name).is_err() => {
+                errors::TOPIC_AUTHORIZATION_FAILED
+            }
+            Some(topic) => return describe_existing_topic(client, &image, topic),
         };
+        return MetadataResponseTopic::default()
+            .with_error_code(error_code)
+            .with_topic_id(request.topic_id)
+            .with_name((version < NULL_TOPIC_NAME_VERSION).then(TopicName::default));
     };
     let failed = |error_code| {
         MetadataResponseTopic::default().with_error_code(error_code).with_name(Some(name.clone()))
@@ -154,11 +159,14 @@ async fn describe_topic(
         Ok(Some(topic)) => return describe_existing_topic(client, &image, topic),
         Ok(None) => {}
     }
+    let is_wanted = may_create && client.caller.context.settings.kafka.auto_create_topics;
+    if is_wanted && find_for_admin(&client.caller, Operation::Create, &name).is_err() {
+        return failed(errors::TOPIC_AUTHORIZATION_FAILED);
+    }
     if check_topic_name(&name).is_err() {
         return failed(errors::INVALID_TOPIC);
     }
-    let is_wanted = may_create && client.caller.context.settings.kafka.auto_create_topics;
-    if !is_wanted || find_for_admin(&client.caller, Operation::Create, &name).is_err() {
+    if !is_wanted {
         return failed(errors::UNKNOWN_TOPIC_OR_PARTITION);
     }
     let create = CreateTopic {

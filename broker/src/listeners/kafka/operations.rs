@@ -26,7 +26,11 @@ pub(super) fn allowed_on_group(client: &Client, image: &Image, group: &str) -> i
     allowed(client, image, GROUP_OPERATIONS, Resource::Group(group))
 }
 
+/// As in Kafka, a client that may not describe the cluster gets none.
 pub(super) fn allowed_on_cluster(client: &Client, image: &Image) -> i32 {
+    if !is_permitted(&client.caller, image, Describe, Resource::Cluster) {
+        return 0;
+    }
     allowed(client, image, CLUSTER_OPERATIONS, Resource::Cluster)
 }
 

@@ -1,6 +1,6 @@
 //! AlterPartitionReassignments: starts, redirects and cancels reassignments.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use kafka_protocol::messages::alter_partition_reassignments_request::ReassignablePartition;
 use kafka_protocol::messages::alter_partition_reassignments_response::{
@@ -66,6 +66,11 @@ async fn reassign(
             return Err(Failure::new(errors::NO_REASSIGNMENT_IN_PROGRESS, why));
         }
         Some(replicas) if !may_resize && replicas.len() != count => {
+            let known = replicas.iter().filter(|id| image.broker(BrokerId(id.0 as u32)).is_some());
+            if BTreeSet::from_iter(known).len() < replicas.len().max(1) {
+                let why = "list at least one broker of the cluster, and none twice";
+                return Err(Failure::new(errors::INVALID_REPLICA_ASSIGNMENT, why));
+            }
             let why = format!("the partition has {count} replicas, and the request forbids another count");
             return Err(Failure::new(errors::INVALID_REPLICATION_FACTOR, why));
         }

@@ -13,10 +13,12 @@ use kafka_protocol::messages::{
     DescribeLogDirsRequest, DescribeLogDirsResponse, ListPartitionReassignmentsRequest,
     ListPartitionReassignmentsResponse, TopicName,
 };
-use quire_engine::controller::image::Partition;
+use quire_engine::controller::image::{Partition, Topic};
 use quire_protocol::TopicPartition;
+use quire_protocol::acl::Operation;
 
 use super::client::Client;
+use super::errors;
 use super::metadata::{node_ids, str_bytes};
 use crate::handlers::{describe, status};
 use crate::threads::blocking;
@@ -26,6 +28,10 @@ pub(super) async fn describe_log_dirs(
     client: &Client,
     request: DescribeLogDirsRequest,
 ) -> DescribeLogDirsResponse {
+    let image = client.caller.image();
+    let Ok(topics) = describe::cluster_topics(&client.caller, &image, Operation::Describe) else {
+        return DescribeLogDirsResponse::default().with_error_code(errors::CLUSTER_AUTHORIZATION_FAILED);
+    };
     let (disk, dir) = (Arc::clone(&client.listener.disk), status::data_dir(&client.caller));
     let shown = dir.as_ref().and_then(|dir| std::path::absolute(dir).ok()).unwrap_or_else(|| "data".into());
     let space =
@@ -36,7 +42,7 @@ pub(super) async fn describe_log_dirs(
     let named = request
         .topics
         .map(|topics| topics.into_iter().map(|topic| (topic.topic, topic.partitions)).collect());
-    let topics = describe_partitions(client, named, |id, _| {
+    let topics = describe_partitions(topics, named, |id, _| {
         let size = describe::replica_size(&client.caller.context, id)?;
         Some(
             DescribeLogDirsPartition::default()
@@ -59,10 +65,15 @@ pub(super) fn list_reassignments(
     client: &Client,
     request: ListPartitionReassignmentsRequest,
 ) -> ListPartitionReassignmentsResponse {
+    let image = client.caller.image();
+    let topics = match describe::cluster_topics(&client.caller, &image, Operation::Describe) {
+        Ok(topics) => topics,
+        Err(error) => return refused_listing(request, error.message),
+    };
     let named = request
         .topics
         .map(|topics| topics.into_iter().map(|topic| (topic.name, topic.partition_indexes)).collect());
-    let topics = describe_partitions(client, named, |id, partition| {
+    let topics = describe_partitions(topics, named, |id, partition| {
         partition.is_reassigning().then(|| {
             OngoingPartitionReassignment::default()
                 .with_partition_index(id.partition.0 as i32)
@@ -77,9 +88,27 @@ pub(super) fn list_reassignments(
     ListPartitionReassignmentsResponse::default().with_error_message(None).with_topics(topics.collect())
 }
 
-/// Describes the named partitions, or all, of topics the client may describe. Omits topics with no result.
-fn describe_partitions<T>(
-    client: &Client,
+/// Like Kafka, repeats the request's partitions.
+fn refused_listing(
+    request: ListPartitionReassignmentsRequest,
+    message: String,
+) -> ListPartitionReassignmentsResponse {
+    let topics = request.topics.into_iter().flatten().map(|topic| {
+        let partitions = topic
+            .partition_indexes
+            .into_iter()
+            .map(|index| OngoingPartitionReassignment::default().with_partition_index(index));
+        OngoingTopicReassignment::default().with_name(topic.name).with_partitions(partitions.collect())
+    });
+    ListPartitionReassignmentsResponse::default()
+        .with_error_code(errors::CLUSTER_AUTHORIZATION_FAILED)
+        .with_error_message(Some(message.into()))
+        .with_topics(topics.collect())
+}
+
+/// Describes the named partitions, or all, of these topics. Omits topics with no result.
+fn describe_partitions<'a, T>(
+    topics: impl Iterator<Item = &'a Arc<Topic>>,
     named: Option<Vec<(TopicName, Vec<i32>)>>,
     describe: impl Fn(TopicPartition, &Partition) -> Option<T>,
 ) -> Vec<(TopicName, Vec<T>)> {
@@ -87,8 +116,7 @@ fn describe_partitions<T>(
     for (name, indexes) in named.iter().flatten() {
         wanted.entry(name).or_default().extend(indexes);
     }
-    let image = client.caller.image();
-    let topics = describe::visible_topics(&client.caller, &image).filter_map(|topic| {
+    let topics = topics.filter_map(|topic| {
         let indexes = if named.is_some() { Some(wanted.get(&*topic.name)?) } else { None };
         let partitions = topic
             .partitions

@@ -8,7 +8,8 @@ use std::time::Duration;
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use bytes::{Buf, Bytes};
 use kafka_protocol::messages::{
-    SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest, SaslHandshakeResponse,
+    ApiVersionsResponse, SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest,
+    SaslHandshakeResponse,
 };
 use quire_engine::controller::logins::{ScramCredential, ScramKeys, ScramMechanism};
 use quire_protocol::limits;
@@ -333,6 +334,11 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> SaslExchange<'a, S> {
             self.read_frame().await?
         } else {
             let mut request = self.read_request().await?;
+            if matches!(request.api.key, api::SASL_HANDSHAKE | api::API_VERSIONS)
+                && request.api.supports_version(request.version)
+            {
+                self.respond(request.api.name, illegal_state_response(&mut request)?).await?;
+            }
             self.head = Some(expect_api_key(&request, api::SASL_AUTHENTICATE)?);
             api::decode::<SaslAuthenticateRequest>(&mut request)?.auth_bytes
         };
@@ -394,11 +400,12 @@ fn expect_api_key(request: &Request, key: i16) -> Result<RequestHeader, CloseRea
     )))
 }
 
-/// Responds to a SASL request on a listener without SASL, or after a login without a token.
+/// Responds to a SASL request on a listener without SASL or after a login without a token, and to a request that interrupts a login.
 pub(super) fn illegal_state_response(request: &mut Request) -> Result<EncodedResponse<'static>, CloseReason> {
     api::validated_body(request)?;
     let (head, error) = (RequestHeader::of(request), errors::ILLEGAL_SASL_STATE);
     match head.api.key {
+        api::API_VERSIONS => head.encode(&ApiVersionsResponse::default().with_error_code(error)),
         api::SASL_HANDSHAKE => head.encode(&SaslHandshakeResponse::default().with_error_code(error)),
         _ => head.encode(
             &SaslAuthenticateResponse::default()

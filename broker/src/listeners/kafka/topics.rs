@@ -15,6 +15,7 @@ use kafka_protocol::messages::{
     CreateTopicsResponse, DeleteTopicsRequest, DeleteTopicsResponse, TopicName,
 };
 use quire_engine::controller::CreateTopic;
+use quire_engine::controller::acls::Resource;
 use quire_engine::controller::image::Topic;
 use quire_protocol::acl::Operation;
 use quire_protocol::topic_config::kafka;
@@ -48,6 +49,10 @@ pub(super) async fn create(client: &Client, request: CreateTopicsRequest) -> Cre
         let creating = async { create_one(client, topic?, validate_only).await };
         let result = CreatableTopicResult::default().with_name(name);
         match with_timeout(timeout_ms, creating).await {
+            Ok(topic) if !is_permitted(client, Operation::DescribeConfigs, &topic.name) => result
+                .with_error_message(None)
+                .with_topic_id(topic_uuid(topic.id))
+                .with_topic_config_error_code(errors::TOPIC_AUTHORIZATION_FAILED),
             Ok(topic) => describe_created(result, &topic, &written),
             Err(failure) => result
                 .with_error_code(failure.error_code)
@@ -62,6 +67,7 @@ async fn create_one(
     mut request: CreatableTopic,
     validate_only: bool,
 ) -> Result<Arc<Topic>, Failure> {
+    topics::find_for_admin(&client.caller, Operation::Create, &request.name)?;
     let chosen = manual_assignment(&mut request)?;
     let partitions = match (&chosen, request.num_partitions) {
         (Some(chosen), _) => chosen.len() as u32,
@@ -93,7 +99,7 @@ async fn create_one(
     let is_chosen = chosen.is_some();
     topics::create_with_replicas(&client.caller, create, chosen)
         .await
-        .map_err(|error| creation_failure(error, is_chosen))
+        .map_err(|error| creation_failure(error, partitions, is_chosen))
 }
 
 fn manual_assignment(request: &mut CreatableTopic) -> Result<Assignment, Failure> {
@@ -117,8 +123,11 @@ fn broker_ids(nodes: &[NodeId]) -> Vec<BrokerId> {
     nodes.iter().map(|node| BrokerId(node.0 as u32)).collect()
 }
 
-fn creation_failure(error: RequestError, is_chosen: bool) -> Failure {
+fn creation_failure(error: RequestError, partitions: u32, is_chosen: bool) -> Failure {
     match error.code {
+        ErrorCode::InvalidPartitionCount if partitions > limits::TOPIC_PARTITIONS_MAX => {
+            Failure::new(errors::POLICY_VIOLATION, error.message)
+        }
         ErrorCode::InvalidReplicaCount | ErrorCode::UnknownBroker if is_chosen => {
             Failure::new(errors::INVALID_REPLICA_ASSIGNMENT, error.message)
         }
@@ -192,7 +201,7 @@ async fn add_topic_partitions(
     let is_chosen = chosen.is_some();
     topics::add_partitions(&client.caller, &request.name, count, chosen, validate_only)
         .await
-        .map_err(|error| creation_failure(error, is_chosen))?;
+        .map_err(|error| creation_failure(error, count, is_chosen))?;
     Ok(())
 }
 
@@ -214,7 +223,10 @@ pub(super) async fn delete(
         match with_timeout(timeout_ms, deleting).await {
             Ok((name, id)) => result.with_name(Some(TopicName(str_bytes(&name)))).with_topic_id(id),
             Err(failure) => result
-                .with_name(name)
+                .with_name(name.or_else(|| {
+                    visible_name(client, id)
+                        .filter(|_| failure.error_code == errors::TOPIC_AUTHORIZATION_FAILED)
+                }))
                 .with_topic_id(id)
                 .with_error_code(failure.error_code)
                 .with_error_message((version >= 5).then(|| str_bytes(&failure.message))),
@@ -229,18 +241,33 @@ async fn delete_one(client: &Client, request: DeleteTopicState) -> Result<(Strin
     let unknown_id = || Failure::new(errors::UNKNOWN_TOPIC_ID, "no topic has this id");
     let name = match (&request.name, request.topic_id.is_nil()) {
         (Some(name), true) => name.to_string(),
-        (None, false) => describe::topic_by_id(&client.caller, &image, topic_id(request.topic_id))
-            .ok_or_else(unknown_id)?
-            .name
-            .to_string(),
+        (None, false) => image.topic(topic_id(request.topic_id)).ok_or_else(unknown_id)?.name.to_string(),
         _ => return Err(Failure::new(errors::INVALID_REQUEST, "give either the topic's name or its id")),
     };
+    let is_visible = is_permitted(client, Operation::Describe, &name);
+    if is_visible && image.topic_named(&name).is_none() && !is_permitted(client, Operation::Delete, &name) {
+        return Err(Failure::new(errors::UNKNOWN_TOPIC_OR_PARTITION, "no topic has this name"));
+    }
     let id = image.topic_named(&name).map_or(request.topic_id, |topic| topic_uuid(topic.id));
     match topics::delete(&client.caller, &name).await {
         Ok(()) => Ok((name, id)),
         Err(error) if request.name.is_none() && error.code == ErrorCode::UnknownTopic => Err(unknown_id()),
+        // The error's message has the name.
+        Err(error) if request.name.is_none() && !is_visible => {
+            Err(Failure { message: "cannot delete the topic with this id".to_owned(), ..error.into() })
+        }
         Err(error) => Err(error.into()),
     }
+}
+
+fn visible_name(client: &Client, id: Uuid) -> Option<TopicName> {
+    let image = client.caller.image();
+    let name = &image.topic(topic_id(id))?.name;
+    is_permitted(client, Operation::Describe, name).then(|| TopicName(str_bytes(name)))
+}
+
+fn is_permitted(client: &Client, operation: Operation, topic: &str) -> bool {
+    describe::is_permitted(&client.caller, &client.caller.image(), operation, Resource::Topic(topic))
 }
 
 async fn with_timeout<T>(

@@ -42,7 +42,7 @@ pub(super) fn describe_credentials(
         Ok(logins) => logins,
         Err(error) => {
             let (code, message) = Failure::code_and_message(Some(cluster_failure(error)));
-            let refused = asked.into_iter().map(|(name, _)| described(name, Err(Failure::new(code, ""))));
+            let refused = asked.iter().map(|_| described(StrBytes::default(), Err(Failure::new(code, ""))));
             return response
                 .with_error_code(code)
                 .with_error_message(message)

@@ -58,7 +58,7 @@ impl Setup {
     }
 }
 
-fn entry(operation: Operation, resource_type: ResourceType, name: &str) -> AclBinding {
+pub(super) fn entry(operation: Operation, resource_type: ResourceType, name: &str) -> AclBinding {
     AclBinding::new("anonymous", operation, resource_type, name)
 }
 

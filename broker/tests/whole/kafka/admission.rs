@@ -129,6 +129,8 @@ async fn old_versions_write_only_to_partitions_that_the_open_transaction_has() -
     assert_eq!(client.produce_as(9, (producer.0 + 1, 0), 0).await?, (49, -1));
     assert_eq!(client.produce_as(9, producer, 0).await?, (0, 0));
     assert_eq!(client.produce(idempotent_batch(producer.0, 0, 1)).await?.error_code, 48);
+    let plain = produce_request(11, Uuid::nil(), -1, idempotent_batch(producer.0, 0, 1));
+    assert_eq!(client.produce_with(11, &plain).await?, (48, -1));
     client.abort_and_wait(3, producer).await?;
     assert_eq!(client.produce_as(9, producer, 1).await?, (48, -1));
     client.add_only_partition(producer).await?;

@@ -171,11 +171,11 @@ async fn clients_follow_a_change_of_leader() -> Result<()> {
     {
         assert_eq!(client.epoch_end_offset(epoch).await?, end);
     }
-    for (known, error) in [(1, 74), (2, 0), (3, 75)] {
+    for (known, expected) in [(1, (74, -1)), (2, (0, 2)), (3, (75, -1))] {
         let mut request = fetch_request(13, id, 1);
         request.topics[0].partitions[0].current_leader_epoch = known;
         let data = only_partition(client.call(13, &request).await?)?;
-        assert_eq!((data.error_code, data.high_watermark), (error, 2));
+        assert_eq!((data.error_code, data.high_watermark), expected);
     }
     assert_eq!(
         client.fetch(1).await?.records.unwrap_or_default()[12..16],

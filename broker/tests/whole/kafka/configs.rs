@@ -192,7 +192,7 @@ async fn topic_defaults_are_readable_but_not_alterable_for_one_broker() -> Resul
     ] {
         let rejected =
             client.call(1, &alter_request(BROKER_RESOURCE, 0, key, "1")).await?.responses.remove(0);
-        assert!(rejected.error_code == 40 && rejected.error_message.is_some_and(|why| why.contains(hint)));
+        assert!(rejected.error_code == 42 && rejected.error_message.is_some_and(|why| why.contains(hint)));
     }
     Ok(())
 }

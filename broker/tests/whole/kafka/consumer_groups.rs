@@ -14,12 +14,12 @@ use super::records::TOPIC;
 use super::{Client, str_bytes, topic_name};
 use crate::support::{RawClient, TestBroker};
 
-fn heartbeat_request(epoch: i32) -> ConsumerGroupHeartbeatRequest {
+pub(super) fn heartbeat_request(epoch: i32) -> ConsumerGroupHeartbeatRequest {
     let request = ConsumerGroupHeartbeatRequest::default().with_group_id(group_id());
     request.with_member_id(str_bytes("member")).with_member_epoch(epoch)
 }
 
-fn join_request() -> ConsumerGroupHeartbeatRequest {
+pub(super) fn join_request() -> ConsumerGroupHeartbeatRequest {
     heartbeat_request(0).with_rebalance_timeout_ms(60_000).with_topic_partitions(Some(Vec::new()))
 }
 
@@ -94,6 +94,8 @@ async fn a_pattern_follows_topics_and_permissions_across_a_restart() -> Result<(
         (RawClient::connect(&broker.broker).await?, connect_to_coordinator(&broker).await?);
     change_acl(&admin, AclOperation::Consume, "us.", false).await?;
     change_acl(&admin, AclOperation::Consume, "eu.", true).await?;
+    // The member still has these partitions, so the description needs some permission on them.
+    change_acl(&admin, AclOperation::Produce, "eu.", false).await?;
     assert_eq!(target_after_heartbeat(&mut client, &mut epoch).await?, ["us.orders"]);
     Ok(())
 }

@@ -243,6 +243,18 @@ async fn failed_login_gets_an_error_and_is_closed() -> Result<()> {
 }
 
 #[tokio::test]
+async fn a_second_handshake_gets_an_error_before_the_close() -> Result<()> {
+    let broker = start("sasl_plaintext").await?;
+    let mut client = Client::connect(&broker).await?;
+    let handshake = SaslHandshakeRequest::default().with_mechanism(str_bytes("SCRAM-SHA-256"));
+    for expected in [0, 34] {
+        assert_eq!(client.call(1, &handshake).await?.error_code, expected);
+    }
+    assert!(client.is_closed().await);
+    Ok(())
+}
+
+#[tokio::test]
 async fn records_pass_through_tls_after_a_plain_login() -> Result<()> {
     let broker = start("sasl_tls").await?;
     for token in ["\0admin\0pen", "\0nobody\0", "admin\0billing\0pencil", "admin"] {

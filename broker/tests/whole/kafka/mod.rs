@@ -25,6 +25,7 @@ mod offsets_topic;
 mod operators;
 mod permissions;
 mod records;
+mod refusals;
 mod sharing;
 mod throttling;
 mod topics;

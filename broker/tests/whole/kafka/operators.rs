@@ -138,10 +138,10 @@ async fn the_brokers_defaults_are_listed_as_they_were_set() -> Result<()> {
         assert_eq!(client.alter_broker("", key, Some(value)).await?, 0, "{key}");
     }
     for (broker, key, value, error) in [
-        ("", "log.retention.ms", "soon", 40),
-        ("", "log.roll.ms", "1", 40),
-        ("", "num.io.threads", "4", 40),
-        ("", FOLLOWER_RATE, "-1", 40),
+        ("", "log.retention.ms", "soon", 42),
+        ("", "log.roll.ms", "1", 42),
+        ("", "num.io.threads", "4", 42),
+        ("", FOLLOWER_RATE, "-1", 42),
         ("9", FOLLOWER_RATE, "1", 42),
         ("one", FOLLOWER_RATE, "1", 42),
     ] {

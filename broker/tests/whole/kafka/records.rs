@@ -128,11 +128,7 @@ async fn produce_and_fetch_work_in_every_version() -> Result<()> {
     let end = client.fetch(sent.len() as i64).await?;
     assert_eq!((end.error_code, record_values(&end)?.len()), (0, 0));
     let beyond = client.fetch(1000).await?;
-    assert_eq!(
-        (beyond.error_code, beyond.high_watermark),
-        (1, sent.len() as i64),
-        "errors include the range"
-    );
+    assert_eq!((beyond.error_code, beyond.high_watermark), (1, -1));
     Ok(())
 }
 

@@ -112,6 +112,9 @@ impl GroupTransition<'_> {
                 &name[..name.floor_char_boundary(limits::GROUP_MEMBER_ID_BYTES_MAX - MEMBER_ID_SUFFIX_LEN)];
             let member: Arc<str> = format!("{name}-{:032x}", u128::from_be_bytes(random.next_id())).into();
             if instance.is_none() && request.needs_id {
+                if self.protocol().is_some() {
+                    self.check_protocols(&member, request)?;
+                }
                 let until = self.now.time + session_timeout(request);
                 self.ids.insert(self.now.time, member.clone(), until);
                 return Err(CoordinatorError::MemberIdRequired { member });

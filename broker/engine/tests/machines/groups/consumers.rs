@@ -77,6 +77,19 @@ fn new_matches_reach_the_members_with_the_same_pattern_and_principal_in_one_gene
 }
 
 #[test]
+fn a_confirmed_assignment_is_not_repeated_with_the_next_epoch() {
+    let mut rig = Rig::with_topics(topics(&[("a", 2)]));
+    for member in ["k", "l"] {
+        rig.join_group(consumer(join_request(member, &["a"])));
+    }
+    let owned = rig.expect_heartbeat(consumer(heartbeat_request("k", 1))).assignment;
+    let confirmation = consumer(Heartbeat { owned: owned.clone(), ..heartbeat_request("k", 1) });
+    let response = rig.expect_heartbeat(confirmation.clone());
+    assert_eq!((response.epoch, response.assignment), (Generation(2), None));
+    assert_eq!(rig.expect_heartbeat(confirmation).assignment, owned, "the response was lost");
+}
+
+#[test]
 fn matches_are_limited() {
     let mut rig = Rig::with_topics(topics(&[("a", 1)]));
     rig.join_group(consumer(Heartbeat { pattern: Some(matches(".*", &[])), ..join_request("k", &[]) }));

@@ -76,7 +76,10 @@ fn a_delayed_end_of_protocol_2_leaves_the_next_transaction_open() {
         assert_eq!(rig.call(add(identity(1, 1), &[2])), number(2));
         let open = rig.records().clone();
         for delayed in [Commit, Abort] {
-            assert_eq!(rig.call(end(identity(1, 0), delayed, V2)).is_ok(), delayed == outcome);
+            assert_eq!(
+                rig.call(end(identity(1, 0), delayed, V2)).err(),
+                (delayed != outcome).then_some(Fenced)
+            );
             assert_eq!(*rig.records(), open);
         }
     }

@@ -7,7 +7,7 @@ use kafka_protocol::messages::{
     AlterConfigsRequest, AlterConfigsResponse, IncrementalAlterConfigsRequest,
     IncrementalAlterConfigsResponse, alter_configs_response, incremental_alter_configs_response,
 };
-use quire_engine::controller::{AlterTopic, throttles};
+use quire_engine::controller::{AlterTopic, check_topic_name, throttles};
 use quire_protocol::BrokerId;
 use quire_protocol::acl::Operation;
 use quire_protocol::topic_config::{kafka, values};
@@ -85,8 +85,16 @@ async fn alter_resource(
 ) -> Result<(), Failure> {
     match kind {
         TOPIC => alter_topic(client, name, changes, mode).await,
-        BROKER => alter_broker(client, name, changes, mode).await,
-        _ => Err(entry::no_settings_error()),
+        BROKER => {
+            alter_broker(client, name, changes, mode).await.map_err(|failure| match failure.error_code {
+                // Kafka has this code only for the settings of topics.
+                errors::INVALID_CONFIG => Failure::new(errors::INVALID_REQUEST, failure.message),
+                _ => failure,
+            })
+        }
+        _ => {
+            super::authorize(client, Operation::AlterConfigs, kind, name).and(Err(entry::no_settings_error()))
+        }
     }
 }
 
@@ -124,7 +132,7 @@ async fn alter_topic(
     mode: AlterOptions,
 ) -> Result<(), Failure> {
     let topic = topics::find_for_admin(&client.caller, Operation::AlterConfigs, name)?
-        .ok_or_else(entry::unknown_topic_error)?;
+        .ok_or_else(|| missing_topic_error(name))?;
     let (image, entries) = (client.caller.image(), entry::topic_entries(&topic));
     let mut alter = AlterTopic { name: name.to_owned(), ..AlterTopic::default() };
     let mut deleted = BTreeSet::new();
@@ -157,6 +165,14 @@ async fn alter_topic(
         false => topics::alter(&client.caller, alter).await?,
     };
     Ok(())
+}
+
+fn missing_topic_error(name: &str) -> Failure {
+    match check_topic_name(name) {
+        Ok(_) => entry::unknown_topic_error(),
+        Err(_) if name.is_empty() => Failure::new(errors::INVALID_REQUEST, "the topic's name is empty"),
+        Err(_) => entry::invalid_topic_error(),
+    }
 }
 
 /// Returns a setting's new value; `None` resets it to its default.

@@ -124,6 +124,11 @@ pub(super) fn unset(alter: &mut AlterBrokerConfig, name: &str) {
     }
 }
 
+/// Returns Kafka's name for the default of a topic's setting.
+pub(super) fn kafka_default_name(setting: &str) -> Option<&'static str> {
+    TOPIC_DEFAULT_NAMES.iter().find(|(_, ours)| *ours == setting).map(|(theirs, _)| *theirs)
+}
+
 fn topic_default_name(name: &str) -> Option<&'static str> {
     TOPIC_DEFAULT_NAMES.iter().find(|(theirs, _)| *theirs == name).map(|(_, ours)| *ours)
 }
@@ -172,10 +177,7 @@ pub(super) fn topic_default_entries(image: &Image, settings: &Settings) -> Vec<C
         if let Some(value) = defaults.0.get(entry.name) {
             entry.value = kafka::describe(entry.name, value);
         }
-        TOPIC_DEFAULT_NAMES
-            .iter()
-            .find(|(_, ours)| *ours == entry.name)
-            .map(|(name, _)| ConfigEntry { name, ..entry })
+        kafka_default_name(entry.name).map(|name| ConfigEntry { name, ..entry })
     };
     entries.into_iter().filter_map(renamed).collect()
 }

@@ -10,8 +10,10 @@ use crate::listeners::kafka::errors::{self, Failure};
 /// Kafka's resource types.
 pub(super) const TOPIC: i8 = 2;
 pub(super) const BROKER: i8 = 4;
+pub(super) const LOGGERS: i8 = 8;
+pub(super) const GROUP: i8 = 32;
 /// Loggers, client metrics and groups have settings in Kafka, and none here.
-pub(super) const RESOURCES_WITHOUT_SETTINGS: [i8; 3] = [8, 16, 32];
+pub(super) const RESOURCES_WITHOUT_SETTINGS: [i8; 3] = [LOGGERS, 16, GROUP];
 /// Kafka's config sources. Tools that compare a topic with a plan consider only `SOURCE_TOPIC`.
 pub(super) const SOURCE_TOPIC: i8 = 1;
 pub(super) const SOURCE_BROKER: i8 = 2;
@@ -130,6 +132,10 @@ pub(super) fn effective_entries(
 
 pub(super) fn unknown_topic_error() -> Failure {
     Failure::new(errors::UNKNOWN_TOPIC_OR_PARTITION, "no topic has this name")
+}
+
+pub(super) fn invalid_topic_error() -> Failure {
+    Failure::new(errors::INVALID_TOPIC, "no topic can have this name")
 }
 
 pub(super) fn no_settings_error() -> Failure {

@@ -55,16 +55,16 @@ pub(super) fn describe(client: &Client, request: DescribeConfigsRequest) -> Desc
     DescribeConfigsResponse::default().with_results(results.collect())
 }
 
-/// Handles ListConfigResources: the topics that the client may describe, and the brokers that are up. No types mean all.
+/// Handles ListConfigResources: the topics, and the brokers that are up. No types mean all.
 pub(super) fn list_resources(
     client: &Client,
     request: &ListConfigResourcesRequest,
     version: i16,
 ) -> ListConfigResourcesResponse {
     let (image, kinds) = (client.caller.image(), &request.resource_types);
-    if !describe::admits(&client.caller, &image, Operation::DescribeConfigs, Resource::Cluster) {
+    let Ok(topics) = describe::cluster_topics(&client.caller, &image, Operation::DescribeConfigs) else {
         return ListConfigResourcesResponse::default().with_error_code(errors::CLUSTER_AUTHORIZATION_FAILED);
-    }
+    };
     let is_known =
         |kind: &i8| [TOPIC, BROKER].contains(kind) || entry::RESOURCES_WITHOUT_SETTINGS.contains(kind);
     if !kinds.iter().all(is_known) {
@@ -81,10 +81,22 @@ pub(super) fn list_resources(
         resources.extend(brokers.map(|broker| resource(BROKER, broker.id.to_string())));
     }
     if is_wanted(TOPIC) {
-        let topics = describe::visible_topics(&client.caller, &image);
         resources.extend(topics.map(|topic| resource(TOPIC, topic.name.to_string())));
     }
     ListConfigResourcesResponse::default().with_config_resources(resources)
+}
+
+/// Fails without the permission for a resource's settings, even if it has none here.
+fn authorize(client: &Client, operation: Operation, kind: i8, name: &str) -> Result<(), Failure> {
+    let (resource, error_code) = match kind {
+        TOPIC => (Resource::Topic(name), errors::TOPIC_AUTHORIZATION_FAILED),
+        entry::GROUP => (Resource::Group(name), errors::GROUP_AUTHORIZATION_FAILED),
+        _ => (Resource::Cluster, errors::CLUSTER_AUTHORIZATION_FAILED),
+    };
+    match describe::admits(&client.caller, &client.caller.image(), operation, resource) {
+        true => Ok(()),
+        false => Err(Failure::new(error_code, format!("the permission {} is missing", operation.name()))),
+    }
 }
 
 fn resource_entries(
@@ -92,23 +104,13 @@ fn resource_entries(
     resource: &DescribeConfigsResource,
 ) -> Result<Vec<ConfigEntry>, Failure> {
     let (image, name) = (client.caller.image(), resource.resource_name.as_str());
-    let may_describe =
-        |resource| describe::admits(&client.caller, &image, Operation::DescribeConfigs, resource);
+    authorize(client, Operation::DescribeConfigs, resource.resource_type, name)?;
     match resource.resource_type {
-        TOPIC if !may_describe(Resource::Topic(name)) => Err(Failure::new(
-            errors::TOPIC_AUTHORIZATION_FAILED,
-            "no permission to describe this topic's settings",
-        )),
-        TOPIC if check_topic_name(name).is_err() => {
-            Err(Failure::new(errors::INVALID_TOPIC, "no topic can have this name"))
-        }
+        TOPIC if check_topic_name(name).is_err() => Err(entry::invalid_topic_error()),
         TOPIC => {
             image.topic_named(name).map(|topic| topic_entries(topic)).ok_or_else(entry::unknown_topic_error)
         }
-        BROKER if !may_describe(Resource::Cluster) => Err(Failure::new(
-            errors::CLUSTER_AUTHORIZATION_FAILED,
-            "no permission to describe the brokers' settings",
-        )),
+
         BROKER => brokers::broker_entries(client, &image, name),
         kind if entry::RESOURCES_WITHOUT_SETTINGS.contains(&kind) => Ok(Vec::new()),
         _ => Err(entry::no_settings_error()),
@@ -117,8 +119,10 @@ fn resource_entries(
 
 fn encode_entry(entry: ConfigEntry, request: &DescribeConfigsRequest) -> DescribeConfigsResourceResult {
     let synonym = |value: String, source| {
+        // A topic's default is a setting of the brokers.
+        let of_brokers = brokers::kafka_default_name(entry.name).filter(|_| source != entry::SOURCE_TOPIC);
         DescribeConfigsSynonym::default()
-            .with_name(entry.name.into())
+            .with_name(of_brokers.unwrap_or(entry.name).into())
             .with_value(Some(value.into()))
             .with_source(source)
     };

@@ -45,6 +45,7 @@ pub(super) const INVALID_CONFIG: i16 = 40;
 const NOT_CONTROLLER: i16 = 41;
 pub(super) const INVALID_REQUEST: i16 = 42;
 pub(super) const POLICY_VIOLATION: i16 = 44;
+pub(super) const INVALID_TXN_STATE: i16 = 48;
 pub(super) const KAFKA_STORAGE_ERROR: i16 = 56;
 pub(super) const SASL_AUTHENTICATION_FAILED: i16 = 58;
 pub(super) const NON_EMPTY_GROUP: i16 = 68;

@@ -114,7 +114,11 @@ impl FetchEncoder {
         if self.version >= 5 {
             self.bytes.put_i64(part.log_start);
         }
-        self.put_length(part.aborted.len());
+        match part.is_aborted_null && part.aborted.is_empty() {
+            true if self.is_flexible => self.bytes.put_u8(0),
+            true => self.bytes.put_i32(-1),
+            false => self.put_length(part.aborted.len()),
+        }
         for aborted in part.aborted.sorted() {
             self.bytes.put_u64(aborted.producer.0);
             self.bytes.put_u64(aborted.first_offset.0);

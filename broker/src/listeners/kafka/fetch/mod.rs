@@ -16,6 +16,8 @@ use std::time::Duration;
 use kafka_protocol::messages::FetchRequest;
 use kafka_protocol::messages::fetch_request::FetchTopic;
 use quire_engine::controller::Image;
+use quire_engine::controller::acls::Resource;
+use quire_protocol::acl::Operation;
 use quire_protocol::limits;
 use quire_protocol::quota::QuotaKind;
 use tokio::sync::watch;
@@ -28,6 +30,7 @@ use super::partitions;
 use super::throttle::{fetch_throttle_time_ms, hold_fetch};
 use crate::budget::StallDetector;
 use crate::handlers::authorized::{AuthorizedTopic, ToConsume};
+use crate::handlers::describe;
 use crate::handlers::throttle::Throttle;
 use framing::{FetchEncoder, TOPIC_ID_VERSION};
 use part::{FetchContext, PartitionRead};
@@ -41,8 +44,17 @@ pub(super) async fn respond<'a>(
     mut request: FetchRequest,
 ) -> EncodedResponse<'a> {
     if request.replica_id.0 >= 0 || request.replica_state.replica_id.0 >= 0 {
-        let parts = requested_partitions(&request, |_| Err(errors::INVALID_REQUEST));
-        let encoder = FetchEncoder::new(head, errors::INVALID_REQUEST, NO_SESSION, 0);
+        let (whole, each) = match describe::admits(
+            &client.caller,
+            &client.caller.image(),
+            Operation::ClusterAction,
+            Resource::Cluster,
+        ) {
+            true => (errors::INVALID_REQUEST, errors::INVALID_REQUEST),
+            false => (errors::NONE, errors::TOPIC_AUTHORIZATION_FAILED),
+        };
+        let parts = requested_partitions(&request, |_| Err(each));
+        let encoder = FetchEncoder::new(head, whole, NO_SESSION, 0);
         return encoder.encode_response(&request.topics, parts, None);
     }
     let mut session = client.fetch_session.lock().await;
@@ -64,6 +76,9 @@ pub(super) async fn respond<'a>(
     // Subscribe before authorizing: a poll ends when permissions change, and the next is authorized again.
     let access = client.caller.permission_changes();
     let mut parts = requested_partitions(&request, |topic| {
+        if head.version >= TOPIC_ID_VERSION && topic.topic_id.is_nil() {
+            return Err(errors::UNKNOWN_TOPIC_ID);
+        }
         partitions::authorize::<ToConsume>(client, &topic.topic, topic.topic_id)
     });
     state.shrink_to(parts.iter().map(Vec::len).sum());

@@ -61,6 +61,8 @@ pub(super) struct PartitionRead<'a> {
     pub(super) len: usize,
     /// The aborted transactions among the batches, which the client skips.
     pub(super) aborted: AbortedTransactions,
+    /// Whether the response has null for that list. Kafka sends null for an existing partition, except after a committed read.
+    pub(super) is_aborted_null: bool,
 }
 
 impl<'a> PartitionRead<'a> {
@@ -81,6 +83,7 @@ impl<'a> PartitionRead<'a> {
             batches: Vec::new(),
             len: 0,
             aborted: AbortedTransactions::default(),
+            is_aborted_null: false,
         }
     }
 
@@ -118,11 +121,14 @@ impl<'a> PartitionRead<'a> {
             }
             looked => looked.map(drop),
         };
+        self.is_aborted_null = fetch.isolation == IsolationLevel::ReadUncommitted;
         if let Err(error) = outcome {
             self.topic = None;
             // Batches already read are sent without the error. The client's next fetch gets it.
             if self.batches.is_empty() {
                 (self.error, self.new_leader) = (error, fetch.client.new_leader_hint(id, error));
+                (self.log_start, self.last_stable_offset, self.high_watermark) = (-1, -1, -1);
+                self.is_aborted_null = error != errors::UNKNOWN_TOPIC_OR_PARTITION;
             }
         }
     }

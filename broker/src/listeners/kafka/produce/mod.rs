@@ -36,7 +36,7 @@ use crate::handlers::validation::UnvalidatedBatch;
 use crate::shard::{OnceReply, Permit, ProduceReply, Reply, ReplyCollector};
 use rejected_batches::RejectedBatches;
 use rejection::Rejection;
-use request::ProduceTarget;
+use request::{ProduceTarget, TOPIC_ID_VERSION};
 use transaction::{ADDS_PARTITIONS_VERSION, RequestTransaction};
 
 /// From this version on errors name the new leader.
@@ -52,8 +52,16 @@ struct PartitionWrite {
     /// The producer and sequence number, if the batch is idempotent.
     numbering: Option<Numbering>,
     rejection: Option<Rejection>,
+    checked: CheckedBatch,
+}
+
+/// The facts about a batch and its partition that the response needs.
+#[derive(Clone, Copy, Default)]
+struct CheckedBatch {
     /// Whether the topic uses `LogAppendTime`.
     has_append_time: bool,
+    is_transactional: bool,
+    log_start: Offset,
 }
 
 /// Queues every batch at its shard. The returned future waits for the results.
@@ -91,7 +99,12 @@ pub(super) async fn start_produce<'a>(
         acks,
         memory,
         rejected_batches: &mut rejected_batches,
-        transaction: RequestTransaction::new(message.transactional_id),
+        transaction: RequestTransaction::new(
+            client,
+            head.version,
+            message.transactional_id,
+            message.topics.iter().flat_map(|(_, batches)| batches).map(|(_, bytes)| &bytes[..]),
+        ),
         passed: Vec::new(),
     };
     let mut topics: Vec<_> =
@@ -187,10 +200,19 @@ impl<'a> BatchChecker<'a, '_> {
         target: ProduceTarget,
         batches: Vec<(i32, BytesMut)>,
     ) -> (ProduceTarget, Vec<PartitionWrite>) {
-        let found = partitions::authorize::<ToProduce>(self.client, &target.name, target.id);
+        let found = match self.version >= TOPIC_ID_VERSION && target.id.is_nil() {
+            true => Err(errors::UNKNOWN_TOPIC_ID),
+            false => partitions::authorize::<ToProduce>(self.client, &target.name, target.id),
+        };
         let sent = batches.into_iter().map(|(index, mut bytes)| {
             let id = found.map(|topic| partitions::topic_partition(topic.id(), index));
-            let prepared = self.prepare_batch(&mut bytes);
+            // Kafka reports a refused or unknown partition before an invalid field.
+            let prepared = self.prepare_batch(&mut bytes).map_err(|invalid| match id {
+                Ok(id) if self.client.caller.image().partition(id).is_some() => invalid,
+                Ok(_) => errors::UNKNOWN_TOPIC_OR_PARTITION.into(),
+                Err(error_code) => error_code.into(),
+            });
+            let prepared = self.transaction.check_permission().and(prepared);
             let numbering = BatchHeader::parse(&bytes).and_then(|header| header.numbering()).ok().flatten();
             let checked = prepared.and_then(|acks| self.check_batch((&target, index), found, acks, bytes));
             if checked.is_err() {
@@ -200,7 +222,7 @@ impl<'a> BatchChecker<'a, '_> {
                 index,
                 id,
                 numbering,
-                has_append_time: matches!(checked, Ok(MessageTimestampType::LogAppendTime)),
+                checked: checked.as_ref().copied().unwrap_or_default(),
                 rejection: checked.err(),
             }
         });
@@ -225,7 +247,7 @@ impl<'a> BatchChecker<'a, '_> {
         topic: Result<AuthorizedTopic<'a, ToProduce>, i16>,
         acks: Acks,
         bytes: BytesMut,
-    ) -> Result<MessageTimestampType, Rejection> {
+    ) -> Result<CheckedBatch, Rejection> {
         let found = topic.map_err(Rejection::from).and_then(|topic| {
             let id = partitions::topic_partition(topic.id(), to.1);
             self.client.check_leader_known(id)?;
@@ -254,19 +276,24 @@ impl<'a> BatchChecker<'a, '_> {
         // Kafka's clients treat it as fatal when the state of an idle producer has expired.
         let mut unknown_producer = UnknownProducerPolicy::Append;
         if let Some(numbering) = numbering.filter(|_| header.is_transactional) {
-            let checked = self.transaction.check_batch(self.client, numbering.producer);
+            let checked = self.transaction.check_batch(numbering.producer);
             checked.map_err(|error| Rejection::of_request(error, self.version))?;
             if self.version >= ADDS_PARTITIONS_VERSION {
                 unknown_producer = UnknownProducerPolicy::ReportGap;
             }
         }
+        let checked = CheckedBatch {
+            has_append_time: config.timestamp_type == MessageTimestampType::LogAppendTime,
+            is_transactional: header.is_transactional,
+            log_start: partition.log_start(),
+        };
         let permit = self.memory.clone();
         let batch = UnvalidatedBatch {
             batch: Batch { header, bytes, permit },
             needs_keys: config.cleanup.compacts(),
         };
         self.passed.push((Appender::new(partition, acks, unknown_producer), batch));
-        Ok(config.timestamp_type)
+        Ok(checked)
     }
 }
 
@@ -346,9 +373,9 @@ fn partition_response(
     version: i16,
 ) -> PartitionProduceResponse {
     let rejection = match (sent.rejection, reply) {
-        (None, Some(Ok(ack))) => return success_response(sent.index, sent.has_append_time, &ack),
+        (None, Some(Ok(ack))) => return success_response(sent.index, sent.checked.has_append_time, &ack),
         (Some(rejection), _) => rejection,
-        (None, Some(Err(error))) => Rejection::of_request(error, version),
+        (None, Some(Err(error))) => Rejection::of_append(error, version, sent.checked),
         // The request timed out, or the shard is gone: the outcome is unknown.
         (None, None) => RequestError::new(ErrorCode::TimedOut, "the batch was not committed in time").into(),
     };

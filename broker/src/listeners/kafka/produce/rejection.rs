@@ -1,8 +1,10 @@
 //! Maps the rejection of a batch to the error code that Kafka returns for the same cause.
 
-use quire_protocol::Offset;
 use quire_protocol::batch::{BatchError, Compression, CompressionError, RecordsError, ValidationError};
+use quire_protocol::transaction::TransactionErrorKind;
+use quire_protocol::{ErrorCode, Offset};
 
+use super::CheckedBatch;
 use crate::error::RequestError;
 use crate::handlers::produce::HeaderError;
 use crate::listeners::kafka::errors::{self, RequestKind, TransactionRequest};
@@ -13,7 +15,7 @@ const CORRUPT_MESSAGE: i16 = 2;
 pub(super) struct Rejection {
     pub(super) error_code: i16,
     pub(super) message: Option<String>,
-    /// The log start offset, which Kafka reports if the batch's content is invalid.
+    /// The log start offset, which Kafka reports if the batch's content or sequence number is invalid.
     pub(super) log_start: Option<Offset>,
     /// The indexes of the invalid records, if the others are valid.
     pub(super) records: Vec<u32>,
@@ -24,6 +26,22 @@ impl Rejection {
     pub(super) fn of_request(error: RequestError, version: i16) -> Rejection {
         let error_code = TransactionRequest::Produce(version).error_code(&error);
         Rejection { message: Some(error.message), ..error_code.into() }
+    }
+
+    /// Converts a shard's error.
+    pub(super) fn of_append(error: RequestError, version: i16, batch: CheckedBatch) -> Rejection {
+        let log_start = Some(batch.log_start);
+        if !batch.is_transactional && error.transaction == Some(TransactionErrorKind::InvalidState) {
+            return Rejection { error_code: errors::INVALID_TXN_STATE, log_start, ..error.into() };
+        }
+        let has_log_start = match error.code {
+            ErrorCode::OutOfOrderSequence | ErrorCode::DuplicateSequence | ErrorCode::UnknownProducerId => {
+                true
+            }
+            ErrorCode::FencedProducerEpoch => error.transaction.is_none(),
+            _ => false,
+        };
+        Rejection { log_start: log_start.filter(|_| has_log_start), ..Rejection::of_request(error, version) }
     }
 
     pub(super) fn of_header(error: HeaderError, log_start: Offset) -> Rejection {

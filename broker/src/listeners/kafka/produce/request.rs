@@ -9,7 +9,7 @@ use uuid::Uuid;
 use crate::listeners::kafka::{schema, schemas};
 
 /// From this version on topics are named by their id.
-const TOPIC_ID_VERSION: i16 = 13;
+pub(super) const TOPIC_ID_VERSION: i16 = 13;
 
 #[derive(Debug)]
 pub(in crate::listeners::kafka) struct ParsedProduce {

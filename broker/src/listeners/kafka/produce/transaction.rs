@@ -21,33 +21,47 @@ pub(super) const ADDS_PARTITIONS_VERSION: i16 = 12;
 
 /// The transactional batches of one request.
 pub(super) struct RequestTransaction {
+    /// Set only if the request has such batches, and the client may use the id.
     transactional_id: Option<Arc<str>>,
+    /// Why the client may not send them. As in Kafka, every partition of the request fails then.
+    refusal: Option<Rejection>,
     /// The producer of the first of them.
-    sender: Option<Result<TransactionalProducer, RequestError>>,
+    sender: Option<TransactionalProducer>,
     /// Why the coordinator could not respond.
     coordinator_error: Option<String>,
 }
 
 impl RequestTransaction {
-    pub(super) fn new(transactional_id: Option<Arc<str>>) -> RequestTransaction {
-        RequestTransaction { transactional_id, sender: None, coordinator_error: None }
+    /// Checks the permission for the transactional id, if a batch needs it.
+    pub(super) fn new<'a>(
+        client: &Client,
+        version: i16,
+        transactional_id: Option<Arc<str>>,
+        mut batches: impl Iterator<Item = &'a [u8]>,
+    ) -> RequestTransaction {
+        let authorized = batches.any(is_transactional).then(|| {
+            let id = transactional_id.ok_or_else(missing_id_error)?;
+            produce::authorize_transaction(&client.caller, &id).map(|()| id)
+        });
+        let (transactional_id, refusal) = match authorized.transpose() {
+            Ok(id) => (id, None),
+            Err(error) => (None, Some(Rejection::of_request(error, version))),
+        };
+        RequestTransaction { transactional_id, refusal, sender: None, coordinator_error: None }
     }
 
-    /// Checks the permission for a transactional batch, and that all have one producer.
-    pub(super) fn check_batch(
-        &mut self,
-        client: &Client,
-        producer: ProducerIdentity,
-    ) -> Result<(), RequestError> {
-        let sender = self.sender.get_or_insert_with(|| {
-            let transactional_id = self.transactional_id.take().ok_or_else(|| {
-                let message = "the request has a transactional batch, but no transactional id";
-                RequestError::of_transaction(TransactionErrorKind::NotAuthorized, message)
-            })?;
-            produce::authorize_transaction(&client.caller, &transactional_id)?;
-            Ok(TransactionalProducer { transactional_id, producer })
-        });
-        if sender.as_ref().map_err(Clone::clone)?.producer != producer {
+    /// Only the first failure has the message, or a request of empty batches would cause a long response.
+    pub(super) fn check_permission(&mut self) -> Result<(), Rejection> {
+        let Some(refusal) = &mut self.refusal else { return Ok(()) };
+        Err(Rejection { message: refusal.message.take(), ..refusal.error_code.into() })
+    }
+
+    /// Checks that all transactional batches have one producer.
+    pub(super) fn check_batch(&mut self, producer: ProducerIdentity) -> Result<(), RequestError> {
+        let transactional_id = self.transactional_id.clone().ok_or_else(missing_id_error)?;
+        if self.sender.get_or_insert(TransactionalProducer { transactional_id, producer }).producer
+            != producer
+        {
             let message = "the transactional batches of a request must have one producer id and epoch";
             return Err(RequestError::of_transaction(TransactionErrorKind::ProducerIdMismatch, message));
         }
@@ -63,7 +77,7 @@ impl RequestTransaction {
         passed: &mut Vec<(Appender<'_>, Batch)>,
         topics: &mut [(ProduceTarget, Vec<PartitionWrite>)],
     ) {
-        let Some(Ok(sender)) = self.sender.take() else { return };
+        let Some(sender) = self.sender.take() else { return };
         let is_first = |(appender, batch): &(Appender<'_>, Batch)| {
             batch.header.is_transactional && appender.needs_enlisting(sender.producer)
         };
@@ -103,4 +117,16 @@ impl RequestTransaction {
             error.message = format!("{} ({cause})", error.message);
         }
     }
+}
+
+/// Reads the flag of a batch that is not validated yet.
+fn is_transactional(batch: &[u8]) -> bool {
+    const MAGIC_AT: usize = 16;
+    const FLAGS_AT: usize = 22;
+    batch.get(MAGIC_AT) == Some(&2) && batch.get(FLAGS_AT).is_some_and(|flags| flags & 0x10 != 0)
+}
+
+fn missing_id_error() -> RequestError {
+    let message = "the request has a transactional batch, but no transactional id";
+    RequestError::of_transaction(TransactionErrorKind::NotAuthorized, message)
 }

@@ -44,7 +44,10 @@ pub(super) async fn init(
         let previous = match (request.producer_id.0, request.producer_epoch) {
             (-1, -1) => None,
             (id @ 0.., epoch @ 0..) => Some(identity(id, epoch)),
-            _ => return Err(RequestError::new(ErrorCode::InvalidRequest, "a producer id needs an epoch")),
+            _ => {
+                transactions::authorize(&client.caller, Operation::Write, transactional_id)?;
+                return Err(RequestError::new(ErrorCode::InvalidRequest, "a producer id needs an epoch"));
+            }
         };
         client.check_transaction_coordinator_known(transactional_id)?;
         // The coordinator rejects a timeout of zero.
