@@ -36,9 +36,7 @@ pub(crate) struct LogState {
 
 /// Returns the topics that the caller may describe, sorted by name.
 pub(crate) fn list_topics(caller: &Caller) -> Vec<Arc<Topic>> {
-    let mut topics: Vec<_> = visible_topics(caller, &caller.image()).cloned().collect();
-    topics.sort_by(|a, b| a.name.cmp(&b.name));
-    topics
+    visible_topics(caller, &caller.image()).cloned().collect()
 }
 
 /// Returns the topics that the caller may describe, in the image's order.
@@ -46,7 +44,12 @@ pub(crate) fn visible_topics<'a>(
     caller: &'a Caller,
     image: &'a Image,
 ) -> impl Iterator<Item = &'a Arc<Topic>> {
-    image.topics().filter(|topic| access::may_describe(image, caller.requester(), &topic.name))
+    image.topics().filter(|topic| is_visible(caller, image, topic))
+}
+
+/// Whether a list for the caller includes this topic.
+pub(crate) fn is_visible(caller: &Caller, image: &Image, topic: &Topic) -> bool {
+    access::may_describe(image, caller.requester(), &topic.name)
 }
 
 /// Returns the topics for a request that needs `operation` on the cluster in Kafka. That permission also shows the topics on which
@@ -102,7 +105,7 @@ pub(crate) fn find_topics(
         let message = format!("the topics have {partitions} partitions together; ask for fewer at once");
         return Err(RequestError::new(ErrorCode::LimitExceeded, message));
     }
-    // A suggestion compares the name with all topics. That suits names typed by hand, but not thousands.
+    // A suggestion compares the name with hundreds of topics. That suits names typed by hand, but not thousands.
     let is_typed = names.len() <= SUGGESTED_NAMES_MAX;
     let found = names.iter().map(|name| match topic_by_name(caller, &image, name) {
         Err(error) => Err(TopicLookupError { error, suggestion: None }),

@@ -6,6 +6,8 @@ use std::time::Duration;
 use super::outages::Outages;
 use crate::handlers::context::Context;
 use crate::handlers::resources;
+use crate::process;
+use crate::threads::blocking;
 
 const INTERVAL: Duration = Duration::from_secs(5);
 
@@ -18,17 +20,27 @@ pub(super) async fn run(context: Arc<Context>) {
             () = tokio::time::sleep(INTERVAL) => {}
             () = stopping.wait_for_stop() => return,
         }
-        let (metrics, image) = (&context.metrics, context.metadata.image());
-        metrics.run_upkeep();
-        context.meters.evict_unused();
-        metrics.principal_produce_bytes.evict_unused();
-        for counters in [&metrics.topic_produce_bytes, &metrics.topic_consume_bytes] {
-            counters.retain(|topic| image.topic(*topic).is_some());
-        }
-        // A removed broker's metadata is no longer updated.
-        if !context.cluster.is_removed() {
-            outages.check(&image);
-        }
-        resources::update_findings(&context, resources::disk_space(&context).await);
+        let context = Arc::clone(&context);
+        outages = blocking(move || {
+            maintain(&context, &mut outages);
+            outages
+        })
+        .await;
     }
+}
+
+/// Blocking: it visits every partition.
+fn maintain(context: &Context, outages: &mut Outages) {
+    let (metrics, image) = (&context.metrics, context.metadata.image());
+    metrics.run_upkeep();
+    context.meters.evict_unused();
+    metrics.principal_produce_bytes.evict_unused();
+    for counters in [&metrics.topic_produce_bytes, &metrics.topic_consume_bytes] {
+        counters.retain(|topic| image.topic(*topic).is_some());
+    }
+    // A removed broker's metadata is no longer updated.
+    if !context.cluster.is_removed() {
+        outages.check(&image);
+    }
+    resources::update_findings(context, process::disk_space(&context.settings.broker.data_dir));
 }

@@ -3,7 +3,7 @@
 //! Files are removed only after a grace period, and only for a committed record: the topic id's deletion, or
 //! a replica list without this broker. A directory or partition unknown to the metadata is left alone.
 
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,11 +15,14 @@ use quire_engine::controller::{Image, Request};
 use quire_protocol::{BrokerId, PartitionIndex, TopicId, TopicPartition};
 use quire_storage::remove_log;
 use tokio::sync::{oneshot, watch};
+use tokio::task::JoinSet;
+use tokio::task::coop::consume_budget;
 
 use super::Store;
 use super::assignment::Assignment;
 use super::event::Event;
 use super::handle::SharedPartition;
+use super::image_change::AppliedImage;
 use super::missing;
 use super::partitions::{PartitionMap, Partitions};
 use super::router::{ShardSender, shard_of};
@@ -47,21 +50,14 @@ pub(super) struct Assigner {
     pub(super) reports: ProposalThrottle,
 }
 
-/// The metadata that was applied to the partitions.
-struct AppliedImage {
-    image: Arc<Image>,
-    registration: Option<u64>,
-    /// The rate limit of each throttled local replica (bytes per second).
-    throttles: BTreeMap<TopicPartition, u64>,
-}
-
-impl AppliedImage {
-    /// Returns whether no broker joined, left, registered or changed state between the two, and no throttle changed.
-    fn has_same_brokers(&self, before: &AppliedImage) -> bool {
-        self.registration == before.registration
-            && self.throttles == before.throttles
-            && self.image.brokers().eq(before.image.brokers())
-    }
+/// The work that the assigner has started for earlier images.
+#[derive(Default)]
+struct StartedWork {
+    /// Dropping the set aborts its tasks.
+    tasks: JoinSet<TaskResult>,
+    leaving: MovedReplicas,
+    /// Each topic's partition count when the last report of its logs started.
+    reported: HashMap<TopicId, usize>,
 }
 
 /// Local replicas that the metadata has moved to other brokers.
@@ -96,125 +92,140 @@ impl Assigner {
         let assigner = Arc::new(self);
         let mut changes = assigner.metadata.changes();
         let mut registration = assigner.registration.clone();
-        let mut assigned: Option<AppliedImage> = None;
-        let (mut removals, mut holdings) = (HashSet::new(), HashSet::new());
-        // Dropping the set aborts its tasks.
-        let mut under_way = tokio::task::JoinSet::new();
-        let mut leaving = MovedReplicas::default();
-        under_way.spawn(assigner.clone().find_moved_dirs());
+        let (mut before, mut work, mut due) = (AppliedImage::default(), StartedWork::default(), Vec::new());
+        work.tasks.spawn(assigner.clone().find_moved_dirs());
         loop {
             let image = changes.borrow_and_update().clone();
-            let now = AppliedImage {
-                throttles: image.throttled_replicas(assigner.broker),
-                image: image.clone(),
-                registration: *registration.borrow_and_update(),
-            };
-            let opened = assigner.open_and_configure(&now, assigned.as_ref(), &leaving);
+            let now = before.next(assigner.broker, image, *registration.borrow_and_update());
+            due.extend(now.changed_partitions(assigner.broker, &before));
+            if now.concerns_all_replicas(&before) {
+                due.extend(assigner.partitions.local_replicas().keys());
+            }
+            let opened = assigner.open_and_configure(&now, &before.image, &due, &work.leaving).await;
             if !opened.is_empty() {
-                under_way.spawn(assigner.clone().report_missing(opened));
+                work.tasks.spawn(assigner.clone().report_missing(opened));
             }
-            if let Some(before) = &assigned {
-                assigner.forget_removed(&before.image, &image);
+            assigner.forget_removed(&before.image, &now.image);
+            assigner.start_topic_removals(&before.image, &now.image, &mut work);
+            for id in std::mem::take(&mut due) {
+                assigner.start_replica_tasks(&now.image, id, &mut work);
+                consume_budget().await;
             }
-            removals.retain(|id| image.deleted_topic(*id).is_some());
-            holdings.retain(|(id, _)| image.topic(*id).is_some());
-            leaving.found.retain(|id| image.topic(id.topic).is_some());
-            for topic in image.deleted_topics() {
-                if topic.unconfirmed.contains(&assigner.broker) && removals.insert(topic.id) {
-                    under_way.spawn(assigner.clone().remove_topic_task(topic.clone()));
-                }
-            }
-            for topic in image.topics().filter(|topic| !topic.has_all_logs(assigner.broker)) {
-                if assigner.local_partitions(topic).next().is_some()
-                    && holdings.insert((topic.id, topic.partitions.len()))
-                {
-                    under_way.spawn(assigner.clone().record_logs_task(topic.clone()));
-                }
-            }
-            for id in assigner.moved_replicas(&now, &leaving) {
-                leaving.waiting.insert(id);
-                under_way.spawn(assigner.clone().wait_before_removal(id));
-            }
-            assigned = Some(now);
+            before = now;
             tokio::select! {
                 changed = changes.changed() => if changed.is_err() { return },
                 // If the sender is gone, the last registration stays valid.
                 Ok(()) = registration.changed() => {}
-                Some(done) = next_outcome(&mut under_way) => match done {
-                    TaskResult::Found(found) => leaving.found.extend(found),
-                    TaskResult::Waited(id) => {
-                        leaving.waiting.remove(&id);
-                        if assigned.as_ref().is_some_and(|now| may_remove_replica(assigner.broker, &now.image, now.registration, id)) {
-                            leaving.found.remove(&id);
-                            leaving.removing.insert(id);
-                            under_way.spawn(assigner.clone().remove_moved_replica(id, leaving.failed.remove(&id)));
-                        }
-                    }
-                    TaskResult::Left(id) => {
-                        leaving.removing.remove(&id);
-                    }
-                    TaskResult::Stayed(id) => {
-                        leaving.removing.remove(&id);
-                        leaving.found.insert(id);
-                        leaving.failed.insert(id);
-                    }
-                    TaskResult::Other => {}
-                },
+                Some(done) = next_outcome(&mut work.tasks) => due = assigner.on_task_done(&before, done, &mut work),
             }
         }
     }
 
-    /// Opens and reconfigures partitions without waiting, and returns the newly opened ones. Skips a topic if
-    /// it and the brokers are unchanged since `before`. Opening waits for a partition's pending removal.
-    fn open_and_configure(
+    /// Opens, reconfigures or drops the `due` partitions, and returns the newly opened ones. Opening waits for a partition's pending
+    /// removal. Yields to other tasks, because a change of a broker concerns every replica.
+    async fn open_and_configure(
         &self,
         now: &AppliedImage,
-        before: Option<&AppliedImage>,
+        before: &Image,
+        due: &[TopicPartition],
         leaving: &MovedReplicas,
     ) -> Vec<Arc<SharedPartition>> {
-        let before = before.filter(|before| now.has_same_brokers(before));
-        let held = self.partitions.local_replicas();
-        let mut wanted = PartitionMap::with_capacity(held.len());
-        let (mut opened, mut left) = (Vec::new(), Vec::new());
-        for topic in now.image.topics() {
-            let earlier = before.and_then(|before| before.image.topic(topic.id));
-            let is_same = earlier.is_some_and(|earlier| Arc::ptr_eq(earlier, topic));
-            for partition in self.local_partitions(topic) {
-                let id = TopicPartition { topic: topic.id, partition: partition.index };
-                if leaving.removing.contains(&id) {
-                    continue;
+        let (mut held, mut opened) = (PartitionMap::clone(&self.partitions.local_replicas()), Vec::new());
+        for id in due.iter().copied() {
+            consume_budget().await;
+            let known =
+                now.image.topic(id.topic).and_then(|topic| Some((topic, topic.partition(id.partition)?)));
+            let Some((topic, partition)) = known.filter(|_| !leaving.removing.contains(&id)) else {
+                held.remove(&id);
+                continue;
+            };
+            // A replica that moved away stays open, and idle, until its grace period is over.
+            if let Some(shared) = held.get(&id) {
+                let assignment = self.assignment(now, topic, partition);
+                let has_new_config =
+                    before.topic(id.topic).is_some_and(|before| before.config != topic.config);
+                if has_new_config || *shared.sent_assignment() != assignment {
+                    self.configure(shared, topic, assignment);
                 }
-                let shared = match held.get(&id) {
-                    Some(shared) => {
-                        if !is_same {
-                            self.configure(now, shared, topic, partition);
-                        }
-                        shared.clone()
-                    }
-                    None => {
-                        let shared = self.new_shared_partition(now, id, topic, partition);
-                        opened.push(shared.clone());
-                        shared
-                    }
-                };
-                wanted.insert(id, shared);
+            } else if partition.replicas.contains(&self.broker) {
+                let shared = self.new_shared_partition(now, id, topic, partition);
+                held.insert(id, shared.clone());
+                opened.push(shared);
             }
         }
-        // A replica that moved away stays open, and idle, until its grace period is over.
-        let stays = |id: &TopicPartition| !wanted.contains_key(id) && !leaving.removing.contains(id);
-        for (id, shared) in held.iter().filter(|(id, _)| stays(id)) {
-            let Some(topic) = now.image.topic(id.topic) else { continue };
-            if let Some(partition) = topic.partition(id.partition) {
-                self.configure(now, shared, topic, partition);
-                left.push((*id, shared.clone()));
-            }
-        }
-        wanted.extend(left);
-        self.partitions.replace(wanted);
+        self.partitions.replace(held);
         for shared in &opened {
             self.shard_sender(shared.id).direct.send(Event::Open(shared.clone()));
         }
         opened
+    }
+
+    fn start_topic_removals(self: &Arc<Self>, before: &Image, image: &Image, work: &mut StartedWork) {
+        let deleted =
+            image.deletion_changes(before).filter(|it| it.before.is_none()).filter_map(|it| it.after);
+        for topic in deleted.filter(|topic| topic.unconfirmed.contains(&self.broker)) {
+            work.tasks.spawn(self.clone().remove_topic_task(topic.clone()));
+        }
+    }
+
+    /// Starts the report of a new replica's log, or the grace period of a replica that has moved away.
+    fn start_replica_tasks(self: &Arc<Self>, image: &Image, id: TopicPartition, work: &mut StartedWork) {
+        let StartedWork { tasks, leaving, reported } = work;
+        let Some(topic) = image.topic(id.topic) else {
+            reported.remove(&id.topic);
+            leaving.found.remove(&id);
+            return;
+        };
+        let Some(partition) = topic.partition(id.partition) else { return };
+        let (is_held, count) = (self.partitions.local_replicas().contains_key(&id), topic.partitions.len());
+        let is_assigned = partition.replicas.contains(&self.broker);
+        // A report covers all partitions, so it is also due if only other brokers hold the added ones.
+        let is_last = id.partition.0 as usize + 1 == count;
+        let has_logs = || is_assigned || (is_last && self.local_partitions(topic).next().is_some());
+        if reported.get(&topic.id) != Some(&count) && !topic.has_all_logs(self.broker) && has_logs() {
+            reported.insert(topic.id, count);
+            tasks.spawn(self.clone().record_logs_task(topic.clone()));
+        }
+        let has_moved = !is_assigned && (is_held || leaving.found.contains(&id));
+        if has_moved && !leaving.removing.contains(&id) && leaving.waiting.insert(id) {
+            tasks.spawn(self.clone().wait_before_removal(id));
+        }
+    }
+
+    /// Returns the partitions that the result concerns.
+    fn on_task_done(
+        self: &Arc<Self>,
+        now: &AppliedImage,
+        done: TaskResult,
+        work: &mut StartedWork,
+    ) -> Vec<TopicPartition> {
+        let leaving = &mut work.leaving;
+        match done {
+            TaskResult::Found(found) => {
+                leaving.found.extend(&found);
+                found
+            }
+            TaskResult::Waited(id) => {
+                leaving.waiting.remove(&id);
+                if may_remove_replica(self.broker, &now.image, now.registration, id) {
+                    leaving.found.remove(&id);
+                    leaving.removing.insert(id);
+                    work.tasks.spawn(self.clone().remove_moved_replica(id, leaving.failed.remove(&id)));
+                }
+                vec![id]
+            }
+            TaskResult::Left(id) => {
+                leaving.removing.remove(&id);
+                vec![id]
+            }
+            TaskResult::Stayed(id) => {
+                leaving.removing.remove(&id);
+                leaving.found.insert(id);
+                leaving.failed.insert(id);
+                vec![id]
+            }
+            TaskResult::Other => Vec::new(),
+        }
     }
 
     fn forget_removed(&self, before: &Image, image: &Image) {
@@ -258,11 +269,7 @@ impl Assigner {
         partitions.filter(move |partition| partition.replicas.contains(&broker))
     }
 
-    fn configure(&self, now: &AppliedImage, shared: &SharedPartition, topic: &Topic, partition: &Partition) {
-        let assignment = self.assignment(now, topic, partition);
-        if *shared.sent_assignment() == assignment && *shared.config() == *topic.config {
-            return;
-        }
+    fn configure(&self, shared: &SharedPartition, topic: &Topic, assignment: Assignment) {
         let assignment = Arc::new(assignment);
         shared.set_sent_assignment(assignment.clone());
         self.shard_sender(shared.id).direct.send(Event::Configure {
@@ -391,17 +398,6 @@ impl Assigner {
         TaskResult::Found(found.await.unwrap_or_default())
     }
 
-    /// Returns the replicas that have moved away and whose removal has not started.
-    fn moved_replicas(&self, now: &AppliedImage, leaving: &MovedReplicas) -> Vec<TopicPartition> {
-        let held = self.partitions.local_replicas();
-        let is_new = |id: &TopicPartition| !leaving.waiting.contains(id) && !leaving.removing.contains(id);
-        let is_elsewhere = |id: &TopicPartition| {
-            now.image.partition(*id).is_some_and(|partition| !partition.replicas.contains(&self.broker))
-        };
-        let here = held.keys().chain(&leaving.found).copied();
-        Vec::from_iter(here.filter(|id| is_elsewhere(id) && is_new(id)).collect::<HashSet<_>>())
-    }
-
     async fn wait_before_removal(self: Arc<Self>, id: TopicPartition) -> TaskResult {
         tokio::time::sleep(self.deletion_grace.max(REMOVAL_DELAY_MIN)).await;
         TaskResult::Waited(id)
@@ -453,8 +449,8 @@ impl Assigner {
     }
 }
 
-/// Waits for a result that needs action. Skips others, because each turn of the loop visits every partition.
-async fn next_outcome(tasks: &mut tokio::task::JoinSet<TaskResult>) -> Option<TaskResult> {
+/// Waits for a result that needs action.
+async fn next_outcome(tasks: &mut JoinSet<TaskResult>) -> Option<TaskResult> {
     loop {
         match tasks.join_next().await? {
             Ok(TaskResult::Other) | Err(_) => {}

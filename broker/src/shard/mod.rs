@@ -27,6 +27,7 @@ mod flush;
 mod following;
 mod handle;
 mod health;
+mod image_change;
 mod key_lookup;
 mod leading;
 mod link;
@@ -88,6 +89,9 @@ pub(crate) use router::Router;
 pub use scrubbing::ScrubOptions;
 pub use task::{OpenedLog, ScrubDone, ScrubStep, Task, TaskDone};
 
+/// The most logs whose retention one round checks, so that requests are served in between.
+const RETENTION_ROUND_LOGS: usize = 256;
+
 /// The location of a broker's logs.
 #[derive(Debug, Clone)]
 pub struct Store {
@@ -123,6 +127,8 @@ pub struct Shard {
     shortages: BTreeMap<TopicPartition, ResourceShortage>,
     retention_interval: Duration,
     retention_due: Time,
+    /// The logs that the running retention check has yet to visit, the next one last.
+    retention_pending: Vec<TopicPartition>,
     scrubbing: Option<ScrubSchedule>,
     /// Whether a log has found new holes since the thread last asked.
     has_new_holes: bool,
@@ -198,6 +204,7 @@ impl Shard {
             shortages: BTreeMap::new(),
             retention_interval,
             retention_due: now.time + retention_interval,
+            retention_pending: Vec::new(),
             scrubbing: None,
             has_new_holes: false,
             compacting: CompactionPass::default(),
@@ -666,18 +673,20 @@ impl Shard {
         if self.retention_due > now.time {
             return;
         }
-        self.retention_due = now.time + self.retention_interval;
-        let is_failed = |slot: &Slot| match slot {
-            Slot::Open { partition, end: None } => partition.needs_reopen(),
-            _ => false,
-        };
-        let failed: Vec<_> =
-            self.slots.iter().filter(|(_, slot)| is_failed(slot)).map(|(id, _)| *id).collect();
-        for id in failed {
-            self.reopen(id, tasks);
+        if self.retention_pending.is_empty() {
+            self.retention_pending.extend(self.slots.keys().rev());
         }
-        self.compacting.start_pass(self.slots.keys().copied());
-        for (id, slot) in &mut self.slots {
+        let due = self
+            .retention_pending
+            .split_off(self.retention_pending.len().saturating_sub(RETENTION_ROUND_LOGS));
+        for id in due.iter().rev() {
+            if matches!(self.slots.get(id), Some(Slot::Open { partition, end: None }) if partition.needs_reopen())
+            {
+                self.reopen(*id, tasks);
+            }
+        }
+        for id in due.iter().rev() {
+            let Some(slot) = self.slots.get_mut(id) else { continue };
             match slot {
                 Slot::Open { partition, end: None } => {
                     partition.apply_retention(now);
@@ -692,7 +701,11 @@ impl Shard {
                 Slot::Open { .. } | Slot::Opening { .. } | Slot::Closing { .. } | Slot::Failed { .. } => {}
             }
         }
-        self.compact_next(now);
+        if self.retention_pending.is_empty() {
+            self.retention_due = now.time + self.retention_interval;
+            self.compacting.start_pass(self.slots.keys().copied());
+            self.compact_next(now);
+        }
     }
 }
 

@@ -1,10 +1,10 @@
 //! Looks up this broker's partitions, and waits for them to open.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use quire_engine::controller::Image;
+use quire_engine::shared_map::SharedMap;
 use quire_protocol::{BrokerId, ErrorCode, TopicId, TopicPartition};
 use tokio::sync::{mpsc, watch};
 
@@ -30,8 +30,8 @@ pub struct Partitions {
     store: Store,
 }
 
-/// The held partitions. The whole map is replaced on each change.
-pub(super) type PartitionMap = HashMap<TopicPartition, Arc<SharedPartition>>;
+/// The held partitions. Each change publishes a clone.
+pub(super) type PartitionMap = SharedMap<TopicPartition, Arc<SharedPartition>>;
 
 /// The assigner's state. Its channel also wakes tasks that wait for a partition to be held.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

@@ -86,7 +86,8 @@ pub fn plan_giving_up_holes(
 /// Returns the leaderless partitions that allow unclean elections and have a live replica. The controller has
 /// not elected one because all live replicas are suspect or new.
 pub fn partitions_to_elect(image: &Image) -> Vec<TopicPartition> {
-    let topics = image.topics().filter(|topic| topic.config.is_unclean_election_enabled);
+    let topics =
+        image.topics_with_displaced_leaders().filter(|topic| topic.config.is_unclean_election_enabled);
     let partitions = topics.flat_map(|topic| topic.partitions.iter().map(|partition| (topic.id, partition)));
     partitions
         .filter(|(_, it)| it.leader.is_none() && it.replicas.iter().any(|id| image.is_active(*id)))

@@ -1,15 +1,17 @@
 //! Proposes reassignments that add replicas to internal topics as brokers join, on the active controller.
 //!
 //! Topics created in a small cluster have few replicas, and users overlook the internal ones, which hold
-//! every group's offsets. So those grow to three replicas on live brokers, one partition at a time.
+//! every group's offsets. So those grow to three replicas on live brokers, one partition at a time. The new brokers
+//! become the preferred leaders of their share, or the first broker would coordinate every group.
 //!
 //! Also raises any topic's `min.insync.replicas` that its replica count capped, once that count grows.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use quire_protocol::{BrokerId, TopicPartition, is_internal_topic};
+use quire_protocol::{BrokerId, TopicPartition, limits};
 
+use super::balance::BrokerCounts;
 use super::image::{BrokerState, Image, Partition, Topic};
 use super::settings::requested_value_key;
 use super::topics::{MIN_IN_SYNC_DEFAULT, MIN_ISR_KEY, REPLICAS_DEFAULT, REPLICAS_FOR_DEFAULT_MIN_ISR};
@@ -79,24 +81,31 @@ impl EventMachine for InternalTopics {
     }
 }
 
+impl Topic {
+    /// The requested `min.insync.replicas`, if it was capped by fewer replicas than the topic has now.
+    pub(super) fn pending_min_isr(&self) -> Option<&str> {
+        if self.notes.inert.is_empty() || self.config.min_insync_replicas >= self.replicas {
+            return None;
+        }
+        self.requested_value(MIN_ISR_KEY)
+    }
+}
+
 /// Whether an internal topic is about to get more replicas.
 pub(super) fn lacks_replicas(image: &Image) -> bool {
-    image.topics().any(|topic| is_internal_topic(&topic.name) && add_replicas(image, topic).is_some())
+    image.internal_topics().any(|topic| add_replicas(image, topic).is_some())
 }
 
 /// The next change that a topic needs.
 fn next_request(image: &Image) -> Option<Request> {
-    let mut own = image.topics().filter(|topic| is_internal_topic(&topic.name));
+    let mut own = image.internal_topics();
     own.find_map(|topic| add_replicas(image, topic).or_else(|| set_default_min_isr(topic)))
-        .or_else(|| image.topics().find_map(|topic| uncap_min_isr(topic)))
+        .or_else(|| image.topics_with_pending_min_isr().find_map(|topic| uncap_min_isr(topic)))
 }
 
 /// Requests a capped `min.insync.replicas` again, once the topic has more replicas.
 fn uncap_min_isr(topic: &Topic) -> Option<Request> {
-    if topic.notes.inert.is_empty() || topic.config.min_insync_replicas >= topic.replicas {
-        return None;
-    }
-    let requested = topic.requested_value(MIN_ISR_KEY)?;
+    let requested = topic.pending_min_isr()?;
     topic.partitions.iter().all(|partition| !partition.is_reassigning()).then(|| {
         Request::AlterTopic(AlterTopic {
             name: topic.name.to_string(),
@@ -108,29 +117,36 @@ fn uncap_min_isr(topic: &Topic) -> Option<Request> {
 
 /// Requests more replicas for the first partition that needs them.
 fn add_replicas(image: &Image, topic: &Topic) -> Option<Request> {
+    let (held, led) = (BrokerCounts::replicas_of(topic), BrokerCounts::preferred_leaders_of(topic));
     let is_settled = |partition: &&Arc<Partition>| partition.leader.is_some() && !partition.is_reassigning();
     topic.partitions.iter().filter(is_settled).find_map(|partition| {
         let mut replicas = partition.replicas.clone();
         while replicas.len() < REPLICAS_DEFAULT
-            && let Some(broker) = pick_broker(image, &replicas)
+            && let Some(broker) = pick_broker(image, &held, &replicas)
         {
             replicas.push(broker);
         }
-        let has_grown = replicas.len() > partition.replicas.len();
+        let added =
+            (partition.replicas.len()..replicas.len()).min_by_key(|at| led.for_broker(replicas[*at]))?;
+        let share = topic.partitions.len() / image.brokers().len();
+        let (from, to) = (led.for_broker(replicas[0]), led.for_broker(replicas[added]));
+        if from >= to + 2 && from as usize > share {
+            replicas[..=added].rotate_right(1);
+        }
         let partition = TopicPartition { topic: topic.id, partition: partition.index };
-        has_grown.then_some(Request::Reassign(Reassign { partition, replicas: Some(replicas) }))
+        Some(Request::Reassign(Reassign { partition, replicas: Some(replicas) }))
     })
 }
 
-/// Picks a broker for one more replica: on the least used rack, then with the fewest replicas.
-fn pick_broker(image: &Image, replicas: &[BrokerId]) -> Option<BrokerId> {
-    let counts = image.replica_counts();
+/// Picks a broker for one more replica: on the least used rack, then with the fewest replicas of the topic, then of all.
+fn pick_broker(image: &Image, of_topic: &BrokerCounts, replicas: &[BrokerId]) -> Option<BrokerId> {
     let rack_of = |id: &BrokerId| image.broker(*id).map(|broker| &*broker.rack);
     let is_free = |id: BrokerId, state| state == BrokerState::Unfenced && !replicas.contains(&id);
     let free = image.brokers().filter(|broker| is_free(broker.id, broker.state));
     let best = free.min_by_key(|broker| {
         let on_rack = replicas.iter().filter(|id| rack_of(id) == Some(&*broker.rack)).count();
-        (on_rack, counts.get(&broker.id).copied().unwrap_or_default(), broker.id)
+        let total = image.broker_totals(broker.id).replicas;
+        (on_rack, total >= limits::BROKER_PARTITIONS_MAX, of_topic.for_broker(broker.id), total, broker.id)
     });
     best.map(|broker| broker.id)
 }

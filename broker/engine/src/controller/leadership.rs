@@ -8,10 +8,10 @@
 //! - A replica with every committed record leads, if one is available.
 //! - The epochs reflect the change.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use quire_protocol::{BrokerId, LeaderEpoch, TopicId, TopicPartition};
+use quire_protocol::{BrokerId, LeaderEpoch, PartitionIndex, TopicId, TopicPartition};
 
 use super::image::{Image, Partition, Topic};
 use super::records::Record;
@@ -200,19 +200,30 @@ pub(super) fn partitions_record(id: TopicId, partitions: Vec<Partition>) -> Opti
 
 /// Elects preferred leaders where possible. Also returns how many leaders changed.
 pub(super) fn elect_preferred(image: &Image, partitions: &[TopicPartition]) -> (u32, Vec<Record>) {
-    let partitions = BTreeSet::from_iter(partitions);
-    let records = change_all_partitions(image, |topic, partition| {
-        let id = TopicPartition { topic: topic.id, partition: partition.index };
-        let is_requested = partitions.is_empty() || partitions.contains(&id);
-        let preferred = preferred_leader(image, partition).filter(|_| is_requested)?;
-        let draft = Partition { leader: Some(preferred), ..partition.clone() };
-        reconcile_partition(ReconcileContext::new(image, topic), partition, draft)
-    });
-    let count = |record: &Record| match record {
-        Record::PartitionsChanged { partitions, .. } => partitions.len() as u32,
-        _ => 0,
-    };
-    (records.iter().map(count).sum(), records)
+    let mut requested = BTreeMap::<&str, (&Topic, BTreeSet<PartitionIndex>)>::new();
+    for (topic, index) in partitions.iter().filter_map(|id| Some((image.topic(id.topic)?, id.partition))) {
+        requested.entry(&topic.name).or_insert((topic, BTreeSet::new())).1.insert(index);
+    }
+    if partitions.is_empty() {
+        for topic in image.topics_with_displaced_leaders() {
+            requested.insert(&topic.name, (topic, topic.partitions.iter().map(|it| it.index).collect()));
+        }
+    }
+    let (mut elected, mut records) = (0, Vec::new());
+    for (topic, indexes) in requested.into_values() {
+        let elect = |index| {
+            let partition = topic.partition(index)?;
+            let draft = Partition {
+                leader: Some(preferred_leader(image, partition)?),
+                ..Partition::clone(partition)
+            };
+            reconcile_partition(ReconcileContext::new(image, topic), partition, draft)
+        };
+        let changed: Vec<_> = indexes.into_iter().filter_map(elect).collect();
+        elected += changed.len() as u32;
+        records.extend(partitions_record(topic.id, changed));
+    }
+    (elected, records)
 }
 
 /// Returns the preferred leader if it could lead but does not.

@@ -16,6 +16,7 @@
 
 mod access;
 pub mod acls;
+mod balance;
 mod brokers;
 pub mod clocks;
 pub mod election;
@@ -121,7 +122,7 @@ impl Controller {
         records: Vec<Record>,
         validate_only: bool,
     ) -> Decision<Record, Response> {
-        let after = self.pending_image().with_only_topic(id).with_records(&records);
+        let after = self.pending_image().with_records(&records);
         let topic = after.topic(id).expect("the topic was found or created").clone();
         let records = if validate_only { Vec::new() } else { records };
         Decision { records, response: Response::Topic(topic) }

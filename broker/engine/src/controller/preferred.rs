@@ -82,7 +82,7 @@ impl PreferredLeaders {
 
     fn elect_due_leaders(&mut self, now: Time, actions: &mut Vec<Action>) {
         let (mut ready, mut next) = (Vec::new(), None::<Time>);
-        for topic in self.image.topics() {
+        for topic in self.image.topics_with_displaced_leaders() {
             for partition in topic.partitions.iter().filter(|partition| !partition.is_reassigning()) {
                 let preferred = leadership::preferred_leader(&self.image, partition);
                 let Some((_, since)) = preferred.and_then(|broker| self.unfenced_since.get(&broker)) else {

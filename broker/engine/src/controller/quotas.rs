@@ -96,14 +96,6 @@ impl Quotas {
     }
 }
 
-impl Image {
-    /// Counts the partitions of the topics that a user has created.
-    pub fn partitions_created_by(&self, user: &str) -> u64 {
-        let created = self.topics.values().filter(|topic| topic.creator.as_deref() == Some(user));
-        created.map(|topic| topic.partitions.len() as u64).sum()
-    }
-}
-
 /// Checks a change without regard to the stored quotas. Like Kafka, this accepts the removal of any key.
 ///
 /// # Errors

@@ -96,7 +96,6 @@ fn check_target(image: &Image, topic: &Topic, before: &Partition, target: &[Brok
     if topic.config.min_insync_replicas > replicas {
         return Err(Refusal::MinInsyncReplicas { given: topic.config.min_insync_replicas, replicas });
     }
-    let counts = image.replica_counts();
     for (at, id) in target.iter().enumerate() {
         if image.broker(*id).is_none() {
             return Err(Refusal::UnknownBroker { broker: *id });
@@ -104,7 +103,7 @@ fn check_target(image: &Image, topic: &Topic, before: &Partition, target: &[Brok
         if target[..at].contains(id) {
             return Err(Refusal::ReplicaTwice { broker: *id });
         }
-        let held = counts.get(id).copied().unwrap_or_default() + u32::from(!before.replicas.contains(id));
+        let held = image.broker_totals(*id).replicas + u32::from(!before.replicas.contains(id));
         if held > limits::BROKER_PARTITIONS_MAX {
             return Err(Refusal::BrokerPartitions { given: held, max: limits::BROKER_PARTITIONS_MAX });
         }

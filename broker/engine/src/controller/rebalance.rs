@@ -16,6 +16,7 @@ use std::sync::Arc;
 
 use quire_protocol::{BrokerId, TopicPartition, is_internal_topic};
 
+use super::balance::{BrokerCounts, BrokerPair, ChainSearch};
 use super::image::Image;
 use super::usage::Usage;
 
@@ -68,7 +69,7 @@ pub fn plan(image: &Image, without: &BTreeSet<BrokerId>, usage: &Usage) -> Plan 
     let before = draft.loads.clone();
     draft.evacuate_brokers(without);
     while draft.balance_replicas() | draft.balance_bytes() {}
-    while draft.balance_leaders() {}
+    while draft.balance_leaders() || draft.balance_leaders_by_chains() {}
     Plan { moves: draft.moves(), stuck: draft.unmovable_topics(without), before, after: draft.loads }
 }
 
@@ -97,15 +98,6 @@ struct TopicDraft {
     replicas: BrokerCounts,
 }
 
-#[derive(Default)]
-struct BrokerCounts(BTreeMap<BrokerId, u32>);
-
-#[derive(Clone, Copy)]
-struct BrokerPair {
-    from: BrokerId,
-    to: BrokerId,
-}
-
 impl<'a> DraftPlan<'a> {
     fn new(image: &'a Image, without: &BTreeSet<BrokerId>, usage: &Usage) -> DraftPlan<'a> {
         let mut loads: BTreeMap<_, _> =
@@ -131,7 +123,7 @@ impl<'a> DraftPlan<'a> {
                     });
                 }
             }
-            let replicas = BrokerCounts::count(topic.partitions.iter().flat_map(|it| it.target_replicas()));
+            let replicas = BrokerCounts::replicas_of(topic);
             topics.push(TopicDraft {
                 name: Arc::clone(&topic.name),
                 partitions: first..partitions.len(),
@@ -151,9 +143,10 @@ impl<'a> DraftPlan<'a> {
                 let free = self.destinations.iter().filter(|id| !replicas.contains(id));
                 let best = free.map(|to| BrokerPair { from, to: *to }).min_by_key(|route| {
                     let of_topic = self.topics[*topic].replicas.for_broker(route.to);
-                    (self.rack_cost(at, *route), of_topic, self.loads[&route.to].replicas)
+                    (route.rack_cost(self.image, replicas), of_topic, self.loads[&route.to].replicas)
                 });
-                if let Some(route) = best.filter(|it| without.contains(&from) || self.rack_cost(at, *it) < 0)
+                if let Some(route) =
+                    best.filter(|it| without.contains(&from) || it.rack_cost(self.image, replicas) < 0)
                 {
                     self.move_replica(at, route);
                 }
@@ -165,29 +158,42 @@ impl<'a> DraftPlan<'a> {
     fn balance_replicas(&mut self) -> bool {
         let mut has_moved = false;
         for topic in 0..self.topics.len() {
-            while let Some((at, route)) = self.next_topic_move(topic) {
-                self.move_replica(at, route);
-                has_moved = true;
-            }
+            let count = |draft: &Self, id| draft.topics[topic].replicas.for_broker(id);
+            has_moved |= self.move_directly(self.topics[topic].partitions.clone(), count);
+            has_moved |= self.move_by_chains(topic);
         }
-        while let Some((at, route)) = self.next_cluster_move() {
+        has_moved | self.move_directly(0..self.partitions.len(), |draft, id| draft.loads[&id].replicas)
+    }
+
+    /// Moves replicas to brokers with a lower `count`. Each pair of brokers visits each partition once.
+    fn move_directly(&mut self, partitions: Range<usize>, count: impl Fn(&Self, BrokerId) -> u32) -> bool {
+        let (mut unvisited, mut has_moved) = (BTreeMap::new(), false);
+        loop {
+            let next = |route: BrokerPair| {
+                let rest: &mut Range<usize> =
+                    unvisited.entry((route.from, route.to)).or_insert_with(|| partitions.clone());
+                rest.find(|at| self.can_move(*at, route) && self.keeps_topic_balanced(*at, route))
+            };
+            let Some((at, route)) = self.find_balancing_move(|id| count(self, id).into(), next) else {
+                return has_moved;
+            };
             self.move_replica(at, route);
             has_moved = true;
         }
+    }
+
+    fn move_by_chains(&mut self, topic: usize) -> bool {
+        let (mut search, mut has_moved) = (ChainSearch::new(self.topics[topic].partitions.clone()), false);
+        while let Some(chain) = search.next_chain(
+            self.destinations.clone(),
+            &self.topics[topic].replicas,
+            |at, id| self.partitions[at].replicas.contains(&id),
+            |at, route| self.can_move(at, route),
+        ) {
+            chain.into_iter().for_each(|(at, route)| self.move_replica(at, route));
+            has_moved = true;
+        }
         has_moved
-    }
-
-    fn next_topic_move(&self, topic: usize) -> Option<(usize, BrokerPair)> {
-        let TopicDraft { partitions, replicas, .. } = &self.topics[topic];
-        self.find_balancing_move(
-            |id| replicas.for_broker(id).into(),
-            |route| partitions.clone().find(|at| self.can_move(*at, route)),
-        )
-    }
-
-    fn next_cluster_move(&self) -> Option<(usize, BrokerPair)> {
-        let first = |route| self.movable_partitions(route).find(|at| self.keeps_topic_balanced(*at, route));
-        self.find_balancing_move(|id| self.loads[&id].replicas.into(), first)
     }
 
     /// Exchanges large replicas for small ones, which keeps the counts. Returns whether anything moved.
@@ -262,11 +268,34 @@ impl<'a> DraftPlan<'a> {
         has_changed
     }
 
+    /// Balances each topic's preferred leaders between brokers that share no suitable partition. Returns whether any changed.
+    fn balance_leaders_by_chains(&mut self) -> bool {
+        let mut has_changed = false;
+        for topic in &self.topics {
+            let partitions = &mut self.partitions[topic.partitions.clone()];
+            let mut leaders = BrokerCounts::count(partitions.iter().map(|it| it.replicas[0]));
+            let mut search = ChainSearch::new(0..partitions.len());
+            while let Some(chain) = search.next_chain(
+                self.destinations.clone(),
+                &leaders,
+                |at, id| partitions[at].replicas[0] == id,
+                |at, route| partitions[at].replicas.contains(&route.to),
+            ) {
+                for (at, route) in chain {
+                    partitions[at].replicas.sort_by_key(|id| *id != route.to);
+                    leaders.move_one(route);
+                }
+                has_changed = true;
+            }
+        }
+        has_changed
+    }
+
     /// Finds the first possible step between brokers whose weights differ by two or more, heaviest first.
     fn find_balancing_move<T>(
         &self,
         weight: impl Fn(BrokerId) -> u64,
-        step: impl Fn(BrokerPair) -> Option<T>,
+        mut step: impl FnMut(BrokerPair) -> Option<T>,
     ) -> Option<(T, BrokerPair)> {
         let mut sorted: Vec<_> =
             self.destinations.iter().map(|id| (weight(*id), self.loads[id].replicas, *id)).collect();
@@ -284,8 +313,7 @@ impl<'a> DraftPlan<'a> {
     }
 
     fn can_move(&self, at: usize, route: BrokerPair) -> bool {
-        let replicas = &self.partitions[at].replicas;
-        replicas.contains(&route.from) && !replicas.contains(&route.to) && self.rack_cost(at, route) <= 0
+        route.can_move(self.image, &self.partitions[at].replicas)
     }
 
     fn keeps_topic_balanced(&self, at: usize, route: BrokerPair) -> bool {
@@ -293,16 +321,9 @@ impl<'a> DraftPlan<'a> {
         replicas.for_broker(route.from) > replicas.for_broker(route.to)
     }
 
-    /// Returns the change in the number of the partition's replicas that share a rack with the moved one.
-    fn rack_cost(&self, at: usize, route: BrokerPair) -> i32 {
-        let rack = |id: BrokerId| self.image.broker(id).map(|broker| broker.rack.as_str());
-        let others = self.partitions[at].replicas.iter().filter(|id| **id != route.from).map(|id| rack(*id));
-        others.map(|other| i32::from(other == rack(route.to)) - i32::from(other == rack(route.from))).sum()
-    }
-
     fn move_replica(&mut self, at: usize, route: BrokerPair) {
         let PartitionDraft { replicas, topic, bytes, .. } = &mut self.partitions[at];
-        replicas.iter_mut().filter(|id| **id == route.from).for_each(|id| *id = route.to);
+        route.replace_in(replicas);
         self.topics[*topic].replicas.move_one(route);
         let from = self.loads.entry(route.from).or_default();
         *from = BrokerLoad { replicas: from.replicas - 1, bytes: from.bytes - *bytes };
@@ -331,28 +352,5 @@ impl<'a> DraftPlan<'a> {
         left.map(|topic| Arc::clone(&topic.name))
             .filter(|name| !(can_shrink && is_internal_topic(name)))
             .collect()
-    }
-}
-
-impl BrokerCounts {
-    fn count(brokers: impl Iterator<Item = BrokerId>) -> BrokerCounts {
-        let mut tally = BrokerCounts::default();
-        brokers.for_each(|broker| *tally.0.entry(broker).or_default() += 1);
-        tally
-    }
-
-    fn for_broker(&self, broker: BrokerId) -> u32 {
-        self.0.get(&broker).copied().unwrap_or(0)
-    }
-
-    fn move_one(&mut self, route: BrokerPair) {
-        *self.0.entry(route.from).or_default() -= 1;
-        *self.0.entry(route.to).or_default() += 1;
-    }
-}
-
-impl BrokerPair {
-    fn reversed(self) -> BrokerPair {
-        BrokerPair { from: self.to, to: self.from }
     }
 }

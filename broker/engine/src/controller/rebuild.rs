@@ -9,6 +9,7 @@ use std::time::Duration;
 use quire_protocol::{BrokerId, TopicPartition, limits};
 
 use super::Reassign;
+use super::balance::BrokerCounts;
 use super::image::{Image, Partition};
 use super::usage::Usage;
 use crate::Time;
@@ -70,12 +71,18 @@ pub fn plan(image: &Image, lost: &BTreeSet<BrokerId>, usage: &Usage) -> Plan {
         all_partitions(image).filter(|(_, it)| it.target_replicas().any(|id| lost.contains(&id))).collect();
     affected.sort_by_key(|(_, partition)| partition.in_sync.len());
     let mut plan = Plan::default();
+    let mut topic_replicas = BTreeMap::new();
     for (id, partition) in affected {
+        let count =
+            || image.topic(id.topic).map(|topic| BrokerCounts::replicas_of(topic)).unwrap_or_default();
+        let of_topic = topic_replicas.entry(id.topic).or_insert_with(count);
         let mut target: Vec<_> = partition.target_replicas().collect();
         for (slot, broker) in partition.target_replicas().enumerate().filter(|(_, id)| lost.contains(id)) {
             let taken = match partition.leader {
                 Some(_) if partition.lacks_witness(image) => Err(RebuildBlocker::NoWitness),
-                Some(_) => reserve_destination(image, &mut destinations, &target, usage.replica_bytes(id)),
+                Some(_) => {
+                    reserve_destination(image, &mut destinations, of_topic, &target, usage.replica_bytes(id))
+                }
                 None => Err(RebuildBlocker::NoLeader),
             };
             match taken {
@@ -119,10 +126,11 @@ fn candidate_brokers(image: &Image, usage: &Usage) -> BTreeMap<BrokerId, Candida
     image.brokers().map(|broker| broker.id).filter(|id| image.is_fully_active(*id)).map(destination).collect()
 }
 
-/// Reserves a replica on the broker with space and fewest replicas, preferring racks with no live one.
+/// Reserves a replica on a broker with space: on a rack with no live one, then with the fewest of the topic, then of all topics.
 fn reserve_destination(
     image: &Image,
     destinations: &mut BTreeMap<BrokerId, CandidateBroker>,
+    of_topic: &mut BrokerCounts,
     replicas: &[BrokerId],
     bytes: u64,
 ) -> Result<BrokerId, RebuildBlocker> {
@@ -132,8 +140,10 @@ fn reserve_destination(
     free.peek().ok_or(RebuildBlocker::NoBroker)?;
     let fitting =
         free.filter(|(_, it)| it.spare_bytes > Some(bytes) && it.replicas < limits::BROKER_PARTITIONS_MAX);
-    let (id, destination) =
-        fitting.min_by_key(|(id, it)| (on_rack(**id), it.replicas)).ok_or(RebuildBlocker::NoSpace)?;
+    let (id, destination) = fitting
+        .min_by_key(|(id, it)| (on_rack(**id), of_topic.for_broker(**id), it.replicas))
+        .ok_or(RebuildBlocker::NoSpace)?;
+    of_topic.increment(*id);
     destination.replicas += 1;
     destination.spare_bytes = destination.spare_bytes.map(|spare| spare - bytes);
     Ok(*id)

@@ -71,7 +71,7 @@ pub fn recover_from_survivor(image: &Image, survivor: BrokerId) -> Option<Recove
     let mut topics = Vec::new();
     for topic in image.topics() {
         let (topic, report) = recover_topic(topic, survivor);
-        recovered.topics.insert(topic.id, Arc::new(topic));
+        recovered.topics.insert(topic);
         topics.push(report);
     }
     Some(Recovery { image: recovered, removed, topics })
@@ -86,9 +86,12 @@ fn recover_topic(before: &Topic, survivor: BrokerId) -> (Topic, RecoveredTopic) 
     let is_here = |partition: &Partition| partition.replicas.contains(&survivor);
     let lost = of_state(&|partition| !is_here(partition));
     let behind = of_state(&|partition| is_here(partition) && !has_all_acked_records(partition, survivor));
-    for partition in &mut topic.partitions {
-        *partition =
-            Arc::new(make_sole_leader(partition, survivor, has_all_acked_records(partition, survivor)));
+    for partition in &before.partitions {
+        topic.partitions.set(make_sole_leader(
+            partition,
+            survivor,
+            has_all_acked_records(partition, survivor),
+        ));
     }
     topic.replicas = 1;
     // No files are expected for partitions that had no replica here.

@@ -86,6 +86,17 @@ impl Image {
         all.iter().filter_map(share).collect()
     }
 
+    /// Whether no rate, and no topic with throttled replicas, has changed since `earlier`.
+    pub fn has_same_throttles(&self, earlier: &Image) -> bool {
+        let has_list = |topic: &Topic| {
+            [THROTTLED_LEADERS, THROTTLED_FOLLOWERS].iter().any(|key| topic.notes.inert.contains_key(*key))
+        };
+        let mut changed =
+            self.topic_changes(earlier).flat_map(|change| change.before.into_iter().chain(change.after));
+        self.throttles == earlier.throttles
+            && (self.throttles.is_empty() || !changed.any(|topic| has_list(topic)))
+    }
+
     pub(super) fn set_throttles(&mut self, broker: Option<BrokerId>, rates: Rates) {
         match rates.is_empty() {
             true => self.throttles.remove(&broker),

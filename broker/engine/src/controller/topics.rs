@@ -6,9 +6,10 @@ use std::sync::Arc;
 use quire_protocol::topic_config::KEY_INDEX;
 use quire_protocol::{BrokerId, PartitionIndex, Timestamp, TopicId, TopicPartition, limits};
 
+use super::balance::BrokerCounts;
 use super::image::{Image, Partition, Topic};
 use super::leadership::{self, ReconcileContext, reconcile_partition};
-use super::placement::Placement;
+use super::placement::{Placement, new_partition};
 use super::records::Record;
 use super::refusal::Result;
 use super::settings::{self, SettingsBuilder};
@@ -45,7 +46,7 @@ pub(super) fn create(
     let creator = request.creator.filter(|_| image.supports(Feature::Quotas));
     quotas::check_partitions(image, creator.as_deref(), request.partitions)?;
     let id = random_topic_id(image, random);
-    let partitions = assign_replicas(image, random, 0..request.partitions, replicas, chosen)?;
+    let partitions = assign_replicas(image, random, None, 0..request.partitions, replicas, chosen)?;
     let name = request.name.into();
     let mut records = settings::raise_level_for(image, &config)?;
     records.push(Record::TopicCreated {
@@ -89,7 +90,7 @@ pub(super) fn alter(
             return Err(Refusal::PartitionsWithKeyIndex { topic: topic.name.clone() });
         }
         quotas::check_partitions(image, topic.creator.as_deref(), wanted - have)?;
-        let partitions = assign_replicas(image, random, have..wanted, topic.replicas, chosen)?;
+        let partitions = assign_replicas(image, random, Some(topic), have..wanted, topic.replicas, chosen)?;
         records.push(Record::TopicPartitionsAdded { id: topic.id, partitions });
     }
     Ok((topic.id, records))
@@ -217,29 +218,29 @@ fn check_manual_assignment(
 fn assign_replicas(
     image: &Image,
     random: &mut dyn Random,
+    topic: Option<&Topic>,
     partitions: std::ops::Range<u32>,
     replicas: u32,
     chosen: Option<&[Vec<BrokerId>]>,
 ) -> Result<Vec<Partition>> {
-    if let Some(chosen) = chosen {
-        check_manual_assignment(image, chosen, partitions.len(), replicas)?;
+    let placed = match chosen {
+        Some(chosen) => {
+            check_manual_assignment(image, chosen, partitions.len(), replicas)?;
+            chosen.to_vec()
+        }
+        None => Placement::new(image, topic, random)
+            .place(partitions.len(), replicas)
+            .ok_or(Refusal::ReplicaCount { given: replicas, brokers: image.brokers().len() })?,
+    };
+    let added = BrokerCounts::count(placed.iter().flatten().copied());
+    let most = image.brokers().map(|it| image.broker_totals(it.id).replicas + added.for_broker(it.id)).max();
+    if let Some(given) = most.filter(|most| *most > limits::BROKER_PARTITIONS_MAX) {
+        return Err(Refusal::BrokerPartitions { given, max: limits::BROKER_PARTITIONS_MAX });
     }
-    let mut placement = Placement::new(image, random);
-    let brokers = image.brokers().len();
-    let assignments = partitions
-        .enumerate()
-        .map(|(at, index)| match chosen {
-            Some(chosen) => placement.place_on(PartitionIndex(index), &chosen[at]),
-            None => placement.place_partition(PartitionIndex(index), replicas),
-        })
-        .collect::<Option<Vec<_>>>()
-        .filter(|placed| placed.iter().all(|assignment| assignment.replicas.len() == replicas as usize))
-        .ok_or(Refusal::ReplicaCount { given: replicas, brokers })?;
-    if placement.max_replicas() > limits::BROKER_PARTITIONS_MAX {
-        let (given, max) = (placement.max_replicas(), limits::BROKER_PARTITIONS_MAX);
-        return Err(Refusal::BrokerPartitions { given, max });
-    }
-    Ok(assignments)
+    Ok(partitions
+        .zip(placed)
+        .map(|(index, replicas)| new_partition(image, PartitionIndex(index), replicas))
+        .collect())
 }
 
 /// Returns a random id, neither of an existing or recently deleted topic nor reserved for broker logs.

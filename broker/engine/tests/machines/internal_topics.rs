@@ -7,7 +7,7 @@ use quire_engine::Time;
 use quire_engine::controller::internal_topics::{Action, Input, InternalTopics};
 use quire_engine::controller::{CreateTopic, Reassign, Request};
 use quire_engine::machine::EventMachine;
-use quire_protocol::{BrokerId, OFFSETS_TOPIC, PartitionIndex, TopicPartition};
+use quire_protocol::{BrokerId, OFFSETS_TOPIC, PartitionIndex, TRANSACTIONS_TOPIC, TopicPartition};
 
 use crate::fixtures::{TestController, create_request, settings_map};
 
@@ -68,13 +68,13 @@ fn offsets_have_three_replicas_once_there_are_three_brokers() {
     assert_eq!(cluster.commit_all_proposals(), 0, "one broker is all there is");
     cluster.controller.add_broker(BrokerId(2), "");
     assert_eq!(cluster.commit_all_proposals(), PARTITIONS as usize);
-    assert_eq!(cluster.replicas(OFFSETS_TOPIC), vec![vec![1, 2]; PARTITIONS as usize]);
+    assert_eq!(cluster.replicas(OFFSETS_TOPIC), [[2, 1], [2, 1], [1, 2], [1, 2]]);
     assert_eq!(cluster.commit_all_proposals(), 0);
     cluster.controller.add_broker(BrokerId(3), "");
     assert_eq!(cluster.commit_all_proposals(), 0, "one change of a partition follows the other");
     cluster.controller.fill_isr(OFFSETS_TOPIC);
     assert_eq!(cluster.commit_all_proposals(), PARTITIONS as usize);
-    assert_eq!(cluster.replicas(OFFSETS_TOPIC), vec![vec![1, 2, 3]; PARTITIONS as usize]);
+    assert_eq!(cluster.replicas(OFFSETS_TOPIC), [[3, 2, 1], [2, 1, 3], [1, 2, 3], [1, 2, 3]]);
     cluster.controller.fill_isr(OFFSETS_TOPIC);
     assert_eq!(cluster.commit_all_proposals(), 1, "commits wait for a second replica from now on");
     let topic = cluster.controller.image().topic_named(OFFSETS_TOPIC).expect("it exists");
@@ -112,9 +112,25 @@ fn new_replicas_are_on_other_racks_and_spread() {
     cluster.commit_all_proposals();
     let replicas = cluster.replicas(OFFSETS_TOPIC);
     assert!(
-        replicas.iter().all(|held| held.len() == 3 && held[..1] == [1] && !held.contains(&2)),
+        replicas.iter().all(|held| held.len() == 3 && held.contains(&1) && !held.contains(&2)),
         "{replicas:?}"
     );
     let on_five = replicas.iter().filter(|held| held.contains(&5)).count();
     assert_eq!(on_five, PARTITIONS as usize / 2, "{replicas:?}");
+}
+
+#[test]
+fn coordinators_spread_over_the_brokers_that_join() {
+    for joins in [&[&[2][..], &[3]][..], &[&[2, 3]]] {
+        let mut cluster = Cluster::with_one_broker();
+        cluster.controller.commit(create_request(TRANSACTIONS_TOPIC, 16, None));
+        for brokers in joins {
+            brokers.iter().for_each(|id| cluster.controller.add_broker(BrokerId(*id), ""));
+            cluster.commit_all_proposals();
+            cluster.controller.fill_isr(TRANSACTIONS_TOPIC);
+        }
+        let led =
+            [1, 2, 3].map(|id| cluster.replicas(TRANSACTIONS_TOPIC).iter().filter(|it| it[0] == id).count());
+        assert!(led.iter().all(|count| (5..=6).contains(count)), "{led:?}");
+    }
 }

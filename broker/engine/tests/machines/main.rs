@@ -10,6 +10,7 @@ mod groups;
 mod internal_topics;
 mod leader;
 mod liveness;
+mod placement;
 mod preferred;
 mod producer;
 mod proposals;

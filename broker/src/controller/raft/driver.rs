@@ -105,8 +105,8 @@ impl Driver {
         Some(receiver)
     }
 
-    /// Applies the next committed entry. Call [`Driver::publish`] before releasing the lock. The first change
-    /// after each publication copies the image, so entries committed together are published together.
+    /// Applies the next committed entry. Call [`Driver::publish`] before releasing the lock. A publication
+    /// wakes every task that follows the image, so entries committed together are published together.
     pub(super) fn commit(
         &mut self,
         id: LogId,

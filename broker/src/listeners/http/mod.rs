@@ -25,6 +25,7 @@ use crate::handlers::describe;
 use crate::metrics::Page;
 use crate::progress::{StartPhase, StartProgress};
 use crate::shutdown::StopSignal;
+use crate::threads::blocking;
 
 /// The running server. It ends when this is dropped.
 pub(crate) struct AdminServer {
@@ -196,12 +197,14 @@ struct ErrorView {
     message: String,
 }
 
-async fn list_topics(State(admin): State<AdminState>) -> Result<Json<Vec<TopicView>>, Unavailable> {
-    let context = admin.context()?;
+async fn list_topics(State(admin): State<AdminState>) -> Result<Response, Unavailable> {
+    let context = Arc::clone(admin.context()?);
+    Ok(blocking(move || Json(topic_views(&context)).into_response()).await)
+}
+
+fn topic_views(context: &Context) -> Vec<TopicView> {
     let image = context.metadata.image();
-    let mut topics: Vec<_> = image.topics().collect();
-    topics.sort_by(|a, b| a.name.cmp(&b.name));
-    let views = topics.into_iter().map(|topic| {
+    let views = image.topics().map(|topic| {
         let view = |partition: &Arc<Partition>| partition_view(context, topic.id, partition);
         TopicView {
             name: topic.name.to_string(),
@@ -211,7 +214,7 @@ async fn list_topics(State(admin): State<AdminState>) -> Result<Json<Vec<TopicVi
             partitions: topic.partitions.iter().map(view).collect(),
         }
     });
-    Ok(Json(views.collect()))
+    views.collect()
 }
 
 fn partition_view(context: &Context, topic: TopicId, partition: &Partition) -> PartitionView {

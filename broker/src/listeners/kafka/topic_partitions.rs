@@ -38,9 +38,12 @@ pub(super) fn describe(
             Err(_) => denied.push(failed_topic(name, errors::TOPIC_AUTHORIZATION_FAILED)),
         }
     }
+    let mut room =
+        (request.response_partition_limit.max(1) as usize).min(limits::KAFKA_DESCRIBED_PARTITIONS_MAX);
     if names.is_empty() {
-        let later = describe::visible_topics(caller, &image).filter(|topic| *topic.name >= *first_name);
-        allowed.extend(later.map(|topic| (&*topic.name, Some(topic))));
+        let later = image.topics_from(first_name).filter(|topic| describe::is_visible(caller, &image, topic));
+        // Each topic but the cursor's fills some room, and one more is the next cursor.
+        allowed.extend(later.take(room + 2).map(|topic| (&*topic.name, Some(topic))));
     }
     // The topic, or the permission, may be newer than an isolated broker's metadata.
     let is_incomplete =
@@ -50,8 +53,6 @@ pub(super) fn describe(
     }
 
     let mut response = DescribeTopicPartitionsResponse::default();
-    let mut room =
-        (request.response_partition_limit.max(1) as usize).min(limits::KAFKA_DESCRIBED_PARTITIONS_MAX);
     for (name, topic) in allowed {
         let cursor_at =
             |index| Cursor::default().with_topic_name(TopicName(str_bytes(name))).with_partition_index(index);
@@ -60,8 +61,8 @@ pub(super) fn describe(
             break;
         }
         let skipped = if name == first_name { first_index as usize } else { 0 };
-        let rest = topic.and_then(|topic| topic.partitions.get(skipped..)).unwrap_or_default();
-        let (page, rest) = rest.split_at(room.min(rest.len()));
+        let mut rest = (skipped..).map_while(|index| topic?.partitions.get(index));
+        let page: Vec<_> = rest.by_ref().take(room).collect();
         room -= page.len();
         let described = match topic {
             Some(topic) => TopicResponse::default()
@@ -78,7 +79,7 @@ pub(super) fn describe(
         response.topics.push(
             described.with_is_internal(is_internal_topic(name)).with_topic_authorized_operations(operations),
         );
-        if let Some(next) = rest.first() {
+        if let Some(next) = rest.next() {
             response.next_cursor = Some(cursor_at(next.index.0 as i32));
             break;
         }

@@ -282,3 +282,19 @@ fn failed_partition_has_no_deadline() {
     rig.run_round([]);
     assert_eq!(rig.shard.deadline(), Some(rig.shard.retention_due));
 }
+
+#[test]
+fn retention_check_of_many_logs_takes_several_rounds() {
+    let mut rig = Rig::new(TopicConfig::default());
+    for partition in (1..=RETENTION_ROUND_LOGS as u32).map(PartitionIndex) {
+        let (id, assignment) = (TopicPartition { partition, ..PARTITION }, single_replica(LeaderEpoch(1)));
+        let shared = SharedPartition::new(id, false, mpsc::channel(1).0, assignment, Arc::default());
+        rig.shard.slots.insert(id, Slot::Failed { shared: Arc::new(shared), recovery: OpenRecovery::Retry });
+    }
+    rig.now.time = Time::ZERO + RETENTION_INTERVAL;
+    for (retried, is_due) in [(RETENTION_ROUND_LOGS - 1, true), (RETENTION_ROUND_LOGS, false)] {
+        rig.run_round([]);
+        assert_eq!(rig.tasks.iter().filter(|(id, _)| *id != PARTITION).count(), retried);
+        assert_eq!(rig.shard.deadline() <= Some(rig.now.time), is_due);
+    }
+}

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use quire_protocol::topic_config::TopicConfig;
 use quire_protocol::{BrokerId, PartitionIndex, Timestamp, TopicId, TopicPartition};
 
-use super::{Broker, BrokerState, Conflict, DeletedTopic, Image, Partition, Token, Topic};
+use super::{Broker, BrokerState, Conflict, DeletedTopic, Image, Partition, PartitionList, Token, Topic};
 use crate::controller::records::Record;
 
 impl Image {
@@ -37,7 +37,7 @@ impl Image {
                     id: *id,
                     name: name.clone(),
                     replicas: *replicas,
-                    partitions: Vec::with_capacity(partitions.len()),
+                    partitions: PartitionList::default(),
                     overrides: config.clone(),
                     notes: notes.clone(),
                     config: Arc::new(TopicConfig::with_overrides(config)?),
@@ -133,10 +133,11 @@ impl Image {
     fn bump_leader_epochs(&mut self, broker: BrokerId) {
         let leads = |partition: &Partition| partition.leader == Some(broker);
         let bump = |topic: &mut Topic| {
-            for partition in topic.partitions.iter_mut().filter(|p| leads(p)) {
-                let partition = Arc::make_mut(partition);
+            for partition in topic.partitions.clone().iter().filter(|p| leads(p)) {
+                let mut partition = Partition::clone(partition);
                 partition.leader_epoch.0 += 1;
                 partition.partition_epoch += 1;
+                topic.partitions.set(partition);
             }
         };
         self.change_topics(|topic| topic.partitions.iter().any(|p| leads(p)), bump);
@@ -179,20 +180,19 @@ impl Image {
     }
 
     fn change_topics(&mut self, is_affected: impl Fn(&Topic) -> bool, change: impl Fn(&mut Topic)) {
-        for known in self.topics.clone().values().filter(|topic| is_affected(topic)) {
+        for known in self.topics.clone().by_id().filter(|topic| is_affected(topic)) {
             let mut topic = Topic::clone(known);
             change(&mut topic);
-            self.topics.insert(topic.id, Arc::new(topic));
+            self.topics.insert(topic);
         }
     }
 
     fn create_topic(&mut self, topic: Topic) -> Result<(), Conflict> {
-        let known_id = self.topics.contains_key(&topic.id) || self.deleted.contains_key(&topic.id);
-        if known_id || self.names.contains_key(&topic.name) {
+        let known_id = self.topic(topic.id).is_some() || self.deleted.contains_key(&topic.id);
+        if known_id || self.topic_named(&topic.name).is_some() {
             return Err(Conflict::TopicExists(topic.name));
         }
-        self.names.insert(topic.name.clone(), topic.id);
-        self.topics.insert(topic.id, Arc::new(topic));
+        self.topics.insert(topic);
         Ok(())
     }
 
@@ -201,16 +201,15 @@ impl Image {
         id: TopicId,
         change: impl FnOnce(&mut Topic) -> Result<(), Conflict>,
     ) -> Result<(), Conflict> {
-        let known = self.topics.get_mut(&id).ok_or(Conflict::NoSuchTopic(id))?;
+        let known = self.topic(id).ok_or(Conflict::NoSuchTopic(id))?;
         let mut topic = Topic::clone(known);
         change(&mut topic)?;
-        *known = Arc::new(topic);
+        self.topics.insert(topic);
         Ok(())
     }
 
     fn delete_topic(&mut self, id: TopicId, deleted_at: Timestamp) -> Result<(), Conflict> {
-        let topic = self.topics.remove(&id).ok_or(Conflict::NoSuchTopic(id))?;
-        self.names.remove(&topic.name);
+        let topic = self.topics.remove(id).ok_or(Conflict::NoSuchTopic(id))?;
         let holders = topic.partitions.iter().flat_map(|p| &p.replicas).chain(topic.held.keys());
         let unconfirmed: BTreeSet<_> = holders.copied().filter(|id| self.brokers.contains_key(id)).collect();
         let partitions = topic.partitions.len() as u32;
@@ -229,9 +228,10 @@ impl Image {
         partitions: u32,
         missing: &BTreeSet<PartitionIndex>,
     ) {
-        let Some(topic) = self.topics.get_mut(&id) else { return };
-        let held = Arc::make_mut(topic).held.entry(broker).or_default();
+        let Some(mut topic) = self.topic(id).map(|known| Topic::clone(known)) else { return };
+        let held = topic.held.entry(broker).or_default();
         *held = held.merge_report(partitions, missing);
+        self.topics.insert(topic);
     }
 
     pub(in crate::controller) fn confirm_deletion(&mut self, id: TopicId, broker: BrokerId) {
@@ -259,7 +259,7 @@ impl Topic {
                 let given = partition.index;
                 return Err(Conflict::PartitionNumber { topic: self.id, given, expected });
             }
-            self.partitions.push(Arc::new(partition.clone()));
+            self.partitions.set(partition.clone());
         }
         Ok(())
     }
@@ -268,7 +268,7 @@ impl Topic {
         for after in changed {
             let partition = TopicPartition { topic: self.id, partition: after.index };
             let given = after.partition_epoch;
-            let before = self.partitions.get_mut(after.index.0 as usize);
+            let before = self.partition(after.index);
             let before = before.ok_or(Conflict::PartitionEpoch { partition, have: 0, given })?;
             let is_next_leadership = after.leader_epoch.0 == before.leader_epoch.0 + 1;
             let is_same_leadership =
@@ -278,7 +278,7 @@ impl Topic {
             }
             // An older controller omits the unclean leader epoch once the partition has recovered.
             let unclean_epoch = before.unclean_epoch.max(after.unclean_epoch);
-            *before = Arc::new(Partition { unclean_epoch, ..after.clone() });
+            self.partitions.set(Partition { unclean_epoch, ..after.clone() });
         }
         self.update_replication_factor();
         Ok(())
@@ -288,7 +288,7 @@ impl Topic {
     fn update_replication_factor(&mut self) {
         let mut counts = self.partitions.iter().map(|partition| partition.target_replicas().count() as u32);
         let Some(first) = counts.next() else { return };
-        if counts.all(|count| count == first) {
+        if first != self.replicas && counts.all(|count| count == first) {
             self.replicas = first;
         }
     }

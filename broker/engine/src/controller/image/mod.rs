@@ -1,14 +1,15 @@
 //! The metadata image: the state of the cluster after the records applied so far.
 //!
-//! Cheap to clone: topics are shared, and a change copies only the topic that it touches.
+//! Clones share their unchanged topics and partitions, so a change and a comparison cost as much as the difference.
 
 pub(super) mod apply;
+mod partition_list;
 pub mod snapshot;
+mod topics;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use quire_protocol::nearest::nearest;
 use quire_protocol::topic_config::{TopicConfig, TopicConfigError};
 use quire_protocol::{BrokerId, LeaderEpoch, PartitionIndex, Timestamp, TopicId, TopicPartition};
 
@@ -20,6 +21,9 @@ use super::records::Record;
 use super::throttles::Rates;
 use super::{ConfigNotes, Level, TopicDefaults};
 use crate::shared_map::{Difference, SharedMap};
+pub use partition_list::PartitionList;
+pub use topics::BrokerTotals;
+use topics::TopicTable;
 
 /// The cluster's committed metadata.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -28,8 +32,7 @@ pub struct Image {
     pub(super) brokers: BTreeMap<BrokerId, Broker>,
     pub(super) removed_brokers: BTreeSet<BrokerId>,
     pub(super) next_broker: BrokerId,
-    pub(super) topics: SharedMap<TopicId, Arc<Topic>>,
-    pub(super) names: SharedMap<Arc<str>, TopicId>,
+    pub(super) topics: TopicTable,
     pub(super) deleted: SharedMap<TopicId, DeletedTopic>,
     pub(super) next_producer_id: u64,
     pub(super) acls: Arc<Acls>,
@@ -112,8 +115,8 @@ pub struct Topic {
     pub name: Arc<str>,
     /// The replication factor, once ongoing reassignments are complete.
     pub replicas: u32,
-    /// The topic's partitions; each one's index is its position.
-    pub partitions: Vec<Arc<Partition>>,
+    /// The topic's partitions.
+    pub partitions: PartitionList,
     /// The settings that were set explicitly.
     pub overrides: BTreeMap<String, String>,
     /// Settings without effect, and which overrides came from defaults.
@@ -388,37 +391,22 @@ impl Image {
         &self.topic_defaults
     }
 
-    /// The topic of this id.
-    pub fn topic(&self, id: TopicId) -> Option<&Arc<Topic>> {
-        self.topics.get(&id)
-    }
-
-    /// The topic of this name.
-    pub fn topic_named(&self, name: &str) -> Option<&Arc<Topic>> {
-        self.topics.get(self.names.get(name)?)
-    }
-
-    /// Every topic, by name.
-    pub fn topics(&self) -> impl ExactSizeIterator<Item = &Arc<Topic>> {
-        self.names.values().map(|id| self.topics.get(id).expect("every name has a topic"))
-    }
-
-    /// The topics that were created, changed or deleted since `earlier`, by id. Unchanged topics cost nothing.
-    pub fn topic_changes<'a>(
-        &'a self,
-        earlier: &'a Image,
-    ) -> impl Iterator<Item = Difference<'a, TopicId, Arc<Topic>>> {
-        earlier.topics.diff(&self.topics)
-    }
-
     /// One partition, if topic and partition exist.
     pub fn partition(&self, id: TopicPartition) -> Option<&Arc<Partition>> {
-        self.topics.get(&id.topic)?.partition(id.partition)
+        self.topic(id.topic)?.partition(id.partition)
     }
 
     /// The deleted topics whose removal some broker has not confirmed.
     pub fn deleted_topics(&self) -> impl ExactSizeIterator<Item = &DeletedTopic> {
         self.deleted.values()
+    }
+
+    /// The changes of [`Image::deleted_topics`] since `earlier`.
+    pub fn deletion_changes<'a>(
+        &'a self,
+        earlier: &'a Image,
+    ) -> impl Iterator<Item = Difference<'a, TopicId, DeletedTopic>> {
+        earlier.deleted.diff(&self.deleted)
     }
 
     /// A deleted topic whose removal some broker has not confirmed.
@@ -432,21 +420,6 @@ impl Image {
             Some(topic) => format!("{}-{}", topic.name, id.partition),
             None => id.to_string(),
         }
-    }
-
-    /// The existing name closest to a mistyped one, if any is close.
-    pub fn closest_topic_name(&self, name: &str) -> Option<Arc<str>> {
-        nearest(name, self.names.keys().map(|known| &**known)).map(Arc::from)
-    }
-
-    /// How many replicas each broker holds, registered brokers that hold none included.
-    pub fn replica_counts(&self) -> BTreeMap<BrokerId, u32> {
-        let mut counts: BTreeMap<BrokerId, u32> = self.brokers.keys().map(|id| (*id, 0)).collect();
-        let partitions = self.topics.values().flat_map(|topic| &topic.partitions);
-        for replica in partitions.flat_map(|partition| partition.replicas.iter()) {
-            *counts.entry(*replica).or_default() += 1;
-        }
-        counts
     }
 
     /// The first unallocated producer id. Id 0 is never allocated.
@@ -497,12 +470,6 @@ impl Image {
     /// The serial numbers of revoked certificates.
     pub fn revoked_serials(&self) -> impl ExactSizeIterator<Item = &Arc<[u8]>> {
         self.revoked.iter()
-    }
-
-    /// An image with the brokers and at most one topic. Copying it does not take longer as the cluster gets more topics.
-    pub(super) fn with_only_topic(&self, id: TopicId) -> Image {
-        let topics = self.topic(id).map(|topic| (id, Arc::clone(topic))).into_iter().collect();
-        Image { brokers: self.brokers.clone(), topics, ..Image::default() }
     }
 
     /// Returns a copy with these records applied. They must have been decided on this image.

@@ -10,7 +10,7 @@ use quire_protocol::rpc::metadata as stored;
 use quire_protocol::topic_config::{TopicConfig, TopicConfigError};
 use quire_protocol::{BrokerId, PartitionIndex, Timestamp, TopicId, limits};
 
-use super::{Acl, Broker, DeletedTopic, Image, LogsOnDisk, Partition, Token, Topic};
+use super::{Acl, Broker, DeletedTopic, Image, LogsOnDisk, Partition, PartitionList, Token, Topic};
 use crate::controller::logins::Logins;
 use crate::controller::records::{
     DecodeError, decode_acl_binding, decode_array, decode_creator, decode_topic_id,
@@ -66,7 +66,7 @@ impl Image {
                 .collect(),
             cluster_id: self.cluster_id.as_deref().unwrap_or_default().to_owned(),
             brokers: self.brokers.values().map(Broker::to_stored).collect(),
-            topics: self.topics.values().map(|topic| topic.to_stored()).collect(),
+            topics: self.topics.by_id().map(|topic| topic.to_stored()).collect(),
             deleted_topics: self.deleted.values().map(DeletedTopic::to_stored).collect(),
             removed_brokers: self.removed_brokers.iter().map(|id| id.0).collect(),
             next_broker_id: self.next_broker.0,
@@ -140,11 +140,10 @@ impl Image {
     }
 
     fn insert_topic(&mut self, topic: Topic) -> Result<(), SnapshotError> {
-        let (id, name) = (topic.id, topic.name.clone());
-        let is_new = self.names.insert(name, id).is_none();
-        if self.topics.insert(id, Arc::new(topic)).is_some() || !is_new {
+        if self.topic(topic.id).or(self.topic_named(&topic.name)).is_some() {
             return Err(SnapshotError::Contradiction("topics"));
         }
+        self.topics.insert(topic);
         Ok(())
     }
 }
@@ -170,14 +169,12 @@ impl Topic {
     }
 
     pub(in crate::controller) fn from_stored(stored: stored::TopicImage) -> Result<Topic, SnapshotError> {
-        let partitions: Vec<_> = stored
-            .partitions
-            .into_iter()
-            .map(|partition| Arc::new(Partition::from_stored(partition)))
-            .collect();
-        let is_numbered = |(at, partition): (usize, &Arc<Partition>)| partition.index.0 as usize == at;
-        if !partitions.iter().enumerate().all(is_numbered) {
-            return Err(SnapshotError::Contradiction("partitions"));
+        let mut partitions = PartitionList::default();
+        for partition in stored.partitions.into_iter().map(Partition::from_stored) {
+            if partition.index.0 as usize != partitions.len() {
+                return Err(SnapshotError::Contradiction("partitions"));
+            }
+            partitions.set(partition);
         }
         let config: BTreeMap<String, String> = stored.config;
         let held = |held: stored::Held| {
