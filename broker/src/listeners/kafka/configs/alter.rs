@@ -85,6 +85,8 @@ async fn alter_resource(
 ) -> Result<(), Failure> {
     match kind {
         TOPIC => alter_topic(client, name, changes, mode).await,
+        // Kafka's AlterConfigs does not know this type.
+        entry::LOGGERS if mode.replaces => Err(entry::no_settings_error()),
         BROKER => {
             alter_broker(client, name, changes, mode).await.map_err(|failure| match failure.error_code {
                 // Kafka has this code only for the settings of topics.
