@@ -59,16 +59,26 @@ pub(crate) fn cluster_topics<'a>(
     image: &'a Image,
     operation: Operation,
 ) -> Result<impl Iterator<Item = &'a Arc<Topic>>, RequestError> {
+    let is_shown = cluster_topic_filter(caller, image, operation)?;
+    Ok(image.topics().filter(move |topic| is_shown(topic)))
+}
+
+/// Returns the test of whether [`cluster_topics`] includes a topic.
+pub(crate) fn cluster_topic_filter(
+    caller: &Caller,
+    image: &Image,
+    operation: Operation,
+) -> Result<impl Fn(&Topic) -> bool, RequestError> {
     let on_cluster = image.acls().authorize(caller.requester(), operation, Resource::Cluster);
     if matches!(on_cluster, Authorization::Denied(_)) {
         access::authorize_in(caller, image, operation, Resource::Cluster)?;
     }
     let is_granted = matches!(on_cluster, Authorization::Allowed(_));
-    Ok(image.topics().filter(move |topic| {
+    Ok(move |topic: &Topic| {
         let found =
             image.acls().authorize(caller.requester(), Operation::Describe, Resource::Topic(&topic.name));
         found.is_allowed() || (is_granted && found == Authorization::NotGranted)
-    }))
+    })
 }
 
 /// Returns the topic with this name, if it exists. Fails if the caller may not describe the name.

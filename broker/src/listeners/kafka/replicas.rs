@@ -13,7 +13,7 @@ use kafka_protocol::messages::{
     DescribeLogDirsRequest, DescribeLogDirsResponse, ListPartitionReassignmentsRequest,
     ListPartitionReassignmentsResponse, TopicName,
 };
-use quire_engine::controller::image::{Partition, Topic};
+use quire_engine::controller::image::{Image, Partition, Topic};
 use quire_protocol::TopicPartition;
 use quire_protocol::acl::Operation;
 
@@ -29,7 +29,7 @@ pub(super) async fn describe_log_dirs(
     request: DescribeLogDirsRequest,
 ) -> DescribeLogDirsResponse {
     let image = client.caller.image();
-    let Ok(topics) = describe::cluster_topics(&client.caller, &image, Operation::Describe) else {
+    let Ok(is_shown) = describe::cluster_topic_filter(&client.caller, &image, Operation::Describe) else {
         return DescribeLogDirsResponse::default().with_error_code(errors::CLUSTER_AUTHORIZATION_FAILED);
     };
     let (disk, dir) = (Arc::clone(&client.listener.disk), status::data_dir(&client.caller));
@@ -42,7 +42,7 @@ pub(super) async fn describe_log_dirs(
     let named = request
         .topics
         .map(|topics| topics.into_iter().map(|topic| (topic.topic, topic.partitions)).collect());
-    let topics = describe_partitions(topics, named, |id, _| {
+    let topics = describe_partitions(&image, is_shown, named, |id, _| {
         let size = describe::replica_size(&client.caller.context, id)?;
         Some(
             DescribeLogDirsPartition::default()
@@ -66,14 +66,14 @@ pub(super) fn list_reassignments(
     request: ListPartitionReassignmentsRequest,
 ) -> ListPartitionReassignmentsResponse {
     let image = client.caller.image();
-    let topics = match describe::cluster_topics(&client.caller, &image, Operation::Describe) {
-        Ok(topics) => topics,
+    let is_shown = match describe::cluster_topic_filter(&client.caller, &image, Operation::Describe) {
+        Ok(is_shown) => is_shown,
         Err(error) => return refused_listing(request, error.message),
     };
     let named = request
         .topics
         .map(|topics| topics.into_iter().map(|topic| (topic.name, topic.partition_indexes)).collect());
-    let topics = describe_partitions(topics, named, |id, partition| {
+    let topics = describe_partitions(&image, is_shown, named, |id, partition| {
         partition.is_reassigning().then(|| {
             OngoingPartitionReassignment::default()
                 .with_partition_index(id.partition.0 as i32)
@@ -106,9 +106,10 @@ fn refused_listing(
         .with_topics(topics.collect())
 }
 
-/// Describes the named partitions, or all, of these topics. Omits topics with no result.
-fn describe_partitions<'a, T>(
-    topics: impl Iterator<Item = &'a Arc<Topic>>,
+/// Describes the named partitions, or all, of the shown topics. Omits topics with no result.
+fn describe_partitions<T>(
+    image: &Image,
+    is_shown: impl Fn(&Topic) -> bool,
     named: Option<Vec<(TopicName, Vec<i32>)>>,
     describe: impl Fn(TopicPartition, &Partition) -> Option<T>,
 ) -> Vec<(TopicName, Vec<T>)> {
@@ -116,8 +117,12 @@ fn describe_partitions<'a, T>(
     for (name, indexes) in named.iter().flatten() {
         wanted.entry(name).or_default().extend(indexes);
     }
-    let topics = topics.filter_map(|topic| {
-        let indexes = if named.is_some() { Some(wanted.get(&*topic.name)?) } else { None };
+    let topics: Vec<_> = match named {
+        Some(_) => wanted.keys().filter_map(|name| image.topic_named(name)).collect(),
+        None => image.topics().collect(),
+    };
+    let topics = topics.into_iter().filter(|topic| is_shown(topic)).filter_map(|topic| {
+        let indexes = wanted.get(&*topic.name);
         let partitions = topic
             .partitions
             .iter()
