@@ -9,6 +9,28 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::thread::{Builder, JoinHandle};
 
 use futures_util::FutureExt;
+use tokio::runtime::{self, Handle, Runtime};
+
+/// A runtime beside the one that serves connections. It does not wait for its tasks when dropped.
+pub(crate) struct DedicatedRuntime(Option<Runtime>);
+
+impl DedicatedRuntime {
+    pub(crate) fn start(builder: &mut runtime::Builder) -> io::Result<DedicatedRuntime> {
+        Ok(DedicatedRuntime(Some(builder.build()?)))
+    }
+
+    pub(crate) fn handle(&self) -> &Handle {
+        self.0.as_ref().expect("taken only when it is dropped").handle()
+    }
+}
+
+impl Drop for DedicatedRuntime {
+    fn drop(&mut self) {
+        if let Some(runtime) = self.0.take() {
+            runtime.shutdown_background();
+        }
+    }
+}
 
 /// Starts a thread whose panic aborts the process. Fails if the operating system cannot create the thread.
 pub(crate) fn spawn(name: String, body: impl FnOnce() + Send + 'static) -> io::Result<JoinHandle<()>> {

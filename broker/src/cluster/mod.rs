@@ -46,7 +46,7 @@ use futures_util::FutureExt;
 use quire_engine::controller::{Image, Refusal, RegisterBroker, Request};
 use quire_protocol::{BrokerId, Timestamp, limits};
 use quire_storage::disk::Disk;
-use tokio::runtime::{Handle, Runtime};
+use tokio::runtime::Builder;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
@@ -63,7 +63,7 @@ use crate::metadata_log::{Metadata, ProposeError};
 use crate::random::random;
 use crate::replication::ReplicationTask;
 use crate::shard::{Outgoing, Partitions};
-use crate::threads::blocking;
+use crate::threads::{DedicatedRuntime, blocking};
 use crate::tls::authority::Authority;
 use crate::tls::certificates::CertificatesError;
 use crate::tls::member;
@@ -167,40 +167,18 @@ pub(crate) struct Cluster {
     registration: Registration,
     pub(crate) certificates: Arc<Certificates>,
     tasks: Vec<JoinHandle<()>>,
-    control: ControlRuntime,
+    control: DedicatedRuntime,
 }
 
-/// A runtime with one thread, which does not wait for its tasks when dropped.
-struct ControlRuntime(Option<Runtime>);
-
-impl ControlRuntime {
-    fn start() -> io::Result<ControlRuntime> {
-        let runtime = tokio::runtime::Builder::new_multi_thread()
-            .worker_threads(1)
-            .thread_name("control")
-            .enable_all()
-            .build()?;
-        Ok(ControlRuntime(Some(runtime)))
-    }
-
-    fn handle(&self) -> &Handle {
-        self.0.as_ref().expect("taken only when it is dropped").handle()
-    }
-}
-
-impl Drop for ControlRuntime {
-    fn drop(&mut self) {
-        if let Some(runtime) = self.0.take() {
-            runtime.shutdown_background();
-        }
-    }
+fn start_control_runtime() -> io::Result<DedicatedRuntime> {
+    DedicatedRuntime::start(Builder::new_multi_thread().worker_threads(1).thread_name("control").enable_all())
 }
 
 impl Cluster {
     /// Opens the metadata log and starts serving other brokers. Returns once this broker belongs to the log.
     pub(crate) async fn start(options: ClusterOptions<'_>) -> Result<Cluster, ClusterError> {
         let ClusterOptions { settings, disk, clock, identity, member, tls } = options;
-        let control = ControlRuntime::start().map_err(ClusterError::Threads)?;
+        let control = start_control_runtime().map_err(ClusterError::Threads)?;
         let opening = |listen| {
             Peers::open(PeersOptions {
                 broker: identity.broker,

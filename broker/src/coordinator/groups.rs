@@ -60,6 +60,10 @@ impl HostedCoordinator for GroupMachine {
         }
     }
 
+    fn backlog_key(request: &Request) -> Option<&Arc<str>> {
+        request.group()
+    }
+
     fn on_notice(context: &GroupContext, now: Now, notice: Notice) {
         match notice {
             Notice::Removed { group, member, why } => {

@@ -1,4 +1,6 @@
 //! Runs a state machine on every local replica of its internal topic, and routes requests to it.
+//!
+//! The coordinators of a topic have threads of their own, because one decision can take milliseconds.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -8,17 +10,23 @@ use quire_engine::controller::Image;
 use quire_engine::coordination::{Now, Rejection, Reply, StateMachine};
 use quire_engine::group::Topics;
 use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, TopicId, TopicPartition};
-use tokio::sync::watch;
+use tokio::runtime::Builder;
 use tokio::task::JoinSet;
 
 use super::queue::Queue;
 use super::run::Runner;
 use super::topic;
+use super::topic_cache::TopicCache;
 use crate::clock::SystemClock;
 use crate::error::RequestError;
 use crate::metadata_log::Metadata;
 use crate::shard::Partitions;
 use crate::shutdown::Stopping;
+use crate::threads::DedicatedRuntime;
+
+/// At least two, so that one coordinator's computation does not delay the others.
+const THREADS_MIN: usize = 2;
+const THREADS_MAX: usize = 4;
 
 /// A state machine that the broker can run on an internal topic.
 pub(super) trait HostedCoordinator:
@@ -46,6 +54,11 @@ pub(super) trait HostedCoordinator:
 
     /// Returns how many of its user's queue slots a request holds until its response.
     fn queue_slots(request: &Self::Request) -> Option<usize>;
+
+    /// Waiting requests with different keys take turns. Those with the same key keep their order.
+    fn backlog_key(_request: &Self::Request) -> Option<&Arc<str>> {
+        None
+    }
 
     fn on_notice(context: &Self::Context, now: Now, notice: Self::Notice);
 }
@@ -114,19 +127,12 @@ impl<M: HostedCoordinator> Runners<M> {
         mut stopping: Stopping,
     ) {
         let mut image = self.metadata.changes();
-        let topics = watch::Sender::new(Arc::new(Topics::default()));
+        let topics = Arc::<TopicCache>::default();
+        let mut runtime = None;
         let mut tasks = JoinSet::new();
         loop {
             let current = image.borrow_and_update().clone();
             if let Some(topic) = current.topic_named(M::TOPIC).map(|topic| topic.id) {
-                let known = Arc::new(Topics::from_image(&current));
-                topics.send_if_modified(|topics| {
-                    let is_other = *topics != known;
-                    if is_other {
-                        *topics = known;
-                    }
-                    is_other
-                });
                 for id in local_replicas(&current, topic, self.broker) {
                     if !self.lock_queues().contains_key(&id) {
                         let (messages, receiver) = Queue::new();
@@ -136,14 +142,15 @@ impl<M: HostedCoordinator> Runners<M> {
                             clock.clone(),
                             self.metadata.clone(),
                             receiver,
-                            topics.subscribe(),
+                            topics.clone(),
                             self.context.clone(),
                         );
                         let partitions = partitions.clone();
-                        tasks.spawn(async move {
+                        let running = async move {
                             runner.run(partitions).await;
                             id
-                        });
+                        };
+                        tasks.spawn_on(running, runtime.get_or_insert_with(start_runtime::<M>).handle());
                     }
                 }
             }
@@ -158,6 +165,15 @@ impl<M: HostedCoordinator> Runners<M> {
             }
         }
     }
+}
+
+fn start_runtime<M: HostedCoordinator>() -> DedicatedRuntime {
+    let threads = std::thread::available_parallelism().map_or(0, usize::from).clamp(THREADS_MIN, THREADS_MAX);
+    let name = format!("{}s", M::ENTITY_NAME);
+    DedicatedRuntime::start(
+        Builder::new_multi_thread().worker_threads(threads).thread_name(name).enable_time(),
+    )
+    .expect("a runtime without I/O opens no file")
 }
 
 fn local_replicas(image: &Image, topic: TopicId, broker: BrokerId) -> Vec<TopicPartition> {

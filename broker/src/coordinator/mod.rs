@@ -4,6 +4,7 @@
 //! any state machine. `groups` and `transactions` plug in the two machines, `topic` creates their topics, and `markers` carries
 //! the markers of transactions.
 
+mod backlog;
 mod groups;
 mod hosted;
 mod log;
@@ -14,6 +15,7 @@ mod queue;
 mod recent;
 mod run;
 pub(crate) mod topic;
+mod topic_cache;
 pub(crate) mod transactions;
 
 use std::sync::{Arc, Mutex};

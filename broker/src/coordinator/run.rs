@@ -6,17 +6,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quire_engine::SplitMix64;
-use quire_engine::controller::Feature;
+use quire_engine::controller::{Feature, Image};
 use quire_engine::coordination::{
     AppendSerial, Command, Driver, Event, Input, KeyValue, LoadId, Now, Rejection, RequestId,
 };
-use quire_engine::group::Topics;
 use quire_protocol::{LeaderEpoch, Offset, TopicPartition, limits};
 use tokio::sync::{mpsc, watch};
 
+use super::backlog::Backlog;
 use super::hosted::HostedCoordinator;
 use super::log::{self, Appender, LogLoadError};
 use super::queue::{Message, Responder};
+use super::topic_cache::TopicCache;
 use crate::clock::{Clock, SystemClock};
 use crate::error::RequestError;
 use crate::metadata_log::Metadata;
@@ -34,7 +35,9 @@ pub(super) struct Runner<M: HostedCoordinator> {
     metadata: Arc<dyn Metadata>,
     random: SplitMix64,
     messages: mpsc::Receiver<Message<M>>,
-    topics: watch::Receiver<Arc<Topics>>,
+    backlog: Backlog<Message<M>>,
+    images: watch::Receiver<Arc<Image>>,
+    topics: Arc<TopicCache>,
     /// The requests without a response yet. A classic member can wait for others for minutes.
     responses: HashMap<RequestId, Responder<M>>,
     last_request: u64,
@@ -56,16 +59,18 @@ impl<M: HostedCoordinator> Runner<M> {
         clock: SystemClock,
         metadata: Arc<dyn Metadata>,
         messages: mpsc::Receiver<Message<M>>,
-        topics: watch::Receiver<Arc<Topics>>,
+        topics: Arc<TopicCache>,
         context: M::Context,
     ) -> Runner<M> {
         Runner {
             id,
             driver: Driver::new(M::create(&context)),
             clock,
+            images: metadata.changes(),
             metadata,
             random: SplitMix64::new(RandomState::new().hash_one(id.partition.0)),
             messages,
+            backlog: Backlog::new(),
             topics,
             responses: HashMap::new(),
             last_request: 0,
@@ -82,13 +87,24 @@ impl<M: HostedCoordinator> Runner<M> {
             return tokio::time::sleep(READ_RETRY_INTERVAL).await;
         };
         let mut changes = handle.changes();
-        let topics = self.topics.borrow_and_update().clone();
-        self.handle_event(&handle, Event::Input(Input::Topics(topics))).await;
+        self.update_topics(&handle).await;
         self.handle_event(&handle, Event::Partition(handle.leadership())).await;
         while let Some(event) = self.next_event(&handle, &mut changes).await {
+            // A request is never decided on older topics than its handler saw.
+            if self.images.has_changed().unwrap_or(false) {
+                self.update_topics(&handle).await;
+            }
             self.handle_event(&handle, event).await;
+            // The coordinators of other partitions share this thread.
+            tokio::task::yield_now().await;
         }
         self.handle_event(&handle, Event::Partition(None)).await;
+    }
+
+    async fn update_topics(&mut self, handle: &PartitionHandle) {
+        self.images.mark_unchanged();
+        let topics = self.topics.latest(&*self.metadata);
+        self.handle_event(handle, Event::Input(Input::Topics(topics))).await;
     }
 
     /// Waits until the log is open and the wall clock has been checked, because offsets expire by their
@@ -121,10 +137,10 @@ impl<M: HostedCoordinator> Runner<M> {
         let deadline =
             self.driver.coordinator().deadline().map(|deadline| deadline.since(self.clock.now().time));
         tokio::select! {
-            message = self.messages.recv() => message.map(|message| self.on_message(message)),
-            changed = self.topics.changed() => {
+            message = next_message(&mut self.messages, &mut self.backlog) => message.map(|message| self.on_message(message)),
+            changed = self.images.changed() => {
                 changed.ok()?;
-                Some(Event::Input(Input::Topics(self.topics.borrow_and_update().clone())))
+                Some(Event::Input(Input::Topics(self.topics.latest(&*self.metadata))))
             }
             changed = changes.changed() => {
                 let is_open = changed.is_ok() && !changes.borrow_and_update().is_closed;
@@ -225,6 +241,23 @@ impl<M: HostedCoordinator> Runner<M> {
         self.loading = Some(loading);
         events
     }
+}
+
+/// Waits for the message whose turn it is. Cancel-safe.
+async fn next_message<M: HostedCoordinator>(
+    messages: &mut mpsc::Receiver<Message<M>>,
+    backlog: &mut Backlog<Message<M>>,
+) -> Option<Message<M>> {
+    while backlog.count() < limits::GROUP_REQUESTS_MAX
+        && let Ok(message) = messages.try_recv()
+    {
+        let key = match &message {
+            Message::Request { request, .. } => M::backlog_key(request).cloned(),
+            Message::Inspect(_) => None,
+        };
+        backlog.push(key, message);
+    }
+    if backlog.count() > 0 { backlog.pop() } else { messages.recv().await }
 }
 
 /// Waits for the result of the oldest append. Returns `None` if there is no produce stream.

@@ -1,20 +1,23 @@
 //! Heartbeats of Kafka's consumer protocol (KIP-848): permissions, patterns and the feature level.
 //!
-//! A pattern is matched at its member's first heartbeat after each change of the metadata, against the topics that the member
+//! A pattern is matched at its member's first heartbeat after each change of topics or permissions, against the topics that the member
 //! may consume. New topics and changed permissions therefore take effect within one heartbeat interval, also after a change of
 //! coordinator.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
+use quire_engine::controller::acls::Acls;
 use quire_engine::controller::{self, Feature, Image};
 use quire_engine::group::classic::request::JoinGroup;
 use quire_engine::group::classic::subscription::decode_topics;
 use quire_engine::group::request::{
     Heartbeat, HeartbeatResponse, PatternMatches, Rematch, Request, Response,
 };
+use quire_engine::group::topics::TopicNames;
 use quire_engine::group::{CoordinatorError, Generation};
-use quire_protocol::{ErrorCode, is_internal_topic, limits};
+use quire_engine::shared_map::SharedMap;
+use quire_protocol::{ErrorCode, TopicId, is_internal_topic, limits};
 
 use super::access::{self, GroupAction, Operation, Requester, Resource};
 use super::audit;
@@ -24,24 +27,67 @@ use super::topic_pattern::{PatternError, TopicPattern};
 use crate::error::RequestError;
 use crate::metadata_log::ProposeError;
 
-/// Patterns that a broker matches at once.
-pub(super) const PATTERN_MATCHERS: usize = 2;
+/// Patterns that a broker matches at once. One user gets three.
+pub(super) const PATTERN_MATCHERS: usize = 4;
 
-/// A connection's latest matches. They are valid until the metadata changes.
+/// A connection's latest matches. They are valid until the permissions change.
 #[derive(Default)]
-pub(super) struct MatchCache(Mutex<Option<(Weak<Image>, PatternMatches)>>);
+pub(super) struct MatchCache(Mutex<Option<(Weak<Acls>, MatchState)>>);
+
+/// A pattern's matches among the topics that it has been tried on.
+#[derive(Clone, Default)]
+struct MatchState {
+    matches: PatternMatches,
+    tried: SharedMap<Arc<str>, TopicId>,
+}
 
 impl MatchCache {
-    fn get(&self, image: &Arc<Image>, source: &str) -> Option<PatternMatches> {
-        let cached = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let (matched_in, matches) = cached.as_ref()?;
-        (matched_in.as_ptr() == Arc::as_ptr(image) && *matches.source == *source).then(|| matches.clone())
+    fn get(&self, image: &Image, source: &str) -> Option<MatchState> {
+        let (acls, state) = self.lock().clone()?;
+        (acls.as_ptr() == Arc::as_ptr(image.acls()) && *state.matches.source == *source).then_some(state)
     }
 
     /// Stores no more matches than a member may have.
-    fn put(&self, image: Weak<Image>, matches: &PatternMatches) {
+    fn put(&self, image: &Image, matches: &PatternMatches) {
         let fits = matches.topics.len() <= limits::GROUP_CONSUMER_TOPICS_MAX;
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = fits.then(|| (image, matches.clone()));
+        let state = MatchState { matches: matches.clone(), tried: image.topic_names().clone() };
+        *self.lock() = fits.then(|| (Arc::downgrade(image.acls()), state));
+    }
+
+    /// Keeps the coordinator's copy of equal matches, so that later heartbeats compare only addresses.
+    fn share(&self, topics: &TopicNames) {
+        if let Some((_, state)) = self.lock().as_mut().filter(|(_, state)| state.matches.topics == *topics) {
+            state.matches.topics = Arc::clone(topics);
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Option<(Weak<Acls>, MatchState)>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl MatchState {
+    /// Tries the new topics, and drops the deleted ones. Internal topics never match, so that an administrator's `.*` does not read them.
+    fn update(
+        self,
+        topics: &SharedMap<Arc<str>, TopicId>,
+        may_consume: impl Fn(&str) -> bool,
+    ) -> Result<PatternMatches, PatternError> {
+        let MatchState { mut matches, tried } = self;
+        let mut pattern = TopicPattern::compile(&matches.source)?;
+        for change in tried.diff(topics) {
+            let name = change.key;
+            if change.after.is_some()
+                && !is_internal_topic(name)
+                && pattern.matches(name)?
+                && may_consume(name)
+            {
+                Arc::make_mut(&mut matches.topics).insert(Arc::clone(name));
+            } else if matches.topics.contains(name) {
+                Arc::make_mut(&mut matches.topics).remove(name);
+            }
+        }
+        Ok(matches)
     }
 }
 
@@ -88,6 +134,7 @@ pub(crate) async fn heartbeat(
     if let Some(record) = response.with_pattern.take().filter(|_| !is_matched)
         && let Some(known) = &record.pattern
     {
+        caller.matches.share(&record.topics);
         let pattern = match_pattern(caller, &known.source).await?;
         if !record.has_matches(&pattern) {
             let member = Arc::clone(&response.member);
@@ -130,36 +177,25 @@ async fn enable_feature(caller: &Caller) -> Result<(), HeartbeatError> {
 
 /// Matches on a blocking thread, because a complex pattern takes milliseconds.
 async fn match_pattern(caller: &Caller, source: &Arc<str>) -> Result<PatternMatches, HeartbeatError> {
-    if let Some(matches) = caller.matches.get(&caller.image(), source) {
-        return Ok(matches);
+    let image = caller.image();
+    if let Some(state) =
+        caller.matches.get(&image, source).filter(|state| state.tried == *image.topic_names())
+    {
+        return Ok(state.matches);
     }
-    let permit = Arc::clone(&caller.context.memory.pattern_matchers).acquire_owned().await;
-    let (image, principal, source) = (caller.image(), caller.principal.clone(), Arc::clone(source));
-    let (matched_in, host) = (Arc::downgrade(&image), Some(caller.host));
+    let permit = caller.context.memory.pattern_matchers.open_account(&caller.principal).reserve(1).await;
+    let (image, principal, host) = (caller.image(), caller.principal.clone(), Some(caller.host));
+    let mut state = caller.matches.get(&image, source).unwrap_or_default();
+    state.matches.source = Arc::clone(source);
     let matching = tokio::task::spawn_blocking(move || {
         let _permit = permit;
-        matching_topics(&image, Requester { principal: &principal, host }, source)
+        let requester = Requester { principal: &principal, host };
+        let may_consume =
+            |name: &str| access::is_allowed(&image, requester, Operation::Read, Resource::Topic(name));
+        state.update(image.topic_names(), may_consume).map(|matches| (image, matches))
     });
-    let matches = matching.await.map_err(|_| CoordinatorError::NotCoordinator)??;
-    caller.matches.put(matched_in, &matches);
-    Ok(matches)
-}
-
-/// Internal topics never match, so that an administrator's `.*` does not read them.
-fn matching_topics(
-    image: &Image,
-    requester: Requester,
-    source: Arc<str>,
-) -> Result<PatternMatches, PatternError> {
-    let mut pattern = TopicPattern::compile(&source)?;
-    let mut matches = PatternMatches { source, ..PatternMatches::default() };
-    for topic in image.topics().filter(|topic| !is_internal_topic(&topic.name)) {
-        if pattern.matches(&topic.name)?
-            && access::is_allowed(image, requester, Operation::Read, Resource::Topic(&topic.name))
-        {
-            matches.topics.insert(Arc::clone(&topic.name));
-        }
-    }
+    let (image, matches) = matching.await.map_err(|_| CoordinatorError::NotCoordinator)??;
+    caller.matches.put(&image, &matches);
     Ok(matches)
 }
 
@@ -167,15 +203,31 @@ fn matching_topics(
 mod tests {
     use super::*;
 
+    fn matches_of_a<const N: usize>(names: [&str; N]) -> PatternMatches {
+        PatternMatches { source: "a.*".into(), topics: Arc::new(names.map(Arc::from).into()) }
+    }
+
     #[test]
-    fn matches_are_cached_for_one_image_and_pattern() {
-        let new_image = Arc::<Image>::default;
-        let (cache, image) = (MatchCache::default(), new_image());
-        let matches = PatternMatches { source: "a.*".into(), topics: ["ab".into()].into() };
-        cache.put(Arc::downgrade(&image), &matches);
-        assert_eq!(cache.get(&image, "a.*"), Some(matches));
-        assert_eq!(cache.get(&image, "b.*"), None);
+    fn matches_are_cached_for_one_pattern_and_version_of_the_permissions() {
+        let (cache, image) = (MatchCache::default(), Image::default());
+        cache.put(&image, &matches_of_a(["ab"]));
+        assert_eq!(cache.get(&image.clone(), "a.*").map(|state| state.matches), Some(matches_of_a(["ab"])));
+        assert!(cache.get(&image, "b.*").is_none());
         drop(image);
-        assert_eq!(cache.get(&new_image(), "a.*"), None);
+        assert!(cache.get(&Image::default(), "a.*").is_none());
+    }
+
+    #[test]
+    fn only_new_topics_are_tried() {
+        let topics = |names: &[&str]| {
+            SharedMap::from_iter(names.iter().map(|name| (Arc::<str>::from(*name), TopicId([1; 16]))))
+        };
+        let state = MatchState {
+            matches: matches_of_a(["a-deleted", "a-kept"]),
+            tried: topics(&["a-deleted", "a-kept"]),
+        };
+        let updated =
+            state.update(&topics(&["a-denied", "a-kept", "a-new", "b-new"]), |name| name.ends_with("new"));
+        assert_eq!(updated, Ok(matches_of_a(["a-kept", "a-new"])));
     }
 }

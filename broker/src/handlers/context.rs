@@ -91,7 +91,7 @@ pub(crate) struct MemoryBudgets {
     /// Permits for reads of a key.
     pub(crate) key_reads: Arc<Budget>,
     /// One permit for each subscription pattern being matched.
-    pub(crate) pattern_matchers: Arc<Semaphore>,
+    pub(crate) pattern_matchers: Arc<Budget>,
     /// Threads and memory for validating produced records.
     pub(crate) validation: ValidationPool,
     /// Control requests being read, and responses being written.
@@ -130,7 +130,7 @@ impl MemoryBudgets {
             time_lookups: Budget::new(limits::TIME_LOOKUPS_MAX, 1),
             request_threads: Budget::new(limits::REQUEST_THREADS_MAX, limits::REQUEST_THREADS_PER_CONNECTION),
             key_reads: Budget::new(limits::KEY_READS_MAX, limits::KEY_READS_PER_CONNECTION),
-            pattern_matchers: Arc::new(Semaphore::new(PATTERN_MATCHERS)),
+            pattern_matchers: Budget::new(PATTERN_MATCHERS, 1),
             validation: ValidationPool::new(budgets.threads),
             rpc: Budget::new(budgets.rpc_bytes, limits::RPC_CONNECTION_BYTES),
         }

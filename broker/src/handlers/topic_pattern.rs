@@ -12,7 +12,6 @@
 //! Time and memory are bounded: matching gives up once it has filled its memory a few times.
 
 use std::fmt::Write;
-use std::sync::Arc;
 
 use quire_protocol::limits;
 use regex_automata::hybrid::dfa::{Cache, DFA};
@@ -63,7 +62,7 @@ pub(crate) async fn select_matching<T: Send + 'static>(
     items: Vec<T>,
     name: fn(&T) -> &str,
 ) -> Result<Vec<T>, PatternError> {
-    let permit = Arc::clone(&caller.context.memory.pattern_matchers).acquire_owned().await;
+    let permit = caller.context.memory.pattern_matchers.open_account(&caller.principal).reserve(1).await;
     let source = source.to_owned();
     let matching = tokio::task::spawn_blocking(move || {
         let (_permit, mut pattern, mut selected) = (permit, TopicPattern::compile(&source)?, Vec::new());

@@ -83,7 +83,7 @@ impl Heartbeat {
     /// If a field is invalid, or the names and the matches together are too many topics.
     pub fn validate_join(&self) -> Result<()> {
         validate_heartbeat(self)?;
-        let matches = self.pattern.iter().flat_map(|pattern| &pattern.topics);
+        let matches = self.pattern.iter().flat_map(|pattern| pattern.topics.iter());
         self.kind.check_topic_count(BTreeSet::from_iter(self.topics.iter().flatten().chain(matches)).len())
     }
 

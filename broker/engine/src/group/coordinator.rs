@@ -3,19 +3,20 @@
 //! Timers are not in the log: after a load, or after the ISR was too small, every member gets a full session. They use the
 //! monotonic clock. Stored times are wall-clock times, which may go back.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use quire_protocol::{Offset, TopicId, limits};
+use quire_protocol::Offset;
 
 use super::classic::{ClassicTimers, TransitionOutput};
 use super::description::{GroupDescription, GroupState, MemberState};
 use super::expiry::ExpirySchedule;
 use super::markers::RecentMarkers;
 use super::records::{DecodeError, Generation, NO_OP_KEY, Record};
+use super::refresh::{RecentGrowth, RefreshQueue};
 use super::request::{Heartbeat, Request};
 use super::sessions::Sessions;
-use super::topics::{AddedPartitions, TopicGrowth};
+use super::topics::TopicChanges;
 use super::{CoordinatorError, EvictedGroup, GroupSettings, Groups, RemovalReason, Response, Topics};
 use crate::coordination::{self, Now, Reply, RequestId, StateMachine};
 use crate::machine::ReplicatedMachine;
@@ -29,6 +30,11 @@ pub type Input = coordination::Input<Request, Arc<Topics>>;
 /// An action of the group coordinator.
 pub type Action = coordination::Action<Reply<GroupMachine>, Notice>;
 type Output = coordination::Output<GroupMachine>;
+
+/// One input refreshes or times out groups until their sizes add up to this many bytes. Requests are served between such slices.
+const SLICE_BYTES: usize = 256 * 1024;
+/// The least that a group counts in a slice.
+const SLICE_BYTES_PER_GROUP: usize = 2048;
 
 /// An event that is reported to the operator.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -59,8 +65,8 @@ pub struct GroupMachine {
     groups: Groups,
     /// The latest topics. `groups` gets them only while records can be committed.
     topics: Option<Arc<Topics>>,
-    /// Recently added partitions, which the previous coordinator may have missed, and until when they count.
-    added: BTreeMap<TopicId, (Time, TopicGrowth)>,
+    added: RecentGrowth,
+    refreshes: RefreshQueue,
     /// The timers of native members.
     sessions: Sessions,
     /// The timers and parked requests of classic members.
@@ -105,6 +111,7 @@ impl StateMachine for GroupMachine {
             self.groups.discard_pending();
         }
         self.sessions.clear();
+        self.refreshes = RefreshQueue::default();
         self.markers = RecentMarkers::default();
         self.expiry = ExpirySchedule::default();
     }
@@ -113,12 +120,15 @@ impl StateMachine for GroupMachine {
         self.markers.start(now.time);
         self.expiry.start(now.time);
         self.groups.set_topics(self.topics.clone().expect("the topics are set before the machine resumes"));
-        self.track_added_partitions(now, &AddedPartitions::new());
-        let added = self.added.iter().map(|(topic, (_, added))| (*topic, added.clone())).collect();
-        self.refresh_groups(now, &added, output);
+        let after = Topics::clone(&self.groups.topics);
+        let changes = TopicChanges { added: self.added.at(now.time), after, ..TopicChanges::default() };
+        for id in Vec::from_iter(self.groups.ids().cloned()) {
+            let records = self.groups.on_topics_changed(now.wall, &id, &changes);
+            self.append(now, &records, output);
+        }
         self.sessions.clear();
-        for id in self.groups.ids() {
-            self.sessions.update(now.time, id, self.groups.group(id));
+        for (id, group) in &self.groups.groups {
+            self.sessions.start(now.time, id, group);
         }
         let classic = self.groups.groups.iter().filter(|(_, group)| group.classic_protocol().is_some());
         let classic: Vec<Arc<str>> = classic.map(|(id, _)| id.clone()).collect();
@@ -129,15 +139,17 @@ impl StateMachine for GroupMachine {
     }
 
     fn set_topics(&mut self, now: Now, topics: Arc<Topics>, output: Option<&mut Output>) {
-        let has_changed = self.topics.as_ref() != Some(&topics);
-        let added = match self.topics.replace(topics.clone()) {
-            Some(before) if has_changed => topics.added_since(&before, now.wall),
-            _ => AddedPartitions::new(),
-        };
-        self.track_added_partitions(now, &added);
-        if let Some(output) = output.filter(|_| has_changed) {
-            self.groups.set_topics(topics);
-            self.refresh_groups(now, &added, output);
+        let Some(before) = self.topics.replace(topics.clone()) else { return };
+        let changes = topics.changes_since(&before, now.wall);
+        self.added.add(now.time, &changes.added);
+        if output.is_none() {
+            return;
+        }
+        self.groups.set_topics(topics);
+        if self.groups.used_topics.may_include(&changes) {
+            let affected = self.groups.groups.iter().filter(|(_, group)| group.is_affected_by(&changes));
+            let affected = affected.map(|(id, _)| id.clone()).collect();
+            self.refreshes.push(now.time, changes, affected);
         }
     }
 
@@ -149,6 +161,9 @@ impl StateMachine for GroupMachine {
         random: &mut dyn Random,
         output: &mut Output,
     ) {
+        if let Some(group) = request.group() {
+            self.refresh_group(now, group, output);
+        }
         let principal = request.principal().cloned();
         let (group, committer) = match request {
             Request::Classic(request) => {
@@ -209,14 +224,25 @@ impl StateMachine for GroupMachine {
     }
 
     fn deadline(&self) -> Option<Time> {
-        [self.sessions.deadline(), self.classic.deadline(), self.expiry.deadline()]
+        [self.refreshes.deadline(), self.sessions.deadline(), self.classic.deadline(), self.expiry.deadline()]
             .into_iter()
             .flatten()
             .min()
     }
 
     fn tick(&mut self, now: Now, output: &mut Output) {
-        while let Some((group, members)) = self.sessions.overdue_members(now.time) {
+        let mut work = 0;
+        while (work < SLICE_BYTES || self.refreshes.is_overfull())
+            && let Some(group) = self.refreshes.next_group()
+        {
+            self.refresh_group(now, &group, output);
+            work += self.slice_bytes(&group);
+        }
+        let mut work = 0;
+        while work < SLICE_BYTES
+            && let Some((group, members)) = self.sessions.overdue_members(now.time)
+        {
+            work += self.slice_bytes(&group);
             let records = self.groups.remove_overdue(now.wall, &group, members.keys());
             assert!(!records.is_empty(), "every session belongs to a member");
             self.append(now, &records, output);
@@ -224,7 +250,10 @@ impl StateMachine for GroupMachine {
                 output.notify(Notice::Removed { group: group.clone(), member, why });
             }
         }
-        while let Some((group, outcome)) = self.classic.expire(&mut self.groups, now) {
+        while work < SLICE_BYTES
+            && let Some((group, outcome)) = self.classic.expire(&mut self.groups, now)
+        {
+            work += self.slice_bytes(&group);
             self.emit_classic_output(now, &group, None, outcome, output);
         }
         for id in self.expiry.take_due(now.time, &self.groups).iter().filter(|_| now.is_trusted) {
@@ -252,22 +281,15 @@ impl GroupMachine {
         GroupMachine { groups: Groups::new(settings, Arc::default()), ..GroupMachine::default() }
     }
 
-    fn track_added_partitions(&mut self, now: Now, added: &AddedPartitions) {
-        self.added.retain(|_, (until, _)| now.time < *until);
-        let until = now.time + limits::GROUP_TAKEOVER_WINDOW;
-        for (topic, TopicGrowth { partitions, at }) in added {
-            let known = self.added.get(topic).map_or(partitions.start, |(_, known)| known.partitions.start);
-            let all = TopicGrowth { partitions: known..partitions.end, at: *at };
-            self.added.insert(*topic, (until, all));
+    fn refresh_group(&mut self, now: Now, group: &Arc<str>, output: &mut Output) {
+        for changes in self.refreshes.take(group) {
+            let records = self.groups.on_topics_changed(now.wall, group, &changes);
+            self.append(now, &records, output);
         }
     }
 
-    fn refresh_groups(&mut self, now: Now, added: &AddedPartitions, output: &mut Output) {
-        let ids: Vec<Arc<str>> = self.groups.ids().cloned().collect();
-        for id in ids {
-            let records = self.groups.on_topics_changed(now.wall, &id, added);
-            self.append(now, &records, output);
-        }
+    fn slice_bytes(&self, group: &str) -> usize {
+        self.groups.group(group).map_or(0, |state| state.bytes).max(SLICE_BYTES_PER_GROUP)
     }
 
     /// Charges a changed group to its owner, and evicts unused groups of `principal` while it exceeds its quota.
@@ -304,7 +326,7 @@ impl GroupMachine {
         let Some(first) = records.first() else { return };
         if records.iter().any(|record| !matches!(record, Record::Offset { .. } | Record::Pending { .. })) {
             let id = first.group().clone();
-            self.sessions.update(now.time, &id, self.groups.group(&id));
+            self.sessions.update(now.time, &id, self.groups.group(&id), records);
             if records.iter().any(|record| matches!(record, Record::Group { value: Some(_), .. })) {
                 self.reassigned.insert(id);
             }

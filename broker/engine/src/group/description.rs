@@ -9,13 +9,13 @@ use quire_protocol::{Offset, ProducerId, Timestamp, TopicPartition};
 
 use super::Groups;
 use super::assignment::Assignor;
-use super::classic::subscription;
+use super::classic::subscription::{self, TopicDecoder};
 use super::records::{
     ClassicMember, ClassicProtocol, CommittedOffset, Generation, MemberKind, MemberRecord, PendingOffset,
     Phase, Protocol,
 };
 use super::state::Group;
-use super::topics::{Partitions, Topics};
+use super::topics::{Partitions, TopicNames, Topics};
 
 /// The state of a group's assignment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -75,7 +75,7 @@ pub struct GroupDescription {
     pub offsets_retention: Option<Duration>,
     /// Subscribed partitions that are unassigned because all members are at their read limit.
     pub unassigned: Partitions,
-    /// The committed offset of each partition, with its time.
+    /// The committed offset of each partition, with its time, sorted by partition.
     pub offsets: Vec<(TopicPartition, CommittedOffset)>,
     /// The offsets of open transactions, each with its producer.
     pub pending: Vec<(TopicPartition, ProducerId, PendingOffset)>,
@@ -196,8 +196,7 @@ impl Group {
             let is_stable = protocol.phase == Phase::Stable;
             return if is_stable { GroupState::Stable } else { GroupState::Rebalancing };
         }
-        let is_settled = self.native().members.keys().all(|member| self.has_reached_target(member));
-        if is_settled { GroupState::Stable } else { GroupState::Rebalancing }
+        if self.is_stable() { GroupState::Stable } else { GroupState::Rebalancing }
     }
 
     pub(super) fn describe(&self, group: &Arc<str>, topics: &Topics) -> GroupDescription {
@@ -205,7 +204,10 @@ impl Group {
         let native =
             self.native().members.iter().map(|(id, record)| self.describe_member(id, record, topics));
         let classic = self.classic_protocol().into_iter().flat_map(|protocol| {
-            self.classic().iter().map(|(id, member)| self.describe_classic(id, member, protocol, topics))
+            let mut decoder = TopicDecoder::default();
+            self.classic().iter().map(move |(id, member)| {
+                self.describe_classic(id, member, decoder.topics(member, protocol), protocol, topics)
+            })
         });
         GroupDescription {
             summary: self.summary(group),
@@ -253,6 +255,7 @@ impl Group {
         &self,
         id: &Arc<str>,
         member: &ClassicMember,
+        subscribed: TopicNames,
         protocol: &ClassicProtocol,
         topics: &Topics,
     ) -> MemberDescription {
@@ -268,7 +271,7 @@ impl Group {
                 rack: None,
                 client: member.client.clone(),
                 host: member.host.clone(),
-                topics: member.topics(protocol),
+                topics: subscribed,
                 assignor: None,
                 session: member.session,
                 rebalance: member.rebalance,

@@ -13,6 +13,8 @@ use super::records::{
     CurrentAssignment, Generation, GroupRecord, MemberKind, MemberRecord, Protocol, Record,
 };
 use super::request::{Heartbeat, HeartbeatResponse, Response};
+use super::state::EMPTY_GROUP;
+use super::topics::TopicNames;
 use super::{CoordinatorError, GroupUpdate, Groups};
 use crate::Random;
 use crate::mutant::{self, Mutant};
@@ -52,13 +54,15 @@ impl Groups {
         let mut change = GroupUpdate::of(self, &request.group, now);
         // The targets may be those of a conversion, which copies the assignments even if the group was rebalancing.
         let replaces_classic = change.state().classic().contains_key(known);
-        let before = match predecessor {
-            Some(predecessor) => change.replace_member(&predecessor, &request.member),
+        let before = match &predecessor {
+            Some(predecessor) => change.replace_member(predecessor, &request.member),
             None => change.state().native().members.get(&request.member).cloned(),
         };
         let needs_reassignment = before.as_ref().is_none_or(|before| before.needs_reassignment_for(&record));
         change.put_member(&request.member, before, record);
-        if change.update_reads_max(&request) || needs_reassignment || replaces_classic {
+        // A predecessor may have had another read limit.
+        let has_new_limit = change.update_reads_max(&request) || predecessor.is_some();
+        if needs_reassignment || replaces_classic || has_new_limit && change.has_outdated_targets() {
             change.start_generation();
         }
         // A member that joins has lost its partitions. A native member's join may be a delayed one, so only its next
@@ -85,7 +89,7 @@ impl Groups {
     }
 
     /// Validates a join, and returns the static member that it replaces, if any.
-    fn check_join(&self, request: &Heartbeat, topics: &BTreeSet<Arc<str>>) -> Result<Option<Arc<str>>> {
+    fn check_join(&self, request: &Heartbeat, topics: &TopicNames) -> Result<Option<Arc<str>>> {
         let Some(state) = self.groups.get(&request.group) else {
             self.check_can_create_group(&request.principal)?;
             self.check_partitions(&request.group, &request.member, topics)?;
@@ -145,17 +149,11 @@ impl Groups {
     }
 
     /// Checks that the group has few enough partitions for its assignment to be stored and sent.
-    pub(super) fn check_partitions(
-        &self,
-        group: &str,
-        member: &Arc<str>,
-        topics: &BTreeSet<Arc<str>>,
-    ) -> Result<()> {
-        let members = self.groups.get(group).map(|state| &state.native().members);
-        let others = members.into_iter().flatten().filter(|(other, _)| *other != member);
-        let names: BTreeSet<&Arc<str>> = others.flat_map(|(_, other)| &other.topics).chain(topics).collect();
-        let known = names.into_iter().filter_map(|name| self.topics.by_name(name));
-        let count = known.map(|topic| topic.partitions as usize).sum();
+    pub(super) fn check_partitions(&self, group: &str, member: &Arc<str>, topics: &TopicNames) -> Result<()> {
+        let native = self.groups.get(group).unwrap_or(&EMPTY_GROUP).native();
+        let before = native.members.get(member).map(|record| &record.topics);
+        let subscribed = native.subscribed.ids_after(before, topics, &self.topics);
+        let count = subscribed.into_iter().map(|id| self.topics.partition_count(id)).sum();
         if count > limits::GROUP_PARTITIONS_MAX {
             return Err(too_many_error("partitions of one group", count, limits::GROUP_PARTITIONS_MAX));
         }
@@ -171,7 +169,7 @@ impl Groups {
             rack: request.rack.clone(),
             client: request.client.clone(),
             host: request.host.clone(),
-            topics: BTreeSet::new(),
+            topics: TopicNames::default(),
             assignor: request.assignor,
             session,
             // A member that gets no responses considers itself fenced only after a session timeout.
@@ -185,10 +183,15 @@ impl Groups {
 
     fn on_heartbeat(&mut self, now: Timestamp, request: Heartbeat) -> HeartbeatResult {
         let (before, current) = self.member(&request.group, &request.member)?;
-        let (before, current) = (before.clone(), current.clone());
+        let (before, revision) = (before.clone(), current.revision);
         self.check_principal(&request.group, &request.member, &request.principal)?;
-        check_epoch(&request, &current)?;
-        let record = before.updated_by(&request);
+        check_epoch(&request, current)?;
+        let has_revoked = current.is_revocation_acknowledged(request.owned.as_ref(), request.seen);
+        // Kafka's consumers get a new epoch without the partitions that they have just confirmed.
+        let has_confirmed = request.kind == MemberKind::Consumer
+            && request.epoch == current.epoch
+            && request.owned.as_ref() == Some(&current.assigned);
+        let record = before.updated_by(&request).filter(|record| *record != before);
         if let Some(record) = &record {
             record.check_topic_count()?;
             self.check_partitions(&request.group, &request.member, &record.topics)?;
@@ -202,20 +205,12 @@ impl Groups {
                 change.start_generation();
             }
         }
-        if change.update_reads_max(&request) {
+        if change.update_reads_max(&request) && change.has_outdated_targets() {
             change.start_generation();
         }
-        change.reconcile(
-            &request.member,
-            current.is_revocation_acknowledged(request.owned.as_ref(), request.seen),
-        );
+        change.reconcile(&request.member, has_revoked);
         let after = change.state().current_assignment(&request.member);
-        // Kafka's consumers get a new epoch without the partitions that they have just confirmed.
-        let has_confirmed = request.kind == MemberKind::Consumer
-            && request.epoch == current.epoch
-            && request.owned.as_ref() == Some(&current.assigned);
-        let knows_assigned = (has_confirmed
-            || (after.revision == current.revision && after.epoch == request.epoch))
+        let knows_assigned = (has_confirmed || (after.revision == revision && after.epoch == request.epoch))
             && request.seen.is_none_or(|seen| seen == after.revision)
             && request.owned.as_ref().is_none_or(|owned| *owned == after.assigned)
             && !request.is_full_consumer_state();
@@ -290,11 +285,15 @@ impl GroupUpdate<'_> {
         }
     }
 
-    /// Stores a member's read limit. Returns whether that requires a new assignment.
+    /// Stores a member's read limit. Returns whether that may require a new assignment.
     fn update_reads_max(&mut self, request: &Heartbeat) -> bool {
         let group = self.groups.groups.get_mut(&self.id).expect("it has a member");
         let given = request.reads_max.map_or(limits::GROUP_MEMBER_READS_DEFAULT, |max| max.max(1) as usize);
-        group.set_read_limit(&request.member, given) && !self.state().has_current_targets(&self.groups.topics)
+        group.set_read_limit(&request.member, given)
+    }
+
+    fn has_outdated_targets(&self) -> bool {
+        !self.state().has_current_targets(&self.groups.topics)
     }
 
     fn put_current_assignment(&mut self, member: &Arc<str>, value: Option<CurrentAssignment>) {
@@ -405,7 +404,7 @@ impl GroupUpdate<'_> {
             owner: state.owner().cloned(),
         };
         let topics = &self.groups.topics;
-        let subscribers = state.subscribers(topics);
+        let subscribers = state.subscribers();
         let mut targets = assign(next.assignor, &subscribers, topics, &state.previous_targets(&subscribers));
         targets.retain(|member, target| state.native().targets.get(member) != Some(target));
         let group = self.id.clone();
@@ -423,6 +422,9 @@ impl GroupUpdate<'_> {
             owner.is_none_or(|owner| owner == member) || mutant::is_on(Mutant::RevokeBeforeAssign)
         };
         let (current, target) = (state.current_assignment(member), state.target_assignment(member));
+        if current.epoch == state.generation() && state.has_reached_target(member) {
+            return;
+        }
         let next = current.step_towards_target(target, state.generation(), has_revoked, is_free);
         if next != *current {
             self.put_current_assignment(member, Some(next));

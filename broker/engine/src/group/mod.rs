@@ -31,12 +31,15 @@ mod offsets;
 mod pending;
 mod quota;
 pub mod records;
+mod refresh;
 pub mod request;
 mod sessions;
 mod state;
+mod subscribed;
 mod subscriber;
 mod subscription;
 pub mod topics;
+mod used_topics;
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -55,7 +58,9 @@ use quota::Quotas;
 pub use records::{Generation, Record};
 pub use request::{Heartbeat, Request, Response};
 use state::Group;
+use topics::TopicChanges;
 pub use topics::{AddedPartitions, Partitions, Topics};
+use used_topics::UsedTopics;
 
 /// The broker's settings for groups.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -111,6 +116,7 @@ pub struct Groups {
     topics: Arc<Topics>,
     groups: BTreeMap<Arc<str>, Group>,
     quotas: Quotas,
+    used_topics: UsedTopics,
 }
 
 impl Groups {
@@ -125,23 +131,21 @@ impl Groups {
     }
 
     /// Replaces the topics. Every group may need a new generation, see [`Groups::on_topics_changed`].
-    pub fn set_topics(&mut self, topics: Arc<Topics>) {
+    fn set_topics(&mut self, topics: Arc<Topics>) {
         self.topics = topics;
     }
 
     /// Updates a group after a change of topics: starts a new generation if partitions were added or removed,
     /// commits offset 0 for recently added partitions, and removes the offsets of deleted topics. Also
     /// repairs inconsistent records. Returns no records if the group is up to date.
-    pub fn on_topics_changed(
-        &mut self,
-        now: Timestamp,
-        group: &Arc<str>,
-        added: &AddedPartitions,
-    ) -> Vec<Record> {
+    fn on_topics_changed(&mut self, now: Timestamp, group: &Arc<str>, changes: &TopicChanges) -> Vec<Record> {
+        if let Some(state) = self.groups.get_mut(group) {
+            state.resolve_subscriptions(&self.topics);
+        }
         let mut change = GroupUpdate::of(self, group, now);
-        change.remove_deleted_topics();
-        change.remove_pending_of_deleted_topics();
-        change.init_added_offsets(added);
+        change.remove_deleted_topics(&changes.after);
+        change.remove_pending_of_deleted_topics(&changes.after);
+        change.init_added_offsets(&changes.added);
         if change.drop_other_protocol() {
             return change.finish();
         }
@@ -186,9 +190,7 @@ impl Groups {
 
     /// Returns whether every member has reached its target assignment. True for an unknown group.
     pub fn is_stable(&self, group: &str) -> bool {
-        let is_settled =
-            |group: &Group| group.native().members.keys().all(|member| group.has_reached_target(member));
-        self.groups.get(group).is_none_or(is_settled)
+        self.groups.get(group).is_none_or(Group::is_stable)
     }
 
     fn group(&self, id: &str) -> Option<&Group> {
@@ -211,7 +213,8 @@ impl Groups {
         let id = record.group();
         let group = self.groups.entry(id.clone()).or_default();
         self.quotas.remove(id, group);
-        group.apply(record);
+        self.used_topics.apply(group, record);
+        group.apply(record, &self.topics);
         self.quotas.add(id, group);
         if group.has_no_records() {
             self.groups.remove(id);
@@ -303,9 +306,10 @@ impl<'a> GroupUpdate<'a> {
     }
 
     fn finish(self) -> Vec<Record> {
-        let changes_hands = |record: &Record| matches!(record, Record::Current { .. });
-        if self.records.iter().any(changes_hands) {
-            self.state().assert_single_owners();
+        for record in &self.records {
+            if let Record::Current { member, .. } = record {
+                self.state().assert_valid_assignment(member);
+            }
         }
         self.records
     }

@@ -16,7 +16,7 @@ use super::request::{
     Commit, CommitOutcome, DeleteOffsets, DeleteOutcome, FetchOffsets, MemberRef, OffsetChange,
     OffsetToCommit, ResetOffsets, Response,
 };
-use super::{AddedPartitions, CoordinatorError, GroupUpdate, Groups};
+use super::{AddedPartitions, CoordinatorError, GroupUpdate, Groups, Topics};
 use crate::mutant::{self, Mutant};
 
 impl Groups {
@@ -353,8 +353,7 @@ impl GroupUpdate<'_> {
     }
 
     /// Removes the offsets of deleted topics, but not of unknown ones: the metadata may be behind.
-    pub(super) fn remove_deleted_topics(&mut self) {
-        let topics = self.groups.topics.clone();
+    pub(super) fn remove_deleted_topics(&mut self, topics: &Topics) {
         self.remove_offsets_where(|topic| topics.is_deleted(topic), |_| true);
     }
 

@@ -13,7 +13,7 @@ use quire_protocol::{ProducerEpoch, ProducerId, Timestamp, TopicPartition, limit
 use super::error::Result;
 use super::records::{CommittedOffset, PendingOffset, Record};
 use super::request::{FetchOffsets, Response, TransactionalCommit};
-use super::{CoordinatorError, GroupUpdate, Groups};
+use super::{CoordinatorError, GroupUpdate, Groups, Topics};
 use crate::mutant::{self, Mutant};
 
 /// An upper bound of an offset record's size in a batch, without its group id and metadata string.
@@ -235,8 +235,8 @@ impl GroupUpdate<'_> {
         producers.into_iter().for_each(|producer| self.remove_pending(partition, producer));
     }
 
-    pub(super) fn remove_pending_of_deleted_topics(&mut self) {
-        let deleted = self.state().pending.iter().filter(|(id, ..)| self.groups.topics.is_deleted(id.topic));
+    pub(super) fn remove_pending_of_deleted_topics(&mut self, topics: &Topics) {
+        let deleted = self.state().pending.iter().filter(|(id, ..)| topics.is_deleted(id.topic));
         let deleted: Vec<_> = deleted.map(|(partition, producer, _)| (partition, producer)).collect();
         deleted.into_iter().for_each(|(partition, producer)| self.remove_pending(partition, producer));
     }

@@ -1,6 +1,5 @@
 //! The requests to a group coordinator, and their responses.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,7 +12,7 @@ use super::classic::request::{ClassicRequest, ClassicResponse};
 use super::description::{GroupDescription, GroupSummary};
 pub use super::member_ref::MemberRef;
 use super::records::{CommittedOffset, Generation, MemberKind, MemberRecord};
-use super::topics::Partitions;
+use super::topics::{Partitions, TopicNames};
 use crate::Time;
 
 /// A request to a group coordinator.
@@ -119,7 +118,7 @@ pub struct PatternMatches {
     /// The regular expression.
     pub source: Arc<str>,
     /// The names of the matching topics that the member may consume.
-    pub topics: BTreeSet<Arc<str>>,
+    pub topics: TopicNames,
 }
 
 /// New matches of a member's pattern, after topics or permissions have changed.
@@ -342,6 +341,26 @@ pub enum DeleteOutcome {
 }
 
 impl Request {
+    /// Returns the group; `None` if the request concerns all groups.
+    pub fn group(&self) -> Option<&Arc<str>> {
+        match self {
+            Request::Heartbeat(Heartbeat { group, .. })
+            | Request::Rematch(Rematch { group, .. })
+            | Request::CheckMember { group, .. }
+            | Request::Commit(Commit { group, .. })
+            | Request::WriteMarker { group, .. }
+            | Request::FetchOffsets(FetchOffsets { group, .. })
+            | Request::FetchStableOffsets(FetchOffsets { group, .. })
+            | Request::Describe { group }
+            | Request::ResetOffsets(ResetOffsets { group, .. })
+            | Request::DeleteOffsets(DeleteOffsets { group, .. })
+            | Request::DeleteGroup { group } => Some(group),
+            Request::CommitInTransaction(request) => Some(&request.commit.group),
+            Request::Classic(request) => Some(request.group()),
+            Request::List => None,
+        }
+    }
+
     /// Returns the principal if the request can create a group or make it larger.
     pub(super) fn principal(&self) -> Option<&Arc<str>> {
         match self {

@@ -7,7 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::RemovalReason;
-use super::state::Group;
+use super::records::Record;
+use super::state::{EMPTY_GROUP, Group};
 use crate::Time;
 
 /// The members of one group that have timed out, with the reason.
@@ -23,6 +24,8 @@ pub(super) struct Sessions {
 #[derive(Debug, Default)]
 struct GroupSessions {
     members: BTreeMap<Arc<str>, Session>,
+    /// Classic members that must rejoin once another member has released a partition.
+    waiting: BTreeSet<Arc<str>>,
     rebalancing_since: Option<Time>,
 }
 
@@ -51,15 +54,40 @@ impl Session {
 }
 
 impl Sessions {
-    /// Updates the timers of a changed group: starts those of new members, and drops those of removed ones.
-    pub(super) fn update(&mut self, now: Time, id: &Arc<str>, group: Option<&Group>) {
-        let mut sessions = self.groups.remove(id).unwrap_or_default();
-        for (member, session) in &sessions.members {
-            self.due.remove(&(session.deadline(), id.clone(), member.clone()));
+    /// Starts the timers of all members of a group.
+    pub(super) fn start(&mut self, now: Time, id: &Arc<str>, group: &Group) {
+        self.update_members(now, id, group, group.native().members.keys().cloned().collect());
+    }
+
+    /// Updates the timers that these applied records affect: starts those of new members, and drops those of removed ones.
+    pub(super) fn update(&mut self, now: Time, id: &Arc<str>, group: Option<&Group>, records: &[Record]) {
+        let (group, mut members) = (group.unwrap_or(&EMPTY_GROUP), BTreeSet::new());
+        for record in records {
+            match record {
+                Record::Member { member, .. }
+                | Record::Target { member, .. }
+                | Record::Current { member, .. }
+                | Record::Classic { member, .. } => _ = members.insert(member.clone()),
+                Record::Group { .. } if !group.is_classic() => {
+                    members.extend(group.classic().keys().cloned())
+                }
+                _ => {}
+            }
         }
-        let Some(group) = group.filter(|group| !group.native().members.is_empty()) else { return };
-        sessions.members.retain(|member, _| group.native().members.contains_key(member));
-        for (member, record) in &group.native().members {
+        self.update_members(now, id, group, members);
+    }
+
+    fn update_members(&mut self, now: Time, id: &Arc<str>, group: &Group, mut members: BTreeSet<Arc<str>>) {
+        let mut sessions = self.groups.remove(id).unwrap_or_default();
+        members.append(&mut sessions.waiting);
+        for member in &members {
+            if let Some(session) = sessions.members.get(member) {
+                self.due.remove(&(session.deadline(), id.clone(), member.clone()));
+            }
+            let Some(record) = group.native().members.get(member) else {
+                sessions.members.remove(member);
+                continue;
+            };
             let is_classic = group.classic().contains_key(member);
             let fresh = Session { last_seen: now, session: record.session, revoking: None, is_classic };
             let session = sessions.members.entry(member.clone()).or_insert(fresh);
@@ -70,10 +98,14 @@ impl Sessions {
             session.revoking = (!current.revoking.is_empty() || group.must_rejoin(member))
                 .then(|| known.unwrap_or(PendingRevocation { revision, since, until }));
             self.due.insert((session.deadline(), id.clone(), member.clone()));
+            if is_classic && session.revoking.is_none() && !group.has_reached_target(member) {
+                sessions.waiting.insert(member.clone());
+            }
         }
-        let is_stable = group.native().members.keys().all(|member| group.has_reached_target(member));
-        sessions.rebalancing_since = (!is_stable).then(|| sessions.rebalancing_since.unwrap_or(now));
-        self.groups.insert(id.clone(), sessions);
+        sessions.rebalancing_since = (!group.is_stable()).then(|| sessions.rebalancing_since.unwrap_or(now));
+        if !sessions.members.is_empty() {
+            self.groups.insert(id.clone(), sessions);
+        }
     }
 
     pub(super) fn keep_alive(&mut self, now: Time, group: &Arc<str>, member: &Arc<str>) {

@@ -9,12 +9,15 @@ use quire_protocol::{PartitionIndex, Timestamp, TopicId, TopicPartition, limits}
 
 use super::assignment::{Assignor, Subscriber};
 use super::capacity;
+use super::classic::subscription::TopicDecoder;
 use super::pending::PendingOffsets;
 use super::records::{
     ClassicMember, ClassicProtocol, CommittedOffset, CurrentAssignment, Generation, GroupRecord,
     MemberRecord, PendingOffset, Protocol, Record,
 };
-use super::topics::{Partitions, Topics};
+use super::subscribed::{SubscribedTopics, count_down, count_up};
+use super::subscriber::SubscriptionGraph;
+use super::topics::{Partitions, TopicChanges, TopicNames, Topics};
 
 type TargetAssignments = BTreeMap<Arc<str>, Partitions>;
 
@@ -33,6 +36,9 @@ static NO_NATIVE_MEMBERS: NativeMembers = NativeMembers {
     targets: BTreeMap::new(),
     currents: BTreeMap::new(),
     owners: BTreeMap::new(),
+    held: 0,
+    progress: BTreeMap::new(),
+    subscribed: SubscribedTopics::new(),
     reads_max: MemberReadLimits(BTreeMap::new()),
 };
 static NO_CLASSIC_MEMBERS: ClassicMembers = ClassicMembers::new();
@@ -90,7 +96,20 @@ pub(super) struct NativeMembers {
     pub(super) currents: BTreeMap<Arc<str>, CurrentAssignment>,
     /// The member that owns each partition, or is still revoking it.
     pub(super) owners: BTreeMap<TopicPartition, Arc<str>>,
+    /// The number of partitions in all current assignments.
+    held: usize,
+    /// The number of members in each state, so that no heartbeat has to visit the others.
+    progress: BTreeMap<MemberProgress, usize>,
+    pub(super) subscribed: SubscribedTopics,
     reads_max: MemberReadLimits,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum MemberProgress {
+    Reconciling,
+    /// The member owns exactly its target, in this epoch.
+    AtTarget(Generation),
+    Away,
 }
 
 /// Each member's read limit: how many partitions of one broker it can read at once. Heartbeats carry it and
@@ -106,7 +125,41 @@ impl PartialEq for MemberReadLimits {
 
 impl Eq for MemberReadLimits {}
 
+impl MemberProgress {
+    fn is_settled_in(self, generation: Generation) -> bool {
+        self == MemberProgress::Away || self == MemberProgress::AtTarget(generation)
+    }
+}
+
+impl NativeMembers {
+    /// Returns `None` if there is no such member.
+    fn progress_of(&self, member: &str) -> Option<MemberProgress> {
+        let current = self.currents.get(member).unwrap_or(&EMPTY_ASSIGNMENT);
+        let target = self.targets.get(member).unwrap_or(&NO_PARTITIONS);
+        self.members.contains_key(member).then(|| match current.epoch {
+            Generation::STATIC_LEAVE_EPOCH => MemberProgress::Away,
+            epoch if current.revoking.is_empty() && current.assigned == *target => {
+                MemberProgress::AtTarget(epoch)
+            }
+            _ => MemberProgress::Reconciling,
+        })
+    }
+}
+
 impl GroupKind {
+    /// Changes the records of one native member.
+    fn update_native(&mut self, member: &str, change: impl FnOnce(&mut NativeMembers)) {
+        self.update(|native, _| {
+            if let Some(before) = native.progress_of(member) {
+                count_down(&mut native.progress, before);
+            }
+            change(native);
+            if let Some(after) = native.progress_of(member) {
+                count_up(&mut native.progress, after);
+            }
+        });
+    }
+
     /// Changes the members, and selects the variant for those that remain.
     fn update(&mut self, change: impl FnOnce(&mut NativeMembers, &mut ClassicMembers)) {
         let (mut native, mut classic) = match std::mem::take(self) {
@@ -144,13 +197,15 @@ impl Group {
         }
     }
 
-    pub(super) fn apply(&mut self, record: &Record) {
+    pub(super) fn apply(&mut self, record: &Record, topics: &Topics) {
         self.bytes -= self.stored_bytes(record);
         match record {
             Record::Group { value, .. } => self.record = value.clone(),
-            Record::Member { member, value, .. } => self.apply_member(member, value.as_ref()),
+            Record::Member { member, value, .. } => self.apply_member(member, value.as_ref(), topics),
             Record::Target { member, value, .. } => {
-                self.kind.update(|native, _| insert_or_remove(&mut native.targets, member, value.as_ref()));
+                self.kind.update_native(member, |native| {
+                    insert_or_remove(&mut native.targets, member, value.as_ref())
+                });
             }
             Record::Current { member, value, .. } => self.apply_assignment(member, value.as_ref()),
             Record::Classic { member, value, .. } => self.apply_classic_member(member, value.as_ref()),
@@ -187,13 +242,22 @@ impl Group {
         bytes.unwrap_or(0)
     }
 
-    fn apply_member(&mut self, member: &Arc<str>, value: Option<&MemberRecord>) {
+    fn apply_member(&mut self, member: &Arc<str>, value: Option<&MemberRecord>, topics: &Topics) {
         let before = self.native().members.get(member).and_then(|before| before.instance.clone());
-        self.kind.update(|native, _| {
-            if value.is_none() {
-                native.reads_max.0.remove(member);
+        self.kind.update_native(member, |native| {
+            let replaced = match value {
+                Some(value) => {
+                    let topics = native.subscribed.add(&value.topics, topics);
+                    native.members.insert(member.clone(), MemberRecord { topics, ..value.clone() })
+                }
+                None => {
+                    native.reads_max.0.remove(member);
+                    native.members.remove(member)
+                }
+            };
+            if let Some(replaced) = replaced {
+                native.subscribed.remove(&replaced.topics);
             }
-            insert_or_remove(&mut native.members, member, value);
         });
         self.update_instance_id(member, before, value.and_then(|value| value.instance.clone()));
     }
@@ -219,13 +283,15 @@ impl Group {
     }
 
     fn apply_assignment(&mut self, member: &Arc<str>, value: Option<&CurrentAssignment>) {
-        self.kind.update(|NativeMembers { currents, owners, .. }, _| {
+        self.kind.update_native(member, |NativeMembers { currents, owners, held, .. }| {
             for partition in currents.get(member).into_iter().flat_map(CurrentAssignment::held_partitions) {
+                *held -= 1;
                 if owners.get(partition) == Some(member) {
                     owners.remove(partition);
                 }
             }
             for partition in value.into_iter().flat_map(CurrentAssignment::held_partitions) {
+                *held += 1;
                 owners.insert(*partition, member.clone());
             }
             insert_or_remove(currents, member, value);
@@ -234,14 +300,10 @@ impl Group {
 
     fn apply_offset(&mut self, partition: &TopicPartition, value: Option<&CommittedOffset>) {
         if let Some(before) = self.offsets.get(partition) {
-            let count = self.commits.get_mut(&before.committed_at).expect("each offset is counted");
-            *count -= 1;
-            if *count == 0 {
-                self.commits.remove(&before.committed_at);
-            }
+            count_down(&mut self.commits, before.committed_at);
         }
         if let Some(value) = value {
-            *self.commits.entry(value.committed_at).or_default() += 1;
+            count_up(&mut self.commits, value.committed_at);
         }
         insert_or_remove(&mut self.offsets, partition, value);
     }
@@ -331,11 +393,13 @@ impl Group {
 
     /// Returns whether a member has reached its target assignment, or is static and has left temporarily.
     pub(super) fn has_reached_target(&self, member: &str) -> bool {
-        let current = self.current_assignment(member);
-        current.epoch == Generation::STATIC_LEAVE_EPOCH
-            || current.epoch == self.generation()
-                && current.revoking.is_empty()
-                && current.assigned == *self.target_assignment(member)
+        self.is_stable()
+            || self.native().progress_of(member).is_some_and(|it| it.is_settled_in(self.generation()))
+    }
+
+    /// Returns whether every native member has reached its target.
+    pub(super) fn is_stable(&self) -> bool {
+        self.native().progress.keys().all(|progress| progress.is_settled_in(self.generation()))
     }
 
     /// Returns the assignor that most members prefer: the first in a tie, the default if none prefers one.
@@ -357,20 +421,26 @@ impl Group {
         self.native().reads_max.0.get(member).copied().unwrap_or_else(assumed)
     }
 
+    /// Returns whether the limit has changed, and the member's target may be at the old or the new one.
     pub(super) fn set_read_limit(&mut self, member: &Arc<str>, given: usize) -> bool {
         let before = self.read_limit(member);
         if let GroupKind::Native(native) | GroupKind::Mixed(native, _) = &mut self.kind {
             native.reads_max.0.insert(member.clone(), given);
         }
-        before != given
+        before != given && self.target_assignment(member).len() >= before.min(given)
+    }
+
+    pub(super) fn resolve_subscriptions(&mut self, topics: &Topics) {
+        self.kind.update(|native, _| native.subscribed.resolve(topics));
     }
 
     /// Returns the members as input for an assignor.
-    pub(super) fn subscribers(&self, topics: &Topics) -> BTreeMap<Arc<str>, Subscriber> {
+    pub(super) fn subscribers(&self) -> BTreeMap<Arc<str>, Subscriber> {
+        let ids: BTreeMap<_, _> =
+            self.native().subscribed.iter().map(|(names, ids)| (Arc::as_ptr(names), ids)).collect();
         let subscriber = |(id, member): (&Arc<str>, &MemberRecord)| {
             let order = member.instance.as_ref().unwrap_or(id).clone();
-            let known = member.topics.iter().filter_map(|name| topics.by_name(name));
-            let topics = known.map(|topic| topic.id).collect();
+            let topics = Arc::clone(ids[&Arc::as_ptr(&member.topics)]);
             let reads_max = self.read_limit(id);
             (id.clone(), Subscriber { order, rack: member.rack.clone(), topics, reads_max })
         };
@@ -379,22 +449,33 @@ impl Group {
 
     /// Returns the names of the subscribed topics, including those that do not exist.
     pub(super) fn subscribed_names(&self) -> BTreeSet<Arc<str>> {
-        let native = self.native().members.values().flat_map(|member| member.topics.iter().cloned());
-        let classic = self.classic_protocol().into_iter();
-        let classic =
-            classic.flat_map(|protocol| self.classic().values().flat_map(|member| member.topics(protocol)));
-        native.chain(classic).collect()
+        let mut subscriptions = self.distinct_subscriptions();
+        let mut names = subscriptions.next().map(Arc::unwrap_or_clone).unwrap_or_default();
+        subscriptions.for_each(|more| names.extend(more.iter().cloned()));
+        names
     }
 
-    /// Returns the existing topics that native members subscribe to.
-    fn subscribed_topics(&self, topics: &Topics) -> BTreeSet<TopicId> {
-        let names: BTreeSet<&Arc<str>> =
-            self.native().members.values().flat_map(|member| &member.topics).collect();
-        names.into_iter().filter_map(|name| topics.by_name(name)).map(|topic| topic.id).collect()
+    fn distinct_subscriptions(&self) -> impl Iterator<Item = TopicNames> {
+        let mut decoder = TopicDecoder::default();
+        if let Some(protocol) = self.classic_protocol() {
+            self.classic().values().for_each(|member| _ = decoder.topics(member, protocol));
+        }
+        self.native().subscribed.iter().map(|(names, _)| names.clone()).chain(decoder.into_distinct())
+    }
+
+    /// Returns whether the group subscribes to a changed topic, or has offsets for one.
+    pub(super) fn is_affected_by(&self, changes: &TopicChanges) -> bool {
+        let has_offsets = match changes.ids.len() < self.offsets.len() {
+            true => changes.ids.iter().any(|id| self.topic_offsets(*id).next().is_some()),
+            false => self.offsets.keys().any(|partition| changes.ids.contains(&partition.topic)),
+        };
+        has_offsets
+            || self.pending.iter().any(|(partition, ..)| changes.ids.contains(&partition.topic))
+            || self.distinct_subscriptions().any(|names| !names.is_disjoint(&changes.names))
     }
 
     pub(super) fn subscribed_partitions(&self, topics: &Topics) -> usize {
-        self.subscribed_topics(topics).into_iter().map(|id| topics.partition_count(id)).sum()
+        self.native().subscribed.ids().map(|id| topics.partition_count(id)).sum()
     }
 
     /// Returns the subscribed partitions that are in no member's target.
@@ -403,7 +484,7 @@ impl Group {
         if given >= self.subscribed_partitions(topics) {
             return Partitions::new();
         }
-        let all = self.subscribed_topics(topics).into_iter().filter_map(|id| topics.topic(id));
+        let all = self.native().subscribed.ids().filter_map(|id| topics.topic(id));
         let mut left: Partitions = all.flat_map(|topic| topic.partitions()).collect();
         self.native().targets.values().flatten().for_each(|partition| _ = left.remove(partition));
         left
@@ -411,7 +492,7 @@ impl Group {
 
     /// Returns whether the targets give each subscribed partition one subscriber, as read limits allow.
     pub(super) fn has_current_targets(&self, topics: &Topics) -> bool {
-        let subscribers = self.subscribers(topics);
+        let subscribers = self.subscribers();
         let expected = self.subscribed_partitions(topics);
         let mut given = Partitions::new();
         let mut is_right =
@@ -424,9 +505,16 @@ impl Group {
             }
         }
         let members: Vec<_> = subscribers.iter().collect();
-        match is_right && capacity::may_exceed_read_limits(&members, topics) {
-            true => capacity::is_capacity_optimal(&members, topics, &self.native().targets),
-            false => is_right && given.len() == expected,
+        let is_complete = given.len() == expected;
+        if is_complete
+            && members.iter().all(|(id, member)| self.target_assignment(id).len() <= member.reads_max)
+        {
+            return is_right;
+        }
+        let graph = SubscriptionGraph::new(&members);
+        match is_right && capacity::may_exceed_read_limits(&members, &graph, topics) {
+            true => capacity::is_capacity_optimal(&members, &graph, topics, &self.native().targets),
+            false => is_right && is_complete,
         }
     }
 
@@ -446,21 +534,14 @@ impl Group {
         kept
     }
 
-    /// Panics if a partition belongs to several members.
-    pub(super) fn assert_single_owners(&self) {
-        let held: usize =
-            self.native().currents.values().map(|current| current.held_partitions().count()).sum();
+    /// Panics if a partition belongs to several members, or this member is ahead of the group.
+    pub(super) fn assert_valid_assignment(&self, member: &str) {
+        let (held, owned) = (self.native().held, self.native().owners.len());
+        assert!(held == owned, "{held} partitions are held, {owned} have an owner");
         assert!(
-            held == self.native().owners.len(),
-            "{held} partitions are held, {} have an owner",
-            self.native().owners.len()
+            self.current_assignment(member).epoch <= self.generation(),
+            "{member} is not ahead of its group"
         );
-        for (member, current) in &self.native().currents {
-            assert!(current.epoch <= self.generation(), "{member} is not ahead of its group");
-            for partition in current.held_partitions() {
-                assert!(self.native().owners.get(partition) == Some(member), "{partition} has one owner");
-            }
-        }
     }
 }
 

@@ -2,7 +2,6 @@
 //!
 //! The matches are stored with the member, so a new coordinator needs neither the pattern's meaning nor permissions.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use quire_protocol::{Timestamp, limits};
@@ -11,6 +10,7 @@ use super::error::Result;
 use super::heartbeat::too_many_error;
 use super::records::{MemberKind, MemberRecord, Pattern, Record};
 use super::request::{Heartbeat, PatternMatches, Rematch};
+use super::topics::TopicNames;
 use super::{GroupUpdate, Groups};
 
 impl Groups {
@@ -42,15 +42,16 @@ impl Groups {
     /// by `growth` bytes.
     fn rematch_others(&self, request: &Rematch, mut growth: usize) -> Vec<(Arc<str>, MemberRecord)> {
         let Rematch { group, member, principal, pattern } = request;
+        let Some(native) = self.group(group).map(|state| state.native()) else { return Vec::new() };
+        let pattern = &PatternMatches { topics: native.subscribed.share(&pattern.topics), ..pattern.clone() };
         let is_outdated = |(other, record): &(&Arc<str>, &MemberRecord)| {
             *other != member
                 && record.principal.as_ref() == Some(principal)
                 && record.pattern.as_ref().is_some_and(|known| known.source == pattern.source)
                 && !record.has_matches(pattern)
         };
-        let members = self.group(group).into_iter().flat_map(|state| &state.native().members);
         let (mut others, mut bytes) = (Vec::new(), 0);
-        for (other, before) in members.filter(is_outdated) {
+        for (other, before) in native.members.iter().filter(is_outdated) {
             let record = before.clone().with_subscription(None, Some(pattern));
             bytes += record.stored_bytes();
             growth += record.stored_bytes().saturating_sub(before.stored_bytes());
@@ -67,13 +68,16 @@ impl Groups {
 
 impl MemberRecord {
     /// Returns the topics that the member subscribes to by name.
-    pub fn named_topics(&self) -> &BTreeSet<Arc<str>> {
+    pub fn named_topics(&self) -> &TopicNames {
         self.pattern.as_ref().map_or(&self.topics, |pattern| &pattern.named)
     }
 
     /// Returns whether the member subscribes to exactly its named topics and these matches.
     pub fn has_matches(&self, pattern: &PatternMatches) -> bool {
-        self.named_topics().union(&pattern.topics).eq(&self.topics)
+        match self.named_topics() {
+            named if named.is_empty() => pattern.topics == self.topics,
+            named => named.union(&pattern.topics).eq(self.topics.iter()),
+        }
     }
 
     /// Returns the record after a heartbeat; `None` if the heartbeat has none of its fields.
@@ -95,17 +99,17 @@ impl MemberRecord {
         names: Option<&[Arc<str>]>,
         pattern: Option<&PatternMatches>,
     ) -> MemberRecord {
-        let named =
-            names.map_or_else(|| self.named_topics().clone(), |names| names.iter().cloned().collect());
-        let known = self.pattern.as_ref().map(|known| PatternMatches {
+        let named = names
+            .map_or_else(|| self.named_topics().clone(), |names| Arc::new(names.iter().cloned().collect()));
+        let known = self.pattern.as_ref().filter(|_| pattern.is_none()).map(|known| PatternMatches {
             source: known.source.clone(),
-            topics: &self.topics - &known.named,
+            topics: Arc::new(&*self.topics - &*known.named),
         });
         let applies =
             |pattern: &&PatternMatches| self.kind == MemberKind::Consumer && !pattern.source.is_empty();
         match pattern.or(known.as_ref()).filter(applies) {
             Some(PatternMatches { source, topics }) => MemberRecord {
-                topics: &named | topics,
+                topics: if named.is_empty() { topics.clone() } else { Arc::new(&*named | &**topics) },
                 pattern: Some(Pattern { source: source.clone(), named }),
                 ..self
             },

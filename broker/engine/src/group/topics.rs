@@ -6,10 +6,14 @@ use std::sync::Arc;
 
 use quire_protocol::{BrokerId, PartitionIndex, Timestamp, TopicId, TopicPartition};
 
-use crate::controller::Image;
+use crate::controller::{Image, image};
+use crate::shared_map::SharedMap;
 
 /// Partitions of any topics.
 pub type Partitions = BTreeSet<TopicPartition>;
+
+/// The names of subscribed topics. Clones share them.
+pub type TopicNames = Arc<BTreeSet<Arc<str>>>;
 
 /// One topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -43,9 +47,19 @@ pub struct TopicGrowth {
 /// A missing topic may be newer than the image. Deleted topics are listed explicitly.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Topics {
-    topics: BTreeMap<TopicId, Topic>,
-    names: BTreeMap<Arc<str>, TopicId>,
-    deleted: BTreeSet<TopicId>,
+    topics: SharedMap<TopicId, Arc<Topic>>,
+    names: SharedMap<Arc<str>, TopicId>,
+    deleted: SharedMap<TopicId, ()>,
+}
+
+/// The topics that were created, changed or deleted between two versions of [`Topics`].
+#[derive(Debug, Default)]
+pub(super) struct TopicChanges {
+    pub(super) ids: BTreeSet<TopicId>,
+    pub(super) names: BTreeSet<Arc<str>>,
+    pub(super) added: AddedPartitions,
+    /// The later version. It lists the deleted topics, which the next one may have dropped.
+    pub(super) after: Topics,
 }
 
 impl Topics {
@@ -54,54 +68,69 @@ impl Topics {
         topics: impl IntoIterator<Item = Topic>,
         deleted: impl IntoIterator<Item = TopicId>,
     ) -> Topics {
-        let topics: BTreeMap<_, _> = topics.into_iter().map(|topic| (topic.id, topic)).collect();
+        let topics: SharedMap<_, _> = topics.into_iter().map(|topic| (topic.id, Arc::new(topic))).collect();
         let names = topics.values().map(|topic| (topic.name.clone(), topic.id)).collect();
-        Topics { topics, names, deleted: deleted.into_iter().collect() }
+        Topics { topics, names, deleted: deleted.into_iter().map(|id| (id, ())).collect() }
     }
 
     /// Extracts the topics from a metadata image.
     pub fn from_image(image: &Image) -> Topics {
-        let racks: BTreeMap<_, Arc<str>> = image
-            .brokers()
-            .filter(|broker| !broker.rack.is_empty())
-            .map(|broker| (broker.id, broker.rack.as_str().into()))
-            .collect();
-        let topic = |topic: &Arc<crate::controller::image::Topic>| {
-            let racks_of = |partition: &Arc<crate::controller::image::Partition>| {
-                partition.replicas.iter().filter_map(|broker| racks.get(broker).cloned()).collect()
-            };
-            let is_known = !racks.is_empty();
-            let leaders: Vec<BrokerId> =
-                topic.partitions.iter().filter_map(|partition| partition.replicas.first().copied()).collect();
-            Topic {
-                id: topic.id,
-                name: topic.name.clone(),
-                partitions: topic.partitions.len() as u32,
-                racks: topic.partitions.iter().filter(|_| is_known).map(racks_of).collect(),
-                leaders,
-            }
-        };
-        Topics::new(image.topics().map(topic), image.deleted_topics().map(|topic| topic.id))
+        let racks = broker_racks(image);
+        let topics = image.topics().map(|topic| Topic::from_image(topic, &racks));
+        Topics::new(topics, image.deleted_topics().map(|topic| topic.id))
     }
 
-    /// Returns the partitions that an earlier image does not contain.
-    pub fn added_since(&self, before: &Topics, at: Timestamp) -> AddedPartitions {
-        let added = |topic: &Topic| {
-            let known = before.topic(topic.id).map_or(0, |before| before.partitions);
-            let partitions = known..topic.partitions;
-            (!partitions.is_empty()).then_some((topic.id, TopicGrowth { partitions, at }))
-        };
-        self.topics.values().filter_map(added).collect()
+    /// Turns the topics of `earlier` into those of `image`, at the cost of the difference.
+    pub fn update(&mut self, earlier: &Image, image: &Image) {
+        let racks = broker_racks(image);
+        if racks != broker_racks(earlier) {
+            *self = Topics::from_image(image);
+            return;
+        }
+        for change in image.topic_changes(earlier) {
+            match change.after {
+                Some(topic) => self.topics.insert(topic.id, Arc::new(Topic::from_image(topic, &racks))),
+                None => self.topics.remove(change.key),
+            };
+        }
+        self.names = image.topic_names().clone();
+        for change in image.deletion_changes(earlier) {
+            match change.after {
+                Some(_) => self.deleted.insert(*change.key, ()),
+                None => self.deleted.remove(change.key),
+            };
+        }
+    }
+
+    pub(super) fn changes_since(&self, before: &Topics, at: Timestamp) -> TopicChanges {
+        let mut changes = TopicChanges { after: self.clone(), ..TopicChanges::default() };
+        for change in before.topics.diff(&self.topics) {
+            changes.ids.insert(*change.key);
+            changes
+                .names
+                .extend(change.before.into_iter().chain(change.after).map(|topic| topic.name.clone()));
+            let [had, has] = [change.before, change.after].map(|topic| topic.map_or(0, |it| it.partitions));
+            if had < has {
+                changes.added.insert(*change.key, TopicGrowth { partitions: had..has, at });
+            }
+        }
+        changes.ids.extend(before.deleted.diff(&self.deleted).filter_map(|it| it.after.and(Some(*it.key))));
+        changes
+    }
+
+    /// Returns the ids of those topics that exist.
+    pub(super) fn ids(&self, names: &BTreeSet<Arc<str>>) -> impl Iterator<Item = TopicId> {
+        names.iter().filter_map(|name| self.names.get(name).copied())
     }
 
     /// Returns a topic by id.
     pub fn topic(&self, id: TopicId) -> Option<&Topic> {
-        self.topics.get(&id)
+        self.topics.get(&id).map(Arc::as_ref)
     }
 
     /// Returns a topic by name.
     pub fn by_name(&self, name: &str) -> Option<&Topic> {
-        self.topics.get(self.names.get(name)?)
+        self.topic(*self.names.get(name)?)
     }
 
     /// Returns a topic's number of partitions; 0 if it is unknown.
@@ -120,7 +149,7 @@ impl Topics {
 
     /// Returns whether a topic is known to be deleted.
     pub fn is_deleted(&self, id: TopicId) -> bool {
-        self.deleted.contains(&id)
+        self.deleted.contains_key(&id)
     }
 
     /// Returns the racks of a partition's replicas.
@@ -135,4 +164,23 @@ impl Topic {
         let topic = self.id;
         (0..self.partitions).map(move |index| TopicPartition { topic, partition: PartitionIndex(index) })
     }
+
+    fn from_image(topic: &image::Topic, racks: &BTreeMap<BrokerId, Arc<str>>) -> Topic {
+        let replicas = || topic.partitions.iter().map(|partition| &partition.replicas);
+        let with_racks = replicas().filter(|_| !racks.is_empty());
+        Topic {
+            id: topic.id,
+            name: topic.name.clone(),
+            partitions: topic.partitions.len() as u32,
+            racks: with_racks
+                .map(|all| all.iter().filter_map(|broker| racks.get(broker).cloned()).collect())
+                .collect(),
+            leaders: replicas().filter_map(|all| all.first().copied()).collect(),
+        }
+    }
+}
+
+fn broker_racks(image: &Image) -> BTreeMap<BrokerId, Arc<str>> {
+    let with_racks = image.brokers().filter(|broker| !broker.rack.is_empty());
+    with_racks.map(|broker| (broker.id, broker.rack.as_str().into())).collect()
 }

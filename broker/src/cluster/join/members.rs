@@ -20,12 +20,13 @@ use tokio::time::{sleep, timeout};
 
 use super::admit::{encode_frame, read_frame, wrong_secret_error};
 use super::client::{JoinError, check_certificate, resolve_host, send_join_request};
-use crate::cluster::{BootstrapError, ClusterError, ControlRuntime, WaitLogger};
+use crate::cluster::{BootstrapError, ClusterError, WaitLogger, start_control_runtime};
 use crate::config::{HostPort, Members, Settings};
 use crate::net::endpoint::{self, HeldSocket};
 use crate::net::reset::ResetKey;
 use crate::net::sockets::Sockets;
 use crate::random::random;
+use crate::threads::DedicatedRuntime;
 use crate::tls::authority::{Authority, new_key};
 use crate::tls::certificates::{CertificatesError, Identity};
 use crate::tls::clients::{self, BrokerCertificate};
@@ -68,7 +69,7 @@ struct MemberClient<'a> {
 /// It has a runtime of its own, because a closing connection holds the socket for several round trips, and the cluster's clients connect
 /// here too. Dropping the runtime frees the port at once.
 struct WaitingServer {
-    runtime: ControlRuntime,
+    runtime: DedicatedRuntime,
     endpoint: Endpoint,
     socket: HeldSocket,
 }
@@ -93,7 +94,7 @@ impl WaitingServer {
         sockets: &Sockets,
         members: Members,
     ) -> Result<WaitingServer, BootstrapError> {
-        let (runtime, config) = (ControlRuntime::start().map_err(ClusterError::Threads)?, server_config()?);
+        let (runtime, config) = (start_control_runtime().map_err(ClusterError::Threads)?, server_config()?);
         let handle = runtime.handle().clone();
         let _on_runtime = handle.enter();
         let (endpoint, socket) = endpoint::open(address, config.clone(), ResetKey(random()), sockets)

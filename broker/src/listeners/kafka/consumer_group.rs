@@ -131,7 +131,7 @@ fn decode_heartbeat(
         owned: request.topic_partitions.as_deref().map(decode_partitions),
         seen: None,
         kind: MemberKind::Consumer,
-        pattern: pattern.map(|source| PatternMatches { source: text(source), topics: BTreeSet::new() }),
+        pattern: pattern.map(|source| PatternMatches { source: text(source), topics: Arc::default() }),
     })
 }
 

@@ -30,6 +30,7 @@ pub struct BrokerTotals {
 pub(in crate::controller) struct TopicTable {
     by_id: SharedMap<TopicId, Arc<Topic>>,
     by_name: SharedMap<Arc<str>, Arc<Topic>>,
+    ids: SharedMap<Arc<str>, TopicId>,
     replicas: Counts<BrokerId>,
     preferred: Counts<BrokerId>,
     led: Counts<BrokerId>,
@@ -53,6 +54,11 @@ impl Image {
     /// The topic of this name.
     pub fn topic_named(&self, name: &str) -> Option<&Arc<Topic>> {
         self.topics.by_name.get(name)
+    }
+
+    /// The id of each topic name. It changes only when topics are created or deleted, and a clone keeps no topic in memory.
+    pub fn topic_names(&self) -> &SharedMap<Arc<str>, TopicId> {
+        &self.topics.ids
     }
 
     /// Every topic, by name.
@@ -135,13 +141,17 @@ impl TopicTable {
                 self.count_topic(&before, -1);
                 self.count_changes(&topic.name, &before.partitions, &topic.partitions);
             }
-            None => self.count_changes(&topic.name, &PartitionList::default(), &topic.partitions),
+            None => {
+                self.ids.insert(Arc::clone(&topic.name), topic.id);
+                self.count_changes(&topic.name, &PartitionList::default(), &topic.partitions);
+            }
         }
     }
 
     pub fn remove(&mut self, id: TopicId) -> Option<Arc<Topic>> {
         let topic = self.by_id.remove(&id)?;
         self.by_name.remove(&topic.name);
+        self.ids.remove(&topic.name);
         self.count_topic(&topic, -1);
         self.count_changes(&topic.name, &topic.partitions, &PartitionList::default());
         Some(topic)

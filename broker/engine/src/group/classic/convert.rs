@@ -146,8 +146,9 @@ impl GroupTransition<'_> {
         if count > groups.settings.members_max {
             return Err(too_many_error("members", count, groups.settings.members_max));
         }
-        let names = members.iter().flat_map(|member| &member.record.topics);
-        let names: BTreeSet<&Arc<str>> = names.chain(&joining.topics).collect();
+        let distinct: BTreeSet<_> = members.iter().map(|member| &member.record.topics).collect();
+        let names = distinct.into_iter().flat_map(|names| names.iter());
+        let names: BTreeSet<&Arc<str>> = names.chain(joining.topics.iter()).collect();
         let subscribed = names.into_iter().filter_map(|name| groups.topics.by_name(name));
         let subscribed: usize = subscribed.map(|topic| topic.partitions as usize).sum();
         let held = members.iter().map(|member| member.current.held_partitions().count()).sum();
@@ -168,7 +169,10 @@ impl GroupTransition<'_> {
             state.classic().contains_key(member)
                 && state.current_assignment(member).epoch == state.generation()
         };
-        if !self.is_mixed() || !state.native().members.keys().all(is_ready) {
+        if !self.is_mixed()
+            || state.classic().len() < state.member_count()
+            || !state.native().members.keys().all(is_ready)
+        {
             return;
         }
         let Some(protocol) = select_protocol(self.members().values()) else { return };
@@ -226,7 +230,7 @@ impl ClassicMember {
             rack: subscription.rack.clone().filter(is_rack),
             client: self.client.clone(),
             host: self.host.clone(),
-            topics: subscription.topics.clone(),
+            topics: Arc::new(subscription.topics.clone()),
             assignor: None,
             session: self.session,
             rebalance: self.rebalance.max(self.session),

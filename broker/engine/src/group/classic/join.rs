@@ -1,5 +1,6 @@
 //! Handles `JoinGroup`, and starts a generation when all members have joined.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -41,6 +42,7 @@ impl GroupTransition<'_> {
         let assignment = before.as_ref().and_then(|before| before.assignment.clone());
         let record = ClassicMember { assignment, ..member_record(&request) };
         self.check_member_fits(before.as_ref(), &record)?;
+        self.timers.cover_join(self.now.time, &record);
         let phase = self.phase();
         let is_current = before.is_some_and(|before| match (phase, &replaces) {
             (Phase::Stable, Some(_)) => self.can_keep_assignment(&before, &record),
@@ -152,8 +154,8 @@ impl GroupTransition<'_> {
             return Ok(());
         }
         let theirs = others().flat_map(|other| &other.protocols).map(|protocol| &*protocol.name);
-        let theirs: std::collections::BTreeSet<&str> = theirs.collect();
-        let have = theirs.into_iter().collect::<Vec<_>>().join(", ").into();
+        let theirs: BTreeSet<&str> = theirs.collect();
+        let have = theirs.into_iter().take(limits::GROUP_PROTOCOLS_MAX).collect::<Vec<_>>().join(", ").into();
         Err(CoordinatorError::OtherProtocol { group: request.group.clone(), have })
     }
 
@@ -212,7 +214,8 @@ impl GroupTransition<'_> {
         let is_awaited = |(id, member): (&Arc<str>, &ClassicMember)| {
             !(self.timers.has_joined(id) || (is_over && member.instance.is_some()))
         };
-        if self.members().iter().any(is_awaited) || self.now.time < self.timers.joins_until {
+        let may_end = self.now.time >= self.timers.joins_until && (is_over || self.timers.have_all_joined());
+        if !may_end || self.members().iter().any(is_awaited) {
             return;
         }
         let Some(first) = self.members().keys().find(|member| self.timers.has_joined(member)).cloned() else {
@@ -266,13 +269,14 @@ impl GroupTransition<'_> {
 pub(super) fn select_protocol<'a>(members: impl Iterator<Item = &'a ClassicMember>) -> Option<Arc<str>> {
     let members: Vec<&ClassicMember> = members.collect();
     let is_common = |name: &str| members.iter().all(|member| member.metadata(name).is_some());
-    let preferred = |member: &&ClassicMember| {
-        member.protocols.iter().map(|protocol| protocol.name.clone()).find(|name| is_common(name))
-    };
-    let votes: Vec<Arc<str>> = members.iter().filter_map(preferred).collect();
+    let names = |member: &'a ClassicMember| member.protocols.iter().map(|protocol| &protocol.name);
+    let common: BTreeSet<_> = names(members.first().copied()?).filter(|name| is_common(name)).collect();
+    let votes =
+        Vec::from_iter(members.iter().filter_map(|&member| names(member).find(|name| common.contains(name))));
+    let mut counts = BTreeMap::<_, usize>::new();
+    votes.iter().for_each(|name| *counts.entry(*name).or_default() += 1);
     // In a tie, the earliest member's vote wins.
-    let count = |name: &Arc<str>| votes.iter().filter(|vote| *vote == name).count();
-    votes.iter().rev().max_by_key(|name| count(name)).cloned()
+    votes.into_iter().rev().max_by_key(|name| counts[name]).cloned()
 }
 
 fn session_timeout(request: &JoinGroup) -> Duration {

@@ -67,7 +67,7 @@ impl GroupTransition<'_> {
         let JoiningMember { member, replaces } = self.resolve_member_id(random, request)?;
         let known = replaces.as_ref().unwrap_or(&member);
         let mut record = classic.to_member_record(&subscription);
-        record.topics.retain(|topic| !request.denied_topics.contains(topic));
+        Arc::make_mut(&mut record.topics).retain(|topic| !request.denied_topics.contains(topic));
         // A native member may process its partitions until its session ends, unless it has left.
         if let (Some(holder), Some(instance)) = (&replaces, &request.instance)
             && !self.can_remove(holder)
@@ -182,7 +182,7 @@ impl GroupTransition<'_> {
 impl Group {
     /// Returns whether a member of a mixed group is classic, and a join would change its epoch or its partitions.
     pub(in crate::group) fn must_rejoin(&self, member: &str) -> bool {
-        if !self.classic().contains_key(member) {
+        if !self.classic().contains_key(member) || self.has_reached_target(member) {
             return false;
         }
         let current = self.current_assignment(member);

@@ -114,7 +114,7 @@ impl ClassicTimers {
     ) -> TransitionOutput {
         let group = request.group().clone();
         let mut transition = GroupTransition::of(self, groups, now, &group);
-        transition.may_be_due_earlier = matches!(request, ClassicRequest::Join(_));
+        transition.may_be_due_earlier = false;
         let response = match request {
             request if transition.is_mixed() => transition.decide_mixed(random, request).map(Some),
             ClassicRequest::Join(request) => transition.join(random, id, request),
@@ -241,9 +241,8 @@ impl<'a> GroupTransition<'a> {
     /// Stores the group's timers again, unless it is no longer a classic group with members.
     fn finish(mut self) -> TransitionOutput {
         let state = self.change.state();
-        // Heartbeats only postpone deadlines, so the stored one remains a lower bound.
-        if self.may_be_due_earlier || !self.change.records.is_empty() {
-            self.timers.members.retain(|member, _| state.classic().contains_key(member));
+        // Heartbeats only postpone deadlines, and a join adds its own, so the stored one remains a lower bound.
+        if self.may_be_due_earlier {
             self.timers.due = self.timers.next_deadline(self.now.time, state.classic(), self.phase());
         }
         if state.is_classic() {
@@ -273,6 +272,7 @@ impl<'a> GroupTransition<'a> {
     }
 
     fn put_group(&mut self, generation: Generation, protocol: ClassicProtocol) {
+        self.may_be_due_earlier = true;
         let state = self.change.state();
         let known = state.record.as_ref();
         let empty_since = known.and_then(|record| record.empty_since).unwrap_or(self.now.wall);
@@ -292,6 +292,15 @@ impl<'a> GroupTransition<'a> {
     }
 
     fn put_member(&mut self, member: &Arc<str>, value: Option<ClassicMember>) {
+        // The group's deadlines depend on its longest rebalance timeout.
+        let rebalance = value.as_ref().map(|after| after.rebalance);
+        if let Some(before) = self.members().get(member).filter(|before| Some(before.rebalance) > rebalance) {
+            let mut as_long = self.members().values().filter(|other| other.rebalance >= before.rebalance);
+            self.may_be_due_earlier |= as_long.nth(1).is_none();
+        }
+        if value.is_none() {
+            self.timers.members.remove(member);
+        }
         if self.members().get(member) != value.as_ref() {
             let (group, member) = (self.change.id.clone(), member.clone());
             self.change.add(Record::Classic { group, member, value });

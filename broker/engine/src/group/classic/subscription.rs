@@ -9,14 +9,14 @@
 //! ```
 //! Big-endian. A text has an `i16` length before it, bytes an `i32` one; -1 is null. Later versions only append fields.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use quire_protocol::{PartitionIndex, TopicPartition, limits};
 
 use crate::group::records::{ClassicMember, ClassicProtocol};
-use crate::group::topics::{Partitions, Topics};
+use crate::group::topics::{Partitions, TopicNames, Topics};
 
 /// The protocol type of consumers.
 pub const CONSUMER_PROTOCOL_TYPE: &str = "consumer";
@@ -95,6 +95,13 @@ pub fn decode_topics(metadata: &[u8]) -> Option<BTreeSet<Arc<str>>> {
     fields.read_topics()
 }
 
+/// Returns the topics of a member's metadata, as far as it can be read as a subscription.
+pub(in crate::group) fn topic_names(metadata: &[u8]) -> impl Iterator<Item = &str> {
+    let mut fields = FieldReader(metadata);
+    let count = fields.read_version().and_then(|_| fields.read_count());
+    (0..count.unwrap_or(0)).map_while(move |_| fields.read_string())
+}
+
 /// Decodes an assignment's partitions, skipping unknown topics; `None` if it is not a consumer's.
 pub fn decode_partitions(assignment: &[u8], topics: &Topics) -> Option<Partitions> {
     let mut fields = FieldReader(assignment);
@@ -113,13 +120,42 @@ impl ClassicMember {
         let version = self.protocols.first().and_then(|first| FieldReader(&first.metadata).read_version());
         encode_assignment(version.unwrap_or_default().min(VERSION_MAX), partitions, known)
     }
+}
 
-    /// Returns the topics that the member subscribes to; none if it is not a consumer.
-    pub fn topics(&self, protocol: &ClassicProtocol) -> BTreeSet<Arc<str>> {
+/// Decodes the topics of many members, and each distinct list only once. The keys are the encoded lists.
+#[derive(Default)]
+pub(in crate::group) struct TopicDecoder<'a>(BTreeMap<&'a [u8], TopicNames>);
+
+impl<'a> TopicDecoder<'a> {
+    /// Returns the topics that a member subscribes to; none if it is not a consumer.
+    pub(in crate::group) fn topics(
+        &mut self,
+        member: &'a ClassicMember,
+        protocol: &ClassicProtocol,
+    ) -> TopicNames {
         let is_consumer = &*protocol.protocol_type == CONSUMER_PROTOCOL_TYPE;
-        let current = self.metadata(&protocol.protocol);
-        let metadata = current.or_else(|| self.protocols.first().map(|first| &first.metadata));
-        metadata.filter(|_| is_consumer).and_then(|metadata| decode_topics(metadata)).unwrap_or_default()
+        let current = member.metadata(&protocol.protocol);
+        let metadata = current.or_else(|| member.protocols.first().map(|first| &first.metadata));
+        metadata.filter(|_| is_consumer).and_then(|metadata| self.decode(metadata)).unwrap_or_default()
+    }
+
+    pub(in crate::group) fn into_distinct(self) -> impl Iterator<Item = TopicNames> {
+        self.0.into_values()
+    }
+
+    fn decode(&mut self, metadata: &'a [u8]) -> Option<TopicNames> {
+        let mut fields = FieldReader(metadata);
+        fields.read_version()?;
+        let rest = fields.0;
+        // No list is a prefix of another, so only the preceding key can match.
+        if let Some((list, names)) = self.0.range::<&[u8], _>(..=rest).next_back()
+            && rest.starts_with(list)
+        {
+            return Some(names.clone());
+        }
+        let names = Arc::new(fields.read_topics()?);
+        self.0.insert(&rest[..rest.len() - fields.0.len()], names.clone());
+        Some(names)
     }
 }
 
@@ -142,11 +178,7 @@ impl<'a> FieldReader<'a> {
     }
 
     fn read_topics(&mut self) -> Option<BTreeSet<Arc<str>>> {
-        let mut topics = BTreeSet::new();
-        for _ in 0..self.read_count()? {
-            topics.insert(self.read_string()?.into());
-        }
-        Some(topics)
+        (0..self.read_count()?).map(|_| self.read_string().map(Arc::from)).collect()
     }
 
     fn read_partitions(&mut self, known: &Topics) -> Option<Partitions> {

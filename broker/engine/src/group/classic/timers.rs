@@ -109,6 +109,16 @@ impl GroupTimers {
         (timers.last_seen, timers.is_new, timers.syncs_since) = (now, false, Some(now));
     }
 
+    /// Moves the group's deadline before any that a joining member can get.
+    pub(super) fn cover_join(&mut self, now: Time, member: &ClassicMember) {
+        let earliest = now + member.session.min(member.rebalance).min(limits::GROUP_NEW_MEMBER_TIME_MAX);
+        self.due = Some(self.due.map_or(earliest, |due| due.min(earliest)));
+    }
+
+    pub(super) fn have_all_joined(&self) -> bool {
+        self.members.values().all(|timers| timers.join.is_some())
+    }
+
     pub(super) fn has_joined(&self, member: &str) -> bool {
         self.members.get(member).is_some_and(|timers| timers.join.is_some())
     }

@@ -34,7 +34,7 @@ use quire_protocol::{
 };
 
 use super::assignment::Assignor;
-use super::topics::Partitions;
+use super::topics::{Partitions, TopicNames};
 pub use crate::coordination::KeyValue;
 use crate::coordination::note;
 pub use classic::{ClassicMember, ClassicProtocol, MemberProtocol, Phase};
@@ -133,7 +133,7 @@ pub struct Pattern {
     /// The regular expression, as the member sent it.
     pub source: Arc<str>,
     /// The topics that the member also subscribes to by name. Its other topics are matches.
-    pub named: BTreeSet<Arc<str>>,
+    pub named: TopicNames,
 }
 
 /// The metadata and subscription of a member whose partitions the coordinator assigns.
@@ -148,7 +148,7 @@ pub struct MemberRecord {
     /// The client's address.
     pub host: Arc<str>,
     /// Names of the topics that it subscribes to, existing or not, with the matches of its pattern.
-    pub topics: BTreeSet<Arc<str>>,
+    pub topics: TopicNames,
     /// The member's preferred assignor.
     pub assignor: Option<Assignor>,
     /// The session timeout, in whole milliseconds.
@@ -509,7 +509,7 @@ fn decode_member(fields: &mut FieldReader<'_>) -> Result<MemberRecord, DecodeErr
     let rack = fields.option(|fields| fields.text(limits::GROUP_TEXT_BYTES_MAX))?;
     let client = fields.text(limits::GROUP_TEXT_BYTES_MAX)?;
     let host = fields.text(limits::GROUP_TEXT_BYTES_MAX)?;
-    let topics = fields.topic_names()?;
+    let topics = fields.topic_names()?.into();
     let assignor = fields.option(FieldReader::read_assignor)?;
     let session = Duration::from_millis(fields.u32()?.into());
     let rebalance = Duration::from_millis(fields.u32()?.into());
@@ -537,7 +537,7 @@ fn decode_member(fields: &mut FieldReader<'_>) -> Result<MemberRecord, DecodeErr
 }
 
 fn decode_pattern(fields: &mut FieldReader<'_>) -> Result<Pattern, DecodeError> {
-    Ok(Pattern { source: fields.text(limits::GROUP_PATTERN_BYTES_MAX)?, named: fields.topic_names()? })
+    Ok(Pattern { source: fields.text(limits::GROUP_PATTERN_BYTES_MAX)?, named: fields.topic_names()?.into() })
 }
 
 fn encode_target(target: &Partitions) -> Vec<u8> {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use proptest::prelude::*;
-use quire_engine::controller::Request;
+use quire_engine::controller::{Image, Request};
 use quire_engine::group::assignment::{Subscriber, assign};
 use quire_engine::group::topics::Topic;
 use quire_engine::group::{Assignor, Partitions, Topics};
@@ -20,7 +20,7 @@ type Assignment = BTreeMap<Arc<str>, Partitions>;
 const TOPIC_NAMES: [&str; 4] = ["a", "b", "c", "d"];
 
 fn subscriber(id: &str, names: &[&str], rack: Option<&str>) -> (Arc<str>, Subscriber) {
-    let topics = names.iter().map(|name| test_topic_id(name)).collect();
+    let topics = Arc::new(names.iter().map(|name| test_topic_id(name)).collect());
     let reads_max = limits::GROUP_MEMBER_READS_DEFAULT;
     (id.into(), Subscriber { order: id.into(), rack: rack.map(Arc::from), topics, reads_max })
 }
@@ -141,8 +141,12 @@ fn racks_are_preferred_and_never_break_balance() {
 fn topics_are_those_of_the_metadata_image() {
     let mut controller = TestController::new(1);
     let mut decide = |request| {
+        let earlier = Image::clone(controller.image());
         controller.commit(request);
-        Topics::from_image(controller.image())
+        let mut updated = Topics::from_image(&earlier);
+        updated.update(&earlier, controller.image());
+        assert_eq!(updated, Topics::from_image(controller.image()));
+        updated
     };
     decide(register_request(0, "", 1));
     let known = decide(create_request("flights", 2, Some(1)));
@@ -163,7 +167,7 @@ fn a_large_group_is_assigned_fast() {
     let (known, hundred) = (topics(&counts), members(100, &TOPIC_NAMES));
     let mut mixed = hundred.clone();
     for (number, member) in mixed.values_mut().enumerate() {
-        member.topics.remove(&test_topic_id(TOPIC_NAMES[number % 4]));
+        Arc::make_mut(&mut member.topics).remove(&test_topic_id(TOPIC_NAMES[number % 4]));
     }
     for (what, group) in [("alike", &hundred), ("mixed", &mixed)] {
         for assignor in Assignor::ALL {

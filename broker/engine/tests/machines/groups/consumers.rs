@@ -1,5 +1,6 @@
 //! Members of Kafka's consumer protocol: patterns, lost responses, static members and commits.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use quire_engine::group::records::MemberKind;
@@ -18,7 +19,10 @@ fn consumer(heartbeat: Heartbeat) -> Heartbeat {
 }
 
 fn matches(source: &str, names: &[&str]) -> PatternMatches {
-    PatternMatches { source: source.into(), topics: names.iter().map(|name| (*name).into()).collect() }
+    PatternMatches {
+        source: source.into(),
+        topics: Arc::new(names.iter().map(|name| (*name).into()).collect()),
+    }
 }
 
 fn rematch(source: &str, names: &[&str]) -> Request {
@@ -97,6 +101,19 @@ fn matches_are_limited() {
     let names: Vec<_> = names.iter().map(String::as_str).collect();
     assert_eq!(error_code(rig.request(rematch(".*", &names))), ErrorCode::LimitExceeded);
     rig.request(rematch(".*", &names[1..])).expect("they are within the limit");
+}
+
+#[test]
+fn replaced_subscription_counts_against_the_partition_limit_while_another_member_has_it() {
+    let mut rig = Rig::with_topics(topics(&[("a", 1), ("b", limits::GROUP_PARTITIONS_MAX as u32)]));
+    rig.join("m1", &["a"]);
+    let change = Heartbeat { topics: Some(vec!["b".into()]), ..heartbeat_request("m1", 1) };
+    for others in [&["a"][..], &["a", "missing"]] {
+        rig.join("m2", others);
+        assert_eq!(rig.rejection(change.clone()), ErrorCode::LimitExceeded);
+    }
+    rig.join("m2", &["missing"]);
+    rig.expect_heartbeat(change);
 }
 
 #[test]

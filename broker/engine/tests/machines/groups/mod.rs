@@ -13,5 +13,7 @@ mod records;
 mod rig;
 mod script;
 mod simulation;
+mod slices;
+mod sticky;
 mod transactions;
 mod world;

@@ -82,11 +82,11 @@ fn any_group() -> impl Strategy<Value = GroupRecord> {
 
 fn any_member() -> impl Strategy<Value = MemberRecord> {
     let ids = (proptest::option::of(any_text()), proptest::option::of(any_text()), any_text(), any_text());
-    let topics = proptest::collection::btree_set(any_text(), 0..4);
+    let topics = proptest::collection::btree_set(any_text(), 0..4).prop_map(Arc::new);
     let rest =
         (proptest::option::of(any_assignor()), any::<u32>(), any::<u32>(), proptest::option::of(any_text()));
     let pattern = (any_text(), proptest::collection::btree_set(any_text(), 0..2))
-        .prop_map(|(source, named)| Pattern { source, named });
+        .prop_map(|(source, named)| Pattern { source, named: named.into() });
     let consumer = proptest::option::of(proptest::option::of(pattern));
     (ids, topics, rest, consumer).prop_map(|((instance, rack, client, host), topics, rest, consumer)| {
         MemberRecord {
@@ -202,7 +202,7 @@ fn any_request() -> impl Strategy<Value = Request> {
     let rest =
         (-3..4i32, topics, proptest::option::of(any_assignor()), proptest::option::of(any_partitions()));
     let kind = prop_oneof![Just(MemberKind::Native), Just(MemberKind::Consumer)];
-    let pattern = text().prop_map(|source| PatternMatches { source, topics: ["b".into()].into() });
+    let pattern = text().prop_map(|source| PatternMatches { source, topics: Arc::new(["b".into()].into()) });
     let consumer = (kind, proptest::option::of(pattern));
     let heartbeat = (words, times, rest, consumer).prop_map(|(words, times, rest, consumer)| Heartbeat {
         group: GROUP.into(),
@@ -267,7 +267,7 @@ fn record_encoding_is_stable() {
         rack: Some("r".into()),
         client: "c".into(),
         host: "h".into(),
-        topics: ["t".into()].into(),
+        topics: Arc::new(["t".into()].into()),
         assignor: None,
         session: Duration::from_millis(2),
         rebalance: Duration::from_millis(3),
@@ -283,7 +283,7 @@ fn record_encoding_is_stable() {
     member.principal = Some("p".into());
     assert_eq!(named(&member), ("010201006701006d".to_owned(), format!("02{before}010070")));
     member.kind = MemberKind::Consumer;
-    member.pattern = Some(Pattern { source: ".".into(), named: ["t".into()].into() });
+    member.pattern = Some(Pattern { source: ".".into(), named: Arc::new(["t".into()].into()) });
     assert_eq!(named(&member).1, format!("03{before}010100700101002e01000000010074"));
     let current = CurrentAssignment {
         epoch: Generation(-2),

@@ -306,7 +306,7 @@ fn encode_description(
         removed: departures.iter().map(encode_removed_member).collect(),
         rewound: rewinds
             .iter()
-            .filter(|rewind| group.offsets.iter().any(|(id, _)| *id == rewind.partition))
+            .filter(|rewind| group.offsets.binary_search_by_key(&rewind.partition, |(id, _)| *id).is_ok())
             .map(|rewind| encode_rewind(image, rewind))
             .collect(),
         offsets_retention_ms: Some(group.offsets_retention.map_or(0, |time| time.as_millis() as u64)),
