@@ -102,7 +102,7 @@ impl BareQuic {
         let (child, info) = Child::start::<ServerInfo>(&Role::BareQuic(tuning.clone()))?;
         let mut roots = rustls::RootCertStore::empty();
         roots.add(CertificateDer::from_pem_slice(info.certificate_pem.as_bytes())?)?;
-        let mut tls = rustls::ClientConfig::builder_with_provider(Arc::new(quire_quic::provider()))
+        let mut tls = rustls::ClientConfig::builder_with_provider(Arc::new(quire_transport::provider()))
             .with_protocol_versions(&[&rustls::version::TLS13])?
             .with_root_certificates(roots)
             .with_no_client_auth();
@@ -199,7 +199,7 @@ async fn drain_stream(receive: &mut RecvStream) -> Result<u64> {
 pub(crate) async fn serve(tuning: &Tuning) -> Result<()> {
     let identity = rcgen::generate_simple_self_signed(vec!["localhost".to_owned()])?;
     let key = PrivateKeyDer::try_from(identity.signing_key.serialize_der()).map_err(anyhow::Error::msg)?;
-    let mut tls = rustls::ServerConfig::builder_with_provider(Arc::new(quire_quic::provider()))
+    let mut tls = rustls::ServerConfig::builder_with_provider(Arc::new(quire_transport::provider()))
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .with_no_client_auth()
         .with_single_cert(vec![identity.cert.der().clone()], key)?;
@@ -239,7 +239,7 @@ impl Tuning {
         socket.set_nonblocking(true)?;
         let mut config = quinn::EndpointConfig::default();
         config.max_udp_payload_size(self.datagram_bytes).context("a legal payload size")?;
-        Ok(quire_quic::endpoint(config, server, quire_quic::socket(socket.into())?)?)
+        Ok(quire_transport::endpoint(config, server, quire_transport::socket(socket.into())?)?)
     }
 
     fn transport_config(&self) -> Result<quinn::TransportConfig> {

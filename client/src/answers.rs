@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use bytes::{Buf, Bytes, BytesMut};
 use quinn::{ReadError, WriteError};
 use quire_protocol::stream::{Answer, Diverging, Failure, Opened, StreamError};
-use quire_quic::{RecvStream, SendStream};
+use quire_transport::{RecvStream, SendStream};
 
 use crate::connection::Connection;
 use crate::error::Error;

@@ -9,7 +9,7 @@ use futures_util::future::{BoxFuture, join, join_all};
 use quinn::crypto::rustls::QuicClientConfig;
 use quinn::{ConnectionError, Endpoint, EndpointConfig, IdleTimeout, TransportConfig, VarInt};
 use quire_protocol::{limits, stream};
-use quire_quic::{Connection, tcp};
+use quire_transport::{Connection, tcp};
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::{CipherSuite, RootCertStore};
 use rustls_pki_types::ServerName;
@@ -223,20 +223,20 @@ async fn wait_for_port_closed(remote: SocketAddr) {
 fn open_endpoint(local: SocketAddr, sockets: &Sockets) -> std::io::Result<Endpoint> {
     let socket = match sockets.bind(local) {
         Some(bound) => bound?,
-        None => quire_quic::socket(system_socket(local)?.into())?,
+        None => quire_transport::socket(system_socket(local)?.into())?,
     };
     let mut config = EndpointConfig::default();
     config
         .max_udp_payload_size(limits::UDP_PAYLOAD_BYTES_MAX)
         .map_err(|error| std::io::Error::other(error.to_string()))?;
-    quire_quic::endpoint(config, None, socket)
+    quire_transport::endpoint(config, None, socket)
 }
 
 fn system_socket(local: SocketAddr) -> std::io::Result<Socket> {
     let socket = Socket::new(Domain::for_address(local), Type::DGRAM, Some(Protocol::UDP))?;
     // The kernel may grant smaller buffers. That costs only throughput, so it is no error.
-    let _ = quire_quic::enlarge_buffer(|bytes| socket.set_send_buffer_size(bytes));
-    let _ = quire_quic::enlarge_buffer(|bytes| socket.set_recv_buffer_size(bytes));
+    let _ = quire_transport::enlarge_buffer(|bytes| socket.set_send_buffer_size(bytes));
+    let _ = quire_transport::enlarge_buffer(|bytes| socket.set_recv_buffer_size(bytes));
     if let (Ok(send), Ok(receive)) = (socket.send_buffer_size(), socket.recv_buffer_size()) {
         tracing::debug!(send, receive, asked = limits::SOCKET_BUFFER_BYTES, "socket buffers granted");
     }
@@ -246,10 +246,10 @@ fn system_socket(local: SocketAddr) -> std::io::Result<Socket> {
 }
 
 fn transport_config(remote: SocketAddr, idle_timeout: Duration) -> TransportConfig {
-    let mut transport = quire_quic::transport(remote.ip());
+    let mut transport = quire_transport::transport(remote.ip());
     transport
         .max_idle_timeout(Some(IdleTimeout::try_from(idle_timeout).expect("a few seconds fit")))
-        .keep_alive_interval(Some(quire_quic::keep_alive_interval(idle_timeout)));
+        .keep_alive_interval(Some(quire_transport::keep_alive_interval(idle_timeout)));
     transport
 }
 
@@ -260,7 +260,7 @@ fn crypto_provider(cipher: Option<Cipher>) -> CryptoProvider {
         Cipher::Aes256Gcm => CipherSuite::TLS13_AES_256_GCM_SHA384,
         Cipher::ChaCha20Poly1305 => CipherSuite::TLS13_CHACHA20_POLY1305_SHA256,
     });
-    let mut provider = quire_quic::provider();
+    let mut provider = quire_transport::provider();
     provider.cipher_suites.retain(|suite| only.is_none_or(|only| suite.suite() == only));
     provider
 }

@@ -11,7 +11,7 @@ use quinn::{
     AsyncUdpSocket, Connecting, Endpoint, EndpointConfig, Incoming, ServerConfig, TransportConfig, VarInt,
 };
 use quire_protocol::limits;
-use quire_quic::enlarge_buffer;
+use quire_transport::enlarge_buffer;
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::net::TcpListener;
 
@@ -71,7 +71,7 @@ fn open_on_socket(
     endpoint.min_reset_interval(std::time::Duration::ZERO);
     endpoint.cid_generator(|| Box::new(RandomConnectionIds));
     endpoint.max_udp_payload_size(limits::UDP_PAYLOAD_BYTES_MAX).expect("the limit is a legal payload size");
-    let opened = quire_quic::endpoint(endpoint, server, socket)?;
+    let opened = quire_transport::endpoint(endpoint, server, socket)?;
     Ok((opened, held))
 }
 
@@ -92,7 +92,7 @@ impl HeldSocket {
 fn bind(address: SocketAddr, sockets: &Sockets) -> io::Result<Arc<dyn AsyncUdpSocket>> {
     match sockets.bind(address) {
         Some(bound) => bound,
-        None => quire_quic::socket(udp_socket(address)?.into()),
+        None => quire_transport::socket(udp_socket(address)?.into()),
     }
 }
 
@@ -157,7 +157,7 @@ fn buffer_warning(send: usize, receive: usize, has_warned: &AtomicBool) -> Optio
 }
 
 pub(crate) fn transport_config(peer: SocketAddr) -> TransportConfig {
-    let mut transport = quire_quic::transport(peer.ip());
+    let mut transport = quire_transport::transport(peer.ip());
     transport.max_concurrent_bidi_streams(VarInt::from_u32(limits::STREAMS_BEFORE_HELLO));
     transport
 }
@@ -185,7 +185,7 @@ mod tests {
         let certificate = BrokerCertificate::new(&made.broker, &made.authority_pem).expect("just made");
         let trust = Arc::new(crate::tls::trust::Trust::new(&made.authority_pem).expect("just made"));
         let tls = clients::server_configs(trust, Arc::new(certificate)).expect("just made").quic;
-        let socket = quire_quic::socket(socket.into()).expect("a socket");
+        let socket = quire_transport::socket(socket.into()).expect("a socket");
         open_on_socket(socket, Some(server_config(tls)), made.reset_key.clone()).expect("a socket").0
     }
 

@@ -181,6 +181,6 @@ impl<'a> StreamSender<'a> {
         message.encode(&mut head);
         self.bytes += head.len() + frames.iter().map(Bytes::len).sum::<usize>();
         self.chunks.push(head.into());
-        self.chunks.extend(frames.into_iter().flat_map(quire_quic::pieces));
+        self.chunks.extend(frames.into_iter().flat_map(quire_transport::pieces));
     }
 }

@@ -49,5 +49,5 @@ impl Issuers {
 
 /// Returns the crypto provider, with the fastest cipher suite first: AES-128-GCM.
 pub(crate) fn provider() -> Arc<CryptoProvider> {
-    Arc::new(quire_quic::provider())
+    Arc::new(quire_transport::provider())
 }

@@ -20,7 +20,7 @@ use quire_protocol::rpc::PROTOCOL_VERSION;
 use quire_protocol::rpc::control::{self, HelloResponse, request, response};
 use quire_protocol::stream::StreamKind;
 use quire_protocol::{BrokerId, ErrorCode, limits};
-use quire_quic::{RecvStream, SendStream};
+use quire_transport::{RecvStream, SendStream};
 use tokio::time::timeout;
 
 use crate::config::{Address, ClientConfig, Transport};
@@ -37,7 +37,7 @@ const HEALTHY_BROKER_SEARCH_TIME: Duration = Duration::from_millis(500);
 /// An established connection whose hello exchange is done.
 #[derive(Debug)]
 pub(crate) struct Connection {
-    wire: quire_quic::Connection,
+    wire: quire_transport::Connection,
     address: Arc<str>,
     config: Arc<ClientConfig>,
     pub(crate) greeting: HelloResponse,
@@ -98,8 +98,8 @@ impl Connection {
 
     pub(crate) fn transport(&self) -> Transport {
         match self.wire {
-            quire_quic::Connection::Quic(_) => Transport::Quic,
-            quire_quic::Connection::Tcp(_) => Transport::Tcp,
+            quire_transport::Connection::Quic(_) => Transport::Quic,
+            quire_transport::Connection::Tcp(_) => Transport::Tcp,
         }
     }
 
@@ -447,7 +447,7 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 /// One request and its response on a stream of their own.
 async fn send_request(
-    wire: &quire_quic::Connection,
+    wire: &quire_transport::Connection,
     address: &str,
     body: request::Body,
 ) -> Result<response::Body, Error> {

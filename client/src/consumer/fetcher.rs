@@ -9,7 +9,7 @@ use quire_protocol::frame::FrameSeed;
 use quire_protocol::stream::{Answer, ConsumeHeader, Diverging, Failure, Opened, Start};
 use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{BrokerId, ErrorCode, Offset, PartitionIndex};
-use quire_quic::SendStream;
+use quire_transport::SendStream;
 use tokio::time::{sleep_until, timeout};
 
 use crate::answers::{self, Refused, ResponseStream};

@@ -12,7 +12,7 @@ use futures_util::future::BoxFuture;
 use quire_protocol::batch::{self, ProducerIdentity};
 use quire_protocol::stream::{Acks, Answer, ProduceHeader, Throttled, TransactionHeader};
 use quire_protocol::{ErrorCode, PartitionIndex};
-use quire_quic::SendStream;
+use quire_transport::SendStream;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
@@ -580,7 +580,7 @@ impl ProduceStream {
         let write = async {
             let Some(batch) = outgoing.front_mut() else { return std::future::pending().await };
             quota.admit(connection, batch.len()).await;
-            while let Some(piece) = quire_quic::pieces(batch.clone()).next() {
+            while let Some(piece) = quire_transport::pieces(batch.clone()).next() {
                 batch.advance(send.write_chunks(&mut [piece]).await?.bytes);
             }
             Ok(())

@@ -22,7 +22,7 @@ const FORBIDDEN_IN_TOOLS: &[&str] = &["memmap2", "quinn", "rustls"];
 const CRATE_RULES: &[CrateRules] = &[
     CrateRules { folder: "protocol", may_use: &[], may_not_touch: ASYNC_AND_NETWORK },
     CrateRules {
-        folder: "protocol/quic",
+        folder: "protocol/transport",
         may_use: &["quire-protocol"],
         may_not_touch: &["socket2", "memmap2"],
     },
@@ -48,12 +48,12 @@ const CRATE_RULES: &[CrateRules] = &[
     },
     CrateRules {
         folder: "broker",
-        may_use: &["quire-protocol", "quire-quic", "quire-engine", "quire-storage"],
+        may_use: &["quire-protocol", "quire-transport", "quire-engine", "quire-storage"],
         may_not_touch: &["memmap2"],
     },
     CrateRules {
         folder: "client",
-        may_use: &["quire-protocol", "quire-quic"],
+        may_use: &["quire-protocol", "quire-transport"],
         may_not_touch: &["memmap2", "axum"],
     },
     CrateRules {

@@ -134,7 +134,7 @@ async fn serve(shared: &Arc<PeersInner>, service: Arc<dyn PeerService>, lane: La
         tracing::warn!(%address, broker = from.0, "refused a broker's connection: it has too many");
         return connection.close(close_code(ErrorCode::LimitExceeded), b"too many connections");
     };
-    quire_quic::fit_send_window(&connection);
+    quire_transport::fit_send_window(&connection);
     let greeted = timeout(limits::PEER_MESSAGE_TIME_MAX, exchange_hello(shared, lane, &connection)).await;
     if let Err(why) = greeted.unwrap_or_else(|_| Err("hello timed out".to_owned())) {
         tracing::info!(%address, broker = from.0, why, "a broker's connection was refused");

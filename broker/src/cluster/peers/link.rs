@@ -144,7 +144,7 @@ impl Link {
         let connecting = self.endpoint.connect_with(config, address, &broker_name(self.broker));
         let connection =
             connecting.map_err(|error| error.to_string())?.await.map_err(|error| error.to_string())?;
-        quire_quic::fit_send_window(&connection);
+        quire_transport::fit_send_window(&connection);
         self.exchange_hello(shared, &connection).await.inspect_err(|_| {
             connection.close(VarInt::from_u32(0), b"the hello exchange failed");
         })?;

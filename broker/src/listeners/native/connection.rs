@@ -18,7 +18,7 @@ use quire_protocol::stream::{
     StreamError, StreamKind, TransactionHeader,
 };
 use quire_protocol::{ErrorCode, limits};
-use quire_quic::{Connection, RecvStream, SendStream};
+use quire_transport::{Connection, RecvStream, SendStream};
 use rustls::AlertDescription;
 use tokio::time::{Instant, timeout};
 

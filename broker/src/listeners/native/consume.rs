@@ -11,7 +11,7 @@ use quire_protocol::quota::QuotaKind;
 use quire_protocol::stream::{Answer, ConsumeHeader, Frames, Opened};
 use quire_protocol::transaction::{AbortedTransaction, IsolationLevel};
 use quire_protocol::{ErrorCode, Offset, limits};
-use quire_quic::{RecvStream, SendStream};
+use quire_transport::{RecvStream, SendStream};
 
 use super::message::{StreamEnd, write_or_evict};
 use super::session::Session;
@@ -214,7 +214,7 @@ async fn write_response(
     let mut head = Vec::with_capacity(64);
     answers.into_iter().for_each(|answer| answer.encode(&mut head));
     let mut chunks = vec![head.into()];
-    chunks.extend(frames.into_iter().flat_map(quire_quic::pieces));
+    chunks.extend(frames.into_iter().flat_map(quire_transport::pieces));
     write_or_evict(send, &mut chunks, memory.as_slice()).await
 }
 

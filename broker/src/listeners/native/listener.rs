@@ -37,7 +37,7 @@ pub(crate) struct NativeListener {
 pub(crate) struct NativeServer {
     quic: quinn::Endpoint,
     udp_socket: HeldSocket,
-    tcp: quire_quic::tcp::Endpoint,
+    tcp: quire_transport::tcp::Endpoint,
     tcp_task: Option<JoinHandle<()>>,
 }
 
@@ -91,7 +91,7 @@ impl NativeListener {
         let accept =
             quic::accept_all(self.quic.clone(), self.quic_config, Arc::clone(&slots), Arc::clone(context));
         threads::spawn_task("accept", accept);
-        let tcp = quire_quic::tcp::Endpoint::default();
+        let tcp = quire_transport::tcp::Endpoint::default();
         let acceptor = tcp::Acceptor {
             endpoint: tcp.clone(),
             tls: self.tcp_config,

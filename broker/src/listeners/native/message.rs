@@ -4,7 +4,7 @@ use bytes::Bytes;
 use quire_protocol::ErrorCode;
 use quire_protocol::limits;
 use quire_protocol::stream::{Answer, StreamError};
-use quire_quic::{RecvStream, SendStream};
+use quire_transport::{RecvStream, SendStream};
 use tokio::time::timeout;
 
 use crate::budget::{Account, StallDetector, UploadError};

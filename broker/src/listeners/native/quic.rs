@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use quinn::{Endpoint, Incoming, ServerConfig};
 use quire_protocol::limits;
-use quire_quic::Connection;
+use quire_transport::Connection;
 
 use super::connection;
 use crate::budget::{Budget, Reservation};

@@ -11,7 +11,7 @@ use prost::Message;
 use quire_protocol::rpc::control::{Request, Response, request, response};
 use quire_protocol::rpc::decode_request;
 use quire_protocol::{ErrorCode, limits};
-use quire_quic::{RecvStream, SendStream};
+use quire_transport::{RecvStream, SendStream};
 use tokio::sync::SemaphorePermit;
 use tokio::time::timeout;
 

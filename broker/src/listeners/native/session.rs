@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use quire_protocol::quota::QuotaKind;
 use quire_protocol::rpc::control::HelloRequest;
 use quire_protocol::{ErrorCode, limits};
-use quire_quic::Connection;
+use quire_transport::Connection;
 use tokio::sync::{Mutex, Semaphore};
 
 use super::permits::StreamPermits;

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use quire_protocol::limits;
-use quire_quic::tcp::{Endpoint, Settings};
+use quire_transport::tcp::{Endpoint, Settings};
 use rustls::ServerConfig;
 use tokio::net::{TcpListener, TcpStream};
 

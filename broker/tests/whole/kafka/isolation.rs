@@ -76,7 +76,7 @@ fn cuttable_sockets(is_cut: &Arc<AtomicBool>) -> Sockets {
     Sockets::new(move |address| {
         let bound = UdpSocket::bind(address)?;
         bound.set_nonblocking(true)?;
-        Ok(Arc::new(CuttableSocket { socket: quire_quic::socket(bound)?, is_cut: Arc::clone(&is_cut) }))
+        Ok(Arc::new(CuttableSocket { socket: quire_transport::socket(bound)?, is_cut: Arc::clone(&is_cut) }))
     })
 }
 

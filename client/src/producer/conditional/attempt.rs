@@ -10,7 +10,7 @@ use quire_protocol::batch::ProducerIdentity;
 use quire_protocol::condition::ConditionalAttempt;
 use quire_protocol::stream::{Ack, Acks, Answer, ConditionHeader, Opened, ProduceHeader};
 use quire_protocol::{ErrorCode, Offset, PartitionIndex};
-use quire_quic::SendStream;
+use quire_transport::SendStream;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::answers::{self, Refused, ResponseStream};
@@ -180,7 +180,7 @@ impl AttemptStream {
     /// Writes the batch, and waits for the response.
     async fn exchange(mut self, batch: Bytes) -> Result<Input, Error> {
         let AttemptStream { connection, send, answers, .. } = &mut self;
-        let mut pieces: Vec<_> = quire_quic::pieces(batch).collect();
+        let mut pieces: Vec<_> = quire_transport::pieces(batch).collect();
         match send.write_all_chunks(&mut pieces).await {
             // A broker that rejects the batch may stop the stream first; its response has the reason.
             Ok(()) | Err(WriteError::Stopped(_)) => send.finish(),

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn::{ConnectionError, ReadError, VarInt, WriteError};
 use quire_protocol::limits;
-use quire_quic::{Connection, RecvStream, SendStream, tcp};
+use quire_transport::{Connection, RecvStream, SendStream, tcp};
 use rustls::pki_types::PrivateKeyDer;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -406,7 +406,7 @@ async fn read_to_end(recv: &mut RecvStream) -> Vec<u8> {
 /// Returns configurations that trust each other, and no other pair.
 fn tls_configs() -> (rustls::ClientConfig, rustls::ServerConfig) {
     let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).expect("a certificate");
-    let (provider, versions) = (Arc::new(quire_quic::provider()), &[&rustls::version::TLS13]);
+    let (provider, versions) = (Arc::new(quire_transport::provider()), &[&rustls::version::TLS13]);
     let key = PrivateKeyDer::Pkcs8(made.signing_key.serialize_der().into());
     let server = rustls::ServerConfig::builder_with_provider(Arc::clone(&provider));
     let server = server.with_protocol_versions(versions).expect("TLS 1.3").with_no_client_auth();
@@ -447,7 +447,7 @@ async fn tcp_pair() -> (Connection, Connection) {
 async fn quic_pair() -> (Connection, Connection) {
     let loopback = std::net::SocketAddr::from(([127, 0, 0, 1], 0));
     let transport = || {
-        let mut transport = quire_quic::transport(loopback.ip());
+        let mut transport = quire_transport::transport(loopback.ip());
         transport.max_concurrent_bidi_streams(limits::STREAMS_MAX.into());
         Arc::new(transport)
     };
