@@ -272,6 +272,11 @@ fn every_command_of_the_security_page_works() -> Result<()> {
 }
 
 #[test]
+fn every_command_of_the_permissions_page_works() -> Result<()> {
+    run_page_commands("docs/permissions.md")
+}
+
+#[test]
 fn every_command_of_the_quotas_page_works() -> Result<()> {
     run_page_commands("docs/quotas.md")
 }
