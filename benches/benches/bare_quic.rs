@@ -1,10 +1,11 @@
 //! Varies one quinn setting at a time, to justify the tuning of the QUIC baseline.
 
 use anyhow::Result;
+use quire::bench::figure::Unit;
+use quire::bench::summary::spread;
+use quire_benches::bar::format_spread;
 use quire_benches::bare_quic::{BareQuic, Direction, Tuning};
 use quire_benches::child;
-use quire_benches::series;
-use quire_benches::unit::Unit;
 
 /// The `quire` binary's allocator, which the baselines use too.
 #[global_allocator]
@@ -61,11 +62,7 @@ fn main() -> Result<()> {
             }
             anyhow::Ok([up, down])
         })?;
-        let show = |rates: &Vec<f64>| {
-            let s = series::median_and_range(rates.iter().copied()).expect("there were runs");
-            let show = |v| Unit::BytesPerSecond.show(v);
-            format!("{} ({} to {})", show(s.median), show(s.min), show(s.max))
-        };
+        let show = |rates| format_spread(Unit::BytesPerSecond, spread(rates).expect("there were runs"));
         println!("{name:<36} up {:<40} down {}", show(&rates[0]), show(&rates[1]));
     }
     Ok(())

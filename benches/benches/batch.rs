@@ -4,7 +4,7 @@ use std::hint::black_box;
 
 use bytes::{Bytes, BytesMut};
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
-use quire_benches::payload::incompressible_bytes;
+use quire_benches::incompressible_bytes;
 use quire_engine::producer::{ProducerStates, UnknownProducerPolicy};
 use quire_protocol::batch::{
     self, BatchBuilder, BatchHeader, Compression, ProducerIdentity, Record, RecordRules, Records,

@@ -291,5 +291,5 @@ fn disk_mib(dir: &Path) -> Result<f64> {
 }
 
 fn median(figures: impl IntoIterator<Item = f64>) -> f64 {
-    quire_benches::series::median_and_range(figures).expect("there were starts").median
+    quire::bench::summary::spread(&Vec::from_iter(figures)).expect("there were starts").median
 }

@@ -18,7 +18,7 @@ use socket2::{Domain, Protocol, Socket, Type};
 use tokio::task::JoinSet;
 
 use crate::child::{self, Child, Role};
-use crate::payload::incompressible_bytes;
+use crate::incompressible_bytes;
 
 const ALPN: &[u8] = b"bare";
 /// A request is a direction byte and a 64-bit byte count.

@@ -6,7 +6,7 @@ use anyhow::{Context, Result};
 use quire::bench::broker::Target;
 use quire::bench::probe::{BrokerProbe, Probe};
 use quire::drill::cluster::{Cluster, ClusterSetup};
-use quire_client::{Client, NewTopic, Profile, Transport};
+use quire_client::{Profile, Transport};
 use tempfile::TempDir;
 
 /// The topic that benchmarks use.
@@ -43,13 +43,6 @@ impl BrokerProcess {
         Ok(self.cluster.heal().await?)
     }
 
-    /// Creates [`TOPIC`] with default settings, and returns the client that did it.
-    pub async fn client_with_topic(&self, partitions: u32) -> Result<Client> {
-        let client = Client::connect_with(self.profile()?).await?;
-        client.admin().create_topic(NewTopic::new(TOPIC).partitions(partitions)).await?;
-        Ok(client)
-    }
-
     /// The broker's process id.
     pub fn pid(&self) -> Result<u32> {
         self.cluster.nodes()[0].pid().context("the broker does not run")
@@ -60,7 +53,8 @@ impl BrokerProcess {
         Ok(Target::existing(self.profile()?, probe))
     }
 
-    fn profile(&self) -> Result<Profile> {
+    /// Returns the profile for the broker's clients.
+    pub fn profile(&self) -> Result<Profile> {
         Ok(self.cluster.profile()?.transport(self.transport))
     }
 

@@ -6,6 +6,7 @@
 //! README.md explains how to run them.
 #![forbid(unsafe_code)]
 
+pub mod bar;
 pub mod bare_disk;
 pub mod bare_quic;
 pub mod broker;
@@ -13,8 +14,9 @@ pub mod child;
 pub mod latency;
 pub mod load;
 pub mod page_cache;
-pub mod payload;
-pub mod row;
 pub mod runner;
-pub mod series;
-pub mod unit;
+
+/// Returns `len` incompressible bytes, which are the same in every run.
+pub fn incompressible_bytes(len: usize, seed: u64) -> bytes::Bytes {
+    quire::random::incompressible(len, seed).into()
+}

@@ -1,6 +1,5 @@
 //! Quire's half of a paired measurement: one repetition of `quire bench`, configured by its flags.
 
-use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
@@ -10,7 +9,6 @@ use quire::bench::measure::Clock;
 use quire::bench::payload::RecordContents;
 use quire::bench::progress::{ProgressLine, RunLength};
 use quire::bench::run::{Bench, PreparedTopic};
-use quire::bench::summary;
 
 pub use quire::bench::report::{Latency, LatencyKind, Run, Scenario};
 
@@ -59,31 +57,6 @@ impl PreparedLoad {
         ensure!(run.failed == 0, "{} records failed", run.failed);
         Ok(run)
     }
-}
-
-/// Measures once, on a new broker with its data in `dir`.
-///
-/// # Errors
-/// As [`PreparedLoad::prepare`] and [`PreparedLoad::run`].
-pub async fn run_on_new_broker(dir: &Path, scenario: Scenario, flags: &str) -> Result<Run> {
-    let broker = BrokerProcess::start(dir).await?;
-    PreparedLoad::prepare(&broker, scenario, flags).await?.run(&broker).await
-}
-
-/// Returns a run's latency distribution of this kind.
-///
-/// # Errors
-/// If the run's scenario has none.
-pub fn latency(run: &Run, kind: LatencyKind) -> Result<&Latency> {
-    run.latencies.iter().find(|latency| latency.kind == kind).context("no latency was measured")
-}
-
-/// Formats the median CPU time of these runs.
-pub fn format_cpu_costs(runs: &[Run]) -> String {
-    let summary = summary::summarize(runs);
-    let [client, broker] = [summary.client_cpu_seconds_per_gb, summary.broker_cpu_seconds_per_gb]
-        .map(|spread| spread.map_or(f64::NAN, |spread| spread.median));
-    format!("processor time a GB: client {client:.2} s, broker {broker:.2} s")
 }
 
 fn progress_line(plan: &Plan) -> ProgressLine {

@@ -8,7 +8,7 @@ use bytesize::ByteSize;
 use clap::Parser;
 use tempfile::TempDir;
 
-use crate::row::{ResultRow, TABLE_HEAD};
+use crate::bar::{Bar, Pairs, TABLE_HEAD};
 
 /// Measures every bar beside the bare operation that bounds it.
 ///
@@ -58,34 +58,23 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// Returns the `quire bench` flags for a run of [`Settings::time`].
-    pub fn time_flags(&self) -> String {
-        format!("--duration {}ms --warm-up {}ms", self.time.as_millis(), self.time.as_millis() / 10)
+    /// Returns how many items of `item_bytes` fill the fraction `part` of a run's bytes.
+    pub fn count(&self, item_bytes: u64, part: f64) -> u64 {
+        (self.bytes as f64 * part) as u64 / item_bytes
+    }
+
+    /// Collects the pairs. `pair` measures Quire and then the baseline.
+    pub async fn repeat(&self, mut pair: impl AsyncFnMut() -> Result<(f64, f64)>) -> Result<Pairs> {
+        let mut pairs = Pairs::new();
+        for _ in 0..self.pairs {
+            pairs.push(pair().await?);
+        }
+        Ok(pairs)
     }
 }
 
-/// A benchmark that yields one or more result rows.
-pub struct Measurement {
-    /// The names of the benchmark's rows.
-    pub names: Vec<String>,
-    run: Box<MeasureFn>,
-}
-
-type MeasureFn = dyn Fn(&Settings) -> Result<Vec<ResultRow>>;
-
-impl Measurement {
-    /// Creates a benchmark whose `run` yields rows with these names.
-    pub fn new(
-        names: impl IntoIterator<Item = impl Into<String>>,
-        run: impl Fn(&Settings) -> Result<Vec<ResultRow>> + 'static,
-    ) -> Measurement {
-        Measurement { names: names.into_iter().map(Into::into).collect(), run: Box::new(run) }
-    }
-
-    fn matches_filters(&self, filters: &[String]) -> bool {
-        let matches = |filter: &String| self.names.iter().any(|name| name.contains(filter.as_str()));
-        filters.is_empty() || filters.iter().any(matches)
-    }
+fn matches_filters(name: &str, filters: &[String]) -> bool {
+    filters.is_empty() || filters.iter().any(|filter| name.contains(filter.as_str()))
 }
 
 const SMOKE_TEST_BYTES: u64 = 8 << 20;
@@ -95,29 +84,25 @@ const SMOKE_TEST_TIME: Duration = Duration::from_millis(100);
 ///
 /// # Errors
 /// If one of them cannot run. A missed goal is a result, not an error.
-pub fn run(measurements: &[Measurement]) -> Result<()> {
+pub fn run(bars: &[Bar]) -> Result<()> {
     let options = Options::parse();
-    let chosen = || measurements.iter().filter(|measurement| measurement.matches_filters(&options.filters));
+    let chosen = bars.iter().filter(|bar| matches_filters(bar.name, &options.filters));
     if options.list {
-        chosen().flat_map(|measurement| &measurement.names).for_each(|name| println!("{name}"));
+        chosen.for_each(|bar| println!("{}", bar.name));
         return Ok(());
     }
     let settings = prepare_settings(&options)?;
-    let mut table = Vec::new();
-    for measurement in chosen() {
-        let names = measurement.names.join(", ");
-        let rows = (measurement.run)(&settings).with_context(|| format!("measuring {names}"))?;
-        for row in rows {
-            match (options.test, options.json) {
-                (true, _) => println!("{}: can be measured", row.name),
-                (false, true) => println!("{}", row.to_json()),
-                (false, false) => println!("{}\n", row.to_text()),
-            }
-            table.push(row.to_markdown());
-        }
+    if !options.json && !options.test {
+        println!("{TABLE_HEAD}");
     }
-    if !options.json && !options.test && !table.is_empty() {
-        println!("{TABLE_HEAD}\n{}", table.join("\n"));
+    for bar in chosen {
+        let pairs = (bar.measure)(&settings).with_context(|| format!("measuring {}", bar.name))?;
+        let outcome = bar.evaluate(&pairs)?;
+        match (options.test, options.json) {
+            (true, _) => println!("{}: can be measured", bar.name),
+            (false, true) => println!("{}", serde_json::to_string(&outcome)?),
+            (false, false) => println!("{}", bar.format_row(&outcome)),
+        }
     }
     Ok(())
 }
@@ -153,17 +138,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn filter_matches_a_substring_of_any_row_name() {
-        let measurement = Measurement::new(["lone-p50", "lone-p99"], |_| Ok(Vec::new()));
+    fn filter_matches_a_substring_of_the_name() {
         for (filters, is_chosen) in [
             (vec![], true),
             (vec!["lone"], true),
             (vec!["p99"], true),
             (vec!["produce"], false),
-            (vec!["produce", "p50"], true),
+            (vec!["produce", "p99"], true),
         ] {
             let filters: Vec<_> = filters.into_iter().map(str::to_owned).collect();
-            assert_eq!(measurement.matches_filters(&filters), is_chosen, "{filters:?}");
+            assert_eq!(matches_filters("lone-p99", &filters), is_chosen, "{filters:?}");
         }
     }
 

@@ -6,75 +6,31 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
+use quire_benches::bar::Pairs;
 use quire_benches::bare_disk::{AppendWorkload, SyncPolicy};
-use quire_benches::payload::incompressible_bytes;
-use quire_benches::row::{Goal, ResultRow};
-use quire_benches::runner::{Measurement, Settings};
-use quire_benches::series::{Pair, Pairs};
-use quire_benches::unit::Unit;
-use quire_benches::{child, page_cache};
+use quire_benches::runner::Settings;
+use quire_benches::{incompressible_bytes, page_cache};
 use quire_protocol::batch::{BatchBuilder, BatchHeader, Compression, Record, TimestampType};
 use quire_protocol::{LeaderEpoch, PartitionIndex, Timestamp, TopicId, TopicPartition};
 use quire_storage::disk::OsDisk;
 use quire_storage::{AppendContext, AppendErrorKind, JobOptions, Log, LogOptions, NewBatch};
 
-const KIB: usize = 1024;
 /// The approximate size of a one-record batch, without the value.
 const BATCH_OVERHEAD_BYTES: usize = 75;
 
-pub fn measurements() -> Vec<Measurement> {
-    let of = |name: &'static str, batch_bytes: usize, synced, part, bar| {
-        Measurement::new([name], move |settings| measure(settings, name, batch_bytes, synced, part, bar))
-    };
-    vec![
-        of("append-64k", 64 * KIB, SyncPolicy::No, 1.0, 0.7),
-        // A sync of 64 KiB costs nearly as much as one of 1 MiB, so the full size would take too long.
-        of("append-64k-synced", 64 * KIB, SyncPolicy::Each, 1.0 / 16.0, 0.8),
-        of("append-1m-synced", KIB * KIB, SyncPolicy::Each, 0.5, 0.8),
-    ]
-}
-
-fn measure(
-    settings: &Settings,
-    name: &str,
-    batch_bytes: usize,
-    synced: SyncPolicy,
-    part: f64,
-    bar: f64,
-) -> Result<Vec<ResultRow>> {
-    let count = (settings.bytes as f64 * part) as u64 / batch_bytes as u64;
-    let bytes = count * batch_bytes as u64;
-    let (header, batch) = batch_of_len(batch_bytes)?;
-    let runtime = child::runtime(true)?;
-    let mut pairs = Pairs::default();
-    for _ in 0..settings.pairs {
-        let warm = runtime.block_on(page_cache::prepare_for_run(bytes))?;
-        let quire = time_appends(settings.dir.path(), header, &batch, count, synced)?;
+pub async fn measure(settings: &Settings, batch_bytes: u64, synced: SyncPolicy, part: f64) -> Result<Pairs> {
+    let (count, dir) = (settings.count(batch_bytes, part), settings.dir.path());
+    let bytes = count * batch_bytes;
+    let (header, batch) = batch_of_len(batch_bytes as usize)?;
+    let pair = async || {
+        let warm = page_cache::prepare_for_run(bytes).await?;
+        let quire = time_appends(dir, header, &batch, count, synced)?;
         drop(warm);
-        let warm = runtime.block_on(page_cache::prepare_for_run(bytes))?;
-        let bare =
-            AppendWorkload { payload: batch.clone(), count, files: 1, synced }.run(settings.dir.path())?;
-        drop(warm);
-        let rate = |took: Duration| bytes as f64 / took.as_secs_f64();
-        pairs.push(Pair { quire: rate(quire), bare: Some(rate(bare)) });
-    }
-    let (sync, bare) = match synced {
-        SyncPolicy::Each => ("a sync each", "pwritev and fdatasync each"),
-        _ => ("no sync", "pwritev"),
+        let _warm = page_cache::prepare_for_run(bytes).await?;
+        let bare = AppendWorkload { payload: batch.clone(), count, files: 1, synced }.run(dir)?;
+        Ok((bytes as f64 / quire.as_secs_f64(), bytes as f64 / bare.as_secs_f64()))
     };
-    Ok(vec![ResultRow {
-        name: name.to_owned(),
-        title: format!(
-            "append, batches of {}, {sync}, 1 log, 1 thread, {} a run",
-            bytesize::ByteSize(batch_bytes as u64),
-            bytesize::ByteSize(bytes),
-        ),
-        bare: bare.to_owned(),
-        unit: Unit::BytesPerSecond,
-        pairs,
-        bar: Goal::AtLeastOfBare(bar),
-        notes: Vec::new(),
-    }])
+    settings.repeat(pair).await
 }
 
 /// Builds a one-record batch of exactly `len` bytes.
@@ -117,20 +73,14 @@ fn time_appends(
         while let Err(refused) = log.append(batches, at) {
             ensure!(matches!(refused.kind, AppendErrorKind::NoSpaceYet), "{:?}", refused.kind);
             batches = refused.batches;
-            run_jobs(&mut log, false);
+            log.run_jobs(JobOptions { sync: false });
         }
         if synced == SyncPolicy::Each {
-            run_jobs(&mut log, true);
+            log.run_jobs(JobOptions { sync: true });
         }
     }
     let took = start.elapsed();
     drop(log);
     std::fs::remove_dir_all(&dir).context("the log's own directory")?;
     Ok(took)
-}
-
-fn run_jobs(log: &mut Log, sync: bool) {
-    while let Some(job) = log.next_job(JobOptions { sync }) {
-        log.complete(job.run());
-    }
 }

@@ -1,138 +1,62 @@
-//! Throughput of one consumer that reads a whole topic and verifies every checksum and hash chain link.
+//! `quire bench consume`, against bare quinn and bare reads. The consumer verifies every checksum and link of the chain.
 
 use anyhow::{Result, ensure};
+use quire_benches::bar::Pairs;
 use quire_benches::bare_disk;
 use quire_benches::bare_quic::{BareQuic, Direction, Tuning};
 use quire_benches::broker::BrokerProcess;
-use quire_benches::child;
-use quire_benches::load::{self, PreparedLoad, Run, Scenario};
-use quire_benches::page_cache::{self, WarmMemory};
-use quire_benches::row::{Goal, ResultRow};
-use quire_benches::runner::{Measurement, Settings};
-use quire_benches::series::{Pair, Pairs};
-use quire_benches::unit::{Unit, format_count};
+use quire_benches::load::{PreparedLoad, Scenario};
+use quire_benches::page_cache::{self, WarmMemory, disk_bytes_read};
+use quire_benches::runner::Settings;
 
-const RECORD_BYTES: u64 = 1024;
-
-/// Where the records are when they are fetched.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Residency {
-    PageCache,
-    Disk,
-}
-
-pub fn measurements() -> Vec<Measurement> {
-    let of = |residency, partitions: u32| {
-        let name = match residency {
-            Residency::PageCache => format!("consume-resident-{partitions}"),
-            Residency::Disk => format!("consume-cold-{partitions}"),
-        };
-        Measurement::new([name.clone()], move |settings| measure(settings, &name, residency, partitions))
+pub async fn from_page_cache(settings: &Settings, partitions: u64) -> Result<Pairs> {
+    let (quic, bytes) = (BareQuic::start(&Tuning::default()).await?, settings.bytes);
+    let (broker, mut load) = fill_topic(settings, partitions).await?;
+    let pair = async || {
+        let (run, read) = count_disk_reads(broker.pid()?, load.run(&broker)).await?;
+        ensure!(read < bytes / 50, "{read} of {bytes} bytes came from the disk: too little memory");
+        let bare = quic.transfer(Direction::Down, bytes, partitions).await?;
+        Ok((bytes as f64 / run.seconds, bytes as f64 / bare.as_secs_f64()))
     };
-    vec![
-        of(Residency::PageCache, 1),
-        of(Residency::PageCache, 8),
-        of(Residency::Disk, 1),
-        of(Residency::Disk, 8),
-    ]
+    settings.repeat(pair).await
 }
 
-fn measure(settings: &Settings, name: &str, residency: Residency, partitions: u32) -> Result<Vec<ResultRow>> {
-    let count = settings.bytes / RECORD_BYTES;
-    let bytes = count * RECORD_BYTES;
-    let mut pairs = Pairs::default();
-    let mut runs = Vec::new();
-    child::runtime(false)?.block_on(async {
-        let quic = BareQuic::start(&Tuning::default()).await?;
-        let mut broker = BrokerProcess::start(settings.dir.path()).await?.over_quic();
-        let mut load = fill_topic(&broker, partitions, count).await?;
-        for _ in 0..settings.pairs {
-            if residency == Residency::Disk {
-                // A restart unmaps the segments. Mapped pages cannot be evicted.
-                broker.restart().await?;
-            }
-            let run = run_consumer(&broker, &mut load, bytes, residency).await?;
-            let quire = bytes as f64 / run.seconds;
-            runs.push(run);
-            let bare = match residency {
-                Residency::PageCache => {
-                    let took = quic.transfer(Direction::Down, bytes, u64::from(partitions)).await?;
-                    bytes as f64 / took.as_secs_f64()
-                }
-                Residency::Disk => {
-                    broker.restart().await?;
-                    read_baseline(&broker, bytes).await?
-                }
-            };
-            pairs.push(Pair { quire, bare: Some(bare) });
-        }
-        anyhow::Ok(())
-    })?;
-    let (label, bare, bar) = match residency {
-        Residency::PageCache => ("resident", "bare quinn", 0.75),
-        Residency::Disk => ("cold", "sequential reads of 1 MiB of the same segment files, as cold", 0.7),
+pub async fn from_disk(settings: &Settings, partitions: u64) -> Result<Pairs> {
+    let (mut broker, mut load) = fill_topic(settings, partitions).await?;
+    let bytes = settings.bytes;
+    let pair = async || {
+        let warm = evict_segments(&mut broker, bytes).await?;
+        let (run, read_by_broker) = count_disk_reads(broker.pid()?, load.run(&broker)).await?;
+        drop(warm);
+        let _warm = evict_segments(&mut broker, bytes).await?;
+        let reading = async { Ok(bare_disk::read_all(&broker.segments()?)?) };
+        let ((total, took), read_bare) = count_disk_reads(std::process::id(), reading).await?;
+        let read = read_by_broker.min(read_bare);
+        ensure!(read >= bytes, "only {read} of {bytes} bytes came from the disk");
+        Ok((bytes as f64 / run.seconds, total as f64 / took.as_secs_f64()))
     };
-    Ok(vec![ResultRow {
-        name: name.to_owned(),
-        title: format!(
-            "consume, {label}, verified, records of {}, {}, 1 replica, 1 consumer, \
-             TLS 1.3 AES-128-GCM, {} a run",
-            bytesize::ByteSize(RECORD_BYTES),
-            format_count(partitions.into(), "partition"),
-            bytesize::ByteSize(bytes),
-        ),
-        bare: bare.to_owned(),
-        unit: Unit::BytesPerSecond,
-        pairs,
-        bar: Goal::AtLeastOfBare(bar),
-        notes: vec![load::format_cpu_costs(&runs)],
-    }])
+    settings.repeat(pair).await
 }
 
-async fn fill_topic(broker: &BrokerProcess, partitions: u32, count: u64) -> Result<PreparedLoad> {
-    let flags = format!(
-        "--sync interval --record-size {RECORD_BYTES} --partitions {partitions} --count {count} --warm-up 0"
-    );
-    let _warm = page_cache::prepare_for_run(count * RECORD_BYTES).await?;
-    let load = PreparedLoad::prepare(broker, Scenario::Consume, &flags).await?;
+async fn fill_topic(settings: &Settings, partitions: u64) -> Result<(BrokerProcess, PreparedLoad)> {
+    let count = settings.bytes / 1024;
+    let flags = format!("--sync interval --partitions {partitions} --count {count} --warm-up 0");
+    let broker = BrokerProcess::start(settings.dir.path()).await?.over_quic();
+    let _warm = page_cache::prepare_for_run(settings.bytes).await?;
+    let load = PreparedLoad::prepare(&broker, Scenario::Consume, &flags).await?;
     rustix::fs::sync();
-    Ok(load)
+    Ok((broker, load))
 }
 
-async fn run_consumer(
-    broker: &BrokerProcess,
-    load: &mut PreparedLoad,
-    bytes: u64,
-    residency: Residency,
-) -> Result<Run> {
-    let _warm = make_cold_if(residency, bytes).await?;
-    let read_before = page_cache::disk_bytes_read(broker.pid()?)?;
-    let run = load.run(broker).await?;
-    let read = page_cache::disk_bytes_read(broker.pid()?)? - read_before;
-    match residency {
-        Residency::PageCache => {
-            ensure!(read < bytes / 50, "{read} of {bytes} bytes came from the disk: too little memory");
-        }
-        Residency::Disk => ensure!(read >= bytes, "only {read} of {bytes} bytes came from the disk"),
-    }
-    Ok(run)
-}
-
-async fn read_baseline(broker: &BrokerProcess, bytes: u64) -> Result<f64> {
-    let segments = broker.segments()?;
-    let _warm = make_cold_if(Residency::Disk, bytes).await?;
-    let read_before = page_cache::disk_bytes_read(std::process::id())?;
-    let (total, took) = bare_disk::read_all(&segments)?;
-    let read = page_cache::disk_bytes_read(std::process::id())? - read_before;
-    ensure!(read >= bytes, "only {read} of {bytes} bytes came from the disk");
-    Ok(total as f64 / took.as_secs_f64())
-}
-
-/// For a cold read, drops the page cache and pre-faults memory for it.
-async fn make_cold_if(residency: Residency, bytes: u64) -> Result<Option<WarmMemory>> {
-    if residency == Residency::PageCache {
-        return Ok(None);
-    }
+async fn evict_segments(broker: &mut BrokerProcess, bytes: u64) -> Result<WarmMemory> {
+    // A restart unmaps the segments. Mapped pages cannot be evicted.
+    broker.restart().await?;
     page_cache::drop_all()?;
-    Ok(Some(page_cache::prepare_for_run(bytes).await?))
+    page_cache::prepare_for_run(bytes).await
+}
+
+/// Returns the result of `work`, and the bytes that process `pid` read from the disk meanwhile.
+async fn count_disk_reads<T>(pid: u32, work: impl Future<Output = Result<T>>) -> Result<(T, u64)> {
+    let before = disk_bytes_read(pid)?;
+    Ok((work.await?, disk_bytes_read(pid)? - before))
 }

@@ -1,181 +1,77 @@
-//! Produce throughput of one unthrottled producer with default batching, up to the last acknowledgement.
+//! `quire bench produce` without a rate, against bare quinn and bare writes.
 
-use std::time::Duration;
-
-use anyhow::Result;
+use anyhow::{Context, Result};
+use quire::bench::process::usage_of_process;
+use quire_benches::bar::Pairs;
 use quire_benches::bare_disk::{AppendWorkload, SyncPolicy};
 use quire_benches::bare_quic::{BareQuic, Direction, Tuning};
 use quire_benches::broker::BrokerProcess;
-use quire_benches::load::{self, PreparedLoad, Run, Scenario};
-use quire_benches::payload::incompressible_bytes;
-use quire_benches::row::{Goal, ResultRow};
-use quire_benches::runner::{Measurement, Settings};
-use quire_benches::series::{Pair, Pairs};
-use quire_benches::unit::{Unit, format_count};
-use quire_benches::{child, page_cache};
+use quire_benches::load::{PreparedLoad, Run, Scenario};
+use quire_benches::runner::Settings;
+use quire_benches::{incompressible_bytes, page_cache};
 use quire_protocol::limits::BATCH_BYTES_TARGET;
 
-#[derive(Debug, Clone)]
-struct ProduceCase {
-    name: String,
-    sync: &'static str,
-    record_bytes: usize,
-    partitions: u32,
-    /// The fraction of `--bytes` that one run writes.
-    part: f64,
-    baseline: Baseline,
-    unit: Unit,
-    bar: Goal,
+/// The baseline is the slower of the network and the disk.
+pub async fn sync_interval(settings: &Settings, partitions: u64) -> Result<Pairs> {
+    let (quic, bytes) = (BareQuic::start(&Tuning::default()).await?, settings.bytes);
+    let flags = format!("--sync interval --partitions {partitions}");
+    let pair = async || {
+        let quire = produce(settings, 1024, bytes / 1024, &flags).await?.seconds;
+        let network = quic.transfer(Direction::Up, bytes, partitions).await?.as_secs_f64();
+        let disk = time_writes(settings, partitions, SyncPolicy::EverySecond).await?;
+        Ok((bytes as f64 / quire, bytes as f64 / network.max(disk)))
+    };
+    settings.repeat(pair).await
 }
 
-/// The bare operation that a benchmark is compared with.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Baseline {
-    /// The same bytes over bare quinn.
-    Quic,
-    /// The same bytes to files, with one write and one sync per batch.
-    Disk,
-    /// The slower of bare quinn and of writes that are synced once a second.
-    QuicOrDisk,
+pub async fn small_records(settings: &Settings, record_bytes: u64, part: f64) -> Result<Pairs> {
+    let (quic, count) = (BareQuic::start(&Tuning::default()).await?, settings.count(record_bytes, part));
+    let pair = async || {
+        let quire = produce(settings, record_bytes, count, "").await?.seconds;
+        let bare = quic.transfer(Direction::Up, count * record_bytes, 1).await?.as_secs_f64();
+        Ok((count as f64 / quire, count as f64 / bare))
+    };
+    settings.repeat(pair).await
 }
 
-pub fn measurements() -> Vec<Measurement> {
-    let interval = |partitions| ProduceCase {
-        name: format!("produce-interval-{partitions}"),
-        sync: "interval",
-        record_bytes: 1024,
-        partitions,
-        part: 1.0,
-        baseline: Baseline::QuicOrDisk,
-        unit: Unit::BytesPerSecond,
-        bar: Goal::AtLeastOfBare(0.7),
+pub async fn large_records(settings: &Settings, partitions: u64) -> Result<Pairs> {
+    let (record_bytes, flags) = (64 << 10, format!("--partitions {partitions}"));
+    let pair = async || {
+        let quire = produce(settings, record_bytes, settings.bytes / record_bytes, &flags).await?.seconds;
+        let bare = time_writes(settings, partitions, SyncPolicy::Each).await?;
+        Ok((settings.bytes as f64 / quire, settings.bytes as f64 / bare))
     };
-    let always = |name: &str, record_bytes, part, bar| ProduceCase {
-        name: name.to_owned(),
-        sync: "always",
-        record_bytes,
-        partitions: 1,
-        part,
-        baseline: Baseline::Quic,
-        unit: Unit::RecordsPerSecond,
-        bar: Goal::AtLeast(bar),
-    };
-    let large = |partitions| ProduceCase {
-        name: format!("produce-always-64k-{partitions}"),
-        sync: "always",
-        record_bytes: 64 << 10,
-        partitions,
-        part: 1.0,
-        baseline: Baseline::Disk,
-        unit: Unit::BytesPerSecond,
-        bar: Goal::AtLeastOfBare(0.7),
-    };
-    [
-        interval(1),
-        interval(8),
-        always("produce-always-1k", 1024, 0.5, 400_000.0),
-        always("produce-always-100b", 100, 0.125, 1_500_000.0),
-        large(1),
-        large(8),
-    ]
-    .into_iter()
-    .map(|produce| Measurement::new([produce.name.clone()], move |settings| produce.measure(settings)))
-    .collect()
+    settings.repeat(pair).await
 }
 
-impl ProduceCase {
-    fn measure(&self, settings: &Settings) -> Result<Vec<ResultRow>> {
-        let count = (settings.bytes as f64 * self.part) as u64 / self.record_bytes as u64;
-        let bytes = count * self.record_bytes as u64;
-        let mut pairs = Pairs::default();
-        let mut runs = Vec::new();
-        let mut lower = Vec::new();
-        child::runtime(false)?.block_on(async {
-            let quic = BareQuic::start(&Tuning::default()).await?;
-            for _ in 0..settings.pairs {
-                let run = self.run(settings, count).await?;
-                let took = Duration::from_secs_f64(run.seconds);
-                runs.push(run);
-                let (bare, what) = self.run_baseline(settings, &quic, bytes).await?;
-                lower.push(what);
-                let rate = |took: Duration| match self.unit {
-                    Unit::RecordsPerSecond => count as f64 / took.as_secs_f64(),
-                    _ => bytes as f64 / took.as_secs_f64(),
-                };
-                pairs.push(Pair { quire: rate(took), bare: Some(rate(bare)) });
-            }
-            anyhow::Ok(())
-        })?;
-        let mut notes = vec![load::format_cpu_costs(&runs)];
-        if self.baseline == Baseline::QuicOrDisk {
-            notes.push(format!("the lower one was: {}", lower.join(", ")));
-        }
-        Ok(vec![ResultRow {
-            name: self.name.clone(),
-            title: self.title(bytes),
-            bare: self.baseline_description().to_owned(),
-            unit: self.unit,
-            pairs,
-            bar: self.bar,
-            notes,
-        }])
-    }
+/// Both sides encrypt and send the same values. The difference is batching, checksums, acknowledgements, and the
+/// generation and timing of each record.
+pub async fn client_cpu(settings: &Settings, record_bytes: u64, part: f64) -> Result<Pairs> {
+    let (quic, count) = (BareQuic::start(&Tuning::default()).await?, settings.count(record_bytes, part));
+    let usage = || usage_of_process(std::process::id()).context("this process's CPU time is unknown");
+    let pair = async || {
+        let quire = produce(settings, record_bytes, count, "").await?.client.cpu_seconds;
+        let before = usage()?.cpu_seconds;
+        quic.transfer(Direction::Up, count * record_bytes, 1).await?;
+        let bare = usage()?.cpu_seconds - before;
+        Ok((quire * 1e6 / count as f64, bare * 1e6 / count as f64))
+    };
+    settings.repeat(pair).await
+}
 
-    fn title(&self, bytes: u64) -> String {
-        format!(
-            "produce, sync = {}, records of {}, batches of {}, {}, 1 replica, 1 producer, TLS 1.3 AES-128-GCM, \
-             {} a run",
-            self.sync,
-            bytesize::ByteSize(self.record_bytes as u64),
-            bytesize::ByteSize(BATCH_BYTES_TARGET as u64),
-            format_count(self.partitions.into(), "partition"),
-            bytesize::ByteSize(bytes),
-        )
-    }
+async fn produce(settings: &Settings, record_bytes: u64, count: u64, flags: &str) -> Result<Run> {
+    let flags = format!("{flags} --record-size {record_bytes} --count {count} --warm-up 10ms");
+    let broker = BrokerProcess::start(settings.dir.path()).await?.over_quic();
+    let mut load = PreparedLoad::prepare(&broker, Scenario::Produce, &flags).await?;
+    let _warm = page_cache::prepare_for_run(count * record_bytes).await?;
+    load.run(&broker).await
+}
 
-    fn baseline_description(&self) -> &'static str {
-        match self.baseline {
-            Baseline::Quic => "bare quinn",
-            Baseline::Disk => "a write and fdatasync for each batch, a thread a partition",
-            Baseline::QuicOrDisk => "the lower of bare quinn and of pwritev with an fdatasync a second",
-        }
-    }
-
-    async fn run(&self, settings: &Settings, count: u64) -> Result<Run> {
-        let ProduceCase { sync, record_bytes, partitions, .. } = self;
-        let flags = format!(
-            "--sync {sync} --record-size {record_bytes} --partitions {partitions} --count {count} --warm-up 10ms"
-        );
-        let broker = BrokerProcess::start(settings.dir.path()).await?.over_quic();
-        let mut load = PreparedLoad::prepare(&broker, Scenario::Produce, &flags).await?;
-        let _warm = page_cache::prepare_for_run(count * self.record_bytes as u64).await?;
-        load.run(&broker).await
-    }
-
-    /// Runs the baseline, and returns the time and name of its slower operation.
-    async fn run_baseline(
-        &self,
-        settings: &Settings,
-        quic: &BareQuic,
-        bytes: u64,
-    ) -> Result<(Duration, &'static str)> {
-        let _warm = page_cache::prepare_for_run(bytes).await?;
-        let over_quic = match self.baseline {
-            Baseline::Disk => Duration::ZERO,
-            _ => quic.transfer(Direction::Up, bytes, u64::from(self.partitions)).await?,
-        };
-        let synced = match self.baseline {
-            Baseline::Quic => return Ok((over_quic, "quinn")),
-            Baseline::Disk => SyncPolicy::Each,
-            Baseline::QuicOrDisk => SyncPolicy::EverySecond,
-        };
-        let appends = AppendWorkload {
-            payload: incompressible_bytes(BATCH_BYTES_TARGET, 3),
-            count: bytes / BATCH_BYTES_TARGET as u64,
-            files: self.partitions as usize,
-            synced,
-        };
-        let to_disk = appends.run(settings.dir.path())?;
-        Ok(if to_disk > over_quic { (to_disk, "disk") } else { (over_quic, "quinn") })
-    }
+/// Returns the seconds that it takes to write a run's bytes to `files` files, one batch at a time.
+async fn time_writes(settings: &Settings, files: u64, synced: SyncPolicy) -> Result<f64> {
+    let _warm = page_cache::prepare_for_run(settings.bytes).await?;
+    let payload = incompressible_bytes(BATCH_BYTES_TARGET, 3);
+    let count = settings.bytes / BATCH_BYTES_TARGET as u64;
+    let writes = AppendWorkload { payload, count, files: files as usize, synced };
+    Ok(writes.run(settings.dir.path())?.as_secs_f64())
 }

@@ -4,59 +4,28 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
+use quire_benches::bar::Pairs;
 use quire_benches::broker::{BrokerProcess, TOPIC};
-use quire_benches::child;
-use quire_benches::payload::RecordGenerator;
-use quire_benches::row::{Goal, ResultRow};
-use quire_benches::runner::{Measurement, Settings};
-use quire_benches::series::{Pair, Pairs};
-use quire_benches::unit::{Unit, format_count};
-use quire_client::{GroupConsumerBuilder, Record};
+use quire_benches::load::{PreparedLoad, Scenario};
+use quire_benches::runner::Settings;
+use quire_client::{Client, GroupConsumerBuilder};
 
-const RECORD_BYTES: u64 = 100;
-const PARTITIONS: u32 = 8;
 const WORKERS: usize = 32;
 
-pub fn measurements() -> Vec<Measurement> {
-    let with_keys = |name: &'static str, keys: u64| {
-        Measurement::new([name], move |settings| measure(settings, name, keys))
-    };
-    vec![with_keys("worker-pool-many-keys", 100_000), with_keys("worker-pool-one-key", 1)]
-}
-
-fn measure(settings: &Settings, name: &str, keys: u64) -> Result<Vec<ResultRow>> {
-    let count = settings.bytes / 16 / RECORD_BYTES;
-    let mut pairs = Pairs::default();
-    child::runtime(false)?.block_on(async {
-        let broker = BrokerProcess::start(settings.dir.path()).await?;
-        let client = broker.client_with_topic(PARTITIONS).await?;
-        let (producer, records) = (client.producer().build(), RecordGenerator::new(RECORD_BYTES as usize));
-        for number in 0..count {
-            let key = Some(format!("customer-{}", number % keys).into());
-            let _delivery = producer.enqueue(TOPIC, Record { key, ..records.record(number) }).await?;
-        }
-        producer.close().await?;
-        let group = |name: String| client.consumer().group(name).topics([TOPIC]);
-        for pair in 0..settings.pairs {
-            let quire = measure_pool(group(format!("pool-{pair}")), count).await?;
-            let bare = tokio::spawn(measure_plain_loop(group(format!("loop-{pair}")), count)).await??;
-            pairs.push(Pair { quire, bare: Some(bare) });
-        }
-        anyhow::Ok(())
-    })?;
-    Ok(vec![ResultRow {
-        name: name.to_owned(),
-        title: format!(
-            "worker pool, {WORKERS} workers, a handler that does nothing, records of {RECORD_BYTES} B, {}, {PARTITIONS} partitions, \
-             {count} records a run",
-            format_count(keys, "key")
-        ),
-        bare: "the plain loop of a group consumer".to_owned(),
-        unit: Unit::RecordsPerSecond,
-        pairs,
-        bar: Goal::AtLeastOfBare(0.5),
-        notes: Vec::new(),
-    }])
+pub async fn measure(settings: &Settings, keys: u64) -> Result<Pairs> {
+    let count = settings.count(100, 1.0 / 16.0);
+    let broker = BrokerProcess::start(settings.dir.path()).await?;
+    let flags = format!("--record-size 100 --partitions 8 --keys {keys} --count {count}");
+    PreparedLoad::prepare(&broker, Scenario::Consume, &flags).await?;
+    let client = Client::connect_with(broker.profile()?).await?;
+    let group = |name: String| client.consumer().group(name).topics([TOPIC]);
+    let mut pairs = Pairs::new();
+    for pair in 0..settings.pairs {
+        let quire = measure_pool(group(format!("pool-{pair}")), count).await?;
+        let bare = tokio::spawn(measure_plain_loop(group(format!("loop-{pair}")), count)).await??;
+        pairs.push((quire, bare));
+    }
+    Ok(pairs)
 }
 
 /// Both sides are timed from the first assignment on, so that joining the group does not count.
