@@ -111,9 +111,16 @@ const problemsOfPage = new WeakMap();
  * @param {TestContext} test @param {string} link
  */
 export async function signIn(test, link) {
+  const page = await open(test, link);
+  await page.locator("header.top").waitFor();
+  return page;
+}
+
+/** Opens an address in a new browser, and collects the page's problems for `inspect`. @param {TestContext} test @param {string} link */
+export async function open(test, link) {
   const { origin } = new URL(link);
   const browser = await startBrowser(test);
-  const page = await browser.newPage({ baseURL: origin, viewport: { width: 1440, height: 900 } });
+  const page = await browser.newPage({ baseURL: new URL("/", link).href, viewport: { width: 1440, height: 900 } });
   /** @type {string[]} */
   const problems = [];
   problemsOfPage.set(page, problems);
@@ -126,7 +133,6 @@ export async function signIn(test, link) {
     await page.route("**/assets/*", (route) => route.fulfill({ path: join(assets, basename(new URL(route.request().url()).pathname)) }));
   }
   await page.goto(link);
-  await page.locator("header.top").waitFor();
   return page;
 }
 

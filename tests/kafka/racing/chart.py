@@ -1,4 +1,7 @@
-"""Draws a race's medians as an SVG image: horizontal bars from zero, with one scale for each panel."""
+"""Draws a race's medians as an SVG image: horizontal bars from zero, with one scale for each panel.
+
+The README shows the image, and an image cannot run the script that draws the console's charts.
+"""
 from html import escape
 from typing import NamedTuple
 

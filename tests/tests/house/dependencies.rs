@@ -84,6 +84,7 @@ const CRATE_RULES: &[CrateRules] = &[
             "quire-broker",
             "quire-client",
             "quire-command",
+            "quire-console",
             "quire-drill",
         ],
         may_not_touch: FORBIDDEN_IN_TOOLS,

@@ -32,7 +32,8 @@ const WARM_UP_DEFAULT: Duration = Duration::from_secs(1);
 #[derive(Debug, Clone, Args)]
 pub struct LoadArgs {
     /// Producers, each with a connection of its own
-    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=CLIENTS_MAX), help_heading = "Load")]
+    #[arg(long, value_name = "N", default_value_t = 1)]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=CLIENTS_MAX), help_heading = "Load")]
     producers: u32,
     /// Consumers, each with a connection of its own; they share out the partitions [default: 1; produce: none]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=CLIENTS_MAX), help_heading = "Load")]
@@ -65,7 +66,8 @@ pub struct LoadArgs {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..), help_heading = "Load")]
     prefill: Option<u64>,
     /// The topic's partitions
-    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=i64::from(limits::TOPIC_PARTITIONS_MAX)), help_heading = "Topic and connections")]
+    #[arg(long, value_name = "N", default_value_t = 1)]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=i64::from(limits::TOPIC_PARTITIONS_MAX)), help_heading = "Topic and connections")]
     partitions: u32,
     /// Whether an acknowledgement waits for the disk (always) or for the page cache (interval)
     #[arg(
@@ -77,7 +79,8 @@ pub struct LoadArgs {
     )]
     sync: Vec<SyncArg>,
     /// Replicas of each partition; the benchmark starts as many brokers for itself
-    #[arg(long, value_name = "N", value_delimiter = ',', default_value = "1", value_parser = clap::value_parser!(u32).range(1..=limits::REPLICAS_MAX as i64), help_heading = "Topic and connections")]
+    #[arg(long, value_name = "N", value_delimiter = ',', default_value = "1")]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=limits::REPLICAS_MAX as i64), help_heading = "Topic and connections")]
     replicas: Vec<u32>,
     /// Another setting of the topic, e.g. retention.bytes=1073741824; may be repeated
     #[arg(long, value_name = "KEY=VALUE", value_parser = parse_key_value, help_heading = "Topic and connections")]
@@ -98,7 +101,8 @@ pub struct LoadArgs {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..), help_heading = "Measurement")]
     count: Option<u64>,
     /// Repetitions, of which the median counts
-    #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=1000), help_heading = "Measurement")]
+    #[arg(long, value_name = "N", default_value_t = 3)]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=1000), help_heading = "Measurement")]
     repeat: u32,
     /// Load before each measurement [default: 1s]
     #[arg(long, value_name = "TIME", value_parser = seconds_or_duration, help_heading = "Measurement")]

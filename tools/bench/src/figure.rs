@@ -87,6 +87,11 @@ pub struct Figure {
 }
 
 impl Figure {
+    /// Returns the figure with this name in `--json`.
+    pub fn by_key(key: &str) -> Option<&'static Figure> {
+        FIGURES.iter().find(|figure| figure.key == key)
+    }
+
     /// Returns the values of all repetitions of a report; `None` if any repetition lacks one.
     pub fn values_in(&self, report: &Report) -> Option<FigureValues> {
         FigureValues::new(report.runs.iter().map(self.of_run).collect::<Option<Vec<f64>>>()?)
@@ -288,7 +293,7 @@ pub fn headline_figure(report: &Report) -> Option<&'static Figure> {
 /// Returns the index of the median repetition by throughput, or by p99 at a fixed rate. The first wins a tie.
 pub fn median_run(report: &Report) -> usize {
     let is_tail = |figure: &&Figure| ["end_to_end_p99_us", "acknowledgement_p99_us"].contains(&figure.key);
-    // Reversed, to prefer the end-to-end latency.
+    // At a fixed rate all repetitions have the same throughput. The search is reversed to prefer the end-to-end latency.
     let tail = FIGURES.iter().rev().filter(|_| report.settings.rate.is_some()).filter(is_tail);
     let tail = tail.into_iter().find(|figure| figure.values_in(report).is_some());
     let Some(figure) = tail.or_else(|| headline_figure(report)) else { return 0 };

@@ -24,11 +24,6 @@ pub fn count(value: f64) -> String {
     format_trimmed(value, COUNT_UNITS)
 }
 
-/// Formats a throughput: `452 MB/s`.
-pub fn bytes_per_second(value: f64) -> String {
-    format_trimmed(value, BYTES_PER_SECOND)
-}
-
 /// Formats an amount of memory: `48.2 MiB`.
 pub fn memory(bytes: f64) -> String {
     format_trimmed(bytes, MEMORY_UNITS)
@@ -42,11 +37,6 @@ pub fn latency(microseconds: f64) -> String {
 /// Formats a ratio: `1.24×`, `12.5×`, `0.087×`.
 pub fn ratio(value: f64) -> String {
     format!("{}×", format_padded(value, &[(1.0, "")]))
-}
-
-/// Formats a fraction as a percentage: 0.0237 is `2.4 %`.
-pub fn percentage(value: f64) -> String {
-    format!("{} %", number(round_significant(value * 100.0, 2)))
 }
 
 /// Formats a measurement with trailing zeros, `3.40 ms`, so that a column's values have the same precision.
@@ -123,8 +113,8 @@ mod tests {
     fn memory_is_binary_and_throughput_decimal() {
         assert_eq!(memory(50_541_363.0), "48.2 MiB");
         assert_eq!(memory(1024.0 * 1024.0), "1 MiB");
-        assert_eq!(bytes_per_second(451_840_000.0), "452 MB/s");
-        assert_eq!(bytes_per_second(1_806_000_000.0), "1.81 GB/s");
+        assert_eq!(format_padded(451_840_000.0, BYTES_PER_SECOND), "452 MB/s");
+        assert_eq!(format_padded(1_806_000_000.0, BYTES_PER_SECOND), "1.81 GB/s");
     }
 
     #[test]
@@ -138,21 +128,14 @@ mod tests {
     }
 
     #[test]
-    fn ratios_and_shares_are_short() {
+    fn ratios_are_short() {
         assert_eq!([1.2374, 0.0871, 12.49, 1.0].map(ratio), ["1.24×", "0.0871×", "12.5×", "1.00×"]);
-        assert_eq!(percentage(0.02371), "2.4 %");
     }
 
     #[test]
     fn extreme_values_stay_short() {
         for value in [f64::MAX, f64::MIN_POSITIVE, -5.0, f64::INFINITY, 1e-300] {
-            for shown in [
-                count(value),
-                latency(value),
-                format_padded(value, MEMORY_UNITS),
-                ratio(value),
-                percentage(value),
-            ] {
+            for shown in [count(value), latency(value), format_padded(value, MEMORY_UNITS), ratio(value)] {
                 assert!(shown.chars().count() < 30, "{shown}");
             }
         }

@@ -27,7 +27,7 @@ pub fn summarize(runs: &[Run]) -> Summary {
     }
 }
 
-fn latency_summary(runs: &[Run], kind: LatencyKind) -> Option<LatencySummary> {
+pub(crate) fn latency_summary(runs: &[Run], kind: LatencyKind) -> Option<LatencySummary> {
     let every = |figure: fn(&Latency) -> f64| {
         let of_run = |run: &Run| run.latencies.iter().find(|latency| latency.kind == kind).map(figure);
         spread(&runs.iter().map(of_run).collect::<Option<Vec<f64>>>()?)

@@ -15,7 +15,7 @@ use super::report::Second;
 
 /// How often memory is sampled and the progress line is updated.
 const TICKS_PER_SECOND: u32 = 5;
-/// A final interval shorter than this is merged into the previous second.
+/// A final interval shorter than this is merged into the previous second, because its rate would be unreliable.
 const SECOND_MIN: Duration = Duration::from_millis(50);
 
 /// The sampler's inputs.

@@ -71,3 +71,8 @@ pub fn addresses(extension: &str) -> impl Iterator<Item = String> {
     let matching = ASSETS.iter().filter(move |asset| asset.path.ends_with(extension));
     matching.map(|asset| format!("{PREFIX}{}?v={:x}", asset.path, *VERSION))
 }
+
+/// Concatenates the assets whose names end with `suffix`.
+pub fn contents(suffix: &str) -> String {
+    ASSETS.iter().filter(|asset| asset.path.ends_with(suffix)).map(|asset| asset.content).collect()
+}

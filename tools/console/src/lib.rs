@@ -9,6 +9,8 @@
 //! The console holds no connection of its own and no permission beyond the client's.
 #![forbid(unsafe_code)]
 
+pub mod document;
+
 mod access;
 mod address;
 mod assets;

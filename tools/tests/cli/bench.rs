@@ -181,9 +181,7 @@ fn matrix_continues_after_failed_combination() {
     assert!(rows[0].contains(" 1 KiB  ") && !rows[0].contains('!'), "what was measured: {out}");
     assert!(rows[1].contains("! not measured: ") && rows[1].contains("INVALID_REPLICA_COUNT"), "{out}");
     assert!(err.contains("error: "), "{err}");
-    assert!(
-        fs::read_to_string(&page).expect("it was written").contains("<b class=\"warn\">Not measured</b>")
-    );
+    assert!(fs::read_to_string(&page).expect("it was written").contains("<strong>Not measured</strong>"));
     assert_eq!(dev.home.stdout(&["topic", "list"]), "");
 }
 

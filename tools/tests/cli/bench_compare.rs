@@ -63,7 +63,7 @@ fn a_page_is_written_and_can_be_compared_again() {
         .success();
     assert!(text(&ran.get_output().stderr).contains("both.html"), "it says where the page is");
     let html = std::fs::read_to_string(&page).expect("it was written");
-    assert!(html.contains("<h1>Sync: always beside interval</h1>") && html.contains("<svg"));
+    assert!(html.contains("<h1><bdi>Sync: always beside interval</bdi></h1>") && html.contains("<svg"));
     let [files, pages] =
         [run_compare(&home, &[&fixture("always"), &fixture("interval")]), run_compare(&home, &[path(&page)])];
     assert_eq!(files["figures"], pages["figures"]);

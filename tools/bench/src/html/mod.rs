@@ -1,27 +1,24 @@
-//! The HTML report: one file that needs no network and no script, for light mode, dark mode and print.
+//! The HTML report: one file that needs no network, with the console's style and charts.
 //!
-//! `single` shows one report in full, and `comparison` several side by side. Each SVG chart is drawn for wide
-//! and for narrow screens. The page embeds its reports as JSON, so that `quire bench compare` can read it.
+//! `single` shows one report in full, and `comparison` several side by side. The page embeds its reports as JSON, so that
+//! `quire bench compare` can read it.
 
-mod bars;
 mod charts;
 mod comparison;
 mod distribution;
-mod plot;
-mod scale;
+mod elements;
 mod single;
-mod svg;
 mod tables;
 mod timeline;
 
 use std::path::Path;
 
+use maud::{PreEscaped, html};
 use quire_command::failure::Failure;
-
-use svg::escape;
+use quire_console::document;
 
 use super::report::Report;
-use super::{FailedCombination, title};
+use super::{FailedCombination, remark, title};
 
 const STYLE: &str = include_str!("style.css");
 const DATA_BEGIN: &str = "<script type=\"application/json\" id=\"quire-bench\">";
@@ -32,23 +29,32 @@ const DATA_END: &str = "</script>";
 /// # Panics
 /// If `reports` is empty.
 pub fn render(reports: &[Report], missing: &[FailedCombination]) -> String {
-    let (title, body) = match reports {
-        [] => panic!("a page is of one report or more"),
-        [report] => (report.title.clone(), single::page(report, missing)),
-        reports => (comparison::title(reports), comparison::page(reports, missing)),
+    let describe =
+        |failed: &FailedCombination| format!("{}: {}", title::format_title(&failed.settings), failed.why);
+    let warnings = html! {
+        (elements::warning_box("Not measured", &Vec::from_iter(missing.iter().map(describe))))
+        (elements::warning_box("Read with care", &remark::warnings_for(reports)))
     };
-    format!(
-        "<!doctype html>\n<html lang=\"en\">\n<head>\n<meta charset=\"utf-8\">\n\
-         <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\">\n\
-         <meta name=\"generator\" content=\"quire bench {version}\">\n\
-         <title>{title}</title>\n<style>\n{STYLE}</style>\n</head>\n<body>\n{body}\
-         <footer>Made by <code>quire bench</code> {version}. The data is in this file: \
-         <code>quire bench compare THIS.html OTHER.json</code> reads it again.</footer>\n\
-         {DATA_BEGIN}{data}{DATA_END}\n</body>\n</html>\n",
-        version = env!("CARGO_PKG_VERSION"),
-        title = escape(&title),
-        data = embeddable_json(reports),
-    )
+    let (title, content) = match reports {
+        [] => panic!("a page is of one report or more"),
+        [report] => (report.title.clone(), single::page(report, warnings)),
+        reports => (comparison::title(reports), comparison::page(reports, warnings)),
+    };
+    let version = env!("CARGO_PKG_VERSION");
+    let head = html! {
+        meta name="generator" content={ "quire bench " (version) };
+        style { (PreEscaped(STYLE)) }
+        (PreEscaped([DATA_BEGIN, &embeddable_json(reports), DATA_END].concat()))
+    };
+    let body = html! {
+        (content)
+        (elements::glossary())
+        footer.muted {
+            "Made by " code { "quire bench" } " " (version) ". The data is in this file: "
+            code { "quire bench compare THIS.html OTHER.json" } " reads it again."
+        }
+    };
+    document::render(&title, head, body)
 }
 
 /// Writes the page to a file.
@@ -61,26 +67,6 @@ pub fn extract_embedded_json(page: &str) -> Option<&str> {
     let start = page.find(DATA_BEGIN)? + DATA_BEGIN.len();
     let length = page[start..].find(DATA_END)?;
     Some(&page[start..start + length])
-}
-
-/// Returns a box of warnings under `heading`, or an empty string if there are none.
-fn warning_box(heading: &str, lines: &[String]) -> String {
-    if lines.is_empty() {
-        return String::new();
-    }
-    let lines = lines.iter().map(|line| format!("<p>{}</p>", escape(line)));
-    format!(
-        "<div class=\"callout\"><p><b class=\"warn\">{heading}</b></p>{}</div>\n",
-        lines.collect::<String>()
-    )
-}
-
-/// Returns a box with the combinations that could not be measured, and their errors.
-fn failures_callout(missing: &[FailedCombination]) -> String {
-    let lines = missing
-        .iter()
-        .map(|FailedCombination { settings, why }| format!("{}: {why}", title::format_title(settings)));
-    warning_box("Not measured", &lines.collect::<Vec<_>>())
 }
 
 /// Serializes the reports as JSON, escaped so that it cannot close the `<script>` element.
@@ -99,8 +85,10 @@ mod tests {
         sample::report("T", &[100.0, 105.0, 110.0, 115.0, 120.0])
     }
 
+    /// Returns a page's body, without the elements that isolate users' text.
     fn page_of(reports: &[Report]) -> String {
-        render(reports, &[])
+        let page = render(reports, &[]);
+        page[page.find("<body>").expect("a body")..].replace("<bdi>", "").replace("</bdi>", "")
     }
 
     /// Returns the part of a page from `heading` to the next heading.
@@ -111,16 +99,19 @@ mod tests {
     }
 
     #[test]
-    fn page_has_no_external_resources_or_scripts() {
+    fn page_has_no_external_resources() {
         for reports in [vec![five_runs()], vec![five_runs(), five_runs()], vec![five_runs(); 9]] {
-            let page = page_of(&reports);
+            let page = render(&reports, &[]);
+            let script =
+                &page[page.find("<script").expect("a script")..page.find(DATA_END).expect("its end")];
+            assert!(page.contains("content=\"default-src 'none'; "), "the script can load nothing");
             for outside in
-                ["http:", "https:", "//", "src=", "href=", "url(", "@import", "<link", "<iframe", "onload"]
+                ["http:", "https:", "\"//", "src=", "href=", "url(", "@import", "<link", "<iframe", "onload"]
             {
                 let data = extract_embedded_json(&page).expect("it carries its data");
-                assert!(!page.replace(data, "").contains(outside), "{outside}");
+                assert!(!page.replace(data, "").replace(script, "").contains(outside), "{outside}");
             }
-            assert_eq!(page.matches("<script").count(), 1, "the data alone");
+            assert_eq!(page.matches("<script").count(), 2, "the charts and the data");
         }
     }
 
@@ -128,12 +119,11 @@ mod tests {
     fn every_repetition_is_drawn_and_listed() {
         let page = page_of(&[five_runs()]);
         let throughput = section(&page, "Throughput");
-        // Each chart is drawn twice, for wide and narrow screens.
-        assert_eq!(throughput.matches("class=\"line c0 faint\"").count(), 2 * 4);
-        assert_eq!(throughput.matches("class=\"line c0\"").count(), 2);
+        assert_eq!(throughput.matches("&quot;faint&quot;").count(), 4);
+        assert_eq!(throughput.matches("&quot;strong&quot;").count(), 1);
         assert!(throughput.contains("strong line: repetition 3, the median; faint: the other 4"));
         let percentiles = section(&page, "Latency until acknowledged");
-        assert!(percentiles.matches("class=\"line c0 faint\"").count() >= 2 * 4);
+        assert!(percentiles.matches("&quot;faint&quot;").count() >= 4);
         let listed = section(&page, "Every repetition");
         for rate in ["100/s", "105/s", "110/s", "115/s", "120/s"] {
             assert!(listed.contains(&format!("<td class=\"number\">{rate}</td>")), "{rate}: {listed}");
@@ -144,8 +134,8 @@ mod tests {
     #[test]
     fn the_headline_is_a_median_with_its_spread() {
         let page = page_of(&[five_runs()]);
-        assert!(page.contains("<div class=\"figure\">110 <span>records/s</span></div>"), "{page}");
-        assert!(page.contains("<p>100/s – 120/s</p>"));
+        assert!(page.contains("<dd>110 records/s<"), "{page}");
+        assert!(page.contains("<small>100/s – 120/s</small>"));
         assert!(page.contains("medians of 5 repetitions"));
         assert!(page_of(&[sample::report("T", &[1.0])]).contains("one repetition: no spread is known"));
     }
@@ -160,9 +150,9 @@ mod tests {
         report.settings.sync = evil.to_owned();
         report.version = evil.to_owned();
         for reports in [vec![report.clone()], vec![five_runs(), report.clone()], vec![report; 8]] {
-            let page = page_of(&reports);
+            let page = render(&reports, &[]);
             assert!(!page.contains("<script>") && !page.contains("<b title"), "{page}");
-            assert_eq!(page.matches("</script>").count(), 1);
+            assert_eq!(page.matches("</script>").count(), 2);
             let back: Vec<Report> =
                 serde_json::from_str(extract_embedded_json(&page).expect("it is there")).expect("JSON");
             assert_eq!(back, reports, "and the data is as it was");
@@ -179,7 +169,7 @@ mod tests {
         let page = page_of(&[report.clone()]);
         assert!(page.contains("✗ verification found faults") && page.contains("✗ 12 records failed"));
         assert!(section(&page, "Every repetition").contains("3 lost, 1,500 out of order"));
-        assert!(page_of(&[five_runs(), report]).contains("<b class=\"bad\">verification found faults</b>"));
+        assert!(page_of(&[five_runs(), report]).contains("bad\">✗ verification found faults"));
     }
 
     #[test]
@@ -213,7 +203,9 @@ mod tests {
         let figures = section(&page, "Every figure");
         assert!(figures.contains("<small class=\"good\">2.00× better</small>"), "{figures}");
         assert!(figures.contains("<small class=\"\">1.11× within spread</small>"), "{figures}");
-        assert!(section(&page, "At a glance").contains(">≈ 1.11×</text>"));
+        assert!(section(&page, "At a glance").contains(">≈ 1.11×</td>"));
+        // Bars start at zero, and the fastest repetition has the full width.
+        assert!(section(&page, "At a glance").contains("width=\"45.8%\"></rect><line x1=\"41.7%\""));
     }
 
     #[test]
@@ -248,7 +240,7 @@ mod tests {
         });
         let page = page_of(&reports);
         let glance = section(&page, "At a glance");
-        assert!(glance.contains("G  131,072 B") && glance.contains("Produced, bytes"), "{glance}");
+        assert!(glance.contains("G</span>131,072 B") && glance.contains("Produced, bytes"), "{glance}");
         assert!(!page.contains("<h2>Throughput</h2>"), "seven reports are not overlaid");
     }
 

@@ -1,87 +1,106 @@
 //! The tables of the HTML report.
 
+use maud::{Markup, html};
 use quire_command::output;
+use quire_console::document::{table, text};
 
-use super::charts::{colour, format_spread};
-use super::svg::escape;
+use super::elements;
 use crate::compare::report_label;
-use crate::figure::{FIGURES, Figure, median_run};
-use crate::report::{Report, Run, Verification};
+use crate::figure::{Comparison, FIGURES, Figure, Significance, median_run};
+use crate::quantity;
+use crate::report::{Report, Verification};
 use crate::setting::Row;
 
 const EMPTY_CELL: &str = "–";
 
-/// Returns a table of names and values.
-pub fn name_value_table(rows: &[Row]) -> String {
-    let row =
-        |(name, value): &Row| format!("<tr><th scope=\"row\">{name}</th><td>{}</td></tr>\n", escape(value));
-    format!("<table>\n{}</table>\n", rows.iter().map(row).collect::<String>())
-}
-
 /// Returns a table with one column per report. Rows whose values differ are highlighted.
-pub fn side_by_side(reports: &[Report], rows: impl Fn(&Report) -> Vec<Row>) -> String {
-    let columns: Vec<_> = reports.iter().map(rows).collect();
-    let mut body = String::new();
-    for (index, (name, first)) in columns[0].iter().enumerate() {
-        let values: Vec<&String> = columns.iter().map(|column| &column[index].1).collect();
-        let class = if values.iter().any(|value| *value != first) { " class=\"differs\"" } else { "" };
-        let cells: String = values.iter().map(|value| format!("<td>{}</td>", escape(value))).collect();
-        body.push_str(&format!("<tr{class}><th scope=\"row\">{name}</th>{cells}</tr>\n"));
-    }
-    html_table(&header_row(reports, ""), &body)
-}
-
-/// Returns a table of the settings that differ, with one column per report.
-pub fn differing_settings(reports: &[Report], rows: &[(&'static str, Vec<String>)]) -> String {
-    let line = |(name, values): &(&str, Vec<String>)| {
-        let cells: String = values.iter().map(|value| format!("<td>{}</td>", escape(value))).collect();
-        format!("<tr><th scope=\"row\">{name}</th>{cells}</tr>\n")
+pub fn side_by_side(name: &str, columns: impl IntoIterator<Item = Vec<Row>>) -> Markup {
+    let columns = Vec::from_iter(columns);
+    let rows = html! {
+        @for (index, (name, first)) in columns[0].iter().enumerate() {
+            tr.differs[columns.iter().any(|column| column[index].1 != *first)] {
+                th scope="row" { (name) }
+                @for column in &columns { td { (text(&column[index].1)) } }
+            }
+        }
     };
-    html_table(&header_row(reports, ""), &rows.iter().map(line).collect::<String>())
+    let titles = (0..columns.len()).filter(|_| columns.len() > 1).map(report_label);
+    html! { .wrapped { (panel(name, titles, "", rows)) } }
 }
 
 /// Returns a table of every figure's median, minimum and maximum.
-pub fn figures_table(report: &Report) -> String {
-    let row = |figure: &Figure| {
-        let measured = figure.values_in(report)?;
-        let [median, min, max] = [measured.spread.median, measured.spread.min, measured.spread.max]
-            .map(|value| format!("<td class=\"number\">{}</td>", figure.unit.show(value)));
-        Some(format!("<tr><th scope=\"row\">{}</th>{median}{min}{max}</tr>\n", figure.label))
+pub fn figures(report: &Report) -> Markup {
+    let rows = html! {
+        @for (figure, spread) in FIGURES.iter().filter_map(|figure| Some((figure, figure.values_in(report)?.spread))) {
+            tr {
+                th scope="row" { (figure.label) }
+                @for value in [spread.median, spread.min, spread.max] { td.number { (figure.unit.show(value)) } }
+            }
+        }
     };
-    let head = "<th></th><th class=\"number\">Median</th><th class=\"number\">Smallest</th><th class=\"number\">Largest</th>";
-    html_table(head, &FIGURES.iter().filter_map(row).collect::<String>())
+    panel("Figure", ["Median", "Smallest", "Largest"].map(String::from), "number", rows)
 }
 
 /// Returns a table with one row per repetition.
-pub fn repetitions(report: &Report) -> String {
+pub fn repetitions(report: &Report) -> Markup {
     let known: Vec<&Figure> = FIGURES.iter().filter(|figure| has_run_column(figure, report)).collect();
-    let median = median_run(report);
-    let names = known.iter().map(|figure| format!("<th class=\"number\">{}</th>", column_name(figure)));
-    let head = format!(
-        "<th></th>{}<th class=\"number\">Failed</th><th class=\"number\">Verified</th>",
-        names.collect::<String>()
-    );
-    let row = |(index, run): (usize, &Run)| {
-        let class = if index == median && report.runs.len() > 1 { " class=\"median\"" } else { "" };
-        let name = if class.is_empty() { "" } else { " median" };
-        let values = known.iter().map(|figure| {
-            let value = (figure.of_run)(run).map_or(EMPTY_CELL.to_owned(), |value| figure.unit.show(value));
-            format!("<td class=\"number\">{value}</td>")
-        });
-        format!(
-            "<tr{class}><th scope=\"row\">{}{name}</th>{}<td class=\"number\">{}</td><td class=\"number\">{}</td></tr>\n",
-            index + 1,
-            values.collect::<String>(),
-            output::thousands(run.failed),
-            run.verification.as_ref().map_or("no".to_owned(), describe_verification),
-        )
+    let median = (report.runs.len() > 1).then(|| median_run(report));
+    let rows = html! {
+        @for (index, run) in report.runs.iter().enumerate() {
+            tr.median[median == Some(index)] {
+                th scope="row" { (index + 1) @if median == Some(index) { " median" } }
+                @for figure in &known {
+                    td.number { @if let Some(value) = (figure.of_run)(run) { (figure.unit.show(value)) } @else { (EMPTY_CELL) } }
+                }
+                td.number { (output::thousands(run.failed)) }
+                td.number { (run.verification.as_ref().map_or("no".to_owned(), describe_verification)) }
+            }
+        }
     };
-    let body: String = report.runs.iter().enumerate().map(row).collect();
-    format!("<div class=\"dense\">{}</div>\n", html_table(&head, &body))
+    let titles = known.into_iter().map(column_name).chain(["Failed", "Verified"].map(String::from));
+    html! { .dense { (panel("Repetition", titles, "number", rows)) } }
+}
+
+/// Returns a table of every figure of every report, with its ratio to the first report and its significance.
+pub fn comparison(reports: &[Report]) -> Markup {
+    let cell = |figure: &Figure, index: usize| {
+        let Some(this) = figure.values_in(&reports[index]) else { return html! { (EMPTY_CELL) } };
+        html! {
+            strong { (figure.unit.show(this.spread.median)) }
+            (elements::range(figure.unit, &this))
+            @if let (Some(first), 1..) = (figure.values_in(&reports[0]), index) { (ratio(figure.compare(&first, &this))) }
+        }
+    };
+    let rows = html! {
+        @for figure in FIGURES.iter().filter(|figure| reports.iter().any(|report| figure.values_in(report).is_some())) {
+            tr {
+                td { (figure.label) small { (figure.better.word()) " is better" } }
+                @for index in 0..reports.len() { td.number { (cell(figure, index)) } }
+            }
+        }
+    };
+    panel("Figure", (0..reports.len()).map(report_label), "number", rows)
+}
+
+fn ratio(Comparison { ratio, verdict }: Comparison) -> Markup {
+    let class = match verdict {
+        Significance::Better => "good",
+        Significance::Worse => "bad",
+        Significance::WithinSpread | Significance::TooFew => "",
+    };
+    html! { small class=(class) { (ratio.map(quantity::ratio).unwrap_or_default()) " " (verdict.label()) } }
+}
+
+/// Puts a table into a box. Its first column is `name`; the others have `titles` and `class`.
+fn panel(name: &str, titles: impl IntoIterator<Item = String>, class: &str, rows: Markup) -> Markup {
+    let titles = Vec::from_iter(titles);
+    let mut columns = vec![(name, "")];
+    columns.extend(titles.iter().map(|title| (title.as_str(), class)));
+    html! { .panel { (table(name, &columns, rows)) } }
 }
 
 /// Describes the result of a verification.
-pub fn describe_verification(found: &Verification) -> String {
+fn describe_verification(found: &Verification) -> String {
     let of = |count: u64, what: &str| (count > 0).then(|| format!("{} {what}", output::thousands(count)));
     let faults: Vec<_> = [
         of(found.lost, "lost"),
@@ -97,49 +116,6 @@ pub fn describe_verification(found: &Verification) -> String {
         (false, true) => "not clean".to_owned(),
         (_, false) => faults.join(", "),
     }
-}
-
-/// Returns a table of every figure of every report, with its ratio to the first report and its significance.
-pub fn comparison(reports: &[Report]) -> String {
-    let mut body = String::new();
-    for figure in FIGURES {
-        let measured: Vec<_> = reports.iter().map(|report| figure.values_in(report)).collect();
-        if measured.iter().all(Option::is_none) {
-            continue;
-        }
-        let cells = measured.iter().enumerate().map(|(index, this)| {
-            let Some(this) = this else { return format!("<td class=\"number\">{EMPTY_CELL}</td>") };
-            let compared =
-                measured[0].as_ref().filter(|_| index > 0).map(|first| figure.compare(first, this));
-            let remark =
-                compared.map(|comparison| super::comparison::format_ratio(&comparison)).unwrap_or_default();
-            format!("<td class=\"number\">{}{remark}</td>", format_spread(figure.unit, this))
-        });
-        let cells: String = cells.collect();
-        let name = format!("{}<small>{} is better</small>", figure.label, figure.better.word());
-        body.push_str(&format!("<tr><td>{name}</td>{cells}</tr>\n"));
-    }
-    html_table(&header_row(reports, " class=\"number\""), &body)
-}
-
-/// Returns a header row: an empty corner, then each report's letter.
-fn header_row(reports: &[Report], class: &str) -> String {
-    let letter = |index: usize| {
-        let (colour, label) = (colour_class(reports, index), report_label(index));
-        format!("<th{class}><span class=\"chip {colour}\">{label}</span></th>")
-    };
-    format!("<th></th>{}", (0..reports.len()).map(letter).collect::<String>())
-}
-
-/// Returns the colour class of a report's letter. All reports share one colour if there are too many.
-pub fn colour_class(reports: &[Report], index: usize) -> String {
-    if reports.len() > super::comparison::OVERLAID_MAX { colour(0) } else { colour(index) }
-}
-
-fn html_table(head: &str, body: &str) -> String {
-    format!(
-        "<div class=\"scroll\"><table>\n<thead><tr>{head}</tr></thead>\n<tbody>\n{body}</tbody></table></div>\n"
-    )
 }
 
 /// Returns whether the table of repetitions shows this figure. Derived and minor figures are omitted.

@@ -7,7 +7,7 @@ mod paging;
 mod response;
 mod text;
 
-pub use chart::{Chart, Series, Unit, sparkline};
+pub use chart::{Chart, Line, Mark, Series, StaticChart, Stroke, Unit, sparkline};
 pub use elements::{Tone, badge, empty_state, failure, field, heading, panel, stat, table, tabs, timestamp};
 pub use layout::{Section, forward_page, layout, sign_in_page};
 pub use paging::Paging;
