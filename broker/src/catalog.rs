@@ -10,8 +10,8 @@ use quire_protocol::{BrokerId, PartitionIndex, TopicId, TopicPartition};
 use quire_storage::disk::Disk;
 use quire_storage::inspect::{InspectError, each_batch};
 
-use crate::controller::raft::offline::{self, OfflineError};
 use crate::identity::{BrokerIdentity, Membership};
+use crate::raft::offline::{self, OfflineError};
 
 /// The partition id of the metadata log.
 pub const METADATA: TopicPartition =

@@ -40,13 +40,12 @@ mod audit;
 mod budget;
 mod clock;
 mod cluster;
-mod controller;
 mod coordinator;
 mod descriptors;
+mod elections;
 mod error;
 mod findings;
 mod handlers;
-mod hanging;
 mod hex;
 mod identity;
 mod listeners;
@@ -56,15 +55,22 @@ mod metrics;
 mod net;
 mod oauth;
 mod offload;
+mod peers;
 mod process;
+mod producer_ids;
 mod progress;
+mod raft;
 mod random;
+mod rebuild;
 mod replication;
 mod running;
 mod shard;
 mod shutdown;
+mod status;
 mod threads;
 mod tls;
+mod transactions;
+mod usage;
 
 /// Lets tests bound what is allocated.
 #[cfg(test)]
@@ -106,7 +112,6 @@ use running::{Handover, Running};
 
 pub use cluster::ClusterError;
 pub use cluster::join::client::JoinError;
-pub use cluster::peers::PeersOpenError;
 pub use config::Config;
 pub use identity::DataDirectoryError;
 pub use listeners::kafka::probe::{KafkaProbe, KafkaView};
@@ -116,6 +121,7 @@ pub use net::sockets::Sockets;
 pub use net::tcp;
 #[doc(hidden)]
 pub use oauth::check_issuer;
+pub use peers::PeersOpenError;
 pub use progress::{StartPhase, StartProgress};
 pub use running::{ClientCredentials, StartError, TokenError};
 pub use shutdown::ShutdownReport;

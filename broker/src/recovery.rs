@@ -8,10 +8,10 @@ use quire_engine::controller::recovery;
 use quire_protocol::{BrokerId, Timestamp};
 use quire_storage::disk::Disk;
 
-use crate::controller::raft::Member;
-use crate::controller::raft::offline::{self, OfflineNode};
 use crate::identity::DataDirectoryError;
 use crate::identity::{BrokerIdentity, LockedDirectory, Membership};
+use crate::raft::Member;
+use crate::raft::offline::{self, OfflineNode};
 use crate::random::random;
 
 pub use quire_engine::controller::recovery::RecoveredTopic;

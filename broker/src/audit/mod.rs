@@ -1,15 +1,17 @@
 //! The audit log's events, from the moment they happen until the topic `__quire_audit` has them.
 //!
 //! ```text
-//! handlers/audit ─► AuditLog::record ─► FloodFilter ─► Queue ─► running/audit.rs ─► cluster/audit.rs ─► the leader's shard
+//! handlers/audit ─► AuditLog::record ─► FloodFilter ─► Queue ─► writer.rs ─► peer.rs ─► the leader's shard
 //! ```
 //! Recording takes a lock for a moment and never waits, so a request does not depend on the topic.
 
 mod event;
 mod flood;
+pub(crate) mod peer;
 mod queue;
 #[cfg(test)]
 mod tests;
+mod writer;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -25,6 +27,7 @@ use crate::metrics::Metrics;
 pub(crate) use event::{Event, Kind, Origin, Outcome, Protocol};
 use queue::Queue;
 pub(crate) use queue::QueuedRecord;
+pub(crate) use writer::AuditWriter;
 
 /// A queue of at most this many records has room for the largest change.
 const SHORT_QUEUE_RECORDS: usize = 1024;

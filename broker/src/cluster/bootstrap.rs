@@ -14,13 +14,13 @@ use super::ClusterError;
 use super::converting::DirectoryConverter;
 use super::join::client::{JoinOptions, join_with_token};
 use super::join::members::{self, JoinDecision};
-use super::peer_port::PeerPort;
 use super::stored_epoch::StoredEpoch;
 use crate::clock::{Clock, SystemClock};
 use crate::config::{FirstStart, HostPort, Settings};
-use crate::controller::raft::standalone::{self, ConversionError};
-use crate::controller::raft::{self, FormatError, offline};
 use crate::identity::{BrokerIdentity, DataDirectory, DataDirectoryError, LockedDirectory, Membership};
+use crate::peers::port::PeerPort;
+use crate::raft::standalone::{self, ConversionError};
+use crate::raft::{self, FormatError, offline};
 use crate::random::random;
 use crate::threads::blocking;
 use crate::tls::certificates::CertificatesError;
@@ -135,7 +135,7 @@ pub(crate) fn renew_authority(
     broker: BrokerId,
     names: &[String],
 ) -> Result<(), CertificatesError> {
-    let tls_dir = super::tls_dir(dir);
+    let tls_dir = crate::tls::tls_dir(dir);
     if tls_dir.exists() {
         return Ok(());
     }
@@ -179,7 +179,7 @@ async fn found_cluster(
     peer_port: Option<PeerPort>,
 ) -> Result<BrokerIdentity, BootstrapError> {
     let identity = BrokerIdentity::generate();
-    let (tls_dir, broker, dir) = (super::tls_dir(dir), identity.broker, dir.to_owned());
+    let (tls_dir, broker, dir) = (crate::tls::tls_dir(dir), identity.broker, dir.to_owned());
     let certified =
         blocking(move || member::create_for_founder(&tls_dir, broker, &names, ExistingAuthority::Unused));
     let formatted = blocking(move || {
@@ -195,7 +195,7 @@ async fn found_cluster(
 }
 
 async fn joining_keys(dir: &Path) -> Result<member::JoiningKeys, ClusterError> {
-    let tls_dir = super::tls_dir(dir);
+    let tls_dir = crate::tls::tls_dir(dir);
     Ok(blocking(move || member::joining_keys(&tls_dir)).await?)
 }
 
@@ -204,7 +204,7 @@ async fn store_admission(
     dir: &Path,
     mut admission: Admission,
 ) -> Result<BrokerIdentity, ClusterError> {
-    let tls_dir = super::tls_dir(dir);
+    let tls_dir = crate::tls::tls_dir(dir);
     // The seeds include this broker if it rejoins under its old id.
     admission.seeds.retain(|seed| seed.broker_id != admission.broker_id);
     let identity = BrokerIdentity {

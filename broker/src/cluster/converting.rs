@@ -10,12 +10,13 @@ use std::sync::Arc;
 use quire_protocol::Timestamp;
 
 use super::bootstrap::BootstrapError;
-use super::peer_port::PeerPort;
 use super::stored_epoch::StoredEpoch;
-use super::{ClusterError, bootstrap, tls_dir};
-use crate::controller::raft::{self, standalone};
+use super::{ClusterError, bootstrap};
 use crate::identity::{BrokerIdentity, Membership};
+use crate::peers::port::PeerPort;
+use crate::raft::{self, standalone};
 use crate::tls::member::{self, ExistingAuthority};
+use crate::tls::tls_dir;
 
 pub(super) struct DirectoryConverter {
     pub(super) dir: PathBuf,
@@ -57,7 +58,7 @@ mod tests {
     use super::*;
     use crate::clock::SystemClock;
     use crate::config::Settings;
-    use crate::controller::raft::offline;
+    use crate::raft::offline;
 
     /// Data directories of the released version, after a kill and after a clean stop.
     const RELEASED_DATA_DIRS: [&str; 2] = ["v3/killed", "v3/stopped"];

@@ -1,4 +1,4 @@
-//! Sends heartbeats to the active controller. Runs on the control runtime, so that load cannot delay them.
+//! Both ends of the heartbeats to the active controller. They run on the control runtime, so that load cannot delay them.
 
 use std::sync::{Arc, OnceLock, RwLock};
 use std::time::Duration;
@@ -6,20 +6,22 @@ use std::time::Duration;
 use quire_engine::Time;
 use quire_engine::controller::clocks::ClockStatus;
 use quire_engine::controller::{Feature, Level};
-use quire_protocol::BrokerId;
-use quire_protocol::rpc::peer::{self, ClockState, HeartbeatRequest, request, response};
+use quire_protocol::rpc::peer::{
+    self, ClockState, HeartbeatRequest, HeartbeatResponse, KnownBroker, request, response,
+};
+use quire_protocol::{BrokerId, Timestamp};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::lease::{Grant, LeaseStatus, MetadataLease};
-use super::peers::Peers;
 use super::session::{HeartbeatSchedule, Outcome, SessionStatus};
-use super::status::{PeerStatus, query_status_within};
 use crate::clock::{Clock, ClockSkew, Now, SystemClock};
-use crate::controller::raft::RaftMetadata;
 use crate::findings::RESOLVED_TARGET;
 use crate::metadata_log::Metadata;
+use crate::peers::{Peers, request_kind};
+use crate::raft::{Heartbeat, HeartbeatOutcome, RaftMetadata};
 use crate::shard::{DiskHealth, WriteBlocker};
+use crate::status::{PeerStatus, query_status_within};
 
 pub(super) struct Heartbeats {
     pub(super) metadata: RaftMetadata,
@@ -81,9 +83,9 @@ impl HeartbeatHandle {
         let _ = self.shared.status.subscribe().wait_for(|status| status.may_stop).await;
     }
 
-    /// Whether the broker has started to shut down.
-    pub(super) fn wants_drain(&self) -> bool {
-        *self.shared.wants_drain.borrow()
+    /// Watches whether the broker has started to shut down.
+    pub(super) fn watch_drain(&self) -> watch::Receiver<bool> {
+        self.shared.wants_drain.subscribe()
     }
 
     /// Watches whether the broker has a session. It ends when no heartbeat was accepted within the session timeout, and resumes only
@@ -313,4 +315,65 @@ impl Heartbeats {
             PeerStatus::Silent => None,
         }
     }
+}
+
+/// Passes the heartbeats of all brokers to this broker's controller.
+pub(super) fn serve(peers: &Peers, metadata: RaftMetadata) {
+    peers.register(request_kind!(Heartbeat), metadata, |metadata, from, request| async move {
+        response::Body::Heartbeat(handle_heartbeat(&metadata, from, request).await)
+    });
+}
+
+async fn handle_heartbeat(
+    metadata: &RaftMetadata,
+    from: BrokerId,
+    request: HeartbeatRequest,
+) -> HeartbeatResponse {
+    if metadata.image().is_broker_removed(from) {
+        return HeartbeatResponse { is_removed: true, is_stale: true, ..HeartbeatResponse::default() };
+    }
+    let HeartbeatRequest { broker_epoch, applied, wants_drain, cannot_write, wall_clock, starting } = request;
+    if let Some(starting) = starting {
+        let port = u16::try_from(starting.port).unwrap_or_default();
+        let known = metadata.known_broker(from, (&starting.host, port)).map(|known| KnownBroker {
+            served_at: known.served_at.unwrap_or_default(),
+            node: known.node,
+            entries: known.entries,
+        });
+        let controller = metadata.quorum().leader.map(|(_, broker)| broker.0);
+        return HeartbeatResponse {
+            is_elsewhere: known.is_none(),
+            controller_id: controller.filter(|id| *id != from.0).unwrap_or_default(),
+            known,
+            ..HeartbeatResponse::default()
+        };
+    }
+    let wall = wall_clock.map(Timestamp);
+    let heartbeat = Heartbeat { broker: from, epoch: broker_epoch, applied, wants_drain, cannot_write, wall };
+    match metadata.heartbeat(heartbeat).await {
+        HeartbeatOutcome::Accepted { is_fenced, may_stop, clock } => HeartbeatResponse {
+            is_fenced,
+            may_stop,
+            clock: Some(encode_clock_verdict(clock, metadata.image().supported_level())),
+            applied: Some(*metadata.applied().borrow()),
+            ..HeartbeatResponse::default()
+        },
+        HeartbeatOutcome::Stale => HeartbeatResponse { is_stale: true, ..HeartbeatResponse::default() },
+        HeartbeatOutcome::NotController(controller) => HeartbeatResponse {
+            is_elsewhere: true,
+            controller_id: controller.map_or(0, |broker| broker.0),
+            ..HeartbeatResponse::default()
+        },
+    }
+}
+
+fn encode_clock_verdict(clock: ClockStatus, supported: Level) -> peer::ClockVerdict {
+    let (state, ahead_ms) = match clock {
+        ClockStatus::Pending => (ClockState::Pending, 0),
+        ClockStatus::Uncompared => (ClockState::Uncompared, 0),
+        ClockStatus::Alone => (ClockState::Alone, 0),
+        ClockStatus::Right => (ClockState::Right, 0),
+        ClockStatus::Wrong { ahead_ms } => (ClockState::Wrong, ahead_ms),
+    };
+    peer::ClockVerdict { state: state.into(), ahead_ms, is_sent_by_all: supported >= Level(1) }
 }

@@ -16,8 +16,8 @@ use quire_protocol::BrokerId;
 use tokio::time::{Instant, sleep};
 
 use super::ClusterView;
-use super::status::{self, PeerStatus};
 use crate::metadata_log::Metadata;
+use crate::status::{self, PeerStatus};
 
 /// The interval between rounds of status requests, and the timeout of a port probe.
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);
@@ -87,7 +87,7 @@ async fn poll_peers(view: &ClusterView) {
 
 /// Returns for how long a broker counts as having no controller; `None` if it does not respond.
 async fn probe_peer(view: &ClusterView, broker: BrokerId) -> Option<Duration> {
-    let status = status::query_peer_status(view, broker);
+    let status = status::query_status_within(&view.peers, broker, view.metadata.timing().election_max);
     match tokio::join!(status, view.peers.is_port_closed(broker, PROBE_INTERVAL)) {
         (PeerStatus::Reported(status), _) if !status.has_controller => Some(RESPONSE_VALID_FOR),
         (PeerStatus::Reported(_) | PeerStatus::Older, _) => Some(Duration::ZERO),

@@ -1,91 +1,66 @@
-//! A broker's bootstrap, registration, heartbeats and shutdown. A standalone broker is a cluster of one.
+//! This broker's membership of its cluster: joining, registration, heartbeats and leaving. A standalone broker is a cluster of one.
 //!
-//! `service` handles requests from other brokers, `registration` registers with the controller, and
-//! `heartbeat` keeps the session alive (its state machine is `session`). The controller's side is
-//! `controller/raft/active`. All of it runs on a separate runtime, so that data traffic cannot delay it.
+//! `registration` registers with the controller, and `heartbeat` keeps the session alive (its state machine is `session`). The
+//! controller's side is `raft/active`. All of it runs on a separate runtime, so that data traffic cannot delay it.
 
 pub(crate) mod announcing;
-mod audit;
 mod bootstrap;
 mod broken_links;
-pub(crate) mod certificates;
 mod converting;
-pub(crate) mod elections;
 mod heartbeat;
 mod isolation;
 pub(crate) mod join;
 mod lease;
-mod log_starts;
-mod participants;
-mod peer_port;
-mod peer_updates;
-pub(crate) mod peers;
-mod raft_transport;
-mod rebuilding;
 mod registration;
 mod removal;
-mod renewing;
-mod service;
 mod session;
-mod stalls;
 mod startup_check;
-mod status;
 mod stopping;
 mod stored_epoch;
-mod transactions;
-mod usage;
 mod view;
 
 use std::io;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
-use std::sync::{Arc, OnceLock};
+use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use quire_engine::controller::{Image, Refusal, RegisterBroker, Request};
-use quire_protocol::{BrokerId, Timestamp, limits};
+use quire_engine::controller::{Refusal, RegisterBroker};
+use quire_protocol::{BrokerId, limits};
 use quire_storage::disk::Disk;
-use tokio::runtime::Builder;
-use tokio::sync::{mpsc, watch};
+use tokio::runtime::{Builder, Handle};
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 
-use crate::clock::{Clock, SystemClock};
+use crate::clock::SystemClock;
 use crate::config::{HostPort, Settings};
-use crate::controller::raft::{
-    FormatError, Member as LogMember, RaftMetadata, RaftMetadataOptions, RaftOpenError, Timing,
-};
-use crate::coordinator::TransactionCoordinators;
 use crate::findings::Findings;
 use crate::identity::BrokerIdentity;
 use crate::metadata_log::{Metadata, ProposeError};
+use crate::peers::port::PeerPort;
+use crate::peers::{Peers, PeersOpenError, PeersOptions, updates};
+use crate::raft::{
+    FormatError, Member as LogMember, RaftMetadata, RaftMetadataOptions, RaftOpenError, Timing, transport,
+};
 use crate::random::random;
-use crate::replication::ReplicationTask;
-use crate::shard::{Outgoing, Partitions};
+use crate::shard::{LatePartitions, Partitions};
+use crate::status::BrokerStatus;
 use crate::threads::{DedicatedRuntime, blocking};
-use crate::tls::authority::Authority;
 use crate::tls::certificates::CertificatesError;
-use crate::tls::member;
+use crate::tls::live::Tls;
 use crate::tls::member::BrokerCredentials;
-use crate::tls::seal;
-use crate::tls::signer::Signer;
-use crate::tls::token::{Fingerprint, JoinToken};
+use heartbeat::{HeartbeatHandle, Heartbeats};
 use join::admit::JoinServer;
 use join::client::JoinError;
-use peers::{Peers, PeersOpenError, PeersOptions};
-
-use certificates::{Certificates, Tls};
-use heartbeat::{HeartbeatHandle, Heartbeats};
-use peer_port::PeerPort;
-use raft_transport::PeerTransport;
+use join::store::MetadataJoinStore;
 use registration::Registration;
-use renewing::CertificateRenewal;
-use service::{MetadataJoinStore, Service};
 use startup_check::DirectoryCheck;
 use stored_epoch::StoredEpoch;
 
 pub(crate) use bootstrap::{BootstrapError, open_data_directory, renew_authority};
+pub(crate) use join::store::issue_token;
 pub(crate) use view::ClusterView;
 
 /// How long startup waits for the cluster before each warning.
@@ -162,10 +137,8 @@ pub(crate) struct Cluster {
     pub(crate) view: ClusterView,
     /// Admits joining brokers.
     pub(crate) gate: Arc<JoinServer>,
-    service: Arc<Service>,
     heartbeat: HeartbeatHandle,
     registration: Registration,
-    pub(crate) certificates: Arc<Certificates>,
     tasks: Vec<JoinHandle<()>>,
     control: DedicatedRuntime,
 }
@@ -175,111 +148,21 @@ fn start_control_runtime() -> io::Result<DedicatedRuntime> {
 }
 
 impl Cluster {
-    /// Opens the metadata log and starts serving other brokers. Returns once this broker belongs to the log.
-    pub(crate) async fn start(options: ClusterOptions<'_>) -> Result<Cluster, ClusterError> {
-        let ClusterOptions { settings, disk, clock, identity, member, tls } = options;
+    /// Binds the peer address and opens the metadata log. No other broker is served before [`Cluster::start`].
+    pub(crate) async fn open(options: &ClusterOptions<'_>) -> Result<Cluster, ClusterError> {
+        let ClusterOptions { settings, disk, clock, identity, member, .. } = options;
         let control = start_control_runtime().map_err(ClusterError::Threads)?;
-        let opening = |listen| {
-            Peers::open(PeersOptions {
-                broker: identity.broker,
-                cluster_id: identity.cluster_id.clone(),
-                listen,
-                trust: Arc::clone(&tls.trust),
-                certificate: Arc::clone(&tls.certificate),
-                revoked: Arc::clone(&tls.revoked),
-                reset_key: member.reset_key.clone(),
-                sockets: settings.network.sockets.clone(),
-                control: control.handle().clone(),
-            })
-        };
-        let peers = open_peers(settings, &disk, opening).await?;
+        let peers = open_peers(options, control.handle()).await?;
         peers.override_addresses(&settings.network.moved_peers);
         peers.set_fallback_addresses(&settings.network.peers);
-        let advertised = peer_address(settings, peers.address());
-        let stored_epoch = StoredEpoch { disk: Arc::clone(&disk), dir: settings.broker.data_dir.clone() };
-        let open = || {
-            let (host, port) = (advertised.host.clone(), advertised.port);
-            let opening = RaftMetadata::open(RaftMetadataOptions {
-                disk: Arc::clone(&disk),
-                dir: settings.broker.data_dir.join("metadata"),
-                clock: Arc::new(clock.clone()),
-                seed: u64::from_le_bytes(random()),
-                member: LogMember { broker: identity.broker, host, port },
-                transport: Arc::new(PeerTransport::new(peers.clone())),
-                timing: Timing::for_round_trip(settings.cluster.round_trip_max),
-                session: settings.cluster.session,
-                leader_return: settings.cluster.leader_return,
-                clock_offset_max: settings.cluster.clock_offset_max,
-            });
-            await_task(control.handle().spawn(opening))
-        };
-        {
-            let (disk, dir) = (Arc::clone(&disk), settings.broker.data_dir.clone());
-            blocking(move || bootstrap::finish_node_replacement(disk, &dir)).await?;
-        }
-        let mut metadata = open().await?;
-        // The node is not reachable yet, so it cannot vote before it knows whether it lost earlier votes.
-        let check = {
-            let (peers, metadata, at) = (peers.clone(), metadata.clone(), advertised.clone());
-            let (broker, duplicate_timeout) =
-                (identity.broker, registration::duplicate_id_timeout(settings.cluster.session));
-            let asking = async move {
-                metadata.allow_candidacy(false);
-                let check =
-                    startup_check::check_data_directory(&peers, &metadata, (broker, &at), duplicate_timeout)
-                        .await;
-                metadata.allow_candidacy(true);
-                check
-            };
-            await_task(control.handle().spawn(asking)).await?
-        };
-        if check == DirectoryCheck::OlderCopy {
-            tracing::warn!(
-                "the data directory is an older copy: the broker joins the metadata log as a new node, and its replicas lead \
-                 nothing until they have caught up"
-            );
-            let (seeds, _) = metadata.other_members();
-            let closing = metadata.clone();
-            // The log is about to be deleted, so an error does not matter.
-            drop(await_task(control.handle().spawn(async move { closing.close().await })).await);
-            let (disk, dir, stored_epoch) =
-                (Arc::clone(&disk), settings.broker.data_dir.clone(), stored_epoch.clone());
-            blocking(move || bootstrap::start_node_replacement(disk, &dir, seeds, &stored_epoch)).await?;
-            metadata = open().await?;
-        }
-
-        let certificates = Arc::new(Certificates {
-            tls: tls.clone(),
-            clock: clock.clone(),
-            member: Arc::new(member.clone()).into(),
-            signer: Arc::new(Signer::new(identity.cluster_id.clone(), member.seal_key.clone())),
-            metadata: Arc::new(metadata.clone()),
-        });
-        let (registration, registered) = watch::channel(None);
-        let heartbeat = HeartbeatHandle::new();
-        let service = Arc::new(Service {
-            heartbeat: heartbeat.clone(),
-            registration: registered.clone(),
-            metadata: metadata.clone(),
-            certificates: Arc::clone(&certificates),
-            partitions: OnceLock::new(),
-            transactions: OnceLock::new(),
-            data_dir: settings.broker.data_dir.clone(),
-            surveys: Arc::new(elections::LocalSurveys::new()),
-        });
-        peers.serve(Arc::clone(&service) as _);
+        let stored_epoch = StoredEpoch { disk: Arc::clone(disk), dir: settings.broker.data_dir.clone() };
+        let metadata = open_metadata_log(options, control.handle(), &peers, &stored_epoch).await?;
         let store =
             Arc::new(MetadataJoinStore { metadata: metadata.clone(), clock: Arc::new(clock.clone()) });
         let secret = settings.cluster.members.as_ref().map(|members| members.secret.clone());
-        let gate = JoinServer::new(identity.cluster_id.clone(), member.seal_key.clone(), secret, store);
-        let heartbeats = Heartbeats {
-            metadata: metadata.clone(),
-            peers: peers.clone(),
-            interval: settings.cluster.heartbeat,
-            session: settings.cluster.session,
-            registration: registered,
-            clock,
-        };
+        let gate =
+            Arc::new(JoinServer::new(identity.cluster_id.clone(), member.seal_key.clone(), secret, store));
+        let heartbeat = HeartbeatHandle::new();
         let view = ClusterView {
             findings: Findings::default(),
             broker: identity.broker,
@@ -289,36 +172,37 @@ impl Cluster {
             isolation: watch::Sender::new(None),
             has_checked_isolation: Arc::default(),
         };
-        let mut tasks = vec![
-            control.handle().spawn(isolation::track_isolation(view.clone())),
-            control.handle().spawn(view.clone().check_round_trips(settings.cluster.round_trip_max)),
-            control.handle().spawn(broken_links::report_broken_links(view.clone())),
-            control.handle().spawn(removal::detect_own_removal(view.clone())),
-            control.handle().spawn(elections::run_unclean_elections(view.clone())),
-            control.handle().spawn(heartbeat::run(heartbeats, heartbeat.clone())),
-            control.handle().spawn(peer_updates::sync_with_metadata(
-                metadata.clone(),
-                peers.clone(),
-                tls.revoked,
-            )),
-        ];
-        if let Some(delay) = settings.cluster.rebuild_after {
-            tasks.push(control.handle().spawn(rebuilding::rebuild_lost_replicas(view.clone(), delay)));
-        }
-        let cluster = Cluster {
-            view,
-            metadata: metadata.clone(),
-            peers,
-            gate: Arc::new(gate),
-            service,
-            heartbeat,
-            registration: Registration { metadata: Arc::new(metadata), epoch: registration, stored_epoch },
-            certificates,
-            tasks,
-            control,
+        let epoch = watch::Sender::new(None);
+        let registration = Registration { metadata: Arc::new(metadata.clone()), epoch, stored_epoch };
+        Ok(Cluster { view, metadata, peers, gate, heartbeat, registration, tasks: Vec::new(), control })
+    }
+
+    /// Starts serving other brokers. Returns once this broker belongs to the metadata log.
+    pub(crate) async fn start(&mut self, options: ClusterOptions<'_>) -> Result<(), ClusterError> {
+        let ClusterOptions { settings, disk, clock, identity, tls, .. } = options;
+        transport::serve(&self.peers, self.metadata.clone());
+        heartbeat::serve(&self.peers, self.metadata.clone());
+        self.peers.serve();
+        let heartbeats = Heartbeats {
+            metadata: self.metadata.clone(),
+            peers: self.peers.clone(),
+            interval: settings.cluster.heartbeat,
+            session: settings.cluster.session,
+            registration: self.watch_broker_epoch(),
+            clock,
         };
-        cluster.join_metadata_log(settings, disk, identity).await?;
-        Ok(cluster)
+        self.spawn(isolation::track_isolation(self.view.clone()));
+        self.spawn(self.view.clone().check_round_trips(settings.cluster.round_trip_max));
+        self.spawn(broken_links::report_broken_links(self.view.clone()));
+        self.spawn(removal::detect_own_removal(self.view.clone()));
+        self.spawn(heartbeat::run(heartbeats, self.heartbeat.clone()));
+        self.spawn(updates::sync_with_metadata(self.metadata.clone(), self.peers.clone(), tls.revoked));
+        self.join_metadata_log(settings, disk, identity).await
+    }
+
+    /// Runs a task on the control runtime until [`Cluster::close`]. It shares one thread with the heartbeats, so it must do little work.
+    pub(crate) fn spawn(&mut self, task: impl Future<Output = ()> + Send + 'static) {
+        self.tasks.push(self.control.handle().spawn(task));
     }
 
     pub(crate) fn is_only_broker(&self, broker: BrokerId) -> bool {
@@ -333,29 +217,16 @@ impl Cluster {
         peer_address(settings, self.peers.address())
     }
 
-    /// Starts serving other brokers' markers and enlistments.
-    pub(crate) fn serve_transactions(&self, coordinators: TransactionCoordinators) {
-        assert!(self.service.transactions.set(coordinators).is_ok(), "the coordinators are started once");
-    }
-
-    /// Starts serving followers, and forwards the shards' requests to other brokers and the controller.
-    pub(crate) fn start_replication(
-        &self,
-        broker: BrokerId,
-        partitions: &Partitions,
-        outgoing: mpsc::UnboundedReceiver<(usize, Outgoing)>,
-    ) {
-        let is_first = self.service.partitions.set(partitions.clone()).is_ok();
-        assert!(is_first, "the shards are started once");
-        self.heartbeat.set_disk_health(Arc::clone(partitions.health()));
-        let replicas = ReplicationTask {
-            broker,
-            metadata: Arc::new(self.metadata.clone()),
-            router: partitions.router().clone(),
-            dial: Arc::new(self.peers.clone()),
-        };
-        // The task ends with the shards.
-        tokio::spawn(replicas.run(outgoing));
+    /// Returns the sources of the status that this broker reports to others.
+    pub(crate) fn status(&self, partitions: LatePartitions) -> BrokerStatus {
+        BrokerStatus {
+            peers: self.peers.clone(),
+            metadata: self.metadata.clone(),
+            epoch: self.watch_broker_epoch(),
+            has_session: self.watch_session(),
+            is_stopping: self.heartbeat.watch_drain(),
+            partitions,
+        }
     }
 
     /// Watches this process's broker epoch; `None` until it has registered.
@@ -416,6 +287,7 @@ impl Cluster {
         session: Duration,
     ) -> Result<u64, ClusterError> {
         let (id, duplicate_timeout) = (broker.broker, registration::duplicate_id_timeout(session));
+        self.heartbeat.set_disk_health(Arc::clone(partitions.health()));
         broker.is_alone = self.is_only_broker(id);
         let epoch = tokio::select! {
             registered = self.registration.register(broker.clone(), duplicate_timeout) => registered?,
@@ -435,72 +307,9 @@ impl Cluster {
             }
             .boxed()
         };
-        let kept = self.registration.clone().keep_registered(broker, self.heartbeat.clone(), suspects);
-        self.tasks.push(self.control.handle().spawn(kept));
-        let announced = announcing::announce_feature_level(Arc::new(self.metadata.clone()), id);
-        self.tasks.push(self.control.handle().spawn(announced));
+        self.spawn(self.registration.clone().keep_registered(broker, self.heartbeat.clone(), suspects));
+        self.spawn(announcing::announce_feature_level(Arc::new(self.metadata.clone()), id));
         Ok(epoch)
-    }
-
-    /// Moves the authority's key from local disk into the metadata, encrypted, if this broker still has it.
-    pub(crate) async fn move_ca_key_to_metadata(
-        &self,
-        settings: &Settings,
-        identity: &BrokerIdentity,
-        member: &BrokerCredentials,
-    ) -> Result<(), ClusterError> {
-        let (Some(key_pem), Some(seal_key)) = (member.authority_key_pem.clone(), member.seal_key.clone())
-        else {
-            return Ok(());
-        };
-        let path = settings.broker.data_dir.join("tls").join("authority.pem");
-        let (pem, cluster_id) = (member.authority_pem.clone(), identity.cluster_id.clone());
-        let sealing = move || -> Result<Arc<[u8]>, CertificatesError> {
-            let authority = Authority::from_pem(pem, &key_pem)
-                .map_err(|error| CertificatesError::Authority { path, what: error.0.to_owned() })?;
-            Ok(seal::seal(&authority, &seal_key, &cluster_id).into())
-        };
-        let sealed = await_task(tokio::task::spawn_blocking(sealing)).await?;
-        let mut wait_log = WaitLogger::new("the cluster's authority is not kept yet");
-        // A standalone broker may have created a new authority.
-        while self.metadata.image().authority().is_none() || self.is_only_broker(identity.broker) {
-            match self.metadata.propose(Request::SetAuthority { sealed: Arc::clone(&sealed) }).await {
-                Ok(_) => break,
-                Err(error @ ProposeError::Refused(_)) => return Err(ClusterError::Refused(error)),
-                Err(error) => wait_log.log_wait(&error.to_string()),
-            }
-        }
-        let dir = settings.broker.data_dir.join("tls");
-        await_task(tokio::task::spawn_blocking(move || member::delete_authority_key(&dir))).await?;
-        Ok(())
-    }
-
-    /// Renews due certificates, and starts periodic renewal. `names` are the broker certificate's hosts.
-    pub(crate) async fn start_certificate_renewal(
-        &mut self,
-        settings: &Settings,
-        broker: BrokerId,
-        names: Vec<String>,
-    ) {
-        let mut renewing = CertificateRenewal {
-            dir: tls_dir(&settings.broker.data_dir),
-            broker,
-            names,
-            external: settings.tls.external.clone(),
-            certificates: Arc::clone(&self.certificates),
-            peers: self.peers.clone(),
-            errors: Vec::new(),
-            stored: self.certificates.member.load_full(),
-        };
-        let epoch = self.registration.epoch.borrow().unwrap_or_default();
-        let mut images = self.metadata.changes();
-        let is_current = |image: &Arc<Image>| {
-            image.broker(broker).is_some_and(|known| known.epoch >= epoch) || image.is_broker_removed(broker)
-        };
-        if images.wait_for(is_current).await.is_ok() {
-            renewing.run_once().await;
-            self.tasks.push(self.control.handle().spawn(renewing.run()));
-        }
     }
 
     /// Waits until the controller has unfenced this broker, for at most [`WAIT_WARN_INTERVAL`].
@@ -512,11 +321,21 @@ impl Cluster {
 }
 
 /// Binds the peer address. An automatically chosen port is replaced if another process now uses it.
-async fn open_peers(
-    settings: &Settings,
-    disk: &Arc<dyn Disk>,
-    opening: impl Fn(SocketAddr) -> Result<Peers, PeersOpenError>,
-) -> Result<Peers, ClusterError> {
+async fn open_peers(options: &ClusterOptions<'_>, control: &Handle) -> Result<Peers, ClusterError> {
+    let ClusterOptions { settings, disk, identity, member, tls, .. } = options;
+    let opening = |listen| {
+        Peers::open(PeersOptions {
+            broker: identity.broker,
+            cluster_id: identity.cluster_id.clone(),
+            listen,
+            trust: Arc::clone(&tls.trust),
+            certificate: Arc::clone(&tls.certificate),
+            revoked: Arc::clone(&tls.revoked),
+            reset_key: member.reset_key.clone(),
+            sockets: settings.network.sockets.clone(),
+            control: control.clone(),
+        })
+    };
     let port = PeerPort { disk: Arc::clone(disk), dir: settings.broker.data_dir.clone() };
     let failed = |source| ClusterError::File { path: settings.broker.data_dir.clone(), source };
     let (kept, chosen) = (port.clone(), settings.network.clone());
@@ -536,21 +355,70 @@ async fn open_peers(
     }
 }
 
-pub(crate) async fn issue_token(metadata: &dyn Metadata, age: Duration) -> Result<JoinToken, ProposeError> {
-    let fingerprint =
-        metadata.image().authority().and_then(|sealed| Fingerprint::of_pem(seal::certificate(sealed)?));
-    let what = "the cluster has no authority yet".to_owned();
-    let fingerprint = fingerprint.ok_or(ProposeError::Unavailable { what })?;
-    let token = JoinToken::generate(fingerprint);
-    let now = SystemClock::new().now().timestamp;
-    let age_ms = i64::try_from(age.as_millis()).unwrap_or(i64::MAX);
-    let expires_at = Timestamp(now.0.saturating_add(age_ms));
-    metadata.propose(Request::IssueToken { hash: token.hash(), expires_at }).await?;
-    Ok(token)
+/// Opens this broker's node of the metadata log. It replaces the node if the data directory is an older copy.
+async fn open_metadata_log(
+    options: &ClusterOptions<'_>,
+    control: &Handle,
+    peers: &Peers,
+    stored_epoch: &StoredEpoch,
+) -> Result<RaftMetadata, ClusterError> {
+    let ClusterOptions { settings, disk, clock, identity, .. } = options;
+    let advertised = peer_address(settings, peers.address());
+    let open = || {
+        let (host, port) = (advertised.host.clone(), advertised.port);
+        let opening = RaftMetadata::open(RaftMetadataOptions {
+            disk: Arc::clone(disk),
+            dir: settings.broker.data_dir.join("metadata"),
+            clock: Arc::new(clock.clone()),
+            seed: u64::from_le_bytes(random()),
+            member: LogMember { broker: identity.broker, host, port },
+            transport: Arc::new(peers.clone()),
+            timing: Timing::for_round_trip(settings.cluster.round_trip_max),
+            session: settings.cluster.session,
+            leader_return: settings.cluster.leader_return,
+            clock_offset_max: settings.cluster.clock_offset_max,
+        });
+        await_task(control.spawn(opening))
+    };
+    {
+        let (disk, dir) = (Arc::clone(disk), settings.broker.data_dir.clone());
+        blocking(move || bootstrap::finish_node_replacement(disk, &dir)).await?;
+    }
+    let mut metadata = open().await?;
+    // The node is not reachable yet, so it cannot vote before it knows whether it lost earlier votes.
+    let check = {
+        let (peers, metadata, at) = (peers.clone(), metadata.clone(), advertised.clone());
+        let (broker, duplicate_timeout) =
+            (identity.broker, registration::duplicate_id_timeout(settings.cluster.session));
+        let asking = async move {
+            metadata.allow_candidacy(false);
+            let check =
+                startup_check::check_data_directory(&peers, &metadata, (broker, &at), duplicate_timeout)
+                    .await;
+            metadata.allow_candidacy(true);
+            check
+        };
+        await_task(control.spawn(asking)).await?
+    };
+    if check == DirectoryCheck::OlderCopy {
+        tracing::warn!(
+            "the data directory is an older copy: the broker joins the metadata log as a new node, and its replicas lead \
+             nothing until they have caught up"
+        );
+        let (seeds, _) = metadata.other_members();
+        let closing = metadata.clone();
+        // The log is about to be deleted, so an error does not matter.
+        drop(await_task(control.spawn(async move { closing.close().await })).await);
+        let (disk, dir, stored_epoch) =
+            (Arc::clone(disk), settings.broker.data_dir.clone(), stored_epoch.clone());
+        blocking(move || bootstrap::start_node_replacement(disk, &dir, seeds, &stored_epoch)).await?;
+        metadata = open().await?;
+    }
+    Ok(metadata)
 }
 
 /// Rate-limits the log messages of a startup step that is being retried.
-struct WaitLogger {
+pub(crate) struct WaitLogger {
     what: &'static str,
     /// Advice that is logged after `what` once the wait is reported as an error.
     advice: &'static str,
@@ -562,12 +430,12 @@ struct WaitLogger {
 impl WaitLogger {
     const ALARM_AFTER: Duration = Duration::from_secs(30);
 
-    fn new(what: &'static str) -> WaitLogger {
+    pub(crate) fn new(what: &'static str) -> WaitLogger {
         let advice = "check that the other brokers run and can be reached";
         WaitLogger { what, advice, last_logged: None, alarm: Some(Instant::now() + WaitLogger::ALARM_AFTER) }
     }
 
-    fn log_wait(&mut self, why: &str) {
+    pub(crate) fn log_wait(&mut self, why: &str) {
         if self.alarm.take_if(|at| *at <= Instant::now()).is_some() {
             tracing::error!(why, "{}: {}", self.what, self.advice);
         } else if self.last_logged.is_none_or(|last_logged| last_logged.elapsed() >= WAIT_WARN_INTERVAL) {
@@ -588,10 +456,6 @@ fn peer_address(settings: &Settings, bound: SocketAddr) -> HostPort {
         _ => crate::config::local_connect_address(bound).host,
     };
     HostPort { host, port: bound.port() }
-}
-
-pub(crate) fn tls_dir(data_dir: &Path) -> PathBuf {
-    data_dir.join("tls")
 }
 
 async fn await_task<T>(task: JoinHandle<T>) -> T {

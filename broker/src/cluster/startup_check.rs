@@ -13,11 +13,11 @@ use quire_protocol::BrokerId;
 use quire_protocol::rpc::peer::{HeartbeatRequest, KnownBroker, StartingBroker, request, response};
 use tokio::time::{Instant, sleep};
 
-use super::peers::Peers;
 use super::{ClusterError, WaitLogger};
 use crate::config::HostPort;
-use crate::controller::raft::{Member, RaftMetadata};
 use crate::metadata_log::ProposeError;
+use crate::peers::Peers;
+use crate::raft::{Member, RaftMetadata};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 

@@ -5,19 +5,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use quire_engine::controller::usage::Usage;
 use quire_protocol::BrokerId;
 use tokio::sync::watch;
 
 use super::heartbeat::HeartbeatHandle;
 use super::isolation::Isolation;
 use super::lease::LeaseStatus;
-use super::peers::Peers;
-use super::usage;
-use crate::controller::raft::RaftMetadata;
-use crate::controller::raft::progress::{ProgressError, QuorumProgress};
 use crate::findings::{Finding, Findings, HealthCheck, RoundedDuration};
 use crate::metadata_log::Metadata;
+use crate::peers::Peers;
+use crate::raft::RaftMetadata;
+use crate::raft::progress::{ProgressError, QuorumProgress};
 
 const ROUND_TRIP_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -25,9 +23,9 @@ const ROUND_TRIP_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 #[derive(Debug, Clone)]
 pub(crate) struct ClusterView {
     pub(crate) findings: Findings,
-    pub(super) broker: BrokerId,
-    pub(super) metadata: RaftMetadata,
-    pub(super) peers: Peers,
+    pub(crate) broker: BrokerId,
+    pub(crate) metadata: RaftMetadata,
+    pub(crate) peers: Peers,
     pub(super) heartbeat: HeartbeatHandle,
     pub(super) isolation: watch::Sender<Option<Arc<Isolation>>>,
     /// Whether `isolation` was computed after the controller was lost.
@@ -104,11 +102,6 @@ impl ClusterView {
     /// Waits until this broker learns of its removal. Its metadata then freezes, so it must not serve.
     pub(crate) async fn wait_until_removed(&self) {
         self.heartbeat.wait_until_removed().await;
-    }
-
-    /// Asks the brokers for their disk usage.
-    pub(crate) async fn disk_usage(&self) -> Usage {
-        usage::collect_disk_usage(&self.peers, &self.metadata.image()).await.0
     }
 
     pub(crate) fn round_trips(&self) -> BTreeMap<BrokerId, Duration> {

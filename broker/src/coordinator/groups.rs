@@ -22,7 +22,7 @@ const OFFSET_RECORD_BYTES: usize = 48;
 
 /// Shared by the group coordinators of this broker.
 #[derive(Clone, Default)]
-pub(super) struct GroupContext {
+pub(crate) struct GroupContext {
     pub(super) settings: GroupSettings,
     pub(super) clock: SystemClock,
     pub(super) departures: Arc<Mutex<RecentEvents<MemberTimeout>>>,

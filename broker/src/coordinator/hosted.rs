@@ -6,14 +6,17 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use quire_engine::controller::Image;
-use quire_engine::coordination::{Now, Rejection, Reply, StateMachine};
+use quire_engine::coordination::{Coordinator, Now, Rejection, Reply, StateMachine};
 use quire_engine::group::Topics;
-use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, TopicId, TopicPartition};
+use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, PartitionIndex, TopicId, TopicPartition};
 use tokio::runtime::Builder;
+use tokio::sync::oneshot;
 use tokio::task::JoinSet;
+use tokio::time::timeout;
 
-use super::queue::Queue;
+use super::queue::{Message, Queue};
 use super::run::Runner;
 use super::topic;
 use super::topic_cache::TopicCache;
@@ -27,9 +30,11 @@ use crate::threads::DedicatedRuntime;
 /// At least two, so that one coordinator's computation does not delay the others.
 const THREADS_MIN: usize = 2;
 const THREADS_MAX: usize = 4;
+/// A stuck coordinator must not hold back the metrics that show why.
+const INSPECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A state machine that the broker can run on an internal topic.
-pub(super) trait HostedCoordinator:
+pub(crate) trait HostedCoordinator:
     StateMachine<
         Topics = Arc<Topics>,
         Request: Send,
@@ -64,10 +69,10 @@ pub(super) trait HostedCoordinator:
 }
 
 /// The [`Runner`]s of one internal topic on this broker.
-pub(super) struct Runners<M: HostedCoordinator> {
-    pub(super) metadata: Arc<dyn Metadata>,
-    pub(super) broker: BrokerId,
-    pub(super) context: M::Context,
+pub(crate) struct Runners<M: HostedCoordinator> {
+    pub(crate) metadata: Arc<dyn Metadata>,
+    pub(crate) broker: BrokerId,
+    pub(crate) context: M::Context,
     running: Mutex<HashMap<TopicPartition, Arc<Queue<M>>>>,
 }
 
@@ -80,12 +85,12 @@ pub(crate) struct CoordinatorLocation {
 }
 
 impl<M: HostedCoordinator> Runners<M> {
-    pub(super) fn new(metadata: Arc<dyn Metadata>, broker: BrokerId, context: M::Context) -> Arc<Runners<M>> {
+    pub(crate) fn new(metadata: Arc<dyn Metadata>, broker: BrokerId, context: M::Context) -> Arc<Runners<M>> {
         Arc::new(Runners { metadata, broker, context, running: Mutex::default() })
     }
 
     /// Returns the partition of a key, such as a group id, and its leader.
-    pub(super) fn locate(&self, key: &str) -> Result<CoordinatorLocation, RequestError> {
+    pub(crate) fn locate(&self, key: &str) -> Result<CoordinatorLocation, RequestError> {
         let image = self.metadata.image();
         let topic = image.topic_named(M::TOPIC).ok_or_else(|| {
             let message = format!("this broker has no metadata yet for \"{}\"", M::TOPIC);
@@ -105,7 +110,7 @@ impl<M: HostedCoordinator> Runners<M> {
         Ok(CoordinatorLocation { partition: id, leader, leader_epoch: partition.leader_epoch })
     }
 
-    pub(super) async fn send_to(
+    pub(crate) async fn send_to(
         &self,
         principal: &str,
         partition: TopicPartition,
@@ -115,12 +120,28 @@ impl<M: HostedCoordinator> Runners<M> {
         queue.ok_or(Rejection::Loading)?.send(principal, request).await
     }
 
+    /// Reads the memory of the active coordinators that respond in time. Unlike a request, it appends nothing and waits for no commit.
+    pub(crate) async fn inspect_all<T: Send + 'static>(
+        &self,
+        read: impl Fn(PartitionIndex, &Coordinator<M>) -> T + Clone + Send + 'static,
+    ) -> Vec<T> {
+        let mut replies = Vec::new();
+        for (id, queue) in self.lock_queues().iter() {
+            let (read, index, (sender, reply)) = (read.clone(), id.partition, oneshot::channel());
+            let inspect = move |coordinator: &Coordinator<M>| drop(sender.send(read(index, coordinator)));
+            if queue.messages.try_send(Message::Inspect(Box::new(inspect))).is_ok() {
+                replies.push(timeout(INSPECT_TIMEOUT, reply));
+            }
+        }
+        join_all(replies).await.into_iter().filter_map(|it| it.ok()?.ok()).collect()
+    }
+
     pub(super) fn lock_queues(&self) -> MutexGuard<'_, HashMap<TopicPartition, Arc<Queue<M>>>> {
         self.running.lock().expect("the lock is not poisoned")
     }
 
     /// Until shutdown, each local replica of the internal topic has a runner that detects its leadership.
-    pub(super) async fn supervise(
+    pub(crate) async fn supervise(
         self: Arc<Self>,
         clock: SystemClock,
         partitions: Partitions,

@@ -1,34 +1,27 @@
 //! This broker's coordinators: one per local replica of an internal topic, active where this broker leads.
 //!
 //! `quire_engine` makes the decisions; this module does the I/O. `hosted`, `run`, `queue` and `log` work for
-//! any state machine. `groups` and `transactions` plug in the two machines, `topic` creates their topics, and `markers` carries
-//! the markers of transactions.
+//! any state machine. `groups` plugs in that of groups, and `topic` creates the internal topics.
 
 mod backlog;
 mod groups;
 mod hosted;
 mod log;
-mod markers;
-mod participants;
-mod peers;
 mod queue;
 mod recent;
 mod run;
 pub(crate) mod topic;
 mod topic_cache;
-pub(crate) mod transactions;
 
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use futures_util::future::join_all;
 use quire_engine::Time;
-use quire_engine::group::coordinator::{Coordinator, GroupMachine};
+use quire_engine::group::coordinator::GroupMachine;
 use quire_engine::group::description::GroupOffsets;
 use quire_engine::group::{CoordinatorError, GroupSettings, Groups, Request, Response, UnstableOffset};
 use quire_protocol::batch::Marker;
 use quire_protocol::{BrokerId, ErrorCode, PartitionIndex, TopicPartition, limits};
-use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use crate::clock::{Clock, SystemClock};
@@ -39,18 +32,9 @@ use crate::shutdown::Stopping;
 use crate::threads;
 
 use groups::GroupContext;
-pub(crate) use hosted::CoordinatorLocation;
-use hosted::Runners;
-pub(crate) use markers::MarkerWriter;
-pub(crate) use participants::FoundParticipants;
-pub(crate) use peers::TransactionPeers;
-use queue::Message;
+pub(crate) use hosted::{CoordinatorLocation, HostedCoordinator, Runners};
 use recent::RecentEvents;
 pub(crate) use recent::{MemberTimeout, OffsetRewind};
-pub(crate) use transactions::{TransactionCoordinators, TransactionCounts};
-
-/// A stuck coordinator must not hold back the metrics that show why.
-const METRICS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A handle to this broker's group coordinators.
 #[derive(Clone)]
@@ -183,19 +167,9 @@ impl Coordinators {
         self.inspect_all(Groups::unstable_offsets).await
     }
 
-    /// Reads the memory of the active coordinators that respond in time.
     async fn inspect_all<T: Send + 'static>(&self, read: fn(&Groups) -> Vec<T>) -> Vec<T> {
-        let mut replies = Vec::new();
-        for queue in self.groups.lock_queues().values() {
-            let (sender, reply) = oneshot::channel();
-            let inspect = move |coordinator: &Coordinator| {
-                let _ = sender.send(read(coordinator.groups()));
-            };
-            if queue.messages.try_send(Message::Inspect(Box::new(inspect))).is_ok() {
-                replies.push(timeout(METRICS_TIMEOUT, reply));
-            }
-        }
-        join_all(replies).await.into_iter().filter_map(|it| it.ok()?.ok()).flatten().collect()
+        let found = self.groups.inspect_all(move |_, coordinator| read(coordinator.groups())).await;
+        found.into_iter().flatten().collect()
     }
 }
 

@@ -26,7 +26,7 @@ pub(crate) struct AuthorityStatus {
 
 pub(crate) fn describe(caller: &Caller) -> Result<AuthorityStatus, RequestError> {
     access::authorize(caller, Operation::Describe, Resource::Cluster)?;
-    let (image, certificates) = (caller.image(), &caller.context.certificates);
+    let (image, certificates) = (caller.image(), &caller.context.features.certificates);
     let authorities = certificates.authorities()?;
     let started_at =
         image.logins().rotation().filter(|rotation| !rotation.is_switched).map(|rotation| rotation.since);
@@ -52,7 +52,7 @@ pub(crate) async fn rotate(caller: &Caller, step: Step) -> Result<(), RequestErr
         Step::End => "end",
     };
     let change = PendingChange::begin(caller, || Event::change("authority.rotate").detail("step", name));
-    change.finish(caller.context.certificates.rotate_authority(step).await)?;
+    change.finish(caller.context.features.certificates.rotate_authority(step).await)?;
     tokio::time::sleep(PROPAGATION_TIME + caller.context.settings.cluster.session.min(10 * PROPAGATION_TIME))
         .await;
     Ok(())

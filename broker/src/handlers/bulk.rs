@@ -19,7 +19,7 @@ pub(super) async fn propose(
         return topics::propose(caller, request).await;
     }
     let _turn = caller.context.bulk_change.lock().await;
-    if let Some(log) = &caller.context.audit {
+    if let Some(log) = &caller.context.features.audit {
         log.wait_for_room().await;
     }
     topics::propose(caller, request).await

@@ -70,7 +70,7 @@ impl Caller {
 
     /// Subscribes to later changes of permissions, quotas, users and revocations.
     pub(crate) fn permission_changes(&self) -> watch::Receiver<Arc<Image>> {
-        let mut changes = self.context.access.clone();
+        let mut changes = self.context.features.logins.access.clone();
         changes.mark_unchanged();
         changes
     }

@@ -15,6 +15,7 @@ use crate::cluster::announcing;
 use crate::error::{RequestError, Result, unexpected_response};
 use crate::metadata_log::ProposeError;
 use crate::threads::blocking;
+use crate::usage::collect_disk_usage;
 
 /// Fails unless the caller may administer the cluster. A request with many items is rejected as a whole with this.
 pub(crate) fn check_administrator(caller: &Caller) -> Result<()> {
@@ -76,7 +77,7 @@ pub(crate) async fn plan_rebalance(caller: &Caller, without: BTreeSet<BrokerId>)
     if let Some(unknown) = without.iter().find(|id| image.broker(**id).is_none()) {
         return Err(Refusal::UnknownBroker { broker: *unknown }.into());
     }
-    let usage = caller.context.cluster.disk_usage().await;
+    let (usage, _) = collect_disk_usage(&caller.context.cluster.peers, &caller.image()).await;
     let serving =
         image.brokers().filter(|it| image.is_fully_active(it.id) && !without.contains(&it.id)).count();
     let plan = blocking(move || rebalance::plan(&image, &without, &usage)).await;

@@ -7,27 +7,21 @@ use quire_protocol::limits;
 use tokio::sync::{Mutex, Semaphore, watch};
 
 use super::consumer_group::PATTERN_MATCHERS;
-use super::login::UserUpdates;
-use super::producer_ids::ProducerIds;
-use super::throttle::{ConnectionCounts, Meters};
+use super::features::Features;
 use super::validation::ValidationPool;
-use crate::audit::{AuditLog, Event};
+use crate::audit::Event;
 use crate::budget::Budget;
 use crate::clock::SystemClock;
 use crate::cluster::ClusterView;
-use crate::cluster::certificates::Certificates;
-use crate::cluster::join::admit::JoinServer;
 use crate::config::{Budgets, Settings};
-use crate::coordinator::{Coordinators, TransactionCoordinators};
-use crate::hanging::PartitionTransaction;
 use crate::identity::BrokerIdentity;
 use crate::log_throttle::LogThrottle;
 use crate::metadata_log::{Metadata, ProposalThrottle};
 use crate::metrics::Metrics;
 use crate::shard::Partitions;
 use crate::shutdown::{ActiveCount, Stopping};
-use crate::traces::Tracer;
 
+/// The state that belongs to no single feature. A feature keeps its own behind its handle in [`Features`].
 pub(crate) struct Context {
     pub(crate) settings: Settings,
     pub(crate) identity: BrokerIdentity,
@@ -35,24 +29,8 @@ pub(crate) struct Context {
     pub(crate) topic_changes: ProposalThrottle,
     pub(crate) cluster: ClusterView,
     pub(crate) partitions: Partitions,
-    pub(crate) producer_ids: ProducerIds,
-    pub(crate) coordinators: Coordinators,
-    pub(crate) transactions: TransactionCoordinators,
-    /// The transactions that hang in the partitions and groups that this broker leads, as of the last check.
-    pub(crate) hanging_transactions: watch::Sender<Vec<PartitionTransaction>>,
-    /// For transactions that an operator aborts.
-    pub(crate) abort_log: LogThrottle,
-    /// For transactions that a topic with `sync=interval` refuses.
-    pub(crate) sync_refusal_log: LogThrottle,
     pub(crate) metrics: Metrics,
-    /// `None` while tracing is off.
-    pub(crate) tracer: Option<Tracer>,
-    /// `None` while auditing is off.
-    pub(crate) audit: Option<AuditLog>,
     pub(crate) memory: MemoryBudgets,
-    /// The use of quotas on bytes, and on connections.
-    pub(crate) meters: Arc<Meters>,
-    pub(crate) connection_counts: Arc<ConnectionCounts>,
     /// Streams being served.
     pub(crate) streams: ActiveCount,
     /// Connections being served.
@@ -61,17 +39,12 @@ pub(crate) struct Context {
     pub(crate) tcp_connections: ActiveCount,
     pub(crate) quic_connections: ActiveCount,
     pub(crate) stopping: Stopping,
-    /// Admits brokers that join the cluster.
-    pub(crate) gate: Arc<JoinServer>,
     /// Whether this broker has a session with the controller. After an outage it resumes only once the metadata have caught up.
     pub(crate) is_alive: watch::Receiver<bool>,
     pub(crate) clock: SystemClock,
-    pub(crate) certificates: Arc<Certificates>,
-    pub(crate) user_updates: Arc<UserUpdates>,
     /// Held while a change of many permissions or quotas is proposed.
     pub(crate) bulk_change: Mutex<()>,
-    /// Changes when permissions, quotas, users or revocations do.
-    pub(crate) access: watch::Receiver<Arc<Image>>,
+    pub(crate) features: Features,
 }
 
 /// The broker's memory budgets, counted in bytes.
@@ -105,7 +78,7 @@ impl Context {
 
     /// Records an event in the audit log. The event is not built while auditing is off.
     pub(crate) fn audit(&self, event: impl FnOnce() -> Event) {
-        if let Some(log) = &self.audit {
+        if let Some(log) = &self.features.audit {
             log.record(event());
         }
     }

@@ -10,7 +10,7 @@ use super::access::{self, Operation, Resource};
 use super::caller::Caller;
 use super::cluster::{check_administrator, find_topic};
 use super::{audit, topics};
-use crate::cluster::elections::{ReplicaSurvey, Survey};
+use crate::elections::{ReplicaSurvey, Survey, survey_replicas};
 use crate::error::{RequestError, unexpected_response};
 
 /// How long an election waits for replica logs to be scanned. Older clients do not plan the election first.
@@ -83,7 +83,7 @@ pub(crate) async fn plan_unclean(
         _ if !image.supports(Feature::ElectionByContents) => return Ok(None),
         _ => {}
     }
-    let survey = caller.context.cluster.survey_replicas(&image, id).await;
+    let survey = survey_replicas(&caller.context.cluster.peers, &image, id).await;
     let Some(failed) = survey.as_ref().filter(|survey| survey.plan.is_none() && !survey.is_pending()) else {
         return Ok(survey);
     };

@@ -45,7 +45,8 @@ impl<'a> AuthorizedGroup<'a> {
 
     async fn send(&self, request: Request) -> Result<Response> {
         let change = PendingChange::of_group(self.caller, &request);
-        let result = self.caller.context.coordinators.send(&self.caller.principal, self.name, request).await;
+        let result =
+            self.caller.context.features.coordinators.send(&self.caller.principal, self.name, request).await;
         // The coordinator uses this code only for another principal's member.
         if result.as_ref().is_err_and(|error| error.code == ErrorCode::NotAuthorized) {
             audit::record_foreign_member(self.caller, self.name);
@@ -68,7 +69,7 @@ impl<'a> AuthorizedGroup<'a> {
                 | Request::FetchStableOffsets(FetchOffsets { partitions: None, .. })
         );
         let change = PendingChange::of_group(self.caller, &request);
-        let result = context.coordinators.send_raw(principal, self.name, request).await;
+        let result = context.features.coordinators.send_raw(principal, self.name, request).await;
         if matches!(result, Err(CoordinatorError::WrongPrincipal { .. })) {
             audit::record_foreign_member(self.caller, self.name);
         }
@@ -92,7 +93,7 @@ impl<'a> AuthorizedGroup<'a> {
 
     /// Returns the members that the coordinator removed recently, and the recent commits that moved an offset back.
     pub(crate) fn recent_events(&self) -> (Vec<MemberTimeout>, Vec<OffsetRewind>) {
-        let coordinators = &self.caller.context.coordinators;
+        let coordinators = &self.caller.context.features.coordinators;
         (coordinators.recent_departures(self.name), coordinators.recent_rewinds(self.name))
     }
 
@@ -106,14 +107,14 @@ impl<'a> AuthorizedGroup<'a> {
 
 /// Returns the partition of the internal topic that holds a group, if it has a leader.
 pub(crate) fn partition_of(caller: &Caller, group: &str) -> Result<TopicPartition> {
-    caller.context.coordinators.locate(group).map(|place| place.partition)
+    caller.context.features.coordinators.locate(group).map(|place| place.partition)
 }
 
 /// Finds a group's coordinator. The first call creates the internal offsets topic.
 pub(crate) async fn coordinator_of(caller: &Caller, group: &str) -> Result<CoordinatorLocation> {
     AuthorizedGroup::open(caller, GroupAction::Locate, group)?;
     topic::ensure_offsets_topic(&*caller.context.metadata).await?;
-    caller.context.coordinators.locate(group)
+    caller.context.features.coordinators.locate(group)
 }
 
 /// Handles a member's heartbeat. Returns `None` if the member left. Leaving needs no permission, so that its
@@ -145,7 +146,7 @@ pub(crate) async fn commit(caller: &Caller, commit: Commit) -> Result<Vec<(Topic
     let authorized = AuthorizedGroup::open(caller, action, &group)?;
     check_partitions(caller, Operation::Read, commit.offsets.iter().map(|offset| offset.partition))?;
     let offsets: Vec<_> = commit.offsets.iter().map(|offset| offset.offset).collect();
-    let coordinators = &caller.context.coordinators;
+    let coordinators = &caller.context.features.coordinators;
     let Response::Commit(outcomes) = authorized.send(Request::Commit(commit)).await? else {
         return Err(unexpected_response());
     };
@@ -190,7 +191,7 @@ pub(crate) async fn fetch(
 /// describe. Also returns the partitions of the offsets topic that are still loading.
 pub(crate) async fn list(caller: &Caller) -> (Vec<GroupSummary>, Vec<PartitionIndex>) {
     let (responses, loading) =
-        caller.context.coordinators.send_to_all(&caller.principal, &Request::List).await;
+        caller.context.features.coordinators.send_to_all(&caller.principal, &Request::List).await;
     let image = caller.image();
     let groups = responses.into_iter().flat_map(|response| match response {
         Response::Groups(groups) => groups,

@@ -16,12 +16,12 @@ use tokio::time::timeout;
 use super::audit::record_login;
 use super::context::Context;
 use crate::audit::Origin;
-use crate::cluster::certificates::SignedCert;
 use crate::error::Result;
 use crate::shutdown::Stopping;
 use crate::tls::authority::{self, LEAF_LIFETIME, PublicKey, Subject};
 use crate::tls::certificates::ADMINISTRATOR;
 use crate::tls::clients::ANONYMOUS;
+use crate::tls::live::SignedCert;
 use crate::tls::parsed::CertificateInfo;
 use crate::tls::peers::parse_broker_name;
 
@@ -53,17 +53,18 @@ enum Credential {
     Token(Series),
 }
 
+/// The state that all logins of a broker share.
+pub(crate) struct LoginState {
+    /// Changes when permissions, quotas, users or revocations do.
+    pub(super) access: watch::Receiver<Arc<Image>>,
+    user_updates: Arc<UserUpdates>,
+}
+
 /// The logins and renewals that a broker reports to the controller. Thousands of users can connect at once, and must not fill its queue.
-pub(crate) struct UserUpdates {
+struct UserUpdates {
     /// Users whose login (`true`) or certificate renewal (`false`) waits or is being proposed.
     pending: Mutex<BTreeSet<(String, bool)>>,
     proposals: Semaphore,
-}
-
-impl Default for UserUpdates {
-    fn default() -> UserUpdates {
-        UserUpdates { pending: Mutex::default(), proposals: Semaphore::new(USER_UPDATES_AT_ONCE) }
-    }
 }
 
 impl Login {
@@ -85,7 +86,7 @@ impl Login {
         let (leaf, rest) = chain
             .split_first()
             .ok_or_else(|| refuse(None, "a client certificate of the cluster's authority is needed"))?;
-        let holder = context.certificates.tls.trust.verify_client(leaf, rest, UnixTime::now());
+        let holder = context.features.certificates.tls.trust.verify_client(leaf, rest, UnixTime::now());
         let holder = holder.map_err(|_| refuse(None, "the certificate's authority is not trusted"))?;
         let principal = holder
             .principal
@@ -169,7 +170,7 @@ impl Login {
     /// Waits until the login is revoked, and returns the message for the client. Meanwhile, periodically
     /// records that the user is connected.
     pub(crate) async fn wait_until_revoked(&self, context: &Context) -> &'static str {
-        let mut changes = context.access.clone();
+        let mut changes = context.features.logins.access.clone();
         if matches!(self.proof, Credential::None) {
             return std::future::pending().await;
         }
@@ -206,14 +207,15 @@ impl Login {
         let is_spreading = image.logins().rotation().is_some_and(|rotation| {
             (0..PROPAGATION_TIME.as_millis() as i64).contains(&(now.0 - rotation.since.0))
         });
-        let is_replaced =
-            !is_spreading && certificate.issuer != context.certificates.authorities()?.of_clients.name;
+        let is_replaced = !is_spreading
+            && certificate.issuer != context.features.certificates.authorities()?.of_clients.name;
         let is_due = is_replaced || certificate.expires_within(LEAF_LIFETIME / 2, now);
         if !is_due || !self.is_valid(&image) || parse_broker_name(&self.principal).is_some() {
             return Ok(None);
         }
         let series = certificate.series();
-        let signed = context.certificates.sign_client(Subject::client(&self.principal, series), key).await?;
+        let signed =
+            context.features.certificates.sign_client(Subject::client(&self.principal, series), key).await?;
         tracing::info!(principal = self.principal, "renewed a client's certificate");
         if image.logins().user(&self.principal).is_some() {
             self.update_user(
@@ -247,7 +249,8 @@ impl Login {
     /// Proposes the change in the background: it only informs operators, and a login must not need a quorum.
     fn update_user(&self, context: &Context, change: UserChange) {
         let key = (self.principal.clone(), change == UserChange::Seen);
-        let (updates, metadata) = (Arc::clone(&context.user_updates), Arc::downgrade(&context.metadata));
+        let (updates, metadata) =
+            (Arc::clone(&context.features.logins.user_updates), Arc::downgrade(&context.metadata));
         if updates.pending.lock().expect("the lock is not poisoned").insert(key.clone()) {
             tokio::spawn(async move {
                 let _permit = updates.proposals.acquire().await;
@@ -274,12 +277,10 @@ fn is_reserved(principal: &str) -> bool {
     [ADMINISTRATOR, ANONYMOUS].contains(&principal) || parse_broker_name(principal).is_some()
 }
 
-/// Forwards only images that can revoke a login or a permission, or that change a quota, as each wakes every connection and stream.
-pub(crate) fn watch_access(
-    mut images: watch::Receiver<Arc<Image>>,
-    mut stopping: Stopping,
-) -> watch::Receiver<Arc<Image>> {
-    let (sender, receiver) = watch::channel(Arc::clone(&images.borrow_and_update()));
+/// Starts to follow the metadata. Only images that can revoke a login or a permission, or that change a quota, count as changes,
+/// because each wakes every connection and stream.
+pub(crate) fn start(mut images: watch::Receiver<Arc<Image>>, mut stopping: Stopping) -> LoginState {
+    let (sender, access) = watch::channel(Arc::clone(&images.borrow_and_update()));
     let follow = async move {
         while images.changed().await.is_ok() {
             let image = Arc::clone(&images.borrow_and_update());
@@ -296,7 +297,8 @@ pub(crate) fn watch_access(
             () = stopping.wait_for_stop() => {}
         }
     });
-    receiver
+    let updates = UserUpdates { pending: Mutex::default(), proposals: Semaphore::new(USER_UPDATES_AT_ONCE) };
+    LoginState { access, user_updates: Arc::new(updates) }
 }
 
 fn has_same_access(before: &Image, now: &Image) -> bool {

@@ -15,6 +15,7 @@ pub(crate) mod context;
 pub(crate) mod defaults;
 pub(crate) mod describe;
 pub(crate) mod elections;
+pub(crate) mod features;
 pub(crate) mod fetch;
 pub(crate) mod groups;
 pub(crate) mod hanging_transactions;

@@ -206,7 +206,7 @@ impl<'a> Appender<'a> {
 
     /// Continues the traces of a batch that is about to be appended; `None` while tracing is off.
     pub(crate) fn start_trace(&self, batch: &Batch) -> Option<Box<AppendTrace>> {
-        let tracer = self.partition.caller.context.tracer.as_ref()?;
+        let tracer = self.partition.caller.context.features.tracer.as_ref()?;
         let (id, image) = (self.partition.id(), self.partition.caller.image());
         let mut span = Span::begin(KIND_SERVER, "append", &image.topic(id.topic)?.name);
         span.attributes.push(Attribute::text("messaging.destination.partition.id", id.partition.to_string()));

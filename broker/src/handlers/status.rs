@@ -13,11 +13,11 @@ use super::access::{self, Operation, Resource};
 use super::caller::Caller;
 use super::context::Context;
 use super::resources;
-use crate::controller::raft::progress::{ProgressError, QuorumProgress};
 use crate::error::{RequestError, Result};
 use crate::findings::Finding;
-use crate::hanging;
 use crate::metadata_log::Quorum;
+use crate::raft::progress::{ProgressError, QuorumProgress};
+use crate::transactions::hanging;
 
 /// The state of the cluster, and this broker's own problems.
 pub(crate) struct Status {
@@ -84,7 +84,7 @@ pub(crate) async fn status(caller: &Caller) -> Result<Status> {
             || access::is_allowed(&image, caller.requester(), Operation::Describe, Resource::Group(group))
     };
     let is_named = |topic: &str, group: Option<&str>| is_visible(topic) && group.is_none_or(is_group_visible);
-    findings.extend(hanging::findings(&context.hanging_transactions.borrow(), &image, is_named));
+    findings.extend(hanging::findings(&context.features.transactions.hanging.borrow(), &image, is_named));
     Ok(Status {
         quorum: context.metadata.quorum(),
         counts: count_partitions(&image),
@@ -102,7 +102,7 @@ pub(crate) async fn status(caller: &Caller) -> Result<Status> {
 /// Returns the voters that this broker reaches and that have a controller.
 pub(crate) async fn live_voters(caller: &Caller) -> Result<Vec<BrokerId>> {
     access::authorize(caller, Operation::Describe, Resource::Cluster)?;
-    Ok(caller.context.cluster.probe_voters().await)
+    Ok(caller.context.features.status.probe_voters().await)
 }
 
 /// Describes the replication of the metadata log, from the active controller's point of view.
@@ -127,8 +127,8 @@ pub(crate) fn data_dir(caller: &Caller) -> Option<PathBuf> {
 pub(crate) async fn check_safe_to_stop(caller: &Caller) -> Result<(Option<String>, Vec<String>)> {
     // The answer names topics that Describe on the cluster does not show.
     access::authorize(caller, Operation::Alter, Resource::Cluster)?;
-    let Context { cluster, metadata, .. } = &*caller.context;
-    let waiting_for = cluster.check_safe_to_stop().await.err();
+    let Context { features, metadata, .. } = &*caller.context;
+    let waiting_for = features.status.check_safe_to_stop().await.err();
     Ok((waiting_for, rolling::restart_warnings(&metadata.image(), &metadata.quorum().voters)))
 }
 

@@ -69,7 +69,7 @@ impl<'a> AuthorizedCommit<'a> {
     ) -> Result<Vec<(TopicPartition, CommitOutcome)>, CommitError> {
         // An invalid name must not become a participant.
         commit.check_group_name().map_err(CommitError::Group)?;
-        let coordinators = &self.caller.context.coordinators;
+        let coordinators = &self.caller.context.features.coordinators;
         if !coordinators.is_group_coordinator(&commit.group) {
             return Err(CommitError::Group(CoordinatorError::NotCoordinator));
         }

@@ -20,9 +20,9 @@ use super::audit::{self, PendingChange};
 use super::caller::Caller;
 use super::producer_ids;
 use crate::audit::Event;
-use crate::coordinator::transactions::unexpected_response;
 use crate::coordinator::{CoordinatorLocation, topic};
 use crate::error::{RequestError, Result};
+use crate::transactions::unexpected_response;
 
 /// The estimated size of a listed id without its strings.
 const LISTED_ID_BYTES: usize = 64;
@@ -36,7 +36,7 @@ pub(crate) async fn find_coordinator(caller: &Caller, transactional_id: &str) ->
         authorize(caller, Operation::Describe, transactional_id)?;
     }
     ensure_coordinators(caller, transactional_id).await?;
-    caller.context.transactions.locate(transactional_id)
+    caller.context.features.transactions.locate(transactional_id)
 }
 
 /// Returns the coordinator's broker for a client that may be a producer or an operator. Until the feature level is raised that is this
@@ -53,7 +53,7 @@ pub(crate) async fn find_broker(caller: &Caller, transactional_id: &str) -> Resu
 
 /// Returns the partition of the internal topic that holds a transactional id, if it has a leader.
 pub(crate) fn partition_of(caller: &Caller, transactional_id: &str) -> Result<TopicPartition> {
-    caller.context.transactions.locate(transactional_id).map(|location| location.partition)
+    caller.context.features.transactions.locate(transactional_id).map(|location| location.partition)
 }
 
 /// Returns the coordinator of a transactional id for an operator, whose request must not enable transactions.
@@ -63,7 +63,7 @@ pub(crate) fn find_existing_coordinator(
 ) -> Result<CoordinatorLocation> {
     authorize(caller, Operation::Describe, transactional_id)?;
     check_coordinators_exist(caller)?;
-    caller.context.transactions.locate(transactional_id)
+    caller.context.features.transactions.locate(transactional_id)
 }
 
 /// Gives the transactional id to a new producer. This broker must be the coordinator.
@@ -93,7 +93,7 @@ pub(crate) async fn add(
 ) -> Result<()> {
     admit_producer(caller, &sender.transactional_id).await?;
     participants.iter().try_for_each(|participant| check_participant(caller, participant))?;
-    let coordinators = &caller.context.transactions;
+    let coordinators = &caller.context.features.transactions;
     coordinators.enlist_here(&caller.principal, sender, participants, Enlistment::Add).await.map(drop)
 }
 
@@ -122,7 +122,7 @@ pub(crate) async fn enlist(
             check_partition_accepts(caller, *id)?;
         }
     }
-    caller.context.transactions.enlist(&caller.principal, sender, participants, enlistment).await
+    caller.context.features.transactions.enlist(&caller.principal, sender, participants, enlistment).await
 }
 
 /// Commits or aborts, and returns the identity for the next transaction. This broker must be the coordinator.
@@ -149,7 +149,7 @@ pub(crate) async fn abort(caller: &Caller, transactional_id: &str) -> Result<()>
     let change = PendingChange::begin(caller, || Event::change("transaction.abort").on(transactional_id));
     let request = Request::Abort { transactional_id: transactional_id.into() };
     change.finish(send(caller, transactional_id, request).await)?;
-    if let Some(not_logged) = caller.context.abort_log.try_log() {
+    if let Some(not_logged) = caller.context.features.transactions.abort_log.try_log() {
         tracing::warn!(
             transactional_id = %transactional_id.escape_debug(), principal = caller.principal, not_logged,
             "an operator aborted a transaction, which fences its producer"
@@ -182,7 +182,7 @@ pub(crate) async fn describe(caller: &Caller, transactional_id: &str) -> Result<
 
 /// Lists the transactional ids that this broker coordinates and the caller may describe. Fails if a coordinator is not ready.
 pub(crate) async fn list(caller: &Caller, filter: TransactionFilter) -> Result<Vec<TransactionDescription>> {
-    let mut listed = caller.context.transactions.list(&caller.principal, &filter).await?;
+    let mut listed = caller.context.features.transactions.list(&caller.principal, &filter).await?;
     let image = caller.image();
     listed.retain(|it| {
         access::is_allowed(
@@ -259,7 +259,7 @@ fn check_partition_accepts(caller: &Caller, id: TopicPartition) -> Result<()> {
     } else if topic.config.sync == Sync::Interval {
         let why = "has sync=interval, so a power loss could tear a transaction; set sync=always";
         // Kafka's clients get only the error code.
-        if let Some(not_logged) = caller.context.sync_refusal_log.try_log() {
+        if let Some(not_logged) = caller.context.features.transactions.sync_refusal_log.try_log() {
             tracing::warn!(
                 principal = caller.principal,
                 not_logged,
@@ -275,7 +275,7 @@ fn check_partition_accepts(caller: &Caller, id: TopicPartition) -> Result<()> {
 }
 
 async fn send(caller: &Caller, transactional_id: &str, request: Request) -> Result<Response> {
-    caller.context.transactions.send(&caller.principal, transactional_id, request).await
+    caller.context.features.transactions.send(&caller.principal, transactional_id, request).await
 }
 
 fn into_producer(response: Response) -> Result<ProducerIdentity> {

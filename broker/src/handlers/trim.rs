@@ -16,6 +16,7 @@ use super::{leadership, offsets};
 use crate::audit::Event;
 use crate::error::{RequestError, Result};
 use crate::metadata_log::ProposeError;
+use crate::replication::log_starts::wait_for_log_starts;
 use crate::shard::PartitionHandle;
 
 /// The longest wait for the leader's log, and again for the followers.
@@ -93,7 +94,8 @@ async fn wait_for_followers(
         .zip(starts.iter())
         .filter_map(|(partition, start)| Some((partition, *start.as_ref().ok()?)));
     let (trimmed, deadline) = (Vec::from_iter(trimmed), Instant::now() + time);
-    let late = caller.context.cluster.wait_for_log_starts(request.topic, &trimmed, deadline).await;
+    let (peers, metadata) = (&caller.context.cluster.peers, &*caller.context.metadata);
+    let late = wait_for_log_starts(peers, metadata, request.topic, &trimmed, deadline).await;
     for (_, start) in partitions().zip(starts).filter(|(partition, _)| late.contains(partition)) {
         let message = "the leader has deleted the records, but an in-sync follower has not yet";
         *start = Err(RequestError::new(ErrorCode::TimedOut, message));

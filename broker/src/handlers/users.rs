@@ -13,11 +13,11 @@ use super::access::{self, Operation, Resource};
 use super::acl;
 use super::audit::PendingChange;
 use super::caller::Caller;
-use crate::cluster::certificates::SignedCert;
 use crate::error::{RequestError, Result};
 use crate::random::random;
 use crate::threads::blocking;
 use crate::tls::authority::{PublicKey, Subject};
+use crate::tls::live::SignedCert;
 use crate::tls::password;
 
 /// A password that the client has salted for one mechanism.
@@ -118,7 +118,7 @@ async fn sign_certificate(
     access::authorize(caller, Operation::Alter, Resource::Cluster)?;
     let key =
         PublicKey::from_bytes(key).ok_or_else(|| RequestError::invalid("the key is not a point of P-256"))?;
-    let signed = caller.context.certificates.sign_client(Subject::client(name, series), key).await?;
+    let signed = caller.context.features.certificates.sign_client(Subject::client(name, series), key).await?;
     let issued = IssuedCertificate { series, expires_at: signed.certificate.expires_at };
     Ok((signed, issued))
 }
@@ -128,7 +128,7 @@ async fn update_user(caller: &Caller, name: &str, change: UserChange, done: &str
     let (context, request) = (&caller.context, Request::Login(LoginRequest::User(name.to_owned(), change)));
     let change = PendingChange::of_metadata(caller, &request);
     let proposed = async {
-        context.certificates.check_logins_supported()?;
+        context.features.certificates.check_logins_supported()?;
         context.topic_changes.propose(&*context.metadata, request).await.map(drop).map_err(RequestError::from)
     };
     change.finish_for_user(name, proposed.await)?;

@@ -11,11 +11,12 @@ use quinn::{RecvStream, SendStream};
 use quire_protocol::frame::{FrameError, FrameHeader, FrameSeed};
 use quire_protocol::replicate::{FollowerMessage, LeaderMessage};
 use quire_protocol::stream::StreamError;
+use quire_protocol::stream::StreamKind;
 use quire_protocol::{TopicPartition, limits};
 use tokio::io::AsyncReadExt;
 
-use super::StreamDialer;
 use crate::metadata_log::Metadata;
+use crate::peers::Peers;
 use crate::shard::{Event, FetchedFrames, Router, Uplink};
 
 #[derive(Debug, thiserror::Error)]
@@ -36,7 +37,7 @@ pub(super) async fn maintain_stream(
     uplink: Arc<Uplink>,
     shard: usize,
     router: Router,
-    dial: Arc<dyn StreamDialer>,
+    peers: Peers,
     metadata: Arc<dyn Metadata>,
 ) {
     let leader = uplink.leader();
@@ -45,10 +46,10 @@ pub(super) async fn maintain_stream(
         while !uplink.is_wanted() {
             uplink.changed().await;
         }
-        let (send, recv) = match dial.dial(leader, shard).await {
+        let (send, recv) = match peers.open_stream(leader, StreamKind::Replicate, shard).await {
             Ok(stream) => stream,
             Err(why) => {
-                tracing::debug!(%leader, shard, why, "a leader cannot be reached");
+                tracing::debug!(%leader, shard, why = why.to_string(), "a leader cannot be reached");
                 tokio::time::sleep(pause).await;
                 pause = (2 * pause).min(limits::REDIAL_PAUSE_MAX);
                 continue;

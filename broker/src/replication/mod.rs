@@ -5,50 +5,47 @@
 
 pub(crate) mod feed;
 mod follower;
-pub(crate) mod leader;
+mod leader;
+pub(crate) mod log_starts;
 mod proposals;
-pub(crate) mod repair;
+mod repair;
 #[cfg(test)]
 pub(crate) mod tests;
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use futures_util::future::BoxFuture;
-use quinn::{RecvStream, SendStream};
-use quire_protocol::rpc::peer::{RepairRequest, RepairResponse};
 use quire_protocol::{BrokerId, LeaderEpoch, TopicPartition};
 use tokio::sync::mpsc;
-use tokio::task::JoinSet;
+use tokio::task::{JoinHandle, JoinSet};
 
 use crate::metadata_log::Metadata;
+use crate::peers::{Peers, request_kind};
 use crate::replication::proposals::{propose_isr_change, report_suspect_leader};
-use crate::shard::{Outgoing, Router};
+use crate::shard::{Outgoing, Partitions, Router};
 
 pub use follower::split;
 
-pub(crate) trait StreamDialer: Send + Sync + 'static {
-    /// Opens a stream to `leader` and sends its prefix. `spread` selects one of the connections.
-    fn dial(
-        &self,
-        leader: BrokerId,
-        spread: usize,
-    ) -> BoxFuture<'static, Result<(SendStream, RecvStream), String>>;
-
-    /// Asks another replica for the frames of a hole.
-    fn request_repair(
-        &self,
-        source: BrokerId,
-        request: RepairRequest,
-    ) -> BoxFuture<'_, Result<RepairResponse, String>>;
+/// Starts serving followers, and carries out the shards' requests. The task ends with the shards.
+pub(crate) fn start(
+    peers: Peers,
+    metadata: Arc<dyn Metadata>,
+    partitions: Partitions,
+    outgoing: mpsc::UnboundedReceiver<(usize, Outgoing)>,
+) -> JoinHandle<()> {
+    let router = partitions.router().clone();
+    peers.register(request_kind!(Repair), partitions.clone(), repair::respond);
+    peers.register_replicate_streams(move |from, send, recv| {
+        leader::serve(partitions.clone(), from, send, recv)
+    });
+    tokio::spawn(ReplicationTask { broker: peers.own_id(), metadata, router, peers }.run(outgoing))
 }
 
-/// The task that carries out the shards' outgoing requests.
-pub(crate) struct ReplicationTask {
-    pub(crate) broker: BrokerId,
-    pub(crate) metadata: Arc<dyn Metadata>,
-    pub(crate) router: Router,
-    pub(crate) dial: Arc<dyn StreamDialer>,
+struct ReplicationTask {
+    broker: BrokerId,
+    metadata: Arc<dyn Metadata>,
+    router: Router,
+    peers: Peers,
 }
 
 /// Suspect reports in flight, one task per replica. The limit is needed because a leader that is unaware of
@@ -75,7 +72,7 @@ impl SuspectReports {
 
 impl ReplicationTask {
     /// Runs until every shard has stopped. Dropping the future closes all streams.
-    pub(crate) async fn run(self, mut outgoing: mpsc::UnboundedReceiver<(usize, Outgoing)>) {
+    async fn run(self, mut outgoing: mpsc::UnboundedReceiver<(usize, Outgoing)>) {
         let mut under_way = JoinSet::new();
         let mut streams = HashMap::new();
         let mut reports = SuspectReports::default();
@@ -100,7 +97,7 @@ impl ReplicationTask {
                 Outgoing::Connect(uplink) => {
                     let key = (shard, uplink.leader());
                     let stream =
-                        follower::maintain_stream(uplink, shard, router, Arc::clone(&self.dial), metadata);
+                        follower::maintain_stream(uplink, shard, router, self.peers.clone(), metadata);
                     streams.insert(key, under_way.spawn(stream));
                 }
                 Outgoing::Disconnect(leader) => {
@@ -110,7 +107,7 @@ impl ReplicationTask {
                 }
                 Outgoing::FetchFrames { partition, source, offsets } => {
                     under_way.spawn(repair::fetch_frames(
-                        Arc::clone(&self.dial),
+                        self.peers.clone(),
                         router,
                         source,
                         partition,

@@ -1,17 +1,17 @@
 //! Both ends of a request for the frames of a hole. A frame can be longer than a message between brokers, so a response comes in pieces.
 
 use std::ops::Range;
-use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use quire_protocol::frame::{self, FrameSeed};
-use quire_protocol::rpc::peer::{Failure, RepairRequest, RepairResponse, RepairSource, response};
+use quire_protocol::rpc::peer::{RepairRequest, RepairResponse, RepairSource, request, response};
 use quire_protocol::{
     BrokerId, ErrorCode, LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition, limits,
 };
 use quire_storage::{CompactionBounds, SourceState};
 
-use super::{StreamDialer, split};
+use super::split;
+use crate::peers::{Peers, failure};
 use crate::shard::{Event, Partitions, RepairFrames, Router};
 
 const PIECE_BYTES_MAX: usize = limits::PEER_MESSAGE_BYTES_MAX / 2;
@@ -20,20 +20,20 @@ const RESPONSE_BYTES_MAX: usize = limits::READ_BYTES_MAX + frame::LEN_MAX;
 
 /// Asks `source` for frames, and passes the outcome to the partition's shard.
 pub(super) async fn fetch_frames(
-    peers: Arc<dyn StreamDialer>,
+    peers: Peers,
     router: Router,
     source: BrokerId,
     partition: TopicPartition,
     offsets: Range<Offset>,
 ) {
-    let fetched = fetch_pieces(&*peers, source, partition, &offsets).await;
+    let fetched = fetch_pieces(&peers, source, partition, &offsets).await;
     let response =
         fetched.inspect_err(|why| tracing::debug!(%partition, %source, why, "no frames for a repair")).ok();
     router.send_to(partition, Event::RepairResponse { partition, source, from: offsets.start, response });
 }
 
 async fn fetch_pieces(
-    peers: &dyn StreamDialer,
+    peers: &Peers,
     source: BrokerId,
     partition: TopicPartition,
     offsets: &Range<Offset>,
@@ -47,8 +47,11 @@ async fn fetch_pieces(
             to: offsets.end.0,
             skip: bytes.len() as u32,
         };
-        let RepairResponse { piece, length, has_damage, source: state, intact_from } =
-            peers.request_repair(source, request).await?;
+        let reply = peers.call_for_frames(source, request::Body::Repair(request)).await;
+        let response::Body::Repair(reply) = reply.map_err(|error| error.to_string())? else {
+            return Err("it sent an unexpected response".to_owned());
+        };
+        let RepairResponse { piece, length, has_damage, source: state, intact_from } = reply;
         let state = state.map(decode_state);
         let bounds = |state: &Option<SourceState>| state.as_ref().map(|state| state.compaction);
         if bounds(first_state.get_or_insert_with(|| state.clone())) != bounds(&state) {
@@ -72,12 +75,8 @@ async fn fetch_pieces(
     }
 }
 
-/// Serves another replica's request. `partitions` is `None` while this broker starts.
-pub(crate) async fn respond(partitions: Option<Partitions>, request: RepairRequest) -> response::Body {
-    let failure = |code, why: &str| response::Body::Failure(Failure::new(code, why));
-    let Some(partitions) = partitions else {
-        return failure(ErrorCode::Unavailable, "the broker is starting");
-    };
+/// Serves another replica's request.
+pub(super) async fn respond(partitions: Partitions, _: BrokerId, request: RepairRequest) -> response::Body {
     let Some(topic) = TopicId::from_slice(&request.topic_id) else {
         return failure(ErrorCode::InvalidRequest, "a topic id has 16 bytes");
     };
@@ -95,7 +94,7 @@ pub(crate) async fn respond(partitions: Option<Partitions>, request: RepairReque
                 intact_from: intact_from.map(|offset| offset.0),
             })
         }
-        Err(error) => failure(error.code, &error.message),
+        Err(error) => failure(error.code, error.message),
     }
 }
 

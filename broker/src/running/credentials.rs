@@ -5,24 +5,26 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::Arc;
 
-use quire_engine::controller::Image;
+use quire_engine::controller::{Image, Request};
 use quire_storage::disk::{Disk, OsDisk};
 
 use super::error::StartError;
 use crate::clock::SystemClock;
-use crate::cluster::certificates::Tls;
-use crate::cluster::{self, tls_dir};
+use crate::cluster::{self, Cluster, ClusterError, WaitLogger};
 use crate::config::Settings;
-use crate::controller::raft::offline;
-use crate::identity::DataDirectory;
+use crate::identity::{BrokerIdentity, DataDirectory};
+use crate::metadata_log::{Metadata, ProposeError};
+use crate::raft::offline;
 use crate::threads::blocking;
-use crate::tls::authority::Subject;
+use crate::tls::authority::{Authority, Subject};
 use crate::tls::certificates::{ADMINISTRATOR, CertificatesError, Identity};
 use crate::tls::external::External;
+use crate::tls::live::{Certificates, Tls};
 use crate::tls::member::{self, BrokerCredentials};
 use crate::tls::peers::broker_subject;
-use crate::tls::renewal;
+use crate::tls::renewing::CertificateRenewal;
 use crate::tls::signer::{Authorities, Signer};
+use crate::tls::{renewal, seal, tls_dir};
 
 /// The TLS credentials of an administrator client.
 #[derive(Clone, PartialEq, Eq)]
@@ -96,7 +98,7 @@ pub(super) async fn open_data_directory(
     Ok((directory, member.await?))
 }
 
-pub(super) fn certificate_names(settings: &Settings) -> Vec<String> {
+fn certificate_names(settings: &Settings) -> Vec<String> {
     let mut names = vec!["localhost".to_owned(), "127.0.0.1".to_owned(), "::1".to_owned()];
     names.extend(settings.network.advertise.as_ref().map(|advertise| advertise.host.clone()));
     let listen = settings.network.listen.ip();
@@ -117,6 +119,66 @@ pub(super) async fn set_up_tls(settings: &Settings, member: &BrokerCredentials) 
         blocking(move || External::load(&files).inspect(External::warn_of_incomplete_chain)).await?;
     tls.trust.external.store(Arc::new(external));
     Ok(tls)
+}
+
+/// Moves the authority's key from local disk into the metadata, encrypted, if this broker still has it.
+pub(super) async fn move_ca_key_to_metadata(
+    cluster: &Cluster,
+    settings: &Settings,
+    identity: &BrokerIdentity,
+    member: &BrokerCredentials,
+) -> Result<(), ClusterError> {
+    let (Some(key_pem), Some(seal_key)) = (member.authority_key_pem.clone(), member.seal_key.clone()) else {
+        return Ok(());
+    };
+    let path = settings.broker.data_dir.join("tls").join("authority.pem");
+    let (pem, cluster_id) = (member.authority_pem.clone(), identity.cluster_id.clone());
+    let sealing = move || -> Result<Arc<[u8]>, CertificatesError> {
+        let authority = Authority::from_pem(pem, &key_pem)
+            .map_err(|error| CertificatesError::Authority { path, what: error.0.to_owned() })?;
+        Ok(seal::seal(&authority, &seal_key, &cluster_id).into())
+    };
+    let sealed = blocking(sealing).await?;
+    let mut wait_log = WaitLogger::new("the cluster's authority is not kept yet");
+    // A standalone broker may have created a new authority.
+    while cluster.metadata.image().authority().is_none() || cluster.is_only_broker(identity.broker) {
+        match cluster.metadata.propose(Request::SetAuthority { sealed: Arc::clone(&sealed) }).await {
+            Ok(_) => break,
+            Err(error @ ProposeError::Refused(_)) => return Err(ClusterError::Refused(error)),
+            Err(error) => wait_log.log_wait(&error.to_string()),
+        }
+    }
+    let dir = settings.broker.data_dir.join("tls");
+    blocking(move || member::delete_authority_key(&dir)).await?;
+    Ok(())
+}
+
+/// Renews due certificates, and starts periodic renewal.
+pub(super) async fn start_certificate_renewal(
+    cluster: &mut Cluster,
+    certificates: &Arc<Certificates>,
+    settings: &Settings,
+) {
+    let broker = cluster.view.broker;
+    let mut renewing = CertificateRenewal {
+        dir: tls_dir(&settings.broker.data_dir),
+        broker,
+        names: certificate_names(settings),
+        external: settings.tls.external.clone(),
+        certificates: Arc::clone(certificates),
+        peers: cluster.peers.clone(),
+        errors: Vec::new(),
+        stored: certificates.member.load_full(),
+    };
+    let epoch = cluster.watch_broker_epoch().borrow().unwrap_or_default();
+    let mut images = cluster.metadata.changes();
+    let is_current = |image: &Arc<Image>| {
+        image.broker(broker).is_some_and(|known| known.epoch >= epoch) || image.is_broker_removed(broker)
+    };
+    if images.wait_for(is_current).await.is_ok() {
+        renewing.run_once().await;
+        cluster.spawn(renewing.run());
+    }
 }
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;

@@ -4,8 +4,8 @@ use std::io;
 use std::net::SocketAddr;
 
 use crate::cluster::{BootstrapError, ClusterError};
-use crate::controller::raft::standalone::ConversionError;
 use crate::identity::DataDirectoryError;
+use crate::raft::standalone::ConversionError;
 use crate::tls::certificates::CertificatesError;
 use crate::tls::issuers::TlsError;
 

@@ -33,7 +33,7 @@ pub(super) async fn run(context: Arc<Context>) {
 fn maintain(context: &Context, outages: &mut Outages) {
     let (metrics, image) = (&context.metrics, context.metadata.image());
     metrics.run_upkeep();
-    context.meters.evict_unused();
+    context.features.quotas.meters.evict_unused();
     metrics.principal_produce_bytes.evict_unused();
     for counters in [&metrics.topic_produce_bytes, &metrics.topic_consume_bytes] {
         counters.retain(|topic| image.topic(*topic).is_some());

@@ -3,10 +3,9 @@
 //! Steps that can fail for external reasons come first, so that a locked directory, a port in use or a
 //! damaged certificate is reported before any log is opened.
 
-mod audit;
 mod credentials;
 mod error;
-mod hanging;
+mod features;
 mod listening;
 mod maintenance;
 mod opening;
@@ -19,20 +18,16 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quire_engine::controller::Image;
-use quire_engine::group::GroupSettings;
 use quire_protocol::{BrokerId, limits};
 use quire_storage::disk::Disk;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::audit::{AuditLog, Event};
+use crate::audit::Event;
 use crate::clock::{Clock, SystemClock};
 use crate::config::{Settings, local_connect_address};
-use crate::coordinator::{Coordinators, MarkerWriter, TransactionCoordinators};
 use crate::handlers::context::{Context, MemoryBudgets};
-use crate::handlers::login;
-use crate::handlers::producer_ids::ProducerIds;
-use crate::handlers::throttle::Meters;
+use crate::handlers::features::Features;
 use crate::listeners::http::AdminServer;
 use crate::listeners::kafka::{self, KafkaServer};
 use crate::listeners::native::{NativeListener, NativeServer};
@@ -42,9 +37,7 @@ use crate::progress::{StartPhase, StartProgress};
 use crate::shutdown::{ActiveCount, ShutdownReport, StopBudget, StopSignal, Stopping};
 use crate::tls::clients;
 use crate::tls::token::JoinToken;
-use crate::traces::{Exporter, Tracer};
 use crate::{cluster, descriptors, threads};
-use audit::AuditWriter;
 use credentials::{open_data_directory, set_up_tls};
 use listening::{bind_admin, bind_kafka};
 use opening::{ClosedLogs, LogOpener, OpenStorage};
@@ -80,8 +73,7 @@ struct Components {
     logs: OpenStorage,
     admin: Option<AdminServer>,
     kafka: Vec<KafkaServer>,
-    exporter: Option<Exporter>,
-    audit: Option<AuditWriter>,
+    writers: features::Writers,
 }
 
 impl Running {
@@ -92,7 +84,7 @@ impl Running {
     ) -> Result<Running, StartError> {
         let started = Instant::now();
         descriptors::raise_limit();
-        crate::controller::raft::prebuild_histograms();
+        crate::raft::prebuild_histograms();
         let clock = SystemClock::for_cluster_member();
         let (directory, member) = open_data_directory(&settings, Arc::clone(&disk), &clock).await?;
         if settings.tls.anonymous {
@@ -134,8 +126,8 @@ impl Running {
             metrics: &metrics,
             progress: &progress,
         };
-        let logs = match opening.open().await {
-            Ok(logs) => logs,
+        let (logs, early) = match opening.open().await {
+            Ok(opened) => opened,
             Err(error) => {
                 // The caller may try again on the same port.
                 if let Some(admin) = admin {
@@ -145,10 +137,8 @@ impl Running {
             }
         };
         let (stop, stopping) = StopSignal::new();
-        let findings = logs.cluster.view.findings.clone();
-        let start_tracer = || Tracer::start(&logs.directory.identity, &metrics, findings);
-        let (tracer, exporter) = settings.broker.may_export_traces.then(start_tracer).flatten().unzip();
-        let context = Arc::new(handler_context(settings, &logs, metrics, tracer, stopping));
+        let (features, writers) = features::start(early, &settings, &logs, &metrics, &stopping);
+        let context = Arc::new(handler_context(settings, &logs, metrics, features, stopping));
         progress.set_phase(StartPhase::OpeningLogs);
         if let Some(admin) = &admin {
             admin.attach(Arc::clone(&context));
@@ -158,22 +148,12 @@ impl Running {
             context.metrics.network_threads_held_seconds.clone(),
             context.stopping.clone(),
         ));
-        tokio::spawn(hanging::run(Arc::clone(&context)));
         let native = native.serve(&context);
         let kafka = kafka::serve(kafka.into_iter().map(|(listener, _)| listener).collect(), &context, &disk);
 
         // From here on, dropping `running` closes the logs, even if the caller cancels.
         let mut running = Running {
-            parts: Some(Components {
-                context: Arc::clone(&context),
-                native,
-                stop,
-                logs,
-                admin,
-                kafka,
-                exporter,
-                audit: AuditWriter::start(&context),
-            }),
+            parts: Some(Components { context: context.clone(), native, stop, logs, admin, kafka, writers }),
             address,
             admin_address,
             kafka_address,
@@ -204,13 +184,13 @@ impl Running {
     }
 
     pub(crate) fn credentials(&self) -> ClientCredentials {
-        let certificates = &self.components().context.certificates;
+        let certificates = &self.context().features.certificates;
         let member = certificates.member.load();
         ClientCredentials::new(certificates.client_roots_pem(&member.authority_pem), member.client.clone())
     }
 
     pub(crate) fn cluster_id(&self) -> &str {
-        &self.components().context.identity.cluster_id
+        &self.context().identity.cluster_id
     }
 
     pub(crate) fn ready_in(&self) -> Duration {
@@ -218,7 +198,7 @@ impl Running {
     }
 
     pub(crate) fn id(&self) -> BrokerId {
-        self.components().context.identity.broker
+        self.context().identity.broker
     }
 
     pub(crate) fn peer_address(&self) -> Option<SocketAddr> {
@@ -234,14 +214,16 @@ impl Running {
         let cluster = &self.components().logs.cluster;
         let issued = cluster::issue_token(&cluster.metadata, age).await;
         let token = issued.map_err(|error| TokenError::NotKept(error.to_string()))?;
-        self.components()
-            .context
-            .audit(|| Event::change("token.create").detail("valid_seconds", age.as_secs()));
+        self.context().audit(|| Event::change("token.create").detail("valid_seconds", age.as_secs()));
         Ok(token)
     }
 
     pub(crate) async fn wait_for_failure(&self) -> String {
         self.components().logs.cluster.metadata.wait_for_failure().await
+    }
+
+    pub(crate) fn context(&self) -> &Arc<Context> {
+        &self.components().context
     }
 
     fn components(&self) -> &Components {
@@ -251,7 +233,7 @@ impl Running {
     /// Rejects new requests, finishes accepted ones, closes the connections, then the logs.
     pub(crate) async fn shutdown(mut self, handover: Handover) -> ShutdownReport {
         let started = Instant::now();
-        let Components { context, native, stop, logs, admin, kafka, exporter, audit } =
+        let Components { context, native, stop, logs, admin, kafka, writers } =
             self.parts.take().expect("a broker is shut down once");
         let budget = StopBudget::start(context.settings.broker.drain);
         let connections = context.connections.count();
@@ -272,7 +254,7 @@ impl Running {
         }
         let socket = native.close(budget.closing_message_timeout()).await;
         // After the last request, and before the logs and the connections to other brokers close.
-        if let Some(audit) = audit {
+        if let Some(audit) = writers.audit {
             audit.finish(budget).await;
         }
         let ClosedLogs { partitions, is_clean: clean, socket_for_brokers, directory } =
@@ -282,7 +264,7 @@ impl Running {
         }
         // The context holds the metadata handle, which holds the peer socket.
         drop(context);
-        if let Some(exporter) = exporter {
+        if let Some(exporter) = writers.exporter {
             exporter.finish(budget.closing_message_timeout()).await;
         }
         if timeout(SOCKET_CLOSE_WAIT_MAX, socket.wait_until_released()).await.is_err() {
@@ -329,69 +311,26 @@ fn handler_context(
     settings: Settings,
     logs: &OpenStorage,
     metrics: Metrics,
-    tracer: Option<Tracer>,
+    features: Features,
     stopping: Stopping,
 ) -> Context {
-    let metadata: Arc<dyn Metadata> = Arc::new(logs.cluster.metadata.clone());
-    let partitions = logs.shards.partitions();
-    let broker = logs.directory.identity.broker;
-    let groups = GroupSettings {
-        offsets_retention: settings.broker.offsets_retention,
-        first_rebalance_delay: settings.kafka.group_delay,
-        ..GroupSettings::default()
-    };
-    let coordinators = Coordinators::start(
-        Arc::clone(&metadata),
-        broker,
-        groups,
-        logs.clock.clone(),
-        partitions.clone(),
-        stopping.clone(),
-    );
-    let marker_writer = MarkerWriter {
-        partitions: partitions.clone(),
-        groups: coordinators.clone(),
-        clock: logs.clock.clone(),
-    };
-    let transactions = TransactionCoordinators::start(
-        Arc::clone(&metadata),
-        broker,
-        Arc::new(logs.cluster.view.clone()),
-        marker_writer,
-        stopping.clone(),
-    );
-    logs.cluster.serve_transactions(transactions.clone());
-    let access = login::watch_access(metadata.changes(), stopping.clone());
     Context {
-        audit: settings.is_audit_enabled.then(|| AuditLog::start(broker, logs.clock.clone(), &metrics)),
         topic_changes: ProposalThrottle::new(limits::PROPOSE_TIME_MAX),
         memory: MemoryBudgets::new(&settings),
         settings,
         identity: logs.directory.identity.clone(),
-        metadata,
-        partitions,
-        coordinators,
-        transactions,
-        producer_ids: ProducerIds::default(),
+        metadata: Arc::new(logs.cluster.metadata.clone()),
+        partitions: logs.shards.partitions(),
         metrics,
-        tracer,
-        meters: Meters::new(),
-        connection_counts: Arc::default(),
         streams: ActiveCount::new(),
         connections: ActiveCount::new(),
         tcp_connections: ActiveCount::new(),
         quic_connections: ActiveCount::new(),
         stopping,
-        gate: Arc::clone(&logs.cluster.gate),
         is_alive: logs.cluster.watch_session(),
         cluster: logs.cluster.view.clone(),
         clock: logs.clock.clone(),
-        certificates: Arc::clone(&logs.cluster.certificates),
-        access,
-        user_updates: Arc::default(),
         bulk_change: Default::default(),
-        hanging_transactions: watch::Sender::default(),
-        abort_log: Default::default(),
-        sync_refusal_log: Default::default(),
+        features,
     }
 }

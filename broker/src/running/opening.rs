@@ -7,10 +7,10 @@ use quire_engine::controller::{Level, RegisterBroker};
 use quire_storage::disk::Disk;
 use tokio::sync::{mpsc, watch};
 
-use super::credentials::certificate_names;
+use super::credentials::{move_ca_key_to_metadata, start_certificate_renewal};
 use super::error::StartError;
+use super::features::{self, EarlyFeatures};
 use crate::clock::SystemClock;
-use crate::cluster::certificates::Tls;
 use crate::cluster::{Cluster, ClusterOptions};
 use crate::config::{HostPort, Settings};
 use crate::identity::DataDirectory;
@@ -19,8 +19,10 @@ use crate::metrics::Metrics;
 use crate::net::endpoint::HeldSocket;
 use crate::progress::{StartPhase, StartProgress};
 use crate::random::random;
-use crate::shard::{Outgoing, ScrubOptions, Shards, ShardsOptions};
+use crate::replication;
+use crate::shard::{LatePartitions, Outgoing, ScrubOptions, Shards, ShardsOptions};
 use crate::shutdown::StopBudget;
+use crate::tls::live::Tls;
 use crate::tls::member::BrokerCredentials;
 
 /// The components that hold open files.
@@ -71,23 +73,28 @@ impl LogOpener<'_> {
     }
 
     /// Opens the metadata log, starts the shards, and registers the broker with the controller.
-    pub(super) async fn open(self) -> Result<OpenStorage, StartError> {
+    pub(super) async fn open(self) -> Result<(OpenStorage, EarlyFeatures), StartError> {
         let (clock, member) = (self.clock.clone(), self.member);
-        let mut cluster = Cluster::start(ClusterOptions {
+        let options = ClusterOptions {
             settings: self.settings,
             disk: Arc::clone(&self.disk),
             clock: clock.clone(),
             identity: &self.directory.identity,
             member,
             tls: self.tls.clone(),
-        })
-        .await?;
+        };
+        let mut cluster = Cluster::open(&options).await?;
+        let late_partitions = LatePartitions::default();
+        let early = features::start_early(&mut cluster, &options, &late_partitions);
+        cluster.start(options).await?;
         let metadata: Arc<dyn Metadata> = Arc::new(cluster.metadata.clone());
         self.progress.set_phase(StartPhase::OpeningLogs);
         let (outgoing, wanted) = mpsc::unbounded_channel();
-        let shards = self.start_shards(clock.clone(), metadata, cluster.watch_broker_epoch(), outgoing)?;
+        let shards =
+            self.start_shards(clock.clone(), metadata.clone(), cluster.watch_broker_epoch(), outgoing)?;
         let (broker, partitions) = (self.directory.identity.broker, shards.partitions());
-        cluster.start_replication(broker, &partitions, wanted);
+        late_partitions.get_or_init(|| partitions.clone());
+        replication::start(cluster.peers.clone(), metadata, partitions.clone(), wanted);
         // The registration reports replicas that may lack records, so their logs are opened first. A
         // cluster's only broker has none to compare with, and serves each partition once its log is open.
         if !cluster.is_only_broker(broker) {
@@ -103,10 +110,10 @@ impl LogOpener<'_> {
         };
         self.progress.set_phase(StartPhase::Registering);
         cluster.register(registration, &partitions, self.settings.cluster.session).await?;
-        cluster.move_ca_key_to_metadata(self.settings, &self.directory.identity, member).await?;
-        cluster.start_certificate_renewal(self.settings, broker, certificate_names(self.settings)).await;
+        move_ca_key_to_metadata(&cluster, self.settings, &self.directory.identity, member).await?;
+        start_certificate_renewal(&mut cluster, &early.certificates, self.settings).await;
         cluster.wait_until_unfenced().await;
-        Ok(OpenStorage { clock, shards, cluster: Box::new(cluster), directory: self.directory })
+        Ok((OpenStorage { clock, shards, cluster: Box::new(cluster), directory: self.directory }, early))
     }
 
     fn start_shards(

@@ -80,6 +80,7 @@ pub use handle::{PartitionHandle, PartitionRole, PartitionState, SharedPartition
 pub(crate) use health::DiskHealth;
 pub use health::{SlowDisk, WriteBlocker};
 pub use link::{Downlink, ForFollower, SlotMessage, Uplink};
+pub(crate) use partitions::LatePartitions;
 pub use partitions::Partitions;
 pub use pool::{Shards, ShardsOptions};
 pub use repair::{Holes, RepairFrames};

@@ -16,6 +16,9 @@ use super::router::Router;
 use crate::error::RequestError;
 use crate::metadata_log::Metadata;
 
+/// The partitions, for code that serves other brokers while this one starts. Empty until the shards run.
+pub(crate) type LatePartitions = Arc<std::sync::OnceLock<Partitions>>;
+
 /// The partitions that this broker holds. Lookups take no lock.
 #[derive(Debug, Clone)]
 pub struct Partitions {

@@ -1,4 +1,4 @@
-//! Certificates: signing, parsing, storage and verification.
+//! Certificates: signing, parsing, storage, renewal and verification.
 
 pub(crate) mod authority;
 pub(crate) mod certificates;
@@ -8,11 +8,13 @@ mod folder;
 pub(crate) mod https;
 pub(crate) mod issuers;
 pub(crate) mod join_secret;
+pub(crate) mod live;
 pub(crate) mod member;
 pub(crate) mod parsed;
 pub(crate) mod password;
 pub(crate) mod peers;
 pub(crate) mod renewal;
+pub(crate) mod renewing;
 pub(crate) mod roots;
 pub(crate) mod seal;
 pub(crate) mod signer;
@@ -20,3 +22,9 @@ pub(crate) mod tcp;
 pub(crate) mod token;
 pub(crate) mod trust;
 pub(crate) mod verifier;
+
+use std::path::{Path, PathBuf};
+
+pub(crate) fn tls_dir(data_dir: &Path) -> PathBuf {
+    data_dir.join("tls")
+}

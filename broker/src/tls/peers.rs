@@ -10,11 +10,11 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quire_engine::controller::logins::Series;
-use quire_protocol::BrokerId;
 use quire_protocol::stream::ALPN_PEER;
+use quire_protocol::{BrokerId, limits};
 use rcgen::ExtendedKeyUsagePurpose;
 use rustls::{CertificateError, Error};
-use rustls_pki_types::CertificateDer;
+use rustls_pki_types::{CertificateDer, ServerName};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::authority::Subject;
@@ -158,6 +158,20 @@ fn identify_broker(certificate: &CertificateDer<'_>, revoked: &RevokedSerials) -
     match revoked.contains(&identity.serial) {
         true => Err(Error::InvalidCertificate(CertificateError::Revoked)),
         false => Ok(identity.broker),
+    }
+}
+
+/// Rejects names that are not valid in a certificate.
+pub(crate) fn check_host_names(names: &[String]) -> Result<(), String> {
+    if names.len() > limits::CERTIFICATE_NAMES_MAX {
+        let max = limits::CERTIFICATE_NAMES_MAX;
+        return Err(format!("{} names; at most {max} are certified", names.len()));
+    }
+    let is_certifiable =
+        |name: &String| ServerName::try_from(name.strip_prefix("*.").unwrap_or(name)).is_ok();
+    match names.iter().find(|name| !is_certifiable(name)) {
+        Some(name) => Err(format!("\"{}\" is no host name or address", name.escape_default())),
+        None => Ok(()),
     }
 }
 

@@ -12,19 +12,21 @@ const MODULE_LAYERS: &[&[&str]] = &[
     &["running"],
     &["listeners"],
     &["handlers"],
+    &["audit", "elections", "rebuild", "transactions"],
     &["cluster"],
-    &["coordinator", "oauth", "replication", "traces"],
+    &["coordinator", "oauth", "replication", "status", "traces", "usage"],
+    &["raft"],
+    &["peers"],
     &["config"],
     &["shard", "tls"],
-    &["controller"],
     &["net"],
 ];
 
 /// Crates and modules (`control` holds the protobuf messages of clients), and the parts that may name them.
 const RESTRICTED_IMPORTS: &[(&str, &[&str])] = &[
-    ("quinn", &["running", "listeners/native", "cluster", "replication", "tls", "net"]),
+    ("quinn", &["running", "listeners/native", "cluster/join", "peers", "replication", "tls", "net"]),
     ("axum", &["listeners/http"]),
-    ("openraft", &["controller"]),
+    ("openraft", &["raft"]),
     ("control", &["listeners/native"]),
 ];
 
@@ -33,10 +35,14 @@ const RESTRICTED_IMPORTS: &[(&str, &[&str])] = &[
 const CLIENT_LISTENERS: [&str; 2] = ["broker/src/listeners/kafka/", "broker/src/listeners/native/"];
 const HANDLER_ONLY_CODE: &[&str] = &[
     "context.partitions",
-    "context.coordinators",
+    "features.coordinators",
+    "features.transactions",
+    "cluster.metadata",
+    "cluster.peers",
     "context.metadata",
     "context.topic_changes",
     "letContext{",
+    "letFeatures{",
     "PartitionHandle",
     "quire_storage::Log",
     ".is_allowed(",
@@ -95,7 +101,7 @@ fn modules_import_only_lower_layers() {
 
 /// The handlers that may reach the controller or a coordinator directly. They record the change, or make none for a client.
 const AUDITING_HANDLERS: &[(&str, &[&str])] = &[
-    (".propose(", &["audit/mod.rs", "topics.rs", "login.rs", "producer_ids.rs", "users.rs"]),
+    (".propose(", &["audit/mod.rs", "topics.rs", "login.rs", "users.rs"]),
     ("coordinators.send", &["groups.rs"]),
 ];
 

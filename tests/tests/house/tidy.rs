@@ -197,7 +197,7 @@ fn shipped_code_has_no_unwrap() {
 #[test]
 fn no_port_is_released_and_bound_later() {
     // The broker picks another port if this one is taken.
-    let retries = "broker/src/cluster/peer_port.rs";
+    let retries = "broker/src/peers/port.rs";
     let keeps_only_address = |statement: &str| {
         let after_bind = statement.split_once(concat!("::bi", "nd(")).map(|(_, rest)| rest);
         after_bind.is_some_and(|rest| rest.contains(".local_addr()") && !rest.contains('{'))

@@ -11,7 +11,6 @@ use quinn::{Connection, RecvStream};
 use quire_protocol::rpc::PROTOCOL_VERSION;
 use quire_protocol::rpc::join::{Admission, JoinRequest, JoinResponse, Refusal, Seed, join_response};
 use quire_protocol::{BrokerId, ErrorCode, limits};
-use rustls_pki_types::ServerName;
 use tokio::time::timeout;
 
 use crate::config::HostPort;
@@ -19,7 +18,7 @@ use crate::net::endpoint::close_code;
 use crate::tls::authority::PublicKey;
 use crate::tls::certificates::admin_subject;
 use crate::tls::join_secret::{JoinSecret, Prover};
-use crate::tls::peers::broker_subject;
+use crate::tls::peers::{broker_subject, check_host_names};
 use crate::tls::seal;
 use crate::tls::seal::{SealKey, UnsealError};
 use crate::tls::token;
@@ -249,20 +248,6 @@ impl JoinServer {
 fn can_reach_seeds(seeds: &[Seed], from: IpAddr) -> bool {
     let is_loopback = |seed: &Seed| seed.host.parse::<IpAddr>().is_ok_and(|host| host.is_loopback());
     from.to_canonical().is_loopback() || seeds.is_empty() || !seeds.iter().all(is_loopback)
-}
-
-/// Rejects names that are not valid in a certificate.
-pub(crate) fn check_host_names(names: &[String]) -> Result<(), String> {
-    if names.len() > limits::CERTIFICATE_NAMES_MAX {
-        let max = limits::CERTIFICATE_NAMES_MAX;
-        return Err(format!("{} names; at most {max} are certified", names.len()));
-    }
-    let is_certifiable =
-        |name: &String| ServerName::try_from(name.strip_prefix("*.").unwrap_or(name)).is_ok();
-    match names.iter().find(|name| !is_certifiable(name)) {
-        Some(name) => Err(format!("\"{}\" is no host name or address", name.escape_default())),
-        None => Ok(()),
-    }
 }
 
 /// Returns the rejection for an invalid proof of the shared secret.

@@ -14,5 +14,6 @@
 pub(crate) mod admit;
 pub(crate) mod client;
 pub(crate) mod members;
+pub(super) mod store;
 #[cfg(test)]
 mod tests;

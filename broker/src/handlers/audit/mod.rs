@@ -102,7 +102,10 @@ impl<'a> PendingChange<'a> {
     }
 
     fn begin_all(caller: &'a Caller, events: impl FnOnce() -> Vec<Event>) -> PendingChange<'a> {
-        PendingChange { caller, events: if caller.context.audit.is_some() { events() } else { Vec::new() } }
+        PendingChange {
+            caller,
+            events: if caller.context.features.audit.is_some() { events() } else { Vec::new() },
+        }
     }
 
     /// Records the change with its result, and returns the result.

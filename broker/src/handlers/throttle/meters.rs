@@ -36,11 +36,13 @@ struct MeterState {
     charged_at: Option<Time>,
 }
 
-impl Meters {
-    pub(crate) fn new() -> Arc<Meters> {
-        Arc::new(Meters { origin: Instant::now(), by_key: Mutex::default() })
+impl Default for Meters {
+    fn default() -> Meters {
+        Meters { origin: Instant::now(), by_key: Mutex::default() }
     }
+}
 
+impl Meters {
     /// Removes the meters that have no clients and no debt: the idle ones, or all of them once half of the limit is reached.
     pub(crate) fn evict_unused(&self) {
         let (now, mut meters) = (self.now(), self.lock());
@@ -127,7 +129,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn ids_beyond_the_limit_share_a_meter_until_others_are_evicted() {
-        let (meters, max) = (Meters::new(), limits::QUOTA_METERS_MAX);
+        let (meters, max) = (Meters::default(), limits::QUOTA_METERS_MAX);
         let mut all: Vec<_> = (0..max + 100).map(|id| meters.meter(key("a", id), 10)).collect();
         assert_eq!(meters.lock().len(), max + 1);
         assert!(Arc::ptr_eq(&all[max], &all[max + 99]));

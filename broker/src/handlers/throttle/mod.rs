@@ -23,12 +23,19 @@ use super::context::Context;
 use super::quotas;
 use crate::audit::{Event, Kind, Outcome};
 use crate::error::{RequestError, Result};
-pub(crate) use connections::{ConnectionCounts, ConnectionPermit};
-use meters::Meter;
-pub(crate) use meters::Meters;
+use connections::ConnectionCounts;
+pub(crate) use connections::ConnectionPermit;
+use meters::{Meter, Meters};
 
 /// Stands for any name in a lookup. It matches only defaults, because the names of quotas are not empty.
 const ANY_NAME: &str = "";
+
+/// This broker's use of the quotas on bytes and on connections.
+#[derive(Default)]
+pub(crate) struct QuotaUsage {
+    pub(crate) meters: Arc<Meters>,
+    connections: Arc<ConnectionCounts>,
+}
 
 /// The names that the clients of one meter have in common.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -92,7 +99,7 @@ impl MeterKey {
 impl Throttle {
     pub(crate) fn new(caller: &Caller, kind: QuotaKind, client_id: &str) -> Throttle {
         let mut throttle = Throttle {
-            meters: Arc::clone(&caller.context.meters),
+            meters: Arc::clone(&caller.context.features.quotas.meters),
             changes: caller.permission_changes(),
             kind,
             user: caller.principal.clone(),
@@ -190,7 +197,8 @@ pub(crate) fn admit_connection(caller: &Caller, client_id: &str) -> Result<Conne
             .into_iter()
             .any(|operation| access::is_allowed(&image, caller.requester(), operation, Resource::Cluster))
     };
-    let admitted = context.connection_counts.admit(image.quotas(), &caller.principal, client_id, is_exempt);
+    let admitted =
+        context.features.quotas.connections.admit(image.quotas(), &caller.principal, client_id, is_exempt);
     admitted.map_err(|(key, limit)| {
         context.metrics.connections_refused.increment(1);
         audit::record(caller, || {
@@ -215,8 +223,8 @@ pub(crate) fn report(caller: &Caller) -> Result<Vec<Usage>> {
 /// Returns the meters that are in use, the throttled ones first.
 pub(crate) fn usage(context: &Context) -> Vec<Usage> {
     let image = context.image();
-    let mut all = context.meters.usage(image.quotas());
-    all.extend(context.connection_counts.usage(image.quotas()));
+    let mut all = context.features.quotas.meters.usage(image.quotas());
+    all.extend(context.features.quotas.connections.usage(image.quotas()));
     all.sort_by(|a, b| (!a.is_throttled, &a.key).cmp(&(!b.is_throttled, &b.key)));
     all
 }

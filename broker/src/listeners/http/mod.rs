@@ -159,7 +159,7 @@ async fn readyz(State(admin): State<AdminState>, uri: Uri) -> Result<&'static st
     if !has_in_sync_param(uri.query().unwrap_or_default()) {
         return Ok("ready\n");
     }
-    admin.context()?.cluster.check_safe_to_stop().await.map_err(Unavailable)?;
+    admin.context()?.features.status.check_safe_to_stop().await.map_err(Unavailable)?;
     Ok("ready and in sync: the next broker may stop\n")
 }
 

@@ -13,7 +13,6 @@ use quire_protocol::quota::QuotaKind;
 use quire_storage::LogReader;
 
 use crate::clock::Clock;
-use crate::coordinator::TransactionCounts;
 use crate::handlers::context::Context;
 use crate::handlers::resources::user_expiries;
 use crate::handlers::throttle::{self, Usage};
@@ -22,10 +21,11 @@ use crate::metrics::Page;
 use crate::process;
 use crate::shard::PartitionState;
 use crate::threads::blocking;
+use crate::transactions::TransactionCounts;
 
 pub(super) async fn scrape(context: Arc<Context>) -> Page {
-    let coordinated = context.coordinators.committed_offsets().await;
-    let transactions = context.transactions.counts().await;
+    let coordinated = context.features.coordinators.committed_offsets().await;
+    let transactions = context.features.transactions.counts().await;
     blocking(move || {
         let image = context.metadata.image();
         update_gauges(&context);
@@ -103,7 +103,7 @@ fn write_broker_metrics(page: &mut Page, context: &Context) {
     }
     let limit = context.settings.cluster.round_trip_max.as_secs_f64();
     page.add_scalar("quire_peer_round_trip_limit_seconds", "The setting cluster.round_trip_ms_max.", limit);
-    let expiry = context.certificates.expiry();
+    let expiry = context.features.certificates.expiry();
     let mut family = page.family(
         "quire_certificate_expiry_seconds",
         "When the certificate of the broker or the authority expires, since 1970.",
@@ -298,7 +298,7 @@ fn write_open_transaction_age(page: &mut Page, context: &Context) {
 fn write_hanging_transactions(page: &mut Page, context: &Context, image: &Image) {
     let help = "1 for each transaction that is open in a partition or group that this broker leads, and that no coordinator will end.";
     let mut family = page.family("quire_transaction_hanging", help);
-    for hanging in context.hanging_transactions.borrow().iter() {
+    for hanging in context.features.transactions.hanging.borrow().iter() {
         let Some(topic) = image.topic(hanging.partition.topic) else { continue };
         let (partition, producer) = (hanging.partition.partition.to_string(), hanging.producer.to_string());
         let group = hanging.group().unwrap_or_default();

@@ -13,8 +13,8 @@ use super::client::Client;
 use super::errors;
 use super::metadata::{node_id, str_bytes};
 use crate::clock::Clock;
-use crate::controller::raft::progress::{NodeProgress, QuorumProgress};
 use crate::handlers::status;
+use crate::raft::progress::{NodeProgress, QuorumProgress};
 
 const METADATA_TOPIC: &str = "__cluster_metadata";
 /// The name under which a voter's address for other brokers is listed.

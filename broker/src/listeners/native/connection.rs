@@ -72,7 +72,11 @@ async fn serve_connection(connection: Connection, address: SocketAddr, context: 
         && clients::is_joining(quic)
     {
         let client = Origin::unknown(address.ip(), Protocol::Native);
-        return context.gate.serve(quic.clone(), |result| join::record_join(&context, client, result)).await;
+        return context
+            .features
+            .joins
+            .serve(quic.clone(), |result| join::record_join(&context, client, result))
+            .await;
     }
     let login = match authenticate(&connection, &context).await {
         Ok(login) => login,

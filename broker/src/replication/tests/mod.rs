@@ -10,14 +10,14 @@ use std::path::PathBuf;
 use std::sync::Mutex;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use quire_engine::SplitMix64;
 use quire_engine::controller::{Controller, CreateTopic, Image, RegisterBroker, Request, Response};
 use quire_engine::machine::ReplicatedMachine;
 use quire_engine::producer::UnknownProducerPolicy;
 use quire_protocol::batch::{BatchBuilder, BatchHeader, Compression, Record};
 use quire_protocol::frame::{Chain, FrameHeader};
-use quire_protocol::rpc::peer::{request, response};
-use quire_protocol::stream::{Acks, StreamKind};
+use quire_protocol::stream::Acks;
 use quire_protocol::{ErrorCode, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition, limits};
 use quire_storage::Residency;
 use quire_storage::disk::{CrashOptions, Disk, SimDisk};
@@ -28,11 +28,11 @@ use tokio::time::{sleep, timeout};
 
 use super::*;
 use crate::clock::SystemClock;
-use crate::cluster::peers::{PeerService, Peers, PeersOptions};
 use crate::config::HostPort;
 use crate::metadata_log::{ProposeError, Quorum};
 use crate::metrics::ShardMetrics;
 use crate::net::reset::ResetKey;
+use crate::peers::{Peers, PeersOptions};
 use crate::shard::{
     PartitionHandle, Partitions, ProduceReply, ProduceRequest, ScrubOptions, Shards, ShardsOptions,
 };
@@ -126,30 +126,6 @@ pub(crate) fn test_broker(id: u32, incarnation: u8) -> RegisterBroker {
         incarnation: [incarnation; 16],
         directory: [id as u8 + 1; 16],
         ..RegisterBroker::default()
-    }
-}
-
-/// Serves replicate streams and repairs.
-struct Service(Partitions);
-
-impl PeerService for Service {
-    fn serve(&self, _from: BrokerId, request: request::Body) -> BoxFuture<'static, response::Body> {
-        match request {
-            request::Body::Repair(request) => {
-                Box::pin(crate::replication::repair::respond(Some(self.0.clone()), request))
-            }
-            _ => Box::pin(std::future::pending()),
-        }
-    }
-
-    fn serve_stream(
-        &self,
-        from: BrokerId,
-        _kind: StreamKind,
-        send: SendStream,
-        recv: RecvStream,
-    ) -> BoxFuture<'static, ()> {
-        Box::pin(crate::replication::leader::serve(self.0.clone(), from, send, recv))
     }
 }
 
@@ -257,14 +233,8 @@ impl Cluster {
         let metadata = Arc::clone(&self.metadata);
         let shards = Shards::start(options, metadata.clone()).expect("threads start");
         let partitions = shards.partitions();
-        peers.serve(Arc::new(Service(partitions.clone())));
-        let replicas = ReplicationTask {
-            broker,
-            metadata: metadata.clone(),
-            router: partitions.router().clone(),
-            dial: Arc::new(peers.clone()),
-        };
-        let replicas = tokio::spawn(replicas.run(wanted));
+        let replicas = super::start(peers.clone(), metadata.clone(), partitions.clone(), wanted);
+        peers.serve();
         self.starts += 1;
         partitions.wait_all_open().await;
         let suspects = partitions.suspects();

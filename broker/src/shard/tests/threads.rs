@@ -19,10 +19,8 @@ use super::super::key_lookup::KeyLookup;
 use super::super::router::DirectSender;
 use super::*;
 use crate::clock::SystemClock;
-use crate::controller::raft::{
-    self, Member, RaftMetadata, RaftMetadataOptions, Timing, Transport, TransportError,
-};
 use crate::metadata_log::Metadata;
+use crate::raft::{self, Member, RaftMetadata, RaftMetadataOptions, Timing, Transport, TransportError};
 use crate::replication::tests::SharedMetadata;
 
 /// The timeout for anything that a test waits for.

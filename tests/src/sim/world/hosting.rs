@@ -1,7 +1,7 @@
 //! Controllers that run inside the brokers, as in the product: a broker that dies takes its vote with it.
 //!
 //! The engine decides who votes, who may be removed, and where replicas are rebuilt. The tasks around these decisions
-//! (`controller/raft/{members,leaving}.rs` and `cluster/rebuilding.rs` of the broker) are modelled, with the product's times.
+//! (`raft/{members,leaving}.rs` and `rebuild/` of the broker) are modelled, with the product's times.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -163,7 +163,7 @@ pub(super) async fn reassign(caller: &Caller, request: ReassignRequest) -> Resul
 }
 
 fn broker_details(context: &Context, disk: DiskSpace) -> control::BrokerDetails {
-    let expiry = context.certificates.expiry();
+    let expiry = context.features.certificates.expiry();
     control::BrokerDetails {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         disk_size_bytes: disk.size_bytes,

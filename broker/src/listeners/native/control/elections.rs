@@ -8,7 +8,7 @@ use quire_protocol::rpc::control::{
 };
 use quire_protocol::{BrokerId, ErrorCode, Offset, PartitionIndex};
 
-use crate::cluster::elections::ReplicaSurvey;
+use crate::elections::ReplicaSurvey;
 use crate::error::{RequestError, Result};
 use crate::handlers::caller::Caller;
 use crate::handlers::elections::{self, UncleanScope};

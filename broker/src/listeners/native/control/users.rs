@@ -7,10 +7,10 @@ use quire_protocol::rpc::control::{
 };
 
 use super::page::take_page;
-use crate::cluster::certificates::SignedCert;
 use crate::error::{RequestError, Result};
 use crate::handlers::caller::Caller;
 use crate::handlers::{authority, users};
+use crate::tls::live::SignedCert;
 use crate::tls::renewal::Step;
 
 pub(super) async fn issue_certificate(caller: &Caller, request: CertifyUserRequest) -> Result<Certificate> {

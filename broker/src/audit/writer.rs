@@ -1,0 +1,212 @@
+//! The task that creates `__quire_audit` and writes this broker's audit records to it.
+//!
+//! The task is an idempotent producer with one batch in flight. It retries a batch until it is committed, so a change of leader
+//! neither loses nor repeats a record.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quire_engine::controller::{CreateTopic, Request};
+use quire_protocol::batch::{BatchBuilder, Compression, ProducerIdentity, Record};
+use quire_protocol::{AUDIT_TOPIC, ErrorCode, ProducerEpoch, Sequence, limits};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{AuditLog, QueuedRecord, peer};
+use crate::cluster::ClusterView;
+use crate::error::{RequestError, Result};
+use crate::log_throttle::LogThrottle;
+use crate::metadata_log::Metadata;
+use crate::producer_ids::ProducerIds;
+use crate::shutdown::StopBudget;
+use crate::threads;
+
+const RETRY_DELAY_MIN: Duration = Duration::from_millis(10);
+const RETRY_DELAY_MAX: Duration = Duration::from_millis(250);
+/// A failover takes less than this, and needs no warning.
+const WARN_AFTER: Duration = Duration::from_secs(10);
+/// The last brokers of a stopping cluster cannot commit, so this delays their stop.
+const FLUSH_TIME_MAX: Duration = Duration::from_secs(2);
+/// How many unwritten records a stopping broker copies to its own log.
+const LOGGED_RECORDS_MAX: usize = 1000;
+
+/// The running task. Dropping it ends the task, and loses the queue as a crash does.
+pub(crate) struct AuditWriter {
+    log: AuditLog,
+    task: JoinHandle<()>,
+}
+
+struct Producer {
+    cluster: ClusterView,
+    ids: Arc<ProducerIds>,
+    /// The identity and the next sequence number, once an id is allocated.
+    next: Option<(ProducerIdentity, Sequence)>,
+    warnings: LogThrottle,
+}
+
+impl AuditWriter {
+    pub(crate) fn start(log: AuditLog, cluster: ClusterView, ids: Arc<ProducerIds>) -> AuditWriter {
+        let producer = Producer { cluster, ids, next: None, warnings: LogThrottle::default() };
+        AuditWriter { task: threads::spawn_task("audit", producer.run(log.clone())), log }
+    }
+
+    /// Records the stop and writes the queue. Records that are not committed in time go to the broker's log, changes first.
+    pub(crate) async fn finish(mut self, budget: StopBudget) {
+        self.log.stop();
+        let time_max = budget.response_time_left().clamp(budget.closing_message_timeout(), FLUSH_TIME_MAX);
+        if timeout(time_max, &mut self.task).await.is_err() {
+            self.task.abort();
+            let _ = (&mut self.task).await;
+        }
+        let mut left = self.log.unconfirmed();
+        if !left.is_empty() {
+            tracing::warn!(
+                records = left.len(),
+                "the topic __quire_audit has not confirmed the last audit records"
+            );
+        }
+        left.sort_by_key(|record| !record.is_change);
+        for record in left.iter().take(LOGGED_RECORDS_MAX) {
+            tracing::warn!(record = %String::from_utf8_lossy(&record.json), "unconfirmed audit record");
+        }
+    }
+}
+
+impl Drop for AuditWriter {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+impl Producer {
+    async fn run(mut self, log: AuditLog) {
+        while let Some(records) = log.next_batch().await {
+            let (started, mut delay) = (Instant::now(), RETRY_DELAY_MIN);
+            while let Err(error) = self.write(&records).await {
+                if started.elapsed() > WARN_AFTER && self.warnings.try_log().is_some() {
+                    tracing::warn!(%error, "audit records wait in memory, because the topic __quire_audit cannot be written");
+                }
+                sleep(delay).await;
+                delay = RETRY_DELAY_MAX.min(2 * delay);
+            }
+            log.confirm(records.len());
+        }
+    }
+
+    /// Makes one attempt. A repeated attempt sends the same bytes.
+    async fn write(&mut self, records: &[QueuedRecord]) -> Result<()> {
+        create_topic_if_missing(&self.cluster.metadata).await?;
+        let (producer, sequence) = match self.next {
+            Some(known) => known,
+            None => {
+                let id = self.ids.allocate().await?;
+                *self.next.insert((ProducerIdentity { id, epoch: ProducerEpoch(0) }, Sequence::ZERO))
+            }
+        };
+        let mut builder = BatchBuilder::new(Compression::None);
+        for queued in records {
+            let record = Record { value: Some(queued.json.clone()), ..Record::default() };
+            builder.push(&record, queued.timestamp).expect("an audit record is far smaller than a batch");
+        }
+        let batch = builder.finish_numbered(Some((producer, sequence))).expect("nothing is compressed");
+        match peer::send_to_leader(&self.cluster, batch).await {
+            Ok(()) | Err(RequestError { code: ErrorCode::DuplicateSequence, .. }) => {
+                self.next = Some((producer, sequence.plus(records.len() as u32)));
+                Ok(())
+            }
+            Err(error) => {
+                // After an unclean election the log may lack earlier batches. It then accepts only a new producer.
+                if error.code == ErrorCode::OutOfOrderSequence {
+                    self.next = None;
+                }
+                Err(error)
+            }
+        }
+    }
+}
+
+/// Also fails if another broker creates the topic at the same time. The next attempt then finds it.
+async fn create_topic_if_missing(metadata: &dyn Metadata) -> Result<()> {
+    if metadata.image().topic_named(AUDIT_TOPIC).is_none() {
+        let retention_ms = limits::AUDIT_RETENTION_DEFAULT.as_millis().to_string();
+        let topic = CreateTopic {
+            name: AUDIT_TOPIC.to_owned(),
+            partitions: 1,
+            config: [("retention.ms".to_owned(), retention_ms)].into(),
+            ..CreateTopic::default()
+        };
+        metadata.propose(Request::CreateTopic(topic)).await?;
+        tracing::info!(topic = AUDIT_TOPIC, "created for the audit log");
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+    use quire_protocol::{PartitionIndex, Timestamp, TopicPartition};
+
+    use super::*;
+    use crate::audit::Protocol;
+    use crate::handlers::caller::Caller;
+    use crate::handlers::context::Context;
+    use crate::handlers::topics;
+    use crate::{Broker, Config};
+
+    async fn start(is_audit_enabled: bool) -> anyhow::Result<(Broker, Arc<Context>, tempfile::TempDir)> {
+        let dir = tempfile::tempdir()?;
+        let mut config = Config::new(dir.path());
+        config.additions_mut().is_audit_enabled = is_audit_enabled;
+        let broker = Broker::builder().config(config).data_dir(dir.path()).shards(1).start().await?;
+        let context = Arc::clone(broker.running.context());
+        Ok((broker, context, dir))
+    }
+
+    #[tokio::test]
+    async fn retry_is_appended_once_and_a_gap_starts_a_new_producer() -> anyhow::Result<()> {
+        let (_broker, context, _dir) = start(false).await?;
+        create_topic_if_missing(&*context.metadata).await?;
+        let topic = context.image().topic_named(AUDIT_TOPIC).expect("it was created").id;
+        context.partitions.wait_topic_recorded(topic).await;
+        let partition =
+            context.partitions.leader_replica(TopicPartition { topic, partition: PartitionIndex(0) })?;
+        let records = vec![
+            QueuedRecord {
+                timestamp: Timestamp(1),
+                json: "{}".into(),
+                is_change: true,
+                changed_by: None
+            };
+            2
+        ];
+        let (cluster, ids) = (context.cluster.clone(), context.features.producer_ids.clone());
+        let mut producer = Producer { cluster, ids, next: None, warnings: LogThrottle::default() };
+        producer.write(&records).await?;
+        let before_lost_response = producer.next;
+        producer.write(&records).await?;
+        producer.next = before_lost_response;
+        producer.write(&records).await?;
+        assert_eq!(partition.reader().high_watermark().0, 4);
+
+        producer.next = producer.next.map(|(identity, sequence)| (identity, sequence.plus(10)));
+        assert!(producer.write(&records).await.is_err());
+        producer.write(&records).await?;
+        assert_eq!(partition.reader().high_watermark().0, 6);
+        Ok(())
+    }
+
+    /// The runtime has one thread, so the writer cannot take the record before the test has seen it.
+    #[tokio::test]
+    async fn abandoned_change_is_recorded_as_unknown() -> anyhow::Result<()> {
+        let (_broker, context, _dir) = start(true).await?;
+        let caller =
+            Caller::new(Arc::clone(&context), "admin".into(), [127, 0, 0, 1].into(), Protocol::Kafka);
+        let topic = CreateTopic { name: "flights".into(), partitions: 1, ..CreateTopic::default() };
+        assert!(topics::create(&caller, topic).now_or_never().is_none());
+        let queued =
+            context.features.audit.as_ref().expect("it is enabled").unconfirmed().pop().expect("a record");
+        let record: serde_json::Value = serde_json::from_slice(&queued.json)?;
+        assert_eq!([&record["resource"], &record["result"]], ["flights", "unknown"]);
+        Ok(())
+    }
+}

@@ -1,0 +1,29 @@
+//! One handle for each running feature. `running/features.rs` starts them, and a handler takes those that it uses.
+
+use std::sync::Arc;
+
+use super::login::LoginState;
+use super::throttle::QuotaUsage;
+use crate::audit::AuditLog;
+use crate::cluster::join::admit::JoinServer;
+use crate::coordinator::Coordinators;
+use crate::producer_ids::ProducerIds;
+use crate::status::BrokerStatus;
+use crate::tls::live::Certificates;
+use crate::traces::Tracer;
+use crate::transactions::Transactions;
+
+pub(crate) struct Features {
+    /// `None` while auditing is off.
+    pub(crate) audit: Option<AuditLog>,
+    pub(crate) certificates: Arc<Certificates>,
+    pub(crate) coordinators: Coordinators,
+    pub(crate) joins: Arc<JoinServer>,
+    pub(crate) logins: LoginState,
+    pub(crate) producer_ids: Arc<ProducerIds>,
+    pub(crate) quotas: QuotaUsage,
+    pub(crate) status: BrokerStatus,
+    /// `None` while tracing is off.
+    pub(crate) tracer: Option<Tracer>,
+    pub(crate) transactions: Arc<Transactions>,
+}

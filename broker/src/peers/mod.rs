@@ -1,0 +1,458 @@
+//! Connections between brokers, addressed by broker id and authenticated by mutual TLS.
+//!
+//! ```text
+//!            ┌ control link ─► its own socket and runtime ─┐
+//! Peers ─────┤                                             ├─► the other broker's peer address ─► routes
+//!            └ data links ───► four sockets for bulk ──────┘
+//! ```
+//! A broker sends requests on the connections that it opened, and serves those that it accepted. A *link* is the outgoing connection
+//! to one broker in one lane. It connects on demand, one attempt at a time, with exponential backoff. During a backoff, calls fail
+//! at once.
+//!
+//! Every resource that a peer can hold has a limit or a deadline: a certificate proves its identity, not its health.
+
+mod accept;
+pub(crate) mod certificates;
+mod lane;
+mod link;
+mod lookup;
+mod message;
+pub(crate) mod port;
+mod probe;
+mod routes;
+#[cfg(test)]
+mod tests;
+pub(crate) mod updates;
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use quinn::{Endpoint, RecvStream, SendStream};
+use quire_protocol::rpc::peer::{self, request, response};
+use quire_protocol::stream::StreamKind;
+use quire_protocol::{BrokerId, ErrorCode, limits};
+use tokio::runtime::Handle;
+use tokio::time::{Instant, timeout, timeout_at};
+
+use crate::config::HostPort;
+use crate::log_throttle::LogThrottle;
+use crate::net::endpoint;
+use crate::net::endpoint::HeldSocket;
+use crate::net::endpoint::close_code;
+use crate::net::reset::ResetKey;
+use crate::net::sockets::Sockets;
+use crate::tls::clients::BrokerCertificate;
+use crate::tls::issuers::TlsError;
+use crate::tls::peers::{PeerTls, RevokedSerials};
+use crate::tls::trust::Trust;
+use accept::InboundConnections;
+use lane::Lane;
+use link::Link;
+pub(crate) use message::transfer_time;
+use routes::Routes;
+pub(crate) use routes::{RequestKind, failure, request_kind};
+
+pub(crate) struct PeersOptions {
+    pub(crate) broker: BrokerId,
+    pub(crate) cluster_id: String,
+    /// The UDP address that other brokers connect to.
+    pub(crate) listen: SocketAddr,
+    pub(crate) trust: Arc<Trust>,
+    /// This broker's certificate, which may be renewed at any time.
+    pub(crate) certificate: Arc<BrokerCertificate>,
+    pub(crate) revoked: Arc<RevokedSerials>,
+    pub(crate) reset_key: ResetKey,
+    pub(crate) sockets: Sockets,
+    /// The runtime that drives control connections.
+    pub(crate) control: Handle,
+}
+
+/// The number of endpoints that outgoing data connections use in turn. One task receives all datagrams of an endpoint, so a follower
+/// with a single one could not receive faster than one core.
+const DATA_ENDPOINTS: usize = 4;
+
+/// The peer endpoints could not be opened.
+#[derive(Debug, thiserror::Error)]
+pub enum PeersOpenError {
+    /// A socket could not be bound.
+    #[error("cannot listen for other brokers on {address}: {source}")]
+    Listen {
+        /// The address.
+        address: SocketAddr,
+        /// The I/O error that caused the failure.
+        source: io::Error,
+    },
+    /// The certificates cannot be used.
+    #[error(transparent)]
+    Tls(#[from] TlsError),
+}
+
+/// Why a request to another broker failed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum PeerError {
+    #[error("broker {0} is not known")]
+    Unknown(BrokerId),
+    /// Connecting failed, so the broker has not seen the request.
+    #[error("broker {broker} cannot be reached: {why}")]
+    Unreachable { broker: BrokerId, why: String },
+    /// No response arrived. The broker may have processed the request.
+    #[error("no answer from broker {broker}: {why}")]
+    Lost { broker: BrokerId, why: String },
+    #[error("broker {broker} answered {code}: {message}")]
+    Failed { broker: BrokerId, code: ErrorCode, message: String },
+    /// The request exceeds the size limit.
+    #[error("a request of {0} bytes exceeds the limit of {max}", max = limits::PEER_MESSAGE_BYTES_MAX)]
+    TooLong(usize),
+}
+
+impl PeerError {
+    /// Whether the broker may have processed the request despite the error.
+    pub(crate) fn is_outcome_unknown(&self) -> bool {
+        match self {
+            PeerError::Lost { .. } => true,
+            PeerError::Failed { code, .. } => code.is_outcome_unknown(),
+            PeerError::Unknown(_) | PeerError::Unreachable { .. } | PeerError::TooLong(_) => false,
+        }
+    }
+}
+
+/// The connections to the other brokers. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Peers {
+    shared: Arc<PeersInner>,
+}
+
+struct PeersInner {
+    broker: BrokerId,
+    cluster_id: Arc<str>,
+    address: SocketAddr,
+    /// False on a simulated network, whose addresses the operating system cannot probe.
+    has_system_sockets: bool,
+    control: Handle,
+    data: Handle,
+    listening: Endpoint,
+    control_calls: Endpoint,
+    data_calls: Vec<Endpoint>,
+    held: Mutex<Option<HeldSocket>>,
+    tls: PeerTls,
+    links: Mutex<Links>,
+    accepted: InboundConnections,
+    handshake_log: LogThrottle,
+    /// Cleared on close, to break a reference cycle: a handler may hold a [`Peers`].
+    routes: Mutex<Routes>,
+}
+
+#[derive(Default)]
+struct Links {
+    addresses: BTreeMap<BrokerId, HostPort>,
+    /// Configured addresses that override the metadata until it agrees with them.
+    moved: BTreeMap<BrokerId, HostPort>,
+    /// Addresses to try for any broker that fails at its known address.
+    candidates: Vec<HostPort>,
+    links: BTreeMap<(BrokerId, Lane, usize), Arc<Link>>,
+    data_links_created: usize,
+}
+
+impl Peers {
+    /// Binds the sockets. No connection is accepted before [`Peers::serve`]. Call it on the runtime that must
+    /// drive data connections. Fails if an address or the certificates cannot be used.
+    pub(crate) fn open(options: PeersOptions) -> Result<Peers, PeersOpenError> {
+        let tls = PeerTls::new(&options.trust, &options.certificate, &options.revoked)?;
+        let listening = |source| PeersOpenError::Listen { address: options.listen, source };
+        // An endpoint is driven by the runtime on which it is created.
+        let (endpoint, held, control_calls) = {
+            let _on_control = options.control.enter();
+            // Each connection gets its lane's transport settings when it is accepted.
+            let server = endpoint::server_config(Arc::clone(&tls.server));
+            let (endpoint, held) =
+                endpoint::open(options.listen, server, options.reset_key.clone(), &options.sockets)
+                    .map_err(listening)?;
+            let calls =
+                endpoint::open_client(options.listen.ip(), options.reset_key.clone(), &options.sockets);
+            (endpoint, held, calls.map_err(listening)?)
+        };
+        let data_calls = (0..DATA_ENDPOINTS)
+            .map(|_| endpoint::open_client(options.listen.ip(), options.reset_key.clone(), &options.sockets))
+            .collect::<Result<_, _>>()
+            .map_err(listening)?;
+        let shared = PeersInner {
+            broker: options.broker,
+            cluster_id: options.cluster_id.into(),
+            address: endpoint.local_addr().map_err(listening)?,
+            has_system_sockets: options.sockets == Sockets::default(),
+            control: options.control,
+            data: Handle::current(),
+            listening: endpoint,
+            control_calls,
+            data_calls,
+            held: Mutex::new(Some(held)),
+            tls,
+            links: Mutex::default(),
+            accepted: InboundConnections::new(),
+            handshake_log: LogThrottle::default(),
+            routes: Mutex::default(),
+        };
+        Ok(Peers { shared: Arc::new(shared) })
+    }
+
+    /// Starts accepting connections from other brokers.
+    pub(crate) fn serve(&self) {
+        self.shared.routes().is_serving = true;
+        let _on_control = self.shared.control.enter();
+        crate::threads::spawn_task("accept-peers", accept::accept_all(Arc::clone(&self.shared)));
+    }
+
+    /// This broker's id.
+    pub(crate) fn own_id(&self) -> BrokerId {
+        self.shared.broker
+    }
+
+    /// The UDP address that other brokers connect to.
+    pub(crate) fn address(&self) -> SocketAddr {
+        self.shared.address
+    }
+
+    /// Overrides addresses that are out of date in the metadata.
+    pub(crate) fn override_addresses(&self, moved: &[(BrokerId, HostPort)]) {
+        let mut links = self.shared.links();
+        links.addresses.extend(moved.iter().cloned());
+        links.moved.extend(moved.iter().cloned());
+    }
+
+    /// Sets the addresses to try for a broker that fails at its known address.
+    pub(crate) fn set_fallback_addresses(&self, candidates: &[HostPort]) {
+        self.shared.links().candidates = candidates.to_vec();
+    }
+
+    /// The smoothed round trip of each open control connection.
+    pub(crate) fn round_trips(&self) -> BTreeMap<BrokerId, Duration> {
+        let links = self.shared.links();
+        let control = links.links.iter().filter(|((_, lane, _), _)| *lane == Lane::Control);
+        control.filter_map(|((broker, ..), link)| Some((*broker, link.round_trip()?))).collect()
+    }
+
+    /// The brokers that this one currently fails to connect to, each with the reason.
+    pub(crate) fn unreachable_brokers(&self) -> BTreeMap<BrokerId, String> {
+        let links = self.shared.links();
+        links
+            .links
+            .iter()
+            .filter_map(|((broker, ..), link)| Some((*broker, link.recent_failure()?)))
+            .collect()
+    }
+
+    /// Sets a broker's address. A working connection is kept.
+    pub(crate) fn set_address(&self, broker: BrokerId, address: HostPort) {
+        let mut links = self.shared.links();
+        if links.moved.get(&broker).is_some_and(|moved| *moved != address) {
+            return;
+        }
+        links.moved.remove(&broker);
+        if links.addresses.get(&broker) == Some(&address) {
+            return;
+        }
+        links.addresses.insert(broker, address);
+        // Earlier failures were at the old address.
+        links.to_broker(broker).for_each(|link| link.retry_now());
+    }
+
+    /// Forgets a broker, and ends all connections with it.
+    pub(crate) fn forget(&self, broker: BrokerId) {
+        let mut links = self.shared.links();
+        links.addresses.remove(&broker);
+        links.to_broker(broker).for_each(|link| link.close(close_code(ErrorCode::NotAuthorized), b"removed"));
+        links.links.retain(|(of, _, _), _| *of != broker);
+        drop(links);
+        self.shared.accepted.close_where(|identity| identity.broker == broker);
+    }
+
+    /// Closes the connections whose certificates have been revoked.
+    pub(crate) fn close_revoked(&self, revoked: &RevokedSerials) {
+        self.shared.accepted.close_where(|identity| revoked.contains(&identity.serial));
+        for link in self.shared.links().links.values() {
+            link.close_if_revoked(revoked);
+        }
+    }
+
+    /// Sends a request to a broker, which may be this one, and waits for the response up to `time_limit`.
+    /// On failure, [`PeerError::is_outcome_unknown`] shows whether it may have been processed.
+    pub(crate) async fn call(
+        &self,
+        to: BrokerId,
+        request: request::Body,
+        time_limit: Duration,
+    ) -> Result<response::Body, PeerError> {
+        if to == self.shared.broker {
+            return self.call_self(request, time_limit).await;
+        }
+        let link = self.shared.link(to, Lane::Control, 0)?;
+        self.call_on(&link, to, request, time_limit).await
+    }
+
+    /// Like [`Peers::call`] to another broker, but on a data connection of its own. These requests grow with the clients' load, and
+    /// must neither delay heartbeats nor wait behind replication.
+    pub(crate) async fn call_for_clients(
+        &self,
+        to: BrokerId,
+        request: request::Body,
+        time_limit: Duration,
+    ) -> Result<response::Body, PeerError> {
+        let link = self.shared.link(to, Lane::Data, limits::PEER_DATA_CONNECTIONS)?;
+        self.call_on(&link, to, request, time_limit).await
+    }
+
+    /// Like [`Peers::call`] to another broker, but on a connection of replication, so that heartbeats do not wait behind a long response.
+    pub(crate) async fn call_for_frames(
+        &self,
+        to: BrokerId,
+        request: request::Body,
+    ) -> Result<response::Body, PeerError> {
+        let link = self.shared.link(to, Lane::Data, 0)?;
+        self.call_on(&link, to, request, limits::PEER_MESSAGE_TIME_MAX).await
+    }
+
+    async fn call_on(
+        &self,
+        link: &Arc<Link>,
+        to: BrokerId,
+        request: request::Body,
+        time_limit: Duration,
+    ) -> Result<response::Body, PeerError> {
+        let deadline = Instant::now() + time_limit;
+        let bytes = message::encode(&peer::Request { body: Some(request) })?;
+        let unreachable = |why: String| PeerError::Unreachable { broker: to, why };
+        let opened = timeout_at(deadline, async {
+            let connection = link.connection(&self.shared).await?;
+            connection.open_bi().await.map_err(|error| unreachable(error.to_string()))
+        });
+        let (mut send, mut recv) = opened
+            .await
+            .unwrap_or_else(|_| Err(unreachable("the connection attempt timed out".to_owned())))?;
+        let lost = |why: String| PeerError::Lost { broker: to, why };
+        match timeout_at(deadline, message::exchange(&mut send, &mut recv, bytes)).await {
+            Ok(Ok(response::Body::Failure(failure))) => {
+                let code = failure.error_code();
+                Err(PeerError::Failed { broker: to, code, message: failure.message })
+            }
+            Ok(Ok(reply)) => Ok(reply),
+            Ok(Err(why)) => Err(lost(why)),
+            Err(_) => {
+                // Cancel the request, since the caller has given up.
+                let _ = send.reset(close_code(ErrorCode::TimedOut));
+                Err(lost(format!("timed out after {time_limit:?}")))
+            }
+        }
+    }
+
+    async fn call_self(
+        &self,
+        request: request::Body,
+        time_limit: Duration,
+    ) -> Result<response::Body, PeerError> {
+        let broker = self.shared.broker;
+        if !self.shared.routes().is_serving {
+            return Err(PeerError::Unreachable { broker, why: "it is starting or stopping".to_owned() });
+        }
+        let lost = |_| PeerError::Lost { broker, why: format!("timed out after {time_limit:?}") };
+        match timeout(time_limit, self.shared.respond(broker, request)).await.map_err(lost)? {
+            response::Body::Failure(failure) => {
+                Err(PeerError::Failed { broker, code: failure.error_code(), message: failure.message })
+            }
+            reply => Ok(reply),
+        }
+    }
+
+    /// Opens a data stream. `spread`, such as a shard index, selects the connection, so that streams can run
+    /// on different cores. Fails if there is no connection.
+    pub(crate) async fn open_stream(
+        &self,
+        to: BrokerId,
+        kind: StreamKind,
+        spread: usize,
+    ) -> Result<(SendStream, RecvStream), PeerError> {
+        let link = self.shared.link(to, Lane::Data, spread % limits::PEER_DATA_CONNECTIONS)?;
+        let unreachable = |why: String| PeerError::Unreachable { broker: to, why };
+        let opening = async {
+            let connection = link.connection(&self.shared).await?;
+            let (mut send, recv) =
+                connection.open_bi().await.map_err(|error| unreachable(error.to_string()))?;
+            send.write_all(&kind.prefix()).await.map_err(|error| unreachable(error.to_string()))?;
+            Ok((send, recv))
+        };
+        timeout(limits::PEER_MESSAGE_TIME_MAX, opening)
+            .await
+            .unwrap_or_else(|_| Err(unreachable("it takes no more streams".to_owned())))
+    }
+
+    /// Closes every connection and endpoint.
+    pub(crate) async fn close(&self) {
+        let shared = &self.shared;
+        let endpoints: Vec<_> =
+            [&shared.listening, &shared.control_calls].into_iter().chain(&shared.data_calls).collect();
+        for endpoint in &endpoints {
+            endpoint.close(close_code(ErrorCode::ShuttingDown), b"the broker is shutting down");
+        }
+        *shared.routes() = Routes::default();
+        let idle = async {
+            for endpoint in endpoints {
+                endpoint.wait_idle().await;
+            }
+        };
+        // Bounded, because a dead broker never acknowledges the close.
+        let _ = timeout(limits::PEER_CONNECT_TIME_MAX, idle).await;
+    }
+
+    /// Takes the handle with which to wait until the address is free. Returns it only once.
+    pub(crate) fn take_socket(&self) -> Option<HeldSocket> {
+        self.shared.held.lock().unwrap_or_else(PoisonError::into_inner).take()
+    }
+}
+
+impl PeersInner {
+    fn links(&self) -> MutexGuard<'_, Links> {
+        self.links.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn routes(&self) -> MutexGuard<'_, Routes> {
+        self.routes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn link(&self, to: BrokerId, lane: Lane, index: usize) -> Result<Arc<Link>, PeerError> {
+        let mut links = self.links();
+        if !links.addresses.contains_key(&to) {
+            return Err(PeerError::Unknown(to));
+        }
+        let Links { links, data_links_created, .. } = &mut *links;
+        let link = links.entry((to, lane, index)).or_insert_with(|| {
+            let endpoint = match lane {
+                Lane::Control => &self.control_calls,
+                Lane::Data => {
+                    *data_links_created += 1;
+                    &self.data_calls[*data_links_created % DATA_ENDPOINTS]
+                }
+            };
+            Arc::new(Link::new(to, lane, endpoint.clone()))
+        });
+        Ok(Arc::clone(link))
+    }
+
+    fn address_of(&self, broker: BrokerId) -> Option<HostPort> {
+        self.links().addresses.get(&broker).cloned()
+    }
+}
+
+impl Links {
+    fn to_broker(&self, broker: BrokerId) -> impl Iterator<Item = &Arc<Link>> {
+        self.links.iter().filter(move |((of, _, _), _)| *of == broker).map(|(_, link)| link)
+    }
+}
+
+impl fmt::Debug for Peers {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Peers").field("broker", &self.shared.broker).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,48 @@
+//! Assigns producer ids from blocks that the controller allocates, so that ids are unique in the cluster. The
+//! rest of a block is lost when the broker stops; there are enough ids.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use quire_engine::controller::{Request, Response};
+use quire_protocol::{BrokerId, ErrorCode, ProducerId};
+use tokio::sync::Mutex;
+
+use crate::error::RequestError;
+use crate::metadata_log::Metadata;
+
+pub(crate) struct ProducerIds {
+    metadata: Arc<dyn Metadata>,
+    broker: BrokerId,
+    /// The unused ids. Locked while a block is requested, so that a burst of producers requests only one.
+    block: Mutex<Range<u64>>,
+}
+
+impl ProducerIds {
+    pub(crate) fn new(metadata: Arc<dyn Metadata>, broker: BrokerId) -> Arc<ProducerIds> {
+        Arc::new(ProducerIds { metadata, broker, block: Mutex::default() })
+    }
+
+    /// Returns an unused id. Fails if the block is exhausted and the controller allocates no other.
+    pub(crate) async fn allocate(&self) -> Result<ProducerId, RequestError> {
+        let (metadata, broker) = (&self.metadata, self.broker);
+        let mut block = self.block.lock().await;
+        if let Some(id) = block.next() {
+            return Ok(ProducerId(id));
+        }
+        let epoch = metadata.image().broker(broker).map(|broker| broker.epoch);
+        let Some(epoch) = epoch else {
+            let message = "the broker is not registered yet, and gives no ids to producers";
+            return Err(RequestError::new(ErrorCode::Unavailable, message));
+        };
+        match metadata.propose(Request::AllocateProducerIds { broker, epoch }).await? {
+            Response::ProducerIds { first, count } => *block = first..first.saturating_add(count),
+            other => {
+                tracing::error!(?other, "a request for producer ids was answered with something else");
+            }
+        }
+        block.next().map(ProducerId).ok_or_else(|| {
+            RequestError::new(ErrorCode::Internal, "the controller handed out a block without producer ids")
+        })
+    }
+}

@@ -1,0 +1,50 @@
+//! Carries Raft messages over the brokers' control connections.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use quire_protocol::rpc::peer::{request, response};
+
+use super::{Member, RaftMetadata, Transport, TransportError};
+use crate::config::HostPort;
+use crate::peers::{PeerError, Peers, request_kind, transfer_time};
+
+/// Passes the Raft messages of other brokers to this broker's node.
+pub(crate) fn serve(peers: &Peers, metadata: RaftMetadata) {
+    peers.register(request_kind!(Raft), metadata, |metadata, _, request| async move {
+        response::Body::Raft(metadata.serve(request).await)
+    });
+}
+
+impl Transport for Peers {
+    fn call(
+        &self,
+        to: &Member,
+        request: Bytes,
+        time: Duration,
+    ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
+        let (peers, to) = (self.clone(), to.clone());
+        // Raft resends the same entries or snapshot after a timeout, so a node behind a slow link would never catch up.
+        let time = time + transfer_time(request.len());
+        Box::pin(async move {
+            let call = |request| peers.call(to.broker, request::Body::Raft(request), time);
+            let reply = match call(request.clone()).await {
+                // The image may not have this broker's address yet, as its registration arrives via this log.
+                Err(PeerError::Unknown(_)) => {
+                    peers.set_address(to.broker, HostPort { host: to.host.clone(), port: to.port });
+                    call(request).await
+                }
+                reply => reply,
+            };
+            match reply {
+                Ok(response::Body::Raft(reply)) => Ok(reply),
+                Ok(_) => Err(TransportError::Unanswered("an unexpected response".to_owned())),
+                Err(error) if error.is_outcome_unknown() => {
+                    Err(TransportError::Unanswered(error.to_string()))
+                }
+                Err(error) => Err(TransportError::Unreachable(error.to_string())),
+            }
+        })
+    }
+}

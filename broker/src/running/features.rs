@@ -1,0 +1,105 @@
+//! Starts the features, in two stages. Each registers its own peer requests and spawns its own tasks.
+
+use std::sync::Arc;
+
+use quire_engine::group::GroupSettings;
+
+use super::opening::OpenStorage;
+use crate::audit::{self, AuditLog, AuditWriter};
+use crate::cluster::{Cluster, ClusterOptions};
+use crate::config::Settings;
+use crate::coordinator::Coordinators;
+use crate::handlers::features::Features;
+use crate::handlers::login;
+use crate::metadata_log::Metadata;
+use crate::metrics::Metrics;
+use crate::producer_ids::ProducerIds;
+use crate::shard::LatePartitions;
+use crate::shutdown::Stopping;
+use crate::status::BrokerStatus;
+use crate::tls::live::Certificates;
+use crate::tls::signer::Signer;
+use crate::traces::{Exporter, Tracer};
+use crate::transactions::Transactions;
+use crate::{elections, peers, rebuild, replication, usage};
+
+/// The handles of the first stage.
+pub(super) struct EarlyFeatures {
+    pub(super) certificates: Arc<Certificates>,
+    status: BrokerStatus,
+}
+
+/// The tasks whose queues a shutdown flushes.
+pub(super) struct Writers {
+    pub(super) audit: Option<AuditWriter>,
+    pub(super) exporter: Option<Exporter>,
+}
+
+/// Starts the features that respond to other brokers from the first connection on, before the shards run.
+pub(super) fn start_early(
+    cluster: &mut Cluster,
+    options: &ClusterOptions<'_>,
+    partitions: &LatePartitions,
+) -> EarlyFeatures {
+    let ClusterOptions { settings, clock, identity, member, tls, .. } = options;
+    let certificates = Arc::new(Certificates {
+        tls: tls.clone(),
+        clock: clock.clone(),
+        member: Arc::new((*member).clone()).into(),
+        signer: Arc::new(Signer::new(identity.cluster_id.clone(), member.seal_key.clone())),
+        metadata: Arc::new(cluster.metadata.clone()),
+    });
+    peers::certificates::serve(&cluster.peers, certificates.clone());
+    let status = cluster.status(partitions.clone());
+    status.serve();
+    usage::serve(&cluster.peers, settings.broker.data_dir.clone(), partitions.clone());
+    replication::log_starts::serve(&cluster.peers, partitions.clone());
+    audit::peer::serve(&cluster.view, partitions.clone());
+    elections::start(cluster, partitions.clone());
+    if let Some(delay) = settings.cluster.rebuild_after {
+        cluster.spawn(rebuild::rebuild_lost_replicas(cluster.view.clone(), delay));
+    }
+    EarlyFeatures { certificates, status }
+}
+
+/// Starts the other features, after the broker has registered and before it serves clients.
+pub(super) fn start(
+    early: EarlyFeatures,
+    settings: &Settings,
+    logs: &OpenStorage,
+    metrics: &Metrics,
+    stopping: &Stopping,
+) -> (Features, Writers) {
+    let (cluster, clock, partitions) = (&logs.cluster.view, &logs.clock, logs.shards.partitions());
+    let metadata = Arc::new(cluster.metadata.clone());
+    let start_tracer = || Tracer::start(&logs.directory.identity, metrics, cluster.findings.clone());
+    let (tracer, exporter) = settings.broker.may_export_traces.then(start_tracer).flatten().unzip();
+    let groups = GroupSettings {
+        offsets_retention: settings.broker.offsets_retention,
+        first_rebalance_delay: settings.kafka.group_delay,
+        ..GroupSettings::default()
+    };
+    let groups = Coordinators::start(
+        metadata.clone(),
+        cluster.broker,
+        groups,
+        clock.clone(),
+        partitions.clone(),
+        stopping.clone(),
+    );
+    let features = Features {
+        coordinators: groups.clone(),
+        transactions: Transactions::start(cluster, partitions, groups, clock.clone(), stopping.clone()),
+        logins: login::start(metadata.changes(), stopping.clone()),
+        audit: settings.is_audit_enabled.then(|| AuditLog::start(cluster.broker, clock.clone(), metrics)),
+        producer_ids: ProducerIds::new(metadata, cluster.broker),
+        quotas: Default::default(),
+        joins: logs.cluster.gate.clone(),
+        certificates: early.certificates,
+        status: early.status,
+        tracer,
+    };
+    let start_writer = |log| AuditWriter::start(log, cluster.clone(), features.producer_ids.clone());
+    let audit = features.audit.clone().map(start_writer);
+    (features, Writers { audit, exporter })
+}

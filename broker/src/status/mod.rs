@@ -1,0 +1,171 @@
+//! Status requests between brokers. The metadata shows a stop or a restart only a session timeout later.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::future::join_all;
+use quire_engine::controller::{Image, rolling};
+use quire_protocol::rpc::peer::{StatusRequest, StatusResponse, request, response};
+use quire_protocol::{BrokerId, ErrorCode};
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use crate::metadata_log::Metadata;
+use crate::peers::{PeerError, Peers, request_kind};
+use crate::raft::RaftMetadata;
+use crate::shard::LatePartitions;
+
+/// A broker that lags by more than this many entries is behind in the metadata log.
+const ENTRIES_BEHIND_MAX: u64 = 64;
+/// Clients wait 2 s for a probe of the voters, so a silent voter must not delay the response that long.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) enum PeerStatus {
+    Reported(StatusResponse),
+    /// The broker runs a version that reports no status.
+    Older,
+    Silent,
+}
+
+/// Reports this broker's status, and checks that of the others. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct BrokerStatus {
+    pub(crate) peers: Peers,
+    pub(crate) metadata: RaftMetadata,
+    /// The broker epoch of this process, once it has one.
+    pub(crate) epoch: watch::Receiver<Option<u64>>,
+    pub(crate) has_session: watch::Receiver<bool>,
+    pub(crate) is_stopping: watch::Receiver<bool>,
+    pub(crate) partitions: LatePartitions,
+}
+
+pub(crate) async fn query_status_within(peers: &Peers, broker: BrokerId, time_limit: Duration) -> PeerStatus {
+    match peers.call(broker, request::Body::Status(StatusRequest {}), time_limit).await {
+        Ok(response::Body::Status(status)) => PeerStatus::Reported(status),
+        Err(PeerError::Failed { code: ErrorCode::InvalidRequest, .. }) => PeerStatus::Older,
+        _ => PeerStatus::Silent,
+    }
+}
+
+impl BrokerStatus {
+    pub(crate) fn serve(&self) {
+        self.peers.register(request_kind!(Status), self.clone(), |own, _, _| async move {
+            let epoch = *own.epoch.borrow();
+            let has_controller = epoch.is_some() && *own.has_session.borrow();
+            let is_stopping = *own.is_stopping.borrow();
+            response::Body::Status(StatusResponse {
+                broker_epoch: epoch.unwrap_or_default(),
+                applied: own.metadata.quorum().applied,
+                has_controller,
+                is_stopping,
+                are_logs_open: own.partitions.get().is_some_and(|partitions| {
+                    // Without this, tokio's budget would make a long list of open logs look pending.
+                    tokio::task::unconstrained(partitions.wait_all_open()).now_or_never().is_some()
+                }),
+            })
+        });
+    }
+
+    /// Whether any one broker may stop now. Asks every broker that is not fenced, this one included.
+    ///
+    /// # Errors
+    /// The reasons to wait.
+    pub(crate) async fn check_safe_to_stop(&self) -> Result<(), String> {
+        let applied = self.metadata.quorum().applied;
+        let image = self.image_if_safe_to_stop()?;
+        let active: Vec<_> =
+            image.brokers().filter(|it| it.is_active()).map(|it| (it.id, it.epoch)).collect();
+        let replies = join_all(active.iter().map(|(broker, _)| self.query_peer(*broker))).await;
+        let mut newest = applied;
+        for ((broker, epoch), reply) in active.into_iter().zip(replies) {
+            if let Some(why) = not_ready_reason(&reply, epoch, applied) {
+                return Err(format!("broker {broker} {why}"));
+            }
+            if let PeerStatus::Reported(status) = reply {
+                newest = newest.max(status.applied);
+            }
+        }
+        let mut own = self.metadata.applied();
+        let caught_up = async { own.wait_for(|own| *own >= newest).await.is_ok() };
+        match timeout(self.metadata.timing().election_max, caught_up).await {
+            Ok(true) => self.image_if_safe_to_stop().map(drop),
+            _ => Err(format!("broker {} is behind in the metadata log", self.peers.own_id())),
+        }
+    }
+
+    /// Asks every voter for its status, and returns those that have a controller.
+    pub(crate) async fn probe_voters(&self) -> Vec<BrokerId> {
+        let voters: BTreeSet<_> = self.metadata.quorum().voters.values().copied().collect();
+        let probe = |voter| async move {
+            timeout(PROBE_TIMEOUT, self.query_peer(voter)).await.unwrap_or(PeerStatus::Silent)
+        };
+        let replies = join_all(voters.iter().copied().map(probe)).await;
+        let is_live =
+            |reply: &PeerStatus| matches!(reply, PeerStatus::Reported(status) if status.has_controller);
+        voters.into_iter().zip(replies).filter(|(_, reply)| is_live(reply)).map(|(voter, _)| voter).collect()
+    }
+
+    async fn query_peer(&self, broker: BrokerId) -> PeerStatus {
+        query_status_within(&self.peers, broker, self.metadata.timing().election_max).await
+    }
+
+    fn image_if_safe_to_stop(&self) -> Result<std::sync::Arc<Image>, String> {
+        let image = self.metadata.image();
+        if !image.is_active(self.peers.own_id()) {
+            return Err(rolling::RestartBlocker::Fenced(self.peers.own_id()).to_string());
+        }
+        if !*self.has_session.borrow() {
+            return Err(format!("broker {} reaches no controller", self.peers.own_id()));
+        }
+        rolling::find_restart_blocker(&image, &self.metadata.quorum().voters)
+            .map_or(Ok(image), |why| Err(why.to_string()))
+    }
+}
+
+/// Why a broker cannot be relied on, although the metadata show it as active in `epoch`.
+fn not_ready_reason(reply: &PeerStatus, epoch: u64, applied: u64) -> Option<&'static str> {
+    match reply {
+        PeerStatus::Silent => Some("does not answer"),
+        PeerStatus::Older => None,
+        PeerStatus::Reported(status) if status.is_stopping => Some("is stopping"),
+        PeerStatus::Reported(status) if status.broker_epoch != epoch => Some("is starting"),
+        PeerStatus::Reported(status) if !status.has_controller => Some("reaches no controller"),
+        PeerStatus::Reported(status) if !status.are_logs_open => Some("is opening its logs"),
+        PeerStatus::Reported(status) if status.applied.saturating_add(ENTRIES_BEHIND_MAX) < applied => {
+            Some("is behind in the metadata log")
+        }
+        PeerStatus::Reported(_) => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn broker_is_ready_only_if_its_status_confirms_the_metadata() {
+        let well = StatusResponse {
+            broker_epoch: 7,
+            applied: 990,
+            has_controller: true,
+            is_stopping: false,
+            are_logs_open: true,
+        };
+        for (status, expected) in [
+            (well, None),
+            (StatusResponse { broker_epoch: 0, ..well }, Some("is starting")),
+            (StatusResponse { broker_epoch: 8, ..well }, Some("is starting")),
+            (StatusResponse { is_stopping: true, ..well }, Some("is stopping")),
+            (StatusResponse { has_controller: false, ..well }, Some("reaches no controller")),
+            (StatusResponse { are_logs_open: false, ..well }, Some("is opening its logs")),
+            (StatusResponse { applied: 900, ..well }, Some("is behind in the metadata log")),
+        ] {
+            assert_eq!(not_ready_reason(&PeerStatus::Reported(status), 7, 1000), expected);
+        }
+        assert_eq!(not_ready_reason(&PeerStatus::Silent, 7, 1000), Some("does not answer"));
+        let reason = not_ready_reason(&PeerStatus::Older, 7, 1000);
+        assert_eq!(reason, None, "an upgrade begins beside older brokers");
+    }
+}

@@ -1,0 +1,145 @@
+//! A running broker's certificates: those that it presents, trusts, and signs for others.
+
+use std::sync::Arc;
+
+use arc_swap::ArcSwap;
+use quire_engine::controller::logins::{LoginRequest, Logins};
+use quire_engine::controller::{Feature, Request};
+use quire_protocol::{ErrorCode, Timestamp};
+
+use super::authority::{PublicKey, Subject};
+use super::clients::BrokerCertificate;
+use super::issuers::TlsError;
+use super::member::BrokerCredentials;
+use super::parsed::CertificateInfo;
+use super::peers::RevokedSerials;
+use super::renewal::Step;
+use super::signer::{Authorities, SignError, Signer};
+use super::trust::Trust;
+use crate::clock::SystemClock;
+use crate::error::RequestError;
+use crate::metadata_log::Metadata;
+use crate::threads::blocking;
+
+/// The TLS state that all of a broker's handshakes share. Each part can be replaced while the broker runs.
+#[derive(Debug, Clone)]
+pub(crate) struct Tls {
+    pub(crate) certificate: Arc<BrokerCertificate>,
+    pub(crate) trust: Arc<Trust>,
+    pub(crate) revoked: Arc<RevokedSerials>,
+}
+
+/// Holds the broker's certificates, and signs new ones with the cluster's certificate authorities.
+pub(crate) struct Certificates {
+    pub(crate) tls: Tls,
+    /// The broker's current keys and certificates.
+    pub(crate) member: ArcSwap<BrokerCredentials>,
+    pub(crate) signer: Arc<Signer>,
+    pub(crate) metadata: Arc<dyn Metadata>,
+    pub(crate) clock: SystemClock,
+}
+
+pub(crate) struct SignedCert {
+    pub(crate) certificate_pem: String,
+    pub(crate) certificate: CertificateInfo,
+    /// The certificate authorities that the client must trust, as PEM.
+    pub(crate) authority_pem: String,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Expiry {
+    /// The earliest expiry among the certificates that this broker presents.
+    pub(crate) broker: Option<Timestamp>,
+    pub(crate) authority: Option<Timestamp>,
+}
+
+impl Tls {
+    pub(crate) fn new(member: &BrokerCredentials) -> Result<Tls, TlsError> {
+        Ok(Tls {
+            certificate: Arc::new(BrokerCertificate::new(&member.broker, &member.authority_pem)?),
+            trust: Arc::new(Trust::new(&member.authority_pem)?),
+            revoked: Arc::default(),
+        })
+    }
+}
+
+impl Certificates {
+    pub(crate) fn authorities(&self) -> Result<Authorities, SignError> {
+        Authorities::of(&self.metadata.image())
+    }
+
+    pub(crate) fn expiry(&self) -> Expiry {
+        let member = self.member.load();
+        let shown = [
+            CertificateInfo::from_pem(&member.broker.certificate_pem),
+            self.tls.trust.external.load().certificate(),
+        ];
+        Expiry {
+            broker: shown.iter().flatten().map(|certificate| certificate.expires_at).min(),
+            authority: CertificateInfo::from_pem(&member.authority_pem).map(|authority| authority.expires_at),
+        }
+    }
+
+    /// Returns the roots for clients: the cluster's authorities, and the issuers of an external certificate.
+    pub(crate) fn client_roots_pem(&self, authority_pem: &str) -> String {
+        [authority_pem, &self.tls.trust.external.load().issuers_pem].concat()
+    }
+
+    pub(crate) async fn sign_client(
+        &self,
+        subject: Subject,
+        key: PublicKey,
+    ) -> Result<SignedCert, SignError> {
+        let (signer, authorities) = (Arc::clone(&self.signer), self.authorities()?);
+        let authority_pem = self.client_roots_pem(&authorities.broker_issuers_pem);
+        let certificate_pem = blocking(move || signer.sign(&authorities.of_clients, &subject, &key)).await?;
+        let certificate =
+            CertificateInfo::from_pem(&certificate_pem).expect("the authority returns a valid certificate");
+        Ok(SignedCert { certificate_pem, certificate, authority_pem })
+    }
+
+    pub(crate) async fn sign_broker(&self, subject: Subject, key: PublicKey) -> Result<String, SignError> {
+        let (signer, authorities) = (Arc::clone(&self.signer), self.authorities()?);
+        blocking(move || signer.sign(&authorities.of_brokers, &subject, &key)).await
+    }
+
+    /// The first change of users or of the rotation needs [`Feature::Users`]: older brokers stop at these records.
+    pub(crate) fn check_logins_supported(&self) -> Result<(), RequestError> {
+        if **self.metadata.image().logins() == Logins::default() && !self.metadata.supports(Feature::Users) {
+            return Err(RequestError::unavailable(
+                "the first user, and a rotation, need every broker to be running and upgraded",
+            ));
+        }
+        Ok(())
+    }
+
+    async fn propose_login_change(&self, request: LoginRequest) -> Result<(), RequestError> {
+        self.check_logins_supported()?;
+        self.metadata.propose(Request::Login(request)).await?;
+        Ok(())
+    }
+
+    pub(crate) async fn rotate_authority(&self, step: Step) -> Result<(), RequestError> {
+        let (request, done) = match step {
+            Step::Begin => {
+                let (signer, current) = (Arc::clone(&self.signer), self.authorities()?.of_brokers);
+                let next = blocking(move || signer.create_next_authority(&current)).await?;
+                (
+                    LoginRequest::BeginRotation(next),
+                    "clients that do not renew their certificates must trust 'quire cluster authority show --pem' before it finishes",
+                )
+            }
+            Step::Switch => (LoginRequest::SwitchAuthority, "clients of the old authority are refused"),
+            Step::End => (LoginRequest::EndRotation, "the old authority is forgotten"),
+        };
+        self.propose_login_change(request).await?;
+        tracing::warn!("rotating the certificate authority: {done}");
+        Ok(())
+    }
+}
+
+impl From<SignError> for RequestError {
+    fn from(error: SignError) -> RequestError {
+        RequestError::new(ErrorCode::NotPossible, error.to_string())
+    }
+}

@@ -1,0 +1,66 @@
+//! Collects disk usage from the brokers, for planning replica moves.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use quire_engine::controller::Image;
+use quire_engine::controller::usage::{DiskSpace, Usage};
+use quire_protocol::rpc::peer::{ReplicaSize, UsageRequest, UsageResponse, request, response};
+use quire_protocol::{BrokerId, PartitionIndex, TopicId, TopicPartition, limits};
+
+use crate::peers::{Peers, request_kind};
+use crate::process;
+use crate::shard::{LatePartitions, Partitions};
+use crate::threads::blocking;
+
+const RESPONSE_TIME_MAX: Duration = Duration::from_secs(2);
+/// An upper bound on a log's size, so that sums of reported sizes cannot overflow.
+const LOG_BYTES_MAX: u64 = limits::SEGMENT_BYTES_MAX * limits::SEGMENTS_MAX as u64;
+
+pub(crate) type ReplicaSizes = BTreeMap<(TopicPartition, BrokerId), u64>;
+
+/// Queries all unfenced brokers. Omits those that do not respond or run an older version.
+pub(crate) async fn collect_disk_usage(peers: &Peers, image: &Image) -> (Usage, ReplicaSizes) {
+    let ask = |broker| async move {
+        (broker, peers.call(broker, request::Body::Usage(UsageRequest {}), RESPONSE_TIME_MAX).await)
+    };
+    let brokers: Vec<_> = image.brokers().filter(|it| it.is_active()).map(|it| it.id).collect();
+    let (mut usage, mut sizes) = (Usage::default(), ReplicaSizes::new());
+    for (broker, reply) in join_all(brokers.into_iter().map(ask)).await {
+        let Ok(response::Body::Usage(reply)) = reply else { continue };
+        usage.disks.insert(
+            broker,
+            DiskSpace { size_bytes: reply.disk_size_bytes, free_bytes: reply.disk_free_bytes },
+        );
+        for replica in reply.replicas {
+            let Some(topic) = TopicId::from_slice(&replica.topic_id) else { continue };
+            let id = TopicPartition { topic, partition: PartitionIndex(replica.partition) };
+            sizes.insert((id, broker), replica.bytes);
+            let largest = usage.partitions.entry(id).or_default();
+            *largest = replica.bytes.clamp(*largest, LOG_BYTES_MAX);
+        }
+    }
+    (usage, sizes)
+}
+
+/// Reports this broker's usage. A starting broker reports its disk and no replicas.
+pub(crate) fn serve(peers: &Peers, data_dir: PathBuf, partitions: LatePartitions) {
+    peers.register(request_kind!(Usage), (data_dir, partitions), |(data_dir, partitions), _, _| {
+        blocking(move || {
+            let disk = process::disk_space(&data_dir).unwrap_or_default();
+            let replicas =
+                partitions.get().into_iter().flat_map(Partitions::open_handles).map(|replica| ReplicaSize {
+                    topic_id: replica.id().topic.0.to_vec().into(),
+                    partition: replica.id().partition.0,
+                    bytes: replica.reader().size_bytes(),
+                });
+            response::Body::Usage(UsageResponse {
+                disk_size_bytes: disk.size_bytes,
+                disk_free_bytes: disk.free_bytes,
+                replicas: replicas.collect(),
+            })
+        })
+    });
+}
