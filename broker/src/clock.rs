@@ -3,7 +3,7 @@
 use std::fmt::{self, Debug};
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use quire_engine::Time;
 use quire_engine::controller::clocks::ClockStatus;
@@ -217,6 +217,13 @@ impl Clock for SystemClock {
                  age until other brokers confirm the time, or for an hour where there are none"
             );
         }
+    }
+}
+
+pub(crate) async fn sleep_or_forever(time: Option<Duration>) {
+    match time {
+        Some(time) => tokio::time::sleep(time).await,
+        None => std::future::pending().await,
     }
 }
 

@@ -65,7 +65,8 @@ pub enum DataDirectoryError {
         source: io::Error,
     },
     /// The broker's identity file cannot be used.
-    #[error("{} cannot be used ({what}); restore it from a backup: without it the broker is not the one its data belongs to", path.display())]
+    #[error("{} cannot be used ({what}); restore it from a backup: \
+        without it the broker is not the one its data belongs to", path.display())]
     Identity {
         /// The file.
         path: PathBuf,

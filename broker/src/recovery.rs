@@ -92,7 +92,7 @@ impl Recovery {
     /// If the directory belongs to no cluster, is in use, or needs no recovery.
     pub fn plan(disk: Arc<dyn Disk>, data_dir: &Path) -> Result<Recovery, RecoveryError> {
         let dir = data_dir.to_owned();
-        // Before locking, which creates missing files.
+        // The identity is read before the directory is locked, because locking creates missing files.
         let identity =
             BrokerIdentity::peek(&*disk, &dir).ok_or_else(|| RecoveryError::NoBroker(dir.clone()))?;
         let locked = LockedDirectory::open(&*disk, &dir)?;

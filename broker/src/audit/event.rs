@@ -10,7 +10,7 @@ use quire_protocol::{BrokerId, Timestamp};
 use serde::Serialize;
 use serde_json::{Map, Value};
 
-/// Every topic name and every principal fits.
+/// Texts are cut to this length, which is enough for every topic name and every principal.
 pub(super) const TEXT_BYTES_MAX: usize = 256;
 pub(super) const LIST_ITEMS_MAX: usize = 100;
 
@@ -126,7 +126,7 @@ impl Event {
     }
 
     /// Adds a detail, unless it is null or empty.
-    pub(crate) fn detail(mut self, name: &'static str, value: impl Into<Value>) -> Event {
+    pub(crate) fn with_detail(mut self, name: &'static str, value: impl Into<Value>) -> Event {
         let mut value = value.into();
         let is_empty = match &value {
             Value::Array(items) => items.is_empty(),
@@ -141,16 +141,16 @@ impl Event {
     }
 
     /// Adds a list, and builds no more items than the record needs.
-    pub(crate) fn list<T: Into<Value>>(
+    pub(crate) fn with_list<T: Into<Value>>(
         self,
         name: &'static str,
         items: impl IntoIterator<Item = T>,
     ) -> Event {
-        self.detail(name, items.into_iter().take(LIST_ITEMS_MAX + 1).collect::<Value>())
+        self.with_detail(name, items.into_iter().take(LIST_ITEMS_MAX + 1).collect::<Value>())
     }
 
     /// Marks the event as not successful.
-    pub(crate) fn ended(mut self, result: Outcome, error: &'static str) -> Event {
+    pub(crate) fn with_failure(mut self, result: Outcome, error: &'static str) -> Event {
         self.summary.kind = match (self.summary.kind, result) {
             (Kind::Login, _) => Kind::FailedLogin,
             (Kind::Change | Kind::Commit, Outcome::Refused | Outcome::Failed) => Kind::Rejection,
@@ -206,7 +206,7 @@ impl Origin {
         Origin { principal: None, address: Some(address), protocol: Some(protocol) }
     }
 
-    pub(crate) fn named(&self, principal: &str) -> Origin {
+    pub(crate) fn with_principal(&self, principal: &str) -> Origin {
         Origin { principal: Some(principal.to_owned()), ..*self }
     }
 }

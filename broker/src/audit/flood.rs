@@ -20,7 +20,7 @@ pub(super) const INTERVAL: Duration = Duration::from_secs(60);
 pub(super) const PASSED_MAX: u32 = 5;
 /// The limit of exact tallies for each kind, and that of tallies by principal.
 pub(super) const TALLIES_MAX: usize = 256;
-/// One principal leaves exact tallies for the others.
+/// The limit of one principal's exact tallies, so that its flood leaves some for other principals.
 pub(super) const PRINCIPAL_TALLIES_MAX: usize = 64;
 
 #[derive(Debug, Default)]

@@ -62,7 +62,7 @@ impl AuditLog {
             queued: metrics.audit_queue_records.clone(),
             drop_warnings: LogThrottle::default(),
         }));
-        log.record(Event::change("audit.start").detail("version", env!("CARGO_PKG_VERSION")));
+        log.record(Event::change("audit.start").with_detail("version", env!("CARGO_PKG_VERSION")));
         log
     }
 

@@ -74,7 +74,7 @@ async fn append(metadata: &impl Metadata, partitions: Option<&Partitions>, batch
         unknown_producer: UnknownProducerPolicy::Append,
         condition: None,
         enlisted: None,
-        // Each broker has one batch in flight.
+        // The batch needs no memory permit, because each broker has only one in flight.
         permit: Permit::default(),
         reply: reply.into(),
     };

@@ -65,7 +65,7 @@ impl Queue {
 
     pub(super) fn record(&mut self, now: Time, at: Timestamp, event: Event) {
         self.advance(now);
-        // No interval ends after a stop.
+        // After a stop the flood filter is bypassed, because it would never report its counts.
         if self.is_stopped || self.floods.admit(now, at, &event.summary) {
             self.push_or_drop(&event, Occurrences::once(at));
         }
@@ -137,7 +137,8 @@ impl Queue {
         let [changes, others] =
             [&mut self.changes, &mut self.others].map(|it| std::mem::take(&mut it.dropped));
         if changes + others > 0 {
-            let event = Event::change("audit.drop").detail("changes", changes).detail("others", others);
+            let event =
+                Event::change("audit.drop").with_detail("changes", changes).with_detail("others", others);
             self.push(self.encode(&event, Occurrences::once(at)));
         }
     }

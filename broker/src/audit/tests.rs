@@ -14,11 +14,12 @@ use super::queue::{CHANGE_BYTES_MAX, OTHER_BYTES_MAX, PRINCIPAL_CHANGE_BYTES_MAX
 use super::{Event, Kind, Origin, Outcome, Protocol};
 
 fn origin(user: u64, host: u64) -> Origin {
-    Origin::unknown(Ipv4Addr::from(host as u32).into(), Protocol::Kafka).named(&format!("user-{user}"))
+    Origin::unknown(Ipv4Addr::from(host as u32).into(), Protocol::Kafka)
+        .with_principal(&format!("user-{user}"))
 }
 
 fn refusal(user: u64, topic: &str) -> Event {
-    Event::change("topic.read").by(origin(user, 1)).on(topic).ended(Outcome::Refused, "NOT_AUTHORIZED")
+    Event::change("topic.read").by(origin(user, 1)).on(topic).with_failure(Outcome::Refused, "NOT_AUTHORIZED")
 }
 
 fn parse(json: &[u8]) -> Value {
@@ -38,9 +39,14 @@ fn drain(queue: &mut Queue) -> Vec<Value> {
 
 #[test]
 fn record_has_the_documented_fields() {
-    let event = Event::change("topic.create").by(origin(1, 7)).on("a\"\n").detail("partitions", 3);
-    let encoded = event.detail("replicas", None::<u32>).encode(BrokerId(2), Occurrences::once(Timestamp(5)));
-    let expected = r#"{"time":5,"broker":2,"principal":"user-1","address":"0.0.0.7","protocol":"kafka","action":"topic.create","resource":"a\"\n","result":"ok","error":null,"details":{"partitions":3},"count":1}"#;
+    let event = Event::change("topic.create").by(origin(1, 7)).on("a\"\n").with_detail("partitions", 3);
+    let encoded =
+        event.with_detail("replicas", None::<u32>).encode(BrokerId(2), Occurrences::once(Timestamp(5)));
+    let expected = concat!(
+        r#"{"time":5,"broker":2,"principal":"user-1","address":"0.0.0.7","protocol":"kafka","#,
+        r#""action":"topic.create","resource":"a\"\n","result":"ok","#,
+        r#""error":null,"details":{"partitions":3},"count":1}"#
+    );
     assert_eq!(str::from_utf8(&encoded), Ok(expected));
 }
 
@@ -50,9 +56,9 @@ fn long_texts_and_lists_are_cut() {
     let cut = &long[..TEXT_BYTES_MAX - 1];
     for (event, path, expected) in [
         (Event::change("a").on(&long), "/resource", json!(cut)),
-        (Event::change("a").by(Origin::default().named(&long)), "/principal", json!(cut)),
-        (Event::change("a").detail("x", json!({"y": [long]})), "/details/x/y/0", json!(cut)),
-        (Event::change("a").list("x", 0_usize..), "/details/x", (0..LIST_ITEMS_MAX).collect()),
+        (Event::change("a").by(Origin::default().with_principal(&long)), "/principal", json!(cut)),
+        (Event::change("a").with_detail("x", json!({"y": [long]})), "/details/x/y/0", json!(cut)),
+        (Event::change("a").with_list("x", 0_usize..), "/details/x", (0..LIST_ITEMS_MAX).collect()),
     ] {
         let record = parse(&event.encode(BrokerId(1), Occurrences::once(Timestamp(0))));
         assert_eq!((record.pointer(path), &record["truncated"]), (Some(&expected), &json!(true)), "{path}");
@@ -85,7 +91,7 @@ fn flood_hides_no_other_principal_and_no_other_kind() {
     assert_eq!(passed, PRINCIPAL_TALLIES_MAX);
     assert!(admit(refusal(2, "flights")));
     let login = |user| Event::new(Kind::Login, "login").by(origin(user, 1));
-    let passed = (0..2000).filter(|user| admit(login(*user).ended(Outcome::Refused, "wrong"))).count();
+    let passed = (0..2000).filter(|user| admit(login(*user).with_failure(Outcome::Refused, "wrong"))).count();
     assert_eq!(passed, TALLIES_MAX);
     assert!(admit(login(1)) && admit(refusal(3, "flights")));
 }
@@ -129,7 +135,7 @@ fn counts_are_conserved_and_records_are_bounded() {
 #[test]
 fn full_queue_keeps_changes_and_reports_every_dropped_event() {
     let mut queue = Queue::new(BrokerId(1));
-    let large = |event: Event| event.list("padding", std::iter::repeat_n("x".repeat(250), 100));
+    let large = |event: Event| event.with_list("padding", std::iter::repeat_n("x".repeat(250), 100));
     let (mut now, mut refusals) = (Time::ZERO, 0);
     while queue.dropped_total() < 100 {
         queue.record(now, Timestamp(0), large(refusal(refusals / 10, "flights")));
@@ -165,7 +171,7 @@ fn changes_of_one_principal_leave_room_for_others() {
     let trim = |user| {
         Event::change("topic.trim")
             .by(origin(user, 1))
-            .list("padding", std::iter::repeat_n("x".repeat(250), 100))
+            .with_list("padding", std::iter::repeat_n("x".repeat(250), 100))
     };
     for round in 1..=2 {
         while queue.dropped_total() < round {

@@ -23,7 +23,7 @@ use crate::threads;
 
 const RETRY_DELAY_MIN: Duration = Duration::from_millis(10);
 const RETRY_DELAY_MAX: Duration = Duration::from_millis(250);
-/// A failover takes less than this, and needs no warning.
+/// Failed writes are logged only after this time, so that an ordinary failover causes no warning.
 const WARN_AFTER: Duration = Duration::from_secs(10);
 /// The last brokers of a stopping cluster cannot commit, so this delays their stop.
 const FLUSH_TIME_MAX: Duration = Duration::from_secs(2);

@@ -12,7 +12,7 @@ use quire_protocol::BrokerId;
 
 use crate::metadata_log::Metadata;
 
-/// An older controller rejects the request until it is upgraded.
+/// An announcement is retried at this interval, because an older controller rejects it until it is upgraded.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Keeps this broker's feature level in every broker's metadata.

@@ -13,7 +13,7 @@ use crate::tls::clients::ANONYMOUS;
 
 /// The default name of a listener.
 const DEFAULT_LISTENER_NAME: &str = "kafka";
-/// Clients give up on a group whose first rebalance does not start within their session timeout.
+/// The delay is limited, because clients give up on a group whose first rebalance does not start within their session timeout.
 const GROUP_DELAY_MS_MAX: u64 = 10_000;
 
 #[derive(Debug, Clone, Serialize, Deserialize)]

@@ -41,8 +41,8 @@ pub enum InvalidMembers {
 }
 
 impl Config {
-    /// Lets a broker with an empty data directory found or join the cluster of `members`, whatever `first_start` says. Every broker gets the
-    /// same list and the same secret. Each entry is a broker's `network.advertise`, or else its `network.listen`, so set those first.
+    /// Lets a broker with an empty data directory found or join the cluster of `members`, whatever `first_start` says. Every broker gets
+    /// the same list and the same secret. Each entry is a broker's `network.advertise`, or else its `network.listen`, so set those first.
     ///
     /// # Errors
     /// If this broker is not listed, an address is listed twice, or the secret is short.

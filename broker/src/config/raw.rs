@@ -165,11 +165,11 @@ const OFFSETS_RETENTION_MS_MAX: u64 = 100 * 365 * 24 * 3_600_000;
 const SCRUB_BYTES_PER_SECOND_MAX: u64 = 1 << 40;
 const SCRUB_INTERVAL_MS_MIN: u64 = 100;
 const SCRUB_INTERVAL_MS_MAX: u64 = 365 * 24 * 3_600_000;
-/// A heartbeat may be this long in transit, which makes its sender's clock seem behind.
+/// A lower limit would report correct clocks, because a heartbeat's time in transit makes its sender's clock seem behind.
 const CLOCK_OFFSET_MS_MIN: u64 = 1000;
 const CLOCK_OFFSET_MS_MAX: u64 = 24 * 3_600_000;
 const ROUND_TRIP_MS_MIN: u64 = limits::ROUND_TRIP_MAX_DEFAULT.as_millis() as u64;
-/// Connecting to another broker takes up to four round trips.
+/// With longer round trips, connecting to another broker would time out, because it takes up to four of them.
 const ROUND_TRIP_MS_MAX: u64 = limits::PEER_CONNECT_TIME_MAX.as_millis() as u64 / 4;
 const REBUILD_AFTER_MS_MAX: u64 = 365 * 24 * 3_600_000;
 const REPLICA_LAG_MS_MIN: u64 = 100;

@@ -18,7 +18,7 @@ use super::hosted::HostedCoordinator;
 use super::log::{self, Appender, LogLoadError};
 use super::queue::{Message, Responder};
 use super::topic_cache::TopicCache;
-use crate::clock::{Clock, SystemClock};
+use crate::clock::{Clock, SystemClock, sleep_or_forever};
 use crate::error::RequestError;
 use crate::metadata_log::Metadata;
 use crate::shard::{PartitionHandle, Partitions, ProduceReply, Watermarks};
@@ -271,13 +271,6 @@ async fn next_append_result<M: HostedCoordinator>(
         tracing::info!(partition = %handle, %error, "a change of a {} was not appended, or its outcome is unknown", M::ENTITY_NAME);
     }
     Some(Event::Appended(appending.serials.pop_front()?, reply.map(drop).map_err(|error| error.code)))
-}
-
-async fn sleep_or_forever(time: Option<Duration>) {
-    match time {
-        Some(time) => tokio::time::sleep(time).await,
-        None => std::future::pending().await,
-    }
 }
 
 /// Waits until no batch of a closed stream is in flight. Each batch holds a sender until it completes, or is

@@ -254,7 +254,10 @@ async fn elect_unclean(cluster: &ClusterView, image: &Image, id: TopicPartition,
     let partition = image.partition_name(id);
     match cluster.metadata.propose(request).await {
         Ok(_) => {
-            tracing::warn!(partition, leader = %plan.leader, lost_offsets = plan.lost_offsets(), "elected a suspect replica, as the topic allows")
+            tracing::warn!(
+                partition, leader = %plan.leader, lost_offsets = plan.lost_offsets(),
+                "elected a suspect replica, as the topic allows"
+            )
         }
         Err(error) => tracing::debug!(partition, %error, "the unclean election is repeated"),
     }

@@ -51,7 +51,7 @@ pub(crate) async fn rotate(caller: &Caller, step: Step) -> Result<(), RequestErr
         Step::Switch => "switch",
         Step::End => "end",
     };
-    let change = PendingChange::begin(caller, || Event::change("authority.rotate").detail("step", name));
+    let change = PendingChange::begin(caller, || Event::change("authority.rotate").with_detail("step", name));
     change.finish(caller.context.features.certificates.rotate_authority(step).await)?;
     tokio::time::sleep(PROPAGATION_TIME + caller.context.settings.cluster.session.min(10 * PROPAGATION_TIME))
         .await;

@@ -38,7 +38,7 @@ pub(crate) struct Caller {
 impl Caller {
     pub(crate) fn new(context: Arc<Context>, principal: String, host: IpAddr, protocol: Protocol) -> Caller {
         Caller {
-            validator: context.memory.validation.validator(&principal),
+            validator: context.memory.validation.create_validator(&principal),
             produce: context.memory.produce.open_account(&principal),
             cold_read: context.memory.cold_read.open_account(&principal),
             time_lookups: context.memory.time_lookups.open_account(&principal),
@@ -65,7 +65,7 @@ impl Caller {
 
     /// Identifies the caller in the audit log.
     pub(crate) fn origin(&self) -> Origin {
-        Origin::unknown(self.host, self.protocol).named(&self.principal)
+        Origin::unknown(self.host, self.protocol).with_principal(&self.principal)
     }
 
     /// Subscribes to later changes of permissions, quotas, users and revocations.

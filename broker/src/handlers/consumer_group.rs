@@ -27,7 +27,7 @@ use super::topic_pattern::{PatternError, TopicPattern};
 use crate::error::RequestError;
 use crate::metadata_log::ProposeError;
 
-/// Patterns that a broker matches at once. One user gets three.
+/// How many patterns a broker matches at once. One user may take three, so that it cannot block the others.
 pub(super) const PATTERN_MATCHERS: usize = 4;
 
 /// A connection's latest matches. They are valid until the permissions change.

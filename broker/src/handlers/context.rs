@@ -15,7 +15,6 @@ use crate::clock::SystemClock;
 use crate::cluster::ClusterView;
 use crate::config::{Budgets, Settings};
 use crate::identity::BrokerIdentity;
-use crate::log_throttle::LogThrottle;
 use crate::metadata_log::{Metadata, ProposalThrottle};
 use crate::metrics::Metrics;
 use crate::shard::Partitions;

@@ -13,7 +13,8 @@ use super::{audit, topics};
 use crate::elections::{ReplicaSurvey, Survey, survey_replicas};
 use crate::error::{RequestError, unexpected_response};
 
-/// How long an election waits for replica logs to be scanned. Older clients do not plan the election first.
+/// How long an election waits for the scans of the replicas' logs. It must wait, because older clients request no plan first,
+/// so the scans start only with their election.
 const SURVEY_WAIT_MAX: Duration = Duration::from_secs(8);
 const SURVEY_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -44,7 +45,7 @@ pub(crate) async fn elect_preferred_of(
     partitions: Vec<TopicPartition>,
 ) -> Result<(), RequestError> {
     check_administrator(caller)?;
-    // To the controller, no partitions mean all.
+    // An empty list is not proposed, because the controller would elect in all partitions.
     if !partitions.is_empty() {
         audit::propose(caller, Request::ElectPreferred { partitions }).await?;
     }

@@ -55,7 +55,8 @@ impl<'a> AuthorizedGroup<'a> {
     }
 
     /// Sends a request to the coordinator and keeps its rejection untranslated. Partitions in the request must come from an
-    /// [`AuthorizedTopic`](super::authorized::AuthorizedTopic). A fetch of all offsets returns only those of topics that the caller may describe.
+    /// [`AuthorizedTopic`](super::authorized::AuthorizedTopic). A fetch of all offsets returns only those of
+    /// topics that the caller may describe.
     pub(crate) async fn send_raw(&self, mut request: Request) -> Result<Response, CoordinatorError> {
         if let Request::Commit(commit) | Request::CommitInTransaction(TransactionalCommit { commit, .. }) =
             &mut request

@@ -35,7 +35,7 @@ pub(crate) async fn abort(
         let image = caller.image();
         let event =
             Event::change("topic.abort-transaction").on(image.topic(id.topic).map_or("", |it| &it.name));
-        event.detail("partition", id.partition.0).detail("producer_id", producer.id.0)
+        event.with_detail("partition", id.partition.0).with_detail("producer_id", producer.id.0)
     });
     let written = partition.write_marker(marker, caller.context.clock.now().timestamp);
     let written = timeout(limits::MESSAGE_TIME_MAX / 2, written).await.unwrap_or_else(|_| {

@@ -21,7 +21,7 @@ pub(super) fn hole_findings(
         let (topic, partition) = (&image.topic(id.topic)?.name, id.partition);
         Some(Finding {
             summary: format!("{topic}-{partition} has damaged records on broker {broker}"),
-            detail: format!("{}; {}", describe_offsets(holes), advice(holes, topic, partition.0)),
+            detail: format!("{}; {}", describe_offsets(holes), advise_on_holes(holes, topic, partition.0)),
             needs_action: true,
         })
     });
@@ -46,9 +46,10 @@ fn describe_offsets(holes: &Holes) -> String {
     format!("offsets {} cannot be read there", Vec::from_iter(named.chain(more)).join(", "))
 }
 
-fn advice(holes: &Holes, topic: &str, partition: u32) -> String {
+fn advise_on_holes(holes: &Holes, topic: &str, partition: u32) -> String {
     match holes.is_exhausted {
-        true if holes.has_other_copy => "another damaged replica has them, but its batches differ. An unclean election keeps the records of \
+        true if holes.has_other_copy => "another damaged replica has them, but its batches differ. \
+            An unclean election keeps the records of \
             only one replica, so save those of the others first with 'quire log export'"
             .to_owned(),
         true => format!(

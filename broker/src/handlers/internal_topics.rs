@@ -50,7 +50,7 @@ pub(crate) fn check(caller: &Caller, topic: &str, change: TopicChange) -> Result
         TopicChange::Delete => "topic.delete",
     };
     audit::record(caller, || {
-        Event::change(action).on(topic).ended(Outcome::Refused, ErrorCode::NotPossible.name())
+        Event::change(action).on(topic).with_failure(Outcome::Refused, ErrorCode::NotPossible.name())
     });
     Err(RequestError::new(ErrorCode::NotPossible, format!("the internal topic \"{topic}\" {why}")))
 }

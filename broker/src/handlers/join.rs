@@ -14,8 +14,9 @@ use crate::tls::token::JoinToken;
 
 pub(crate) async fn create_token(caller: &Caller, age: Duration) -> Result<JoinToken, RequestError> {
     let (context, principal) = (&caller.context, &caller.principal);
-    let change =
-        PendingChange::begin(caller, || Event::change("token.create").detail("valid_seconds", age.as_secs()));
+    let change = PendingChange::begin(caller, || {
+        Event::change("token.create").with_detail("valid_seconds", age.as_secs())
+    });
     if !context.metadata.image().acls().is_named_administrator(caller.requester()) {
         let message = format!("{principal} is no administrator, and may not let brokers into the cluster");
         return change.finish(Err(RequestError::new(ErrorCode::NotAuthorized, message)));
@@ -31,7 +32,7 @@ pub(crate) fn record_join(context: &Context, client: Origin, result: Result<Brok
         let event = Event::change("broker.join").by(client);
         match result {
             Ok(broker) => event.on(&broker.to_string()),
-            Err(code) => audit::failed(event, code),
+            Err(code) => audit::mark_failed(event, code),
         }
     });
 }

@@ -11,9 +11,10 @@ use super::caller::Caller;
 use crate::error::{RequestError, Result};
 use crate::shard::{PartitionHandle, not_leader_error};
 
-/// Longer than a broker takes to give up on the controller, and shorter than the request timeout of clients.
+/// How long a request waits for the lease. It exceeds the time in which a broker gives up on the controller, and is below the
+/// request timeout of clients, so that they get a response.
 const LEASE_WAIT_MAX: Duration = Duration::from_secs(12);
-/// Native clients ask other brokers for the leader when a response takes 0.5 s.
+/// A broker that is cut off delays its response, because native clients ask other brokers for the leader after 0.5 s.
 const CUT_OFF_DELAY: Duration = Duration::from_millis(1500);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 

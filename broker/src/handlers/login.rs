@@ -30,7 +30,8 @@ pub(super) const PROPAGATION_TIME: Duration = Duration::from_secs(1);
 
 const USER_UPDATES_AT_ONCE: usize = 4;
 
-pub(crate) const REVOKED_MESSAGE: &str = "the certificate is revoked; an administrator makes a new profile with 'quire user renew', and gets its own with 'quire cluster profile --data DIR'";
+pub(crate) const REVOKED_MESSAGE: &str = "the certificate is revoked; an administrator makes a new profile \
+    with 'quire user renew', and gets its own with 'quire cluster profile --data DIR'";
 
 /// The name in the audit log for a login by TLS.
 pub(crate) const CERTIFICATE_MECHANISM: &str = "certificate";

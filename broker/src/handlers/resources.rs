@@ -57,7 +57,7 @@ pub(crate) fn update_findings(context: &Context, disk: Option<DiskSpace>) {
     context.cluster.findings.report(HealthCheck::Resources, findings.into_iter().flatten().collect());
 }
 
-/// Returns when each user's certificate expires. Omits users with a password, who may never use theirs.
+/// Returns when each user's certificate expires. Omits users with a password, because they may never use their certificate.
 pub(crate) fn user_expiries(image: &Image) -> Vec<(Timestamp, &str)> {
     let users = image.logins().users().filter(|user| user.password.is_none());
     users.filter_map(|user| Some((user.expires_at?, &*user.name))).collect()
@@ -78,7 +78,8 @@ fn segments_finding(partition: &str, segments: usize) -> Option<Finding> {
     (segments >= limits::SEGMENTS_MAX / 4 * 3).then(|| Finding {
         summary: format!("{partition} is running out of segments"),
         detail: format!(
-            "it has {segments} and takes no records at {}; old segments are merged while the disk has 1.1 GB free, up to 1 GiB each; trim the topic, lower its retention, or raise its segment.bytes",
+            "it has {segments} and takes no records at {}; old segments are merged while the disk has 1.1 \
+             GB free, up to 1 GiB each; trim the topic, lower its retention, or raise its segment.bytes",
             limits::SEGMENTS_MAX
         ),
         needs_action: true,

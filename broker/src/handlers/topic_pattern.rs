@@ -125,8 +125,8 @@ impl Translator<'_> {
                     self.rest = rest;
                     quoted.chars().for_each(|literal| self.push_literal(literal));
                 }
-                '\\' => _ = self.escape()?,
-                '[' => self.class()?,
+                '\\' => _ = self.translate_escape()?,
+                '[' => self.translate_class()?,
                 '{' if !self.opens_count() => self.push_literal(next),
                 other if other.is_ascii() => self.out.push(other),
                 other => self.push_literal(other),
@@ -136,7 +136,7 @@ impl Translator<'_> {
     }
 
     /// Translates a class after its `[`.
-    fn class(&mut self) -> Result<(), PatternError> {
+    fn translate_class(&mut self) -> Result<(), PatternError> {
         let opening = if self.skip("^") { "[^" } else { "[" };
         self.out.push_str(opening);
         // A `]` in the first position is a character.
@@ -167,18 +167,18 @@ impl Translator<'_> {
             return Ok(false);
         }
         match self.next_char().ok_or_else(|| syntax_error("unclosed character class"))? {
-            '\\' => return self.escape(),
+            '\\' => return self.translate_escape(),
             literal => self.push_literal(literal),
         }
         Ok(true)
     }
 
     /// Translates an escape after its backslash. Returns whether it is a single character.
-    fn escape(&mut self) -> Result<bool, PatternError> {
+    fn translate_escape(&mut self) -> Result<bool, PatternError> {
         let letter = self.next_char().ok_or_else(|| syntax_error("a backslash at the end"))?;
         match letter {
             'p' | 'P' => {
-                let name = self.argument(1)?;
+                let name = self.read_argument(1)?;
                 let is_negated = (letter == 'P') != name.starts_with('^');
                 let known = UNICODE_CLASSES.iter().find(|(known, _)| *known == name.trim_start_matches('^'));
                 let (_, members) = known
@@ -186,7 +186,7 @@ impl Translator<'_> {
                 self.out.extend([if is_negated { "[^" } else { "[" }, members, "]"]);
             }
             'x' => {
-                let code = u32::from_str_radix(&self.argument(2)?, 16).ok().and_then(char::from_u32);
+                let code = u32::from_str_radix(&self.read_argument(2)?, 16).ok().and_then(char::from_u32);
                 self.push_literal(code.ok_or_else(|| syntax_error("invalid hexadecimal escape"))?);
             }
             // The crate reads these as octal, and RE2 as backreferences, which it rejects.
@@ -200,7 +200,7 @@ impl Translator<'_> {
     }
 
     /// Reads an escape's argument: text in braces, or else `width` characters.
-    fn argument(&mut self, width: usize) -> Result<String, PatternError> {
+    fn read_argument(&mut self, width: usize) -> Result<String, PatternError> {
         let split =
             if self.skip("{") { self.rest.split_once('}') } else { self.rest.split_at_checked(width) };
         let (argument, rest) = split.ok_or_else(|| syntax_error("incomplete escape"))?;

@@ -258,7 +258,7 @@ fn check_partition_accepts(caller: &Caller, id: TopicPartition) -> Result<()> {
         (ErrorCode::NotAuthorized, "is internal: only brokers write to it".to_owned())
     } else if topic.config.sync == Sync::Interval {
         let why = "has sync=interval, so a power loss could tear a transaction; set sync=always";
-        // Kafka's clients get only the error code.
+        // The reason is logged, because Kafka's clients get only the error code.
         if let Some(not_logged) = caller.context.features.transactions.sync_refusal_log.try_log() {
             tracing::warn!(
                 principal = caller.principal,

@@ -58,7 +58,7 @@ pub(crate) async fn trim(caller: &Caller, request: TrimRequest) -> Result<Vec<Re
     // Sequential, because each lookup may read a batch from disk. The deletions then run concurrently.
     for (partition, before) in &request.before {
         let id = TopicPartition { topic, partition: *partition };
-        // Kafka's clients set a timeout, and retry.
+        // Only native requests wait for the lease. Kafka's clients, which set a follower timeout, retry instead.
         if request.follower_timeout.is_none() {
             leadership::wait_for_lease(caller, id, arrived_at).await;
         }
@@ -69,7 +69,7 @@ pub(crate) async fn trim(caller: &Caller, request: TrimRequest) -> Result<Vec<Re
         Ok((handle, to)) => {
             let change = PendingChange::begin(caller, || {
                 let event = Event::change("topic.trim").on(&known.name);
-                event.detail("partition", handle.id().partition.0).detail("before", to.0)
+                event.with_detail("partition", handle.id().partition.0).with_detail("before", to.0)
             });
             change.finish(delete_before(&handle, to).await)
         }

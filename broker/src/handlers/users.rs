@@ -70,7 +70,7 @@ pub(crate) async fn set_credential(caller: &Caller, name: &str, given: SaltedPas
         )));
     }
     let credential =
-        ScramCredential { salt: salt.to_vec(), iterations, keys: password::keys(mechanism, salted).1 };
+        ScramCredential { salt: salt.to_vec(), iterations, keys: password::derive_keys(mechanism, salted).1 };
     let change = UserChange::SetCredential(mechanism, credential, new_certificate_series());
     update_user(caller, name, change, "SCRAM credential set").await
 }

@@ -56,7 +56,7 @@ impl ValidationPool {
     }
 
     /// Creates the validator for a new connection of this user.
-    pub(crate) fn validator(&self, principal: &str) -> Validator {
+    pub(crate) fn create_validator(&self, principal: &str) -> Validator {
         Validator { threads: self.threads.open_account(principal), large: self.large.open_account(principal) }
     }
 }
@@ -182,7 +182,7 @@ mod tests {
         let keyless = UnvalidatedBatch { needs_keys: true, ..test_batch(Compression::Gzip, 2, 1) };
         let batches =
             vec![test_batch(Compression::Lz4, 17, MIB), keyless, test_batch(Compression::None, 3, 1)];
-        let done = ValidationPool::new(2).validator("a").validate(batches).await.expect("it runs");
+        let done = ValidationPool::new(2).create_validator("a").validate(batches).await.expect("it runs");
         let counts: Vec<_> =
             done.into_iter().map(|done| done.ok().map(|batch| batch.header.record_count)).collect();
         assert_eq!(counts, [Some(17), None, Some(3)]);
@@ -190,7 +190,7 @@ mod tests {
 
     #[tokio::test]
     async fn only_a_few_uncompressed_batches_are_checked_without_a_turn() {
-        let validator = ValidationPool::new(2).validator("a");
+        let validator = ValidationPool::new(2).create_validator("a");
         let _turn = validator.acquire_turn(false).await;
         assert!(is_ready(validator.validate(vec![test_batch(Compression::None, 1, MIB)])));
         assert!(!is_ready(validator.validate(vec![test_batch(Compression::None, 3, MIB)])));
@@ -200,7 +200,7 @@ mod tests {
     #[tokio::test]
     async fn a_large_batch_delays_only_the_large_batches_of_its_user() {
         let pool = ValidationPool::new(2);
-        let [first, second, other, third] = ["a", "a", "b", "c"].map(|user| pool.validator(user));
+        let [first, second, other, third] = ["a", "a", "b", "c"].map(|user| pool.create_validator(user));
         let _turn = first.acquire_turn(true).await;
         assert!(!is_ready(second.acquire_turn(true)));
         assert!(is_ready(first.acquire_turn(false)) && is_ready(other.acquire_turn(true)));
@@ -211,10 +211,11 @@ mod tests {
     #[tokio::test]
     async fn another_user_finds_a_thread_however_many_connections_wait() {
         let pool = ValidationPool::new(2);
-        let many: Vec<_> = (0..2 * limits::VALIDATION_THREADS_MAX).map(|_| pool.validator("a")).collect();
+        let many: Vec<_> =
+            (0..2 * limits::VALIDATION_THREADS_MAX).map(|_| pool.create_validator("a")).collect();
         let mut turns: Vec<_> = many.iter().map(|one| Box::pin(one.acquire_turn(false))).collect();
         let running: Vec<_> = turns.iter_mut().filter_map(FutureExt::now_or_never).collect();
         assert!(!running.is_empty() && running.len() < pool.threads.size());
-        assert!(is_ready(pool.validator("b").acquire_turn(false)));
+        assert!(is_ready(pool.create_validator("b").acquire_turn(false)));
     }
 }

@@ -153,7 +153,8 @@ const CLOCK_WRONG_BY_SECONDS: Metric = seconds_metric(
 );
 const CANNOT_WRITE: Metric = count_metric(
     "quire_cannot_write",
-    "1 while this broker cannot write records: its disk is full, does not answer or keeps damaging records, or the process has no file descriptors or memory left. Otherwise 0.",
+    "1 while this broker cannot write records: its disk is full, does not answer or keeps damaging records, \
+     or the process has no file descriptors or memory left. Otherwise 0.",
 );
 const START_TIME: Metric = seconds_metric("quire_start_time_seconds", "When the broker started, since 1970.");
 const READY_SECONDS: Metric =

@@ -26,7 +26,7 @@ impl Page {
     }
 
     /// Starts a metric: a counter if its name ends in `_total`, else a gauge.
-    pub(crate) fn family(&mut self, name: &'static str, help: &str) -> Family<'_> {
+    pub(crate) fn add_family(&mut self, name: &'static str, help: &str) -> Family<'_> {
         let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
         let _ = writeln!(self.text, "# HELP {name} {help}\n# TYPE {name} {kind}");
         Family { page: self, name, series: 0 }
@@ -34,7 +34,7 @@ impl Page {
 
     /// Writes a metric without labels.
     pub(crate) fn add_scalar(&mut self, name: &'static str, help: &str, value: impl Display) {
-        self.family(name, help).add(&[], value);
+        self.add_family(name, help).add(&[], value);
     }
 
     pub(crate) fn finish(mut self) -> String {
@@ -68,7 +68,7 @@ mod tests {
     #[test]
     fn labels_are_escaped_and_series_are_bounded() {
         let mut page = Page::appending_to(String::new());
-        let mut family = page.family("lag", "Help.");
+        let mut family = page.add_family("lag", "Help.");
         for partition in 0..limits::METRIC_SERIES_MAX + 3 {
             family.add(&[("group", &"a\"b\\\n"), ("partition", &partition)], 7);
         }

@@ -19,7 +19,7 @@ use super::reset::{RandomConnectionIds, ResetKey};
 use super::sockets::Sockets;
 use quire_protocol::ErrorCode;
 
-/// After a restart all clients connect at once.
+/// The backlog is large, because all clients connect at once after a restart.
 const ACCEPT_BACKLOG: i32 = 4096;
 
 /// Opens a server endpoint. Each connection gets its transport configuration from [`accept`].

@@ -69,7 +69,7 @@ impl Url {
     }
 
     /// Starts a request to this URL, with the headers that every request has.
-    pub(crate) fn request(&self, method: Method) -> Builder {
+    pub(crate) fn build_request(&self, method: Method) -> Builder {
         Request::builder()
             .method(method)
             .uri(&self.target)

@@ -23,7 +23,7 @@ pub(crate) use token::{TokenError, VerifiedToken};
 
 /// The shortest time between the starts of two loads.
 const LOAD_PAUSE: Duration = Duration::from_secs(3);
-/// How long a login waits for a load. It is above the pause and below `HELLO_TIME_MAX`.
+/// How long a login waits for a load. It exceeds the pause, so that a load can start, and is below `HELLO_TIME_MAX`.
 const LOGIN_WAIT_MAX: Duration = Duration::from_secs(8);
 /// Even a load that makes progress ends after this time, because withdrawn keys stay valid meanwhile.
 const LOAD_TIME_MAX: Duration = Duration::from_secs(120);

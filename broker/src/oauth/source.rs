@@ -52,7 +52,7 @@ pub(super) async fn tls_config(url: &Url, config: &OAuthConfig) -> Result<Option
 async fn download(url: &Url, config: &OAuthConfig) -> Result<Vec<u8>, String> {
     let tls = tls_config(url, config).await?;
     let mut request =
-        url.request(Method::GET).header(header::ACCEPT, "application/jwk-set+json, application/json");
+        url.build_request(Method::GET).header(header::ACCEPT, "application/jwk-set+json, application/json");
     if let Some(path) = config.jwks_token_file.clone() {
         request = request.header(header::AUTHORIZATION, blocking(move || read_bearer_token(&path)).await?);
     }

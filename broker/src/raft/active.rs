@@ -21,6 +21,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::{Attempt, Node, RaftMetadata};
+use crate::clock::sleep_or_forever;
 
 /// A broker's heartbeat.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -305,13 +306,6 @@ async fn propose(node: Arc<Node>, source: ProposalSource, request: Request) -> (
         tracing::warn!(broker = broker.0, "a broker sends no heartbeats and is fenced");
     }
     (source, is_made)
-}
-
-async fn sleep_or_forever(time: Option<Duration>) {
-    match time {
-        Some(time) => tokio::time::sleep(time).await,
-        None => std::future::pending().await,
-    }
 }
 
 impl Node {

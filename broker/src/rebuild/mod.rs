@@ -184,7 +184,8 @@ fn describe_obstacle(obstacle: RebuildBlocker) -> &'static str {
     match obstacle {
         RebuildBlocker::NoLeader => "there is no leader to copy from (start the brokers that are down)",
         RebuildBlocker::NoWitness => {
-            "no intact replica has confirmed the leader (start the brokers that are down, or accept its log: quire topic elect TOPIC --unclean PARTITION)"
+            "no intact replica has confirmed the leader (start the brokers that are down, \
+             or accept its log: quire topic elect TOPIC --unclean PARTITION)"
         }
         RebuildBlocker::NoBroker => "every serving broker has a replica already (add a broker)",
         RebuildBlocker::NoSpace => {

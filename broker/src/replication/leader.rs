@@ -4,8 +4,8 @@
 //!   recv ─► requests ─► shards ─► Downlink ─► feed ─► frames ─► send
 //!             └──────── credit ──────┘
 //! ```
-//! The two halves run concurrently in one task, so that progress is received while frames wait for the network. Frames are sent as slices of
-//! the log's memory maps, up to the log end, so a follower gets them while the leader's own sync is running. Partitions take turns, each
+//! The two halves run concurrently in one task, so that progress is received while frames wait for the network. Frames are sent as slices
+//! of the log's memory maps, up to the log end, so a follower gets them while the leader's own sync is running. Partitions take turns, each
 //! within its credit. Frames that are not in the page cache are read on another thread. `feed` decides, and this module does the I/O.
 
 use std::sync::Arc;

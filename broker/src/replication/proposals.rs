@@ -85,7 +85,10 @@ pub(super) async fn report_suspect_leader(
     let request = Request::ReportSuspect { broker: leader, epoch, partition, leader_epoch, found_in: None };
     if let Err(error) = metadata.propose(request).await {
         let partition = metadata.image().partition_name(partition);
-        tracing::warn!(partition, %leader, %error, "could not report to the controller that the leader lacks committed records; the report is repeated");
+        tracing::warn!(
+            partition, %leader, %error,
+            "could not report to the controller that the leader lacks committed records; the report is repeated"
+        );
     }
 }
 
@@ -112,7 +115,10 @@ async fn send_suspect_report(
         // The metadata log has already logged this permanent failure.
         Err(ProposeError::Failed { .. }) => true,
         Err(error) => {
-            tracing::warn!(partition = image.partition_name(partition), %error, "the report of a suspect replica did not reach the controller; it is repeated");
+            tracing::warn!(
+                partition = image.partition_name(partition), %error,
+                "the report of a suspect replica did not reach the controller; it is repeated"
+            );
             true
         }
     }

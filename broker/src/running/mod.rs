@@ -214,7 +214,7 @@ impl Running {
         let cluster = &self.components().logs.cluster;
         let issued = cluster::issue_token(&cluster.metadata, age).await;
         let token = issued.map_err(|error| TokenError::NotKept(error.to_string()))?;
-        self.context().audit(|| Event::change("token.create").detail("valid_seconds", age.as_secs()));
+        self.context().audit(|| Event::change("token.create").with_detail("valid_seconds", age.as_secs()));
         Ok(token)
     }
 

@@ -141,7 +141,7 @@ impl Assigner {
             };
             // A replica that moved away stays open, and idle, until its grace period is over.
             if let Some(shared) = held.get(&id) {
-                let assignment = self.assignment(now, topic, partition);
+                let assignment = self.build_assignment(now, topic, partition);
                 let has_new_config =
                     before.topic(id.topic).is_some_and(|before| before.config != topic.config);
                 if has_new_config || *shared.sent_assignment() != assignment {
@@ -248,14 +248,14 @@ impl Assigner {
     ) -> Arc<SharedPartition> {
         let requests = self.shard_sender(id).requests.clone();
         let is_held = topic.expects_log_on_disk(id.partition, self.broker);
-        let assignment = Arc::new(self.assignment(now, topic, partition));
+        let assignment = Arc::new(self.build_assignment(now, topic, partition));
         Arc::new(
             SharedPartition::new(id, is_held, requests, assignment, topic.config.clone())
                 .with_topic_name(&topic.name),
         )
     }
 
-    fn assignment(&self, now: &AppliedImage, topic: &Topic, partition: &Partition) -> Assignment {
+    fn build_assignment(&self, now: &AppliedImage, topic: &Topic, partition: &Partition) -> Assignment {
         let id = TopicPartition { topic: topic.id, partition: partition.index };
         Assignment {
             throttle: now.throttles.get(&id).copied(),

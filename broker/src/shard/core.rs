@@ -428,7 +428,7 @@ impl PartitionCore {
         }
     }
 
-    /// Old segments must roll: only sealed segments are compacted or deleted below the leader's log start.
+    /// Rolls an old active segment, because only sealed segments are compacted or deleted below the leader's log start.
     pub(super) fn roll_if_old(&mut self, now: Now) {
         // An in-sync replica receives fresh records. One that is catching up may receive old ones.
         let is_in_sync = self.shared.is_in_sync(self.broker);

@@ -17,7 +17,7 @@ use quire_protocol::limits;
 use tokio::sync::mpsc;
 
 /// Creates the shard's end of a doorbell, and the runtime's.
-pub(super) fn doorbell() -> (Doorbell, DoorbellListener) {
+pub(super) fn create_doorbell() -> (Doorbell, DoorbellListener) {
     let (ring, rings) = mpsc::channel(1);
     let busy_rounds = Arc::new(AtomicU8::new(0));
     let waker = Waker::from(Arc::new(DoorbellWaker(ring)));
@@ -97,7 +97,7 @@ mod tests {
 
     /// Runs two rounds of `tasks` requests. Returns the request count at each wake-up.
     async fn record_wake_ups(tasks: usize) -> Vec<usize> {
-        let (bell, rings) = doorbell();
+        let (bell, rings) = create_doorbell();
         let requests = Arc::new(AtomicUsize::new(0));
         let (woke, mut woken) = mpsc::unbounded_channel();
         let seen = Arc::clone(&requests);
@@ -136,7 +136,7 @@ mod tests {
 
     #[test]
     fn only_a_busy_shard_is_polled_for() {
-        let (bell, rings) = doorbell();
+        let (bell, rings) = create_doorbell();
         let busy = limits::BUSY_ROUND_REQUESTS_MIN;
         let polls_after = |requests| {
             bell.round_ended(RoundStats { requests, tasks: 1 });

@@ -115,7 +115,8 @@ impl TaskReceiver {
 pub(super) struct Flushers(Vec<JoinHandle<()>>);
 
 impl Flushers {
-    /// Starts the flushers, the threads that open and close logs, the indexers, the key finders, one index builder, one compactor and one scrubber.
+    /// Starts the flushers, the threads that open and close logs, the indexers, the key finders, one index
+    /// builder, one compactor and one scrubber.
     pub(super) fn start(
         flushers: usize,
         openers: usize,

@@ -574,7 +574,10 @@ impl FollowerRole {
                 "truncating committed records that the leader does not have"
             );
         } else if to < end {
-            tracing::info!(partition = %core.shared, %to, %end, leader = %self.leader, "truncating uncommitted records that the leader does not have");
+            tracing::info!(
+                partition = %core.shared, %to, %end, leader = %self.leader,
+                "truncating uncommitted records that the leader does not have"
+            );
         }
         core.log.truncate(to);
     }
@@ -583,7 +586,10 @@ impl FollowerRole {
         let end = core.log.end_offset();
         self.queued.clear();
         if core.log.start_offset() == end {
-            tracing::info!(partition = %core.shared, %at, leader = %self.leader, "the empty log continues at the leader's log start offset");
+            tracing::info!(
+                partition = %core.shared, %at, leader = %self.leader,
+                "the empty log continues at the leader's log start offset"
+            );
         } else {
             tracing::warn!(
                 partition = %core.shared, %at, %end, is_committed, leader = %self.leader,

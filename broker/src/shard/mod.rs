@@ -536,7 +536,10 @@ impl Shard {
             self.replication.report_suspect(id, assignment.leader_epoch);
         } else if recovery == OpenRecovery::Replace {
             if !shared.was_missing() {
-                tracing::warn!(partition = %shared, "replacing a log that cannot be opened: its segments are kept until the new log has passed them");
+                tracing::warn!(
+                    partition = %shared,
+                    "replacing a log that cannot be opened: its segments are kept until the new log has passed them"
+                );
             }
             let (disk, dir) = (self.store.disk.clone(), self.store.partition_dir(id));
             let (options, readers) =

@@ -13,7 +13,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use super::assign::Assigner;
 use super::core::Limits;
-use super::doorbell::doorbell;
+use super::doorbell::create_doorbell;
 use super::event::{Closed, Event, Outgoing};
 use super::flush::{FlusherQueue, Flushers};
 use super::health::DiskHealth;
@@ -167,7 +167,7 @@ fn start_shard(
 ) -> io::Result<ShardThread> {
     let (requests, requests_in) = mpsc::channel(limits::SHARD_QUEUE_EVENTS);
     let (direct, direct_in) = crossbeam_channel::unbounded();
-    let (doorbell, rings) = doorbell();
+    let (doorbell, rings) = create_doorbell();
     let inbox = Inbox { requests: requests_in, doorbell, direct: direct_in };
     let store = Store { disk: options.disk.clone(), dir: options.dir.clone() };
     let (now, metrics) = (options.clock.now(), options.metrics.clone());

@@ -90,7 +90,7 @@ impl Repair {
         }
         core.log.take_repair_events().into_iter().for_each(|event| self.on_event(core, event));
         let progress = match core.log.wanted_frames() {
-            Some(wanted) => self.request(core, wanted, assignment),
+            Some(wanted) => self.request_frames(core, wanted, assignment),
             None if !is_damaged => {
                 self.machine = HoleRepair::default();
                 RepairProgress::Waiting
@@ -157,7 +157,7 @@ impl Repair {
         self.has_repaired && core.log.awaits_repair() && core.log.is_repair_round_over()
     }
 
-    fn request(
+    fn request_frames(
         &mut self,
         core: &mut PartitionCore,
         wanted: Range<Offset>,

@@ -36,7 +36,8 @@ pub enum CertificatesError {
         source: io::Error,
     },
     /// The authority's files are there, but cannot be used.
-    #[error("the authority {} {what}; restore it, or remove the folder to make a new authority, which every client then needs", path.display())]
+    #[error("the authority {} {what}; restore it, or remove the folder to make a new authority, \
+        which every client then needs", path.display())]
     Authority {
         /// The path of the certificate authority's certificate.
         path: PathBuf,
@@ -45,8 +46,8 @@ pub enum CertificatesError {
     },
     /// A required file is missing.
     #[error(
-        "{} is missing; restore it from a backup. A broker whose cluster has others can also join again with a new data directory; the only \
-         broker of a cluster makes new certificates if the whole folder is removed, which every client then needs", path.display()
+        "{} is missing; restore it from a backup. A broker whose cluster has others can also join again with a new data directory; \
+         the only broker of a cluster makes new certificates if the whole folder is removed, which every client then needs", path.display()
     )]
     Missing {
         /// The file.

@@ -37,7 +37,7 @@ pub(crate) fn server_configs(
 ) -> Result<ServerConfigs, TlsError> {
     let mut config = rustls::ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&rustls::version::TLS13])?
-        .with_client_cert_verifier(verifier(Arc::clone(&trust), false))
+        .with_client_cert_verifier(build_verifier(Arc::clone(&trust), false))
         .with_cert_resolver(Arc::new(CertificateResolver { trust, certificate }));
     config.alpn_protocols = vec![ALPN_CLIENT.to_vec()];
     config.max_early_data_size = 0;
@@ -55,7 +55,7 @@ pub(crate) fn is_joining(connection: &quinn::Connection) -> bool {
     data.and_then(|data| data.protocol).is_some_and(|protocol| protocol == ALPN_JOIN)
 }
 
-pub(super) fn verifier(trust: Arc<Trust>, is_mandatory: bool) -> Arc<Verifier> {
+pub(super) fn build_verifier(trust: Arc<Trust>, is_mandatory: bool) -> Arc<Verifier> {
     Verifier::new(is_mandatory, move |chain| {
         trust.verify_client(chain.leaf, chain.intermediates, chain.now).map(drop)
     })

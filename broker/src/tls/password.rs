@@ -15,7 +15,7 @@ pub(crate) const SALT_LEN: usize = 24;
 pub(crate) fn derive(password: &[u8]) -> Password {
     let salt = random::<SALT_LEN>();
     let credential = |mechanism| {
-        let (_, keys) = keys(mechanism, &salted(mechanism, password, &salt, ITERATIONS));
+        let (_, keys) = derive_keys(mechanism, &salt_password(mechanism, password, &salt, ITERATIONS));
         (mechanism, ScramCredential { salt: salt.to_vec(), iterations: ITERATIONS, keys })
     };
     Password(ScramMechanism::ALL.map(credential).into())
@@ -29,7 +29,7 @@ pub(crate) fn hmac_algorithm(mechanism: ScramMechanism) -> hmac::Algorithm {
 }
 
 /// Returns SCRAM's SaltedPassword. Takes some milliseconds.
-pub(crate) fn salted(
+pub(crate) fn salt_password(
     mechanism: ScramMechanism,
     password: &[u8],
     salt: &[u8],
@@ -45,7 +45,7 @@ pub(crate) fn salted(
 }
 
 /// Returns the ClientKey of a salted password, along with the stored keys.
-pub(crate) fn keys(mechanism: ScramMechanism, salted: &[u8]) -> (hmac::Tag, ScramKeys) {
+pub(crate) fn derive_keys(mechanism: ScramMechanism, salted: &[u8]) -> (hmac::Tag, ScramKeys) {
     let algorithm = hmac_algorithm(mechanism);
     let salted = hmac::Key::new(algorithm, salted);
     let client = hmac::sign(&salted, b"Client Key");

@@ -68,7 +68,7 @@ impl SealKey {
         }
     }
 
-    fn cipher(&self, salt: &[u8]) -> LessSafeKey {
+    fn derive_cipher(&self, salt: &[u8]) -> LessSafeKey {
         let mut bytes = [0; KEY_LEN];
         match self {
             SealKey::Held(key) => bytes = *key,
@@ -90,7 +90,7 @@ pub(crate) fn seal(authority: &Authority, key: &SealKey, cluster_id: &str) -> Ve
     sealed.extend_from_slice(authority.pem.as_bytes());
     let mut secret = authority.key_pem().into_bytes();
     let aad = Aad::from([&sealed[..], cluster_id.as_bytes()].concat());
-    key.cipher(&salt)
+    key.derive_cipher(&salt)
         .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), aad, &mut secret)
         .expect("a key of some hundred bytes can be sealed");
     sealed.extend_from_slice(&secret);
@@ -124,7 +124,8 @@ pub(crate) fn unseal(
     let nonce = Nonce::try_assume_unique_for_key(nonce).map_err(|_| damaged("it is cut short"))?;
     let aad = Aad::from([&sealed[..PREFIX_LEN + length], cluster_id.as_bytes()].concat());
     let mut secret = secret.to_vec();
-    let opened = key.cipher(salt).open_in_place(nonce, aad, &mut secret).map_err(|_| UnsealError::Wrong)?;
+    let opened =
+        key.derive_cipher(salt).open_in_place(nonce, aad, &mut secret).map_err(|_| UnsealError::Wrong)?;
     let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).map_err(|_| damaged("it is no text"));
     Authority::from_pem(text(certificate)?, &text(opened)?).map_err(|error| damaged(error.0))
 }

@@ -7,7 +7,7 @@ use rustls::{ClientConfig, ServerConfig};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
-use super::clients::{BrokerCertificate, CertificateResolver, verifier};
+use super::clients::{BrokerCertificate, CertificateResolver, build_verifier};
 use super::issuers::{self, Issuers, TlsError};
 use super::trust::Trust;
 
@@ -21,7 +21,7 @@ pub(crate) fn server_config(
         .with_safe_default_protocol_versions()
         .expect("there are suites for both versions");
     let builder = match is_mutual {
-        true => builder.with_client_cert_verifier(verifier(Arc::clone(trust), true)),
+        true => builder.with_client_cert_verifier(build_verifier(Arc::clone(trust), true)),
         false => builder.with_no_client_auth(),
     };
     let mut config = builder.with_cert_resolver(Arc::new(CertificateResolver {

@@ -26,8 +26,10 @@ pub(super) struct Collector {
 impl Collector {
     pub(super) async fn post(&self, message: &[u8]) -> io::Result<HttpResponse> {
         // OTLP limits the time of a whole export, so the caller does that.
-        let response =
-            self.url.send(self.tls.clone(), self.request(message)?, RESPONSE_BYTES_MAX, Duration::MAX).await;
+        let response = self
+            .url
+            .send(self.tls.clone(), self.build_request(message)?, RESPONSE_BYTES_MAX, Duration::MAX)
+            .await;
         response.map_err(|error| match error.kind() {
             io::ErrorKind::Unsupported => io::Error::other(format!(
                 "{error}; gRPC (port 4317) is not supported, use its HTTP port (4318)"
@@ -36,12 +38,12 @@ impl Collector {
         })
     }
 
-    fn request(&self, message: &[u8]) -> io::Result<Request<Full<Bytes>>> {
+    fn build_request(&self, message: &[u8]) -> io::Result<Request<Full<Bytes>>> {
         let mut body = Vec::new();
         let compression = if self.is_gzip { Compression::Gzip } else { Compression::None };
         compression.compress(message, &mut body).map_err(io::Error::other)?;
         let mut request =
-            self.url.request(Method::POST).header(header::CONTENT_TYPE, "application/x-protobuf");
+            self.url.build_request(Method::POST).header(header::CONTENT_TYPE, "application/x-protobuf");
         if self.is_gzip {
             request = request.header(header::CONTENT_ENCODING, "gzip");
         }

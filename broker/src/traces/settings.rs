@@ -42,7 +42,7 @@ impl ExportSettings {
         resource.extend(all.text("OTEL_SERVICE_NAME").map(|name| ("service.name".to_owned(), name)));
         let queue_spans = all.number("OTEL_BSP_MAX_QUEUE_SIZE", 2048)? as usize;
         Ok(Some(ExportSettings {
-            collector: all.collector(url)?,
+            collector: all.build_collector(url)?,
             resource,
             timeout: Duration::from_millis(all.number(&all.exporter_variable("TIMEOUT"), 10_000)?),
             delay: Duration::from_millis(all.number("OTEL_BSP_SCHEDULE_DELAY", 5000)?),
@@ -61,7 +61,7 @@ impl OtelVariables<'_> {
                 .is_some_and(|list| list.split(',').all(|it| it.trim() != "otlp"))
     }
 
-    fn collector(&self, url: Url) -> Result<Collector, String> {
+    fn build_collector(&self, url: Url) -> Result<Collector, String> {
         let [authority, certificate, key] = ["CERTIFICATE", "CLIENT_CERTIFICATE", "CLIENT_KEY"]
             .map(|option| self.text(&self.exporter_variable(option)));
         if certificate.is_some() != key.is_some() {

@@ -19,7 +19,7 @@ use super::Transactions;
 use crate::error::{RequestError, Result};
 use crate::peers::{PeerError, Peers, failure};
 
-/// Ends before the coordinator repeats the markers.
+/// The timeout of a request with markers. The leader has time to commit them, and the request ends before they are repeated.
 const MARKERS_TIME_MAX: Duration = limits::MARKER_COMMIT_TIME_MAX.saturating_add(Duration::from_secs(1));
 
 /// A marker's reason is cut to this length, so that the reasons of one request fit a response.

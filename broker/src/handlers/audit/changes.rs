@@ -33,33 +33,33 @@ pub(super) fn of_metadata(image: &Image, request: &Request) -> Vec<Event> {
         Request::CreateTopic(topic) => topic_creation(topic),
         Request::CreateTopicOn { topic, replicas } => with_assignment(topic_creation(topic), replicas),
         Request::AlterTopic(AlterTopic { name, partitions, set_config, unset_config }) => {
-            let event = Event::change("topic.alter").on(name).detail("partitions", *partitions);
+            let event = Event::change("topic.alter").on(name).with_detail("partitions", *partitions);
             with_settings(event, set_config, unset_config)
         }
-        Request::AddPartitionsOn { name, partitions, replicas } => {
-            with_assignment(Event::change("topic.alter").on(name).detail("partitions", *partitions), replicas)
-        }
+        Request::AddPartitionsOn { name, partitions, replicas } => with_assignment(
+            Event::change("topic.alter").on(name).with_detail("partitions", *partitions),
+            replicas,
+        ),
         Request::DeleteTopic { name } => Event::change("topic.delete").on(name),
         Request::Reassign(Reassign { partition, replicas }) => match replicas {
-            Some(replicas) => {
-                on_partition("topic.reassign", image, *partition).detail("replicas", ids(replicas))
-            }
-            None => on_partition("topic.reassign", image, *partition).detail("cancel", true),
+            Some(replicas) => on_partition("topic.reassign", image, *partition)
+                .with_detail("replicas", encode_ids(replicas)),
+            None => on_partition("topic.reassign", image, *partition).with_detail("cancel", true),
         },
         Request::ElectPreferred { partitions } => Event::change("cluster.elect")
-            .list("partitions", partitions.iter().map(|id| image.partition_name(*id))),
+            .with_list("partitions", partitions.iter().map(|id| image.partition_name(*id))),
         Request::ElectUnclean { partition } => on_partition("topic.elect-unclean", image, *partition),
         Request::ElectReplica { partition, leader, .. } => {
-            on_partition("topic.elect-unclean", image, *partition).detail("leader", leader.0)
+            on_partition("topic.elect-unclean", image, *partition).with_detail("leader", leader.0)
         }
         Request::ChangeTopicDefaults { set, unset } => {
             with_settings(Event::change("cluster.defaults"), set, unset)
         }
         Request::ChangeThrottles(ChangeThrottles { broker, set, unset }) => Event::change("cluster.throttle")
-            .detail("broker", broker.map(|id| id.0))
-            .list("set", set.iter().map(|(name, rate)| format!("{name}={rate}")))
-            .list("unset", unset.iter().map(String::as_str)),
-        Request::RaiseLevel { level } => Event::change("cluster.raise-level").detail("level", level.0),
+            .with_detail("broker", broker.map(|id| id.0))
+            .with_list("set", set.iter().map(|(name, rate)| format!("{name}={rate}")))
+            .with_list("unset", unset.iter().map(String::as_str)),
+        Request::RaiseLevel { level } => Event::change("cluster.raise-level").with_detail("level", level.0),
         Request::DrainBroker { broker, .. } => on_broker("broker.drain", broker),
         Request::UnfenceBroker { broker, .. } => on_broker("broker.undrain", broker),
         Request::RemoveBroker { broker } => on_broker("broker.remove", broker),
@@ -110,11 +110,11 @@ pub(super) fn of_group(context: &Context, request: &group::Request) -> Option<Ev
         group::Request::ResetOffsets(reset) => {
             let image = context.image();
             let event = with_offsets(Event::change("group.reset").on(&reset.group), &image, &reset.offsets);
-            Some(event.list("deleted", reset.forget.iter().map(|id| image.partition_name(*id))))
+            Some(event.with_list("deleted", reset.forget.iter().map(|id| image.partition_name(*id))))
         }
         group::Request::DeleteOffsets(delete) => {
             let (event, image) = (Event::change("group.delete-offsets").on(&delete.group), context.image());
-            Some(event.list("partitions", delete.partitions.iter().map(|id| image.partition_name(*id))))
+            Some(event.with_list("partitions", delete.partitions.iter().map(|id| image.partition_name(*id))))
         }
         group::Request::DeleteGroup { group } => Some(Event::change("group.delete").on(group)),
         group::Request::Commit(_)
@@ -137,31 +137,31 @@ pub(super) fn with_unchanged(event: Event, image: &Image, response: &group::Resp
         group::Response::Commit(outcomes) => {
             let is_stored = |it| matches!(it, CommitOutcome::Accepted | CommitOutcome::Rewound { .. });
             let rejected = outcomes.iter().filter(|(_, outcome)| !is_stored(*outcome));
-            event.list("unchanged", rejected.map(|(id, _)| image.partition_name(*id)))
+            event.with_list("unchanged", rejected.map(|(id, _)| image.partition_name(*id)))
         }
         group::Response::OffsetsDeleted(outcomes) => {
             let kept = outcomes.iter().filter(|(_, outcome)| *outcome != DeleteOutcome::Deleted);
-            event.list("unchanged", kept.map(|(id, _)| image.partition_name(*id)))
+            event.with_list("unchanged", kept.map(|(id, _)| image.partition_name(*id)))
         }
         _ => event,
     }
 }
 
 fn topic_creation(topic: &CreateTopic) -> Event {
-    let event = Event::change("topic.create").on(&topic.name).detail("partitions", topic.partitions);
-    with_settings(event.detail("replicas", topic.replicas), &topic.config, &[])
+    let event = Event::change("topic.create").on(&topic.name).with_detail("partitions", topic.partitions);
+    with_settings(event.with_detail("replicas", topic.replicas), &topic.config, &[])
 }
 
 fn on_partition(action: &'static str, image: &Image, id: TopicPartition) -> Event {
     let topic = image.topic(id.topic).map_or_else(|| id.topic.to_string(), |topic| topic.name.to_string());
-    Event::change(action).on(&topic).detail("partition", id.partition.0)
+    Event::change(action).on(&topic).with_detail("partition", id.partition.0)
 }
 
 fn with_assignment(event: Event, replicas: &[Vec<BrokerId>]) -> Event {
-    event.list("assignment", replicas.iter().map(|replicas| ids(replicas)))
+    event.with_list("assignment", replicas.iter().map(|replicas| encode_ids(replicas)))
 }
 
-fn ids(brokers: &[BrokerId]) -> Value {
+fn encode_ids(brokers: &[BrokerId]) -> Value {
     brokers.iter().map(|id| id.0).collect()
 }
 
@@ -169,8 +169,8 @@ fn ids(brokers: &[BrokerId]) -> Value {
 fn with_settings(event: Event, set: &BTreeMap<String, String>, unset: &[String]) -> Event {
     let set = set.iter().filter_map(|(name, value)| Some((known_setting(name)?, value.as_str())));
     event
-        .detail("set", set.collect::<Value>())
-        .list("unset", unset.iter().filter_map(|name| known_setting(name)))
+        .with_detail("set", set.collect::<Value>())
+        .with_list("unset", unset.iter().filter_map(|name| known_setting(name)))
 }
 
 fn known_setting(name: &str) -> Option<&str> {
@@ -191,7 +191,7 @@ fn with_offsets(event: Event, image: &Image, offsets: &[OffsetToCommit]) -> Even
         };
         json!({"partition": image.partition_name(it.partition), "offset": offset})
     });
-    event.list("offsets", described)
+    event.with_list("offsets", described)
 }
 
 fn role_change(action: &'static str, acl: &Acl) -> Event {
@@ -202,20 +202,23 @@ fn role_change(action: &'static str, acl: &Acl) -> Event {
         Role::Manage => "manage",
         Role::Administer => "administer",
     };
-    Event::change(action).on(&acl.principal).detail("role", role).detail("prefix", acl.prefix.as_str())
+    Event::change(action)
+        .on(&acl.principal)
+        .with_detail("role", role)
+        .with_detail("prefix", acl.prefix.as_str())
 }
 
 fn binding_change(action: &'static str, entry: &AclBinding) -> Event {
     let other_type = Some(entry.principal_type.as_str()).filter(|it| *it != AclBinding::USER_TYPE);
     Event::change(action)
         .on(&entry.principal)
-        .detail("principal_type", other_type)
-        .detail("permission", entry.permission.name())
-        .detail("operation", entry.operation.name())
-        .detail("resource_type", entry.resource_type.name())
-        .detail("pattern_type", entry.pattern_type.name())
-        .detail("name", entry.name.as_str())
-        .detail("host", entry.has_host().then_some(entry.host.as_str()))
+        .with_detail("principal_type", other_type)
+        .with_detail("permission", entry.permission.name())
+        .with_detail("operation", entry.operation.name())
+        .with_detail("resource_type", entry.resource_type.name())
+        .with_detail("pattern_type", entry.pattern_type.name())
+        .with_detail("name", entry.name.as_str())
+        .with_detail("host", entry.has_host().then_some(entry.host.as_str()))
 }
 
 /// Omits unknown keys, as [`with_settings`] does.
@@ -227,18 +230,20 @@ fn quota_change(change: &QuotaChange) -> Event {
         change.set.iter().filter(|(key, _)| is_known(key)).map(|(key, value)| (key.as_str(), value.as_f64()));
     Event::change("quota.alter")
         .on(&change.entity.to_string())
-        .detail("set", set.collect::<Value>())
-        .list("unset", change.unset.iter().map(String::as_str).filter(|key| is_known(key)))
+        .with_detail("set", set.collect::<Value>())
+        .with_list("unset", change.unset.iter().map(String::as_str).filter(|key| is_known(key)))
 }
 
 fn user_change(name: &str, change: &UserChange) -> Option<Event> {
     let with_mechanism = |action, mechanism: &ScramMechanism| {
-        Event::change(action).detail("mechanism", scram_name(*mechanism))
+        Event::change(action).with_detail("mechanism", scram_name(*mechanism))
     };
     let event = match change {
-        UserChange::Create(issued) => Event::change("user.create").detail("expires_at", issued.expires_at.0),
+        UserChange::Create(issued) => {
+            Event::change("user.create").with_detail("expires_at", issued.expires_at.0)
+        }
         UserChange::Certify(issued) => {
-            Event::change("user.certify").detail("expires_at", issued.expires_at.0)
+            Event::change("user.certify").with_detail("expires_at", issued.expires_at.0)
         }
         UserChange::SetPassword(_) => Event::change("user.set-password"),
         UserChange::SetCredential(mechanism, ..) => with_mechanism("user.set-password", mechanism),

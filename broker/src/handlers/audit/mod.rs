@@ -39,14 +39,14 @@ pub(super) fn record_refusal(caller: &Caller, operation: Operation, resource: Re
             Resource::Group(name) => event("group").on(name),
             Resource::TransactionalId(name) => event("transaction").on(name),
         };
-        event.ended(Outcome::Refused, ErrorCode::NotAuthorized.name())
+        event.with_failure(Outcome::Refused, ErrorCode::NotAuthorized.name())
     });
 }
 
 /// Records that the coordinator refused a request, because its member belongs to another principal.
 pub(super) fn record_foreign_member(caller: &Caller, group: &str) {
     record(caller, || {
-        failed(Event::new(Kind::Rejection, "group.use-member").on(group), ErrorCode::NotAuthorized)
+        mark_failed(Event::new(Kind::Rejection, "group.use-member").on(group), ErrorCode::NotAuthorized)
     });
 }
 
@@ -64,18 +64,18 @@ pub(crate) fn record_login(
     result: Result<(), &'static str>,
 ) {
     context.audit(|| {
-        let origin = principal.map_or_else(|| client.clone(), |name| client.named(name));
-        let event = Event::new(Kind::Login, "login").by(origin).detail("mechanism", mechanism);
+        let origin = principal.map_or_else(|| client.clone(), |name| client.with_principal(name));
+        let event = Event::new(Kind::Login, "login").by(origin).with_detail("mechanism", mechanism);
         match result {
             Ok(()) => event,
-            Err(why) => event.ended(Outcome::Refused, why),
+            Err(why) => event.with_failure(Outcome::Refused, why),
         }
     });
 }
 
 /// Gives an event the result of a request that failed with this code.
-pub(crate) fn failed(event: Event, code: ErrorCode) -> Event {
-    event.ended(outcome_of(code), code.name())
+pub(crate) fn mark_failed(event: Event, code: ErrorCode) -> Event {
+    event.with_failure(outcome_of(code), code.name())
 }
 
 fn outcome_of(code: ErrorCode) -> Outcome {
@@ -113,7 +113,7 @@ impl<'a> PendingChange<'a> {
         for event in std::mem::take(&mut self.events) {
             record(self.caller, || match &result {
                 Ok(_) => event,
-                Err(error) => failed(event, error.clone().into().code),
+                Err(error) => mark_failed(event, error.clone().into().code),
             });
         }
         result
@@ -152,7 +152,7 @@ impl Drop for PendingChange<'_> {
     fn drop(&mut self) {
         for event in std::mem::take(&mut self.events) {
             record(self.caller, || {
-                event.ended(Outcome::Unknown, "the request ended before its result was known")
+                event.with_failure(Outcome::Unknown, "the request ended before its result was known")
             });
         }
     }

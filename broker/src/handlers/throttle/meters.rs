@@ -59,7 +59,7 @@ impl Meters {
     }
 
     /// Returns the key's meter, and sets its rate.
-    pub(super) fn meter(&self, mut key: MeterKey, limit: u64) -> Arc<Meter> {
+    pub(super) fn find_or_create(&self, mut key: MeterKey, limit: u64) -> Arc<Meter> {
         let (now, mut meters) = (self.now(), self.lock());
         if meters.len() >= limits::QUOTA_METERS_MAX && key.client_id.is_some() && !meters.contains_key(&key) {
             key.client_id = Some(format!("{OVERFLOW_PREFIX}{limit}").into());
@@ -130,12 +130,12 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn ids_beyond_the_limit_share_a_meter_until_others_are_evicted() {
         let (meters, max) = (Meters::default(), limits::QUOTA_METERS_MAX);
-        let mut all: Vec<_> = (0..max + 100).map(|id| meters.meter(key("a", id), 10)).collect();
+        let mut all: Vec<_> = (0..max + 100).map(|id| meters.find_or_create(key("a", id), 10)).collect();
         assert_eq!(meters.lock().len(), max + 1);
         assert!(Arc::ptr_eq(&all[max], &all[max + 99]));
-        assert!(Arc::ptr_eq(&all[7], &meters.meter(key("a", 7), 10)));
-        assert!(!Arc::ptr_eq(&all[max], &meters.meter(key("b", max), 10)), "users stay apart");
-        assert!(!Arc::ptr_eq(&all[max], &meters.meter(key("a", max), 11)), "limits stay apart");
+        assert!(Arc::ptr_eq(&all[7], &meters.find_or_create(key("a", 7), 10)));
+        assert!(!Arc::ptr_eq(&all[max], &meters.find_or_create(key("b", max), 10)), "users stay apart");
+        assert!(!Arc::ptr_eq(&all[max], &meters.find_or_create(key("a", max), 11)), "limits stay apart");
 
         all[1].charge(meters.now(), 10_000);
         all.truncate(1);

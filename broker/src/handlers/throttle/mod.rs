@@ -181,7 +181,7 @@ impl Throttle {
         let before = self.applied.take();
         self.applied = quota.map(|quota| {
             let key = MeterKey::new(self.kind, quota, &self.user, &self.client_id);
-            let meter = self.meters.meter(key, quota.limit);
+            let meter = self.meters.find_or_create(key, quota.limit);
             let kept = before.filter(|before| Arc::ptr_eq(&before.meter, &meter));
             let ticket = kept.map_or_else(|| meter.ticket(), |kept| kept.ticket);
             AppliedQuota { limit: quota.limit, meter, ticket }
@@ -203,7 +203,7 @@ pub(crate) fn admit_connection(caller: &Caller, client_id: &str) -> Result<Conne
         context.metrics.connections_refused.increment(1);
         audit::record(caller, || {
             let event = Event::new(Kind::Rejection, "connection.open").on(&key.entity().to_string());
-            event.detail("limit", limit).ended(Outcome::Refused, ErrorCode::LimitExceeded.name())
+            event.with_detail("limit", limit).with_failure(Outcome::Refused, ErrorCode::LimitExceeded.name())
         });
         let message = format!(
             "{} has reached its quota {} = {limit} on broker {}: close a connection, or raise the quota with 'quire quota set'",

@@ -79,7 +79,7 @@ fn update_gauges(context: &Context) {
 }
 
 fn write_broker_metrics(page: &mut Page, context: &Context) {
-    page.family("quire_broker_info", "1, with the broker's identity in the labels.").add(
+    page.add_family("quire_broker_info", "1, with the broker's identity in the labels.").add(
         &[
             ("broker", &context.identity.broker),
             ("cluster_id", &context.identity.cluster_id),
@@ -97,14 +97,15 @@ fn write_broker_metrics(page: &mut Page, context: &Context) {
         "The election term of the metadata log.",
         context.metadata.quorum().term,
     );
-    let mut family = page.family("quire_peer_round_trip_seconds", "Smoothed round trip to another broker.");
+    let mut family =
+        page.add_family("quire_peer_round_trip_seconds", "Smoothed round trip to another broker.");
     for (peer, time) in context.cluster.round_trips() {
         family.add(&[("peer", &peer)], time.as_secs_f64());
     }
     let limit = context.settings.cluster.round_trip_max.as_secs_f64();
     page.add_scalar("quire_peer_round_trip_limit_seconds", "The setting cluster.round_trip_ms_max.", limit);
     let expiry = context.features.certificates.expiry();
-    let mut family = page.family(
+    let mut family = page.add_family(
         "quire_certificate_expiry_seconds",
         "When the certificate of the broker or the authority expires, since 1970.",
     );
@@ -136,7 +137,7 @@ fn write_resource_metrics(page: &mut Page, context: &Context) {
             limit,
         );
     }
-    let mut family = page.family("quire_shard_cpu_seconds_total", "Processor time of a shard's thread.");
+    let mut family = page.add_family("quire_shard_cpu_seconds_total", "Processor time of a shard's thread.");
     for (shard, seconds) in process::thread_cpu_seconds("shard-") {
         family.add(&[("shard", &shard)], seconds);
     }
@@ -145,12 +146,13 @@ fn write_resource_metrics(page: &mut Page, context: &Context) {
         ("cold_read", &context.memory.cold_read),
         ("control", &context.memory.rpc),
     ];
-    let mut family =
-        page.family("quire_memory_budget_bytes", "Size of a memory budget: produce, cold_read or control.");
+    let mut family = page
+        .add_family("quire_memory_budget_bytes", "Size of a memory budget: produce, cold_read or control.");
     for (name, budget) in budgets {
         family.add(&[("budget", &name)], budget.size());
     }
-    let mut family = page.family("quire_memory_used_bytes", "The part of a memory budget that is in use.");
+    let mut family =
+        page.add_family("quire_memory_used_bytes", "The part of a memory budget that is in use.");
     for (name, budget) in budgets {
         family.add(&[("budget", &name)], budget.used());
     }
@@ -170,7 +172,7 @@ fn write_traffic_metrics(page: &mut Page, context: &Context, image: &Image) {
             &metrics.topic_consume_bytes,
         ),
     ] {
-        let mut family = page.family(name, help);
+        let mut family = page.add_family(name, help);
         for (topic, bytes) in
             counters.values().into_iter().filter_map(|(id, bytes)| Some((image.topic(id)?, bytes)))
         {
@@ -178,26 +180,27 @@ fn write_traffic_metrics(page: &mut Page, context: &Context, image: &Image) {
         }
     }
     let mut family =
-        page.family("quire_principal_produce_bytes_total", "Bytes of batches received from a user.");
+        page.add_family("quire_principal_produce_bytes_total", "Bytes of batches received from a user.");
     for (principal, bytes) in metrics.principal_produce_bytes.values() {
         family.add(&[("principal", &principal)], bytes);
     }
-    let help = "Requests of Kafka's clients, once for each error code in the answer; NONE without an error, CLOSED if the connection was closed instead.";
-    let mut family = page.family("quire_kafka_responses_total", help);
+    let help = "Requests of Kafka's clients, once for each error code in the answer; NONE without an error, \
+        CLOSED if the connection was closed instead.";
+    let mut family = page.add_family("quire_kafka_responses_total", help);
     for ((api, code), count) in metrics.kafka_responses.values() {
         family.add(&[("api", &api), ("code", &code_name(code))], count);
     }
     let mut family =
-        page.family("quire_native_connections", "Open connections of native clients, by transport.");
+        page.add_family("quire_native_connections", "Open connections of native clients, by transport.");
     for (transport, connections) in [("tcp", &context.tcp_connections), ("quic", &context.quic_connections)] {
         family.add(&[("transport", &transport)], connections.count());
     }
     let help = "Native control requests answered, by kind and error code; OK without an error.";
-    let mut family = page.family("quire_responses_total", help);
+    let mut family = page.add_family("quire_responses_total", help);
     for ((kind, code), count) in metrics.responses.values() {
         family.add(&[("kind", &kind), ("code", &code)], count);
     }
-    let mut family = page.family(
+    let mut family = page.add_family(
         "quire_produce_errors_total",
         "Native produce streams that were refused or ended with an error, by error code.",
     );
@@ -210,7 +213,7 @@ fn write_traffic_metrics(page: &mut Page, context: &Context, image: &Image) {
 fn write_quota_metrics(page: &mut Page, context: &Context) {
     let all = throttle::usage(context);
     let mut each = |name, help, value: fn(&Usage) -> Option<f64>| {
-        let mut family = page.family(name, help);
+        let mut family = page.add_family(name, help);
         // An empty client id would have the labels of its user's shared meter.
         for usage in &all {
             let user = usage.key.user.as_deref().unwrap_or_default();
@@ -249,7 +252,7 @@ fn write_replica_metrics(page: &mut Page, context: &Context, image: &Image) {
     // Sorted, so that each scrape omits the same series when there are too many.
     named.sort_unstable_by_key(|(topic, partition, _)| (*topic, *partition));
     let mut each = |name, help, value: fn(&LogReader) -> u64| {
-        let mut family = page.family(name, help);
+        let mut family = page.add_family(name, help);
         for (topic, partition, log) in &named {
             family.add(&[("topic", topic), ("partition", partition)], value(log));
         }
@@ -297,7 +300,7 @@ fn write_open_transaction_age(page: &mut Page, context: &Context) {
 
 fn write_hanging_transactions(page: &mut Page, context: &Context, image: &Image) {
     let help = "1 for each transaction that is open in a partition or group that this broker leads, and that no coordinator will end.";
-    let mut family = page.family("quire_transaction_hanging", help);
+    let mut family = page.add_family("quire_transaction_hanging", help);
     for hanging in context.features.transactions.hanging.borrow().iter() {
         let Some(topic) = image.topic(hanging.partition.topic) else { continue };
         let (partition, producer) = (hanging.partition.partition.to_string(), hanging.producer.to_string());
@@ -315,12 +318,12 @@ fn write_hanging_transactions(page: &mut Page, context: &Context, image: &Image)
 }
 
 fn write_group_metrics(page: &mut Page, groups: &[GroupOffsets], image: &Image) {
-    let mut family = page.family("quire_group_members", "Members of a group.");
+    let mut family = page.add_family("quire_group_members", "Members of a group.");
     for GroupOffsets { group, members, .. } in groups {
         family.add(&[("group", group)], members);
     }
     let mut family =
-        page.family("quire_group_committed_offset", "The next offset that a group will process.");
+        page.add_family("quire_group_committed_offset", "The next offset that a group will process.");
     for GroupOffsets { group, offsets, .. } in groups {
         for (id, offset) in offsets {
             let Some(topic) = image.topic(id.topic) else { continue };
@@ -330,17 +333,17 @@ fn write_group_metrics(page: &mut Page, groups: &[GroupOffsets], image: &Image) 
 }
 
 fn write_member_metrics(page: &mut Page, context: &Context, image: &Image) {
-    let mut family = page.family("quire_broker_fenced", "1 if the controller has fenced a broker.");
+    let mut family = page.add_family("quire_broker_fenced", "1 if the controller has fenced a broker.");
     for broker in image.brokers() {
         family.add(&[("broker", &broker.id)], u8::from(!broker.is_active()));
     }
     let voters = context.metadata.quorum().voters;
-    let mut family = page.family("quire_broker_voter", "1 if a broker votes in the metadata quorum.");
+    let mut family = page.add_family("quire_broker_voter", "1 if a broker votes in the metadata quorum.");
     for broker in image.brokers() {
         family.add(&[("broker", &broker.id)], u8::from(voters.contains_key(&broker.node)));
     }
     let mut family =
-        page.family("quire_user_expiry_seconds", "When a user's certificate expires, since 1970.");
+        page.add_family("quire_user_expiry_seconds", "When a user's certificate expires, since 1970.");
     for (end, user) in user_expiries(image) {
         family.add(&[("principal", &user)], end.0 / 1000);
     }
@@ -360,15 +363,17 @@ fn write_partition_health(page: &mut Page, image: &Image) {
     ];
     let all =
         || image.topics().flat_map(|topic| topic.partitions.iter().map(move |partition| (topic, partition)));
-    let mut family = page.family(
+    let mut family = page.add_family(
         "quire_cluster_partitions",
         "Partitions that are offline, below_min_in_sync, under_replicated or reassigning.",
     );
     for (state, is_in) in UNHEALTHY_STATES {
         family.add(&[("state", &state)], all().filter(|(topic, partition)| is_in(topic, partition)).count());
     }
-    let mut family = page
-        .family("quire_partition_state", "1 for each state that a partition is in; healthy ones have none.");
+    let mut family = page.add_family(
+        "quire_partition_state",
+        "1 for each state that a partition is in; healthy ones have none.",
+    );
     for (state, is_in) in UNHEALTHY_STATES {
         for (topic, partition) in all().filter(|(topic, partition)| is_in(topic, partition)) {
             family.add(&[("topic", &topic.name), ("partition", &partition.index), ("state", &state)], 1);

@@ -168,7 +168,7 @@ fn principal_of(entry: &AclBinding) -> StrBytes {
 }
 
 fn parse_filter(filter: DeleteAclsFilter) -> Result<AclFilter, Failure> {
-    fn optional<T>(code: i8, from_code: fn(i8) -> Option<T>) -> Result<Option<T>, Failure> {
+    fn decode_filter_code<T>(code: i8, from_code: fn(i8) -> Option<T>) -> Result<Option<T>, Failure> {
         match from_code(code) {
             None if code != ANY => Err(Failure::new(
                 errors::INVALID_REQUEST,
@@ -180,13 +180,13 @@ fn parse_filter(filter: DeleteAclsFilter) -> Result<AclFilter, Failure> {
     let is_by_coverage = filter.pattern_type_filter == MATCH;
     let pattern_type = if is_by_coverage { ANY } else { filter.pattern_type_filter };
     Ok(AclFilter {
-        resource_type: optional(filter.resource_type_filter, ResourceType::from_code)?,
-        pattern_type: optional(pattern_type, PatternType::from_code)?,
+        resource_type: decode_filter_code(filter.resource_type_filter, ResourceType::from_code)?,
+        pattern_type: decode_filter_code(pattern_type, PatternType::from_code)?,
         name: filter.resource_name_filter.as_deref().map(str::to_owned),
         is_by_coverage,
         principal: filter.principal_filter.as_deref().map(str::to_owned),
         host: filter.host_filter.as_deref().map(str::to_owned),
-        operation: optional(filter.operation, Operation::from_code)?,
-        permission: optional(filter.permission_type, PermissionType::from_code)?,
+        operation: decode_filter_code(filter.operation, Operation::from_code)?,
+        permission: decode_filter_code(filter.permission_type, PermissionType::from_code)?,
     })
 }

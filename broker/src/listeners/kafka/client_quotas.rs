@@ -67,7 +67,7 @@ pub(super) async fn alter(client: &Client, request: AlterClientQuotasRequest) ->
         }
         Err(failure) => {
             let mut shared = SharedFailure(Some(failure));
-            entries.into_iter().map(|(entity, _)| result(entity, shared.code_and_message())).collect()
+            entries.into_iter().map(|(entity, _)| encode_result(entity, shared.code_and_message())).collect()
         }
     };
     AlterClientQuotasResponse::default().with_entries(results)
@@ -148,8 +148,8 @@ async fn alter_entries(
     };
     let mut shared = SharedFailure(outcome.err().map(Failure::of_cluster));
     let results = failures.into_iter().map(|(entity, failure)| match failure {
-        Some(_) => result(entity, Failure::code_and_message(failure)),
-        None => result(entity, shared.code_and_message()),
+        Some(_) => encode_result(entity, Failure::code_and_message(failure)),
+        None => encode_result(entity, shared.code_and_message()),
     });
     results.collect()
 }
@@ -183,7 +183,7 @@ fn parse_change(entity: &RequestedEntity, operations: Vec<OpData>) -> Result<Quo
     Ok(change)
 }
 
-fn result(entity: RequestedEntity, (code, message): (i16, Option<StrBytes>)) -> altered::EntryData {
+fn encode_result(entity: RequestedEntity, (code, message): (i16, Option<StrBytes>)) -> altered::EntryData {
     let parts = entity.into_iter().map(|(entity_type, name)| {
         altered::EntityData::default().with_entity_type(entity_type).with_entity_name(name)
     });

@@ -22,38 +22,38 @@ pub(super) const TXN_TOPIC_ID_VERSION: i16 = 6;
 pub(super) fn decode_commit(body: Bytes) -> Option<OffsetCommitRequest> {
     let topic = |fields: &mut FlexibleFields| {
         let topic = OffsetCommitRequestTopic::default()
-            .with_topic_id(fields.uuid()?)
-            .with_partitions(fields.structures(TOPIC_ID_VERSION - 1)?);
+            .with_topic_id(fields.read_uuid()?)
+            .with_partitions(fields.read_structures(TOPIC_ID_VERSION - 1)?);
         fields.end(topic)
     };
     let mut fields = FlexibleFields(body);
     let request = OffsetCommitRequest::default()
-        .with_group_id(fields.text()??.into())
-        .with_generation_id_or_member_epoch(fields.int32()?)
-        .with_member_id(fields.text()??)
-        .with_group_instance_id(fields.text()?)
-        .with_topics(fields.list(topic)??);
+        .with_group_id(fields.read_text()??.into())
+        .with_generation_id_or_member_epoch(fields.read_int32()?)
+        .with_member_id(fields.read_text()??)
+        .with_group_instance_id(fields.read_text()?)
+        .with_topics(fields.read_list(topic)??);
     fields.end_request(request)
 }
 
 pub(super) fn decode_fetch(body: Bytes) -> Option<OffsetFetchRequest> {
     let topic = |fields: &mut FlexibleFields| {
         let topic = OffsetFetchRequestTopics::default()
-            .with_topic_id(fields.uuid()?)
-            .with_partition_indexes(fields.list(FlexibleFields::int32)??);
+            .with_topic_id(fields.read_uuid()?)
+            .with_partition_indexes(fields.read_list(FlexibleFields::read_int32)??);
         fields.end(topic)
     };
     let group = |fields: &mut FlexibleFields| {
         let group = OffsetFetchRequestGroup::default()
-            .with_group_id(fields.text()??.into())
-            .with_member_id(fields.text()?)
-            .with_member_epoch(fields.int32()?)
-            .with_topics(fields.list(topic)?);
+            .with_group_id(fields.read_text()??.into())
+            .with_member_id(fields.read_text()?)
+            .with_member_epoch(fields.read_int32()?)
+            .with_topics(fields.read_list(topic)?);
         fields.end(group)
     };
     let mut fields = FlexibleFields(body);
     let request = OffsetFetchRequest::default()
-        .with_groups(fields.list(group)??)
+        .with_groups(fields.read_list(group)??)
         .with_require_stable(fields.0.try_get_u8().ok()? != 0);
     fields.end_request(request)
 }
@@ -62,20 +62,20 @@ pub(super) fn decode_fetch(body: Bytes) -> Option<OffsetFetchRequest> {
 pub(super) fn decode_txn_commit(body: Bytes) -> Option<(TxnOffsetCommitRequest, Vec<Uuid>)> {
     let mut ids = Vec::new();
     let topic = |fields: &mut FlexibleFields| {
-        ids.push(fields.uuid()?);
-        let partitions = fields.structures(TXN_TOPIC_ID_VERSION - 1)?;
+        ids.push(fields.read_uuid()?);
+        let partitions = fields.read_structures(TXN_TOPIC_ID_VERSION - 1)?;
         fields.end(TxnOffsetCommitRequestTopic::default().with_partitions(partitions))
     };
     let mut fields = FlexibleFields(body);
     let request = TxnOffsetCommitRequest::default()
-        .with_transactional_id(fields.text()??.into())
-        .with_group_id(fields.text()??.into())
+        .with_transactional_id(fields.read_text()??.into())
+        .with_group_id(fields.read_text()??.into())
         .with_producer_id(fields.0.try_get_i64().ok()?.into())
         .with_producer_epoch(fields.0.try_get_i16().ok()?)
-        .with_generation_id(fields.int32()?)
-        .with_member_id(fields.text()??)
-        .with_group_instance_id(fields.text()?)
-        .with_topics(fields.list(topic)??);
+        .with_generation_id(fields.read_int32()?)
+        .with_member_id(fields.read_text()??)
+        .with_group_instance_id(fields.read_text()?)
+        .with_topics(fields.read_list(topic)??);
     fields.end_request((request, ids))
 }
 
@@ -101,21 +101,21 @@ pub(super) fn encode_txn_commit(bytes: &mut impl BufMut, response: &TxnOffsetCom
 struct FlexibleFields(Bytes);
 
 impl FlexibleFields {
-    fn int32(&mut self) -> Option<i32> {
+    fn read_int32(&mut self) -> Option<i32> {
         self.0.try_get_i32().ok()
     }
 
-    fn uuid(&mut self) -> Option<Uuid> {
+    fn read_uuid(&mut self) -> Option<Uuid> {
         self.0.try_get_u128().ok().map(Uuid::from_u128)
     }
 
-    fn text(&mut self) -> Option<Option<StrBytes>> {
-        let Some(length) = self.length()? else { return Some(None) };
+    fn read_text(&mut self) -> Option<Option<StrBytes>> {
+        let Some(length) = self.read_length()? else { return Some(None) };
         StrBytes::from_utf8(self.0.split_to(length)).ok().map(Some)
     }
 
-    fn list<T>(&mut self, mut element: impl FnMut(&mut Self) -> Option<T>) -> Option<Option<Vec<T>>> {
-        let Some(count) = self.length()? else { return Some(None) };
+    fn read_list<T>(&mut self, mut element: impl FnMut(&mut Self) -> Option<T>) -> Option<Option<Vec<T>>> {
+        let Some(count) = self.read_length()? else { return Some(None) };
         let mut elements = Vec::with_capacity(count);
         for _ in 0..count {
             elements.push(element(self)?);
@@ -124,12 +124,12 @@ impl FlexibleFields {
     }
 
     /// Reads a list of structures that have not changed since `version`.
-    fn structures<T: Decodable>(&mut self, version: i16) -> Option<Vec<T>> {
-        self.list(|fields| T::decode(&mut fields.0, version).ok())?
+    fn read_structures<T: Decodable>(&mut self, version: i16) -> Option<Vec<T>> {
+        self.read_list(|fields| T::decode(&mut fields.0, version).ok())?
     }
 
     /// Reads a length or a count, which is at most the number of unread bytes.
-    fn length(&mut self) -> Option<Option<usize>> {
+    fn read_length(&mut self) -> Option<Option<usize>> {
         let mut value = 0;
         for shift in [0, 7, 14, 21, 28] {
             let byte = self.0.try_get_u8().ok()?;

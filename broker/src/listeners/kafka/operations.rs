@@ -19,11 +19,11 @@ const CLUSTER_OPERATIONS: &[Operation] =
     &[Create, Alter, Describe, ClusterAction, DescribeConfigs, AlterConfigs, IdempotentWrite];
 
 pub(super) fn allowed_on_topic(client: &Client, image: &Image, topic: &str) -> i32 {
-    allowed(client, image, TOPIC_OPERATIONS, Resource::Topic(topic))
+    encode_allowed(client, image, TOPIC_OPERATIONS, Resource::Topic(topic))
 }
 
 pub(super) fn allowed_on_group(client: &Client, image: &Image, group: &str) -> i32 {
-    allowed(client, image, GROUP_OPERATIONS, Resource::Group(group))
+    encode_allowed(client, image, GROUP_OPERATIONS, Resource::Group(group))
 }
 
 /// As in Kafka, a client that may not describe the cluster gets none.
@@ -31,11 +31,11 @@ pub(super) fn allowed_on_cluster(client: &Client, image: &Image) -> i32 {
     if !is_permitted(&client.caller, image, Describe, Resource::Cluster) {
         return 0;
     }
-    allowed(client, image, CLUSTER_OPERATIONS, Resource::Cluster)
+    encode_allowed(client, image, CLUSTER_OPERATIONS, Resource::Cluster)
 }
 
 /// Sets the bit with the number of each allowed operation.
-fn allowed(client: &Client, image: &Image, operations: &[Operation], resource: Resource) -> i32 {
+fn encode_allowed(client: &Client, image: &Image, operations: &[Operation], resource: Resource) -> i32 {
     let allowed =
         operations.iter().filter(|operation| is_permitted(&client.caller, image, **operation, resource));
     allowed.fold(0, |bits, operation| bits | (1 << operation.code()))

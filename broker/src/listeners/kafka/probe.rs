@@ -102,7 +102,7 @@ impl KafkaProbe {
             .map_err(|error| format!("cannot connect: {error}"))?;
         let Some(authority) = &self.authority else { return Ok((Box::new(socket), None)) };
         let identity = self.identity.as_ref().map(|(certificate, key)| (certificate.as_str(), key.as_str()));
-        // The error could quote a key.
+        // The error is not shown, because it could quote a private key.
         let config = tcp::client_config(authority, identity)
             .map_err(|_| "the client's certificates or its key cannot be used")?;
         let name =

@@ -38,7 +38,8 @@ pub(super) const PLAIN_CHECKS_MAX: usize = 4;
 const FAILURE_DELAY: Duration = Duration::from_millis(100);
 /// The mechanism's name in the audit log until one is negotiated.
 const NO_MECHANISM: &str = "none";
-const NO_LOGIN_MESSAGE: &str = "this listener needs a login: set security.protocol to SASL_SSL or SASL_PLAINTEXT, a mechanism, a user and a password";
+const NO_LOGIN_MESSAGE: &str = "this listener needs a login: \
+    set security.protocol to SASL_SSL or SASL_PLAINTEXT, a mechanism, a user and a password";
 
 #[derive(Clone, Copy)]
 enum Mechanism<'a> {
@@ -167,7 +168,12 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> SaslExchange<'a, S> {
             .with_mechanisms(offered.into_iter().map(|(name, _)| name.into()).collect());
         self.respond(head.api.name, head.encode(&response)?).await?;
         self.is_bare = head.version == 0;
-        chosen.ok_or_else(|| CloseReason::rejected("the client's SASL mechanism is not offered: use SCRAM-SHA-512 or SCRAM-SHA-256; PLAIN needs TLS, and OAUTHBEARER also oauth.issuer"))
+        chosen.ok_or_else(|| {
+            CloseReason::rejected(
+                "the client's SASL mechanism is not offered: \
+            use SCRAM-SHA-512 or SCRAM-SHA-256; PLAIN needs TLS, and OAUTHBEARER also oauth.issuer",
+            )
+        })
     }
 
     /// Records the login in the audit log, and sends the message of a failed one to the client.
@@ -211,7 +217,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> SaslExchange<'a, S> {
         let token = self.read_token().await?;
         let first = ClientFirst::parse(&token)?;
         let credential = self.credential_of(&first.user, mechanism);
-        let challenge = Challenge::new(&first, &credential, &scram::nonce());
+        let challenge = Challenge::new(&first, &credential, &scram::generate_nonce());
         self.send_token(challenge.message.clone(), Duration::ZERO).await?;
         let signature = challenge.verify(mechanism, &self.read_token().await?)?;
         self.accept_login(&first.user, (mechanism, credential), signature).await
@@ -234,9 +240,13 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> SaslExchange<'a, S> {
             // The check holds the permit, because it continues if the client disconnects.
             let _permit = permit;
             credentials.into_iter().find(|(mechanism, known)| {
-                let salted = password::salted(*mechanism, given.as_bytes(), &known.salt, known.iterations);
-                verify_slices_are_equal(&password::keys(*mechanism, &salted).1.stored, &known.keys.stored)
-                    .is_ok()
+                let salted =
+                    password::salt_password(*mechanism, given.as_bytes(), &known.salt, known.iterations);
+                verify_slices_are_equal(
+                    &password::derive_keys(*mechanism, &salted).1.stored,
+                    &known.keys.stored,
+                )
+                .is_ok()
             })
         });
         let proven = matching.await.ok_or(scram::WRONG_CREDENTIALS)?;

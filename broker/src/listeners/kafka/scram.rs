@@ -87,7 +87,7 @@ impl<'a> Challenge<'a> {
 }
 
 pub(super) fn client_first(user: &str) -> String {
-    format!("n,,n={},r={}", user.replace('=', "=3D").replace(',', "=2C"), nonce())
+    format!("n,,n={},r={}", user.replace('=', "=3D").replace(',', "=2C"), generate_nonce())
 }
 
 /// Returns a client's last message and the reply that it expects, or `None` if the challenge is malformed.
@@ -102,8 +102,9 @@ pub(super) fn client_final(
         .filter(|[nonce, ..]| nonce.starts_with(first.nonce))?;
     let iterations =
         iterations.parse().ok().filter(|count: &NonZeroU32| count.get() <= limits::SCRAM_ITERATIONS_MAX)?;
-    let salted = password::salted(mechanism, password.as_bytes(), &STANDARD.decode(salt).ok()?, iterations);
-    let (client_key, keys) = password::keys(mechanism, &salted);
+    let salted =
+        password::salt_password(mechanism, password.as_bytes(), &STANDARD.decode(salt).ok()?, iterations);
+    let (client_key, keys) = password::derive_keys(mechanism, &salted);
     let proven = format!("c={},r={nonce}", STANDARD.encode(first.header));
     let auth_message = [first.bare, challenge, &proven].join(",");
     let proof =
@@ -114,7 +115,7 @@ pub(super) fn client_final(
     ))
 }
 
-pub(super) fn nonce() -> String {
+pub(super) fn generate_nonce() -> String {
     format!("{:032x}", u128::from_le_bytes(random()))
 }
 

@@ -42,7 +42,8 @@ pub(super) fn describe_credentials(
         Ok(logins) => logins,
         Err(error) => {
             let (code, message) = Failure::code_and_message(Some(cluster_failure(error)));
-            let refused = asked.iter().map(|_| described(StrBytes::default(), Err(Failure::new(code, ""))));
+            let refused =
+                asked.iter().map(|_| describe_user(StrBytes::default(), Err(Failure::new(code, ""))));
             return response
                 .with_error_code(code)
                 .with_error_message(message)
@@ -52,7 +53,7 @@ pub(super) fn describe_credentials(
     let results = if asked.is_empty() {
         let passwords =
             logins.users().filter_map(|user| Some((user.name.to_string(), user.password.as_deref()?)));
-        passwords.map(|(name, password)| described(name.into(), Ok(password))).collect()
+        passwords.map(|(name, password)| describe_user(name.into(), Ok(password))).collect()
     } else {
         let find = |name: &str| {
             logins
@@ -62,7 +63,7 @@ pub(super) fn describe_credentials(
         };
         let one = |(name, once): (StrBytes, Result<_, Failure>)| {
             let found = once.map_err(duplicate).and_then(|_| find(&name));
-            described(name, found)
+            describe_user(name, found)
         };
         asked.into_iter().map(one).collect()
     };
@@ -100,7 +101,7 @@ pub(super) async fn alter_credentials(
     response.with_results(results.await)
 }
 
-fn described(name: StrBytes, password: Result<&Password, Failure>) -> DescribeUserScramCredentialsResult {
+fn describe_user(name: StrBytes, password: Result<&Password, Failure>) -> DescribeUserScramCredentialsResult {
     let infos = password.iter().flat_map(|password| &password.0).map(|(mechanism, credential)| {
         CredentialInfo::default()
             .with_mechanism(*mechanism as i8)

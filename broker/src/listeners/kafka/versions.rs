@@ -32,7 +32,7 @@ pub(super) fn respond_with_features(
     // Clients keep the levels with the highest epoch, so the image must be at least as new as the epoch.
     let epoch = client.caller.context.applied_metadata_index();
     let mut response = ApiVersionsResponse::default().with_finalized_features_epoch(epoch as i64);
-    for (name, supported, finalized) in features(&client.caller.image()) {
+    for (name, supported, finalized) in list_features(&client.caller.image()) {
         if request.version >= LEVEL_ZERO_SINCE {
             let key = SupportedFeatureKey::default().with_name(name.into());
             response.supported_features.push(key.with_max_version(supported));
@@ -46,7 +46,7 @@ pub(super) fn respond_with_features(
 
 /// Returns each feature's name, its highest level in this broker, and its level in the cluster. Kafka's other features are
 /// absent, because clients would expect the requests that come with them.
-fn features(image: &Image) -> [(&'static str, i16, i16); 3] {
+fn list_features(image: &Image) -> [(&'static str, i16, i16); 3] {
     [
         ("group.version", 1, image.supports(Feature::ConsumerGroups).into()),
         ("quire.feature.level", Level::CURRENT.0 as i16, image.required_level().0 as i16),

@@ -39,7 +39,7 @@ pub(super) async fn serve(
         Ok(reader) => {
             let mut credit = Credit::default();
             credit.grant(header.credit)?;
-            let throttle = session.throttle(QuotaKind::ConsumeBytes);
+            let throttle = session.create_throttle(QuotaKind::ConsumeBytes);
             let old_client_seed = header.isolation.is_none().then(|| FrameSeed::new(header.partition));
             ConsumeStream {
                 sent_range: reader.readable_range(),

@@ -11,7 +11,10 @@ use crate::handlers::audit;
 
 /// Negotiates the protocol version, and enables all other requests. Fails if there is no common version,
 /// the client's certificate has expired and is not renewed, or the connection exceeds its quota.
-pub(super) async fn hello(session: &Session, request: &HelloRequest) -> Result<HelloResponse, RequestError> {
+pub(super) async fn respond(
+    session: &Session,
+    request: &HelloRequest,
+) -> Result<HelloResponse, RequestError> {
     if request.version_min > PROTOCOL_VERSION || request.version_max < PROTOCOL_VERSION {
         let message = format!(
             "the broker speaks protocol version {PROTOCOL_VERSION}, the client {} to {}",
@@ -32,7 +35,7 @@ pub(super) async fn hello(session: &Session, request: &HelloRequest) -> Result<H
     if let Ok(Some(signed)) = &renewed {
         let expires_at = signed.certificate.expires_at.0;
         audit::record(caller, || {
-            Event::change("user.renew").on(&caller.principal).detail("expires_at", expires_at)
+            Event::change("user.renew").on(&caller.principal).with_detail("expires_at", expires_at)
         });
     }
     if login.has_expired() && !session.has_hello() {

@@ -88,7 +88,7 @@ async fn read_request<'a>(
 async fn respond(session: &Session, request: Request) -> Result<response::Body, RequestError> {
     match request.body {
         None => Err(RequestError::invalid("the request asks for nothing this broker knows")),
-        Some(request::Body::Hello(hello)) => hello::hello(session, &hello).await.map(response::Body::Hello),
+        Some(request::Body::Hello(hello)) => hello::respond(session, &hello).await.map(response::Body::Hello),
         _ if !session.has_hello() => {
             Err(RequestError::invalid("the first request of a connection must be hello"))
         }

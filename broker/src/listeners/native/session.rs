@@ -70,7 +70,7 @@ impl Session {
             let _ = self.admitted.set(AdmittedClient {
                 client_id,
                 accepts_throttled: hello.accepts_throttled,
-                // 0.1.1 also reports this version.
+                // Clients of 0.1.1 also report the version 0.1.0, so this check covers both releases.
                 reads_acl_bindings: hello.client_version != "0.1.0",
                 _permit,
             });
@@ -79,7 +79,7 @@ impl Session {
     }
 
     /// Returns a throttle for a new stream.
-    pub(super) fn throttle(&self, kind: QuotaKind) -> Throttle {
+    pub(super) fn create_throttle(&self, kind: QuotaKind) -> Throttle {
         Throttle::new(&self.caller, kind, self.admitted.get().map_or("", |client| &client.client_id))
     }
 

@@ -58,7 +58,7 @@ impl PendingNotice {
 impl<'a> ProduceThrottle<'a> {
     pub(super) fn new(session: &Session, notice: Option<&'a PendingNotice>) -> ProduceThrottle<'a> {
         let mut throttle = ProduceThrottle {
-            throttle: session.throttle(QuotaKind::ProduceBytes),
+            throttle: session.create_throttle(QuotaKind::ProduceBytes),
             notice: notice.filter(|_| session.accepts_throttled()),
             has_reported_quota: false,
             reported_until: None,

@@ -33,9 +33,7 @@ use crate::metadata_log::{ProposeError, Quorum};
 use crate::metrics::ShardMetrics;
 use crate::net::reset::ResetKey;
 use crate::peers::{Peers, PeersOptions};
-use crate::shard::{
-    PartitionHandle, Partitions, ProduceReply, ProduceRequest, ScrubOptions, Shards, ShardsOptions,
-};
+use crate::shard::{PartitionHandle, ProduceReply, ProduceRequest, ScrubOptions, Shards, ShardsOptions};
 use crate::tls::authority::{Authority, new_key};
 use crate::tls::certificates::Identity;
 use crate::tls::clients::BrokerCertificate;

@@ -88,7 +88,8 @@ pub(in crate::listeners::kafka) async fn list(
         producers: request.producer_id_filters.iter().map(|id| ProducerId(id.0 as u64)).collect(),
         older_than: request.duration_filter.try_into().ok().map(Duration::from_millis),
     };
-    match matching(client, filter, request.transactional_id_pattern.as_deref().unwrap_or_default()).await {
+    match list_matching(client, filter, request.transactional_id_pattern.as_deref().unwrap_or_default()).await
+    {
         Ok(listed) => response.with_transaction_states(listed.iter().map(encode_listing).collect()),
         Err(error_code) => response.with_error_code(error_code),
     }
@@ -103,7 +104,7 @@ async fn describe_id(
 }
 
 /// An empty pattern matches every id. Fails with Kafka's error code.
-async fn matching(
+async fn list_matching(
     client: &Client,
     filter: TransactionFilter,
     pattern: &str,
