@@ -2,8 +2,6 @@
 #![deny(unsafe_code)]
 
 pub mod chaos;
-#[path = "../../broker/tests/whole/embedded.rs"]
-pub mod embedded;
 pub mod load;
 pub mod power_loss;
 pub mod process;

@@ -13,14 +13,12 @@ use std::fs::{self, File};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
+use quire_test_support::{Retry, block_until};
 use rustix::ioctl;
 use rustix::process::{Pid, Signal, kill_process};
 
-/// How long a file system may be in use after the processes on it were killed.
-const UNMOUNT_TIME_MAX: Duration = Duration::from_secs(20);
 /// `FS_IOC_SHUTDOWN`, `_IOR('X', 125, __u32)`.
 const FS_IOC_SHUTDOWN: ioctl::Opcode = 0x8004_587d;
 /// `FS_SHUTDOWN_FLAGS_NOLOGFLUSH`: not even the journal's last transaction is written.
@@ -202,15 +200,8 @@ impl Mount {
 
     /// Unmounts, waiting for killed processes to close their files.
     fn unmount(self) -> Result<()> {
-        let started = Instant::now();
-        loop {
-            match run_command(Command::new("umount").arg(&self.0)) {
-                Ok(()) => break,
-                Err(error) if started.elapsed() > UNMOUNT_TIME_MAX => return Err(error),
-                // The kernel has no event for an unused mount.
-                Err(_) => std::thread::sleep(Duration::from_millis(20)),
-            }
-        }
+        // The kernel has no event for an unused mount.
+        block_until("it is unmounted", || Ok(Retry(run_command(Command::new("umount").arg(&self.0)))))?;
         std::mem::forget(self);
         Ok(())
     }

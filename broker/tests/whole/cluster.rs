@@ -12,10 +12,9 @@ use quire_broker::config::{FirstStart, HostPort};
 use quire_broker::{Broker, JoinToken, Sockets, StartError};
 use quire_protocol::rpc::control::{DescribeClusterRequest, request, response};
 use quire_storage::disk::{Disk, OsDisk};
+use quire_test_support::{EmbeddedCluster, reserve_address, wait_until};
 
-use crate::embedded::EmbeddedCluster;
-use crate::ports::reserve_address;
-use crate::support::{DiskHooks, HookedDisk, RawClient, poll_until};
+use crate::support::{DiskHooks, HookedDisk, RawClient};
 
 const JOIN_TOKEN_TTL: Duration = Duration::from_secs(3600);
 
@@ -38,7 +37,7 @@ async fn visible_broker_ids(broker: &Broker) -> Result<Vec<u32>> {
 
 /// Waits until a client of the broker sees these broker ids.
 async fn wait_for_brokers(broker: &Broker, expected: &[u32]) -> Result<()> {
-    poll_until("the brokers are listed", async || {
+    wait_until("the brokers are listed", async || {
         Ok((visible_broker_ids(broker).await? == expected).then_some(()))
     })
     .await

@@ -7,10 +7,10 @@ use quire_protocol::rpc::control::{
     GroupHeartbeatRequest, GroupHeartbeatResponse, ReassignRequest, request, response,
 };
 use quire_protocol::{ErrorCode, OFFSETS_TOPIC, TopicId};
+use quire_test_support::{EmbeddedCluster, wait_until, wait_within};
 
 use crate::access;
-use crate::embedded::EmbeddedCluster;
-use crate::support::{RawClient, poll_until, start_connected};
+use crate::support::{RawClient, TIMEOUT, start_connected};
 
 const GROUP: &str = "billing";
 const TOPIC: &str = "flights";
@@ -29,7 +29,7 @@ impl Cluster {
         for broker in &brokers {
             clients.push(RawClient::connect(broker).await?);
         }
-        poll_until("all of them take partitions", async || {
+        wait_until("all of them take partitions", async || {
             let create =
                 CreateTopicRequest { name: TOPIC.into(), partitions: 2, replicas: 3, ..Default::default() };
             let created = clients[0].rpc(request::Body::CreateTopic(create)).await?;
@@ -89,7 +89,7 @@ async fn until_accepted(
     client: &RawClient,
     heartbeat: GroupHeartbeatRequest,
 ) -> Result<GroupHeartbeatResponse> {
-    poll_until(what, async || Ok(send_heartbeat(client, heartbeat.clone()).await?.ok())).await
+    wait_until(what, async || Ok(send_heartbeat(client, heartbeat.clone()).await?.ok())).await
 }
 
 /// Regression: a coordinator that lost its partition while all brokers were up reported loading forever.
@@ -97,7 +97,7 @@ async fn until_accepted(
 async fn member_continues_after_the_coordinator_moves() -> Result<()> {
     let cluster = Cluster::start().await?;
     let (first, partition) =
-        poll_until("there is a coordinator", async || cluster.find_coordinator(0).await).await?;
+        wait_until("there is a coordinator", async || cluster.find_coordinator(0).await).await?;
     let joined =
         until_accepted("the member has joined", cluster.client_of(first)?, join_heartbeat("m1", &[TOPIC]))
             .await?;
@@ -108,7 +108,7 @@ async fn member_continues_after_the_coordinator_moves() -> Result<()> {
     let reassign = ReassignRequest { topic: OFFSETS_TOPIC.into(), partition, replicas, give_up: false };
     let reassigned = cluster.clients[0].rpc(request::Body::Reassign(reassign)).await?;
     ensure!(matches!(reassigned, response::Body::Reassign(_)), "unexpected response {reassigned:?}");
-    poll_until("another leads", async || {
+    wait_until("another leads", async || {
         let elect = ElectLeadersRequest { topic: OFFSETS_TOPIC.into(), ..ElectLeadersRequest::default() };
         cluster.clients[0].rpc(request::Body::ElectLeaders(elect)).await?;
         Ok((cluster.find_coordinator(0).await? == Some((preferred, partition))).then_some(()))
@@ -116,7 +116,7 @@ async fn member_continues_after_the_coordinator_moves() -> Result<()> {
     .await?;
 
     // The old coordinator may stop before its broker has the metadata that names the new one.
-    poll_until("the old coordinator names the new one", async || {
+    wait_until("the old coordinator names the new one", async || {
         let answer =
             send_heartbeat(cluster.client_of(first)?, member_heartbeat("m1", joined.member_epoch)).await?;
         let rejected = answer.err().filter(|error| error.error_code() == ErrorCode::NotCoordinator);
@@ -137,7 +137,7 @@ async fn member_continues_after_the_coordinator_moves() -> Result<()> {
 /// Like [`access::start_with_anonymous`], but also waits for a group coordinator.
 async fn start_with_anonymous() -> Result<(Broker, tempfile::TempDir, RawClient, RawClient)> {
     let (broker, dir, admin, anonymous) = access::start_with_anonymous().await?;
-    poll_until("there is a coordinator", async || {
+    wait_until("there is a coordinator", async || {
         let found = admin.rpc(find_coordinator_request(GROUP)).await?;
         Ok(matches!(found, response::Body::FindCoordinator(_)).then_some(()))
     })
@@ -150,7 +150,12 @@ fn find_coordinator_request(group: &str) -> request::Body {
 }
 
 /// Grants the anonymous client a permission on a prefix, or revokes it.
-async fn change_acl(admin: &RawClient, operation: AclOperation, prefix: &str, remove: bool) -> Result<()> {
+pub async fn change_acl(
+    admin: &RawClient,
+    operation: AclOperation,
+    prefix: &str,
+    remove: bool,
+) -> Result<()> {
     let is_of_groups = operation == AclOperation::Join;
     let (topic_prefix, group_prefix) = if is_of_groups { ("", prefix) } else { (prefix, "") };
     let acl = control::Acl {
@@ -390,7 +395,7 @@ async fn names_with_control_characters_are_rejected() -> Result<()> {
         join_heartbeat("bell\u{7}", &[TOPIC]),
         GroupHeartbeatRequest { client_name: "\u{1b}[2J".into(), ..join_heartbeat("m1", &[TOPIC]) },
     ] {
-        let rejected = poll_until("it is decided", async || {
+        let rejected = wait_within(TIMEOUT, "it is decided", async || {
             let answer = send_heartbeat(&admin, joins.clone()).await?;
             let error = answer.err().context("it joins")?;
             Ok((error.error_code() != ErrorCode::CoordinatorLoading).then_some(error))
@@ -409,7 +414,7 @@ async fn heartbeat_fails_while_too_few_replicas_are_in_sync() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     cluster.clients[0].wait_until_any_broker_may_stop().await?;
     let (leader, _) =
-        poll_until("there is a coordinator", async || cluster.find_coordinator(0).await).await?;
+        wait_until("there is a coordinator", async || cluster.find_coordinator(0).await).await?;
     let joined =
         until_accepted("the member has joined", cluster.client_of(leader)?, join_heartbeat("m1", &[TOPIC]))
             .await?;
@@ -428,7 +433,7 @@ async fn heartbeat_fails_while_too_few_replicas_are_in_sync() -> Result<()> {
         cluster.brokers.iter().position(|broker| broker.id().0 != leader).context("there are others")?;
     cluster.clients.remove(away);
     cluster.brokers.remove(away).shutdown().await;
-    poll_until("the heartbeat fails", async || {
+    wait_within(TIMEOUT, "the heartbeat fails", async || {
         let answer =
             send_heartbeat(cluster.client_of(leader)?, member_heartbeat("m1", joined.member_epoch)).await?;
         Ok(answer.err().filter(|error| error.error_code() == ErrorCode::NotEnoughReplicas))
@@ -449,7 +454,7 @@ async fn heartbeat_fails_while_too_few_replicas_are_in_sync() -> Result<()> {
 #[tokio::test]
 async fn unsafe_settings_of_the_offsets_topic_are_rejected() -> Result<()> {
     let (_started, client) = start_connected().await?;
-    poll_until("the topic is there", async || {
+    wait_until("the topic is there", async || {
         let found = client.rpc(find_coordinator_request(GROUP)).await?;
         Ok(matches!(found, response::Body::FindCoordinator(_)).then_some(()))
     })

@@ -1,12 +1,12 @@
 //! Starting, stopping, starting again, and several brokers in one process.
 
 use std::net::SocketAddr;
-use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
 use quire_broker::{Broker, DataDirectoryError, StartError};
 use quire_protocol::stream::{Answer, Start};
 use quire_protocol::{ErrorCode, Offset, limits};
+use quire_test_support::eventually;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -69,11 +69,7 @@ async fn a_data_directory_serves_one_broker_and_is_free_again_after_a_drop() -> 
         other => bail!("started: {other:?}"),
     }
     drop(started.broker);
-    let deadline = Instant::now() + TIMEOUT;
-    while let Err(error) = Broker::builder().data_dir(started.dir.path()).start().await {
-        ensure!(Instant::now() < deadline, "still not free: {error}");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    eventually(async || Ok(Broker::builder().data_dir(started.dir.path()).start().await?)).await?;
     Ok(())
 }
 

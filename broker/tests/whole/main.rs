@@ -2,13 +2,10 @@
 
 mod access;
 mod cluster;
-mod embedded;
 mod groups;
 mod kafka;
 mod lifecycle;
 mod members;
-#[path = "../../../tools/drill/src/ports.rs"]
-mod ports;
 mod racks;
 mod streams;
 mod support;

@@ -1,20 +1,19 @@
 //! Brokers that form their cluster from a list of members and a shared secret.
 
-use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use quire_broker::config::HostPort;
-use quire_broker::{Broker, Config, StartError};
+use quire_broker::{Broker, Config};
 use quire_protocol::rpc::control::{CheckInSyncRequest, request, response};
 use quire_protocol::stream::Answer;
 use quire_protocol::{Offset, TopicPartition};
+use quire_test_support::{reserve_address, start_when_free, wait_until};
 use tempfile::TempDir;
 use tokio::time::timeout;
 
-use crate::ports::reserve_address;
 use crate::support::{RawClient, TIMEOUT, batch};
 
 const SECRET: &str = "0123456789abcdef0123456789abcdef";
@@ -46,18 +45,7 @@ impl Members {
         config.network.advertise = Some(list[member].clone());
         (config.shards, config.admin_listen) = (1, None);
         config.set_members(&list, secret)?;
-        // A member that was dropped releases its sockets a moment later.
-        let deadline = Instant::now() + TIMEOUT;
-        loop {
-            match Broker::from_config(config.clone()).await {
-                Err(StartError::Listen { source, .. })
-                    if source.kind() == ErrorKind::AddrInUse && Instant::now() < deadline =>
-                {
-                    tokio::time::sleep(Duration::from_millis(50)).await;
-                }
-                started => return Ok(started?),
-            }
-        }
+        start_when_free(|| Broker::from_config(config.clone())).await
     }
 
     async fn start_all(&self) -> Result<[Broker; 3]> {
@@ -70,16 +58,13 @@ impl Members {
 /// Waits until all three vote, so that the cluster survives the loss of one.
 async fn wait_for_three_voters(broker: &Broker) -> Result<()> {
     let client = RawClient::connect(broker).await?;
-    let voting = async {
-        while !matches!(
+    wait_until("all vote", async || {
+        Ok(matches!(
             client.rpc(request::Body::CheckInSync(CheckInSyncRequest {})).await?,
             response::Body::CheckInSync(check) if check.waiting_for.is_none() && check.warnings.is_empty()
-        ) {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-        Ok(())
-    };
-    timeout(TIMEOUT, voting).await.context("not all vote")?
+        ))
+    })
+    .await
 }
 
 /// Appends one record at the partition's leader, and returns its offset.

@@ -14,9 +14,9 @@ use quire_protocol::rpc::control::{
 use quire_protocol::stream::{Answer, Opened, Start};
 use quire_protocol::{ErrorCode, Offset, PartitionIndex, TopicId, TopicPartition, limits};
 use quire_storage::disk::{Disk, DiskFile, Mapping, OpenMode, OsDisk};
+use quire_test_support::{EmbeddedCluster, wait_until};
 
-use crate::embedded::EmbeddedCluster;
-use crate::support::{DiskHooks, HookedDisk, RawClient, Stream, TIMEOUT, batch, expect_failure, poll_until};
+use crate::support::{DiskHooks, HookedDisk, RawClient, Stream, TIMEOUT, batch, expect_failure};
 
 /// The real disk, with a gate that can block syncs of partition logs.
 #[derive(Debug, Clone, Default)]
@@ -130,7 +130,7 @@ async fn create_topic(broker: &Broker) -> Result<(TopicPartition, u32)> {
     let client = RawClient::connect(broker).await?;
     let create =
         CreateTopicRequest { name: "flights".into(), partitions: 1, replicas: 3, ..Default::default() };
-    let topic = poll_until("all brokers are unfenced", async || {
+    let topic = wait_until("all brokers are unfenced", async || {
         match client.rpc(request::Body::CreateTopic(create.clone())).await? {
             response::Body::CreateTopic(created) => created.topic.context("a topic").map(Some),
             _ => Ok(None),
@@ -149,7 +149,7 @@ async fn wait_for_partition(
     condition: impl Fn(&Partition) -> bool,
 ) -> Result<Partition> {
     let describe = DescribeTopicsRequest { names: vec!["flights".into()], with_log_state: true };
-    poll_until(what, async || {
+    wait_until(what, async || {
         let response = client.rpc(request::Body::DescribeTopics(describe.clone())).await?;
         let response::Body::DescribeTopics(described) = response else { bail!("topics are described") };
         Ok(described.topics.first().context("a topic")?.partitions.first().cloned().filter(&condition))
@@ -262,7 +262,7 @@ async fn follower_redirects_consumers_after_leaving_the_isr() -> Result<()> {
     ensure!(rejected.code == ErrorCode::NotLeader, "{rejected:?}");
 
     drop(gate);
-    let mut consumer = poll_until("it is in sync again", async || {
+    let mut consumer = wait_until("it is in sync again", async || {
         let (stream, answer) = follower.consume(partition, Start::Offset(Offset(1)), 1 << 20).await?;
         Ok(matches!(answer, Answer::Opened(_)).then_some(stream))
     })

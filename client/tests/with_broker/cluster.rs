@@ -6,12 +6,12 @@ use std::time::Duration;
 use quire_client::{
     BrokerId, Client, Consumer, ErrorCode, GroupConsumer, NewTopic, Offset, PartitionIndex, Position, Record,
 };
+use quire_test_support::wait_until;
 use tokio::net::UdpSocket;
 use tokio::time::timeout;
 
-use crate::support::{ThreeBrokers, create_when_ready, fast_retry_config, partition, record, until};
+use crate::support::{TIMEOUT, ThreeBrokers, create_when_ready, fast_retry_config, partition, record};
 
-const TIMEOUT: Duration = Duration::from_secs(30);
 /// The index of broker 3.
 const LAST_BROKER: usize = 2;
 
@@ -22,27 +22,23 @@ async fn next_value(consumer: &mut Consumer) -> String {
 
 /// Creates a topic with one partition on each broker. Returns broker 3's partition and another.
 async fn create_spread_topic(client: &Client) -> (PartitionIndex, PartitionIndex) {
-    let placed = async {
-        loop {
-            let topic = NewTopic::new("spread").partitions(3).replicas(1);
-            if let Ok(topic) = client.admin().create_topic(topic).await {
-                let led_by = |is_it: &dyn Fn(BrokerId) -> bool| {
-                    topic.partitions.iter().position(|partition| partition.leader.is_some_and(is_it))
-                };
-                let last = led_by(&|leader| leader == BrokerId(3));
-                if let (Some(last), Some(other)) = (last, led_by(&|leader| leader != BrokerId(3))) {
-                    return (partition(last as u32), partition(other as u32));
-                }
-                client.admin().delete_topic("spread").await.expect("deleted");
-            }
-            tokio::time::sleep(Duration::from_millis(20)).await;
+    wait_until("the topic is spread", async || {
+        let topic =
+            client.admin().create_topic(NewTopic::new("spread").partitions(3).replicas(1)).await.ok()?;
+        let led_by = |is_it: &dyn Fn(BrokerId) -> bool| {
+            Some(partition(topic.partitions.iter().position(|it| it.leader.is_some_and(is_it))? as u32))
+        };
+        let spread = led_by(&|leader| leader == BrokerId(3)).zip(led_by(&|leader| leader != BrokerId(3)));
+        if spread.is_none() {
+            client.admin().delete_topic("spread").await.expect("deleted");
         }
-    };
-    timeout(TIMEOUT, placed).await.expect("it is created")
+        spread
+    })
+    .await
 }
 
 async fn wait_until_leaderless(client: &Client, topic: &str, partition: PartitionIndex) {
-    until("its broker is missed", async || {
+    wait_until("its broker is missed", async || {
         let described = client.admin().describe_topic(topic).await.ok()?;
         described.partitions[partition.0 as usize].leader.is_none().then_some(())
     })
@@ -232,7 +228,7 @@ async fn obstacles_are_reported_and_cleared() {
     assert_eq!(producer.obstacles(), []);
     trio.kill(&[LAST_BROKER]);
     let delivery = producer.enqueue_to("spread", lost, record("after")).await.expect("room");
-    let obstacle = until("something stands in the way", async || producer.obstacles().pop()).await;
+    let obstacle = wait_until("something stands in the way", async || producer.obstacles().pop()).await;
     assert_eq!((&*obstacle.topic, obstacle.partition), ("spread", lost));
     assert!(obstacle.error.is_retriable(), "{}", obstacle.error);
     producer
@@ -243,7 +239,7 @@ async fn obstacles_are_reported_and_cleared() {
     assert_eq!(now.iter().map(|other| other.since).collect::<Vec<_>>(), [obstacle.since], "it lasts");
     trio.restart(LAST_BROKER);
     timeout(TIMEOUT, delivery).await.expect("in time").expect("acknowledged");
-    until("nothing stands in the way any more", async || producer.obstacles().is_empty().then_some(())).await;
+    wait_until("nothing stands in the way any more", async || producer.obstacles().is_empty()).await;
 }
 
 /// As with retention, followers delete what their leader has deleted.
@@ -258,7 +254,7 @@ async fn records_deleted_on_request_are_gone_from_every_replica() {
         producer.send("t", record(number.to_string())).await.expect("acknowledged");
     }
     client.admin().trim_topic("t", [(partition(0), Offset(3))]).await.expect("deleted");
-    until("followers hear of it", async || {
+    wait_until("followers hear of it", async || {
         let described = client.admin().describe_topic("t").await.expect("it is there");
         let logs = &described.partitions[0].logs;
         (logs.len() == 3 && logs.iter().all(|log| log.log_start == Offset(3))).then_some(())

@@ -1,18 +1,15 @@
 //! Consumers, groups, pools and replays of a partition with markers, aborted records and open transactions.
 
-use std::time::Duration;
-
 use quire_client::IsolationLevel::{ReadCommitted, ReadUncommitted};
 use quire_client::{
     Attempt, Client, ConsumerBuilder, Offset, Position, Speed, Timestamp, Transaction, TransactionalProducer,
 };
+use quire_test_support::wait_until;
 use quire_testing::TestBroker;
 use tokio::time::timeout;
 
-use crate::support::{partition, read_to_end, record, record_at, record_values, until};
+use crate::support::{TIMEOUT, partition, read_to_end, record, record_at, record_values};
 use crate::workers::{committed_records, group};
-
-const TIMEOUT: Duration = Duration::from_secs(30);
 
 pub async fn start_producer(client: &Client) -> TransactionalProducer {
     client.producer().transactional("writer").start().await.expect("it starts")
@@ -37,7 +34,7 @@ async fn write_history(client: &Client) -> TransactionalProducer {
     begin(&mut producer, &[("x", 30), ("y", 40)]).await.abort().await.expect("it aborts");
     begin(&mut producer, &[("c", 50)]).await.commit().await.expect("it commits");
     begin(&mut producer, &[("z", 60)]).await.abort().await.expect("it aborts");
-    until("the last marker is committed", async || {
+    wait_until("the last marker is committed", async || {
         let end = client.admin().list_offsets_with("t", [(partition(0), Position::End)], ReadCommitted).await;
         end.ok().filter(|end| end[0].offset == Offset(10))
     })
@@ -138,7 +135,7 @@ async fn the_lag_of_groups_and_pools_reaches_zero_behind_final_markers() {
     let pool = group(client).workers(2).start(async |_: Attempt| Ok(())).await.expect("it starts");
     begin(&mut producer, &[("d", 70)]).await.commit().await.expect("it commits");
     begin(&mut producer, &[("x", 80)]).await.abort().await.expect("it aborts");
-    until("the pool commits the end", async || (committed_records(client).await == 14).then_some(())).await;
+    wait_until("the pool commits the end", async || committed_records(client).await == 14).await;
     let stats = pool.shutdown().await.expect("it leaves");
     assert_eq!((stats.processed, stats.lag), (1, 0));
 }

@@ -10,10 +10,11 @@ use quire_client::{
     Acks, Client, ClientConfig, Compression, Condition, ErrorCode, Header, NewTopic, Offset, Partitioner,
     Producer, Record, RecordMetadata, SendError, SendIfError, TopicAlteration,
 };
+use quire_test_support::wait_until;
 
 use crate::support::{
     KillableBroker, Relay, ThreeBrokers, admin_profile, connect, create_when_ready, fast_retry_config,
-    partition, read_to_end, record, record_at, record_values, start_broker, until,
+    partition, read_to_end, record, record_at, record_values, start_broker,
 };
 
 const KEY_INDEX: &str = "key.index.enable";
@@ -256,14 +257,14 @@ async fn a_leader_that_may_be_deposed_reports_no_conflict() {
     let topic = create_when_ready(&trio.client(&[0, 1, 2]).await, indexed_topic(1).replicas(3)).await;
     let leader = topic.partitions[0].leader.expect("it has a leader").0 as usize - 1;
     let client = trio.client(&[leader]).await;
-    until("the leader knows the topic", async || client.latest("t", "k").await.ok()).await;
+    wait_until("the leader knows the topic", async || client.latest("t", "k").await.ok()).await;
     assert_eq!(append_after(&client.producer().build(), None, "first").await, Ok(0));
     // This producer gets its id while the controller is there.
     let producer = client.producer().delivery_timeout(Duration::from_secs(1)).build();
     assert_eq!(append_after(&producer, None, "second").await, Err(Some(0)));
     trio.kill(&[(leader + 1) % 3, (leader + 2) % 3]);
     let reader = client.key_reader("t", "k").retry_timeout(Duration::ZERO);
-    until("the session ends", async || {
+    wait_until("the session ends", async || {
         reader.latest().await.err().filter(|error| error.to_string().contains("no current metadata"))
     })
     .await;
@@ -298,7 +299,7 @@ async fn conditions_follow_compaction() {
     for _ in 0..3 {
         producer.send("t", Record::new("filler", vec![0; 60_000])).await.expect("acknowledged");
     }
-    until("it is compacted", async || (history(&rig.client).await == ["second"]).then_some(())).await;
+    wait_until("it is compacted", async || history(&rig.client).await == ["second"]).await;
     assert_eq!(append_after(&producer, Some(0), "stale").await, Err(Some(1)));
     assert_eq!(append_after(&producer, Some(1), "third").await, Ok(5));
 }
@@ -328,7 +329,7 @@ async fn a_retry_after_a_lost_response_reports_its_own_success() {
         assert_eq!(append_after(&relayed, None, "first").await, Ok(0));
         let value = "x".repeat(relay.cut_after_marked_packet());
         let between_attempts = async {
-            until("it is appended", async || (history(&rig.client).await.len() == 2).then_some(())).await;
+            wait_until("it is appended", async || history(&rig.client).await.len() == 2).await;
             assert_eq!(append_after(&direct, Some(1), "later").await, Ok(2));
             if trims {
                 rig.client.admin().trim_topic("t", [(partition(0), Offset(3))]).await.expect("trimmed");
@@ -353,7 +354,7 @@ async fn a_counter_stays_exact_through_a_failover() {
     let mut trio = ThreeBrokers::start().await;
     let client = trio.client(&[0, 1, 2]).await;
     let topic = create_when_ready(&client, indexed_topic(1).replicas(3)).await;
-    until("all replicas are in sync", async || {
+    wait_until("all replicas are in sync", async || {
         let described = client.admin().describe_topic_metadata("t").await.ok()?;
         (described.partitions[0].in_sync_replicas.len() == 3).then_some(())
     })

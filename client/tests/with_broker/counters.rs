@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use quire_client::{Offset, Position, Producer, Record};
+use quire_test_support::wait_until;
 use quire_testing::TestBroker;
 
-use crate::support::{partition, record_at, until};
+use crate::support::{partition, record_at};
 
 /// Returns the records sent, retried, failed and buffered.
 pub fn producer_counts(producer: &Producer) -> [u64; 4] {
@@ -37,9 +38,10 @@ async fn records_are_counted_from_the_buffer_to_the_consumers() {
     }
     client.producer().build().send("t", Record::default()).await.expect("acknowledged");
     for monitor in monitors {
-        let stats =
-            until("the lag grows without a poll", async || Some(monitor.stats()).filter(|it| it.lag > 0))
-                .await;
+        let stats = wait_until("the lag grows without a poll", async || {
+            Some(monitor.stats()).filter(|it| it.lag > 0)
+        })
+        .await;
         assert_eq!((stats.received, stats.lag), (10, 1));
     }
 }

@@ -3,11 +3,12 @@
 use std::time::{Duration, Instant};
 
 use quire_client::{Client, ClientConfig, Error, ErrorCode, NewTopic, Position, Profile, SendError};
+use quire_test_support::wait_within;
 use quire_testing::TestBroker;
 use tokio::time::timeout;
 
 use crate::counters::producer_counts;
-use crate::support::{Relay, fast_retry_config, read_to_end, record, record_values, start_broker};
+use crate::support::{Relay, TIMEOUT, fast_retry_config, read_to_end, record, record_values, start_broker};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn closed_port_is_detected_at_once() {
@@ -254,12 +255,7 @@ fn a_producers_tasks_end_with_their_topic() {
         let tasks = || clients.metrics().num_alive_tasks();
         assert!(tasks() > PARTITIONS);
         admin.delete_topic("t").await.expect("deleted");
-        let ended = async {
-            while tasks() > PARTITIONS / 2 {
-                tokio::time::sleep(Duration::from_millis(20)).await;
-            }
-        };
-        timeout(Duration::from_secs(30), ended).await.expect("they end without a further record");
+        wait_within(TIMEOUT, "they end without a further record", async || tasks() <= PARTITIONS / 2).await;
         let refused = producer.send("t", record("refused")).await.expect_err("no such topic");
         assert_eq!(refused.code(), Some(ErrorCode::UnknownTopic));
 

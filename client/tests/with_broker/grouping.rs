@@ -8,14 +8,13 @@ use quire_client::{
     Client, ClientConfig, ConsumeError, ConsumedRecord, ErrorCode, GroupConsumer, GroupConsumerBuilder,
     GroupState, NewTopic, Offset, Position, Record, RecordAcks, TopicAlteration, TopicPartition,
 };
+use quire_test_support::wait_until;
 use quire_testing::TestBroker;
 use tokio::time::timeout;
 
-use crate::support::{record, until};
+use crate::support::{TIMEOUT, record};
 
-const TIMEOUT: Duration = Duration::from_secs(30);
-
-fn member_builder(client: &Client, group: &str) -> GroupConsumerBuilder {
+pub fn member_builder(client: &Client, group: &str) -> GroupConsumerBuilder {
     client.consumer().group(group).topics(["t"]).commit_interval(Duration::from_millis(20))
 }
 
@@ -398,7 +397,7 @@ async fn a_group_is_listed_described_moved_and_deleted() {
     assert_eq!((after[1].committed, log.lag, log.lost), (None, log.end.0, 0));
     assert!(log.behind.is_some_and(|behind| behind < TIMEOUT) && log.retention_in.is_some(), "{log:?}");
     admin.reset_group("g", &offsets, &BTreeSet::new()).await.expect("it is empty");
-    let listed = until("all coordinators have loaded", async || {
+    let listed = wait_until("all coordinators have loaded", async || {
         Some(admin.list_groups().await.expect("asked")).filter(|listed| listed.unknown.is_empty())
     })
     .await;
@@ -429,7 +428,7 @@ async fn the_progress_of_all_groups_equals_that_of_each() {
         }
         all
     };
-    until("all partitions of the new offsets topic are loaded", async || {
+    wait_until("all partitions of the new offsets topic are loaded", async || {
         admin.all_group_reports().await.expect("asked").unknown.is_empty().then_some(())
     })
     .await;

@@ -6,16 +6,12 @@ mod conditions;
 mod connecting;
 mod consuming;
 mod counters;
-#[path = "../../../broker/tests/whole/embedded.rs"]
-mod embedded;
 mod failures;
 mod grouping;
 mod managing;
 mod migrating;
 mod own_loops;
 mod permissions;
-#[path = "../../../tools/drill/src/ports.rs"]
-mod ports;
 mod producing;
 mod rack;
 mod replaying;

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::path::Path;
-use std::time::Duration;
 
 use bytes::BufMut;
 use quire_broker::Broker;
@@ -14,9 +13,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::support::{KillableBroker, connect, record};
-
-const TIMEOUT: Duration = Duration::from_secs(30);
+use crate::support::{KillableBroker, TIMEOUT, connect, record};
 
 async fn start(dir: &Path) -> (Broker, Client) {
     let kafka = Some("127.0.0.1:0".parse().expect("an address"));

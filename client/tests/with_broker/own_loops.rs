@@ -6,10 +6,8 @@ use quire_client::{ConsumedRecord, GroupConsumer, Offset, Position, RecordAcks};
 use quire_testing::TestBroker;
 use tokio::time::timeout;
 
-use crate::support::{partition, read_to_end};
+use crate::support::{TIMEOUT, partition, read_to_end};
 use crate::workers::{committed_records, group, produce_keys, start_with_retention_gap};
-
-const TIMEOUT: Duration = Duration::from_secs(30);
 
 async fn read_batches(consumer: &mut GroupConsumer, count: usize) -> Vec<ConsumedRecord> {
     let mut records = Vec::new();

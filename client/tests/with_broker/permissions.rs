@@ -6,15 +6,14 @@ use std::time::Duration;
 use quire_broker::Broker;
 use quire_client::acl::{AclBinding, Operation, ResourceType};
 use quire_client::{
-    Acl, AclOperation, Client, Condition, ConsumeError, Error, ErrorCode, GroupConsumer,
-    GroupConsumerBuilder, Groups, NewTopic, Profile, Record, SendIfError,
+    Acl, AclOperation, Client, Condition, ConsumeError, Error, ErrorCode, GroupConsumer, Groups, NewTopic,
+    Profile, Record, SendIfError,
 };
 use tempfile::TempDir;
 use tokio::time::timeout;
 
-use crate::support::{connect, fast_retry_config, record};
-
-const TIMEOUT: Duration = Duration::from_secs(30);
+use crate::grouping::member_builder;
+use crate::support::{TIMEOUT, connect, fast_retry_config, record};
 
 /// A broker with a topic `t` of one record, its administrator, and an anonymous client.
 struct AdminAndGuest {
@@ -45,10 +44,6 @@ impl AdminAndGuest {
     async fn grant(&self, operation: AclOperation, prefix: &str) {
         self.admin.admin().add_acl(AdminAndGuest::acl(operation, prefix)).await.expect("given");
     }
-}
-
-fn member_builder(client: &Client, group: &str) -> GroupConsumerBuilder {
-    client.consumer().group(group).topics(["t"]).commit_interval(Duration::from_millis(20))
 }
 
 /// Returns the error with which the group rejects a member.

@@ -6,10 +6,11 @@ use quire_client::{
     Acks, Chain, Client, ClientConfig, Compression, ErrorCode, Header, NewTopic, Offset, Partitioner,
     Position, Record, SendError, Timestamp, TopicAlteration,
 };
+use quire_test_support::wait_until;
 use quire_testing::TestBroker;
 use tokio::time::timeout;
 
-use crate::support::{fast_retry_config, partition, read_to_end, record, record_at, record_values, until};
+use crate::support::{fast_retry_config, partition, read_to_end, record, record_at, record_values};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_record_comes_back_with_everything_it_had() {
@@ -304,5 +305,5 @@ async fn partition_for_notices_added_partitions() {
     assert_eq!(producer.partition_for("t", "a").await, Ok(partition(0)));
     broker.client().admin().alter_topic(TopicAlteration::new("t").partitions(3)).await.expect("altered");
     let has_moved = async || (producer.partition_for("t", "a").await == Ok(partition(2))).then_some(());
-    until("the key moves without a send", has_moved).await;
+    wait_until("the key moves without a send", has_moved).await;
 }

@@ -4,16 +4,14 @@ use std::time::Duration;
 
 use quire_broker::Broker;
 use quire_client::{BrokerId, Client, Consumer, NewTopic, Position};
+use quire_test_support::EmbeddedCluster;
 use tempfile::TempDir;
 use tokio::time::timeout;
 
 use crate::committed_reads::{begin, start_producer};
-use crate::embedded::EmbeddedCluster;
 use crate::support::{
-    connect, create_when_ready, partition, record, record_values, wait_until_any_broker_may_stop,
+    TIMEOUT, connect, create_when_ready, partition, record, record_values, wait_until_any_broker_may_stop,
 };
-
-const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Brokers 1, 2 and 3 in racks a, b and c.
 struct RackCluster {

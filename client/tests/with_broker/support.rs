@@ -1,24 +1,23 @@
 //! A broker in a temporary folder, and a client of it.
 
-use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use quire_broker::{Broker, Builder, StartError};
+use quire_broker::{Broker, Builder};
 use quire_client::{
     Backoff, Client, ClientConfig, ConsumedRecord, Consumer, NewTopic, PartitionIndex, Profile, Record,
     Timestamp, TopicDescription,
 };
+use quire_test_support::{EmbeddedCluster, reserve_address, start_when_free, wait_until};
 use tempfile::TempDir;
 use tokio::net::UdpSocket;
 use tokio::task::JoinSet;
 
-use crate::embedded::EmbeddedCluster;
-use crate::ports::reserve_address;
+pub const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A broker on the test's own runtime. Unlike `quire_testing::TestBroker` it exposes the [`Broker`], so a test can configure it, or
 /// kill it with a drop.
@@ -97,29 +96,18 @@ impl ThreeBrokers {
         let (dir, address) = (self.dirs[place].path().to_owned(), self.addresses[place]);
         let peer = self.peers[place];
         self.started.spawn(async move {
-            let _broker = start_when_free(|| Broker::builder().peer_listen(peer), &dir, address).await;
+            let _broker = start_at(|| Broker::builder().peer_listen(peer), &dir, address).await;
             std::future::pending::<()>().await;
         });
     }
 }
 
-/// A stopped broker's socket is released a moment after it is down.
 pub async fn start_broker(dir: &Path, listen: SocketAddr) -> Broker {
-    start_when_free(Broker::builder, dir, listen).await
+    start_at(Broker::builder, dir, listen).await
 }
 
-async fn start_when_free(builder: impl Fn() -> Builder, dir: &Path, listen: SocketAddr) -> Broker {
-    let given_up = Instant::now() + Duration::from_secs(5);
-    loop {
-        match builder().data_dir(dir).listen(listen).start().await {
-            Err(StartError::Listen { source, .. })
-                if source.kind() == ErrorKind::AddrInUse && Instant::now() < given_up =>
-            {
-                tokio::time::sleep(Duration::from_millis(10)).await;
-            }
-            started => return started.expect("the broker starts"),
-        }
-    }
+async fn start_at(builder: impl Fn() -> Builder, dir: &Path, listen: SocketAddr) -> Broker {
+    start_when_free(|| builder().data_dir(dir).listen(listen).start()).await.expect("the broker starts")
 }
 
 pub fn admin_profile(broker: &Broker) -> Profile {
@@ -154,22 +142,9 @@ pub fn partition(number: u32) -> PartitionIndex {
     PartitionIndex(number)
 }
 
-/// Polls until `poll` returns a value. Panics with `what` after 30 seconds.
-pub async fn until<T>(what: &str, poll: impl AsyncFn() -> Option<T>) -> T {
-    let polling = async {
-        loop {
-            match poll().await {
-                Some(value) => return value,
-                None => tokio::time::sleep(Duration::from_millis(20)).await,
-            }
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(30), polling).await.expect(what)
-}
-
 /// The controller adds voters in the background. With only two, the loss of either ends the quorum.
 pub async fn wait_until_any_broker_may_stop(client: &Client) {
-    until("all brokers vote and are in sync", async || {
+    wait_until("all brokers vote and are in sync", async || {
         client.admin().check_in_sync().await.ok()?.waiting_for.is_none().then_some(())
     })
     .await;
@@ -177,7 +152,7 @@ pub async fn wait_until_any_broker_may_stop(client: &Client) {
 
 /// Creates a topic as soon as enough brokers are unfenced.
 pub async fn create_when_ready(client: &Client, topic: NewTopic) -> TopicDescription {
-    until("it is created", async || client.admin().create_topic(topic.clone()).await.ok()).await
+    wait_until("it is created", async || client.admin().create_topic(topic.clone()).await.ok()).await
 }
 
 /// Reads all records up to the consumer's end.

@@ -6,9 +6,10 @@ use futures_util::FutureExt;
 use quire_broker::Broker;
 use quire_client::quota::{QuotaChange, QuotaEntity, QuotaKind};
 use quire_client::{Acl, AclOperation, Client, ClientConfig, ErrorCode, Position, Profile};
+use quire_test_support::wait_until;
 use tokio::time::{sleep, timeout};
 
-use crate::support::{KillableBroker, admin_profile, connect, partition, record, until};
+use crate::support::{KillableBroker, admin_profile, connect, partition, record};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -31,7 +32,7 @@ async fn set_quota(admin: &Client, kind: QuotaKind, limit: Option<u64>) {
 }
 
 async fn wait_until_throttled(admin: &Client, kind: QuotaKind) {
-    until("a meter is throttled", async || {
+    wait_until("a meter is throttled", async || {
         let usage = admin.admin().quota_usage().await.expect("reported");
         let meter = usage.meters.into_iter().find(|meter| meter.kind == kind && meter.is_throttled)?;
         assert_eq!((meter.user, meter.client_id.as_deref()), (None, Some("app")));
@@ -162,7 +163,7 @@ async fn connections_beyond_the_quota_are_refused_except_for_administrators() {
     assert_eq!((meter.used, meter.limit, meter.refused_connections, meter.is_throttled), (2, 2, 1, true));
 
     earlier.close().await;
-    let _third = until("the closed connection makes room", async || guest("app").await.ok()).await;
+    let _third = wait_until("the closed connection makes room", async || guest("app").await.ok()).await;
     let acl =
         Acl { principal: "anonymous".into(), operation: AclOperation::Administer, prefix: String::new() };
     admin.admin().add_acl(acl).await.expect("granted");

@@ -7,11 +7,10 @@ use quire_client::{
     Client, ErrorCode, GroupConsumer, IsolationLevel, NewTopic, Offset, SendError, TransactionError,
     TransactionFilter, TransactionState, TransactionalProducer,
 };
+use quire_test_support::wait_within;
 use tokio::time::timeout;
 
-use crate::support::{KillableBroker, partition, read_to_end, record, record_values, until};
-
-const TIMEOUT: Duration = Duration::from_secs(30);
+use crate::support::{KillableBroker, TIMEOUT, partition, read_to_end, record, record_values};
 
 pub async fn start_producer(client: &Client, id: &str) -> TransactionalProducer {
     client.producer().transactional(id).start().await.expect("it starts")
@@ -29,7 +28,7 @@ pub async fn values(client: &Client, topic: &str, level: IsolationLevel) -> Vec<
 pub async fn committed_values(client: &Client, topic: &str) -> Vec<String> {
     let ending = TransactionFilter::default()
         .states([TransactionState::PrepareCommit, TransactionState::PrepareAbort]);
-    until("the markers are written", async || {
+    wait_within(TIMEOUT, "the markers are written", async || {
         let listed = client.admin().list_transactions(&ending).await.ok()?;
         (listed.transactions.is_empty() && listed.unknown.is_empty()).then_some(())
     })
@@ -160,7 +159,7 @@ async fn a_transaction_that_times_out_aborts_and_its_producer_continues() {
     let mut producer = builder.start().await.expect("it starts");
     let transaction = producer.transaction().await.expect("it begins");
     transaction.send("t", record("late")).await.expect("acknowledged");
-    until("it times out", async || {
+    wait_within(TIMEOUT, "it times out", async || {
         let described = rig.client.admin().describe_transaction("slow").await.ok()?;
         (described.state == TransactionState::CompleteAbort).then_some(())
     })
@@ -236,7 +235,7 @@ async fn a_member_that_rejoined_cannot_commit_what_it_read_before() {
     let mut consumer = builder.poll_interval(Duration::from_millis(500)).start().await.expect("it starts");
     assert_eq!(next_value(&mut consumer).await, "a");
     let mut transaction = producer.transaction().await.expect("it begins");
-    until("the member leaves", async || {
+    wait_within(TIMEOUT, "the member leaves", async || {
         rig.client.admin().describe_group("g").await.ok()?.members.is_empty().then_some(())
     })
     .await;
@@ -263,7 +262,7 @@ async fn offsets_that_are_confirmed_after_the_member_was_lost_abort() {
         early = early.or_else(|| adding.as_mut().now_or_never());
         admin.describe_group("g").await.expect("described");
     }
-    until("the member leaves", async || {
+    wait_within(TIMEOUT, "the member leaves", async || {
         admin.describe_group("g").await.ok()?.members.is_empty().then_some(())
     })
     .await;
@@ -282,7 +281,7 @@ async fn operators_list_and_describe_transactions() {
     let rig = KillableBroker::with_topic(2).await;
     let admin = rig.client.admin();
     let list = async |filter: TransactionFilter| -> Vec<String> {
-        let listed = until("all coordinators respond", async || {
+        let listed = wait_within(TIMEOUT, "all coordinators respond", async || {
             admin.list_transactions(&filter).await.ok().filter(|it| it.unknown.is_empty())
         })
         .await;

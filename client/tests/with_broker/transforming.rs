@@ -7,10 +7,11 @@ use std::time::Duration;
 use quire_client::{
     Client, GroupConsumerBuilder, NewTopic, Offset, SendError, TransactionError, TransformError,
 };
+use quire_test_support::wait_within;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
-use crate::support::{KillableBroker, ThreeBrokers, create_when_ready, partition, record, until};
+use crate::support::{KillableBroker, TIMEOUT, ThreeBrokers, create_when_ready, partition, record};
 use crate::transactions::{committed_values, start_producer};
 
 /// An instance that copies `t` to `out`.
@@ -40,7 +41,7 @@ impl Copier {
     }
 
     async fn wait_until_handled(&self, count: usize) {
-        until("records are handled", async || (self.handled.load(Ordering::Relaxed) >= count).then_some(()))
+        wait_within(TIMEOUT, "records are handled", async || self.handled.load(Ordering::Relaxed) >= count)
             .await;
     }
 
@@ -79,7 +80,7 @@ async fn write_input(client: &Client, range: std::ops::Range<u32>) {
 
 async fn wait_for_output(client: &Client, count: u32) {
     let is_complete = |values: &Vec<String>| values.len() >= count as usize;
-    let values = until("the output is committed", async || {
+    let values = wait_within(TIMEOUT, "the output is committed", async || {
         Some(committed_values(client, "out").await).filter(is_complete)
     })
     .await;
@@ -121,7 +122,7 @@ async fn the_loop_continues_the_work_of_dropped_and_fenced_instances() {
     let ended = zombie.task.await.expect("no panic");
     assert!(matches!(ended, Err(TransformError::Transaction(TransactionError::Fenced { .. }))), "{ended:?}");
     wait_for_output(&rig.client, 10).await;
-    until("the offsets pass the markers", async || {
+    wait_within(TIMEOUT, "the offsets pass the markers", async || {
         let offsets = rig.client.admin().describe_group("copy").await.ok()?.offsets;
         (offsets.iter().map(|it| it.offset).collect::<Vec<_>>() == [Offset(6); 2]).then_some(())
     })
@@ -152,7 +153,7 @@ async fn a_handlers_error_aborts_and_a_lost_partition_is_read_again() {
         producer.transform(impatient, wait_for_output(&rig.client, 10), async |read, transaction| {
             transaction.send("out", record(read.value.unwrap_or_default())).await?;
             if std::mem::take(&mut is_first) {
-                until("the member leaves", async || {
+                wait_within(TIMEOUT, "the member leaves", async || {
                     admin.describe_group("copy").await.ok()?.members.is_empty().then_some(())
                 })
                 .await;
@@ -171,7 +172,7 @@ async fn open_transactions_commit_after_their_coordinator_and_a_leader_are_kille
     let (mut producer, admin) = (start_producer(&client, "bank").await, client.admin());
     let (mut expected, mut killed) = (Vec::new(), None);
     for round in 0..2 {
-        until("all replicas are in sync", async || {
+        wait_within(TIMEOUT, "all replicas are in sync", async || {
             for topic in ["t", "__transaction_state"] {
                 let partitions = admin.describe_topic(topic).await.ok()?.partitions;
                 partitions.iter().all(|it| it.in_sync_replicas.len() == 3).then_some(())?;

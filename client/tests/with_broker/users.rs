@@ -2,19 +2,17 @@
 
 use std::os::unix::fs::PermissionsExt;
 use std::sync::mpsc;
-use std::time::Duration;
 
 use anyhow::{Context, Result};
 use quire_broker::config::PrincipalRule;
 use quire_broker::{Broker, Config};
 use quire_client::{Acl, AclOperation, Client, Error, ErrorCode, Position, Profile};
+use quire_test_support::wait_within;
 use quire_testing::TestBroker;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 use tokio::time::timeout;
 
-use crate::support::{admin_profile, connect, record};
-
-const TIMEOUT: Duration = Duration::from_secs(30);
+use crate::support::{TIMEOUT, admin_profile, connect, record};
 
 fn user_acl(operation: AclOperation) -> Acl {
     Acl { principal: "billing".into(), operation, prefix: "t".into() }
@@ -189,12 +187,7 @@ async fn an_external_authority_serves_beside_the_clusters_and_is_replaced_withou
 
     install(&new)?;
     let renewed = new.profile(&broker, "billing.example")?;
-    timeout(TIMEOUT, async {
-        while login(&renewed).await.is_err() {
-            tokio::time::sleep(Duration::from_millis(200)).await;
-        }
-    })
-    .await?;
+    wait_within(TIMEOUT, "the new certificate is accepted", async || login(&renewed).await.is_ok()).await;
     login_error(&old.profile(&broker, "billing.example")?.authority_pem(new.0.pem())).await;
     Ok(())
 }

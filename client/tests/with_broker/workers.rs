@@ -12,14 +12,14 @@ use quire_client::{
     GroupConsumerBuilder, HandlerError, NewTopic, Offset, PoolError, PoolStats, Record, WorkerPool,
 };
 use quire_protocol::rng::{Random, SplitMix64};
+use quire_test_support::wait_within;
 use quire_testing::TestBroker;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use crate::support::{Relay, fast_retry_config, partition, read_to_end, until};
+use crate::support::{Relay, TIMEOUT, fast_retry_config, partition, read_to_end};
 
 const MILLISECOND: Duration = Duration::from_millis(1);
-const TIMEOUT: Duration = Duration::from_secs(30);
 const QUICK_BACKOFF: Backoff = Backoff { first: MILLISECOND, longest: MILLISECOND };
 
 /// A short session makes heartbeats, and so rebalances, quick.
@@ -43,7 +43,7 @@ pub async fn committed_records(client: &Client) -> u64 {
 }
 
 async fn until_stats(pool: &WorkerPool, what: &str, is_reached: impl Fn(&PoolStats) -> bool) -> PoolStats {
-    until(what, async || Some(pool.stats()).filter(&is_reached)).await
+    wait_within(TIMEOUT, what, async || Some(pool.stats()).filter(&is_reached)).await
 }
 
 async fn dead_letters(client: &Client, topic: &str) -> Vec<ConsumedRecord> {
@@ -193,7 +193,7 @@ async fn blocked_hot_key_holds_up_commits_but_no_other_key() {
     let stats =
         until_stats(&pool, "the others pass", |stats| stats.processed == 1950 && stats.lag == 1995).await;
     assert_eq!((stats.in_hand, stats.running, stats.partitions), (50, 1, 1));
-    until("the commit reaches the hot key", async || {
+    wait_within(TIMEOUT, "the commit reaches the hot key", async || {
         (committed_records(rig.client()).await == 5).then_some(())
     })
     .await;
@@ -221,7 +221,7 @@ async fn full_pool_stays_a_member_and_cancels_handlers_after_the_drain_timeout()
             },
         );
     let stuck = started.await.expect("it starts");
-    until("both partitions hang", async || (live.count() == 2).then_some(())).await;
+    wait_within(TIMEOUT, "both partitions hang", async || live.count() == 2).await;
     let mut next = group(rig.client()).build().expect("valid settings");
     let repeated = timeout(TIMEOUT, next.next()).await.expect("in time").expect("a record");
     assert_eq!((repeated.offset, live.count()), (Offset(0), 1), "the handler ends before the release");
@@ -254,9 +254,9 @@ async fn fenced_member_cancels_its_handlers_and_rejoins() {
         Ok(())
     });
     let pool = started.await.expect("it starts");
-    until("the handler runs", async || (live.count() == 1).then_some(())).await;
+    wait_within(TIMEOUT, "the handler runs", async || live.count() == 1).await;
     relay.set_cut(true);
-    until("the handler is cancelled", async || (live.count() == 0).then_some(())).await;
+    wait_within(TIMEOUT, "the handler is cancelled", async || live.count() == 0).await;
     open.send_replace(true);
     relay.set_cut(false);
     until_stats(&pool, "the record is processed again", |stats| stats.processed >= 1).await;

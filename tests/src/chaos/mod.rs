@@ -13,7 +13,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use quire::drill::availability::percentile;
 use quire::drill::chaos::{RESUME_TIME_MAX, wait_for_writes};
 use quire::drill::checks::CheckReport;
@@ -25,16 +25,16 @@ use quire::drill::replicas::{self, ReplicaAssignment};
 use quire::drill::workload::{Workload, WorkloadConfig};
 use quire_client::{BrokerId, Client, PartitionDescription};
 use quire_engine::{Random, SplitMix64};
+use quire_test_support::{Retry, wait_within};
 use tempfile::TempDir;
 use tokio::sync::{Mutex, MutexGuard};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::timeout;
 
 use crate::process::quire_binary;
 
 /// Scales the rounds of a test: `few`, as `.ci/run` sets it, or `full`. It never decides whether a test runs.
 const ROUNDS_ENV_VAR: &str = "QUIRE_CHAOS";
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 static CLUSTER_LOCK: Mutex<()> = Mutex::const_new(());
 
@@ -250,15 +250,11 @@ impl Trial {
         what: &str,
         mut is_so: impl FnMut(&[PartitionDescription]) -> bool,
     ) -> Result<()> {
-        let deadline = Instant::now() + WAIT_TIMEOUT;
-        loop {
-            let found = partitions_of(client, topic).await;
-            match &found {
-                Ok(partitions) if is_so(partitions) => return Ok(()),
-                Ok(_) | Err(_) if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
-                _ => bail!("{}: {what}: {found:?}", self.describe()),
-            }
-        }
+        let waited = wait_within(WAIT_TIMEOUT, what, async || match partitions_of(client, topic).await {
+            Ok(partitions) if is_so(&partitions) => Ok(Retry(Ok(()))),
+            found => Ok(Retry(Err(anyhow!("{found:?}")))),
+        });
+        waited.await.with_context(|| self.describe())
     }
 
     /// Waits until other brokers lead all partitions.

@@ -19,6 +19,9 @@ const ASYNC_AND_NETWORK: &[&str] =
 
 const FORBIDDEN_IN_TOOLS: &[&str] = &["memmap2", "quinn", "rustls"];
 
+/// These crates may use everything.
+const UNPUBLISHED: [&str; 3] = ["tests", "tests/support", "benches"];
+
 const CRATE_RULES: &[CrateRules] = &[
     CrateRules { folder: "protocol", may_use: &[], may_not_touch: ASYNC_AND_NETWORK },
     CrateRules {
@@ -137,14 +140,13 @@ fn every_crate_has_its_rules() {
     let members: BTreeSet<_> =
         members.as_array().expect("a list").iter().filter_map(|m| m.as_str().map(str::to_owned)).collect();
     let ruled = CRATE_RULES.iter().map(|krate| krate.folder.to_owned());
-    // Tests and benches may use everything.
-    let known: BTreeSet<_> = ruled.chain(["tests".to_owned(), "benches".to_owned()]).collect();
+    let known: BTreeSet<_> = ruled.chain(UNPUBLISHED.map(str::to_owned)).collect();
     assert_eq!(members, known);
 }
 
 #[test]
 fn dependency_versions_come_from_the_workspace() {
-    for folder in CRATE_RULES.iter().map(|krate| krate.folder).chain(["tests", "benches"]) {
+    for folder in CRATE_RULES.iter().map(|krate| krate.folder).chain(UNPUBLISHED) {
         let manifest = read_manifest(folder);
         for section in ["dependencies", "dev-dependencies", "build-dependencies"] {
             let Some(table) = manifest.get(section).and_then(Value::as_table) else { continue };

@@ -6,15 +6,13 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use quire_broker::config::HostPort;
 use quire_broker::{Broker, KafkaProbe};
 use quire_client::quota::{QuotaChange, QuotaEntity, QuotaKind};
 use quire_client::{Client, NewTopic, Record};
-use quire_tests::embedded::EmbeddedCluster;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
-use tokio::time::{Instant, sleep, timeout};
+use quire_test_support::{EmbeddedCluster, Retry, http_get, wait_until};
+use tokio::time::timeout;
 
 use crate::generated::{assert_generated, manual_pages, read, table};
 
@@ -48,21 +46,21 @@ async fn the_manual_has_each_metric() -> Result<()> {
     let restored = tempfile::tempdir()?;
     cluster.brokers.push(timeout(TIMEOUT, start_with_hanging_transaction(restored.path())).await??);
 
-    let (mut metrics, deadline) = (BTreeMap::<String, Metric>::new(), Instant::now() + TIMEOUT);
-    loop {
+    let mut metrics = BTreeMap::<String, Metric>::new();
+    wait_until("each metric has a series", async || {
         for broker in &cluster.brokers {
             let address = broker.admin_address().context("no admin server")?;
-            collect_metrics(&mut metrics, &timeout(TIMEOUT, scrape(address)).await??);
+            collect_metrics(&mut metrics, &http_get(address, "/metrics", 200).await?);
         }
         let empty: Vec<_> =
             metrics.iter().filter(|(_, it)| it.labels.is_none()).map(|(name, _)| name).collect();
         // Only the controller reports this one, and a new controller may not be active yet.
-        if empty.is_empty() && metrics.contains_key("quire_cluster_partitions") {
-            break;
-        }
-        ensure!(Instant::now() < deadline, "the test must cause a series of {empty:?}");
-        sleep(Duration::from_millis(100)).await;
-    }
+        let is_whole = empty.is_empty() && metrics.contains_key("quire_cluster_partitions");
+        Ok(Retry(
+            is_whole.then_some(()).with_context(|| format!("the test must cause a series of {empty:?}")),
+        ))
+    })
+    .await?;
 
     let rows = metrics.into_iter().map(|(name, Metric { kind, help, labels })| {
         let labels: Vec<_> = labels.iter().flatten().map(|label| format!("`{label}`")).collect();
@@ -123,14 +121,6 @@ async fn start_with_hanging_transaction(data: &Path) -> Result<Broker> {
     fs::create_dir(&dir)?;
     backup.into_iter().try_for_each(|(path, bytes)| fs::write(path, bytes))?;
     Ok(start().await?)
-}
-
-async fn scrape(address: SocketAddr) -> Result<String> {
-    let mut stream = TcpStream::connect(address).await?;
-    stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").await?;
-    let mut response = String::new();
-    stream.read_to_string(&mut response).await?;
-    Ok(response.split_once("\r\n\r\n").context("no body")?.1.to_owned())
 }
 
 /// Adds the metrics of a page in Prometheus's text format.

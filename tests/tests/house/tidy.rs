@@ -22,6 +22,7 @@ const CRATE_FOLDERS: &[&str] = &[
     "tools/bench/",
     "benches/",
     "tests/",
+    "tests/support/",
 ];
 
 const ROOT_ENTRIES: &[&str] = &[

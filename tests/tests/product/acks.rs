@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
 use quire_client::{NewTopic, PartitionIndex, Record};
+use quire_test_support::wait_until;
 use quire_tests::process::{require_strace, start_standalone};
 
 const RECORDS: usize = 40;
@@ -61,14 +62,10 @@ fn parse_strace(trace: &str, topics: &Path) -> Vec<Syscall> {
 
 /// Reads the trace once it is complete: strace exits shortly after the traced process.
 async fn read_finished_strace(path: &Path) -> Result<String> {
-    for _ in 0..500 {
-        let trace = std::fs::read_to_string(path)?;
-        if trace.trim_end().ends_with("+++") {
-            return Ok(trace);
-        }
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-    anyhow::bail!("strace did not finish its trace")
+    wait_until("strace finishes its trace", async || {
+        Ok(Some(std::fs::read_to_string(path)?).filter(|trace| trace.trim_end().ends_with("+++")))
+    })
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -6,16 +6,16 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, anyhow, ensure};
 use quire::drill::cluster::{FirstStart, Node};
 use quire_client::{BrokerState, Client, NewTopic, OpenTransaction, PartitionIndex, Position, Record};
 use quire_protocol::TRANSACTIONS_TOPIC;
+use quire_test_support::{Retry, copy_all, eventually, wait_until};
 use quire_tests::chaos::lock_cluster;
 use quire_tests::load::{self, Producers, TOPIC};
 use quire_tests::process::{node_setup, quire_binary};
-use tokio::time::{Instant, sleep};
 
-use crate::support::{TIMEOUT, copy_all, eventually, start_three};
+use crate::support::{TIMEOUT, start_three};
 
 const PARTITIONS: u32 = 4;
 const BROKERS: u32 = 3;
@@ -24,7 +24,6 @@ const GROUP: &str = "billing";
 const ACKS_PER_STEP: (u64, u64) = (2_000, 500);
 /// Records that the group commits before the backup.
 const COMMITTED_RECORDS: usize = 700;
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Starts brokers from the copies on new ports, connected by `network.moved_peers`.
 async fn start_from_copies(folder: &Path) -> Result<Vec<Node>> {
@@ -57,21 +56,20 @@ fn run_quire(copies: &Path, args: &[&str]) -> Result<()> {
 async fn wait_in_sync(client: &Client, copies: &Path) -> Result<()> {
     let data = copies.join("broker-1");
     run_quire(copies, &["cluster", "profile", "--data", &data.to_string_lossy()])?;
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
+    wait_until("all replicas are in sync", async || {
         let status = client.admin().cluster_status().await;
         if let Ok(status) = &status
             && status.brokers.iter().all(|broker| broker.state == BrokerState::Unfenced)
         {
             match (status.offline, status.under_replicated) {
-                (0, 0) => return Ok(()),
+                (0, 0) => return Ok(Retry(Ok(()))),
                 (0, _) => {}
                 _ => run_quire(copies, &["cluster", "elect", "--yes"])?,
             }
         }
-        ensure!(Instant::now() < deadline, "a replica is not in sync: {status:?}");
-        sleep(POLL_INTERVAL).await;
-    }
+        Ok(Retry(Err(anyhow!("{status:?}"))))
+    })
+    .await
 }
 
 /// Consumes and commits some records. Returns the committed offsets.

@@ -3,11 +3,11 @@
 use std::fs;
 use std::path::Path;
 use std::process::Command;
-use std::time::{Duration, Instant};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use quire::drill::cluster::{Cluster, ClusterSetup};
 use quire_client::BrokerId;
+use quire_test_support::wait_until;
 use quire_tests::process::{FakeClock, quire_binary};
 use serde_json::Value;
 
@@ -58,14 +58,12 @@ impl FakeClockCluster<'_> {
         ahead.set_offset(days * DAY_SECONDS)?;
         let node = &mut self.cluster.nodes_mut()[1];
         let certificate = node.data().join("tls/broker.pem");
-        let (before, began) = (fs::read(&certificate)?, Instant::now());
+        let before = fs::read(&certificate)?;
         node.kill()?;
         node.set_wrapper(ahead.command_prefix());
         node.start()?;
-        while fs::read(&certificate)? == before {
-            ensure!(began.elapsed() < Duration::from_secs(60), "no renewal: {}", node.log_tail());
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+        let renewed = wait_until("the renewal", async || Ok(fs::read(&certificate)? != before)).await;
+        renewed.with_context(|| node.log_tail())?;
         node.kill()?;
         node.set_wrapper(self.clock.command_prefix());
         Ok(self.cluster.heal().await?)
@@ -83,12 +81,8 @@ impl FakeClockCluster<'_> {
     }
 
     async fn wait_for_ca(&self, what: &str, condition: impl Fn(&Value) -> bool) -> Result<()> {
-        let began = Instant::now();
-        while !condition(&self.ca_status()?) {
-            ensure!(began.elapsed() < Duration::from_secs(60), "{what}: {}", self.ca_status()?);
-            tokio::time::sleep(Duration::from_millis(250)).await;
-        }
-        Ok(())
+        let waited = wait_until(what, async || Ok(condition(&self.ca_status()?))).await;
+        waited.with_context(|| format!("{:?}", self.ca_status()))
     }
 }
 

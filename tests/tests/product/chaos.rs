@@ -8,6 +8,7 @@ use quire::drill::availability::percentile;
 use quire::drill::cluster::Node;
 use quire::drill::relay::Conditions;
 use quire_client::{BrokerId, ErrorCode, NewTopic, PartitionDescription, PartitionIndex, Record};
+use quire_test_support::wait_until;
 use quire_tests::chaos::{Trial, rounds};
 use quire_tests::power_loss::{LossyDisk, SmallDisk};
 use quire_tests::process::{FailingSyncs, require_strace};
@@ -196,11 +197,8 @@ async fn failed_syncs() -> Result<()> {
         let process = trial.node(failing)?.pid().context("it runs")?;
         let before = trial.count_in_logs("a disk operation failed");
         let syncs = FailingSyncs::fail_next(process)?;
-        let end = Instant::now() + Duration::from_secs(10);
-        while trial.count_in_logs("a disk operation failed") == before {
-            ensure!(Instant::now() < end, "no sync failed: the test is vacuous");
-            sleep(ms(20)).await;
-        }
+        wait_until("a sync fails", async || Ok(trial.count_in_logs("a disk operation failed") != before))
+            .await?;
         trial.wait_for_writes().await?;
         drop(syncs);
         failed += trial.count_in_logs("a disk operation failed") - before;

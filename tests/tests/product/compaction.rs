@@ -7,10 +7,11 @@ use anyhow::{Context, Result, ensure};
 use quire::drill::cluster::{Cluster, ClusterSetup};
 use quire_client::{BrokerId, Client, NewTopic, PartitionDescription, PartitionIndex, Position, Record};
 use quire_engine::{Random, SplitMix64};
+use quire_test_support::eventually;
 use quire_tests::process::quire_binary;
 use tokio::time::Instant;
 
-use crate::support::{eventually, start_three};
+use crate::support::start_three;
 
 const TOPIC: &str = "state";
 const PARTITION: PartitionIndex = PartitionIndex(0);

@@ -4,24 +4,22 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use quire::drill::cluster::{Cluster, ClusterError, FirstStart, Node};
 use quire_client::{BrokerId, Client, NewTopic};
+use quire_test_support::{copy_all, wait_until};
 use quire_tests::chaos::lock_cluster;
 use quire_tests::load::{ProducerControl, SendLog, TOPIC};
 use quire_tests::process::node_setup;
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, sleep};
 
-use crate::support::{TIMEOUT, copy_all, start_three, verify_produced, wait_in_sync};
+use crate::support::{start_three, verify_produced, wait_in_sync};
 
 const PARTITIONS: u32 = 4;
 const BROKERS: [BrokerId; 3] = [BrokerId(1), BrokerId(2), BrokerId(3)];
 /// Records acknowledged before the snapshot, and before the stop.
 const ACKS_PER_STEP: (u64, u64) = (1_000, 5_000);
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Three brokers under a load of numbered, fully replicated records.
 struct LoadedCluster {
@@ -50,15 +48,10 @@ impl LoadedCluster {
     }
 
     async fn wait_for_voters(&self) -> Result<()> {
-        let deadline = Instant::now() + TIMEOUT;
-        loop {
-            let status = self.client.admin().cluster_status().await?;
-            if status.voters.len() == BROKERS.len() {
-                return Ok(());
-            }
-            ensure!(Instant::now() < deadline, "a broker does not vote: {status:?}");
-            sleep(POLL_INTERVAL).await;
-        }
+        wait_until("all brokers vote", async || {
+            Ok(self.client.admin().cluster_status().await?.voters.len() == BROKERS.len())
+        })
+        .await
     }
 
     /// Stops the load and verifies every acknowledged record.

@@ -10,11 +10,12 @@ use anyhow::{Context, Result, ensure};
 use quire_client::{Client, NewTopic, Offset, PartitionIndex, Position, Record};
 use quire_engine::{Random, SplitMix64};
 use quire_storage::disk::{Disk, OpenMode, OsDisk};
+use quire_test_support::eventually;
 use quire_tests::load::{self, ProducerControl, TOPIC};
 use quire_tests::power_loss::{LossyDisk, SmallDisk};
 use quire_tests::process::start_standalone;
 
-use crate::support::{TIMEOUT, eventually};
+use crate::support::TIMEOUT;
 
 const MIB: u64 = 1024 * 1024;
 const PARTITIONS: u32 = 4;

@@ -10,12 +10,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use flate2::read::GzDecoder;
 use quire::drill::cluster::{Cluster, ClusterSetup};
 use quire_client::{BrokerId, Client, NewTopic, Offset, PartitionIndex, Record, Timestamp, TopicPartition};
 use quire_engine::{Random, SplitMix64};
 use quire_protocol::{OFFSETS_TOPIC, limits};
+use quire_test_support::{Retry, wait_within};
 use quire_tests::chaos::rounds;
 use quire_tests::process::quire_binary;
 use quire_tests::repository::repo_root;
@@ -183,10 +184,8 @@ async fn move_coordinators(client: &Client, to: BrokerId) -> Result<()> {
 
 /// Waits until both groups have committed everything.
 async fn wait_caught_up(client: &Client, events: u64) -> Result<()> {
-    let end = Instant::now() + CATCH_UP_TIME_MAX;
-    let mut left = String::new();
-    while Instant::now() < end {
-        left.clear();
+    wait_within(CATCH_UP_TIME_MAX, "the groups process everything", async || {
+        let mut left = String::new();
         for group in GROUPS {
             let Ok(described) = client.admin().describe_group(group).await else {
                 left.push_str("a coordinator is away; ");
@@ -202,12 +201,9 @@ async fn wait_caught_up(client: &Client, events: u64) -> Result<()> {
                 left.push_str(&format!("{group}: {committed} committed, {lag} left: {described:?}; "));
             }
         }
-        if left.is_empty() {
-            return Ok(());
-        }
-        sleep(Duration::from_millis(200)).await;
-    }
-    bail!("the groups did not process everything in {CATCH_UP_TIME_MAX:?}: {left}")
+        Ok(Retry(left.is_empty().then_some(()).context(left)))
+    })
+    .await
 }
 
 /// Returns the totals of the distinct records in `outputs`, and the number of duplicates.

@@ -9,16 +9,14 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use quire::drill::ports::reserve_address;
 use quire_broker::config::FirstStart;
 use quire_broker::{Broker, Config};
 use quire_client::{Client, NewTopic, PartitionIndex, Position, Record};
 use quire_engine::{Random, SplitMix64};
-use quire_tests::embedded::EmbeddedCluster;
+use quire_test_support::{EmbeddedCluster, Retry, http_get, reserve_address, wait_until};
 use tempfile::TempDir;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
-use crate::operator::http_get;
 use crate::support::{TIMEOUT, until};
 
 const TOPIC: &str = "flights";
@@ -125,21 +123,15 @@ impl TestCluster {
     async fn produce_and_verify(&self, records: &mut u64) -> Result<()> {
         produce(&self.client, *records, *records + 5).await?;
         *records += 5;
-        let deadline = Instant::now() + TIMEOUT;
         for partition in 0..PARTITIONS {
-            loop {
-                match verify_partition(&self.client, partition).await {
-                    Ok(found) => {
-                        ensure!(found == *records, "{found} of {records} are there");
-                        break;
-                    }
+            let found =
+                wait_until("it is read", async || match verify_partition(&self.client, partition).await {
                     // The leader may have changed.
-                    Err(error) if is_read_failure(&error) && Instant::now() < deadline => {
-                        sleep(Duration::from_millis(50)).await;
-                    }
-                    Err(error) => return Err(error),
-                }
-            }
+                    Err(error) if is_read_failure(&error) => Ok(Retry(Err(error))),
+                    found => Ok(Retry(Ok(found?))),
+                })
+                .await?;
+            ensure!(found == *records, "{found} of {records} are there");
         }
         Ok(())
     }

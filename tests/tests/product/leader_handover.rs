@@ -7,13 +7,14 @@ use std::sync::atomic::Ordering;
 use anyhow::{Context, Result, ensure};
 use quire::drill::cluster::{Cluster, ClusterSetup};
 use quire_client::{BrokerId, Client, ClusterReport, NewTopic, PartitionDescription, PartitionIndex};
+use quire_test_support::eventually;
 use quire_tests::load::{ProducerControl, SendLog, TOPIC};
 use quire_tests::power_loss::SmallDisk;
 use quire_tests::process::{FailingSyncs, quire_binary, require_strace};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use crate::support::{describe_partitions, poll_until_some, until, verify_produced};
+use crate::support::{describe_partitions, until, verify_produced};
 
 const MIB: u64 = 1024 * 1024;
 const PARTITIONS: u32 = 2;
@@ -68,8 +69,9 @@ impl LoadedCluster {
     async fn wait_for_handover(&mut self) -> Result<String> {
         let began = Instant::now();
         let client = self.client.clone();
-        let why = poll_until_some("it does not report that it cannot write", async || {
-            Ok(unwritable_reason(&client.admin().cluster_report().await?).map(str::to_owned))
+        let why = eventually(async || {
+            let report = client.admin().cluster_report().await?;
+            unwritable_reason(&report).map(str::to_owned).context("it does not report that it cannot write")
         })
         .await?;
         let reported_after = began.elapsed();

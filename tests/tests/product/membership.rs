@@ -9,14 +9,14 @@ use futures_util::future::try_join_all;
 use quire::drill::cluster::{ClusterError, FirstStart, Node};
 use quire::drill::relay::Conditions;
 use quire_client::{BrokerId, Client, PartitionIndex, Record};
+use quire_test_support::{eventually, http_get};
 use quire_tests::chaos::lock_cluster;
 use quire_tests::process::{FailingSyncs, require_strace};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UnixDatagram};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::operator::{Operator, ensure_contains, env_prefix, http_get};
-use crate::support::eventually;
+use crate::operator::{Operator, ensure_contains, env_prefix};
 
 async fn ensure_not_ready(node: &Node, why: &str) -> Result<()> {
     eventually(async || ensure_contains(http_get(node.admin(), "/readyz", 503).await?, why)).await?;

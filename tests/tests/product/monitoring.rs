@@ -7,12 +7,11 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
-use quire::drill::ports::reserve_address;
+use quire_test_support::{eventually, http_get, reserve_address};
 use quire_tests::repository::repo_root;
 use serde_json::{Value, json};
 
-use crate::operator::{Operator, ensure_contains, http_get};
-use crate::support::eventually;
+use crate::operator::{Operator, ensure_contains};
 
 fn shipped_file(name: &str) -> PathBuf {
     repo_root().join("config/monitoring").join(name)

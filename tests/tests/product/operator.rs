@@ -1,18 +1,15 @@
 //! A cluster of processes, driven through the command line and the admin servers.
 
-use std::net::SocketAddr;
-
 use anyhow::{Context, Result, ensure};
 use quire::drill::cluster::{Cluster, ClusterSetup, FirstStart, Node};
 use quire_client::BrokerId;
+use quire_test_support::eventually;
 use quire_tests::process::{node_setup, quire_binary};
 use serde_json::Value;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::process::Command;
 use tokio::time::timeout;
 
-use crate::support::{TIMEOUT, eventually};
+use crate::support::TIMEOUT;
 
 pub struct Operator {
     pub cluster: Cluster,
@@ -99,14 +96,4 @@ pub fn env_prefix(settings: &[&str]) -> Vec<String> {
 pub fn ensure_contains(text: String, expected: &str) -> Result<String> {
     ensure!(text.contains(expected), "no {expected:?} in:\n{text}");
     Ok(text)
-}
-
-/// Sends an HTTP GET, checks the status and returns the body.
-pub async fn http_get(address: SocketAddr, path: &str, status: u16) -> Result<String> {
-    let mut stream = TcpStream::connect(address).await?;
-    stream.write_all(format!("GET {path} HTTP/1.0\r\nHost: {address}\r\n\r\n").as_bytes()).await?;
-    let mut response = String::new();
-    timeout(TIMEOUT, stream.read_to_string(&mut response)).await??;
-    ensure!(response.split(' ').nth(1) == Some(&status.to_string()), "{path}: {response}");
-    Ok(response.split_once("\r\n\r\n").context("no body")?.1.to_owned())
 }

@@ -15,7 +15,7 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use quire::drill::ports::reserve_address;
+use quire_test_support::reserve_address;
 use quire_tests::process::quire_binary;
 use quire_tests::repository::repo_root;
 

@@ -5,10 +5,9 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use quire::drill::relay::Conditions;
 use quire_client::{BrokerId, Client, Consumer, GroupConsumer, NewTopic, Offset, PartitionIndex, Position};
+use quire_test_support::eventually;
 use quire_tests::chaos::Trial;
 use tokio::time::timeout;
-
-use crate::support::eventually;
 
 const BROKERS: [BrokerId; 3] = [BrokerId(1), BrokerId(2), BrokerId(3)];
 const PARTITION: PartitionIndex = PartitionIndex(0);

@@ -3,10 +3,11 @@
 use anyhow::{Context, Result, ensure};
 use quire::drill::relay::Conditions;
 use quire_client::{BrokerId, Client, Condition, NewTopic, Offset, PartitionIndex, Position, Record};
+use quire_test_support::eventually;
 use quire_tests::load::TOPIC;
 
 use crate::operator::Operator;
-use crate::support::{describe_partitions, eventually, until, wait_in_sync};
+use crate::support::{describe_partitions, until, wait_in_sync};
 
 const KEY: &str = "k";
 const PARTITION: PartitionIndex = PartitionIndex(0);

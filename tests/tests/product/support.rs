@@ -1,16 +1,15 @@
-//! Set-up, polling and verification that several tests share.
+//! Set-up and verification that several tests share.
 
 use std::path::Path;
 use std::time::Duration;
-use std::{fs, io};
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use quire::drill::cluster::{Cluster, ClusterSetup};
 use quire_client::{Client, PartitionDescription};
+use quire_test_support::{Attempt, eventually};
 use quire_tests::load::{self, SendLog, TOPIC};
 use quire_tests::process::quire_binary;
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, sleep};
 
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -20,50 +19,9 @@ pub async fn start_three(folder: &Path) -> Result<(Cluster, Client)> {
     Ok((cluster, client))
 }
 
-/// Copies like `cp -r`, skipping files that disappear meanwhile.
-pub fn copy_all(from: &Path, to: &Path) -> io::Result<()> {
-    fs::create_dir_all(to)?;
-    for entry in fs::read_dir(from)? {
-        let entry = entry?;
-        let to = to.join(entry.file_name());
-        let copied = match entry.file_type()?.is_dir() {
-            true => copy_all(&entry.path(), &to),
-            false => fs::copy(entry.path(), &to).map(drop),
-        };
-        match copied {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            copied => copied?,
-        }
-    }
-    Ok(())
-}
-
-/// Retries until an attempt succeeds. Returns the last error after the timeout.
-pub async fn eventually<T>(mut attempt: impl AsyncFnMut() -> Result<T>) -> Result<T> {
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        match attempt().await {
-            Err(_) if Instant::now() < deadline => sleep(Duration::from_millis(200)).await,
-            outcome => return outcome,
-        }
-    }
-}
-
-/// Polls until a value is returned. Errors are retried until the timeout.
-pub async fn poll_until_some<T>(what: &str, mut poll: impl AsyncFnMut() -> Result<Option<T>>) -> Result<T> {
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        match poll().await {
-            Ok(Some(found)) => return Ok(found),
-            Ok(None) | Err(_) if Instant::now() < deadline => sleep(Duration::from_millis(50)).await,
-            Ok(None) => bail!("{what}: not within {TIMEOUT:?}"),
-            Err(error) => return Err(error.context(what.to_owned())),
-        }
-    }
-}
-
+/// Like [`eventually`], for a condition.
 pub async fn until(what: &str, mut condition: impl AsyncFnMut() -> Result<bool>) -> Result<()> {
-    poll_until_some(what, async || Ok(condition().await?.then_some(()))).await
+    eventually(async || condition().await?.check()).await.context(what.to_owned())
 }
 
 pub async fn describe_partitions(client: &Client) -> Result<Vec<PartitionDescription>> {

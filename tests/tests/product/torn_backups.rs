@@ -8,10 +8,9 @@ use anyhow::{Context, Result, ensure};
 use quire_broker::Broker;
 use quire_client::{Client, NewTopic, Offset, PartitionIndex, Record, TopicPartition, TransactionalProducer};
 use quire_protocol::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
+use quire_test_support::{copy_all, eventually};
 use quire_tests::load::TOPIC;
 use tempfile::TempDir;
-
-use crate::support::{copy_all, eventually};
 
 /// A standalone broker, of which one topic is restored from an earlier moment.
 struct Scenario {

@@ -6,16 +6,16 @@ use std::sync::{Arc, Mutex};
 
 use anyhow::{Context, Result, ensure};
 use prost::Message;
-use quire::drill::ports::reserve_address;
 use quire_broker::traces::TraceParent;
 use quire_broker::traces::otlp::{Attribute, Request, Span};
 use quire_client::{Client, Compression, Header, Record, Timestamp};
 use quire_protocol::batch::BatchBuilder;
+use quire_test_support::{http_get, reserve_address};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tracing_subscriber::fmt::format::FmtSpan;
 
-use crate::operator::{Operator, ensure_contains, http_get};
+use crate::operator::{Operator, ensure_contains};
 
 type Spans = Arc<Mutex<Vec<Span>>>;
 

@@ -22,7 +22,7 @@ use quinn::{AsyncUdpSocket, UdpPoller};
 use quire_broker::{Broker, Builder};
 use quire_client::{Client, ClientConfig, NewTopic, PartitionIndex, Record};
 use quire_storage::disk::{CrashOptions, SimDisk};
-use quire_tests::embedded::EmbeddedCluster;
+use quire_test_support::EmbeddedCluster;
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
 

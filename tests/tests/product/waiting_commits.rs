@@ -2,10 +2,11 @@
 
 use anyhow::{Result, ensure};
 use quire_client::{BrokerId, NewTopic, PartitionIndex, Record};
+use quire_test_support::eventually;
 use serde_json::{Value, json};
 
 use crate::operator::{Operator, ensure_contains};
-use crate::support::{eventually, until};
+use crate::support::until;
 
 const ID: &str = "bank-1";
 

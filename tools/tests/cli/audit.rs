@@ -2,10 +2,11 @@
 
 use std::path::Path;
 
+use quire_test_support::block_until;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::support::{Dev, Home, dev_args, path, text, wait_until, words};
+use crate::support::{Dev, Home, dev_args, path, text, words};
 
 #[test]
 fn without_auditing_the_command_says_how_to_enable_it() {
@@ -19,7 +20,7 @@ fn audit_log_is_filtered_followed_and_verified() {
     let home = Home::new();
     let (data, profile) = (home.path().join("data"), home.path().join("billing.toml"));
     let mut broker = home.spawn_with(&dev_args(&data), &[("QUIRE_AUDIT_ENABLED", Path::new("true"))]);
-    wait_until("the broker audits", || home.stdout_unchecked(&["audit"]).contains("audit.start"));
+    block_until("the broker audits", || home.stdout_unchecked(&["audit"]).contains("audit.start"));
     let mut follower = home.spawn(&words("audit --follow --action topic.create,topic.delete --result ok"));
     home.stdout(&words("topic create flights"));
     assert!(follower.line().starts_with("TIME "));
@@ -42,7 +43,7 @@ fn audit_log_is_filtered_followed_and_verified() {
         home.expect_failure(&as_billing, 4).contains("quire acl add billing consume --topic __quire_audit")
     );
     home.stdout(&words("acl add billing consume --topic __quire_audit"));
-    wait_until("the refusal is recorded", || !home.json(&as_billing).is_empty());
+    block_until("the refusal is recorded", || !home.json(&as_billing).is_empty());
     let refusal = &home.json(&as_billing)[0];
     assert_eq!(
         [&refusal["action"], &refusal["resource"]],

@@ -2,9 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
+use quire_test_support::block_until;
 use rustix::process::Signal;
 
-use crate::support::{ChildProcess, Home, numbered, path, text, wait_until};
+use crate::support::{ChildProcess, Home, numbered, path, text};
 use crate::three::ThreeBrokers;
 
 const FREE_PORTS: [&str; 5] = ["--listen", "127.0.0.1:0", "--peer-listen", "127.0.0.1:0", "--no-admin"];
@@ -23,7 +24,7 @@ fn start(home: &Home, broker: u32, flags: &[&str]) -> ChildProcess {
 }
 
 fn wait_for_file(file: &Path) {
-    wait_until(&format!("{} exists", file.display()), || file.exists());
+    block_until(&format!("{} exists", file.display()), || file.exists());
 }
 
 /// Waits until a broker serves, and returns its client address.
@@ -51,7 +52,7 @@ fn profile_address_count(home: &Home, broker: u32) -> usize {
 fn profile_lists_all_brokers_for_failover() {
     let mut three = ThreeBrokers::start();
     // Each broker adds later brokers to the profile in its data directory.
-    wait_until("each profile has all brokers", || {
+    block_until("each profile has all brokers", || {
         (1..=3).all(|broker| profile_address_count(&three.home, broker) >= 3)
     });
     // A profile from when the cluster had one broker is updated.
@@ -85,7 +86,7 @@ fn init_and_two_joins_form_a_replicated_cluster() {
     let mut brokers = vec![start(&home, 1, &["--init"])];
     let token_file = data_dir(&home, 1).join("join-token");
     // The broker creates the file before it writes the token.
-    wait_until("the token is written", || {
+    block_until("the token is written", || {
         std::fs::read_to_string(&token_file).is_ok_and(|token| token.ends_with('\n'))
     });
     let token = std::fs::read_to_string(&token_file).expect("it is whole");

@@ -5,10 +5,11 @@ use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use quire_client::{Client, Profile, Record};
+use quire_test_support::block_until;
 use rustix::process::Signal;
 
 use crate::dev_console::{Browser, assert_responds};
-use crate::support::{Dev, wait_until, words};
+use crate::support::{Dev, words};
 
 /// Returns the events of a console stream up to the line that contains `last`.
 fn events_until(lines: &mut Lines<BufReader<TcpStream>>, last: &str) -> String {
@@ -81,7 +82,7 @@ fn readers_stop_at_an_open_transaction_and_name_it() {
     assert!(warning.contains("waits") && warning.contains("is still open"), "{warning}");
     conditional.signal(Signal::KILL);
     conditional.end();
-    wait_until("the transaction is named", || {
+    block_until("the transaction is named", || {
         run("group explain g").0.contains("transaction \"billing-1\" of user")
     });
     assert!(run("group explain g").0.contains("committed reads stop at offset 4"));
@@ -124,7 +125,7 @@ fn readers_stop_at_an_open_transaction_and_name_it() {
 
     // risingwave#24720: a consumer that commits the offset after its last record stays before the marker.
     run("group reset g --topic t --to 5 --yes");
-    wait_until("no record waits", || run("group explain g").0.contains("it has processed all records"));
+    block_until("no record waits", || run("group explain g").0.contains("it has processed all records"));
     assert!(run("group describe g").0.contains("lag 0 records"));
     run("group reset g --topic t --to 4 --yes");
     assert!(run("group describe g").0.contains("lag 2 records"));

@@ -3,7 +3,9 @@
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream, UdpSocket};
 
-use crate::support::{Dev, Home, wait_until, words};
+use quire_test_support::block_until;
+
+use crate::support::{Dev, Home, words};
 
 /// A signed-in HTTP client.
 pub struct Browser {
@@ -94,12 +96,12 @@ fn a_stopped_broker_returns_on_its_addresses_and_ctrl_c_is_clean_during_a_stop()
     dev.home.run_with_stdin(&["produce", "orders"], "a\nb\n");
 
     assert_responds(browser.change("start", 1), "Broker 1 has started.");
-    wait_until("all is well", || dev.home.status(&[])["is_well"] == true);
+    block_until("all is well", || dev.home.status(&[])["is_well"] == true);
     assert!(UdpSocket::bind(address("address")).is_err(), "the broker has its port again");
     assert!(TcpStream::connect(address("admin")).is_ok() && TcpStream::connect(address("kafka")).is_ok());
 
     let _stopping = browser.change("stop", 3);
-    wait_until("broker 3 stops", || dev.home.status(&[])["brokers"][2]["state"] != "serving");
+    block_until("broker 3 stops", || dev.home.status(&[])["brokers"][2]["state"] != "serving");
     let data = std::path::PathBuf::from(dev.ready["data"].as_str().expect("a path"));
     let (_home, last) = dev.stop();
     assert!(last.contains("console: broker 3 stopping: ") && !last.contains("NOT clean"), "{last}");

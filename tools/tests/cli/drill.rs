@@ -3,10 +3,11 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use quire_test_support::block_until;
 use rustix::process::{Pid, Signal, test_kill_process};
 use serde_json::Value;
 
-use crate::support::{Dev, Home, path, text, wait_until};
+use crate::support::{Dev, Home, path, text};
 
 fn child_pids(parent: u32) -> Vec<Pid> {
     let threads = std::fs::read_dir(format!("/proc/{parent}/task")).into_iter().flatten().flatten();
@@ -17,7 +18,7 @@ fn child_pids(parent: u32) -> Vec<Pid> {
 
 fn first_children(parent: u32) -> Vec<Pid> {
     let mut found = Vec::new();
-    wait_until("a broker starts", || {
+    block_until("a broker starts", || {
         found = child_pids(parent);
         !found.is_empty()
     });
@@ -140,7 +141,7 @@ fn no_broker_outlives_a_drill_that_is_killed() {
         // A zombie process has exited too.
         let stat = format!("/proc/{}/stat", broker.as_raw_nonzero());
         let is_zombie = || std::fs::read_to_string(&stat).is_ok_and(|stat| stat.contains(") Z "));
-        wait_until("it ends", || test_kill_process(broker).is_err() || is_zombie());
+        block_until("it ends", || test_kill_process(broker).is_err() || is_zombie());
     }
 }
 

@@ -2,8 +2,10 @@
 
 use std::time::{Duration, Instant};
 
+use quire_test_support::block_until;
+
 use crate::outages::fetch_admin_page;
-use crate::support::{Dev, Home, path, text, wait_until, words};
+use crate::support::{Dev, Home, path, text, words};
 
 #[test]
 fn unknown_topic_suggests_nearest_name() {
@@ -24,7 +26,7 @@ fn failed_command_closes_its_connection() {
         dev.home.expect_failure(&words(line), 1);
         let exited = Instant::now();
         // The broker can process the close after the client has exited.
-        wait_until("the connection is closed", || {
+        block_until("the connection is closed", || {
             fetch_admin_page(admin, "/metrics").expect("it runs").1.contains("\nquire_connections 0\n")
         });
         // An abandoned connection times out after ten seconds.

@@ -6,10 +6,11 @@ use std::path::Path;
 use futures_util::future::select_ok;
 use quire::drill::cluster::{Cluster, ClusterSetup};
 use quire_client::{BrokerId, Client, PartitionIndex, Profile, Record};
+use quire_test_support::block_until;
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::runtime::Runtime;
 
-use crate::support::{Home, path, wait_until, words};
+use crate::support::{Home, path, words};
 
 /// A loopback port that refuses TCP and UDP, and that no other test can take.
 struct ClosedPort {
@@ -151,12 +152,12 @@ fn cluster_is_administered_and_unreachable_brokers_are_named() {
 
     hidden.run("topic create orders --partitions 3 --replicas 3");
     let mut leaders = Vec::new();
-    wait_until("each broker leads a partition", || {
+    block_until("each broker leads a partition", || {
         let topic = hidden.runtime.block_on(client.admin().describe_topic("orders"));
         leaders = topic.iter().flat_map(|it| &it.partitions).filter_map(|it| it.leader).collect();
         (1..=3).all(|id| leaders.contains(&BrokerId(id)))
     });
-    wait_until("the status reports the quorum", || {
+    block_until("the status reports the quorum", || {
         hidden.home.stdout_unchecked(&words("cluster status")).contains("the cluster has a quorum, but")
     });
     let other = forwarded % 3 + 1;

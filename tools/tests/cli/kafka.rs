@@ -4,6 +4,7 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
+use quire_test_support::block_until;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::support::{ChildProcess, Dev, Home, path};
@@ -266,11 +267,9 @@ fn client_config_names_every_broker() {
     let mut second = home.spawn(&[&join[..], &ports].concat());
     let other = kafka_address(&mut second);
     let settings = |library| home.stdout(&["kafka", "client-config", &at, "--for", library]);
-    let deadline = Instant::now() + Duration::from_secs(60);
-    while !settings("java").contains(&format!("bootstrap.servers={at},{other}\n")) {
-        assert!(Instant::now() < deadline, "{}", settings("java"));
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    block_until("both brokers are listed", || {
+        settings("java").contains(&format!("bootstrap.servers={at},{other}\n"))
+    });
     assert!(settings("franz-go").contains(&format!("SeedBrokers(\"{at}\", \"{other}\")")));
     let kafkajs: serde_json::Value = serde_json::from_str(&settings("kafkajs")).expect("JSON");
     assert_eq!(kafkajs["brokers"], serde_json::json!([at, other]));

@@ -1,6 +1,8 @@
 //! `quire cluster recover`: two of three machines are permanently lost.
 
-use crate::support::{Home, numbered, path, text, wait_until};
+use quire_test_support::block_until;
+
+use crate::support::{Home, numbered, path, text};
 use crate::three::ThreeBrokers;
 
 #[test]
@@ -16,7 +18,7 @@ fn cluster_recovers_from_one_surviving_broker() {
     assert_eq!(read.lines().count(), 500);
     home.stdout(&["acl", "add", "billing-service", "consume", "--prefix", "orders"]);
     let partitions_of_thin = home.stdout(&["consume", "thin", "--no-follow", "--format", "%p "]);
-    wait_until("all of them vote", || home.status(&[])["voters"] == serde_json::json!([1, 2, 3]));
+    block_until("all of them vote", || home.status(&[])["voters"] == serde_json::json!([1, 2, 3]));
     let cluster = home.status(&[])["cluster_id"].clone();
     let consumed = home.consume_by_partition("orders", 4);
 
@@ -59,7 +61,7 @@ fn cluster_recovers_from_one_surviving_broker() {
     three.restart(3);
     let home = &three.home;
     home.stdout(&["cluster", "profile", "--data", path(&dir)]);
-    wait_until("it leads everything", || {
+    block_until("it leads everything", || {
         let status: Option<serde_json::Value> =
             serde_json::from_str(&home.stdout_unchecked(&["cluster", "status", "--json"])).ok();
         status.is_some_and(|status| {
@@ -85,7 +87,7 @@ fn cluster_recovers_from_one_surviving_broker() {
     let home = &three.home;
     let new = home.status(&[])["brokers"][1]["broker"].clone();
     home.stdout(&["topic", "reassign", "orders", "0", "--replicas", &format!("3,{new}")]);
-    wait_until("the new broker has it too", || {
+    block_until("the new broker has it too", || {
         home.json(&["topic", "describe", "orders", "--json"])[0]["partitions"][0]["in_sync_replicas"]
             .as_array()
             .is_some_and(|in_sync| in_sync.len() == 2)

@@ -2,10 +2,11 @@
 
 use std::hash::{BuildHasher, RandomState};
 
+use quire_test_support::block_until;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::support::{Dev, text, wait_until, words};
+use crate::support::{Dev, text, words};
 
 /// Returns a dead letter whose key and value are `name`, and whose original has the timestamp 5 and the header `region`.
 fn dead_letter(name: &str, topic: &str, partition: u32, error: &str) -> Value {
@@ -125,7 +126,7 @@ fn records_that_die_again_during_the_replay_are_left_for_the_next() {
     };
     let dev = dev_with_dead(&[dead_at("a", 0), dead_at("b", 3_600_000)]);
     let replay = dev.home.spawn(&words("replay dead --to-origin --speed 1 --max-gap 2s"));
-    wait_until("the first is back", || !orders(&dev).is_empty());
+    block_until("the first is back", || !orders(&dev).is_empty());
     produce_dead(&dev, &[dead_at("a", 3_600_000)]);
     assert_eq!(text(&replay.end().stderr), "2 dead letters sent back, reached the end\n");
     assert_eq!(orders(&dev).len(), 2);
@@ -171,7 +172,7 @@ fn an_interrupted_replay_reports_the_next_offset() {
     });
     let dev = dev_with_dead(&letters);
     let mut replay = dev.home.spawn_interruptible(&words("replay dead --to-origin --speed 1"));
-    wait_until("the first is back", || !orders(&dev).is_empty());
+    block_until("the first is back", || !orders(&dev).is_empty());
     replay.signal(Signal::INT);
     let lines: Vec<_> = (0..5).map(|_| replay.line()).collect();
     assert_eq!(lines[4].split_whitespace().collect::<Vec<_>>(), ["dead", "0", "1", "yes"], "{lines:?}");

@@ -2,9 +2,10 @@
 
 use std::time::{Duration, Instant};
 
+use quire_test_support::block_until;
 use rustix::process::Signal;
 
-use crate::support::{Dev, Home, dev_args, path, text, wait_until};
+use crate::support::{Dev, Home, dev_args, path, text};
 
 #[test]
 fn ctrl_c_stops_dev_cleanly_and_its_data_stays() {
@@ -90,7 +91,7 @@ fn sigterm_ends_a_broker_that_is_still_starting() {
     assert!(made.success());
     let starting = home.spawn(&dev_args(data.path()));
     let inspect = || home.output(&["log", "inspect", path(data.path())], 0).1;
-    wait_until("it takes its data folder", || inspect().contains("a broker has this directory open"));
+    block_until("it takes its data folder", || inspect().contains("a broker has this directory open"));
     starting.signal(Signal::TERM);
     let ended = starting.end();
     assert!(ended.status.success(), "{}", ended.status);

@@ -3,8 +3,9 @@
 use std::io::{BufRead, BufReader, Read, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStderr, ChildStdout, Command, Output, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use quire_test_support::block_until;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
@@ -188,11 +189,7 @@ impl ChildProcess {
 
     /// Waits for the exit without reading, then returns the remaining output.
     pub fn wait_without_reading(mut self) -> Output {
-        let deadline = Instant::now() + Duration::from_secs(30);
-        while self.child.try_wait().expect("it is a child").is_none() {
-            assert!(Instant::now() < deadline, "it does not exit while its stdout is full");
-            std::thread::sleep(Duration::from_millis(10));
-        }
+        block_until("it exits while its stdout is full", || self.child.try_wait().expect("it is a child"));
         self.end()
     }
 
@@ -274,14 +271,6 @@ impl Dev {
         let last = text(&ended.stderr);
         assert!(ended.status.success(), "{last}");
         (self.home, last)
-    }
-}
-
-pub fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + TIMEOUT;
-    while !condition() {
-        assert!(Instant::now() < deadline, "timed out waiting until {what}");
-        std::thread::sleep(Duration::from_millis(20));
     }
 }
 

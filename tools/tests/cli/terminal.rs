@@ -6,6 +6,7 @@ use std::process::{Child, Stdio};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
+use quire_test_support::block_until;
 use rustix::fs::{Mode, OFlags};
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use rustix::termios::{LocalModes, Winsize, tcgetattr, tcsetwinsize};
@@ -95,12 +96,8 @@ impl Terminal {
 
     /// Waits for the next line of stdout.
     pub fn stdout_line(&mut self) -> String {
-        let deadline = Instant::now() + Duration::from_secs(30);
         let mut line = String::new();
-        while self.out.read_line(&mut line).is_ok() && !line.ends_with('\n') {
-            assert!(Instant::now() < deadline, "no line comes after {line:?}");
-            std::thread::sleep(Duration::from_millis(10));
-        }
+        block_until("a line ends", || self.out.read_line(&mut line).is_err() || line.ends_with('\n'));
         line.trim_end().to_owned()
     }
 

@@ -2,18 +2,16 @@
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
 
+use anyhow::anyhow;
 use quire::drill::cluster::{Cluster, ClusterError, ClusterSetup, Node};
 use quire::drill::relay::Conditions;
 use quire_client::BrokerId;
+use quire_test_support::{Retry, block_until};
 use serde_json::Value;
 use tokio::runtime::Runtime;
 
 use crate::support::{Home, path};
-
-const TIMEOUT: Duration = Duration::from_secs(60);
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Brokers 1 to 3 in the racks `rack-1` to `rack-3`. The profile `broker-N` asks that broker first.
 pub struct ThreeBrokers {
@@ -110,11 +108,8 @@ impl ThreeBrokers {
 
     /// Waits until a restarted broker responds to clients.
     pub fn wait_responsive(&self, broker: u32) {
-        let (began, profile) = (Instant::now(), format!("broker-{broker}"));
-        while self.home.stdout_unchecked(&["--profile", &profile, "cluster", "status", "--json"]).is_empty() {
-            assert!(began.elapsed() < TIMEOUT, "broker {broker} does not answer");
-            std::thread::sleep(POLL_INTERVAL);
-        }
+        let status = ["--profile", &format!("broker-{broker}"), "cluster", "status", "--json"];
+        block_until(&format!("broker {broker} responds"), || !self.home.stdout_unchecked(&status).is_empty());
     }
 
     /// Restarts these brokers together and expects each to fail. Returns their log tails.
@@ -123,17 +118,13 @@ impl ThreeBrokers {
             std::fs::remove_file(self.node(broker).log()).expect("it has run before");
             self.restart(broker);
         }
-        let began = Instant::now();
         brokers.map(|broker| {
             let node = self.node(broker);
-            loop {
-                match node.check_running() {
-                    Ok(()) => assert!(began.elapsed() < TIMEOUT, "it goes on: {}", node.log_tail()),
-                    Err(ClusterError::Ended { status, log, .. }) if !status.success() => return log,
-                    Err(other) => panic!("{other}"),
-                }
-                std::thread::sleep(POLL_INTERVAL);
-            }
+            block_until("the broker fails", || match node.check_running() {
+                Ok(()) => Retry(Err(anyhow!(node.log_tail()))),
+                Err(ClusterError::Ended { status, log, .. }) if !status.success() => Retry(Ok(log)),
+                Err(other) => panic!("{other}"),
+            })
         })
     }
 
@@ -149,15 +140,10 @@ impl ThreeBrokers {
 
     /// Polls the cluster status from this broker until it matches.
     pub fn wait_for_status(&self, broker: u32, what: &str, condition: impl Fn(&Value) -> bool) -> Value {
-        let began = Instant::now();
-        loop {
+        block_until(what, || {
             let status = self.status(broker);
-            if condition(&status) {
-                return status;
-            }
-            assert!(began.elapsed() < TIMEOUT, "{what}: {status}");
-            std::thread::sleep(POLL_INTERVAL);
-        }
+            Retry(if condition(&status) { Ok(status) } else { Err(anyhow!(status)) })
+        })
     }
 
     fn node(&mut self, broker: u32) -> &mut Node {

@@ -1,14 +1,14 @@
 //! `quire transaction`, and permissions on transactional ids.
 
 use std::fs;
-use std::path::Path;
 
 use quire_client::{Client, Profile, Record};
+use quire_test_support::{block_until, copy_all};
 use serde_json::json;
 use tokio::runtime::Runtime;
 
 use crate::dev_console::{Browser, read_all};
-use crate::support::{Dev, Home, path, wait_until, words};
+use crate::support::{Dev, Home, path, words};
 
 /// Writes a record to `accounts` in a transaction, and ends like a killed program.
 fn leave_open(profile: &str, id: &str) -> Result<(), quire_client::Error> {
@@ -26,16 +26,6 @@ fn admin_profile(dev: &Dev) -> &str {
     dev.ready["profile"].as_str().expect("text")
 }
 
-fn copy_folder(from: &Path, to: &Path) {
-    fs::create_dir(to).expect("created");
-    for entry in fs::read_dir(from).expect("a folder").map(|entry| entry.expect("an entry")) {
-        match entry.path().is_dir() {
-            true => copy_folder(&entry.path(), &to.join(entry.file_name())),
-            false => _ = fs::copy(entry.path(), to.join(entry.file_name())).expect("copied"),
-        }
-    }
-}
-
 #[test]
 fn an_operator_finds_and_aborts_the_transaction_that_delays_readers() {
     let dev = Dev::with_partitions("accounts", "1");
@@ -45,7 +35,7 @@ fn an_operator_finds_and_aborts_the_transaction_that_delays_readers() {
     run("produce accounts later");
     assert_eq!(run("consume accounts --no-follow"), "");
 
-    wait_until("all coordinators are ready", || home.quire(&words("transaction list")).ok().is_ok());
+    block_until("all coordinators are ready", || home.quire(&words("transaction list")).ok().is_ok());
     assert!(run("transaction list --state ongoing").contains("bank-1"));
     assert_eq!(run("transaction list --state empty") + &run("transaction list --older-than 1h"), "");
     let text = run("transaction describe bank-1");
@@ -72,8 +62,8 @@ fn an_operator_finds_and_aborts_the_transaction_that_delays_readers() {
     assert!(beyond.contains("has no partition 9"), "{beyond}");
     assert!(run("transaction list --older-than 1ms").contains("bank-1"));
     run("transaction abort bank-1");
-    wait_until("readers continue", || run("consume accounts --no-follow") == "later\n");
-    wait_until("an ended transaction is not old", || run("transaction list --older-than 1ms").is_empty());
+    block_until("readers continue", || run("consume accounts --no-follow") == "later\n");
+    block_until("an ended transaction is not old", || run("transaction list --older-than 1ms").is_empty());
 
     run("topic alter accounts --config sync=interval");
     leave_open(admin_profile(&dev), "bank-1").expect_err("the topic refuses transactions");
@@ -93,7 +83,7 @@ fn a_transaction_that_its_coordinator_has_lost_is_aborted_in_its_partition() {
     let state = &dev.home.json(&words("topic describe __transaction_state --json"))[0];
     let state = data.join("topics").join(state["id"].as_str().expect("text").replace('-', ""));
     let (home, _) = dev.stop();
-    copy_folder(&state, &backup);
+    copy_all(&state, &backup).expect("copied");
 
     let dev = start(home);
     leave_open(admin_profile(&dev), "bank-1").expect("acknowledged");
@@ -104,11 +94,11 @@ fn a_transaction_that_its_coordinator_has_lost_is_aborted_in_its_partition() {
 
     let dev = start(home);
     let open = || dev.home.json(&words("transaction list --topic accounts --json"));
-    wait_until("it hangs", || open()[0]["hanging"] == true);
+    block_until("it hangs", || open()[0]["hanging"] == true);
     let producer = &open()[0]["producer_id"];
     let abort = format!("transaction abort --topic accounts --partition 0 --producer-id {producer}");
     let named = format!("a transaction of producer {producer} hangs in accounts-0");
-    wait_until("the status names it", || dev.home.status(&[])["verdict"] == named.as_str());
+    block_until("the status names it", || dev.home.status(&[])["verdict"] == named.as_str());
     let text = dev.home.output(&words("cluster status"), 1).0;
     assert!(
         text.contains(&format!("stop at offset 0; abort it in this partition: quire {abort}\n")),
@@ -117,7 +107,7 @@ fn a_transaction_that_its_coordinator_has_lost_is_aborted_in_its_partition() {
     let status = dev.home.status(&[]);
     assert_eq!((&status["is_well"], &status["findings"][0]["summary"]), (&json!(false), &json!(named)));
     let browser = Browser::sign_in(&dev);
-    wait_until("the console names it", || read_all(browser.send("GET", "/cluster", "")).contains(&named));
+    block_until("the console names it", || read_all(browser.send("GET", "/cluster", "")).contains(&named));
 
     let profile = dev.home.file("monitor.toml", "");
     dev.home.stdout(&["user", "create", "monitor", "--out", path(&profile)]);
@@ -126,7 +116,7 @@ fn a_transaction_that_its_coordinator_has_lost_is_aborted_in_its_partition() {
     assert!(hidden.contains("transactions hang") && !hidden.contains("accounts"), "{hidden}");
 
     dev.home.stdout(&words(&abort));
-    wait_until("all is well", || dev.home.status(&[])["is_well"] == true);
+    block_until("all is well", || dev.home.status(&[])["is_well"] == true);
     assert_eq!(dev.home.stdout(&words("consume accounts --no-follow")), "later\n");
     dev.home.expect_failure(&words(&abort), 1);
 }
@@ -150,7 +140,7 @@ fn a_refused_deletion_leads_to_the_transaction_that_has_the_groups_offsets() {
     });
     let refused = home.expect_failure(&words("group delete audit --yes"), 1);
     assert!(refused.contains("quire group explain audit") && !refused.contains("consumers"), "{refused}");
-    wait_until("the transaction is named", || run("group explain audit").contains("audit-1"));
+    block_until("the transaction is named", || run("group explain audit").contains("audit-1"));
     let mut consumer = home.spawn(&words("consume accounts --group audit --no-follow"));
     let mut notes = std::iter::repeat_with(|| consumer.error_line()).take(4);
     assert!(notes.any(|note| note.contains("an open transaction has an offset of group")));

@@ -3,7 +3,9 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::support::{Dev, Home, path, text, wait_until, words};
+use quire_test_support::block_until;
+
+use crate::support::{Dev, Home, path, text, words};
 
 fn profile_file(home: &Home) -> PathBuf {
     home.path().join("config/quire/profiles/dev.toml")
@@ -71,7 +73,7 @@ fn metrics_count_connections_by_transport() {
     let _consumers =
         ["tcp", "tcp", "quic"].map(|it| dev.home.spawn(&["consume", "t", "--follow", "--transport", it]));
     let admin = dev.ready["admin"].as_str().expect("an address").trim_start_matches("http://");
-    wait_until("the gauge counts the consumers", || {
+    block_until("the gauge counts the consumers", || {
         let (_, page) = crate::outages::fetch_admin_page(admin, "/metrics").expect("it runs");
         ["{transport=\"tcp\"} 2\n", "{transport=\"quic\"} 1\n"].iter().all(|series| page.contains(series))
     });

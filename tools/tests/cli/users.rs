@@ -4,12 +4,14 @@ use std::fs::{self, File};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use crate::support::{Dev, Home, path, text, wait_until};
+use quire_test_support::block_until;
+
+use crate::support::{Dev, Home, path, text};
 use crate::terminal::Terminal;
 
 /// The broker records a login in the background, so the record can arrive after the client has exited.
 fn wait_until_login_is_recorded(home: &Home) {
-    wait_until("the login is recorded", || home.json(&["user", "list", "--json"])[0]["seen_at"].is_i64());
+    block_until("the login is recorded", || home.json(&["user", "list", "--json"])[0]["seen_at"].is_i64());
 }
 
 fn assert_private(path: &Path) {

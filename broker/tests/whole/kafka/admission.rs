@@ -12,10 +12,11 @@ use kafka_protocol::messages::{
 use quire_protocol::batch::{ProducerIdentity, mark_transactional};
 use quire_protocol::stream::{Acks, Answer, ProduceHeader, TransactionHeader};
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, ProducerEpoch, ProducerId};
+use quire_test_support::wait_until;
 use uuid::Uuid;
 
 use super::records::{TOPIC, idempotent_batch, produce_request};
-use super::{Client, audit, sharing, start_connected, start_with_topic, str_bytes, topic_name, wait_until};
+use super::{Client, audit, sharing, start_connected, start_with_topic, str_bytes, topic_name};
 use crate::support::RawClient;
 
 const ID: &str = "payments";

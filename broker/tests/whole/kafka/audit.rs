@@ -18,6 +18,7 @@ use quire_protocol::rpc::control::{
     change_user_request::Change, request, response,
 };
 use quire_protocol::{AUDIT_TOPIC, ErrorCode};
+use quire_test_support::{EmbeddedCluster, wait_until};
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
 use uuid::Uuid;
@@ -26,8 +27,7 @@ use super::configs::{TOPIC_RESOURCE, alter_request, describe_request};
 use super::groups::{commit_request, connect_to_coordinator, group_id};
 use super::logins::{connect_tls, send_admin_request, start_with_sections};
 use super::records::{TOPIC, batch, fetch_request, only_partition, produce_request, record_values};
-use super::{Client, oauth, str_bytes, topic_name, wait_until};
-use crate::embedded::EmbeddedCluster;
+use super::{Client, oauth, str_bytes, topic_name};
 use crate::support::{RawClient, TestBroker};
 
 const AUDITING: &str = "[audit]\nenabled = true\n";

@@ -11,6 +11,7 @@ use kafka_protocol::messages::{
 };
 use quire_broker::config::FirstStart;
 use quire_protocol::rpc::control::{DrainBrokerRequest, request};
+use quire_test_support::{EmbeddedCluster, wait_until};
 use uuid::Uuid;
 
 use super::configs::{TOPIC_RESOURCE, create_partitions_request};
@@ -18,8 +19,7 @@ use super::groups::{GROUP, fetch_committed};
 use super::records::{
     TOPIC, batch, fetch_request, idempotent_batch, only_partition, produce_request, record_values,
 };
-use super::{Client, metadata_request, str_bytes, topic_name, wait_until};
-use crate::embedded::EmbeddedCluster;
+use super::{Client, metadata_request, str_bytes, topic_name};
 use crate::support::{RawClient, TestBroker};
 
 /// A standalone broker that two others joined, in racks `a`, `b` and `c`, and a client of each. The first leads the topic.

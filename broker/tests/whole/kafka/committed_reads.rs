@@ -10,10 +10,11 @@ use kafka_protocol::messages::{
 use quire_protocol::batch::{BatchHeader, HEADER_LEN, mark_transactional};
 use quire_protocol::stream::{Answer, Start};
 use quire_protocol::{PartitionIndex, TopicId, TopicPartition};
+use quire_test_support::wait_until;
 use uuid::Uuid;
 
 use super::records::{TOPIC, batch, fetch_request, idempotent_batch, only_partition, produce_request};
-use super::{Client, start_with_topic, str_bytes, topic_name, wait_until};
+use super::{Client, start_with_topic, str_bytes, topic_name};
 use crate::support::{RawClient, TestBroker};
 
 const UNCOMMITTED: i8 = 0;

@@ -5,13 +5,12 @@ use std::path::Path;
 use anyhow::{Context, Result, bail};
 use kafka_protocol::messages::{ConsumerGroupDescribeRequest, ConsumerGroupHeartbeatRequest};
 use quire_broker::{Broker, Config};
-use quire_protocol::rpc::control::{
-    Acl, AclOperation, ChangeAclRequest, ClusterStatusRequest, request, response,
-};
+use quire_protocol::rpc::control::{AclOperation, ClusterStatusRequest, request, response};
 
 use super::groups::{connect_to_coordinator, group_id, start_with_coordinator};
 use super::records::TOPIC;
 use super::{Client, str_bytes, topic_name};
+use crate::groups::change_acl;
 use crate::support::{RawClient, TestBroker};
 
 pub(super) fn heartbeat_request(epoch: i32) -> ConsumerGroupHeartbeatRequest {
@@ -29,16 +28,6 @@ async fn start_secured(dir: &Path) -> Result<Broker> {
     (config.network.listen, config.cluster.peer_listen, config.admin_listen) = (free, free, None);
     config.additions_mut().kafka.listen_at(free)?;
     Ok(Broker::from_config(config).await?)
-}
-
-async fn change_acl(admin: &RawClient, operation: AclOperation, prefix: &str, remove: bool) -> Result<()> {
-    let acl = Acl {
-        principal: "anonymous".into(),
-        operation: operation.into(),
-        topic_prefix: prefix.into(),
-        ..Acl::default()
-    };
-    admin.rpc(request::Body::ChangeAcl(ChangeAclRequest { acl: Some(acl), remove })).await.map(|_| ())
 }
 
 async fn required_level(admin: &RawClient) -> Result<u32> {

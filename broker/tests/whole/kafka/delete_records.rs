@@ -5,10 +5,11 @@ use std::path::Path;
 use anyhow::Result;
 use kafka_protocol::messages::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
 use kafka_protocol::messages::{ApiVersionsRequest, DeleteRecordsRequest};
+use quire_test_support::wait_until;
 
 use super::cluster::start_three_brokers;
 use super::records::{TOPIC, batch, record_values};
-use super::{Client, start, start_with_topic, topic_name, wait_until};
+use super::{Client, start, start_with_topic, topic_name};
 
 impl Client {
     /// Takes partitions and offsets. Returns each partition's error code and low watermark in the response.

@@ -8,11 +8,12 @@ use kafka_protocol::messages::{
     BrokerId, DescribeProducersRequest, DescribeQuorumRequest, DescribeQuorumResponse,
     DescribeTopicPartitionsRequest, describe_producers_request, describe_quorum_request,
 };
+use quire_test_support::wait_until;
 
 use super::cluster::start_three_brokers;
 use super::configs::create_partitions_request;
 use super::records::{TOPIC, idempotent_batch};
-use super::{Client, start_with_topic, topic_name, wait_until};
+use super::{Client, start_with_topic, topic_name};
 
 /// The topics of a response, each with its partitions or its error, and the next cursor.
 type Page = (Vec<String>, Option<(String, i32)>);

@@ -11,10 +11,11 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::Decodable;
 use quire_protocol::rpc::control::{GroupHeartbeatRequest, request, response};
+use quire_test_support::wait_until;
 
 use super::groups::{GROUP, commit_request, fetch_committed, group_id, join_request, start_with_coordinator};
 use super::records::TOPIC;
-use super::{Client, str_bytes, topic_name, wait_until};
+use super::{Client, str_bytes, topic_name};
 use crate::support::RawClient;
 
 fn describe_request() -> DescribeGroupsRequest {

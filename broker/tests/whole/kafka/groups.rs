@@ -15,9 +15,10 @@ use kafka_protocol::messages::{
     DeleteTopicsRequest, FindCoordinatorRequest, GroupId, HeartbeatRequest, JoinGroupRequest,
     JoinGroupResponse, LeaveGroupRequest, OffsetCommitRequest, OffsetFetchRequest, SyncGroupRequest,
 };
+use quire_test_support::wait_until;
 
 use super::records::{TOPIC, fetch_request, only_partition};
-use super::{Client, start, start_in, str_bytes, topic_name, wait_until};
+use super::{Client, start, start_in, str_bytes, topic_name};
 use crate::support::TestBroker;
 
 pub(super) const GROUP: &str = "billing";
@@ -29,14 +30,13 @@ pub(super) fn group_id() -> GroupId {
 /// Connects, and waits until the group's coordinator is available.
 pub(super) async fn connect_to_coordinator(broker: &TestBroker) -> Result<Client> {
     let mut client = Client::connect(broker).await?;
-    loop {
+    wait_until("the coordinator is ready", async || {
         let found = client.call(3, &FindCoordinatorRequest::default().with_key(str_bytes(GROUP))).await?;
         let fetch = OffsetFetchRequest::default().with_group_id(group_id()).with_topics(None);
-        if found.error_code == 0 && client.call(5, &fetch).await?.error_code == 0 {
-            return Ok(client);
-        }
-        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
-    }
+        Ok(found.error_code == 0 && client.call(5, &fetch).await?.error_code == 0)
+    })
+    .await?;
+    Ok(client)
 }
 
 /// Starts a broker, waits for the group's coordinator, and creates the topic.

@@ -18,13 +18,13 @@ use quinn::{AsyncUdpSocket, UdpPoller};
 use quire_broker::{Builder, Sockets};
 use quire_protocol::rpc::control::{HelloRequest, request, response};
 use quire_protocol::{TRANSACTIONS_TOPIC, limits};
+use quire_test_support::{EmbeddedCluster, wait_until};
 use tokio::time::timeout;
 use uuid::Uuid;
 
 use super::groups::{GROUP, fetch_committed};
 use super::records::{TOPIC, batch, fetch_request, only_partition, produce_request, record_values};
-use super::{Client, metadata_request, str_bytes, topic_name, wait_until};
-use crate::embedded::EmbeddedCluster;
+use super::{Client, metadata_request, str_bytes, topic_name};
 use crate::support::{RawClient, TestBroker};
 
 const LEADER_NOT_AVAILABLE: i16 = 5;

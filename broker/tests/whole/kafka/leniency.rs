@@ -11,14 +11,13 @@ use kafka_protocol::messages::{
     MetadataRequest, OffsetCommitRequest, OffsetFetchRequest,
 };
 use kafka_protocol::protocol::{Encodable, Request};
+use quire_test_support::wait_until;
 use tokio::io::AsyncWriteExt;
 use uuid::Uuid;
 
 use super::groups::{connect_to_coordinator, group_id, join_request, start_with_coordinator};
 use super::records::{TOPIC, batch, fetch_request, only_partition, record_values};
-use super::{
-    Client, metadata_request, start, start_connected, start_with_topic, str_bytes, topic_name, wait_until,
-};
+use super::{Client, metadata_request, start, start_connected, start_with_topic, str_bytes, topic_name};
 
 impl Client {
     /// Commits offset 5 without a generation, and returns the error code.

@@ -164,16 +164,6 @@ fn topic_name(name: &str) -> TopicName {
     TopicName(str_bytes(name))
 }
 
-async fn wait_until(what: &str, mut condition: impl AsyncFnMut() -> Result<bool>) -> Result<()> {
-    let asking = async {
-        while !condition().await? {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-        Ok(())
-    };
-    timeout(3 * TIMEOUT, asking).await.with_context(|| format!("not in time: {what}"))?
-}
-
 fn metadata_request(name: &str, may_create: bool) -> MetadataRequest {
     use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
     let topic = MetadataRequestTopic::default().with_name(Some(TopicName(str_bytes(name))));

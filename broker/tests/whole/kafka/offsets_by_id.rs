@@ -4,12 +4,13 @@ use anyhow::Result;
 use kafka_protocol::messages::{
     DeleteTopicsRequest, InitProducerIdResponse, OffsetCommitRequest, OffsetFetchRequest,
 };
+use quire_test_support::wait_until;
 use uuid::Uuid;
 
 use super::groups::{GROUP, start_with_coordinator};
 use super::records::TOPIC;
 use super::transaction_coordinator::{self, ID, init_when_ready};
-use super::{Client, topic_name, wait_until};
+use super::{Client, topic_name};
 
 const UNKNOWN_TOPIC_ID: i16 = 100;
 

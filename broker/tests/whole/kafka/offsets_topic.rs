@@ -3,9 +3,8 @@
 use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Result, bail, ensure};
 use bytes::{Buf, Bytes};
 use kafka_protocol::messages::sync_group_request::SyncGroupRequestAssignment;
 use kafka_protocol::messages::{
@@ -14,7 +13,7 @@ use kafka_protocol::messages::{
 use quire_protocol::batch::{BatchBuilder, BatchHeader, Compression, Record, Records};
 use quire_protocol::frame::{FrameHeader, FrameSeed, Placement};
 use quire_protocol::{OFFSETS_TOPIC, PartitionIndex, TopicId, TopicPartition, limits};
-use tokio::time::{sleep, timeout};
+use quire_test_support::{eventually, wait_within};
 use uuid::Uuid;
 
 use super::groups::{GROUP, commit_request, group_id, join_request, start_with_coordinator};
@@ -64,16 +63,11 @@ impl Client {
     /// Waits until the group's description has this many members.
     async fn wait_for_members(&mut self, members: usize) -> Result<()> {
         let describe = DescribeGroupsRequest::default().with_groups(vec![group_id()]);
-        let mut last = None;
-        let waiting = async {
-            while last != Some((0, members)) {
-                sleep(Duration::from_millis(20)).await;
-                let group = self.call(0, &describe).await?.groups.remove(0);
-                last = Some((group.error_code, group.members.len()));
-            }
-            Ok(())
-        };
-        timeout(TIMEOUT, waiting).await.with_context(|| format!("the group stays at {last:?}"))?
+        wait_within(TIMEOUT, &format!("the group has {members} members"), async || {
+            let group = self.call(0, &describe).await?.groups.remove(0);
+            Ok((group.error_code, group.members.len()) == (0, members))
+        })
+        .await
     }
 
     /// Joins, or rejoins as the leader, and assigns the same bytes as always. Returns the member id.
@@ -222,14 +216,7 @@ async fn commits_are_readable_while_their_coordinator_cannot_load() -> Result<()
     let broker = start_in(dir).await?;
     let mut client = Client::connect(&broker).await?;
     // A partition has a retriable error until it has a leader and its coordinator has read the log.
-    let reading = async {
-        loop {
-            match client.read_offsets_topic(1 << 20).await {
-                Ok((records, _)) => return records,
-                Err(_) => sleep(Duration::from_millis(20)).await,
-            }
-        }
-    };
-    assert_eq!(timeout(TIMEOUT, reading).await?, [format!("{TOPIC}-0 at 5")]);
+    let (records, _) = eventually(async || client.read_offsets_topic(1 << 20).await).await?;
+    assert_eq!(records, [format!("{TOPIC}-0 at 5")]);
     Ok(())
 }

@@ -9,11 +9,12 @@ use kafka_protocol::messages::{
     AlterConfigsRequest, AlterPartitionReassignmentsRequest, ApiVersionsRequest, BrokerId,
     ElectLeadersRequest, ListConfigResourcesRequest, alter_configs_request,
 };
+use quire_test_support::wait_until;
 
 use super::cluster::start_three_brokers;
 use super::configs::{TOPIC_RESOURCE, alter_request};
 use super::records::{TOPIC, batch};
-use super::{Client, start_connected, str_bytes, topic_name, wait_until};
+use super::{Client, start_connected, str_bytes, topic_name};
 
 const FOLLOWER_RATE: &str = "follower.replication.throttled.rate";
 

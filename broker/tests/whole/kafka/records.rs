@@ -16,12 +16,11 @@ use quire_protocol::batch::{
     BatchBuilder, BatchHeader, Compression, ProducerIdentity, Record, Records, number,
 };
 use quire_protocol::{ProducerEpoch, ProducerId, Sequence, Timestamp};
+use quire_test_support::wait_until;
 use tokio::time::timeout;
 use uuid::Uuid;
 
-use super::{
-    Client, QUICK_RESPONSE_TIMEOUT, start, start_connected, start_with_topic, topic_name, wait_until,
-};
+use super::{Client, QUICK_RESPONSE_TIMEOUT, start, start_connected, start_with_topic, topic_name};
 
 pub(super) const TOPIC: &str = "flights";
 

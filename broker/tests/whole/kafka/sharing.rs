@@ -11,6 +11,7 @@ use quire_broker::{Broker, Config};
 use quire_protocol::rpc::control::{DescribeTopicsRequest, request};
 use quire_protocol::stream::{Start, StreamKind};
 use quire_protocol::{ErrorCode, Offset, PartitionIndex, TopicId, TopicPartition, limits};
+use quire_test_support::{http_get, wait_until, wait_within};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream, UdpSocket};
 use tokio::task::JoinSet;
@@ -19,7 +20,7 @@ use uuid::Uuid;
 
 use super::groups::{connect_to_coordinator, join_request};
 use super::records::{TOPIC, batch, fetch_request, produce_request};
-use super::{Client, topic_name, wait_until};
+use super::{Client, topic_name};
 use crate::support::{RawClient, TIMEOUT, TestBroker};
 
 const MIB: usize = 1024 * 1024;
@@ -43,10 +44,7 @@ async fn start_in(dir: tempfile::TempDir, options: &str) -> Result<TestBroker> {
 }
 
 pub(super) async fn read_metric(broker: &TestBroker, series: &str) -> Result<usize> {
-    let mut stream = TcpStream::connect(broker.broker.admin_address().context("it listens")?).await?;
-    stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").await?;
-    let mut page = String::new();
-    stream.read_to_string(&mut page).await?;
+    let page = http_get(broker.broker.admin_address().context("it listens")?, "/metrics", 200).await?;
     let value = page.lines().find_map(|line| line.strip_prefix(series)).context("the page has the series")?;
     Ok(value.trim().parse::<f64>()? as usize)
 }
@@ -230,7 +228,7 @@ async fn consumers_that_do_not_read_old_records_lose_their_memory_to_waiting_cli
     let partition =
         TopicPartition { topic: TopicId(*topic.topic_id.as_bytes()), partition: PartitionIndex(0) };
     let _consumer = native.consume(partition, Start::Offset(Offset(1)), 1).await?;
-    timeout(TIMEOUT, wait_until("the native client has it", async || has_read(2).await)).await??;
+    wait_within(TIMEOUT, "the native client has it", async || has_read(2).await).await?;
     let read = Client::connect(&broker).await?.fetch(2).await?;
     assert!(read.records.is_some_and(|records| records.len() > 8 * MIB) && has_read(3).await?);
     Ok(())

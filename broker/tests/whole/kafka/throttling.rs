@@ -8,11 +8,12 @@ use quire_broker::{Broker, Config};
 use quire_protocol::limits;
 use quire_protocol::quota::{QuotaChange, QuotaEntity, QuotaKind};
 use quire_protocol::rpc::control::{request, response};
+use quire_test_support::wait_until;
 use tokio::time::timeout;
 use uuid::Uuid;
 
 use super::records::{batch, fetch_request, only_partition, produce_request, record_values};
-use super::{Client, start_with_topic, wait_until};
+use super::{Client, start_with_topic};
 use crate::support::{RawClient, TIMEOUT, TestBroker};
 
 async fn set_quota(broker: &TestBroker, kind: QuotaKind, limit: u64) -> Result<()> {

@@ -10,12 +10,13 @@ use kafka_protocol::messages::{
 use quire_protocol::acl::Operation::{Describe, Write};
 use quire_protocol::acl::{AclBinding, ResourceType};
 use quire_protocol::limits;
+use quire_test_support::wait_until;
 
 use super::acls::Setup;
 use super::groups::group_id;
 use super::logins::start_with_sections;
 use super::records::TOPIC;
-use super::{Client, start_with_topic, str_bytes, topic_name, wait_until};
+use super::{Client, start_with_topic, str_bytes, topic_name};
 
 pub(super) const ID: &str = "billing";
 

@@ -20,6 +20,7 @@ use quire_protocol::stream::{
 };
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition};
 use quire_storage::disk::{Disk, DiskFile, OpenMode, OsDisk};
+use quire_test_support::wait_until;
 use rustls::RootCertStore;
 use rustls::crypto::aws_lc_rs;
 use rustls_pki_types::pem::PemObject;
@@ -52,19 +53,6 @@ pub async fn start_with_topic() -> Result<(TestBroker, RawClient, TopicPartition
     let (started, client) = start_connected().await?;
     let partition = client.create_topic("flights", &[]).await?;
     Ok((started, client, partition))
-}
-
-/// Polls until `poll` returns a value.
-pub async fn poll_until<T>(what: &str, poll: impl AsyncFn() -> Result<Option<T>>) -> Result<T> {
-    let polling = async {
-        loop {
-            match poll().await? {
-                Some(value) => return Ok(value),
-                None => tokio::time::sleep(Duration::from_millis(20)).await,
-            }
-        }
-    };
-    tokio::time::timeout(TIMEOUT, polling).await.with_context(|| format!("not in time: {what}"))?
 }
 
 /// A native connection without the client library.
@@ -139,7 +127,7 @@ impl RawClient {
 
     /// The controller adds voters in the background. With only two, the loss of either ends the quorum.
     pub async fn wait_until_any_broker_may_stop(&self) -> Result<()> {
-        poll_until("all brokers vote and are in sync", async || {
+        wait_until("all brokers vote and are in sync", async || {
             let checked = self.rpc(request::Body::CheckInSync(Default::default())).await?;
             let is_ready =
                 matches!(checked, response::Body::CheckInSync(check) if check.waiting_for.is_none());

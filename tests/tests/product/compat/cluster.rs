@@ -7,15 +7,14 @@ use std::path::Path;
 
 use anyhow::{Result, ensure};
 use futures_util::future::try_join_all;
-use quire::drill::ports::reserve_address;
 use quire_broker::config::HostPort;
 use quire_broker::{Broker, Config};
 use quire_client::{BrokerId, Client, NewTopic, PartitionIndex};
+use quire_test_support::{eventually, reserve_address};
 use tempfile::TempDir;
 
 use super::fixture::unpack;
 use super::{EMPTY_TOPIC, PARTITIONS, TOPICS, check_test_data, client_of, record};
-use crate::support::eventually;
 
 const BROKERS: usize = 3;
 

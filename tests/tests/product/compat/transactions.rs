@@ -4,9 +4,9 @@ use anyhow::{Result, bail, ensure};
 use quire_client::{
     Client, IsolationLevel, NewTopic, PartitionIndex, Position, Record, Transaction, TransactionalProducer,
 };
+use quire_test_support::eventually;
 
 use super::PARTITIONS;
-use crate::support::eventually;
 
 pub const TOPIC: &str = "transfers";
 const TRANSACTIONAL_ID: &str = "teller";

@@ -1,17 +1,15 @@
 //! Starts embedded clusters for every crate's tests. The drill's `cluster` module starts broker processes.
-//!
-//! Other crates include this file by its path, because a feature for it would build the broker twice.
 
+use std::io::ErrorKind;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use quire_broker::config::{FirstStart, HostPort};
 use quire_broker::{Broker, Builder, StartError};
 use tempfile::TempDir;
 
-/// A broker that takes longer to start has failed.
-const START_TIMEOUT: Duration = Duration::from_secs(60);
+use crate::poll::TIMEOUT;
 
 /// Running brokers in this process. The broker at index 0 has id 1, and created the cluster.
 pub struct EmbeddedCluster {
@@ -45,10 +43,28 @@ impl EmbeddedCluster {
                 },
             };
             let dir = tempfile::tempdir()?;
-            let started = tokio::time::timeout(START_TIMEOUT, start(index, dir.path(), first_start)).await;
+            let started = tokio::time::timeout(TIMEOUT, start(index, dir.path(), first_start)).await;
             cluster.brokers.push(started.with_context(|| format!("broker {} does not start", index + 1))??);
             cluster.dirs.push(dir);
         }
         Ok(cluster)
+    }
+}
+
+/// Starts a broker at the address of a stopped one, which releases its sockets a moment after it is down.
+pub async fn start_when_free<F: Future<Output = Result<Broker, StartError>>>(
+    start: impl Fn() -> F,
+) -> Result<Broker> {
+    // Tests spawn this future, and the compiler cannot prove that the future of `wait_until` is `Send`.
+    let deadline = Instant::now() + TIMEOUT;
+    loop {
+        match start().await {
+            Err(StartError::Listen { source, .. })
+                if source.kind() == ErrorKind::AddrInUse && Instant::now() < deadline =>
+            {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+            started => return Ok(started?),
+        }
     }
 }

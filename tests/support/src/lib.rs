@@ -1,0 +1,13 @@
+//! The set-up and polling that the tests of several crates share.
+#![forbid(unsafe_code)]
+
+mod embedded;
+mod files;
+mod http;
+mod poll;
+
+pub use embedded::{EmbeddedCluster, start_when_free};
+pub use files::copy_all;
+pub use http::http_get;
+pub use poll::{Attempt, Retry, block_until, eventually, wait_until, wait_within};
+pub use quire_drill::ports::reserve_address;
