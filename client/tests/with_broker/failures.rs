@@ -1,7 +1,8 @@
 //! Brokers that are unreachable, restart, or belong to another cluster.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use futures_util::FutureExt;
 use quire_client::{Client, ClientConfig, Error, ErrorCode, NewTopic, Position, Profile, SendError};
 use quire_test_support::wait_within;
 use quire_testing::TestBroker;
@@ -15,12 +16,13 @@ async fn closed_port_is_detected_at_once() {
     let mut rig = TestBroker::start().await;
     let profile = rig.profile();
     rig.stop().await;
-    let begun = Instant::now();
-    let error =
-        Client::connect_configured(profile, ClientConfig::default()).await.expect_err("no broker is there");
+    let never = 10 * TIMEOUT;
+    let config = ClientConfig { connect_timeout: never, idle_timeout: never, ..ClientConfig::default() };
+    let connected = timeout(TIMEOUT, Client::connect_configured(profile, config)).await;
+    let error = connected.expect("it waits for no timeout").expect_err("no broker is there");
     assert!(matches!(error, Error::Unreachable { .. }) && error.is_retriable(), "{error}");
     assert!(error.advice().contains("the broker runs"), "{}", error.advice());
-    assert!(begun.elapsed() < Duration::from_secs(2), "the host says that nothing listens");
+    assert!(error.to_string().contains("nothing listens there"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -189,11 +191,10 @@ async fn expired_metadata_does_not_block_during_an_outage() {
     let producer = client.producer().delivery_timeout(Duration::from_secs(20)).build();
     producer.send("t", record("0")).await.expect("acknowledged");
     rig.stop().await;
-    let begun = Instant::now();
     for number in 1..4 {
-        drop(producer.enqueue("t", record(number.to_string())).await.expect("room"));
+        let enqueued = producer.enqueue("t", record(number.to_string())).now_or_never();
+        drop(enqueued.expect("it does not wait for metadata").expect("room"));
     }
-    assert!(begun.elapsed() < Duration::from_secs(5), "they wait in memory, not at the door");
     rig.restart().await;
     producer.flush().await.expect("all acknowledged");
 

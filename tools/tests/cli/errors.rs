@@ -1,10 +1,6 @@
 //! Error messages state the problem, its location and the next step.
 
-use std::time::{Duration, Instant};
-
-use quire_test_support::block_until;
-
-use crate::outages::fetch_admin_page;
+use crate::outages::expect_connections_closed;
 use crate::support::{Dev, Home, path, text, words};
 
 #[test]
@@ -21,16 +17,9 @@ fn unknown_topic_suggests_nearest_name() {
 #[test]
 fn failed_command_closes_its_connection() {
     let dev = Dev::with_topic("t");
-    let admin = dev.ready["admin"].as_str().expect("an address").trim_start_matches("http://");
     for line in ["consume t --from 99", "consume u", "produce u"] {
         dev.home.expect_failure(&words(line), 1);
-        let exited = Instant::now();
-        // The broker can process the close after the client has exited.
-        block_until("the connection is closed", || {
-            fetch_admin_page(admin, "/metrics").expect("it runs").1.contains("\nquire_connections 0\n")
-        });
-        // An abandoned connection times out after ten seconds.
-        assert!(exited.elapsed() < Duration::from_secs(8), "{line}: the connection was left to time out");
+        expect_connections_closed(&dev);
     }
     let (_, last) = dev.stop();
     assert!(last.contains("stopping: 0 clients told, "), "{last}");

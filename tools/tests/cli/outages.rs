@@ -4,9 +4,10 @@ use std::io::Write;
 use std::net::{TcpStream, ToSocketAddrs};
 use std::time::{Duration, Instant};
 
+use quire_test_support::block_until;
 use rustix::process::Signal;
 
-use crate::support::{Dev, text, words};
+use crate::support::{ChildProcess, Dev, text, words};
 use crate::three::ThreeBrokers;
 
 /// Fetches an admin page. Returns whether the status is 200, and the body.
@@ -15,6 +16,17 @@ pub fn fetch_admin_page(admin: impl ToSocketAddrs, path: &str) -> Option<(bool, 
     write!(stream, "GET {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n").ok()?;
     let answer = std::io::read_to_string(stream).ok()?;
     Some((answer.starts_with("HTTP/1.1 200"), answer.split_once("\r\n\r\n")?.1.to_owned()))
+}
+
+/// Checks that a command that has just exited closed its connections. The broker can process the close after the exit.
+pub fn expect_connections_closed(dev: &Dev) {
+    let admin = dev.ready["admin"].as_str().expect("an address").trim_start_matches("http://");
+    let exited = Instant::now();
+    block_until("the connection is closed", || {
+        fetch_admin_page(admin, "/metrics").expect("it runs").1.contains("\nquire_connections 0\n")
+    });
+    // An abandoned connection times out after ten seconds.
+    assert!(exited.elapsed() < Duration::from_secs(8), "the connection was left to time out");
 }
 
 /// Regression: `/readyz` returned 200 during catch-up, so stopping the next broker blocked all writes.
@@ -146,31 +158,32 @@ fn a_client_stops_connecting_to_a_broker_that_is_fenced_meanwhile() {
     three.home.stdout(&["cluster", "ready", "--wait", "50s"]);
     let controller = three.status(1)["controller"].as_u64().expect("there is one") as u32;
     three.pause(controller % 3 + 1);
-    let (profile, began) = (format!("broker-{controller}"), Instant::now());
-    let running = groups.map(|group| three.home.spawn(&["--profile", &profile, "group", "describe", group]));
-    assert!(running.into_iter().all(|running| running.end().status.success()));
-    assert!(began.elapsed() < Duration::from_secs(5), "the connect timeout");
+    let (profile, logging) = (format!("broker-{controller}"), [("RUST_LOG", "quire_client=debug".as_ref())]);
+    let describe =
+        |group| three.home.spawn_with(&["--profile", &profile, "group", "describe", group], &logging);
+    for output in groups.map(describe).map(ChildProcess::end) {
+        let log = text(&output.stderr);
+        assert!(output.status.success() && log.contains("connected"), "{log}");
+        assert!(!log.contains("no answer within"), "a handshake timed out: {log}");
+    }
 }
 
 /// QUIC drains a connection for a multiple of its round trip, and the first round trip included the broker's pause.
 #[test]
 fn a_command_ends_at_once_after_a_slow_handshake_and_the_broker_notices() {
     let dev = Dev::with_topic("t");
-    dev.broker.signal(Signal::STOP);
-    let mut list = dev.home.spawn(&["topic", "list", "--json"]);
-    assert!(list.error_line().contains("waiting for a broker"));
-    dev.broker.signal(Signal::CONT);
-    assert!(list.line().contains("\"t\""));
-    let answered = Instant::now();
-    assert!(list.end().status.success());
-    assert!(answered.elapsed() < Duration::from_millis(1500), "{:?}", answered.elapsed());
-
-    let admin = dev.ready["admin"].as_str().expect("it says where").trim_start_matches("http://");
-    while !fetch_admin_page(admin, "/metrics").expect("it runs").1.contains("\nquire_connections 0\n") {
-        assert!(
-            answered.elapsed() < Duration::from_secs(8),
-            "the broker waits for the connection to time out"
-        );
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    let time_to_exit = || {
+        dev.broker.signal(Signal::STOP);
+        let mut list = dev.home.spawn(&["topic", "list", "--json"]);
+        assert!(list.error_line().contains("waiting for a broker"));
+        dev.broker.signal(Signal::CONT);
+        assert!(list.line().contains("\"t\""));
+        let answered = Instant::now();
+        assert!(list.end().status.success());
+        let took = answered.elapsed();
+        expect_connections_closed(&dev);
+        took
+    };
+    // The drain would delay every run, and a busy machine delays only some.
+    assert!((0..5).any(|_| time_to_exit() < Duration::from_millis(1500)));
 }

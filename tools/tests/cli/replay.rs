@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::support::{Dev, Home, path, sample_file, text};
+use crate::support::{Dev, Home, path, sample_file, text, words};
 
 /// Starts a broker with ten records in two partitions: timestamp n s + 7 ms, key n % 2, and a `half` header.
 fn dev_with_ten_records() -> Dev {
@@ -61,19 +61,17 @@ fn filters_and_bounds_select_records() {
 
 #[test]
 fn pace_follows_timestamps_speed_and_max_gap() {
-    let dev = dev_with_ten_records();
-    let took = |flags: &[&str]| {
+    let dev = Dev::with_partitions("t", "1");
+    // A replay that ignores its flag waits an hour for the last record, and times out.
+    let lines = [7, 2007, 3_600_007].map(|at| json!({ "value": "v", "timestamp": at }).to_string());
+    dev.home.run_with_stdin(&["produce", "t", "--input", "ndjson"], lines.join("\n"));
+    for (flags, records, least_ms) in
+        [("--flat-out", 3, 0), ("-n 2", 2, 2000), ("--speed 7200", 3, 500), ("--max-gap 150ms", 3, 300)]
+    {
         let start = Instant::now();
-        let out = dev.home.stdout(&[&["replay", "t", "-n", "3"], flags].concat());
-        assert_eq!(out, "0\n1\n2\n");
-        start.elapsed()
-    };
-    let flat_out = took(&["--flat-out"]);
-    assert!(took(&[]) >= Duration::from_secs(2));
-    let faster = took(&["--speed", "4"]);
-    assert!(faster >= Duration::from_millis(500) && faster < flat_out + Duration::from_secs(2), "{faster:?}");
-    let cut_short = took(&["--max-gap", "150ms"]);
-    assert!(cut_short >= Duration::from_millis(300) && cut_short < flat_out + Duration::from_millis(1900));
+        assert_eq!(dev.home.stdout(&words(&format!("replay t {flags}"))), "v\n".repeat(records));
+        assert!(start.elapsed() >= Duration::from_millis(least_ms), "{flags}");
+    }
 }
 
 #[test]

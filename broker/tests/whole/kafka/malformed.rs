@@ -4,7 +4,8 @@ use anyhow::{Result, ensure};
 use kafka_protocol::messages::{ApiVersionsRequest, MetadataRequest};
 use tokio::io::AsyncWriteExt;
 
-use super::{Client, start, start_connected};
+use super::{Client, sharing, start_connected};
+use crate::support::TIMEOUT;
 
 /// A client on the wrong port, or with a malformed request, affects no other client.
 #[tokio::test]
@@ -31,7 +32,8 @@ async fn malformed_request_closes_only_its_connection() -> Result<()> {
 
 #[tokio::test]
 async fn idle_clients_do_not_delay_shutdown() -> Result<()> {
-    let broker = start().await?;
+    // A shutdown that waits for a client takes most of this time.
+    let broker = sharing::start("[broker]\ndrain_ms = 60000").await?;
     let mut clients = Vec::new();
     for _ in 0..5 {
         let mut client = Client::connect(&broker).await?;
@@ -39,7 +41,7 @@ async fn idle_clients_do_not_delay_shutdown() -> Result<()> {
         clients.push(client);
     }
     let report = broker.broker.shutdown().await;
-    ensure!(report.clean && report.took < super::QUICK_RESPONSE_TIMEOUT, "{report:?}");
+    ensure!(report.clean && report.took < TIMEOUT, "{report:?}");
     for mut client in clients {
         ensure!(client.is_closed().await);
     }

@@ -31,8 +31,6 @@ mod throttling;
 mod topics;
 mod transaction_coordinator;
 
-use std::time::Duration;
-
 use anyhow::{Context, Result, ensure};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use kafka_protocol::messages::{CreateTopicsRequest, metadata_response::MetadataResponseTopic};
@@ -169,6 +167,3 @@ fn metadata_request(name: &str, may_create: bool) -> MetadataRequest {
     let topic = MetadataRequestTopic::default().with_name(Some(TopicName(str_bytes(name))));
     MetadataRequest::default().with_topics(Some(vec![topic])).with_allow_auto_topic_creation(may_create)
 }
-
-/// The time limit for a response that waits for nothing.
-const QUICK_RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);

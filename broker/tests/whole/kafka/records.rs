@@ -20,8 +20,11 @@ use quire_test_support::wait_until;
 use tokio::time::timeout;
 use uuid::Uuid;
 
-use super::{Client, QUICK_RESPONSE_TIMEOUT, start, start_connected, start_with_topic, topic_name};
+use super::{Client, start, start_connected, start_with_topic, topic_name};
+use crate::support::TIMEOUT;
 
+/// The longest wait that a broker grants. A fetch that waits to its end exceeds `TIMEOUT`.
+const LONG_WAIT_MS: i32 = 30_000;
 pub(super) const TOPIC: &str = "flights";
 
 /// Builds a batch with these values, with timestamps from `time` in steps of one millisecond.
@@ -234,27 +237,24 @@ async fn a_fetch_waits_for_records_and_no_longer() -> Result<()> {
     let broker = start().await?;
     let (mut consumer, mut producer) = (Client::connect(&broker).await?, Client::connect(&broker).await?);
     producer.create_topic(TOPIC, &[]).await?;
-    let waits = fetch_request(11, Uuid::nil(), 0).with_max_wait_ms(20_000);
+    let waits = fetch_request(11, Uuid::nil(), 0).with_max_wait_ms(LONG_WAIT_MS);
     consumer.send(11, &waits).await?;
     ensure!(
         timeout(Duration::from_millis(100), consumer.stream.readable()).await.is_err(),
         "there is nothing"
     );
     producer.produce(batch(1, &["a"])).await?;
-    let data = timeout(QUICK_RESPONSE_TIMEOUT, consumer.read::<FetchRequest>(11))
+    let data = timeout(TIMEOUT, consumer.read::<FetchRequest>(11))
         .await
         .context("the fetch missed the record")??;
     assert_eq!(record_values(&only_partition(data)?)?, ["a"]);
     // Clients that send heartbeats over the same connection would otherwise drop out of their group.
-    let started_at = Instant::now();
-    consumer.send(11, &fetch_request(11, Uuid::nil(), 1).with_max_wait_ms(20_000)).await?;
+    consumer.send(11, &fetch_request(11, Uuid::nil(), 1).with_max_wait_ms(LONG_WAIT_MS)).await?;
     let waited_for = consumer.correlation;
     consumer.send(0, &ApiVersionsRequest::default()).await?;
-    let response =
-        timeout(QUICK_RESPONSE_TIMEOUT, consumer.read_bytes()).await.context("the other request waits")??;
+    let response = timeout(TIMEOUT, consumer.read_bytes()).await.context("the other request waits")??;
     assert_eq!(i32::from_be_bytes(response[..4].try_into()?), waited_for, "answers keep their order");
-    timeout(QUICK_RESPONSE_TIMEOUT, consumer.read::<ApiVersionsRequest>(0)).await??;
-    ensure!(started_at.elapsed() < QUICK_RESPONSE_TIMEOUT * 2, "it took {:?}", started_at.elapsed());
+    timeout(TIMEOUT, consumer.read::<ApiVersionsRequest>(0)).await??;
     Ok(())
 }
 
@@ -343,12 +343,15 @@ async fn each_poll_of_a_connection_ends_within_five_milliseconds_of_its_records(
     let (mut fastest, two) = (Duration::MAX, 2 * batch(1, &["a"]).len() as i32);
     for round in 0..20 {
         consumer
-            .send(11, &fetch_request(11, Uuid::nil(), 2 * round).with_max_wait_ms(20_000).with_min_bytes(two))
+            .send(
+                11,
+                &fetch_request(11, Uuid::nil(), 2 * round).with_max_wait_ms(LONG_WAIT_MS).with_min_bytes(two),
+            )
             .await?;
         producer.produce(batch(1, &["a"])).await?;
         producer.produce(batch(1, &["b"])).await?;
         let started_at = Instant::now();
-        let response = timeout(5 * QUICK_RESPONSE_TIMEOUT, consumer.read::<FetchRequest>(11)).await??;
+        let response = timeout(TIMEOUT, consumer.read::<FetchRequest>(11)).await??;
         fastest = fastest.min(started_at.elapsed());
         assert_eq!(record_values(&only_partition(response)?)?, ["a", "b"]);
     }
