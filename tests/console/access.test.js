@@ -42,7 +42,8 @@ test("another site, another host name and a read-only console change nothing", a
   assert.match(await page.evaluate(post), /^403 .*--read-only/);
 
   // The browser sends the cookie from another port of the same host.
-  const site = createServer((_, response) => response.setHeader("content-type", "text/html").end(`<form method="post" action="${origin}/jobs/1/stop"><button>Go</button></form>`));
+  const site = createServer((_, response) =>
+    response.setHeader("content-type", "text/html").end(`<form method="post" action="${origin}/jobs/1/stop"><button>Go</button></form>`));
   await once(site.listen(0, "127.0.0.1"), "listening");
   t.after(() => site.close());
   await page.goto(`http://127.0.0.1:${/** @type {import("node:net").AddressInfo} */ (site.address()).port}`);

@@ -36,7 +36,8 @@ test("brokers are drained, emptied, stopped under load and started", async (t) =
   await page.getByLabel("Brokers to empty").fill("3");
   await page.keyboard.press("Enter");
   const rebalance = await shownCommand(page);
-  assert.equal(await page.getByRole("group", { name: "Planned moves" }).locator("tbody tr").count(), (await cluster.json("cluster", "rebalance", "--without", "3")).length);
+  assert.equal(await page.getByRole("group", { name: "Planned moves" }).locator("tbody tr").count(),
+    (await cluster.json("cluster", "rebalance", "--without", "3")).length);
   await inspect(page, "cluster-plan");
   await confirm(page);
   const job = page.url();
@@ -68,7 +69,8 @@ test("brokers are drained, emptied, stopped under load and started", async (t) =
   await inspect(page, "cluster-stopped");
   for (const width of [390, 800, 1280]) {
     await page.setViewportSize({ width, height: 900 });
-    assert.equal(await page.getByRole("group", { name: "Brokers" }).evaluate((table) => table.scrollWidth - table.clientWidth), 0, `at ${width} pixels`);
+    assert.equal(await page.getByRole("group", { name: "Brokers" }).evaluate((table) => table.scrollWidth - table.clientWidth), 0,
+      `at ${width} pixels`);
   }
   await page.goto("/");
   await page.locator(".findings li > a", { hasText: "the replicas of broker 2" }).waitFor();
@@ -108,7 +110,8 @@ test("administrators see users and permissions, and other users see only the bro
   await inspect(page, "cluster-users");
   const commands = (await page.locator(".command code").allTextContents()).join("\n");
   // The shown check follows a denial, so it must exit with 1.
-  const script = commands.replace("user revoke NAME", "$& --yes").replace(/.* acl check .*/, (check) => `test "$(${check} >&2 || echo $?)" = 1`);
+  const script = commands.replace("user revoke NAME", "$& --yes")
+    .replace(/.* acl check .*/, (check) => `test "$(${check} >&2 || echo $?)" = 1`);
   await cluster.shell(`set -e\n${script}`);
   assert.match(await cluster.quire("user", "list"), /NAME .*no certificate +no +consume:PREFIX\* join:PREFIX\*/);
 

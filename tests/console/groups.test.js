@@ -15,13 +15,15 @@ const address = (name) => `/group?${new URLSearchParams({ name })}`;
 
 /** Returns the texts of each row's cells. @param {Page} page @param {string} name */
 const rows = (page, name) =>
-  page.getByRole("group", { name }).locator("tbody tr").evaluateAll((all) => all.map((row) => [...row.children].map((cell) => cell.textContent?.trim())));
+  page.getByRole("group", { name }).locator("tbody tr")
+    .evaluateAll((all) => all.map((row) => [...row.children].map((cell) => cell.textContent?.trim())));
 
 /** Fills in the form of a reset, and opens its dry run. @param {Page} page @param {string} to @param {Record<string, string>} fields */
 async function dryRun(page, to, fields = {}) {
   await page.keyboard.press("Escape");
   await page.getByLabel("Move to").selectOption(to);
-  for (const [name, value] of Object.entries({ topic: "", partitions: "", ...fields })) await page.locator(`input[name=${name}]`).fill(value);
+  for (const [name, value] of Object.entries({ topic: "", partitions: "", ...fields }))
+    await page.locator(`input[name=${name}]`).fill(value);
   await page.getByRole("button", { name: "Dry run" }).click();
   await page.locator("dialog[open]").waitFor();
 }
@@ -45,7 +47,8 @@ test("the page of a group", async (t) => {
     await page.locator(".stats").getByText("3,000 records").waitFor();
     const [{ findings: [finding] }] = await cluster.json("group", "explain", GROUP);
     const [severity, problem, remedy] = await page.locator(".findings li > *").allTextContents();
-    assert.deepEqual([severity, problem.split(": ")[1], remedy], ["idle", finding.what.split(": ")[1], finding.todo.replace("\u202e", "\\u{202e}")]);
+    assert.deepEqual([severity, problem.split(": ")[1], remedy],
+      ["idle", finding.what.split(": ")[1], finding.todo.replace("\u202e", "\\u{202e}")]);
 
     await produce(2, 50);
     await page.locator(".stats").getByText("3,050 records").waitFor();
@@ -61,7 +64,8 @@ test("the page of a group", async (t) => {
 
   await t.test("a reset commits the offsets of its dry run, although the log has grown", async () => {
     await dryRun(page, "end", { topic: "orders", partitions: "1-2" });
-    assert.deepEqual(await rows(page, "Dry run"), [["orders", "1", "200", "1,200", "skips 1,000"], ["orders", "2", "200", "1,250", "skips 1,050"]]);
+    assert.deepEqual(await rows(page, "Dry run"),
+      [["orders", "1", "200", "1,200", "skips 1,000"], ["orders", "2", "200", "1,250", "skips 1,050"]]);
     await dialog.getByText("The command can also skip").waitFor();
     await inspect(page, "group-reset");
     const command = await shownCommand(page);
@@ -82,7 +86,8 @@ test("the page of a group", async (t) => {
   });
 
   await t.test("the shown command has the plan of each dry run", async () => {
-    for (const [to, value, expected] of /** @type {const} */ ([["beginning", "", 0], ["time", "2099-01-01 08:00", 1205], ["age", "1h", 0], ["offset", "1,100", 1100]])) {
+    for (const [to, value, expected] of
+      /** @type {const} */ ([["beginning", "", 0], ["time", "2099-01-01 08:00", 1205], ["age", "1h", 0], ["offset", "1,100", 1100]])) {
       await dryRun(page, to, { partitions: "1", ...(value && { [to]: value }) });
       const planned = JSON.parse(await cluster.shell(`${await shownCommand(page)} --dry-run --json`));
       assert.equal(await dialog.getByText("The command can also skip").count(), to === "time" ? 1 : 0, to);
@@ -92,7 +97,8 @@ test("the page of a group", async (t) => {
 
   await t.test("a native static member prevents a reset that was already shown", async () => {
     await dryRun(page, "beginning");
-    const consumer = cluster.background("quire", "consume", "orders", "--group", GROUP, "--instance-id", "<b>worker</b>", "--session-timeout", "6s");
+    const consumer = cluster.background("quire", "consume", "orders", "--group", GROUP,
+      "--instance-id", "<b>worker</b>", "--session-timeout", "6s");
     await once(consumer.stdout, "data");
     consumer.stdout.resume();
     await dialog.getByRole("button", { name: "Reset offsets" }).click();

@@ -19,7 +19,8 @@ const QUIRE = resolve(process.env.QUIRE ?? "target/debug/quire");
 const ANY_PORT = "127.0.0.1:0";
 
 /** Text that would open a dialog, end an attribute or reverse its neighbours if a page took it for anything but text. */
-export const HOSTILE = `"'></script><script>alert(1)</script><img src=x onerror=alert(2)><b hx-get="/" hx-trigger="load">\u202eabc\u001b[31m`;
+export const HOSTILE =
+  `"'></script><script>alert(1)</script><img src=x onerror=alert(2)><b hx-get="/" hx-trigger="load">\u202eabc\u001b[31m`;
 
 /** A `quire dev` with its own home directory. */
 export class Cluster {
@@ -39,7 +40,8 @@ export class Cluster {
   static async start(test, ...flags) {
     const cluster = new Cluster(await mkdtemp(join(tmpdir(), "quire-console-")));
     test.after(() => cluster.#remove());
-    cluster.dev = await cluster.serve("dev", "--listen", ANY_PORT, "--admin", ANY_PORT, "--kafka", ANY_PORT, "--console", ANY_PORT, ...flags);
+    cluster.dev =
+      await cluster.serve("dev", "--listen", ANY_PORT, "--admin", ANY_PORT, "--kafka", ANY_PORT, "--console", ANY_PORT, ...flags);
     return cluster;
   }
 
@@ -168,7 +170,8 @@ async function accessibilityViolations(page) {
   return page.evaluate(async () => {
     const { axe: injected } = /** @type {{ axe: typeof axe }} */ (/** @type {unknown} */ (globalThis));
     const runOnly = ["wcag2a", "wcag2aa", "wcag21a", "wcag21aa"];
-    const { violations } = await injected.run({ exclude: ["tbody > tr:nth-child(n + 6)"] }, { runOnly, preload: false, resultTypes: ["violations"] });
+    const { violations } =
+      await injected.run({ exclude: ["tbody > tr:nth-child(n + 6)"] }, { runOnly, preload: false, resultTypes: ["violations"] });
     return violations.map(({ id, nodes }) => `${id}: ${nodes[0].html} ${nodes[0].failureSummary}`);
   });
 }

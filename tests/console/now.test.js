@@ -13,7 +13,8 @@ test("an empty cluster offers the sample, and the page and the lists then follow
   const figure = (/** @type {string} */ label, /** @type {RegExp} */ hasText) =>
     page.locator(".stats > div", { hasText: label }).locator("dd", { hasText }).waitFor();
   const names = () => page.locator("tbody td:first-child a").allInnerTexts();
-  const flights = async () => (await cluster.json("topic", "list")).filter(({ name }) => name === "flights").map((it) => [it.partitions, it.records]);
+  const flights = async () =>
+    (await cluster.json("topic", "list")).filter(({ name }) => name === "flights").map((it) => [it.partitions, it.records]);
 
   await sentence(/^The broker is well.*; there are no topics yet$/);
   await inspect(page, "now-empty");

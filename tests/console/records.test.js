@@ -13,18 +13,21 @@ test("the records of a topic", async (t) => {
   const page = await signIn(t, link);
 
   /** @param {string} topic @param {object[]} records */
-  const produce = (topic, records) => cluster.shell(`quire produce ${topic} --input ndjson`, records.map((it) => JSON.stringify(it)).join("\n"));
+  const produce = (topic, records) =>
+    cluster.shell(`quire produce ${topic} --input ndjson`, records.map((it) => JSON.stringify(it)).join("\n"));
   /** @param {string} topic @param {string[]} flags */
   const create = (topic, ...flags) => cluster.quire("topic", "create", topic, "--config", "retention.ms=-1", ...flags);
   /** Returns `partition/offset` of each row. */
-  const rows = () => page.locator("tr.record a").evaluateAll((links) => links.map((it) => `${it.getAttribute("href")}`.split("/records/")[1]));
+  const rows = () =>
+    page.locator("tr.record a").evaluateAll((links) => links.map((it) => `${it.getAttribute("href")}`.split("/records/")[1]));
   /** @param {string | RegExp} hasText */
   const status = (hasText) => page.locator("#status", { hasText }).waitFor();
   const shownCommand = async () => `${await page.locator(".command code").textContent()}`;
   /** Returns `partition/offset` of each record that the page's command prints. */
   const printed = async () => (await cluster.shell(`${await shownCommand()} --format '%p/%o\\n'`)).split("\n").filter(Boolean);
   /** @param {string} name */
-  const follow = (name) => Promise.all([page.waitForEvent("load"), page.locator("main").locator("a, button").getByText(name, { exact: true }).click()]);
+  const follow = (name) =>
+    Promise.all([page.waitForEvent("load"), page.locator("main").locator("a, button").getByText(name, { exact: true }).click()]);
   const rowsOfAllPages = async (next = "Older") => {
     for (const all = []; ; await follow(next)) {
       await page.locator("body[data-stream=ended]").waitFor();

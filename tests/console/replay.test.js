@@ -32,7 +32,8 @@ test("a read-only console plays each record once, across steps, a shared address
   const cluster = await Cluster.start(t);
   // Four records share each timestamp, and every seventh goes back in time.
   const minute = (/** @type {number} */ index) => Math.floor(index / 4) * 6 - (index % 7 === 6 ? 5 : 0);
-  const hour = Array.from({ length: 40 }, (_, index) => ({ key: `N${index}`, value: index === 1 ? HOSTILE : { flight: index }, timestamp: START + minute(index) * 60_000 }));
+  const hour = Array.from({ length: 40 }, (_, index) =>
+    ({ key: `N${index}`, value: index === 1 ? HOSTILE : { flight: index }, timestamp: START + minute(index) * 60_000 }));
   const burst = Array.from({ length: 500 }, (_, index) => ({ key: `B${index}`, value: "early", timestamp: START - 1_800_000 }));
   await fill(cluster, "flights", [...burst, ...hour]);
   const page = await signIn(t, (await cluster.console("--read-only")).link);
@@ -94,8 +95,10 @@ test("a read-only console plays each record once, across steps, a shared address
 
 test("a stopped copy names the command that completes it, and dead letters return to their origin", async (t) => {
   const cluster = await Cluster.start(t);
-  const values = async (/** @type {string} */ topic) => (await cluster.json("replay", topic, "--flat-out")).map(({ value }) => value).sort();
-  await fill(cluster, "orders", [0, 0, 0, 30, 30, 50].map((minute, index) => ({ key: `k${index}`, value: `v${index}`, timestamp: START + minute * 60_000 })));
+  const values = async (/** @type {string} */ topic) =>
+    (await cluster.json("replay", topic, "--flat-out")).map(({ value }) => value).sort();
+  await fill(cluster, "orders", [0, 0, 0, 30, 30, 50].map((minute, index) =>
+    ({ key: `k${index}`, value: `v${index}`, timestamp: START + minute * 60_000 })));
   await cluster.quire("topic", "create", "copy");
   const page = await signIn(t, (await cluster.console()).link);
   await page.goto("/replay?topic=orders&from=2013-06-13T08:00Z");

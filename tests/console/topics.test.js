@@ -6,10 +6,14 @@ import { Cluster, HOSTILE, confirm, inspect, shownCommand, signIn } from "./harn
 
 /** @typedef {import("playwright-core").Page} Page */
 
-/** Fills fields by their labels, presses a button, and waits for its dialog. @param {Page} page @param {Record<string, string>} fields @param {string} button */
+/**
+ * Fills fields by their labels, presses a button, and waits for its dialog.
+ * @param {Page} page @param {Record<string, string>} fields @param {string} button
+ */
 async function preview(page, fields, button) {
   if (await page.locator("dialog[open]").count()) await page.keyboard.press("Escape");
-  for (const [label, value] of Object.entries(fields)) await page.locator("main .field", { hasText: label }).locator("input, textarea").fill(value);
+  for (const [label, value] of Object.entries(fields))
+    await page.locator("main .field", { hasText: label }).locator("input, textarea").fill(value);
   await page.getByRole("button", { name: button, exact: true }).click();
   return page.locator("dialog[open]").innerText();
 }
@@ -26,7 +30,8 @@ test("topics are created, changed, written, trimmed and deleted as the shown com
     await page.getByLabel("Name", { exact: true }).fill("my orders");
     assert.equal(await page.locator("input[name=name]:invalid").count(), 1);
     assert.match(await preview(page, { Name: "orders", Replicas: "4" }, "Preview"), /4 replicas: expected 1 to 3/);
-    assert.match(await preview(page, { Partitions: "2", Replicas: "1", Retention: "30d", Further: "sync=interval\n" }, "Preview"), /2 partitions and 1 replica/);
+    assert.match(await preview(page, { Partitions: "2", Replicas: "1", Retention: "30d", Further: "sync=interval\n" }, "Preview"),
+      /2 partitions and 1 replica/);
     await cluster.shell((await shownCommand(page)).replace("orders", "twin"));
     await confirm(page);
     const [created, twin] = [await describe(), await describe("twin")];
@@ -83,7 +88,8 @@ test("topics are created, changed, written, trimmed and deleted as the shown com
   await t.test("a trim deletes what its dry run showed", async () => {
     await page.goto("/topics/orders/settings");
     assert.match(await preview(page, { Before: "2h" }, "Preview the trim"), /no records[^]*--before \d{4}-\S+Z/);
-    assert.match(await preview(page, { Before: "1000", "Only partitions": "1-1, 1" }, "Preview the trim"), /12 records from 1 partition[^]*can delete more/);
+    assert.match(await preview(page, { Before: "1000", "Only partitions": "1-1, 1" }, "Preview the trim"),
+      /12 records from 1 partition[^]*can delete more/);
     assert.doesNotMatch(await preview(page, { Before: "5" }, "Preview the trim"), /can delete more/);
     await preview(page, { Before: "-10", "Only partitions": "0, 1" }, "Preview the trim");
     await cluster.shell(await shownCommand(page));

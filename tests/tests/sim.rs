@@ -216,7 +216,8 @@ fn seeds_that_failed_once_are_clean() {
         // A replica's report of its damage arrived after its unclean election, and undid it (`cluster/election.rs` of the engine).
         0x6b_00f9,
         0x6c_058c,
-        // A static member changed its protocol during a rebalance, and partitions stayed unassigned (`groups/classic/conversion.rs` of the engine).
+        // A static member changed its protocol during a rebalance, and partitions stayed unassigned
+        // (`groups/classic/conversion.rs` of the engine).
         0x2788,
         // A rolled-back leader had appended past the committed end when its last witness became suspect. No guarantee covers that.
         0x1_024b,

@@ -7,7 +7,8 @@ use quire_client::{
 use crate::support::{KillableBroker, connect, partition, read_to_end, record_values, start_broker};
 use crate::workers::group;
 
-/// Checks the topic `t`, whose one batch had the values 0 to 5 and is trimmed before 3. The key `old` has the first two, and `new` the rest.
+/// Checks the topic `t`, whose one batch had the values 0 to 5 and is trimmed before 3.
+/// The key `old` has the first two, and `new` the rest.
 async fn assert_starts_at_3(client: &Client) {
     let consumer = || client.consumer().topic("t");
     for (from, expected) in [

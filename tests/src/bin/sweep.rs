@@ -61,7 +61,8 @@ fn main() -> ExitCode {
         [seed] => run_one_seed(Options::from_seed(seed)),
         _ => {
             eprintln!(
-                "usage: sweep [copies|writers|mixed|transactions|moves] FROM COUNT, or: sweep SEED (decimal, or hexadecimal after 0x), or: sweep days COUNT, or: sweep mutants [RULE]..., or: sweep mutant RULE SEED"
+                "usage: sweep [copies|writers|mixed|transactions|moves] FROM COUNT, or: sweep SEED \
+                 (decimal, or hexadecimal after 0x), or: sweep days COUNT, or: sweep mutants [RULE]..., or: sweep mutant RULE SEED"
             );
             ExitCode::from(2)
         }

@@ -81,7 +81,8 @@ impl LoadedCluster {
         let led_after = began.elapsed();
         self.wait_for_acks("others lead").await?;
         println!(
-            "{why}: reported after {reported_after:?}, led by others after {led_after:?}, and {ACKNOWLEDGED_MIN}/2 records acknowledged after {:?}",
+            "{why}: reported after {reported_after:?}, led by others after {led_after:?}, and \
+             {ACKNOWLEDGED_MIN}/2 records acknowledged after {:?}",
             began.elapsed()
         );
         Ok(why)

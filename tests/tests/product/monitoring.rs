@@ -155,7 +155,8 @@ async fn broker_failures_fire_alerts() -> Result<()> {
         .wait_for_result(r#"group_partition:quire_lag_records:max{group="billing",topic="orders"} == 6"#)
         .await?;
     prometheus.wait_for_result(r#"absent(ALERTS{severity="critical"})"#).await?;
-    prometheus.wait_for_result(r#"sum(quire_topic_produce_bytes_total{topic="orders"}) == sum(quire_principal_produce_bytes_total) > 0"#).await?;
+    let query = r#"sum(quire_topic_produce_bytes_total{topic="orders"}) == sum(quire_principal_produce_bytes_total) > 0"#;
+    prometheus.wait_for_result(query).await?;
     // Regression: a scrape wrote to the offsets topic.
     prometheus.wait_for_result("count(idelta(quire_log_bytes[1m]) == 0) == 3").await?;
     let mut recording = RecordedScrapes::default();

@@ -29,7 +29,10 @@ fn an_error_shows_escape_sequences_as_text() {
 #[test]
 fn a_dump_of_kcat_is_read_as_the_same_records() {
     let dev = Dev::with_partitions("t", "1");
-    let dump = r#"{"topic":"a","partition":2,"offset":7,"tstype":"create","ts":1357035420000,"broker":1,"headers":["h","1"],"key":"k","payload":"v"}"#;
+    let dump = concat!(
+        r#"{"topic":"a","partition":2,"offset":7,"tstype":"create","ts":1357035420000,"broker":1,"#,
+        r#""headers":["h","1"],"key":"k","payload":"v"}"#
+    );
     dev.home.run_with_stdin(&["produce", "t", "--input", "ndjson"], dump);
     let read = dev.home.stdout(&["consume", "t", "--no-follow", "--format", "%T %k %s %h"]);
     assert_eq!(read, "1357035420000 k v h=1");

@@ -18,7 +18,8 @@ async function main(brokers, replicas) {
 
   await consumer.subscribe({ topics: [/^order.*/] })
   await consumer.run({
-    eachMessage: ({ message }) => producer.send({ topic: 'invoices', messages: [{ key: message.key, value: `invoice for ${message.value}` }] }),
+    eachMessage: ({ message }) =>
+      producer.send({ topic: 'invoices', messages: [{ key: message.key, value: `invoice for ${message.value}` }] }),
   })
   await terminated
   for (const client of [consumer, producer, admin]) await client.disconnect()

@@ -176,16 +176,18 @@ macro_rules! sum_fields {
 impl Coverage {
     /// Adds the counts of another run.
     pub fn add(&mut self, other: &Coverage) {
-        sum_fields!(self, other: steps, acknowledged, consumed, unknown, resent, elections, elections_under_way, crashes,
-            power_losses, wipes, put_back, put_back_unnoticed, beyond_promise, second_processes, rolls, disk_faults, disk_troubles, reliefs, flips, replicas_damaged, malformed_found, unclean_elections, cuts, in_sync_changes, controller_elections, snapshots,
-            segments_damaged, compacted_damaged, segments_repaired, reopened_after_repair, holes_given_up,
-            topic_changes, reassignments, id_blocks, with_groups, with_coordinator_move, with_fenced_member,
-            with_rebalance, coordinator_moves, members_fenced, members_removed, rebalances, commits, stale_commits, classic_assignments,
-            conversions, conditions_met, conflicts, abandoned_attempts, clock_jumps, tombstone_releases, truncations, ended_offline, partitions, partitions_offline,
-            follows_after_removals, compacted_moves, leader_changes_during_copies,
-            with_transactions, transactions_committed, transactions_aborted, transaction_timeouts, transactions_fenced, transaction_coordinator_moves,
-            epoch_overflows, late_requests_refused, markers_repeated, transactional_cuts, aborted_records_skipped, compacted_records_skipped,
-            inputs_copied, unstable_offsets, transactions_blocked, transactions_unchecked,
-            batches_behind_enlistment, pipelines_postponed, commits_stalled_over_load, trims_beyond_stable_offset, trims_inside_batch, trimmed_batches_copied, open_at_topic_deletion, ending_at_topic_deletion);
+        sum_fields!(self, other: steps, acknowledged, consumed, unknown, resent, elections, elections_under_way, crashes, power_losses,
+            wipes, put_back, put_back_unnoticed, beyond_promise, second_processes, rolls, disk_faults, disk_troubles, reliefs, flips,
+            replicas_damaged, malformed_found, unclean_elections, cuts, in_sync_changes, controller_elections, snapshots,
+            segments_damaged, compacted_damaged, segments_repaired, reopened_after_repair, holes_given_up, topic_changes, reassignments,
+            id_blocks, with_groups, with_coordinator_move, with_fenced_member, with_rebalance, coordinator_moves, members_fenced,
+            members_removed, rebalances, commits, stale_commits, classic_assignments, conversions, conditions_met, conflicts,
+            abandoned_attempts, clock_jumps, tombstone_releases, truncations, ended_offline, partitions, partitions_offline,
+            follows_after_removals, compacted_moves, leader_changes_during_copies, with_transactions, transactions_committed,
+            transactions_aborted, transaction_timeouts, transactions_fenced, transaction_coordinator_moves, epoch_overflows,
+            late_requests_refused, markers_repeated, transactional_cuts, aborted_records_skipped, compacted_records_skipped,
+            inputs_copied, unstable_offsets, transactions_blocked, transactions_unchecked, batches_behind_enlistment,
+            pipelines_postponed, commits_stalled_over_load, trims_beyond_stable_offset, trims_inside_batch, trimmed_batches_copied,
+            open_at_topic_deletion, ending_at_topic_deletion);
     }
 }

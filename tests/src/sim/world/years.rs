@@ -2,7 +2,8 @@
 //!
 //! | how often | what happens |
 //! |---|---|
-//! | daily | a service is deployed: a new producer, and a new member of its group; a job brings a topic and a group of its own, and yesterday's topic is deleted |
+//! | daily | a service is deployed: a new producer, and a new member of its group |
+//! | daily | a job brings a topic and a group of its own, and yesterday's topic is deleted |
 //! | weekly | a broker is restarted in order; the files of a deleted topic cannot be removed at first |
 //! | every four weeks | the controller, which leads nearly everything, is killed |
 //! | every eight weeks | a broker is lost; another joins, and its replicas are rebuilt there |

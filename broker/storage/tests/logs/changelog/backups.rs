@@ -184,7 +184,8 @@ impl History {
         consumer.read_to_end(replica);
         self.log.check_only_committed(&consumer.seen);
         if replica.log.compaction_to_report() > *stable {
-            // A trim or a compaction has passed a transaction whose marker the copy lacks. It may have no record left, and then is not open.
+            // A trim or a compaction has passed a transaction whose marker the copy lacks.
+            // It may have no record left, and then is not open.
             return Ok(());
         }
         prop_assert_eq!(reader.last_stable_offset(), *stable);

@@ -336,7 +336,8 @@ impl World {
         self.options.transactions.as_ref().is_some_and(|options| options.has_absence)
     }
 
-    /// Kills a follower that lacks a marker, and keeps it down while its leader compacts. Among the other faults a leader rarely gets that far.
+    /// Kills a follower that lacks a marker, and keeps it down while its leader compacts.
+    /// Among the other faults a leader rarely gets that far.
     fn stop_follower(&mut self) {
         let replicas =
             self.transactions.partitions.last().map(|id| self.replicas_of(*id)).unwrap_or_default();
