@@ -18,7 +18,7 @@ pub fn quire_binary() -> Result<PathBuf> {
     let profile = test.ancestors().nth(2).context("a test runs from its build folder")?;
     let binary = profile.join(format!("quire{}", std::env::consts::EXE_SUFFIX));
     if !binary.exists() {
-        bail!("{} is not built; run: cargo build -p quire", binary.display());
+        bail!("{} is not built; run: cargo build", binary.display());
     }
     Ok(binary)
 }

@@ -112,7 +112,7 @@ fn every_extended_scenario_of_transactions_occurs() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "slow; needs mutants"]
 fn damage_that_leaves_a_copy_of_each_frame_is_repaired() {
     let mut sum = Coverage::default();
     let seeds = (FIRST_COPIES_SEED..).filter(|seed| Options::from_seed(*seed).repairs_holes());
@@ -248,7 +248,7 @@ fn a_seed_repeats_its_run() {
 
 /// Eight of the rules; `sweep mutants` goes through all of them.
 #[test]
-#[ignore = "slow"]
+#[ignore = "slow; needs mutants"]
 fn a_rule_left_out_is_noticed() {
     let rules = [
         Mutant::MaximalIsr,
@@ -267,7 +267,7 @@ fn a_rule_left_out_is_noticed() {
 
 /// Each search begins at a seed that detected the rule, so it usually takes one run.
 #[test]
-#[ignore = "slow"]
+#[ignore = "slow; needs mutants"]
 fn a_rule_of_transactions_left_out_is_noticed() {
     let rules = [
         (Mutant::MarkerAfterDecision, 0x1),
@@ -295,7 +295,7 @@ fn a_rule_of_transactions_left_out_is_noticed() {
 
 /// Each search begins at a seed that detected the rule, so it usually takes one run.
 #[test]
-#[ignore = "slow"]
+#[ignore = "slow; needs mutants"]
 fn a_rule_of_compacted_copies_left_out_is_noticed() {
     let rules = [
         (Mutant::OneHistoryBelowRemovals, 0x2_0000_002d),
@@ -343,7 +343,7 @@ fn voters_are_not_replaced_without_a_majority() {
 /// A leader came back from an older copy of its disk. An empty replica copied it before an intact one could object, and the two
 /// committed other records at acknowledged offsets.
 #[test]
-#[ignore = "slow"]
+#[ignore = "slow; needs mutants"]
 fn a_leader_that_was_put_back_needs_a_witness() {
     let killed = mutants::find_killing_seed(Mutant::WitnessFirst, 500)
         .expect("without witnesses some run loses records");

@@ -1,6 +1,6 @@
 //! Mutation testing: the simulator must fail when any one safety rule is disabled.
 
-use quire_engine::mutant::{self, Mutant};
+use quire_engine::mutant::Mutant;
 
 use super::world::{FIRST_COPIES_SEED, FIRST_EXTENDED_SEED, Options, try_options};
 
@@ -81,8 +81,9 @@ fn can_matter(mutant: Mutant, options: &Options) -> bool {
 }
 
 /// Disables this rule, or none, in the runs of this thread.
+#[cfg(feature = "mutants")]
 pub fn set_mutant(mutant: Option<Mutant>) {
-    mutant::set(mutant);
+    quire_engine::mutant::set(mutant);
     quire_storage::mutant::forget_synced_end(mutant == Some(Mutant::SyncedEndNoted));
     quire_storage::mutant::delete_before_refetch(mutant == Some(Mutant::KeepUntilReplaced));
     quire_storage::mutant::treat_records_as_damage(mutant == Some(Mutant::RecordsAreNotDamage));
@@ -91,4 +92,10 @@ pub fn set_mutant(mutant: Option<Mutant>) {
     quire_storage::mutant::keep_cut_markers(mutant == Some(Mutant::TruncationReopensTransaction));
     quire_storage::mutant::drop_markers_early(mutant == Some(Mutant::KeepMarkerUntilReplicated));
     quire_storage::mutant::map_aborted_keys(mutant == Some(Mutant::AbortedReplacesNothing));
+}
+
+/// Panics, because this build cannot disable a rule.
+#[cfg(not(feature = "mutants"))]
+pub fn set_mutant(_: Option<Mutant>) {
+    panic!("this needs `--features mutants`");
 }

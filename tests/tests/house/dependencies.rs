@@ -158,6 +158,27 @@ fn dependency_versions_come_from_the_workspace() {
     }
 }
 
+fn cargo_tree(options: &[&str]) -> String {
+    let cargo = std::env::var("CARGO").unwrap_or_else(|_| "cargo".to_owned());
+    let tree = Command::new(cargo)
+        .args(["tree", "--locked", "--offline", "--prefix", "none"])
+        .args(options)
+        .current_dir(repo_root())
+        .output()
+        .expect("cargo runs");
+    assert!(tree.status.success(), "cargo tree: {}", String::from_utf8_lossy(&tree.stderr));
+    String::from_utf8(tree.stdout).expect("names are UTF-8").replace(" (*)", "")
+}
+
+/// One different feature makes `cargo test --workspace` compile the broker again after `cargo run`.
+#[test]
+fn tests_add_no_feature_to_the_programs_crates() {
+    let program = cargo_tree(&["--edges", "normal,build", "--format", "{p} {f}"]);
+    let tests = cargo_tree(&["--workspace", "--edges", "normal,build,dev", "--format", "{p} {f}"]);
+    let changed = &BTreeSet::from_iter(program.lines()) - &BTreeSet::from_iter(tests.lines());
+    assert!(changed.is_empty(), "add the tests' features of these to tests/support/Cargo.toml: {changed:?}");
+}
+
 /// A crate in the output of `cargo tree`.
 struct BuiltCrate {
     name: String,
@@ -165,17 +186,9 @@ struct BuiltCrate {
 }
 
 fn built_crates() -> Vec<BuiltCrate> {
-    let cargo = std::env::var("CARGO").unwrap_or_else(|_| "cargo".to_owned());
-    let tree = Command::new(cargo)
-        .args(["tree", "--workspace", "--locked", "--offline", "--edges", "normal,build,dev"])
-        .args(["--prefix", "none", "--format", "{p}\t{l}"])
-        .current_dir(repo_root())
-        .output()
-        .expect("cargo runs");
-    assert!(tree.status.success(), "cargo tree: {}", String::from_utf8_lossy(&tree.stderr));
-    let text = String::from_utf8(tree.stdout).expect("names are UTF-8");
+    let text = cargo_tree(&["--workspace", "--edges", "normal,build,dev", "--format", "{p}\t{l}"]);
     let parse = |line: &str| {
-        let (package, license) = line.trim_end_matches(" (*)").split_once('\t')?;
+        let (package, license) = line.split_once('\t')?;
         let name = package.split(' ').next()?.to_owned();
         Some(BuiltCrate { name, license: license.to_owned() })
     };
