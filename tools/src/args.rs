@@ -72,7 +72,7 @@ pub enum Command {
     /// list, use, show, remove
     #[command(subcommand)]
     Profile(profile::ProfileCommand),
-    /// ask every broker for an answer
+    /// check that every broker responds
     Ping(ping::PingArgs),
     /// check that the broker on this machine is ready
     Health(crate::health::HealthArgs),

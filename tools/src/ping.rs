@@ -17,7 +17,7 @@ use tokio::time::timeout;
 const PINGS_PER_BROKER: usize = 5;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Ask every broker of the cluster for an answer.
+/// Check that every broker of the cluster responds.
 #[derive(Debug, Args)]
 pub struct PingArgs {
     #[command(flatten)]

@@ -51,7 +51,7 @@ const PRODUCE_BYTES: Metric =
     bytes_metric("quire_produce_bytes_total", "Bytes of well-formed batches received.");
 const PRODUCE_SECONDS: Metric = seconds_metric(
     "quire_produce_seconds",
-    "Time from the arrival of a batch, or of a Kafka Produce request, to its answer.",
+    "Time from the arrival of a batch, or of a Kafka Produce request, to its response.",
 );
 const PRODUCE_REFUSED: Metric = count_metric(
     "quire_produce_refused_total",
@@ -65,11 +65,11 @@ const REPLICA_FETCHED_BYTES: Metric = bytes_metric(
 );
 const COMMITTED_TRUNCATED: Metric = count_metric(
     "quire_committed_truncated_total",
-    "Committed offsets that a follower truncated because its leader lacks them, after an unclean election.",
+    "Replicated records that a follower truncated because its leader lacks them, after an unclean election.",
 );
 const LEADERS_MISSING_RECORDS: Metric = count_metric(
     "quire_lacking_leaders_total",
-    "Times that a follower refused a leader that lacks committed records.",
+    "Times that a follower refused a leader that lacks replicated records.",
 );
 const CHAINS_COMPARED: Metric = count_metric(
     "quire_replica_chains_compared_total",
@@ -82,9 +82,9 @@ const CHAINS_DIFFERENT: Metric = count_metric(
 const CONSUME_BYTES: Metric = bytes_metric("quire_consume_bytes_total", "Bytes sent to consumers.");
 const CONSUME_COLD_READS: Metric =
     count_metric("quire_consume_cold_reads_total", "Reads for consumers that had to go to the disk.");
-const REQUESTS: Metric = count_metric("quire_requests_total", "Native control requests answered.");
+const REQUESTS: Metric = count_metric("quire_requests_total", "Responses to native control requests.");
 const REQUESTS_FAILED: Metric =
-    count_metric("quire_requests_failed_total", "Native control requests answered with an error.");
+    count_metric("quire_requests_failed_total", "Native control requests that failed.");
 const PARTITIONS: Metric = count_metric("quire_partitions", "Replicas on this broker.");
 const PARTITIONS_IMPAIRED: Metric = count_metric(
     "quire_partitions_impaired",
@@ -153,7 +153,7 @@ const CLOCK_WRONG_BY_SECONDS: Metric = seconds_metric(
 );
 const CANNOT_WRITE: Metric = count_metric(
     "quire_cannot_write",
-    "1 while this broker cannot write records: its disk is full, does not answer or keeps damaging records, \
+    "1 while this broker cannot write records: its disk is full, hangs or keeps damaging records, \
      or the process has no file descriptors or memory left. Otherwise 0.",
 );
 const START_TIME: Metric = seconds_metric("quire_start_time_seconds", "When the broker started, since 1970.");
@@ -162,7 +162,7 @@ const READY_SECONDS: Metric =
 
 const AUDIT_RECORDS: Metric = count_metric(
     "quire_audit_records_total",
-    "Audit records of this broker that the topic `__quire_audit` has committed.",
+    "Audit records of this broker that the topic `__quire_audit` has replicated.",
 );
 const AUDIT_EVENTS_DROPPED: Metric = count_metric(
     "quire_audit_events_dropped_total",
@@ -184,12 +184,12 @@ const TRACE_BATCHES_SKIPPED: Metric = count_metric(
 
 const KAFKA_REQUEST_SECONDS: Metric = seconds_metric(
     "quire_kafka_request_seconds",
-    "Time from the start of a Kafka request to its answer, waiting included.",
+    "Time from the start of a Kafka request to its response, waiting included.",
 );
 const KAFKA_RECEIVED_BYTES: Metric =
     bytes_metric("quire_kafka_received_bytes_total", "Bytes of the requests of Kafka's clients.");
 const KAFKA_SENT_BYTES: Metric =
-    bytes_metric("quire_kafka_sent_bytes_total", "Bytes of the answers to Kafka's clients.");
+    bytes_metric("quire_kafka_sent_bytes_total", "Bytes of the responses to Kafka's clients.");
 
 /// Upper bounds of the buckets of produce and sync times (seconds): one sync takes a few tenths of a millisecond.
 const TIME_BUCKETS: &[f64] =

@@ -277,7 +277,7 @@ pub const KEYS: &[Key] = &[
     },
     Key {
         name: "min.insync.replicas",
-        doc: "With fewer in-sync replicas than this, a partition refuses records with acks=all, and commits none.",
+        doc: "With fewer in-sync replicas than this, a partition refuses records with acks=all, and its high watermark stops.",
         set: |c, v| {
             parse_in_range(v, 1, limits::REPLICAS_MAX as u64).map(|n| c.min_insync_replicas = n as u32)
         },

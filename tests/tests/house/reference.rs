@@ -12,7 +12,10 @@ use crate::generated::{assert_generated, read, table};
 fn the_manual_has_each_topic_setting() {
     let defaults = TopicConfig::default();
     let rows = KEYS.iter().zip(defaults.entries()).map(|(key, (name, default))| {
-        [format!("`{name}`"), format!("`{default}`"), accepted_values(name), key.doc.to_owned()]
+        // The controller overrides this default when it creates a topic.
+        let replicated =
+            if name == "min.insync.replicas" { "`2` with three or more replicas, otherwise " } else { "" };
+        [format!("`{name}`"), format!("{replicated}`{default}`"), accepted_values(name), key.doc.to_owned()]
     });
     let settings = table(["setting", "default", "values", "meaning"], rows);
     assert_generated("docs/topic-settings.md", "settings", &settings);

@@ -134,7 +134,7 @@ pub struct LoadArgs {
     /// Run with the benchmark's own brokers in a network namespace whose loopback has this MTU; Ethernet's is 1500 (Linux)
     #[arg(long, value_name = "BYTES", value_parser = clap::value_parser!(u32).range(MTU_RANGE), help_heading = "Broker")]
     pub(super) mtu: Option<u32>,
-    /// Answer in JSON, one object for each combination
+    /// Write one JSON object for each combination
     #[arg(long, help_heading = "Output")]
     pub(super) json: bool,
     /// Also write a page to look at: one HTML file that needs nothing else

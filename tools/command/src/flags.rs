@@ -22,7 +22,7 @@ pub fn parse_key_value(text: &str) -> Result<(String, String), String> {
 /// Answers as JSON.
 #[derive(Debug, Clone, Copy, Args)]
 pub struct JsonArg {
-    /// Answer in JSON, one object a line
+    /// Write one JSON object a line
     #[arg(long)]
     pub json: bool,
 }

@@ -34,7 +34,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// What to do with the cluster.
 #[derive(Debug, Subcommand)]
 pub enum ClusterCommand {
-    /// Say whether all is well, and show brokers and partitions; exit code 1 if something needs a person
+    /// Show brokers and partitions; exit code 1 unless the cluster is healthy
     Status(JsonArg),
     /// Say whether the next broker of a rolling restart may stop; exit code 1 if not
     Ready(ready::ReadyArgs),

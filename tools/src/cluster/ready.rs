@@ -21,7 +21,7 @@ Examples:
   quire cluster ready
   quire cluster ready --wait 30m")]
 pub struct ReadyArgs {
-    /// Wait up to this long for the answer to be yes
+    /// Wait up to this long until the next broker may stop
     #[arg(long, value_name = "TIME", value_parser = time::parse_duration)]
     wait: Option<Duration>,
     #[command(flatten)]

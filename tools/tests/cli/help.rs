@@ -25,7 +25,7 @@ Operations
   broker       run a broker; found or join a cluster
   cluster      status, token, profile, defaults, drain, remove, rebalance, elect, recover
   profile      list, use, show, remove
-  ping         ask every broker for an answer
+  ping         check that every broker responds
   health       check that the broker on this machine is ready
   user         who may log in
   acl          who may do what
@@ -123,7 +123,7 @@ fn collect_field_names(answer: &serde_json::Value, known: &mut Vec<String>) {
 
 #[test]
 fn every_json_field_is_in_the_manual() {
-    let readme = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/json.md"))
+    let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/json.md"))
         .expect("it is there");
     let data = Home::new();
     let dev = crate::support::Dev::start_in(Home::new(), &["--data", crate::support::path(data.path())]);
@@ -159,6 +159,6 @@ fn every_json_field_is_in_the_manual() {
     }
     known.sort_unstable();
     known.dedup();
-    let missing: Vec<_> = known.iter().filter(|name| !readme.contains(&format!("`{name}`"))).collect();
-    assert!(missing.is_empty(), "docs/json.md does not say what these are: {missing:?}");
+    known.retain(|name| !page.contains(&format!("\"{name}\":")) && !page.contains(&format!("`{name}`")));
+    assert!(known.is_empty(), "docs/json.md lacks these fields: {known:?}");
 }

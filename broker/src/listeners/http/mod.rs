@@ -142,7 +142,7 @@ async fn metrics(State(admin): State<AdminState>) -> Response {
     };
     page.add_scalar(
         "quire_ready",
-        "1 if /readyz answers that the broker is ready.",
+        "1 if /readyz reports that the broker is ready.",
         u8::from(admin.check_readiness().is_ok()),
     );
     ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], page.finish()).into_response()

@@ -184,7 +184,7 @@ fn write_traffic_metrics(page: &mut Page, context: &Context, image: &Image) {
     for (principal, bytes) in metrics.principal_produce_bytes.values() {
         family.add(&[("principal", &principal)], bytes);
     }
-    let help = "Requests of Kafka's clients, once for each error code in the answer; NONE without an error, \
+    let help = "Requests of Kafka's clients, once for each error code in the response; NONE without an error, \
         CLOSED if the connection was closed instead.";
     let mut family = page.add_family("quire_kafka_responses_total", help);
     for ((api, code), count) in metrics.kafka_responses.values() {
@@ -195,7 +195,7 @@ fn write_traffic_metrics(page: &mut Page, context: &Context, image: &Image) {
     for (transport, connections) in [("tcp", &context.tcp_connections), ("quic", &context.quic_connections)] {
         family.add(&[("transport", &transport)], connections.count());
     }
-    let help = "Native control requests answered, by kind and error code; OK without an error.";
+    let help = "Responses to native control requests, by kind and error code; OK without an error.";
     let mut family = page.add_family("quire_responses_total", help);
     for ((kind, code), count) in metrics.responses.values() {
         family.add(&[("kind", &kind), ("code", &code)], count);
