@@ -107,15 +107,13 @@
       incrs: unit === "nines" ? STEPS.count : [0.01, 0.02, 0.05, 0.1, 0.2, 0.5, ...(STEPS[unit] ?? STEPS.count)],
       values: (_plot, values) => values.map((value) => show(unit, value && value * factor)),
     });
-    /** A line has no value at the x of another line's point. Its next value holds there. @type {uPlot.Series.Value} */
-    const legendValue = (plot, _value, line, index) => {
-      const value = index === null ? null : lines[line - 1].points.find(([x]) => x >= plot.data[0][index])?.[1];
-      return (show(unit, value) || "–") + (value && bytes_per_record ? `, ${show("bytes_per_second", value * bytes_per_record)}` : "");
-    };
+    /** @type {uPlot.Series.Value} */
+    const legendValue = (_plot, value) =>
+      (show(unit, value) || "–") + (value && bytes_per_record ? `, ${show("bytes_per_second", value * bytes_per_record)}` : "");
     return {
       width: container.clientWidth,
       height: 240,
-      padding: [10, bytes_per_record ? 0 : 28, 0, 0],
+      padding: [10, bytes_per_record ? 0 : 36, 0, 0],
       cursor: { y: false, drag: { x: false }, points: { show: false } },
       scales: { x: scaleOf(x_unit, 1), y: scaleOf(unit, 1.15) },
       axes: [
@@ -132,12 +130,24 @@
           width: line.stroke === "strong" ? 2 : 1,
           dash: line.stroke === "dashed" ? [2, 4] : PRINT_DASHES[printing.matches ? line.colour : 0],
           points: { show: false },
-          paths: x_unit === "nines" ? uPlot.paths.linear?.() : uPlot.paths.stepped?.({ align: -1 }),
+          paths: uPlot.paths.stepped?.({ align: -1, alignGaps: -1 }),
           stroke: colour(`series-${line.colour}`) + (line.stroke === "faint" ? "66" : ""),
         })),
       ],
       hooks: { draw: [(plot) => marks.forEach((mark) => drawMark(plot, mark))] },
     };
+  }
+
+  /** uPlot needs each line's value at every x of any line. @param {Line[]} lines @returns {uPlot.AlignedData} */
+  function align(lines) {
+    const xs = [...new Set(lines.flatMap(({ points }) => points.map(([x]) => x)))].sort((a, b) => a - b);
+    return [xs, ...lines.map(({ points }) => {
+      let next = 0;
+      return xs.map((x) => {
+        while (points[next]?.[0] < x) next++;
+        return points[next]?.[1] ?? null;
+      });
+    })];
   }
 
   /** @param {uPlot} plot @param {Mark} mark */
@@ -170,9 +180,7 @@
     const data = JSON.parse(chart.querySelector(".data")?.textContent ?? "");
     const isLive = "times" in data;
     /** @type {uPlot.AlignedData} */
-    const columns = isLive
-      ? [data.times, ...data.series.map(({ values }) => values)]
-      : uPlot.join(data.lines.map(({ points }) => [points.map(([x]) => x), points.map(([, value]) => value)]));
+    const columns = isLive ? [data.times, ...data.series.map(({ values }) => values)] : align(data.lines);
     const labels = JSON.stringify((isLive ? data.series : data.lines).map(({ label }) => label));
     const before = drawn.get(container);
     if (before?.labels === labels && !hasNewColours) {
