@@ -80,14 +80,14 @@ fn percentile_curve(latency: &Latency) -> Points {
     if total == 0.0 {
         return Vec::new();
     }
+    // A line has one value for each x, so the buckets end just before the maximum.
+    let end = drawable(nines(1.0, total) - 0.001);
     let (mut points, mut below) = (vec![(0.0, latency.min_us)], 0.0);
     for bucket in latency.buckets.iter().filter(|bucket| bucket.count > 0) {
         below += bucket.count as f64;
-        points.push((nines(below / total, total), bucket.upper_us.min(latency.max_us)));
+        points.push((nines(below / total, total).min(end), bucket.upper_us.min(latency.max_us)));
     }
-    // A line has one value for each x, and the minimum and the maximum must be among them.
     points.dedup_by_key(|point| point.0);
-    points.pop();
     points.push((nines(1.0, total), latency.max_us));
     points.into_iter().map(|(x, value)| (x, Some(on_log_axis(value)))).collect()
 }
@@ -150,7 +150,10 @@ mod tests {
     #[test]
     fn curve_ends_at_the_slowest_record() {
         let points = percentile_curve(&test_latency(&[(200.0, 90), (400.0, 9), (5_000.0, 1)], 100.0));
-        assert_eq!(points, [(0.0, Some(100.0)), (1.0, Some(200.0)), (2.0, Some(5_000.0))]);
+        assert_eq!(
+            points,
+            [(0.0, Some(100.0)), (1.0, Some(200.0)), (1.999, Some(400.0)), (2.0, Some(5_000.0))]
+        );
         assert!(percentile_curve(&test_latency(&[], 0.0)).is_empty());
     }
 
