@@ -54,7 +54,7 @@ impl From<FoundOffset> for PartitionOffset {
 }
 
 pub(crate) const PARTITIONS_PER_REQUEST: usize = 2048;
-/// About twice the time in which a cluster replaces its controller.
+/// How long a lookup retries unavailable leaders: about twice the time that a cluster takes to replace its controller.
 const CONFIRMATION_TIME_MAX: Duration = Duration::from_secs(3);
 
 /// Why a position has no offset.

@@ -41,8 +41,7 @@ pub const AUTHORITY_NAME: &str = "Quire authority";
 /// Returns whether only brokers may write to this topic. Other names may start with two underscores too,
 /// because programs written for Kafka use such topics.
 pub fn is_internal_topic(name: &str) -> bool {
-    // The last name is reserved.
-    matches!(name, OFFSETS_TOPIC | AUDIT_TOPIC | "__transaction_state")
+    matches!(name, OFFSETS_TOPIC | AUDIT_TOPIC | TRANSACTIONS_TOPIC)
 }
 
 pub use error_code::ErrorCode;

@@ -16,21 +16,22 @@ pub const BATCH_RECORDS_MAX: usize = 1_000_000;
 pub const BATCH_DECOMPRESSED_BYTES_MAX: usize = 1024 * 1024 * 1024;
 /// Most bytes that are decompressed into memory in one piece: a record, or a Snappy block.
 pub const DECOMPRESSION_BUFFER_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// Most headers on one record. A consumer needs 56 bytes for each; an uncompressed batch of the default size holds half as many.
+/// Most headers on one record, since each costs a consumer 56 bytes. An uncompressed batch of the default size cannot reach this.
 pub const RECORD_HEADERS_MAX: usize = 1_000_000;
 /// Most rejected records that one response to a Kafka client lists.
 pub const RECORD_ERRORS_MAX: usize = 1024;
 /// Uncompressed batches up to this total length are validated on the receiving network thread (bytes).
 pub const VALIDATION_INLINE_BYTES_MAX: usize = 2 * 1024 * 1024;
-/// Bytes of records that a thread validates in one connection's turn. A batch with more is *large*.
+/// Decompressed bytes that a thread validates for one connection before others get a turn. A batch with more counts as *large*.
 pub const VALIDATION_TURN_BYTES: usize = 16 * 1024 * 1024;
-/// Fewest threads that validate ordinary batches, so that one user cannot occupy all. Otherwise one per core.
+/// Fewest threads that validate ordinary batches. There is one per core, but at least this many, so that one user cannot occupy all.
 pub const VALIDATION_THREADS_MIN: usize = 4;
 /// Most threads that validate ordinary batches.
 pub const VALIDATION_THREADS_MAX: usize = 16;
 /// Memory to validate one large batch: a record, and zstd's largest window (bytes).
 pub const LARGE_VALIDATION_BYTES: usize = DECOMPRESSION_BUFFER_BYTES_MAX + 128 * 1024 * 1024;
-/// Memory for all validations of large batches (bytes). Two fit, and one fits into a user's share.
+/// Memory for all validations of large batches (bytes). It allows two at once. One user may hold three quarters of a
+/// budget, which here is one validation, so another user's batch can run beside it.
 pub const LARGE_VALIDATIONS_MEMORY_BYTES: usize = 448 * 1024 * 1024;
 
 /// Largest control message (bytes).
@@ -59,7 +60,7 @@ pub const KAFKA_DESCRIBED_PARTITIONS_MAX: usize = 2000;
 pub const KAFKA_DESCRIBED_PRODUCERS_MAX: usize = 4 * PRODUCERS_PER_PARTITION;
 /// Partitions and groups in a DescribeTransactions response, after which further transactional ids get an error.
 pub const KAFKA_DESCRIBED_PARTICIPANTS_MAX: usize = 64 * 1024;
-/// Producers for which a Kafka listener remembers the connection of their last EndTxn request.
+/// Producers whose last EndTxn connection a Kafka listener remembers, to reject a delayed EndTxn from an older connection.
 pub const KAFKA_TRANSACTION_ENDS_MAX: usize = 16 * 1024;
 /// Bytes of `__consumer_offsets` that one Kafka Fetch converts to Kafka's format. Its last batch may exceed this.
 pub const KAFKA_CONVERTED_BYTES_MAX: usize = 256 * 1024;
@@ -69,13 +70,14 @@ pub const KAFKA_ITEMS_AT_ONCE: usize = 192;
 pub const KAFKA_CONNECTIONS_MAX: usize = 8192;
 /// An idle Kafka connection is closed after this time. Clients close theirs a minute earlier.
 pub const KAFKA_IDLE_TIME_MAX: Duration = Duration::from_secs(600);
-/// The same between librdkafka's AddOffsetsToTxn and its EndTxn. It is well below usual transaction timeouts.
+/// Idle timeout between librdkafka's AddOffsetsToTxn and its EndTxn. librdkafka can hang there until one of its
+/// connections closes, so the broker closes one well before a usual transaction times out.
 pub const KAFKA_IDLE_TIME_AFTER_ADD_OFFSETS_MAX: Duration = Duration::from_secs(3);
 /// How long a Kafka listener pauses after `accept` fails.
 pub const KAFKA_ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// How long a large Kafka response waits for memory before its connection is closed.
 pub const KAFKA_RESPONSE_WAIT_MAX: Duration = Duration::from_secs(10);
-/// The longest throttle time that a Kafka Fetch response reports. A longer debt still holds the next request back.
+/// Longest throttle time in a Kafka Fetch response, so that a consumer soon notices a raised quota. The rest delays its next request.
 pub const KAFKA_THROTTLE_TIME_MAX: Duration = Duration::from_secs(10);
 /// How often a broker reports that it holds a native produce stream back.
 pub const THROTTLE_NOTICE_INTERVAL: Duration = Duration::from_secs(1);
@@ -111,14 +113,14 @@ pub const PRODUCER_IDLE_TIME: Duration = Duration::from_secs(600);
 pub const PRODUCER_EXPIRY: Duration = Duration::from_secs(24 * 60 * 60);
 /// Default broker-wide memory for batches being received or not yet on this broker's disk (bytes).
 pub const PRODUCE_MEMORY_BYTES_DEFAULT: usize = 256 * 1024 * 1024;
-/// One connection holds at most the produce memory divided by this. A producer with the default buffer fits.
+/// One connection holds at most the produce memory divided by this. By default, that is enough for a producer's whole buffer.
 pub const PRODUCE_MEMORY_SHARES: usize = 4;
 /// Batches of one partition that release their produce memory while they wait for other replicas. Further
 /// ones keep theirs, which bounds the pending responses.
 pub const REPLICATING_BATCHES_MAX: usize = 64 * 1024;
-/// While other clients wait for memory, one that holds some must transfer one step of it within this time.
+/// While others wait for memory, a client loses its reservation if it takes longer than this for one of the [`STALL_STEPS`].
 pub const STALL_TIME_MAX: Duration = Duration::from_secs(2);
-/// The steps of one transfer.
+/// A transfer is timed in this many equal parts, so that a client cannot keep its memory by sending a byte now and then.
 pub const STALL_STEPS: usize = 16;
 /// How often the broker checks whether a slow client keeps others waiting.
 pub const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -138,11 +140,11 @@ pub const COLD_READ_MEMORY_BYTES_DEFAULT: usize = 64 * 1024 * 1024;
 pub const UNSET_TIMESTAMP_LEAD_MAX: Duration = Duration::from_secs(60 * 60);
 /// Concurrent timestamp lookups, broker-wide. Each holds a batch and its decompressed records.
 pub const TIME_LOOKUPS_MAX: usize = 2;
-/// Threads on which a broker computes for long requests, lists and descriptions.
+/// Threads for long requests, lists and descriptions, which would otherwise block a network thread.
 pub const REQUEST_THREADS_MAX: usize = 8;
 /// Threads that the requests of one connection use at once. With two, one long request does not delay the connection's others.
 pub const REQUEST_THREADS_PER_CONNECTION: usize = 2;
-/// A frequent request up to this length is handled on its connection's thread, which takes a few milliseconds at most (bytes).
+/// Longest request of a frequent kind, such as a heartbeat, that runs on its connection's thread (bytes). It takes milliseconds at most.
 pub const REQUEST_INLINE_BYTES_MAX: usize = 32 * 1024;
 /// Reads of a key that a broker runs at once.
 pub const KEY_READS_MAX: usize = 16;
@@ -152,7 +154,7 @@ pub const KEY_READS_PER_CONNECTION: usize = 4;
 pub const LOOKUP_KEY_BYTES_MAX: usize = 4096;
 /// Most bytes of records in one response to a read of a key. A larger record is read from a consume stream.
 pub const KEY_PAGE_BYTES_MAX: usize = 256 * 1024;
-/// Most bytes read to count records back from the end of a transactional log. Beyond them, offsets are counted.
+/// Most bytes read to find the Nth last record of a log with transactions. Further back, each offset is assumed to hold one record.
 pub const COUNT_BACK_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Most open transactions that an offset lookup lists for one partition.
 pub const LISTED_OPEN_TRANSACTIONS_MAX: usize = 4;
@@ -256,7 +258,7 @@ pub const LACKING_LEADER_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 pub const PEER_MESSAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Memory for requests being read on one peer connection (bytes), so that a stalled peer blocks only itself.
 pub const PEER_CONNECTION_BYTES: usize = 4 * PEER_MESSAGE_BYTES_MAX;
-/// The slowest link that long messages between brokers get time for.
+/// The slowest link that is assumed between brokers: a message's timeout grows by its length divided by this.
 pub const PEER_BYTES_PER_SECOND_MIN: usize = 8 * 1024;
 /// Timeout from the first byte of a short message between brokers to its last.
 pub const PEER_MESSAGE_TIME_MAX: Duration = Duration::from_secs(5);
@@ -276,7 +278,7 @@ pub const PEER_CONNECT_TIME_MAX: Duration = Duration::from_secs(1);
 pub const PEER_RETRY_PAUSE_MIN: Duration = Duration::from_millis(50);
 /// Longest reconnect backoff, which bounds how late a returned broker is noticed.
 pub const PEER_RETRY_PAUSE_MAX: Duration = Duration::from_secs(1);
-/// How long a failed connection attempt stays relevant. A link in use is retried within this time.
+/// How long a failed attempt to connect to a broker is reported. A link in use is retried sooner, so a lasting failure stays visible.
 pub const PEER_FAILURE_AGE_MAX: Duration = Duration::from_secs(3);
 /// Idle timeout of a control connection between brokers. Short, because QUIC's retransmissions back off
 /// during a silence, and a new connection is faster.
@@ -312,7 +314,7 @@ pub const CERTIFICATE_NAMES_MAX: usize = 64;
 pub const SHARD_QUEUE_EVENTS: usize = 4096;
 /// Events one shard applies before it flushes.
 pub const SHARD_ROUND_EVENTS: usize = 1024;
-/// A shard that takes so many requests at once is busy.
+/// A shard counts as busy once it handles this many requests in one round.
 pub const BUSY_ROUND_REQUESTS_MIN: usize = 4;
 /// A shard is no longer busy after this many smaller rounds in a row.
 pub const BUSY_ROUNDS: u8 = 4;
@@ -323,7 +325,7 @@ pub const METADATA_QUEUE_REQUESTS: usize = 256;
 /// Concurrent topic changes that the active controller's broker proposes for its clients; also the limit for
 /// reports of opened or removed topics. Further ones wait in order.
 pub const TOPIC_PROPOSALS_AT_ONCE: usize = 64;
-/// On other brokers each such proposal counts this many times, as it also uses a stream to the controller.
+/// A proposal forwarded to the controller counts this many times against [`TOPIC_PROPOSALS_AT_ONCE`], because it also uses a stream.
 pub const FORWARDED_PROPOSAL_WEIGHT: u32 = 3;
 /// Largest metadata snapshot that is read (bytes). A partition takes about 50.
 pub const METADATA_SNAPSHOT_BYTES_MAX: usize = 256 * 1024 * 1024;
@@ -464,9 +466,9 @@ pub const GROUPS_MAX: usize = 16 * 1024;
 /// Memory for one user's groups per offsets topic partition (bytes): about 500,000 offsets. Beyond it, the
 /// user's least recently used groups are evicted. If all have members, the user can add no member or offset.
 pub const GROUPS_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// All users together get this many users' quotas for groups. One more quota is reserved for small users.
+/// The groups of all users may total this many times one user's quota. Small users may add one more, so large ones cannot lock them out.
 pub const GROUP_SHARED_USER_QUOTAS: usize = 2;
-/// A user is small while its groups take at most its quota divided by this.
+/// A user counts as *small*, and may use a coordinator's reserve, while it needs at most its quota divided by this.
 pub const GROUP_SMALL_USER_DIVISOR: usize = 64;
 /// Most members of one group.
 pub const GROUP_MEMBERS_MAX: usize = 1000;
@@ -485,9 +487,9 @@ pub const GROUP_PATTERN_MEMORY_MAX: usize = 1024 * 1024;
 pub const GROUP_PARTITIONS_MAX: usize = 32 * 1024;
 /// Most partitions for which one group has committed offsets.
 pub const GROUP_OFFSETS_MAX: usize = 32 * 1024;
-/// Most offsets that open transactions have for one group (bytes). Each counts 128, its metadata, and twice the group id.
+/// Largest size of one group's offsets in open transactions (bytes), so that the records that commit them fit one batch.
 pub const GROUP_PENDING_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// Most producers whose latest transaction marker a group coordinator keeps in memory. An offset commit that is older must be repeated.
+/// Producers whose last transaction marker a group coordinator remembers. A commit that predates a forgotten marker must be retried.
 pub const GROUP_RECENT_MARKERS_MAX: usize = 4096;
 /// Most protocols that a classic member supports.
 pub const GROUP_PROTOCOLS_MAX: usize = 32;
@@ -564,7 +566,7 @@ pub const COMPACTION_SEAL_BYTES_MIN: u64 = 1024 * 1024;
 pub const COMPACTION_DISK_RESERVE_BYTES: u64 = 64 * 1024 * 1024;
 /// The delay before retrying a compaction that lacked disk space or file descriptors.
 pub const COMPACTION_RETRY_INTERVAL: Duration = Duration::from_secs(600);
-/// A partition's key index writes a file once it has this many new entries in memory, of 16 bytes each. Its other limits are multiples.
+/// Entries (16 bytes each) that a partition's key index buffers before it writes a file. The index derives its other limits from this.
 pub const KEY_INDEX_RUN_ENTRIES: usize = 16 * 1024;
 /// Largest snapshot of one partition's producer state (bytes). Without transactions it has at most 4 MiB.
 pub const PRODUCER_SNAPSHOT_BYTES_MAX: usize = (4096 + 320) * 1024;
@@ -606,15 +608,15 @@ pub const TRANSACTION_PARTICIPANTS_MAX: usize = 32 * 1024;
 pub const TRANSACTIONS_PARTITIONS: u32 = 16;
 /// Memory for the transactional ids of one coordinator (bytes).
 pub const TRANSACTIONS_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// A transaction coordinator's memory holds this many users' quotas. One of them is reserved for small users.
+/// One user's quota is [`TRANSACTIONS_BYTES_MAX`] divided by this. One quota is reserved for small users ([`GROUP_SMALL_USER_DIVISOR`]).
 pub const TRANSACTION_USER_QUOTAS: usize = 4;
 /// Largest list of transactional ids that one broker returns (bytes).
 pub const TRANSACTION_LIST_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// How long a request waits for a transaction's markers. Then a decided end succeeds, and other requests must be repeated.
+/// Longest wait for a transaction's markers. After it, a commit or abort that is already decided succeeds; other requests must retry.
 pub const TRANSACTION_WAIT_MAX: Duration = Duration::from_secs(1);
 /// Most requests that wait for the markers of one transaction.
 pub const TRANSACTION_PARKED_MAX: usize = 64;
-/// A transaction's completion is stored after this time, unless the next transaction has replaced it.
+/// Delay before a transaction's completion is stored. If the next transaction starts sooner, its record makes that write unnecessary.
 pub const TRANSACTION_COMPLETION_DELAY: Duration = Duration::from_millis(250);
 /// How long a broker waits for the commit of a marker before it reports a failure.
 pub const MARKER_COMMIT_TIME_MAX: Duration = Duration::from_secs(3);
@@ -636,7 +638,7 @@ pub const GROUP_RESPONSE_TIME_MAX: Duration = Duration::from_secs(10);
 pub const GROUP_LIST_TIME_MAX: Duration = Duration::from_secs(1);
 /// Partitions of the offsets topic, each with one group coordinator. A group id always maps to the same one.
 pub const OFFSETS_PARTITIONS: u32 = 16;
-/// Small, because only sealed segments are compacted, and a new coordinator reads the whole log.
+/// Segment size of the offsets topic (bytes). It is small, because only sealed segments are compacted, and a coordinator loads them all.
 pub const OFFSETS_SEGMENT_BYTES: u64 = 16 * 1024 * 1024;
 
 const _: () = {
@@ -660,9 +662,9 @@ const _: () = {
     let acl_bytes = PRINCIPAL_BYTES_MAX + ACL_NAME_BYTES_MAX + ACL_HOST_BYTES_MAX + 100;
     assert!(RAFT_APPEND_BYTES + ACCESS_ITEMS_AT_ONCE * acl_bytes < RPC_BYTES_MAX);
     assert!((ACLS_MAX + QUOTA_ENTITIES_MAX) * acl_bytes + USERS_MAX * 1024 < METADATA_SNAPSHOT_BYTES_MAX);
-    // The status of a rotation can name every user.
+    // The status of a certificate authority's rotation can name every user, and must fit one response.
     assert!(USERS_MAX * (USER_NAME_BYTES_MAX + 8) < RPC_BYTES_MAX);
-    // Heartbeats and changes of in-sync replicas use the same connection and the same queue.
+    // Topic proposals must leave room for heartbeats and ISR changes, which use the same connection and the same queue.
     let forwarded = 2 * TOPIC_PROPOSALS_AT_ONCE / FORWARDED_PROPOSAL_WEIGHT as usize;
     assert!(forwarded < PEER_REQUESTS_MAX as usize);
     assert!(2 * TOPIC_PROPOSALS_AT_ONCE + (CONTROLLERS_MAX - 1) * forwarded < METADATA_QUEUE_REQUESTS);
@@ -677,7 +679,7 @@ const _: () = {
     assert!(BATCH_BYTES_MAX <= PRODUCE_MEMORY_BYTES_DEFAULT);
     assert!(BATCH_BYTES_MAX < KAFKA_PRODUCE_BYTES_MAX);
     assert!(KAFKA_PRODUCE_BYTES_MAX <= PRODUCE_MEMORY_BYTES_DEFAULT);
-    // Every partition of a broker, each in a topic of its own.
+    // One Kafka request can name every partition of a broker, even if each is in a topic of its own.
     assert!(2 * BROKER_PARTITIONS_MAX as usize <= KAFKA_REQUEST_ITEMS_MAX);
     assert!(READ_BYTES_MAX <= KAFKA_FETCH_BYTES_MAX && RPC_BYTES_MAX <= KAFKA_PRODUCE_BYTES_MAX);
     assert!(BATCH_BYTES_MAX <= COLD_READ_MEMORY_BYTES_DEFAULT);
@@ -697,7 +699,7 @@ const _: () = {
     assert!(HELLO_BYTES_MAX <= PEER_MESSAGE_BYTES_MAX && PEER_MESSAGE_BYTES_MAX <= PEER_CONNECTION_BYTES);
     assert!(PEER_RETRY_PAUSE_MIN.as_millis() <= PEER_RETRY_PAUSE_MAX.as_millis());
     assert!(PEER_CONNECT_TIME_MAX.as_millis() < PEER_CONTROL_IDLE_TIME_MAX.as_millis());
-    // Two processes of a broker, each with its connections for replication, control and transactions.
+    // A restarted broker's old and new process both fit, each with its connections for replication, control and transactions.
     assert!(2 * (PEER_DATA_CONNECTIONS + 2) <= CONNECTIONS_PER_PEER_MAX);
     assert!(MARKER_COMMIT_TIME_MAX.as_millis() < MARKER_RESULT_TIME_MAX.as_millis());
     assert!(MARKERS_PER_REQUEST_MAX * (GROUP_ID_BYTES_MAX + 64) <= PEER_MESSAGE_BYTES_MAX);

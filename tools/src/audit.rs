@@ -149,7 +149,7 @@ impl AuditArgs {
         let is_result = |wanted: &AuditResult| {
             wanted.to_possible_value().is_some_and(|it| Some(it.get_name()) == record.text("result"))
         };
-        // A count covers the time from `since` to `time`.
+        // A record that counts repeated events covers the time from `since` to `time`.
         let first = record.time("since").or(time);
         !matches!(self.from.0, Position::Timestamp(from) if time < Some(from))
             && !matches!(self.until, Some(PositionArg(Position::Timestamp(until))) if first >= Some(until))

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::time::Time;
 
-/// An idle bucket saves its rate for this long.
+/// The bucket's capacity, as a time: it holds at most the bytes that its rate allows in this long.
 pub const BURST: Duration = Duration::from_secs(1);
 /// The measured rate covers this many whole seconds.
 const WINDOW_SECONDS: usize = 5;

@@ -68,7 +68,7 @@ impl WallClock {
         if self.is_trusted(now) {
             (self.trusted_ahead_ms, self.was_trusted) = (Some(before), true);
         } else if !self.was_trusted {
-            // Any of the times so far could be right. With the latest one, no record expires early.
+            // No reading was ever trusted, so any could be right. The one furthest ahead is kept, so that no record expires early.
             self.trusted_ahead_ms = self.trusted_ahead_ms.max(Some(before));
         }
         let jump = ahead_ms.saturating_sub(before);

@@ -30,7 +30,7 @@ pub(crate) fn replace_both(disk: &dyn Disk, dir: &Path, body: &[u8]) -> Result<(
 pub(crate) fn refresh(disk: &dyn Disk, dir: &Path) {
     let load = |name| small_file::load(disk, dir, name, manifest::FORMAT).ok();
     if let Some(body) = load(manifest::FILE_NAME).filter(|body| load(FILE_NAME).as_ref() != Some(body)) {
-        // If the new copy cannot be written, there must be none.
+        // The old copy is removed first, so that a failed write cannot leave an outdated manifest to restore.
         let _ = disk.remove(&dir.join(FILE_NAME));
         write(disk, dir, &body);
     }

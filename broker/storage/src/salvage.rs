@@ -50,7 +50,6 @@ pub(crate) struct IntactFrames<'a> {
     previous: Option<FrameHeader>,
 }
 
-/// The files of one log.
 struct LogFileSet<'a> {
     disk: &'a dyn Disk,
     dir: &'a Path,

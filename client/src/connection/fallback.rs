@@ -63,7 +63,7 @@ fn combine_errors(
     address: &str,
     time_max: Duration,
 ) -> Error {
-    // The last is QUIC's, which other programs rarely speak.
+    // QUIC is tried last, and its rejection is preferred: one over TCP is more likely to come from another program.
     if let Some(rejection) = errors.iter().flatten().rfind(|error| is_rejection(error)) {
         return rejection.clone();
     }

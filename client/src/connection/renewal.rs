@@ -15,7 +15,7 @@ use crate::connector::Connector;
 
 /// Short, because an operator who rotates the authority waits for it.
 const RENEWAL_CHECK_INTERVAL: Duration = Duration::from_secs(60);
-/// The first repetition comes soon, because a broker renews nothing while a rotation is spreading.
+/// The first check comes early, because a broker renews no certificate until a rotation has reached the other brokers.
 const FIRST_CHECK_DELAY: Duration = Duration::from_secs(10);
 const DAY_MS: i64 = 86_400_000;
 

@@ -29,7 +29,7 @@ use super::history::ReadPosition;
 use super::leader_check::{CheckEvent, CheckPolicy, CheckResult, LeaderCheck};
 use super::near::{self, ReplicaSelector, Replicas};
 
-/// Most credit messages that may wait to be written (bytes). A broker that accepts none of them does not read.
+/// Most bytes of credit messages that may wait to be written. Beyond them the broker has stopped reading, and the stream counts as lost.
 const CREDIT_BYTES_WAITING_MAX: usize = 4096;
 
 /// If the log ends before the reader's position, either the leader is stale or committed records were lost.

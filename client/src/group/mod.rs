@@ -114,7 +114,6 @@ pub struct GroupConsumer {
     polls: Arc<PollTracker>,
     /// Wakes an application that waits for a record, so that it keeps polling and does not count as idle.
     poll_timer: Interval,
-    /// The timer of the next commit.
     commit_timer: Interval,
     /// Whether processed records are committed only on request.
     is_manual: bool,
@@ -443,7 +442,7 @@ impl GroupConsumer {
     /// Returns the positions after gaps from compaction, retention or transactions, which would otherwise
     /// remain as lag. A gap that follows uncommitted records is committed with them.
     fn skip_gaps(&mut self) -> Offsets {
-        // The records before a gap may be in a transaction that aborts.
+        // With transactions, only they commit a gap: the records before it may belong to a transaction that aborts.
         if self.transactional.is_used { Offsets::new() } else { self.take_gaps() }
     }
 

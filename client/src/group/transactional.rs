@@ -117,7 +117,7 @@ impl GroupConsumer {
         self.transactional.is_used = true;
         let was_aborted =
             |last: &Arc<AtomicBool>| !Arc::ptr_eq(last, is_committed) && !last.load(Ordering::Relaxed);
-        // Later offsets would skip that transaction's records. Without later ones, the output would commit without its offsets.
+        // After an abort, newer offsets would skip the aborted records, and a repeat of those records would commit no offsets.
         if self.transactional.is_committed.as_ref().is_some_and(was_aborted) {
             let why = "an earlier transaction has not committed this consumer's offsets: call seek_to_committed after every abort";
             return Err(Error::InvalidRequest(why.into()));

@@ -86,7 +86,6 @@ impl DeadLetter {
 /// The longest error text in a header (bytes).
 const ERROR_BYTES_MAX: usize = 1024;
 
-/// Builds the dead letter of a failed record.
 pub(super) fn build_dead_letter(record: &ConsumedRecord, group: &str, attempts: u32, error: &str) -> Record {
     let added = [
         (DeadLetter::TOPIC_HEADER, record.topic.to_string()),

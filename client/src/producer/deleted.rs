@@ -10,7 +10,7 @@ use crate::connection::lock;
 
 use super::{ProducerInner, SendError};
 
-/// Bounds the requests of a client that caches no metadata.
+/// The shortest pause between checks for deleted topics, so that a client that caches no metadata does not send requests constantly.
 const SWEEP_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
 /// Looks up the producer's topics whenever their metadata is old. A topic without new records is looked up nowhere else.

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use quire_protocol::batch::{self, ProducerIdentity};
 use quire_protocol::{ProducerEpoch, ProducerId, Sequence, TopicId};
 
-/// Ids of deleted topics that are remembered; no broker is that far behind.
+/// Ids of deleted topics that are remembered, to recognize a broker with stale metadata. No broker lags by this many deletions.
 const DELETED_TOPICS_MAX: usize = 16;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -423,7 +423,7 @@ impl Transaction<'_> {
 
     fn first_failure(&self) -> Option<SendError> {
         let of_workers = self.owner.session.producer.first_failure();
-        // Only an abort clears it, also if it concerns a deleted topic's records from before this transaction.
+        // Only an abort clears the workers' failure, so this transaction needs one even if the failed records predate it.
         if of_workers.is_some() {
             self.is_used.store(true, Ordering::Relaxed);
         }

@@ -18,7 +18,7 @@ impl Subnet {
             let address = host.split_once('%').filter(|(it, _)| it.contains(':')).map_or(host, |(it, _)| it);
             return address.parse::<IpAddr>().ok().map(Subnet::from);
         };
-        // The length of an IPv4-mapped address could count the bits of either family.
+        // An IPv4-mapped address is rejected, because its prefix length could count the bits of either family.
         let address = Subnet::from(address.parse::<IpAddr>().ok().filter(|it| *it == it.to_canonical())?);
         length.parse().ok().filter(|length| *length <= address.length).map(|length| address.truncated(length))
     }

@@ -92,7 +92,6 @@ pub(super) enum Encoder<'a> {
 }
 
 impl<'a> Encoder<'a> {
-    /// An encoder that appends to `out`.
     pub(super) fn new(compression: Compression, out: &'a mut Vec<u8>) -> io::Result<Encoder<'a>> {
         Ok(match compression {
             Compression::None => Encoder::None(out),

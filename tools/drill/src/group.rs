@@ -9,7 +9,6 @@ use quire_client::{Client, ConsumedRecord, GroupConsumer, Offset, PartitionIndex
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
-/// The members' session timeout.
 const SESSION_TIMEOUT: Duration = Duration::from_secs(5);
 const COMMIT_INTERVAL: Duration = Duration::from_millis(200);
 /// A member stays for `MEMBER_LIFETIME` plus its index times the step, so that members do not leave together.

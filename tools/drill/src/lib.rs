@@ -70,7 +70,7 @@ const DEFAULT_CONSUMERS: u32 = 2;
 /// How long transfers go on beyond `--duration` while too few have ended for a verdict, as on a busy machine.
 const OVERTIME_MAX: Duration = Duration::from_secs(20);
 const SEGMENT_BYTES: u64 = 1 << 20;
-/// With `--damage`, a segment's bytes for each record a second. The load then fills more than a segment a second in each partition.
+/// With `--damage`, the segment size is `--rate` times this, so that each partition fills more than one segment a second.
 const DAMAGE_SEGMENT_BYTES_PER_RATE: u64 = 200;
 
 /// Kill leaders under load, then account for every record.

@@ -93,7 +93,6 @@ pub fn read<'a>(
     Ok(count)
 }
 
-/// Returns the directory of a partition's log in the data directory `data`.
 pub(crate) fn log_directory(data: &Path, partition: TopicPartition) -> PathBuf {
     data.join("topics").join(partition.topic.to_string()).join(partition.partition.to_string())
 }

@@ -153,7 +153,7 @@ impl PermissionArgs {
                 return Ok(Permission::Entries(found));
             }
         }
-        // The broker reports that it does not exist.
+        // No stored entry matches. The permission is sent as given, so that the broker reports that it does not exist.
         self.permission()
     }
 

@@ -29,7 +29,7 @@ impl Trace {
             .is_none_or(|parent| parent.is_sampled)
             .then(|| Exporter::of_command(EXPORT_TIME_MAX))
             .flatten();
-        // A span that is not exported would be a hole in the trace.
+        // Without an exporter, records name the parent span, because a child that is never exported would be a hole in the trace.
         let own =
             parent.map_or_else(
                 TraceParent::root,

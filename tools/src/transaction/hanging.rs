@@ -158,7 +158,7 @@ async fn check(
     }
     let producer_ids: BTreeSet<_> = before.iter().map(|open| open.producer_id).collect();
     let listed = list_transactions(client, &TransactionFilter::default().producer_ids(producer_ids)).await?;
-    // Only an entry for all ids matches the empty name.
+    // The list is complete only if the user may describe all ids. Only a permission for all ids matches the empty name.
     let on_all =
         admin.check_acl(client.principal(), Operation::Describe, ResourceType::TransactionalId, "").await?;
     let is_complete = on_all.is_allowed && listed.unknown.is_empty();

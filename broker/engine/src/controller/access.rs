@@ -41,7 +41,7 @@ fn check_acl(acl: &Acl) -> Result<(), Refusal> {
         _ if acl.prefix.len() > limits::TOPIC_NAME_BYTES_MAX => {
             refuse("no topic's name is as long as this prefix")
         }
-        // Such an ACL would have no effect.
+        // A role on an internal topic is rejected, because it would have no effect.
         _ if acl.prefix == quire_protocol::AUDIT_TOPIC => refuse(
             "no prefix covers the audit log; grant it by name: quire acl add USER consume --topic __quire_audit",
         ),
@@ -67,7 +67,7 @@ pub(super) fn change_acls(image: &Image, change: AclChange) -> Result<Vec<Record
     remove.retain(|binding| image.acls.has_binding(binding));
     remove_roles.retain(|acl| image.acls.has_role(acl));
     let removed = remove.len() + remove_roles.len();
-    // The remainder of a role must not be stored after another request has revoked the role.
+    // Deleting part of a role replaces it by entries for the rest. If the role was revoked meanwhile, they would grant it again.
     let is_stale = !add.is_empty() && remove_roles.len() < wanted_roles;
     if is_stale || (removed == 0 && wanted_entries + wanted_roles > 0) {
         return Err(Refusal::UnknownAcl);

@@ -19,14 +19,14 @@ pub(super) struct BrokerPair {
     pub to: BrokerId,
 }
 
-/// Moves, each with its partition's position. Only the first and the last broker's counts change.
+/// A sequence of moves, each with its partition's position. Only the counts of the first and the last broker change.
 pub(super) type Chain = Vec<(usize, BrokerPair)>;
 
 /// Searches the chains for one topic. Each chain must be applied before the next search.
 #[derive(Debug)]
 pub(super) struct ChainSearch {
     partitions: Range<usize>,
-    /// Brokers from which no chain leads to a lighter one. Later chains avoid them, so that stays true.
+    /// Brokers from which no chain leads to a less loaded broker. Later chains avoid them, so they need no second search.
     settled: BTreeSet<BrokerId>,
 }
 

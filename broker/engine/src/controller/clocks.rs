@@ -91,7 +91,7 @@ impl Clocks {
             known.is_starting &= verdict != ClockStatus::Right;
             return verdict;
         }
-        // After the controller's machine or all are suspended, all clocks jump, and the first report differs.
+        // A suspend makes all clocks seem to jump, and the first to report differs from the rest. The others get a session to report.
         let wrong_from = known.wrong_from.get_or_insert(now + self.session);
         // A broker whose clock has been behind since startup needs the correct time before it appends.
         if known.is_starting && matches!(verdict, ClockStatus::Wrong { ahead_ms: ..0 }) {

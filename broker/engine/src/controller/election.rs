@@ -74,7 +74,7 @@ pub fn plan_giving_up_holes(
 ) -> Option<UncleanElectionPlan> {
     let damaged = |id: &BrokerId| Some((*id, logs.get(id).filter(|log| log.is_damaged)?.clone()));
     let mut logs = partition.in_sync.iter().map(damaged).collect::<Option<BTreeMap<_, _>>>()?;
-    // Appends go on while the logs are read, and every in-sync replica gets those that are committed.
+    // The logs are read at different times while appends continue, so records beyond the shortest log must not count as lost.
     let end = |log: &LogContents| {
         log.runs.last().map_or(log.start, |last| last.offsets.end).max(log.high_watermark)
     };

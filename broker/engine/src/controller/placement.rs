@@ -107,7 +107,7 @@ impl<'a> Placement<'a> {
             self.topic_replicas.increment(best.broker.id);
             chosen.push((best.broker, best.tie_breaker));
         }
-        // Elections break their ties by this order, so it is random.
+        // Elections break ties by the order of the followers. A random order spreads a failed leader's partitions over the brokers.
         chosen[1..].sort_by_key(|(broker, tie_breaker)| (broker.state, *tie_breaker));
         Some(chosen.iter().map(|(broker, _)| broker.id).collect())
     }
@@ -154,7 +154,6 @@ impl CandidateBroker<'_> {
     }
 }
 
-/// Returns a new partition on these brokers.
 pub(super) fn new_partition(image: &Image, index: PartitionIndex, replicas: Vec<BrokerId>) -> Partition {
     let in_sync: Vec<_> = replicas.iter().copied().filter(|id| image.is_active(*id)).collect();
     Partition {

@@ -81,7 +81,7 @@ impl Topic {
     pub fn requested_value(&self, name: &str) -> Option<&str> {
         let requested = self.notes.inert.get(&requested_value_key(name))?;
         let effect = self.overrides.get(name)?;
-        // A released controller changes an override and leaves the requested value behind.
+        // An older controller changes an override without removing the requested value, so that value may be stale.
         let is_current = match name {
             MIN_ISR_KEY => requested.parse().is_ok_and(|min: u32| min > self.config.min_insync_replicas),
             _ if RETENTION_KEYS.contains(&name) => effect == UNLIMITED,

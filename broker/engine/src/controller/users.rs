@@ -116,7 +116,7 @@ fn change_user(image: &Image, now: Timestamp, name: &str, change: UserChange) ->
         (Some(user), UserChange::Delete) => {
             let removal = Record::Login(LoginRecord::UserRemoved(user.name));
             let grants = image.acls.plan_removal_of_grants(name);
-            // The client's broker removes so many in slices before it asks for the deletion.
+            // The client's broker first removes a long list of grants in slices, so a long list here was granted after that.
             if grants.count() > limits::ACCESS_ITEMS_AT_ONCE {
                 return Err(Refusal::InvalidUser {
                     why: "the user got many permissions meanwhile: delete it again",

@@ -35,7 +35,6 @@ impl Groups {
         })
     }
 
-    /// Checks the sender of a commit.
     pub(super) fn check_consumer_commit(&self, request: &Commit, sender: &MemberRef) -> Result<()> {
         let current = self.sender_assignment(&request.group, sender)?;
         if sender.epoch == Generation::STATIC_LEAVE_EPOCH {

@@ -33,7 +33,7 @@ type Output = coordination::Output<GroupMachine>;
 
 /// One input refreshes or times out groups until their sizes add up to this many bytes. Requests are served between such slices.
 const SLICE_BYTES: usize = 256 * 1024;
-/// The least that a group counts in a slice.
+/// Each group counts at least this much against [`SLICE_BYTES`], which bounds the number of small groups in a slice.
 const SLICE_BYTES_PER_GROUP: usize = 2048;
 
 /// An event that is reported to the operator.

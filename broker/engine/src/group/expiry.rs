@@ -10,7 +10,7 @@ use quire_protocol::limits;
 use super::Groups;
 use crate::Time;
 
-/// A slice ends with the group that brings its groups and offsets to this number.
+/// Groups and offsets that one slice of the expiry pass visits. A group is never split, so the last one may exceed this.
 const SLICE_ITEMS: usize = 4096;
 const SLICE_PAUSE: Duration = Duration::from_millis(50);
 

@@ -52,7 +52,7 @@ impl Groups {
         let known = predecessor.as_ref().unwrap_or(&request.member);
         self.check_growth_quota(&request.group, known, &record)?;
         let mut change = GroupUpdate::of(self, &request.group, now);
-        // The targets may be those of a conversion, which copies the assignments even if the group was rebalancing.
+        // Replacing a classic member forces a new generation, because a conversion may have copied its targets in mid-rebalance.
         let replaces_classic = change.state().classic().contains_key(known);
         let before = match &predecessor {
             Some(predecessor) => change.replace_member(predecessor, &request.member),
@@ -102,7 +102,7 @@ impl Groups {
         self.check_partitions(&request.group, &request.member, topics)?;
         let holder = request.instance.as_ref().and_then(|instance| state.instances.get(instance));
         let predecessor = holder.filter(|holder| **holder != request.member);
-        // A static classic member sends nothing when it stops.
+        // A static classic member always counts as away, because it sends no leave request when it stops.
         let is_away = |member: &Arc<str>| {
             state.current_assignment(member).epoch == Generation::STATIC_LEAVE_EPOCH
                 || state.classic().contains_key(member)
@@ -172,7 +172,7 @@ impl Groups {
             topics: TopicNames::default(),
             assignor: request.assignor,
             session,
-            // A member that gets no responses considers itself fenced only after a session timeout.
+            // At least the session timeout, because a member that gets no responses keeps processing its partitions for that long.
             rebalance: whole_millis(rebalance.clamp(session, limits::GROUP_REBALANCE_MAX)),
             principal: Some(request.principal.clone()),
             kind: request.kind,
@@ -187,7 +187,7 @@ impl Groups {
         self.check_principal(&request.group, &request.member, &request.principal)?;
         check_epoch(&request, current)?;
         let has_revoked = current.is_revocation_acknowledged(request.owned.as_ref(), request.seen);
-        // Kafka's consumers get a new epoch without the partitions that they have just confirmed.
+        // The response need not repeat an assignment that a Kafka consumer has just confirmed, even if the epoch changes.
         let has_confirmed = request.kind == MemberKind::Consumer
             && request.epoch == current.epoch
             && request.owned.as_ref() == Some(&current.assigned);

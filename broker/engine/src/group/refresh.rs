@@ -10,7 +10,7 @@ use quire_protocol::{TopicId, limits};
 use super::topics::{AddedPartitions, TopicChanges, TopicGrowth};
 use crate::Time;
 
-/// Beyond this many unfinished changes, the oldest is finished without a pause.
+/// The most topic changes that wait to be applied to groups. Beyond it, the oldest is applied at once instead of in slices.
 const CHANGES_MAX: usize = 64;
 
 /// Changes of topics, oldest first.

@@ -579,7 +579,7 @@ impl ProducerStates {
         }
         // A replica that copied the log after a deletion has not seen the deleted batches.
         let may_have_missed = since < log_start;
-        // Truncation and expiry may have removed some producers since an eviction.
+        // Evictions happen at the limit, but truncation and expiry may have lowered the count since, so half of it is enough.
         let may_have_evicted = self.producers.len() >= self.limits.producers / 2;
         // The state has followed the log since each known producer's last batch, and evicts older producers first, unless they have an open transaction.
         let is_older =

@@ -79,7 +79,7 @@ impl ProducerBatch {
             return Marker::parse(header, batch).map(ProducerBatch::Marker);
         }
         let numbering = header.numbering().ok()??;
-        // The marker of a batch without records may be gone too.
+        // A batch that compaction has emptied opens no transaction, because its marker may have been removed too.
         Some(match header.is_transactional && header.record_count > 0 {
             true => ProducerBatch::Transactional(numbering),
             false => ProducerBatch::Plain(numbering),
@@ -142,7 +142,7 @@ impl ProducerStates {
         if self.admitted.contains_key(&id) {
             return MarkerCheck::Undecided;
         }
-        // The epoch also exposes a late marker if the producer was forgotten after the original.
+        // If the producer was evicted after the first copy of this marker, only the older epoch shows that it is a duplicate.
         let is_late = |known: &Producer| {
             known.transactions.has_ended(marker.number) || marker.producer.epoch < known.epoch
         };
@@ -150,7 +150,7 @@ impl ProducerStates {
             return MarkerCheck::Duplicate;
         }
         self.admitted.insert(id, AdmittedFrames::Marker);
-        // The end of a transaction raises the epoch by one at most.
+        // Ending a transaction raises the epoch by one at most. A larger step means that the open transaction lost its own marker.
         let earlier = self.producers.get(&id).filter(|known| marker.producer.epoch.0 - known.epoch.0 > 1);
         earlier
             .and_then(|known| known.transactions.open_since)

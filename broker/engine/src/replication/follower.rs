@@ -279,7 +279,7 @@ impl Follower {
             self.refuse_truncation(now, from, actions);
             return;
         }
-        // The whole log lies before the leader's, and records not known to be committed may never have been.
+        // A log that ends at the leader's log start cannot be compared. It is reset unless all its records are known to be committed.
         let is_dubious = from == log_start && self.high_watermark < from;
         if self.needs_reset() || from != self.ends.log_end || is_dubious {
             self.reset_log_at(from, actions);

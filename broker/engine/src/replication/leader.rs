@@ -350,7 +350,7 @@ impl Leader {
         }
         self.propose_after = None;
         let wanted = self.wanted_in_sync(now);
-        // A proposal of unknown outcome holds commits back until one of its partition epoch gets a response.
+        // After a proposal of unknown outcome, even an unchanged ISR is proposed: only a response releases the commits it holds back.
         if wanted == self.membership.in_sync && self.unresolved.is_empty() {
             return;
         }

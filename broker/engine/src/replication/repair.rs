@@ -179,9 +179,9 @@ impl HoleRepair {
         self.has_other_copy = has_other_copy;
         let needs_refetch = needs_refetch
             || match damage.blocks_role {
-                // Another replica must be able to lead, unless a good copy may still appear.
+                // Refetching lets another replica lead. It is put off while a silent replica may still supply committed frames.
                 true => silent.is_empty() || !damage.is_committed,
-                // No other replica may have those frames, and the followers of this one would wait for them forever.
+                // Uncommitted frames may exist on no other replica, and this one's followers would wait for them forever.
                 false => damage.is_uncommitted,
             };
         let pause = limits::REPAIR_PAUSE_MIN.saturating_mul(1 << self.failed_rounds.min(16));

@@ -63,7 +63,7 @@ impl Ending {
         self.next_round.is_some()
     }
 
-    /// Makes a round due. The decision must be committed.
+    /// Schedules the first round of marker writes. The decision to commit or abort must already be committed in the log.
     pub(super) fn start(&mut self, now: Time) {
         self.next_round = Some(now);
     }

@@ -386,7 +386,7 @@ impl TransactionMachine {
         if is_complete {
             self.complete(now, id, marker.outcome);
         }
-        // An init erases the last outcome, so repeated ends go first.
+        // Retried commits and aborts go first, because an init erases the outcome that their response needs.
         released.sort_by_key(|parked| matches!(parked.next, Continuation::Decide(Request::Init { .. })));
         for ParkedRequest { id: request_id, next, .. } in released {
             match next {

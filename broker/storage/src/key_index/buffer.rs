@@ -31,9 +31,9 @@ pub(super) struct EntryBuffer {
 pub(super) struct ReadLimits {
     /// A frame boundary.
     pub(super) below: Offset,
-    /// Of the whole buffer.
+    /// The most entries that the whole buffer may hold.
     pub(super) entries_max: usize,
-    /// Of this call, uncompressed.
+    /// The most uncompressed bytes that this call reads.
     pub(super) bytes_max: u64,
 }
 

@@ -91,7 +91,7 @@ pub(crate) struct HashSeed(pub(crate) [u8; 16]);
 pub(crate) struct KeyIndexSizes {
     /// The tail is written as a run at this many entries: 16,384, which take 256 KiB.
     run_entries: usize,
-    /// Or once it covers this much log, which bounds the reading after a crash: 16 MiB.
+    /// The tail is also written once it covers this much log, which bounds the reading after a crash: 16 MiB.
     run_log_bytes: u64,
     /// The tail of an idle log is written from this many entries on: 256.
     idle_entries_min: usize,
@@ -99,7 +99,7 @@ pub(crate) struct KeyIndexSizes {
     tail_entries_max: usize,
     /// A job extends the tail after this many new offsets: 4,096.
     pub(crate) lag_offsets_max: u64,
-    /// Or after this many new bytes: 512 KiB.
+    /// A job also extends the tail after this many new bytes: 512 KiB.
     pub(crate) lag_bytes_max: u64,
     /// A lookup reads this much log to extend the tail, and as much again for its candidates: 32 MiB.
     lookup_bytes_max: u64,

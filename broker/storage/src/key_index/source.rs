@@ -16,7 +16,7 @@ use crate::reader::LogReader;
 pub(crate) struct SourceSegments {
     /// From this offset on, the run was read from complete, consecutive frames.
     pub(crate) end: Offset,
-    /// Of the segments' names and lengths.
+    /// A hash of the segments' names and lengths.
     pub(crate) hash: u64,
 }
 

@@ -72,7 +72,7 @@ pub(super) struct CompactionState {
     markers_to: Offset,
     /// The other in-sync replicas have compacted their logs up to this offset; `None` if tombstones do not wait for that.
     tombstones_held_from: Option<Offset>,
-    /// From the last compaction.
+    /// The tombstones and markers that the last compaction kept for other replicas.
     held: HeldForRepairs,
     /// The last compaction kept expired markers, because `markers_to` was too low.
     has_waiting_markers: bool,

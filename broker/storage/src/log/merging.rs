@@ -81,7 +81,7 @@ impl MergeSettings {
             };
             let offsets = sealed.end_offset.since(first.name.base_offset);
             if bytes + sealed.len > bytes_max || offsets > u64::from(u32::MAX) {
-                // A full segment only has to grow by half.
+                // The result is full, so it is worth copying once it is half as large again as its largest input.
                 return if 2 * bytes > 3 * largest { Some(at) } else { longest };
             }
             if sealed.len == 0 {

@@ -55,7 +55,7 @@ pub(crate) struct InstallWork {
     pub(crate) name: SegmentName,
     /// The new manifest, if the segment's entry changes.
     pub(crate) manifest: Option<Manifest>,
-    /// Stored before the manifest.
+    /// The new `removals` file, which is stored before the manifest.
     pub(crate) removals: Option<Removals>,
     /// The offset of the checkpoint, if that names a position in a replaced segment.
     pub(crate) synced_end: Option<Offset>,

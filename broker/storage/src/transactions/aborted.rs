@@ -40,7 +40,7 @@ pub(crate) struct AbortedEntry {
 /// The summary of consecutive entries.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Block {
-    /// As in the block's first entry.
+    /// The `oldest_open` of the block's first entry.
     pub(super) oldest_open: Offset,
     /// The lowest first offset of its ranges.
     pub(super) first_offset: Offset,

@@ -45,7 +45,7 @@ impl MessageEncrypter for RingKey {
         let header = Aad::from(make_tls13_aad(len));
         let tag = self.key.seal_in_place_separate_tag(self.nonce(sequence), header, record.as_mut());
         record.extend_from_slice(tag.map_err(|_| Error::EncryptError)?.as_ref());
-        // The real type is encrypted. Every record's header has this type and this version.
+        // TLS 1.3 encrypts the real content type, and labels every record as application data of TLS 1.2.
         Ok(OutboundOpaqueMessage::new(ContentType::ApplicationData, ProtocolVersion::TLSv1_2, record))
     }
 

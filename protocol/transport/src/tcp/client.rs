@@ -108,7 +108,7 @@ impl ClientTask {
         let pings = self.http.ping_pong().expect("it is taken once");
         let transfer = poll_fn(|context| {
             let ended = Pin::new(&mut self.http).poll(context);
-            // The broker's notice precedes the end of its socket, and says more.
+            // The close notice is checked first, because it has the broker's reason and the socket's end has none.
             if let Poll::Ready(response) = Pin::new(&mut self.close_notice).poll(context) {
                 return Poll::Ready(
                     match response.map(|response| close_notice::decode(response.headers())) {
@@ -148,7 +148,7 @@ async fn ping_forever<T>(mut pings: PingPong, activity: &Activity, interval: Dur
     loop {
         tokio::time::sleep(interval).await;
         activity.wait_for_silence(interval).await;
-        // HTTP/2 allows one ping at a time, so this collects the last one's response, and sends none without it.
+        // h2 allows one ping at a time: `send_ping` fails until the previous response has been collected.
         let _ = pings.poll_pong(&mut Context::from_waker(Waker::noop()));
         let _ = pings.send_ping(Ping::opaque());
     }

@@ -15,7 +15,7 @@ use super::socket::Activity;
 
 /// A frame header: no payload, type 0xf1, no flags, stream 0.
 const RECEIPT: &[u8] = &[0, 0, 0, 0xf1, 0, 0, 0, 0, 0];
-/// This many, because the peer's idle timeout is unknown and may be much shorter.
+/// Receipts are this frequent because the peer's idle timeout is unknown, and may be much shorter than this side's.
 const RECEIPTS_PER_IDLE_TIMEOUT: u32 = 30;
 
 /// The stream under h2. It writes receipts between h2's frames, because h2 cannot send a frame of another type.

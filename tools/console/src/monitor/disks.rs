@@ -10,7 +10,7 @@ use super::elapsed;
 const SPAN_MIN: Duration = Duration::from_secs(2 * 60);
 /// Minutes of history cannot predict a later time.
 const FORECAST_MAX: Duration = Duration::from_secs(30 * 24 * 60 * 60);
-/// The factor by which the thirds of the history may differ in their rates.
+/// A forecast needs steady growth: the rates in the three thirds of the history may differ by at most this factor.
 const RATE_SPREAD_MAX: f64 = 3.0;
 
 /// The file system of a broker's data directory.

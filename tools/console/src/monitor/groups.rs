@@ -158,7 +158,7 @@ impl GroupHistory {
     }
 
     fn diagnose(&mut self, step: Step, mut now: Snapshot) -> Option<Finding> {
-        // With a short retention, each record between two commits would count as endangered.
+        // Retention is ignored where the group keeps up, or a short retention would cause a warning between any two commits.
         for log in now.progress.iter_mut().flat_map(|progress| &mut progress.log) {
             log.retention_in =
                 log.retention_in.filter(|_| log.behind.is_some_and(|behind| behind >= BEHIND_MIN));

@@ -27,7 +27,7 @@ const PAGE_WAIT: Duration = Duration::from_millis(100);
 pub trait Source: Send + 'static {
     type Output: Send + Sync + 'static;
 
-    /// A round that takes longer has waited for a broker, which is no load on the cluster.
+    /// The most of a round's duration that counts as load on the cluster. A longer round has only waited for a broker.
     const WORK_TIME_MAX: Duration = ROUND_TIMEOUT;
 
     /// Takes a sample. `follows_previous` is false after a failure, and after a time without watchers.

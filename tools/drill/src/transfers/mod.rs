@@ -80,7 +80,7 @@ impl TransferWorkload {
         workload.producers.spawn(task.run_without_successors(workload.stop.subscribe()));
         for number in 0..workload.load.consumers {
             let task = workload.reader(Process(FIRST_CONSUMER_PROCESS + number));
-            // The number alone selects the transport, and readers must seek over both.
+            // A reader's number selects its transport. The seed varies which readers seek, so that both transports are covered.
             let seeks = u64::from(number) % 2 != workload.load.seed % 2;
             workload.readers.spawn(task.follow(seeks, workload.ends.subscribe()));
         }

@@ -19,7 +19,6 @@ use crate::workload::{CONSUMER_RETRY_TIME_MAX, WorkloadConfig, poll};
 const IDLE_INTERVAL: Duration = Duration::from_millis(50);
 const SEEK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// An offset for each partition.
 pub(super) type Offsets = BTreeMap<PartitionIndex, Offset>;
 
 pub(super) struct ReaderTask {

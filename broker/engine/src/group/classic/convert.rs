@@ -108,7 +108,7 @@ impl GroupTransition<'_> {
                 )));
             }
             let mut assigned = assignment.partitions;
-            // Assignments overlap if a failover interrupted the leader's. No member has received that one.
+            // Assignments overlap if a failover left a new one half written. No member has received it, so either owner will do.
             assigned
                 .retain(|partition| !mutant::is_on(Mutant::ConvertWithOwners) && taken.insert(*partition));
             let epoch = self.generation();
@@ -235,7 +235,7 @@ impl ClassicMember {
             session: self.session,
             rebalance: self.rebalance.max(self.session),
             principal: Some(self.principal.clone()),
-            // The classic record identifies the member's protocol, and this kind needs no new form of record.
+            // The classic record already marks the member as classic. `Native` avoids a record version that older brokers cannot read.
             kind: MemberKind::Native,
             pattern: None,
         }

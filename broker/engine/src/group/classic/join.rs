@@ -48,7 +48,7 @@ impl GroupTransition<'_> {
             (Phase::Stable, Some(_)) => self.can_keep_assignment(&before, &record),
             // The leader rejoins to trigger a new assignment.
             (Phase::Stable, None) => before.protocols == record.protocols && !self.is_leader(&member),
-            // The previous response was lost.
+            // A member that repeats an unchanged join has lost the response, so no rebalance is needed.
             (Phase::Syncing, None) => before.protocols == record.protocols,
             (Phase::Syncing, Some(_)) | (Phase::Joining, _) => false,
         });
@@ -64,7 +64,7 @@ impl GroupTransition<'_> {
             self.timers.record_join(self.now.time, &member);
             let mut joined = self.join_response(&member);
             if was_leader {
-                // As leader it would compute an assignment that no member fetches.
+                // The current assignment stays, so the replacement must skip computing one, or else not learn that it leads.
                 joined.skip_assignment = request.can_skip_assignment;
                 if !joined.skip_assignment {
                     joined.leader = replaces.unwrap_or_default();

@@ -87,7 +87,7 @@ impl GroupTransition<'_> {
         let needs_reassignment = before.as_ref().is_none_or(|before| before.needs_reassignment_for(&record));
         self.put_member(&member, Some(classic));
         self.change.put_member(&member, before, record);
-        // A predecessor may have had a read limit, which a classic member does not have.
+        // A replaced member's read limit may have shaped the targets. Classic members have none, so the targets are checked again.
         if needs_reassignment
             || replaces.is_some() && !self.change.state().has_current_targets(&self.change.groups.topics)
         {

@@ -109,7 +109,7 @@ impl GroupTimers {
         (timers.last_seen, timers.is_new, timers.syncs_since) = (now, false, Some(now));
     }
 
-    /// Moves the group's deadline before any that a joining member can get.
+    /// Lowers the group's next deadline to the earliest time at which this joining member could time out.
     pub(super) fn cover_join(&mut self, now: Time, member: &ClassicMember) {
         let earliest = now + member.session.min(member.rebalance).min(limits::GROUP_NEW_MEMBER_TIME_MAX);
         self.due = Some(self.due.map_or(earliest, |due| due.min(earliest)));

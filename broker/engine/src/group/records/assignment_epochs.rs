@@ -13,7 +13,7 @@ use quire_protocol::TopicPartition;
 
 use super::{CurrentAssignment, FieldReader, Generation, VERSION, Writer};
 
-/// As many runs as fit into a note.
+/// The most runs of equal epochs that are stored: a note has a 16-bit length, and a run takes 8 bytes.
 const RUNS_MAX: usize = u16::MAX as usize / 8;
 
 pub(super) fn encode(current: &CurrentAssignment) -> Vec<u8> {

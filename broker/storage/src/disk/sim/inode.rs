@@ -31,7 +31,6 @@ pub(super) struct Inode {
     failures: u64,
     /// Whether the last failed write-back was reported to any handle.
     is_failure_reported: bool,
-    /// Unreadable byte ranges.
     unreadable: Vec<Range<u64>>,
 }
 

@@ -545,7 +545,7 @@ pub(crate) struct SwapWork {
     pub(crate) shared: Arc<SharedLog>,
     /// The manifest with the new segments.
     pub(crate) manifest: crate::manifest::Manifest,
-    /// Stored before the manifest.
+    /// The new `removals` file, which is stored before the manifest.
     pub(crate) removals: Option<Removals>,
     pub(crate) segments: Vec<Arc<Segment>>,
     /// The index of the first replaced segment.

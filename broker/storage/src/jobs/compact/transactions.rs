@@ -31,7 +31,7 @@ pub(super) struct Transactions {
     aborted: AbortedTransactions,
     /// The producers that have transactional records in the output after their last marker.
     awaiting_marker: HashSet<ProducerId>,
-    /// The same for the sources.
+    /// The producers that have transactional records in the sources after their last marker.
     open_in_sources: HashSet<ProducerId>,
 }
 

@@ -133,7 +133,7 @@ pub(crate) struct StoredCheckpoint {
     pub(crate) high_watermark: Offset,
     /// Every recovery finds at least this last stable offset. Only logs with transactions keep it up to date.
     pub(crate) stable_offset: Offset,
-    /// It says that the durable floors of later frames prove nothing.
+    /// Whether the checkpoint tells recovery not to trust the durable floors of later frames.
     pub(crate) is_behind: bool,
     /// An attempt to replace it has started and not succeeded.
     pub(crate) is_overdue: bool,

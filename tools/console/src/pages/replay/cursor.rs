@@ -75,7 +75,7 @@ impl Cursor {
     }
 
     fn parse_numbers(text: &str) -> Option<Cursor> {
-        // The limit leaves room for counting on.
+        // The numbers come from an address. The limit keeps later increments from overflowing.
         let number = |text: &str| text.parse().ok().filter(|number| *number <= i64::MAX as u64);
         let numbers: Vec<u64> = text.split('-').map(number).collect::<Option<_>>()?;
         let [clock, partition, next_offset, played, left_out] = numbers[..] else { return None };

@@ -18,7 +18,7 @@ use crate::command_line::CommandLine;
 use crate::jobs::Job;
 
 const REPORT_INTERVAL: Duration = Duration::from_millis(250);
-/// The limits on finishing a millisecond after Stop.
+/// After Stop, a job finishes the records of its current millisecond, so that a continuation repeats none. These limits bound that.
 const RECORDS_AFTER_STOP_MAX: u64 = 10_000;
 const TIME_AFTER_STOP_MAX: Duration = Duration::from_secs(3);
 

@@ -18,7 +18,7 @@ static LIST: List<TopicRow> = List {
     section: Section::Topics,
     title: "Topics",
     path: "/topics",
-    // An address under `/topics` would hide a topic.
+    // The path is not under `/topics`, where it would hide the page of a topic with the same name.
     stream: "/topic-list/events",
     columns: &[
         Column {
