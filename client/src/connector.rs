@@ -9,6 +9,7 @@ use futures_util::future::{BoxFuture, join, join_all};
 use quinn::crypto::rustls::QuicClientConfig;
 use quinn::{ConnectionError, Endpoint, EndpointConfig, IdleTimeout, TransportConfig, VarInt};
 use quire_protocol::{limits, stream};
+use quire_transport::sockets::Sockets;
 use quire_transport::{Connection, tcp};
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::{CipherSuite, RootCertStore};
@@ -20,7 +21,6 @@ use tokio::time::timeout;
 use crate::config::{Address, Cipher, ClientConfig, Transport};
 use crate::error::Error;
 use crate::profile::Profile;
-use crate::sockets::Sockets;
 
 /// One UDP socket for each family, made when it is first needed, and the settings for every connection.
 #[derive(Debug)]
@@ -79,7 +79,7 @@ impl Connector {
     pub(crate) fn transports(&self) -> &'static [Transport] {
         match self.credentials.load().profile.required_transport() {
             // A test's network carries only datagrams.
-            None if self.sockets.are_given() => &[Transport::Quic],
+            None if !self.sockets.are_of_system() => &[Transport::Quic],
             None => &[Transport::Tcp, Transport::Quic],
             Some(Transport::Tcp) => &[Transport::Tcp],
             Some(Transport::Quic) => &[Transport::Quic],
@@ -140,7 +140,7 @@ impl Connector {
             .map_err(|error| ConnectError::Unreachable(error.to_string()))?;
         tokio::select! {
             connected = connecting => connected.map_err(ConnectError::Handshake),
-            () = wait_for_port_closed(remote), if !self.sockets.are_given() => Err(ConnectError::NothingListens),
+            () = wait_for_port_closed(remote), if self.sockets.are_of_system() => Err(ConnectError::NothingListens),
         }
     }
 

@@ -149,7 +149,6 @@ mod profile;
 mod replay;
 mod retry;
 mod slow_warning;
-mod sockets;
 mod streams;
 mod traces;
 mod transaction;
@@ -203,12 +202,12 @@ pub use producer::{
     RecordMetadata, SendError, SendIfError,
 };
 pub use profile::{PROFILE_VARIABLE, Profile};
+#[doc(hidden)]
+pub use quire_transport::sockets::Sockets;
 pub use replay::{
     Extent, InvalidSpeed, Rehearsal, Replay, ReplayBuilder, ReplayControl, ReplayPosition, Speed,
 };
 pub use retry::Backoff;
-#[doc(hidden)]
-pub use sockets::Sockets;
 pub use transaction::{
     Transaction, TransactionError, TransactionalProducer, TransactionalProducerBuilder, TransformError,
 };

@@ -3,5 +3,6 @@
 pub(crate) mod endpoint;
 pub(crate) mod http;
 pub(crate) mod reset;
-pub(crate) mod sockets;
 pub mod tcp;
+
+pub(crate) use quire_transport::sockets;

@@ -10,6 +10,7 @@ mod connection;
 mod endpoint;
 mod pieces;
 mod socket;
+pub mod sockets;
 mod stream;
 pub mod tcp;
 #[cfg(test)]

@@ -13,29 +13,12 @@ use quire_protocol::{BrokerId, TopicPartition, limits};
 
 use super::balance::BrokerCounts;
 use super::image::{BrokerState, Image, Partition, Topic};
+pub use super::preferred::{Action, Input};
 use super::settings::requested_value_key;
 use super::topics::{MIN_IN_SYNC_DEFAULT, MIN_ISR_KEY, REPLICAS_DEFAULT, REPLICAS_FOR_DEFAULT_MIN_ISR};
 use super::{AlterTopic, Reassign, Request};
 use crate::Time;
 use crate::machine::EventMachine;
-
-/// An event for [`InternalTopics`].
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Input {
-    /// The cluster metadata has changed. Sending the same image again is cheap.
-    Image(Arc<Image>),
-    /// The last proposal succeeded or failed.
-    Completed,
-    /// The deadline that this state machine asked for has passed.
-    TimePassed,
-}
-
-/// An output of [`InternalTopics`].
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Action {
-    /// Propose this request, and report [`Input::Completed`] whatever the outcome. At most one is in flight.
-    Propose(Request),
-}
 
 /// Grows the replica count of internal topics.
 #[derive(Debug)]

@@ -25,7 +25,7 @@ pub struct ElectionRateLimit {
     pub partitions_max: usize,
 }
 
-/// An event for [`PreferredLeaders`].
+/// An event for [`PreferredLeaders`] or [`InternalTopics`](super::internal_topics::InternalTopics).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Input {
     /// The cluster metadata has changed. Sending the same image again is cheap.
@@ -36,7 +36,7 @@ pub enum Input {
     TimePassed,
 }
 
-/// An output of [`PreferredLeaders`].
+/// An output of [`PreferredLeaders`] or [`InternalTopics`](super::internal_topics::InternalTopics).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
     /// Propose this request, and report [`Input::Completed`] whatever the outcome. At most one is in flight.

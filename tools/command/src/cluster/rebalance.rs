@@ -6,6 +6,7 @@ use quire_client::{BrokerId, Client, ErrorCode, PartitionDescription, PartitionM
 
 use crate::failure::Failure;
 use crate::output::{self, counted, thousands};
+use crate::topic::partitions::is_moving;
 
 /// How many partitions are copied at the same time, unless the user chooses.
 pub const AT_ONCE_DEFAULT: u32 = 4;
@@ -146,11 +147,6 @@ impl RunningMove<'_> {
         let (bytes, of) = (output::bytes(self.bytes), output::bytes(self.of));
         format!("copying {topic} partition {partition}: {bytes} of {of}")
     }
-}
-
-/// Whether a partition is being reassigned.
-pub fn is_moving(partition: &PartitionDescription) -> bool {
-    !partition.adding_replicas.is_empty() || !partition.removing_replicas.is_empty()
 }
 
 /// Returns the bytes that the `new` replicas of a partition have, and the bytes that they need.

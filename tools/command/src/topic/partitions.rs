@@ -90,7 +90,8 @@ pub fn record_count_cell(topic: &TopicDescription) -> String {
     format!("{at_most}{}{}", thousands(records), if is_count_known(topic) { "" } else { "+" })
 }
 
-pub(super) fn is_moving(partition: &PartitionDescription) -> bool {
+/// Whether a partition is being reassigned.
+pub fn is_moving(partition: &PartitionDescription) -> bool {
     !partition.adding_replicas.is_empty() || !partition.removing_replicas.is_empty()
 }
 

@@ -3,8 +3,9 @@
 use futures_util::stream::{self, StreamExt};
 use maud::{Markup, html};
 use quire_client::{BrokerId, Client, Error, ErrorCode, PartitionDescription};
-use quire_command::cluster::rebalance::{copy_progress, is_moving};
+use quire_command::cluster::rebalance::copy_progress;
 use quire_command::output::{bytes, list, thousands};
+use quire_command::topic::partitions::is_moving;
 
 use crate::{address, view};
 

@@ -23,12 +23,12 @@ impl Sockets {
     }
 
     /// Returns whether the operating system's sockets are used. A test's network carries no TCP.
-    pub(crate) fn are_of_system(&self) -> bool {
+    pub fn are_of_system(&self) -> bool {
         self.0.is_none()
     }
 
     /// Binds a socket with the custom binder; `None` if the operating system's sockets are used.
-    pub(crate) fn bind(&self, address: SocketAddr) -> Option<io::Result<Arc<dyn AsyncUdpSocket>>> {
+    pub fn bind(&self, address: SocketAddr) -> Option<io::Result<Arc<dyn AsyncUdpSocket>>> {
         self.0.as_ref().map(|bind| bind(address))
     }
 }
