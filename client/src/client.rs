@@ -32,8 +32,8 @@ struct ClientInner {
 }
 
 impl Client {
-    /// Connects to `quire://HOST:PORT`, or to the first of `quire://HOST:PORT,HOST:PORT` that responds, with the certificates of the default profile.
-    /// [`Client::builder`] can wait for a broker that is not up yet.
+    /// Connects to `quire://HOST:PORT`, or to the first of `quire://HOST:PORT,HOST:PORT` that responds, with
+    /// the certificates of the default profile. [`Client::builder`] can wait for a broker that is not up yet.
     ///
     /// # Errors
     /// If there is no such profile, no broker responds, or one side rejects the other's certificate.

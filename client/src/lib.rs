@@ -1,8 +1,8 @@
 //! The client of the Quire event log: produces records, consumes them from any offset or time, and manages topics.
 //!
-//! Connections use TLS 1.3 over TCP or QUIC ([`Transport`]), and are authenticated on both sides. A [`Profile`] holds the cluster's address,
-//! its certificate authority and the client's certificate; `quire dev` writes one. [`Client::builder`] can wait for a broker
-//! that is not up yet, and the crate `quire-testing` starts a broker for a test.
+//! Connections use TLS 1.3 over TCP or QUIC ([`Transport`]), and are authenticated on both sides. A [`Profile`] holds the
+//! cluster's address, its certificate authority and the client's certificate; `quire dev` writes one. [`Client::builder`] can
+//! wait for a broker that is not up yet, and the crate `quire-testing` starts a broker for a test.
 //!
 //! # Produce
 //! ```no_run

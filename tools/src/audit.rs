@@ -130,11 +130,13 @@ async fn start_consumer(client: &Client, args: &AuditArgs) -> Result<Consumer, F
         Some(until) => consumer.until(until),
     };
     consumer.build().await.map_err(|error| match error {
-        ConsumeError::Broker(error) if error.code() == Some(ErrorCode::UnknownTopic) => {
-            Failure::failed(format!("the cluster has no audit log: the topic \"{AUDIT_TOPIC}\" does not exist")).hint(
-                "restart every broker with QUIRE_AUDIT_ENABLED=true, or with \"enabled = true\" in the section [audit] of its configuration",
-            )
-        }
+        ConsumeError::Broker(error) if error.code() == Some(ErrorCode::UnknownTopic) => Failure::failed(
+            format!("the cluster has no audit log: the topic \"{AUDIT_TOPIC}\" does not exist"),
+        )
+        .hint(
+            "restart every broker with QUIRE_AUDIT_ENABLED=true, \
+             or with \"enabled = true\" in the section [audit] of its configuration",
+        ),
         other => consume_failure("consume", AUDIT_TOPIC, other),
     })
 }

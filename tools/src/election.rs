@@ -10,7 +10,8 @@ use serde::Serialize;
 /// More ranges than this are counted and not listed.
 const RANGES_SHOWN: usize = 4;
 /// A replica that was copying a compacted log lacks the values that its leader had removed in favour of later ones.
-const COMPACTION_WARNING: &str = "the topic is compacted: a key whose last record is lost gets an earlier value, or none if compaction has removed those\n";
+const COMPACTION_WARNING: &str = "the topic is compacted: \
+    a key whose last record is lost gets an earlier value, or none if compaction has removed those\n";
 
 /// A planned unclean election of one partition.
 pub struct Election {
@@ -69,7 +70,8 @@ impl Election {
         let keys = if self.is_compacted { COMPACTION_WARNING } else { "" };
         let Some(plan) = &self.plan else {
             return format!(
-                "{name}: the loss is unknown, because its leader waits for a replica that is down, or a broker runs an older version\n{keys}"
+                "{name}: the loss is unknown, because its leader waits for a replica that is down, \
+                 or a broker runs an older version\n{keys}"
             );
         };
         let mut table = Table::new(&[

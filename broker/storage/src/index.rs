@@ -474,7 +474,8 @@ mod tests {
 
         #[test]
         fn arbitrary_entries_do_not_panic(entries in proptest::collection::vec(any::<u8>(), 0..200)) {
-            let sealed = SealedBounds { end_offset: Offset(u64::MAX), len: u64::MAX, ..sealed_bounds(&[Frame { header: frame_header(SEGMENT_NAME.base_offset, 0, 0), position: 0, len: 149 }]) };
+            let frame = Frame { header: frame_header(SEGMENT_NAME.base_offset, 0, 0), position: 0, len: 149 };
+            let sealed = SealedBounds { end_offset: Offset(u64::MAX), len: u64::MAX, ..sealed_bounds(&[frame]) };
             let body = [encode_head(SEGMENT_NAME, &sealed).as_slice(), &entries].concat();
             let head = encode_head(SEGMENT_NAME, &sealed);
             let _ = SegmentIndex::decode(SEGMENT_NAME, &sealed, &body, &head);

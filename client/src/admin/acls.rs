@@ -89,8 +89,8 @@ impl Admin {
         outcome.unwrap_or(Ok(()))
     }
 
-    /// Asks whether a principal may perform an operation on a topic, a group, a transactional id or the cluster. The cluster's name is ignored.
-    /// Entries for hosts count only if the client asks about itself.
+    /// Asks whether a principal may perform an operation on a topic, a group, a transactional id or the
+    /// cluster. The cluster's name is ignored. Entries for hosts count only if the client asks about itself.
     ///
     /// # Errors
     /// If the client asks about another principal and may not describe the cluster, the broker is too old, or the request fails.

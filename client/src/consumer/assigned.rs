@@ -262,8 +262,8 @@ impl AssignedPartitions {
         true
     }
 
-    /// As [`AssignedPartitions::seek`], for an offset that the application chose: [`AssignedPartitions::take_advanced_positions`] does not report
-    /// it.
+    /// As [`AssignedPartitions::seek`], for an offset that the application chose:
+    /// [`AssignedPartitions::take_advanced_positions`] does not report it.
     pub(crate) fn jump(&mut self, id: TopicPartition, offset: Offset) -> bool {
         if let Some(slot) = self.partitions.get_mut(&id) {
             slot.passed = offset;

@@ -15,7 +15,8 @@ use crate::offsets::OffsetError;
 pub enum ConsumeError {
     /// The log does not contain this offset: it was removed, or does not exist yet.
     #[error(
-        "offset {offset} of partition {partition} of \"{topic}\" is out of range: it holds {log_start} up to, but not including, {high_watermark}"
+        "offset {offset} of partition {partition} of \"{topic}\" is out of range: \
+         it holds {log_start} up to, but not including, {high_watermark}"
     )]
     OffsetOutOfRange {
         /// The topic.
@@ -31,7 +32,8 @@ pub enum ConsumeError {
     },
     /// The log differs from what was read: it was truncated, or an unclean election took place.
     #[error(
-        "partition {partition} of \"{topic}\" lost records that were already read: it was read up to offset {offset}, and differs from offset {end} on"
+        "partition {partition} of \"{topic}\" lost records that were already read: \
+         it was read up to offset {offset}, and differs from offset {end} on"
     )]
     Truncated {
         /// The topic.

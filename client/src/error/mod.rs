@@ -161,25 +161,41 @@ impl Error {
 
     /// Returns advice on what to do.
     pub fn advice(&self) -> String {
-        match self {
-            Error::Profile(error) => error.advice(),
-            Error::Address { .. } => "Write it as quire://HOST:PORT, e.g. quire://127.0.0.1:9440.".into(),
-            Error::Unreachable { .. } => "Check that the broker runs, that the address is right, and that no firewall blocks its port.".into(),
-            Error::ConnectionLost { .. } => "Check that the broker still runs, then try again.".into(),
-            Error::CertificateRefused { .. } => "Use the profile that belongs to this cluster. One that was revoked, has expired or missed a rotation of the authority is replaced by 'quire user renew NAME', the administrator's by 'quire cluster profile --data DIR'.".into(),
-            Error::CertificateName { .. } => "List the name in the broker's 'tls.names' and start it again; or write 'server_name' with a name that it has into the profile.".into(),
+        let advice = match self {
+            Error::Profile(error) => return error.advice(),
+            Error::Address { .. } => "Write it as quire://HOST:PORT, e.g. quire://127.0.0.1:9440.",
+            Error::Unreachable { .. } => {
+                "Check that the broker runs, that the address is right, \
+                and that no firewall blocks its port."
+            }
+            Error::ConnectionLost { .. } => "Check that the broker still runs, then try again.",
+            Error::CertificateRefused { .. } => {
+                "Use the profile that belongs to this cluster. One that was \
+                revoked, has expired or missed a rotation of the authority is replaced by 'quire user renew \
+                NAME', the administrator's by 'quire cluster profile --data DIR'."
+            }
+            Error::CertificateName { .. } => {
+                "List the name in the broker's 'tls.names' and start it again; \
+                or write 'server_name' with a name that it has into the profile."
+            }
             // Many broker messages contain the suggestion already.
             Error::Broker { suggestion: Some(name), message, .. } if !message.contains("did you mean") => {
-                format!("Did you mean \"{name}\"?")
+                return format!("Did you mean \"{name}\"?");
             }
-            Error::Broker { code, .. } => code.advice().into(),
-            Error::NoLeader { .. } => "Retry when the partition's brokers are back.".into(),
-            Error::TimedOut { .. } => "Try again; look at the broker's log if it happens again.".into(),
-            Error::Protocol { .. } => "Use a client and a broker of versions that overlap, and check that the port is a Quire broker's.".into(),
-            Error::TooManyPartitions { .. } => "Consume some of them with another client: each has a connection of its own.".into(),
-            Error::InvalidRequest(_) => "Correct the request.".into(),
-            Error::System { .. } => "Check the limits and permissions of this process.".into(),
-        }
+            Error::Broker { code, .. } => code.advice(),
+            Error::NoLeader { .. } => "Retry when the partition's brokers are back.",
+            Error::TimedOut { .. } => "Try again; look at the broker's log if it happens again.",
+            Error::Protocol { .. } => {
+                "Use a client and a broker of versions that overlap, \
+                and check that the port is a Quire broker's."
+            }
+            Error::TooManyPartitions { .. } => {
+                "Consume some of them with another client: each has a connection of its own."
+            }
+            Error::InvalidRequest(_) => "Correct the request.",
+            Error::System { .. } => "Check the limits and permissions of this process.",
+        };
+        advice.into()
     }
 }
 

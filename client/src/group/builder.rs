@@ -240,9 +240,9 @@ impl GroupConsumerBuilder {
     }
 
     /// Commits records once they are acknowledged to `acks`, instead of when the next one is requested. Use
-    /// it with [`GroupConsumerBuilder::drain_timeout`] if other tasks process the records, or to acknowledge records in [`GroupConsumerBuilder::on_revoked`]. Commits happen
-    /// every commit interval, when partitions are revoked, and on leaving; with
-    /// [`GroupConsumerBuilder::commit_manually`], only on request.
+    /// it with [`GroupConsumerBuilder::drain_timeout`] if other tasks process the records, or to acknowledge
+    /// records in [`GroupConsumerBuilder::on_revoked`]. Commits happen every commit interval, when partitions
+    /// are revoked, and on leaving; with [`GroupConsumerBuilder::commit_manually`], only on request.
     #[must_use]
     pub fn commit_acknowledged(mut self, acks: &RecordAcks) -> GroupConsumerBuilder {
         self.acks = Some(acks.clone());

@@ -132,7 +132,10 @@ impl StartOffsetLookup {
             let message = format!("\"{name}\" was deleted and created again; a new assignment follows");
             return Err(LookupError::Retriable(Error::broker(ErrorCode::UnknownTopic, message)));
         }
-        let is_beyond = |response: &Result<_, OffsetError>| matches!(response, Err(OffsetError::OutOfRange { offset, high_watermark, .. }) if offset > high_watermark);
+        let is_beyond = |response: &Result<_, OffsetError>| match response {
+            Err(OffsetError::OutOfRange { offset, high_watermark, .. }) => offset > high_watermark,
+            _ => false,
+        };
         if let Position::Offset(from) = self.from
             && let Some(time) = moment::meant_by(from.0)
             && answers.iter().any(is_beyond)

@@ -307,7 +307,8 @@ impl Producer {
 
     /// Returns the partition to which this producer sends the records of this key. Adding partitions to the topic changes the
     /// result: like a send, a call refreshes metadata in the background once it is older than
-    /// [`ClientConfig::metadata_age_max`](crate::ClientConfig::metadata_age_max). A [`Partitioner::Custom`] gets a record that has only the key.
+    /// [`ClientConfig::metadata_age_max`](crate::ClientConfig::metadata_age_max). A [`Partitioner::Custom`]
+    /// gets a record that has only the key.
     ///
     /// # Errors
     /// If the topic cannot be looked up, or the partitioner is [`Partitioner::RoundRobin`].

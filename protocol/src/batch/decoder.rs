@@ -169,8 +169,8 @@ fn next_gzip_member<B: AsRef<[u8]>>(ended: CodecReader<B>) -> Option<CodecReader
     rest.starts_with(&GZIP_MAGIC).then(|| CodecReader::Gzip(GzDecoder::new(input)))
 }
 
-/// Appends the block at `position`, if it has at most `allowed` bytes. If `out` must grow, it does so by `growth` at least. Returns whether the
-/// input has ended.
+/// Appends the block at `position`, if it has at most `allowed` bytes. If `out` must grow, it does so by
+/// `growth` at least. Returns whether the input has ended.
 fn append_snappy(
     input: &[u8],
     position: &mut usize,

@@ -83,8 +83,8 @@ impl Records {
         Ok(records)
     }
 
-    /// Takes the next record if it is decompressed and well-formed, and `is_wanted` accepts its offset and timestamp. Everything else is left to
-    /// [`Iterator::next`].
+    /// Takes the next record if it is decompressed and well-formed, and `is_wanted` accepts its offset and
+    /// timestamp. Everything else is left to [`Iterator::next`].
     ///
     /// Inlined, so that the record is built where the caller needs it. Moving it there costs more than parsing it.
     #[inline(always)]

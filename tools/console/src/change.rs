@@ -84,7 +84,8 @@ pub fn form<C: Change>(context: &Context, fields: Markup) -> Markup {
 pub fn button<C: Change>(context: &Context, change: &C, label: impl Render) -> Markup {
     html! {
         @if context.allows_changes() {
-            button type="button" hx-post={ (C::PATH) "?" (encode(change)) } hx-params="none" hx-target="#dialog-body" hx-swap="innerHTML" { (label) }
+            button type="button" hx-post={ (C::PATH) "?" (encode(change)) } hx-params="none" hx-target="#dialog-body"
+                hx-swap="innerHTML" { (label) }
         }
     }
 }

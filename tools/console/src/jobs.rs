@@ -138,7 +138,10 @@ impl Job {
         let progress = html! {
             @match &status.result {
                 None => { progress value=[status.fraction_done] aria-label="Progress" {} p { (view::text(&status.progress)) } }
-                Some(Ok(sentence)) => p { (view::badge(Tone::Good, if status.is_stop_requested { "stopped" } else { "done" })) " " (view::text(sentence)) },
+                Some(Ok(sentence)) => p {
+                    (view::badge(Tone::Good, if status.is_stop_requested { "stopped" } else { "done" })) " "
+                    (view::text(sentence))
+                },
                 Some(Err(failure)) => { p { (view::text(&status.progress)) } (view::failure(failure)) }
             }
             @if let Some(command) = &status.continuation { p.label { "This command continues the job" } (command) }

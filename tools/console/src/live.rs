@@ -100,7 +100,9 @@ async fn check_connection(context: Arc<Context>) -> Update {
         Ok(_) => return Update::new("connection", html! {}),
         Err(_) => format!("no broker responded within {} s", CHECK_TIMEOUT.as_secs()),
     };
-    let banner = html! { p.banner { strong { "The connection to the cluster is lost: " } (view::text(&cause)) ". The console keeps trying." } };
+    let banner = html! {
+        p.banner { strong { "The connection to the cluster is lost: " } (view::text(&cause)) ". The console keeps trying." }
+    };
     Update::new("connection", banner)
 }
 

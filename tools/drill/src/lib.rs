@@ -111,7 +111,8 @@ pub struct DrillArgs {
     #[arg(long)]
     transactions: bool,
     /// How many brokers; three stay available without any one of them, a single one is unavailable while it restarts
-    #[arg(long, default_value_t = DEFAULT_BROKERS, value_name = "N", conflicts_with = "cluster", value_parser = clap::value_parser!(u32).range(1..=9))]
+    #[arg(long, default_value_t = DEFAULT_BROKERS, value_name = "N", conflicts_with = "cluster")]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=9))]
     brokers: u32,
     /// How long load and faults last
     #[arg(long, default_value = "45s", value_name = "TIME", value_parser = parse_duration)]

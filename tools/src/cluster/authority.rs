@@ -31,7 +31,9 @@ pub struct ShowArgs {
 /// A step of the rotation.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "A new authority is trusted beside the old one. Each profile changes over when it is next used, and within a minute if it is connected. Kafka's clients need their configuration again before the rotation finishes, which it does with --finish or after two years."
+    after_help = "A new authority is trusted beside the old one. Each profile changes over when it is next \
+        used, and within a minute if it is connected. Kafka's clients need their configuration again before \
+        the rotation finishes, which it does with --finish or after two years."
 )]
 pub struct RotateArgs {
     /// Stop trusting the old authority
@@ -78,6 +80,7 @@ fn describe(authority: &Authority) -> String {
         behind => format!("users without a certificate of it: {}", behind.join(", ")),
     };
     format!(
-        "{current}{next} is replacing it; {users}\nnot tracked: copies of profiles, the administrator's profiles, and clients that do not renew\n"
+        "{current}{next} is replacing it; {users}\nnot tracked: copies of profiles, \
+         the administrator's profiles, and clients that do not renew\n"
     )
 }

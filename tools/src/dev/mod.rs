@@ -69,7 +69,8 @@ pub struct DevArgs {
     /// Serve metrics and health here; port 0 takes any free one [default: 127.0.0.1:9644 or the next free port]
     #[arg(long, value_name = "ADDRESS:PORT", value_parser = listen_address)]
     admin: Option<SocketAddr>,
-    /// Listen for Kafka's clients here, on loopback unless --expose is given; port 0 takes any free one [default: 127.0.0.1:9092 if it is free]
+    /// Listen for Kafka's clients here, on loopback unless --expose is given; port 0 takes any free one
+    /// [default: 127.0.0.1:9092 if it is free]
     #[arg(long, value_name = "ADDRESS:PORT", value_parser = listen_address)]
     kafka: Option<SocketAddr>,
     /// Do not listen for Kafka's clients

@@ -263,7 +263,10 @@ fn find_bytes(line: &[u8], needle: &[u8]) -> Option<usize> {
     line.windows(needle.len()).position(|window| window == needle)
 }
 
-const NDJSON_ADVICE: &str = r#"a line is {"key": …, "value": …, "timestamp": …, "headers": {…}}; only value must be there (null is a tombstone)"#;
+const NDJSON_ADVICE: &str = concat!(
+    r#"a line is {"key": …, "value": …, "timestamp": …, "headers": {…}}; "#,
+    "only value must be there (null is a tombstone)"
+);
 
 /// Strips a byte-order mark from the first line.
 fn strip_bom(text: &[u8], line: u64) -> &[u8] {

@@ -56,7 +56,8 @@ Examples:
 pub struct CreateArgs {
     #[command(flatten)]
     user: NameArg,
-    /// A permission: produce, consume or manage with a prefix of topics, join or member with one of groups ('*' is all), view, or administer
+    /// A permission: produce, consume or manage with a prefix of topics, join or member with one of groups
+    /// ('*' is all), view, or administer
     #[arg(long, value_name = "WHAT:PREFIX")]
     may: Vec<String>,
     /// Also set a password for Kafka's clients: asked for in a terminal, otherwise generated and shown once

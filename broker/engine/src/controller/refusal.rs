@@ -47,7 +47,8 @@ pub enum Refusal {
     /// More partitions for a topic with a key index.
     #[error(
         "\"{topic}\" has a key index, and with more partitions a key's new records would go to another partition than its old ones, which \
-         reads and conditions would no longer find. To add them anyway, turn the index off first: quire topic alter {topic} --config key.index.enable=false"
+         reads and conditions would no longer find. To add them anyway, turn the index off first: \
+         quire topic alter {topic} --config key.index.enable=false"
     )]
     PartitionsWithKeyIndex {
         /// The topic.

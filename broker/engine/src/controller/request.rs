@@ -87,7 +87,7 @@ pub enum Request {
         /// The partition.
         partition: TopicPartition,
     },
-    /// Elects the replica that an [`election::plan_unclean_election`](super::election::plan_unclean_election) has chosen. Its log is the partition from here on.
+    /// Elects the replica that [`super::election::plan_unclean_election`] has chosen. Its log is the partition from here on.
     ElectReplica {
         /// A partition without a leader, or with one damaged replica.
         partition: TopicPartition,

@@ -111,7 +111,8 @@ pub enum CoordinatorError {
     },
     /// The coordinator cannot take over the assignment of a classic group.
     #[error(
-        "group \"{group}\" has members of the classic protocol that cannot share it with others: {why}; stop them first, or use another group"
+        "group \"{group}\" has members of the classic protocol that cannot share it with others: {why}; \
+         stop them first, or use another group"
     )]
     NotConvertible {
         /// The group.

@@ -22,8 +22,8 @@
 //!
 //! A producer with an open transaction is neither evicted nor expired. `transactions.rs` has the rules for transactions.
 //!
-//! This module reads no clock. Producers age by their batches' append times, which come from the leader's clock. If that was wrong, they age
-//! from the next time at which it is right.
+//! This module reads no clock. Producers age by their batches' append times, which come from the leader's
+//! clock. If that was wrong, they age from the next time at which it is right.
 
 mod snapshot;
 mod transactions;
@@ -207,7 +207,8 @@ pub enum SequenceError {
     },
     /// A transaction of an earlier epoch is still open, and would share the outcome of the batch.
     #[error(
-        "producer {producer} has an earlier transaction at offset {since} whose marker was lost; abort, which discards those records too, and begin another"
+        "producer {producer} has an earlier transaction at offset {since} whose marker was lost; abort, \
+         which discards those records too, and begin another"
     )]
     MarkerLost {
         /// The producer.
@@ -581,7 +582,8 @@ impl ProducerStates {
         let may_have_missed = since < log_start;
         // Evictions happen at the limit, but truncation and expiry may have lowered the count since, so half of it is enough.
         let may_have_evicted = self.producers.len() >= self.limits.producers / 2;
-        // The state has followed the log since each known producer's last batch, and evicts older producers first, unless they have an open transaction.
+        // The state has followed the log since each known producer's last batch, and evicts older producers
+        // first, unless they have an open transaction.
         let is_older =
             |known: &Producer| !known.transactions.is_open() && known.end().is_some_and(|end| end <= since);
         (may_have_missed || may_have_evicted) && !self.producers.values().any(is_older)

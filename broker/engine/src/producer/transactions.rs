@@ -9,8 +9,8 @@
 //! A marker also ends a transaction that has no records here, because its first batch may still be on the way. A marker with a later epoch
 //! fences the earlier ones, and sequences restart at 0. With the same epoch, sequences continue.
 //!
-//! A restore or an unclean election can lose a marker. The outcome of that transaction is unknown, so a later one must not commit its records.
-//! Batches carry no transaction number, so only the epoch shows that a batch or marker belongs to a later transaction.
+//! A restore or an unclean election can lose a marker. The outcome of that transaction is unknown, so a later one must not commit its
+//! records. Batches carry no transaction number, so only the epoch shows that a batch or marker belongs to a later transaction.
 //!
 //! A truncation often removes a marker or a first batch, and a rebuild may read the whole log. So the state keeps a copy of the producer
 //! from before each of these frames, until the frame is committed.

@@ -2,7 +2,8 @@
 //!
 //! A transaction costs two appends: its first participants, and its outcome. Three shortcuts keep others off its path:
 //! - An enlistment of partitions that changes nothing gets its response at once. A deposed coordinator may name a transaction that has
-//!   ended, but the partition compares the number with its markers. A group forgets its markers, so its enlistment waits for a confirmation.
+//!   ended, but the partition compares the number with its markers. A group forgets its markers, so its
+//!   enlistment waits for a confirmation.
 //! - The response to an end needs no further append after the markers, because the committed decision has proven the leadership.
 //! - The completion is stored late, and usually replaced by the next transaction. A load without it only repeats the markers.
 

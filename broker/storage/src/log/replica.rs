@@ -154,8 +154,8 @@ impl Log {
         }
     }
 
-    /// Resets the log: it continues empty at `at`, in new files, without its damage or failed syncs. Its segments are set aside until it has
-    /// passed them again, and the replica is suspect until [`Log::clear_suspicion`]. Takes effect as [`Log::truncate`] does.
+    /// Resets the log: it continues empty at `at`, in new files, without its damage or failed syncs. Its segments are set aside until it
+    /// has passed them again, and the replica is suspect until [`Log::clear_suspicion`]. Takes effect as [`Log::truncate`] does.
     pub fn restart_at(&mut self, at: Offset) {
         self.maintenance.due.cut = Some(TruncateTarget::Reset(at));
         self.maintenance.due.first_frame = None;

@@ -10,7 +10,10 @@ use crate::producer::error::SendError;
 #[non_exhaustive]
 pub enum SendIfError {
     /// The condition does not hold. No record was appended.
-    #[error("the condition does not hold: {}", current.map_or("the key has no record".into(), |offset| format!("the current offset is {offset}")))]
+    #[error(
+        "the condition does not hold: {}",
+        current.map_or("the key has no record".into(), |offset| format!("the current offset is {offset}"))
+    )]
     #[non_exhaustive]
     Conflict {
         /// The partition's end offset, or the offset of the key's last record; `None` if the key has no record.

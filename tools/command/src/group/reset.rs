@@ -221,12 +221,16 @@ async fn plan_topic(
         plan.notes.push(format!("a shift does not move {left} of {topic} without a committed offset"));
     }
     // A time after the last readable record also resolves to the end.
-    let may_be_end = matches!(request.target, Target::To(to) if !matches!(to, Position::Beginning | Position::Offset(_) | Position::BeforeEnd(_)));
+    let may_be_end = matches!(request.target, Target::To(to)
+        if !matches!(to, Position::Beginning | Position::Offset(_) | Position::BeforeEnd(_)));
     let held =
         found.iter().filter(|found| found.timestamp.is_none() && found.offset < found.high_watermark).count();
     if may_be_end && held > 0 {
         let held = counted(held as u64, "partition");
-        plan.notes.push(format!("in {held} of {topic} the new offset is the start of an open transaction: the group still gets the later records"));
+        plan.notes.push(format!(
+            "in {held} of {topic} the new offset is the start of an open transaction: \
+             the group still gets the later records"
+        ));
     }
     plan.changes.extend(planned);
     Ok(())

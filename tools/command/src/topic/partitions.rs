@@ -42,7 +42,12 @@ pub fn unresponsive_warning(topic: &TopicDescription) -> Option<String> {
     };
     let doubtful = topic.partitions.iter().filter(is_doubtful).count() as u64;
     let partitions = counted(doubtful, "partition");
-    (doubtful > 0).then(|| format!("leaders or in-sync replicas of {partitions} do not answer, so this view may be old: quire cluster status"))
+    (doubtful > 0).then(|| {
+        format!(
+            "leaders or in-sync replicas of {partitions} do not answer, \
+             so this view may be old: quire cluster status"
+        )
+    })
 }
 
 /// Counts the partitions with a replica that is not in sync.

@@ -63,7 +63,8 @@ impl<R> List<R> {
         let body = html! {
             (view::heading(self.title, actions))
             form.toolbar.list-filter method="get" action=(self.path) role="search" {
-                input type="search" name="filter" value=[params.filter.as_ref()] placeholder="Filter by name" aria-label="Filter" data-key="/";
+                input type="search" name="filter" value=[params.filter.as_ref()] placeholder="Filter by name"
+                    aria-label="Filter" data-key="/";
                 @if let Some(sort) = &params.sort { input type="hidden" name="sort" value=(sort); }
                 button { "Filter" }
             }

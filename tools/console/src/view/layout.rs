@@ -7,7 +7,10 @@ use crate::assets;
 use crate::context::Context;
 
 /// The content policy forbids inline styles and `eval`. htmx must swap error responses too, and must not store pages.
-const HTMX_CONFIG: &str = r#"{"allowEval":false,"allowScriptTags":false,"includeIndicatorStyles":false,"historyEnabled":false,"attributesToSettle":[],"defaultSettleDelay":0,"responseHandling":[{"code":"...","swap":true}]}"#;
+const HTMX_CONFIG: &str = concat!(
+    r#"{"allowEval":false,"allowScriptTags":false,"includeIndicatorStyles":false,"historyEnabled":false,"#,
+    r#""attributesToSettle":[],"defaultSettleDelay":0,"responseHandling":[{"code":"...","swap":true}]}"#
+);
 
 /// An entry of the navigation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -62,13 +65,19 @@ pub fn sign_in_page(target: &str, has_wrong_token: bool) -> Markup {
         body { main.narrow {
             h1 { "Sign in to the Quire console" }
             @if has_wrong_token { p.notice.warning { "This link has been used, or it belongs to another console." } }
-            p { "Paste the link that " code { "quire console" } " or " code { "quire dev" } " printed last. Each link signs in one browser, and the terminal then shows the next one." }
+            p {
+                "Paste the link that " code { "quire console" } " or " code { "quire dev" }
+                " printed last. Each link signs in one browser, and the terminal then shows the next one."
+            }
             form.toolbar method="get" action=(path) {
                 @for (name, value) in params { input type="hidden" name=(name) value=(value); }
                 (super::field("Link", html! { input name="token" required autofocus autocomplete="off"; }))
                 button.primary { "Sign in" }
             }
-            p.muted { "Browsers leave out the session when another site links here. If you are signed in already, " a href=(target) { "continue to the page" } "." }
+            p.muted {
+                "Browsers leave out the session when another site links here. If you are signed in already, "
+                a href=(target) { "continue to the page" } "."
+            }
         } }
     };
     document("Sign in", html! {}, body)

@@ -84,7 +84,9 @@ impl PageError {
             title,
             html! {
                 (heading(title, html! {})) (failure(&self.failure))
-                @if self.status == StatusCode::NOT_FOUND { p { "See the lists of " a href="/topics" { "topics" } " and " a href="/groups" { "groups" } "." } }
+                @if self.status == StatusCode::NOT_FOUND {
+                    p { "See the lists of " a href="/topics" { "topics" } " and " a href="/groups" { "groups" } "." }
+                }
             },
         )
     }

@@ -130,7 +130,8 @@ impl Log {
         self.next_compaction().or_else(|| self.next_repair_job()).or_else(|| self.next_key_index_job())
     }
 
-    /// Returns the only maintenance jobs that a corrupt log runs: storing the suspicion for the next open, and replacing a repaired segment.
+    /// Returns the only maintenance jobs that a corrupt log runs: storing the suspicion for the next open,
+    /// and replacing a repaired segment.
     fn next_job_of_corrupt_log(&mut self) -> Option<Job> {
         if self.maintenance.running.is_some() {
             return None;

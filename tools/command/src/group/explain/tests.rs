@@ -20,7 +20,8 @@ fn healthy_group_has_no_findings() {
 fn unassigned_partitions_are_reported() {
     let mut snapshot = snapshot(vec![member("a", &[0])], vec![progress(0, 100, 100, 400, Some(0))]);
     snapshot.unassigned = member("b", &[1, 2]).assigned;
-    let what = "partitions 1, 2 of flights: not assigned to a member, because the group's 1 member can read no more partitions of one broker";
+    let what = "partitions 1, 2 of flights: not assigned to a member, \
+        because the group's 1 member can read no more partitions of one broker";
     assert_eq!(problems(&snapshot), [what]);
 }
 
@@ -278,7 +279,8 @@ fn pending_offsets_are_reported_by_producer_id_if_the_owner_is_unknown() {
         first_offsets,
         ..open_transaction(0, 0)
     }];
-    let what = "partition 3: a transaction of producer 7 is open with offsets of the group, and a new member cannot start reading there until it ends";
+    let what = "partition 3: a transaction of producer 7 is open with offsets of the group, \
+        and a new member cannot start reading there until it ends";
     assert_eq!(problems(&snapshot), [what]);
 }
 

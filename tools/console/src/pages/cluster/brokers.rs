@@ -97,7 +97,8 @@ fn row(context: &Context, report: &ClusterReport, status: &BrokerStatus) -> Mark
             @if context.allows_changes() {
                 td.pinned { .actions.broker-actions {
                     @if may_drain && is_running != Some(false) {
-                        (change::button(context, &Drain { broker: id.0, undo: is_draining }, if is_draining { "Undo drain" } else { "Drain" }))
+                        @let label = if is_draining { "Undo drain" } else { "Drain" };
+                        (change::button(context, &Drain { broker: id.0, undo: is_draining }, label))
                     }
                     @if let Some(is_running) = is_running { (local::buttons(context, id, is_running)) }
                 } }

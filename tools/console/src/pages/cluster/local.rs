@@ -81,7 +81,11 @@ impl Change for Stop {
         let leads = status.brokers.iter().find(|it| it.broker.id == broker).map_or(0, |it| it.leads);
         let warnings = stop_warnings(context).await?;
         let effect = html! {
-            p { "Broker " (broker.0) " leads " (counted(leads.into(), "partition")) ". It shuts down cleanly, as on SIGTERM: it hands its leaderships to replicas that are in sync, and keeps its data." }
+            p {
+                "Broker " (broker.0) " leads " (counted(leads.into(), "partition"))
+                ". It shuts down cleanly, as on SIGTERM: \
+                 it hands its leaderships to replicas that are in sync, and keeps its data."
+            }
             (warnings)
             p.muted { (NO_COMMAND) }
         };
@@ -101,7 +105,10 @@ impl Change for Start {
     async fn preview(&mut self, context: &Arc<Context>) -> Result<Preview, Failure> {
         local_brokers(context)?;
         let effect = html! {
-            p { "The broker starts on its former addresses and fetches the records that it has missed. The controller returns its leaderships later; a rebalance does so at once." }
+            p {
+                "The broker starts on its former addresses and fetches the records that it has missed. \
+                 The controller returns its leaderships later; a rebalance does so at once."
+            }
             p.muted { (NO_COMMAND) }
         };
         let title = format!("Start broker {}?", self.broker);

@@ -33,7 +33,8 @@ const FIRST_REPORT_TIMEOUT: Duration = Duration::from_millis(120);
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// Follows a verdict that counts under-replicated partitions, which a new user could read as a loss.
-pub const UNDER_REPLICATED_NOTE: &str = "an under-replicated partition has fewer copies in sync than planned; if it has a leader, it can be read, and it can be written while it meets min.insync.replicas";
+pub const UNDER_REPLICATED_NOTE: &str = "an under-replicated partition has fewer copies in sync than \
+    planned; if it has a leader, it can be read, and it can be written while it meets min.insync.replicas";
 
 pub fn routes() -> Routes {
     Routes::new()
@@ -85,7 +86,8 @@ async fn events(State(context): State<Arc<Context>>) -> Response {
 fn header(current_tab: &str) -> Markup {
     html! {
         (view::heading("Cluster", html! {}))
-        (view::tabs(current_tab, &[("Brokers", "/cluster".to_owned()), ("Users", "/cluster/users".to_owned()), ("Quotas", "/cluster/quotas".to_owned())]))
+        @let tabs = [("Brokers", "/cluster"), ("Users", "/cluster/users"), ("Quotas", "/cluster/quotas")];
+        (view::tabs(current_tab, &tabs.map(|(title, path)| (title, path.to_owned()))))
     }
 }
 

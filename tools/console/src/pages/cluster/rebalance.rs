@@ -56,7 +56,9 @@ impl Change for Rebalance {
         let command = without.iter().fold(command, |command, id| command.option("--without", id));
         let effect = html! {
             @if !plan.moves.is_empty() { (render_plan(&plan)) }
-            @else if unbalanced > 0 { p { "No replica moves. The preferred leaders take over " (counted(unbalanced.into(), "partition")) "." } }
+            @else if unbalanced > 0 {
+                p { "No replica moves. The preferred leaders take over " (counted(unbalanced.into(), "partition")) "." }
+            }
             @else { p { "The cluster is balanced: nothing to move." } }
         };
         Ok(Preview {

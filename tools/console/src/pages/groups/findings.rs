@@ -27,7 +27,10 @@ pub fn list(status: &Status) -> Markup {
             @if findings.len() > FINDINGS_MAX {
                 li {
                     span {}
-                    p.group-remedy { code { "quire group explain" } " lists " (counted((findings.len() - FINDINGS_MAX) as u64, "more finding")) "." }
+                    p.group-remedy {
+                        code { "quire group explain" } " lists "
+                        (counted((findings.len() - FINDINGS_MAX) as u64, "more finding")) "."
+                    }
                 }
             }
         }

@@ -138,8 +138,12 @@ fn trend(group: &GroupRow) -> Markup {
     html! {
         (view::sparkline(&group.recent_lags))
         @match group.trend {
-            _ if group.waits_for_transaction => span class=(if group.needs_attention() { "warning" } else { "muted" }) { "waits for a transaction" },
-            _ if group.behind.is_some() && !group.needs_attention() => span.muted { @if group.members > 0 { "keeping up" } @else { "caught up" } },
+            _ if group.waits_for_transaction => span class=(if group.needs_attention() { "warning" } else { "muted" }) {
+                "waits for a transaction"
+            },
+            _ if group.behind.is_some() && !group.needs_attention() => span.muted {
+                @if group.members > 0 { "keeping up" } @else { "caught up" }
+            },
             Some(trend) => span class=(if trend == Trend::Rising { "warning" } else { "muted" }) { (trend.phrase()) },
             None if group.lag.is_some() => span.muted { "measuring…" },
             None => {},

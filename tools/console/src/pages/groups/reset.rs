@@ -209,7 +209,10 @@ fn dry_run(plan: &Plan) -> Markup {
         }
         (view::table("Dry run", &columns, rows))
         @if plan.changes.len() > ROWS_MAX {
-            p.muted { "The table has the first " (thousands(ROWS_MAX as u64)) " partitions. The command lists all with " code { "--dry-run" } "." }
+            p.muted {
+                "The table has the first " (thousands(ROWS_MAX as u64)) " partitions. The command lists all with "
+                code { "--dry-run" } "."
+            }
         }
         @for note in &plan.notes { p.notice.warning { (view::text(note)) } }
     }

@@ -70,7 +70,10 @@ fn disk_row(disk: &Disk) -> Markup {
     html! {
         tr {
             td { (disk.broker) }
-            td.used { progress.warning[percent >= 90] max="100" value=(percent) aria-label={ "Disk of broker " (disk.broker) } {} " " (percent) "%" }
+            td.used {
+                progress.warning[percent >= 90] max="100" value=(percent)
+                    aria-label={ "Disk of broker " (disk.broker) } {} " " (percent) "%"
+            }
             td.number { (bytes(disk.free_bytes)) }
             td.number.warning[is_urgent] {
                 @match disk.full_in {

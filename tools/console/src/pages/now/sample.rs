@@ -47,9 +47,15 @@ pub fn offer(context: &Context, traffic: Option<&Traffic>) -> Markup {
         @if traffic.is_some_and(|traffic| traffic.topics.iter().all(|topic| topic.is_internal)) {
             section.panel.empty.offer {
                 h2 { "Start with real data" }
-                p { "The sample has 11,045 departures from New York's airports in January 2013. You can search them, replay them, and consume them in a group." }
+                p {
+                    "The sample has 11,045 departures from New York's airports in January 2013. \
+                     You can search them, replay them, and consume them in a group."
+                }
                 @if context.allows_changes() {
-                    .actions { (change::button(context, &LoadSample {}, "Load the sample flights")) a.button href="/new-topic" { "New topic" } }
+                    .actions {
+                        (change::button(context, &LoadSample {}, "Load the sample flights"))
+                        a.button href="/new-topic" { "New topic" }
+                    }
                 } @else {
                     (CommandLine::new(&context.options.choice, "demo").flag("--load", true))
                 }

@@ -180,7 +180,9 @@ fn details(record: &ConsumedRecord) -> Markup {
         @if !record.headers.is_empty() {
             (view::panel("Headers", html! {
                 (view::table("Headers", &[("Name", ""), ("Value", "wide")], headers))
-                @if record.headers.len() > HEADERS_MAX { .pager { span { "The first " (HEADERS_MAX) " headers are shown. The command below prints all with --json." } } }
+                @if record.headers.len() > HEADERS_MAX {
+                    .pager { span { "The first " (HEADERS_MAX) " headers are shown. The command below prints all with --json." } }
+                }
             }))
         }
     }
@@ -194,7 +196,9 @@ fn content_panel(title: &str, data: Option<&[u8]>, download: &str) -> Markup {
                 h2 { (title) }
                 @if let Some((content, size)) = &content {
                     (view::badge(view::Tone::Neutral, content.format))
-                    @if content.shown_bytes < *size { span.muted { "The first " (bytes(content.shown_bytes as u64)) " of " (bytes(*size as u64)) } }
+                    @if content.shown_bytes < *size {
+                        span.muted { "The first " (bytes(content.shown_bytes as u64)) " of " (bytes(*size as u64)) }
+                    }
                     a href=(download) download { "Download" }
                 }
             }

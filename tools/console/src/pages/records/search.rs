@@ -77,12 +77,17 @@ pub async fn run(
         @if query.is_search() {
             p {
                 strong { "Found " (counted(state.shown as u64, "record")) } (query.describe_filter()) ". "
-                @if source.indexed_key.is_some() { "Searched the key index of " } @else { "Read " (counted(state.records_read, "record")) " in " }
+                @if source.indexed_key.is_some() { "Searched the key index of " }
+                @else { "Read " (counted(state.records_read, "record")) " in " }
                 (scope) ", " (selection.describe_range()) @if selection.after.is_some() { ", after the previous page" } ". "
-                @if has_more { "The search stopped at a full page; “" (page_names(query).1) "” continues it." } @else { "The search is complete." }
+                @if has_more { "The search stopped at a full page; “" (page_names(query).1) "” continues it." }
+                @else { "The search is complete." }
             }
             @if state.shown == 0 && [&query.key, &query.header, &query.text].iter().any(|it| it.is_some()) {
-                p.muted { "A search compares the stored bytes, so case and spaces must match. A record's page adds spaces to JSON, and decodes escapes such as \\u00e9." }
+                p.muted {
+                    "A search compares the stored bytes, so case and spaces must match. \
+                     A record's page adds spaces to JSON, and decodes escapes such as \\u00e9."
+                }
             }
         } @else if state.shown > 0 {
             p { "This page shows " strong { (counted(state.shown as u64, "record")) } " of " (scope) ", newest first." }

@@ -135,8 +135,8 @@ impl Tail<'_> {
         Ok(((!matches.rows.is_empty()).then(|| matches.render_rows()), status))
     }
 
-    /// Lowers each high watermark that has moved to the last stable offset, so that held back records are read later. Returns the partitions
-    /// that have such records.
+    /// Lowers each high watermark that has moved to the last stable offset, so that held back records are
+    /// read later. Returns the partitions that have such records.
     async fn stop_at_open_transactions(&self, ends: &mut [(u32, Option<u64>)]) -> Result<Vec<u32>, Failure> {
         let known = |index: usize| match &self.state.ends {
             Ends::Each(known) => known.get(index).copied().flatten(),

@@ -55,7 +55,9 @@ pub fn into_topic_panel(context: &Context, selection: &Selection) -> Markup {
     let fields = html! {
         (window_fields(selection))
         .toolbar.destination {
-            (view::field("Destination", html! { input name="into" list=(TOPIC_LIST) required autocomplete="off" placeholder="An existing topic"; }))
+            (view::field("Destination", html! {
+                input name="into" list=(TOPIC_LIST) required autocomplete="off" placeholder="An existing topic";
+            }))
             (Pace::FLAT_OUT.fields())
             button { "Replay into it…" }
         }
@@ -116,8 +118,13 @@ impl Change for IntoTopic {
         .await?;
         let effect = html! {
             pre { (view::lines(dry_run.trim_end().as_bytes(), usize::MAX)) }
-            @if self.into == self.topic { p.notice.warning { (view::text(&describe_copy_into_itself(&self.topic, records))) " in this window." } }
-            p.muted { "The copies keep their keys, values and headers. They get new timestamps, and quire.replay.* headers that name their source." }
+            @if self.into == self.topic {
+                p.notice.warning { (view::text(&describe_copy_into_itself(&self.topic, records))) " in this window." }
+            }
+            p.muted {
+                "The copies keep their keys, values and headers. They get new timestamps, \
+                 and quire.replay.* headers that name their source."
+            }
         };
         Ok(Preview {
             title: format!("Replay {} into {}?", self.topic, self.into),
@@ -280,9 +287,15 @@ fn describe_origins(sender: &OriginSender) -> Markup {
         }
     };
     html! {
-        p { strong { (sender.summary()) "." } " Every group of the origin receives them again. They also stay in this topic, so a second run sends them a second time." }
+        p {
+            strong { (sender.summary()) "." }
+            " Every group of the origin receives them again. They also stay in this topic, \
+             so a second run sends them a second time."
+        }
         @if !origins.is_empty() { (view::table("Origins", &columns, rows)) }
-        @if origins.len() > ORIGINS_SHOWN_MAX { p.muted { "The table shows " (ORIGINS_SHOWN_MAX) " of " (thousands(origins.len() as u64)) " origins." } }
+        @if origins.len() > ORIGINS_SHOWN_MAX {
+            p.muted { "The table shows " (ORIGINS_SHOWN_MAX) " of " (thousands(origins.len() as u64)) " origins." }
+        }
         @if let Some(skipped) = sender.describe_skipped() { p.notice.warning { "The dry run " (skipped) "." } }
     }
 }

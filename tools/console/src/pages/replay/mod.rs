@@ -73,7 +73,9 @@ async fn page(
             Ok(Ok(address)) => Redirect::to(&address).into_response(),
             Ok(Err(failure)) => page(view::failure(&failure)).into_response(),
             Err(_) => page(html! {
-                section.panel.padded hx-get=(address::with_query("/replay/last", &query)) hx-trigger="load" { p.muted { "Looking for the last records…" } }
+                section.panel.padded hx-get=(address::with_query("/replay/last", &query)) hx-trigger="load" {
+                    p.muted { "Looking for the last records…" }
+                }
             })
             .into_response(),
         });
@@ -112,7 +114,8 @@ fn heading(topic: &str, topics: &[TopicSummary]) -> Markup {
     let is_known = topics.iter().any(|it| it.name == topic);
     let chooser = html! {
         form.actions action="/replay" {
-            input name="topic" list=(TOPIC_LIST) aria-label="Topic" placeholder=(if is_known { "Another topic" } else { "Topic" }) required autocomplete="off" data-key="/";
+            input name="topic" list=(TOPIC_LIST) aria-label="Topic"
+                placeholder=(if is_known { "Another topic" } else { "Topic" }) required autocomplete="off" data-key="/";
             button { "Open" }
             datalist id=(TOPIC_LIST) { @for topic in topics.iter().take(TOPICS_SUGGESTED_MAX) { option value=(topic.name) {} } }
         }
@@ -143,7 +146,8 @@ fn window_form(typed: &Query, selection: Option<&Selection>) -> Markup {
     let query = selection.map_or_else(|| typed.clone(), Selection::query);
     html! {
         form.toolbar.window action="/replay" {
-            (hidden_fields(&[("topic", &query.topic), ("speed", &query.speed), ("skip", if query.skip == Some(true) { "true" } else { "" })]))
+            (hidden_fields(&[("topic", &query.topic), ("speed", &query.speed),
+                ("skip", if query.skip == Some(true) { "true" } else { "" })]))
             (view::field("From (UTC)", html! { input name="from" value=(query.from) placeholder="The last records" autocomplete="off"; }))
             (view::field("Length", html! { input name="length" value=(query.length) placeholder="1h" autocomplete="off"; }))
             button { "Show" }
@@ -165,8 +169,11 @@ fn player(context: &Context, selection: &Selection, cursor: Cursor) -> Markup {
     html! {
         section.panel.player aria-label="Player" {
             form #pace .toolbar action="/replay" data-address=(address("/replay")) {
-                (hidden_fields(&[("topic", &query.topic), ("from", &query.from), ("length", &query.length), ("cursor", &cursor.to_string()), ("play", "")]))
-                button.primary type="button" data-pause data-key="p" title="Key: p" { span.when-paused { "Play" } span.when-running { "Pause" } }
+                (hidden_fields(&[("topic", &query.topic), ("from", &query.from), ("length", &query.length),
+                    ("cursor", &cursor.to_string()), ("play", "")]))
+                button.primary type="button" data-pause data-key="p" title="Key: p" {
+                    span.when-paused { "Play" } span.when-running { "Pause" }
+                }
                 button type="button" data-step data-key="n" title="Key: n" { "Step" }
                 a.button href=(selection.address("/replay", Some(Cursor::before(window.from, 0)))) { "Rewind" }
                 (selection.pace.fields())
@@ -184,7 +191,9 @@ fn player(context: &Context, selection: &Selection, cursor: Cursor) -> Markup {
                 table {
                     thead { tr { @for (title, class) in COLUMNS { th scope="col" class=(class) { (title) } } } }
                     tbody sse-swap="rows" hx-swap="afterbegin" data-rows-max=(ROWS_MAX) {
-                        @if cursor.played > 0 { tr hx-get=(selection.address("/replay/played", Some(cursor))) hx-trigger="load" hx-swap="outerHTML" {} }
+                        @if cursor.played > 0 {
+                            tr hx-get=(selection.address("/replay/played", Some(cursor))) hx-trigger="load" hx-swap="outerHTML" {}
+                        }
                     }
                 }
                 (view::empty_state("Played records appear here, newest first."))

@@ -31,7 +31,10 @@ pub async fn histogram(
         let next =
             size.next.map(|next| selection.with_window(Window::new(next.0, selection.window.length_ms())));
         return Ok(Fragment(html! {
-            p.empty-window { "This window has no records. " @if let Some(next) = next { a href=(next.address("/replay", None)) { "Go to the next record" } } }
+            p.empty-window {
+                "This window has no records. "
+                @if let Some(next) = next { a href=(next.address("/replay", None)) { "Go to the next record" } }
+            }
         }));
     }
     let bars = timeline::count_bars(&context.client, &selection, &size.partitions).await?;

@@ -111,7 +111,9 @@ pub fn figures(window: Window, cursor: Cursor, clock: Timestamp, is_at_log_end: 
     let percent = (window.fraction(clock) * 100.0).floor();
     html! {
         (view::stat("Replay clock (UTC)", view::timestamp(clock)))
-        (view::stat("Progress", html! { @if is_at_log_end { "End of the log" } @else if clock == window.until { "Finished" } @else { (percent) " %" } }))
+        (view::stat("Progress", html! {
+            @if is_at_log_end { "End of the log" } @else if clock == window.until { "Finished" } @else { (percent) " %" }
+        }))
         (view::stat("Records played", thousands(cursor.played)))
         (view::stat(&format!("Left out (over {}/s)", RowLimiter::ROWS_PER_SECOND), thousands(cursor.left_out)))
     }
@@ -174,7 +176,9 @@ impl Player {
             @for row in self.due.iter().rev().take(drawn) { (row) }
             // A gap that has grown gets a new row, and the style sheet hides the previous one.
             @if left_out > 0 {
-                tr.left-out.grown[self.gap > 0] { td.muted colspan=(COLUMNS.len()) { (counted(self.gap + left_out, "record")) " left out" } }
+                tr.left-out.grown[self.gap > 0] {
+                    td.muted colspan=(COLUMNS.len()) { (counted(self.gap + left_out, "record")) " left out" }
+                }
             }
         };
         self.gap = if drawn > 0 { 0 } else { self.gap + left_out };

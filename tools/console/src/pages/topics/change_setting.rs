@@ -70,7 +70,11 @@ impl Change for ChangeSetting {
             @if let Some(warning) = key_index_warning(&topic, key, new.as_deref().unwrap_or_default()) {
                 p.notice.warning { (view::text(warning)) }
             }
-            @if is_destructive { p.notice.warning { "The brokers may delete existing records because of this change. Those cannot be brought back." } }
+            @if is_destructive {
+                p.notice.warning {
+                    "The brokers may delete existing records because of this change. Those cannot be brought back."
+                }
+            }
         };
         Ok(Preview {
             title: format!("{verb} {key} of {}?", self.topic),

@@ -43,7 +43,10 @@ pub async fn page(State(context): State<Arc<Context>>) -> Page {
     };
     let count = |name: &str| html! { input type="number" min="1" name=(name) placeholder=(default(name)); };
     let fields = html! {
-        (view::field("Name", html! { input name="name" pattern="[A-Za-z0-9._\\-]+" title="Letters, digits, dots, underscores and hyphens" required autofocus autocomplete="off" placeholder="letters, digits, dots, underscores and hyphens"; }))
+        (view::field("Name", html! {
+            input name="name" pattern="[A-Za-z0-9._\\-]+" title="Letters, digits, dots, underscores and hyphens"
+                required autofocus autocomplete="off" placeholder="letters, digits, dots, underscores and hyphens";
+        }))
         .toolbar { (view::field("Partitions", count("partitions"))) (view::field("Replicas", count("replicas"))) }
         .toolbar {
             (view::field("Cleanup policy", html! {
@@ -52,9 +55,13 @@ pub async fn page(State(context): State<Arc<Context>>) -> Page {
                     @for policy in ["delete", "compact", "compact,delete"] { option { (policy) } }
                 }
             }))
-            (view::field("Retention, such as 30d; -1 is forever", html! { input name="retention" autocomplete="off" placeholder=(default(RETENTION)); }))
+            (view::field("Retention, such as 30d; -1 is forever", html! {
+                input name="retention" autocomplete="off" placeholder=(default(RETENTION));
+            }))
         }
-        (view::field("Further settings, one KEY=VALUE a line", html! { textarea name="settings" rows="4" spellcheck="false" placeholder="segment.bytes=64MiB" {} }))
+        (view::field("Further settings, one KEY=VALUE a line", html! {
+            textarea name="settings" rows="4" spellcheck="false" placeholder="segment.bytes=64MiB" {}
+        }))
         button.primary { "Preview" }
     };
     let body = html! {

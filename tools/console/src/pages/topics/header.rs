@@ -29,7 +29,9 @@ fn render(context: &Context, name: &str, current_tab: &str, replay_from: Option<
     let actions = html! {
         @if is_internal_topic(name) { (view::badge(Tone::Neutral, "internal")) }
         a.button href=(address::with_query("/groups", &[("filter", name)])) { "Consumer groups" }
-        a.button href=(address::with_query("/replay", &[("topic", name), ("from", from.as_str())])) { "Replay" @if replay_from.is_some() { " from here" } }
+        a.button href=(address::with_query("/replay", &[("topic", name), ("from", from.as_str())])) {
+            "Replay" @if replay_from.is_some() { " from here" }
+        }
     };
     html! { (view::heading(view::text(name), actions)) (view::tabs(current_tab, &tabs)) }
 }

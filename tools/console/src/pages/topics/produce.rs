@@ -49,7 +49,9 @@ pub async fn page(State(context): State<Arc<Context>>, Path(name): Path<String>)
         input type="hidden" name="topic" value=(name);
         .toolbar {
             (view::field("Key", html! { input name="key" placeholder="none" autocomplete="off" spellcheck="false"; }))
-            (view::field(&partition_label, html! { input type="number" name="partition" min="0" max=(last) placeholder="chosen by the key"; }))
+            (view::field(&partition_label, html! {
+                input type="number" name="partition" min="0" max=(last) placeholder="chosen by the key";
+            }))
         }
         (view::field("Value", html! { textarea name="value" rows="12" spellcheck="false" autofocus {} }))
         label.check { input type="checkbox" name="tombstone" value="true"; "Tombstone: a record without a value" }
@@ -148,7 +150,10 @@ impl Change for ProduceRecord {
                 dd { @match &record.key { Some(key) => code { (view::line(key, PREVIEW_CHARS_MAX)) }, None => span.muted { "none" } } }
                 dt { "Value" }
                 dd { @match &record.value {
-                    Some(value) => { pre { code { (view::lines(value, PREVIEW_CHARS_MAX)) } } span.muted { (output::bytes(value.len() as u64)) } }
+                    Some(value) => {
+                        pre { code { (view::lines(value, PREVIEW_CHARS_MAX)) } }
+                        span.muted { (output::bytes(value.len() as u64)) }
+                    }
                     None => span.muted { "none: a tombstone. Compaction deletes the earlier records of its key." },
                 } }
                 @if !record.headers.is_empty() {

@@ -78,7 +78,10 @@ impl Change for AddPartitions {
             title: format!("Add {} to {}?", counted(wanted - count, "partition"), self.topic),
             effect: html! {
                 p { "The topic grows from " (thousands(count)) " to " (thousands(wanted)) " partitions. This cannot be undone." }
-                p.notice.warning { "Keys map to other partitions from then on. Existing records stay where they are, so a key's old and new records may be read out of order." }
+                p.notice.warning {
+                    "Keys map to other partitions from then on. Existing records stay where they are, \
+                     so a key's old and new records may be read out of order."
+                }
             },
             command: Some(command.option("--partitions", wanted)),
             confirmation: Confirmation::Normal("Add"),

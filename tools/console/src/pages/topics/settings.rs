@@ -44,7 +44,10 @@ pub async fn page(
     let body = html! {
         (header(&context, &name, "Settings"))
         @if is_internal_topic(&name) {
-            p.notice { "The brokers manage this topic. They refuse to delete it, trim it, add partitions, or change a setting that protects its records." }
+            p.notice {
+                "The brokers manage this topic. They refuse to delete it, trim it, add partitions, \
+                 or change a setting that protects its records."
+            }
         }
         .with-aside {
             (view::panel("Settings", list))
@@ -91,7 +94,9 @@ fn row(context: &Context, topic: &TopicDescription, (key, value): (&str, &str), 
         input type="hidden" name="topic" value=(topic.name);
         input type="hidden" name="key" value=(key);
         .toolbar {
-            (view::field("New value", html! { input name="value" value=(exact.as_deref().unwrap_or(value)) required autofocus autocomplete="off"; }))
+            (view::field("New value", html! {
+                input name="value" value=(exact.as_deref().unwrap_or(value)) required autofocus autocomplete="off";
+            }))
             button.primary { "Preview" }
             @if !note.is_empty() { (change::button(context, &ChangeSetting::reset(&topic.name, key), "Reset to default")) }
             a.button href=(address(&topic.name)) { "Cancel" }

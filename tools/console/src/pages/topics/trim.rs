@@ -39,7 +39,10 @@ pub struct TrimTopic {
 pub fn panel(context: &Context, topic: &str) -> Markup {
     let fields = html! {
         input type="hidden" name="topic" value=(topic);
-        p.muted { "Deletes the records before a position: an offset, a time in UTC, an age such as " code { "30d" } ", " code { "-100" } " to keep the last hundred, or " code { "end" } "." }
+        p.muted {
+            "Deletes the records before a position: an offset, a time in UTC, an age such as " code { "30d" } ", "
+            code { "-100" } " to keep the last hundred, or " code { "end" } "."
+        }
         .toolbar {
             (view::field("Before", html! { input name="before" required autocomplete="off"; }))
             (view::field("Only partitions", html! { input name="partitions" placeholder="all, or 3,8-11" autocomplete="off"; }))

@@ -55,7 +55,10 @@ impl Change for StopUnderLoad {
         let warnings = local::stop_warnings(context).await?;
         let effect = html! {
             ol.steps {
-                li { "Creates a topic with " (partitions) " partitions and " (REPLICAS) " replicas, and writes numbered records with the default acknowledgements." }
+                li {
+                    "Creates a topic with " (partitions) " partitions and " (REPLICAS)
+                    " replicas, and writes numbered records with the default acknowledgements."
+                }
                 li { "Stops broker " (self.broker) " meanwhile. It shuts down cleanly, as on SIGTERM, and hands over its leaderships." }
                 li { "Reads back every acknowledged record from the other brokers, and deletes the topic. The broker stays stopped." }
             }
