@@ -132,7 +132,7 @@ impl Connector {
     }
 
     async fn connect_quic(&self, name: &str, remote: SocketAddr) -> Result<quinn::Connection, ConnectError> {
-        let endpoint = self.endpoint(remote).map_err(ConnectError::Socket)?;
+        let endpoint = self.find_or_open_endpoint(remote).map_err(ConnectError::Socket)?;
         let mut settings = self.credentials.load().quic.clone();
         settings.transport_config(Arc::new(transport_config(remote, self.idle_timeout)));
         let connecting = endpoint
@@ -155,7 +155,7 @@ impl Connector {
         let _ = timeout(limits::CLIENT_CLOSE_TIME_MAX, drained).await;
     }
 
-    fn endpoint(&self, remote: SocketAddr) -> std::io::Result<Endpoint> {
+    fn find_or_open_endpoint(&self, remote: SocketAddr) -> std::io::Result<Endpoint> {
         let family = if remote.is_ipv4() { &self.v4 } else { &self.v6 };
         let mut family = lock(family);
         if let Some(endpoint) = &*family {

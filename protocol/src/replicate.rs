@@ -223,18 +223,18 @@ impl FollowerMessage {
         Ok(match tag {
             TAG_FOLLOW => FollowerMessage::Follow(Follow {
                 slot: fields.u32()?,
-                partition: fields.partition()?,
+                partition: fields.read_partition()?,
                 leader_epoch: LeaderEpoch(fields.u32()?),
                 broker_epoch: fields.u64()?,
-                last_epoch: fields.epoch()?,
-                end: fields.offset()?,
+                last_epoch: fields.read_epoch()?,
+                end: fields.read_offset()?,
                 credit: fields.u32()?,
             }),
             TAG_UNFOLLOW => FollowerMessage::Unfollow { slot: fields.u32()? },
             TAG_PROGRESS => {
                 FollowerMessage::Progress(decode_entries(Self::entries_len(tag, body)?, entries)?)
             }
-            TAG_COMPACTED => FollowerMessage::Compacted { slot: fields.u32()?, end: fields.offset()? },
+            TAG_COMPACTED => FollowerMessage::Compacted { slot: fields.u32()?, end: fields.read_offset()? },
             _ => return Err(StreamError::Field("replicate tag")),
         })
     }
@@ -292,8 +292,8 @@ fn decode_entries(length: usize, entries: &[u8]) -> Result<Vec<Progress>, Stream
         Ok(Progress {
             slot: fields.u32()?,
             credit: fields.u32()?,
-            log_end: fields.offset()?,
-            durable_end: fields.offset()?,
+            log_end: fields.read_offset()?,
+            durable_end: fields.read_offset()?,
         })
     };
     chunks.iter().map(decode).collect()
@@ -340,25 +340,25 @@ impl LeaderMessage {
         Ok(match tag {
             TAG_ACCEPTED => LeaderMessage::Accepted {
                 slot: fields.u32()?,
-                from: fields.offset()?,
-                high_watermark: fields.offset()?,
-                log_start: fields.offset()?,
+                from: fields.read_offset()?,
+                high_watermark: fields.read_offset()?,
+                log_start: fields.read_offset()?,
             },
             TAG_DIVERGING => LeaderMessage::Diverging {
                 slot: fields.u32()?,
                 epoch: LeaderEpoch(fields.u32()?),
-                end: fields.offset()?,
+                end: fields.read_offset()?,
             },
             TAG_FRAMES => LeaderMessage::Frames {
                 slot: fields.u32()?,
                 length: check_frames_length(fields.u32()?)?,
-                high_watermark: fields.offset()?,
-                log_start: fields.offset()?,
+                high_watermark: fields.read_offset()?,
+                log_start: fields.read_offset()?,
             },
             TAG_WATERMARKS => LeaderMessage::Watermarks {
                 slot: fields.u32()?,
-                high_watermark: fields.offset()?,
-                log_start: fields.offset()?,
+                high_watermark: fields.read_offset()?,
+                log_start: fields.read_offset()?,
             },
             TAG_REFUSED => LeaderMessage::Refused {
                 slot: fields.u32()?,
@@ -366,15 +366,15 @@ impl LeaderMessage {
             },
             TAG_CHAIN => LeaderMessage::Chain {
                 slot: fields.u32()?,
-                end: fields.offset()?,
+                end: fields.read_offset()?,
                 chain: Chain(fields.take()?),
             },
-            TAG_TOMBSTONES => LeaderMessage::Tombstones { slot: fields.u32()?, end: fields.offset()? },
-            TAG_MARKERS => LeaderMessage::Markers { slot: fields.u32()?, end: fields.offset()? },
+            TAG_TOMBSTONES => LeaderMessage::Tombstones { slot: fields.u32()?, end: fields.read_offset()? },
+            TAG_MARKERS => LeaderMessage::Markers { slot: fields.u32()?, end: fields.read_offset()? },
             TAG_REMOVALS => LeaderMessage::Removals {
                 slot: fields.u32()?,
-                removed_to: fields.offset()?,
-                compacted_to: fields.offset()?,
+                removed_to: fields.read_offset()?,
+                compacted_to: fields.read_offset()?,
             },
             _ => return Err(StreamError::Field("replicate tag")),
         })

@@ -201,7 +201,7 @@ impl ProduceHeader {
 
     fn decode_fields(fields: &mut FieldReader<'_>) -> Result<ProduceHeader, StreamError> {
         Ok(ProduceHeader {
-            partition: fields.partition()?,
+            partition: fields.read_partition()?,
             leader_epoch: LeaderEpoch(fields.u32()?),
             acks: match fields.u8()? {
                 0 => Acks::None,
@@ -422,8 +422,8 @@ impl ConsumeHeader {
     pub fn decode_isolated(bytes: &[u8; Self::ISOLATED_LEN]) -> Result<ConsumeHeader, StreamError> {
         let mut fields = FieldReader(bytes);
         let (partition, tag, value, credit) =
-            (fields.partition()?, fields.u8()?, fields.u64()?, fields.u64()?);
-        let start = match (tag, fields.epoch()?) {
+            (fields.read_partition()?, fields.u8()?, fields.u64()?, fields.u64()?);
+        let start = match (tag, fields.read_epoch()?) {
             (4, last_epoch) => Start::After { offset: Offset(value), last_epoch },
             (_, None) => decode_start(tag, value)?,
             (_, Some(_)) => return Err(StreamError::Field("start")),
@@ -444,7 +444,7 @@ impl ConsumeHeader {
         let (header, last_epoch) = bytes.split_first_chunk().ok_or(StreamError::Short)?;
         let header = ConsumeHeader::decode(header)?;
         let Start::Offset(offset) = header.start else { return Err(StreamError::Field("start")) };
-        let last_epoch = FieldReader(last_epoch).epoch()?;
+        let last_epoch = FieldReader(last_epoch).read_epoch()?;
         Ok(ConsumeHeader { start: Start::After { offset, last_epoch }, ..header })
     }
 
@@ -454,7 +454,7 @@ impl ConsumeHeader {
     /// If a field is invalid.
     pub fn decode(bytes: &[u8; Self::LEN]) -> Result<ConsumeHeader, StreamError> {
         let mut fields = FieldReader(bytes);
-        let partition = fields.partition()?;
+        let partition = fields.read_partition()?;
         let start = decode_start(fields.u8()?, fields.u64()?)?;
         Ok(ConsumeHeader { partition, start, credit: fields.u64()?, isolation: None })
     }
@@ -677,7 +677,7 @@ impl Answer {
             }),
             TAG_DIVERGING => Answer::Diverging(Diverging {
                 leader_epoch: LeaderEpoch(fields.u32()?),
-                epoch: fields.epoch()?,
+                epoch: fields.read_epoch()?,
                 epoch_start: Offset(fields.u64()?),
                 end: Offset(fields.u64()?),
                 log_start: Offset(fields.u64()?),
@@ -688,8 +688,8 @@ impl Answer {
             }
             TAG_ABORTED => Answer::Aborted(AbortedTransaction {
                 producer: ProducerId(fields.u64()?),
-                first_offset: fields.offset()?,
-                marker_offset: fields.offset()?,
+                first_offset: fields.read_offset()?,
+                marker_offset: fields.read_offset()?,
             }),
             TAG_CONFLICT => Answer::Conflict(Conflict { current: fields.optional_offset()? }),
             _ => return Err(StreamError::Field("answer tag")),
@@ -812,13 +812,13 @@ impl FieldReader<'_> {
         self.take().map(u64::from_le_bytes)
     }
 
-    pub(crate) fn epoch(&mut self) -> Result<Option<LeaderEpoch>, StreamError> {
+    pub(crate) fn read_epoch(&mut self) -> Result<Option<LeaderEpoch>, StreamError> {
         let epoch = self.u32()?;
         Ok((epoch != NO_EPOCH).then_some(LeaderEpoch(epoch)))
     }
 
     /// Reads an offset, which must fit Kafka's signed field.
-    pub(crate) fn offset(&mut self) -> Result<Offset, StreamError> {
+    pub(crate) fn read_offset(&mut self) -> Result<Offset, StreamError> {
         Some(Offset(self.u64()?)).filter(|offset| *offset <= Offset::MAX).ok_or(StreamError::Field("offset"))
     }
 
@@ -830,7 +830,7 @@ impl FieldReader<'_> {
         }
     }
 
-    pub(crate) fn partition(&mut self) -> Result<TopicPartition, StreamError> {
+    pub(crate) fn read_partition(&mut self) -> Result<TopicPartition, StreamError> {
         Ok(TopicPartition { topic: TopicId(self.take()?), partition: PartitionIndex(self.u32()?) })
     }
 }

@@ -26,7 +26,7 @@ pub struct ManPagesArgs {
 /// # Errors
 /// If the directory or a page cannot be written.
 pub fn run(args: &ManPagesArgs, command: Command) -> Result<Exit, Failure> {
-    let pages = pages(command);
+    let pages = render_pages(command);
     let unwritable = |error| Failure::folder(&args.out, &error);
     std::fs::create_dir_all(&args.out).map_err(unwritable)?;
     for (name, page) in &pages {
@@ -36,18 +36,18 @@ pub fn run(args: &ManPagesArgs, command: Command) -> Result<Exit, Failure> {
     Ok(Exit::Done)
 }
 
-fn pages(mut command: Command) -> Vec<(String, String)> {
+fn render_pages(mut command: Command) -> Vec<(String, String)> {
     // This gives subcommands their full names and the global options.
     command.build();
     let (mut pages, mut pending) = (Vec::new(), vec![&command]);
     while let Some(command) = pending.pop() {
-        pages.push((page_name(command), page(command)));
+        pages.push((page_name(command), render_page(command)));
         pending.extend(subcommands(command));
     }
     pages
 }
 
-fn page(command: &Command) -> String {
+fn render_page(command: &Command) -> String {
     let name = page_name(command);
     let mut lines = vec![
         format!(".TH {} 1 \"\" \"Quire {}\"", to_roff(&name.to_uppercase()), env!("CARGO_PKG_VERSION")),
@@ -65,7 +65,10 @@ fn page(command: &Command) -> String {
     let forms = usage.trim_start_matches("Usage:").lines().map(|form| to_roff(form.trim()));
     section("SYNOPSIS", vec![forms.collect::<Vec<_>>().join("\n.br\n")]);
     let texts = [command.get_long_about(), command.get_after_long_help().or(command.get_after_help())];
-    section("DESCRIPTION", texts.iter().flatten().flat_map(|text| paragraphs(&text.to_string())).collect());
+    section(
+        "DESCRIPTION",
+        texts.iter().flatten().flat_map(|text| render_paragraphs(&text.to_string())).collect(),
+    );
     let entry = |command| format!(".TP\n.BR {} (1)\n{}", to_roff(&page_name(command)), about(command));
     section("COMMANDS", subcommands(command).map(entry).collect());
 
@@ -135,7 +138,7 @@ fn argument_entry(arg: &Arg) -> String {
 }
 
 /// Prose is filled. Lines that begin with a space are examples, and keep their line breaks.
-fn paragraphs(text: &str) -> Vec<String> {
+fn render_paragraphs(text: &str) -> Vec<String> {
     let mut lines = Vec::new();
     for paragraph in text.split("\n\n") {
         lines.push(".PP".to_owned());
@@ -172,7 +175,7 @@ mod tests {
     use super::*;
 
     fn page_of(name: &str) -> String {
-        pages(crate::args::command()).into_iter().find(|(found, _)| found == name).expect(name).1
+        render_pages(crate::args::command()).into_iter().find(|(found, _)| found == name).expect(name).1
     }
 
     #[test]
@@ -182,7 +185,7 @@ mod tests {
 
     #[test]
     fn examples_keep_their_lines() {
-        let roff = paragraphs("One\ntwo.\n\nExamples:\n  quire a\n  quire b\nThree.").join("\n");
+        let roff = render_paragraphs("One\ntwo.\n\nExamples:\n  quire a\n  quire b\nThree.").join("\n");
         assert_eq!(roff, ".PP\nOne\ntwo.\n.PP\nExamples:\n.EX\n  quire a\n  quire b\n.EE\nThree.");
     }
 

@@ -51,9 +51,9 @@ pub async fn run(choice: &ClusterChoice, args: &PingArgs) -> Result<Exit, Failur
         brokers.iter().map(async |broker| (broker, ping(&profile, client.first_broker(), broker).await));
     let responses = join_all(pings).await;
     match args.output.json {
-        true => {
-            responses.iter().try_for_each(|(broker, response)| output::print_json(&json(broker, response)))?
-        }
+        true => responses
+            .iter()
+            .try_for_each(|(broker, response)| output::print_json(&to_json(broker, response)))?,
         false => output::print(&format_results(&responses, profile.address(), Palette::stdout()))?,
     }
     let silent = responses.iter().filter(|(_, response)| response.is_err()).count() as u64;
@@ -65,7 +65,7 @@ pub async fn run(choice: &ClusterChoice, args: &PingArgs) -> Result<Exit, Failur
 }
 
 async fn ping(profile: &Profile, first_broker: BrokerId, broker: &Broker) -> Result<PingTimes, String> {
-    let error = match ping_at(profile.clone().at(format!("quire://{}", address(broker)))).await {
+    let error = match ping_at(profile.clone().at(format!("quire://{}", format_address(broker)))).await {
         Err(error) if broker.id == first_broker => error,
         response => return response,
     };
@@ -97,7 +97,7 @@ async fn measure_round_trip(profile: Profile) -> Result<PingTimes, Error> {
     Ok(PingTimes { broker, transport, advertised_error: None, connect, round_trip })
 }
 
-fn address(broker: &Broker) -> String {
+fn format_address(broker: &Broker) -> String {
     match broker.host.contains(':') {
         true => format!("[{}]:{}", broker.host, broker.port),
         false => format!("{}:{}", broker.host, broker.port),
@@ -119,7 +119,7 @@ fn format_results(
     ]);
     let millis = |time: Duration| format!("{:.1} ms", time.as_secs_f64() * 1000.0);
     for (broker, response) in responses {
-        let mut cells = vec![broker.id.to_string(), address(broker)];
+        let mut cells = vec![broker.id.to_string(), format_address(broker)];
         match response {
             Ok(times) => {
                 cells.extend([
@@ -155,7 +155,7 @@ struct PingJson<'a> {
     advertised_error: Option<&'a str>,
 }
 
-fn json<'a>(broker: &'a Broker, response: &'a Result<PingTimes, String>) -> PingJson<'a> {
+fn to_json<'a>(broker: &'a Broker, response: &'a Result<PingTimes, String>) -> PingJson<'a> {
     let micros =
         |time: fn(&PingTimes) -> Duration| response.as_ref().ok().map(|times| time(times).as_micros() as u64);
     PingJson {

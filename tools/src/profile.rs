@@ -79,7 +79,7 @@ pub fn run(choice: &ClusterChoice, command: &ProfileCommand) -> Result<Exit, Fai
 
 fn list(choice: &ClusterChoice, json: bool) -> Result<(), Failure> {
     let all: Vec<_> =
-        Profile::names()?.iter().map(|name| summary(choice, name, &load_checked(name))).collect();
+        Profile::names()?.iter().map(|name| summarize(choice, name, &load_checked(name))).collect();
     if json {
         return all.iter().try_for_each(output::print_json);
     }
@@ -100,7 +100,7 @@ fn list(choice: &ClusterChoice, json: bool) -> Result<(), Failure> {
 fn show(choice: &ClusterChoice, args: &ShowArgs) -> Result<(), Failure> {
     let name = args.name.clone().map_or_else(|| choice.name(), Ok)?;
     let profile = load_checked(&name)?;
-    let shown = summary(choice, &name, &Ok(profile.clone()));
+    let shown = summarize(choice, &name, &Ok(profile.clone()));
     if args.output.json {
         return output::print_json(&shown);
     }
@@ -163,7 +163,7 @@ fn is_default(name: &str) -> bool {
     Profile::default_name().is_ok_and(|default| default == name)
 }
 
-fn summary(choice: &ClusterChoice, name: &str, loaded: &Result<Profile, ProfileError>) -> Summary {
+fn summarize(choice: &ClusterChoice, name: &str, loaded: &Result<Profile, ProfileError>) -> Summary {
     let profile = loaded.as_ref().ok();
     Summary {
         name: name.to_owned(),

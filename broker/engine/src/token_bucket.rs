@@ -50,7 +50,7 @@ impl TokenBucket {
         let rate = rate.max(1);
         TokenBucket {
             rate,
-            earned: earnings(rate, BURST),
+            earned: units_earned(rate, BURST),
             spent: 0,
             updated_at: now,
             time_in_debt: Duration::ZERO,
@@ -63,7 +63,7 @@ impl TokenBucket {
     pub fn set_rate(&mut self, now: Time, rate: u64) {
         self.advance(now);
         self.rate = rate.max(1);
-        self.earned = self.earned.min(self.spent + earnings(self.rate, BURST));
+        self.earned = self.earned.min(self.spent + units_earned(self.rate, BURST));
     }
 
     /// Charges bytes, and returns the ticket that follows them.
@@ -112,8 +112,8 @@ impl TokenBucket {
             self.time_in_debt += in_debt;
             self.in_debt_until = Some(self.updated_at + in_debt);
         }
-        let full = self.spent + earnings(self.rate, BURST);
-        self.earned = self.earned.saturating_add(earnings(self.rate, elapsed)).min(full);
+        let full = self.spent + units_earned(self.rate, BURST);
+        self.earned = self.earned.saturating_add(units_earned(self.rate, elapsed)).min(full);
         let seconds = now.since(Time::ZERO).as_secs() - self.updated_at.since(Time::ZERO).as_secs();
         let shift = seconds.min(self.charged.len() as u64) as usize;
         self.charged.rotate_right(shift);
@@ -122,7 +122,7 @@ impl TokenBucket {
     }
 }
 
-fn earnings(rate: u64, time: Duration) -> u128 {
+fn units_earned(rate: u64, time: Duration) -> u128 {
     u128::from(rate).saturating_mul(time.as_nanos())
 }
 
@@ -180,7 +180,7 @@ mod tests {
             for _ in 0..200 {
                 let next = (0..sizes.len()).min_by_key(|sender| (due[*sender], turns[*sender])).expect("a sender");
                 let (now, one_round) = (due[next], u128::from(sizes.iter().sum::<u64>()));
-                let paced = earnings(rate, now.since(Time::ZERO)) / UNITS_PER_BYTE;
+                let paced = units_earned(rate, now.since(Time::ZERO)) / UNITS_PER_BYTE;
                 prop_assert!(sent <= paced + u128::from(rate) + one_round, "too fast");
                 prop_assert!(sent >= paced, "too slow");
                 let ticket = bucket.charge(now, sizes[next]);

@@ -84,7 +84,8 @@ pub fn survey_intact_ranges(
         let names = ignore_not_found(disk.list(dir))?;
         let (start, live) = live_segments(manifest.as_ref(), &names, end);
         let read = |aside| {
-            IntactFrames::new(disk, dir, FrameSeed::new(partition), start, live.clone(), aside).contents()
+            IntactFrames::new(disk, dir, FrameSeed::new(partition), start, live.clone(), aside)
+                .read_contents()
         };
         let (aside, none) = (SetAsideFiles::from_file_names(&names), SetAsideFiles::default());
         let mut contents = read(&aside)?;
@@ -263,7 +264,7 @@ impl<'a> IntactFrames<'a> {
         Ok(Some(IntactFrame { covers_from, ..frame }))
     }
 
-    fn contents(mut self) -> io::Result<LogContents> {
+    fn read_contents(mut self) -> io::Result<LogContents> {
         let (mut runs, mut high_watermark) = (VecDeque::<Run>::new(), self.start);
         while let Some(IntactFrame { header, covers_from, .. }) = self.next_frame()? {
             high_watermark = high_watermark.max(header.durable_floor);

@@ -383,7 +383,7 @@ impl Brokers {
         let mut candidates: Vec<Arc<BrokerLink>> = lock(&self.answered).clone().into_iter().collect();
         candidates.extend(self.bootstrap.iter().cloned());
         let known: Vec<_> = lock(&self.addresses).values().cloned().collect();
-        candidates.extend(known.into_iter().map(|address| self.link(address)));
+        candidates.extend(known.into_iter().map(|address| self.find_or_add_link(address)));
         let mut seen = Vec::new();
         candidates.retain(|link| {
             let is_new = !seen.contains(&Arc::as_ptr(link));
@@ -398,7 +398,7 @@ impl Brokers {
         candidates
     }
 
-    fn link(&self, address: Address) -> Arc<BrokerLink> {
+    fn find_or_add_link(&self, address: Address) -> Arc<BrokerLink> {
         let new = |address: Address| {
             Arc::new(BrokerLink::new(address, Arc::clone(&self.connector), Arc::clone(&self.config)))
         };
@@ -413,7 +413,7 @@ impl Brokers {
             return Some(link.connection().await);
         }
         let address = lock(&self.addresses).get(&id).cloned()?;
-        Some(self.link(address).connection().await)
+        Some(self.find_or_add_link(address).connection().await)
     }
 
     /// Returns the number of brokers whose address the cluster has advertised.

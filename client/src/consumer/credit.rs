@@ -22,12 +22,12 @@ impl Credit {
         self.at_broker as u64
     }
 
-    pub(super) fn received(&mut self, bytes: usize) {
+    pub(super) fn on_received(&mut self, bytes: usize) {
         self.held += bytes as i64;
         self.at_broker -= bytes as i64;
     }
 
-    pub(super) fn released(&mut self, bytes: u64) {
+    pub(super) fn on_released(&mut self, bytes: u64) {
         self.held -= bytes as i64;
     }
 
@@ -52,9 +52,9 @@ mod tests {
     fn an_overdrawn_credit_is_paid_back_before_more_comes() {
         let mut credit = Credit::new(100);
         assert_eq!(credit.initial_credit(), 100);
-        credit.received(250);
+        credit.on_received(250);
         assert_eq!(credit.take_grant(), None);
-        credit.released(250);
+        credit.on_released(250);
         assert_eq!(credit.take_grant(), Some(250), "the broker stands at -150 and then at 100 again");
         assert_eq!(credit.take_grant(), None);
     }
@@ -63,11 +63,11 @@ mod tests {
     fn a_stream_that_is_opened_again_gets_only_what_is_free() {
         let mut credit = Credit::new(100);
         credit.initial_credit();
-        credit.received(70);
+        credit.on_received(70);
         assert_eq!(credit.initial_credit(), 30);
-        credit.received(40);
+        credit.on_received(40);
         assert_eq!(credit.initial_credit(), 0);
-        credit.released(110);
+        credit.on_released(110);
         assert_eq!(credit.take_grant(), Some(100));
     }
 
@@ -76,8 +76,8 @@ mod tests {
         let mut credit = Credit::new(800);
         credit.initial_credit();
         let mut use_frame = |_| {
-            credit.received(10);
-            credit.released(10);
+            credit.on_received(10);
+            credit.on_released(10);
             credit.take_grant()
         };
         assert_eq!((0..80).filter_map(&mut use_frame).collect::<Vec<_>>(), [100; 8]);
@@ -95,8 +95,8 @@ mod tests {
                 let mut granted = 0;
                 while at_broker > 0 {
                     at_broker -= frame;
-                    credit.received(frame as usize);
-                    credit.released(frame as u64);
+                    credit.on_received(frame as usize);
+                    credit.on_released(frame as u64);
                     granted += credit.take_grant().unwrap_or(0) as i64;
                 }
                 at_broker += granted;
@@ -116,7 +116,7 @@ mod tests {
             for (frame, uses_up) in frames {
                 if at_broker > 0 {
                     at_broker -= frame as i64;
-                    credit.received(frame);
+                    credit.on_received(frame);
                     held.push_back(frame);
                 } else {
                     prop_assert!(!held.is_empty(), "stuck");
@@ -124,7 +124,7 @@ mod tests {
                 prop_assert!(held.iter().sum::<usize>() < share as usize + 3000);
                 if uses_up || at_broker <= 0 {
                     let used = held.pop_front().unwrap_or(0);
-                    credit.released(used as u64);
+                    credit.on_released(used as u64);
                 }
                 at_broker += credit.take_grant().unwrap_or(0) as i64;
             }

@@ -266,7 +266,7 @@ impl Fetcher {
             tokio::select! {
                 exchanged = stream.wait_for_input(&self.buffers, self.slot) => match exchanged {
                     Err(error) => return StopReason::Lost(error),
-                    Ok(WakeReason::Received) => leader_check.received(),
+                    Ok(WakeReason::Received) => leader_check.on_received(),
                     Ok(WakeReason::Otherwise) => {}
                 },
                 event = leader_check.next() => match event {
@@ -499,7 +499,7 @@ impl Fetcher {
                 Ok(None) => return None,
                 Err(why) => return Some(StopReason::Failed(self.corrupt_error(reader.next_offset(), why))),
             };
-            progress.credit.received(slice.frames.len());
+            progress.credit.on_received(slice.frames.len());
             let is_end = self.end.is_some_and(|end| slice.next_offset >= end);
             if !self.buffers.put(self.slot, progress.generation, slice) {
                 return Some(StopReason::Superseded);
@@ -530,7 +530,7 @@ impl Fetcher {
     fn note_released(&self, progress: &mut FetchProgress) {
         let request = self.buffers.request(self.slot);
         if request.generation == progress.generation {
-            progress.credit.released(request.released - progress.released);
+            progress.credit.on_released(request.released - progress.released);
             progress.released = request.released;
         }
     }

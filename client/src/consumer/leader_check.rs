@@ -48,7 +48,7 @@ impl LeaderCheck {
     }
 
     /// Notes that data arrived from the broker.
-    pub(super) fn received(&mut self) {
+    pub(super) fn on_received(&mut self) {
         self.schedule.has_received = true;
     }
 

@@ -49,14 +49,14 @@ impl MockFetcher {
 
     fn take_turn(&mut self, round: u64, buffers: &FetchBuffers) {
         let released = buffers.request(self.slot).released;
-        self.credit.released(released - std::mem::replace(&mut self.released, released));
+        self.credit.on_released(released - std::mem::replace(&mut self.released, released));
         self.at_broker += self.credit.take_grant().unwrap_or(0) as i64;
         if self.at_broker <= 0 || !round.is_multiple_of(self.rounds_a_frame) {
             return;
         }
         let Some(slice) = self.frames.pop_front() else { return };
         self.at_broker -= slice.frames.len() as i64;
-        self.credit.received(slice.frames.len());
+        self.credit.on_received(slice.frames.len());
         assert!(buffers.put(self.slot, 0, slice));
         if self.frames.is_empty() {
             buffers.set_status(self.slot, 0, FetchStatus::Ended);

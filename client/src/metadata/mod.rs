@@ -313,14 +313,14 @@ impl Metadata {
     pub(crate) async fn describe(&self, name: &str) -> Result<(control::Topic, Arc<Connection>), Error> {
         let request = describe_request(name, false);
         let (answer, connection) = self.brokers.request_any("describe topics", request).await?;
-        Ok((described(&connection, answer)?, connection))
+        Ok((parse_topic(&connection, answer)?, connection))
     }
 
     /// Returns the topic with the state of the logs that this broker holds.
     pub(crate) async fn describe_at(&self, broker: BrokerId, name: &str) -> Result<control::Topic, Error> {
         let connection = self.broker(broker).await?;
         let answer = connection.rpc("describe topics", describe_request(name, true)).await?;
-        described(&connection, answer)
+        parse_topic(&connection, answer)
     }
 
     /// Removes a topic from the cache.
@@ -379,7 +379,7 @@ impl Metadata {
         let (answer, connection) = self.brokers.request_among(target, "describe topics", request).await?;
         let by = connection.broker_id();
         let parse = |topic| TopicMetadata::parse(topic, by).map_err(|why| connection.protocol_error(why));
-        Ok(TopicReply { by, topic: described(&connection, answer).and_then(parse) })
+        Ok(TopicReply { by, topic: parse_topic(&connection, answer).and_then(parse) })
     }
 
     fn update_cache(&self, name: &str, reply: TopicReply) -> Result<Arc<TopicMetadata>, Error> {
@@ -443,7 +443,7 @@ fn describe_request(name: &str, with_log_state: bool) -> request::Body {
     request::Body::DescribeTopics(control::DescribeTopicsRequest { names, with_log_state })
 }
 
-fn described(connection: &Connection, answer: response::Body) -> Result<control::Topic, Error> {
+fn parse_topic(connection: &Connection, answer: response::Body) -> Result<control::Topic, Error> {
     let response::Body::DescribeTopics(answer) = answer else {
         return Err(connection.protocol_error("unexpected response to describe topics"));
     };

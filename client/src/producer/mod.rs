@@ -577,7 +577,7 @@ impl ProducerInner {
             Some(partition) => PartitionChoice::Partition(partition.0),
         };
         let memory = permit.num_permits();
-        let (queue, mut accumulator) = topic.queue(choice, memory);
+        let (queue, mut accumulator) = topic.lock_queue(choice, memory);
         // The clock is read under the lock, so that timestamps follow the order of the records.
         let appended = accumulator.append(record, memory, crate::clock::now(), Instant::now)?;
         drop(accumulator);
@@ -710,7 +710,7 @@ impl TopicQueues {
     }
 
     /// Returns the queue for a record that takes `memory` bytes.
-    fn queue(&self, choice: PartitionChoice, memory: usize) -> LockedQueue<'_> {
+    fn lock_queue(&self, choice: PartitionChoice, memory: usize) -> LockedQueue<'_> {
         match choice {
             PartitionChoice::Partition(partition) => self.lock_partition(partition),
             PartitionChoice::Next => {

@@ -132,7 +132,7 @@ impl SimulatedPipeline {
         while self.pipeline.wants_batch()
             && let Some((_, tag, value)) = self.waiting.pop_front()
         {
-            let batch = self.batch(now, tag, value);
+            let batch = self.build_batch(now, tag, value);
             self.step(now, pipeline::Input::Batch(batch));
         }
         if !self.waiting.is_empty() {
@@ -147,7 +147,7 @@ impl SimulatedPipeline {
         self.pipeline.handle(self.origin + now, input, &mut self.actions);
     }
 
-    fn batch(&mut self, now: Duration, tag: u64, value: Bytes) -> ReadyBatch {
+    fn build_batch(&mut self, now: Duration, tag: u64, value: Bytes) -> ReadyBatch {
         let mut builder = BatchBuilder::new(Compression::None);
         let record = Record { value: Some(value), ..Record::default() };
         let at = Timestamp(i64::try_from(now.as_millis()).unwrap_or(i64::MAX));

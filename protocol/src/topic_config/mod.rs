@@ -230,7 +230,7 @@ pub const KEYS: &[Key] = &[
         name: KEY_INDEX,
         doc: "true: each replica keeps an index by key, for reading one key and for appends with a condition on a key. It \
               costs disk space and some work for each record. Partitions cannot be added while it is on.",
-        set: |c, v| flag(v).map(|is_on| c.has_key_index = is_on),
+        set: |c, v| parse_flag(v).map(|is_on| c.has_key_index = is_on),
         show: |c| c.has_key_index.to_string(),
     },
     Key {
@@ -335,7 +335,7 @@ pub const KEYS: &[Key] = &[
     Key {
         name: "unclean.leader.election.enable",
         doc: "true: if no replica with every acknowledged record is available, another one is elected. Records can be lost.",
-        set: |c, v| flag(v).map(|is_on| c.is_unclean_election_enabled = is_on),
+        set: |c, v| parse_flag(v).map(|is_on| c.is_unclean_election_enabled = is_on),
         show: |c| c.is_unclean_election_enabled.to_string(),
     },
 ];
@@ -428,7 +428,7 @@ fn parse_in_range(value: &str, min: u64, max: u64) -> Result<u64, String> {
     })
 }
 
-fn flag(value: &str) -> Result<bool, String> {
+fn parse_flag(value: &str) -> Result<bool, String> {
     value.parse().map_err(|_| "true or false".into())
 }
 

@@ -334,10 +334,10 @@ impl Table {
         let widths: Vec<usize> =
             self.columns.iter().enumerate().map(|(index, column)| self.width(index, column.0)).collect();
         let headings: Vec<String> = self.columns.iter().map(|(heading, _)| (*heading).to_owned()).collect();
-        let mut text = palette.dim(&self.line(&headings, &widths)).into_owned();
+        let mut text = palette.dim(&self.format_line(&headings, &widths)).into_owned();
         text.push('\n');
         for row in &self.rows {
-            text.push_str(&self.line(row, &widths));
+            text.push_str(&self.format_line(row, &widths));
             text.push('\n');
         }
         text
@@ -348,7 +348,7 @@ impl Table {
         cells.max().unwrap_or(0).max(printable::width(heading))
     }
 
-    fn line(&self, cells: &[String], widths: &[usize]) -> String {
+    fn format_line(&self, cells: &[String], widths: &[usize]) -> String {
         let mut line = String::new();
         for (index, cell) in cells.iter().enumerate() {
             line.push_str(if index == 0 { " " } else { "  " });

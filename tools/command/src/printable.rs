@@ -22,7 +22,7 @@ pub fn is_invisible(c: char) -> bool {
 /// Writes a key, value or header. Bytes that are not UTF-8 become `\xff`.
 pub fn write_bytes(bytes: &[u8], out: &mut impl Write) -> io::Result<()> {
     for chunk in bytes.utf8_chunks() {
-        out.write_all(escaped(chunk.valid(), is_unsafe).as_bytes())?;
+        out.write_all(escape_where(chunk.valid(), is_unsafe).as_bytes())?;
         write!(out, "{}", chunk.invalid().escape_ascii())?;
     }
     Ok(())
@@ -42,12 +42,12 @@ pub fn escape_json(json: &str) -> String {
 
 /// Escapes multi-line text, keeping the palette's colours.
 pub fn escape_text(text: &str) -> String {
-    split_at_colours(text).map(|(run, colour)| escaped(run, is_unsafe) + colour).collect()
+    split_at_colours(text).map(|(run, colour)| escape_where(run, is_unsafe) + colour).collect()
 }
 
 /// Escapes a table cell to one line, keeping the palette's colours.
 pub fn escape_cell(text: &str) -> String {
-    split_at_colours(text).map(|(run, colour)| escaped(run, char::is_control) + colour).collect()
+    split_at_colours(text).map(|(run, colour)| escape_where(run, char::is_control) + colour).collect()
 }
 
 /// Returns the display width: two for a wide character, zero for a combining mark or a colour.
@@ -55,7 +55,7 @@ pub fn width(cell: &str) -> usize {
     split_at_colours(cell).map(|(run, _)| run.width()).sum()
 }
 
-fn escaped(text: &str, needs_escape: fn(char) -> bool) -> String {
+fn escape_where(text: &str, needs_escape: fn(char) -> bool) -> String {
     let mut safe = String::with_capacity(text.len());
     for c in text.chars() {
         match needs_escape(c) {

@@ -87,19 +87,19 @@ pub(crate) async fn inject(
     let at = journal.start_fault(&what);
     match (step.fault, target) {
         (Fault::KillLeader { downtime, .. }, Some(target)) => {
-            node(cluster, target.broker)?.kill()?;
+            find_node(cluster, target.broker)?.kill()?;
             sleep(downtime).await;
-            node(cluster, target.broker)?.start()?;
+            find_node(cluster, target.broker)?.start()?;
         }
         (Fault::PauseLeader { downtime, .. }, Some(target)) => {
-            node(cluster, target.broker)?.pause()?;
+            find_node(cluster, target.broker)?.pause()?;
             sleep(downtime).await;
-            node(cluster, target.broker)?.resume()?;
+            find_node(cluster, target.broker)?.resume()?;
         }
         (Fault::Partition { downtime, .. }, Some(target)) => {
-            node(cluster, target.broker)?.cut_off_clients();
+            find_node(cluster, target.broker)?.cut_off_clients();
             sleep(downtime).await;
-            node(cluster, target.broker)?.reconnect_clients();
+            find_node(cluster, target.broker)?.reconnect_clients();
         }
         (Fault::KillAll { downtime }, _) => {
             for node in cluster.nodes_mut() {
@@ -167,7 +167,7 @@ async fn find_brokers(client: &Client, topic: &str, role: TargetRole<'_>) -> Opt
     }
 }
 
-fn node(cluster: &mut Cluster, broker: BrokerId) -> Result<&mut Node, ClusterError> {
+fn find_node(cluster: &mut Cluster, broker: BrokerId) -> Result<&mut Node, ClusterError> {
     cluster.node(broker).ok_or(ClusterError::NotRunning(broker))
 }
 

@@ -167,7 +167,8 @@ impl Node {
             is_paused: false,
         };
         fs::create_dir_all(&node.setup.folder).map_err(failed("its folder cannot be made"))?;
-        fs::write(node.file("toml"), node.config()).map_err(failed("its configuration cannot be written"))?;
+        fs::write(node.file_path("toml"), node.config())
+            .map_err(failed("its configuration cannot be written"))?;
         Ok(node)
     }
 
@@ -209,7 +210,7 @@ impl Node {
 
     /// Returns the path of its log file, which every start appends to.
     pub fn log(&self) -> PathBuf {
-        self.file("log")
+        self.file_path("log")
     }
 
     /// Returns the process id while the broker runs.
@@ -235,7 +236,7 @@ impl Node {
         command
             .args(words)
             .args(["broker", "--stop-on-eof", "--config"])
-            .arg(self.file("toml"))
+            .arg(self.file_path("toml"))
             .args(self.first_start_flags())
             .process_group(0)
             .stdin(Stdio::piped())
@@ -414,7 +415,7 @@ impl Node {
         )
     }
 
-    fn file(&self, extension: &str) -> PathBuf {
+    fn file_path(&self, extension: &str) -> PathBuf {
         // Not `with_extension`: the folder's name may contain a dot.
         self.setup.folder.join(format!("broker-{}.{extension}", self.setup.id))
     }

@@ -112,7 +112,7 @@ impl Workload {
             workload.producers.spawn(producer.run(workload.stop.subscribe()));
         }
         for number in 0..workload.load.consumers {
-            let reader = workload.reader(number);
+            let reader = workload.build_reader_task(number);
             workload.consumers.spawn(reader.run());
         }
         if workload.load.members > 0 {
@@ -199,7 +199,7 @@ impl Workload {
         }
     }
 
-    fn reader(&self, number: u32) -> ConsumerTask {
+    fn build_reader_task(&self, number: u32) -> ConsumerTask {
         let is_its = |index: &u32| index % self.load.consumers == number;
         ConsumerTask {
             load: Arc::clone(&self.load),

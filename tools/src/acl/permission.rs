@@ -81,7 +81,7 @@ impl Permission {
     /// Returns `view` on everything, or `member` on the groups with a prefix. An empty prefix selects all.
     pub fn of_role(principal: &str, role: PermissionOperation, prefix: &str) -> Permission {
         let scope = Scope { resource_type: ResourceType::Group, name: prefix, is_prefix: true };
-        Permission::Entries(entries(principal, role, Some(scope).filter(|_| !prefix.is_empty())))
+        Permission::Entries(build_entries(principal, role, Some(scope).filter(|_| !prefix.is_empty())))
     }
 
     /// Stores the permission.
@@ -111,9 +111,9 @@ impl PermissionArgs {
     /// Returns the permission to add.
     pub(super) fn permission(&self) -> Result<Permission, Failure> {
         if let Some(role) = self.prefix_role() {
-            return self.acl(role).map(Permission::Role);
+            return self.build_acl(role).map(Permission::Role);
         }
-        let entries = self.entries()?;
+        let entries = self.build_entries()?;
         if self.deny && self.operation == PermissionOperation::Administer {
             return Err(Failure::usage("a denial of 'administer' would deny every operation")
                 .hint("deny only administration with: alter --cluster --deny"));
@@ -141,12 +141,12 @@ impl PermissionArgs {
     pub(super) fn find_existing(&self, stored: &Permissions) -> Result<Permission, Failure> {
         let is_empty = self.prefix.as_ref().or(self.group.as_ref()).is_some_and(String::is_empty);
         if let Some(role) = self.prefix_role() {
-            let spellings = [self.verbatim_acl(role).ok().filter(|_| !is_empty), self.acl(role).ok()];
+            let spellings = [self.verbatim_acl(role).ok().filter(|_| !is_empty), self.build_acl(role).ok()];
             if let Some(acl) = spellings.into_iter().flatten().find(|acl| stored.acls.contains(acl)) {
                 return Ok(Permission::Role(acl));
             }
         }
-        for wanted in [self.verbatim_entries(), self.entries()].into_iter().flatten() {
+        for wanted in [self.verbatim_entries(), self.build_entries()].into_iter().flatten() {
             let is_wanted = |entry: &&AclBinding| wanted.iter().any(|wanted| is_same_entry(wanted, entry));
             let found: Vec<_> = stored.bindings.iter().filter(is_wanted).cloned().collect();
             if !found.is_empty() {
@@ -168,7 +168,7 @@ impl PermissionArgs {
     }
 
     /// Returns the entries with their principal validated and their name normalized.
-    fn entries(&self) -> Result<Vec<AclBinding>, Failure> {
+    fn build_entries(&self) -> Result<Vec<AclBinding>, Failure> {
         spelling::check_principal(&self.principal)?;
         if let Some(host) = self.host().filter(|host| Subnet::parse(host).is_none()) {
             return Err(Failure::usage(format!(
@@ -203,7 +203,8 @@ impl PermissionArgs {
                 Failure::usage("'member' cannot be denied, because it contains a denial").hint("deny 'join'")
             );
         }
-        let (entries, operation) = (entries(&self.principal, self.operation, scope), self.operation.name());
+        let (entries, operation) =
+            (build_entries(&self.principal, self.operation, scope), self.operation.name());
         let host = self.host().unwrap_or(AclBinding::WILDCARD);
         let entries: Vec<_> = entries.into_iter().map(|entry| entry.with_host(host)).collect();
         match (entries.is_empty(), scope) {
@@ -251,7 +252,7 @@ impl PermissionArgs {
     }
 
     /// Returns the permission with its principal validated and its prefix normalized.
-    fn acl(&self, role: AclOperation) -> Result<Acl, Failure> {
+    fn build_acl(&self, role: AclOperation) -> Result<Acl, Failure> {
         let typed = self.verbatim_acl(role)?;
         spelling::check_principal(&typed.principal)?;
         let prefix = match (&self.prefix, &self.group) {
@@ -304,7 +305,7 @@ impl PermissionArgs {
 }
 
 /// Returns the entries of a role or an operation. Without a scope, they cover all resources.
-fn entries(principal: &str, role: PermissionOperation, scope: Option<Scope>) -> Vec<AclBinding> {
+fn build_entries(principal: &str, role: PermissionOperation, scope: Option<Scope>) -> Vec<AclBinding> {
     let entry = |(resource_type, operation)| {
         let all = if resource_type == ResourceType::Cluster {
             AclBinding::CLUSTER_NAME

@@ -110,7 +110,7 @@ pub async fn run(choice: &ClusterChoice, command: &ClusterCommand) -> Result<Exi
         return recover::run(args).await.map(|()| Exit::Done);
     }
     if let ClusterCommand::Status(args) = command {
-        return connect::with_client(choice, async |client| operations::status(client, args.json).await)
+        return connect::with_client(choice, async |client| operations::show_status(client, args.json).await)
             .await;
     }
     if let ClusterCommand::Ready(args) = command {

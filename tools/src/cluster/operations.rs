@@ -33,7 +33,7 @@ pub struct RemoveArgs {
     output: JsonArg,
 }
 
-pub(super) async fn status(client: &Client, json: bool) -> Result<Exit, Failure> {
+pub(super) async fn show_status(client: &Client, json: bool) -> Result<Exit, Failure> {
     let report = client.admin().cluster_report().await?;
     let verdict = summarize_health(&report);
     match json {

@@ -152,7 +152,7 @@ async fn describe(client: &Client, args: &DescribeArgs) -> Result<(), Failure> {
     for (index, name) in args.groups.iter().enumerate() {
         let snapshot = snapshot(client, name).await?;
         if args.output.json {
-            output::print_json(&table::json(&snapshot))?;
+            output::print_json(&table::to_json(&snapshot))?;
             continue;
         }
         let compacted = compacted_topics(client, &snapshot).await;
@@ -209,7 +209,7 @@ async fn delete(client: &Client, args: &DeleteArgs) -> Result<(), Failure> {
 }
 
 fn format_findings(snapshot: &Snapshot, findings: &[Finding], palette: Palette) -> String {
-    let mut text = format!("{}\n", table::headline(snapshot, palette));
+    let mut text = format!("{}\n", table::format_headline(snapshot, palette));
     if findings.is_empty() {
         text.push_str(&format!("{}\n", palette.good("nothing is wrong")));
         return text;

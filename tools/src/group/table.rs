@@ -11,7 +11,7 @@ use quire_command::time;
 use serde::Serialize;
 
 /// `billing   stable   generation 7   coordinator broker 2   sticky   protocol native`
-pub(super) fn headline(snapshot: &Snapshot, palette: Palette) -> String {
+pub(super) fn format_headline(snapshot: &Snapshot, palette: Palette) -> String {
     let group = &snapshot.group;
     [
         palette.bold(&output::one_line(&group.summary.name)).into_owned(),
@@ -27,7 +27,7 @@ pub(super) fn headline(snapshot: &Snapshot, palette: Palette) -> String {
 /// Formats the output of `quire group describe`. `compacted` lists the topics with offset gaps.
 pub(super) fn format_group(snapshot: &Snapshot, compacted: &BTreeSet<String>, palette: Palette) -> String {
     let topics: BTreeSet<_> = snapshot.progress.iter().map(|progress| progress.topic.as_str()).collect();
-    let mut text = format!("{}\n", headline(snapshot, palette));
+    let mut text = format!("{}\n", format_headline(snapshot, palette));
     let several = topics.len() > 1;
     if let (false, Some(topic)) = (several, topics.first()) {
         let compacted =
@@ -193,7 +193,7 @@ struct PartitionJson {
     error: Option<String>,
 }
 
-pub(super) fn json(snapshot: &Snapshot) -> GroupJson {
+pub(super) fn to_json(snapshot: &Snapshot) -> GroupJson {
     let group = &snapshot.group;
     let logs = || snapshot.progress.iter().filter_map(|progress| progress.log.as_ref().ok());
     GroupJson {
@@ -283,7 +283,7 @@ mod tests {
         assert!(page.contains("0 members   lag unknown: it has committed nothing"), "{page}");
         assert!(!page.contains("waiting record"), "{page}");
         assert!(page.ends_with(" → quire group explain 'sp ace'\n"), "{page}");
-        let json = serde_json::to_value(json(&nothing)).expect("it serialises");
+        let json = serde_json::to_value(to_json(&nothing)).expect("it serialises");
         assert_eq!((&json["lag"], &json["behind_ms"]), (&serde_json::Value::Null, &serde_json::Value::Null));
     }
 

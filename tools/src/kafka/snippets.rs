@@ -36,11 +36,12 @@ impl Library {
                 lines.collect::<Vec<_>>().join("\n")
             }
             Library::Librdkafka => {
-                let words =
-                    librdkafka(address, access).into_iter().map(|(key, value)| kcat_argument(key, &value));
+                let words = librdkafka_properties(address, access)
+                    .into_iter()
+                    .map(|(key, value)| kcat_argument(key, &value));
                 words.collect::<Vec<_>>().join(" \\\n")
             }
-            Library::Python => format!("{:#}", Value::from_iter(librdkafka(address, access))),
+            Library::Python => format!("{:#}", Value::from_iter(librdkafka_properties(address, access))),
             Library::Kafkajs => format!("{:#}", kafkajs_config(servers, access)),
             Library::FranzGo => franz_go(servers, access),
         };
@@ -105,7 +106,7 @@ fn escape_property(value: &str) -> String {
     escaped.collect()
 }
 
-fn librdkafka(address: &str, access: &KafkaProbe) -> Properties {
+fn librdkafka_properties(address: &str, access: &KafkaProbe) -> Properties {
     let mut all = common_properties(address, access);
     if let Some((user, password)) = access.login.clone() {
         all.extend([("sasl.username", user), ("sasl.password", password)]);

@@ -70,7 +70,7 @@ fn is_intact(report: &LogReport) -> bool {
 }
 
 fn format_report(name: &str, report: &LogReport, palette: Palette) -> String {
-    let mut page = format!("{}   {}\n", palette.bold(name), headline(report));
+    let mut page = format!("{}   {}\n", palette.bold(name), format_headline(report));
     let mut table = Table::new(&[
         ("SEGMENT", Align::Left),
         ("BASE OFFSET", Align::Right),
@@ -112,7 +112,7 @@ fn format_report(name: &str, report: &LogReport, palette: Palette) -> String {
     page
 }
 
-fn headline(report: &LogReport) -> String {
+fn format_headline(report: &LogReport) -> String {
     let mut parts = vec![format!("log start {}", thousands(report.log_start.0))];
     if report.is_unwritten {
         parts.push("never written".to_owned());

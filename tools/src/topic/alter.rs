@@ -9,7 +9,7 @@ use quire_command::output::{self, Palette};
 use quire_command::topic::replicas::ReplicaPlan;
 use quire_command::topic::settings::{key_index_warning, setting_of};
 
-use super::{TopicJson, headline, parse_key_value};
+use super::{TopicJson, format_headline, parse_key_value};
 use crate::retry::retry_if_outcome_unknown;
 
 /// Changes to a topic.
@@ -64,5 +64,5 @@ pub(super) async fn run(client: &Client, args: &AlterArgs) -> Result<(), Failure
     if args.output.json {
         return output::print_json(&TopicJson::from(&altered));
     }
-    output::print(&format!("altered {}\n", headline(&altered, Palette::stdout())))
+    output::print(&format!("altered {}\n", format_headline(&altered, Palette::stdout())))
 }

@@ -73,7 +73,7 @@ pub(super) async fn run(client: &Client, args: &ListArgs) -> Result<(), Failure>
         output::note("no topics yet   next: quire topic create NAME --partitions 8");
         return Ok(());
     }
-    output::print(&table(&topics).render(Palette::stdout()))?;
+    output::print(&build_table(&topics).render(Palette::stdout()))?;
     let unknown = topics.iter().filter(|topic| topic.full_description().is_none()).count() as u64;
     if unknown > 0 {
         output::note(&format!(
@@ -84,7 +84,7 @@ pub(super) async fn run(client: &Client, args: &ListArgs) -> Result<(), Failure>
     Ok(())
 }
 
-fn table(topics: &[ListedTopic]) -> Table {
+fn build_table(topics: &[ListedTopic]) -> Table {
     let mut table = Table::new(&[
         ("TOPIC", Align::Left),
         ("PARTITIONS", Align::Right),

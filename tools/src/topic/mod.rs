@@ -198,7 +198,7 @@ async fn create_one(client: &Client, args: &CreateArgs, name: &str) -> Result<()
         return output::print_json(&TopicJson::from(&created));
     }
     let verb = if args.dry_run { "could create" } else { "created" };
-    output::print(&format!("{verb} {}\n", headline(&created, Palette::stdout())))
+    output::print(&format!("{verb} {}\n", format_headline(&created, Palette::stdout())))
 }
 
 /// Prints the existing topic, and how it differs from the requested one.
@@ -209,7 +209,7 @@ async fn report_existing(client: &Client, args: &CreateArgs, name: &str) -> Resu
     }
     match args.output.json {
         true => output::print_json(&TopicJson::from(&topic)),
-        false => output::print(&format!("there is {}\n", headline(&topic, Palette::stdout()))),
+        false => output::print(&format!("there is {}\n", format_headline(&topic, Palette::stdout()))),
     }
 }
 
@@ -357,7 +357,7 @@ async fn elect(client: &Client, args: &ElectArgs) -> Result<(), Failure> {
 }
 
 /// Formats `flights   8 partitions   1 replica   sync always   retention 7d`, then other overrides.
-fn headline(topic: &TopicDescription, palette: Palette) -> String {
+fn format_headline(topic: &TopicDescription, palette: Palette) -> String {
     let partitions = counted(topic.partitions.len() as u64, "partition");
     let mut parts =
         vec![palette.bold(&topic.name).into_owned(), partitions, counted(topic.replicas.into(), "replica")];
@@ -408,7 +408,7 @@ fn format_topic(topic: &TopicDescription, is_verbose: bool, palette: Palette) ->
     }
     format!(
         "{}\n{} {}   {} under-replicated   {} offline\n",
-        headline(topic, palette),
+        format_headline(topic, palette),
         table.render(palette),
         record_count(topic),
         thousands(count_under_replicated(topic)),
@@ -596,7 +596,7 @@ pub(crate) mod tests {
     fn a_requested_value_is_shown_beside_the_one_in_effect() {
         let mut topic = topic();
         topic.config.insert("segment.bytes.requested".to_owned(), "100".to_owned());
-        let headline = headline(&topic, Palette::PLAIN);
+        let headline = format_headline(&topic, Palette::PLAIN);
         assert!(headline.ends_with("segment.bytes 65536   (requested: segment.bytes=100)"), "{headline}");
         assert!(settings_table(&topic, Palette::PLAIN).contains("the nearest possible value is in effect"));
     }
@@ -643,7 +643,7 @@ pub(crate) mod tests {
             topic.partitions[1].leader = Some(BrokerId(2));
             topic.overrides = BTreeMap::from([(CLEANUP_POLICY_KEY.to_owned(), policy.to_owned())]);
             topic.config.insert(CLEANUP_POLICY_KEY.to_owned(), policy.to_owned());
-            (headline(&topic, Palette::PLAIN), record_count(&topic))
+            (format_headline(&topic, Palette::PLAIN), record_count(&topic))
         };
         let (compacted, records) = with("compact");
         assert!(compacted.ends_with("   sync always   compacted"), "{compacted}");

@@ -22,7 +22,7 @@ use crate::mutant::{self, Mutant};
 type HeartbeatResult = Result<(Vec<Record>, Response)>;
 
 impl Groups {
-    pub(super) fn heartbeat(
+    pub(super) fn decide_heartbeat(
         &mut self,
         now: Timestamp,
         random: &mut dyn Random,

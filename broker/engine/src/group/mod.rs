@@ -237,7 +237,7 @@ impl ReplicatedMachine for Groups {
         request: Request,
     ) -> Result<Decision<Record, Response>, CoordinatorError> {
         let (records, response) = match request {
-            Request::Heartbeat(request) => self.heartbeat(now, random, request)?,
+            Request::Heartbeat(request) => self.decide_heartbeat(now, random, request)?,
             Request::Rematch(request) => (self.rematch(now, &request)?, Response::Done),
             Request::CheckMember { group, sender } => {
                 self.check_offset_fetcher(&group, &sender)?;

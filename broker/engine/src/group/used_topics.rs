@@ -48,8 +48,8 @@ impl UsedTopics {
         changes
             .ids
             .iter()
-            .map(bucket)
-            .chain(changes.names.iter().map(bucket))
+            .map(hash_to_bucket)
+            .chain(changes.names.iter().map(hash_to_bucket))
             .any(|it| self.0.contains_key(&it))
     }
 
@@ -59,13 +59,19 @@ impl UsedTopics {
         topics: impl Fn(V) -> I,
     ) {
         if before != after {
-            after.into_iter().flat_map(&topics).for_each(|topic| count_up(&mut self.0, bucket(topic)));
-            before.into_iter().flat_map(&topics).for_each(|topic| count_down(&mut self.0, bucket(topic)));
+            after
+                .into_iter()
+                .flat_map(&topics)
+                .for_each(|topic| count_up(&mut self.0, hash_to_bucket(topic)));
+            before
+                .into_iter()
+                .flat_map(&topics)
+                .for_each(|topic| count_down(&mut self.0, hash_to_bucket(topic)));
         }
     }
 }
 
-fn bucket(topic: impl Hash) -> u32 {
+fn hash_to_bucket(topic: impl Hash) -> u32 {
     let mut hasher = DefaultHasher::new();
     topic.hash(&mut hasher);
     (hasher.finish() % BUCKETS) as u32

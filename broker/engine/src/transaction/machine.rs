@@ -204,7 +204,7 @@ impl TransactionMachine {
             | Request::Describe { transactional_id } => transactional_id.clone(),
             Request::Enlist { sender, .. } | Request::End { sender, .. } => sender.transactional_id.clone(),
         };
-        let next = match self.transition(now, &key, &request) {
+        let next = match self.decide_transition(now, &key, &request) {
             Err(error) => return output.respond(id, Err(error), false),
             Ok(Transition::Unchanged(response @ Response::Enlisted(_)))
                 if self.is_committed(&key, output) && !enlists_group(&request) =>
@@ -241,7 +241,7 @@ impl TransactionMachine {
         self.timers.set(&key, ending.deadline());
     }
 
-    fn transition(
+    fn decide_transition(
         &self,
         now: Now,
         key: &Arc<str>,

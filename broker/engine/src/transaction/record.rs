@@ -135,7 +135,7 @@ impl TransactionRecord {
         let mut out = vec![VERSION];
         put_identity(&mut out, self.producer);
         out.put_u32_le(self.number.0);
-        out.put_u8(position(&STATES, self.state));
+        out.put_u8(encode_variant(&STATES, self.state));
         out.put_u32_le(u32::try_from(self.timeout.as_millis()).unwrap_or(u32::MAX));
         out.put_i64_le(self.updated_at.0);
         put_option(&mut out, self.started_at, |out, at| out.put_i64_le(at.0));
@@ -143,7 +143,7 @@ impl TransactionRecord {
         put_option(&mut out, self.previous, put_identity);
         put_option(&mut out, self.last_end, |out, end| {
             put_identity(out, end.producer);
-            out.extend([position(&OUTCOMES, end.outcome), position(&CAUSES, end.cause)]);
+            out.extend([encode_variant(&OUTCOMES, end.outcome), encode_variant(&CAUSES, end.cause)]);
         });
         out.put_u32_le(self.participants.len() as u32);
         for participant in &self.participants {
@@ -169,16 +169,16 @@ impl TransactionRecord {
     pub fn decode(value: &[u8]) -> Result<TransactionRecord, DecodeError> {
         let mut fields = Fields(value.strip_prefix(&[VERSION]).ok_or(DecodeError::Version)?);
         let record = TransactionRecord {
-            producer: fields.identity()?,
-            number: TransactionNumber(fields.u32()?),
-            state: fields.one_of(&STATES, "state")?,
-            timeout: Duration::from_millis(fields.u32()?.into()),
-            updated_at: fields.timestamp()?,
-            started_at: fields.option(Fields::timestamp)?,
-            principal: fields.text()?,
-            previous: fields.option(Fields::identity)?,
-            last_end: fields.option(Fields::end)?,
-            participants: fields.participants()?,
+            producer: fields.read_identity()?,
+            number: TransactionNumber(fields.read_u32()?),
+            state: fields.read_one_of(&STATES, "state")?,
+            timeout: Duration::from_millis(fields.read_u32()?.into()),
+            updated_at: fields.read_timestamp()?,
+            started_at: fields.read_option(Fields::read_timestamp)?,
+            principal: fields.read_text()?,
+            previous: fields.read_option(Fields::read_identity)?,
+            last_end: fields.read_option(Fields::read_end)?,
+            participants: fields.read_participants()?,
         };
         let decided = record.last_end.map(|end| end.outcome);
         let is_consistent = match record.state {
@@ -204,7 +204,7 @@ impl TransactionEnd {
     }
 }
 
-fn position<T: PartialEq + Copy>(all: &[T], value: T) -> u8 {
+fn encode_variant<T: PartialEq + Copy>(all: &[T], value: T) -> u8 {
     all.iter().position(|it| *it == value).expect("every variant is listed") as u8
 }
 
@@ -233,59 +233,59 @@ fn require(holds: bool, field: &'static str) -> Result<(), DecodeError> {
 struct Fields<'a>(&'a [u8]);
 
 impl Fields<'_> {
-    fn array<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
+    fn read_array<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
         let (field, rest) = self.0.split_first_chunk::<N>().ok_or(DecodeError::Field("length"))?;
         self.0 = rest;
         Ok(*field)
     }
 
-    fn u32(&mut self) -> Result<u32, DecodeError> {
-        self.array().map(u32::from_le_bytes)
+    fn read_u32(&mut self) -> Result<u32, DecodeError> {
+        self.read_array().map(u32::from_le_bytes)
     }
 
-    fn timestamp(&mut self) -> Result<Timestamp, DecodeError> {
-        self.array().map(i64::from_le_bytes).map(Timestamp)
+    fn read_timestamp(&mut self) -> Result<Timestamp, DecodeError> {
+        self.read_array().map(i64::from_le_bytes).map(Timestamp)
     }
 
-    fn one_of<T: Copy>(&mut self, all: &[T], field: &'static str) -> Result<T, DecodeError> {
-        let [number] = self.array()?;
+    fn read_one_of<T: Copy>(&mut self, all: &[T], field: &'static str) -> Result<T, DecodeError> {
+        let [number] = self.read_array()?;
         all.get(usize::from(number)).copied().ok_or(DecodeError::Field(field))
     }
 
-    fn option<T>(
+    fn read_option<T>(
         &mut self,
         read: impl FnOnce(&mut Self) -> Result<T, DecodeError>,
     ) -> Result<Option<T>, DecodeError> {
-        self.one_of(&[false, true], "optional field")?.then(|| read(self)).transpose()
+        self.read_one_of(&[false, true], "optional field")?.then(|| read(self)).transpose()
     }
 
-    fn text(&mut self) -> Result<Arc<str>, DecodeError> {
-        let length = self.u32()? as usize;
+    fn read_text(&mut self) -> Result<Arc<str>, DecodeError> {
+        let length = self.read_u32()? as usize;
         let (text, rest) = self.0.split_at_checked(length).ok_or(DecodeError::Field("length"))?;
         self.0 = rest;
         std::str::from_utf8(text).map(Arc::from).map_err(|_| DecodeError::Field("text"))
     }
 
-    fn identity(&mut self) -> Result<ProducerIdentity, DecodeError> {
-        let id = ProducerId(u64::from_le_bytes(self.array()?));
-        let epoch = ProducerEpoch(u16::from_le_bytes(self.array()?));
+    fn read_identity(&mut self) -> Result<ProducerIdentity, DecodeError> {
+        let id = ProducerId(u64::from_le_bytes(self.read_array()?));
+        let epoch = ProducerEpoch(u16::from_le_bytes(self.read_array()?));
         require(i64::try_from(id.0).is_ok() && epoch <= ProducerEpoch::MAX, "producer")?;
         Ok(ProducerIdentity { id, epoch })
     }
 
-    fn end(&mut self) -> Result<TransactionEnd, DecodeError> {
-        let (producer, outcome) = (self.identity()?, self.one_of(&OUTCOMES, "outcome")?);
-        Ok(TransactionEnd { producer, outcome, cause: self.one_of(&CAUSES, "cause")? })
+    fn read_end(&mut self) -> Result<TransactionEnd, DecodeError> {
+        let (producer, outcome) = (self.read_identity()?, self.read_one_of(&OUTCOMES, "outcome")?);
+        Ok(TransactionEnd { producer, outcome, cause: self.read_one_of(&CAUSES, "cause")? })
     }
 
-    fn participants(&mut self) -> Result<BTreeSet<Participant>, DecodeError> {
+    fn read_participants(&mut self) -> Result<BTreeSet<Participant>, DecodeError> {
         let mut participants = BTreeSet::new();
-        for _ in 0..self.u32()? {
-            let participant = if self.one_of(&[false, true], "kind of participant")? {
-                Participant::Group(self.text()?)
+        for _ in 0..self.read_u32()? {
+            let participant = if self.read_one_of(&[false, true], "kind of participant")? {
+                Participant::Group(self.read_text()?)
             } else {
-                let topic = TopicId(self.array()?);
-                Participant::Partition(TopicPartition { topic, partition: PartitionIndex(self.u32()?) })
+                let topic = TopicId(self.read_array()?);
+                Participant::Partition(TopicPartition { topic, partition: PartitionIndex(self.read_u32()?) })
             };
             require(participants.last().is_none_or(|last| *last < participant), "order of participants")?;
             participants.insert(participant);

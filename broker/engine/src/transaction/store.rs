@@ -36,7 +36,8 @@ impl Store {
 
     pub(super) fn insert(&mut self, id: Arc<str>, record: TransactionRecord) {
         self.remove(&id);
-        let (usage, bytes) = (self.owners.entry(record.principal.clone()).or_default(), size(&id, &record));
+        let (usage, bytes) =
+            (self.owners.entry(record.principal.clone()).or_default(), estimate_bytes(&id, &record));
         usage.bytes += bytes;
         self.bytes += bytes;
         if record.is_idle() {
@@ -48,7 +49,7 @@ impl Store {
     pub(super) fn remove(&mut self, id: &str) -> Option<TransactionRecord> {
         let (id, record) = self.records.remove_entry(id)?;
         let usage = self.owners.get_mut(&record.principal).expect("every record is counted");
-        let bytes = size(&id, &record);
+        let bytes = estimate_bytes(&id, &record);
         usage.bytes -= bytes;
         self.bytes -= bytes;
         usage.idle.remove(&(record.updated_at, id));
@@ -66,7 +67,7 @@ impl Store {
         bytes_max: usize,
     ) -> Option<Vec<Arc<str>>> {
         let before = self.records.get(id);
-        let (old, new) = (before.map_or(0, |before| size(id, before)), size(id, record));
+        let (old, new) = (before.map_or(0, |before| estimate_bytes(id, before)), estimate_bytes(id, record));
         let old_own = if before.is_some_and(|before| before.principal == record.principal) { old } else { 0 };
         let mut evicted = Vec::new();
         if new <= old_own {
@@ -78,7 +79,7 @@ impl Store {
         let mut idle = usage.into_iter().flat_map(|usage| &usage.idle).filter(|(_, other)| **other != *id);
         while !fits(own, all, bytes_max) {
             let (_, other) = idle.next()?;
-            let bytes = size(other, &self.records[other]);
+            let bytes = estimate_bytes(other, &self.records[other]);
             (own, all) = (own - bytes, all - bytes);
             evicted.push(other.clone());
         }
@@ -99,7 +100,7 @@ fn fits(own: usize, all: usize, bytes_max: usize) -> bool {
     own <= quota && all <= if is_small { bytes_max } else { bytes_max - quota }
 }
 
-fn size(id: &str, record: &TransactionRecord) -> usize {
+fn estimate_bytes(id: &str, record: &TransactionRecord) -> usize {
     let participants = record.participants.iter().map(|participant| match participant {
         Participant::Partition(_) => PARTICIPANT_BYTES,
         Participant::Group(group) => PARTICIPANT_BYTES + group.len(),

@@ -68,10 +68,10 @@ impl IndexComparison {
             .is_some_and(|((_, marker), first)| *marker == ended.marker_offset && *first <= first_offset);
         match ended.outcome {
             TransactionOutcome::Abort if !is_listed => {
-                Some(finding(&ended.open, "is aborted, but not listed so"))
+                Some(build_finding(&ended.open, "is aborted, but not listed so"))
             }
             TransactionOutcome::Commit if overlapping.is_some() => {
-                Some(finding(&ended.open, "is committed, but listed as aborted"))
+                Some(build_finding(&ended.open, "is committed, but listed as aborted"))
             }
             _ => None,
         }
@@ -84,15 +84,15 @@ impl IndexComparison {
             other.get(open.producer.id).is_some_and(|other| other.first_offset <= open.first_offset)
         };
         if let Some(unlisted) = self.tracker.open().find(|open| !is_in(&stored, open)) {
-            return Some(finding(&unlisted, "is open, but not listed so"));
+            return Some(build_finding(&unlisted, "is open, but not listed so"));
         }
         let surplus =
             stored.open().find(|open| open.first_offset >= self.log_start && !is_in(&self.tracker, open));
-        surplus.map(|open| finding(&open, "is listed as open, but is not"))
+        surplus.map(|open| build_finding(&open, "is listed as open, but is not"))
     }
 }
 
-fn finding(transaction: &OpenTransaction, what: &str) -> Finding {
+fn build_finding(transaction: &OpenTransaction, what: &str) -> Finding {
     Finding {
         kind: FindingKind::WrongIndex,
         file_name: SNAPSHOT_FILE_NAME.to_owned(),

@@ -32,7 +32,7 @@ pub(super) fn open(
         }
         // An empty segment has nothing to load an index from.
         let index = (extent.position == 0).then(|| SegmentIndex::new(name.base_offset));
-        let segment = Arc::new(opening.segment(name, extent, index));
+        let segment = Arc::new(opening.build_segment(name, extent, index));
         if entry.sealed.is_none() {
             active = Some(ActiveSegment { segment: Arc::clone(&segment), file: None, writable: 0 });
         }

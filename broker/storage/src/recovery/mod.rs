@@ -411,7 +411,7 @@ impl OpenContext<'_> {
         self.names.binary_search_by(|other| other.as_str().cmp(name)).is_ok()
     }
 
-    fn segment(&self, name: SegmentName, extent: Extent, index: Option<SegmentIndex>) -> Segment {
+    fn build_segment(&self, name: SegmentName, extent: Extent, index: Option<SegmentIndex>) -> Segment {
         let LogOptions { segment_bytes, index_interval_bytes, .. } = *self.options;
         let size_limit = segment_bytes.max(extent.position);
         Segment::for_existing_file(name, size_limit, index_interval_bytes, extent, index)

@@ -547,7 +547,7 @@ impl ScannedLog<'_> {
         let before = &self.manifest.segments[..self.start.segment.min(self.manifest.segments.len())];
         for entry in before {
             if let Some(sealed) = &entry.sealed {
-                segments.push(Arc::new(self.opening.segment(entry.name, Extent::of(sealed), None)));
+                segments.push(Arc::new(self.opening.build_segment(entry.name, Extent::of(sealed), None)));
             }
         }
         for piece in self.pieces.drain(..) {
@@ -559,7 +559,7 @@ impl ScannedLog<'_> {
                 Extent::of(&piece.entry.sealed.filter(is_cut_short).unwrap_or(piece.sealed_bounds()));
             let loads_lazily = is_stored && piece.entry.sealed.is_some() && piece.position > 0;
             let index = (!loads_lazily).then_some(piece.index);
-            segments.push(Arc::new(self.opening.segment(piece.entry.name, extent, index)));
+            segments.push(Arc::new(self.opening.build_segment(piece.entry.name, extent, index)));
         }
         segments
     }

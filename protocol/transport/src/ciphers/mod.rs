@@ -28,7 +28,7 @@ static AES_GCM_SUITES: [RingGcm; 2] = [
     RingGcm { base: &cipher_suite::TLS13_AES_256_GCM_SHA384, aead: &aead::AES_256_GCM },
 ];
 static RING_SUITES: LazyLock<[Tls13CipherSuite; 2]> =
-    LazyLock::new(|| AES_GCM_SUITES.each_ref().map(RingGcm::suite));
+    LazyLock::new(|| AES_GCM_SUITES.each_ref().map(RingGcm::build_suite));
 
 /// The cipher suites of TLS 1.3 in the order of their speed, AES-128-GCM first.
 pub fn provider() -> CryptoProvider {
@@ -59,13 +59,13 @@ struct RingGcm {
 }
 
 impl RingGcm {
-    fn suite(&'static self) -> Tls13CipherSuite {
+    fn build_suite(&'static self) -> Tls13CipherSuite {
         let base = self.aws_lc_suite();
         let common = CipherSuiteCommon { ..base.common };
         Tls13CipherSuite { common, aead_alg: self, quic: Some(self), ..*base }
     }
 
-    fn key(&self, key: &AeadKey, iv: Iv) -> RingKey {
+    fn build_key(&self, key: &AeadKey, iv: Iv) -> RingKey {
         let key =
             UnboundKey::new(self.aead, key.as_ref()).expect("rustls derives a key of the cipher's length");
         RingKey { key: LessSafeKey::new(key), iv }
@@ -78,7 +78,7 @@ impl RingGcm {
 
 impl Algorithm for RingGcm {
     fn packet_key(&self, key: AeadKey, iv: Iv) -> Box<dyn PacketKey> {
-        Box::new(self.key(&key, iv))
+        Box::new(self.build_key(&key, iv))
     }
 
     fn header_protection_key(&self, key: AeadKey) -> Box<dyn HeaderProtectionKey> {

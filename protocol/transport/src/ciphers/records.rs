@@ -12,11 +12,11 @@ use super::{RingGcm, RingKey};
 
 impl Tls13AeadAlgorithm for RingGcm {
     fn encrypter(&self, key: AeadKey, iv: Iv) -> Box<dyn MessageEncrypter> {
-        Box::new(self.key(&key, iv))
+        Box::new(self.build_key(&key, iv))
     }
 
     fn decrypter(&self, key: AeadKey, iv: Iv) -> Box<dyn MessageDecrypter> {
-        Box::new(self.key(&key, iv))
+        Box::new(self.build_key(&key, iv))
     }
 
     fn key_len(&self) -> usize {

@@ -53,9 +53,10 @@ impl Endpoint {
         let certificates = session.peer_certificates().unwrap_or_default().to_vec();
         let tls = WithReceipts::new(tls, Arc::clone(&activity), settings.idle_timeout);
         let (tls, read_error) = DivertErrors::new(tls);
-        let handshake = builder(settings).handshake(tls).await;
+        let handshake = configure_http2(settings).handshake(tls).await;
         let (mut requests, http) = handshake.map_err(|error| http_error(&error))?;
-        let (close_notice, _) = requests.send_request(request(), true).map_err(|error| http_error(&error))?;
+        let (close_notice, _) =
+            requests.send_request(build_stream_request(), true).map_err(|error| http_error(&error))?;
         let state = ConnectionState::new(Side::Client(requests), remote, certificates, activity);
         let task = ClientTask {
             state: TaskGuard(Arc::clone(&state)),
@@ -70,14 +71,14 @@ impl Endpoint {
 }
 
 /// Returns the request that opens a stream. All are the same, so HTTP/2 encodes each in a few bytes.
-pub(super) fn request() -> Request<()> {
+pub(super) fn build_stream_request() -> Request<()> {
     let mut request = Request::new(());
     *request.method_mut() = Method::POST;
     *request.uri_mut() = Uri::from_static("https://quire/");
     request
 }
 
-fn builder(settings: Settings) -> h2::client::Builder {
+fn configure_http2(settings: Settings) -> h2::client::Builder {
     let mut builder = h2::client::Builder::new();
     builder
         .initial_window_size(settings.stream_window_bytes)

@@ -69,7 +69,7 @@ impl Connection {
         let Side::Client(requests) = &self.state().side else { panic!("only clients open streams") };
         self.check_open()?;
         // Each clone may queue one request beyond the broker's limit of streams.
-        match requests.clone().send_request(client::request(), false) {
+        match requests.clone().send_request(client::build_stream_request(), false) {
             Ok((response, send)) => Ok(stream::opened(self.clone(), send, response)),
             // For example, the stream ids are used up. A new connection has new ones.
             Err(error) => Err(self.state().end(ConnectionEnd::Lost(http_error(&error))).error()),

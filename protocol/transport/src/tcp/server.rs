@@ -62,7 +62,7 @@ impl Endpoint {
         }
         let certificates = session.peer_certificates().unwrap_or_default().to_vec();
         let tls = WithReceipts::new(tls, Arc::clone(&activity), settings.idle_timeout);
-        let mut http = builder(settings).handshake(tls).await.map_err(|error| http_error(&error))?;
+        let mut http = configure_http2(settings).handshake(tls).await.map_err(|error| http_error(&error))?;
         let first_request = http.accept().await.ok_or(ConnectionError::Reset)?;
         let (_, close_notice) = first_request.map_err(|error| http_error(&error))?;
 
@@ -90,7 +90,7 @@ async fn wait_for_hang_up(mut stream: Socket) -> std::io::Result<u64> {
     tokio::io::copy(&mut stream, &mut tokio::io::sink()).await
 }
 
-fn builder(settings: Settings) -> h2::server::Builder {
+fn configure_http2(settings: Settings) -> h2::server::Builder {
     let mut builder = h2::server::Builder::new();
     builder
         .initial_window_size(settings.stream_window_bytes)

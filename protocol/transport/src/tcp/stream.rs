@@ -79,7 +79,7 @@ pub(super) fn opened(
     send: h2::SendStream<Payload>,
     response: ResponseFuture,
 ) -> (SendStream, RecvStream) {
-    halves(StreamOwner { connection, _permit: None }, send, Body::Awaited(response))
+    build_halves(StreamOwner { connection, _permit: None }, send, Body::Awaited(response))
 }
 
 /// Returns the broker's halves of a stream. They hold `permit` until both are dropped.
@@ -89,10 +89,10 @@ pub(super) fn accepted(
     inbox: Inbox,
     permit: OwnedSemaphorePermit,
 ) -> (SendStream, RecvStream) {
-    halves(StreamOwner { connection, _permit: Some(permit) }, send, Body::Request(inbox))
+    build_halves(StreamOwner { connection, _permit: Some(permit) }, send, Body::Request(inbox))
 }
 
-fn halves(owner: StreamOwner, send: h2::SendStream<Payload>, body: Body) -> (SendStream, RecvStream) {
+fn build_halves(owner: StreamOwner, send: h2::SendStream<Payload>, body: Body) -> (SendStream, RecvStream) {
     let owner = Arc::new(owner);
     let send = SendStream { send: Some(send), state: SendState::Open, owner: Arc::clone(&owner) };
     (send, RecvStream { body, unread: Bytes::new(), owner })

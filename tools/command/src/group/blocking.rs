@@ -68,18 +68,23 @@ fn find_blocking(snapshot: &Snapshot, ends: &CommittedEnds) -> Vec<BlockingTrans
             && open.age >= TRANSACTION_AGE_MIN
             && position(progress).is_some_and(|position| position <= open.first_offset)
         {
-            let transaction = entry(&mut found, open.producer_id);
+            let transaction = find_or_add_transaction(&mut found, open.producer_id);
             transaction.age = transaction.age.max(Some(open.age));
             transaction.first_offsets.push((progress.id, open.first_offset));
         }
     }
     for pending in &snapshot.pending {
-        entry(&mut found, pending.producer_id).pending.push((pending.topic.clone(), pending.partition.0));
+        find_or_add_transaction(&mut found, pending.producer_id)
+            .pending
+            .push((pending.topic.clone(), pending.partition.0));
     }
     found.into_values().collect()
 }
 
-fn entry(found: &mut BTreeMap<u64, BlockingTransaction>, producer_id: u64) -> &mut BlockingTransaction {
+fn find_or_add_transaction(
+    found: &mut BTreeMap<u64, BlockingTransaction>,
+    producer_id: u64,
+) -> &mut BlockingTransaction {
     found.entry(producer_id).or_insert(BlockingTransaction {
         producer_id,
         owner: None,

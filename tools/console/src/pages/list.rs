@@ -58,7 +58,7 @@ impl<R> List<R> {
         params: &ListParams,
         actions: Markup,
     ) -> Result<Page, PageError> {
-        self.order(params)?;
+        self.parse_order(params)?;
         let reading = context.monitor.traffic.read().await;
         let body = html! {
             (view::heading(self.title, actions))
@@ -79,7 +79,7 @@ impl<R> List<R> {
     }
 
     /// Returns the column that sorts, and whether the order is descending.
-    fn order(&self, params: &ListParams) -> Result<(&Column<R>, bool), Failure> {
+    fn parse_order(&self, params: &ListParams) -> Result<(&Column<R>, bool), Failure> {
         let sort = params.sort.as_deref().unwrap_or(self.columns[0].key);
         let key = sort.strip_prefix('-').unwrap_or(sort);
         let column = self.columns.iter().find(|column| column.key == key).ok_or_else(|| {
@@ -91,17 +91,17 @@ impl<R> List<R> {
     }
 
     fn render(&self, reading: &Reading<Traffic>, params: &ListParams) -> Markup {
-        match (reading, self.order(params)) {
+        match (reading, self.parse_order(params)) {
             (Reading::Pending, _) => view::empty_state("Waiting for the cluster…"),
             (Reading::Failed(failure), _) => html! { .padded { (view::failure(failure)) } },
             (_, Err(failure)) => html! { .padded { (view::failure(&failure)) } },
             (Reading::Current(traffic), Ok(order)) => {
-                html! { ((self.notices)(traffic)) (self.table((self.rows)(traffic), params, order)) }
+                html! { ((self.notices)(traffic)) (self.render_table((self.rows)(traffic), params, order)) }
             }
         }
     }
 
-    fn table(
+    fn render_table(
         &self,
         all: &[R],
         params: &ListParams,

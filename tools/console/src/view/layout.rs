@@ -38,7 +38,7 @@ pub fn layout(context: &Context, page: &Page) -> Markup {
     let body = html! {
         body hx-ext="sse" sse-connect=(page.stream) data-stream=(if page.is_paused { "paused" } else { "connecting" }) {
             a.skip href="#main" { "Skip to content" }
-            (header(context, page.section))
+            (render_header(context, page.section))
             .banners role="alert" {
                 #cluster-lost sse-swap="connection" {}
                 #console-lost {}
@@ -54,7 +54,7 @@ pub fn layout(context: &Context, page: &Page) -> Markup {
             }
         }
     };
-    document(&page.title, head, body)
+    render_document(&page.title, head, body)
 }
 
 /// The page for a browser without a session. It leads to `target`, so a shared address survives the sign-in.
@@ -80,16 +80,16 @@ pub fn sign_in_page(target: &str, has_wrong_token: bool) -> Markup {
             }
         } }
     };
-    document("Sign in", html! {}, body)
+    render_document("Sign in", html! {}, body)
 }
 
 /// A page that replaces itself with `target`, which removes the token from the address bar.
 pub fn forward_page(target: &str) -> Markup {
     let head = html! { meta http-equiv="refresh" content={ "0; url=" (target) }; };
-    document("Signed in", head, html! { body { main.narrow { a href=(target) { "Continue" } } } })
+    render_document("Signed in", head, html! { body { main.narrow { a href=(target) { "Continue" } } } })
 }
 
-fn document(title: &str, head: Markup, body: Markup) -> Markup {
+fn render_document(title: &str, head: Markup, body: Markup) -> Markup {
     html! {
         (DOCTYPE)
         html lang="en" {
@@ -106,7 +106,7 @@ fn document(title: &str, head: Markup, body: Markup) -> Markup {
     }
 }
 
-fn header(context: &Context, current: Option<Section>) -> Markup {
+fn render_header(context: &Context, current: Option<Section>) -> Markup {
     let choice = &context.options.choice;
     let cluster = choice.broker_address.clone().or_else(|| choice.name().ok()).unwrap_or_default();
     html! {

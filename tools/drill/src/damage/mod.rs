@@ -105,7 +105,7 @@ pub(crate) async fn inject(
         let node = cluster.node(target.broker).ok_or(ClusterError::NotRunning(target.broker))?;
         counters.push(match target.is_stopped {
             true => node.terminate().await.map(|_| Counters::default())?,
-            false => target.counters(node).await?,
+            false => target.fetch_counters(node).await?,
         });
     }
     for target in &targets {
@@ -189,7 +189,7 @@ impl Target {
                 }
                 _ => {}
             }
-            let now = self.counters(node).await?;
+            let now = self.fetch_counters(node).await?;
             if now.repairs > before.repairs && now.holes == 0 {
                 return Ok(now);
             }
@@ -211,7 +211,7 @@ impl Target {
         Ok(())
     }
 
-    async fn counters(&self, node: &Node) -> Result<Counters, FaultError> {
+    async fn fetch_counters(&self, node: &Node) -> Result<Counters, FaultError> {
         let page =
             get(node.admin(), "/metrics", REPAIR_TIME_MAX).await.map_err(|source| self.io_error(source))?;
         let metric = |name| match metric_in(page.body(), name) {

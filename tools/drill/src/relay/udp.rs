@@ -86,14 +86,14 @@ impl RelayTask {
                 continue;
             };
             let conditions = self.link.conditions_for(from, Direction::ToTarget);
-            match self.sender(from).await {
+            match self.find_or_add_sender(from).await {
                 Ok(sender) => sender.to_target.forward(&buffer[..len], &conditions),
                 Err(error) => tracing::warn!(%error, %from, "no socket for a sender: its datagram is lost"),
             }
         }
     }
 
-    async fn sender(&mut self, from: SocketAddr) -> io::Result<&mut SenderPath> {
+    async fn find_or_add_sender(&mut self, from: SocketAddr) -> io::Result<&mut SenderPath> {
         if !self.senders.contains_key(&from) {
             let sender = self.new_sender(from).await?;
             self.evict_idle_sender();

@@ -68,7 +68,8 @@ impl TransferWorkload {
             producers: JoinSet::new(),
             readers: JoinSet::new(),
         };
-        let tasks: Vec<_> = (0..workload.load.producers).map(|number| workload.producer(number)).collect();
+        let tasks: Vec<_> =
+            (0..workload.load.producers).map(|number| workload.build_producer_task(number)).collect();
         workload.transactional_ids = tasks.iter().map(ProducerTask::transactional_id).collect();
         let starts: Vec<_> =
             tasks.iter().zip(&workload.transactional_ids).map(|(task, id)| task.start_producer(id)).collect();
@@ -76,10 +77,10 @@ impl TransferWorkload {
         for (task, producer) in tasks.into_iter().zip(producers) {
             workload.producers.spawn(task.run(producer, workload.stop.subscribe()));
         }
-        let task = workload.producer(workload.load.producers);
+        let task = workload.build_producer_task(workload.load.producers);
         workload.producers.spawn(task.run_without_successors(workload.stop.subscribe()));
         for number in 0..workload.load.consumers {
-            let task = workload.reader(Process(FIRST_CONSUMER_PROCESS + number));
+            let task = workload.build_reader_task(Process(FIRST_CONSUMER_PROCESS + number));
             // A reader's number selects its transport. The seed varies which readers seek, so that both transports are covered.
             let seeks = u64::from(number) % 2 != workload.load.seed % 2;
             workload.readers.spawn(task.follow(seeks, workload.ends.subscribe()));
@@ -114,7 +115,8 @@ impl TransferWorkload {
             }
             false => self.readers.shutdown().await,
         }
-        let read = timeout(FINAL_READ_TIMEOUT, self.reader(FINAL_READER_PROCESS).read_everything()).await;
+        let read =
+            timeout(FINAL_READ_TIMEOUT, self.build_reader_task(FINAL_READER_PROCESS).read_everything()).await;
         match read.map_or(Err(FinalReadError::TimedOut), |read| read.map_err(FinalReadError::from)) {
             Ok(()) if is_complete => self.record(TransferAction::Finished(Phase::Final)),
             Ok(()) => {}
@@ -168,12 +170,12 @@ impl TransferWorkload {
         self.journal.append_transfer(FINAL_READER_PROCESS, action);
     }
 
-    fn producer(&self, number: u32) -> ProducerTask {
+    fn build_producer_task(&self, number: u32) -> ProducerTask {
         let (load, journal) = (Arc::clone(&self.load), Arc::clone(&self.journal));
         ProducerTask { load, journal, client: self.clients.for_process(number).clone(), number }
     }
 
-    fn reader(&self, process: Process) -> ReaderTask {
+    fn build_reader_task(&self, process: Process) -> ReaderTask {
         let (load, journal) = (Arc::clone(&self.load), Arc::clone(&self.journal));
         ReaderTask { load, journal, client: self.clients.for_process(process.0).clone(), process }
     }

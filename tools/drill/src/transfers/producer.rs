@@ -69,7 +69,7 @@ impl ProducerTask {
         let mut ticks = interval(Duration::from_secs_f64(period));
         let mut counter = 0;
         while next_tick(&mut ticks, &mut stop).await {
-            match self.transfer(&mut producer, &self.script(counter)).await? {
+            match self.transfer(&mut producer, &self.draw_script(counter)).await? {
                 Next::Same => {}
                 Next::Successor(successor) => producer = successor,
                 Next::Restarted => {
@@ -95,7 +95,7 @@ impl ProducerTask {
                 ending: Ending::Crash,
                 awaits_acks: true,
                 has_late_entry: false,
-                ..self.script(counter)
+                ..self.draw_script(counter)
             };
             self.transfer(&mut producer, &script).await?;
             counter += 1;
@@ -103,7 +103,7 @@ impl ProducerTask {
         Ok(())
     }
 
-    fn script(&self, counter: u64) -> Script {
+    fn draw_script(&self, counter: u64) -> Script {
         Script::draw(self.load.seed, Value { producer: self.number, counter }, self.load.partitions)
     }
 

@@ -97,7 +97,7 @@ impl GroupTransition<'_> {
         let topics = &self.change.groups.topics;
         let (mut members, mut taken) = (Vec::new(), Partitions::new());
         for (id, member) in self.members() {
-            let subscription = member.subscription(&protocol.protocol, topics).map_err(refuse)?;
+            let subscription = member.read_subscription(&protocol.protocol, topics).map_err(refuse)?;
             let Some(assignment) = &member.assignment else { continue };
             let assignment = subscription::decode_assignment(assignment, topics)
                 .ok_or_else(|| refuse(format!("the assignment of \"{id}\" is not a consumer's")))?;
@@ -202,7 +202,7 @@ impl GroupTransition<'_> {
 impl ClassicMember {
     /// Decodes the member's subscription for a protocol, or else for its preferred one. The error says why the coordinator cannot
     /// assign partitions to this member.
-    pub(super) fn subscription(&self, protocol: &str, topics: &Topics) -> Result<Subscription, String> {
+    pub(super) fn read_subscription(&self, protocol: &str, topics: &Topics) -> Result<Subscription, String> {
         if self.metadata(STREAMS_ASSIGNOR).is_some() {
             return Err("Kafka Streams needs its own assignor".to_owned());
         }

@@ -54,7 +54,7 @@ impl GroupTransition<'_> {
     fn join_mixed(&mut self, random: &mut dyn Random, request: &JoinGroup) -> Result<ClassicResponse> {
         validate_join(request)?;
         let classic = member_record(request);
-        let subscription = classic.subscription(&classic.protocols[0].name, &self.change.groups.topics);
+        let subscription = classic.read_subscription(&classic.protocols[0].name, &self.change.groups.topics);
         let Some(subscription) =
             subscription.ok().filter(|_| *request.protocol_type == *CONSUMER_PROTOCOL_TYPE)
         else {

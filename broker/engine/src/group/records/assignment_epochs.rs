@@ -23,7 +23,7 @@ pub(super) fn encode(current: &CurrentAssignment) -> Vec<u8> {
     let epochs: Vec<_> = current.held_partitions().map(|id| current.assignment_epoch(id)).collect();
     let mut out = Writer(Vec::new());
     for run in epochs.chunk_by(Generation::eq).take(RUNS_MAX) {
-        out.u32(run.len() as u32).u32(run[0].0 as u32);
+        out.put_u32(run.len() as u32).put_u32(run[0].0 as u32);
     }
     out.0
 }
@@ -31,7 +31,7 @@ pub(super) fn encode(current: &CurrentAssignment) -> Vec<u8> {
 /// Returns [`CurrentAssignment::held_since`].
 pub(super) fn decode(current: &CurrentAssignment, note: &[u8]) -> BTreeMap<TopicPartition, Generation> {
     let mut fields = FieldReader { rest: note, what: "note", version: VERSION };
-    let runs = std::iter::from_fn(|| fields.u32().ok().zip(fields.read_generation().ok()));
+    let runs = std::iter::from_fn(|| fields.read_u32().ok().zip(fields.read_generation().ok()));
     let epochs = runs.flat_map(|(count, epoch)| std::iter::repeat_n(epoch, count as usize));
     current.held_partitions().copied().zip(epochs).filter(|(_, epoch)| *epoch < current.epoch).collect()
 }

@@ -76,53 +76,56 @@ pub(super) fn encode_protocol(out: &mut Writer, protocol: &ClassicProtocol) {
         Phase::Syncing => 2,
         Phase::Stable => 3,
     };
-    out.text(&protocol.protocol_type).u8(phase).text(&protocol.protocol).text(&protocol.leader);
+    out.put_text(&protocol.protocol_type)
+        .put_u8(phase)
+        .put_text(&protocol.protocol)
+        .put_text(&protocol.leader);
 }
 
 pub(super) fn decode_protocol(fields: &mut FieldReader<'_>) -> Result<ClassicProtocol, DecodeError> {
     Ok(ClassicProtocol {
-        protocol_type: fields.text(limits::GROUP_TEXT_BYTES_MAX)?,
-        phase: match fields.u8()? {
+        protocol_type: fields.read_text(limits::GROUP_TEXT_BYTES_MAX)?,
+        phase: match fields.read_u8()? {
             1 => Phase::Joining,
             2 => Phase::Syncing,
             3 => Phase::Stable,
             _ => return Err(DecodeError::Field("phase")),
         },
-        protocol: fields.text(limits::GROUP_TEXT_BYTES_MAX)?,
+        protocol: fields.read_text(limits::GROUP_TEXT_BYTES_MAX)?,
         leader: fields.read_member_id()?,
     })
 }
 
 pub(super) fn encode_member(member: &ClassicMember) -> Vec<u8> {
     let mut out = Writer(vec![VERSION]);
-    out.option(member.instance.as_ref(), |out, text| out.text(text));
-    out.text(&member.client).text(&member.host).text(&member.principal);
-    out.u32(member.session.as_millis() as u32).u32(member.rebalance.as_millis() as u32);
-    out.u8(member.protocols.len() as u8);
+    out.put_option(member.instance.as_ref(), |out, text| out.put_text(text));
+    out.put_text(&member.client).put_text(&member.host).put_text(&member.principal);
+    out.put_u32(member.session.as_millis() as u32).put_u32(member.rebalance.as_millis() as u32);
+    out.put_u8(member.protocols.len() as u8);
     for protocol in &member.protocols {
-        out.text(&protocol.name).blob(&protocol.metadata);
+        out.put_text(&protocol.name).put_blob(&protocol.metadata);
     }
-    out.option(member.assignment.as_ref(), |out, assignment| out.blob(assignment));
+    out.put_option(member.assignment.as_ref(), |out, assignment| out.put_blob(assignment));
     out.0
 }
 
 pub(super) fn decode_member(fields: &mut FieldReader<'_>) -> Result<ClassicMember, DecodeError> {
-    let instance = fields.option(|fields| fields.text(limits::GROUP_TEXT_BYTES_MAX))?;
-    let client = fields.text(limits::GROUP_TEXT_BYTES_MAX)?;
-    let host = fields.text(limits::GROUP_TEXT_BYTES_MAX)?;
-    let principal = fields.text(limits::PRINCIPAL_BYTES_MAX)?;
-    let session = Duration::from_millis(fields.u32()?.into());
-    let rebalance = Duration::from_millis(fields.u32()?.into());
-    let count = usize::from(fields.u8()?);
+    let instance = fields.read_option(|fields| fields.read_text(limits::GROUP_TEXT_BYTES_MAX))?;
+    let client = fields.read_text(limits::GROUP_TEXT_BYTES_MAX)?;
+    let host = fields.read_text(limits::GROUP_TEXT_BYTES_MAX)?;
+    let principal = fields.read_text(limits::PRINCIPAL_BYTES_MAX)?;
+    let session = Duration::from_millis(fields.read_u32()?.into());
+    let rebalance = Duration::from_millis(fields.read_u32()?.into());
+    let count = usize::from(fields.read_u8()?);
     if count > limits::GROUP_PROTOCOLS_MAX {
         return Err(DecodeError::Field("number of protocols"));
     }
     let mut protocols = Vec::new();
     for _ in 0..count {
-        let name = fields.text(limits::GROUP_TEXT_BYTES_MAX)?;
-        let metadata = fields.blob(limits::GROUP_METADATA_BYTES_MAX)?;
+        let name = fields.read_text(limits::GROUP_TEXT_BYTES_MAX)?;
+        let metadata = fields.read_blob(limits::GROUP_METADATA_BYTES_MAX)?;
         protocols.push(MemberProtocol { name, metadata });
     }
-    let assignment = fields.option(|fields| fields.blob(limits::GROUP_METADATA_BYTES_MAX))?;
+    let assignment = fields.read_option(|fields| fields.read_blob(limits::GROUP_METADATA_BYTES_MAX))?;
     Ok(ClassicMember { instance, client, host, principal, session, rebalance, protocols, assignment })
 }

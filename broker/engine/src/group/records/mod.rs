@@ -331,32 +331,32 @@ impl Record {
         let mut key = Writer(vec![VERSION]);
         let value = match self {
             Record::Group { group, value } => {
-                key.u8(1).text(group);
+                key.put_u8(1).put_text(group);
                 value.as_ref().map(encode_group)
             }
             Record::Member { group, member, value } => {
-                key.u8(2).text(group).text(member);
+                key.put_u8(2).put_text(group).put_text(member);
                 value.as_ref().map(encode_member)
             }
             Record::Target { group, member, value } => {
-                key.u8(3).text(group).text(member);
+                key.put_u8(3).put_text(group).put_text(member);
                 value.as_ref().map(encode_target)
             }
             Record::Current { group, member, value } => {
-                key.u8(4).text(group).text(member);
+                key.put_u8(4).put_text(group).put_text(member);
                 value.as_ref().map(encode_current)
             }
             Record::Offset { group, partition, value } => {
-                key.u8(5).text(group).bytes(&partition.topic.0).u32(partition.partition.0);
+                key.put_u8(5).put_text(group).put_bytes(&partition.topic.0).put_u32(partition.partition.0);
                 value.as_ref().map(encode_committed)
             }
             Record::Classic { group, member, value } => {
-                key.u8(6).text(group).text(member);
+                key.put_u8(6).put_text(group).put_text(member);
                 value.as_ref().map(classic::encode_member)
             }
             Record::Pending { group, partition, producer, value } => {
-                key.u8(7).text(group).bytes(&partition.topic.0).u32(partition.partition.0);
-                key.bytes(&producer.0.to_le_bytes());
+                key.put_u8(7).put_text(group).put_bytes(&partition.topic.0).put_u32(partition.partition.0);
+                key.put_bytes(&producer.0.to_le_bytes());
                 value.as_ref().map(pending::encode)
             }
         };
@@ -401,8 +401,8 @@ impl Record {
         let (value, note) = value.map(note::split_note).unzip();
         let mut key = FieldReader { rest: key, what: "key", version: VERSION };
         key.read_version(VERSION)?;
-        let kind = key.u8()?;
-        let group = key.text(limits::GROUP_ID_BYTES_MAX)?;
+        let kind = key.read_u8()?;
+        let group = key.read_text(limits::GROUP_ID_BYTES_MAX)?;
         let record = match kind {
             1 => Record::Group { group, value: decode_value(value, CLASSIC_VERSION, decode_group)? },
             2 => Record::Member {
@@ -413,7 +413,7 @@ impl Record {
             3 => Record::Target {
                 group,
                 member: key.read_member_id()?,
-                value: decode_value(value, VERSION, |fields| fields.partitions())?,
+                value: decode_value(value, VERSION, |fields| fields.read_partitions())?,
             },
             4 => Record::Current {
                 group,
@@ -422,7 +422,7 @@ impl Record {
             },
             5 => Record::Offset {
                 group,
-                partition: key.partition()?,
+                partition: key.read_partition()?,
                 value: decode_value(value, NEGATIVE_VERSION, decode_committed)?,
             },
             6 => Record::Classic {
@@ -432,8 +432,10 @@ impl Record {
             },
             7 => Record::Pending {
                 group,
-                partition: key.partition()?,
-                producer: ProducerId(key.i64()?.try_into().map_err(|_| DecodeError::Field("producer id"))?),
+                partition: key.read_partition()?,
+                producer: ProducerId(
+                    key.read_i64()?.try_into().map_err(|_| DecodeError::Field("producer id"))?,
+                ),
                 value: decode_value(value, NEGATIVE_VERSION, pending::decode)?,
             },
             _ => return Err(DecodeError::Field("kind")),
@@ -449,9 +451,9 @@ fn encode_group(group: &GroupRecord) -> Vec<u8> {
         Protocol::Classic(_) => (CLASSIC_VERSION, 2),
     };
     let mut out = Writer(vec![version]);
-    out.u32(group.generation.0 as u32).u8(protocol).u8(assignor_number(group.assignor));
-    out.i64(group.created_at.0);
-    out.option(group.empty_since, |out, since| out.i64(since.0));
+    out.put_u32(group.generation.0 as u32).put_u8(protocol).put_u8(assignor_number(group.assignor));
+    out.put_i64(group.created_at.0);
+    out.put_option(group.empty_since, |out, since| out.put_i64(since.0));
     if let Protocol::Classic(protocol) = &group.protocol {
         classic::encode_protocol(&mut out, protocol);
     }
@@ -463,7 +465,7 @@ fn decode_group(fields: &mut FieldReader<'_>) -> Result<GroupRecord, DecodeError
     if generation.0 < 0 {
         return Err(DecodeError::Field("generation"));
     }
-    let is_classic = match (fields.version, fields.u8()?) {
+    let is_classic = match (fields.version, fields.read_u8()?) {
         (VERSION, 1) => false,
         (CLASSIC_VERSION, 2) => true,
         _ => return Err(DecodeError::Field("protocol")),
@@ -471,8 +473,8 @@ fn decode_group(fields: &mut FieldReader<'_>) -> Result<GroupRecord, DecodeError
     Ok(GroupRecord {
         generation,
         assignor: fields.read_assignor()?,
-        created_at: Timestamp(fields.i64()?),
-        empty_since: fields.option(|fields| fields.i64().map(Timestamp))?,
+        created_at: Timestamp(fields.read_i64()?),
+        empty_since: fields.read_option(|fields| fields.read_i64().map(Timestamp))?,
         protocol: match is_classic {
             true => Protocol::Classic(classic::decode_protocol(fields)?),
             false => Protocol::Native,
@@ -488,37 +490,37 @@ fn encode_member(member: &MemberRecord) -> Vec<u8> {
         (MemberKind::Native, None) => VERSION,
     };
     let mut out = Writer(vec![version]);
-    out.option(member.instance.as_ref(), |out, text| out.text(text));
-    out.option(member.rack.as_ref(), |out, text| out.text(text));
-    out.text(&member.client).text(&member.host).topic_names(&member.topics);
-    out.option(member.assignor, |out, assignor| out.u8(assignor_number(assignor)));
-    out.u32(member.session.as_millis() as u32).u32(member.rebalance.as_millis() as u32);
+    out.put_option(member.instance.as_ref(), |out, text| out.put_text(text));
+    out.put_option(member.rack.as_ref(), |out, text| out.put_text(text));
+    out.put_text(&member.client).put_text(&member.host).put_topic_names(&member.topics);
+    out.put_option(member.assignor, |out, assignor| out.put_u8(assignor_number(assignor)));
+    out.put_u32(member.session.as_millis() as u32).put_u32(member.rebalance.as_millis() as u32);
     if version == CONSUMER_VERSION {
-        out.option(member.principal.as_ref(), |out, text| out.text(text));
-        out.option(member.pattern.as_ref(), |out, pattern| {
-            out.text(&pattern.source).topic_names(&pattern.named)
+        out.put_option(member.principal.as_ref(), |out, text| out.put_text(text));
+        out.put_option(member.pattern.as_ref(), |out, pattern| {
+            out.put_text(&pattern.source).put_topic_names(&pattern.named)
         });
     } else if let Some(principal) = &member.principal {
-        out.text(principal);
+        out.put_text(principal);
     }
     out.0
 }
 
 fn decode_member(fields: &mut FieldReader<'_>) -> Result<MemberRecord, DecodeError> {
-    let instance = fields.option(|fields| fields.text(limits::GROUP_TEXT_BYTES_MAX))?;
-    let rack = fields.option(|fields| fields.text(limits::GROUP_TEXT_BYTES_MAX))?;
-    let client = fields.text(limits::GROUP_TEXT_BYTES_MAX)?;
-    let host = fields.text(limits::GROUP_TEXT_BYTES_MAX)?;
-    let topics = fields.topic_names()?.into();
-    let assignor = fields.option(FieldReader::read_assignor)?;
-    let session = Duration::from_millis(fields.u32()?.into());
-    let rebalance = Duration::from_millis(fields.u32()?.into());
+    let instance = fields.read_option(|fields| fields.read_text(limits::GROUP_TEXT_BYTES_MAX))?;
+    let rack = fields.read_option(|fields| fields.read_text(limits::GROUP_TEXT_BYTES_MAX))?;
+    let client = fields.read_text(limits::GROUP_TEXT_BYTES_MAX)?;
+    let host = fields.read_text(limits::GROUP_TEXT_BYTES_MAX)?;
+    let topics = fields.read_topic_names()?.into();
+    let assignor = fields.read_option(FieldReader::read_assignor)?;
+    let session = Duration::from_millis(fields.read_u32()?.into());
+    let rebalance = Duration::from_millis(fields.read_u32()?.into());
     let (kind, principal, pattern) = match fields.version {
         VERSION => (MemberKind::Native, None, None),
-        MEMBER_VERSION => (MemberKind::Native, Some(fields.text(limits::PRINCIPAL_BYTES_MAX)?), None),
+        MEMBER_VERSION => (MemberKind::Native, Some(fields.read_text(limits::PRINCIPAL_BYTES_MAX)?), None),
         _ => {
-            let principal = fields.option(|fields| fields.text(limits::PRINCIPAL_BYTES_MAX))?;
-            (MemberKind::Consumer, principal, fields.option(decode_pattern)?)
+            let principal = fields.read_option(|fields| fields.read_text(limits::PRINCIPAL_BYTES_MAX))?;
+            (MemberKind::Consumer, principal, fields.read_option(decode_pattern)?)
         }
     };
     Ok(MemberRecord {
@@ -537,19 +539,22 @@ fn decode_member(fields: &mut FieldReader<'_>) -> Result<MemberRecord, DecodeErr
 }
 
 fn decode_pattern(fields: &mut FieldReader<'_>) -> Result<Pattern, DecodeError> {
-    Ok(Pattern { source: fields.text(limits::GROUP_PATTERN_BYTES_MAX)?, named: fields.topic_names()?.into() })
+    Ok(Pattern {
+        source: fields.read_text(limits::GROUP_PATTERN_BYTES_MAX)?,
+        named: fields.read_topic_names()?.into(),
+    })
 }
 
 fn encode_target(target: &Partitions) -> Vec<u8> {
     let mut out = Writer(vec![VERSION]);
-    out.partitions(target);
+    out.put_partitions(target);
     out.0
 }
 
 fn encode_current(current: &CurrentAssignment) -> Vec<u8> {
     let mut out = Writer(vec![VERSION]);
-    out.u32(current.epoch.0 as u32).u32(current.previous.0 as u32).u32(current.revision);
-    out.partitions(&current.assigned).partitions(&current.revoking);
+    out.put_u32(current.epoch.0 as u32).put_u32(current.previous.0 as u32).put_u32(current.revision);
+    out.put_partitions(&current.assigned).put_partitions(&current.revoking);
     out.0
 }
 
@@ -557,9 +562,9 @@ fn decode_current(fields: &mut FieldReader<'_>) -> Result<CurrentAssignment, Dec
     let current = CurrentAssignment {
         epoch: fields.read_generation()?,
         previous: fields.read_generation()?,
-        revision: fields.u32()?,
-        assigned: fields.partitions()?,
-        revoking: fields.partitions()?,
+        revision: fields.read_u32()?,
+        assigned: fields.read_partitions()?,
+        revoking: fields.read_partitions()?,
         held_since: BTreeMap::new(),
     };
     if !current.assigned.is_disjoint(&current.revoking) {
@@ -570,21 +575,21 @@ fn decode_current(fields: &mut FieldReader<'_>) -> Result<CurrentAssignment, Dec
 
 fn encode_committed(committed: &CommittedOffset) -> Vec<u8> {
     let mut out = Writer(vec![committed.version()]);
-    out.committed(committed);
+    out.put_committed(committed);
     out.0
 }
 
 fn decode_committed(fields: &mut FieldReader<'_>) -> Result<CommittedOffset, DecodeError> {
-    let number = fields.i64()?;
+    let number = fields.read_i64()?;
     if (number < 0) != (fields.version == NEGATIVE_VERSION) {
         return Err(DecodeError::Field("offset"));
     }
     Ok(CommittedOffset {
         offset: Offset(number.max(0) as u64),
         negative: (number < 0).then_some(number),
-        leader_epoch: fields.option(|fields| fields.u32().map(LeaderEpoch))?,
-        metadata: fields.text(limits::COMMIT_METADATA_BYTES_MAX)?,
-        committed_at: Timestamp(fields.i64()?),
+        leader_epoch: fields.read_option(|fields| fields.read_u32().map(LeaderEpoch))?,
+        metadata: fields.read_text(limits::COMMIT_METADATA_BYTES_MAX)?,
+        committed_at: Timestamp(fields.read_i64()?),
         is_by_kafka_client: false,
     })
 }
@@ -613,62 +618,62 @@ fn assignor_number(assignor: Assignor) -> u8 {
 struct Writer(Vec<u8>);
 
 impl Writer {
-    fn bytes(&mut self, bytes: &[u8]) -> &mut Writer {
+    fn put_bytes(&mut self, bytes: &[u8]) -> &mut Writer {
         self.0.extend_from_slice(bytes);
         self
     }
 
-    fn u8(&mut self, value: u8) -> &mut Writer {
-        self.bytes(&[value])
+    fn put_u8(&mut self, value: u8) -> &mut Writer {
+        self.put_bytes(&[value])
     }
 
-    fn u32(&mut self, value: u32) -> &mut Writer {
-        self.bytes(&value.to_le_bytes())
+    fn put_u32(&mut self, value: u32) -> &mut Writer {
+        self.put_bytes(&value.to_le_bytes())
     }
 
-    fn i64(&mut self, value: i64) -> &mut Writer {
-        self.bytes(&value.to_le_bytes())
+    fn put_i64(&mut self, value: i64) -> &mut Writer {
+        self.put_bytes(&value.to_le_bytes())
     }
 
     /// Writes a string with a `u16` length. Every stored string was checked against a limit that fits.
-    fn text(&mut self, text: &str) -> &mut Writer {
+    fn put_text(&mut self, text: &str) -> &mut Writer {
         let length = u16::try_from(text.len()).expect("a text that is stored is within its limit");
-        self.bytes(&length.to_le_bytes()).bytes(text.as_bytes())
+        self.put_bytes(&length.to_le_bytes()).put_bytes(text.as_bytes())
     }
 
-    fn committed(&mut self, committed: &CommittedOffset) -> &mut Writer {
-        self.i64(committed.signed());
-        self.option(committed.leader_epoch, |out, epoch| out.u32(epoch.0));
-        self.text(&committed.metadata).i64(committed.committed_at.0)
+    fn put_committed(&mut self, committed: &CommittedOffset) -> &mut Writer {
+        self.put_i64(committed.signed());
+        self.put_option(committed.leader_epoch, |out, epoch| out.put_u32(epoch.0));
+        self.put_text(&committed.metadata).put_i64(committed.committed_at.0)
     }
 
-    fn topic_names(&mut self, names: &BTreeSet<Arc<str>>) -> &mut Writer {
-        names.iter().fold(self.u32(names.len() as u32), |out, name| out.text(name))
+    fn put_topic_names(&mut self, names: &BTreeSet<Arc<str>>) -> &mut Writer {
+        names.iter().fold(self.put_u32(names.len() as u32), |out, name| out.put_text(name))
     }
 
     /// Writes bytes with a `u32` length.
-    fn blob(&mut self, bytes: &[u8]) -> &mut Writer {
-        self.u32(bytes.len() as u32).bytes(bytes)
+    fn put_blob(&mut self, bytes: &[u8]) -> &mut Writer {
+        self.put_u32(bytes.len() as u32).put_bytes(bytes)
     }
 
-    fn option<T>(&mut self, value: Option<T>, write: impl FnOnce(&mut Writer, T) -> &mut Writer) {
-        self.u8(value.is_some().into());
+    fn put_option<T>(&mut self, value: Option<T>, write: impl FnOnce(&mut Writer, T) -> &mut Writer) {
+        self.put_u8(value.is_some().into());
         if let Some(value) = value {
             write(self, value);
         }
     }
 
-    fn partitions(&mut self, partitions: &Partitions) -> &mut Writer {
+    fn put_partitions(&mut self, partitions: &Partitions) -> &mut Writer {
         let topics: BTreeSet<TopicId> = partitions.iter().map(|partition| partition.topic).collect();
-        self.u32(topics.len() as u32);
+        self.put_u32(topics.len() as u32);
         let mut rest = partitions.iter().peekable();
         for topic in topics {
-            self.bytes(&topic.0);
+            self.put_bytes(&topic.0);
             let count_at = self.0.len();
-            self.u32(0);
+            self.put_u32(0);
             let mut count = 0u32;
             while let Some(partition) = rest.next_if(|partition| partition.topic == topic) {
-                self.u32(partition.partition.0);
+                self.put_u32(partition.partition.0);
                 count += 1;
             }
             self.0[count_at..count_at + 4].copy_from_slice(&count.to_le_bytes());
@@ -690,20 +695,20 @@ impl FieldReader<'_> {
         Ok(*field)
     }
 
-    fn u8(&mut self) -> Result<u8, DecodeError> {
+    fn read_u8(&mut self) -> Result<u8, DecodeError> {
         self.read_array::<1>().map(|[byte]| byte)
     }
 
-    fn u32(&mut self) -> Result<u32, DecodeError> {
+    fn read_u32(&mut self) -> Result<u32, DecodeError> {
         self.read_array().map(u32::from_le_bytes)
     }
 
-    fn i64(&mut self) -> Result<i64, DecodeError> {
+    fn read_i64(&mut self) -> Result<i64, DecodeError> {
         self.read_array().map(i64::from_le_bytes)
     }
 
     fn read_version(&mut self, known: u8) -> Result<(), DecodeError> {
-        self.version = self.u8()?;
+        self.version = self.read_u8()?;
         if !(VERSION..=known).contains(&self.version) {
             return Err(DecodeError::Version { what: self.what, version: self.version, known });
         }
@@ -714,7 +719,7 @@ impl FieldReader<'_> {
         if self.rest.is_empty() { Ok(()) } else { Err(DecodeError::Length(self.what)) }
     }
 
-    fn text(&mut self, length_max: usize) -> Result<Arc<str>, DecodeError> {
+    fn read_text(&mut self, length_max: usize) -> Result<Arc<str>, DecodeError> {
         let length = usize::from(u16::from_le_bytes(self.read_array()?));
         if length > length_max {
             return Err(DecodeError::Field("length of a text"));
@@ -724,8 +729,8 @@ impl FieldReader<'_> {
         std::str::from_utf8(text).map(Arc::from).map_err(|_| DecodeError::Field("text"))
     }
 
-    fn blob(&mut self, length_max: usize) -> Result<Bytes, DecodeError> {
-        let length = self.u32()? as usize;
+    fn read_blob(&mut self, length_max: usize) -> Result<Bytes, DecodeError> {
+        let length = self.read_u32()? as usize;
         if length > length_max {
             return Err(DecodeError::Field("length of bytes"));
         }
@@ -734,10 +739,10 @@ impl FieldReader<'_> {
         Ok(Bytes::copy_from_slice(bytes))
     }
 
-    fn topic_names(&mut self) -> Result<BTreeSet<Arc<str>>, DecodeError> {
+    fn read_topic_names(&mut self) -> Result<BTreeSet<Arc<str>>, DecodeError> {
         let mut names = BTreeSet::new();
-        for _ in 0..self.u32()? {
-            let name = self.text(limits::TOPIC_NAME_BYTES_MAX)?;
+        for _ in 0..self.read_u32()? {
+            let name = self.read_text(limits::TOPIC_NAME_BYTES_MAX)?;
             if names.last().is_some_and(|last| *last >= name) {
                 return Err(DecodeError::Field("order of topics"));
             }
@@ -747,11 +752,11 @@ impl FieldReader<'_> {
     }
 
     fn read_member_id(&mut self) -> Result<Arc<str>, DecodeError> {
-        self.text(limits::GROUP_MEMBER_ID_BYTES_MAX)
+        self.read_text(limits::GROUP_MEMBER_ID_BYTES_MAX)
     }
 
     fn read_generation(&mut self) -> Result<Generation, DecodeError> {
-        let generation = Generation(self.u32()? as i32);
+        let generation = Generation(self.read_u32()? as i32);
         if generation < Generation::STATIC_LEAVE_EPOCH {
             return Err(DecodeError::Field("epoch"));
         }
@@ -759,38 +764,38 @@ impl FieldReader<'_> {
     }
 
     fn read_assignor(&mut self) -> Result<Assignor, DecodeError> {
-        let number = self.u8()?;
+        let number = self.read_u8()?;
         let known = Assignor::ALL.into_iter().find(|assignor| assignor_number(*assignor) == number);
         known.ok_or(DecodeError::Field("assignor"))
     }
 
-    fn option<T>(
+    fn read_option<T>(
         &mut self,
         read: impl FnOnce(&mut Self) -> Result<T, DecodeError>,
     ) -> Result<Option<T>, DecodeError> {
-        match self.u8()? {
+        match self.read_u8()? {
             0 => Ok(None),
             1 => read(self).map(Some),
             _ => Err(DecodeError::Field("mark of an optional field")),
         }
     }
 
-    fn partition(&mut self) -> Result<TopicPartition, DecodeError> {
-        Ok(TopicPartition { topic: TopicId(self.read_array()?), partition: PartitionIndex(self.u32()?) })
+    fn read_partition(&mut self) -> Result<TopicPartition, DecodeError> {
+        Ok(TopicPartition { topic: TopicId(self.read_array()?), partition: PartitionIndex(self.read_u32()?) })
     }
 
-    fn partitions(&mut self) -> Result<Partitions, DecodeError> {
+    fn read_partitions(&mut self) -> Result<Partitions, DecodeError> {
         let mut partitions = Partitions::new();
         let mut last = None;
-        for _ in 0..self.u32()? {
+        for _ in 0..self.read_u32()? {
             let topic = TopicId(self.read_array()?);
-            let count = self.u32()?;
+            let count = self.read_u32()?;
             if count == 0 || last.is_some_and(|last| topic <= last) {
                 return Err(DecodeError::Field("set of topics"));
             }
             last = Some(topic);
             for _ in 0..count {
-                let partition = TopicPartition { topic, partition: PartitionIndex(self.u32()?) };
+                let partition = TopicPartition { topic, partition: PartitionIndex(self.read_u32()?) };
                 if partitions.last().is_some_and(|last| *last >= partition) {
                     return Err(DecodeError::Field("order of partitions"));
                 }

@@ -40,7 +40,7 @@ pub fn report(context: &Context, report: &ClusterReport) -> Markup {
         )
     };
     let columns = &COLUMNS[..COLUMNS.len() - usize::from(!context.allows_changes())];
-    let rows = html! { @for broker in &status.brokers { (row(context, report, broker)) } };
+    let rows = html! { @for broker in &status.brokers { (render_row(context, report, broker)) } };
     html! {
         p.notice.cluster-verdict.(tone.class()) { (view::text(&verdict.text)) }
         @if status.under_replicated > 0 { p.muted.cluster-note { (UNDER_REPLICATED_NOTE) } }
@@ -53,12 +53,12 @@ pub fn report(context: &Context, report: &ClusterReport) -> Markup {
             (count("Leaders to move back", status.unbalanced, Tone::Neutral))
         }
         (view::panel("Brokers", view::table("Brokers", columns, rows)))
-        (findings(report))
+        (render_findings(report))
     }
 }
 
 /// Renders the brokers as every user may see them.
-pub fn addresses(cluster: &ClusterDescription) -> Markup {
+pub fn render_addresses(cluster: &ClusterDescription) -> Markup {
     let rows = html! {
         @for broker in &cluster.brokers {
             tr {
@@ -76,7 +76,7 @@ pub fn addresses(cluster: &ClusterDescription) -> Markup {
     }
 }
 
-fn row(context: &Context, report: &ClusterReport, status: &BrokerStatus) -> Markup {
+fn render_row(context: &Context, report: &ClusterReport, status: &BrokerStatus) -> Markup {
     let (broker, id) = (&status.broker, status.broker.id);
     let (details, is_silent) = (brokers::broker_details(report, id), report.status.unasked.contains(&id));
     let is_running = local::is_running(context, id);
@@ -86,21 +86,21 @@ fn row(context: &Context, report: &ClusterReport, status: &BrokerStatus) -> Mark
     html! {
         tr {
             td.number { strong { (id.0) } }
-            td { (state(status, is_silent, is_running == Some(false))) }
+            td { (render_state(status, is_silent, is_running == Some(false))) }
             td.optional { (brokers::quorum_role(&report.status, id)) }
             td.detail.mono { (view::text(&broker.host)) ":" (broker.port) }
             td.detail.clip { (view::text(broker.rack.as_deref().unwrap_or("–"))) }
             td.detail { (view::text(details.map_or("–", |details| &details.version))) }
             td.number.optional { (share(status.leads, status.preferred)) }
             td.number.optional { (share(status.in_sync, status.replicas)) }
-            td.detail { @if let Some(details) = details { (disk(details)) } @else { "–" } }
+            td.detail { @if let Some(details) = details { (render_disk(details)) } @else { "–" } }
             @if context.allows_changes() {
                 td.pinned { .actions.broker-actions {
                     @if may_drain && is_running != Some(false) {
                         @let label = if is_draining { "Undo drain" } else { "Drain" };
                         (change::button(context, &Drain { broker: id.0, undo: is_draining }, label))
                     }
-                    @if let Some(is_running) = is_running { (local::buttons(context, id, is_running)) }
+                    @if let Some(is_running) = is_running { (local::render_buttons(context, id, is_running)) }
                 } }
             }
         }
@@ -108,7 +108,7 @@ fn row(context: &Context, report: &ClusterReport, status: &BrokerStatus) -> Mark
 }
 
 /// A broker that does not respond is not shown as serving, although the metadata may still say so.
-fn state(status: &BrokerStatus, is_silent: bool, is_stopped: bool) -> Markup {
+fn render_state(status: &BrokerStatus, is_silent: bool, is_stopped: bool) -> Markup {
     let remark = brokers::remark(status, is_silent);
     let tone = match status.state {
         BrokerState::Unfenced => Tone::Good,
@@ -125,7 +125,7 @@ fn state(status: &BrokerStatus, is_silent: bool, is_stopped: bool) -> Markup {
     }
 }
 
-fn disk(details: &BrokerDetails) -> Markup {
+fn render_disk(details: &BrokerDetails) -> Markup {
     let (size, free) = (details.disk_size_bytes, details.disk_free_bytes);
     html! {
         progress.neutral max="100" value=(used_percent(size, free)) aria-label="Used disk space" {}
@@ -133,7 +133,7 @@ fn disk(details: &BrokerDetails) -> Markup {
     }
 }
 
-fn findings(report: &ClusterReport) -> Markup {
+fn render_findings(report: &ClusterReport) -> Markup {
     let lines = brokers::status_lines(report);
     if lines.is_empty() && report.findings.is_empty() {
         return html! {};

@@ -32,7 +32,7 @@ pub fn is_running(context: &Context, broker: BrokerId) -> Option<bool> {
     states.into_iter().find_map(|(id, is_running)| (id == broker).then_some(is_running))
 }
 
-pub fn buttons(context: &Context, BrokerId(broker): BrokerId, is_running: bool) -> Markup {
+pub fn render_buttons(context: &Context, BrokerId(broker): BrokerId, is_running: bool) -> Markup {
     html! {
         @if is_running {
             (change::button(context, &Stop { broker }, "Stop"))

@@ -59,7 +59,7 @@ async fn page(State(context): State<Arc<Context>>) -> Page {
         .stack.health sse-swap="brokers" { (state) }
         p.notice.when-lost { "The state of the brokers is unknown while the connection is lost." }
         .stack.health sse-swap="moves" {}
-        (rebalance::form(&context))
+        (rebalance::render_form(&context))
     };
     Page::new(Section::Cluster, "Cluster", body).with_stream("/cluster/events".to_owned())
 }
@@ -97,7 +97,7 @@ async fn render(context: &Context, reading: Reading<Health>) -> Markup {
         Reading::Current(health) => brokers::report(context, &health.report),
         Reading::Failed(failure) if failure.exit() == Exit::Refused => {
             match in_time(context.client.admin().describe_cluster()).await {
-                Ok(cluster) => brokers::addresses(&cluster),
+                Ok(cluster) => brokers::render_addresses(&cluster),
                 Err(failure) => view::failure(&failure),
             }
         }

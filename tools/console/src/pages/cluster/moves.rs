@@ -30,7 +30,7 @@ pub async fn render(client: &Client, count: u32) -> Markup {
     let content = match super::in_time(find(client, SHOWN_MAX.min(count as usize))).await {
         Ok(moves) if moves.is_empty() => return html! {},
         Ok(moves) => html! {
-            (view::table("Moves", &COLUMNS, html! { @for (topic, partition) in &moves { (row(topic, partition)) } }))
+            (view::table("Moves", &COLUMNS, html! { @for (topic, partition) in &moves { (render_row(topic, partition)) } }))
             @if count as usize > SHOWN_MAX { .pager { span { "The first " (moves.len()) " of " (thousands(count.into())) } } }
         },
         Err(failure) => html! { .padded { (view::failure(&failure)) } },
@@ -63,7 +63,7 @@ async fn moves_of(client: &Client, topic: String) -> Result<Vec<(String, Partiti
     Ok(partitions.into_iter().filter(is_moving).map(|partition| (topic.clone(), partition)).collect())
 }
 
-fn row(topic: &str, partition: &PartitionDescription) -> Markup {
+fn render_row(topic: &str, partition: &PartitionDescription) -> Markup {
     let (copied, total) = copy_progress(partition, &partition.adding_replicas);
     let brokers =
         |ids: &[BrokerId]| if ids.is_empty() { "–".to_owned() } else { format!("broker {}", list(ids)) };

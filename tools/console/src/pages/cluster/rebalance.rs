@@ -26,7 +26,7 @@ pub struct Rebalance {
     at_once: Option<NonZero<u32>>,
 }
 
-pub fn form(context: &Context) -> Markup {
+pub fn render_form(context: &Context) -> Markup {
     let fields = html! {
         p.muted { "Evens out replicas and leaderships among the brokers. Nothing moves until you confirm the plan." }
         .toolbar.rebalance {

@@ -70,8 +70,8 @@ pub async fn page(
             (view::panel("Users", user_table(&users, &permissions, &query)))
             (view::panel("Permissions", permission_table(&permissions, &query)))
             .columns {
-                (commands(&context, "Change users", &USER_COMMANDS))
-                (commands(&context, "Change permissions", &PERMISSION_COMMANDS))
+                (render_commands(&context, "Change users", &USER_COMMANDS))
+                (render_commands(&context, "Change permissions", &PERMISSION_COMMANDS))
             }
         },
         Err(failure) if failure.exit() == Exit::Refused => {
@@ -145,7 +145,7 @@ fn permission_table(permissions: &Permissions, query: &Query) -> Markup {
     }
 }
 
-fn commands(context: &Context, title: &str, commands: &[(&str, &str)]) -> Markup {
+fn render_commands(context: &Context, title: &str, commands: &[(&str, &str)]) -> Markup {
     let list = html! {
         .padded {
             @for (purpose, command) in commands {

@@ -12,7 +12,7 @@ use crate::view::{self, Tone};
 
 const NO_VALUE: &str = "–";
 
-pub fn facts(group: &GroupDescription) -> Markup {
+pub fn render_facts(group: &GroupDescription) -> Markup {
     let tone = match group.summary.state {
         GroupState::Stable => Tone::Good,
         GroupState::Reconciling => Tone::Warning,
@@ -30,7 +30,7 @@ pub fn facts(group: &GroupDescription) -> Markup {
 }
 
 /// `lag` is the total, or the reason why it is unknown.
-pub fn lag(lag: &Result<TotalLag, String>, outlook: Outlook) -> Markup {
+pub fn render_lag(lag: &Result<TotalLag, String>, outlook: Outlook) -> Markup {
     let (records, behind) = match lag {
         Ok(lag) => {
             (format!("{}{}", lag.bound, counted(lag.records, "record")), lag.behind.map(format_duration))

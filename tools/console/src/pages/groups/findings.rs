@@ -10,7 +10,7 @@ use crate::view::{self, Tone};
 /// A stopped broker causes a finding for each of its partitions.
 const FINDINGS_MAX: usize = 10;
 
-pub fn list(status: &Status) -> Markup {
+pub fn render_list(status: &Status) -> Markup {
     let (findings, is_measuring) = (&status.findings, status.is_measuring);
     html! {
         ul.findings {
@@ -19,7 +19,7 @@ pub fn list(status: &Status) -> Markup {
             @for finding in findings.iter().take(FINDINGS_MAX) {
                 @let (advice, command) = split_command(&finding.todo);
                 li {
-                    (badge(finding, !status.snapshot.group.members.is_empty()))
+                    (render_badge(finding, !status.snapshot.group.members.is_empty()))
                     p { (view::text(&finding.what)) }
                     p.group-remedy { (view::text(advice)) @if !command.is_empty() { code { (view::text(command)) } } }
                 }
@@ -38,7 +38,7 @@ pub fn list(status: &Status) -> Markup {
 }
 
 /// Renders a finding's severity. A group without members is not called slow.
-pub fn badge(finding: &Finding, has_members: bool) -> Markup {
+pub fn render_badge(finding: &Finding, has_members: bool) -> Markup {
     let is_idle = finding.weight == Severity::Slow && !has_members;
     view::badge(finding.weight.into(), if is_idle { "idle" } else { finding.weight.name() })
 }

@@ -39,7 +39,7 @@ static LIST: List<GroupRow> = List {
             title: "State",
             class: "",
             compare: |a, b| state_order(a).cmp(&state_order(b)),
-            cell: state,
+            cell: render_state,
         },
         Column {
             key: "members",
@@ -53,9 +53,15 @@ static LIST: List<GroupRow> = List {
             title: "Topics",
             class: "clip optional",
             compare: |a, b| a.topics.cmp(&b.topics),
-            cell: topics,
+            cell: render_topics,
         },
-        Column { key: "lag", title: "Lag", class: "number", compare: |a, b| a.lag.cmp(&b.lag), cell: lag },
+        Column {
+            key: "lag",
+            title: "Lag",
+            class: "number",
+            compare: |a, b| a.lag.cmp(&b.lag),
+            cell: render_lag,
+        },
         Column {
             key: "behind",
             title: "Time behind",
@@ -72,7 +78,7 @@ static LIST: List<GroupRow> = List {
             title: "Trend",
             class: "trend optional",
             compare: |a, b| (a.is_behind(), a.trend).cmp(&(b.is_behind(), b.trend)),
-            cell: trend,
+            cell: render_trend,
         },
     ],
     rows: |traffic| &traffic.groups,
@@ -110,17 +116,17 @@ fn state_order(group: &GroupRow) -> (Option<std::cmp::Reverse<Severity>>, &'stat
     (group.finding.as_ref().map(|finding| std::cmp::Reverse(finding.weight)), state_name(group.state))
 }
 
-fn state(group: &GroupRow) -> Markup {
+fn render_state(group: &GroupRow) -> Markup {
     let tone = if group.state == GroupState::Reconciling { Tone::Warning } else { Tone::Neutral };
     html! {
         span.optional { (view::badge(tone, state_name(group.state))) }
         @if let Some(finding) = &group.finding {
-            " " (findings::badge(finding, group.members > 0))
+            " " (findings::render_badge(finding, group.members > 0))
         }
     }
 }
 
-fn topics(group: &GroupRow) -> Markup {
+fn render_topics(group: &GroupRow) -> Markup {
     html! {
         @for (index, topic) in group.topics.iter().take(TOPICS_SHOWN_MAX).enumerate() {
             @if index > 0 { ", " }
@@ -130,11 +136,11 @@ fn topics(group: &GroupRow) -> Markup {
     }
 }
 
-fn lag(group: &GroupRow) -> Markup {
+fn render_lag(group: &GroupRow) -> Markup {
     figure(group.lag.map(|lag| format_lag(lag, group.is_lag_inexact)))
 }
 
-fn trend(group: &GroupRow) -> Markup {
+fn render_trend(group: &GroupRow) -> Markup {
     html! {
         (view::sparkline(&group.recent_lags))
         @match group.trend {

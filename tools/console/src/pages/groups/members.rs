@@ -21,20 +21,20 @@ pub const NAME_CHARS_MAX: usize = 80;
 const COLUMNS: [(&str, &str); 5] =
     [("Member", ""), ("Client", "optional"), ("Host", "optional"), ("Status", ""), ("Assignment", "wide")];
 
-pub fn table(snapshot: &Snapshot, query: &Query) -> Markup {
+pub fn render_table(snapshot: &Snapshot, query: &Query) -> Markup {
     let group = &snapshot.group;
     if group.members.is_empty() {
         return view::empty_state("The group has no members.");
     }
     let paging = Paging::new(query.members_page, group.members.len());
-    let rows = html! { @for member in &group.members[paging.range()] { (row(snapshot, member)) } };
+    let rows = html! { @for member in &group.members[paging.range()] { (render_row(snapshot, member)) } };
     html! {
         (view::table("Members", &COLUMNS, rows))
         (paging.links(|page| Query { members_page: Some(page), ..query.clone() }.address() + "#members"))
     }
 }
 
-fn row(snapshot: &Snapshot, member: &GroupMember) -> Markup {
+fn render_row(snapshot: &Snapshot, member: &GroupMember) -> Markup {
     let name = |text: &str| view::line(text.as_bytes(), NAME_CHARS_MAX);
     let awaited: Vec<_> = member.awaited.iter().map(|(partition, _)| partition.clone()).collect();
     html! {
@@ -49,18 +49,18 @@ fn row(snapshot: &Snapshot, member: &GroupMember) -> Markup {
                 (name(&member.host))
                 @if let Some(rack) = &member.rack { span.muted { " in rack " (name(rack)) } }
             }
-            td { (status(member)) }
+            td { (render_status(member)) }
             td.wrap {
-                @if member.assigned.is_empty() { span.muted { "no partition" } } @else { (assignment(&member.assigned)) }
-                @if !member.revoking.is_empty() { .muted { "gives up " (assignment(&member.revoking)) } }
-                @if !awaited.is_empty() { .muted { "waits for " (assignment(&awaited)) } }
+                @if member.assigned.is_empty() { span.muted { "no partition" } } @else { (render_assignment(&member.assigned)) }
+                @if !member.revoking.is_empty() { .muted { "gives up " (render_assignment(&member.revoking)) } }
+                @if !awaited.is_empty() { .muted { "waits for " (render_assignment(&awaited)) } }
                 @if let Some(pattern) = snapshot.pattern_of(member) { .muted { "pattern " span.mono { (name(pattern)) } } }
             }
         }
     }
 }
 
-fn status(member: &GroupMember) -> Markup {
+fn render_status(member: &GroupMember) -> Markup {
     if member.is_away {
         view::badge(Tone::Warning, format!("away, {} left", format_duration(session_remaining(member))))
     } else if is_heartbeat_overdue(member) {
@@ -73,7 +73,7 @@ fn status(member: &GroupMember) -> Markup {
     }
 }
 
-fn assignment(partitions: &[MemberPartition]) -> Markup {
+fn render_assignment(partitions: &[MemberPartition]) -> Markup {
     let mut topics: BTreeMap<&str, BTreeSet<u32>> = BTreeMap::new();
     for partition in partitions {
         topics.entry(&partition.topic).or_default().insert(partition.id.partition.0);

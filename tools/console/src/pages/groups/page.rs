@@ -86,7 +86,7 @@ pub async fn page(
         (view::panel("Explain", html! { .health sse-swap="findings" { (regions.findings) } }))
         .columns { (lag_records.panel("Lag in records")) (lag_time.panel("Lag in time")) }
         #members { (view::panel("Members", html! { .health sse-swap="members" { (regions.members) } })) }
-        (reset::panel(&context, &query.name, regions.topics))
+        (reset::render_panel(&context, &query.name, regions.topics))
         section.panel #partitions {
             header.heading {
                 h2 { "Partitions" }
@@ -124,11 +124,11 @@ impl Regions {
     fn new(status: &Result<Status, Failure>, query: &Query) -> Regions {
         match status {
             Ok(status) => Regions {
-                facts: figures::facts(&status.snapshot.group),
-                figures: figures::lag(&status.lag, status.outlook),
-                findings: findings::list(status),
-                members: members::table(&status.snapshot, query),
-                partitions: partitions::table(&status.snapshot, query),
+                facts: figures::render_facts(&status.snapshot.group),
+                figures: figures::render_lag(&status.lag, status.outlook),
+                findings: findings::render_list(status),
+                members: members::render_table(&status.snapshot, query),
+                partitions: partitions::render_table(&status.snapshot, query),
                 topics: html! { @for topic in &status.topics { option value=(topic) {} } },
             },
             Err(failure) => {

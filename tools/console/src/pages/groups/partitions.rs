@@ -25,7 +25,7 @@ const COLUMNS: [(&str, &str); 8] = [
     ("Retention of unprocessed records", ""),
 ];
 
-pub fn table(snapshot: &Snapshot, query: &Query) -> Markup {
+pub fn render_table(snapshot: &Snapshot, query: &Query) -> Markup {
     if snapshot.progress.is_empty() {
         return view::empty_state("The group has committed no offset and reads no partition.");
     }
@@ -35,14 +35,14 @@ pub fn table(snapshot: &Snapshot, query: &Query) -> Markup {
         sorted.sort_by_key(|progress| Reverse(progress.log.as_ref().map_or(u64::MAX, |log| log.lag)));
     }
     let paging = Paging::new(query.page, sorted.len());
-    let rows = html! { @for progress in &sorted[paging.range()] { (row(snapshot, progress)) } };
+    let rows = html! { @for progress in &sorted[paging.range()] { (render_row(snapshot, progress)) } };
     html! {
         (view::table("Partitions", &COLUMNS, rows))
         (paging.links(|page| Query { page: Some(page), ..query.clone() }.address() + "#partitions"))
     }
 }
 
-fn row(snapshot: &Snapshot, progress: &GroupProgress) -> Markup {
+fn render_row(snapshot: &Snapshot, progress: &GroupProgress) -> Markup {
     let owner = progress.member.and_then(|index| snapshot.group.members.get(index));
     let none = || html! { span.muted { "–" } };
     html! {

@@ -51,7 +51,7 @@ enum TargetKind {
 }
 
 /// Renders the form in its panel. The stream fills the list of topics, because it must not replace an input.
-pub fn panel(context: &Context, name: &str, topics: Markup) -> Markup {
+pub fn render_panel(context: &Context, name: &str, topics: Markup) -> Markup {
     let kinds = [
         ("beginning", "the beginning"),
         ("end", "the end"),
@@ -91,7 +91,7 @@ impl Change for ResetGroup {
 
     async fn preview(&mut self, context: &Arc<Context>) -> Result<Preview, Failure> {
         let now = time::now();
-        let (target, flag, value) = self.target(now)?;
+        let (target, flag, value) = self.parse_target(now)?;
         let is_log_end = match target {
             Target::To(Position::Timestamp(at)) => at > now,
             _ => matches!(target, Target::To(Position::End)),
@@ -143,7 +143,7 @@ impl Change for ResetGroup {
 
 impl ResetGroup {
     /// Returns the target with its flag and value on the command line. An age becomes a time, so the command stays the same reset.
-    fn target(&self, now: Timestamp) -> Result<(Target, &'static str, String), Failure> {
+    fn parse_target(&self, now: Timestamp) -> Result<(Target, &'static str, String), Failure> {
         let to = |position, value: String| Ok((Target::To(position), "--to", value));
         let at = |moment| to(Position::Timestamp(moment), time::show(moment));
         match self.to {
@@ -262,7 +262,8 @@ mod tests {
     use crate::params;
 
     fn flags(form: &str) -> Result<String, Failure> {
-        let (_, flag, value) = params::parse::<ResetGroup>(form)?.target(Timestamp(1_371_088_800_000))?;
+        let (_, flag, value) =
+            params::parse::<ResetGroup>(form)?.parse_target(Timestamp(1_371_088_800_000))?;
         Ok(format!("{flag} {value}"))
     }
 

@@ -49,7 +49,7 @@ impl Watch {
 
     /// Takes a sample. A failure leaves a gap in the history.
     pub async fn sample(&mut self, client: &Client, name: &str) -> Result<Status, Failure> {
-        let mut snapshot = self.snapshot(client, name).await.inspect_err(|_| {
+        let mut snapshot = self.take_snapshot(client, name).await.inspect_err(|_| {
             self.history.push(time::now(), None);
             self.snapshots.clear();
             self.topics.clear();
@@ -59,7 +59,7 @@ impl Watch {
     }
 
     /// Also updates `topics` and `compacted`.
-    async fn snapshot(&mut self, client: &Client, name: &str) -> Result<Snapshot, Failure> {
+    async fn take_snapshot(&mut self, client: &Client, name: &str) -> Result<Snapshot, Failure> {
         let admin = client.admin();
         let report = admin.group_report(name).await.map_err(|error| group::group_failure(name, error))?;
         let (description, at) = (&report.description, time::now());
@@ -123,7 +123,7 @@ mod tests {
 
     #[test]
     fn one_sample_with_lag_does_not_say_that_the_group_is_well() {
-        let show = |status: Status| super::super::findings::list(&status).0;
+        let show = |status: Status| super::super::findings::render_list(&status).0;
         let mut watch = Watch::default();
         assert!(show(watch.add(snapshot_at(0, 1000, 100))).contains("Measuring"));
         assert!(show(watch.add(snapshot_at(2, 1000, 900))).contains("nothing is wrong"));

@@ -12,7 +12,7 @@ use crate::pages::list::{figure, format_lag, format_rate};
 use crate::view;
 
 /// Internal topics count as on the other pages, except in the rate. A total is unknown if one of its parts is.
-pub fn totals(readings: &Readings) -> Markup {
+pub fn render_totals(readings: &Readings) -> Markup {
     let traffic = readings.traffic.value();
     let sum = |part: fn(&TopicRow) -> Option<u64>| traffic?.topics.iter().map(part).sum::<Option<u64>>();
     let rate = traffic.and_then(|it| {
@@ -33,7 +33,7 @@ pub fn totals(readings: &Readings) -> Markup {
     }
 }
 
-pub fn disks(readings: &Readings) -> Markup {
+pub fn render_disks(readings: &Readings) -> Markup {
     const COLUMNS: [(&str, &str); 4] =
         [("Broker", ""), ("Used", "used"), ("Free", "number"), ("Full in", "number")];
     match &readings.health {

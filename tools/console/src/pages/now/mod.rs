@@ -115,9 +115,9 @@ fn regions(context: &Context, readings: &Readings) -> [(&'static str, Markup); 5
     let findings = attention::collect(&context.options.choice, readings);
     [
         ("sentence", sentence::render(readings, findings.first().map(|finding| finding.tone))),
-        ("figures", figures::totals(readings)),
-        ("offer", sample::offer(context, readings.traffic.value())),
+        ("figures", figures::render_totals(readings)),
+        ("offer", sample::render_offer(context, readings.traffic.value())),
         ("attention", attention::render(readings, &findings)),
-        ("disks", figures::disks(readings)),
+        ("disks", figures::render_disks(readings)),
     ]
 }

@@ -42,7 +42,7 @@ impl Change for LoadSample {
     }
 }
 
-pub fn offer(context: &Context, traffic: Option<&Traffic>) -> Markup {
+pub fn render_offer(context: &Context, traffic: Option<&Traffic>) -> Markup {
     html! {
         @if traffic.is_some_and(|traffic| traffic.topics.iter().all(|topic| topic.is_internal)) {
             section.panel.empty.offer {

@@ -38,12 +38,13 @@ pub async fn page(
     }
     let selection = query.check(partitions);
     let start = selection.as_ref().ok().and_then(Selection::start_time);
-    let top = html! { (topics::records_header(&context, &name, start)) (form(&name, &query, partitions)) };
+    let top =
+        html! { (topics::records_header(&context, &name, start)) (render_form(&name, &query, partitions)) };
     if let Err(failure) = selection {
         let body = html! { (top) (view::failure(&failure)) };
         return Ok((StatusCode::BAD_REQUEST, Page::new(Section::Topics, &name, body)));
     }
-    let body = html! { (top) (results(&query)) (command(&context, &name, &query, partitions)) };
+    let body = html! { (top) (render_results(&query)) (render_command(&context, &name, &query, partitions)) };
     let stream = address::with_query(&format!("{}/records/events", address::topic(&name)), &query);
     Ok((StatusCode::OK, Page::new(Section::Topics, &name, body).with_stream(stream)))
 }
@@ -81,7 +82,7 @@ async fn count_partitions(context: &Context, name: &str) -> Result<usize, PageEr
     Ok(described.map_err(|error| existing_topic_failure(name, error))?.partitions.len())
 }
 
-fn form(name: &str, query: &Query, partitions: usize) -> Markup {
+fn render_form(name: &str, query: &Query, partitions: usize) -> Markup {
     let input = |label, name, value: &Option<String>, placeholder| {
         let key = (name == "text").then_some("/");
         view::field(
@@ -123,7 +124,7 @@ fn form(name: &str, query: &Query, partitions: usize) -> Markup {
     }
 }
 
-fn results(query: &Query) -> Markup {
+fn render_results(query: &Query) -> Markup {
     let (stop, resume) = if query.is_tail() { ("Pause", "Resume") } else { ("Cancel", "Continue") };
     let (swap, rows_max) =
         if query.is_tail() { ("afterbegin", Some(TAIL_ROWS_MAX)) } else { ("beforeend", None) };
@@ -147,7 +148,7 @@ fn results(query: &Query) -> Markup {
     }
 }
 
-fn command(context: &Context, name: &str, query: &Query, partitions: usize) -> Markup {
+fn render_command(context: &Context, name: &str, query: &Query, partitions: usize) -> Markup {
     let is_partial = query.partition.is_none() && partitions > COMMAND_PARTITIONS_MAX;
     let line = CommandLine::new(&context.options.choice, "consume")
         .argument(name)

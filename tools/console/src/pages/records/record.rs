@@ -61,7 +61,7 @@ pub async fn page(
             }
         }
         @if let Some(record) = &found.record {
-            (details(record))
+            (render_details(record))
             .record-command { p.label { "On the command line" } (command) }
         } @else {
             p.notice.warning { (explain_absence(&found)) }
@@ -155,7 +155,7 @@ fn explain_absence(found: &Lookup) -> String {
     }
 }
 
-fn details(record: &ConsumedRecord) -> Markup {
+fn render_details(record: &ConsumedRecord) -> Markup {
     let address = address::record(&record.topic, record.partition.0, record.offset.0);
     let size =
         |content: &Option<Bytes>| content.as_ref().map_or("null".to_owned(), |it| bytes(it.len() as u64));

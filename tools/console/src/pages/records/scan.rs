@@ -68,9 +68,9 @@ impl<'a, S: Source> Scan<'a, S> {
     pub async fn skip_to(&mut self, key: SortKey) -> Result<(), Failure> {
         let (mut from_time, mut after_time) = (self.unread.clone(), Vec::new());
         if let Some(time) = key.time {
-            from_time = self.since(&self.unread, time).await?.0;
+            from_time = self.find_since(&self.unread, time).await?.0;
             if let Some(next) = time.checked_add(1) {
-                after_time = self.since(&from_time, next).await?.0;
+                after_time = self.find_since(&from_time, next).await?.0;
             }
         }
         for range in &mut self.unread {
@@ -135,16 +135,16 @@ impl<'a, S: Source> Scan<'a, S> {
     async fn split(&self, now: Timestamp) -> Result<Split, Failure> {
         let (small, large) = (self.slice_offsets, self.slice_offsets.saturating_mul(2));
         let (newer, time) = match (self.order, self.unread_offsets()) {
-            (Order::NewestFirst, _) => self.newest(small, large, now).await?,
+            (Order::NewestFirst, _) => self.find_newest(small, large, now).await?,
             (Order::OldestFirst, all) if all <= large => (Vec::new(), self.time_reached),
-            (Order::OldestFirst, all) => self.newest(all - large, all - small, now).await?,
+            (Order::OldestFirst, all) => self.find_newest(all - large, all - small, now).await?,
         };
         let older = self.unread.iter().map(|range| OffsetRange { end: start_in(&newer, range), ..*range });
         Ok(Split { older: older.filter(|range| range.count() > 0).collect(), newer, time })
     }
 
     /// Returns from `wanted` to `at_most` of the newest unread offsets, and the lowest time that their records can have.
-    async fn newest(
+    async fn find_newest(
         &self,
         wanted: u64,
         at_most: u64,
@@ -165,7 +165,7 @@ impl<'a, S: Source> Scan<'a, S> {
             let likely_bounds =
                 [0, now.0.saturating_add(60_000)].into_iter().find(|time| low < *time && *time <= high);
             let probe = likely_bounds.unwrap_or(low.midpoint(high).max(low + 1));
-            let (ranges, first_time) = self.since(&enough, probe).await?;
+            let (ranges, first_time) = self.find_since(&enough, probe).await?;
             match count_offsets(&ranges) < wanted {
                 true => (high, too_few) = (probe - 1, ranges),
                 false => (low, enough) = (first_time, ranges),
@@ -175,7 +175,11 @@ impl<'a, S: Source> Scan<'a, S> {
     }
 
     /// Returns the parts of `ranges` from `time` on, and the lowest time that their records can have.
-    async fn since(&self, ranges: &[OffsetRange], time: i64) -> Result<(Vec<OffsetRange>, i64), Failure> {
+    async fn find_since(
+        &self,
+        ranges: &[OffsetRange],
+        time: i64,
+    ) -> Result<(Vec<OffsetRange>, i64), Failure> {
         let (mut parts, mut first_time) = (Vec::new(), i64::MAX);
         for (range, found) in ranges.iter().zip(self.source.find_time(ranges, time).await?) {
             if found.offset.0 < range.end {

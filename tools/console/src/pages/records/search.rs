@@ -107,7 +107,7 @@ pub async fn run(
         (false, 1) => "Ordered by offset.",
         (false, _) => "Ordered by partition and offset.",
     };
-    let pager = pager(name, query, order, state.after.filter(|_| has_more));
+    let pager = render_pager(name, query, order, state.after.filter(|_| has_more));
     drop(
         updates
             .send(Update::new("pager", html! { @if state.shown > 0 || query.after.is_some() { (pager) } }))
@@ -160,7 +160,7 @@ async fn send_rows(
             }
             next_report = Instant::now() + PROGRESS_INTERVAL;
             let read = state.records_read.saturating_add(in_slice.load(Relaxed));
-            drop(updates.send(Update::new("status", progress(read, total))).await);
+            drop(updates.send(Update::new("status", render_progress(read, total))).await);
         };
         has_dropped_rows = matches.matched > matches.rows.len() as u64;
         state.advance(&matches);
@@ -181,7 +181,7 @@ impl SearchState {
 }
 
 /// `total` counts offsets, and compaction may have removed some of their records.
-fn progress(read: u64, total: u64) -> Markup {
+fn render_progress(read: u64, total: u64) -> Markup {
     html! {
         p { "Read " (thousands(read)) " of at most " (counted(total, "record")) "." }
         progress value=(read) max=(total) aria-label="Progress" {}
@@ -196,7 +196,7 @@ fn page_names(query: &Query) -> (&'static str, &'static str) {
     }
 }
 
-fn pager(name: &str, query: &Query, order: &str, next: Option<SortKey>) -> Markup {
+fn render_pager(name: &str, query: &Query, order: &str, next: Option<SortKey>) -> Markup {
     let (to_first, to_next) = page_names(query);
     let address = |after| address::with_query(&address::topic(name), &Query { after, ..query.clone() });
     html! {

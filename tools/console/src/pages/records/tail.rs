@@ -106,8 +106,10 @@ impl Tail<'_> {
         let arrived = state.advance(topic.id.as_bytes(), &ends);
 
         let (filter, rows_max) = (&selection.filter, self.limiter.available(Instant::now()));
-        let ranges =
-            newest(arrived.clone(), if filter.is_empty() { rows_max as u64 } else { BACKLOG_RECORDS_MAX });
+        let ranges = keep_newest(
+            arrived.clone(),
+            if filter.is_empty() { rows_max as u64 } else { BACKLOG_RECORDS_MAX },
+        );
         state.unread += count_offsets(&arrived) - count_offsets(&ranges);
         let (source, progress) = (&self.source, &AtomicU64::new(0));
         let reader = MatchReader {
@@ -224,7 +226,7 @@ impl TailState {
 }
 
 /// Shortens `ranges` to their newest `offsets_max` offsets in all. Busy partitions cannot crowd out quiet ones.
-fn newest(mut ranges: Vec<OffsetRange>, mut offsets_max: u64) -> Vec<OffsetRange> {
+fn keep_newest(mut ranges: Vec<OffsetRange>, mut offsets_max: u64) -> Vec<OffsetRange> {
     ranges.sort_by_key(OffsetRange::count);
     for (ranges_left, range) in (1..=ranges.len() as u64).rev().zip(&mut ranges) {
         let taken = range.count().min(offsets_max.div_ceil(ranges_left));
@@ -286,8 +288,11 @@ mod tests {
     #[test]
     fn partitions_share_the_rows() {
         let arrived = vec![range(0, 0, 1000), range(1, 5, 7), range(2, 0, 500)];
-        assert_eq!(newest(arrived.clone(), 50), [range(1, 5, 7), range(2, 476, 500), range(0, 976, 1000)]);
-        assert_eq!(newest(arrived.clone(), 2), [range(1, 6, 7), range(2, 499, 500)]);
-        assert_eq!(count_offsets(&newest(arrived, 9999)), 1502);
+        assert_eq!(
+            keep_newest(arrived.clone(), 50),
+            [range(1, 5, 7), range(2, 476, 500), range(0, 976, 1000)]
+        );
+        assert_eq!(keep_newest(arrived.clone(), 2), [range(1, 6, 7), range(2, 499, 500)]);
+        assert_eq!(count_offsets(&keep_newest(arrived, 9999)), 1502);
     }
 }

@@ -56,10 +56,14 @@ async fn page(
     let topics = context.client.admin().list_topics().await?;
     let title = format!("Replay {}", query.topic);
     let page = |content: Markup| {
-        Page::new(Section::Replay, title.trim_end(), html! { (heading(&query.topic, &topics)) (content) })
+        Page::new(
+            Section::Replay,
+            title.trim_end(),
+            html! { (render_heading(&query.topic, &topics)) (content) },
+        )
     };
     if query.topic.is_empty() {
-        return Ok(page(introduction(&topics)).into_response());
+        return Ok(page(render_introduction(&topics)).into_response());
     }
     // The broker says why the topic is not in the list, and suggests a similar name.
     if !topics.iter().any(|topic| topic.name == query.topic)
@@ -83,11 +87,11 @@ async fn page(
     let checked =
         query.selection(time::now()).and_then(|it| Ok((Cursor::parse(&query.cursor, it.window)?, it)));
     let page = match checked {
-        Ok((cursor, selection)) => {
-            page(html! { (window_form(&query, Some(&selection))) (player(&context, &selection, cursor)) })
-                .with_stream(selection.address("/replay/events", None))
-                .paused(!query.cursor.is_empty() && query.play != Some(true))
-        }
+        Ok((cursor, selection)) => page(
+            html! { (window_form(&query, Some(&selection))) (render_player(&context, &selection, cursor)) },
+        )
+        .with_stream(selection.address("/replay/events", None))
+        .paused(!query.cursor.is_empty() && query.play != Some(true)),
         Err(failure) => page(html! { (window_form(&query, None)) (view::failure(&failure)) }),
     };
     Ok(page.into_response())
@@ -110,7 +114,7 @@ async fn last_window_address(context: &Context, query: &Query) -> Result<String,
     Ok(Selection { topic: query.topic.clone(), window, pace }.address("/replay", None))
 }
 
-fn heading(topic: &str, topics: &[TopicSummary]) -> Markup {
+fn render_heading(topic: &str, topics: &[TopicSummary]) -> Markup {
     let is_known = topics.iter().any(|it| it.name == topic);
     let chooser = html! {
         form.actions action="/replay" {
@@ -126,7 +130,7 @@ fn heading(topic: &str, topics: &[TopicSummary]) -> Markup {
     )
 }
 
-fn introduction(topics: &[TopicSummary]) -> Markup {
+fn render_introduction(topics: &[TopicSummary]) -> Markup {
     let linked: Vec<_> = topics.iter().filter(|topic| !topic.name.starts_with("__")).collect();
     let content = html! {
         p { "A replay shows the records of all partitions of a topic in the order of time, as they happened or faster." }
@@ -163,7 +167,7 @@ fn window_form(typed: &Query, selection: Option<&Selection>) -> Markup {
     }
 }
 
-fn player(context: &Context, selection: &Selection, cursor: Cursor) -> Markup {
+fn render_player(context: &Context, selection: &Selection, cursor: Cursor) -> Markup {
     let (query, window, clock) = (selection.query(), selection.window, cursor.position.clock);
     let address = |path| selection.address(path, None);
     html! {

@@ -22,7 +22,7 @@ pub struct DeleteTopic {
     topic_id: String,
 }
 
-pub fn panel(context: &Context, topic: &str) -> Markup {
+pub fn render_panel(context: &Context, topic: &str) -> Markup {
     let fields = html! {
         input type="hidden" name="topic" value=(topic);
         p.muted { "Deletes the topic with all its records." }

@@ -26,7 +26,7 @@ static LIST: List<TopicRow> = List {
             title: "Topic",
             class: "wide",
             compare: |a, b| a.name.cmp(&b.name),
-            cell: name,
+            cell: render_name,
         },
         Column {
             key: "partitions",
@@ -68,7 +68,7 @@ static LIST: List<TopicRow> = List {
             title: "Health",
             class: "",
             compare: |a, b| (a.unavailable, a.under_replicated).cmp(&(b.unavailable, b.under_replicated)),
-            cell: health,
+            cell: render_health,
         },
     ],
     rows: |traffic| &traffic.topics,
@@ -90,14 +90,14 @@ pub fn routes() -> Routes {
     Routes::new().route(LIST.path, get(page)).route(LIST.stream, get(events))
 }
 
-fn name(topic: &TopicRow) -> Markup {
+fn render_name(topic: &TopicRow) -> Markup {
     html! {
         a href=(address::topic(&topic.name)) { (view::text(&topic.name)) }
         @if topic.is_internal { " " (view::badge(Tone::Neutral, "internal")) }
     }
 }
 
-fn health(topic: &TopicRow) -> Markup {
+fn render_health(topic: &TopicRow) -> Markup {
     match (topic.unavailable, topic.under_replicated) {
         (0, 0) => view::badge(Tone::Good, "healthy"),
         (0, count) => view::badge(Tone::Warning, format!("{} under-replicated", thousands(count))),

@@ -99,7 +99,7 @@ impl Overview<'_> {
         let shown: Vec<_> =
             self.topic.partitions.iter().filter(|it| shows_all || remark(it).is_some()).collect();
         let paging = Paging::new(self.query.page, shown.len());
-        let rows = html! { @for partition in &shown[paging.range()] { (self.row(partition)) } };
+        let rows = html! { @for partition in &shown[paging.range()] { (self.render_row(partition)) } };
         let warning = partitions::unresponsive_warning(self.topic).filter(|_| self.has_logs);
         html! {
             (self.figures())
@@ -144,7 +144,7 @@ impl Overview<'_> {
         }
     }
 
-    fn row(&self, partition: &PartitionDescription) -> Markup {
+    fn render_row(&self, partition: &PartitionDescription) -> Markup {
         let is_known = self.has_logs && has_known_offsets(partition);
         let of_log = |cell: String| if is_known { cell } else { "–".to_owned() };
         let index = partition.partition.0;
@@ -153,7 +153,7 @@ impl Overview<'_> {
             tr {
                 td.number { a href=(records) aria-label={ "Records of partition " (index) } { (index) } }
                 td.number { @match partition.leader { Some(leader) => (leader.0), None => "–" } }
-                td { @for broker in &partition.replicas { (replica(partition, *broker, self.has_logs)) " " } }
+                td { @for broker in &partition.replicas { (render_replica(partition, *broker, self.has_logs)) " " } }
                 td.number.detail { (of_log(thousands(partition.log_start.0))) }
                 td.number.optional { (of_log(thousands(partition.high_watermark.0))) }
                 td.number.optional { (of_log(output::bytes(partition.size_bytes))) }
@@ -174,7 +174,7 @@ impl Overview<'_> {
 }
 
 /// Renders a replica's broker, with its state unless it is in sync and has every record.
-fn replica(partition: &PartitionDescription, broker: BrokerId, has_logs: bool) -> Markup {
+fn render_replica(partition: &PartitionDescription, broker: BrokerId, has_logs: bool) -> Markup {
     let is_silent = has_logs && !partition.logs.iter().any(|log| log.broker == broker);
     let is_in_sync = partition.in_sync_replicas.contains(&broker);
     let label = html! {

@@ -38,7 +38,7 @@ pub async fn page(
     let may_reassign = context.allows_changes() && is_administrator(&context).await;
     let list = html! {
         ul.settings { @for (key, value) in &topic.config {
-            (row(&context, &topic, (key, value), query.edit.as_ref() == Some(key)))
+            (render_row(&context, &topic, (key, value), query.edit.as_ref() == Some(key)))
         } }
     };
     let body = html! {
@@ -56,8 +56,8 @@ pub async fn page(
                     @if may_reassign { (resize::replicas_panel(&context, &topic)) }
                     @if !is_internal_topic(&name) {
                         (resize::partitions_panel(&context, &topic))
-                        (trim::panel(&context, &name))
-                        (delete::panel(&context, &name))
+                        (trim::render_panel(&context, &name))
+                        (delete::render_panel(&context, &name))
                     }
                 }
             }
@@ -85,7 +85,12 @@ pub fn value_with_unit(key: &str, value: &str) -> Markup {
     }
 }
 
-fn row(context: &Context, topic: &TopicDescription, (key, value): (&str, &str), is_open: bool) -> Markup {
+fn render_row(
+    context: &Context,
+    topic: &TopicDescription,
+    (key, value): (&str, &str),
+    is_open: bool,
+) -> Markup {
     let note = setting_note(topic, key);
     let can_change = context.allows_changes() && !key.ends_with(REQUESTED);
     let form_address = address::with_query(&address(&topic.name), &[("edit", key)]);

@@ -36,7 +36,7 @@ pub struct TrimTopic {
     log_starts: String,
 }
 
-pub fn panel(context: &Context, topic: &str) -> Markup {
+pub fn render_panel(context: &Context, topic: &str) -> Markup {
     let fields = html! {
         input type="hidden" name="topic" value=(topic);
         p.muted {
