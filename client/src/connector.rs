@@ -168,7 +168,6 @@ impl Connector {
 }
 
 const IDLE_TIMEOUT_MIN: Duration = Duration::from_millis(100);
-/// How often a host is probed for a closed port.
 const PORT_PROBE_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Debug)]

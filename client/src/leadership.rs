@@ -84,7 +84,6 @@ fn have_all_leaders_moved(asked: &TopicMetadata, now: &TopicMetadata, partitions
     asked.id != now.id || partitions.iter().all(has_moved)
 }
 
-/// Returns the pause before the next check, after `checks` checks.
 fn delay_before_check(checks: u32) -> Duration {
     match checks {
         0 => FIRST_CHECK_DELAY,

@@ -108,7 +108,6 @@ fn heading(arg: &Arg) -> String {
     arg.get_help_heading().unwrap_or(if arg.is_positional() { "Arguments" } else { "Options" }).to_uppercase()
 }
 
-/// The entry of a flag or a positional argument.
 fn argument_entry(arg: &Arg) -> String {
     let short = arg.get_short().filter(|_| arg.get_long().is_some()).map(|short| format!("-{short}, "));
     let mut lines = vec![format!(".TP\n\\fB{}\\fR", to_roff(&format!("{}{arg}", short.unwrap_or_default())))];

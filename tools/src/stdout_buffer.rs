@@ -41,7 +41,6 @@ impl StdoutBuffer {
         self.pending.bytes.len() >= FLUSH_BYTES
     }
 
-    /// Returns whether a write to standard output would block.
     pub fn would_block(&self) -> bool {
         !is_writable(Duration::ZERO)
     }

@@ -186,17 +186,6 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
             }
         }
     }
-
-    /// Like [`SharedMap::get_mut`], but first gives a missing key the default value.
-    pub fn get_or_default(&mut self, key: K) -> &mut V
-    where
-        V: Default,
-    {
-        if !self.contains_key(&key) {
-            self.insert(key.clone(), V::default());
-        }
-        self.get_mut(&key).expect("the key has a value")
-    }
 }
 
 impl<K: Ord, V: PartialEq> SharedMap<K, V> {

@@ -12,7 +12,6 @@ use crate::connection::Connection;
 use crate::error::{Error, UNKNOWN_REQUEST_TEXT};
 use crate::leader_requests::old_broker_error;
 
-/// The items that a client requests in one page of a list.
 pub(super) const PAGE_ITEMS: u32 = limits::ACCESS_ITEMS_AT_ONCE as u32;
 
 /// All permissions of a cluster, or of one principal.

@@ -17,7 +17,6 @@ use super::{Admin, GroupDescription, GroupProgress, GroupReport, GroupSummary, T
 use crate::error::Error;
 use crate::group::coordinator::wrong_response_error;
 
-/// The requests that one broker receives at once.
 const REQUESTS_AT_ONCE: usize = 8;
 /// Each position costs the broker a read of the log.
 const POSITIONS_PER_REQUEST: usize = 256;

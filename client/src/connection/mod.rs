@@ -103,7 +103,6 @@ impl Connection {
         }
     }
 
-    /// Returns once the connection has ended.
     pub(crate) async fn closed(&self) {
         self.wire.closed().await;
     }

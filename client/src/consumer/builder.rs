@@ -236,7 +236,6 @@ impl ConsumerOptions {
         self.start_without_lookup().is_some()
     }
 
-    /// Returns the start of a stream that needs no offset lookup.
     fn start_without_lookup(&self) -> Option<(Start, Offset)> {
         match self.from {
             _ if !self.follow || self.until.is_some() => None,

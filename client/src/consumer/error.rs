@@ -172,7 +172,6 @@ impl ConsumeError {
 }
 
 impl ConsumeError {
-    /// Converts the error of an offset lookup.
     pub(super) fn of_position(refused: OffsetError, topic: &TopicMetadata) -> ConsumeError {
         let name = Arc::clone(&topic.name);
         match refused {

@@ -633,7 +633,6 @@ impl FetchProgress {
         end.is_some_and(|end| next_offset >= end)
     }
 
-    /// Returns the next offset, if it is known.
     fn position(&self) -> Option<Offset> {
         self.reader.as_ref().map(FrameReader::next_offset)
     }
@@ -653,7 +652,6 @@ async fn refresh_topic(
     Ok(topic)
 }
 
-/// Why a wait ended.
 enum WakeReason {
     Received,
     /// Data was written to the stream, or the consumer changed its fetch instruction.

@@ -17,7 +17,6 @@ pub(crate) struct ReadPosition {
 }
 
 impl ReadPosition {
-    /// Returns where to continue.
     pub(crate) fn start(self) -> Start {
         Start::After { offset: self.offset, last_epoch: self.last_epoch }
     }

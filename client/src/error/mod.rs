@@ -122,7 +122,6 @@ pub enum Error {
 }
 
 impl Error {
-    /// Creates an [`Error::Broker`] without a suggestion.
     pub(crate) fn broker(code: ErrorCode, message: impl Into<String>) -> Error {
         Error::Broker { code, message: message.into(), suggestion: None }
     }

@@ -156,7 +156,6 @@ impl StartOffsetLookup {
     }
 }
 
-/// Fetches the committed offsets of these partitions.
 pub(super) async fn fetch_committed(
     coordinator: &Coordinator,
     time_max: Duration,

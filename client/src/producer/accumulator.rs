@@ -179,7 +179,6 @@ impl Accumulator {
         self.newest.clone()
     }
 
-    /// Returns when the open batch's linger ends.
     pub(super) fn linger_end(&self) -> Option<Instant> {
         let linger = self.policy.linger;
         self.open.as_ref().filter(|_| !linger.is_zero()).map(|batch| batch.created_at + linger)

@@ -32,7 +32,6 @@ impl ProducerIds {
     }
 }
 
-/// Asks any broker for a new producer id.
 pub(super) async fn request_producer_id(brokers: &Brokers) -> Result<ProducerId, Error> {
     let body = request::Body::InitProducer(InitProducerRequest {});
     let (answer, connection) = brokers.request_any("init producer", body).await?;

@@ -30,7 +30,6 @@ use crate::error::{Error, ProfileError};
 /// The environment variable that names the profile to use.
 pub const PROFILE_VARIABLE: &str = "QUIRE_PROFILE";
 const PROFILES_FOLDER: &str = "profiles";
-/// Largest profile file that is read (bytes).
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
 
 /// A cluster's address, its certificate authority, and the client's certificate and key.

@@ -138,7 +138,6 @@ pub(super) fn each_record<const IS_STRICT: bool>(
     }
 }
 
-/// Whether the batch has records to decompress.
 pub(super) fn is_compressed(header: &BatchHeader) -> bool {
     header.record_count > 0 && header.compression != Compression::None
 }

@@ -57,7 +57,6 @@ pub fn check_items(mut request: &[u8], items_max: usize) -> Result<(), InvalidRe
     Ok(())
 }
 
-/// The field paths of the lists of numbers in requests.
 const NUMBER_LIST_PATHS: &[&[u64]] = &[
     &[23, 1],     // plan_rebalance.without
     &[24, 3],     // reassign.replicas

@@ -12,7 +12,6 @@ pub const REQUESTED: &str = ".requested";
 
 /// The smallest `segment.bytes` of Kafka 4. Kafka 3 accepts smaller ones.
 const SEGMENT_BYTES_MIN_OF_KAFKA_4: i32 = 1024 * 1024;
-/// The settings that Kafka 4 removed.
 const REMOVED_IN_KAFKA_4: &[&str] =
     &["message.downconversion.enable", "message.format.version", "message.timestamp.difference.max.ms"];
 

@@ -57,7 +57,6 @@ impl Values {
         }
     }
 
-    /// Describes the valid values, for an error message.
     pub(super) fn describe_valid(self) -> String {
         match self {
             Values::Int(min, max) => format!("a whole number from {min} to {max}"),

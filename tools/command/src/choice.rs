@@ -10,7 +10,6 @@ use quire_client::{Address, PROFILE_VARIABLE, Profile, ProfileError, Transport};
 pub const GLOBAL_HEADING: &str = "Global options";
 /// The prefix of the line that [`ClusterChoice::profile_hint`] returns.
 pub const IN_USE_PREFIX: &str = "profile in use:";
-/// The environment variable that stands in for `--transport`.
 const TRANSPORT_VARIABLE: &str = "QUIRE_TRANSPORT";
 
 /// The cluster that the user chose.

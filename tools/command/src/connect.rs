@@ -15,7 +15,6 @@ use crate::failure::{Exit, Failure};
 
 /// The data directory of a broker that runs as a service.
 const SERVICE_DATA_DIR: &str = "/var/lib/quire";
-/// The environment variable that sets the client id.
 const CLIENT_ID_VARIABLE: &str = "QUIRE_CLIENT_ID";
 /// The usual TCP ports of Kafka's listeners.
 const KAFKA_PORTS: &[u16] = &[9092, 9093, 9094, 19092, 29092];

@@ -124,7 +124,6 @@ pub(crate) async fn inject(
     Ok(FaultOutcome { at, what, unavailable, has_resumed, repairs: Vec::new() })
 }
 
-/// The broker that a fault hits.
 struct FaultTarget {
     broker: BrokerId,
     /// The broker's role, and for how many partitions or transactional ids it has it, if known.

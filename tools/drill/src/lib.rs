@@ -312,7 +312,6 @@ async fn run_drill(choice: &ClusterChoice, args: &DrillArgs, folder: &Path) -> R
     Ok(report)
 }
 
-/// The running load of a drill.
 enum Load {
     Records(Workload),
     Transfers(TransferWorkload),
@@ -504,7 +503,6 @@ impl WorkDir {
     }
 }
 
-/// Returns a seed for a drill without `--seed`.
 fn random_seed() -> u32 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     quire_command::random::hash(u64::from(std::process::id()), now.as_nanos() as u64) as u32

@@ -223,22 +223,14 @@ impl Report {
 
     fn totals_json(&self) -> TotalsJson {
         let verdict = &self.verdict;
-        match self.transfers {
-            Some(TransferReport {
-                committed,
-                aborted,
-                abandoned,
-                unknown,
-                unknown_committed,
-                balance_sum,
-                ..
-            }) => TotalsJson::Transfers {
-                committed,
-                aborted,
-                abandoned,
-                unknown,
-                unknown_committed,
-                balance_sum,
+        match &self.transfers {
+            Some(transfers) => TotalsJson::Transfers {
+                committed: transfers.committed,
+                aborted: transfers.aborted,
+                abandoned: transfers.abandoned,
+                unknown: transfers.unknown,
+                unknown_committed: transfers.unknown_committed,
+                balance_sum: transfers.balance_sum,
             },
             None => TotalsJson::Records {
                 sent: verdict.sent,

@@ -79,7 +79,6 @@ pub(super) fn lacks_replicas(image: &Image) -> bool {
     image.internal_topics().any(|topic| add_replicas(image, topic).is_some())
 }
 
-/// The next change that a topic needs.
 fn next_request(image: &Image) -> Option<Request> {
     let mut own = image.internal_topics();
     own.find_map(|topic| add_replicas(image, topic).or_else(|| set_default_min_isr(topic)))

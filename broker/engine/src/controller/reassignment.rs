@@ -35,7 +35,6 @@ fn may_lose_records(before: &Partition, after: &Partition) -> bool {
     after.eligible.is_empty() && before.replicas.iter().any(|id| !after.replicas.contains(id))
 }
 
-/// Completes a reassignment if all target replicas are in sync.
 pub(super) fn complete_if_in_sync(partition: &mut Partition) {
     let is_caught_up = partition.target_replicas().all(|id| partition.in_sync.contains(&id));
     if !partition.is_reassigning() || !is_caught_up {

@@ -50,7 +50,6 @@ struct CatchUp {
     throttled_leader: Option<BrokerId>,
 }
 
-/// A topic's list of throttled replicas.
 enum ReplicaList {
     All,
     Only(BTreeSet<(PartitionIndex, BrokerId)>),

@@ -128,7 +128,6 @@ fn change_user(image: &Image, now: Timestamp, name: &str, change: UserChange) ->
     Ok(vec![Record::Login(LoginRecord::UserSet(Arc::new(user)))])
 }
 
-/// Returns the level that the cluster needs once it has this user.
 fn level_for_user(image: &Image, name: &str) -> Result<Level> {
     if name == Acl::ADMINISTRATOR || image.logins().user(name).is_some() {
         return Ok(Level(0));

@@ -244,7 +244,6 @@ impl Groups {
         Ok((change.finish(), Response::Left))
     }
 
-    /// Returns a native member and its current assignment.
     pub(super) fn member(
         &self,
         group: &Arc<str>,

@@ -54,7 +54,6 @@ impl Session {
 }
 
 impl Sessions {
-    /// Starts the timers of all members of a group.
     pub(super) fn start(&mut self, now: Time, id: &Arc<str>, group: &Group) {
         self.update_members(now, id, group, group.native().members.keys().cloned().collect());
     }

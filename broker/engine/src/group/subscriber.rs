@@ -28,7 +28,6 @@ pub(super) type Members<'a> = [(&'a Arc<str>, &'a Subscriber)];
 pub(super) struct SubscriptionGraph {
     /// The members of each class, ascending.
     pub(super) classes: Vec<Vec<usize>>,
-    /// The class of each member.
     pub(super) class_of: Vec<usize>,
     /// The classes that subscribe to each pool, ascending.
     pub(super) pools: Vec<Vec<usize>>,

@@ -392,7 +392,6 @@ impl ProducerStates {
         Ok(SequenceCheck::Append)
     }
 
-    /// Checks a batch's epoch and sequence numbers.
     fn check_batch(
         &self,
         batch: &Numbering,

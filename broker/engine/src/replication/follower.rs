@@ -147,11 +147,6 @@ impl Follower {
         self.leader_epoch
     }
 
-    /// Returns the high watermark known to this replica.
-    pub fn high_watermark(&self) -> Offset {
-        self.high_watermark
-    }
-
     /// Returns the log end and the durable end.
     pub fn ends(&self) -> Progress {
         self.ends

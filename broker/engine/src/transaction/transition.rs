@@ -35,7 +35,6 @@ pub(super) struct Rules {
     pub(super) epoch_max: ProducerEpoch,
 }
 
-/// The fields of an init request.
 pub(super) struct Init<'a> {
     pub(super) timeout: Duration,
     pub(super) previous: Option<ProducerIdentity>,

@@ -19,8 +19,8 @@ fn map_and_its_clones_match_a_model_while_it_grows_and_shrinks() {
                 assert_eq!(map.remove(&key), model.remove(&key));
             } else if value == 0 {
                 assert_eq!(map.remove(&key), model.remove(&key));
-            } else if value == 1 {
-                *map.get_or_default(key) += 1;
+            } else if value == 1 && model.contains_key(&key) {
+                *map.get_mut(&key).expect("the model has the key") += 1;
                 *model.entry(key).or_default() += 1;
             } else {
                 assert_eq!(map.insert(key, value), model.insert(key, value));

@@ -29,7 +29,7 @@ pub(super) struct EntryBuffer {
 /// Where [`EntryBuffer::extend_from_log`] stops. The last frame may exceed the two maximums.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ReadLimits {
-    /// A frame boundary.
+    /// The offset at which reading stops. It must be a frame boundary.
     pub(super) below: Offset,
     /// The most entries that the whole buffer may hold.
     pub(super) entries_max: usize,

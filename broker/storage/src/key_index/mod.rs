@@ -185,7 +185,6 @@ impl KeyIndexSizes {
     }
 }
 
-/// Whether a file in a log's directory belongs to its key index.
 pub(crate) fn is_key_index_file(name: &str) -> bool {
     RunName::parse_any(name).is_some()
 }

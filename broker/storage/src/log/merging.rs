@@ -13,7 +13,6 @@ use quire_protocol::limits;
 
 use crate::manifest::{Manifest, SegmentEntry};
 
-/// The maximum number of segments in one merge.
 const MERGED_SEGMENTS_MAX: usize = 1024;
 
 /// When the segments of a log are merged.

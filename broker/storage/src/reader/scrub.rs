@@ -43,11 +43,6 @@ impl Scrub {
     pub fn new() -> Scrub {
         Scrub::default()
     }
-
-    /// The offset after the last frame checked.
-    pub fn next_offset(&self) -> Offset {
-        self.next
-    }
 }
 
 impl LogReader {

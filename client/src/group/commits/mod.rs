@@ -223,7 +223,6 @@ impl CommitQueue {
         }
     }
 
-    /// Returns whether any offset is still uncommitted.
     pub(super) fn has_uncommitted(&self) -> bool {
         self.in_flight.is_some() || !self.wanted.is_empty() || !self.rewinds.is_empty()
     }

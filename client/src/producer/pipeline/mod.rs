@@ -196,7 +196,6 @@ impl Pipeline {
         }
     }
 
-    /// Whether anything was sent on the stream that is open.
     pub(super) fn has_sent_on_stream(&self) -> bool {
         matches!(self.stream, StreamState::Open { has_carried: true, .. })
     }

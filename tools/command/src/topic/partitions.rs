@@ -100,7 +100,6 @@ pub fn is_moving(partition: &PartitionDescription) -> bool {
     !partition.adding_replicas.is_empty() || !partition.removing_replicas.is_empty()
 }
 
-/// Describes the lag of an out-of-sync replica.
 fn describe_lag(partition: &PartitionDescription, broker: BrokerId) -> String {
     match partition.behind(broker) {
         Some(records) => format!("broker {broker} is {} behind", thousands(records)),

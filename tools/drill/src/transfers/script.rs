@@ -11,7 +11,6 @@ const ACCOUNTS_PER_PARTITION: u32 = 8;
 const PAYEES_MAX: u32 = 3;
 const AMOUNT_MAX: u32 = 100;
 const DELAY_MS_MAX: u32 = 4;
-/// The mean number of entries in a transfer.
 pub(super) const ENTRIES_MEAN: f64 = 3.0;
 
 /// How a producer ends a transfer.

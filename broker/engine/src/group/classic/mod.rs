@@ -94,7 +94,6 @@ impl PendingMemberIds {
         self.ids.insert(member, (number, until));
     }
 
-    /// Removes an id, and returns whether it was still valid.
     fn remove_if_valid(&mut self, now: Time, member: &Arc<str>) -> bool {
         let Some((number, until)) = self.ids.remove(member) else { return false };
         self.by_number.remove(&number);

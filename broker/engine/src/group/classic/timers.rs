@@ -146,7 +146,6 @@ impl GroupTimers {
         self.members.values_mut().flat_map(MemberTimers::take_parked).map(|parked| parked.id).collect()
     }
 
-    /// Returns the members that have missed a deadline.
     pub(super) fn overdue_members(
         &self,
         now: Time,

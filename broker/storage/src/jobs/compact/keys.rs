@@ -68,7 +68,6 @@ impl OffsetMap {
         });
     }
 
-    /// Whether the map has a record with this key after `offset`.
     pub(super) fn has_later_record(&self, key: &[u8], offset: Offset) -> bool {
         self.last.get(&KeyHash(self.hasher.hash(key))).is_some_and(|last| *last > offset)
     }

@@ -36,7 +36,6 @@ impl ActiveProducers {
         ActiveProducers { now, producers: HashMap::new(), by_last: BTreeMap::new() }
     }
 
-    /// Whether a producer that last wrote at this time has expired.
     pub(super) fn is_expired(&self, append_time: Timestamp) -> bool {
         self.age_ms(append_time) >= limits::PRODUCER_EXPIRY.as_millis() as i64
     }

@@ -24,7 +24,6 @@ const COMMIT_AGE_MAX: Duration = Duration::from_secs(10);
 pub const RETENTION_WARNING_TIME: Duration = Duration::from_secs(24 * 60 * 60);
 /// How long a removed member or a rewound offset is reported.
 const RECENT_EVENT_WINDOW: Duration = Duration::from_secs(60 * 60);
-/// The most partitions listed in one message.
 const LISTED_PARTITIONS_MAX: usize = 4;
 
 /// How serious a finding is.
@@ -90,24 +89,14 @@ pub struct Snapshot {
 impl Snapshot {
     /// Combines a coordinator's report, which was received `at` this time, with the progress of its group.
     pub fn new(report: GroupReport, progress: Vec<GroupProgress>, at: Timestamp) -> Snapshot {
-        let GroupReport {
-            description,
-            unassigned,
-            offsets_retention,
-            removed,
-            rewound,
-            member_details,
-            pending,
-            ..
-        } = report;
         Snapshot {
-            group: description,
-            unassigned,
-            offsets_retention,
-            removed,
-            rewound,
-            member_details,
-            pending,
+            group: report.description,
+            unassigned: report.unassigned,
+            offsets_retention: report.offsets_retention,
+            removed: report.removed,
+            rewound: report.rewound,
+            member_details: report.member_details,
+            pending: report.pending,
             transactions: Vec::new(),
             progress,
             at,

@@ -31,7 +31,6 @@ use crate::{address, change};
 const TOPIC_LIST: &str = "topic-names";
 const TOPICS_SUGGESTED_MAX: usize = 5000;
 const TOPICS_LINKED_MAX: usize = 24;
-/// The rows that the table keeps.
 const ROWS_MAX: usize = 200;
 /// How long a page waits for the time of a topic's last record. After that, the browser fetches it separately.
 const LAST_RECORD_WAIT: Duration = Duration::from_millis(120);
