@@ -8,6 +8,7 @@ use quire_tests::repository::{
 };
 
 const FILE_LINES_MAX: usize = 900;
+const LINE_CHARS_MAX: usize = 140;
 const CRATE_FOLDERS: &[&str] = &[
     "protocol/",
     "broker/engine/",
@@ -96,6 +97,17 @@ fn files_stay_within_the_line_limit() {
     let is_long = |file: &SourceFile| file.text.lines().count() > FILE_LINES_MAX;
     let long = rust_files("").into_iter().filter(is_long).map(|file| file.path).collect();
     assert_none("split these files: one main idea each", long);
+}
+
+/// rustfmt breaks neither strings, comments nor most macros, and leaves the code around a long string unformatted.
+#[test]
+fn lines_stay_within_the_width_limit() {
+    let mut wide = Vec::new();
+    for file in rust_files("") {
+        let lines = (1..).zip(file.text.lines()).filter(|(_, line)| line.chars().count() > LINE_CHARS_MAX);
+        wide.extend(lines.map(|(number, _)| format!("{}:{number}", file.path)));
+    }
+    assert_none("break these lines; a string continues on the next line after a backslash", wide);
 }
 
 #[test]

@@ -67,7 +67,8 @@ pub struct LoadArgs {
     prefill: Option<u64>,
     /// The topic's partitions
     #[arg(long, value_name = "N", default_value_t = 1)]
-    #[arg(value_parser = clap::value_parser!(u32).range(1..=i64::from(limits::TOPIC_PARTITIONS_MAX)), help_heading = "Topic and connections")]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=i64::from(limits::TOPIC_PARTITIONS_MAX)))]
+    #[arg(help_heading = "Topic and connections")]
     partitions: u32,
     /// Whether an acknowledgement waits for the disk (always) or for the page cache (interval)
     #[arg(
