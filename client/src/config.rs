@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use quire_protocol::limits;
+use quire_transport::sockets::Sockets;
 
-use crate::Sockets;
 use crate::error::Error;
 use crate::retry::Backoff;
 
