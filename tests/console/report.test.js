@@ -25,7 +25,8 @@ test("a report draws every chart from its one file, whatever its text and number
     const page = await open(context, pathToFileURL(join(home, "page.html")).href);
     await inspect(page, `bench-${name}`);
     assert.equal(await page.locator(".chart canvas").count(), 7);
-    await page.locator(".u-over").first().hover({ position: { x: 20, y: 20 } });
-    await page.locator(".u-legend .strong .u-value").first().filter({ hasText: /\dk/ }).waitFor();
+    const percentiles = page.locator("figure", { hasText: "Percentiles" });
+    await percentiles.locator(".u-over").hover();
+    await percentiles.locator(".strong .u-value").first().filter({ hasText: /\d [µm]s/ }).waitFor();
   }
 });
