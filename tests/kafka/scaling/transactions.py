@@ -7,19 +7,23 @@ from .wire import Request
 
 # A user may have 16 MiB on each of 16 partitions, and an id counts as about 530 bytes.
 IDS = 480_000
+# A broker lists at most 16 MiB of ids.
+LISTED_IDS = 160_000
 
 
 def many_ids(meter: Meter) -> None:
-    count = meter.scaled(IDS)
+    count, listed = meter.scaled(IDS), meter.scaled(LISTED_IDS)
     meter.call(create_topics(["orders"]))
     producers = [start_producer(meter, f"producer-{number}") for number in range(15)]
-    with meter.measuring(f"**{count:,} transactional ids**: create them", LINEAR):
-        meter.fill(init_transactions(f"id-{NUMBER}"), count)
+    with meter.measuring(f"**{listed:,} transactional ids**: create them", LINEAR):
+        meter.fill(init_transactions(f"id-{NUMBER}"), listed)
+    assert len(meter.measure("list all", LINEAR, [Request("ListTransactions", 0)] * 3)["TransactionStates"]) > listed
+    with meter.measuring(f"**{count:,} transactional ids**: create the rest", LINEAR):
+        meter.fill(init_transactions(f"more-{NUMBER}"), count - listed)
     meter.measure("create one", CONSTANT, (init_transactions(f"extra-{number}") for number in range(15)))
     meter.measure("begin a transaction", CONSTANT, (add_partitions(producer, {"orders": 1}) for producer in producers))
     meter.measure("list the open ones", LINEAR, [Request("ListTransactions", 0, StateFilters=["Ongoing"])] * 3)
     meter.measure("commit one", CONSTANT, (Request("EndTxn", 3, Committed=True, **producer) for producer in producers))
-    assert len(meter.measure("list all", LINEAR, [Request("ListTransactions", 0)] * 3)["TransactionStates"]) > count
 
 
 def many_participants(meter: Meter, topics: Topics) -> None:
