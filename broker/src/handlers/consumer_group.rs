@@ -138,9 +138,9 @@ pub(crate) async fn heartbeat(
         let pattern = match_pattern(caller, &known.source).await?;
         if !record.has_matches(&pattern) {
             let member = Arc::clone(&response.member);
-            group
-                .send_raw(Request::Rematch(Rematch { group: Arc::clone(&name), member, principal, pattern }))
-                .await?;
+            let depends_on_host = caller.image().acls().depends_on_host(&principal);
+            let rematch = Rematch { group: Arc::clone(&name), member, principal, pattern, depends_on_host };
+            group.send_raw(Request::Rematch(rematch)).await?;
             response.interval = response.interval.min(limits::GROUP_HEARTBEAT_INTERVAL_MIN);
         }
     }

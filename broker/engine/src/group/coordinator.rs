@@ -243,6 +243,8 @@ impl StateMachine for GroupMachine {
             && let Some((group, members)) = self.sessions.overdue_members(now.time)
         {
             work += self.slice_bytes(&group);
+            // New partitions get their first offsets only while a member subscribes to them.
+            self.refresh_group(now, &group, output);
             let records = self.groups.remove_overdue(now.wall, &group, members.keys());
             assert!(!records.is_empty(), "every session belongs to a member");
             self.append(now, &records, output);
@@ -251,9 +253,11 @@ impl StateMachine for GroupMachine {
             }
         }
         while work < SLICE_BYTES
-            && let Some((group, outcome)) = self.classic.expire(&mut self.groups, now)
+            && let Some(group) = self.classic.overdue_group(now.time)
         {
             work += self.slice_bytes(&group);
+            self.refresh_group(now, &group, output);
+            let outcome = self.classic.expire(&mut self.groups, now, &group);
             self.emit_classic_output(now, &group, None, outcome, output);
         }
         for id in self.expiry.take_due(now.time, &self.groups).iter().filter(|_| now.is_trusted) {

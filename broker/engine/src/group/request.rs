@@ -132,6 +132,8 @@ pub struct Rematch {
     pub principal: Arc<str>,
     /// The pattern and its matches. They are ignored if the member has another pattern by now.
     pub pattern: PatternMatches,
+    /// Whether the principal has permissions for single hosts, so that its other members may have other matches.
+    pub depends_on_host: bool,
 }
 
 /// An offset commit. Each offset is accepted or rejected separately.

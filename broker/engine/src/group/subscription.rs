@@ -15,7 +15,7 @@ use super::{GroupUpdate, Groups};
 
 impl Groups {
     pub(super) fn rematch(&mut self, now: Timestamp, request: &Rematch) -> Result<Vec<Record>> {
-        let Rematch { group, member, principal, pattern } = request;
+        let Rematch { group, member, principal, pattern, .. } = request;
         let before = self.member(group, member)?.0.clone();
         self.check_principal(group, member, principal)?;
         let is_current = before.pattern.as_ref().is_some_and(|known| known.source == pattern.source);
@@ -26,8 +26,8 @@ impl Groups {
         record.check_topic_count()?;
         self.check_partitions(group, member, &record.topics)?;
         self.check_growth_quota(group, member, &record)?;
-        let others =
-            self.rematch_others(request, record.stored_bytes().saturating_sub(before.stored_bytes()));
+        let growth = record.stored_bytes().saturating_sub(before.stored_bytes());
+        let others = if request.depends_on_host { Vec::new() } else { self.rematch_others(request, growth) };
         let mut change = GroupUpdate::of(self, group, now);
         change.put_member(member, Some(before), record);
         for (other, record) in others {
@@ -41,7 +41,7 @@ impl Groups {
     /// Members that exceed a limit or do not fit into the append are left to their own heartbeats. The sender's record grows
     /// by `growth` bytes.
     fn rematch_others(&self, request: &Rematch, mut growth: usize) -> Vec<(Arc<str>, MemberRecord)> {
-        let Rematch { group, member, principal, pattern } = request;
+        let Rematch { group, member, principal, pattern, .. } = request;
         let Some(native) = self.group(group).map(|state| state.native()) else { return Vec::new() };
         let pattern = &PatternMatches { topics: native.subscribed.share(&pattern.topics), ..pattern.clone() };
         let is_outdated = |(other, record): &(&Arc<str>, &MemberRecord)| {

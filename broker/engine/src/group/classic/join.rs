@@ -177,7 +177,7 @@ impl GroupTransition<'_> {
     }
 
     /// Returns whether a static member's assignment also suits its replacement. It does not if the selected
-    /// protocol or a consumer's subscription changes.
+    /// protocol or a consumer's subscription changes, or if the group awaits its next join.
     fn can_keep_assignment(&self, before: &ClassicMember, after: &ClassicMember) -> bool {
         let Some(protocol) = self.protocol() else { return false };
         let others = self.members().values().filter(|member| *member != before);
@@ -188,8 +188,28 @@ impl GroupTransition<'_> {
                         .metadata(&protocol.protocol)
                         .and_then(|metadata| subscription::decode_topics(metadata))
                 };
-                topics(before) == topics(after)
+                topics(before) == topics(after) && !self.is_revoking(before, &protocol.protocol)
             })
+    }
+
+    /// Returns whether a consumer owned a partition that the leader has left unassigned. A cooperative member releases it and rejoins,
+    /// but a new process does not know that, so the partition would never be consumed.
+    fn is_revoking(&self, member: &ClassicMember, protocol: &str) -> bool {
+        let topics = &self.change.groups.topics;
+        let subscription =
+            member.metadata(protocol).and_then(|it| subscription::decode_subscription(it, topics));
+        let mut unassigned = subscription.map(|it| it.owned).unwrap_or_default();
+        for assignment in [member].into_iter().chain(self.members().values()).flat_map(|it| &it.assignment) {
+            if unassigned.is_empty() {
+                break;
+            }
+            for partition in
+                subscription::decode_assignment(assignment, topics).iter().flat_map(|it| &it.partitions)
+            {
+                unassigned.remove(partition);
+            }
+        }
+        !unassigned.is_empty()
     }
 
     /// Replaces a static member by a new process with the same instance id.

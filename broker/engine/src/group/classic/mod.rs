@@ -181,13 +181,16 @@ impl ClassicTimers {
         self.due.first().map(|(due, _)| *due)
     }
 
-    /// Handles the earliest deadline that has passed, and returns its group.
-    pub(super) fn expire(&mut self, groups: &mut Groups, now: Now) -> Option<(Arc<str>, TransitionOutput)> {
-        let (_, group) = self.due.first().filter(|(due, _)| *due <= now.time)?.clone();
-        let mut transition = GroupTransition::of(self, groups, now, &group);
+    /// Returns a group with an expired timer.
+    pub(super) fn overdue_group(&self, now: Time) -> Option<Arc<str>> {
+        self.due.first().filter(|(due, _)| *due <= now).map(|(_, group)| group.clone())
+    }
+
+    /// Handles a group's expired timers.
+    pub(super) fn expire(&mut self, groups: &mut Groups, now: Now, group: &Arc<str>) -> TransitionOutput {
+        let mut transition = GroupTransition::of(self, groups, now, group);
         transition.expire_members();
-        let outcome = transition.finish();
-        Some((group, outcome))
+        transition.finish()
     }
 
     pub(super) fn phase_started_at(&self, group: &str) -> Option<Time> {

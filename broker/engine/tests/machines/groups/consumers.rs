@@ -32,6 +32,7 @@ fn rematch(source: &str, names: &[&str]) -> Request {
         member: "k".into(),
         principal,
         pattern: matches(source, names),
+        depends_on_host: false,
     })
 }
 
@@ -78,6 +79,24 @@ fn new_matches_reach_the_members_with_the_same_pattern_and_principal_in_one_gene
         rig.expect_heartbeat(heartbeat).assignment.map_or(0, |assigned| assigned.len())
     });
     assert_eq!(Vec::from_iter(counts), [2, 2, 0, 0]);
+}
+
+/// Members on two hosts overwrote each other's matches, and the group never stopped rebalancing.
+#[test]
+fn matches_that_depend_on_the_host_reach_only_their_member() {
+    let mut rig = Rig::with_topics(topics(&[("a", 4)]));
+    for member in ["k", "l"] {
+        rig.join_group(consumer(Heartbeat {
+            pattern: Some(matches(".*", &[])),
+            ..join_request(member, &[])
+        }));
+    }
+    let Request::Rematch(request) = rematch(".*", &["a"]) else { unreachable!() };
+    rig.request(Request::Rematch(Rematch { depends_on_host: true, ..request })).expect("the member exists");
+    assert_eq!(
+        rig.expect_heartbeat(consumer(heartbeat_request("k", 1))).assignment,
+        Some(partitions("a", 0..4))
+    );
 }
 
 #[test]

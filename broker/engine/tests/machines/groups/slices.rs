@@ -75,3 +75,21 @@ fn sessions_expire_in_slices() {
     rig.wait(limits::GROUP_SESSION_DEFAULT);
     assert_timers_finish_the_rest(&mut rig);
 }
+
+/// Without the offset, a new member that starts at the log end skipped the partition's first records.
+#[test]
+fn group_follows_a_change_of_topics_before_its_last_member_expires() {
+    let mut rig = Rig::with_one_member();
+    rig.wait(Duration::from_millis(1));
+    for number in 1..GROUPS {
+        rig.join_group(Heartbeat { group: number.to_string().into(), ..join_request("m1", &["a"]) });
+    }
+    rig.holds_appends = true;
+    rig.handle(Input::Topics(topics(&[("a", 3)])));
+    rig.wait(limits::GROUP_SESSION_DEFAULT);
+    while is_due(&rig) {
+        rig.wait(Duration::ZERO);
+    }
+    let committed = rig.coordinator().groups().committed_offsets(2 * GROUPS);
+    assert_eq!(committed.iter().filter(|group| group.offsets.len() == 1).count(), GROUPS);
+}

@@ -8,8 +8,8 @@ use quire_engine::group::classic::request::{ClassicRequest, JoinGroup, LeavingMe
 use quire_protocol::ErrorCode;
 
 use super::rig::{
-    ClassicRig, REBALANCE_TIMEOUT, SESSION_TIMEOUT, member_ref, protocols, rebalancing_error, static_join,
-    subscription,
+    ClassicRig, REBALANCE_TIMEOUT, SESSION_TIMEOUT, assignment, member_ref, protocols, rebalancing_error,
+    static_join, subscription, subscription_owning, sync_group,
 };
 use crate::groups::rig::{error_code, offset, partition, topics};
 
@@ -111,6 +111,22 @@ fn a_static_member_that_subscribes_to_other_topics_needs_another_assignment() {
     let back = classic.join(JoinGroup { protocols: other, ..static_join("i1") });
     assert!(classic.take_response(back).is_none());
     assert_eq!(classic.heartbeat(&leader, generation), rebalancing_error());
+}
+
+/// A cooperative member restarted before it could rejoin, and the partition that it had to release stayed unassigned.
+#[test]
+fn a_static_member_that_restarts_while_it_releases_a_partition_starts_a_rebalance() {
+    for (of_leader, expects_rebalance) in [(&[0, 1][..], true), (&[0, 1, 2], false)] {
+        let (mut classic, [leader, member], generation) = two_static_members();
+        let owning = protocols(&["range"], &subscription_owning(&["a"], &[("a", &[2, 3])]));
+        classic.join(JoinGroup { member: member.clone(), protocols: owning, ..static_join("i1") });
+        classic.join_now(JoinGroup { member: leader.clone(), ..static_join("i0") });
+        let assignments =
+            vec![(leader.clone(), assignment(&[("a", of_leader)])), (member, assignment(&[("a", &[3])]))];
+        classic.send(ClassicRequest::Sync(sync_group(&leader, generation + 1, assignments)));
+        classic.join(static_join("i1"));
+        assert_eq!(classic.heartbeat(&leader, generation + 1) == rebalancing_error(), expects_rebalance);
+    }
 }
 
 #[test]
