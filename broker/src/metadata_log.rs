@@ -35,6 +35,8 @@ pub trait Metadata: std::fmt::Debug + Send + Sync + 'static {
 #[derive(Debug)]
 pub(crate) struct ProposalThrottle {
     permits: Semaphore,
+    /// For permissions, users and quotas: an operator who stops a tenant must not wait behind that tenant's topics.
+    access_permits: Semaphore,
     wait_max: Duration,
 }
 
@@ -42,7 +44,11 @@ impl ProposalThrottle {
     /// A proposal fails after waiting `wait_max` for a permit. Without a controller each permit is held until
     /// its proposal times out, so the queue would otherwise grow for as long as clients retry.
     pub(crate) fn new(wait_max: Duration) -> ProposalThrottle {
-        ProposalThrottle { permits: Semaphore::new(limits::TOPIC_PROPOSALS_AT_ONCE), wait_max }
+        ProposalThrottle {
+            permits: Semaphore::new(limits::TOPIC_PROPOSALS_AT_ONCE),
+            access_permits: Semaphore::new(limits::ACCESS_PROPOSALS_AT_ONCE),
+            wait_max,
+        }
     }
 
     /// Waits for a permit, and then calls [`Metadata::propose`].
@@ -52,7 +58,15 @@ impl ProposalThrottle {
         request: Request,
     ) -> Result<Response, ProposeError> {
         let weight = if metadata.quorum().is_leader() { 1 } else { limits::FORWARDED_PROPOSAL_WEIGHT };
-        let Ok(_permit) = timeout(self.wait_max, self.permits.acquire_many(weight)).await else {
+        let permits = match request {
+            Request::AddAcl(_)
+            | Request::RemoveAcl(_)
+            | Request::ChangeAcls(_)
+            | Request::ChangeQuotas(_)
+            | Request::Login(_) => &self.access_permits,
+            _ => &self.permits,
+        };
+        let Ok(_permit) = timeout(self.wait_max, permits.acquire_many(weight)).await else {
             return Err(ProposeError::Unavailable {
                 what: "earlier changes still wait for the controller".to_owned(),
             });
@@ -163,6 +177,9 @@ mod tests {
             let mut all: Vec<_> = (0..100).map(propose).collect();
             assert!(all.iter_mut().all(|proposal| unconstrained(proposal).now_or_never().is_none()));
             assert_eq!(metadata.1.load(Ordering::Relaxed), expected);
+            let quotas = throttle.propose(&metadata, Request::ChangeQuotas(Vec::new()));
+            assert!(unconstrained(quotas).now_or_never().is_none());
+            assert_eq!(metadata.1.load(Ordering::Relaxed), expected + 1, "quotas do not wait behind topics");
         }
     }
 

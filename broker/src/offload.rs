@@ -19,7 +19,7 @@ pub(crate) async fn offload<F: Future>(threads: Option<&Account>, mut work: Pin<
     let can_hand_over = |_: &_| Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread;
     let Some(threads) = threads.filter(can_hand_over) else { return work.await };
     loop {
-        let thread = threads.reserve(1).await;
+        let thread = threads.reserve_briefly().await;
         let polled = poll_fn(|context| Poll::Ready(block_in_place(|| work.as_mut().poll(context)))).await;
         drop(thread);
         match polled {

@@ -325,7 +325,9 @@ pub const METADATA_QUEUE_REQUESTS: usize = 256;
 /// Concurrent topic changes that the active controller's broker proposes for its clients; also the limit for
 /// reports of opened or removed topics. Further ones wait in order.
 pub const TOPIC_PROPOSALS_AT_ONCE: usize = 64;
-/// A proposal forwarded to the controller counts this many times against [`TOPIC_PROPOSALS_AT_ONCE`], because it also uses a stream.
+/// Concurrent changes of permissions, users and quotas, which have a queue of their own.
+pub const ACCESS_PROPOSALS_AT_ONCE: usize = 12;
+/// A proposal forwarded to the controller counts this many times against those limits, because it also uses a stream.
 pub const FORWARDED_PROPOSAL_WEIGHT: u32 = 3;
 /// Largest metadata snapshot that is read (bytes). A partition takes about 50.
 pub const METADATA_SNAPSHOT_BYTES_MAX: usize = 256 * 1024 * 1024;
@@ -664,10 +666,11 @@ const _: () = {
     assert!((ACLS_MAX + QUOTA_ENTITIES_MAX) * acl_bytes + USERS_MAX * 1024 < METADATA_SNAPSHOT_BYTES_MAX);
     // The status of a certificate authority's rotation can name every user, and must fit one response.
     assert!(USERS_MAX * (USER_NAME_BYTES_MAX + 8) < RPC_BYTES_MAX);
-    // Topic proposals must leave room for heartbeats and ISR changes, which use the same connection and the same queue.
-    let forwarded = 2 * TOPIC_PROPOSALS_AT_ONCE / FORWARDED_PROPOSAL_WEIGHT as usize;
+    // These proposals must leave room for heartbeats and ISR changes, which use the same connection and the same queue.
+    let proposals = 2 * TOPIC_PROPOSALS_AT_ONCE + ACCESS_PROPOSALS_AT_ONCE;
+    let forwarded = proposals / FORWARDED_PROPOSAL_WEIGHT as usize;
     assert!(forwarded < PEER_REQUESTS_MAX as usize);
-    assert!(2 * TOPIC_PROPOSALS_AT_ONCE + (CONTROLLERS_MAX - 1) * forwarded < METADATA_QUEUE_REQUESTS);
+    assert!(proposals + (CONTROLLERS_MAX - 1) * forwarded < METADATA_QUEUE_REQUESTS);
     assert!(BATCH_BYTES_MAX < INPUT_LINE_BYTES_MAX && INPUT_LINE_BYTES_MAX <= INPUT_BYTES_AHEAD);
     assert!(INPUT_BYTES_AHEAD <= u32::MAX as usize);
     assert!(TOPIC_PARTITIONS_MAX as usize <= RPC_REQUEST_ITEMS_MAX);

@@ -14,7 +14,7 @@ use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use tokio::sync::oneshot;
+use tokio::sync::{Semaphore, oneshot};
 
 pub(crate) use pace::{StallDetector, Stalled};
 pub(crate) use upload::{Upload, UploadError};
@@ -24,6 +24,8 @@ const WHOLE_UPLOADS_DIVISOR: usize = 8;
 /// Uploads reserve step by step while together they hold at most the budget divided by this. Beyond that, an
 /// upload waits for all its remaining memory at once, so that partial uploads cannot deadlock.
 const STEPWISE_UPLOADS_DIVISOR: usize = 4;
+/// The waiters of one user that [`Account::reserve_briefly`] lets into the queue, which every release scans.
+const BRIEF_WAITERS_PER_USER: usize = 64;
 
 /// One shared resource. No single reservation may exceed half of it.
 #[derive(Debug)]
@@ -52,8 +54,14 @@ pub(crate) struct Reservation {
 #[derive(Debug)]
 struct Balance {
     budget: Arc<Budget>,
-    of_user: Arc<AtomicUsize>,
+    user: Arc<UserBalance>,
     of_connection: AtomicUsize,
+}
+
+#[derive(Debug)]
+struct UserBalance {
+    held: AtomicUsize,
+    brief_waiters: Semaphore,
 }
 
 #[derive(Debug, Default)]
@@ -61,7 +69,7 @@ struct State {
     used: usize,
     /// The part of `used` that is reserved for messages that are still arriving.
     uploading: usize,
-    users: HashMap<String, Arc<AtomicUsize>>,
+    users: HashMap<String, Arc<UserBalance>>,
     queue: VecDeque<Waiter>,
     tickets: u64,
     /// Whether a waiter is blocked by more than its own connection.
@@ -93,15 +101,19 @@ impl Budget {
     /// Opens an account for a new connection. Before a login, `user` is the client's address.
     pub(crate) fn open_account(self: &Arc<Budget>, user: &str) -> Account {
         let users = &mut self.lock_state().users;
-        let of_user = users.get(user).cloned().unwrap_or_else(|| {
+        let user = users.get(user).cloned().unwrap_or_else(|| {
             // Users without a connection are removed only from a full map, so that a login does not cost the number of users.
             if users.len() == users.capacity() {
                 users.retain(|_, held| Arc::strong_count(held) > 1);
                 users.reserve(users.len());
             }
-            Arc::clone(users.entry(user.to_owned()).or_default())
+            let balance = UserBalance {
+                held: AtomicUsize::new(0),
+                brief_waiters: Semaphore::new(BRIEF_WAITERS_PER_USER),
+            };
+            Arc::clone(users.entry(user.to_owned()).or_insert(Arc::new(balance)))
         });
-        Account(Arc::new(Balance { budget: Arc::clone(self), of_user, of_connection: AtomicUsize::new(0) }))
+        Account(Arc::new(Balance { budget: Arc::clone(self), user, of_connection: AtomicUsize::new(0) }))
     }
 
     pub(crate) fn size(&self) -> usize {
@@ -127,6 +139,13 @@ impl Account {
         let mut held = Reservation::empty(self, false);
         held.reserve_more(amount.min(self.0.budget.size.div_ceil(2)), None).await;
         held
+    }
+
+    /// Waits for one unit of a resource that is never held while waiting, such as a thread. The cost does not grow with the
+    /// number of the user's waiters, so that thousands of its clients can reconnect at once.
+    pub(crate) async fn reserve_briefly(&self) -> Reservation {
+        let _permit = self.0.user.brief_waiters.acquire().await;
+        self.reserve(1).await
     }
 
     /// Reserves `amount` if that is possible without waiting, and returns `None` otherwise.
@@ -198,7 +217,7 @@ impl Drop for Reservation {
         }
         state.used -= self.amount;
         state.uploading -= if self.is_upload { self.amount } else { 0 };
-        balance.of_user.fetch_sub(self.amount, Relaxed);
+        balance.user.held.fetch_sub(self.amount, Relaxed);
         balance.of_connection.fetch_sub(self.amount, Relaxed);
         state.grant_waiters();
     }
@@ -215,7 +234,7 @@ impl State {
     }
 
     fn fits(&self, balance: &Balance, amount: usize) -> bool {
-        let of_user = balance.of_user.load(Relaxed);
+        let of_user = balance.user.held.load(Relaxed);
         let left_by_others = balance.budget.size - (self.used - of_user);
         of_user + amount <= left_by_others - left_by_others / 4
     }
@@ -223,7 +242,7 @@ impl State {
     fn add_usage(&mut self, balance: &Balance, amount: usize, is_upload: bool) {
         self.used += amount;
         self.uploading += if is_upload { amount } else { 0 };
-        balance.of_user.fetch_add(amount, Relaxed);
+        balance.user.held.fetch_add(amount, Relaxed);
         balance.of_connection.fetch_add(amount, Relaxed);
     }
 
@@ -235,7 +254,7 @@ impl State {
         let mut full = HashSet::new();
         let mut at = 0;
         while let Some(Waiter { account, want, .. }) = self.queue.get(at) {
-            let (amount, of_user) = (self.next_grant(&account.0, *want), account.0.of_user.load(Relaxed));
+            let (amount, of_user) = (self.next_grant(&account.0, *want), account.0.user.held.load(Relaxed));
             // An upload that has started does not wait behind its connection's waiter, which may need its memory.
             let is_behind = want.held == 0 && full.contains(&Arc::as_ptr(&account.0));
             if is_behind || blocked_at.is_some_and(|held| held <= of_user) {

@@ -191,3 +191,16 @@ fn backlog_on_a_small_budget_does_not_delay_other_clients() {
     let _backlog: Vec<_> = connections.iter().map(|account| pending_reservation(account, 1)).collect();
     assert!(checks.open_account("127.0.0.1").try_reserve(1).is_some());
 }
+
+#[test]
+fn brief_waiters_of_a_user_keep_the_queue_short_and_are_all_served() {
+    let budget = Budget::new(4, 1);
+    let held = exhaust_budget(&budget, "a", 1);
+    let accounts = Vec::from_iter((0..1000).map(|_| budget.open_account("a")));
+    let mut waiters = Vec::from_iter(accounts.iter().map(|account| Box::pin(account.reserve_briefly())));
+    assert!(waiters.iter_mut().all(|waiter| waiter.now_or_never().is_none()));
+    assert_eq!(budget.lock_state().queue.len(), BRIEF_WAITERS_PER_USER);
+    assert!(budget.open_account("b").reserve_briefly().now_or_never().is_some());
+    drop(held);
+    assert!(waiters.into_iter().all(|waiter| waiter.now_or_never().is_some()));
+}
