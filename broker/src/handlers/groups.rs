@@ -274,7 +274,12 @@ async fn prepare_negative_offsets(caller: &Caller, commit: &mut Commit) -> Resul
     if !commit.offsets.iter().any(|it| is_negative(it.change)) || caller.image().is_enabled(feature) {
         return Ok(());
     }
-    if caller.image().supports(feature) {
+    // A removed offset reads back as −1 without metadata, so such a commit need not prevent a rollback.
+    let needs_level = commit.offsets.iter().any(|it| match it.change {
+        OffsetChange::SetNegative(offset) => offset != -1 || !it.metadata.is_empty(),
+        _ => false,
+    });
+    if needs_level && caller.image().supports(feature) {
         // Boxed, to keep the future of every other request small.
         match Box::pin(audit::propose(caller, controller::Request::enable_feature(feature))).await {
             Ok(_) => return Ok(()),
