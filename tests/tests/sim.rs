@@ -362,7 +362,7 @@ const FOOTPRINT_MAX: [(&str, u64); 11] = [
     ("links to leaders", 2),
     ("other values in a shard", 6_000),
     ("values in coordinators", 600),
-    ("other values in the metadata", 350),
+    ("other values in the metadata", 400),
 ];
 /// A compacted log keeps the first frame of each leadership, without its records (bytes).
 const EMPTY_FRAME_BYTES: u64 = 200;

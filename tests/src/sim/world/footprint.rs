@@ -25,7 +25,12 @@ impl World {
         };
         let removed = u64::from(self.options.brokers) - self.image().brokers().len() as u64;
         note("ids of removed brokers", removed);
-        note("other values in the metadata", count_debug_values(&format!("{:?}", self.image())) - removed);
+        // The indexes by id and by name share each topic, but both print it.
+        let shared: u64 = self.image().topics().map(|topic| count_debug_values(&format!("{topic:?}"))).sum();
+        note(
+            "other values in the metadata",
+            count_debug_values(&format!("{:?}", self.image())) - shared - removed,
+        );
         for broker in self.brokers.values() {
             let running = broker.running.as_ref().expect("the cluster is whole");
             let (names, bytes) = count_files_and_bytes(&broker.disk, Path::new(TOPICS_DIR));
