@@ -77,6 +77,11 @@ impl Retry {
         due
     }
 
+    /// Returns the number of failures since the last success.
+    pub(crate) fn failures(&self) -> u32 {
+        self.failures
+    }
+
     pub(crate) fn succeeded(&mut self) {
         self.failures = 0;
         self.due = None;

@@ -36,6 +36,10 @@ const IDLE_STREAM_TIME_MAX: Duration = Duration::from_secs(60);
 /// Longest pause while a partition waits for a leader.
 const LEADERLESS_PAUSE_MAX: Duration = Duration::from_millis(200);
 
+/// An unreachable leader is replaced within seconds, so this many attempts also have short pauses. They only refresh the metadata:
+/// new connections to that broker have a backoff of their own.
+const FAILOVER_ATTEMPTS: u32 = 16;
+
 #[derive(Debug)]
 pub(super) struct ReadyBatch {
     pub bytes: Bytes,
@@ -472,7 +476,11 @@ impl Pipeline {
 
     fn back_off(&mut self, now: Instant) {
         let due = self.retry.failed(now);
-        let until = match self.last_failure.as_ref().is_some_and(is_leadership_error) {
+        let awaits_leader = |error: &Error| {
+            is_leadership_error(error)
+                || (error.code().is_none() && self.retry.failures() <= FAILOVER_ATTEMPTS)
+        };
+        let until = match self.last_failure.as_ref().is_some_and(awaits_leader) {
             true => due.min(now + LEADERLESS_PAUSE_MAX),
             false => due,
         };

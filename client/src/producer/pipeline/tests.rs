@@ -327,6 +327,20 @@ fn leaderless_backoff_is_capped() {
     }
 }
 
+/// A producer slept for 1.5 s after its partition had a new leader.
+#[test]
+fn backoff_from_an_unreachable_leader_is_capped_while_a_failover_is_likely() {
+    let mut script = PipelineFixture::new(Acks::All);
+    script.step(Input::Records);
+    for attempt in 1..=FAILOVER_ATTEMPTS + 1 {
+        script.step(Input::Refused(connection_lost_error()));
+        script.send("a");
+        let due = script.pipeline.deadline().expect("a pause");
+        assert_eq!(due <= script.now + LEADERLESS_PAUSE_MAX, attempt <= FAILOVER_ATTEMPTS);
+        script.wait_for_deadline();
+    }
+}
+
 #[test]
 fn batches_are_written_up_to_the_window_and_acknowledged_in_order() {
     let mut script = PipelineFixture::new(Acks::All);
