@@ -10,7 +10,7 @@ pub mod rebalance;
 pub mod recover;
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
 use quire_broker::ClientCredentials;
@@ -144,7 +144,7 @@ async fn create_join_token(client: &Client, args: &TokenArgs) -> Result<(), Fail
 }
 
 async fn write_profile(choice: &ClusterChoice, data: &Path, args: &ProfileArgs) -> Result<(), Failure> {
-    let profile = with_new_certificate(read_profile(data)?, data);
+    let profile = with_new_certificate(read_profile(data).await?, data);
     let profile = match args.address.as_ref().or(choice.broker_address.as_ref()) {
         Some(address) => profile.at(format!("quire://{}", address.trim_start_matches("quire://"))),
         None => profile,
@@ -236,8 +236,13 @@ fn with_new_certificate(profile: Profile, data: &Path) -> Profile {
     }
 }
 
-fn read_profile(data: &Path) -> Result<Profile, Failure> {
+async fn read_profile(data: &Path) -> Result<Profile, Failure> {
     let file = data.join(CLIENT_PROFILE);
+    // A new broker reports that it is ready a moment before it writes the file.
+    let deadline = Instant::now() + Duration::from_secs(3);
+    while !file.exists() && !embedded::is_new_data_dir(data) && Instant::now() < deadline {
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
     if file.exists() {
         return Ok(Profile::load_file(&file)?);
     }
