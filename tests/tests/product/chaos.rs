@@ -541,7 +541,20 @@ async fn slow_disk() -> Result<()> {
     trial.start_fault("syncs of broker 3 take 7 s");
     trial.node(slow)?.terminate().await?;
     let inject = "inject=fdatasync:delay_exit=7s";
-    let strace = ["strace", "-D", "-f", "-qq", "-o", "/dev/null", "-e", "trace=fdatasync", "-e", inject];
+    // Without the seccomp filter, strace stops the broker at every system call, and the test measures strace.
+    let strace = [
+        "strace",
+        "--seccomp-bpf",
+        "-D",
+        "-f",
+        "-qq",
+        "-o",
+        "/dev/null",
+        "-e",
+        "trace=fdatasync",
+        "-e",
+        inject,
+    ];
     trial.node(slow)?.set_wrapper(strace.map(str::to_owned).into());
     trial.node(slow)?.start()?;
     trial.wait_for_writes().await?;
