@@ -56,6 +56,8 @@ struct Balance {
     budget: Arc<Budget>,
     user: Arc<UserBalance>,
     of_connection: AtomicUsize,
+    /// Keeps one connection from taking all of its user's places in the queue.
+    brief_waiter: Semaphore,
 }
 
 #[derive(Debug)]
@@ -113,7 +115,12 @@ impl Budget {
             };
             Arc::clone(users.entry(user.to_owned()).or_insert(Arc::new(balance)))
         });
-        Account(Arc::new(Balance { budget: Arc::clone(self), user, of_connection: AtomicUsize::new(0) }))
+        Account(Arc::new(Balance {
+            budget: Arc::clone(self),
+            user,
+            of_connection: AtomicUsize::new(0),
+            brief_waiter: Semaphore::new(1),
+        }))
     }
 
     pub(crate) fn size(&self) -> usize {
@@ -144,7 +151,7 @@ impl Account {
     /// Waits for one unit of a resource that is never held while waiting, such as a thread. The cost does not grow with the
     /// number of the user's waiters, so that thousands of its clients can reconnect at once.
     pub(crate) async fn reserve_briefly(&self) -> Reservation {
-        let _permit = self.0.user.brief_waiters.acquire().await;
+        let _permits = (self.0.brief_waiter.acquire().await, self.0.user.brief_waiters.acquire().await);
         self.reserve(1).await
     }
 

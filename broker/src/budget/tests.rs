@@ -204,3 +204,14 @@ fn brief_waiters_of_a_user_keep_the_queue_short_and_are_all_served() {
     drop(held);
     assert!(waiters.into_iter().all(|waiter| waiter.now_or_never().is_some()));
 }
+
+#[test]
+fn brief_waiters_of_a_full_connection_do_not_delay_its_user() {
+    let budget = Budget::new(4, 1);
+    let account = budget.open_account("a");
+    let _held = account.try_reserve(1);
+    let mut waiters =
+        Vec::from_iter((0..BRIEF_WAITERS_PER_USER).map(|_| Box::pin(account.reserve_briefly())));
+    assert!(waiters.iter_mut().all(|waiter| waiter.now_or_never().is_none()));
+    assert!(budget.open_account("a").reserve_briefly().now_or_never().is_some());
+}
