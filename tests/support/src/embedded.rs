@@ -56,7 +56,8 @@ pub async fn start_when_free<F: Future<Output = Result<Broker, StartError>>>(
     start: impl Fn() -> F,
 ) -> Result<Broker> {
     // Tests spawn this future, and the compiler cannot prove that the future of `wait_until` is `Send`.
-    let deadline = Instant::now() + TIMEOUT;
+    // The time is shorter than the idle timeouts, so a socket that only they release fails the test.
+    let deadline = Instant::now() + Duration::from_secs(8);
     loop {
         match start().await {
             Err(StartError::Listen { source, .. })

@@ -68,9 +68,13 @@ fn pace_follows_timestamps_speed_and_max_gap() {
     for (flags, records, least_ms) in
         [("--flat-out", 3, 0), ("-n 2", 2, 2000), ("--speed 7200", 3, 500), ("--max-gap 150ms", 3, 300)]
     {
-        let start = Instant::now();
-        assert_eq!(dev.home.stdout(&words(&format!("replay t {flags}"))), "v\n".repeat(records));
-        assert!(start.elapsed() >= Duration::from_millis(least_ms), "{flags}");
+        let excess = || {
+            let start = Instant::now();
+            assert_eq!(dev.home.stdout(&words(&format!("replay t {flags}"))), "v\n".repeat(records));
+            start.elapsed().checked_sub(Duration::from_millis(least_ms)).expect(flags)
+        };
+        // Uses the fastest run, to tolerate a busy machine.
+        assert!((0..5).any(|_| excess() < Duration::from_secs(2)), "{flags}");
     }
 }
 
