@@ -26,7 +26,7 @@ pub struct ClientConfig {
     /// leaves room to resend it.
     pub idle_timeout: Duration,
     /// Backoff between attempts to connect or reopen a stream. During a pause, further attempts to reach the
-    /// same broker fail at once.
+    /// same broker fail at once. During a failover, a producer looks for the new leader at least every 200 ms.
     pub backoff: Backoff,
     /// Age at which cached metadata is refreshed. Default 5 min.
     pub metadata_age_max: Duration,

@@ -137,7 +137,7 @@ pub async fn run(choice: &ClusterChoice, command: &BenchCommand) -> Result<Exit,
     let shown = session.print_results(plans.len());
     if cfg!(debug_assertions) && outcome.is_ok() {
         output::note(
-            "this binary is not optimized, so its figures are too low: use 'cargo install' or 'cargo run --release'",
+            "this binary is not optimized, so its figures are too low: use 'cargo install' or 'cargo run --release -p quire'",
         );
     }
     let explain = |failure| if args.cluster { connect::with_profile_hint(choice, failure) } else { failure };
