@@ -1,0 +1,1 @@
+//! Decodes and encodes keys and values with Avro, Protobuf and JSON schemas.
