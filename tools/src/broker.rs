@@ -305,13 +305,13 @@ impl LocalProfile {
 
 /// Prints the broker's id and address. For a new cluster, saves a join token and prints the join command.
 async fn print_ready(args: &BrokerArgs, broker: &Broker, data: &Path, address: &str) -> Result<(), Failure> {
-    let id = broker.id();
+    let (id, served) = (broker.id(), describe_listener(broker.address(), address));
     if !args.init && args.members.len() < 2 && broker.client_addresses().now().len() < 2 {
-        output::note(&format!("standalone broker {id} serves clients on {address}"));
+        output::note(&format!("standalone broker {id} serves clients on {served}"));
         output::note(&format!("clients: quire cluster profile --data {}", data.display()));
         return Ok(());
     }
-    output::note(&format!("broker {id} of cluster {} serves clients on {address}", broker.cluster_id()));
+    output::note(&format!("broker {id} of cluster {} serves clients on {served}", broker.cluster_id()));
     if !args.init {
         return Ok(());
     }
@@ -337,6 +337,15 @@ async fn print_ready(args: &BrokerArgs, broker: &Broker, data: &Path, address: &
     Ok(())
 }
 
+/// Adds the listener's address if it is not the one that clients are given, because it decides who can connect.
+fn describe_listener(listener: SocketAddr, address: &str) -> String {
+    match listener.ip().is_unspecified() {
+        true => format!("{address}, and listens on every network interface ({listener})"),
+        false if listener.to_string() == address => address.to_owned(),
+        false => format!("{address}, and listens on {listener}"),
+    }
+}
+
 /// Notifies systemd, if present. A failure is only logged.
 fn notify_systemd(states: &[NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(states) {
@@ -360,6 +369,20 @@ mod tests {
         let line = ["broker", "--config"].map(Into::into).into_iter().chain([file.into_os_string()]);
         let args = <Wrapper as clap::Parser>::parse_from(line.chain(flags.iter().map(Into::into))).args;
         (dir, args)
+    }
+
+    #[test]
+    fn the_ready_line_names_a_listener_that_differs_from_the_clients_address() {
+        for (listener, address, added) in [
+            ("127.0.0.1:1", "127.0.0.1:1", ""),
+            ("0.0.0.0:1", "127.0.0.1:1", ", and listens on every network interface (0.0.0.0:1)"),
+            ("127.0.0.1:1", "example.com:2", ", and listens on 127.0.0.1:1"),
+        ] {
+            assert_eq!(
+                describe_listener(listener.parse().expect("an address"), address),
+                format!("{address}{added}")
+            );
+        }
     }
 
     #[test]
