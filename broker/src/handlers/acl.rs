@@ -97,6 +97,7 @@ pub(crate) fn list_to_change(caller: &Caller) -> Result<Arc<Acls>> {
 }
 
 /// Returns whether a principal may perform an operation, and why. Every client may ask about itself.
+/// Without an address, the operation must be allowed from every host.
 pub(crate) fn check(
     caller: &Caller,
     principal: &str,
@@ -116,7 +117,27 @@ pub(crate) fn check(
     let requester =
         Requester { principal, host: host.or((principal == caller.principal).then_some(caller.host)) };
     let found = image.acls().authorize(requester, operation, resource);
+    if found.is_allowed() && requester.host.is_none() {
+        for host in hosts_with_denials(image.acls(), principal) {
+            let requester = Requester { principal, host: Some(host) };
+            let found = image.acls().authorize(requester, operation, resource);
+            if !found.is_allowed() {
+                let reason = access::explain(&image, requester, operation, resource, found);
+                return Ok((false, format!("it depends on --host, and is denied if {reason}")));
+            }
+        }
+    }
     Ok((found.is_allowed(), access::explain(&image, requester, operation, resource, found)))
+}
+
+/// Returns one address of each host or subnet that has a denial for this principal.
+fn hosts_with_denials(acls: &Acls, principal: &str) -> BTreeSet<IpAddr> {
+    let entries =
+        [principal, AclBinding::WILDCARD].into_iter().flat_map(|name| acls.bindings_from(Some(name), None));
+    entries
+        .filter(|entry| entry.is_denial())
+        .filter_map(|entry| entry.host.split(['/', '%']).next()?.parse().ok())
+        .collect()
 }
 
 pub(crate) fn check_may_change(caller: &Caller) -> Result<()> {

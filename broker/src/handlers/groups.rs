@@ -111,6 +111,17 @@ pub(crate) fn partition_of(caller: &Caller, group: &str) -> Result<TopicPartitio
     caller.context.features.coordinators.locate(group).map(|place| place.partition)
 }
 
+/// Authorizes the operation for which a client looks for the coordinator, so that a refusal advises no wider permission.
+pub(crate) fn check_intent(caller: &Caller, operation: Operation, group: &str) -> Result<()> {
+    let action = match operation {
+        Operation::Describe => GroupAction::Describe,
+        Operation::Alter => GroupAction::Reset,
+        Operation::Delete => GroupAction::Delete,
+        _ => return Ok(()),
+    };
+    AuthorizedGroup::open(caller, action, group).map(drop)
+}
+
 /// Finds a group's coordinator. The first call creates the internal offsets topic.
 pub(crate) async fn coordinator_of(caller: &Caller, group: &str) -> Result<CoordinatorLocation> {
     AuthorizedGroup::open(caller, GroupAction::Locate, group)?;

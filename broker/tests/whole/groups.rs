@@ -146,7 +146,7 @@ async fn start_with_anonymous() -> Result<(Broker, tempfile::TempDir, RawClient,
 }
 
 fn find_coordinator_request(group: &str) -> request::Body {
-    request::Body::FindCoordinator(FindCoordinatorRequest { group: group.into() })
+    request::Body::FindCoordinator(FindCoordinatorRequest { group: group.into(), operation: 0 })
 }
 
 /// Grants the anonymous client a permission on a prefix, or revokes it.

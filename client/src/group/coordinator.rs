@@ -3,6 +3,7 @@
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
+use quire_protocol::acl::Operation;
 use quire_protocol::rpc::control::{self, request, response};
 use quire_protocol::transaction::TransactionErrorKind;
 use quire_protocol::{BrokerId, ErrorCode};
@@ -83,7 +84,7 @@ impl Coordinator {
         let known = *lock(&self.known);
         let broker = match known {
             Some(broker) => broker,
-            None => self.find().await?,
+            None => self.find(&body).await?,
         };
         let metadata = self.client.metadata();
         let response = tokio::select! {
@@ -135,11 +136,20 @@ impl Coordinator {
     }
 
     /// Looks up the coordinator at any broker. The caller retries after an error.
-    async fn find(&self) -> Result<BrokerId, Error> {
+    async fn find(&self, next: &request::Body) -> Result<BrokerId, Error> {
         let key = self.key.clone();
         let body = match self.kind {
             CoordinatorKind::Group => {
-                request::Body::FindCoordinator(control::FindCoordinatorRequest { group: key })
+                let operation = match next {
+                    request::Body::DescribeGroup(_) => Operation::Describe.code(),
+                    request::Body::ResetOffsets(_) => Operation::Alter.code(),
+                    request::Body::DeleteGroup(_) => Operation::Delete.code(),
+                    _ => 0,
+                };
+                request::Body::FindCoordinator(control::FindCoordinatorRequest {
+                    group: key,
+                    operation: operation.into(),
+                })
             }
             CoordinatorKind::Transaction { may_enable } => {
                 request::Body::FindTransactionCoordinator(control::FindTransactionCoordinatorRequest {

@@ -38,7 +38,7 @@ pub struct CheckArgs {
     /// With the cluster [default for 'administer' and 'view']
     #[arg(long, group = "resource")]
     cluster: bool,
-    /// For a client with this IP address [default: your own if you check yourself, otherwise none]
+    /// For a client with this IP address [default: your own if you check yourself, otherwise every address]
     #[arg(long, value_name = "ADDRESS")]
     host: Option<IpAddr>,
     #[command(flatten)]

@@ -51,6 +51,15 @@ fn a_member_reads_in_its_group_but_neither_resets_nor_deletes_it() {
     let refused = home.expect_failure(&words(&reset), 4);
     assert!(refused.contains("quire acl remove billing alter --group bill --deny"), "{refused}");
     home.expect_failure(&words(&format!("group delete bill {billing}")), 4);
+    for (command, advised) in
+        [("group describe", "describe"), ("consume flights --no-follow --group", "member")]
+    {
+        let refused = home.expect_failure(&words(&format!("{command} other {billing}")), 4);
+        assert!(
+            refused.contains(&format!("quire acl add billing {advised} --exact-group other")),
+            "{refused}"
+        );
+    }
     home.output(&words("acl check billing reset --group bill"), 1);
     home.stdout(&words("acl remove billing reset --group bill --deny"));
     home.stdout(&words(&reset));
@@ -141,6 +150,12 @@ fn a_permission_for_a_host_applies_only_there_and_a_denial_outlives_its_user() {
     assert_eq!(consumer.end().status.code(), Some(4));
 
     run("acl add other consume");
+    run("acl add other consume --topic flights --host 127.1.0.0/16 --deny");
+    let (reason, _) = home.output(&words("acl check other consume --topic flights"), 1);
+    assert!(reason.ends_with("remove other read --topic flights --host 127.1.0.0/16 --deny\n"), "{reason}");
+    run("acl check other consume --topic flights --host 127.2.0.1");
+    run("acl check other consume --topic trains");
+
     assert!(home.output(&words("user delete billing --yes"), 0).1.contains("its denials stay"));
     let listed = home.json(&words("acl list --principal billing --json"));
     assert_eq!(

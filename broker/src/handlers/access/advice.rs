@@ -38,7 +38,8 @@ pub(in crate::handlers) fn explain(
     };
     match requester.host {
         _ if !image.acls().depends_on_host(principal) => advice,
-        None => format!("entries for hosts count only with --host; {advice}"),
+        None if found.is_allowed() => advice,
+        None => format!("grants for hosts count only with --host; {advice}"),
         Some(host) => format!("the client's address is {}; {advice}", host.to_canonical()),
     }
 }

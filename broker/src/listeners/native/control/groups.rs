@@ -12,6 +12,7 @@ use quire_engine::group::request::{
     Commit, CommitOutcome, FetchOffsets, Heartbeat, MemberRef, OffsetChange, OffsetToCommit, ResetOffsets,
 };
 use quire_engine::group::{Assignor, Generation, Partitions, RemovalReason};
+use quire_protocol::acl::{self, Operation};
 use quire_protocol::rpc::control;
 use quire_protocol::{
     ErrorCode, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition, limits,
@@ -28,6 +29,9 @@ pub(super) async fn find_coordinator(
     caller: &Caller,
     request: control::FindCoordinatorRequest,
 ) -> Result<control::FindCoordinatorResponse> {
+    if let Ok(operation) = acl::decode(request.operation, Operation::from_code) {
+        groups::check_intent(caller, operation, &request.group)?;
+    }
     Ok(encode_coordinator(&groups::coordinator_of(caller, &request.group).await?))
 }
 
