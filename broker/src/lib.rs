@@ -77,6 +77,14 @@ mod usage;
 #[global_allocator]
 static ALLOCATOR: cap::Cap<std::alloc::System> = cap::Cap::new(std::alloc::System, usize::MAX);
 
+/// The controller's checks that need no cluster. `quire apply` runs them before its first change.
+#[doc(hidden)]
+pub mod checks {
+    pub use quire_engine::controller::acls::{Acl, Role};
+    pub use quire_engine::controller::quotas::check_change as check_quota;
+    pub use quire_engine::controller::{check_acl, check_acl_binding, check_topic_name, check_user_name};
+}
+
 /// The internals that the simulator drives directly, without threads, network or clock.
 #[doc(hidden)]
 pub mod simulation {

@@ -85,6 +85,8 @@ pub enum Command {
     /// set, list, show, usage, delete: limit users and client ids
     #[command(subcommand)]
     Quota(crate::quota::QuotaCommand),
+    /// set up topics, users, permissions and quotas from a file
+    Apply(crate::apply::ApplyArgs),
     /// who did what: changes, logins and refusals
     Audit(crate::audit::AuditArgs),
     /// client-config, check: connect Kafka's clients

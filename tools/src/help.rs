@@ -28,6 +28,7 @@ const COMMAND_GROUPS: &[(&str, &[&str])] = &[
             "user",
             "acl",
             "quota",
+            "apply",
             "audit",
             "kafka",
             "completions",

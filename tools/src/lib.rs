@@ -16,6 +16,7 @@ pub mod record_input;
 pub mod secret_file;
 
 pub mod acl;
+pub mod apply;
 pub mod audit;
 pub mod broker;
 pub mod cluster;
@@ -86,6 +87,7 @@ async fn dispatch(choice: &ClusterChoice, command: Command) -> Result<Exit, Fail
         Command::Kafka(command) => kafka::run(choice, &command).await,
         Command::Acl(command) => acl::run(choice, &command).await,
         Command::Quota(command) => quota::run(choice, &command).await,
+        Command::Apply(args) => apply::run(choice, &args).await,
         Command::Audit(args) => audit::run(choice, &args).await,
         Command::Topic(command) => topic::run(choice, &command).await,
         Command::Group(command) => group::run(choice, &command).await,

@@ -3,11 +3,39 @@
 use std::time::Duration;
 
 use quire_client::{Error, ErrorCode};
+use quire_command::output;
 use tokio::time::{Instant, sleep};
 
 /// Short, because a listing stays incomplete for as long as a coordinator is down or lacks replicas.
 const RETRY_TIME_MAX: Duration = Duration::from_millis(1500);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+const WAIT_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The time that `--wait` allows, shared by all steps of a command.
+pub(crate) struct Wait {
+    began: Instant,
+    limit: Duration,
+    last_reason: Option<String>,
+}
+
+impl Wait {
+    pub(crate) fn new(limit: Option<Duration>) -> Wait {
+        Wait { began: Instant::now(), limit: limit.unwrap_or_default(), last_reason: None }
+    }
+
+    /// Prints a new reason and sleeps until the next attempt. Returns false at once if the time is up.
+    pub(crate) async fn pause(&mut self, reason: &str) -> bool {
+        if self.began.elapsed() >= self.limit {
+            return false;
+        }
+        if self.last_reason.as_deref() != Some(reason) {
+            output::note(&format!("waiting: {reason}"));
+            self.last_reason = Some(reason.to_owned());
+        }
+        sleep(WAIT_INTERVAL).await;
+        true
+    }
+}
 
 /// Repeats an incomplete listing briefly, and returns the last one. Coordinators load their state after their first use and after a
 /// change of leader, and list nothing until then.

@@ -55,6 +55,16 @@ pub(crate) async fn set_password(caller: &Caller, name: &str, password: String) 
     update_user(caller, name, UserChange::SetPassword(Arc::new(derived)), "password set").await
 }
 
+/// Whether a user has this password for every mechanism. Only a caller that could replace the password may ask.
+pub(crate) async fn is_password(caller: &Caller, name: &str, given: String) -> Result<bool> {
+    access::authorize(caller, Operation::Alter, Resource::Cluster)?;
+    let Some(user) = caller.image().logins().user(name).cloned() else { return Ok(false) };
+    let matches = move |mechanism| {
+        user.credential(mechanism).is_some_and(|known| password::matches(mechanism, known, given.as_bytes()))
+    };
+    Ok(blocking(move || ScramMechanism::ALL.into_iter().all(matches)).await)
+}
+
 /// Sets the credential of one mechanism, and creates the user if it does not exist.
 pub(crate) async fn set_credential(caller: &Caller, name: &str, given: SaltedPassword<'_>) -> Result<()> {
     authorize_credential_change(caller)?;

@@ -2,7 +2,7 @@
 
 use std::num::NonZeroU32;
 
-use aws_lc_rs::{digest, hmac, pbkdf2};
+use aws_lc_rs::{constant_time, digest, hmac, pbkdf2};
 use quire_engine::controller::logins::{Password, ScramCredential, ScramKeys, ScramMechanism};
 
 use crate::random::random;
@@ -51,4 +51,11 @@ pub(crate) fn derive_keys(mechanism: ScramMechanism, salted: &[u8]) -> (hmac::Ta
     let client = hmac::sign(&salted, b"Client Key");
     let stored = digest::digest(algorithm.digest_algorithm(), client.as_ref()).as_ref().to_vec();
     (client, ScramKeys { stored, server: hmac::sign(&salted, b"Server Key").as_ref().to_vec() })
+}
+
+/// Whether a credential was derived from this password. Takes some milliseconds.
+pub(crate) fn matches(mechanism: ScramMechanism, known: &ScramCredential, password: &[u8]) -> bool {
+    let (_, keys) =
+        derive_keys(mechanism, &salt_password(mechanism, password, &known.salt, known.iterations));
+    constant_time::verify_slices_are_equal(&keys.stored, &known.keys.stored).is_ok()
 }

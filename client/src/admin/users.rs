@@ -1,13 +1,14 @@
 //! Users and the certificate authority. Only administrators may manage them.
 
 use aws_lc_rs::signature::{ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair, KeyPair};
-use quire_protocol::Timestamp;
 use quire_protocol::rpc::control::change_user_request::Change;
 use quire_protocol::rpc::control::{self, RotationStep, request, response};
+use quire_protocol::{ErrorCode, Timestamp};
 
 use super::acls::PAGE_ITEMS;
 use super::{Admin, unexpected_response};
 use crate::error::Error;
+use crate::leader_requests::old_broker_error;
 use crate::profile::Profile;
 
 /// A principal that the cluster gave a certificate.
@@ -63,6 +64,26 @@ impl Admin {
     /// If there is no such user, the password is empty, or the request fails.
     pub async fn set_password(&self, name: &str, password: &str) -> Result<(), Error> {
         self.change_user(name, Change::Password(password.to_owned())).await
+    }
+
+    /// Returns whether a user has this password. It is not a login, and ends no connection.
+    ///
+    /// # Errors
+    /// If this client is not an administrator, the broker is too old, or the request fails.
+    pub async fn is_password(&self, name: &str, password: &str) -> Result<bool, Error> {
+        const WHAT: &str = "compare password";
+        let change = Some(Change::ComparePassword(password.to_owned()));
+        let request = request::Body::ChangeUser(control::ChangeUserRequest { name: name.to_owned(), change });
+        let connection = self.client.brokers().any_connection().await?;
+        match connection.rpc(WHAT, request).await {
+            Ok(response::Body::ChangeUser(answer)) => Ok(answer.is_same_password),
+            Ok(_) => Err(unexpected_response(&connection, WHAT)),
+            // An older broker finds no change in the request.
+            Err(error) if error.code() == Some(ErrorCode::InvalidRequest) => {
+                Err(old_broker_error(&connection, "comparison of passwords"))
+            }
+            Err(error) => Err(error),
+        }
     }
 
     /// Makes every profile and the password of a user invalid, and ends its connections. Its permissions stay.

@@ -277,6 +277,11 @@ fn every_command_of_the_permissions_page_works() -> Result<()> {
 }
 
 #[test]
+fn every_command_of_the_apply_page_works() -> Result<()> {
+    run_page_commands("docs/apply.md")
+}
+
+#[test]
 fn every_command_of_the_quotas_page_works() -> Result<()> {
     run_page_commands("docs/quotas.md")
 }

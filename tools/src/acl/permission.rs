@@ -20,44 +20,44 @@ const PREFIX_FLAGS: [&str; 4] = ["prefix", "group", "all_topics", "all_groups"];
 #[derive(Debug, Args)]
 pub struct PermissionArgs {
     /// A user's name, or '*' for all clients, anonymous ones included
-    pub(super) principal: String,
+    pub(crate) principal: String,
     /// The role or operation
-    operation: PermissionOperation,
+    pub(crate) operation: PermissionOperation,
     /// With the topic of exactly this name
     #[arg(long, value_name = "NAME", allow_hyphen_values = true, group = "named", conflicts_with_all = PREFIX_FLAGS)]
-    topic: Option<String>,
+    pub(crate) topic: Option<String>,
     /// With topics whose names begin with this [default: all topics]
     #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
-    prefix: Option<String>,
+    pub(crate) prefix: Option<String>,
     /// With the group of exactly this name
     #[arg(long, value_name = "NAME", allow_hyphen_values = true, group = "named", conflicts_with_all = PREFIX_FLAGS)]
-    exact_group: Option<String>,
+    pub(crate) exact_group: Option<String>,
     /// With groups whose names begin with this [default: all groups]
     #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
-    group: Option<String>,
+    pub(crate) group: Option<String>,
     /// With all topics
     #[arg(long, conflicts_with_all = ["prefix", "group", "all_groups"])]
-    all_topics: bool,
+    pub(crate) all_topics: bool,
     /// With all groups
     #[arg(long, conflicts_with_all = ["prefix", "group"])]
-    all_groups: bool,
+    pub(crate) all_groups: bool,
     /// With the cluster
     #[arg(long, group = "named", conflicts_with_all = PREFIX_FLAGS)]
-    cluster: bool,
+    pub(crate) cluster: bool,
     /// With this transactional id; a final * makes it a prefix, and '*' selects all
     #[arg(long, value_name = "ID", allow_hyphen_values = true, group = "named", conflicts_with_all = PREFIX_FLAGS)]
-    transactional_id: Option<String>,
+    pub(crate) transactional_id: Option<String>,
     /// With another of Kafka's resources, such as delegation-token:NAME; a final * makes the name a prefix
     #[arg(long, value_name = "TYPE:NAME", group = "named", conflicts_with_all = PREFIX_FLAGS)]
-    resource: Option<String>,
+    pub(crate) resource: Option<String>,
     /// Only for clients with this IP address, or in a subnet such as 10.1.0.0/16 [default: all hosts]
     #[arg(long, value_name = "ADDRESS")]
-    host: Option<String>,
+    pub(crate) host: Option<String>,
     /// Deny the operation, whatever other permissions allow
     #[arg(long)]
-    deny: bool,
+    pub(crate) deny: bool,
     #[command(flatten)]
-    pub(super) output: JsonArg,
+    pub(crate) output: JsonArg,
 }
 
 /// A permission in the form in which brokers store it.
@@ -109,7 +109,7 @@ impl Permission {
 
 impl PermissionArgs {
     /// Returns the permission to add.
-    pub(super) fn permission(&self) -> Result<Permission, Failure> {
+    pub(crate) fn permission(&self) -> Result<Permission, Failure> {
         if let Some(role) = self.prefix_role() {
             return self.build_acl(role).map(Permission::Role);
         }

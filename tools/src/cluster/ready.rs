@@ -1,6 +1,6 @@
 //! `quire cluster ready`: paces a rolling restart.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use clap::Args;
 use quire_client::{Client, InSyncCheck};
@@ -10,7 +10,7 @@ use quire_command::flags::JsonArg;
 use quire_command::{connect, output, time};
 use serde_json::json;
 
-const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+use crate::retry::Wait;
 
 /// How long to wait.
 #[derive(Debug, Args)]
@@ -29,7 +29,7 @@ pub struct ReadyArgs {
 }
 
 pub(super) async fn run(choice: &ClusterChoice, args: &ReadyArgs) -> Result<Exit, Failure> {
-    let mut wait = Wait { began: Instant::now(), limit: args.wait.unwrap_or_default(), last_reason: None };
+    let mut wait = Wait::new(args.wait);
     let client = wait_connected(choice, &mut wait).await?;
     let checked = wait_in_sync(&client, &mut wait).await;
     client.close().await;
@@ -49,28 +49,6 @@ pub(super) async fn run(choice: &ClusterChoice, args: &ReadyArgs) -> Result<Exit
         Some(why) => output::print(&format!("no broker may stop yet: {why}\n"))?,
     }
     Ok(exit)
-}
-
-/// The time that `--wait` allows, shared by connecting and checking.
-struct Wait {
-    began: Instant,
-    limit: Duration,
-    last_reason: Option<String>,
-}
-
-impl Wait {
-    /// Prints a new reason and sleeps until the next attempt. Returns false at once if the time is up.
-    async fn pause(&mut self, reason: &str) -> bool {
-        if self.began.elapsed() >= self.limit {
-            return false;
-        }
-        if self.last_reason.as_deref() != Some(reason) {
-            output::note(&format!("waiting: {reason}"));
-            self.last_reason = Some(reason.to_owned());
-        }
-        tokio::time::sleep(CHECK_INTERVAL).await;
-        true
-    }
 }
 
 /// Retries while no broker is reachable, because the brokers may have just been started.

@@ -92,7 +92,7 @@ pub struct ShowArgs {
 
 /// The command line's word for each [`QuotaKind`].
 #[derive(Debug, Clone, Copy, ValueEnum)]
-pub(super) enum Kind {
+pub(crate) enum Kind {
     Produce,
     Consume,
     Connections,
@@ -100,9 +100,9 @@ pub(super) enum Kind {
 }
 
 impl Kind {
-    pub(super) const ALL: [Kind; 4] = [Kind::Produce, Kind::Consume, Kind::Connections, Kind::Partitions];
+    pub(crate) const ALL: [Kind; 4] = [Kind::Produce, Kind::Consume, Kind::Connections, Kind::Partitions];
 
-    pub(super) fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Kind::Produce => "produce",
             Kind::Consume => "consume",
@@ -111,7 +111,14 @@ impl Kind {
         }
     }
 
-    pub(super) fn quota(self) -> QuotaKind {
+    pub(crate) fn parse(self, text: &str) -> Result<u64, &'static str> {
+        match self {
+            Kind::Produce | Kind::Consume => parse_rate(text),
+            Kind::Connections | Kind::Partitions => parse_count(text),
+        }
+    }
+
+    pub(crate) fn quota(self) -> QuotaKind {
         match self {
             Kind::Produce => QuotaKind::ProduceBytes,
             Kind::Consume => QuotaKind::ConsumeBytes,

@@ -1,7 +1,7 @@
 //! `quire quota`: sets, lists and deletes quotas, and shows which apply to a client.
 
 mod args;
-mod notes;
+pub(crate) mod notes;
 mod usage;
 
 use std::collections::BTreeMap;
@@ -16,7 +16,7 @@ use quire_command::flags::JsonArg;
 use quire_command::output::{self, Align, Palette, Table};
 use serde::Serialize;
 
-use args::Kind;
+pub(crate) use args::Kind;
 pub use args::{DeleteArgs, EntityArgs, SetArgs, ShowArgs};
 
 /// What to do with quotas.
@@ -200,7 +200,7 @@ fn format_name(name: Option<&QuotaName>) -> String {
     output::one_line(name.map_or("-", |name| name.as_str().unwrap_or("(default)")))
 }
 
-fn format_limit(kind: Kind, limit: Option<u64>) -> String {
+pub(crate) fn format_limit(kind: Kind, limit: Option<u64>) -> String {
     match (kind, limit) {
         (_, None) => "-".to_owned(),
         (Kind::Produce | Kind::Consume, Some(rate)) => format!("{}/s", output::bytes(rate)),

@@ -5,12 +5,12 @@ use quire_client::quota::{QuotaEntity, QuotaEntry, QuotaName};
 use super::args::Kind;
 
 /// The users that exist without being created.
-const BUILT_IN_USERS: [&str; 2] = ["admin", "anonymous"];
+pub(crate) const BUILT_IN_USERS: [&str; 2] = ["admin", "anonymous"];
 /// A rate below this one probably lacks its unit.
 const USUAL_RATE_MIN: u64 = 1000;
 
 /// Returns a note for each name that probably matches no client. `is_known_user` is `None` if the caller may not list users.
-pub(super) fn about_names(entity: &QuotaEntity, is_known_user: Option<bool>) -> Vec<String> {
+pub(crate) fn about_names(entity: &QuotaEntity, is_known_user: Option<bool>) -> Vec<String> {
     let wildcard = |name: &str, flag: &str| {
         matches!(name, "*" | "<default>")
             .then(|| format!("{name:?} is an ordinary name here; the default is {flag}"))
@@ -33,7 +33,7 @@ pub(super) fn about_names(entity: &QuotaEntity, is_known_user: Option<bool>) -> 
 }
 
 /// Returns a note if a limit that was just set is tiny, or if entries for users take precedence over it.
-pub(super) fn about_limit(
+pub(crate) fn about_limit(
     entity: &QuotaEntity,
     kind: Kind,
     limit: u64,

@@ -207,7 +207,7 @@ async fn set_password(client: &Client, name: &str, password: Password) -> Result
 }
 
 /// Parses `consume:flights`. Rejects a missing prefix, or an empty shell variable would grant every topic.
-fn parse_permission(user: &str, given: &str) -> Result<Permission, Failure> {
+pub(crate) fn parse_permission(user: &str, given: &str) -> Result<Permission, Failure> {
     use PermissionOperation::{Administer, Member, View};
     let refuse = |why: &str| Failure::usage(format!("--may {}: {why}", output::shell_quote(given)));
     let (operation, prefix) = given.split_once(':').unwrap_or((given, ""));

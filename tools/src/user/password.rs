@@ -17,7 +17,7 @@ use rustix::termios::{LocalModes, OptionalActions, SpecialCodeIndex, tcgetattr, 
 use crate::question;
 
 /// A shorter password causes a warning.
-pub(super) const STRONG_CHARS_MIN: usize = 12;
+pub(crate) const STRONG_CHARS_MIN: usize = 12;
 /// A password with fewer distinct characters causes a warning.
 const DISTINCT_CHARS_MIN: usize = 5;
 /// `_POSIX_VDISABLE`, which turns off a special key of a terminal.
@@ -30,14 +30,14 @@ pub(crate) struct Source {
     password_file: Option<PathBuf>,
 }
 
-pub(super) struct Password {
-    pub(super) text: String,
-    pub(super) is_generated: bool,
+pub(crate) struct Password {
+    pub(crate) text: String,
+    pub(crate) is_generated: bool,
 }
 
 impl Password {
     /// Whether it is short, repetitive, or little more than the user's name.
-    pub(super) fn is_weak(&self, user: &str) -> bool {
+    pub(crate) fn is_weak(&self, user: &str) -> bool {
         let rest = self.text.to_lowercase().replacen(&user.to_lowercase(), "?", 1);
         rest.chars().count() < STRONG_CHARS_MIN
             || rest.chars().collect::<BTreeSet<_>>().len() < DISTINCT_CHARS_MIN
@@ -74,7 +74,7 @@ impl Source {
     }
 }
 
-fn read_file(path: &Path) -> io::Result<Vec<u8>> {
+pub(crate) fn read_file(path: &Path) -> io::Result<Vec<u8>> {
     let file: Box<dyn Read> =
         if path == Path::new("-") { Box::new(io::stdin()) } else { Box::new(File::open(path)?) };
     let mut bytes = Vec::new();
@@ -83,7 +83,7 @@ fn read_file(path: &Path) -> io::Result<Vec<u8>> {
 }
 
 /// Validates a password, and strips the byte-order mark and newlines that editors add.
-fn validate_password(given: &[u8]) -> Result<&str, &'static str> {
+pub(crate) fn validate_password(given: &[u8]) -> Result<&str, &'static str> {
     let text = str::from_utf8(given).ok().filter(|text| !text.contains('\0'));
     match text
         .ok_or("the password is not in UTF-8")?

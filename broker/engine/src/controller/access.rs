@@ -22,7 +22,11 @@ pub(super) fn add_acl(image: &Image, acl: Acl) -> Result<Vec<Record>, Refusal> {
     Ok([features::raise_level(image, level)?, vec![Record::AclAdded(acl)]].concat())
 }
 
-fn check_acl(acl: &Acl) -> Result<(), Refusal> {
+/// Validates a role on a prefix.
+///
+/// # Errors
+/// If the principal is invalid, or the prefix could have no effect.
+pub fn check_acl(acl: &Acl) -> Result<(), Refusal> {
     let refuse = |why| Err(Refusal::InvalidAcl { why });
     if acl.principal.is_empty() || acl.principal.len() > limits::PRINCIPAL_BYTES_MAX {
         return refuse("a principal has 1 to 256 bytes");

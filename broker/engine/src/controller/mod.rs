@@ -58,7 +58,7 @@ use quire_protocol::{Timestamp, TopicId, TopicPartition};
 
 use crate::Random;
 use crate::machine::{Decision, ReplicatedMachine};
-pub use access::check_acl_binding;
+pub use access::{check_acl, check_acl_binding};
 pub use features::{Feature, Level};
 pub use image::{Conflict, Image};
 pub use records::Record;
@@ -66,6 +66,7 @@ pub use refusal::Refusal;
 pub use request::{AlterTopic, ChangeInSync, CreateTopic, Reassign, RegisterBroker, Request, Response};
 pub use settings::{ConfigNotes, TopicDefaults};
 pub use topics::check_name as check_topic_name;
+pub use users::check_name as check_user_name;
 
 /// The controller's state: the applied image, and the image once all pending records are committed.
 #[derive(Debug, Clone, Default)]

@@ -149,7 +149,11 @@ fn without_credential(user: User, mechanism: ScramMechanism) -> Result<User> {
     Ok(User { password: (!credentials.is_empty()).then(|| Arc::new(Password(credentials))), ..user })
 }
 
-fn check_name(name: &str) -> Result<()> {
+/// Validates the name of a new user.
+///
+/// # Errors
+/// If the name is invalid or reserved.
+pub fn check_name(name: &str) -> Result<()> {
     let is_valid = name.len() <= limits::USER_NAME_BYTES_MAX
         && name.starts_with(|first: char| first.is_ascii_alphanumeric())
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.@".contains(&byte));

@@ -26,9 +26,13 @@ pub(super) async fn change(caller: &Caller, request: ChangeUserRequest) -> Resul
         Some(Change::Password(password)) => users::set_password(caller, &request.name, password).await?,
         Some(Change::Revoke(true)) => users::revoke(caller, &request.name).await?,
         Some(Change::Delete(true)) => users::delete(caller, &request.name).await?,
+        Some(Change::ComparePassword(password)) => {
+            let is_same_password = users::is_password(caller, &request.name, password).await?;
+            return Ok(ChangeUserResponse { is_same_password });
+        }
         _ => return Err(RequestError::invalid("the request names no change of the user")),
     }
-    Ok(ChangeUserResponse {})
+    Ok(ChangeUserResponse::default())
 }
 
 pub(super) fn list(caller: &Caller, request: &ListUsersRequest) -> Result<ListUsersResponse> {

@@ -1,0 +1,121 @@
+//! Plans the changes of users and permissions.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quire_client::Acl;
+use quire_client::acl::AclBinding;
+use quire_command::cluster::users::{operation_name, principal_of};
+use quire_protocol::acl::Subnet;
+
+use super::{Planner, Prune, UserState};
+use crate::apply::change::{Change, FieldChange, Request};
+use crate::quota::notes::BUILT_IN_USERS;
+use crate::user::password::STRONG_CHARS_MIN;
+
+impl Planner<'_> {
+    pub(super) fn plan_access(&mut self) {
+        let (declared, cluster) = (self.declared, self.cluster);
+        self.set_users();
+        self.add_permissions();
+        let named: BTreeSet<_> =
+            declared.users.keys().map(String::as_str).chain(declared.principals()).collect();
+        if self.prune.contains(&Prune::Permissions) {
+            self.prune_permissions(&named);
+        }
+        if self.prune.contains(&Prune::Users) {
+            // Deleting a user deletes its grants, so a user stays if the file has a permission for it.
+            let stays = |name: &str| {
+                named.contains(name) || name == cluster.principal || BUILT_IN_USERS.contains(&name)
+            };
+            let extra = cluster.users.keys().filter(|name| !stays(name));
+            self.plan.changes.extend(extra.map(|name| Change::new(name, Request::DeleteUser, Vec::new())));
+        }
+    }
+
+    pub(super) fn is_known_user(&self, name: &str) -> bool {
+        BUILT_IN_USERS.contains(&name)
+            || self.declared.users.contains_key(name)
+            || self.cluster.users.contains_key(name)
+    }
+
+    fn set_users(&mut self) {
+        for (name, password) in &self.declared.users {
+            let built_in = BUILT_IN_USERS.contains(&name.as_str()).then_some(UserState::Active);
+            let request = match self.cluster.users.get(name).copied().or(built_in) {
+                None => Request::CreateUser,
+                Some(UserState::Active) if password.is_some() => Request::SetPassword,
+                Some(UserState::Active | UserState::HasDeclaredPassword) => continue,
+                // The next scheduled run must not restore a password that was revoked because it leaked.
+                Some(UserState::Revoked) => {
+                    self.plan.warnings.insert(format!(
+                        "user {name} is revoked, and stays so; to admit it, replace its secret and run: quire user password {name}"
+                    ));
+                    continue;
+                }
+            };
+            if password.as_ref().is_some_and(|password| password.is_weak(name)) {
+                let warning = format!(
+                    "the password of {name} is easy to guess; use {STRONG_CHARS_MIN} or more varied characters"
+                );
+                self.plan.warnings.insert(warning);
+            }
+            let fields = password.iter().map(|_| FieldChange::new::<&str>("password", None, None)).collect();
+            self.plan.changes.push(Change::new(name, request, fields));
+        }
+    }
+
+    fn add_permissions(&mut self) {
+        let (declared, stored) = (&self.declared.permissions, &self.cluster.permissions);
+        let roles = difference(&declared.acls, &stored.acls, role_key)
+            .map(|acl| (&acl.principal, Request::AddRole(acl.clone())));
+        let entries = difference(&declared.bindings, &stored.bindings, entry_key)
+            .map(|entry| (&entry.principal, Request::AddEntry(entry.clone())));
+        for (principal, request) in roles.chain(entries) {
+            if principal != AclBinding::WILDCARD && !self.is_known_user(principal) {
+                let warning = format!(
+                    "no user {principal:?} is known; its permissions apply once a client logs in with this name"
+                );
+                self.plan.warnings.insert(warning);
+            }
+            self.plan.changes.push(Change::new(principal, request, Vec::new()));
+        }
+    }
+
+    /// Keeps the caller's permissions, and the denials of principals that are not `named`: lifting a denial allows more.
+    fn prune_permissions(&mut self, named: &BTreeSet<&str>) {
+        let (declared, stored) = (&self.declared.permissions, &self.cluster.permissions);
+        let roles = difference(&stored.acls, &declared.acls, role_key)
+            .map(|acl| Change::new(&acl.principal, Request::RemoveRole(acl.clone()), Vec::new()));
+        let wanted = BTreeSet::from_iter(declared.bindings.iter().map(entry_key));
+        let entries = stored
+            .bindings
+            .iter()
+            .filter(|entry| !wanted.contains(&entry_key(entry)))
+            .filter(|entry| !entry.is_denial() || named.contains(principal_of(entry).as_str()))
+            .map(|entry| Change::new(&principal_of(entry), Request::RemoveEntry(entry.clone()), Vec::new()));
+        self.plan.changes.extend(roles.chain(entries).filter(|change| change.name != self.cluster.principal));
+    }
+}
+
+/// Returns one item for each key that `others` lack, ordered by key.
+fn difference<'a, T, K: Ord>(
+    items: &'a [T],
+    others: &'a [T],
+    key: fn(&'a T) -> K,
+) -> impl Iterator<Item = &'a T> {
+    let mut rest = BTreeMap::from_iter(items.iter().map(|item| (key(item), item)));
+    for other in others {
+        rest.remove(&key(other));
+    }
+    rest.into_values()
+}
+
+fn role_key(acl: &Acl) -> (&str, &str, &str) {
+    (&acl.principal, operation_name(acl.operation), &acl.prefix)
+}
+
+/// Makes the spellings of one address equal.
+fn entry_key(entry: &AclBinding) -> (AclBinding, Option<Subnet>) {
+    let subnet = Subnet::parse(&entry.host);
+    (if subnet.is_some() { entry.clone().with_host("") } else { entry.clone() }, subnet)
+}
