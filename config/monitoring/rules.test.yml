@@ -254,6 +254,61 @@ tests:
               summary: Group billing has members but makes no progress in orders.
               runbook: docs/monitoring.md#quiregroupstalled
 
+  # One group's coordinator moves, and the other commits only every five minutes.
+  - interval: 1m
+    input_series:
+      - series: 'quire_group_lag_seconds{job="quire",instance="one",group="billing",topic="orders"}'
+        values: 1x59 30+30x24 stale
+      - series: 'quire_group_lag_seconds{job="quire",instance="two",group="billing",topic="orders"}'
+        values: _x85 780+30x20 1380-60x20
+      - series: 'quire_group_lag_seconds{job="quire",instance="one",group="checkpoints",topic="orders"}'
+        values: 400x59 430+60x4 460+60x4 490+60x4 520+60x4 550+60x4 580+60x4 610+60x4 640+60x4 0x20
+    alert_rule_test:
+      - {alertname: QuireGroupLagGrowing, eval_time: 70m}
+      - alertname: QuireGroupLagGrowing
+        eval_time: 90m
+        exp_alerts:
+          - exp_labels: {job: quire, severity: critical, group: billing, topic: orders}
+            exp_annotations:
+              summary: Group billing falls further and further behind in orders.
+              runbook: docs/monitoring.md#quiregrouplaggrowing
+          - exp_labels: {job: quire, severity: critical, group: checkpoints, topic: orders}
+            exp_annotations:
+              summary: Group checkpoints falls further and further behind in orders.
+              runbook: docs/monitoring.md#quiregrouplaggrowing
+      - {alertname: QuireGroupLagGrowing, eval_time: 2h}
+
+  # Only the group that has stopped fires, and only one alert.
+  - interval: 1m
+    input_series:
+      - series: 'quire_group_lag_seconds{job="quire",instance="one",group="stopped",topic="orders"}'
+        values: 0x59 60+60x60
+      - series: 'quire_group_unattended_seconds{job="quire",instance="one",group="stopped",topic="orders"}'
+        values: _x60 60+60x60
+      - series: 'quire_group_lag_seconds{job="quire",instance="one",group="replaying",topic="orders"}'
+        values: 0x59 86400-600x60
+      - series: 'quire_group_lag_seconds{job="quire",instance="one",group="delayed",topic="orders"}'
+        values: 0x59 3600x60
+      - series: 'quire_group_lag_seconds{job="quire",instance="one",group="slightly",topic="orders"}'
+        values: 0x59 0+4x60
+      - series: 'quire_group_lag_seconds{job="quire",instance="one",group="assigning",topic="orders"}'
+        values: 900x120
+      - series: 'quire_group_unattended_seconds{job="quire",instance="one",group="assigning",topic="orders"}'
+        values: 5x120
+    alert_rule_test:
+      - {alertname: QuireGroupWithoutMembers, eval_time: 74m}
+      - alertname: QuireGroupWithoutMembers
+        eval_time: 76m
+        exp_alerts:
+          - exp_labels: {job: quire, severity: critical, group: stopped, topic: orders}
+            exp_annotations:
+              summary: Group stopped has a backlog in orders and no members.
+              runbook: docs/monitoring.md#quiregroupwithoutmembers
+    promql_expr_test:
+      - expr: count(count_over_time(ALERTS{alertstate="firing"}[2h]))
+        eval_time: 2h
+        exp_samples: [{labels: "{}", value: 1}]
+
   - interval: 1m
     input_series:
       - series: 'quire_transaction_hanging{job="quire",instance="one",topic="accounts",partition="2",producer_id="7004"}'

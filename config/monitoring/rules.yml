@@ -16,6 +16,11 @@ groups:
         expr: >-
           group_partition:quire_lag_records:max
           / on (job, topic, partition) group_left () (deriv(partition:quire_high_watermark:max[10m]) > 0)
+      # A coordinator measures these itself, so they need no series of partitions. The rules hide its moves between brokers.
+      - record: group_topic:quire_lag_seconds:max
+        expr: max by (job, group, topic) (quire_group_lag_seconds)
+      - record: group_topic:quire_unattended_seconds:max
+        expr: max by (job, group, topic) (quire_group_unattended_seconds)
       # Below 0, retention has deleted records that the group did not process.
       - record: group_partition:quire_retention_margin_records:min
         expr: >-
@@ -171,6 +176,26 @@ groups:
         annotations:
           summary: "Group {{ $labels.group }} has members but makes no progress in {{ $labels.topic }}."
           runbook: docs/monitoring.md#quiregroupstalled
+
+      # Lag rises between commits, so this compares its minima. One jump, as after a reset, passes before the alert fires.
+      - alert: QuireGroupLagGrowing
+        expr: >-
+          group_topic:quire_lag_seconds:max > 300
+          and min_over_time(group_topic:quire_lag_seconds:max[5m]) > min_over_time(group_topic:quire_lag_seconds:max[5m] offset 10m) + 10
+          unless group_topic:quire_unattended_seconds:max > 600
+        for: 15m
+        labels: {severity: critical}
+        annotations:
+          summary: "Group {{ $labels.group }} falls further and further behind in {{ $labels.topic }}."
+          runbook: docs/monitoring.md#quiregrouplaggrowing
+
+      - alert: QuireGroupWithoutMembers
+        expr: group_topic:quire_unattended_seconds:max > 600
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "Group {{ $labels.group }} has a backlog in {{ $labels.topic }} and no members."
+          runbook: docs/monitoring.md#quiregroupwithoutmembers
 
       - alert: QuireTransactionHanging
         expr: max by (job, topic, partition, producer_id, group) (quire_transaction_hanging) == 1

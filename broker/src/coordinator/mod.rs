@@ -153,11 +153,10 @@ impl Coordinators {
     }
 
     /// Returns the committed offsets of the groups that this broker coordinates, sorted by group id, for metrics. They are read
-    /// from memory, because a request would wait for a commit, and may include uncommitted changes.
-    pub(crate) async fn committed_offsets(&self) -> Vec<GroupOffsets> {
-        // One more than is shown, so that the excess is reported.
-        let mut groups =
-            self.inspect_all(|groups| groups.committed_offsets(limits::METRIC_SERIES_MAX + 1)).await;
+    /// from memory, because a request would wait for a commit, and may include uncommitted changes. Each coordinator
+    /// returns at most `limit` groups and offsets.
+    pub(crate) async fn committed_offsets(&self, limit: usize) -> Vec<GroupOffsets> {
+        let mut groups = self.inspect_all(move |groups| groups.committed_offsets(limit)).await;
         groups.sort_unstable_by(|a, b| a.group.cmp(&b.group));
         groups
     }
@@ -167,7 +166,10 @@ impl Coordinators {
         self.inspect_all(Groups::unstable_offsets).await
     }
 
-    async fn inspect_all<T: Send + 'static>(&self, read: fn(&Groups) -> Vec<T>) -> Vec<T> {
+    async fn inspect_all<T: Send + 'static>(
+        &self,
+        read: impl Fn(&Groups) -> Vec<T> + Clone + Send + 'static,
+    ) -> Vec<T> {
         let found = self.groups.inspect_all(move |_, coordinator| read(coordinator.groups())).await;
         found.into_iter().flatten().collect()
     }

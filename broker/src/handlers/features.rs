@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::group_lag::LagMeter;
 use super::login::LoginState;
 use super::throttle::QuotaUsage;
 use crate::audit::AuditLog;
@@ -19,6 +20,7 @@ pub(crate) struct Features {
     pub(crate) certificates: Arc<Certificates>,
     pub(crate) coordinators: Coordinators,
     pub(crate) joins: Arc<JoinServer>,
+    pub(crate) lag: LagMeter,
     pub(crate) logins: LoginState,
     pub(crate) producer_ids: Arc<ProducerIds>,
     pub(crate) quotas: QuotaUsage,

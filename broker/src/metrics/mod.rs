@@ -137,7 +137,7 @@ const SHARD_THREADS_HELD_SECONDS: Metric = seconds_metric(
 );
 const PROCESS_CPU_SECONDS: Metric = seconds_metric(
     "quire_process_cpu_seconds",
-    "Processor time of the broker's process since its start, user and system.",
+    "The older name of the counter quire_process_cpu_seconds_total.",
 );
 const PROCESS_MEMORY: Metric = bytes_metric(
     "quire_process_memory_bytes",

@@ -10,7 +10,7 @@ use crate::cluster::{Cluster, ClusterOptions};
 use crate::config::Settings;
 use crate::coordinator::Coordinators;
 use crate::handlers::features::Features;
-use crate::handlers::login;
+use crate::handlers::{group_lag, login};
 use crate::metadata_log::Metadata;
 use crate::metrics::Metrics;
 use crate::producer_ids::ProducerIds;
@@ -54,6 +54,7 @@ pub(super) fn start_early(
     status.serve();
     usage::serve(&cluster.peers, settings.broker.data_dir.clone(), partitions.clone());
     replication::log_starts::serve(&cluster.peers, partitions.clone());
+    group_lag::serve(&cluster.peers, partitions.clone(), clock.clone());
     audit::peer::serve(&cluster.view, partitions.clone());
     elections::start(cluster, partitions.clone());
     if let Some(delay) = settings.cluster.rebuild_after {
@@ -93,6 +94,7 @@ pub(super) fn start(
         logins: login::start(metadata.changes(), stopping.clone()),
         audit: settings.is_audit_enabled.then(|| AuditLog::start(cluster.broker, clock.clone(), metrics)),
         producer_ids: ProducerIds::new(metadata, cluster.broker),
+        lag: Default::default(),
         quotas: Default::default(),
         joins: logs.cluster.gate.clone(),
         certificates: early.certificates,

@@ -70,7 +70,7 @@ async fn the_manual_has_each_metric() -> Result<()> {
     Ok(())
 }
 
-/// Creates a user, a group with an offset, and the topic `strict`, which needs all three brokers.
+/// Creates a user, a group with a backlog, and the topic `strict`, which needs all three brokers.
 async fn exercise_cluster(broker: &Broker) -> Result<Client> {
     let client = Client::connect_with(quire::embedded::profile(broker)).await?;
     client.admin().create_user("billing").await?;
@@ -90,6 +90,12 @@ async fn exercise_cluster(broker: &Broker) -> Result<Client> {
     }
     consumer.commit_sync().await?;
     consumer.leave().await?;
+    for partition in 0..3 {
+        producer
+            .enqueue_to("strict", quire_client::PartitionIndex(partition), Record::new("key", "backlog"))
+            .await?
+            .await?;
+    }
     let kafka = broker.kafka_address().context("no Kafka listener")?;
     let listener = HostPort { host: kafka.ip().to_string(), port: kafka.port() };
     KafkaProbe::default().look(&listener).await.map_err(anyhow::Error::msg)?;
@@ -144,14 +150,15 @@ fn collect_metrics(metrics: &mut BTreeMap<String, Metric>, page: &str) {
 #[test]
 fn the_manual_names_only_metrics_that_exist() {
     let reference = read("docs/metrics.md");
-    let crates = ["quire_broker", "quire_client", "quire_testing"];
+    // Crates, and the volumes of the compose file.
+    let others = ["quire_broker", "quire_client", "quire_testing", "quire_quire"];
     for page in manual_pages() {
         let words = page.text.split(|c: char| !c.is_ascii_alphanumeric() && !"_:".contains(c));
         let names = words.filter_map(|word| word.split("::").next()).map(|word| word.trim_end_matches(':'));
         for name in names.filter(|word| word.starts_with("quire_") || word.contains(":quire_")) {
             // A file such as quire_0.1.2_amd64.deb is no metric.
             let is_metric =
-                !crates.contains(&name) && !name.ends_with('_') && !name.contains(char::is_numeric);
+                !others.contains(&name) && !name.ends_with('_') && !name.contains(char::is_numeric);
             let has_row = reference.contains(&format!("\n| `{name}` |"));
             assert!(!is_metric || has_row, "{} names {name}, which docs/metrics.md lacks", page.path);
         }

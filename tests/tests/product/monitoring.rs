@@ -154,6 +154,7 @@ async fn broker_failures_fire_alerts() -> Result<()> {
     prometheus
         .wait_for_result(r#"group_partition:quire_lag_records:max{group="billing",topic="orders"} == 6"#)
         .await?;
+    prometheus.wait_for_result(r#"quire_group_lag_records{group="billing",topic="orders"} == 6"#).await?;
     prometheus.wait_for_result(r#"absent(ALERTS{severity="critical"})"#).await?;
     let query = r#"sum(quire_topic_produce_bytes_total{topic="orders"}) == sum(quire_principal_produce_bytes_total) > 0"#;
     prometheus.wait_for_result(query).await?;

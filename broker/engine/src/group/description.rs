@@ -54,6 +54,8 @@ pub struct GroupOffsets {
     pub members: usize,
     /// The group's committed offsets.
     pub offsets: Vec<(TopicPartition, Offset)>,
+    /// The latest commit among the offsets that the limit admits.
+    pub committed_at: Timestamp,
 }
 
 /// The full description of a group.
@@ -169,8 +171,10 @@ impl Groups {
         let positions = self.groups.iter().take(limit).map(|(id, group)| {
             let offsets: Vec<_> =
                 group.offsets.iter().filter_map(|(id, it)| Some((*id, it.position()?))).take(left).collect();
+            let commits = group.offsets.iter().take(left).map(|(_, it)| it.committed_at);
+            let committed_at = commits.max().unwrap_or(Timestamp::NONE);
             left -= offsets.len();
-            GroupOffsets { group: Arc::clone(id), members: group.member_count(), offsets }
+            GroupOffsets { group: Arc::clone(id), members: group.member_count(), offsets, committed_at }
         });
         positions.collect()
     }

@@ -14,6 +14,8 @@ use super::read_log;
 
 /// Most lookups end within a few frames, so one read is short (bytes).
 const READ_BYTES: usize = 64 * 1024;
+/// The most markers and aborted batches that [`VisibleLog::first_append`] skips (bytes).
+const SKIPPED_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// The part of a log that consumers with one isolation level receive.
 pub(crate) struct VisibleLog {
@@ -68,6 +70,28 @@ impl VisibleLog {
             (end, window) = (start, window.saturating_mul(2));
         }
         Ok(back(end, count))
+    }
+
+    /// Returns the first offset from `from` on that a consumer receives, and when it was appended. After
+    /// [`SKIPPED_BYTES_MAX`], any batch counts.
+    pub(crate) fn first_append(&self, from: Offset) -> Result<Option<(Offset, Timestamp)>, ReadError> {
+        let (mut next, mut skipped) = (from, 0_usize);
+        while next < self.end {
+            // The first read takes one frame, which is usually visible.
+            let bytes = skipped.clamp(1, READ_BYTES);
+            let (slice, aborted) =
+                read_log(&self.reader, self.isolation, next..self.end, bytes, Residency::Any)?;
+            if let Some(frame) =
+                split_frames(&slice).find(|it| skipped > SKIPPED_BYTES_MAX || is_visible(it, &aborted))
+            {
+                return Ok(Some((frame.header.base_offset.max(from), frame.header.append_time)));
+            }
+            if slice.next_offset <= next {
+                break;
+            }
+            (next, skipped) = (slice.next_offset, skipped + slice.bytes);
+        }
+        Ok(None)
     }
 
     /// Returns the offsets of the visible frames within `offsets`; `None` if reading them exceeds the budget (bytes).

@@ -1,8 +1,9 @@
 //! `/metrics`: the counters, and the state that is looked up for each scrape.
 //!
 //! Each broker reports what it has first hand: its replicas, the groups that it coordinates, and, while it is the active controller,
-//! the state of the cluster. The rules in `config/monitoring` join these, for example into a group's lag.
+//! the state of the cluster. The rules in `config/monitoring` join these, for example into a follower's lag.
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 
 use quire_engine::controller::Image;
@@ -14,6 +15,7 @@ use quire_storage::LogReader;
 
 use crate::clock::Clock;
 use crate::handlers::context::Context;
+use crate::handlers::group_lag::{TopicLag, current_lags};
 use crate::handlers::resources::user_expiries;
 use crate::handlers::throttle::{self, Usage};
 use crate::listeners::kafka::outcomes::code_name;
@@ -24,7 +26,9 @@ use crate::threads::blocking;
 use crate::transactions::TransactionCounts;
 
 pub(super) async fn scrape(context: Arc<Context>) -> Page {
-    let coordinated = context.features.coordinators.committed_offsets().await;
+    let lags = current_lags(&context).await;
+    // One more than is shown, so that the excess is reported.
+    let coordinated = context.features.coordinators.committed_offsets(limits::METRIC_SERIES_MAX + 1).await;
     let transactions = context.features.transactions.counts().await;
     blocking(move || {
         let image = context.metadata.image();
@@ -38,6 +42,7 @@ pub(super) async fn scrape(context: Arc<Context>) -> Page {
         write_open_transaction_age(&mut page, &context);
         write_hanging_transactions(&mut page, &context, &image);
         write_group_metrics(&mut page, &coordinated, &image);
+        write_lag_metrics(&mut page, &lags, &image);
         write_transaction_counts(&mut page, &transactions);
         if context.cluster.is_controller() {
             write_member_metrics(&mut page, &context, &image);
@@ -137,6 +142,8 @@ fn write_resource_metrics(page: &mut Page, context: &Context) {
             limit,
         );
     }
+    let help = "Processor time of the broker's process since its start, user and system.";
+    page.add_scalar("quire_process_cpu_seconds_total", help, process::cpu_seconds());
     let mut family = page.add_family("quire_shard_cpu_seconds_total", "Processor time of a shard's thread.");
     for (shard, seconds) in process::thread_cpu_seconds("shard-") {
         family.add(&[("shard", &shard)], seconds);
@@ -330,6 +337,25 @@ fn write_group_metrics(page: &mut Page, groups: &[GroupOffsets], image: &Image) 
             family.add(&[("group", group), ("topic", &topic.name), ("partition", &id.partition)], offset.0);
         }
     }
+}
+
+fn write_lag_metrics(page: &mut Page, lags: &[TopicLag], image: &Image) {
+    let mut each = |name, help, lags: &[&TopicLag], value: fn(&TopicLag) -> Option<f64>| {
+        let mut family = page.add_family(name, help);
+        for lag in lags {
+            if let Some((topic, value)) = image.topic(lag.topic).zip(value(lag)) {
+                family.add(&[("group", &lag.group), ("topic", &topic.name)], value);
+            }
+        }
+    };
+    let mut lags = Vec::from_iter(lags);
+    let help = "Time since the oldest record that a group has not processed was appended; 0 without one.";
+    each("quire_group_lag_seconds", help, &lags, |lag| Some(lag.age.as_secs_f64()));
+    let help = "Offsets from the first record that a group has not processed to the high watermark, summed over partitions.";
+    each("quire_group_lag_records", help, &lags, |lag| Some(lag.records as f64));
+    lags.sort_by_key(|lag| Reverse(lag.unattended));
+    let help = "How long a group without members has had unprocessed records and no commit. Other groups have no series.";
+    each("quire_group_unattended_seconds", help, &lags, |lag| Some(lag.unattended?.as_secs_f64()));
 }
 
 fn write_member_metrics(page: &mut Page, context: &Context, image: &Image) {

@@ -1,0 +1,157 @@
+//! Measures the lag of the groups that this broker coordinates, for metrics.
+//!
+//! Prometheus can subtract committed offsets from high watermarks only while a scrape has every series of both, and offsets do not
+//! say how long a record has waited. So the coordinator asks the partitions' leaders, and reports one figure for each group and topic.
+
+mod leaders;
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quire_engine::group::description::GroupOffsets;
+use quire_protocol::{Timestamp, TopicId};
+use tokio::sync::{Mutex, watch};
+use tokio::time::{Instant, timeout};
+
+use super::context::Context;
+use crate::clock::Clock;
+use crate::threads::blocking;
+use leaders::Backlogs;
+pub(crate) use leaders::serve;
+
+/// How long a scrape waits for a new measurement before it reports the previous one.
+const WAIT_MAX: Duration = Duration::from_secs(1);
+/// A measurement reads logs, so the pause after it is this many times as long, up to [`PAUSE_MAX`].
+const PAUSE_FACTOR: u32 = 9;
+const PAUSE_MAX: Duration = Duration::from_secs(60);
+/// An older measurement is not reported.
+const RESULT_AGE_MAX: Duration = Duration::from_secs(10 * 60);
+/// From this time on, the shipped rules treat a backlog as abandoned.
+const ABANDONED_AFTER: Duration = Duration::from_secs(10 * 60);
+
+/// The last measurement. Only scrapes start one.
+#[derive(Default)]
+pub(crate) struct LagMeter {
+    /// When the next measurement may start. It is locked while one runs.
+    due_at: Arc<Mutex<Option<Instant>>>,
+    latest: watch::Sender<Option<(Instant, Arc<[TopicLag]>)>>,
+}
+
+/// A group's lag in the partitions of one topic for which it has committed an offset.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct TopicLag {
+    pub(crate) group: Arc<str>,
+    pub(crate) topic: TopicId,
+    pub(crate) records: u64,
+    /// The time since the oldest unprocessed record was appended.
+    pub(crate) age: Duration,
+    /// For a backlog without members: the part of `age` since the last commit. Consumers that assign partitions to themselves
+    /// are no members, but they commit.
+    pub(crate) unattended: Option<Duration>,
+}
+
+/// Returns the lags, the most urgent first, because a scrape may omit the last.
+pub(crate) async fn current_lags(context: &Arc<Context>) -> Arc<[TopicLag]> {
+    let (meter, started_at) = (&context.features.lag, Instant::now());
+    if let Ok(mut due_at) = Arc::clone(&meter.due_at).try_lock_owned()
+        && due_at.is_none_or(|at| at <= started_at)
+    {
+        let (measurement, latest) = (measure(context), meter.latest.clone());
+        let task = tokio::spawn(async move {
+            let lags = measurement.await;
+            let now = Instant::now();
+            *due_at = Some(now + ((now - started_at) * PAUSE_FACTOR).min(PAUSE_MAX));
+            latest.send_replace(Some((now, lags)));
+        });
+        let _ = timeout(WAIT_MAX, task).await;
+    }
+    let latest = meter.latest.borrow().clone();
+    latest.filter(|(at, _)| at.elapsed() < RESULT_AGE_MAX).map(|(_, lags)| lags).unwrap_or_default()
+}
+
+fn measure(context: &Context) -> impl Future<Output = Arc<[TopicLag]>> + use<> {
+    let (coordinators, peers) = (context.features.coordinators.clone(), context.cluster.peers.clone());
+    let (image, now) = (context.metadata.image(), context.clock.now().timestamp);
+    async move {
+        let groups = coordinators.committed_offsets(usize::MAX).await;
+        let (positions, groups) =
+            blocking(move || (leaders::positions_by_leader(&groups, &image), groups)).await;
+        let found = leaders::fetch_backlogs(&peers, positions).await;
+        blocking(move || summarize(&groups, &found.into_iter().flatten().collect(), now).into()).await
+    }
+}
+
+fn summarize(groups: &[GroupOffsets], backlogs: &Backlogs, now: Timestamp) -> Vec<TopicLag> {
+    let mut lags = Vec::new();
+    for group in groups {
+        let mut topics = BTreeMap::<TopicId, (u64, Duration)>::new();
+        for position in &group.offsets {
+            let Some(backlog) = backlogs.get(position) else { continue };
+            let (records, age) = topics.entry(position.0.topic).or_default();
+            *records = records.saturating_add(backlog.records);
+            *age = Duration::from_millis(backlog.age_ms).max(*age);
+        }
+        let since_commit = Duration::from_millis(now.0.saturating_sub(group.committed_at.0).max(0) as u64);
+        lags.extend(topics.into_iter().map(|(topic, (records, age))| TopicLag {
+            group: Arc::clone(&group.group),
+            topic,
+            records,
+            age,
+            unattended: (group.members == 0 && records > 0).then(|| age.min(since_commit)),
+        }));
+    }
+    // Abandoned groups have the oldest records, and must not displace the running ones.
+    lags.sort_by_key(|lag| (lag.records == 0, lag.unattended > Some(ABANDONED_AFTER), Reverse(lag.age)));
+    lags
+}
+
+#[cfg(test)]
+mod tests {
+    use quire_protocol::rpc::peer::Backlog;
+    use quire_protocol::{Offset, PartitionIndex, TopicPartition};
+
+    use super::*;
+
+    #[test]
+    fn partitions_are_summed_and_running_groups_come_first() {
+        let topic = TopicId([1; 16]);
+        let at = |partition, offset| {
+            (TopicPartition { topic, partition: PartitionIndex(partition) }, Offset(offset))
+        };
+        let backlog = |records, seconds: u64| Backlog { is_known: true, records, age_ms: seconds * 1000 };
+        let backlogs = Backlogs::from([
+            (at(0, 0), backlog(9, 5000)),
+            (at(0, 5), backlog(4, 900)),
+            (at(0, 9), backlog(0, 0)),
+            (at(1, 0), backlog(2, 30)),
+        ]);
+        let group = |name: &str, members, seconds_ago: i64, offsets: &[_]| GroupOffsets {
+            group: name.into(),
+            members,
+            offsets: offsets.to_vec(),
+            committed_at: Timestamp((9000 - seconds_ago) * 1000),
+        };
+        let groups = [
+            group("done", 0, 8000, &[at(0, 9)]),
+            group("abandoned", 0, 8000, &[at(0, 0)]),
+            group("assigning", 0, 5, &[at(1, 0)]),
+            group("offline", 1, 5, &[at(2, 0)]),
+            group("slow", 1, 5, &[at(0, 5), at(1, 0), at(2, 0)]),
+        ];
+        let lags = summarize(&groups, &backlogs, Timestamp(9_000_000));
+        let shown = lags
+            .iter()
+            .map(|it| (&*it.group, it.records, it.age.as_secs(), it.unattended.map(|it| it.as_secs())));
+        assert_eq!(
+            Vec::from_iter(shown),
+            [
+                ("slow", 6, 900, None),
+                ("assigning", 2, 30, Some(5)),
+                ("abandoned", 9, 5000, Some(5000)),
+                ("done", 0, 0, None)
+            ]
+        );
+    }
+}
