@@ -3,6 +3,7 @@
 use clap::Args;
 use quire_client::{BrokerStatus, Client, ClusterReport, ClusterStatus, FeatureLevel, SuspectReplica};
 use quire_command::cluster::brokers::{self, StatusLine, state_name};
+use quire_command::cluster::leaders::describe_imbalance;
 use quire_command::cluster::verdict::{HealthSummary, summarize_health};
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::JsonArg;
@@ -36,8 +37,9 @@ pub struct RemoveArgs {
 pub(super) async fn show_status(client: &Client, json: bool) -> Result<Exit, Failure> {
     let report = client.admin().cluster_report().await?;
     let verdict = summarize_health(&report);
+    let imbalance = describe_imbalance(client, &report.status).await;
     match json {
-        true => output::print_json(&StatusJson::new(&verdict, &report))?,
+        true => output::print_json(&StatusJson::new(&verdict, &report, imbalance))?,
         false => {
             let palette = Palette::stdout();
             let text = match verdict.is_well {
@@ -45,7 +47,9 @@ pub(super) async fn show_status(client: &Client, json: bool) -> Result<Exit, Fai
                 false => palette.bad(&verdict.text),
             };
             let details = details::format_details(&report, palette);
-            output::print(&format!("{text}\n{}\n{details}", format_status(&report, palette)))?;
+            let imbalance =
+                imbalance.map(|line| format!(" {}\n", palette.warning(&line))).unwrap_or_default();
+            output::print(&format!("{text}\n{}{imbalance}\n{details}", format_status(&report, palette)))?;
         }
     }
     Ok(if verdict.is_well { Exit::Done } else { Exit::Failed })
@@ -129,7 +133,7 @@ fn feature_level(level: &FeatureLevel) -> String {
         }
         None => "a rollback is no longer possible".to_owned(),
     };
-    format!(" feature level {}   {rollback}\n", level.supported)
+    format!(" feature level {} supported, {} required   {rollback}\n", level.supported, level.required)
 }
 
 fn format_controller(status: &ClusterStatus, palette: Palette) -> String {
@@ -180,6 +184,7 @@ struct StatusJson<'a> {
     recovering: u32,
     reassigning: u32,
     not_on_preferred_leader: u32,
+    leader_imbalance: Option<String>,
     suspect: u32,
     /// The first few suspect replicas of each broker.
     suspect_replicas: Vec<SuspectJson<'a>>,
@@ -225,7 +230,11 @@ struct BrokerJson<'a> {
 }
 
 impl<'a> StatusJson<'a> {
-    fn new(verdict: &'a HealthSummary, report: &'a ClusterReport) -> StatusJson<'a> {
+    fn new(
+        verdict: &'a HealthSummary,
+        report: &'a ClusterReport,
+        leader_imbalance: Option<String>,
+    ) -> StatusJson<'a> {
         let status = &report.status;
         let why = |id| report.unwritable.iter().find(|it| it.broker == id).map(|it| it.why.as_str());
         let ahead_ms = |id| report.wrong_clocks.iter().find(|it| it.broker == id).map(|it| it.ahead_ms);
@@ -266,6 +275,7 @@ impl<'a> StatusJson<'a> {
             recovering: status.recovering,
             reassigning: status.reassigning,
             not_on_preferred_leader: status.unbalanced,
+            leader_imbalance,
             suspect: status.suspect_count,
             suspect_replicas: status.suspects.iter().map(suspect).collect(),
             not_asked: numbers(&status.unasked),
@@ -360,8 +370,11 @@ mod tests {
     #[test]
     fn feature_level_line_names_the_rollback_target() {
         let mut level = FeatureLevel::default();
-        level.supported = 2;
-        assert_eq!(feature_level(&level), " feature level 2   a rollback is no longer possible\n");
+        (level.supported, level.required) = (3, 2);
+        assert_eq!(
+            feature_level(&level),
+            " feature level 3 supported, 2 required   a rollback is no longer possible\n"
+        );
         level.oldest_rollback = Some("0.1.1".to_owned());
         assert!(feature_level(&level).ends_with("as far as 0.1.1; the manual lists its conditions\n"));
     }

@@ -221,6 +221,12 @@ impl Cluster {
     /// Returns once the cluster is healthy for native clients and for Kafka's.
     async fn wait_healthy(&self) -> Result<(), Failure> {
         let client = Client::connect_with(self.profile()).await?;
+        // Internal topics grow onto new brokers, which then get their share of the leaders below.
+        while self.added > 0
+            && client.admin().check_in_sync().await.is_ok_and(|check| check.waiting_for.is_some())
+        {
+            sleep(CHECK_INTERVAL).await;
+        }
         // After a restart the broker that registered first leads everything. The controller would correct that in a minute.
         if self.wait_for_healthy_status(&client).await.unbalanced > 0
             && client.admin().elect_preferred_leaders(None).await.is_ok()

@@ -52,10 +52,20 @@ fn a_broker_grows_into_a_cluster_that_restarts_on_its_data_and_does_not_shrink()
     let dev = Dev::start_in(Home::new(), &[]);
     dev.create_topic("orders", "3");
     dev.home.run_with_stdin(&["produce", "orders"], "a\nb\n");
+    dev.home.stdout(&["consume", "orders", "--group", "billing", "--from", "beginning", "--count", "1"]);
 
     let dev = Dev::start_in(dev.stop().0, &["--brokers", "3"]);
     assert_three_are_ready(&dev);
+    let status = dev.home.stdout(&["cluster", "status"]);
+    assert!(
+        status.contains("leaders are uneven: broker 1 leads 9 partitions and broker 2 leads 5;"),
+        "{status}"
+    );
     dev.home.stdout(&["topic", "alter", "orders", "--replicas", "3"]);
+    // The offsets topic has 16 partitions.
+    let status = dev.home.status(&[]);
+    assert_eq!([0, 1, 2].map(|at| status["brokers"][at]["leads"].clone()), [7, 6, 6], "{status}");
+    assert!(status["leader_imbalance"].is_null(), "{status}");
     dev.home.run_with_stdin(&["produce", "orders"], "c\n");
     dev.create_topic("spread", "3");
     let (home, _) = dev.stop();

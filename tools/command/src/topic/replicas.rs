@@ -1,4 +1,4 @@
-//! Changes a topic's replication factor, and adjusts `min.insync.replicas` to it.
+//! Changes a topic's replication factor, spreads its leaders over new replicas, and adjusts `min.insync.replicas`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -36,7 +36,7 @@ pub struct ReplicaChange {
     pub partition: PartitionIndex,
     /// Its replicas after any reassignment that is already running.
     pub before: Vec<BrokerId>,
-    /// Its new replicas.
+    /// Its new replicas, the preferred leader first.
     pub after: Vec<BrokerId>,
 }
 
@@ -62,12 +62,15 @@ impl ReplicaPlan {
             before: target_replicas(partition),
             after: placement.choose_replicas(partition, wanted),
         });
+        let mut changes: Vec<_> = changes.collect();
+        spread_leaders(&mut changes, &brokers);
+        changes.retain(|change| change.before != change.after);
         let min_in_sync: usize = setting_of(topic, MIN_IN_SYNC).parse().unwrap_or(1);
         let is_default = min_in_sync == 1 && !topic.overrides.contains_key(MIN_IN_SYNC);
         Ok(ReplicaPlan {
             topic: topic.name.clone(),
             wanted,
-            changes: changes.filter(|change| change.before != change.after).collect(),
+            changes,
             lowered_min_in_sync: (min_in_sync > wanted).then_some(wanted),
             raised_min_in_sync: (wanted >= MIN_IN_SYNC_FROM_REPLICAS && is_default).then_some(2),
         })
@@ -83,7 +86,8 @@ impl ReplicaPlan {
         self.lowered_min_in_sync.or(self.raised_min_in_sync)
     }
 
-    /// Reassigns the partitions, and waits until the replicas are in sync. Passes a sentence about each step to `report`.
+    /// Reassigns the partitions, waits until the replicas are in sync, and elects the new leaders.
+    /// Passes a sentence about each step to `report`.
     ///
     /// # Errors
     /// If a request fails. Reassignments that have started continue.
@@ -107,6 +111,10 @@ impl ReplicaPlan {
         if let Some(replicas) = self.raised_min_in_sync {
             report(&self.set_min_in_sync(client, replicas).await?);
         }
+        if self.changes.iter().any(|change| change.grows() && change.before.first() != change.after.first()) {
+            admin.elect_preferred_leaders(Some(&self.topic)).await.map_err(about)?;
+            report("the new replicas lead their share of the partitions");
+        }
         Ok(())
     }
 
@@ -120,6 +128,36 @@ impl ReplicaPlan {
         };
         client.admin().alter_topic(alteration).await?;
         Ok(format!("{MIN_IN_SYNC} is {replicas} now"))
+    }
+}
+
+impl ReplicaChange {
+    fn grows(&self) -> bool {
+        self.after.len() > self.before.len()
+    }
+}
+
+/// Reorders the replicas of growing partitions, so that serving brokers are the preferred leaders of equal shares: first of this
+/// topic, then of all. Every step is a strict improvement, so the loop ends, and even leaders stay.
+fn spread_leaders(partitions: &mut [ReplicaChange], brokers: &[BrokerStatus]) {
+    let serving = brokers.iter().filter(|status| status.state == BrokerState::Unfenced);
+    let mut led: BTreeMap<_, (i64, i64)> =
+        serving.map(|status| (status.broker.id, (0, status.preferred.into()))).collect();
+    for leader in partitions.iter().filter_map(|change| change.after.first()) {
+        led.entry(*leader).and_modify(|(of_topic, _)| *of_topic += 1);
+    }
+    let mut has_changed = true;
+    while std::mem::take(&mut has_changed) {
+        for ReplicaChange { after, .. } in partitions.iter_mut().filter(|change| change.grows()) {
+            let idlest = (1..after.len()).filter_map(|at| Some((*led.get(&after[at])?, at))).min();
+            let Some((from, (to, at))) = led.get(&after[0]).copied().zip(idlest) else { continue };
+            let raised = (to.0 + 1, to.1 + 1);
+            if from > raised {
+                led.extend([(after[0], (from.0 - 1, from.1 - 1)), (after[at], raised)]);
+                after[..=at].rotate_right(1);
+                has_changed = true;
+            }
+        }
     }
 }
 
@@ -250,6 +288,27 @@ mod tests {
         let fenced = BrokerStatus { state: BrokerState::Fenced, ..broker(2, "b", 0) };
         let down = [broker(1, "a", 1), fenced, broker(3, "a", 9)];
         assert_eq!(chosen_replicas(&mut Placement::new(&down), &partition_on(&[1], 1), 2), [1, 3]);
+    }
+
+    #[test]
+    fn new_replicas_on_serving_brokers_get_their_share_of_leaders() {
+        let leaders = |brokers: &[BrokerStatus], before: &[u32]| {
+            let mut placement = Placement::new(brokers);
+            let mut changes = Vec::from_iter(before.iter().map(|id| ReplicaChange {
+                partition: PartitionIndex(0),
+                before: vec![BrokerId(*id)],
+                after: placement.choose_replicas(&partition_on(&[*id], *id), 3),
+            }));
+            spread_leaders(&mut changes, brokers);
+            Vec::from_iter(changes.iter().map(|change| change.after[0].0))
+        };
+        let mut brokers =
+            [(1, 6), (2, 2), (3, 1)].map(|(id, preferred)| BrokerStatus { preferred, ..broker(id, "a", 0) });
+        assert_eq!(leaders(&brokers, &[1; 6]), [3, 2, 3, 2, 1, 1]);
+        assert_eq!(leaders(&brokers, &[1]), [3]);
+        assert_eq!(leaders(&brokers, &[1, 2, 3]), [1, 2, 3]);
+        brokers[2].state = BrokerState::Draining;
+        assert_eq!(leaders(&brokers, &[1; 4]), [2, 2, 1, 1]);
     }
 
     #[test]

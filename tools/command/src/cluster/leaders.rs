@@ -1,0 +1,112 @@
+//! Detects that some brokers lead far more partitions than others.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use quire_client::{BrokerId, BrokerState, Client, ClusterStatus, PartitionMove};
+
+use crate::output::{counted, thousands};
+
+/// Smaller differences between two brokers are not reported (partitions).
+const DIFFERENCE_MIN: u32 = 3;
+const PLAN_TIME_MAX: Duration = Duration::from_secs(3);
+
+/// The number of partitions that each serving broker leads.
+struct Leaderships(BTreeMap<BrokerId, u32>);
+
+/// Returns a sentence that names an imbalance of leaders, and the command that ends it.
+pub async fn describe_imbalance(client: &Client, status: &ClusterStatus) -> Option<String> {
+    let leaderships = Leaderships::if_uneven(status)?;
+    let plan = tokio::time::timeout(PLAN_TIME_MAX, client.admin().plan_rebalance(&[])).await;
+    leaderships.describe(status, plan.ok().and_then(Result::ok).as_deref())
+}
+
+impl Leaderships {
+    /// Returns `None` while brokers are away or replicas catch up, because leaders cannot be even then.
+    fn if_uneven(status: &ClusterStatus) -> Option<Leaderships> {
+        let is_settled = status.controller.is_some()
+            && status.unasked.is_empty()
+            && status.under_replicated + status.offline + status.reassigning == 0;
+        let serving = status.brokers.iter().filter(|it| it.state == BrokerState::Unfenced);
+        let leaderships = Leaderships(serving.map(|it| (it.broker.id, it.leads)).collect());
+        let (most, difference) = (*leaderships.0.values().max()?, leaderships.difference());
+        (is_settled && difference >= DIFFERENCE_MIN && difference > most / 4).then_some(leaderships)
+    }
+
+    /// Returns `None` if the plan would not help: racks and topics with few replicas can force an imbalance.
+    fn describe(&self, status: &ClusterStatus, plan: Option<&[PartitionMove]>) -> Option<String> {
+        if plan.is_some_and(|plan| self.after(status, plan).difference() >= self.difference()) {
+            return None;
+        }
+        let (busiest, most) = self.0.iter().max_by_key(|(_, leads)| **leads)?;
+        let (idlest, fewest) = self.0.iter().min_by_key(|(_, leads)| **leads)?;
+        let cost = match plan.into_iter().flatten().filter(|planned| planned.copies()).count() {
+            0 => String::new(),
+            copies => format!(", which copies {}", counted(copies as u64, "partition")),
+        };
+        Some(format!(
+            "leaders are uneven: broker {busiest} leads {} and broker {idlest} leads {}; to spread them{cost}: \
+             quire cluster rebalance --execute",
+            counted((*most).into(), "partition"),
+            thousands((*fewest).into()),
+        ))
+    }
+
+    /// A rebalancing ends with an election of all preferred leaders.
+    fn after(&self, status: &ClusterStatus, plan: &[PartitionMove]) -> Leaderships {
+        let serving = status.brokers.iter().filter(|it| self.0.contains_key(&it.broker.id));
+        let mut counts: BTreeMap<_, _> = serving.map(|it| (it.broker.id, it.preferred)).collect();
+        for (from, to) in plan.iter().filter_map(|planned| planned.from.first().zip(planned.to.first())) {
+            counts.entry(*from).and_modify(|count| *count = count.saturating_sub(1));
+            counts.entry(*to).and_modify(|count| *count += 1);
+        }
+        Leaderships(counts)
+    }
+
+    fn difference(&self) -> u32 {
+        self.0.values().max().zip(self.0.values().min()).map_or(0, |(most, fewest)| most - fewest)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quire_client::{Broker, BrokerStatus};
+
+    use super::*;
+
+    fn cluster(leads: [u32; 3], preferred: [u32; 3]) -> ClusterStatus {
+        let brokers = (1..).zip(leads).zip(preferred).map(|((id, leads), preferred)| {
+            let broker = Broker { id: BrokerId(id), host: "h".into(), port: 1, rack: None };
+            BrokerStatus {
+                broker,
+                epoch: 1,
+                state: BrokerState::Unfenced,
+                leads,
+                preferred,
+                replicas: 0,
+                in_sync: 0,
+            }
+        });
+        ClusterStatus {
+            controller: Some(BrokerId(1)),
+            brokers: brokers.collect(),
+            ..ClusterStatus::default()
+        }
+    }
+
+    #[test]
+    fn only_a_large_imbalance_that_a_rebalancing_reduces_is_named() {
+        let is_named = |status: &ClusterStatus| {
+            Leaderships::if_uneven(status).and_then(|it| it.describe(status, Some(&[]))).is_some()
+        };
+        assert!(is_named(&cluster([3, 0, 0], [1, 1, 1])));
+        assert!(!is_named(&cluster([2, 1, 0], [1, 1, 1])));
+        assert!(!is_named(&cluster([110, 100, 90], [100, 100, 100])));
+        assert!(!is_named(&cluster([10, 5, 5], [10, 5, 5])));
+        let mut restarted = cluster([6, 6, 0], [4, 4, 4]);
+        assert!(is_named(&restarted));
+        assert!(!is_named(&ClusterStatus { under_replicated: 1, ..restarted.clone() }));
+        restarted.brokers[2].state = BrokerState::Draining;
+        assert!(!is_named(&restarted));
+    }
+}
