@@ -291,7 +291,8 @@ fn tls_config(profile: &Profile, cipher: Option<Cipher>) -> Result<rustls::Clien
             .with_client_auth_cert(identity.chain, identity.key)
             .map_err(|e| profile.field_error("key", &format!("is not usable with the certificate: {e}")))?,
     };
-    config.alpn_protocols = vec![stream::ALPN_CLIENT.to_vec()];
+    let protocol = if profile.login().is_some() { stream::ALPN_PASSWORD } else { stream::ALPN_CLIENT };
+    config.alpn_protocols = vec![protocol.to_vec()];
     config.enable_early_data = false;
     config.resumption = rustls::client::Resumption::disabled();
     Ok(config)

@@ -19,6 +19,10 @@ use crate::transaction::{AbortedTransaction, IsolationLevel};
 
 /// ALPN of client connections.
 pub const ALPN_CLIENT: &[u8] = b"quire/1";
+/// ALPN of client connections that log in with a password before their hello.
+pub const ALPN_PASSWORD: &[u8] = b"quire-password/1";
+/// The reason with which a broker closes such a connection when its password is no longer valid.
+pub const PASSWORD_REVOKED: &str = "the password was changed or revoked";
 /// ALPN of connections between brokers.
 pub const ALPN_PEER: &[u8] = b"quire-peer/1";
 /// ALPN of a joining broker's connection to the client port.

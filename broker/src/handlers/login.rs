@@ -8,6 +8,7 @@ use quire_engine::controller::logins::{
     IssuedCertificate, LoginRequest, ScramCredential, ScramMechanism, Series, UserChange,
 };
 use quire_engine::controller::{Image, Request};
+use quire_protocol::stream::PASSWORD_REVOKED;
 use quire_protocol::{Timestamp, limits};
 use rustls_pki_types::{CertificateDer, UnixTime};
 use tokio::sync::{Semaphore, watch};
@@ -15,7 +16,9 @@ use tokio::time::timeout;
 
 use super::audit::record_login;
 use super::context::Context;
+use super::passwords;
 use crate::audit::Origin;
+use crate::budget::Budget;
 use crate::error::Result;
 use crate::shutdown::Stopping;
 use crate::tls::authority::{self, LEAF_LIFETIME, PublicKey, Subject};
@@ -35,6 +38,8 @@ pub(crate) const REVOKED_MESSAGE: &str = "the certificate is revoked; an adminis
 
 /// The name in the audit log for a login by TLS.
 pub(crate) const CERTIFICATE_MECHANISM: &str = "certificate";
+/// The name in the audit log for a native client's login by password.
+pub(crate) const PASSWORD_MECHANISM: &str = "password";
 
 #[derive(Debug, Clone)]
 pub(crate) struct Login {
@@ -58,6 +63,8 @@ enum Credential {
 pub(crate) struct LoginState {
     /// Changes when permissions, quotas, users or revocations do.
     pub(super) access: watch::Receiver<Arc<Image>>,
+    /// Limits concurrent checks of passwords across all listeners, by client address.
+    pub(super) password_checks: Arc<Budget>,
     user_updates: Arc<UserUpdates>,
 }
 
@@ -152,7 +159,11 @@ impl Login {
 
     /// Records in the audit log that a login without SASL is complete, or why it is refused after all.
     pub(crate) fn record(&self, context: &Context, client: &Origin, result: Result<(), &'static str>) {
-        let mechanism = if matches!(self.proof, Credential::None) { "none" } else { CERTIFICATE_MECHANISM };
+        let mechanism = match self.proof {
+            Credential::None => "none",
+            Credential::Password(..) => PASSWORD_MECHANISM,
+            _ => CERTIFICATE_MECHANISM,
+        };
         record_login(context, client, Some(&self.principal), mechanism, result);
     }
 
@@ -179,11 +190,7 @@ impl Login {
             changes.mark_unchanged();
             let image = context.metadata.image();
             if !self.is_valid(&image) {
-                return match self.proof {
-                    Credential::Password(..) => "the password was changed or revoked",
-                    Credential::Token(_) => "the user that the token names was revoked, deleted or created",
-                    _ => REVOKED_MESSAGE,
-                };
+                return self.revocation_message();
             }
             if image
                 .logins()
@@ -196,6 +203,15 @@ impl Login {
             if let Ok(Err(_)) = timeout(limits::USER_SEEN_INTERVAL, changes.changed()).await {
                 return std::future::pending().await;
             }
+        }
+    }
+
+    /// Returns the message for a client whose login is no longer valid.
+    pub(crate) fn revocation_message(&self) -> &'static str {
+        match self.proof {
+            Credential::Password(..) => PASSWORD_REVOKED,
+            Credential::Token(_) => "the user that the token names was revoked, deleted or created",
+            _ => REVOKED_MESSAGE,
         }
     }
 
@@ -299,7 +315,11 @@ pub(crate) fn start(mut images: watch::Receiver<Arc<Image>>, mut stopping: Stopp
         }
     });
     let updates = UserUpdates { pending: Mutex::default(), proposals: Semaphore::new(USER_UPDATES_AT_ONCE) };
-    LoginState { access, user_updates: Arc::new(updates) }
+    LoginState {
+        access,
+        password_checks: Budget::new(passwords::CHECKS_MAX, 1),
+        user_updates: Arc::new(updates),
+    }
 }
 
 fn has_same_access(before: &Image, now: &Image) -> bool {

@@ -27,6 +27,7 @@ pub(crate) mod keys;
 mod leadership;
 pub(crate) mod login;
 pub(crate) mod offsets;
+pub(crate) mod passwords;
 pub(crate) mod produce;
 pub(crate) mod producer_ids;
 pub(crate) mod quotas;

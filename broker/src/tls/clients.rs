@@ -1,13 +1,14 @@
 //! TLS for client connections: version 1.3 only, without early data.
 //!
 //! Joining brokers use this port without a certificate, and TLS cannot require one from only some peers. So
-//! the handshake requires none, and clients without one are rejected after it, unless anonymous access is on.
+//! the handshake requires none, and clients without one are rejected after it, unless they log in with a
+//! password or anonymous access is on.
 
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use quinn::crypto::rustls::{HandshakeData, QuicServerConfig};
-use quire_protocol::stream::{ALPN_CLIENT, ALPN_JOIN};
+use quire_protocol::stream::{ALPN_CLIENT, ALPN_JOIN, ALPN_PASSWORD};
 use rustls::SignatureScheme;
 use rustls::client::ResolvesClientCert;
 use rustls::server::{ClientHello, ResolvesServerCert};
@@ -39,7 +40,7 @@ pub(crate) fn server_configs(
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .with_client_cert_verifier(build_verifier(Arc::clone(&trust), false))
         .with_cert_resolver(Arc::new(CertificateResolver { trust, certificate }));
-    config.alpn_protocols = vec![ALPN_CLIENT.to_vec()];
+    config.alpn_protocols = vec![ALPN_CLIENT.to_vec(), ALPN_PASSWORD.to_vec()];
     config.max_early_data_size = 0;
     // A resumed session would outlive its client's certificate.
     config.send_tls13_tickets = 0;

@@ -18,7 +18,7 @@ use prost::Message;
 use quinn::ConnectionError;
 use quire_protocol::rpc::PROTOCOL_VERSION;
 use quire_protocol::rpc::control::{self, HelloResponse, request, response};
-use quire_protocol::stream::StreamKind;
+use quire_protocol::stream::{PASSWORD_REVOKED, StreamKind};
 use quire_protocol::{BrokerId, ErrorCode, limits};
 use quire_transport::{RecvStream, SendStream};
 use tokio::time::timeout;
@@ -208,12 +208,16 @@ impl BrokerLink {
             let (connected, address) = (self.connector.connect(transport, &self.address, remote), &address);
             async move { connected.await.map_err(|error| connect_error(address, error)) }
         };
-        let wire = fallback::first_connection(self.connector.transports(), connect, &address, after).await?;
+        let login = self.connector.profile().login().cloned();
+        let wire = fallback::first_connection(self.connector.transports(), connect, &address, after).await;
+        let wire = wire.map_err(|error| if login.is_some() { explain_for_password(error) } else { error })?;
         // The broker verifies the client certificate after the client's handshake, so it rejects here.
-        let hello = timeout(
-            after.saturating_sub(started.elapsed()),
-            send_request(&wire, &address, renewal::hello_request(&self.config)),
-        );
+        let hello = timeout(after.saturating_sub(started.elapsed()), async {
+            if let Some(login) = login {
+                send_request(&wire, &address, request::Body::Login(login)).await?;
+            }
+            send_request(&wire, &address, renewal::hello_request(&self.config)).await
+        });
         let no_answer = |_| Error::Unreachable {
             address: address.to_string(),
             why: format!("no answer within {after:?}"),
@@ -304,7 +308,12 @@ impl Brokers {
     /// The first connection of a client. A broker that has lost the controller is the last choice, because it may be cut off.
     pub(crate) async fn connect(&self) -> Result<Arc<Connection>, Error> {
         let attempts = self.bootstrap.iter().map(|link| link.connection()).collect();
-        let first = staggered::first_success(attempts, |_| false).await.expect("a profile names a broker")?;
+        // Each further broker would record the same wrong password in the audit log.
+        let is_final: fn(&Error) -> bool = match self.profile().login() {
+            Some(_) => |error| error.code() == Some(ErrorCode::NotAuthorized),
+            None => |_| false,
+        };
+        let first = staggered::first_success(attempts, is_final).await.expect("a profile names a broker")?;
         if !first.greeting.has_lost_controller {
             return Ok(first);
         }
@@ -504,10 +513,19 @@ fn connect_error(address: &str, error: ConnectError) -> Error {
     }
 }
 
+/// An older broker rejects the ALPN of passwords as it does that of another protocol.
+fn explain_for_password(mut error: Error) -> Error {
+    if let Error::Protocol { why, .. } | Error::Unreachable { why, .. } = &mut error {
+        *why = why.replace(OTHER_PROTOCOL_MESSAGE, "a login with a password needs Quire 0.1.3 or later");
+    }
+    error
+}
+
 /// TLS alerts travel as QUIC error codes from 0x100 on.
 const TLS_ALERT_CODES: std::ops::RangeInclusive<u64> = 0x100..=0x1ff;
 /// The alert of a peer that speaks another protocol: its ALPN has nothing in common with ours.
 const ALERT_NO_APPLICATION_PROTOCOL: u64 = 0x100 + 120;
+const OTHER_PROTOCOL_MESSAGE: &str = "it does not speak quire/1";
 /// The start of rustls's message for a valid certificate with the wrong name.
 const WRONG_NAME_MESSAGE: &str = "certificate not valid for name ";
 /// QUIC's code for a server that accepts no connections.
@@ -530,7 +548,7 @@ fn connection_error(address: &str, error: &ConnectionError) -> Error {
         other => return Error::ConnectionLost { address, why: other.to_string() },
     };
     match code {
-        ALERT_NO_APPLICATION_PROTOCOL => Error::Protocol { address, why: "it does not speak quire/1".into() },
+        ALERT_NO_APPLICATION_PROTOCOL => Error::Protocol { address, why: OTHER_PROTOCOL_MESSAGE.into() },
         code if TLS_ALERT_CODES.contains(&code) => {
             let alert = alert_meaning((code - TLS_ALERT_CODES.start()) as u8);
             let who = match by_broker {
@@ -553,6 +571,9 @@ fn broker_close_error(address: String, close: &quinn::ApplicationClose) -> Error
     let reason = String::from_utf8_lossy(&close.reason).into_owned();
     let code = u16::try_from(close.error_code.into_inner()).ok().and_then(ErrorCode::from_number);
     match code {
+        Some(code @ ErrorCode::NotAuthorized) if reason == PASSWORD_REVOKED => {
+            Error::Broker { code, message: reason, suggestion: None }
+        }
         // Unauthorized requests get an error response, so this close means a wrong or missing certificate.
         Some(ErrorCode::NotAuthorized) => {
             let why = format!("the broker refused this client's certificate: {reason}");

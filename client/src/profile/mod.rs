@@ -21,6 +21,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
+use quire_protocol::rpc::control::LoginRequest;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use serde::{Deserialize, Deserializer, Serialize, de};
 
@@ -49,6 +50,9 @@ pub struct Profile {
     certificate: String,
     #[serde(default)]
     key: String,
+    /// A user and its password, which replace the certificate.
+    #[serde(skip)]
+    login: Option<Box<LoginRequest>>,
     #[serde(skip)]
     origin: Origin,
 }
@@ -86,6 +90,7 @@ impl Profile {
             authority: String::new(),
             certificate: String::new(),
             key: String::new(),
+            login: None,
             origin: Origin::default(),
         }
     }
@@ -103,8 +108,17 @@ impl Profile {
     pub fn identity_pem(mut self, certificate: impl Into<String>, key: impl Into<String>) -> Profile {
         self.certificate = certificate.into();
         self.key = key.into();
+        self.login = None;
         self.origin.lines.retain(|field, _| !["certificate", "key"].contains(field));
         self
+    }
+
+    /// Logs in with a user's password in place of a certificate, which needs brokers of 0.1.3 or later. The client sends the
+    /// password over TLS, after it has verified the broker. A saved profile does not contain it.
+    #[must_use]
+    pub fn password(self, user: impl Into<String>, password: impl Into<String>) -> Profile {
+        let login = LoginRequest { user: user.into(), password: password.into() };
+        Profile { login: Some(Box::new(login)), ..self.identity_pem("", "") }
     }
 
     /// Expects this name in the broker's certificate in place of the address's host.
@@ -143,7 +157,7 @@ impl Profile {
         self.origin.file.as_deref()
     }
 
-    /// Whether the client presents a certificate. Without one it is anonymous.
+    /// Whether the client presents a certificate. Without one or a password it is anonymous.
     pub fn has_identity(&self) -> bool {
         !self.certificate.trim().is_empty()
     }
@@ -219,6 +233,7 @@ impl Profile {
             authority: take("authority").unwrap_or_default(),
             certificate: take("certificate").unwrap_or_default(),
             key: take("key").unwrap_or_default(),
+            login: None,
             origin: Origin { file: Some(path.into()), lines, on_renewal: None },
         };
         if let Err(Error::Address { why, .. }) = profile.parsed_addresses() {
@@ -337,6 +352,10 @@ impl Profile {
         Address::parse_list(&self.address)
     }
 
+    pub(crate) fn login(&self) -> Option<&LoginRequest> {
+        self.login.as_deref()
+    }
+
     pub(crate) fn expected_server_name(&self) -> Option<&str> {
         self.server_name.as_deref()
     }
@@ -371,7 +390,7 @@ impl Profile {
     }
 }
 
-/// Shows every field of the profile except the private key.
+/// Shows every field of the profile except the private key and the password.
 impl fmt::Debug for Profile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Profile")

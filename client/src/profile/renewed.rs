@@ -51,7 +51,13 @@ impl Profile {
     /// have another network, or a release that rejects the field.
     pub(crate) fn with_user_identity(self, signed: &Certificate, key: &[u8]) -> Profile {
         let key = write_pem("PRIVATE KEY", key);
-        Profile { key, transport: None, origin: Origin::default(), ..self.with_certificate(signed) }
+        Profile {
+            key,
+            login: None,
+            transport: None,
+            origin: Origin::default(),
+            ..self.with_certificate(signed)
+        }
     }
 
     /// Stores a renewed profile where it was loaded from, blocking on file I/O.

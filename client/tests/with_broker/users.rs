@@ -6,7 +6,7 @@ use std::sync::mpsc;
 use anyhow::{Context, Result};
 use quire_broker::config::PrincipalRule;
 use quire_broker::{Broker, Config};
-use quire_client::{Acl, AclOperation, Client, Error, ErrorCode, Position, Profile};
+use quire_client::{Acl, AclOperation, Client, Error, ErrorCode, Position, Profile, Transport};
 use quire_test_support::wait_within;
 use quire_testing::TestBroker;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
@@ -62,6 +62,40 @@ async fn revoking_ends_connections_and_no_old_profile_comes_back() -> Result<()>
     assert_eq!(admin.list_permissions().await?.acls, []);
     login(&admin.create_user("billing").await?).await?;
     assert!(login_error(&third).await.contains("revoked"), "the new user is another one");
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_password_replaces_the_certificate_until_it_changes() -> Result<()> {
+    let rig = TestBroker::with_topic("t", 1).await;
+    let admin = rig.client().admin();
+    let other = admin.create_user("other").await?;
+    admin.create_user("billing").await?;
+    admin.add_acl(user_acl(AclOperation::Consume)).await?;
+    rig.client().producer().build().send("t", record("one")).await?;
+    for transport in [Transport::Tcp, Transport::Quic] {
+        admin.set_password("billing", "first secret").await?;
+        let profile = |user, password| other.clone().transport(transport).password(user, password);
+        for (user, password) in [("billing", "wrong"), ("nobody", "first secret"), ("other", "")] {
+            let error = login(&profile(user, password)).await.expect_err("it is refused");
+            assert_eq!(error.code(), Some(ErrorCode::NotAuthorized));
+            assert!(error.to_string().contains("the user name or the password is wrong"), "{error}");
+        }
+        let right = profile("billing", "first secret");
+        assert!(!format!("{right:?} {}", right.to_toml()).contains("first secret"));
+        let user = login(&right).await?;
+        assert_eq!(user.principal(), "billing");
+        assert_eq!(
+            user.admin().list_users().await.expect_err("no permission").code(),
+            Some(ErrorCode::NotAuthorized)
+        );
+        let mut consumer = user.consumer().topic("t").from(Position::Beginning).follow(true).build().await?;
+        consumer.next().await.context("it follows")??;
+
+        admin.set_password("billing", "second secret").await?;
+        let ended = timeout(TIMEOUT, consumer.next()).await?.context("an error")?.expect_err("changed");
+        assert!(ended.to_string().contains("password"), "{ended}");
+    }
     Ok(())
 }
 

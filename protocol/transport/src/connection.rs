@@ -86,6 +86,16 @@ impl Connection {
         }
     }
 
+    /// Whether the TLS handshake chose this application protocol (ALPN).
+    pub fn has_protocol(&self, name: &[u8]) -> bool {
+        match self {
+            Connection::Quic(quic) => (quic.handshake_data())
+                .and_then(|data| data.downcast::<quinn::crypto::rustls::HandshakeData>().ok()?.protocol)
+                .is_some_and(|protocol| protocol == name),
+            Connection::Tcp(tcp) => tcp.protocol() == name,
+        }
+    }
+
     /// Raises the number of a client's streams that the broker serves at once.
     pub fn set_streams_max(&self, count: u32) {
         match self {

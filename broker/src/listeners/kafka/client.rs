@@ -31,8 +31,6 @@ pub(super) struct ListenerState {
     pub(super) tls: Option<TlsAcceptor>,
     /// Verifies tokens, if the listener offers OAUTHBEARER.
     pub(super) issuer: Option<Arc<Issuer>>,
-    /// Limits concurrent PLAIN password checks across all listeners, by client address.
-    pub(super) plain_checks: Arc<Budget>,
     /// Memory for requests without records (bytes). Each listener has its own, so that its clients cannot delay those of another.
     pub(super) requests: Arc<Budget>,
     /// Memory for long responses that are being written (bytes).

@@ -140,7 +140,7 @@ pub(crate) fn serve(
         cluster::advertise_kafka(Arc::clone(context), advertised),
     )];
     tasks.extend(issuer.clone().map(|issuer| threads::spawn_task("oauth-keys", issuer.refresh_keys())));
-    let (own, plain_checks) = (&context.features.certificates.tls, Budget::new(sasl::PLAIN_CHECKS_MAX, 1));
+    let own = &context.features.certificates.tls;
     let connections_max =
         descriptors::connections_max(context.settings.kafka.connections_max, listeners.len());
     let memory = || Budget::new(context.memory.budgets.rpc_bytes, limits::RPC_BYTES_MAX);
@@ -156,7 +156,6 @@ pub(crate) fn serve(
             listen,
             advertised,
             tls,
-            plain_checks: Arc::clone(&plain_checks),
             requests: memory(),
             responses: memory(),
             waiting_responses: memory(),

@@ -5,13 +5,12 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aws_lc_rs::constant_time::verify_slices_are_equal;
 use bytes::{Buf, Bytes};
 use kafka_protocol::messages::{
     ApiVersionsResponse, SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest,
     SaslHandshakeResponse,
 };
-use quire_engine::controller::logins::{ScramCredential, ScramKeys, ScramMechanism};
+use quire_engine::controller::logins::ScramMechanism;
 use quire_protocol::limits;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::time::{Instant, timeout};
@@ -27,15 +26,10 @@ use crate::audit::{Origin, Protocol};
 use crate::handlers::audit::record_login;
 use crate::handlers::context::Context;
 use crate::handlers::login::{Login, scram_name};
+use crate::handlers::passwords::{self, FAILURE_DELAY, WRONG_CREDENTIALS};
 use crate::oauth::{Issuer, TokenError};
-use crate::threads::blocking;
 use crate::tls::authority;
-use crate::tls::password::{self, ITERATIONS, SALT_LEN};
 
-/// The maximum number of concurrent PLAIN password checks. Each takes milliseconds of CPU time.
-pub(super) const PLAIN_CHECKS_MAX: usize = 4;
-/// The delay before a failure is reported. It slows password guessing, and clients that retry at once.
-const FAILURE_DELAY: Duration = Duration::from_millis(100);
 /// The mechanism's name in the audit log until one is negotiated.
 const NO_MECHANISM: &str = "none";
 const NO_LOGIN_MESSAGE: &str = "this listener needs a login: \
@@ -216,14 +210,17 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> SaslExchange<'a, S> {
     async fn log_in_scram(&mut self, mechanism: ScramMechanism) -> Result<Login, LoginError> {
         let token = self.read_token().await?;
         let first = ClientFirst::parse(&token)?;
-        let credential = self.credential_of(&first.user, mechanism);
+        self.user = passwords::existing_name(&self.context.image(), &first.user);
+        let credential = passwords::credential_of(&self.context.image(), &first.user, mechanism);
         let challenge = Challenge::new(&first, &credential, &scram::generate_nonce());
         self.send_token(challenge.message.clone(), Duration::ZERO).await?;
         let signature = challenge.verify(mechanism, &self.read_token().await?)?;
-        self.accept_login(&first.user, (mechanism, credential), signature).await
+        let login = Login::by_password(&self.context.image(), &first.user, mechanism, credential)
+            .ok_or(WRONG_CREDENTIALS)?;
+        self.send_token(signature, Duration::ZERO).await?;
+        Ok(login)
     }
 
-    /// Accepts the password of either credential, as SCRAM does.
     async fn log_in_plain(&mut self) -> Result<Login, LoginError> {
         let token = self.read_token().await?;
         let [acts_as, user, given] = token.split('\0').collect::<Vec<_>>()[..] else {
@@ -232,25 +229,10 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> SaslExchange<'a, S> {
         if !acts_as.is_empty() && acts_as != user {
             return Err(scram::AUTHZID_MISMATCH.into());
         }
-        let credentials =
-            ScramMechanism::ALL.map(|mechanism| (mechanism, self.credential_of(user, mechanism)));
-        let permit = self.listener.plain_checks.open_account(&self.peer.to_string()).reserve(1).await;
-        let given = given.to_owned();
-        let matching = blocking(move || {
-            // The check holds the permit, because it continues if the client disconnects.
-            let _permit = permit;
-            credentials.into_iter().find(|(mechanism, known)| {
-                let salted =
-                    password::salt_password(*mechanism, given.as_bytes(), &known.salt, known.iterations);
-                verify_slices_are_equal(
-                    &password::derive_keys(*mechanism, &salted).1.stored,
-                    &known.keys.stored,
-                )
-                .is_ok()
-            })
-        });
-        let proven = matching.await.ok_or(scram::WRONG_CREDENTIALS)?;
-        self.accept_login(user, proven, String::new()).await
+        self.user = passwords::existing_name(&self.context.image(), user);
+        let login = passwords::log_in(self.context, self.peer, user, given.to_owned()).await?;
+        self.send_token(String::new(), Duration::ZERO).await?;
+        Ok(login)
     }
 
     /// Returns the login and the end of its session. `previous` is the principal of a connection that authenticates again.
@@ -305,38 +287,6 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> SaslExchange<'a, S> {
             self.head = None;
         }
         why.into()
-    }
-
-    async fn accept_login(
-        &mut self,
-        user: &str,
-        (mechanism, credential): (ScramMechanism, ScramCredential),
-        last: String,
-    ) -> Result<Login, LoginError> {
-        let login = Login::by_password(&self.context.image(), user, mechanism, credential)
-            .ok_or(scram::WRONG_CREDENTIALS)?;
-        self.send_token(last, Duration::ZERO).await?;
-        Ok(login)
-    }
-
-    /// Returns a user's stored credential. A name without one gets a decoy that nothing matches, with a salt that is equal each time
-    /// and on all brokers. So neither responses nor timing tell it from a user with a password of `quire user password`.
-    fn credential_of(&mut self, name: &str, mechanism: ScramMechanism) -> ScramCredential {
-        let image = self.context.image();
-        let secret = blake3::derive_key(
-            "quire salts of unknown users",
-            image.authority().map_or(&[], |sealed| sealed),
-        );
-        let salt = blake3::keyed_hash(&secret, name.as_bytes()).as_bytes()[..SALT_LEN].to_vec();
-        let zeros = vec![0; password::hmac_algorithm(mechanism).digest_algorithm().output_len()];
-        let decoy = ScramCredential {
-            salt,
-            iterations: ITERATIONS,
-            keys: ScramKeys { stored: zeros.clone(), server: zeros },
-        };
-        let user = image.logins().user(name);
-        self.user = user.map(|user| Arc::clone(&user.name));
-        user.and_then(|user| user.credential(mechanism).cloned()).unwrap_or(decoy)
     }
 
     async fn read_token(&mut self) -> Result<String, LoginError> {

@@ -16,10 +16,10 @@ use base64::engine::general_purpose::STANDARD;
 use quire_engine::controller::logins::{ScramCredential, ScramMechanism};
 use quire_protocol::limits;
 
+use crate::handlers::passwords::WRONG_CREDENTIALS;
 use crate::random::random;
 use crate::tls::password;
 
-pub(super) const WRONG_CREDENTIALS: &str = "the user name or the password is wrong";
 pub(super) const AUTHZID_MISMATCH: &str = "a user cannot act as another one";
 const MALFORMED_TEXT: &str = "the SCRAM message is malformed";
 

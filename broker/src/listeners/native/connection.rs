@@ -1,7 +1,7 @@
 //! Connections and their streams: admits, authenticates, and hands each stream to the handler of its kind.
 //!
 //! ```text
-//! quic.rs, tcp.rs ─► handshake ─► hello ─► streams ─► rpc, produce, consume
+//! quic.rs, tcp.rs ─► handshake ─► (password) ─► hello ─► streams ─► rpc, produce, consume
 //! ```
 //! Every resource that an idle client can hold has a deadline or a limit: handshakes, connections, the time to
 //! the hello exchange, the time from a stream's first byte to the end of its header. An error ends its stream with a
@@ -13,9 +13,9 @@ use std::time::Duration;
 
 use quinn::{ConnectionError, TransportErrorCode};
 use quire_protocol::stream::{
-    CONSUME_VERSION_AFTER, CONSUME_VERSION_ISOLATED, ConditionHeader, ConsumeHeader, PREFIX_LEN,
-    PRODUCE_VERSION_CONDITIONAL, PRODUCE_VERSION_NUMBERED, PRODUCE_VERSION_TRANSACTIONAL, ProduceHeader,
-    StreamError, StreamKind, TransactionHeader,
+    ALPN_PASSWORD, CONSUME_VERSION_AFTER, CONSUME_VERSION_ISOLATED, ConditionHeader, ConsumeHeader,
+    PREFIX_LEN, PRODUCE_VERSION_CONDITIONAL, PRODUCE_VERSION_NUMBERED, PRODUCE_VERSION_TRANSACTIONAL,
+    ProduceHeader, StreamError, StreamKind, TransactionHeader,
 };
 use quire_protocol::{ErrorCode, limits};
 use quire_transport::{Connection, RecvStream, SendStream};
@@ -23,7 +23,7 @@ use rustls::AlertDescription;
 use tokio::time::{Instant, timeout};
 
 use super::session::Session;
-use super::{consume, message, produce};
+use super::{consume, message, password, produce};
 use crate::audit::{Origin, Protocol};
 use crate::error::{RequestError, Result};
 use crate::handlers::caller::Caller;
@@ -78,7 +78,7 @@ async fn serve_connection(connection: Connection, address: SocketAddr, context: 
             .serve(quic.clone(), |result| join::record_join(&context, client, result))
             .await;
     }
-    let login = match authenticate(&connection, &context).await {
+    let login = match authenticate(&connection, address, &context).await {
         Ok(login) => login,
         // The user may be newer than the metadata of an isolated broker.
         Err(REVOKED_MESSAGE) if !*context.is_alive.borrow() => {
@@ -86,6 +86,9 @@ async fn serve_connection(connection: Connection, address: SocketAddr, context: 
                 close_code(ErrorCode::Unavailable),
                 b"the broker cannot check the certificate: it has no controller",
             );
+        }
+        Err(password::NO_LOGIN) => {
+            return connection.close(close_code(ErrorCode::Unavailable), password::NO_LOGIN.as_bytes());
         }
         Err(why) => {
             context.metrics.handshake_failed(address, why);
@@ -124,7 +127,14 @@ fn close_as_removed(connection: &Connection, context: &Context) {
     connection.close(close_code(ErrorCode::Unavailable), why.as_bytes());
 }
 
-async fn authenticate(connection: &Connection, context: &Context) -> Result<Login, &'static str> {
+async fn authenticate(
+    connection: &Connection,
+    address: SocketAddr,
+    context: &Context,
+) -> Result<Login, &'static str> {
+    if connection.has_protocol(ALPN_PASSWORD) {
+        return Box::pin(password::log_in(connection, address.ip(), context)).await;
+    }
     // The handshake requires no certificate, because joining brokers have none yet.
     let chain = connection.peer_certificates();
     let client = Origin::unknown(connection.remote_address().ip(), Protocol::Native);

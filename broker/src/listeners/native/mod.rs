@@ -6,6 +6,7 @@ mod control;
 mod hello;
 mod listener;
 mod message;
+mod password;
 mod permits;
 mod produce;
 mod quic;

@@ -139,7 +139,7 @@ fn limit_response_size(body: response::Body) -> Response {
     Response { body: Some(response::Body::Error(error.into())) }
 }
 
-fn encode(response: &Response) -> Vec<u8> {
+pub(super) fn encode(response: &Response) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(4 + response.encoded_len());
     bytes.extend_from_slice(&(response.encoded_len() as u32).to_le_bytes());
     response.encode(&mut bytes).expect("a vector grows as needed");

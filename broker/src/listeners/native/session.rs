@@ -13,7 +13,7 @@ use super::permits::StreamPermits;
 use crate::budget::Account;
 use crate::error::RequestError;
 use crate::handlers::caller::Caller;
-use crate::handlers::login::{Login, REVOKED_MESSAGE};
+use crate::handlers::login::Login;
 use crate::handlers::throttle::{self, ConnectionPermit, Throttle};
 
 pub(super) struct Session {
@@ -54,11 +54,12 @@ impl Session {
         }
     }
 
-    /// Fails once the client's certificate is revoked.
+    /// Fails once the client's certificate or password is revoked.
     pub(super) async fn check_login(&self) -> Result<(), RequestError> {
-        match self.login.lock().await.is_valid(&self.caller.image()) {
+        let login = self.login.lock().await;
+        match login.is_valid(&self.caller.image()) {
             true => Ok(()),
-            false => Err(RequestError::new(ErrorCode::NotAuthorized, REVOKED_MESSAGE)),
+            false => Err(RequestError::new(ErrorCode::NotAuthorized, login.revocation_message())),
         }
     }
 

@@ -47,9 +47,9 @@ impl Endpoint {
         let mut tls = tls.map_err(|error| handshake_error(&error))?;
         let session = tls.get_mut().1;
         session.set_buffer_limit(Some(TLS_BUFFER_BYTES));
-        if session.alpn_protocol().is_none() {
+        let Some(protocol) = session.alpn_protocol().map(<[u8]>::to_vec) else {
             return Err(other_protocol_error("the server chose no protocol"));
-        }
+        };
         let certificates = session.peer_certificates().unwrap_or_default().to_vec();
         let tls = WithReceipts::new(tls, Arc::clone(&activity), settings.idle_timeout);
         let (tls, read_error) = DivertErrors::new(tls);
@@ -57,7 +57,7 @@ impl Endpoint {
         let (mut requests, http) = handshake.map_err(|error| http_error(&error))?;
         let (close_notice, _) =
             requests.send_request(build_stream_request(), true).map_err(|error| http_error(&error))?;
-        let state = ConnectionState::new(Side::Client(requests), remote, certificates, activity);
+        let state = ConnectionState::new(Side::Client(requests), remote, certificates, protocol, activity);
         let task = ClientTask {
             state: TaskGuard(Arc::clone(&state)),
             http,

@@ -32,6 +32,8 @@ pub(super) struct ConnectionState {
     side: Side,
     remote_address: SocketAddr,
     peer_certificates: Vec<CertificateDer<'static>>,
+    /// The ALPN that the handshake chose.
+    protocol: Vec<u8>,
     /// One permit for each byte that may wait for the socket. HTTP/2 limits that only by the peer's windows.
     pub(super) send_window: Arc<Semaphore>,
     pub(super) activity: Arc<Activity>,
@@ -130,6 +132,10 @@ impl Connection {
         self.state().remote_address
     }
 
+    pub(crate) fn protocol(&self) -> &[u8] {
+        &self.state().protocol
+    }
+
     pub(crate) fn peer_certificates(&self) -> &[CertificateDer<'static>] {
         &self.state().peer_certificates
     }
@@ -146,12 +152,14 @@ impl ConnectionState {
         side: Side,
         remote_address: SocketAddr,
         peer_certificates: Vec<CertificateDer<'static>>,
+        protocol: Vec<u8>,
         activity: Arc<Activity>,
     ) -> Arc<ConnectionState> {
         Arc::new(ConnectionState {
             side,
             remote_address,
             peer_certificates,
+            protocol,
             send_window: Arc::new(Semaphore::new(limits::SEND_WINDOW_BYTES_MIN as usize)),
             activity,
             end: OnceLock::new(),

@@ -57,9 +57,9 @@ impl Endpoint {
         };
         let session = tls.get_mut().1;
         session.set_buffer_limit(Some(TLS_BUFFER_BYTES));
-        if session.alpn_protocol().is_none() {
+        let Some(protocol) = session.alpn_protocol().map(<[u8]>::to_vec) else {
             return Err(other_protocol_error("the client offered no protocol"));
-        }
+        };
         let certificates = session.peer_certificates().unwrap_or_default().to_vec();
         let tls = WithReceipts::new(tls, Arc::clone(&activity), settings.idle_timeout);
         let mut http = configure_http2(settings).handshake(tls).await.map_err(|error| http_error(&error))?;
@@ -73,7 +73,7 @@ impl Endpoint {
             streams,
             streams_max: limits::STREAMS_BEFORE_HELLO.into(),
         };
-        let state = ConnectionState::new(side, remote, certificates, activity);
+        let state = ConnectionState::new(side, remote, certificates, protocol, activity);
         let task = ServerTask {
             state: TaskGuard(Arc::clone(&state)),
             streams: Streams { http, inboxes: FuturesUnordered::new(), queue },

@@ -28,6 +28,7 @@ pub(super) async fn respond(session: &Session, request: Request) -> Result<Respo
     let (caller, context) = (&session.caller, &session.caller.context);
     Ok(match request {
         Request::Hello(_) => return Err(RequestError::invalid("hello was already sent")),
+        Request::Login(_) => return Err(RequestError::invalid("a connection cannot change its user")),
         Request::DescribeCluster(_) => Response::DescribeCluster(cluster::describe(context)),
         Request::ListTopics(_) => Response::ListTopics(topics::list(caller)),
         Request::DescribeTopics(request) => Response::DescribeTopics(topics::describe(caller, request)?),
@@ -140,6 +141,7 @@ pub(super) fn request_label(request: Option<&Request>) -> &'static str {
     let Some(request) = request else { return "unknown" };
     match request {
         Request::Hello(_) => "hello",
+        Request::Login(_) => "login",
         Request::DescribeCluster(_) => "describe_cluster",
         Request::ListTopics(_) => "list_topics",
         Request::DescribeTopics(_) => "describe_topics",
