@@ -15,6 +15,7 @@ use tokio::time::timeout;
 
 use super::each_broker::{PER_BROKER_TIMEOUT, with_broker_timeout};
 use super::{Admin, TopicDescription, unexpected_response};
+use crate::acl::{Operation, ResourceType};
 use crate::error::Error;
 use crate::group::coordinator::{Coordinator, wrong_response_error};
 use crate::group::{encode_offset, membership};
@@ -289,7 +290,15 @@ impl Admin {
         name: &str,
         unknown: &mut Vec<String>,
     ) -> Result<BTreeSet<BrokerId>, Error> {
-        let topic = match self.describe_topic_metadata(name).await {
+        // The audit log would record a refused description, although the user never asked for this topic.
+        let check =
+            self.check_acl(self.client.principal(), Operation::Describe, ResourceType::Topic, name).await;
+        let described = match check {
+            Ok(check) if !check.is_allowed => Err(Error::broker(ErrorCode::NotAuthorized, check.reason)),
+            Err(error) if error.is_unreachable() => Err(error),
+            _ => self.describe_topic_metadata(name).await,
+        };
+        let topic = match described {
             Ok(topic) => topic,
             // The topic is missing or not authorized, so any broker may be a coordinator. A fenced broker
             // cannot lead a new topic.
