@@ -16,6 +16,7 @@ mod scan;
 mod search;
 mod source;
 mod tail;
+mod time_search;
 
 use axum::routing::get;
 pub use limiter::RowLimiter;

@@ -12,6 +12,7 @@ use quire_command::record::filter::FilterArgs;
 
 use super::matches::{MatchReader, Matches, Order, SortKey};
 use super::source::{OffsetRange, Source, count_offsets};
+use super::time_search::{TimeSearch, before, find_since, last_offsets, start_in};
 
 /// Slices grow until one has this many records or bytes. Larger slices would delay the rows.
 const SLICE_RECORDS: u64 = 100_000;
@@ -68,9 +69,9 @@ impl<'a, S: Source> Scan<'a, S> {
     pub async fn skip_to(&mut self, key: SortKey) -> Result<(), Failure> {
         let (mut from_time, mut after_time) = (self.unread.clone(), Vec::new());
         if let Some(time) = key.time {
-            from_time = self.find_since(&self.unread, time).await?.0;
+            from_time = find_since(self.source, &self.unread, time).await?.0;
             if let Some(next) = time.checked_add(1) {
-                after_time = self.find_since(&from_time, next).await?.0;
+                after_time = find_since(self.source, &from_time, next).await?.0;
             }
         }
         for range in &mut self.unread {
@@ -139,8 +140,7 @@ impl<'a, S: Source> Scan<'a, S> {
             (Order::OldestFirst, all) if all <= large => (Vec::new(), self.time_reached),
             (Order::OldestFirst, all) => self.find_newest(all - large, all - small, now).await?,
         };
-        let older = self.unread.iter().map(|range| OffsetRange { end: start_in(&newer, range), ..*range });
-        Ok(Split { older: older.filter(|range| range.count() > 0).collect(), newer, time })
+        Ok(Split { older: before(&self.unread, &newer), newer, time })
     }
 
     /// Returns from `wanted` to `at_most` of the newest unread offsets, and the lowest time that their records can have.
@@ -150,65 +150,15 @@ impl<'a, S: Source> Scan<'a, S> {
         at_most: u64,
         now: Timestamp,
     ) -> Result<(Vec<OffsetRange>, Option<i64>), Failure> {
-        // `enough` has the offsets from the time `low` on, and `too_few` has those after the time `high`.
-        let (mut low, mut high) = match (self.time_reached, self.order) {
-            (None, _) => return Ok((fill_up(&[], &self.unread, wanted), None)),
-            (Some(time), Order::NewestFirst) => (i64::MIN, time),
-            (Some(time), Order::OldestFirst) => (time, i64::MAX),
+        let times = match (self.time_reached, self.order) {
+            (None, _) => return Ok((last_offsets(&self.unread, wanted), None)),
+            (Some(time), Order::NewestFirst) => i64::MIN..=time,
+            (Some(time), Order::OldestFirst) => time..=i64::MAX,
         };
-        let (mut enough, mut too_few) = (self.unread.clone(), Vec::new());
-        while count_offsets(&enough) > at_most {
-            if low >= high {
-                return Ok((fill_up(&too_few, &enough, wanted), Some(low)));
-            }
-            // Nearly all timestamps lie between 1970 and now, so these two probes save half of the lookups.
-            let likely_bounds =
-                [0, now.0.saturating_add(60_000)].into_iter().find(|time| low < *time && *time <= high);
-            let probe = likely_bounds.unwrap_or(low.midpoint(high).max(low + 1));
-            let (ranges, first_time) = self.find_since(&enough, probe).await?;
-            match count_offsets(&ranges) < wanted {
-                true => (high, too_few) = (probe - 1, ranges),
-                false => (low, enough) = (first_time, ranges),
-            }
-        }
-        Ok((enough, Some(low)))
+        let (newest, time) =
+            TimeSearch::new(self.unread.clone(), times, wanted..=at_most).run(self.source, now).await?;
+        Ok((newest, Some(time)))
     }
-
-    /// Returns the parts of `ranges` from `time` on, and the lowest time that their records can have.
-    async fn find_since(
-        &self,
-        ranges: &[OffsetRange],
-        time: i64,
-    ) -> Result<(Vec<OffsetRange>, i64), Failure> {
-        let (mut parts, mut first_time) = (Vec::new(), i64::MAX);
-        for (range, found) in ranges.iter().zip(self.source.find_time(ranges, time).await?) {
-            if found.offset.0 < range.end {
-                parts.push(OffsetRange { start: range.start.max(found.offset.0), ..*range });
-                first_time = first_time.min(found.timestamp.map_or(time, |first| first.0.max(time)));
-            }
-        }
-        Ok((parts, first_time))
-    }
-}
-
-/// Returns where `parts` starts in the partition of `range`, or else the end of `range`.
-fn start_in(parts: &[OffsetRange], range: &OffsetRange) -> u64 {
-    parts
-        .binary_search_by_key(&range.partition, |part| part.partition)
-        .map_or(range.end, |index| parts[index].start)
-}
-
-/// Extends `newest` within `all` to `wanted` offsets. The added records have the same time, so higher partitions come first.
-fn fill_up(newest: &[OffsetRange], all: &[OffsetRange], wanted: u64) -> Vec<OffsetRange> {
-    let mut missing = wanted.saturating_sub(count_offsets(newest));
-    let mut slice = all.to_vec();
-    for range in slice.iter_mut().rev() {
-        let start = start_in(newest, range);
-        let added = missing.min(start.saturating_sub(range.start));
-        (range.start, missing) = (start - added, missing - added);
-    }
-    slice.retain(|range| range.count() > 0);
-    slice
 }
 
 #[cfg(test)]
