@@ -87,11 +87,14 @@ test("brokers are drained, emptied, stopped under load and started", async (t) =
 test("the use of quotas follows a throttled client", async (t) => {
   const cluster = await Cluster.start(t);
   await cluster.quire("quota", "set", "--default-client-id", "--produce", "1");
+  await cluster.quire("quota", "set", "--client-id", "idle", "--produce", "1");
   const page = await signIn(t, cluster.dev.console);
   await page.goto("/cluster/quotas");
   await page.getByText("There is nothing to show").waitFor();
   await cluster.shell("quire topic create limited && QUIRE_CLIENT_ID=backfill quire produce limited value");
   await page.getByRole("row", { name: /backfill.*produce throttled/ }).waitFor();
+  assert.deepEqual(await page.getByRole("group", { name: "Quotas that are set" }).locator("tbody tr").allInnerTexts(),
+    ["default client-id\tproduce\t1 B/s\tin use", 'client-id "idle"\tproduce\t1 B/s\tunused']);
   await inspect(page, "cluster-quotas");
 });
 

@@ -58,7 +58,7 @@ test("the page of a group", async (t) => {
     await page.getByText("Sort by lag").click();
     await page.getByText("Sort by partition").waitFor();
     await page.getByRole("group", { name: "Partitions" }).waitFor();
-    assert.deepEqual((await rows(page, "Partitions"))[0].slice(0, 6), ["orders", "2", "–", "200", "1,250", "1,050"]);
+    assert.deepEqual((await rows(page, "Partitions"))[0].slice(0, 6), ["orders", "2", "none", "200", "1,250", "1,050"]);
     assert.equal(await page.getByRole("link", { name: "200" }).first().getAttribute("href"), "/topics/orders/records/2/200");
   });
 
@@ -140,7 +140,7 @@ test("the page of a group", async (t) => {
     await page.goto(address("-/.."));
     await page.getByRole("link", { name: "Next" }).click();
     await page.getByText("101–107 of 107").waitFor();
-    assert.deepEqual((await rows(page, "Partitions"))[6].slice(0, 6), ["orders", "2", "–", "0", "1,250", "1,250"]);
+    assert.deepEqual((await rows(page, "Partitions"))[6].slice(0, 6), ["orders", "2", "none", "0", "1,250", "1,250"]);
     await page.getByRole("button", { name: "Delete group" }).click();
     await cluster.shell(await shownCommand(page));
     await page.locator("main").getByText('no group "-/.."').waitFor();

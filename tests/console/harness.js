@@ -38,7 +38,13 @@ export class Cluster {
 
   /** Starts a cluster that ends with the test. @param {TestContext} test @param {string[]} flags */
   static async start(test, ...flags) {
+    return Cluster.startWith(test, {}, ...flags);
+  }
+
+  /** Like `start`, with more environment. @param {TestContext} test @param {Record<string, string>} env @param {string[]} flags */
+  static async startWith(test, env, ...flags) {
     const cluster = new Cluster(await mkdtemp(join(tmpdir(), "quire-console-")));
+    Object.assign(cluster.env, env);
     test.after(() => cluster.#remove());
     cluster.dev =
       await cluster.serve("dev", "--listen", ANY_PORT, "--admin", ANY_PORT, "--kafka", ANY_PORT, "--console", ANY_PORT, ...flags);

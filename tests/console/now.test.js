@@ -44,7 +44,7 @@ test("an empty cluster offers the sample, and the page and the lists then follow
   await inspect(page, "now");
 
   await page.getByRole("link", { name: "Topics", exact: true }).click();
-  await page.getByRole("link", { name: "Records", exact: true }).click();
+  await page.getByRole("link", { name: "Offsets", exact: true }).click();
   await page.locator("th[aria-sort=descending]").waitFor();
   assert.deepEqual(await names(), ["flights", "events", "__consumer_offsets"]);
   await inspect(page, "topic-list");
@@ -97,7 +97,7 @@ test("a user who is not an administrator gets no verdict on the brokers, and a b
   assert.equal(await reader.getByRole("link", { name: "private" }).count(), 0);
 
   await reader.goto("/topics/orders/settings");
-  assert.deepEqual(await reader.getByRole("button", { name: /Change replicas|Add partitions/ }).allInnerTexts(), ["Add partitions"]);
+  assert.deepEqual(await reader.getByRole("button", { name: /Change replicas|Add partitions/ }).allInnerTexts(), []);
   await reader.goto("/topics/orders");
   assert.match((await reader.locator(".command code").first().textContent()) ?? "", /--profile[ =]\/\S+\/reader\.toml /);
   await reader.goto("/topics");

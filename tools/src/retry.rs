@@ -4,11 +4,9 @@ use std::time::Duration;
 
 use quire_client::{Error, ErrorCode};
 use quire_command::output;
+pub(crate) use quire_command::retry::retry_until_complete;
 use tokio::time::{Instant, sleep};
 
-/// Short, because a listing stays incomplete for as long as a coordinator is down or lacks replicas.
-const RETRY_TIME_MAX: Duration = Duration::from_millis(1500);
-const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const WAIT_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The time that `--wait` allows, shared by all steps of a command.
@@ -37,22 +35,6 @@ impl Wait {
     }
 }
 
-/// Repeats an incomplete listing briefly, and returns the last one. Coordinators load their state after their first use and after a
-/// change of leader, and list nothing until then.
-pub(crate) async fn retry_until_complete<T>(
-    list: impl AsyncFn() -> Result<T, Error>,
-    is_complete: impl Fn(&T) -> bool,
-) -> Result<T, Error> {
-    let deadline = Instant::now() + RETRY_TIME_MAX;
-    loop {
-        let listed = list().await?;
-        if is_complete(&listed) || Instant::now() >= deadline {
-            return Ok(listed);
-        }
-        sleep(RETRY_INTERVAL).await;
-    }
-}
-
 /// Repeats a change once if the broker does not know its outcome, as when the controller has just failed. The broker holds the second
 /// request until a new controller is elected. Applying the change twice must be harmless.
 pub(crate) async fn retry_if_outcome_unknown<T>(
@@ -76,7 +58,7 @@ mod tests {
     async fn a_listing_is_repeated_until_it_is_complete_or_the_time_is_up() {
         for (complete_at_ms, returned_at_ms) in [(0, 0), (250, 300), (60_000, 1500)] {
             let start = Instant::now();
-            let elapsed_ms = async || Ok(start.elapsed().as_millis());
+            let elapsed_ms = || std::future::ready(Ok(start.elapsed().as_millis()));
             let listed = retry_until_complete(elapsed_ms, |at_ms| *at_ms >= complete_at_ms).await;
             assert_eq!(listed.expect("no request fails"), returned_at_ms);
         }

@@ -2,10 +2,11 @@
 //! terminal [`output`], and a [`failure`] with its exit code. This crate defines no command.
 //!
 //! It also holds the explanations and plans that the command line and the console share: [`cluster`], [`topic`], [`group`],
-//! [`record`] and [`replay`].
+//! [`record`], [`replay`], [`transaction`] and [`audit`].
 #![forbid(unsafe_code)]
 
 pub mod admin;
+pub mod audit;
 pub mod choice;
 pub mod cluster;
 pub mod connect;
@@ -19,10 +20,12 @@ pub mod printable;
 pub mod random;
 pub mod record;
 pub mod replay;
+pub mod retry;
 pub mod sample;
 pub mod schedule;
 pub mod signals;
 pub mod time;
 pub mod topic;
+pub mod transaction;
 
 pub use quire_broker::tcp::detect_dead_peer;

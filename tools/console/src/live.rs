@@ -74,6 +74,19 @@ pub fn refresh<F: Future<Output = Vec<Update>>>(
     without_repeats(repeat(interval, render).flat_map(stream::iter))
 }
 
+/// Like [`refresh`], for a `render` whose cost grows with the cluster. It runs for at most a fifth of the time.
+pub fn refresh_paced<F: Future<Output = Update>>(
+    pause_min: Duration,
+    render: impl FnMut() -> F,
+) -> impl Stream<Item = Update> {
+    without_repeats(stream::unfold((render, Instant::now()), move |(mut render, due)| async move {
+        sleep_until(due).await;
+        let started = Instant::now();
+        let update = render().await;
+        Some((update, (render, Instant::now() + pause_min.max(4 * started.elapsed()))))
+    }))
+}
+
 /// Drops each update that equals the previous one of its name.
 pub fn without_repeats(updates: impl Stream<Item = Update>) -> impl Stream<Item = Update> {
     let mut sent = HashMap::new();

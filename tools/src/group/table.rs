@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quire_client::{GroupProgress, MemberPartition};
-use quire_command::group::explain::{Snapshot, explain, member_name};
+use quire_command::group::explain::{Snapshot, explain, is_beyond_end, member_name};
 use quire_command::group::{offset_problem, state_name, total_lag};
 use quire_command::output::{self, Align, Palette, Table, counted, thousands};
 use quire_command::time;
@@ -113,7 +113,7 @@ fn partition_row(snapshot: &Snapshot, progress: &GroupProgress) -> Vec<String> {
     match &progress.log {
         Ok(log) => {
             cells.push(thousands(log.end.0));
-            cells.push(thousands(log.lag));
+            cells.push(if is_beyond_end(progress) { dash() } else { thousands(log.lag) });
             cells.push(log.behind.map_or_else(dash, time::format_elapsed));
             cells.push(log.retention_in.map_or_else(dash, format_coarse_duration));
             cells.extend(offset_problem(progress).map(|problem| format!("! {problem}")));

@@ -1,4 +1,4 @@
-//! `quire topic list`: lists topics with their record counts and sizes.
+//! `quire topic list`: lists topics with their numbers of offsets and sizes.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use quire_client::{Client, TopicDescription, TopicSummary};
 use quire_command::failure::Failure;
 use quire_command::flags::JsonArg;
 use quire_command::output::{self, Align, Palette, Table, counted, thousands};
-use quire_command::topic::partitions::{record_count_cell, total_records};
+use quire_command::topic::partitions::{is_count_known, offset_count_cell, total_offsets};
 use quire_protocol::is_internal_topic;
 use serde::Serialize;
 use tokio::time::{Instant, timeout_at};
@@ -40,12 +40,7 @@ impl ListedTopic {
 
     /// Returns the description if every partition's leader responded.
     fn full_description(&self) -> Option<&TopicDescription> {
-        let is_known = |topic: &&TopicDescription| {
-            topic.partitions.iter().all(|partition| {
-                partition.leader.is_some_and(|leader| partition.logs.iter().any(|log| log.broker == leader))
-            })
-        };
-        self.description.as_ref().filter(is_known)
+        self.description.as_ref().filter(|topic| is_count_known(topic))
     }
 
     fn size_bytes(&self) -> Option<u64> {
@@ -89,7 +84,7 @@ fn build_table(topics: &[ListedTopic]) -> Table {
         ("TOPIC", Align::Left),
         ("PARTITIONS", Align::Right),
         ("REPLICAS", Align::Right),
-        ("RECORDS", Align::Right),
+        ("OFFSETS", Align::Right),
         ("SIZE", Align::Right),
     ])
     .optional_columns(&["REPLICAS", "PARTITIONS", "SIZE"]);
@@ -98,7 +93,7 @@ fn build_table(topics: &[ListedTopic]) -> Table {
             topic.summary.name.clone(),
             thousands(topic.summary.partitions.into()),
             topic.summary.replicas.to_string(),
-            topic.full_description().map_or_else(|| "-".to_owned(), record_count_cell),
+            topic.full_description().and_then(offset_count_cell).unwrap_or_else(|| "-".to_owned()),
             topic.size_bytes().map_or_else(|| "-".to_owned(), output::bytes),
         ]);
     }
@@ -124,7 +119,7 @@ impl<'a> From<&'a ListedTopic> for ListedJson<'a> {
             partitions: topic.summary.partitions,
             replicas: topic.summary.replicas,
             internal: topic.is_internal(),
-            records: topic.full_description().map(total_records),
+            records: topic.full_description().map(total_offsets),
             size_bytes: topic.size_bytes(),
         }
     }

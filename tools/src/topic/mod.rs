@@ -19,7 +19,7 @@ use quire_command::topic::partitions::{
     unresponsive_warning,
 };
 use quire_command::topic::settings::{
-    CLEANUP_POLICY_KEY, format_value, is_compacted, setting_note, setting_of,
+    CLEANUP_POLICY_KEY, format_value, is_compacted, setting_note, setting_of, special_value,
 };
 use quire_protocol::topic_config::kafka::REQUESTED;
 use quire_protocol::{BrokerId, PartitionIndex};
@@ -37,7 +37,7 @@ const EPOCH_COLUMNS: &[&str] = &["ELR", "EPOCH", "PART EPOCH"];
 pub enum TopicCommand {
     /// Create topics
     Create(CreateArgs),
-    /// List topics with their record counts and sizes
+    /// List topics with their sizes and numbers of offsets
     List(list::ListArgs),
     /// Show a topic's partitions: leader, log start, high watermark, size
     Describe(DescribeArgs),
@@ -419,7 +419,11 @@ fn format_topic(topic: &TopicDescription, is_verbose: bool, palette: Palette) ->
 fn settings_table(topic: &TopicDescription, palette: Palette) -> String {
     let mut table = Table::new(&[("SETTING", Align::Left), ("VALUE", Align::Left), ("", Align::Left)]);
     for (key, value) in &topic.config {
-        table.row(vec![key.clone(), value.clone(), setting_note(topic, key).to_owned()]);
+        let notes = [setting_note(topic, key)]
+            .into_iter()
+            .filter(|note| !note.is_empty())
+            .chain(special_value(key, value));
+        table.row(vec![key.clone(), value.clone(), Vec::from_iter(notes).join(": ")]);
     }
     table.render(palette)
 }
@@ -556,7 +560,7 @@ pub(crate) mod tests {
 
     use super::*;
     use quire_client::ReplicaLog;
-    use quire_command::topic::partitions::record_count_cell;
+    use quire_command::topic::partitions::offset_count_cell;
     use quire_protocol::topic_config::TopicConfig;
     use quire_protocol::{LeaderEpoch, Offset, TopicId};
 
@@ -620,7 +624,7 @@ pub(crate) mod tests {
     #[test]
     fn records_of_partitions_without_a_leader_are_not_counted_as_none() {
         let mut topic = topic();
-        assert_eq!(record_count_cell(&topic), "39,252+");
+        assert_eq!(offset_count_cell(&topic).as_deref(), Some("39,252+"));
         topic.partitions = vec![PartitionDescription { high_watermark: Offset(10), ..partition(0, None) }];
         assert_eq!(record_count(&topic), "unknown number of records");
     }
@@ -634,6 +638,23 @@ pub(crate) mod tests {
         assert_eq!(partition_row(&silent, Palette::PLAIN)[6..9], ["-"; 3]);
         let topic = TopicDescription { partitions: vec![silent], ..topic() };
         assert_eq!(record_count(&topic), "unknown number of records");
+    }
+
+    #[test]
+    fn the_zeros_of_a_log_that_is_not_open_are_unknown() {
+        let error = Some(Error::InvalidRequest("the log cannot be opened".into()));
+        let (log_start, high_watermark, log_end) = (Offset(0), Offset(0), Offset(0));
+        let log = ReplicaLog {
+            broker: BrokerId(1),
+            log_start,
+            high_watermark,
+            log_end,
+            size_bytes: 0,
+            error: error.clone(),
+        };
+        let closed = PartitionDescription { error, high_watermark, logs: vec![log], ..partition(0, Some(1)) };
+        assert_eq!(partition_row(&closed, Palette::PLAIN)[6..9], ["-"; 3]);
+        assert_eq!(offset_count_cell(&TopicDescription { partitions: vec![closed], ..topic() }), None);
     }
 
     #[test]

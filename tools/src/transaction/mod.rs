@@ -7,22 +7,17 @@ use std::time::Duration;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand};
 use quire_client::{
-    Client, Error, ErrorCode, MissingMarkers, PartitionIndex, TransactionDescription, TransactionFilter,
-    TransactionState, Transactions,
+    Client, MissingMarkers, PartitionIndex, TransactionDescription, TransactionFilter, TransactionState,
 };
 use quire_command::choice::ClusterChoice;
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::JsonArg;
 use quire_command::output::{self, Align, Palette, Table};
+use quire_command::transaction::{OPEN_STATES, id_failure, list_transactions, marker_delay, open_for};
 use quire_command::{connect, time};
 use serde::Serialize;
 
 use crate::question;
-use crate::retry::retry_until_complete;
-
-/// The states in which a transaction delays its readers.
-const OPEN_STATES: [TransactionState; 3] =
-    [TransactionState::Ongoing, TransactionState::PrepareCommit, TransactionState::PrepareAbort];
 
 /// What to do with transactions.
 #[derive(Debug, Subcommand)]
@@ -191,11 +186,6 @@ async fn list(client: &Client, args: &ListArgs) -> Result<(), Failure> {
     Err(missing.hint("see which brokers are there: quire cluster status"))
 }
 
-async fn list_transactions(client: &Client, filter: &TransactionFilter) -> Result<Transactions, Error> {
-    let admin = client.admin();
-    retry_until_complete(|| admin.list_transactions(filter), |listed| listed.unknown.is_empty()).await
-}
-
 fn print_table(transactions: &[TransactionDescription]) -> Result<(), Failure> {
     let mut table = Table::new(&[
         ("TRANSACTIONAL ID", Align::Left),
@@ -256,7 +246,7 @@ fn format_description(transaction: &TransactionDescription) -> String {
     );
     text.push_str(&format_participants(" ", &transaction.partitions, &transaction.groups));
     for missing in &transaction.missing_markers {
-        let reason = missing.reason.as_deref().unwrap_or("the first attempt has no result yet");
+        let reason = marker_delay(missing);
         text.push_str(&format!(" waits for markers: {}\n", output::one_line(reason)));
         text.push_str(&format_participants("   ", &missing.partitions, &missing.groups));
     }
@@ -289,21 +279,6 @@ async fn abort(client: &Client, id: &str, args: &AbortArgs) -> Result<(), Failur
         true => output::print_json(&AbortedJson { transactional_id: id, aborted: true }),
         false => output::print(&format!("aborted the transaction of {shown}, and fenced its producer\n")),
     }
-}
-
-/// Names the id in the error for one that is unknown or has no open transaction.
-fn id_failure(verb: &str, id: &str, error: Error) -> Failure {
-    if error.code() != Some(ErrorCode::NotPossible) {
-        return error.into();
-    }
-    Failure::from(error)
-        .context(&format!("cannot {verb} {id:?}"))
-        .replace_hints("list the transactional ids: quire transaction list")
-}
-
-/// Returns the age of a transaction that still delays its readers.
-fn open_for(transaction: &TransactionDescription) -> Option<Duration> {
-    transaction.age.filter(|_| OPEN_STATES.contains(&transaction.state))
 }
 
 fn state_parser() -> impl TypedValueParser<Value = TransactionState> {

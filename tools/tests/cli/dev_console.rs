@@ -35,9 +35,18 @@ impl Browser {
         stream
     }
 
+    /// Confirms a change without its preview.
+    pub fn confirm(&self, change: &str, form: &str) -> TcpStream {
+        self.send(
+            "POST",
+            &format!("/changes/{change}/confirm"),
+            &format!("form={}", form.replace('&', "%26")),
+        )
+    }
+
     /// Confirms `stop` or `start` without its preview.
     fn change(&self, verb: &str, broker: u32) -> TcpStream {
-        self.send("POST", &format!("/changes/{verb}-broker/confirm"), &format!("form=broker%3D{broker}"))
+        self.confirm(&format!("{verb}-broker"), &format!("broker={broker}"))
     }
 }
 

@@ -7,7 +7,7 @@ use quire_test_support::{block_until, copy_all};
 use serde_json::json;
 use tokio::runtime::Runtime;
 
-use crate::dev_console::{Browser, read_all};
+use crate::dev_console::{Browser, assert_responds, read_all};
 use crate::support::{Dev, Home, path, words};
 
 /// Writes a record to `accounts` in a transaction, and ends like a killed program.
@@ -24,6 +24,10 @@ fn leave_open(profile: &str, id: &str) -> Result<(), quire_client::Error> {
 
 fn admin_profile(dev: &Dev) -> &str {
     dev.ready["profile"].as_str().expect("text")
+}
+
+fn partition_abort_form(producer_id: &serde_json::Value, first_offset: u64) -> String {
+    format!("topic=accounts&partition=0&producer_id={producer_id}&first_offset={first_offset}&force=false")
 }
 
 #[test]
@@ -55,6 +59,9 @@ fn an_operator_finds_and_aborts_the_transaction_that_delays_readers() {
     );
     let refused = home.expect_failure(&words(&in_partition), 1);
     assert!(refused.contains("quire transaction abort bank-1"), "{refused}");
+    let (browser, form) = (Browser::sign_in(&dev), partition_abort_form(&open["producer_id"], 0));
+    assert_responds(browser.confirm("abort-hanging-transaction", &form), "does not hang");
+    assert_responds(browser.confirm("abort-transaction", "id=bank-1&started_at=1"), "nothing was aborted");
     let unknown = home.expect_failure(&words("transaction describe bank-1 bank-2"), 1);
     assert!(unknown.contains("\"bank-2\"") && unknown.contains("quire transaction list"), "{unknown}");
     let beyond =
@@ -87,6 +94,7 @@ fn a_transaction_that_its_coordinator_has_lost_is_aborted_in_its_partition() {
 
     let dev = start(home);
     leave_open(admin_profile(&dev), "bank-1").expect("acknowledged");
+    leave_open(admin_profile(&dev), "bank-2").expect("acknowledged");
     dev.home.stdout(&words("produce accounts later"));
     let (home, _) = dev.stop();
     fs::remove_dir_all(&state).expect("removed");
@@ -95,6 +103,11 @@ fn a_transaction_that_its_coordinator_has_lost_is_aborted_in_its_partition() {
     let dev = start(home);
     let open = || dev.home.json(&words("transaction list --topic accounts --json"));
     block_until("it hangs", || open()[0]["hanging"] == true);
+    let (browser, second) = (Browser::sign_in(&dev), &open()[1]["producer_id"]);
+    let abort_second =
+        |offset| browser.confirm("abort-hanging-transaction", &partition_abort_form(second, offset));
+    assert_responds(abort_second(0), "nothing was aborted");
+    assert_responds(abort_second(1), &format!("Aborted the transaction of producer {second} "));
     let producer = &open()[0]["producer_id"];
     let abort = format!("transaction abort --topic accounts --partition 0 --producer-id {producer}");
     let named = format!("a transaction of producer {producer} hangs in accounts-0");
@@ -106,7 +119,6 @@ fn a_transaction_that_its_coordinator_has_lost_is_aborted_in_its_partition() {
     );
     let status = dev.home.status(&[]);
     assert_eq!((&status["is_well"], &status["findings"][0]["summary"]), (&json!(false), &json!(named)));
-    let browser = Browser::sign_in(&dev);
     block_until("the console names it", || read_all(browser.send("GET", "/cluster", "")).contains(&named));
 
     let profile = dev.home.file("monitor.toml", "");

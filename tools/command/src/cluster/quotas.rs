@@ -1,6 +1,8 @@
 //! Describes the use of quotas.
 
-use quire_client::quota::{QuotaKind, QuotaMeter, QuotaUsage};
+use std::collections::BTreeSet;
+
+use quire_client::quota::{QuotaEntity, QuotaKind, QuotaMeter, QuotaName, QuotaUsage};
 
 use crate::{output, time};
 
@@ -13,16 +15,36 @@ pub fn kind_name(kind: QuotaKind) -> &'static str {
         QuotaKind::ProduceBytes => "produce",
         QuotaKind::ConsumeBytes => "consume",
         QuotaKind::Connections => "connections",
+        QuotaKind::Partitions => "partitions",
         other => other.key(),
     }
 }
 
 /// Returns a meter's use and its limit.
 pub fn describe_amounts(meter: &QuotaMeter) -> [String; 2] {
-    [meter.used, meter.limit].map(|amount| match meter.kind {
-        QuotaKind::Connections => output::thousands(amount),
-        _ => format!("{}/s", output::bytes(amount)),
-    })
+    [meter.used, meter.limit].map(|amount| format_amount(meter.kind, amount))
+}
+
+/// Formats a rate or a count.
+pub fn format_amount(kind: QuotaKind, amount: u64) -> String {
+    match kind {
+        QuotaKind::ProduceBytes | QuotaKind::ConsumeBytes => format!("{}/s", output::bytes(amount)),
+        _ => output::thousands(amount),
+    }
+}
+
+/// Returns the quota among `all` that a meter enforces. It has the same parts as the meter, and a name precedes a default.
+pub fn quota_of(
+    meter: &QuotaMeter,
+    all: &BTreeSet<(QuotaEntity, QuotaKind)>,
+) -> Option<(QuotaEntity, QuotaKind)> {
+    let candidates = |name: &Option<String>| {
+        [name.as_deref().map(QuotaName::from), name.as_ref().map(|_| QuotaName::Default)]
+    };
+    let with_client_ids = |user: Option<QuotaName>| {
+        candidates(&meter.client_id).map(|id| (QuotaEntity::new(user.clone(), id), meter.kind))
+    };
+    candidates(&meter.user).into_iter().flat_map(with_client_ids).find(|quota| all.contains(quota))
 }
 
 /// Returns how much a meter has held its clients back so far.

@@ -1,8 +1,7 @@
 //! Counts a topic's records, and describes the problems of its partitions.
 
-use quire_client::{BrokerId, PartitionDescription, TopicDescription};
+use quire_client::{BrokerId, PartitionDescription, ReplicaLog, TopicDescription};
 
-use super::settings::is_compacted;
 use crate::output::{self, counted, thousands};
 
 /// A note about a partition that is not in its normal state.
@@ -61,15 +60,25 @@ pub fn count_offline(topic: &TopicDescription) -> u64 {
 }
 
 /// Counts the offsets of the partitions whose leaders responded.
-pub fn total_records(topic: &TopicDescription) -> u64 {
+pub fn total_offsets(topic: &TopicDescription) -> u64 {
     let known = topic.partitions.iter().filter(|partition| has_known_offsets(partition));
     known.map(|partition| partition.high_watermark.since(partition.log_start)).sum()
 }
 
 /// Whether the partition's offsets and size are known. Only its leader reports them.
 pub fn has_known_offsets(partition: &PartitionDescription) -> bool {
-    let has_answered = |leader| partition.logs.iter().any(|log| log.broker == leader);
-    partition.leader.is_some_and(|leader| partition.error.is_none() || has_answered(leader))
+    partition.leader.is_some_and(|leader| partition.error.is_none() || open_log(partition, leader).is_some())
+}
+
+/// Returns a replica's log if its offsets are known. A broker reports zeros with an error for a log that it has not opened.
+pub fn open_log(partition: &PartitionDescription, broker: BrokerId) -> Option<&ReplicaLog> {
+    let log = partition.logs.iter().find(|log| log.broker == broker)?;
+    (log.error.is_none() || log.log_end.0 > 0 || log.size_bytes > 0).then_some(log)
+}
+
+/// Returns how many offsets a replica is behind its leader, if the offsets of both are known.
+pub fn replica_lag(partition: &PartitionDescription, broker: BrokerId) -> Option<u64> {
+    open_log(partition, partition.leader?).and(open_log(partition, broker)).and(partition.behind(broker))
 }
 
 /// Returns whether every partition's record count is known.
@@ -77,10 +86,10 @@ pub fn is_count_known(topic: &TopicDescription) -> bool {
     topic.partitions.iter().all(has_known_offsets)
 }
 
-/// Formats `at most 78,504 records`. Brokers report only offsets, and offsets lose their records through an unclean election, or
-/// through compaction, which may have been turned off since.
+/// Formats `at most 78,504 records`. Brokers report only offsets, which also count transaction markers, aborted records,
+/// and records that compaction or an unclean election has removed.
 pub fn record_count(topic: &TopicDescription) -> String {
-    match (is_count_known(topic), total_records(topic)) {
+    match (is_count_known(topic), total_offsets(topic)) {
         (true, 0) => counted(0, "record"),
         (true, offsets) => format!("at most {}", counted(offsets, "record")),
         (false, 0) => "unknown number of records".to_owned(),
@@ -88,11 +97,13 @@ pub fn record_count(topic: &TopicDescription) -> String {
     }
 }
 
-/// Formats the record count for a table: `~` marks an upper bound, `+` a lower one.
-pub fn record_count_cell(topic: &TopicDescription) -> String {
-    let records = total_records(topic);
-    let at_most = if is_compacted(topic) && records > 0 { "~" } else { "" };
-    format!("{at_most}{}{}", thousands(records), if is_count_known(topic) { "" } else { "+" })
+/// Formats the number of offsets for a table, with `+` if some partitions are missing. Returns `None` if nothing is known.
+pub fn offset_count_cell(topic: &TopicDescription) -> Option<String> {
+    match (is_count_known(topic), total_offsets(topic)) {
+        (true, offsets) => Some(thousands(offsets)),
+        (false, 0) => None,
+        (false, offsets) => Some(format!("{}+", thousands(offsets))),
+    }
 }
 
 /// Whether a partition is being reassigned.
@@ -101,8 +112,11 @@ pub fn is_moving(partition: &PartitionDescription) -> bool {
 }
 
 fn describe_lag(partition: &PartitionDescription, broker: BrokerId) -> String {
-    match partition.behind(broker) {
+    match replica_lag(partition, broker) {
         Some(records) => format!("broker {broker} is {} behind", thousands(records)),
+        None if partition.logs.iter().any(|log| log.broker == broker) => {
+            format!("the replica of broker {broker} is unavailable")
+        }
         None => format!("broker {broker} does not answer"),
     }
 }

@@ -55,11 +55,9 @@ pub fn meaning(key: &str) -> Option<&'static str> {
 
 /// Formats a time, size or rate for people: `7d`, `128.0 MiB`, `no limit`. Returns `None` for other values.
 pub fn format_value(key: &str, value: &str) -> Option<String> {
-    // In the settings without effect, negative numbers have other meanings.
     meaning(key)?;
-    match (key, value, Unit::of(key)) {
-        ("retention.ms", "-1", _) => Some("forever".to_owned()),
-        (_, "-1", _) => Some("no limit".to_owned()),
+    match (key, special_value(key, value), Unit::of(key)) {
+        (_, Some(words), _) => Some(words.to_owned()),
         ("catch.up.bytes.per.second", ..) => Some(format!("{}/s", output::bytes(value.parse().ok()?))),
         (.., Some(Unit::Milliseconds)) => {
             Some(time::format_exact(Duration::from_millis(value.parse().ok()?)))
@@ -67,6 +65,17 @@ pub fn format_value(key: &str, value: &str) -> Option<String> {
         (.., Some(Unit::Bytes)) => Some(output::bytes(value.parse().ok()?)),
         _ => None,
     }
+}
+
+/// Returns the meaning of a number that turns a limit off. Kafka's tools also write the largest 64-bit number for that.
+pub fn special_value(key: &str, value: &str) -> Option<&'static str> {
+    // In the settings without effect, negative numbers have other meanings.
+    meaning(key)?;
+    matches!(value.parse(), Ok(-1 | i64::MAX)).then_some(if key == "retention.ms" {
+        "forever"
+    } else {
+        "no limit"
+    })
 }
 
 /// Checks a new value with the broker's parser, because an alteration has no dry run. Returns the value as it would be stored.
@@ -182,5 +191,10 @@ mod tests {
         ] {
             assert_eq!(may_delete_records(key, old, new), expected, "{key} from {old} to {new:?}");
         }
+    }
+
+    #[test]
+    fn the_largest_number_is_no_limit() {
+        assert_eq!(format_value("max.compaction.lag.ms", &i64::MAX.to_string()).as_deref(), Some("no limit"));
     }
 }

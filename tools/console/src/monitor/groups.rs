@@ -38,6 +38,8 @@ pub struct GroupRow {
     pub trend: Option<Trend>,
     /// Whether the group has reached an open transaction in one of its partitions.
     pub waits_for_transaction: bool,
+    /// The producer ids of the open transactions that hold the group up.
+    pub blocking_producers: Vec<u64>,
     /// The worst finding that needs a person.
     pub finding: Option<Finding>,
 }
@@ -127,6 +129,7 @@ impl GroupHistory {
             seconds_behind: self.seconds_behind.clone(),
             trend,
             waits_for_transaction: now.progress.iter().any(|progress| waits_for_transaction(&now, progress)),
+            blocking_producers: now.transactions.iter().map(|transaction| transaction.producer_id).collect(),
             finding: is_measured.then(|| self.diagnose(step, now)).flatten(),
         }
     }

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use quire_client::acl::{Operation, ResourceType};
 use quire_client::{Admin, BrokerId, ClusterReport};
-use quire_command::failure::Failure;
+use quire_command::failure::{Exit, Failure};
 use quire_command::time;
 
 use super::disks::{Disk, time_until_full};
@@ -16,12 +17,27 @@ pub struct Health {
     pub report: ClusterReport,
     /// The disks of the brokers that responded, ordered by broker.
     pub disks: Vec<Disk>,
+    /// Whether the user may also change the brokers.
+    pub may_administer: bool,
 }
 
 #[derive(Default)]
 pub struct HealthSource {
+    principal: String,
     timeline: Timeline,
     free_bytes: BTreeMap<BrokerId, Track>,
+}
+
+impl HealthSource {
+    pub fn new(principal: &str) -> HealthSource {
+        HealthSource { principal: principal.to_owned(), ..HealthSource::default() }
+    }
+
+    /// An older broker has no such check, and shows its health only to administrators.
+    async fn may(&self, admin: &Admin, operation: Operation) -> bool {
+        let check = admin.check_acl(&self.principal, operation, ResourceType::Cluster, "").await;
+        check.ok().is_none_or(|check| check.is_allowed)
+    }
 }
 
 impl Source for HealthSource {
@@ -30,6 +46,13 @@ impl Source for HealthSource {
     const WORK_TIME_MAX: Duration = Duration::from_millis(500);
 
     async fn sample(&mut self, admin: &Admin, follows_previous: bool) -> Result<Health, Failure> {
+        let (may_describe, may_administer) =
+            tokio::join!(self.may(admin, Operation::Describe), self.may(admin, Operation::Alter));
+        // The audit log would record a refusal of this user in every round.
+        if !may_describe {
+            let what = "this user may not describe the cluster".to_owned();
+            return Err(Failure::Error { exit: Exit::Refused, what, hints: Vec::new() });
+        }
         let report = admin.cluster_report().await?;
         let step = self.timeline.advance(time::now(), follows_previous);
         let (mut before, mut disks) = (std::mem::take(&mut self.free_bytes), Vec::new());
@@ -47,6 +70,6 @@ impl Source for HealthSource {
             self.free_bytes.insert(broker, track);
         }
         disks.sort_by_key(|disk| disk.broker);
-        Ok(Health { report, disks })
+        Ok(Health { report, disks, may_administer })
     }
 }

@@ -38,7 +38,7 @@ pub struct Monitor {
 impl Monitor {
     pub fn new(client: &Client) -> Monitor {
         Monitor {
-            health: Sampler::start(client.admin(), health::HealthSource::default()),
+            health: Sampler::start(client.admin(), health::HealthSource::new(client.principal())),
             traffic: Sampler::start(client.admin(), traffic::TrafficSource::default()),
         }
     }

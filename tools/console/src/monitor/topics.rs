@@ -2,7 +2,7 @@
 
 use quire_client::{Offset, PartitionDescription, TopicDescription, TopicPartition};
 use quire_command::topic::partitions::{
-    count_under_replicated, has_known_offsets, is_count_known, record_count_cell, total_records,
+    count_under_replicated, has_known_offsets, is_count_known, offset_count_cell, total_offsets,
 };
 use quire_protocol::is_internal_topic;
 
@@ -16,9 +16,9 @@ pub struct TopicRow {
     pub is_internal: bool,
     pub partitions: u64,
     pub replicas: u32,
-    pub records: u64,
-    /// The count with the marks of `quire topic list` for an upper or lower bound.
-    pub records_text: String,
+    pub offsets: u64,
+    /// The count, with `+` if it is a lower bound.
+    pub offsets_text: Option<String>,
     /// The size on the leaders' disks, if all of them responded.
     pub size_bytes: Option<u64>,
     /// Records written per second.
@@ -55,8 +55,8 @@ impl TopicHistory {
             is_internal: is_internal_topic(&topic.name),
             partitions: topic.partitions.len() as u64,
             replicas: topic.replicas,
-            records: total_records(topic),
-            records_text: record_count_cell(topic),
+            offsets: total_offsets(topic),
+            offsets_text: offset_count_cell(topic),
             size_bytes: is_count_known(topic).then(|| topic.partitions.iter().map(|it| it.size_bytes).sum()),
             rate,
             recent_rates: self.rates.recent(),

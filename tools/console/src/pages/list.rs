@@ -47,6 +47,8 @@ pub struct List<R: 'static> {
     pub is_last: fn(&R) -> bool,
     /// Notices above the table.
     pub notices: fn(&Traffic) -> Markup,
+    /// Explains the figures, below the table.
+    pub footnote: &'static str,
     /// The text for a list without rows.
     pub empty: &'static str,
 }
@@ -142,13 +144,14 @@ impl<R> List<R> {
                 }
             }
             (paging.links(|page| with_query(self.path, &ListParams { page: Some(page), ..params.clone() })))
+            p.footnote { (self.footnote) }
         }
     }
 }
 
-/// Renders a figure, or a dash if it is unknown.
+/// Renders a figure, or says that it is unknown.
 pub fn figure(text: Option<String>) -> Markup {
-    html! { @match text { Some(text) => (text), None => span.muted title="Unknown" { "–" } } }
+    html! { @match text { Some(text) => (text), None => (view::unknown()) } }
 }
 
 /// Formats a lag, with `~` if it is an upper bound.

@@ -1,13 +1,16 @@
 //! The pages. Each module has the routes of its views, streams and changes.
 
+mod audit;
 mod cluster;
 mod groups;
 mod list;
 mod now;
+pub mod permissions;
 mod ranges;
 pub mod records;
 mod replay;
 mod topics;
+mod transactions;
 
 use crate::context::Routes;
 
@@ -19,6 +22,8 @@ pub fn routes() -> Routes {
         groups::routes(),
         replay::routes(),
         cluster::routes(),
+        transactions::routes(),
+        audit::routes(),
     ];
     pages.into_iter().fold(Routes::new(), Routes::merge)
 }

@@ -79,6 +79,21 @@ pub fn badge(tone: Tone, label: impl Render) -> Markup {
     html! { span.badge.(tone.class()) { (label) } }
 }
 
+/// Words in place of a value, such as "no commit". They look different from a name with the same letters.
+pub fn absent(words: &str) -> Markup {
+    html! { span.absent { (words) } }
+}
+
+/// Stands for a value that the cluster did not report.
+pub fn unknown() -> Markup {
+    absent("unknown")
+}
+
+/// A name that a client chose, which may be empty.
+pub fn name(name: &str) -> Markup {
+    if name.is_empty() { absent("empty name") } else { text(name) }
+}
+
 /// An input with its label.
 pub fn field(label: &str, input: Markup) -> Markup {
     html! { label.field { span { (label) } (input) } }
@@ -102,6 +117,9 @@ pub fn failure(failure: &Failure) -> Markup {
 
 /// A time in UTC with milliseconds. All times have the same width, so they align in a column.
 pub fn timestamp(at: Timestamp) -> Markup {
+    if at == Timestamp::NONE {
+        return absent("no timestamp");
+    }
     let exact = time::show(at);
     let Some((date, clock)) = exact.strip_suffix('Z').and_then(|it| it.split_once('T')) else {
         return html! { (exact) };

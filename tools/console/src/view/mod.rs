@@ -8,7 +8,10 @@ mod response;
 mod text;
 
 pub use chart::{Chart, Line, Mark, Series, StaticChart, Stroke, Unit, sparkline};
-pub use elements::{Tone, badge, empty_state, failure, field, heading, panel, stat, table, tabs, timestamp};
+pub use elements::{
+    Tone, absent, badge, empty_state, failure, field, heading, name, panel, stat, table, tabs, timestamp,
+    unknown,
+};
 pub use layout::{Section, forward_page, layout, sign_in_page};
 pub use paging::Paging;
 pub use response::{Fragment, Page, PageError};

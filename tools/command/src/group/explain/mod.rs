@@ -12,8 +12,8 @@ use quire_client::{
     ProgressLog, RemovedMember, RewoundOffset, Timestamp,
 };
 
-pub use transactions::{BlockingTransaction, TransactionOwner, waits_for_transaction};
-pub(super) use transactions::{TRANSACTION_AGE_MIN, position};
+pub(super) use transactions::position;
+pub use transactions::{BlockingTransaction, TRANSACTION_AGE_MIN, TransactionOwner, waits_for_transaction};
 use transactions::{check_transactions, is_group_blocked};
 
 /// A member that is alive sends a heartbeat within this time.

@@ -26,7 +26,7 @@ const COLUMNS: [(&str, &str); 10] = [
     ("Actions", "number pinned"),
 ];
 
-pub fn report(context: &Context, report: &ClusterReport) -> Markup {
+pub fn report(context: &Context, report: &ClusterReport, may_change: bool) -> Markup {
     let (verdict, status) = (summarize_health(report), &report.status);
     let tone = match (verdict.is_well, report.findings.is_empty()) {
         (true, true) => Tone::Good,
@@ -39,12 +39,12 @@ pub fn report(context: &Context, report: &ClusterReport) -> Markup {
             html! { span class=[(count > 0).then_some(tone.class())] { (thousands(count.into())) } },
         )
     };
-    let columns = &COLUMNS[..COLUMNS.len() - usize::from(!context.allows_changes())];
-    let rows = html! { @for broker in &status.brokers { (render_row(context, report, broker)) } };
+    let columns = &COLUMNS[..COLUMNS.len() - usize::from(!may_change)];
+    let rows = html! { @for broker in &status.brokers { (render_row(context, report, broker, may_change)) } };
     html! {
         p.notice.cluster-verdict.(tone.class()) { (view::text(&verdict.text)) }
         @if status.under_replicated > 0 { p.muted.cluster-note { (UNDER_REPLICATED_NOTE) } }
-        dl.stats {
+        dl.stats.not-administrator[!may_change] {
             (view::stat("Partitions", thousands(status.partitions.into())))
             (count("Offline", status.offline, Tone::Bad))
             (count("Under-replicated", status.under_replicated, Tone::Warning))
@@ -76,7 +76,7 @@ pub fn render_addresses(cluster: &ClusterDescription) -> Markup {
     }
 }
 
-fn render_row(context: &Context, report: &ClusterReport, status: &BrokerStatus) -> Markup {
+fn render_row(context: &Context, report: &ClusterReport, status: &BrokerStatus, may_change: bool) -> Markup {
     let (broker, id) = (&status.broker, status.broker.id);
     let (details, is_silent) = (brokers::broker_details(report, id), report.status.unasked.contains(&id));
     let is_running = local::is_running(context, id);
@@ -90,11 +90,11 @@ fn render_row(context: &Context, report: &ClusterReport, status: &BrokerStatus) 
             td.optional { (brokers::quorum_role(&report.status, id)) }
             td.detail.mono { (view::text(&broker.host)) ":" (broker.port) }
             td.detail.clip { (view::text(broker.rack.as_deref().unwrap_or("–"))) }
-            td.detail { (view::text(details.map_or("–", |details| &details.version))) }
+            td.detail { (details.map_or_else(view::unknown, |details| view::text(&details.version))) }
             td.number.optional { (share(status.leads, status.preferred)) }
             td.number.optional { (share(status.in_sync, status.replicas)) }
-            td.detail { @if let Some(details) = details { (render_disk(details)) } @else { "–" } }
-            @if context.allows_changes() {
+            td.detail { (details.filter(|details| details.disk_size_bytes > 0).map_or_else(view::unknown, render_disk)) }
+            @if may_change {
                 td.pinned { .actions.broker-actions {
                     @if may_drain && is_running != Some(false) {
                         @let label = if is_draining { "Undo drain" } else { "Drain" };

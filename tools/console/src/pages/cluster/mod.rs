@@ -4,6 +4,7 @@ mod brokers;
 mod drain;
 mod local;
 mod moves;
+mod quota_entries;
 mod quotas;
 mod rebalance;
 mod under_load;
@@ -83,10 +84,17 @@ async fn events(State(context): State<Arc<Context>>) -> Response {
     live::respond(&context, live::without_repeats(stream::select(brokers, moves)))
 }
 
-fn header(current_tab: &str) -> Markup {
+/// Renders the title and the tabs of all pages about the cluster.
+pub fn header(current_tab: &str) -> Markup {
+    let tabs = [
+        ("Brokers", "/cluster"),
+        ("Transactions", "/transactions"),
+        ("Users", "/cluster/users"),
+        ("Quotas", "/cluster/quotas"),
+        ("Audit log", "/audit"),
+    ];
     html! {
         (view::heading("Cluster", html! {}))
-        @let tabs = [("Brokers", "/cluster"), ("Users", "/cluster/users"), ("Quotas", "/cluster/quotas")];
         (view::tabs(current_tab, &tabs.map(|(title, path)| (title, path.to_owned()))))
     }
 }
@@ -94,7 +102,9 @@ fn header(current_tab: &str) -> Markup {
 async fn render(context: &Context, reading: Reading<Health>) -> Markup {
     match reading {
         Reading::Pending => waiting(),
-        Reading::Current(health) => brokers::report(context, &health.report),
+        Reading::Current(health) => {
+            brokers::report(context, &health.report, context.allows_changes() && health.may_administer)
+        }
         Reading::Failed(failure) if failure.exit() == Exit::Refused => {
             match in_time(context.client.admin().describe_cluster()).await {
                 Ok(cluster) => brokers::render_addresses(&cluster),

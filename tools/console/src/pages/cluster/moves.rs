@@ -5,7 +5,7 @@ use maud::{Markup, html};
 use quire_client::{BrokerId, Client, Error, ErrorCode, PartitionDescription};
 use quire_command::cluster::rebalance::copy_progress;
 use quire_command::output::{bytes, list, thousands};
-use quire_command::topic::partitions::is_moving;
+use quire_command::topic::partitions::{has_known_offsets, is_moving, open_log};
 
 use crate::{address, view};
 
@@ -67,14 +67,16 @@ fn render_row(topic: &str, partition: &PartitionDescription) -> Markup {
     let (copied, total) = copy_progress(partition, &partition.adding_replicas);
     let brokers =
         |ids: &[BrokerId]| if ids.is_empty() { "–".to_owned() } else { format!("broker {}", list(ids)) };
+    let is_known = has_known_offsets(partition)
+        && partition.adding_replicas.iter().all(|broker| open_log(partition, *broker).is_some());
     html! {
         tr {
             td.wide { a href={ (address::topic(topic)) "/partitions" } { (view::text(topic)) } }
             td.number { (partition.partition.0) }
             td { (brokers(&partition.removing_replicas)) }
             td { (brokers(&partition.adding_replicas)) }
-            td.optional { progress max=(total.max(1)) value=(copied) aria-label="Copied" {} }
-            td.number { (bytes(copied)) span.muted { " of " (bytes(total)) } }
+            td.optional { @if is_known { progress max=(total.max(1)) value=(copied) aria-label="Copied" {} } }
+            td.number { @if is_known { (bytes(copied)) span.muted { " of " (bytes(total)) } } @else { (view::unknown()) } }
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The use of quotas on each broker, with the throttled clients first.
+//! The use of quotas on each broker, with the throttled clients first, and all quotas that are set.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,21 +6,32 @@ use std::time::Duration;
 use axum::extract::State;
 use axum::response::Response;
 use maud::{Markup, html};
-use quire_client::Client;
-use quire_client::quota::QuotaUsage;
+use quire_client::acl::{Operation, ResourceType};
+use quire_client::quota::{QuotaKind, QuotaUsage};
 use quire_command::cluster::quotas;
-use quire_command::failure::Exit;
+use quire_command::failure::Failure;
 use quire_command::output;
 
+use super::quota_entries::{self, Query};
+use crate::address;
 use crate::command_line::CommandLine;
 use crate::context::Context;
 use crate::live::{self, Update};
-use crate::view::{self, Page, Section, Tone};
+use crate::pages::permissions::may;
+use crate::params::Params;
+use crate::view::{self, Page, PageError, Section, Tone};
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 const ROWS_MAX: usize = 200;
 
-pub async fn page(State(context): State<Arc<Context>>) -> Page {
+pub async fn page(
+    State(context): State<Arc<Context>>,
+    Params(query): Params<Query>,
+) -> Result<Page, PageError> {
+    if !may(&context, Operation::DescribeConfigs, ResourceType::Cluster, "").await {
+        let own = render_own(&context).await?;
+        return Ok(Page::new(Section::Cluster, "Quotas", html! { (super::header("Quotas")) (own) }));
+    }
     let command = |words| CommandLine::new(&context.options.choice, words);
     let commands = html! {
         .padded {
@@ -34,32 +45,53 @@ pub async fn page(State(context): State<Arc<Context>>) -> Page {
         p.notice.when-lost { "The use of quotas is unknown while the connection is lost." }
         (view::panel("Change quotas", commands))
     };
-    Page::new(Section::Cluster, "Quotas", body).with_stream("/cluster/quotas/events".to_owned())
+    Ok(Page::new(Section::Cluster, "Quotas", body)
+        .with_stream(address::with_query("/cluster/quotas/events", &query)))
 }
 
-pub async fn events(State(context): State<Arc<Context>>) -> Response {
-    let client = context.client.clone();
-    let updates = live::refresh(REFRESH_INTERVAL, move || {
-        let client = client.clone();
-        async move { vec![Update::new("quotas", fetch_and_render(&client).await)] }
+pub async fn events(State(context): State<Arc<Context>>, Params(query): Params<Query>) -> Response {
+    let admin = context.client.admin();
+    let updates = live::refresh_paced(REFRESH_INTERVAL, move || {
+        let (admin, query) = (admin.clone(), query.clone());
+        async move {
+            let both =
+                super::in_time(async { tokio::try_join!(admin.quota_usage(), admin.list_quotas()) }).await;
+            let content = match both {
+                Ok((usage, entries)) => {
+                    html! { (render(&usage)) (quota_entries::render(&entries, &usage, &query)) }
+                }
+                Err(failure) => view::failure(&failure),
+            };
+            Update::new("quotas", content)
+        }
     });
     live::respond(&context, updates)
 }
 
-async fn fetch_and_render(client: &Client) -> Markup {
-    match super::in_time(client.admin().quota_usage()).await {
-        Ok(usage) => render(&usage),
-        Err(failure) if failure.exit() == Exit::Refused => {
-            html! { p.notice { "Only users who may list quotas can see their use." } }
+/// Every user may see their own quotas.
+async fn render_own(context: &Context) -> Result<Markup, Failure> {
+    let applied = context.client.admin().applied_quotas(None, "").await?;
+    let limit = |kind: QuotaKind| match applied.quotas.get(&kind) {
+        Some(quota) => {
+            html! { td.number { (quotas::format_amount(kind, quota.limit)) } td.wide { (view::text(&quota.entity.to_string())) } }
         }
-        Err(failure) => view::failure(&failure),
-    }
+        None => html! { td.number { (view::absent("no limit")) } td {} },
+    };
+    let rows =
+        html! { @for &kind in QuotaKind::ALL { tr { td { (quotas::kind_name(kind)) } (limit(kind)) } } };
+    let content = html! {
+        (view::table("Your quotas", &[("Quota", ""), ("Limit", "number"), ("Set for", "wide")], rows))
+        p.footnote { "A client id can have other quotas. Only users who may list quotas can see all of them, and their use." }
+    };
+    Ok(
+        html! { (view::panel("Your quotas", content)) (CommandLine::new(&context.options.choice, "quota show")) },
+    )
 }
 
 fn render(usage: &QuotaUsage) -> Markup {
     let name = |name: &Option<String>| match name {
-        Some(name) => view::text(name),
-        None => html! { span.muted { "all" } },
+        Some(name) => view::name(name),
+        None => view::absent("all together"),
     };
     let rows = html! {
         @for meter in usage.meters.iter().take(ROWS_MAX) {
@@ -86,6 +118,7 @@ fn render(usage: &QuotaUsage) -> Markup {
         ("Held back", "number optional"),
     ];
     let table = match usage.meters.is_empty() {
+        true if !usage.failures.is_empty() => view::empty_state("The brokers that responded report no use."),
         true => view::empty_state(format!("There is nothing to show: {}.", quotas::NO_METERS)),
         false => view::table("Quotas in use", &columns, rows),
     };

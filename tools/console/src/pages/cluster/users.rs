@@ -4,15 +4,16 @@ use std::sync::Arc;
 
 use axum::extract::State;
 use maud::{Markup, html};
+use quire_client::acl::{Operation, ResourceType};
 use quire_client::{Permissions, Timestamp, User};
 use quire_command::cluster::users;
-use quire_command::failure::{Exit, Failure};
 use quire_command::time;
 use serde::{Deserialize, Serialize};
 
 use crate::address;
 use crate::command_line::CommandLine;
 use crate::context::Context;
+use crate::pages::permissions::may;
 use crate::params::Params;
 use crate::view::{self, Page, PageError, Paging, Section, Tone};
 
@@ -52,6 +53,10 @@ pub async fn page(
     State(context): State<Arc<Context>>,
     Params(query): Params<Query>,
 ) -> Result<Page, PageError> {
+    if !may(&context, Operation::Describe, ResourceType::Cluster, "").await {
+        let notice = html! { p.notice { "Only administrators and viewers may list users and permissions." } };
+        return Ok(Page::new(Section::Cluster, "Users", html! { (super::header("Users")) (notice) }));
+    }
     let admin = context.client.admin();
     let principal = query.principal();
     let listed_users = async {
@@ -61,23 +66,18 @@ pub async fn page(
         }
     };
     let listed = tokio::try_join!(listed_users, users::permissions_for(&context.client, principal));
-    let content = match listed.map_err(Failure::from) {
-        Ok((users, permissions)) => html! {
-            form.toolbar method="get" action="/cluster/users" role="search" {
-                input type="search" name="principal" value=[principal] placeholder="Exact name" aria-label="Principal" data-key="/";
-                button { "Find" }
-            }
-            (view::panel("Users", user_table(&users, &permissions, &query)))
-            (view::panel("Permissions", permission_table(&permissions, &query)))
-            .columns {
-                (render_commands(&context, "Change users", &USER_COMMANDS))
-                (render_commands(&context, "Change permissions", &PERMISSION_COMMANDS))
-            }
-        },
-        Err(failure) if failure.exit() == Exit::Refused => {
-            html! { p.notice { "Only administrators and viewers may list users and permissions." } }
+    let (users, permissions) = listed?;
+    let content = html! {
+        form.toolbar method="get" action="/cluster/users" role="search" {
+            input type="search" name="principal" value=[principal] placeholder="Exact name" aria-label="Principal" data-key="/";
+            button { "Find" }
         }
-        Err(failure) => return Err(failure.into()),
+        (view::panel("Users", user_table(&users, &permissions, &query)))
+        (view::panel("Permissions", permission_table(&permissions, &query)))
+        .columns {
+            (render_commands(&context, "Change users", &USER_COMMANDS))
+            (render_commands(&context, "Change permissions", &PERMISSION_COMMANDS))
+        }
     };
     Ok(Page::new(Section::Cluster, "Users", html! { (super::header("Users")) (content) }))
 }

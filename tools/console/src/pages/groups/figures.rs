@@ -8,6 +8,7 @@ use quire_command::time::format_duration;
 
 use super::history::Outlook;
 use super::members::NAME_CHARS_MAX;
+use crate::pages::list::figure;
 use crate::view::{self, Tone};
 
 const NO_VALUE: &str = "–";
@@ -31,14 +32,15 @@ pub fn render_facts(group: &GroupDescription) -> Markup {
 
 /// `lag` is the total, or the reason why it is unknown.
 pub fn render_lag(lag: &Result<TotalLag, String>, outlook: Outlook) -> Markup {
-    let (records, behind) = match lag {
-        Ok(lag) => {
-            (format!("{}{}", lag.bound, counted(lag.records, "record")), lag.behind.map(format_duration))
-        }
-        Err(_) => ("unknown".to_owned(), None),
-    };
+    let records = lag.as_ref().ok().map(|lag| format!("{}{}", lag.bound, counted(lag.records, "record")));
+    let behind = lag.as_ref().ok().and_then(|lag| match lag.behind {
+        // The outlook is unknown if partitions are missing.
+        Some(behind) if outlook == Outlook::Unknown => Some(format!("at least {}", format_duration(behind))),
+        Some(behind) => Some(format_duration(behind)),
+        None => (lag.records == 0).then(|| "0 s".to_owned()),
+    });
     let (direction, change, done) = match outlook {
-        Outlook::Unknown => (html! { "unknown" }, None, None),
+        Outlook::Unknown => (view::unknown(), None, None),
         Outlook::Measuring => (html! { span.muted { "measuring…" } }, None, None),
         Outlook::CaughtUp => (html! { span.good { "caught up" } }, None, None),
         Outlook::Steady => (html! { "steady" }, None, None),
@@ -54,8 +56,8 @@ pub fn render_lag(lag: &Result<TotalLag, String>, outlook: Outlook) -> Markup {
     let optional = |value: Option<String>| html! { @if let Some(value) = value { (value) } @else { span.muted { (NO_VALUE) } } };
     html! {
         dl.stats {
-            (view::stat("Lag", records))
-            (view::stat("Time behind", optional(behind)))
+            (view::stat("Lag", figure(records)))
+            (view::stat("Time behind", figure(behind)))
             (view::stat("Trend", direction))
             (view::stat("Change of the lag", optional(change)))
             (view::stat("Catches up in", optional(done)))

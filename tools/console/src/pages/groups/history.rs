@@ -50,10 +50,10 @@ impl History {
     }
 
     /// Adds the lag in records and in time. `None` leaves a gap.
-    pub fn push(&mut self, at: Timestamp, lag: Option<(u64, Duration)>) {
+    pub fn push(&mut self, at: Timestamp, lag: Option<(u64, Option<Duration>)>) {
         let step = self.timeline.advance(at, !std::mem::take(&mut self.follows_gap));
         self.lags.push(step, lag.map(|(records, _)| records as f64));
-        self.seconds_behind.push(step, lag.map(|(_, behind)| behind.as_secs_f64()));
+        self.seconds_behind.push(step, lag.and_then(|(_, behind)| Some(behind?.as_secs_f64())));
     }
 
     pub fn outlook(&self, has_members: bool) -> Outlook {
@@ -91,7 +91,7 @@ mod tests {
     fn history(until_s: i64, lag_at: impl Fn(i64) -> Option<i64>) -> History {
         let mut history = History::default();
         for second in (0..=until_s).step_by(2) {
-            history.push(Timestamp(second * 1000), lag_at(second).map(|lag| (lag as u64, Duration::ZERO)));
+            history.push(Timestamp(second * 1000), lag_at(second).map(|lag| (lag as u64, None)));
         }
         history
     }

@@ -32,7 +32,7 @@ static LIST: List<GroupRow> = List {
             title: "Group",
             class: "wide",
             compare: |a, b| a.name.cmp(&b.name),
-            cell: |group| html! { a href=(address::group(&group.name)) { (view::text(&group.name)) } },
+            cell: |group| html! { a href=(address::group(&group.name)) { (view::name(&group.name)) } },
         },
         Column {
             key: "state",
@@ -87,6 +87,7 @@ static LIST: List<GroupRow> = List {
     },
     is_last: |_| false,
     notices,
+    footnote: super::LAG_NOTE,
     empty: "The cluster has no groups yet, or none that you may join.",
 };
 
@@ -112,16 +113,21 @@ fn notices(traffic: &Traffic) -> Markup {
     }
 }
 
-fn state_order(group: &GroupRow) -> (Option<std::cmp::Reverse<Severity>>, &'static str) {
-    (group.finding.as_ref().map(|finding| std::cmp::Reverse(finding.weight)), state_name(group.state))
+fn state_order(group: &GroupRow) -> (Option<std::cmp::Reverse<Severity>>, bool, &'static str) {
+    let severity =
+        group.finding.as_ref().map(|finding| finding.weight).or(group.is_behind().then_some(Severity::Slow));
+    (severity.map(std::cmp::Reverse), group.members > 0, state_name(group.state))
 }
 
+/// Every group that needs attention has a badge, because phones do not show the trend.
 fn render_state(group: &GroupRow) -> Markup {
     let tone = if group.state == GroupState::Reconciling { Tone::Warning } else { Tone::Neutral };
     html! {
         span.optional { (view::badge(tone, state_name(group.state))) }
         @if let Some(finding) = &group.finding {
             " " (findings::render_badge(finding, group.members > 0))
+        } @else if group.is_behind() {
+            " " (view::badge(Tone::Warning, "behind"))
         }
     }
 }
@@ -137,6 +143,9 @@ fn render_topics(group: &GroupRow) -> Markup {
 }
 
 fn render_lag(group: &GroupRow) -> Markup {
+    if group.topics.is_empty() {
+        return view::absent("no topics");
+    }
     figure(group.lag.map(|lag| format_lag(lag, group.is_lag_inexact)))
 }
 
@@ -154,5 +163,19 @@ fn render_trend(group: &GroupRow) -> Markup {
             None if group.lag.is_some() => span.muted { "measuring…" },
             None => {},
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::pages::now::fixtures::group;
+
+    #[test]
+    fn a_group_that_is_behind_has_a_badge_before_it_has_a_finding() {
+        let has_badge = |seconds| {
+            render_state(&group("a", 1, Some(seconds), Some(Trend::Rising))).0.ends_with(">behind</span>")
+        };
+        assert_eq!([9, 10].map(has_badge), [false, true]);
     }
 }

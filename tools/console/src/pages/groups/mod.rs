@@ -16,6 +16,9 @@ use axum::routing::get;
 use crate::change;
 use crate::context::Routes;
 
+const LAG_NOTE: &str = "Lag counts offsets, so it can include transaction markers, aborted records and compacted records. \
+    In a partition without a commit, it counts from the start of the log.";
+
 pub fn routes() -> Routes {
     Routes::new()
         .merge(list::routes())

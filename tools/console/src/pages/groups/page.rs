@@ -7,6 +7,7 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
 use maud::{Markup, html};
+use quire_client::acl::{Operation, ResourceType};
 use quire_command::failure::Failure;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
@@ -17,6 +18,7 @@ use super::watch::{Status, Watch};
 use super::{figures, findings, members, partitions, reset};
 use crate::context::Context;
 use crate::live::{self, Update};
+use crate::pages::permissions::may_change;
 use crate::params::Params;
 use crate::view::{self, Page, PageError, Section};
 use crate::{address, change};
@@ -78,15 +80,17 @@ pub async fn page(
         None => (Some(Sort::Lag), "Sort by lag"),
         Some(Sort::Lag) => (None, "Sort by partition"),
     };
+    let may = |operation| may_change(&context, operation, ResourceType::Group, &query.name);
+    let (may_reset, may_delete) = tokio::join!(may(Operation::Read), may(Operation::Delete));
     let delete = change::button(&context, &DeleteGroup { name: query.name.clone() }, "Delete group");
     let body = html! {
-        (view::heading(view::text(&query.name), delete))
+        (view::heading(view::name(&query.name), html! { @if may_delete { (delete) } }))
         .group-facts.health sse-swap="facts" { (regions.facts) }
         .stack.health sse-swap="figures" { (regions.figures) }
         (view::panel("Explain", html! { .health sse-swap="findings" { (regions.findings) } }))
         .columns { (lag_records.panel("Lag in records")) (lag_time.panel("Lag in time")) }
         #members { (view::panel("Members", html! { .health sse-swap="members" { (regions.members) } })) }
-        (reset::render_panel(&context, &query.name, regions.topics))
+        @if may_reset { (reset::render_panel(&context, &query.name, regions.topics)) }
         section.panel #partitions {
             header.heading {
                 h2 { "Partitions" }

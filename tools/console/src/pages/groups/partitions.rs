@@ -32,40 +32,58 @@ pub fn render_table(snapshot: &Snapshot, query: &Query) -> Markup {
     let mut sorted: Vec<_> = snapshot.progress.iter().collect();
     if query.sort == Some(Sort::Lag) {
         // A partition with an unknown lag comes first, because it may be the worst.
-        sorted.sort_by_key(|progress| Reverse(progress.log.as_ref().map_or(u64::MAX, |log| log.lag)));
+        sorted.sort_by_key(|progress| {
+            Reverse(
+                progress
+                    .log
+                    .as_ref()
+                    .ok()
+                    .filter(|_| !is_beyond_end(progress))
+                    .map_or(u64::MAX, |log| log.lag),
+            )
+        });
     }
     let paging = Paging::new(query.page, sorted.len());
     let rows = html! { @for progress in &sorted[paging.range()] { (render_row(snapshot, progress)) } };
     html! {
         (view::table("Partitions", &COLUMNS, rows))
         (paging.links(|page| Query { page: Some(page), ..query.clone() }.address() + "#partitions"))
+        p.footnote { (super::LAG_NOTE) }
     }
 }
 
 fn render_row(snapshot: &Snapshot, progress: &GroupProgress) -> Markup {
     let owner = progress.member.and_then(|index| snapshot.group.members.get(index));
+    let owner = owner.map(|owner| view::line(member_name(owner).as_bytes(), NAME_CHARS_MAX));
     let none = || html! { span.muted { "–" } };
     html! {
         tr {
             td.clip { a href=(address::topic(&progress.topic)) { (view::text(&progress.topic)) } }
             td.number { (progress.id.partition.0) }
-            td.clip.mono.optional { (owner.map_or_else(none, |owner| view::line(member_name(owner).as_bytes(), NAME_CHARS_MAX))) }
+            td.clip.mono.optional { (owner.unwrap_or_else(|| view::absent("none"))) }
             td.number {
                 @match (progress.committed, next_record(progress)) {
                     (Some(committed), Some(address)) => a href=(address) title="The next record to process" { (thousands(committed.0)) },
                     (Some(committed), None) => (thousands(committed.0)),
-                    (None, _) => (none()),
+                    (None, _) => (view::absent("no commit")),
                 }
             }
             @match &progress.log {
                 Ok(log) => {
                     td.number.optional { (thousands(log.end.0)) }
-                    td.number { @if is_beyond_end(progress) { (none()) } @else { (thousands(log.lag)) } }
-                    td.number { (log.behind.map_or_else(none, |behind| html! { (format_duration(behind)) })) }
+                    td.number { @if is_beyond_end(progress) { (view::unknown()) } @else { (thousands(log.lag)) } }
+                    td.number {
+                        @match log.behind {
+                            Some(behind) => (format_duration(behind)),
+                            None if log.lag == 0 && !is_beyond_end(progress) => "0 s",
+                            None => (view::unknown()),
+                        }
+                    }
                     @match (offset_problem(progress), log.retention_in) {
                         (Some(problem), _) => td.bad { (problem) },
                         (None, Some(left)) if left.is_zero() => td.warning { "can be removed now" },
                         (None, Some(left)) => td.warning[left < RETENTION_WARNING_TIME] { (format_duration(left)) " left" },
+                        (None, None) if log.behind.is_some() => td { (view::absent("no time limit")) },
                         (None, None) => td { (none()) },
                     }
                 }

@@ -185,7 +185,7 @@ fn dry_run(plan: &Plan) -> Markup {
             tr {
                 td.clip { (view::text(&change.topic)) }
                 td.number { (change.id.partition.0) }
-                td.number { (change.from.map_or_else(|| "–".to_owned(), |from| thousands(from.0))) }
+                td.number { (change.from.map_or_else(|| view::absent("no commit"), |from| html! { (thousands(from.0)) })) }
                 td.number { (thousands(change.to.0)) }
                 td {
                     @match (change.from, change.read_again(), change.skipped()) {
@@ -214,6 +214,7 @@ fn dry_run(plan: &Plan) -> Markup {
                 code { "--dry-run" } "."
             }
         }
+        @if plan.costs().is_some() { p.muted { "These figures count offsets. With transactions or compaction, fewer records exist." } }
         @for note in &plan.notes { p.notice.warning { (view::text(note)) } }
     }
 }

@@ -1,6 +1,7 @@
 //! Samples one group for one page.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::time::Duration;
 
 use quire_client::{Client, RecordAges};
 use quire_command::failure::Failure;
@@ -87,7 +88,10 @@ impl Watch {
         // A sum that lacks partitions would look like progress.
         let complete =
             lag.as_ref().ok().filter(|_| snapshot.progress.iter().all(|progress| progress.log.is_ok()));
-        self.history.push(snapshot.at, complete.map(|lag| (lag.records, lag.behind.unwrap_or_default())));
+        self.history.push(
+            snapshot.at,
+            complete.map(|lag| (lag.records, lag.behind.or((lag.records == 0).then_some(Duration::ZERO)))),
+        );
         let findings = findings_of(self.snapshots.front().unwrap_or(&snapshot), &snapshot);
         let is_measuring = self.snapshots.is_empty() && !lag.as_ref().is_ok_and(|lag| lag.records == 0);
         if self.snapshots.len() == SNAPSHOTS_MAX {
@@ -138,5 +142,19 @@ mod tests {
         let status = watch.add(partial);
         assert_eq!((status.lag.map(|lag| lag.bound), status.outlook), (Ok("at least "), Outlook::Unknown));
         assert_eq!(watch.history.charts()[0].series[0].values, [Some(40.0), None]);
+    }
+
+    #[test]
+    fn an_unknown_age_is_not_drawn_as_zero() {
+        let mut watch = Watch::default();
+        for mut snapshot in [snapshot_at(0, 10, 10), snapshot_at(2, 30, 10)] {
+            snapshot
+                .progress
+                .iter_mut()
+                .flat_map(|progress| &mut progress.log)
+                .for_each(|log| log.behind = None);
+            watch.add(snapshot);
+        }
+        assert_eq!(watch.history.charts()[1].series[0].values, [Some(0.0), None]);
     }
 }

@@ -71,7 +71,7 @@ pub fn render(readings: &Readings, entries: &[Entry]) -> Markup {
     }
 }
 
-fn of_brokers(choice: &ClusterChoice, Health { report, disks }: &Health) -> Vec<Entry> {
+fn of_brokers(choice: &ClusterChoice, Health { report, disks, .. }: &Health) -> Vec<Entry> {
     let entry = |tone, subject, lines| Entry {
         tone,
         subject,

@@ -20,6 +20,10 @@ pub fn render_totals(readings: &Readings) -> Markup {
     });
     let complete = traffic.filter(|traffic| traffic.missing_groups.is_empty());
     let has_no_groups = traffic.is_some_and(|traffic| traffic.charts.lag.series.is_empty());
+    let lag = match complete {
+        Some(traffic) if traffic.groups.is_empty() => view::absent("no groups"),
+        _ => figure(complete.and_then(total_lag)),
+    };
     html! {
         dl.stats.no-groups[has_no_groups] {
             @if !readings.is_health_refused() { (view::stat("Brokers up", figure(readings.health.value().map(brokers_up)))) }
@@ -28,8 +32,9 @@ pub fn render_totals(readings: &Readings) -> Markup {
             (view::stat("Size without replicas", figure(sum(|topic| topic.size_bytes).map(bytes))))
             (view::stat("Records written/s", figure(rate.map(format_rate))))
             (view::stat("Groups", figure(complete.map(|traffic| thousands(traffic.groups.len() as u64)))))
-            (view::stat("Lag in records", figure(complete.and_then(total_lag))))
+            (view::stat("Lag in records", lag))
         }
+        @if readings.is_health_refused() { p.label.now-scope { "These figures cover only the topics and groups that you may see." } }
     }
 }
 
@@ -42,7 +47,15 @@ pub fn render_disks(readings: &Readings) -> Markup {
         }
         Reading::Pending => view::empty_state("Waiting for the cluster…"),
         Reading::Current(health) if !health.disks.is_empty() => {
-            view::table("Disks", &COLUMNS, html! { @for disk in &health.disks { (disk_row(disk)) } })
+            let rows = html! {
+                @for id in health.report.status.brokers.iter().map(|status| status.broker.id) {
+                    @match health.disks.iter().find(|disk| disk.broker == id) {
+                        Some(disk) => (disk_row(disk)),
+                        None => tr { td { (id) } td colspan="3" { (view::unknown()) } },
+                    }
+                }
+            };
+            view::table("Disks", &COLUMNS, rows)
         }
         _ => view::empty_state("No broker has reported its disk."),
     }

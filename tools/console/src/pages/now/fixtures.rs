@@ -27,7 +27,7 @@ pub fn brokers(unasked: &[u32]) -> Reading<Health> {
         unasked: unasked.iter().copied().map(BrokerId).collect(),
         ..ClusterStatus::default()
     });
-    Reading::Current(Arc::new(Health { report, disks: Vec::new() }))
+    Reading::Current(Arc::new(Health { report, disks: Vec::new(), may_administer: true }))
 }
 
 pub fn group(name: &str, members: u32, behind_s: Option<u64>, trend: Option<Trend>) -> GroupRow {
@@ -44,6 +44,7 @@ pub fn group(name: &str, members: u32, behind_s: Option<u64>, trend: Option<Tren
         recent_lags: Vec::new(),
         trend,
         waits_for_transaction: false,
+        blocking_producers: Vec::new(),
         finding: None,
     }
 }

@@ -3,7 +3,7 @@
 mod attention;
 mod figures;
 #[cfg(test)]
-mod fixtures;
+pub mod fixtures;
 mod sample;
 mod sentence;
 
@@ -116,7 +116,10 @@ fn regions(context: &Context, readings: &Readings) -> [(&'static str, Markup); 5
     [
         ("sentence", sentence::render(readings, findings.first().map(|finding| finding.tone))),
         ("figures", figures::render_totals(readings)),
-        ("offer", sample::render_offer(context, readings.traffic.value())),
+        (
+            "offer",
+            sample::render_offer(context, readings.traffic.value().filter(|_| !readings.is_health_refused())),
+        ),
         ("attention", attention::render(readings, &findings)),
         ("disks", figures::render_disks(readings)),
     ]

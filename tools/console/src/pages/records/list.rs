@@ -38,8 +38,7 @@ pub async fn page(
     }
     let selection = query.check(partitions);
     let start = selection.as_ref().ok().and_then(Selection::start_time);
-    let top =
-        html! { (topics::records_header(&context, &name, start)) (render_form(&name, &query, partitions)) };
+    let top = html! { (topics::records_header(&context, &name, start).await) (render_form(&name, &query, partitions)) };
     if let Err(failure) = selection {
         let body = html! { (top) (view::failure(&failure)) };
         return Ok((StatusCode::BAD_REQUEST, Page::new(Section::Topics, &name, body)));

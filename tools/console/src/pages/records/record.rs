@@ -52,7 +52,7 @@ pub async fn page(
     let command = CommandLine::new(&context.options.choice, "consume").argument(&name);
     let command = command.option("--partition", partition).option("--from", offset).option("--count", 1);
     let body = html! {
-        (topics::records_header(&context, &name, found.record.as_ref().map(|record| record.timestamp)))
+        (topics::records_header(&context, &name, found.record.as_ref().map(|record| record.timestamp)).await)
         .heading {
             h2 { (title) }
             .actions {

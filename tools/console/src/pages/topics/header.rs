@@ -2,28 +2,30 @@
 
 use maud::{Markup, html};
 use quire_client::Timestamp;
+use quire_client::acl::{Operation, ResourceType};
 use quire_command::time;
 use quire_protocol::is_internal_topic;
 
 use crate::address;
 use crate::context::Context;
+use crate::pages::permissions::may_change;
 use crate::view::{self, Tone};
 
 /// Renders the header of topic `name`. `current_tab` is "Partitions", "Settings" or "Produce".
-pub fn header(context: &Context, name: &str, current_tab: &str) -> Markup {
-    render(context, name, current_tab, None)
+pub async fn header(context: &Context, name: &str, current_tab: &str) -> Markup {
+    render(context, name, current_tab, None).await
 }
 
 /// Renders the header above records. Its replay starts at `time`, if the page has one.
-pub fn records_header(context: &Context, name: &str, time: Option<Timestamp>) -> Markup {
-    render(context, name, "Records", time.filter(|time| *time != Timestamp::NONE))
+pub async fn records_header(context: &Context, name: &str, time: Option<Timestamp>) -> Markup {
+    render(context, name, "Records", time.filter(|time| *time != Timestamp::NONE)).await
 }
 
-fn render(context: &Context, name: &str, current_tab: &str, replay_from: Option<Timestamp>) -> Markup {
+async fn render(context: &Context, name: &str, current_tab: &str, replay_from: Option<Timestamp>) -> Markup {
     let from = replay_from.map(time::show).unwrap_or_default();
     let tab = |label, path: &str| (label, format!("{}{path}", address::topic(name)));
     let mut tabs = vec![tab("Records", ""), tab("Partitions", "/partitions"), tab("Settings", "/settings")];
-    if context.allows_changes() && !is_internal_topic(name) {
+    if !is_internal_topic(name) && may_change(context, Operation::Write, ResourceType::Topic, name).await {
         tabs.push(tab("Produce", "/produce"));
     }
     let actions = html! {

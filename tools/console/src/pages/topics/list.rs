@@ -44,10 +44,10 @@ static LIST: List<TopicRow> = List {
         },
         Column {
             key: "records",
-            title: "Records",
+            title: "Offsets",
             class: "number",
-            compare: |a, b| a.records.cmp(&b.records),
-            cell: |topic| html! { (topic.records_text) },
+            compare: |a, b| a.offsets.cmp(&b.offsets),
+            cell: |topic| figure(topic.offsets_text.clone()),
         },
         Column {
             key: "size",
@@ -75,6 +75,7 @@ static LIST: List<TopicRow> = List {
     matches: |topic, filter| topic.name.to_lowercase().contains(filter),
     is_last: |topic| topic.is_internal,
     notices: |_| html! {},
+    footnote: "A topic can have fewer records than offsets: transaction markers, aborted records and compacted records have offsets too.",
     empty: "The cluster has no topics yet, or none that you may see.",
 };
 

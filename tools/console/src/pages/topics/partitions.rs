@@ -62,7 +62,7 @@ async fn page(
 ) -> Result<Page, PageError> {
     let topic = lookup::describe(&context, &name).await?;
     let body = html! {
-        (header(&context, &name, "Partitions"))
+        (header(&context, &name, "Partitions").await)
         .stack sse-swap="partitions" { (Overview { topic: &topic, query, has_logs: false }.render()) }
     };
     let stream = address::with_query(&format!("{}/partitions/events", address::topic(&name)), &query);
@@ -96,8 +96,12 @@ async fn refresh(context: Arc<Context>, name: String, query: Query) -> Vec<Updat
 impl Overview<'_> {
     fn render(&self) -> Markup {
         let shows_all = self.query.problems != Some(true);
-        let shown: Vec<_> =
-            self.topic.partitions.iter().filter(|it| shows_all || remark(it).is_some()).collect();
+        let shown: Vec<_> = self
+            .topic
+            .partitions
+            .iter()
+            .filter(|it| shows_all || remark(it).is_some() || (self.has_logs && !is_confirmed(it)))
+            .collect();
         let paging = Paging::new(self.query.page, shown.len());
         let rows = html! { @for partition in &shown[paging.range()] { (self.render_row(partition)) } };
         let warning = partitions::unresponsive_warning(self.topic).filter(|_| self.has_logs);
@@ -127,7 +131,7 @@ impl Overview<'_> {
         let topic = self.topic;
         let of_logs = |figure: String| match (self.has_logs, partitions::is_count_known(topic)) {
             (false, _) => html! { span.muted { "…" } },
-            (true, false) => html! { span.muted { "unknown" } },
+            (true, false) => view::unknown(),
             (true, true) => html! { (figure) },
         };
         let alarm = |count, tone: Tone| html! { span class=[(count > 0).then_some(tone.class())] { (thousands(count)) } };
@@ -136,7 +140,7 @@ impl Overview<'_> {
             dl.stats.health {
                 (view::stat("Partitions", thousands(topic.partitions.len() as u64)))
                 (view::stat("Replicas of each", topic.replicas))
-                (view::stat("Records, at most", of_logs(thousands(partitions::total_records(topic)))))
+                (view::stat("Records, at most", of_logs(thousands(partitions::total_offsets(topic)))))
                 (view::stat("Size without replicas", of_logs(output::bytes(size))))
                 (view::stat("Under-replicated", alarm(partitions::count_under_replicated(topic), Tone::Warning)))
                 (view::stat("Offline", alarm(partitions::count_offline(topic), Tone::Bad)))
@@ -146,13 +150,13 @@ impl Overview<'_> {
 
     fn render_row(&self, partition: &PartitionDescription) -> Markup {
         let is_known = self.has_logs && has_known_offsets(partition);
-        let of_log = |cell: String| if is_known { cell } else { "–".to_owned() };
+        let of_log = |cell: String| html! { @if is_known { (cell) } @else if self.has_logs { (view::unknown()) } @else { "…" } };
         let index = partition.partition.0;
         let records = address::with_query(&address::topic(&self.topic.name), &[("partition", index)]);
         html! {
             tr {
                 td.number { a href=(records) aria-label={ "Records of partition " (index) } { (index) } }
-                td.number { @match partition.leader { Some(leader) => (leader.0), None => "–" } }
+                td.number { @match partition.leader { Some(leader) => (leader.0), None => (view::absent("none")) } }
                 td { @for broker in &partition.replicas { (render_replica(partition, *broker, self.has_logs)) " " } }
                 td.number.detail { (of_log(thousands(partition.log_start.0))) }
                 td.number.optional { (of_log(thousands(partition.high_watermark.0))) }
@@ -161,7 +165,7 @@ impl Overview<'_> {
                     _ if !self.has_logs => td {},
                     Some(Remark::Problem(text)) => td class={ "wrap " (if is_known { "warning" } else { "bad" }) } { (view::text(&text)) },
                     Some(Remark::Reassignment(text)) => td.wrap { (text) },
-                    None if partition.logs.len() < partition.replicas.len() => td.warning { "not confirmed" },
+                    None if !is_confirmed(partition) => td.warning { "not confirmed" },
                     None => td.muted { "in sync" },
                 }
             }
@@ -173,6 +177,11 @@ impl Overview<'_> {
     }
 }
 
+/// Whether every replica has reported its offsets.
+fn is_confirmed(partition: &PartitionDescription) -> bool {
+    partition.replicas.iter().all(|broker| partitions::open_log(partition, *broker).is_some())
+}
+
 /// Renders a replica's broker, with its state unless it is in sync and has every record.
 fn render_replica(partition: &PartitionDescription, broker: BrokerId, has_logs: bool) -> Markup {
     let is_silent = has_logs && !partition.logs.iter().any(|log| log.broker == broker);
@@ -180,7 +189,7 @@ fn render_replica(partition: &PartitionDescription, broker: BrokerId, has_logs: 
     let label = html! {
         (broker.0)
         @if !is_in_sync { " · out of sync" } @else if is_silent { " · no response" }
-        @if let Some(behind @ 1..) = partition.behind(broker) { " · " (thousands(behind)) " behind" }
+        @if let Some(behind @ 1..) = partitions::replica_lag(partition, broker) { " · " (thousands(behind)) " behind" }
     };
     view::badge(if is_in_sync && !is_silent { Tone::Neutral } else { Tone::Warning }, label)
 }

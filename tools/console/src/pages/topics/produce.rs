@@ -59,7 +59,7 @@ pub async fn page(State(context): State<Arc<Context>>, Path(name): Path<String>)
         button.primary { "Preview" }
     };
     let body = html! {
-        (header(&context, &name, "Produce"))
+        (header(&context, &name, "Produce").await)
         @if is_internal_topic(&name) {
             p.notice { "Only brokers write to an internal topic." }
         } @else if context.allows_changes() {

@@ -14,6 +14,7 @@ use serde::Deserialize;
 use super::change_setting::ChangeSetting;
 use super::{delete, header, lookup, resize, trim};
 use crate::context::Context;
+use crate::pages::permissions::{may_administer, may_change};
 use crate::params::Params;
 use crate::view::{self, Page, PageError, Section, Tone};
 use crate::{address, change};
@@ -34,30 +35,35 @@ pub async fn page(
     Params(query): Params<Query>,
 ) -> Result<Page, PageError> {
     let topic = lookup::describe(&context, &name).await?;
-    // Only administrators may reassign replicas. The other changes need the permission `manage`.
-    let may_reassign = context.allows_changes() && is_administrator(&context).await;
+    let may = |operation| may_change(&context, operation, ResourceType::Topic, &name);
+    let (may_configure, may_resize, may_delete, may_reassign) = tokio::join!(
+        may(Operation::AlterConfigs),
+        may(Operation::Alter),
+        may(Operation::Delete),
+        may_administer(&context)
+    );
     let list = html! {
         ul.settings { @for (key, value) in &topic.config {
-            (render_row(&context, &topic, (key, value), query.edit.as_ref() == Some(key)))
+            (render_row(&context, &topic, (key, value), query.edit.as_deref(), may_configure))
         } }
     };
     let body = html! {
-        (header(&context, &name, "Settings"))
+        (header(&context, &name, "Settings").await)
         @if is_internal_topic(&name) {
             p.notice {
                 "The brokers manage this topic. They refuse to delete it, trim it, add partitions, \
                  or change a setting that protects its records."
             }
         }
-        .with-aside {
+        @let has_forms = may_reassign || may_resize || may_delete;
+        .with-aside[has_forms] {
             (view::panel("Settings", list))
-            @if context.allows_changes() {
+            @if has_forms {
                 .stack {
                     @if may_reassign { (resize::replicas_panel(&context, &topic)) }
                     @if !is_internal_topic(&name) {
-                        (resize::partitions_panel(&context, &topic))
-                        (trim::render_panel(&context, &name))
-                        (delete::render_panel(&context, &name))
+                        @if may_resize { (resize::partitions_panel(&context, &topic)) }
+                        @if may_delete { (trim::render_panel(&context, &name)) (delete::render_panel(&context, &name)) }
                     }
                 }
             }
@@ -66,20 +72,12 @@ pub async fn page(
     Ok(Page::new(Section::Topics, &format!("Settings of {name}"), body))
 }
 
-async fn is_administrator(context: &Context) -> bool {
-    let client = &context.client;
-    match client.admin().check_acl(client.principal(), Operation::Alter, ResourceType::Cluster, "").await {
-        Ok(check) => check.is_allowed,
-        // An older broker has no such check, and shows its health only to administrators.
-        Err(_) => !context.monitor.health.read().await.is_refused(),
-    }
-}
-
 /// Renders a value in human form, followed by the stored one if that differs.
 pub fn value_with_unit(key: &str, value: &str) -> Markup {
     html! {
         @match format_value(key, value) {
             Some(formatted) => { strong { (formatted) } " " code.muted { (value) } }
+            None if value.is_empty() => (view::absent("empty")),
             None => strong { (view::text(value)) },
         }
     }
@@ -89,10 +87,12 @@ fn render_row(
     context: &Context,
     topic: &TopicDescription,
     (key, value): (&str, &str),
-    is_open: bool,
+    edited_key: Option<&str>,
+    may_configure: bool,
 ) -> Markup {
+    let is_open = edited_key == Some(key);
     let note = setting_note(topic, key);
-    let can_change = context.allows_changes() && !key.ends_with(REQUESTED);
+    let can_change = may_configure && !key.ends_with(REQUESTED);
     let form_address = address::with_query(&address(&topic.name), &[("edit", key)]);
     let exact = format_value(key, value).filter(|it| check_value(topic, key, it).is_ok_and(|it| it == value));
     let fields = html! {

@@ -1,0 +1,141 @@
+//! Parses, filters and describes the records of the audit log.
+
+use clap::Args;
+use quire_client::Position;
+use quire_protocol::{AUDIT_TOPIC, Offset, Timestamp};
+use serde_json::{Map, Value};
+
+use crate::failure::Failure;
+use crate::output::thousands;
+use crate::position::PositionArg;
+use crate::{printable, time};
+
+/// The results that a record can have.
+pub const RESULTS: [&str; 4] = ["ok", "refused", "failed", "unknown"];
+
+/// Selects records of the audit log.
+#[derive(Debug, Args)]
+pub struct AuditFilter {
+    /// Where to start: a time, an age (2h), an offset, or -100 for the last hundred records
+    #[arg(long, value_name = "POSITION", default_value = "beginning", allow_hyphen_values = true)]
+    pub from: PositionArg,
+    /// Where to stop, before the record there
+    #[arg(long, value_name = "POSITION", allow_hyphen_values = true)]
+    pub until: Option<PositionArg>,
+    /// Only what this user did or tried; may be repeated
+    #[arg(long, value_name = "NAME")]
+    pub user: Vec<String>,
+    /// Only these actions, such as login or topic.delete; topic means all that begin with "topic."
+    #[arg(long, value_name = "ACTION", value_delimiter = ',')]
+    pub action: Vec<String>,
+    /// Only records about this topic, group, user or other resource; may be repeated
+    #[arg(long, value_name = "NAME", allow_hyphen_values = true)]
+    pub resource: Vec<String>,
+    /// Only these results
+    #[arg(long, value_name = "RESULT", value_delimiter = ',', value_parser = RESULTS)]
+    pub result: Vec<String>,
+}
+
+/// A record's fields. Those of later versions are kept.
+pub struct AuditRecord(Map<String, Value>);
+
+impl AuditFilter {
+    /// Returns the position before which all matching records lie.
+    pub fn end(&self) -> Position {
+        match self.until.map(|until| until.0) {
+            // A broker may append its records late, so earlier events can follow the first record of that time.
+            None | Some(Position::Timestamp(_)) => Position::End,
+            Some(until) => until,
+        }
+    }
+
+    /// Whether a record between `from` and [`AuditFilter::end`] is selected.
+    pub fn matches(&self, record: &AuditRecord) -> bool {
+        let (time, action) = (record.time("time"), record.text("action").unwrap_or_default());
+        let is_action = |wanted: &String| {
+            action.strip_prefix(wanted.as_str()).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
+        };
+        let is_among = |field: &str, wanted: &[String]| {
+            wanted.is_empty() || wanted.iter().any(|it| record.text(field) == Some(it))
+        };
+        // A record that counts repeated events covers the time from `since` to `time`.
+        let first = record.time("since").or(time);
+        !matches!(self.from.0, Position::Timestamp(from) if time < Some(from))
+            && !matches!(self.until, Some(PositionArg(Position::Timestamp(until))) if first >= Some(until))
+            && is_among("principal", &self.user)
+            && (self.action.is_empty() || self.action.iter().any(is_action))
+            && is_among("resource", &self.resource)
+            && is_among("result", &self.result)
+    }
+}
+
+impl AuditRecord {
+    /// Returns `None` for a record that no broker has written.
+    pub fn parse(offset: Offset, value: &[u8]) -> Option<AuditRecord> {
+        let mut fields = Map::from_iter([("offset".to_owned(), offset.0.into())]);
+        fields.extend(serde_json::from_slice::<Map<String, Value>>(value).ok()?);
+        Some(AuditRecord(fields)).filter(|it| it.time("time").is_some() && it.text("action").is_some())
+    }
+
+    /// Returns a field that is a string.
+    pub fn text(&self, field: &str) -> Option<&str> {
+        self.0.get(field)?.as_str()
+    }
+
+    /// Returns a field that is a whole number.
+    pub fn number(&self, field: &str) -> Option<u64> {
+        self.0.get(field)?.as_u64()
+    }
+
+    /// Returns a field that is a time.
+    pub fn time(&self, field: &str) -> Option<Timestamp> {
+        self.0.get(field)?.as_i64().map(Timestamp)
+    }
+
+    /// Returns all fields and the offset as one line of JSON.
+    pub fn into_json(self) -> String {
+        printable::escape_json(&Value::Object(self.0).to_string())
+    }
+
+    /// Returns the client's address and protocol. A broker's own events have none.
+    pub fn origin(&self) -> Option<String> {
+        let parts: Vec<_> = ["address", "protocol"].iter().filter_map(|field| self.text(field)).collect();
+        (!parts.is_empty()).then(|| parts.join(" "))
+    }
+
+    /// Describes the resource, the details, the error and the count. The text may have control characters.
+    pub fn describe(&self) -> String {
+        let mut what = Vec::from_iter(self.text("resource").map(quote_unless_plain));
+        for (name, value) in self.0.get("details").and_then(Value::as_object).into_iter().flatten() {
+            what.push(format!(
+                "{name}={}",
+                value.as_str().map_or_else(|| value.to_string(), quote_unless_plain)
+            ));
+        }
+        what.extend(self.text("error").map(|error| format!("({error})")));
+        if let Some((count, since)) = self.number("count").zip(self.time("since")) {
+            what.push(format!("[{} times since {}]", thousands(count), time::show(since)));
+        }
+        if self.0.contains_key("truncated") {
+            what.push("[truncated]".to_owned());
+        }
+        what.join(" ")
+    }
+}
+
+/// Returns the failure for a cluster in which no broker has ever audited.
+pub fn missing_log_failure() -> Failure {
+    Failure::failed(format!("the cluster has no audit log: the topic \"{AUDIT_TOPIC}\" does not exist")).hint(
+        "restart every broker with QUIRE_AUDIT_ENABLED=true, \
+             or with \"enabled = true\" in the section [audit] of its configuration",
+    )
+}
+
+/// Quotes a name that could be mistaken for other columns, or for no name.
+pub fn quote_unless_plain(name: &str) -> String {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.@*/:".contains(c);
+    match name.chars().all(is_plain) && !matches!(name, "" | "-") {
+        true => name.to_owned(),
+        false => format!("{name:?}"),
+    }
+}
