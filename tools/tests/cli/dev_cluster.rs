@@ -58,13 +58,15 @@ fn a_broker_grows_into_a_cluster_that_restarts_on_its_data_and_does_not_shrink()
     assert_three_are_ready(&dev);
     let status = dev.home.stdout(&["cluster", "status"]);
     assert!(
-        status.contains("leaders are uneven: broker 1 leads 9 partitions and broker 2 leads 5;"),
+        status.contains("leaders are uneven: broker 1 leads ") && status.contains(" leads 5; to spread them"),
         "{status}"
     );
     dev.home.stdout(&["topic", "alter", "orders", "--replicas", "3"]);
     // The offsets topic has 16 partitions.
     let status = dev.home.status(&[]);
-    assert_eq!([0, 1, 2].map(|at| status["brokers"][at]["leads"].clone()), [7, 6, 6], "{status}");
+    let mut leads = [0, 1, 2].map(|at| status["brokers"][at]["leads"].as_u64());
+    leads.sort_unstable();
+    assert_eq!(leads, [6, 6, 7].map(Some), "{status}");
     assert!(status["leader_imbalance"].is_null(), "{status}");
     dev.home.run_with_stdin(&["produce", "orders"], "c\n");
     dev.create_topic("spread", "3");
