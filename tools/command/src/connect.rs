@@ -38,13 +38,18 @@ pub async fn with_client<T>(
 /// # Errors
 /// If its brokers are unreachable or reject the client.
 pub async fn open(choice: &ClusterChoice, profile: &Profile) -> Result<Client, Failure> {
+    Client::connect_configured(profile.clone(), client_config())
+        .await
+        .map_err(|error| connect_failure(profile, error).hint(choice.profile_hint()))
+}
+
+/// Returns the settings of a command's client, with the client id of `QUIRE_CLIENT_ID`.
+pub fn client_config() -> ClientConfig {
     let mut config = ClientConfig::default();
     if let Some(client_id) = std::env::var(CLIENT_ID_VARIABLE).ok().filter(|id| !id.is_empty()) {
         config.client_name = client_id;
     }
-    Client::connect_configured(profile.clone(), config)
-        .await
-        .map_err(|error| connect_failure(profile, error).hint(choice.profile_hint()))
+    config
 }
 
 /// Adds the profile in use to a failure that the wrong profile would explain.

@@ -103,6 +103,7 @@
       const onLost = () => {
         this.close();
         this.#setLost(true);
+        document.dispatchEvent(new Event("console:lost"));
         this.#setState(purpose === "updates" ? "lost" : this.state);
         this.#timer = window.setTimeout(() => this.#open(purpose), RETRY_MS);
       };
@@ -143,9 +144,12 @@
     #setLost(isLost) {
       if (isLost === this.#isLost) return;
       this.#isLost = isLost;
+      const advice = document.getElementById("sign-out")
+        ? "This page keeps trying."
+        : "If it was restarted, open the new link from its terminal.";
       const banner = Object.assign(document.createElement("p"), {
         className: "banner",
-        textContent: "The connection to the console is lost. If it was restarted, open the new link from its terminal.",
+        textContent: `The connection to the console is lost. ${advice}`,
       });
       document.getElementById("console-lost")?.replaceChildren(...(isLost ? [banner] : []));
     }

@@ -64,29 +64,18 @@ impl Access {
 
     /// Checks where a request is addressed to and where it comes from.
     pub fn check_source(&self, method: &Method, headers: &HeaderMap) -> Result<(), Refusal> {
-        let value = |name: &str| headers.get(name).map(|value| value.to_str().unwrap_or_default());
-        let host = value("host").unwrap_or_default();
+        let host = header_text(headers, "host").unwrap_or_default();
         if !Authority::from_str(host).is_ok_and(|authority| self.is_own_host(authority.host())) {
             return Err(Refusal::UnknownHost(host.to_owned()));
         }
-        let is_own_origin = match value("origin") {
-            Some(origin) => origin.split_once("://").is_some_and(|(_, it)| it.eq_ignore_ascii_case(host)),
-            None => method.is_safe(),
-        };
-        // Browsers send no Origin when a page loads an image or a script. Foreign pages may only link here.
-        let is_embedded = matches!(value("sec-fetch-site"), Some("same-site" | "cross-site"))
-            && value("sec-fetch-dest") != Some("document");
-        if is_own_origin && !is_embedded { Ok(()) } else { Err(Refusal::ForeignOrigin) }
+        check_origin(method, headers, |origin| {
+            origin.split_once("://").is_some_and(|(_, it)| it.eq_ignore_ascii_case(host))
+        })
     }
 
     /// Checks that the browser is signed in and may use this method.
     pub fn check_session(&self, method: &Method, headers: &HeaderMap) -> Result<(), Refusal> {
-        let is_signed_in = (headers.get_all(header::COOKIE).iter())
-            // Cookies of other local programs need not be ASCII.
-            .flat_map(|cookies| cookies.as_bytes().split(|byte| *byte == b';'))
-            .filter_map(|cookie| {
-                cookie.trim_ascii().strip_prefix(self.cookie_name.as_bytes())?.strip_prefix(b"=")
-            })
+        let is_signed_in = cookies(headers, &self.cookie_name)
             .any(|value| self.sessions.iter().any(|session| is_same_secret(session, value)));
         if !is_signed_in {
             return Err(Refusal::NotSignedIn);
@@ -114,12 +103,39 @@ impl Access {
     }
 }
 
-fn is_same_secret(secret: &str, given: &[u8]) -> bool {
+/// Refuses the requests of foreign pages, except for following a link.
+pub fn check_origin(
+    method: &Method,
+    headers: &HeaderMap,
+    is_own: impl FnOnce(&str) -> bool,
+) -> Result<(), Refusal> {
+    let value = |name| header_text(headers, name);
+    let is_own_origin = value("origin").map_or(method.is_safe(), is_own);
+    // Browsers send no Origin when a page loads an image or a script.
+    let is_embedded = matches!(value("sec-fetch-site"), Some("same-site" | "cross-site"))
+        && value("sec-fetch-dest") != Some("document");
+    if is_own_origin && !is_embedded { Ok(()) } else { Err(Refusal::ForeignOrigin) }
+}
+
+/// Returns a header's first value. One that is not ASCII reads as empty.
+pub fn header_text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+    headers.get(name).map(|value| value.to_str().unwrap_or_default())
+}
+
+/// Returns the values of all cookies with this name.
+pub fn cookies<'a>(headers: &'a HeaderMap, name: &'a str) -> impl Iterator<Item = &'a [u8]> {
+    (headers.get_all(header::COOKIE).into_iter())
+        // Cookies of other local programs need not be ASCII.
+        .flat_map(|cookies| cookies.as_bytes().split(|byte| *byte == b';'))
+        .filter_map(move |cookie| cookie.trim_ascii().strip_prefix(name.as_bytes())?.strip_prefix(b"="))
+}
+
+pub fn is_same_secret(secret: &str, given: &[u8]) -> bool {
     verify_slices_are_equal(secret.as_bytes(), given).is_ok()
 }
 
 #[cfg(test)]
-mod tests {
+pub mod tests {
     use axum::http::{HeaderName, HeaderValue};
 
     use super::*;
@@ -130,7 +146,7 @@ mod tests {
         Access::new(&options, 9645, "token-0".into())
     }
 
-    fn headers(lines: &str) -> HeaderMap {
+    pub fn headers(lines: &str) -> HeaderMap {
         let header = |line: &str| {
             let (name, value) = line.split_once(": ").expect("a header");
             (HeaderName::from_str(name).expect("a name"), HeaderValue::from_str(value).expect("a value"))

@@ -3,10 +3,9 @@
 use std::hash::{DefaultHasher, Hasher};
 use std::sync::LazyLock;
 
+use axum::Router;
 use axum::http::header;
 use axum::routing::get;
-
-use crate::context::Routes;
 
 /// The path of every asset starts with this.
 const PREFIX: &str = "/assets/";
@@ -42,6 +41,7 @@ const ASSETS: &[Asset] = &[
     asset!("charts.js", SCRIPT),
     asset!("page.js", SCRIPT),
     asset!("replay.js", SCRIPT),
+    asset!("session.js", SCRIPT),
 ];
 
 /// A hash of all assets. It is part of their addresses, so browsers may cache them forever.
@@ -51,8 +51,8 @@ static VERSION: LazyLock<u64> = LazyLock::new(|| {
     hasher.finish()
 });
 
-pub fn routes() -> Routes {
-    ASSETS.iter().fold(Routes::new(), |routes, asset| {
+pub fn routes<S: Clone + Send + Sync + 'static>() -> Router<S> {
+    ASSETS.iter().fold(Router::new(), |routes, asset| {
         let headers = [
             (header::CONTENT_TYPE, asset.content_type),
             (header::CACHE_CONTROL, "max-age=31536000, immutable"),

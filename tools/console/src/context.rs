@@ -1,4 +1,4 @@
-//! The state that all requests share.
+//! The state that all requests of one user share. A shared console has one for each user, so users share no samples and no jobs.
 
 use std::sync::Arc;
 
@@ -13,17 +13,26 @@ use crate::monitor::Monitor;
 pub struct Context {
     pub client: Client,
     pub options: Options,
+    pub sign_in: SignIn,
     pub jobs: Jobs,
     pub monitor: Monitor,
     is_closed: watch::Sender<bool>,
 }
 
+/// How browsers sign in.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SignIn {
+    Link,
+    Password,
+}
+
 impl Context {
-    pub fn new(client: Client, options: Options) -> Arc<Context> {
+    pub fn new(client: Client, options: Options, sign_in: SignIn) -> Arc<Context> {
         let monitor = Monitor::new(&client);
         Arc::new(Context {
             client,
             options,
+            sign_in,
             jobs: Jobs::default(),
             monitor,
             is_closed: watch::Sender::default(),
@@ -41,7 +50,7 @@ impl Context {
         *self.is_closed.borrow()
     }
 
-    /// Returns a future that completes when the console has stopped serving.
+    /// Returns a future that completes when the console has stopped serving this user.
     pub fn closed(&self) -> impl Future<Output = ()> + use<> {
         let mut is_closed = self.is_closed.subscribe();
         async move { drop(is_closed.wait_for(|is_closed| *is_closed).await) }

@@ -85,6 +85,10 @@ impl Jobs {
         self.lock().iter().filter_map(|job| job.task.get()).for_each(AbortHandle::abort);
     }
 
+    pub fn is_any_running(&self) -> bool {
+        self.lock().iter().any(|job| job.is_running())
+    }
+
     /// Renders a link to each running job.
     pub fn running_links(&self) -> Markup {
         html! {

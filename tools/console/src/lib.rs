@@ -6,7 +6,8 @@
 //!                                                           └─► change  preview with its command, then apply
 //! ```
 //!
-//! The console holds no connection of its own and no permission beyond the client's.
+//! The console holds no connection of its own and no permission beyond the client's. A [`Console`] has one client, and a
+//! [`SharedConsole`] has one for each user who has signed in.
 #![forbid(unsafe_code)]
 
 pub mod document;
@@ -25,6 +26,8 @@ mod monitor;
 mod pages;
 mod params;
 mod server;
+mod shared;
+mod site;
 mod view;
 
 use std::net::{Ipv4Addr, SocketAddr};
@@ -36,13 +39,14 @@ use quire_command::choice::ClusterChoice;
 use quire_command::failure::Failure;
 
 pub use server::Console;
+pub use shared::{LoginOptions, PublicUrl, SessionTimes, SharedConsole, TlsFiles, read_pem};
 
 /// The address that the console listens on by default. If its port is taken, the console uses a free one.
 /// The ports from 9644 on belong to the admin servers of the brokers of `quire dev`.
 pub const DEFAULT_ADDRESS: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 9640);
 
 /// How a console is served.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Options {
     /// The address to listen on. `None` is [`DEFAULT_ADDRESS`].
     pub listen: Option<SocketAddr>,

@@ -1,10 +1,13 @@
 //! A listener that can wait for its first connection before the server starts.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 
 use axum::serve;
+use quire_command::failure::{Failure, describe_io};
 use tokio::net::{TcpListener, TcpStream};
+
+use crate::DEFAULT_ADDRESS;
 
 pub struct Listener {
     socket: TcpListener,
@@ -13,8 +16,23 @@ pub struct Listener {
 }
 
 impl Listener {
-    pub fn new(socket: TcpListener) -> Listener {
-        Listener { socket, waiting: None }
+    /// Starts listening, by default on [`DEFAULT_ADDRESS`] or a free port. Also returns the address for links.
+    pub async fn bind(listen: Option<SocketAddr>) -> Result<(Listener, SocketAddr), Failure> {
+        let wanted = listen.unwrap_or(DEFAULT_ADDRESS);
+        let failure = |error: io::Error| {
+            Failure::failed(format!("the console cannot listen on {wanted}: {}", describe_io(&error)))
+                .hint("choose another address; port 0 takes any free port")
+        };
+        let listener = match TcpListener::bind(wanted).await {
+            Err(_) if listen.is_none() => TcpListener::bind((wanted.ip(), 0)).await,
+            bound => bound,
+        };
+        let listener = listener.map_err(failure)?;
+        let mut address = listener.local_addr().map_err(failure)?;
+        if address.ip().is_unspecified() {
+            address.set_ip(Ipv4Addr::LOCALHOST.into());
+        }
+        Ok((Listener { socket: listener, waiting: None }, address))
     }
 
     /// Accepts a connection, and keeps it for the server.

@@ -63,7 +63,8 @@ pub fn respond(context: &Arc<Context>, updates: impl Stream<Item = Update> + Sen
     let updates = updates.chain(stream::iter([Update::new("end", html! {})]));
     let events = stream::select(stream::select(connection, sampling), updates)
         .map(|update| Ok::<_, Infallible>(update.into_event()));
-    Sse::new(events.take_until(closed)).into_response()
+    // nginx would otherwise hold the events back until its buffer is full.
+    ([("x-accel-buffering", "no")], Sse::new(events.take_until(closed))).into_response()
 }
 
 /// Calls `render` at once and then at each `interval`. Yields the updates whose content has changed.

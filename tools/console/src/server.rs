@@ -1,30 +1,24 @@
-//! The HTTP server: listens, applies [`Access`], and puts each page into the layout.
+//! The HTTP server of one person's console, which applies [`Access`]. A shared console uses the same headers and refusals.
 
-use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
-use axum::Router;
-use axum::extract::{DefaultBodyLimit, Request, State};
+use axum::extract::{Request, State};
 use axum::http::{HeaderValue, StatusCode, Uri, header};
 use axum::middleware::{Next, from_fn_with_state, map_response};
 use axum::response::{Html, IntoResponse, Response};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use quire_client::Client;
-use quire_command::failure::{Failure, describe_io};
-use tokio::net::TcpListener;
+use quire_command::failure::Failure;
 use tokio::sync::watch;
 
 use crate::access::{Access, Refusal, Secrets};
-use crate::context::Context;
+use crate::context::{Context, SignIn};
 use crate::listener::Listener;
-use crate::view::{self, Page, PageError};
-use crate::{DEFAULT_ADDRESS, Options, assets, deadline, jobs, live, pages};
+use crate::site::{self, is_for_fragment};
+use crate::{Options, assets, view};
 
-/// How long a page waits for the cluster.
-const PAGE_TIMEOUT: Duration = Duration::from_secs(8);
 /// The size of a form. A percent-encoded value takes up to five times its size in a confirmation.
 pub(crate) const FORM_BYTES_MAX: usize = 8 * 1024 * 1024;
 
@@ -71,23 +65,10 @@ impl Console {
     /// # Errors
     /// If the address is not available.
     pub async fn bind(options: Options) -> Result<Console, Failure> {
-        let wanted = options.listen.unwrap_or(DEFAULT_ADDRESS);
-        let failure = |error: io::Error| {
-            Failure::failed(format!("the console cannot listen on {wanted}: {}", describe_io(&error)))
-                .hint("choose another address; port 0 takes any free port")
-        };
-        let listener = match TcpListener::bind(wanted).await {
-            Err(_) if options.listen.is_none() => TcpListener::bind((wanted.ip(), 0)).await,
-            bound => bound,
-        };
-        let listener = listener.map_err(failure)?;
-        let mut address = listener.local_addr().map_err(failure)?;
-        if address.ip().is_unspecified() {
-            address.set_ip(Ipv4Addr::LOCALHOST.into());
-        }
+        let (listener, address) = Listener::bind(options.listen).await?;
         let access = Mutex::new(Access::new(&options, address.port(), random_secret()));
         let gate = Arc::new(Gate { access, address, next_link: watch::Sender::default() });
-        Ok(Console { listener: Listener::new(listener), options, gate })
+        Ok(Console { listener, options, gate })
     }
 
     /// Returns the link that signs in one browser.
@@ -103,22 +84,12 @@ impl Console {
     /// Serves until the future is dropped, which also ends all streams and jobs. After each sign-in, calls `on_next_link` with
     /// the link for a further browser.
     pub async fn serve(self, client: Client, on_next_link: impl Fn(&str)) {
-        let context = Context::new(client, self.options);
+        let context = Context::new(client, self.options, SignIn::Link);
         let _close = CloseOnDrop(context.clone());
         let mut next_link = self.gate.next_link.subscribe();
-        let router = Router::new()
-            .merge(pages::routes())
-            .merge(assets::routes())
-            .merge(jobs::routes())
-            .merge(live::routes())
-            .fallback(async |uri: Uri| {
-                PageError::not_found(format!("the console has no page {}", uri.path()))
-            })
-            .layer(DefaultBodyLimit::max(FORM_BYTES_MAX))
-            .layer(from_fn_with_state(context.clone(), render_page))
+        let router = site::router(context)
             .layer(from_fn_with_state(self.gate, admit))
-            .layer(map_response(add_security_headers))
-            .with_state(context);
+            .layer(map_response(add_security_headers));
         let report_links = async {
             while next_link.changed().await.is_ok() {
                 on_next_link(&next_link.borrow_and_update());
@@ -175,7 +146,7 @@ async fn admit(State(gate): State<Arc<Gate>>, request: Request, next: Next) -> R
     }
 }
 
-fn refuse(refusal: &Refusal, request: &Request) -> Response {
+pub(crate) fn refuse(refusal: &Refusal, request: &Request) -> Response {
     let (status, failure) = match refusal {
         Refusal::NotSignedIn if !is_for_fragment(request) => {
             let (token, target) = split_token(request.uri());
@@ -203,7 +174,7 @@ fn refuse(refusal: &Refusal, request: &Request) -> Response {
 }
 
 /// Separates the parameter `token` from the rest of an address. The token may also be a pasted link.
-fn split_token(uri: &Uri) -> (Option<String>, String) {
+pub(crate) fn split_token(uri: &Uri) -> (Option<String>, String) {
     let query = uri.query().unwrap_or_default();
     let (tokens, rest): (Vec<_>, Vec<_>) = query.split('&').partition(|pair| pair.starts_with("token="));
     let token =
@@ -215,33 +186,7 @@ fn split_token(uri: &Uri) -> (Option<String>, String) {
     (token, if rest.is_empty() { format!("/{path}") } else { format!("/{path}?{rest}") })
 }
 
-fn is_for_fragment(request: &Request) -> bool {
-    request.headers().contains_key("hx-request")
-}
-
-/// Puts a [`Page`] or a [`PageError`] into the layout. htmx receives an error without the layout.
-async fn render_page(State(context): State<Arc<Context>>, request: Request, next: Next) -> Response {
-    if context.is_closed() {
-        return StatusCode::SERVICE_UNAVAILABLE.into_response();
-    }
-    let is_fragment = is_for_fragment(&request);
-    let mut response = match request.method().is_safe() {
-        true => {
-            deadline::within(PAGE_TIMEOUT, next.run(request)).await.map_err(PageError::from).into_response()
-        }
-        false => next.run(request).await,
-    };
-    let html =
-        match (response.extensions_mut().remove::<Page>(), response.extensions_mut().remove::<PageError>()) {
-            (Some(page), _) => view::layout(&context, &page),
-            (_, Some(error)) if is_fragment => view::failure(error.failure()),
-            (_, Some(error)) => view::layout(&context, &error.into_page()),
-            (None, None) => return response,
-        };
-    (response.status(), Html(html.into_string())).into_response()
-}
-
-async fn add_security_headers(mut response: Response) -> Response {
+pub(crate) async fn add_security_headers(mut response: Response) -> Response {
     let headers = response.headers_mut();
     for (name, value) in SECURITY_HEADERS {
         headers.insert(name, HeaderValue::from_static(value));
@@ -250,7 +195,7 @@ async fn add_security_headers(mut response: Response) -> Response {
     response
 }
 
-fn random_secret() -> String {
+pub(crate) fn random_secret() -> String {
     let mut bytes = [0; 18];
     aws_lc_rs::rand::fill(&mut bytes).expect("the system provides random bytes");
     URL_SAFE_NO_PAD.encode(bytes)

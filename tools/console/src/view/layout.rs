@@ -1,10 +1,11 @@
 //! The document around every page: its head, the navigation and the dialog.
 
 use maud::{DOCTYPE, Markup, html};
+use quire_command::failure::Failure;
 
 use super::{Page, Tone, badge, is_invisible, text};
 use crate::assets;
-use crate::context::Context;
+use crate::context::{Context, SignIn};
 
 /// The content policy forbids inline styles and `eval`. htmx must swap error responses too, and must not store pages.
 const HTMX_CONFIG: &str = concat!(
@@ -83,6 +84,39 @@ pub fn sign_in_page(target: &str, has_wrong_token: bool) -> Markup {
     render_document("Sign in", html! {}, body)
 }
 
+/// The form of a shared console. It leads to `target`.
+pub fn password_page(target: &str, user: &str, notice: Markup) -> Markup {
+    let body = html! {
+        body { main.narrow.sign-in {
+            h1 { "Sign in to the Quire console" }
+            (notice)
+            form.stack method="post" action="/login" {
+                input type="hidden" name="target" value=(target);
+                (super::field("User", html! {
+                    input name="user" value=(user) required autofocus[user.is_empty()]
+                        autocomplete="username" autocapitalize="none" spellcheck="false";
+                }))
+                (super::field("Password", html! {
+                    input type="password" name="password" required autofocus[!user.is_empty()] autocomplete="current-password";
+                }))
+                button.primary { "Sign in" }
+            }
+            p.muted { "Use your Quire user. An administrator sets its password with " code { "quire user password" } "." }
+        } }
+    };
+    render_document("Sign in", html! {}, body)
+}
+
+/// The page in place of the form, if the password would not be encrypted.
+pub fn refusal_page(failure: &Failure) -> Markup {
+    let title = "You cannot sign in at this address";
+    render_document(
+        title,
+        html! {},
+        html! { body { main.narrow { h1 { (title) } (super::failure(failure)) } } },
+    )
+}
+
 /// A page that replaces itself with `target`, which removes the token from the address bar.
 pub fn forward_page(target: &str) -> Markup {
     let head = html! { meta http-equiv="refresh" content={ "0; url=" (target) }; };
@@ -107,8 +141,6 @@ fn render_document(title: &str, head: Markup, body: Markup) -> Markup {
 }
 
 fn render_header(context: &Context, current: Option<Section>) -> Markup {
-    let choice = &context.options.choice;
-    let cluster = choice.broker_address.clone().or_else(|| choice.name().ok()).unwrap_or_default();
     html! {
         header.top {
             a.brand href="/" {
@@ -122,7 +154,18 @@ fn render_header(context: &Context, current: Option<Section>) -> Markup {
             }
             .session {
                 @if !context.allows_changes() { (badge(Tone::Neutral, "read-only")) }
-                span.identity title="User and profile" { (text(context.client.principal())) " @ " (text(&cluster)) }
+                @let user = context.client.principal();
+                @match context.sign_in {
+                    SignIn::Link => {
+                        @let choice = &context.options.choice;
+                        @let cluster = choice.broker_address.clone().or_else(|| choice.name().ok()).unwrap_or_default();
+                        span.identity title="User and profile" { (text(user)) " @ " (text(&cluster)) }
+                    }
+                    SignIn::Password => {
+                        span.identity title="User" { (text(user)) }
+                        form #sign-out method="post" action="/logout" data-user=(user) { button { "Sign out" } }
+                    }
+                }
                 span #stream-state {}
             }
         }

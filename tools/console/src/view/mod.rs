@@ -12,7 +12,7 @@ pub use elements::{
     Tone, absent, badge, empty_state, failure, field, heading, name, panel, stat, table, tabs, timestamp,
     unknown,
 };
-pub use layout::{Section, forward_page, layout, sign_in_page};
+pub use layout::{Section, forward_page, layout, password_page, refusal_page, sign_in_page};
 pub use paging::Paging;
 pub use response::{Fragment, Page, PageError};
 pub use text::{is_invisible, line, lines, text};
