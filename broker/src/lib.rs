@@ -30,6 +30,8 @@
 
 pub mod catalog;
 pub mod config;
+#[doc(hidden)]
+pub mod kubernetes;
 pub mod recovery;
 #[doc(hidden)]
 pub mod traces;

@@ -92,6 +92,9 @@ pub enum Command {
     /// client-config, check: connect Kafka's clients
     #[command(subcommand)]
     Kafka(crate::kafka::KafkaCommand),
+    /// run a step of the Helm chart
+    #[command(subcommand, hide = true)]
+    Kubernetes(crate::kubernetes::KubernetesCommand),
     /// measure throughput and latency
     #[command(subcommand)]
     Bench(bench::BenchCommand),

@@ -176,7 +176,7 @@ fn read_token(file: &Path) -> Result<String, Failure> {
     read_secret(file)
 }
 
-fn read_secret(file: &Path) -> Result<String, Failure> {
+pub(crate) fn read_secret(file: &Path) -> Result<String, Failure> {
     let mut text = String::new();
     let read =
         std::fs::File::open(file).and_then(|open| open.take(TOKEN_BYTES_MAX).read_to_string(&mut text));

@@ -124,7 +124,8 @@ mod tests {
             COMMAND_GROUPS.iter().flat_map(|(_, names)| names.iter().copied()).collect();
         grouped.sort_unstable();
         let command = Cli::command();
-        let mut known: Vec<&str> = command.get_subcommands().map(Command::get_name).collect();
+        let mut known: Vec<&str> =
+            command.get_subcommands().filter(|it| !it.is_hide_set()).map(Command::get_name).collect();
         known.sort_unstable();
         assert_eq!(grouped, known);
     }

@@ -29,6 +29,7 @@ pub mod get;
 pub mod group;
 pub mod health;
 pub mod kafka;
+pub mod kubernetes;
 pub mod log;
 pub mod man_pages;
 pub mod ping;
@@ -82,6 +83,7 @@ async fn dispatch(choice: &ClusterChoice, command: Command) -> Result<Exit, Fail
         Command::Cluster(command) => cluster::run(choice, &command).await,
         Command::Profile(command) => profile::run(choice, &command),
         Command::Ping(args) => ping::run(choice, &args).await,
+        Command::Kubernetes(command) => kubernetes::run(choice, &command).await,
         Command::Health(args) => health::run(&args).await,
         Command::User(command) => user::run(choice, &command).await,
         Command::Kafka(command) => kafka::run(choice, &command).await,

@@ -226,6 +226,7 @@ impl Cluster {
             has_session: self.watch_session(),
             is_stopping: self.heartbeat.watch_drain(),
             partitions,
+            was_in_sync: Arc::default(),
         }
     }
 

@@ -1,4 +1,4 @@
-//! Join tokens for new brokers. Only administrators create them.
+//! Join tokens, which only administrators create, and the connections that join.
 
 use std::time::Duration;
 
@@ -9,7 +9,12 @@ use super::caller::Caller;
 use super::context::Context;
 use crate::audit::{Event, Origin};
 use crate::cluster;
+use crate::cluster::join::admit::JoinHandler;
 use crate::error::RequestError;
+use crate::tls::authority::{PublicKey, Subject};
+use crate::tls::certificates::ADMINISTRATOR;
+use crate::tls::live::SignedCert;
+use crate::tls::signer::SignError;
 use crate::tls::token::JoinToken;
 
 pub(crate) async fn create_token(caller: &Caller, age: Duration) -> Result<JoinToken, RequestError> {
@@ -26,13 +31,36 @@ pub(crate) async fn create_token(caller: &Caller, age: Duration) -> Result<JoinT
     Ok(token)
 }
 
-/// Records that a broker was admitted to the cluster, or was not.
-pub(crate) fn record_join(context: &Context, client: Origin, result: Result<BrokerId, ErrorCode>) {
-    context.audit(|| {
-        let event = Event::change("broker.join").by(client);
-        match result {
-            Ok(broker) => event.on(&broker.to_string()),
-            Err(code) => audit::mark_failed(event, code),
-        }
-    });
+/// A connection that presents a join token or proves the members' secret.
+pub(crate) struct Joiner<'a> {
+    pub(crate) context: &'a Context,
+    pub(crate) client: Origin,
+}
+
+impl JoinHandler for Joiner<'_> {
+    fn record_join(&self, result: Result<BrokerId, ErrorCode>) {
+        self.context.audit(|| {
+            let event = Event::change("broker.join").by(self.client.clone());
+            match result {
+                Ok(broker) => event.on(&broker.to_string()),
+                Err(code) => audit::mark_failed(event, code),
+            }
+        });
+    }
+
+    async fn sign_administrator(&self, key: PublicKey) -> Result<SignedCert, SignError> {
+        let series = self.context.metadata.image().logins().series(ADMINISTRATOR);
+        let signed = self
+            .context
+            .features
+            .certificates
+            .sign_client(Subject::client(ADMINISTRATOR, series), key)
+            .await?;
+        self.context.audit(|| {
+            let event = Event::change("user.certify").by(self.client.clone()).on(ADMINISTRATOR);
+            event.with_detail("expires_at", signed.certificate.expires_at.0)
+        });
+        tracing::info!("signed an administrator's certificate for a client with the members' secret");
+        Ok(signed)
+    }
 }

@@ -3,6 +3,7 @@
 use std::error::Error;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,9 +11,11 @@ use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
 use hyper::client::conn::http1;
+use hyper::header::HeaderValue;
 use hyper::http::request::Builder;
 use hyper::{Method, Request, header};
 use hyper_util::rt::TokioIo;
+use quire_protocol::limits;
 use rustls::ClientConfig;
 use rustls_pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -21,6 +24,7 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
 use super::tcp::race_addresses;
+use crate::whole_file;
 
 /// The limit for the head of a response.
 const HEAD_BYTES_MAX: usize = 64 * 1024;
@@ -102,6 +106,15 @@ impl Url {
         let (path, query) = self.target.split_at(self.target.find('?').unwrap_or(self.target.len()));
         self.target = format!("{}/{relative}{query}", path.trim_end_matches('/'));
     }
+}
+
+/// No error quotes the file's contents.
+pub(crate) fn read_bearer_token(path: &Path) -> Result<HeaderValue, String> {
+    let text = whole_file::read_text(path, limits::PEM_FILE_BYTES_MAX)
+        .map_err(|error| format!("cannot read {}: {error}", path.display()))?;
+    let token = Some(text.trim()).filter(|token| !token.is_empty());
+    let value = token.and_then(|token| HeaderValue::try_from(format!("Bearer {token}")).ok());
+    value.ok_or_else(|| format!("{} must hold one token on one line", path.display()))
 }
 
 async fn connect(address: SocketAddr) -> io::Result<TcpStream> {

@@ -1,18 +1,16 @@
 //! Loads an issuer's key set from its URL or file.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use http_body_util::Full;
-use hyper::header::HeaderValue;
 use hyper::{Method, header};
 use quire_protocol::limits;
 use rustls::ClientConfig;
 
 use super::keys::KeySet;
 use crate::config::{KeySource, OAuthConfig};
-use crate::net::http::Url;
+use crate::net::http::{Url, read_bearer_token};
 use crate::threads::blocking;
 use crate::tls::https;
 use crate::whole_file;
@@ -69,13 +67,4 @@ async fn download(url: &Url, config: &OAuthConfig) -> Result<Vec<u8>, String> {
         }
         status => Err(format!("it answers with HTTP status {status}")),
     }
-}
-
-/// No error quotes the file's contents.
-fn read_bearer_token(path: &Path) -> Result<HeaderValue, String> {
-    let text = whole_file::read_text(path, limits::PEM_FILE_BYTES_MAX)
-        .map_err(|error| format!("cannot read {}: {error}", path.display()))?;
-    let token = Some(text.trim()).filter(|token| !token.is_empty());
-    let value = token.and_then(|token| HeaderValue::try_from(format!("Bearer {token}")).ok());
-    value.ok_or_else(|| format!("{} must hold one token on one line", path.display()))
 }

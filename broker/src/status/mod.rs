@@ -1,6 +1,8 @@
 //! Status requests between brokers. The metadata shows a stop or a restart only a session timeout later.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -39,6 +41,8 @@ pub(crate) struct BrokerStatus {
     pub(crate) has_session: watch::Receiver<bool>,
     pub(crate) is_stopping: watch::Receiver<bool>,
     pub(crate) partitions: LatePartitions,
+    /// Whether [`BrokerStatus::check_own_replicas`] has found the whole cluster in sync.
+    pub(crate) was_in_sync: Arc<AtomicBool>,
 }
 
 pub(crate) async fn query_status_within(peers: &Peers, broker: BrokerId, time_limit: Duration) -> PeerStatus {
@@ -95,6 +99,20 @@ impl BrokerStatus {
         }
     }
 
+    /// Whether this broker's replicas are in sync. Until it has passed once, the check covers the whole cluster: a StatefulSet
+    /// stops the next pod as soon as the restarted one is ready, even if a third one is down.
+    ///
+    /// # Errors
+    /// The reasons to wait.
+    pub(crate) async fn check_own_replicas(&self) -> Result<(), String> {
+        if !self.was_in_sync.load(Ordering::Relaxed) {
+            self.check_safe_to_stop().await?;
+            self.was_in_sync.store(true, Ordering::Relaxed);
+        }
+        rolling::find_lag(&self.metadata.image(), self.peers.own_id())
+            .map_or(Ok(()), |why| Err(why.to_string()))
+    }
+
     /// Asks every voter for its status, and returns those that have a controller.
     pub(crate) async fn probe_voters(&self) -> Vec<BrokerId> {
         let voters: BTreeSet<_> = self.metadata.quorum().voters.values().copied().collect();
@@ -111,7 +129,7 @@ impl BrokerStatus {
         query_status_within(&self.peers, broker, self.metadata.timing().election_max).await
     }
 
-    fn image_if_safe_to_stop(&self) -> Result<std::sync::Arc<Image>, String> {
+    fn image_if_safe_to_stop(&self) -> Result<Arc<Image>, String> {
         let image = self.metadata.image();
         if !image.is_active(self.peers.own_id()) {
             return Err(rolling::RestartBlocker::Fenced(self.peers.own_id()).to_string());

@@ -8,7 +8,7 @@ const BROKER_SOURCES: &str = "broker/src/";
 
 /// The layers, from top to bottom. A module imports only lower layers. Unlisted modules are the lowest.
 const MODULE_LAYERS: &[&[&str]] = &[
-    &["lib", "catalog", "recovery"],
+    &["lib", "catalog", "kubernetes", "recovery"],
     &["running"],
     &["listeners"],
     &["handlers"],

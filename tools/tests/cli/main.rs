@@ -22,6 +22,7 @@ mod forwarded;
 mod groups;
 mod help;
 mod kafka;
+mod kubernetes;
 mod lag_metrics;
 mod links;
 mod logs;

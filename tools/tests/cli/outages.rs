@@ -37,12 +37,18 @@ fn the_next_broker_may_stop_only_once_the_last_one_is_in_sync() {
     three.home.stdout(&words("topic create t --replicas 3 --config catch.up.bytes.per.second=65536"));
     let ready = three.home.json(&["cluster", "ready", "--wait", "50s", "--json"]).remove(0);
     assert!(ready["warnings"][0].as_str().is_some_and(|it| it.ends_with(": single")), "{ready}");
+    let probe = |three: &ThreeBrokers, broker| {
+        fetch_admin_page(three.admin(broker), "/readyz?in_sync&scope=broker").is_some_and(|it| it.0)
+    };
+    three.wait_for_status(1, "the probe of broker 1 passes", |_| probe(&three, 1));
 
     three.kill(3);
     // Checked before the controller fences the broker.
     let (is_ok, why) = fetch_admin_page(three.admin(1), "/readyz?in_sync").expect("it runs");
     assert!(!is_ok, "{why}");
     three.wait_for_status(1, "broker 3 is fenced", |status| status["brokers"][2]["state"] == "fenced");
+    three.wait_for_status(1, "broker 1 is ready without broker 3", |_| probe(&three, 1));
+    assert!(!probe(&three, 2), "a broker's first success needs the whole cluster");
     three.home.run_with_stdin(&["produce", "t"], format!("{}\n", "x".repeat(1000)).repeat(20_000));
     three.restart(3);
     three.wait_for_status(1, "broker 3 is ready", |_| {
@@ -50,7 +56,7 @@ fn the_next_broker_may_stop_only_once_the_last_one_is_in_sync() {
     });
     three.wait_for_status(1, "broker 3 serves", |status| status["brokers"][2]["state"] == "serving");
     let behind = "partition t-0 has replicas that are not in sync\n";
-    for path in ["/readyz?in_sync", "/readyz?verbose&in_sync=true"] {
+    for path in ["/readyz?in_sync", "/readyz?verbose&in_sync=true", "/readyz?in_sync&scope=broker"] {
         assert_eq!(fetch_admin_page(three.admin(3), path), Some((false, behind.to_owned())));
     }
     let refused = three.home.quire(&["cluster", "ready", "--wait", "300ms"]).assert().code(1);

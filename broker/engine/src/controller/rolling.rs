@@ -58,13 +58,21 @@ pub fn find_restart_blocker(image: &Image, voters: &Voters) -> Option<RestartBlo
     if let Some((first, more)) = find_affected(image, |_, partition| partition.leader.is_none()) {
         return Some(RestartBlocker::Offline { first, more });
     }
-    if let Some((first, more)) = find_affected(image, has_lagging_replica) {
+    if let Some((first, more)) =
+        find_affected(image, |topic, partition| lagging_replicas(topic, partition).next().is_some())
+    {
         return Some(RestartBlocker::Behind { first, more });
     }
     if internal_topics::lacks_replicas(image) {
         return Some(RestartBlocker::InternalTopic);
     }
     missing_voter(image, voters).map(RestartBlocker::Learner)
+}
+
+/// The reason to wait for the replicas of one broker, if there is one.
+pub fn find_lag(image: &Image, broker: BrokerId) -> Option<RestartBlocker> {
+    find_affected(image, |topic, partition| lagging_replicas(topic, partition).any(|id| id == broker))
+        .map(|(first, more)| RestartBlocker::Behind { first, more })
 }
 
 /// Warnings about the service that a stop interrupts even though every replica is in sync.
@@ -91,10 +99,10 @@ pub fn restart_warnings(image: &Image, voters: &Voters) -> Vec<String> {
 }
 
 /// The copies of a reassignment may take hours, and matter only if the partition has no spare replica without them.
-fn has_lagging_replica(topic: &Topic, partition: &Partition) -> bool {
+fn lagging_replicas(topic: &Topic, partition: &Partition) -> impl Iterator<Item = BrokerId> {
     let has_spare = partition.in_sync.len() > required_isr_size(topic);
-    let is_awaited = |id: &BrokerId| !(has_spare && partition.adding.contains(id));
-    partition.target_replicas().filter(is_awaited).any(|id| !partition.in_sync.contains(&id))
+    let is_awaited = move |id: &BrokerId| !(has_spare && partition.adding.contains(id));
+    partition.target_replicas().filter(is_awaited).filter(|id| !partition.in_sync.contains(id))
 }
 
 /// How many in-sync replicas a partition needs to accept records.
@@ -119,7 +127,7 @@ fn all_partitions(image: &Image) -> impl Iterator<Item = (&Topic, &Partition)> {
 }
 
 /// The name of the first affected partition, and the number of the others.
-fn find_affected(image: &Image, is_affected: fn(&Topic, &Partition) -> bool) -> Option<(String, usize)> {
+fn find_affected(image: &Image, is_affected: impl Fn(&Topic, &Partition) -> bool) -> Option<(String, usize)> {
     let mut affected = all_partitions(image).filter(|(topic, partition)| is_affected(topic, partition));
     let (topic, partition) = affected.next()?;
     Some((format!("{}-{}", topic.name, partition.index), affected.count()))

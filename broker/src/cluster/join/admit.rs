@@ -9,7 +9,9 @@ use futures_util::future::BoxFuture;
 use prost::Message;
 use quinn::{Connection, RecvStream};
 use quire_protocol::rpc::PROTOCOL_VERSION;
-use quire_protocol::rpc::join::{Admission, JoinRequest, JoinResponse, Refusal, Seed, join_response};
+use quire_protocol::rpc::join::{
+    Administrator, Admission, JoinRequest, JoinResponse, Refusal, Seed, join_response,
+};
 use quire_protocol::{BrokerId, ErrorCode, limits};
 use tokio::time::timeout;
 
@@ -18,9 +20,11 @@ use crate::net::endpoint::close_code;
 use crate::tls::authority::PublicKey;
 use crate::tls::certificates::admin_subject;
 use crate::tls::join_secret::{JoinSecret, Prover};
+use crate::tls::live::SignedCert;
 use crate::tls::peers::{broker_subject, check_host_names};
 use crate::tls::seal;
 use crate::tls::seal::{SealKey, UnsealError};
+use crate::tls::signer::SignError;
 use crate::tls::token;
 
 /// The metadata operations that admitting a broker needs.
@@ -46,6 +50,18 @@ pub(crate) trait JoinStore: fmt::Debug + Send + Sync + 'static {
 
     /// Returns the peer addresses of the cluster's brokers.
     fn seeds(&self) -> Vec<Seed>;
+}
+
+/// The work for one connection that needs a running broker.
+pub(crate) trait JoinHandler: Sync {
+    /// Records the decision. It is called before the response is sent.
+    fn record_join(&self, result: Result<BrokerId, ErrorCode>);
+
+    /// Signs an administrator's certificate for a client that has proved the shared secret.
+    fn sign_administrator(
+        &self,
+        key: PublicKey,
+    ) -> impl Future<Output = Result<SignedCert, SignError>> + Send;
 }
 
 /// Why a token could not be redeemed.
@@ -116,13 +132,9 @@ impl JoinServer {
         JoinServer { cluster_id, seal_key, secret, store, budget, members_budget }
     }
 
-    /// Serves a connection of a broker that wants to join. `report` gets the decision before the response is sent.
-    pub(crate) async fn serve(
-        &self,
-        connection: Connection,
-        report: impl FnOnce(Result<BrokerId, ErrorCode>),
-    ) {
-        let served = timeout(limits::JOIN_TIME_MAX, self.respond(&connection, report)).await;
+    /// Serves a connection of a broker that wants to join.
+    pub(crate) async fn serve(&self, connection: Connection, handler: &impl JoinHandler) {
+        let served = timeout(limits::JOIN_TIME_MAX, self.respond(&connection, handler)).await;
         if served.is_err() {
             connection.close(close_code(ErrorCode::TimedOut), b"it took too long");
         }
@@ -131,48 +143,63 @@ impl JoinServer {
         connection.close(close_code(ErrorCode::TimedOut), b"answered");
     }
 
-    async fn respond(&self, connection: &Connection, report: impl FnOnce(Result<BrokerId, ErrorCode>)) {
+    async fn respond(&self, connection: &Connection, handler: &impl JoinHandler) {
         let address = connection.remote_address();
         let Ok((mut send, mut recv)) = connection.accept_bi().await else { return };
-        let mut proof = Vec::new();
-        let admitted = match read_request(&mut recv).await {
+        let request = read_request(&mut recv).await;
+        let is_proved = |secret: &&JoinSecret| {
+            request.as_ref().is_ok_and(|it| secret.verify(Prover::Client, connection, &it.proof))
+        };
+        let proved = self.secret.as_ref().filter(is_proved);
+        let proof = proved.iter().flat_map(|it| *it.prove(Prover::Server, connection).as_bytes()).collect();
+        let result = match request {
+            Ok(request) if request.is_administrator => self
+                .certify_administrator(&request, proved, handler)
+                .await
+                .map(join_response::Result::Administrator),
             Ok(request) => {
-                let is_proved =
-                    |secret: &&JoinSecret| secret.verify(Prover::Client, connection, &request.proof);
-                let proved = self.secret.as_ref().filter(is_proved);
-                proof.extend(proved.iter().flat_map(|it| *it.prove(Prover::Server, connection).as_bytes()));
                 let is_here = connection.local_ip() == Some(address.ip());
-                self.admit(request, proved, address.ip(), is_here).await
+                self.admit(request, proved, address.ip(), is_here).await.map(|admission| {
+                    handler.record_join(Ok(BrokerId(admission.broker_id)));
+                    tracing::info!(%address, broker = admission.broker_id, "a broker joins the cluster");
+                    join_response::Result::Admission(admission)
+                })
             }
             Err(why) => Err(join_refusal(ErrorCode::InvalidRequest, why)),
         };
-        match &admitted {
-            Ok(admission) => {
-                report(Ok(BrokerId(admission.broker_id)));
-                tracing::info!(%address, broker = admission.broker_id, "a broker joins the cluster")
-            }
-            Err(refusal) => {
-                let code = u16::try_from(refusal.code).ok().and_then(ErrorCode::from_number);
-                report(Err(code.unwrap_or(ErrorCode::Internal)));
-                tracing::warn!(%address, why = refusal.message, "refused to let a broker join the cluster")
-            }
-        }
-        let result = match admitted {
-            Ok(admission) => join_response::Result::Admission(admission),
-            Err(refusal) => join_response::Result::Refusal(refusal),
-        };
+        let result = result.unwrap_or_else(|refusal| {
+            handler.record_join(Err(refusal_code(&refusal)));
+            tracing::warn!(%address, why = refusal.message, "refused to let a broker join the cluster");
+            join_response::Result::Refusal(refusal)
+        });
         let _ = send.write_all(&encode_frame(&JoinResponse { result: Some(result), proof })).await;
         let _ = send.finish();
     }
 
-    /// Validates a request and issues certificates. `proved` is the shared secret, if the request proves it.
-    async fn admit(
+    async fn certify_administrator(
         &self,
-        request: JoinRequest,
+        request: &JoinRequest,
         proved: Option<&JoinSecret>,
-        from: IpAddr,
-        is_here: bool,
-    ) -> Result<Admission, Refusal> {
+        handler: &impl JoinHandler,
+    ) -> Result<Administrator, Refusal> {
+        self.check_rate_and_version(request, proved)?;
+        if proved.is_none() {
+            return Err(wrong_secret_error());
+        }
+        let key = PublicKey::from_bytes(&request.client_key)
+            .ok_or_else(|| join_refusal(ErrorCode::InvalidRequest, "no key to certify"))?;
+        let signed = handler
+            .sign_administrator(key)
+            .await
+            .map_err(|error| join_refusal(ErrorCode::Unavailable, error.to_string()))?;
+        Ok(Administrator { authority_pem: signed.authority_pem, certificate_pem: signed.certificate_pem })
+    }
+
+    fn check_rate_and_version(
+        &self,
+        request: &JoinRequest,
+        proved: Option<&JoinSecret>,
+    ) -> Result<(), Refusal> {
         let budget = if proved.is_some() { &self.members_budget } else { &self.budget };
         if !budget.lock().unwrap_or_else(PoisonError::into_inner).try_acquire(Instant::now()) {
             let message = "too many brokers ask to join; try again in a moment";
@@ -185,6 +212,18 @@ impl JoinServer {
             );
             return Err(join_refusal(ErrorCode::UnsupportedVersion, message));
         }
+        Ok(())
+    }
+
+    /// Validates a request and issues certificates. `proved` is the shared secret, if the request proves it.
+    async fn admit(
+        &self,
+        request: JoinRequest,
+        proved: Option<&JoinSecret>,
+        from: IpAddr,
+        is_here: bool,
+    ) -> Result<Admission, Refusal> {
+        self.check_rate_and_version(&request, proved)?;
         if proved.is_none() && !request.proof.is_empty() {
             return Err(wrong_secret_error());
         }
@@ -257,6 +296,10 @@ pub(super) fn wrong_secret_error() -> Refusal {
         "the joining broker's secret differs from that of the broker it asked, or that broker has none; start all members \
          with the same secret",
     )
+}
+
+pub(super) fn refusal_code(refusal: &Refusal) -> ErrorCode {
+    u16::try_from(refusal.code).ok().and_then(ErrorCode::from_number).unwrap_or(ErrorCode::Internal)
 }
 
 fn join_refusal(code: ErrorCode, message: impl Into<String>) -> Refusal {

@@ -17,7 +17,7 @@ use rustls_pki_types::pem::PemObject;
 use tokio::net::lookup_host;
 use tokio::time::timeout;
 
-use super::admit::{encode_frame, read_frame};
+use super::admit::{encode_frame, read_frame, refusal_code};
 use crate::config::HostPort;
 use crate::net::endpoint;
 use crate::net::reset::ResetKey;
@@ -129,11 +129,9 @@ async fn join_at(options: &JoinOptions, address: SocketAddr) -> Result<Admission
             check_admission(options, admission).map_err(JoinError::Answer)
         }
         Some(join_response::Result::Refusal(refusal)) => {
-            let code = u16::try_from(refusal.code).ok().and_then(ErrorCode::from_number);
-            let code = code.unwrap_or(ErrorCode::Internal);
-            Err(JoinError::Refused { code, message: refusal.message })
+            Err(JoinError::Refused { code: refusal_code(&refusal), message: refusal.message })
         }
-        Some(join_response::Result::Empty(_)) | None => {
+        Some(join_response::Result::Empty(_) | join_response::Result::Administrator(_)) | None => {
             Err(JoinError::Answer("this version does not support it".to_owned()))
         }
     }

@@ -210,6 +210,7 @@ impl MemberClient<'_> {
                 is_controller: true,
                 proof: secret.prove(Prover::Client, connection).as_bytes().to_vec(),
                 address: self.members.own.to_string(),
+                is_administrator: false,
             })
             .await?;
         Ok(match response.result {
@@ -223,7 +224,7 @@ impl MemberClient<'_> {
                 MemberResponse::Admitted(check_certificate(admission).map_err(JoinError::Answer)?)
             }
             Some(join_response::Result::Empty(empty)) => MemberResponse::Empty(empty),
-            None => {
+            Some(join_response::Result::Administrator(_)) | None => {
                 MemberResponse::Failed(format!("{member} gives an answer that this version does not support"))
             }
         })

@@ -11,6 +11,7 @@
 //!
 //! Brokers with a list of [`members`] need no token: both sides prove a shared secret.
 
+pub(crate) mod administrator;
 pub(crate) mod admit;
 pub(crate) mod client;
 pub(crate) mod members;

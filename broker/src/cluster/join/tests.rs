@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use quire_protocol::rpc::join::{Admission, Seed};
 use quire_protocol::{BrokerId, ErrorCode, limits};
 
-use super::admit::{JoinServer, JoinStore, RedeemError};
+use super::admit::{JoinHandler, JoinServer, JoinStore, RedeemError};
 use super::client::{JoinError, JoinOptions, join_with_token};
 use crate::config::HostPort;
 use crate::net::endpoint;
@@ -17,9 +17,11 @@ use crate::tls::authority::{Authority, PublicKey, new_key};
 use crate::tls::certificates::Identity;
 use crate::tls::clients;
 use crate::tls::clients::BrokerCertificate;
+use crate::tls::live::SignedCert;
 use crate::tls::peers::broker_subject;
 use crate::tls::seal;
 use crate::tls::seal::SealKey;
+use crate::tls::signer::SignError;
 use crate::tls::token::{Fingerprint, JoinToken};
 use crate::tls::trust::Trust;
 
@@ -72,6 +74,16 @@ impl JoinStore for MemoryJoinStore {
     }
 }
 
+struct NoSecret;
+
+impl JoinHandler for NoSecret {
+    fn record_join(&self, _: Result<BrokerId, ErrorCode>) {}
+
+    async fn sign_administrator(&self, _: PublicKey) -> Result<SignedCert, SignError> {
+        unreachable!("this cluster has no members' secret")
+    }
+}
+
 struct Cluster {
     store: Arc<MemoryJoinStore>,
     fingerprint: Fingerprint,
@@ -112,7 +124,7 @@ impl Cluster {
                     tokio::spawn(async move {
                         let Ok(connection) = incoming.await else { return };
                         assert!(clients::is_joining(&connection), "no other broker returns");
-                        gate.serve(connection, |_| ()).await;
+                        gate.serve(connection, &NoSecret).await;
                     });
                 }
             }

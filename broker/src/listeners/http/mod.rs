@@ -156,10 +156,17 @@ async fn healthz(State(admin): State<AdminState>) -> Result<&'static str, Unavai
 /// Whether clients should be sent to this broker. With `?in_sync`, also whether the next broker of a rolling restart may stop.
 async fn readyz(State(admin): State<AdminState>, uri: Uri) -> Result<&'static str, Unavailable> {
     admin.check_readiness()?;
-    if !has_in_sync_param(uri.query().unwrap_or_default()) {
+    let query = uri.query().unwrap_or_default();
+    if !has_in_sync_param(query) {
         return Ok("ready\n");
     }
-    admin.context()?.features.status.check_safe_to_stop().await.map_err(Unavailable)?;
+    let status = &admin.context()?.features.status;
+    // Older releases ignore the scope, and so make the stricter check.
+    if query.split('&').any(|part| part == "scope=broker") {
+        status.check_own_replicas().await.map_err(Unavailable)?;
+        return Ok("ready, and this broker's replicas are in sync\n");
+    }
+    status.check_safe_to_stop().await.map_err(Unavailable)?;
     Ok("ready and in sync: the next broker may stop\n")
 }
 

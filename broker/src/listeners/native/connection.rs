@@ -72,11 +72,7 @@ async fn serve_connection(connection: Connection, address: SocketAddr, context: 
         && clients::is_joining(quic)
     {
         let client = Origin::unknown(address.ip(), Protocol::Native);
-        return context
-            .features
-            .joins
-            .serve(quic.clone(), |result| join::record_join(&context, client, result))
-            .await;
+        return context.features.joins.serve(quic.clone(), &join::Joiner { context: &context, client }).await;
     }
     let login = match authenticate(&connection, address, &context).await {
         Ok(login) => login,

@@ -1,6 +1,8 @@
 //! When the next broker of a rolling restart may stop.
 
-use quire_engine::controller::rolling::{RestartBlocker, Voters, find_restart_blocker, restart_warnings};
+use quire_engine::controller::rolling::{
+    RestartBlocker, Voters, find_lag, find_restart_blocker, restart_warnings,
+};
 use quire_protocol::OFFSETS_TOPIC;
 
 use super::*;
@@ -49,7 +51,11 @@ fn a_restart_is_over_once_the_broker_is_in_sync_again() {
         cluster.restart_blocker().as_deref(),
         Some("partition flights-0 has replicas that are not in sync")
     );
+    let lagging =
+        |cluster: &Cluster| [0, 1, 2].map(|broker| find_lag(cluster.image(), BrokerId(broker)).is_some());
+    assert_eq!(lagging(&cluster), [false, false, true]);
     cluster.change_in_sync(id, &[0, 1, 2]);
+    assert_eq!(lagging(&cluster), [false; 3]);
     assert_eq!(cluster.restart_blocker(), None);
 }
 

@@ -1,0 +1,88 @@
+//! The requests of `quire kubernetes`: to Kubernetes' API server, and to a member for an administrator's certificate.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use http_body_util::Full;
+use hyper::{Method, header};
+use serde_json::Value;
+
+use crate::cluster::join::administrator;
+use crate::config::HostPort;
+use crate::net::http::{Url, read_bearer_token};
+use crate::running::ClientCredentials;
+use crate::threads::blocking;
+use crate::tls::authority::{PublicKey, new_key};
+use crate::tls::https;
+
+/// A request fails after this time without progress.
+const WAIT_MAX: Duration = Duration::from_secs(10);
+/// Larger than the objects that the API server stores.
+const RESPONSE_BYTES_MAX: usize = 8 << 20;
+
+/// The API server, as a pod reaches it.
+#[derive(Debug, Clone)]
+pub struct ApiServer {
+    /// Its address.
+    pub address: HostPort,
+    /// The directory with the service account's `token` and `ca.crt`.
+    pub account_dir: PathBuf,
+}
+
+impl ApiServer {
+    /// Reads the object at `path`.
+    ///
+    /// # Errors
+    /// If the request fails or is refused.
+    pub async fn get(&self, path: &str) -> Result<Value, String> {
+        self.send(Method::GET, path, String::new()).await
+    }
+
+    /// Merges `patch` into the object at `path`.
+    ///
+    /// # Errors
+    /// If the request fails or is refused.
+    pub async fn patch(&self, path: &str, patch: &Value) -> Result<(), String> {
+        self.send(Method::PATCH, path, patch.to_string()).await.map(drop)
+    }
+
+    async fn send(&self, method: Method, path: &str, body: String) -> Result<Value, String> {
+        let text = format!("https://{}{path}", self.address);
+        let failed = |why: &dyn std::fmt::Display| format!("{method} {text}: {why}");
+        let url = Url::parse(&text).ok_or_else(|| failed(&"it is not a URL"))?;
+        let (authority, token) = (self.account_dir.join("ca.crt"), self.account_dir.join("token"));
+        let tls = blocking(move || https::client_config(Some(&authority.to_string_lossy()), "ca.crt", None))
+            .await?;
+        let request = url
+            .build_request(method.clone())
+            .header(header::AUTHORIZATION, blocking(move || read_bearer_token(&token)).await?)
+            .header(header::ACCEPT, "application/json")
+            .header(header::CONTENT_TYPE, "application/merge-patch+json")
+            .body(Full::from(body))
+            .map_err(|error| failed(&error))?;
+        let response = url
+            .send(Some(tls), request, RESPONSE_BYTES_MAX, WAIT_MAX)
+            .await
+            .map_err(|error| failed(&error))?;
+        match response.status {
+            200 => serde_json::from_slice(&response.body).map_err(|error| failed(&error)),
+            403 => Err(failed(&"the pod's service account lacks this permission")),
+            404 => Err(failed(&"the object does not exist")),
+            status => Err(failed(&format!("HTTP status {status}"))),
+        }
+    }
+}
+
+/// Makes a key, and proves the members' secret to `member`, which signs an administrator's certificate for it.
+///
+/// # Errors
+/// If the member does not serve yet, or has another secret.
+pub async fn request_administrator(member: &HostPort, secret: &str) -> Result<ClientCredentials, String> {
+    let key = new_key().map_err(|error| error.to_string())?;
+    let signed = administrator::request_certificate(member, secret, &PublicKey::of(&key)).await?;
+    Ok(ClientCredentials {
+        authority_pem: signed.authority_pem,
+        certificate_pem: signed.certificate_pem,
+        key_pem: key.serialize_pem(),
+    })
+}
