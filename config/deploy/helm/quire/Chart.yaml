@@ -3,4 +3,5 @@ name: quire
 description: A cluster of Quire brokers, which also serve Kafka's clients
 type: application
 version: 0.1.3
+appVersion: "0.1.3"
 kubeVersion: ">=1.25.0-0"

@@ -1,5 +1,14 @@
 # docs/kubernetes.md in Quire's sources describes this chart.
 
+# For a parent chart whose dependency has 'condition: quire.enabled'.
+enabled: true
+# Replace "quire" in names and labels, or the objects' whole name. Set them only at the install: other names make a new, empty cluster.
+nameOverride: ""
+fullnameOverride: ""
+# On every object. The labels are also on every pod.
+commonLabels: {}
+commonAnnotations: {}
+
 # The image, with its tag or digest. Required: build it from config/deploy/Containerfile, and push it to your registry.
 image: ""
 imagePullPolicy: IfNotPresent
@@ -8,11 +17,13 @@ imagePullSecrets: []
 # Brokers: 1, or at least 3. A change restarts all pods, one at a time. Empty and remove a broker before you lower it.
 replicas: 3
 
-# One volume for each broker. Kubernetes does not let an upgrade change these.
+# One volume for each broker. Kubernetes does not let an upgrade change these; the manual shows how to grow a volume.
 storage:
   size: 20Gi
   # Empty: the default class.
   className: ""
+  labels: {}
+  annotations: {}
 
 # A broker sizes its memory budgets and threads by the limits. The page cache counts towards the memory limit.
 # Kubernetes sets the memory request to the limit, unless you give one.
@@ -24,6 +35,13 @@ resources:
 # Empty: the chart generates one. Name your own if a tool applies the output of 'helm template', which generates a new one each time.
 existingSecret: ""
 
+# Each broker's rack is a label of its node, so a partition's replicas are in different zones. It needs a ClusterRole that gets nodes.
+racks:
+  enabled: false
+  nodeLabel: topology.kubernetes.io/zone
+  # required: a pod waits unless it keeps the racks even. preferred: it starts anyway.
+  spread: required
+
 clusterDomain: cluster.local
 # "[::]" for pods with IPv6 addresses.
 listenAddress: 0.0.0.0
@@ -34,18 +52,113 @@ kafka:
   #   security        sasl_tls, mtls or tls; without encryption sasl_plaintext or plaintext
   #   advertisedHost  optional, for clients outside Kubernetes; must contain $(POD_NAME)
   #   service         optional: {type: LoadBalancer, annotations: {}} gives each pod a Service; annotations may contain $(POD_NAME)
+  #                   also labels, loadBalancerSourceRanges, loadBalancerClass and externalTrafficPolicy
+  #   bootstrap       optional: {host: kafka.example.com} adds one Service for all pods, with the settings of service, and puts the host
+  #                   in the brokers' certificates; also annotations and labels of its own
+  #   allowFrom       optional: the NetworkPolicy's peers for this port
   listeners:
     internal:
       port: 9092
       security: sasl_tls
 
+tls:
+  # A kubernetes.io/tls Secret. Clients that connect by one of its names are shown it. tls.crt must end with the root.
+  existingSecret: ""
+  # Writes the certificates that clients must trust to the ConfigMap NAME-authority. Declarations and the console imply it.
+  publishAuthority: false
+
+# Tokens on listeners with sasl_tls: see docs/oauth.md. Further options go in config.oauth.
+oauth:
+  issuer: ""
+  audiences: []
+  # The URL of the issuer's keys.
+  jwks: ""
+  # In place of jwks: the issuer is this Kubernetes cluster, and clients present tokens of their service accounts.
+  kubernetes: false
+  # Empty: "sub".
+  principalClaim: ""
+  # {name: SECRET, key: ca.crt} with a private authority for jwks.
+  authoritySecret: {}
+
+# Declarations in the format of docs/apply.md. A Job applies them at each install and upgrade.
+# - {name: orders, partitions: 6, config: {retention.ms: 7d}}
+topics: []
+# - {name: shop, passwordSecret: {name: shop-kafka, key: password}, may: ["produce:orders"]}
+users: []
+# - {principal: ann, operation: consume, topic: orders}
+permissions: []
+# - {user: shop, produce: 10MiB}
+quotas: []
+
+# The Job. It also takes podLabels, podAnnotations, nodeSelector, tolerations, affinity, priorityClassName, schedulerName,
+# runtimeClassName, hostAliases and dnsConfig, and does not inherit those of the brokers.
+apply:
+  # Deletes what is not declared, of these kinds: permissions, quotas, settings, users, topics.
+  prune: []
+  # Needed to delete a topic, lower its retention or change its cleanup policy.
+  allowDataLoss: false
+  # Only logs the difference.
+  dryRun: false
+  # How long each step waits for the brokers.
+  wait: 30m
+  # Empty: 50m of a processor, and a limit of 512Mi.
+  resources: {}
+
+# One console for a team: each person signs in as a Quire user. Its pod takes the same further values as the Job's, and args, env,
+# volumes and volumeMounts. Without ingress.host, tlsSecret or publicUrl it serves only 'kubectl port-forward'.
+console:
+  enabled: false
+  readOnly: false
+  # With a host, the chart adds an Ingress, which must serve it over HTTPS.
+  ingress: {host: "", className: "", tlsSecret: "", annotations: {}}
+  # A kubernetes.io/tls Secret, with which the console serves HTTPS itself.
+  tlsSecret: ""
+  # The https URL of a proxy or Gateway of your own.
+  publicUrl: ""
+  # As a listener's service. Empty: ClusterIP.
+  service: {}
+  schemaRegistry:
+    url: ""
+    user: ""
+    # Each is {name: SECRET, key: KEY}. The default keys are password, token and ca.crt.
+    passwordSecret: {}
+    tokenSecret: {}
+    authoritySecret: {}
+    # A kubernetes.io/tls Secret with a client certificate.
+    tlsSecret: ""
+  # Empty: 50m of a processor, and a limit of 512Mi.
+  resources: {}
+
+# Limits incoming connections. Each list holds a NetworkPolicy's peers; an empty one admits the pods of this namespace.
+networkPolicy:
+  enabled: false
+  # Native clients, and Kafka's listeners without allowFrom. Listeners with load balancers rely on their source ranges instead.
+  clients: []
+  # Port 9644. Name your Prometheus.
+  monitoring: []
+  # Empty admits every address if the console has an Ingress, a publicUrl or a load balancer.
+  console: []
+
 # Options of config/quire.toml by section, such as {cluster: {session_ms: 3s}}. The chart sets the addresses and the data directory.
 config: {}
 # Further variables, volumes and mounts, such as QUIRE_CA_PASSPHRASE or the files of tls.certificate.
 env: []
+envFrom: []
 volumes: []
 volumeMounts: []
-# Brokers need their pod's token only for oauth.jwks_token_file, if Kubernetes is the OAuth issuer.
+# Further flags of 'quire broker', such as --log-json, and further containers.
+args: []
+initContainers: []
+sidecars: []
+# Further objects of the release. They may use templates.
+extraObjects: []
+
+# The brokers' account. Empty: one of the chart's with serviceAccount.create or racks, otherwise the namespace's default.
+serviceAccountName: ""
+serviceAccount: {create: false, annotations: {}}
+# false: you create the roles and bindings of templates/accounts.yaml yourself.
+rbac: {create: true}
+# Racks and oauth.kubernetes do not need it.
 automountServiceAccountToken: false
 
 monitoring:
@@ -60,10 +173,32 @@ monitoring:
 
 # required: never two brokers on one node. preferred: allowed if nodes are short, and one node can then take the quorum down.
 antiAffinity: required
+# Added to the rules of antiAffinity.
+affinity: {}
+# A constraint without a labelSelector selects the brokers. One for racks.nodeLabel replaces that of racks.spread.
+topologySpreadConstraints: []
 nodeSelector: {}
 tolerations: []
 priorityClassName: ""
+schedulerName: ""
+runtimeClassName: ""
+hostAliases: []
+dnsConfig: {}
+podLabels: {}
 podAnnotations: {}
+# Of the StatefulSet, and of its headless Service.
+annotations: {}
+service: {labels: {}, annotations: {}}
+
+# A stop waits for up to broker.drain_ms, and then syncs the logs.
+terminationGracePeriodSeconds: 60
+updateStrategy: {type: RollingUpdate}
+minReadySeconds: 0
+podDisruptionBudget: {enabled: true}
+# Other periods, timeouts and thresholds.
+startupProbe: {}
+livenessProbe: {}
+readinessProbe: {}
 
 # The image's user. Set the three ids to null where the platform assigns them.
 podSecurityContext:
@@ -74,3 +209,5 @@ podSecurityContext:
   # Otherwise every start walks all segments, and opens the keys to the group.
   fsGroupChangePolicy: OnRootMismatch
   seccompProfile: {type: RuntimeDefault}
+# Merged into each container's: no privilege escalation, no capabilities, a read-only root.
+containerSecurityContext: {}

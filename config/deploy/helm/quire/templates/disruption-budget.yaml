@@ -1,12 +1,10 @@
 {{- /* A budget for a single broker would protect nothing. */ -}}
-{{- if gt (int .Values.replicas) 1 -}}
+{{- if and (gt (int .Values.replicas) 1) (ne (toString (.Values.podDisruptionBudget).enabled) "false") -}}
 apiVersion: policy/v1
 kind: PodDisruptionBudget
-metadata:
-  name: {{ include "quire.name" . }}
-  labels: {{- include "quire.labels" . | nindent 4 }}
+metadata: {{- include "quire.metadata" (list . (include "quire.name" .) dict) | nindent 2 }}
 spec:
-  # Never add unhealthyPodEvictionPolicy: AlwaysAllow. All pods are unready while one is down, so it would allow evicting all.
+  # Never add unhealthyPodEvictionPolicy: AlwaysAllow. An unready broker can still be needed for a quorum.
   maxUnavailable: 1
   selector:
     matchLabels: {{- include "quire.selector" . | nindent 6 }}

@@ -1,13 +1,10 @@
 {{- /* The files are links to config/monitoring; 'helm package' includes their content. */ -}}
 {{- $name := include "quire.name" . }}
-{{- $labels := merge (include "quire.labels" . | fromYaml) .Values.monitoring.labels }}
 {{- if .Values.monitoring.podMonitor }}
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
-metadata:
-  name: {{ $name }}
-  labels: {{- toYaml $labels | nindent 4 }}
+metadata: {{- include "quire.metadata" (list . $name .Values.monitoring) | nindent 2 }}
 spec:
   selector:
     matchLabels: {{- include "quire.selector" . | nindent 6 }}
@@ -23,18 +20,15 @@ spec:
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
-metadata:
-  name: {{ $name }}
-  labels: {{- toYaml $labels | nindent 4 }}
+metadata: {{- include "quire.metadata" (list . $name .Values.monitoring) | nindent 2 }}
 spec: {{- .Files.Get "files/rules.yml" | required "files/rules.yml is missing" | nindent 2 }}
 {{- end }}
 {{- if .Values.monitoring.dashboard }}
 ---
 apiVersion: v1
 kind: ConfigMap
-metadata:
-  name: {{ $name }}-dashboard
-  labels: {{- merge (dict "grafana_dashboard" "1") $labels | toYaml | nindent 4 }}
+{{- $labels := merge (dict "grafana_dashboard" "1") .Values.monitoring.labels }}
+metadata: {{- include "quire.metadata" (list . (print $name "-dashboard") (dict "labels" $labels)) | nindent 2 }}
 data:
   quire.json: {{ .Files.Get "files/dashboard.json" | required "files/dashboard.json is missing" | toJson }}
 {{- end }}

@@ -3,9 +3,7 @@
 {{- $stored := lookup "v1" "Secret" .Release.Namespace $name -}}
 apiVersion: v1
 kind: Secret
-metadata:
-  name: {{ $name }}
-  labels: {{- include "quire.labels" . | nindent 4 }}
+metadata: {{- include "quire.metadata" (list . $name dict) | nindent 2 }}
 data:
   secret: {{ dig "data" "secret" (randAlphaNum 48 | b64enc) $stored | quote }}
 {{- end }}

@@ -1,3 +1,6 @@
+{{- if eq (toString .Values.enabled) "false" }}
+{{- fail (printf "enabled is false; give the dependency in the parent's Chart.yaml 'condition: %s.enabled'" .Chart.Name) }}
+{{- end }}
 {{- if not .Values.image }}
 {{- fail "image is not set; build the image, push it to your registry, and add --set image=NAME:TAG" }}
 {{- end }}
@@ -5,107 +8,81 @@
 {{- fail "replicas must be 1, or at least 3: two brokers lose their quorum when either stops" }}
 {{- end }}
 {{- $name := include "quire.name" . }}
-{{- $address := printf "$(POD_NAME).%s:9440" (include "quire.domain" .) }}
-{{- $any := .Values.listenAddress }}
 {{- $listeners := include "quire.listeners" . | fromJson }}
-{{- $listen := list }}
-{{- $advertise := list }}
-{{- $security := list }}
-{{- $ports := dict }}
-{{- range $listenerName, $listener := $listeners }}
-{{- $port := toString (int $listener.port) }}
-{{- with get $ports $port }}
-{{- fail (printf "the Kafka listeners %s and %s both use port %s; give each its own" . $listenerName $port) }}
+{{- $racks := .Values.racks | default dict }}
+{{- $rackLabel := $racks.nodeLabel | default "topology.kubernetes.io/zone" }}
+{{- if and $racks.enabled ((.Values.config).broker).rack }}
+{{- fail "config.broker.rack would put all brokers in one rack; remove it, or disable racks" }}
 {{- end }}
-{{- $_ := set $ports $port $listenerName }}
-{{- $listen = append $listen (printf "%s=%s:%d" $listenerName $any (int $listener.port)) }}
-{{- $advertise = append $advertise (printf "%s=%s" $listenerName (include "quire.kafkaAddress" (list $ $listener))) }}
-{{- $security = append $security (printf "%s=%s" $listenerName $listener.security) }}
-{{- end }}
-{{- $options := dict
-  "QUIRE_BROKER_DATA_DIR" "/var/lib/quire"
-  "QUIRE_NETWORK_LISTEN" (printf "%s:9440" $any)
-  "QUIRE_NETWORK_ADVERTISE" $address
-  "QUIRE_NETWORK_PEER_LISTEN" (printf "%s:9441" $any)
-  "QUIRE_ADMIN_ENABLED" "true"
-  "QUIRE_ADMIN_LISTEN" (printf "%s:9644" $any)
-  "QUIRE_KAFKA_LISTEN" (join "," $listen)
-  "QUIRE_KAFKA_ADVERTISE" (join "," $advertise)
-  "QUIRE_KAFKA_SECURITY" (join "," $security) }}
-{{- range $section, $values := .Values.config }}
-{{- range $option, $value := $values }}
-{{- $variable := printf "QUIRE_%s_%s" $section $option | upper }}
-{{- if hasKey $options $variable }}
-{{- fail (printf "config.%s.%s is set by the chart; remove it from the values" $section $option) }}
-{{- end }}
-{{- /* toJson writes large numbers without an exponent. */}}
-{{- $text := ternary (join "," $value) (toJson $value) (or (kindIs "string" $value) (kindIs "slice" $value)) }}
-{{- $_ := set $options $variable $text }}
-{{- end }}
-{{- end -}}
+{{- $oauth := .Values.oauth | default dict -}}
 apiVersion: apps/v1
 kind: StatefulSet
-metadata:
-  name: {{ $name }}
-  labels: {{- include "quire.labels" . | nindent 4 }}
+metadata: {{- include "quire.metadata" (list . $name (pick .Values "annotations")) | nindent 2 }}
 spec:
   serviceName: {{ $name }}
   replicas: {{ int .Values.replicas }}
   # No pod is ready without the others, so OrderedReady would never start the second one. Updates still replace one pod at a time.
   podManagementPolicy: Parallel
-  updateStrategy:
-    type: RollingUpdate
+  updateStrategy: {{- .Values.updateStrategy | default (dict "type" "RollingUpdate") | toYaml | nindent 4 }}
+  {{- with .Values.minReadySeconds }}
+  minReadySeconds: {{ int . }}
+  {{- end }}
   selector:
     matchLabels: {{- include "quire.selector" . | nindent 6 }}
   template:
-    metadata:
-      labels: {{- include "quire.selector" . | nindent 8 }}
-      {{- with .Values.podAnnotations }}
-      annotations: {{- toYaml . | nindent 8 }}
-      {{- end }}
+    metadata: {{- include "quire.podMetadata" (list . "" .Values) | nindent 6 }}
     spec:
-      automountServiceAccountToken: {{ .Values.automountServiceAccountToken | default false }}
-      enableServiceLinks: false
-      # A stop waits for up to broker.drain_ms, and then syncs the logs.
-      terminationGracePeriodSeconds: 60
-      securityContext: {{- toYaml .Values.podSecurityContext | nindent 8 }}
-      {{- with .Values.imagePullSecrets }}
-      imagePullSecrets: {{- toYaml . | nindent 8 }}
+      {{- include "quire.podSpec" (list . (omit .Values "affinity")) | nindent 6 }}
+      {{- with include "quire.serviceAccount" . }}
+      serviceAccountName: {{ quote . }}
       {{- end }}
-      {{- with .Values.priorityClassName }}
-      priorityClassName: {{ quote . }}
+      terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds | default 60 | int }}
+      affinity: {{- include "quire.affinity" . | nindent 8 }}
+      {{- with include "quire.spread" (list . $rackLabel) | fromYamlArray }}
+      topologySpreadConstraints: {{- toYaml . | nindent 8 }}
       {{- end }}
-      {{- with .Values.nodeSelector }}
-      nodeSelector: {{- toYaml . | nindent 8 }}
+      {{- if or $racks.enabled .Values.initContainers }}
+      initContainers:
+        {{- if $racks.enabled }}
+        # The broker itself then needs no token, and restarts while the API server is down.
+        - name: rack
+          {{- include "quire.container" (list . .Values.resources) | nindent 10 }}
+          args:
+            - kubernetes
+            - rack
+            - --node=$(NODE_NAME)
+            - --label={{ $rackLabel }}
+            - --account=/run/quire-account
+            - --out=/run/quire-rack/quire.toml
+          env:
+            - name: NODE_NAME
+              valueFrom:
+                fieldRef: {fieldPath: spec.nodeName}
+          volumeMounts:
+            - {name: quire-account, mountPath: /run/quire-account, readOnly: true}
+            - {name: quire-rack, mountPath: /run/quire-rack}
+        {{- end }}
+        {{- with .Values.initContainers }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
       {{- end }}
-      {{- with .Values.tolerations }}
-      tolerations: {{- toYaml . | nindent 8 }}
-      {{- end }}
-      affinity:
-        podAntiAffinity:
-          {{- if eq .Values.antiAffinity "required" }}
-          requiredDuringSchedulingIgnoredDuringExecution:
-            - topologyKey: kubernetes.io/hostname
-              labelSelector:
-                matchLabels: {{- include "quire.selector" . | nindent 18 }}
-          {{- end }}
-          preferredDuringSchedulingIgnoredDuringExecution:
-            {{- range list "topology.kubernetes.io/zone" "kubernetes.io/hostname" }}
-            - weight: 100
-              podAffinityTerm:
-                topologyKey: {{ . }}
-                labelSelector:
-                  matchLabels: {{- include "quire.selector" $ | nindent 20 }}
-            {{- end }}
       containers:
         - name: broker
-          image: {{ quote .Values.image }}
-          imagePullPolicy: {{ .Values.imagePullPolicy }}
+          {{- include "quire.container" (list . .Values.resources) | nindent 10 }}
           args:
             - broker
             - --data=/var/lib/quire
-            - --members={{ include "quire.addresses" (list . $address) }}
+            - --members={{ include "quire.members" . }}
             - --secret-file=/run/quire/secret
+            {{- if $racks.enabled }}
+            - --config=/run/quire-rack/quire.toml
+            {{- end }}
+            {{- range .Values.args }}
+            - {{ quote . }}
+            {{- end }}
+          {{- with .Values.envFrom }}
+          envFrom: {{- toYaml . | nindent 12 }}
+          {{- end }}
           env:
             - name: POD_NAME
               valueFrom:
@@ -113,7 +90,7 @@ spec:
             # For 'kubectl exec POD -- quire ...'.
             - name: QUIRE_PROFILE
               value: /var/lib/quire/client-profile.toml
-            {{- range $variable, $value := $options }}
+            {{- range $variable, $value := include "quire.options" . | fromJson }}
             - name: {{ $variable }}
               value: {{ quote $value }}
             {{- end }}
@@ -129,44 +106,49 @@ spec:
             - {name: kafka-{{ $listenerName }}, containerPort: {{ int $listener.port }}, protocol: TCP}
             {{- end }}
           # A broker with an empty volume opens the admin port once it has joined. It may have to wait long for the others.
-          startupProbe:
-            httpGet: {path: /healthz, port: admin}
-            periodSeconds: 2
-            timeoutSeconds: 5
-            failureThreshold: 1800
-          livenessProbe:
-            httpGet: {path: /healthz, port: admin}
-            periodSeconds: 10
-            timeoutSeconds: 5
-            failureThreshold: 6
-          # Ready means that any one broker may stop. Rolling updates and the disruption budget rely on it; routing does not.
-          readinessProbe:
-            httpGet: {path: "/readyz?in_sync", port: admin}
-            periodSeconds: 2
-            timeoutSeconds: 5
-            failureThreshold: 1
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
-          resources: {{- toYaml .Values.resources | nindent 12 }}
+          startupProbe: {{- include "quire.probe" (list "/healthz" 2 1800 .Values.startupProbe) | nindent 12 }}
+          livenessProbe: {{- include "quire.probe" (list "/healthz" 10 6 .Values.livenessProbe) | nindent 12 }}
+          # Ready means that the broker's replicas are in sync. Rolling updates and the disruption budget rely on it; routing does not.
+          readinessProbe: {{- include "quire.probe" (list "/readyz?in_sync&scope=broker" 2 1 .Values.readinessProbe) | nindent 12 }}
           volumeMounts:
             - {name: data, mountPath: /var/lib/quire}
             - {name: secret, mountPath: /run/quire, readOnly: true}
+            {{- range $volume, $isUsed := dict
+              "rack" $racks.enabled "account" $oauth.kubernetes "oauth" $oauth.authoritySecret "tls" (.Values.tls).existingSecret }}
+            {{- if $isUsed }}
+            - {name: quire-{{ $volume }}, mountPath: /run/quire-{{ $volume }}, readOnly: true}
+            {{- end }}
+            {{- end }}
             {{- with .Values.volumeMounts }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
+        {{- with .Values.sidecars }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
       volumes:
-        - name: secret
-          secret:
-            secretName: {{ .Values.existingSecret | default $name | quote }}
-            defaultMode: 288 # 0440
+        - {{ include "quire.secretVolume" . }}
+        {{- if or $racks.enabled $oauth.kubernetes }}
+        - {{- include "quire.accountVolume" . | nindent 10 }}
+        {{- end }}
+        {{- if $racks.enabled }}
+        - {name: quire-rack, emptyDir: {medium: Memory}}
+        {{- end }}
+        {{- with $oauth.authoritySecret }}
+        - name: quire-oauth
+          projected:
+            sources: [{{ include "quire.secretFile" (list . "ca.crt" "ca.crt") }}]
+        {{- end }}
+        {{- with (.Values.tls).existingSecret }}
+        - name: quire-tls
+          secret: {secretName: {{ quote . }}, defaultMode: 288}
+        {{- end }}
         {{- with .Values.volumes }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
   volumeClaimTemplates:
     - metadata:
         name: data
+        {{- include "quire.fields" (list 8 (pick .Values.storage "labels" "annotations")) }}
       spec:
         accessModes: [ReadWriteOnce]
         {{- with .Values.storage.className }}
