@@ -87,6 +87,14 @@ pub mod checks {
     pub use quire_engine::controller::{check_acl, check_acl_binding, check_topic_name, check_user_name};
 }
 
+/// The HTTP client, which the command line shares.
+#[doc(hidden)]
+pub mod http_client {
+    pub use crate::net::http::{HttpResponse, Url};
+    pub use crate::tls::https::client_config;
+    pub use rustls::ClientConfig;
+}
+
 /// The internals that the simulator drives directly, without threads, network or clock.
 #[doc(hidden)]
 pub mod simulation {

@@ -29,26 +29,31 @@ use crate::whole_file;
 /// The limit for the head of a response.
 const HEAD_BYTES_MAX: usize = 64 * 1024;
 
+/// An `http` or `https` address without a login.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Url {
-    pub(crate) is_secure: bool,
+pub struct Url {
+    /// Whether the scheme is `https`.
+    pub is_secure: bool,
     /// Host and port, as they were given.
-    pub(crate) authority: String,
+    pub authority: String,
     host: ServerName<'static>,
     port: u16,
     /// Path and query.
     pub(crate) target: String,
 }
 
-pub(crate) struct HttpResponse {
-    pub(crate) status: u16,
+/// A response, read to its end.
+pub struct HttpResponse {
+    /// The HTTP status.
+    pub status: u16,
     pub(crate) retry_after: Duration,
     /// Empty if the request failed, or the body is truncated or too long.
-    pub(crate) body: Bytes,
+    pub body: Bytes,
 }
 
 impl Url {
-    pub(crate) fn parse(text: &str) -> Option<Url> {
+    /// Returns `None` if the text is not such an address.
+    pub fn parse(text: &str) -> Option<Url> {
         let text = text.split('#').next().filter(|text| text.bytes().all(|byte| byte.is_ascii_graphic()))?;
         let (scheme, rest) = text.split_once("://")?;
         let (is_secure, port) = match scheme.to_ascii_lowercase().as_str() {
@@ -66,14 +71,15 @@ impl Url {
         Some(Url { is_secure, authority: authority.to_owned(), host, port, target })
     }
 
-    pub(crate) fn is_loopback(&self) -> bool {
+    /// Returns whether the host is this machine.
+    pub fn is_loopback(&self) -> bool {
         let host = self.host.to_str();
         host.eq_ignore_ascii_case("localhost")
             || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
     }
 
     /// Starts a request to this URL, with the headers that every request has.
-    pub(crate) fn build_request(&self, method: Method) -> Builder {
+    pub fn build_request(&self, method: Method) -> Builder {
         Request::builder()
             .method(method)
             .uri(&self.target)
@@ -84,7 +90,7 @@ impl Url {
 
     /// Sends a request on a new connection. A response that is not HTTP gives [`io::ErrorKind::Unsupported`].
     /// `wait_max` limits each wait: for the addresses, the connection, the head of the response, and each further part of its body.
-    pub(crate) async fn send(
+    pub async fn send(
         &self,
         tls: Option<Arc<ClientConfig>>,
         request: Request<Full<Bytes>>,
@@ -102,7 +108,8 @@ impl Url {
         exchange(stream, request, body_bytes_max, wait_max).await
     }
 
-    pub(crate) fn append_path(&mut self, relative: &str) {
+    /// Appends to the path, and keeps the query.
+    pub fn append_path(&mut self, relative: &str) {
         let (path, query) = self.target.split_at(self.target.find('?').unwrap_or(self.target.len()));
         self.target = format!("{}/{relative}{query}", path.trim_end_matches('/'));
     }

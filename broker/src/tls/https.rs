@@ -1,4 +1,4 @@
-//! TLS for connections to a trace collector or an OAuth issuer, whose certificates are not from the cluster's authority.
+//! TLS for connections to outside services, such as a trace collector, whose certificates are not from the cluster's authority.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
 /// Trusts the authorities in a file, or else the system's. `option` is the setting for that file.
 /// `identity` names the files of a certificate and its key. Blocking.
-pub(crate) fn client_config(
+pub fn client_config(
     authority: Option<&str>,
     option: &str,
     identity: Option<(String, String)>,

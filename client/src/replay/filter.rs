@@ -1,6 +1,10 @@
-//! Which records of a topic are replayed: by key and by header.
+//! Which records of a topic are replayed: by key, by header, and by a function of the caller.
+
+use std::fmt;
+use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 
 use crate::consumer::ConsumedRecord;
 use crate::pool::DeadLetter;
@@ -14,6 +18,17 @@ pub(super) struct Filter {
     pub headers: Vec<(String, Bytes)>,
     /// The last header of each of these names must contain the text.
     pub header_parts: Vec<(String, String)>,
+    /// The player awaits this for each record that meets the other conditions.
+    pub predicate: Option<Predicate>,
+}
+
+#[derive(Clone)]
+pub(super) struct Predicate(pub Arc<dyn Fn(ConsumedRecord) -> BoxFuture<'static, bool> + Send + Sync>);
+
+impl fmt::Debug for Predicate {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Predicate")
+    }
 }
 
 impl Filter {

@@ -17,6 +17,7 @@ pub use player::{ReplayControl, ReplayPosition};
 pub use schedule::{InvalidSpeed, Speed};
 
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -29,7 +30,7 @@ use crate::client::Client;
 use crate::consumer::{ConsumeError, ConsumedRecord, Consumer, ConsumerBuilder};
 use crate::position::Position;
 
-use filter::Filter;
+use filter::{Filter, Predicate};
 use player::Player;
 use schedule::Schedule;
 
@@ -146,6 +147,20 @@ impl ReplayBuilder {
     #[must_use]
     pub fn header_containing(mut self, name: impl Into<String>, text: impl Into<String>) -> ReplayBuilder {
         self.filter.header_parts.push((name.into(), text.into()));
+        self
+    }
+
+    /// Only records for which `is_wanted` returns true. It sees the records that pass the other filters, one at a time. A second call
+    /// replaces the function.
+    #[must_use]
+    pub fn filter<F>(
+        mut self,
+        is_wanted: impl Fn(ConsumedRecord) -> F + Send + Sync + 'static,
+    ) -> ReplayBuilder
+    where
+        F: Future<Output = bool> + Send + 'static,
+    {
+        self.filter.predicate = Some(Predicate(Arc::new(move |record| Box::pin(is_wanted(record)))));
         self
     }
 

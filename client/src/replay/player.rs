@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker, ready};
 
 use futures_core::Stream;
+use futures_util::future::{BoxFuture, FutureExt, Shared};
 use quire_protocol::Timestamp;
 use tokio::time::{Instant, Sleep, sleep_until};
 
@@ -25,6 +26,8 @@ pub(super) struct Player<S> {
     source: S,
     filter: Filter,
     shared: Arc<SharedState>,
+    /// The record for which the filter's predicate runs. `Shared` keeps the player `Sync`.
+    candidate: Option<(ConsumedRecord, Shared<BoxFuture<'static, bool>>)>,
     next: Option<ConsumedRecord>,
     /// Created lazily, because it needs a runtime.
     sleep: Option<Pin<Box<Sleep>>>,
@@ -76,6 +79,7 @@ impl<S> Player<S> {
             source,
             filter,
             shared: Arc::new(SharedState { state: Mutex::new(state) }),
+            candidate: None,
             next: None,
             sleep: None,
             records_left: records_max,
@@ -133,12 +137,11 @@ impl<S: Stream<Item = RecordResult> + Unpin> Player<S> {
             return Poll::Ready(Some(Ok(record.timestamp)));
         }
         for _ in 0..SKIPS_PER_POLL_MAX {
-            let record = match ready!(Pin::new(&mut self.source).poll_next(context)) {
-                Some(Ok(record)) => record,
+            let (record, is_wanted) = match ready!(self.poll_next_filtered(context)) {
+                Some(Ok(filtered)) => filtered,
                 Some(Err(error)) => return Poll::Ready(Some(Err(error))),
                 None => return Poll::Ready(None),
             };
-            let is_wanted = self.filter.matches_record(&record);
             let mut state = lock(&self.shared.state);
             state.read += 1;
             if is_wanted {
@@ -151,6 +154,28 @@ impl<S: Stream<Item = RecordResult> + Unpin> Player<S> {
         }
         context.waker().wake_by_ref();
         Poll::Pending
+    }
+
+    /// Reads the next record, and returns it with whether it passes the filter.
+    fn poll_next_filtered(
+        &mut self,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<(ConsumedRecord, bool), ConsumeError>>> {
+        loop {
+            if let Some((_, is_wanted)) = &mut self.candidate {
+                let is_wanted = ready!(is_wanted.poll_unpin(context));
+                return Poll::Ready(self.candidate.take().map(|(record, _)| Ok((record, is_wanted))));
+            }
+            let Some(record) = ready!(Pin::new(&mut self.source).poll_next(context)?) else {
+                return Poll::Ready(None);
+            };
+            match (self.filter.matches_record(&record), &self.filter.predicate) {
+                (true, Some(predicate)) => {
+                    self.candidate = Some((record.clone(), (predicate.0)(record).shared()))
+                }
+                (is_wanted, _) => return Poll::Ready(Some(Ok((record, is_wanted)))),
+            }
+        }
     }
 }
 
