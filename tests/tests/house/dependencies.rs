@@ -64,14 +64,15 @@ const CRATE_RULES: &[CrateRules] = &[
         may_use: &["quire-broker", "quire-client"],
         may_not_touch: FORBIDDEN_IN_TOOLS,
     },
+    CrateRules { folder: "tools/schema", may_use: &[], may_not_touch: ASYNC_AND_NETWORK },
     CrateRules {
         folder: "tools/command",
-        may_use: &["quire-protocol", "quire-storage", "quire-broker", "quire-client"],
+        may_use: &["quire-schema", "quire-protocol", "quire-storage", "quire-broker", "quire-client"],
         may_not_touch: FORBIDDEN_IN_TOOLS,
     },
     CrateRules {
         folder: "tools/console",
-        may_use: &["quire-protocol", "quire-client", "quire-command"],
+        may_use: &["quire-protocol", "quire-client", "quire-command", "quire-schema"],
         may_not_touch: FORBIDDEN_IN_TOOLS,
     },
     CrateRules {
@@ -101,6 +102,7 @@ const CRATE_RULES: &[CrateRules] = &[
             "quire-client",
             "quire-command",
             "quire-drill",
+            "quire-schema",
             "quire-bench",
             "quire-console",
         ],

@@ -18,6 +18,7 @@ const CRATE_FOLDERS: &[&str] = &[
     "client/testing/",
     "tools/",
     "tools/command/",
+    "tools/schema/",
     "tools/console/",
     "tools/drill/",
     "tools/bench/",
@@ -198,6 +199,14 @@ fn the_protocol_is_pure() {
         "the protocol is bytes and their meaning",
         violating_lines(&shipped_files("protocol/src/"), is_breach),
     );
+}
+
+#[test]
+fn schemas_use_no_network_and_read_files_in_one_place() {
+    let mut files = shipped_files("tools/schema/src/");
+    assert_none("schemas use no network", violating_lines(&files, |line| has_word(line, "std::net")));
+    files.retain(|file| file.path != "tools/schema/src/files.rs");
+    assert_none("schemas are read through files.rs", violating_lines(&files, |line| has_word(line, "fs")));
 }
 
 #[test]

@@ -1,0 +1,325 @@
+//! JSON Schema. Encoding validates a value; decoding only checks that it is JSON, so readers never compile a registry's schema.
+
+use std::cell::Cell;
+use std::error::Error;
+use std::path::PathBuf;
+use std::rc::Rc;
+use std::sync::OnceLock;
+use std::thread;
+
+use boon::{
+    CompileError, Compiler, Draft, ErrorKind, InstanceToken, SchemaIndex, Schemas, UrlLoader, ValidationError,
+};
+use serde_json::Value;
+
+use crate::decimal::Decimal;
+use crate::error::excerpt;
+use crate::files::Files;
+use crate::limits::DEPTH_MAX;
+use crate::row::Column;
+use crate::wire::utf8;
+use crate::{DataError, Reference, SchemaError, json};
+
+/// The base of a registry's schema, against which a relative `$ref` is resolved.
+const REGISTRY_URL: &str = "registry:///";
+
+/// The keywords that apply another schema to the same value. boon recurses for each, and has no limit of its own.
+const APPLICATORS: [&str; 12] = [
+    "$ref",
+    "$dynamicRef",
+    "$recursiveRef",
+    "allOf",
+    "anyOf",
+    "oneOf",
+    "not",
+    "if",
+    "then",
+    "else",
+    "dependencies",
+    "dependentSchemas",
+];
+const STACK_BYTES_PER_CALL: usize = 16 << 10;
+const CALLS_ON_CALLERS_STACK: usize = 64;
+const CALLS_MAX: usize = 100_000;
+
+pub(crate) struct JsonSchema {
+    root: Value,
+    references: Vec<(String, Value)>,
+    validator: OnceLock<Result<Validator, SchemaError>>,
+}
+
+impl JsonSchema {
+    pub fn parse(text: &str, references: &[&Reference]) -> Result<Self, SchemaError> {
+        let parse = |Reference { name, text }: &Reference| {
+            Ok((name.clone(), document(text).map_err(|error| error.within(format!("reference {name}")))?))
+        };
+        let references = references.iter().copied().map(parse).collect::<Result<_, SchemaError>>()?;
+        Ok(Self { root: document(text)?, references, validator: OnceLock::new() })
+    }
+
+    pub fn load(text: &str, files: Files) -> Result<Self, SchemaError> {
+        let root = document(text)?;
+        // Any object is a valid JSON Schema, so a file of data would accept every record.
+        let mut keywords = APPLICATORS.iter().chain(&[
+            "$schema",
+            "type",
+            "properties",
+            "required",
+            "items",
+            "enum",
+            "const",
+        ]);
+        if !keywords.any(|keyword| root.get(keyword).is_some()) {
+            return Err(SchemaError::new(
+                "this JSON is not a schema: it has neither \"type\" nor \"$schema\"",
+            ));
+        }
+        let path = files.root.to_string_lossy().replace('%', "%25").replace('#', "%23").replace('?', "%3F");
+        let validator = Validator::compile(&format!("file://{path}"), &root, Source::Files(files))?;
+        Ok(Self { root, references: Vec::new(), validator: Ok(validator).into() })
+    }
+
+    pub fn title(&self) -> Option<&str> {
+        self.root.get("title")?.as_str()
+    }
+
+    pub fn column(&self, name: &str) -> Option<Column> {
+        let properties =
+            self.alternatives(&self.root).into_iter().filter_map(|schema| schema["properties"].get(name));
+        let column = |schema: &Value| {
+            let (kinds, values) =
+                (one_or_many(schema.get("type")), one_or_many(schema.get("enum").or(schema.get("const"))));
+            (kinds.len() + values.len() > 0).then(|| Column {
+                takes_text: kinds.contains(&"string".into()) || values.iter().any(Value::is_string),
+                takes_null: kinds.contains(&"null".into()) || values.contains(&Value::Null),
+            })
+        };
+        properties.flat_map(|property| self.alternatives(property)).filter_map(column).reduce(Column::or)
+    }
+
+    /// A schema and the first of those that it combines or refers to, in the same document or as a registry's reference.
+    fn alternatives<'a>(&'a self, schema: &'a Value) -> Vec<&'a Value> {
+        let mut found = vec![schema];
+        for index in 0..DEPTH_MAX {
+            let Some(&next) = found.get(index) else { break };
+            found.extend(
+                ["allOf", "anyOf", "oneOf"].into_iter().flat_map(|keyword| one_or_many(next.get(keyword))),
+            );
+            found.extend(next["$ref"].as_str().and_then(|target| {
+                match target.split_once('#').unwrap_or((target, "")) {
+                    ("", pointer) => self.root.pointer(pointer),
+                    (file, pointer) => {
+                        self.references.iter().find(|(name, _)| name == file)?.1.pointer(pointer)
+                    }
+                }
+            }));
+        }
+        found
+    }
+
+    pub fn encode(&self, text: &str) -> Result<Vec<u8>, DataError> {
+        let compile =
+            || Validator::compile(REGISTRY_URL, &self.root, Source::References(self.references.clone()));
+        let validator = self.validator.get_or_init(compile).as_ref();
+        validator
+            .map_err(|error| DataError::new(format!("the schema cannot check records: {error}")))?
+            .validate(text)?;
+        Ok(json::tokens(text).collect::<String>().into_bytes())
+    }
+}
+
+/// Removes white space and needless escapes, so that a search finds `é` where the writer put `\u00e9`.
+pub(crate) fn decode(payload: &[u8]) -> Result<String, DataError> {
+    let text = utf8(payload)?;
+    json::check(text, DEPTH_MAX)?;
+    let mut compact = String::with_capacity(text.len());
+    for token in json::tokens(text) {
+        match token.contains('\\').then(|| serde_json::from_str::<Value>(token)) {
+            Some(Ok(string)) => compact.push_str(&string.to_string()),
+            _ => compact.push_str(token),
+        }
+    }
+    Ok(compact)
+}
+
+struct Validator {
+    schemas: Schemas,
+    index: SchemaIndex,
+    applicators: usize,
+}
+
+impl Validator {
+    fn compile(url: &str, root: &Value, source: Source) -> Result<Self, SchemaError> {
+        let compile = || {
+            let applicators = Rc::new(Cell::new(count_applicators(root)));
+            let (mut compiler, mut schemas) = (Compiler::new(), Schemas::new());
+            compiler.set_default_draft(Draft::V7);
+            compiler.use_loader(Box::new(Loader { source, applicators: applicators.clone() }));
+            match compiler.add_resource(url, root.clone()).and_then(|()| compiler.compile(url, &mut schemas))
+            {
+                Ok(index) => Ok(Self { schemas, index, applicators: applicators.get() }),
+                Err(CompileError::ValidationError { src, .. }) => {
+                    Err(format!("the JSON Schema is not valid: {}", explain(&src)))
+                }
+                Err(error) => Err(format!("{error:#}").replace(REGISTRY_URL, "")),
+            }
+        };
+        // The schema itself is validated against its draft, with a few calls for each level.
+        with_stack(16 * DEPTH_MAX, compile).map_err(SchemaError::new)?.map_err(SchemaError)
+    }
+
+    fn validate(&self, text: &str) -> Result<(), DataError> {
+        // boon stops at a cycle, so it passes each applicator at most once for each level of the value.
+        let calls = (self.applicators + 1) * (json::check(text, DEPTH_MAX)? + 1);
+        if calls > CALLS_MAX {
+            return Err(DataError::new(format!(
+                "the value is nested too deeply for a schema with {} subschemas",
+                self.applicators
+            )));
+        }
+        let value: Value = serde_json::from_str(text).map_err(DataError::new)?;
+        let validate = || match self.schemas.validate(&value, self.index) {
+            Err(error) if is_violation(&error) => Err(explain(&error)),
+            _ => Ok(()),
+        };
+        with_stack(calls, validate).map_err(DataError::new)?
+    }
+}
+
+/// Replaces boon's own loader, which reads any file that a `$ref` names.
+struct Loader {
+    source: Source,
+    applicators: Rc<Cell<usize>>,
+}
+
+enum Source {
+    References(Vec<(String, Value)>),
+    Files(Files),
+}
+
+impl UrlLoader for Loader {
+    fn load(&self, url: &str) -> Result<Value, Box<dyn Error>> {
+        let url = percent_decoded(url);
+        let schema = match &self.source {
+            Source::References(references) => {
+                let is_named = |(name, schema): &&(String, Value)| {
+                    let name = percent_decoded(name.split('#').next().unwrap_or_default());
+                    name == url
+                        || schema["$id"] == url
+                        || url.ends_with(&format!("/{}", name.trim_start_matches(['.', '/'])))
+                };
+                let found = references.iter().filter(is_named).max_by_key(|(name, _)| name.len());
+                found.ok_or("it is not among the schema's references")?.1.clone()
+            }
+            Source::Files(files) => {
+                let exact = url.strip_prefix("file://").map(PathBuf::from).filter(|path| path.is_file());
+                let mut ends = url.match_indices('/').map(|(at, _)| url[at..].trim_start_matches('/'));
+                let path = exact.or_else(|| ends.find_map(|end| files.find(end)));
+                document(&files.read_text(
+                    &path.ok_or("no such file is beside the schema, and URLs are never fetched")?,
+                )?)?
+            }
+        };
+        self.applicators.update(|count| count + count_applicators(&schema));
+        Ok(schema)
+    }
+}
+
+fn document(text: &str) -> Result<Value, SchemaError> {
+    json::check(text, DEPTH_MAX).map_err(SchemaError::new)?;
+    serde_json::from_str(text).map_err(SchemaError::new)
+}
+
+fn one_or_many(value: Option<&Value>) -> &[Value] {
+    match value {
+        Some(Value::Array(items)) => items,
+        Some(one) => std::slice::from_ref(one),
+        None => &[],
+    }
+}
+
+fn count_applicators(schema: &Value) -> usize {
+    match schema {
+        Value::Array(items) => items.iter().map(count_applicators).sum(),
+        Value::Object(members) => {
+            let applies = APPLICATORS.iter().any(|keyword| members.contains_key(*keyword));
+            // A draft's own schema is built into boon, and adds a few calls of its own.
+            let is_draft = schema["$ref"].as_str().is_some_and(|url| url.contains("json-schema.org"));
+            usize::from(applies)
+                + 8 * usize::from(is_draft)
+                + members.values().map(count_applicators).sum::<usize>()
+        }
+        _ => 0,
+    }
+}
+
+/// Runs `work` on a stack with room for that many of boon's calls. Only the used part of a stack takes memory.
+fn with_stack<T: Send>(calls: usize, work: impl FnOnce() -> T + Send) -> std::io::Result<T> {
+    if calls <= CALLS_ON_CALLERS_STACK {
+        return Ok(work());
+    }
+    thread::scope(|scope| {
+        let stack_bytes = (calls + CALLS_ON_CALLERS_STACK) * STACK_BYTES_PER_CALL;
+        let worker = thread::Builder::new().stack_size(stack_bytes).spawn_scoped(scope, work)?;
+        worker.join().map_err(|_| std::io::Error::other("the JSON Schema validator failed"))
+    })
+}
+
+/// boon divides in floating point, where 19.99 is not a multiple of 0.01.
+fn is_violation(error: &ValidationError<'_, '_>) -> bool {
+    match &error.kind {
+        ErrorKind::MultipleOf { got, want } => {
+            let exact = Decimal::parse(&got.to_string()).zip(Decimal::parse(&want.to_string()));
+            !exact.is_some_and(|(value, step)| value.is_multiple_of(&step))
+        }
+        ErrorKind::AnyOf | ErrorKind::OneOf(None) => error.causes.iter().all(is_violation),
+        ErrorKind::Group | ErrorKind::Schema { .. } | ErrorKind::Reference { .. } | ErrorKind::AllOf => {
+            error.causes.is_empty() || error.causes.iter().any(is_violation)
+        }
+        _ => true,
+    }
+}
+
+/// Reports the deepest cause. Among alternatives, that is the one which the value came closest to.
+fn explain(error: &ValidationError<'_, '_>) -> DataError {
+    let (mut pending, mut leaves) = (vec![error], Vec::new());
+    while let Some(next) = pending.pop() {
+        pending.extend(&next.causes);
+        leaves.extend((next.causes.is_empty() && is_violation(next)).then_some(next));
+    }
+    let closeness = |leaf: &&ValidationError<'_, '_>| match &leaf.kind {
+        ErrorKind::Type { want, .. } => {
+            (leaf.instance_location.tokens.len(), u8::from(!want.contains(boon::Type::Null)))
+        }
+        _ => (leaf.instance_location.tokens.len(), 2),
+    };
+    let cause = leaves.into_iter().max_by_key(closeness).unwrap_or(error);
+    let reason = match &cause.kind {
+        ErrorKind::Required { want } if !want.is_empty() => DataError::missing().in_field(want[0]),
+        ErrorKind::AdditionalProperties { got } if !got.is_empty() => {
+            DataError::new("the schema has no such field").in_field(&got[0])
+        }
+        ErrorKind::Type { got, want } => {
+            let wanted: Vec<_> = want.iter().map(|kind| kind.to_string()).collect();
+            DataError::new(format!("expected {}, found {got}", wanted.join(" or ")))
+        }
+        kind => DataError::new(excerpt(&kind.to_string(), 300)),
+    };
+    cause.instance_location.tokens.iter().rfold(reason, |error, token| match token {
+        InstanceToken::Prop(name) => error.in_field(name),
+        InstanceToken::Item(index) => error.in_item(*index),
+    })
+}
+
+fn percent_decoded(url: &str) -> String {
+    let mut parts = url.split('%');
+    let mut bytes = Vec::from(parts.next().unwrap_or_default());
+    for part in parts {
+        let escaped =
+            part.split_at_checked(2).and_then(|(hex, rest)| Some((u8::from_str_radix(hex, 16).ok()?, rest)));
+        let (byte, rest) = escaped.unwrap_or((b'%', part));
+        bytes.push(byte);
+        bytes.extend(rest.bytes());
+    }
+    String::from_utf8_lossy(&bytes).into_owned()
+}

@@ -1,0 +1,69 @@
+//! JSON Schema.
+
+use serde_json::{Map, Value, json};
+
+use super::{assert_fails, fuzz_values, reference};
+use crate::{Format, Schema};
+
+fn schema(root: &Value) -> Schema {
+    let item = r#"{"properties":{"price":{"type":"number","multipleOf":0.01}},"required":["price"],"additionalProperties":false}"#;
+    Schema::parse(Format::Json, &root.to_string(), &[reference("my item.json", item)]).expect("JSON")
+}
+
+fn order() -> Schema {
+    let items = json!({"oneOf": [{"type": "null"}, {"type": "array", "items": {"$ref": "my%20item.json"}}]});
+    schema(&json!({"properties": {"id": {"type": "integer"}, "zip": {"type": "string"}, "items": items}}))
+}
+
+#[test]
+fn numbers_keep_their_digits() {
+    let text = "{ \"id\": 123456789012345678901234567890,\n \"zip\": \"\\u00e9 \\\\\", \"items\": [{\"price\": 19.990}] }";
+    let compact = r#"{"id":123456789012345678901234567890,"zip":"é \\","items":[{"price":19.990}]}"#;
+    assert_eq!(order().decode(text.as_bytes()).expect("JSON").json, compact);
+    assert_eq!(order().encode(compact), Ok(compact.into()));
+    assert_eq!(
+        order().encode_row(r#"{"id":"7","zip":"7","items":""}"#),
+        Ok(br#"{"id":7,"zip":"7","items":null}"#.into())
+    );
+    fuzz_values(&schema(&json!({})), r#"{"a":[1.5, true, null, {"b\n":"\u00e9"}], "c":-7}"#);
+}
+
+#[test]
+fn errors_name_the_field() {
+    assert_fails(order().encode(r#"{"id":"7"}"#), "field id: expected integer, found string");
+    assert_fails(
+        order().encode(r#"{"items":[{"price":19.99},{}]}"#),
+        "field items[1].price: this required field is missing",
+    );
+    assert_fails(
+        order().encode(r#"{"items":[{"price":1,"x":1}]}"#),
+        "field items[0].x: the schema has no such field",
+    );
+    assert_fails(order().encode(r#"{"items":[{"price":19.995}]}"#), "field items[0].price");
+    assert_fails(order().decode(b"{} x"), "not JSON");
+}
+
+#[test]
+fn a_registrys_schema_loads_no_file() {
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    std::fs::write(&file, "{}").expect("written");
+    for keyword in ["$ref", "$schema"] {
+        let schema = schema(&json!({keyword: format!("file://{}", file.path().display())}));
+        assert_fails(schema.encode("1"), "not among the schema's references");
+        assert_eq!(schema.decode(b"1").expect("decoding needs no reference").json, "1");
+    }
+}
+
+#[test]
+fn long_chains_of_references_do_not_overflow_the_stack() {
+    let link = |index: usize| json!({"$ref": format!("#/definitions/{index}")});
+    let mut chain: Map<_, _> =
+        (0..100).map(|index| (index.to_string(), json!({"anyOf": [link(index + 1)]}))).collect();
+    chain.insert("100".to_owned(), json!({"type": "array", "items": link(0)}));
+    let chained = schema(&json!({"allOf": [link(0)], "definitions": chain}));
+    let nested = |inner: &str| format!("{}{inner}{}", "[".repeat(100), "]".repeat(100));
+    assert_eq!(chained.encode(&nested("")), Ok(nested("").into()));
+    assert_fails(chained.encode(&nested("1")), "expected array, found number");
+    assert_fails(schema(&json!({"$ref": "#"})).encode("1"), "cycle");
+    assert_fails(schema(&(0..99).fold(json!({}), |inner, _| json!({"not": inner}))).encode("1"), "not");
+}
