@@ -69,7 +69,7 @@ pub enum Command {
     /// status, token, profile, defaults, drain, remove, rebalance, elect, recover
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
-    /// list, use, show, remove
+    /// list, use, show, registry, remove
     #[command(subcommand)]
     Profile(profile::ProfileCommand),
     /// check that every broker responds

@@ -4,14 +4,17 @@ use std::io::Write;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use bytes::Bytes;
 use clap::Args;
 use quire_client::{Client, PartitionIndex};
 use quire_command::choice::ClusterChoice;
 use quire_command::connect;
 use quire_command::failure::{Exit, Failure};
 use quire_command::output::{self, counted};
+use quire_command::record::filter::FilterArgs;
+use quire_command::schema::{RecordPart, SchemaArgs};
 
-use crate::consume::{OutputFormat, RecordWriter, held_partition_notice};
+use crate::consume::{OutputFormat, RecordSelection, RecordWriter, held_partition_notice};
 use crate::record_format::Template;
 
 /// Read the last record of one key, or its history.
@@ -27,7 +30,7 @@ Examples:
 pub struct GetArgs {
     /// The topic to read
     topic: String,
-    /// The key
+    /// The key; --key-schema encodes it
     key: String,
     /// The key is given in Base64, as "key_base64" of --json shows a key that is not text
     #[arg(long)]
@@ -47,6 +50,11 @@ pub struct GetArgs {
     /// With --json: write values that are objects, lists, numbers or booleans as JSON, not as strings
     #[arg(long, requires = "json")]
     parse_json: bool,
+    #[command(flatten)]
+    schema: SchemaArgs,
+    /// The stored key does not begin with its schema's id
+    #[arg(long, requires = "key_schema", help_heading = "Schemas")]
+    schema_id_in_header: bool,
 }
 
 /// Writes the key's records to standard output.
@@ -54,12 +62,32 @@ pub struct GetArgs {
 /// # Errors
 /// If the topic has no key index, or the key has no record.
 pub async fn run(choice: &ClusterChoice, args: &GetArgs) -> Result<Exit, Failure> {
-    connect::with_client(choice, async |client| print_records(client, args).await).await
+    let key = stored_key(choice, args).await?;
+    let selection = RecordSelection::new(args.schema.decoder(choice).await?, FilterArgs::default());
+    connect::with_client(choice, async |client| print_records(client, args, key, &selection).await).await
 }
 
-async fn print_records(client: &Client, args: &GetArgs) -> Result<Exit, Failure> {
-    let key = if args.base64 { BASE64.decode(&args.key) } else { Ok(args.key.clone().into_bytes()) };
-    let key = key.map_err(|error| Failure::usage(format!("the key is not Base64: {error}")))?;
+async fn stored_key(choice: &ClusterChoice, args: &GetArgs) -> Result<Bytes, Failure> {
+    if args.base64 {
+        return BASE64
+            .decode(&args.key)
+            .map(Bytes::from)
+            .map_err(|error| Failure::usage(format!("the key is not Base64: {error}")));
+    }
+    match args.schema.encoder(choice, &args.topic, RecordPart::Key, args.schema_id_in_header).await? {
+        Some(encoder) => encoder
+            .encode(&args.key)
+            .map_err(|error| Failure::usage(format!("the key does not fit its schema: {error}"))),
+        None => Ok(args.key.clone().into()),
+    }
+}
+
+async fn print_records(
+    client: &Client,
+    args: &GetArgs,
+    key: Bytes,
+    selection: &RecordSelection,
+) -> Result<Exit, Failure> {
     let mut reader = client.key_reader(&args.topic, key);
     if let Some(partition) = args.partition {
         reader = reader.partition(PartitionIndex(partition));
@@ -69,10 +97,12 @@ async fn print_records(client: &Client, args: &GetArgs) -> Result<Exit, Failure>
     let mut is_deleted = false;
     if args.history {
         while let Some(page) = reader.next_page().await.map_err(read_failure)? {
-            page.iter().try_for_each(|record| writer.write(record))?;
+            for record in &page {
+                writer.write(record, &selection.decode(record).await)?;
+            }
         }
     } else if let Some(record) = reader.latest().await.map_err(read_failure)? {
-        writer.write(&record)?;
+        writer.write(&record, &selection.decode(&record).await)?;
         is_deleted = record.value.is_none();
     }
     writer.out.flush()?;
@@ -82,7 +112,12 @@ async fn print_records(client: &Client, args: &GetArgs) -> Result<Exit, Failure>
     };
     if writer.records == 0 {
         let what = format!("the key {:?} has no record in \"{}\"", args.key, args.topic);
-        return Err(Failure::Error { exit: Exit::NoRecord, what, hints: held.into_iter().collect() });
+        let encoding = selection.decoder.is_active().then(|| "keys are compared as bytes: an encoded key needs the --key-schema that it was written with, such as id:7".to_owned());
+        return Err(Failure::Error {
+            exit: Exit::NoRecord,
+            what,
+            hints: held.into_iter().chain(encoding).collect(),
+        });
     }
     if args.history {
         output::note(&counted(writer.records, "record"));
@@ -92,5 +127,5 @@ async fn print_records(client: &Client, args: &GetArgs) -> Result<Exit, Failure>
     if let Some(notice) = held {
         output::note(&notice);
     }
-    Ok(Exit::Done)
+    Ok(selection.exit_code(Exit::Done))
 }

@@ -1,6 +1,6 @@
 //! `quire profile`: manages connection profiles. It never connects to a broker or prints a key.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use quire_client::{PROFILE_VARIABLE, Profile, ProfileError, Transport};
@@ -8,6 +8,7 @@ use quire_command::choice::{self, ClusterChoice};
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::JsonArg;
 use quire_command::output::{self, Align, Palette, Table};
+use quire_command::schema::RegistrySettings;
 use serde::Serialize;
 
 use crate::question;
@@ -21,6 +22,8 @@ pub enum ProfileCommand {
     Use(UseArgs),
     /// Show a profile without its key, and check its syntax; 'quire ping' tries it
     Show(ShowArgs),
+    /// Set the schema registry of the profile in use
+    Registry(RegistryArgs),
     /// Delete a profile with its key
     Remove(RemoveArgs),
 }
@@ -41,6 +44,25 @@ pub struct ShowArgs {
     output: JsonArg,
 }
 
+/// A profile's schema registry.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+The settings go into NAME.registry, beside the profile. Secrets stay in their own files.
+
+The environment variable QUIRE_SCHEMA_REGISTRY overrides the address. The others add _USER, _PASSWORD, _PASSWORD_FILE,
+_TOKEN, _TOKEN_FILE, _AUTHORITY, _CERTIFICATE or _KEY to that name.
+
+Examples:
+  quire profile registry http://localhost:8081
+  quire profile registry https://example.com --user ann --password-file secret")]
+pub struct RegistryArgs {
+    #[command(flatten)]
+    settings: RegistrySettings,
+    /// Remove the registry from the profile
+    #[arg(long, conflicts_with = "RegistrySettings")]
+    remove: bool,
+}
+
 /// A profile to delete.
 #[derive(Debug, Args)]
 pub struct RemoveArgs {
@@ -58,6 +80,7 @@ struct Summary {
     address: Option<String>,
     transport: Option<&'static str>,
     has_certificate: Option<bool>,
+    schema_registry: Option<String>,
     is_default: bool,
     is_in_use: bool,
     error: Option<String>,
@@ -72,6 +95,7 @@ pub fn run(choice: &ClusterChoice, command: &ProfileCommand) -> Result<Exit, Fai
         ProfileCommand::List(args) => list(choice, args.json),
         ProfileCommand::Use(args) => make_default(&args.name),
         ProfileCommand::Show(args) => show(choice, args),
+        ProfileCommand::Registry(args) => set_registry(choice, args),
         ProfileCommand::Remove(args) => remove(args),
     }?;
     Ok(Exit::Done)
@@ -100,17 +124,19 @@ fn list(choice: &ClusterChoice, json: bool) -> Result<(), Failure> {
 fn show(choice: &ClusterChoice, args: &ShowArgs) -> Result<(), Failure> {
     let name = args.name.clone().map_or_else(|| choice.name(), Ok)?;
     let profile = load_checked(&name)?;
+    let registry = load_registry(&profile)?.and_then(|settings| settings.url);
     let shown = summarize(choice, &name, &Ok(profile.clone()));
     if args.output.json {
         return output::print_json(&shown);
     }
     output::print(&format!(
-        "profile   {name}\nstatus    {}\nfile      {}\naddress   {}\ntransport {}\nidentity  {}\n",
+        "profile   {name}\nstatus    {}\nfile      {}\naddress   {}\ntransport {}\nidentity  {}\n{}",
         usage_label(&shown),
         shown.file.unwrap_or_default().display(),
         profile.address(),
         transport_name(&profile),
         if profile.has_identity() { "certificate and key" } else { "anonymous" },
+        registry.map(|url| format!("registry  {url}\n")).unwrap_or_default(),
     ))
 }
 
@@ -121,7 +147,11 @@ fn make_default(chosen: &str) -> Result<(), Failure> {
     match Profile::load(Some(name)) {
         Ok(existing) if existing == profile => {}
         Err(ProfileError::Missing { .. }) => {
-            output::note(&format!("copied to {}", profile.save_as(name)?.display()))
+            let registry = load_registry(&profile)?;
+            registry.iter().try_for_each(RegistrySettings::check)?;
+            let copy = profile.save_as(name)?;
+            registry.map_or(Ok(()), |settings| settings.save(&copy))?;
+            output::note(&format!("copied to {}", copy.display()))
         }
         Err(error @ (ProfileError::Name(_) | ProfileError::NoConfigFolder)) => return Err(error.into()),
         _ => {
@@ -147,11 +177,47 @@ fn remove(args: &RemoveArgs) -> Result<(), Failure> {
     }
     let was_default = is_default(name);
     Profile::remove(name)?;
+    remove_registry(&Profile::path(name)?)?;
     output::note(&format!("profile {name} deleted"));
     if was_default {
         output::note("no profile is the default now   next: quire profile use NAME");
     }
     Ok(())
+}
+
+fn set_registry(choice: &ClusterChoice, args: &RegistryArgs) -> Result<(), Failure> {
+    let name = choice.name()?;
+    choice.load()?;
+    let file =
+        choice.file().ok_or_else(|| Failure::usage(format!("profile {name} is not a regular file")))?;
+    match &args.settings.url {
+        Some(url) => {
+            args.settings.check()?;
+            args.settings.clone().save(&file)?;
+            output::note(&format!("profile {name} decodes records with the registry at {url}"));
+        }
+        None if args.remove => {
+            remove_registry(&file)?;
+            output::note(&format!("profile {name} has no schema registry"));
+        }
+        None => {
+            return Err(Failure::usage("give the registry's address, or --remove")
+                .hint("see the current one: quire profile show"));
+        }
+    }
+    Ok(())
+}
+
+fn load_registry(profile: &Profile) -> Result<Option<RegistrySettings>, Failure> {
+    profile.file().map_or(Ok(None), RegistrySettings::load)
+}
+
+fn remove_registry(profile_file: &Path) -> Result<(), Failure> {
+    let file = RegistrySettings::file_beside(profile_file);
+    match std::fs::remove_file(&file) {
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(Failure::folder(&file, &error)),
+        _ => Ok(()),
+    }
 }
 
 fn load_checked(chosen: &str) -> Result<Profile, ProfileError> {
@@ -171,6 +237,7 @@ fn summarize(choice: &ClusterChoice, name: &str, loaded: &Result<Profile, Profil
         address: profile.map(|profile| profile.address().to_owned()),
         transport: profile.map(transport_name),
         has_certificate: profile.map(Profile::has_identity),
+        schema_registry: profile.and_then(|profile| load_registry(profile).ok()??.url),
         is_default: is_default(name),
         is_in_use: choice.name().is_ok_and(|used| used == name),
         error: loaded.as_ref().err().map(ToString::to_string),

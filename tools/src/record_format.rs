@@ -6,6 +6,7 @@ use std::str::FromStr;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use quire_command::printable;
+use quire_command::schema::DecodedRecord;
 use quire_protocol::batch::Header;
 use serde::Serialize;
 use serde::ser::{SerializeSeq, Serializer};
@@ -28,6 +29,8 @@ pub struct RecordView<'a> {
     pub value: Option<&'a [u8]>,
     /// Headers, in their order.
     pub headers: &'a [Header],
+    /// The decoded key and value. Templates write them in place of the bytes, and JSON beside the bytes.
+    pub decoded: Option<&'a DecodedRecord>,
 }
 
 /// A parsed `--format`.
@@ -44,6 +47,8 @@ enum TemplatePart {
     Key,
     Value,
     Headers,
+    KeySchemaId,
+    ValueSchemaId,
 }
 
 /// An invalid `--format`.
@@ -51,7 +56,8 @@ enum TemplatePart {
 pub enum TemplateError {
     /// An unknown `%` placeholder.
     #[error(
-        "%{0} means nothing; use %t topic, %p partition, %o offset, %T timestamp (ms), %k key, %s value, %h headers, %% for a percent sign"
+        "%{0} means nothing; use %t topic, %p partition, %o offset, %T timestamp (ms), %k key, %s value, %h headers, \
+         %I and %i schema ids, %% for a percent sign"
     )]
     UnknownField(char),
     /// The template has no placeholder.
@@ -111,6 +117,8 @@ fn parse_placeholder(letter: Option<char>) -> Result<TemplatePart, TemplateError
         'k' => TemplatePart::Key,
         's' => TemplatePart::Value,
         'h' => TemplatePart::Headers,
+        'I' => TemplatePart::KeySchemaId,
+        'i' => TemplatePart::ValueSchemaId,
         '%' => TemplatePart::Text(vec![b'%']),
         other => return Err(TemplateError::UnknownField(other)),
     })
@@ -157,15 +165,20 @@ impl Template {
         out: &mut W,
         field: impl Fn(&[u8], &mut W) -> io::Result<()>,
     ) -> io::Result<()> {
+        let (key, value) = record.decoded.map(|decoded| (&decoded.key, &decoded.value)).unzip();
+        let [key_json, value_json] = [key, value].map(|part| part?.json().map(str::as_bytes));
+        let [key_id, value_id] = [key, value].map(|part| part?.schema_id());
         self.0.iter().try_for_each(|piece| match piece {
             TemplatePart::Text(text) => out.write_all(text),
             TemplatePart::Topic => field(record.topic.as_bytes(), out),
             TemplatePart::Partition => write!(out, "{}", record.partition),
             TemplatePart::Offset => write!(out, "{}", record.offset),
             TemplatePart::Timestamp => write!(out, "{}", record.timestamp),
-            TemplatePart::Key => field(record.key.unwrap_or_default(), out),
-            TemplatePart::Value => field(record.value.unwrap_or_default(), out),
+            TemplatePart::Key => field(key_json.or(record.key).unwrap_or_default(), out),
+            TemplatePart::Value => field(value_json.or(record.value).unwrap_or_default(), out),
             TemplatePart::Headers => write_headers(record.headers, out, &field),
+            TemplatePart::KeySchemaId => key_id.map_or(Ok(()), |id| write!(out, "{id}")),
+            TemplatePart::ValueSchemaId => value_id.map_or(Ok(()), |id| write!(out, "{id}")),
         })
     }
 }
@@ -198,7 +211,7 @@ fn write_headers<W: Write>(
 pub fn write_json(record: &RecordView<'_>, parse_json: bool, out: &mut impl Write) -> io::Result<()> {
     let compact;
     let parsed = match record.value {
-        Some(value) if parse_json => {
+        Some(value) if parse_json && record.decoded.is_none_or(|decoded| decoded.value.json().is_none()) => {
             compact = replace_line_breaks(value);
             serde_json::from_slice::<&RawValue>(&compact).ok().filter(|json| round_trips(json.get()))
         }
@@ -218,6 +231,7 @@ pub fn write_json(record: &RecordView<'_>, parse_json: bool, out: &mut impl Writ
             .or(value.map(|text| text.map(ValueJson::Text))),
         value_base64,
         headers: HeadersJson(record.headers),
+        decoded: record.decoded,
     };
     serde_json::to_writer(&mut *out, &json)?;
     out.write_all(b"\n")
@@ -248,6 +262,8 @@ struct RecordJson<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     value_base64: Option<String>,
     headers: HeadersJson<'a>,
+    #[serde(flatten)]
+    decoded: Option<&'a DecodedRecord>,
 }
 
 #[derive(Serialize)]
@@ -312,6 +328,7 @@ mod tests {
         key: Some(b"N14228"),
         value: Some(b"{\"carrier\": \"UA\",\n\"delay\":1.0}"),
         headers: &[],
+        decoded: None,
     };
 
     fn formatted(template: &str, record: &RecordView<'_>) -> String {

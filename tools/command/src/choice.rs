@@ -1,7 +1,7 @@
 //! Selects the profile: `--profile`, else `QUIRE_PROFILE`, else the default. `--broker` sets its addresses, and `--transport`
 //! its transport.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
 use quire_client::{Address, PROFILE_VARIABLE, Profile, ProfileError, Transport};
@@ -76,6 +76,17 @@ impl ClusterChoice {
     /// If no profile is named and there is no default.
     pub fn name(&self) -> Result<String, ProfileError> {
         self.explicit_profile().map_or_else(Profile::default_name, Ok)
+    }
+
+    /// Returns the file of the profile in use, unless it is missing or a pipe.
+    pub fn file(&self) -> Option<PathBuf> {
+        let name = self.name().ok()?;
+        let file = if is_profile_file(&name) {
+            quire_broker::config::from_home(name.into())
+        } else {
+            Profile::path(&name).ok()?
+        };
+        file.is_file().then_some(file)
     }
 
     /// Returns the flag that selected a cluster. Ignores the environment, which other commands share.

@@ -2,7 +2,7 @@
 //! terminal [`output`], and a [`failure`] with its exit code. This crate defines no command.
 //!
 //! It also holds the explanations and plans that the command line and the console share: [`cluster`], [`topic`], [`group`],
-//! [`record`], [`replay`], [`transaction`] and [`audit`].
+//! [`record`], [`schema`], [`replay`], [`transaction`] and [`audit`].
 #![forbid(unsafe_code)]
 
 pub mod admin;
@@ -23,6 +23,7 @@ pub mod replay;
 pub mod retry;
 pub mod sample;
 pub mod schedule;
+pub mod schema;
 pub mod signals;
 pub mod time;
 pub mod topic;

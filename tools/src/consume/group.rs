@@ -18,7 +18,9 @@ use quire_command::position::reject_time_as_offset;
 use super::at_end::CaughtUpNotice;
 use super::availability::report_outages;
 use super::ends::EndOffsets;
-use super::{ConsumeArgs, OutputFormat, RECORDS_PER_STOP_CHECK, RecordWriter, StopReason, note_stop};
+use super::{
+    ConsumeArgs, OutputFormat, RECORDS_PER_STOP_CHECK, RecordSelection, RecordWriter, StopReason, note_stop,
+};
 
 const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
 /// The time between commits while standard output is blocked.
@@ -30,7 +32,12 @@ const END_POLL_INTERVAL: Duration = Duration::from_millis(200);
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Consumes until stopped or `--count` is reached, and commits the records written to standard output.
-pub(super) async fn consume(client: &Client, args: &ConsumeArgs, group: &str) -> Result<Exit, Failure> {
+pub(super) async fn consume(
+    client: &Client,
+    args: &ConsumeArgs,
+    selection: &RecordSelection,
+    group: &str,
+) -> Result<Exit, Failure> {
     // Without this check, the member would wait silently for an unknown topic.
     let topic = client.admin().describe_topic_metadata(&args.topic).await;
     let topic = topic.map_err(|error| connect::topic_failure(&args.topic, error))?;
@@ -75,7 +82,8 @@ pub(super) async fn consume(client: &Client, args: &ConsumeArgs, group: &str) ->
     let mut writer = RecordWriter::with_output(form, StdoutBuffer::default());
     // A task of its own, because a check that is not polled could hold a connection's lock while records keep this one busy.
     let outages = tokio::spawn(report_outages(client.clone(), args.topic.clone()));
-    let ending = write_group_records(&mut consumer, &mut writer, args, ends.as_ref(), &mut stop).await;
+    let ending =
+        write_group_records(&mut consumer, &mut writer, args, selection, ends.as_ref(), &mut stop).await;
     outages.abort();
     let drained = match ending {
         Ok(StopReason::Interrupted) => Ok(writer.out.pending_records() == 0),
@@ -86,8 +94,8 @@ pub(super) async fn consume(client: &Client, args: &ConsumeArgs, group: &str) ->
     let had_lost = has_lost.load(Ordering::Relaxed);
     // Commit only if all output was written. Otherwise the previous commit stands.
     let committed = match drained {
-        Ok(true) => consumer.commit_sync().await,
-        Ok(false) | Err(_) => Ok(()),
+        Ok(true) if !selection.was_registry_unavailable() => consumer.commit_sync().await,
+        _ => Ok(()),
     };
     let left = consumer.leave().await;
     let written = counted(writer.records - writer.out.pending_records(), "record");
@@ -106,7 +114,7 @@ pub(super) async fn consume(client: &Client, args: &ConsumeArgs, group: &str) ->
         output::note(&format!("could not leave the group: {error}"));
     }
     let exit = if ending == StopReason::Interrupted { Exit::Interrupted } else { Exit::Done };
-    Ok(writer.skipped.exit_code(exit))
+    Ok(writer.skipped.exit_code(selection.exit_code(exit)))
 }
 
 fn is_fencing_error(code: Option<ErrorCode>) -> bool {
@@ -147,6 +155,7 @@ async fn write_group_records(
     consumer: &mut GroupConsumer,
     writer: &mut RecordWriter<StdoutBuffer>,
     args: &ConsumeArgs,
+    selection: &RecordSelection,
     ends: Option<&EndOffsets<'_>>,
     stop: &mut StopSignals,
 ) -> Result<StopReason, Failure> {
@@ -194,8 +203,13 @@ async fn write_group_records(
         match next {
             Ok(record) => {
                 read += 1;
-                if args.filter.matches(&record) {
-                    writer.write(&record)?;
+                let selected = selection.select(&record).await;
+                if selection.was_registry_unavailable() {
+                    return Err(Failure::failed("the schema registry is unavailable")
+                        .hint("the group gets this record again, with the others since its last commit"));
+                }
+                if let Some(decoded) = selected {
+                    writer.write(&record, &decoded)?;
                     writer.out.end_record();
                 }
             }

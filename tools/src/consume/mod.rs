@@ -4,6 +4,7 @@ mod at_end;
 mod availability;
 mod ends;
 mod group;
+mod selection;
 mod skipped;
 mod sources;
 
@@ -22,6 +23,7 @@ use quire_command::flags::PartitionRange;
 use quire_command::output::{self, counted};
 use quire_command::printable;
 use quire_command::record::filter::FilterArgs;
+use quire_command::schema::{DecodedRecord, SchemaArgs};
 use quire_command::signals::StopSignals;
 use quire_command::time;
 use quire_protocol::limits;
@@ -32,6 +34,7 @@ pub(crate) use ends::{HeldPartitions, held_partition_notice};
 use quire_command::position::PositionArg;
 
 use at_end::CaughtUpNotice;
+pub(crate) use selection::RecordSelection;
 pub(crate) use skipped::SkippedBatches;
 pub(crate) use sources::RETRY_TIMEOUT;
 use sources::{ConsumerSet, TopicWatch};
@@ -52,11 +55,15 @@ a time (2013-06-13T08:00Z; UTC unless it says otherwise), a date (2013-06-13), a
 \\n \\t \\r \\0 \\\\. --json: one object a line with topic, partition, offset, timestamp (ms), key, value, headers
 (key_base64, value_base64 where the bytes are not UTF-8).
 
+With a registry or a schema, %k and %s are decoded to JSON, and %I and %i are their schema ids. --json keeps the
+stored bytes, and adds key_decoded and value_decoded.
+
 Examples:
   quire consume flights
   quire consume flights --from 2013-06-13 --until 2013-06-14
   quire consume flights -n 2 --format '%T %p:%o %k %s\\n'
   quire consume flights --from -10 --no-follow --json
+  quire consume orders --schema-registry http://localhost:8081
   quire consume flights --group billing  # in several terminals, too")]
 pub struct ConsumeArgs {
     /// The topic to read
@@ -117,6 +124,8 @@ pub struct ConsumeArgs {
     /// With --json: write values that are objects, lists, numbers or booleans as JSON, not as strings
     #[arg(long, requires = "json")]
     parse_json: bool,
+    #[command(flatten)]
+    schema: SchemaArgs,
 }
 
 /// Parses a session timeout: `45s`, `2m`, or a number of seconds.
@@ -165,12 +174,13 @@ enum StopReason {
 /// If the topic or position does not exist, a request fails, or the fetched data is corrupt.
 pub async fn run(choice: &ClusterChoice, args: &ConsumeArgs) -> Result<Exit, Failure> {
     args.check_range()?;
-    connect::with_client(choice, async |client| consume(client, args).await).await
+    let selection = RecordSelection::new(args.schema.decoder(choice).await?, args.filter.clone());
+    connect::with_client(choice, async |client| consume(client, args, &selection).await).await
 }
 
-async fn consume(client: &Client, args: &ConsumeArgs) -> Result<Exit, Failure> {
+async fn consume(client: &Client, args: &ConsumeArgs, selection: &RecordSelection) -> Result<Exit, Failure> {
     if let Some(group) = &args.group {
-        return group::consume(client, args, group).await;
+        return group::consume(client, args, selection, group).await;
     }
     let follows = args.should_follow(io::stdout().is_terminal());
     let started = start_consumer(client, args, follows).await;
@@ -182,7 +192,7 @@ async fn consume(client: &Client, args: &ConsumeArgs) -> Result<Exit, Failure> {
     // Handle signals only now, so that Ctrl-C kills the process while it waits for the broker.
     let mut stop = StopSignals::listen()?;
     let mut writer = RecordWriter::new(OutputFormat::new(args.format.as_ref(), args.json, args.parse_json));
-    let ending = write_records(&mut sources, &mut writer, args, &mut stop).await;
+    let ending = write_records(&mut sources, &mut writer, args, selection, &mut stop).await;
     writer.out.flush()?;
     let written = counted(writer.records, "record");
     let ending = ending.map_err(|failure| match writer.records {
@@ -191,7 +201,7 @@ async fn consume(client: &Client, args: &ConsumeArgs) -> Result<Exit, Failure> {
     })?;
     note_stop(client, &written, ending, args).await;
     let exit = if ending == StopReason::Interrupted { Exit::Interrupted } else { Exit::Done };
-    Ok(writer.skipped.exit_code(exit))
+    Ok(writer.skipped.exit_code(selection.exit_code(exit)))
 }
 
 fn topic_watch(client: &Client, args: &ConsumeArgs) -> TopicWatch {
@@ -311,6 +321,7 @@ async fn write_records(
     sources: &mut ConsumerSet,
     writer: &mut RecordWriter,
     args: &ConsumeArgs,
+    selection: &RecordSelection,
     stop: &mut StopSignals,
 ) -> Result<StopReason, Failure> {
     let mut read = 0_u64;
@@ -342,8 +353,13 @@ async fn write_records(
             }
         };
         read += 1;
-        if args.filter.matches(&record) {
-            writer.write(&record)?;
+        let selected = tokio::select! {
+            biased;
+            selected = selection.select(&record) => selected,
+            () = stop.stop() => return Ok(StopReason::Interrupted),
+        };
+        if let Some(decoded) = selected {
+            writer.write(&record, &decoded)?;
         }
         if args.count == Some(writer.records) {
             return Ok(StopReason::Count);
@@ -399,7 +415,7 @@ impl<W: Write> RecordWriter<W> {
         RecordWriter { out, form, is_terminal, records: 0, skipped: SkippedBatches::default() }
     }
 
-    pub(crate) fn write(&mut self, record: &ConsumedRecord) -> Result<(), Failure> {
+    pub(crate) fn write(&mut self, record: &ConsumedRecord, decoded: &DecodedRecord) -> Result<(), Failure> {
         self.write_view(&RecordView {
             topic: &record.topic,
             partition: record.partition.0,
@@ -408,6 +424,7 @@ impl<W: Write> RecordWriter<W> {
             key: record.key.as_deref(),
             value: record.value.as_deref(),
             headers: &record.headers,
+            decoded: Some(decoded),
         })
     }
 

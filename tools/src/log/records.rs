@@ -140,6 +140,7 @@ impl LogRecords<'_> {
                     key: record.key.as_deref(),
                     value: record.value.as_deref(),
                     headers: &record.headers,
+                    decoded: None,
                 })?;
                 // Stop before decoding the rest of the batch, which may be malformed.
                 if record.offset.0 + 1 == range.end.0 && record.offset < header.last_offset() {

@@ -8,9 +8,9 @@ use quire_protocol::batch::{Header, Record};
 use crate::record_input::InputRecord;
 
 /// The key and the headers of every record, unless its line has others.
-#[derive(Debug, Default, Args)]
+#[derive(Debug, Clone, Default, Args)]
 pub(super) struct RecordDefaults {
-    /// The key of every record; in ndjson, of those that have none
+    /// The key of every record; in ndjson and CSV, of those that have none
     #[arg(long, value_name = "KEY", conflicts_with = "key_separator")]
     key: Option<String>,
     /// A header for every record; may be repeated

@@ -5,6 +5,7 @@
 //! ```
 
 mod conditional;
+mod encoding;
 mod given;
 mod trace;
 
@@ -26,6 +27,7 @@ use quire_command::connect;
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::{JsonArg, path_parser};
 use quire_command::output::{self, Align, Palette, Table, counted, thousands};
+use quire_command::schema::SchemaArgs;
 use quire_command::signals::StopSignals;
 use quire_command::time;
 use quire_protocol::limits;
@@ -36,9 +38,10 @@ use crate::input_kind::Invocation;
 use crate::input_source::InputSource;
 use crate::obstacles;
 use crate::progress::Progress;
-use crate::record_input::{InputError, InputRecord, LineFormat, RecordInput};
+use crate::record_input::{CsvArgs, CsvInput, InputError, InputRecord, LineFormat, RecordInput};
 
 use conditional::ConditionArgs;
+use encoding::RecordEncoder;
 use given::RecordDefaults;
 use trace::Trace;
 
@@ -56,12 +59,16 @@ Examples:
   echo hello | quire produce greetings
   quire produce flights --file flights.ndjson.gz --input ndjson
   quire produce users --key-separator : < users.txt
+  quire produce users --file users.csv --input csv --key-column id
+  quire produce orders --file orders.json --value-schema registry
   quire produce orders paid --key order-7 --if-key-offset 41
   quire consume flights --no-follow --json | quire produce copy --input ndjson
 
 ndjson is one object a line: {\"key\", \"value\", \"timestamp\", \"headers\"}. A value is a string, or any JSON, which is
 stored as its text; null is a tombstone. A timestamp is in milliseconds or RFC 3339. Bytes that are not text stand
 under \"key_base64\" and \"value_base64\". The output of kcat -J is read too.
+csv begins with a header. Each row becomes a JSON object of strings, or gets the types of --value-schema.
+With a schema, keys and values are given as JSON. 'registry' is the latest version of TOPIC-key or TOPIC-value.
 A line ends with a line feed, or with a carriage return and a line feed, as on Windows (see --keep-cr).")]
 pub struct ProduceArgs {
     /// The topic to write to
@@ -80,6 +87,8 @@ pub struct ProduceArgs {
     /// -k is --key)
     #[arg(short, long, value_name = "TEXT", value_parser = parse_separator)]
     key_separator: Option<String>,
+    #[command(flatten)]
+    csv: CsvArgs,
     /// Keep the carriage return of lines that end with one, as part of the value
     #[arg(long)]
     keep_cr: bool,
@@ -99,6 +108,11 @@ pub struct ProduceArgs {
     trace: bool,
     #[command(flatten)]
     output: JsonArg,
+    #[command(flatten)]
+    schema: SchemaArgs,
+    /// Put the id of a registered schema into a header, not before the key or value
+    #[arg(long, help_heading = "Schemas")]
+    schema_id_in_header: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -107,6 +121,14 @@ enum Input {
     Lines,
     /// A JSON object
     Ndjson,
+    /// A row of a table with a header
+    Csv,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum InputFormat {
+    Lines(LineFormat),
+    Csv(CsvArgs),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -144,7 +166,7 @@ impl ProduceArgs {
         self.value.as_deref().filter(|value| *value != "-")
     }
 
-    fn format(&self) -> Result<LineFormat, Failure> {
+    fn format(&self) -> Result<InputFormat, Failure> {
         let reads_lines = self.file.is_some()
             || self.input != Input::Lines
             || self.key_separator.is_some()
@@ -161,8 +183,20 @@ impl ProduceArgs {
             }));
         }
         match (self.input, &self.key_separator) {
-            (Input::Lines, key_separator) => Ok(LineFormat::Lines { key_separator: key_separator.clone() }),
-            (Input::Ndjson, None) => Ok(LineFormat::Ndjson),
+            (Input::Csv, None) if !self.keep_cr => Ok(InputFormat::Csv(self.csv.clone())),
+            (Input::Csv, _) => Err(Failure::usage(
+                "--key-separator and --keep-cr do not go with --input csv",
+            )
+            .hint(
+                "name the key's column with --key-column, and the character between cells with --delimiter",
+            )),
+            _ if self.csv != CsvArgs::default() => {
+                Err(Failure::usage("--key-column and --delimiter need --input csv"))
+            }
+            (Input::Lines, key_separator) => {
+                Ok(InputFormat::Lines(LineFormat::Lines { key_separator: key_separator.clone() }))
+            }
+            (Input::Ndjson, None) => Ok(InputFormat::Lines(LineFormat::Ndjson)),
             (Input::Ndjson, Some(_)) => Err(Failure::usage("--key-separator goes with --input lines only")
                 .hint("in ndjson the key is the field \"key\"")),
         }
@@ -175,16 +209,22 @@ impl ProduceArgs {
 /// If a line is invalid or a record is not acknowledged. The error names the line to resume from.
 pub async fn run(choice: &ClusterChoice, args: &ProduceArgs) -> Result<Exit, Failure> {
     let format = args.format()?;
-    connect::with_client(choice, async |client| produce(client, args, format).await).await
+    let encoder = RecordEncoder::load(choice, args).await?;
+    connect::with_client(choice, async |client| produce(client, args, format, encoder).await).await
 }
 
-async fn produce(client: &Client, args: &ProduceArgs, format: LineFormat) -> Result<Exit, Failure> {
+async fn produce(
+    client: &Client,
+    args: &ProduceArgs,
+    format: InputFormat,
+    encoder: RecordEncoder,
+) -> Result<Exit, Failure> {
     check_topic(client, args).await?;
     if args.command_line_value().is_none() && args.file.is_none() && io::stdin().is_terminal() {
         output::note("one record a line; Ctrl-D ends");
     }
     let producer = client.producer().compression(args.compression.into()).delivery_timeout(DELIVERY_TIMEOUT);
-    let mut run = ProduceRun::start(args, format, producer.build())?;
+    let mut run = ProduceRun::start(args, format, encoder, producer.build())?;
     if args.condition.is_given() {
         return run.send_conditionally().await;
     }
@@ -309,22 +349,36 @@ struct BufferedRecord {
 impl<'a> ProduceRun<'a> {
     fn start(
         args: &'a ProduceArgs,
-        format: LineFormat,
+        format: InputFormat,
+        encoder: RecordEncoder,
         producer: Producer,
     ) -> Result<ProduceRun<'a>, Failure> {
         let (records, progress, stored_bytes_read) = match args.command_line_value() {
             Some(value) => {
                 let only = std::iter::once(Ok(given::record_from_value(value)));
-                (read_ahead(only, 1), Progress::for_input(None), Arc::default())
+                (
+                    read_ahead(only, "command line".to_owned(), args, encoder),
+                    Progress::for_input(None),
+                    Arc::default(),
+                )
             }
             None => {
                 let invocation = Invocation::from_words(args.file.as_deref(), std::env::args());
                 let source = InputSource::open(&invocation)?;
-                let input = RecordInput::new(source.name, format, source.reader)
-                    .with_invocation(invocation)
-                    .keep_cr(args.keep_cr);
-                let progress = Progress::for_input(source.stored_bytes);
-                (read_ahead(input, args.from_line), progress, source.stored_bytes_read)
+                let records = match format {
+                    InputFormat::Lines(format) => {
+                        let input = RecordInput::new(source.name.clone(), format, source.reader)
+                            .with_invocation(invocation)
+                            .with_encoded_parts(encoder.parts())
+                            .keep_cr(args.keep_cr);
+                        read_ahead(input, source.name, args, encoder)
+                    }
+                    InputFormat::Csv(csv) => {
+                        let input = CsvInput::new(source.name.clone(), invocation, csv, source.reader);
+                        read_ahead(input, source.name, args, encoder)
+                    }
+                };
+                (records, Progress::for_input(source.stored_bytes), source.stored_bytes_read)
             }
         };
         Ok(ProduceRun {
@@ -361,9 +415,9 @@ impl<'a> ProduceRun<'a> {
         }
     }
 
-    /// Adds the key and the headers of the command line. Returns the line number and the record.
+    /// Adds the trace's headers. Returns the line number and the record.
     fn complete_record(&self, read: BufferedRecord) -> (u64, Record) {
-        let InputRecord { line, mut record, note } = self.args.given.apply(read.input);
+        let InputRecord { line, mut record, note } = read.input;
         if let Some(trace) = &self.trace {
             trace.add_headers(&mut record);
         }
@@ -456,18 +510,20 @@ async fn next_delivery(
     arrived
 }
 
-/// Reads the input on its own thread, because a read of standard input cannot be cancelled.
+/// Reads, completes and encodes the input on its own thread, because a read of standard input cannot be cancelled.
 fn read_ahead(
     input: impl Iterator<Item = Result<InputRecord, InputError>> + Send + 'static,
-    from_line: u64,
+    source_name: String,
+    args: &ProduceArgs,
+    encoder: RecordEncoder,
 ) -> mpsc::Receiver<Result<BufferedRecord, InputError>> {
     let (sender, receiver) = mpsc::channel(limits::INPUT_RECORDS_AHEAD);
     let room = Arc::new(Semaphore::new(limits::INPUT_BYTES_AHEAD));
     let runtime = tokio::runtime::Handle::current();
+    let (from_line, given) = (args.from_line, args.given.clone());
     std::thread::spawn(move || {
-        for read in input {
-            let read = match read {
-                Ok(input) if input.line < from_line => continue,
+        for read in input.filter(|read| !read.as_ref().is_ok_and(|input| input.line < from_line)) {
+            let read = match read.and_then(|input| encoder.encode(&source_name, given.apply(input))) {
                 Ok(input) => {
                     let bytes = record_size(&input).min(limits::INPUT_BYTES_AHEAD) as u32;
                     let Ok(room) = runtime.block_on(Arc::clone(&room).acquire_many_owned(bytes)) else {
@@ -477,7 +533,8 @@ fn read_ahead(
                 }
                 Err(error) => Err(error),
             };
-            if sender.blocking_send(read).is_err() {
+            let has_failed = read.is_err();
+            if sender.blocking_send(read).is_err() || has_failed {
                 return;
             }
         }
@@ -487,7 +544,12 @@ fn read_ahead(
 
 fn record_size(input: &InputRecord) -> usize {
     let length = |bytes: &Option<bytes::Bytes>| bytes.as_ref().map_or(0, bytes::Bytes::len);
-    length(&input.record.key) + length(&input.record.value)
+    let headers = input
+        .record
+        .headers
+        .iter()
+        .map(|header| size_of_val(header) + header.key.len() + length(&header.value));
+    length(&input.record.key) + length(&input.record.value) + headers.sum::<usize>()
 }
 
 /// Acknowledged records per partition, and the first failure.
@@ -710,6 +772,6 @@ mod tests {
             assert_eq!(parted.as_deref(), Some(separator));
         }
         let lines = args("produce t --key-separator :").format();
-        assert_eq!(lines, Ok(LineFormat::Lines { key_separator: Some(":".into()) }));
+        assert_eq!(lines, Ok(InputFormat::Lines(LineFormat::Lines { key_separator: Some(":".into()) })));
     }
 }

@@ -6,7 +6,8 @@ use bytes::Bytes;
 use quire_client::moment;
 use quire_protocol::Timestamp;
 use quire_protocol::batch::{Header, Record};
-use serde::de::{Error, IgnoredAny, Visitor};
+use quire_protocol::limits;
+use serde::de::{Error, IgnoredAny, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
 /// Topic, partition and offset are required, so that other objects with a `payload` do not match. Unknown
@@ -26,7 +27,7 @@ struct KcatRecord {
     ts: Option<i64>,
     /// Alternating names and values.
     #[serde(default)]
-    headers: Vec<Option<ByteString>>,
+    headers: HeaderPairs,
     key: Option<ByteString>,
     /// The record's value. The field is required, although it may be null.
     #[serde(deserialize_with = "Option::deserialize")]
@@ -40,20 +41,43 @@ pub(super) fn parse_record(line: &[u8]) -> Result<Record, serde_json::Error> {
     if timestamp.is_some_and(|time| time > moment::TIMESTAMP_MAX) {
         return Err(Error::custom("\"ts\" is after the year 9999 in milliseconds"));
     }
-    let headers: Option<Vec<_>> = line.headers.chunks(2).map(parse_header).collect();
     Ok(Record {
         key: line.key.map(|key| key.0),
         value: line.payload.map(|payload| payload.0),
         timestamp,
-        headers: headers
-            .ok_or_else(|| serde_json::Error::custom("\"headers\" are not pairs of a name and a value"))?,
+        headers: line.headers.0,
     })
 }
 
-fn parse_header(pair: &[Option<ByteString>]) -> Option<Header> {
-    let [Some(name), value] = pair else { return None };
-    let key = str::from_utf8(&name.0).ok()?.to_owned();
-    Some(Header { key, value: value.as_ref().map(|value| value.0.clone()) })
+#[derive(Default)]
+struct HeaderPairs(Vec<Header>);
+
+impl<'de> Deserialize<'de> for HeaderPairs {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<HeaderPairs, D::Error> {
+        deserializer.deserialize_seq(HeaderPairs::default())
+    }
+}
+
+impl<'de> Visitor<'de> for HeaderPairs {
+    type Value = HeaderPairs;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a sequence")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(mut self, mut list: A) -> Result<HeaderPairs, A::Error> {
+        while let Some(name) = list.next_element::<Option<ByteString>>()? {
+            if self.0.len() == limits::RECORD_HEADERS_MAX {
+                return Err(Error::custom(super::too_many_headers()));
+            }
+            let key = name.and_then(|name| String::from_utf8(name.0.into()).ok());
+            let Some((key, value)) = key.zip(list.next_element::<Option<ByteString>>()?) else {
+                return Err(Error::custom("\"headers\" are not pairs of a name and a value"));
+            };
+            self.0.push(Header { key, value: value.map(|value| value.0) });
+        }
+        Ok(self)
+    }
 }
 
 struct ByteString(Bytes);

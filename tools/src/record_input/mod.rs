@@ -1,15 +1,17 @@
-//! Turns lines into records: plain lines, or one JSON object a line.
+//! Turns lines into records: plain lines, one JSON object a line, or CSV.
 
+mod csv;
 mod kcat;
+mod outline;
 
-use std::collections::BTreeMap;
 use std::io::{BufRead, Read};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use quire_client::moment;
-use quire_command::output::one_line;
+use quire_command::output::{one_line, thousands};
+use quire_command::schema::RecordPart;
 use quire_protocol::Timestamp;
 use quire_protocol::batch::{Header, Record};
 use quire_protocol::limits;
@@ -17,6 +19,8 @@ use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
 use crate::input_kind::Invocation;
+pub use csv::{CsvArgs, CsvInput};
+use outline::JsonOutline;
 
 /// How a line becomes a record.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -67,6 +71,9 @@ pub struct RecordInput {
     buffer: Vec<u8>,
     ended: bool,
     keep_cr: bool,
+    encoded_parts: Vec<RecordPart>,
+    /// The delimiter in the first line, if that looks like the header of CSV.
+    csv_delimiter: Option<u8>,
 }
 
 impl RecordInput {
@@ -83,6 +90,8 @@ impl RecordInput {
             buffer: Vec::new(),
             ended: false,
             keep_cr: false,
+            encoded_parts: Vec::new(),
+            csv_delimiter: None,
         }
     }
 
@@ -100,16 +109,34 @@ impl RecordInput {
         self
     }
 
+    /// Sets the parts that a schema will encode. Blank lines are then skipped, and a dump's decoded JSON replaces its bytes.
+    #[must_use]
+    pub fn with_encoded_parts(mut self, parts: Vec<RecordPart>) -> RecordInput {
+        self.encoded_parts = parts;
+        self
+    }
+
     fn read(&mut self) -> Result<Option<InputRecord>, LineError> {
         loop {
             if !self.next_line()? {
                 return Ok(None);
             }
+            let has_schema = !self.encoded_parts.is_empty();
+            if has_schema && self.line == 1 && self.buffer.starts_with(BYTE_ORDER_MARK) {
+                self.buffer.drain(..BYTE_ORDER_MARK.len());
+            }
             let record = match &self.format {
+                LineFormat::Lines { key_separator: None }
+                    if self.encoded_parts.contains(&RecordPart::Value) =>
+                {
+                    parse_json_line(&self.buffer)?
+                }
                 LineFormat::Lines { key_separator } => {
                     parse_plain_line(&self.buffer, key_separator.as_deref())?
                 }
-                LineFormat::Ndjson => parse_ndjson_line(strip_bom(&self.buffer, self.line))?,
+                LineFormat::Ndjson => {
+                    parse_ndjson_line(strip_bom(&self.buffer, self.line), &self.encoded_parts)?
+                }
             };
             if let Some(record) = record {
                 let note = self.input_warning(&record);
@@ -120,7 +147,13 @@ impl RecordInput {
 
     /// Returns a warning about a likely mistake in the first line, or the first suspicious timestamp.
     fn input_warning(&mut self, record: &Record) -> Option<String> {
+        if let Some(warning) = self.csv_warning() {
+            return Some(warning);
+        }
         match &self.format {
+LineFormat::Ndjson if self.line == 1 && self.encoded_parts.is_empty() && JsonOutline::of(&self.buffer).has_all(&["value_decoded"]) => {
+Some("the dump's stored bytes are written; to encode its \"value_decoded\" instead, give --value-schema".to_owned())
+}
             LineFormat::Lines { key_separator } if self.line == 1 => {
                 self.line_format_warning(if key_separator.is_some() { "key" } else { "value" })
             }
@@ -143,6 +176,20 @@ impl RecordInput {
                 ))
             }
         }
+    }
+
+    /// Recognizes CSV by the file's name, or by its first two lines.
+    fn csv_warning(&mut self) -> Option<String> {
+        let LineFormat::Lines { key_separator } = &self.format else { return None };
+        let is_csv = match self.line {
+            1 if csv::has_csv_name(&self.source_name) => true,
+            1 if key_separator.is_none() => {
+                self.csv_delimiter = csv::header_delimiter(&self.buffer);
+                false
+            }
+            _ => self.csv_delimiter.take().is_some_and(|delimiter| self.buffer.contains(&delimiter)),
+        };
+        is_csv.then(|| "this looks like CSV, and each line becomes a record, also a header\n  for a record of each row: --input csv".to_owned())
     }
 
     fn line_format_warning(&self, part: &str) -> Option<String> {
@@ -172,10 +219,12 @@ impl RecordInput {
         self.buffer.clear();
         self.line += 1;
         let most = limits::INPUT_LINE_BYTES_MAX as u64 + 1;
-        let length =
-            self.reader.by_ref().take(most).read_until(b'\n', &mut self.buffer).map_err(|error| {
-                LineError::new(format!("cannot be read: {error}"), "check that the file is whole")
-            })?;
+        let length = self
+            .reader
+            .by_ref()
+            .take(most)
+            .read_until(b'\n', &mut self.buffer)
+            .map_err(LineError::unreadable)?;
         if self.buffer.pop_if(|last| *last == b'\n').is_some() {
             self.buffer.pop_if(|last| *last == b'\r' && !self.keep_cr);
         } else if length as u64 == most {
@@ -197,19 +246,7 @@ impl Iterator for RecordInput {
         }
         let next = self.read();
         self.ended = !matches!(next, Ok(Some(_)));
-        next.map_err(|problem| InputError {
-            source_name: self.source_name.clone(),
-            line: self.line,
-            what: problem.what,
-            advice: match problem.remedy {
-                Remedy::Advice(advice) => advice.to_owned(),
-                Remedy::Through(aim, program) => format!("{aim}: {}", self.invocation.piped_from(program)),
-                Remedy::AsLines => {
-                    format!("to write each line as a value: {}", self.invocation.with_lines_format())
-                }
-            },
-        })
-        .transpose()
+        next.map_err(|problem| problem.locate(&self.source_name, self.line, &self.invocation)).transpose()
     }
 }
 
@@ -234,6 +271,41 @@ impl LineError {
     fn new(what: impl Into<String>, advice: &'static str) -> LineError {
         LineError { what: what.into(), remedy: Remedy::Advice(advice) }
     }
+
+    fn unreadable(error: std::io::Error) -> LineError {
+        LineError::new(format!("cannot be read: {error}"), "check that the file is whole")
+    }
+
+    fn locate(self, source_name: &str, line: u64, invocation: &Invocation) -> InputError {
+        let advice = match self.remedy {
+            Remedy::Advice(advice) => advice.to_owned(),
+            Remedy::Through(aim, program) => format!("{aim}: {}", invocation.piped_from(program)),
+            Remedy::AsLines => format!("to write each line as a value: {}", invocation.with_lines_format()),
+        };
+        InputError { source_name: source_name.to_owned(), line, what: self.what, advice }
+    }
+}
+
+/// Cuts text that an error quotes.
+fn shorten(text: &str) -> String {
+    const CHARS_MAX: usize = 400;
+    text.char_indices()
+        .nth(CHARS_MAX)
+        .map_or_else(|| text.to_owned(), |(end, _)| format!("{}…", &text[..end]))
+}
+
+/// Parses a line that a schema will encode. Returns `None` for a blank line.
+fn parse_json_line(line: &[u8]) -> Result<Option<Record>, LineError> {
+    let program = match line.trim_ascii() {
+        b"" => return Ok(None),
+        b"{" => "jq -c .",
+        b"[" => "jq -c '.[]'",
+        _ => return parse_plain_line(line, None),
+    };
+    Err(LineError {
+        what: "the JSON does not end on its line".to_owned(),
+        remedy: Remedy::Through("to put each value on one line", program),
+    })
 }
 
 /// Parses a plain line. Returns `None` for a blank line that lacks the key separator.
@@ -274,11 +346,11 @@ fn strip_bom(text: &[u8], line: u64) -> &[u8] {
 }
 
 /// Parses one line of JSON into a record; `None` for a blank line.
-fn parse_ndjson_line(line: &[u8]) -> Result<Option<Record>, LineError> {
+fn parse_ndjson_line(line: &[u8], encoded: &[RecordPart]) -> Result<Option<Record>, LineError> {
     if line.iter().all(u8::is_ascii_whitespace) {
         return Ok(None);
     }
-    parse_native_ndjson(line)
+    parse_native_ndjson(line, encoded)
         .or_else(|problem| {
             kcat::parse_record(line).map_err(|error| kcat_format_error(line, &error).unwrap_or(problem))
         })
@@ -286,15 +358,13 @@ fn parse_ndjson_line(line: &[u8]) -> Result<Option<Record>, LineError> {
 }
 
 fn kcat_format_error(line: &[u8], error: &serde_json::Error) -> Option<LineError> {
-    let object: BTreeMap<String, serde::de::IgnoredAny> =
-        serde_json::from_str(&String::from_utf8_lossy(line)).ok()?;
-    ["topic", "partition", "offset", "payload"].iter().all(|name| object.contains_key(*name)).then(|| {
+    JsonOutline::of(line).has_all(&["topic", "partition", "offset", "payload"]).then(|| {
         let what = format!("not a record as kcat -J writes it: {}", format_json_error(error));
         LineError::new(what, "dump the topic with kcat -C -e -J, without -s")
     })
 }
 
-fn parse_native_ndjson(line: &[u8]) -> Result<Record, LineError> {
+fn parse_native_ndjson(line: &[u8], encoded: &[RecordPart]) -> Result<Record, LineError> {
     let text = std::str::from_utf8(line).map_err(|error| {
         let column = error.valid_up_to() + 1;
         LineError::new(
@@ -304,13 +374,28 @@ fn parse_native_ndjson(line: &[u8]) -> Result<Record, LineError> {
     })?;
     let fields: NdjsonFields<'_> =
         serde_json::from_str(text).map_err(|error| diagnose_json_error(text, &error))?;
-    let timestamp = fields.timestamp.map(|raw| parse_timestamp(raw.get())).transpose()?;
-    if fields.value.is_none() && fields.value_base64.is_none() {
+    // A dump has -1 for a record without a timestamp.
+    let timestamp = fields
+        .timestamp
+        .filter(|raw| raw.get() != "-1" || fields.offset.is_none())
+        .map(|raw| parse_timestamp(raw.get()))
+        .transpose()?;
+    let [key, value] = [(RecordPart::Key, fields.key_decoded), (RecordPart::Value, fields.value_decoded)]
+        .map(|(part, json)| {
+            json.filter(|_| encoded.contains(&part)).map(|json| Bytes::from(json.get().to_owned()))
+        });
+    if value.is_none() && fields.value.is_none() && fields.value_base64.is_none() {
+        if fields.offset.is_some() && fields.value_decoded.is_none() {
+            return Err(LineError {
+                what: "no \"value\" in it: rpk dumps a tombstone like this, and some of its releases an empty value too".to_owned(),
+                remedy: Remedy::Through("to write such records as tombstones", "jq -c '{value: null} + .'"),
+            });
+        }
         return Err(LineError::new("no \"value\" in it", NDJSON_ADVICE));
     }
     Ok(Record {
-        key: decode_field("key", fields.key, fields.key_base64.as_deref())?,
-        value: decode_field("value", fields.value, fields.value_base64.as_deref())?,
+        key: key.or(decode_field("key", fields.key, fields.key_base64.as_deref())?),
+        value: value.or(decode_field("value", fields.value, fields.value_base64.as_deref())?),
         timestamp,
         headers: fields.headers.map(|raw| parse_headers(raw.get())).transpose()?.unwrap_or_default(),
     })
@@ -333,9 +418,10 @@ fn diagnose_json_error(text: &str, error: &serde_json::Error) -> LineError {
         let what = format!("the JSON object does not end on its line ({})", format_json_error(error));
         return LineError { what, remedy: Remedy::Through("to put each object on one line", "jq -c .") };
     }
-    match serde_json::from_str::<BTreeMap<String, serde::de::IgnoredAny>>(text) {
-        Ok(object) if !object.is_empty() && !object.keys().any(|name| resembles_value_field(name)) => {
-            let names: Vec<_> = object.keys().take(3).map(|name| format!("\"{}\"", one_line(name))).collect();
+    match JsonOutline::of(text.as_bytes()).names {
+        names if !names.is_empty() && !names.iter().any(|name| resembles_value_field(name)) => {
+            let names: Vec<_> =
+                names.iter().take(3).map(|name| format!("\"{}\"", one_line(&shorten(name)))).collect();
             let what = format!("this object is not a record: it has {} and no \"value\"", names.join(", "));
             LineError { what, remedy: Remedy::AsLines }
         }
@@ -367,8 +453,15 @@ struct NdjsonFields<'a> {
     _topic: serde::de::IgnoredAny,
     #[serde(rename = "partition", default)]
     _partition: serde::de::IgnoredAny,
-    #[serde(rename = "offset", default)]
-    _offset: serde::de::IgnoredAny,
+    offset: Option<serde::de::IgnoredAny>,
+    #[serde(borrow, default, deserialize_with = "deserialize_present")]
+    key_decoded: Option<&'a RawValue>,
+    #[serde(rename = "key_schema_id", alias = "key_error", default)]
+    _key_schema: serde::de::IgnoredAny,
+    #[serde(borrow, default, deserialize_with = "deserialize_present")]
+    value_decoded: Option<&'a RawValue>,
+    #[serde(rename = "value_schema_id", alias = "value_error", default)]
+    _value_schema: serde::de::IgnoredAny,
 }
 
 /// Distinguishes an explicit null from a missing field.
@@ -414,7 +507,8 @@ fn json_to_bytes(json: &str) -> Result<Option<Bytes>, LineError> {
 
 fn parse_timestamp(json: &str) -> Result<Timestamp, LineError> {
     let millis = |number: i64| Some(Timestamp(number));
-    let parsed = match serde_json::from_str(json) {
+    // Parsing the whole of a long array would take many times its memory.
+    let parsed = match serde_json::from_str(&shorten(json)) {
         Ok(serde_json::Value::Number(number)) => number.as_i64().and_then(millis),
         Ok(serde_json::Value::String(text)) => {
             text.parse().map_or_else(|_| moment::parse_time(&text), millis)
@@ -453,6 +547,12 @@ fn parse_headers(json: &str) -> Result<Vec<Header>, LineError> {
     const ADVICE: &str = r#"give headers as {"name": "value"} or [{"key": "name", "value": "value"}]"#;
     let wrong =
         |error: &serde_json::Error| LineError::new(format!("headers: {}", format_json_error(error)), ADVICE);
+    // A stored header takes many times the memory of its text, so a long list is counted first.
+    if json.len() > limits::RECORD_HEADERS_MAX
+        && JsonOutline::of(json.as_bytes()).members > limits::RECORD_HEADERS_MAX
+    {
+        return Err(LineError::new(too_many_headers(), "split the record"));
+    }
     if json.starts_with('{') {
         let map: NamedHeaders = serde_json::from_str(json).map_err(|error| wrong(&error))?;
         return Ok(map.0);
@@ -464,6 +564,10 @@ fn parse_headers(json: &str) -> Result<Vec<Header>, LineError> {
             Ok(Header { key: header.key, value })
         })
         .collect()
+}
+
+fn too_many_headers() -> String {
+    format!("a record has at most {} headers", thousands(limits::RECORD_HEADERS_MAX as u64))
 }
 
 /// A JSON object read as headers, in its order.
@@ -495,255 +599,8 @@ impl<'de> Deserialize<'de> for NamedHeaders {
 
 /// Formats a JSON error without its line number, since each line is parsed alone.
 fn format_json_error(error: &serde_json::Error) -> String {
-    error.to_string().replace(" at line 1 column ", " at column ")
+    shorten(&error.to_string()).replace(" at line 1 column ", " at column ")
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use proptest::prelude::*;
-
-    fn read(format: LineFormat, text: &[u8]) -> Vec<Result<InputRecord, InputError>> {
-        RecordInput::new("in".into(), format, Box::new(std::io::Cursor::new(text.to_vec()))).collect()
-    }
-
-    fn parse_one(line: &str) -> Result<Record, InputError> {
-        let mut records = read(LineFormat::Ndjson, line.as_bytes());
-        assert_eq!(records.len(), 1, "{line}");
-        records.remove(0).map(|input| input.record)
-    }
-
-    fn bytes(text: &str) -> Option<Bytes> {
-        Some(Bytes::copy_from_slice(text.as_bytes()))
-    }
-
-    #[test]
-    fn lines_are_values_with_or_without_a_last_line_end() {
-        let values: Vec<_> = read(LineFormat::Lines { key_separator: None }, b"one\r\n\ntwo")
-            .into_iter()
-            .map(|record| record.expect("a line is a record"))
-            .map(|record| (record.line, record.record.value))
-            .collect();
-        assert_eq!(values, [(1, bytes("one")), (2, bytes("")), (3, bytes("two"))]);
-    }
-
-    #[test]
-    fn first_separator_splits_key_and_value() {
-        let format = LineFormat::Lines { key_separator: Some("::".into()) };
-        let records = read(format, b"a::b::c\n::d\nno\nnever read\n");
-        let first = records[0].as_ref().expect("a record");
-        assert_eq!((&first.record.key, &first.record.value), (&bytes("a"), &bytes("b::c")));
-        let second = records[1].as_ref().expect("a record");
-        assert_eq!((&second.record.key, &second.record.value), (&bytes(""), &bytes("d")));
-        let error = records[2].as_ref().expect_err("no separator");
-        assert_eq!(error.to_string(), "in:3: no key separator \"::\" in it");
-        assert_eq!(records.len(), 3, "it stops at the first bad line");
-    }
-
-    #[test]
-    fn a_blank_line_is_no_record_where_there_are_keys() {
-        let format = LineFormat::Lines { key_separator: Some("\t".into()) };
-        let records = read(format, b"1001\tAnna\n\n1002\tBen\n\n");
-        let keys: Vec<_> = records.into_iter().map(|record| record.expect("valid").record.key).collect();
-        assert_eq!(keys, [bytes("1001"), bytes("1002")]);
-    }
-
-    #[test]
-    fn suspicious_first_line_causes_a_warning() {
-        let note = |key_separator: Option<&str>, text: &[u8]| {
-            let format = LineFormat::Lines { key_separator: key_separator.map(str::to_owned) };
-            let first = read(format, text).remove(0).expect("a record");
-            (first.record, first.note.unwrap_or_default())
-        };
-        let (record, message) = note(Some(":"), b"\xef\xbb\xbf1001:Anna\n");
-        assert_eq!(record.key, bytes("\u{feff}1001"), "the bytes stay");
-        assert!(message.starts_with("a byte-order mark is part of the first key\n"), "{message}");
-        assert!(note(None, b"{\n  \"a\": 1\n}\n").1.contains("jq -c ."));
-        assert!(note(None, b"one\rtwo\r").1.contains(r"tr '\r' '\n'"));
-        for usual in [&b"one\r\ntwo\r\n"[..], b"{}\n", b"gr\xf6\xdfer\n", b""] {
-            let records = read(LineFormat::Lines { key_separator: None }, usual);
-            assert!(records.iter().flatten().all(|r| r.note.is_none()));
-        }
-    }
-
-    #[test]
-    fn seconds_warn_once_and_microseconds_are_rejected() {
-        let lines = b"{\"timestamp\":1357035420,\"value\":1}\n{\"timestamp\":1357035421,\"value\":2}\n";
-        let records = read(LineFormat::Ndjson, lines);
-        let notes: Vec<_> = records.iter().flatten().map(|record| record.note.as_deref()).collect();
-        let message = notes[0].expect("a note");
-        assert!(
-            message.contains("1970-01-16T16:57:15.42Z") && message.contains("2013-01-01T10:17:00Z"),
-            "{message}"
-        );
-        assert_eq!(notes[1..], [None]);
-        let error = parse_one(r#"{"timestamp":1357035420000000,"value":1}"#).expect_err("the year 44972");
-        assert!(error.to_string().contains("after the year 9999"), "{error}");
-        assert!(error.advice.contains("/ 1e3"), "{}", error.advice);
-        let nanoseconds =
-            parse_one(r#"{"timestamp":1357035420000000000,"value":1}"#).expect_err("later still");
-        assert!(nanoseconds.advice.contains("/ 1e6"), "{}", nanoseconds.advice);
-    }
-
-    #[test]
-    fn other_json_layouts_suggest_a_converter() {
-        for (text, what, advice) in [
-            ("[{\"value\":1}]", "this is a JSON array", "jq -c '.[]'"),
-            ("[\n{\"value\":1}\n]", "this is a JSON array", "jq -c '.[]'"),
-            ("{\n  \"value\": 1\n}", "the JSON object does not end on its line", "jq -c ."),
-            ("{\"value\":1}\r{\"value\":2}\r", "carriage returns", r"tr '\r' '\n'"),
-            ("one", "this line is not a JSON object", "a line is {"),
-            (r#"{"id":17,"name":"Anna"}"#, r#"it has "id", "name" and no "value""#, "--input lines"),
-        ] {
-            let error = read(LineFormat::Ndjson, text.as_bytes()).remove(0).expect_err("no record");
-            assert!(error.to_string().contains(what), "{error}");
-            assert!(error.advice.contains(advice), "{}", error.advice);
-        }
-        let marked = read(LineFormat::Ndjson, b"\xef\xbb\xbf{\"value\":1}");
-        assert_eq!(marked[0].as_ref().expect("a mark before JSON says nothing").record.value, bytes("1"));
-    }
-
-    #[test]
-    fn a_json_value_keeps_its_own_text() {
-        let record = parse_one(r#"{"timestamp":1357035420000,"key":"N1","value":{"b": 1.50,"a":[ ]}}"#)
-            .expect("valid");
-        assert_eq!(record.key, bytes("N1"));
-        assert_eq!(record.value, bytes(r#"{"b": 1.50,"a":[ ]}"#));
-        assert_eq!(record.timestamp, Some(Timestamp(1_357_035_420_000)));
-        assert_eq!(parse_one(r#"{"value":"a\nb é"}"#).expect("valid").value, bytes("a\nb é"));
-        assert_eq!(parse_one(r#"{"value":12.0e3}"#).expect("valid").value, bytes("12.0e3"));
-        assert_eq!(parse_one(r#"{"key":7,"value":null}"#).map(|r| (r.key, r.value)), Ok((bytes("7"), None)));
-        let binary = parse_one(r#"{"value_base64":"//4="}"#).expect("valid");
-        assert_eq!(binary.value, Some(vec![0xff, 0xfe].into()));
-    }
-
-    #[test]
-    fn kcat_dumps_keep_binary_values_tombstones_and_repeated_headers() {
-        let line = |rest: &[u8]| [br#"{"topic":"t","partition":0,"offset":1,"#, rest, b"}"].concat();
-        let kcat = |rest: &[u8]| read(LineFormat::Ndjson, &line(rest)).remove(0).map(|input| input.record);
-        let record =
-            kcat(b"\"ts\":5,\"headers\":[\"a\",\"1\",\"a\",null],\"key\":null,\"payload\":\"\xff\\u0000\"");
-        let headers = [bytes("1"), None].map(|value| Header { key: "a".into(), value }).to_vec();
-        let value = Some(vec![0xff, 0].into());
-        assert_eq!(record, Ok(Record { key: None, value, timestamp: Some(Timestamp(5)), headers }));
-        let tombstone = kcat(br#""tstype":"unknown","ts":0,"key":"k","payload":null"#);
-        assert_eq!(tombstone, Ok(Record { key: bytes("k"), ..Record::default() }));
-        for (rest, what) in [
-            (r#""headers":["a"],"payload":"v""#, "are not pairs"),
-            (r#""payload":{"a":1},"value_schema_id":3"#, "as kcat -J writes it"),
-            (r#""ts":1357035420000000,"payload":"v""#, "after the year 9999"),
-            (r#""key":"k""#, "no \"value\""),
-        ] {
-            let error = kcat(rest.as_bytes()).expect_err("no record");
-            assert!(error.what.contains(what), "{error}");
-        }
-        let foreign = parse_one(r#"{"payload":"of my own"}"#).expect_err("no dump");
-        assert!(foreign.advice.contains("--input lines"));
-    }
-
-    #[test]
-    fn times_are_milliseconds_or_rfc_3339() {
-        let at =
-            |json: &str| parse_one(&format!(r#"{{"value":"x","timestamp":{json}}}"#)).map(|r| r.timestamp);
-        assert_eq!(at("5"), Ok(Some(Timestamp(5))));
-        assert_eq!(at("null"), Ok(None));
-        assert_eq!(at("\"1970-01-01T00:00:01+00:00\""), Ok(Some(Timestamp(1000))));
-        assert_eq!(at("\"1357035420000\""), Ok(Some(Timestamp(1_357_035_420_000))));
-        for wrong in ["-1", "1.5", "\"noon\"", "true", "\"1969-01-01\""] {
-            let error = at(wrong).expect_err("no time");
-            assert!(error.to_string().contains("\"timestamp\" is"), "{error}");
-        }
-    }
-
-    #[test]
-    fn headers_are_an_object_or_a_list() {
-        let expected =
-            vec![Header { key: "b".into(), value: bytes("1") }, Header { key: "a".into(), value: None }];
-        let object = parse_one(r#"{"value":1,"headers":{"b":1,"a":null}}"#).expect("valid");
-        assert_eq!(object.headers, expected);
-        let list =
-            parse_one(r#"{"value":1,"headers":[{"key":"b","value":"1"},{"key":"a"}]}"#).expect("valid");
-        assert_eq!(list.headers, expected);
-        assert!(parse_one(r#"{"value":1,"headers":"b=1"}"#).is_err());
-    }
-
-    #[test]
-    fn a_bad_line_says_where_and_what_to_do() {
-        let records = read(LineFormat::Ndjson, b"{\"value\":1}\n\n{\"valeu\":1}\n");
-        let error = records[1].as_ref().expect_err("mistyped");
-        assert!(error.to_string().starts_with("in:3: unknown field `valeu`, expected one of"), "{error}");
-        assert!(error.advice.contains("tombstone"));
-        let cut = parse_one(r#"{"value": "#).expect_err("cut short");
-        assert!(cut.to_string().contains("at column"), "{cut}");
-        assert!(parse_one("{}").expect_err("no value").to_string().contains("no \"value\""));
-        let both = parse_one(r#"{"value":1,"value_base64":""}"#).expect_err("two values");
-        assert!(both.to_string().contains("both"), "{both}");
-        let binary = read(LineFormat::Ndjson, b"{\"value\":\"\xff\"}");
-        assert!(binary[0].as_ref().expect_err("no text").to_string().contains("not UTF-8 at column 11"));
-    }
-
-    #[test]
-    fn overlong_line_is_rejected() {
-        let endless = std::io::BufReader::new(std::io::repeat(b'x'));
-        let format = LineFormat::Lines { key_separator: None };
-        let mut input = RecordInput::new("in".into(), format, Box::new(endless));
-        let error = input.next().expect("an answer").expect_err("too long");
-        assert_eq!(error.to_string(), "in:1: longer than 32 MiB");
-        assert!(input.next().is_none());
-    }
-
-    #[test]
-    fn values_that_were_written_as_json_are_read_back_as_they_were() {
-        for value in ["null", "\"text\"", "text", "{\"a\": 1}", "1.50", "true", "[null]", " null "] {
-            let shown = crate::record_format::RecordView {
-                topic: "t",
-                partition: 0,
-                offset: 0,
-                timestamp: 0,
-                key: None,
-                value: Some(value.as_bytes()),
-                headers: &[],
-            };
-            let mut line = Vec::new();
-            crate::record_format::write_json(&shown, true, &mut line).expect("in-memory write");
-            let record = parse_one(std::str::from_utf8(&line).expect("text")).expect("valid");
-            assert_eq!(record.value, bytes(value));
-        }
-    }
-
-    proptest! {
-        #[test]
-        fn any_text_survives_as_a_json_string(key in ".{0,20}", value in ".{0,60}") {
-            let line = serde_json::json!({ "key": key, "value": value }).to_string();
-            let record = parse_one(&line).expect("valid");
-            prop_assert_eq!((record.key, record.value), (bytes(&key), bytes(&value)));
-        }
-
-        #[test]
-        fn consume_output_round_trips(
-            key in proptest::option::of(any::<Vec<u8>>()),
-            value in proptest::option::of(any::<Vec<u8>>()),
-            name in "[a-z]{0,5}",
-            parse in any::<bool>(),
-        ) {
-            let headers = vec![Header { key: name, value: value.clone().map(Bytes::from) }];
-            let shown = crate::record_format::RecordView {
-                topic: "t", partition: 3, offset: 9, timestamp: 77,
-                key: key.as_deref(), value: value.as_deref(), headers: &headers,
-            };
-            let mut line = Vec::new();
-            crate::record_format::write_json(&shown, parse, &mut line).expect("in-memory write");
-            let record = parse_one(std::str::from_utf8(&line).expect("text")).expect("valid");
-            prop_assert_eq!(record.key, key.map(Bytes::from));
-            prop_assert_eq!(record.value, value.map(Bytes::from));
-            prop_assert_eq!(record.timestamp, Some(Timestamp(77)));
-            prop_assert_eq!(record.headers, headers);
-        }
-
-        #[test]
-        fn no_bytes_panic(bytes in proptest::collection::vec(any::<u8>(), 0..80)) {
-            let _ = read(LineFormat::Ndjson, &bytes);
-            let _ = read(LineFormat::Lines { key_separator: Some(":".into()) }, &bytes);
-        }
-    }
-}
+mod tests;

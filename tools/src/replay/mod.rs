@@ -11,6 +11,7 @@ mod origin_summary;
 pub mod status;
 
 use std::io::{self, IsTerminal, Write};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use clap::Args;
@@ -22,17 +23,21 @@ use quire_client::{
 use quire_command::choice::ClusterChoice;
 use quire_command::connect;
 use quire_command::failure::{Exit, Failure};
-use quire_command::flags::{HeaderArg, PartitionRange};
+use quire_command::flags::PartitionRange;
 use quire_command::output::{self, counted};
+use quire_command::record::filter::FilterArgs;
 use quire_command::replay::copy::{self, Copy};
 use quire_command::replay::dry_run::DryRun;
 use quire_command::replay::speed::{parse_speed, speed_factor};
 use quire_command::replay::to_origin::OriginSender;
+use quire_command::schema::SchemaArgs;
 use quire_command::signals::StopSignals;
 use quire_command::time::{self, parse_duration};
 use serde::Serialize;
 
-use crate::consume::{self, HeldPartitions, OutputFormat, RECORDS_PER_STOP_CHECK, RecordWriter};
+use crate::consume::{
+    self, HeldPartitions, OutputFormat, RECORDS_PER_STOP_CHECK, RecordSelection, RecordWriter,
+};
 use crate::record_format::Template;
 use quire_command::position::PositionArg;
 
@@ -95,12 +100,8 @@ pub struct ReplayArgs {
     /// Wait no longer than this for the next record: 5s, 500ms, 2m
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     max_gap: Option<Duration>,
-    /// Only records with this key; of several, any (in 'quire produce', -k is --key-separator)
-    #[arg(short, long, value_name = "KEY")]
-    key: Vec<String>,
-    /// Only records with this header; of several, all
-    #[arg(short = 'H', long, value_name = "NAME=VALUE")]
-    header: Vec<HeaderArg>,
+    #[command(flatten)]
+    filter: FilterArgs,
     /// Only dead letters whose error contains this text
     #[arg(long, value_name = "TEXT")]
     error: Option<String>,
@@ -131,6 +132,8 @@ pub struct ReplayArgs {
     /// With --json: write values that are objects, lists, numbers or booleans as JSON, not as strings
     #[arg(long, requires = "json")]
     parse_json: bool,
+    #[command(flatten)]
+    schema: SchemaArgs,
 }
 
 impl ReplayArgs {
@@ -144,12 +147,19 @@ impl ReplayArgs {
         }
     }
 
-    /// Returns whether a key, header or error filter is set.
+    /// Returns whether a filter is set.
     fn is_filtered(&self) -> bool {
-        !self.key.is_empty() || !self.header.is_empty() || self.error.is_some()
+        !self.filter.is_empty() || self.error.is_some()
     }
 
-    async fn builder(&self, client: &Client) -> ReplayBuilder {
+    /// Leaves the headers to the replay, which counts only the last of a dead letter's.
+    async fn selection(&self, choice: &ClusterChoice) -> Result<Arc<RecordSelection>, Failure> {
+        let mut filter = self.filter.clone();
+        filter.header.clear();
+        Ok(Arc::new(RecordSelection::new(self.schema.decoder(choice).await?, filter)))
+    }
+
+    async fn builder(&self, client: &Client, selection: &Arc<RecordSelection>) -> ReplayBuilder {
         let from = consume::resolve_start(client, &self.topic, &self.partition, self.from.0).await;
         let mut replay = client.replay().topic(&self.topic).from(from).speed(self.speed());
         replay = replay.isolation_level(consume::isolation_level(self.uncommitted));
@@ -168,8 +178,14 @@ impl ReplayArgs {
         if let Some(error) = &self.error {
             replay = replay.header_containing(DeadLetter::ERROR_HEADER, error);
         }
-        replay = self.key.iter().fold(replay, |replay, key| replay.key(key.clone()));
-        self.header.iter().fold(replay, |replay, header| {
+        if selection.has_filter() {
+            let selection = Arc::clone(selection);
+            replay = replay.filter(move |record| {
+                let selection = Arc::clone(&selection);
+                async move { selection.select(&record).await.is_some() }
+            });
+        }
+        self.filter.header.iter().fold(replay, |replay, header| {
             replay.header(header.name.clone(), header.value.clone().into_bytes())
         })
     }
@@ -201,6 +217,7 @@ struct CopyJson<'a> {
 /// with `--into` is not acknowledged.
 pub async fn run(choice: &ClusterChoice, args: &ReplayArgs) -> Result<Exit, Failure> {
     quire_command::position::reject_reversed(args.from, args.until)?;
+    let selection = args.selection(choice).await?;
     connect::with_client(choice, async |client| match &args.into_profile {
         Some(other) => {
             let other = ClusterChoice {
@@ -209,16 +226,22 @@ pub async fn run(choice: &ClusterChoice, args: &ReplayArgs) -> Result<Exit, Fail
                 transport: choice.transport,
             };
             let other = connect::open(&other, &other.load()?).await?;
-            let outcome = replay(client, &other, args).await;
+            let outcome = replay(client, &other, args, &selection).await;
             other.close().await;
             outcome
         }
-        None => replay(client, client, args).await,
+        None => replay(client, client, args, &selection).await,
     })
     .await
+    .map(|exit| selection.exit_code(exit))
 }
 
-async fn replay(client: &Client, other: &Client, args: &ReplayArgs) -> Result<Exit, Failure> {
+async fn replay(
+    client: &Client,
+    other: &Client,
+    args: &ReplayArgs,
+    selection: &Arc<RecordSelection>,
+) -> Result<Exit, Failure> {
     let explain = |error| consume::consume_failure("replay", &args.topic, error);
     let producing = match &args.into {
         Some(into) => Some(Sink::Copy(Copy::start(other, into).await?)),
@@ -226,7 +249,7 @@ async fn replay(client: &Client, other: &Client, args: &ReplayArgs) -> Result<Ex
             args.to_origin.then(|| Sink::Origin(OriginSender::new(client, args.dry_run, args.overwrite_keys)))
         }
     };
-    let builder = args.builder(client).await;
+    let builder = args.builder(client, selection).await;
     // The end of a replay is fixed now, and the transaction may have ended when the replay gets there.
     let (until, isolation) = (args.until.map(|until| until.0), consume::isolation_level(args.uncommitted));
     let held = HeldPartitions::find(client, &args.topic, &args.partition, until, isolation).await;
@@ -255,7 +278,7 @@ async fn replay(client: &Client, other: &Client, args: &ReplayArgs) -> Result<Ex
         is_counted: args.count.is_some() && !args.is_filtered(),
         has_max_gap: args.max_gap.is_some(),
     };
-    let mut run = ReplayRun::start(args, &replay, bounds, producing, held)?;
+    let mut run = ReplayRun::start(args, selection, &replay, bounds, producing, held)?;
     let ending = run.play(&mut replay).await;
     let skipped = run.skipped;
     run.end(ending).await.map(|exit| skipped.exit_code(exit))
@@ -269,6 +292,7 @@ enum Sink {
 
 struct ReplayRun<'a> {
     args: &'a ReplayArgs,
+    selection: &'a RecordSelection,
     sink: Sink,
     control: ReplayControl,
     keyboard: Option<Keyboard>,
@@ -293,6 +317,7 @@ enum Event {
 impl<'a> ReplayRun<'a> {
     fn start(
         args: &'a ReplayArgs,
+        selection: &'a RecordSelection,
         replay: &Replay,
         bounds: ReplayBounds,
         producing: Option<Sink>,
@@ -315,6 +340,7 @@ impl<'a> ReplayRun<'a> {
         let started = Instant::now();
         Ok(ReplayRun {
             args,
+            selection,
             sink,
             control,
             keyboard,
@@ -426,7 +452,12 @@ impl<'a> ReplayRun<'a> {
         match &mut self.sink {
             Sink::Output(writer) => {
                 self.status.clear_for_output();
-                writer.write(&record)?;
+                // A filter has reported this record's failures already.
+                let decoded = match self.selection.has_filter() {
+                    true => self.selection.decoder.decode(&record).await,
+                    false => self.selection.decode(&record).await,
+                };
+                writer.write(&record, &decoded)?;
             }
             Sink::Copy(copy) => tokio::select! {
                 biased;

@@ -24,7 +24,7 @@ Events
 Operations
   broker       run a broker; found or join a cluster
   cluster      status, token, profile, defaults, drain, remove, rebalance, elect, recover
-  profile      list, use, show, remove
+  profile      list, use, show, registry, remove
   ping         check that every broker responds
   health       check that the broker on this machine is ready
   user         who may log in

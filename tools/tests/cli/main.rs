@@ -35,6 +35,7 @@ mod recover;
 mod replay;
 mod replay_terminal;
 mod replay_to_origin;
+mod schemas;
 mod signals;
 mod support;
 mod terminal;

@@ -44,6 +44,7 @@ impl Home {
         let mut command = assert_cmd::Command::new(env!("CARGO_BIN_EXE_quire"));
         command.args(args).envs(self.environment()).timeout(TIMEOUT);
         command.env_remove("QUIRE_PROFILE").env_remove("RUST_LOG").env_remove("NOTIFY_SOCKET");
+        command.env_remove("QUIRE_SCHEMA_REGISTRY");
         command
     }
 

@@ -1,0 +1,264 @@
+//! Reads schemas and their references through the HTTP interface of Confluent's Schema Registry.
+
+use std::collections::HashSet;
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use http_body_util::Full;
+use hyper::{Method, header};
+use quire_broker::http_client::{ClientConfig, Url};
+use quire_schema::{Format, Reference, Schema, SchemaId, limits};
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+
+use super::RegistrySettings;
+use crate::failure::{Failure, describe_io};
+use crate::output;
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// A schema's text is escaped in the response.
+const RESPONSE_BYTES_MAX: usize = 2 * limits::SCHEMA_BYTES_MAX;
+
+#[derive(Debug)]
+pub(super) struct Registry {
+    settings: RegistrySettings,
+    urls: Vec<Url>,
+    /// The index of the address that responded last.
+    preferred: AtomicUsize,
+    tls: Option<Arc<ClientConfig>>,
+}
+
+/// A schema's name in a registry.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum SchemaLookup {
+    Id(SchemaId),
+    /// Without a version, the latest.
+    Subject {
+        name: String,
+        version: Option<u32>,
+    },
+}
+
+pub(super) struct RegisteredSchema {
+    pub schema: Schema,
+    pub id: SchemaId,
+    pub guid: Option<SchemaId>,
+    /// Whether serializers must run rules, such as the encryption of fields.
+    pub has_rules: bool,
+    /// The length of its text, with references.
+    pub text_bytes: usize,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(super) enum RegistryError {
+    /// Requests for other schemas would fail too.
+    #[error("{0}")]
+    Outage(String),
+    /// The registry may have this schema, but did not return it.
+    #[error("{0}")]
+    Refused(String),
+    /// The schema does not exist, or is invalid.
+    #[error("{0}")]
+    NoSchema(String),
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct SchemaResponse {
+    schema: String,
+    schema_type: Option<String>,
+    id: Option<i64>,
+    guid: Option<String>,
+    references: Option<Vec<ReferenceResponse>>,
+    rule_set: Option<RuleSetResponse>,
+}
+
+#[derive(Clone, PartialEq, Eq, Hash, Deserialize)]
+struct ReferenceResponse {
+    name: String,
+    subject: String,
+    /// -1 is the latest.
+    version: i64,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct RuleSetResponse {
+    domain_rules: Option<Vec<IgnoredAny>>,
+    encoding_rules: Option<Vec<IgnoredAny>>,
+}
+
+impl Registry {
+    /// Checks the settings without connecting.
+    pub(super) fn new(settings: RegistrySettings) -> Result<Registry, Failure> {
+        let urls = settings.urls().map_err(Failure::usage)?;
+        let tls = settings.tls(&urls).map_err(Failure::usage)?;
+        let has_login = settings.authorization().map_err(Failure::usage)?.is_some();
+        if has_login && urls.iter().any(|url| !url.is_secure && !url.is_loopback()) {
+            output::note(
+                "warning: the login to the schema registry is sent without encryption; use https://",
+            );
+        }
+        Ok(Registry { settings, urls, preferred: AtomicUsize::new(0), tls })
+    }
+
+    pub(super) async fn fetch(&self, lookup: &SchemaLookup) -> Result<RegisteredSchema, RegistryError> {
+        let invalid = |why: String| RegistryError::NoSchema(format!("{lookup} cannot be used: {why}"));
+        let root = self.request(lookup).await?;
+        let (mut pending, mut text_bytes) = (root.references.unwrap_or_default(), root.schema.len());
+        let (mut seen, mut references) = (HashSet::new(), Vec::new());
+        // Breadth first, so that a direct reference precedes another version of the same name.
+        while !pending.is_empty() {
+            for reference in std::mem::take(&mut pending) {
+                if !seen.insert(reference.clone()) {
+                    continue;
+                }
+                if seen.len() > limits::REFERENCES_MAX || text_bytes > limits::SCHEMA_BYTES_MAX {
+                    let (count, size) = (limits::REFERENCES_MAX, limits::SCHEMA_BYTES_MAX >> 20);
+                    return Err(invalid(format!(
+                        "it has more than {count} references, or more than {size} MiB with them"
+                    )));
+                }
+                let version = u32::try_from(reference.version).ok();
+                let response =
+                    self.request(&SchemaLookup::Subject { name: reference.subject, version }).await?;
+                let further = response.references.unwrap_or_default();
+                text_bytes += response.schema.len()
+                    + further.iter().map(|it| 1 + it.name.len() + it.subject.len()).sum::<usize>();
+                pending.extend(further);
+                references.push(Reference { name: reference.name, text: response.schema });
+            }
+        }
+        let schema = Format::from_registry(root.schema_type.as_deref())
+            .and_then(|format| Schema::parse(format, &root.schema, &references))
+            .map_err(|error| invalid(error.to_string()))?;
+        let id = match (lookup, root.id.and_then(|id| u32::try_from(id).ok())) {
+            (SchemaLookup::Id(id), _) => *id,
+            (_, Some(id)) => SchemaId::Id(id),
+            (_, None) => return Err(invalid("the registry's response has no id".into())),
+        };
+        let mut rules =
+            root.rule_set.into_iter().flat_map(|set| [set.domain_rules, set.encoding_rules]).flatten();
+        let has_rules = rules.any(|rules| !rules.is_empty());
+        Ok(RegisteredSchema {
+            schema,
+            id,
+            guid: root.guid.and_then(|guid| guid.parse().ok()),
+            has_rules,
+            text_bytes,
+        })
+    }
+
+    /// Tries each address once.
+    async fn request(&self, lookup: &SchemaLookup) -> Result<SchemaResponse, RegistryError> {
+        let mut outages = Vec::new();
+        let first = self.preferred.load(Ordering::Relaxed);
+        for index in (first..self.urls.len()).chain(0..first) {
+            match self.request_at(self.urls[index].clone(), lookup).await {
+                Err(RegistryError::Outage(why)) => outages.push(why),
+                response => {
+                    self.preferred.store(index, Ordering::Relaxed);
+                    return response;
+                }
+            }
+        }
+        Err(RegistryError::Outage(outages.join("; ")))
+    }
+
+    async fn request_at(&self, mut url: Url, lookup: &SchemaLookup) -> Result<SchemaResponse, RegistryError> {
+        url.append_path(&lookup.path());
+        let registry = format!("the schema registry at {}", url.authority);
+        let outage = |what: &str| RegistryError::Outage(format!("{registry} {what}"));
+        let mut request = url
+            .build_request(Method::GET)
+            .header(header::ACCEPT, "application/vnd.schemaregistry.v1+json, application/json");
+        if let Some(login) = self.settings.authorization().map_err(RegistryError::Outage)? {
+            request = request.header(header::AUTHORIZATION, login);
+        }
+        let request = request
+            .body(Full::default())
+            .map_err(|_| outage("has an invalid character in its path or token"))?;
+        let sent =
+            url.send(self.tls.clone().filter(|_| url.is_secure), request, RESPONSE_BYTES_MAX, Duration::MAX);
+        let response = tokio::time::timeout(REQUEST_TIMEOUT, sent)
+            .await
+            .map_err(|_| outage(&format!("did not respond within {} s", REQUEST_TIMEOUT.as_secs())))?
+            .map_err(|error| outage(&describe_connection_error(&error)))?;
+        match response.status {
+            200 => serde_json::from_slice(&response.body).map_err(|_| {
+                let size = RESPONSE_BYTES_MAX >> 20;
+                RegistryError::Refused(format!(
+                    "{registry} did not respond with a whole schema of at most {size} MiB: check its address"
+                ))
+            }),
+            404 => Err(RegistryError::NoSchema(format!("{registry} has no {lookup}"))),
+            401 => Err(outage("needs a valid login (HTTP status 401): see 'quire profile registry --help'")),
+            403 => Err(RegistryError::Refused(format!(
+                "{registry} does not permit reading {lookup} (HTTP status 403)"
+            ))),
+            status @ 300..=399 => {
+                Err(outage(&format!("redirects with HTTP status {status}: use the final address")))
+            }
+            status @ (408 | 429 | 502..=504) => {
+                Err(outage(&format!("is unavailable (HTTP status {status})")))
+            }
+            status => Err(RegistryError::Refused(format!(
+                "{registry} responds with HTTP status {status} for {lookup}"
+            ))),
+        }
+    }
+}
+
+fn describe_connection_error(error: &std::io::Error) -> String {
+    let why = describe_io(error);
+    let advice = match () {
+        () if why.contains("UnknownIssuer") => {
+            "; set QUIRE_SCHEMA_REGISTRY_AUTHORITY to its authority's PEM file"
+        }
+        () if why.contains("CertificateRequired") => {
+            "; set QUIRE_SCHEMA_REGISTRY_CERTIFICATE and QUIRE_SCHEMA_REGISTRY_KEY"
+        }
+        () if why.contains("corrupt message") => "; if it has no TLS, use http://",
+        () if error.kind() == std::io::ErrorKind::Unsupported => "; if it has TLS, use https://",
+        () => "",
+    };
+    format!("cannot be reached: {why}{advice}")
+}
+
+impl SchemaLookup {
+    fn path(&self) -> String {
+        match self {
+            SchemaLookup::Id(id @ SchemaId::Id(_)) => format!("schemas/ids/{id}"),
+            SchemaLookup::Id(guid) => format!("schemas/guids/{guid}"),
+            SchemaLookup::Subject { name, version: None } => {
+                format!("subjects/{}/versions/latest", percent_encode(name))
+            }
+            // Old records may refer to a version that was soft-deleted since.
+            SchemaLookup::Subject { name, version: Some(version) } => {
+                format!("subjects/{}/versions/{version}?deleted=true", percent_encode(name))
+            }
+        }
+    }
+}
+
+impl fmt::Display for SchemaLookup {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            SchemaLookup::Id(id) => write!(f, "schema {id}"),
+            SchemaLookup::Subject { name, version: None } => write!(f, "subject {name:?}"),
+            SchemaLookup::Subject { name, version: Some(version) } => {
+                write!(f, "version {version} of subject {name:?}")
+            }
+        }
+    }
+}
+
+fn percent_encode(segment: &str) -> String {
+    let encode = |byte: u8| match byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
+        true => char::from(byte).to_string(),
+        false => format!("%{byte:02X}"),
+    };
+    segment.bytes().map(encode).collect()
+}

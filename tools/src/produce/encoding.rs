@@ -1,0 +1,72 @@
+//! Encodes the keys and values of the input with their schemas.
+
+use quire_command::choice::ClusterChoice;
+use quire_command::failure::Failure;
+use quire_command::output::one_line;
+use quire_command::schema::{Encoder, RecordPart};
+use quire_protocol::batch::Header;
+
+use super::{Input, ProduceArgs};
+use crate::record_input::{InputError, InputRecord};
+
+pub(super) struct RecordEncoder {
+    encoders: Vec<(RecordPart, Encoder)>,
+    is_csv: bool,
+}
+
+impl RecordEncoder {
+    pub(super) async fn load(choice: &ClusterChoice, args: &ProduceArgs) -> Result<RecordEncoder, Failure> {
+        if args.schema.names_only_registry() {
+            return Err(Failure::usage("--schema-registry alone encodes nothing").hint(format!(
+                "for the latest version of the subject {}-value, add: --value-schema registry",
+                args.topic
+            )));
+        }
+        let mut encoders = Vec::new();
+        for part in [RecordPart::Key, RecordPart::Value] {
+            let encoder = args.schema.encoder(choice, &args.topic, part, args.schema_id_in_header).await?;
+            encoders.extend(encoder.map(|encoder| (part, encoder)));
+        }
+        if args.schema_id_in_header && encoders.iter().all(|(_, encoder)| encoder.header().is_none()) {
+            return Err(Failure::usage("--schema-id-in-header needs a registered schema")
+                .hint("give --value-schema registry"));
+        }
+        Ok(RecordEncoder { encoders, is_csv: args.input == Input::Csv })
+    }
+
+    /// Returns the parts that have a schema.
+    pub(super) fn parts(&self) -> Vec<RecordPart> {
+        self.encoders.iter().map(|(part, _)| *part).collect()
+    }
+
+    /// A null key and a tombstone stay null.
+    pub(super) fn encode(
+        &self,
+        source_name: &str,
+        mut input: InputRecord,
+    ) -> Result<InputRecord, InputError> {
+        let record = &mut input.record;
+        for (part, encoder) in &self.encoders {
+            let refused = |why: &str, advice: &str| InputError {
+                source_name: source_name.to_owned(),
+                line: input.line,
+                what: format!("the {} does not fit its schema: {}", part.name(), one_line(why)),
+                advice: format!("{advice} --{}-schema", part.name()),
+            };
+            let is_key = *part == RecordPart::Key;
+            let Some(bytes) = (if is_key { &mut record.key } else { &mut record.value }) else { continue };
+            let text = str::from_utf8(bytes).ok().filter(|text| !text.starts_with('\0'));
+            let text = text
+                .ok_or_else(|| refused("it is not text in UTF-8", "if it is encoded already, leave out"))?;
+            let encoded =
+                if self.is_csv && !is_key { encoder.encode_row(text) } else { encoder.encode(text) };
+            *bytes = encoded.map_err(|error| refused(&error.to_string(), "correct the record, or check"))?;
+            // Readers would prefer the id in a header that a dump has kept.
+            record.headers.retain(|header| header.key != part.schema_header());
+            record.headers.extend(
+                encoder.header().map(|id| Header { key: part.schema_header().to_owned(), value: Some(id) }),
+            );
+        }
+        Ok(input)
+    }
+}

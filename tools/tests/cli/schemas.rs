@@ -1,0 +1,161 @@
+//! Records with schemas, against a server with the documented interface of Confluent's registry.
+
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpListener;
+use std::sync::mpsc;
+
+use serde_json::{Value, json};
+
+use crate::support::{Dev, Home, path, text, words};
+
+const ORDER: &str = r#"{"type":"record","name":"Order","fields":[{"name":"id","type":"long"},{"name":"user","type":"User"}]}"#;
+const USER: &str = r#"{"type":"record","name":"User","fields":[{"name":"name","type":"string"}]}"#;
+const GUID: &str = "01010101-0101-0101-0101-010101010101";
+const ANN: &str = r#"{"id":1,"user":{"name":"ann"}}"#;
+const BOB: &str = r#"{"id":9007199254740993,"user":{"name":"bob"}}"#;
+
+/// Serves `/sr` to `ann:secret`, and status 503 under `/down`. Returns the address, and the requested paths.
+fn start_registry() -> (String, mpsc::Receiver<String>) {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let url = format!("http://{}", listener.local_addr().expect("an address"));
+    let (sender, requests) = mpsc::channel();
+    std::thread::spawn(move || {
+        for mut stream in listener.incoming().flatten() {
+            let head: Vec<_> = BufReader::new(&stream)
+                .lines()
+                .map_while(Result::ok)
+                .take_while(|line| !line.is_empty())
+                .collect();
+            let Some(target) = head.first().and_then(|line| line.split(' ').nth(1)) else { continue };
+            let (status, body) = match target.strip_prefix("/sr/").map(registered) {
+                None => (503, Value::Null),
+                Some(_) if !head.iter().any(|line| line == "authorization: Basic YW5uOnNlY3JldA==") => {
+                    (401, Value::Null)
+                }
+                Some(None) => (404, json!({ "error_code": 40403 })),
+                Some(Some(body)) => (200, body),
+            };
+            let _ = sender.send(target.to_owned());
+            let _ = write!(stream, "HTTP/1.1 {status} Status\r\n\r\n{body}");
+        }
+    });
+    (url, requests)
+}
+
+fn registered(path: &str) -> Option<Value> {
+    let references = json!([{ "name": "User", "subject": "shop/user", "version": 2 }]);
+    Some(match path.replace(GUID, "GUID").as_str() {
+        "schemas/ids/7" | "schemas/guids/GUID" => json!({ "schema": ORDER, "references": references }),
+        "subjects/t-value/versions/latest" => {
+            json!({ "id": 7, "guid": GUID, "schema": ORDER, "references": references })
+        }
+        "subjects/shop%2Fuser/versions/2?deleted=true" => {
+            json!({ "id": 6, "schema": USER, "references": references })
+        }
+        "schemas/ids/8" => json!({ "schema": "\"string\"" }),
+        "schemas/ids/9" => json!({ "schema": USER, "ruleSet": { "domainRules": [{ "type": "ENCRYPT" }] } }),
+        _ => return None,
+    })
+}
+
+/// Starts a broker whose profile has the registry, and whose topic `t` has two orders.
+fn start_with_orders(url: &str) -> Dev {
+    let dev = Dev::start();
+    dev.home.stdout(&words("topic create t --partitions 1 --config key.index.enable=true"));
+    let (password, urls) = (dev.home.file("password", "secret\r\n"), format!("{url}/down,{url}/sr/"));
+    dev.home.stdout(&["profile", "registry", &urls, "--user", "ann", "--password-file", path(&password)]);
+    dev.home.run_with_stdin(
+        &words("produce t -k = --key-schema id:8 --value-schema registry"),
+        format!("a={ANN}\n42={BOB}\n"),
+    );
+    dev
+}
+
+#[test]
+fn registered_records_are_written_found_and_copied() {
+    let (url, requests) = start_registry();
+    let dev = start_with_orders(&url);
+    let run = |line| dev.home.stdout(&words(line));
+    assert_eq!(
+        run("consume t -n 1 --schema-registry none -f %k|%s"),
+        "\0\0\0\0\x08\x02a|\0\0\0\0\x07\x02\x06ann"
+    );
+    requests.try_iter().for_each(drop);
+    assert_eq!(run("consume t -f %I%k%i%s"), format!("8\"a\"7{ANN}8\"42\"7{BOB}"));
+    assert_eq!(requests.try_iter().count(), 4, "one failed address, two schemas and one reference");
+    for line in ["consume t --key 42", "get t 42 --key-schema id:8", "replay t -n 1 --field user.name=bob"] {
+        assert_eq!(run(line), format!("{BOB}\n"), "{line}");
+    }
+    assert_eq!(dev.home.json(&words("replay t --contains 740993 --dry-run --json"))[0]["records"], 1);
+
+    let dump = run("consume t -n 1 --json");
+    assert!(dump.ends_with(&format!("\"value_decoded\":{ANN},\"value_schema_id\":7}}\n")), "{dump}");
+    let edited = dump.replace("\"ann\"", "\"eve\"");
+    dev.home.run_with_stdin(&words("produce t -i ndjson"), edited.clone());
+    dev.home
+        .run_with_stdin(&words("produce t -i ndjson --value-schema registry --schema-id-in-header"), edited);
+    assert_eq!(run("consume t --from 2 --value-schema none"), "\0\0\0\0\x07\x02\x06ann\n\x02\x06eve\n");
+    assert_eq!(run("consume t --field user.name=eve -f %i"), GUID);
+
+    let stderr = dev.home.expect_failure(&words("produce t {} --value-schema id:9"), 1);
+    assert!(stderr.contains("schema 9 has rules"), "{stderr}");
+    run("profile registry --remove");
+    let (_, stderr) = dev.home.output(&words("consume t -f %o"), 0);
+    assert_eq!(stderr.matches("seems to have schema 7").count(), 1, "{stderr}");
+}
+
+#[test]
+fn a_failing_registry_is_asked_once_and_a_group_loses_no_record() {
+    let (url, requests) = start_registry();
+    let dev = start_with_orders(&url);
+    // The profile's login is for its own address only.
+    for (path, reason) in [("down", "HTTP status 503"), ("sr", "needs a valid login")] {
+        requests.try_iter().for_each(drop);
+        let (stdout, stderr) =
+            dev.home.output(&words(&format!("consume t --json --schema-registry {url}/{path}")), 1);
+        assert_eq!(
+            (stdout.matches(reason).count(), stderr.matches(reason).count(), requests.try_iter().count()),
+            (4, 1, 1)
+        );
+    }
+    let in_group = "consume t --group g --no-follow --field id=1";
+    dev.home.quire(&words(in_group)).env("QUIRE_SCHEMA_REGISTRY_PASSWORD", "wrong").assert().code(1);
+    assert_eq!(dev.home.stdout(&words(in_group)), format!("{ANN}\n"));
+
+    let unknown = "\0\0\0\0\x05x\n".repeat(9);
+    dev.home.run_with_stdin(&words("produce t"), unknown.clone());
+    let (stdout, stderr) = dev.home.output(&words("consume t --from 2"), 0);
+    assert!(
+        stdout == unknown && stderr.contains("has no schema 5") && stderr.contains("9 records not decoded"),
+        "{stderr}"
+    );
+    assert_eq!(requests.try_iter().filter(|path| path == "/sr/schemas/ids/5").count(), 1);
+}
+
+#[test]
+fn csv_gets_the_types_of_a_local_schema_and_a_wrong_row_is_named() {
+    let dev = Dev::with_partitions("t", "1");
+    let fields = json!([{ "name": "id", "type": "int" }, { "name": "paid", "type": "boolean" }, { "name": "note", "type": ["null", "string"] }]);
+    let schema =
+        dev.home.file("row.avsc", json!({ "type": "record", "name": "Row", "fields": fields }).to_string());
+    let flags = ["--key-schema", "int64", "--value-schema", path(&schema)];
+    let csv = "id;paid;note\r\n1;TRUE;\"a\nb\"\r\n2;false;\r\n3;maybe;x\r\n4;true;007\r\n";
+    let produce = [&words("produce t -i csv --key-column id")[..], &flags].concat();
+    let stderr = text(&dev.home.quire(&produce).write_stdin(csv).assert().code(1).get_output().stderr);
+    assert!(stderr.contains("standard input:5: the value does not fit its schema: field paid"), "{stderr}");
+    dev.home.run_with_stdin(&[&produce[..], &["--from-line", "6"]].concat(), csv);
+    assert_eq!(
+        dev.home.stdout(&[&words("consume t -f %k%s")[..], &flags].concat()),
+        r#"1{"id":1,"paid":true,"note":"a\nb"}2{"id":2,"paid":false,"note":null}4{"id":4,"paid":true,"note":"007"}"#
+    );
+    let stderr =
+        text(&dev.home.quire(&["produce", "t"]).write_stdin(csv).assert().success().get_output().stderr);
+    assert_eq!(stderr.matches("--input csv").count(), 1, "{stderr}");
+}
+
+#[test]
+fn a_password_in_the_address_is_refused_and_not_repeated() {
+    let stderr =
+        Home::new().expect_failure(&words("consume t --schema-registry http://ann:secret@localhost"), 2);
+    assert!(stderr.contains("QUIRE_SCHEMA_REGISTRY_PASSWORD") && !stderr.contains("secret"), "{stderr}");
+}
