@@ -41,6 +41,7 @@ pub struct CsvInput {
     key_index: Option<usize>,
     has_delimiter: bool,
     note: Option<String>,
+    has_noted_empty_key: bool,
     ended: bool,
 }
 
@@ -62,6 +63,7 @@ impl CsvInput {
             key_index: None,
             has_delimiter: false,
             note: None,
+            has_noted_empty_key: false,
             ended: false,
         }
     }
@@ -88,6 +90,12 @@ impl CsvInput {
                 .expect("strings are written to memory");
             let key =
                 self.key_index.map(|index| Bytes::from(cells[index].clone())).filter(|key| !key.is_empty());
+            if key.is_none()
+                && self.key_index.is_some()
+                && !std::mem::replace(&mut self.has_noted_empty_key, true)
+            {
+                self.note = Some(format!("line {line} is the first row with an empty key cell"));
+            }
             let record = Record { key, value: Some(value.into()), ..Record::default() };
             return Ok(Some(InputRecord { line, record, note: self.note.take() }));
         }
@@ -109,6 +117,12 @@ impl CsvInput {
                 "give each its own name in the first row",
             ));
         }
+        if cells.len() > 1 && cells[1..].iter().all(|cell| cell.starts_with(' ')) {
+            self.note = Some(
+                "the header has a space after each delimiter; in rows, such spaces are part of the cells"
+                    .to_owned(),
+            );
+        }
         let listed = shorten(&self.columns.join(", "));
         if self
             .columns
@@ -127,8 +141,10 @@ impl CsvInput {
                     "check --key-column, and that the header is the first row",
                 )
             };
-            self.key_index =
-                Some(self.columns.iter().position(|name| name == wanted.trim()).ok_or_else(missing)?);
+            let exact = self.columns.iter().position(|name| name == wanted.trim());
+            let in_any_case =
+                || self.columns.iter().position(|name| name.eq_ignore_ascii_case(wanted.trim()));
+            self.key_index = Some(exact.or_else(in_any_case).ok_or_else(missing)?);
         }
         Ok(())
     }

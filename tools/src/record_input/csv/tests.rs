@@ -38,7 +38,7 @@ fn exports_of_spreadsheets_give_the_same_record() {
             );
         }
     }
-    assert_eq!(read(b"a,b\n,5\" disk\n", Some("a"), 9), [r#"2 - {"a":"","b":"5\" disk"}"#]);
+    assert_eq!(read(b"a,b\n,5\" disk\n", Some("A"), 9), [r#"2 - {"a":"","b":"5\" disk"}"#]);
 }
 
 #[test]
