@@ -112,7 +112,8 @@ async fn print_records(
     };
     if writer.records == 0 {
         let what = format!("the key {:?} has no record in \"{}\"", args.key, args.topic);
-        let encoding = selection.decoder.is_active().then(|| "keys are compared as bytes: an encoded key needs the --key-schema that it was written with, such as id:7".to_owned());
+        let advice = "an encoded key needs the --key-schema that it was written with, such as id:7";
+        let encoding = selection.decoder.is_active().then(|| advice.to_owned());
         return Err(Failure::Error {
             exit: Exit::NoRecord,
             what,

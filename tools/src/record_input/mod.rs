@@ -189,7 +189,8 @@ Some("the dump's stored bytes are written; to encode its \"value_decoded\" inste
             }
             _ => self.csv_delimiter.take().is_some_and(|delimiter| self.buffer.contains(&delimiter)),
         };
-        is_csv.then(|| "this looks like CSV, and each line becomes a record, also a header\n  for a record of each row: --input csv".to_owned())
+        let what = "this looks like CSV, and each line becomes a record, also a header";
+        is_csv.then(|| format!("{what}\n  for a record of each row: --input csv"))
     }
 
     fn line_format_warning(&self, part: &str) -> Option<String> {

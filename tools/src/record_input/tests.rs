@@ -1,3 +1,5 @@
+//! Plain lines, NDJSON and the dumps of other tools.
+
 use super::*;
 use proptest::prelude::*;
 

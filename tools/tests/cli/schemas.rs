@@ -135,7 +135,11 @@ fn a_failing_registry_is_asked_once_and_a_group_loses_no_record() {
 #[test]
 fn csv_gets_the_types_of_a_local_schema_and_a_wrong_row_is_named() {
     let dev = Dev::with_partitions("t", "1");
-    let fields = json!([{ "name": "id", "type": "int" }, { "name": "paid", "type": "boolean" }, { "name": "note", "type": ["null", "string"] }]);
+    let fields = json!([
+        { "name": "id", "type": "int" },
+        { "name": "paid", "type": "boolean" },
+        { "name": "note", "type": ["null", "string"] },
+    ]);
     let schema =
         dev.home.file("row.avsc", json!({ "type": "record", "name": "Row", "fields": fields }).to_string());
     let flags = ["--key-schema", "int64", "--value-schema", path(&schema)];

@@ -1,3 +1,5 @@
+//! CSV as spreadsheets and people write it.
+
 use std::io::{BufReader, Cursor};
 
 use proptest::prelude::*;
