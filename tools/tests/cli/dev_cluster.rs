@@ -52,21 +52,14 @@ fn a_broker_grows_into_a_cluster_that_restarts_on_its_data_and_does_not_shrink()
     let dev = Dev::start_in(Home::new(), &[]);
     dev.create_topic("orders", "3");
     dev.home.run_with_stdin(&["produce", "orders"], "a\nb\n");
-    dev.home.stdout(&["consume", "orders", "--group", "billing", "--from", "beginning", "--count", "1"]);
 
     let dev = Dev::start_in(dev.stop().0, &["--brokers", "3"]);
     assert_three_are_ready(&dev);
     let status = dev.home.stdout(&["cluster", "status"]);
-    assert!(
-        status.contains("leaders are uneven: broker 1 leads ") && status.contains(" leads 5; to spread them"),
-        "{status}"
-    );
+    assert!(status.contains("uneven: broker 1 leads 3 partitions and broker 2 leads 0;"), "{status}");
     dev.home.stdout(&["topic", "alter", "orders", "--replicas", "3"]);
-    // The offsets topic has 16 partitions.
     let status = dev.home.status(&[]);
-    let mut leads = [0, 1, 2].map(|at| status["brokers"][at]["leads"].as_u64());
-    leads.sort_unstable();
-    assert_eq!(leads, [6, 6, 7].map(Some), "{status}");
+    assert_eq!([0, 1, 2].map(|at| status["brokers"][at]["leads"].clone()), [1, 1, 1], "{status}");
     assert!(status["leader_imbalance"].is_null(), "{status}");
     dev.home.run_with_stdin(&["produce", "orders"], "c\n");
     dev.create_topic("spread", "3");
