@@ -8,7 +8,8 @@ use super::{assert_both_ways, assert_fails, fuzz, fuzz_values, reference, reprin
 use crate::{Format, Framed, Schema, SchemaError, SchemaId};
 
 const ORDER: &str = "syntax = 'proto3'; package shop;
-    message Order { int64 order_id = 1; repeated sint32 counts = 2; map<int32, Item> items = 3; oneof pay { string card = 4; bool cash = 5; }
+    message Order { int64 order_id = 1; repeated sint32 counts = 2; map<int32, Item> items = 3;
+        oneof pay { string card = 4; bool cash = 5; }
         Item first = 6; message Item { Size size = 1; optional double weight = 2; } }
     enum Size { S = 0; L = 1; }
     message Refund { string reason = 1; }";
