@@ -2,9 +2,10 @@
 from collections.abc import Callable
 from typing import NamedTuple
 
-from harness.quire import Cluster, Quire
+from harness.quire import Cluster, Dev, Quire
 from programs import builds, capturing, counting, describing, invoicing, mirroring, permitting, quotas, throttling
 from programs.exactly_once import connect, flink, streams
+from programs.schemas import envelope, serializers, team
 from tools import operators, transactions
 
 from . import clients, logins
@@ -18,7 +19,7 @@ class Program(NamedTuple):
     job: str
     command: Install
     check: Callable[[Quire, list[object]], None]
-    only_on: type[Quire] | None = None  # in place of both setups, for a check that needs logins or kills brokers
+    only_on: type[Quire] | None = None  # in place of both setups, for logins, killed brokers or a check of the tools
 
 
 COUNTS = "counts by a new key, and restores the counts from its changelog"
@@ -78,6 +79,30 @@ PROGRAMS = [
         "captures a snapshot and changes, and continues after its worker is killed",
         builds.debezium,
         capturing.capture,
+    ),
+    Program(
+        "schemas",
+        "the serializers of confluent-kafka 2.16.2, with Apicurio Registry 2.6.13",
+        "write Avro, Protobuf and JSON Schema with references for `quire consume`, and read the records of `quire produce`",
+        serializers.install,
+        serializers.exchange,
+        Dev,
+    ),
+    Program(
+        "debezium-avro",
+        "Debezium 3.7.1 with Apicurio's Avro converter and registry 2.6.13",
+        "writes keys and envelopes that Quire decodes; Quire encodes the envelopes to the same bytes",
+        envelope.install,
+        envelope.capture,
+        Dev,
+    ),
+    Program(
+        "team-console",
+        "Confluent's Avro serializer, Apicurio Registry and Chromium",
+        "after `quire apply`, a user who may read one topic signs in to the console and finds a record by a field",
+        team.install,
+        team.search,
+        team.AppliedCluster,
     ),
     Program(
         "spring",
