@@ -59,11 +59,10 @@ build_image() {
     "${buildah[@]}" push --quiet "$1" "docker-archive:$work/images/${1/:/-}.tar:localhost/$1"
 }
 
-# build_quire_image TAG BINARY
-build_quire_image() {
+# write_image_files TAG BINARY: before isolate, because the licences come from cargo and dpkg.
+write_image_files() {
     strip -o "$work/quire-$1" "$2"
     "$repository/config/deploy/image-root" "$work/quire-$1" "$work/files-$1"
-    build_image "quire:$1" "$repository/config/deploy/Containerfile" "$work/files-$1"
 }
 
 # It has kcat, and sleeps. It is also each pod's sandbox.

@@ -41,7 +41,7 @@ extraObjects:
       initContainers:
         - name: produce
           image: localhost/application:test
-          command: [kcat, -P, -t, orders, -k, first, -b, "{{ .Release.Name }}-quire.logs.svc:9092", -X, security.protocol=SASL_SSL,
+          command: [kcat, -P, -t, orders, -p0, -k, first, -b, "{{ .Release.Name }}-quire.logs.svc:9092", -X, security.protocol=SASL_SSL,
             -X, sasl.mechanism=SCRAM-SHA-512, -X, sasl.username=shop, -X, sasl.password=$(PASSWORD), -X, ssl.ca.location=/quire/ca.crt,
             -X, message.timeout.ms=20000, /quire/ca.crt]
           env: [{name: PASSWORD, valueFrom: {secretKeyRef: {name: passwords, key: password}}}]
