@@ -10,7 +10,7 @@ use quire_client::Profile;
 use quire_command::choice::ClusterChoice;
 use quire_command::failure::{Exit, Failure};
 use quire_command::{connect, output, time};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::broker::read_secret;
 
@@ -22,7 +22,9 @@ const RETRY_PAUSE: Duration = Duration::from_secs(2);
 pub enum KubernetesCommand {
     /// Write a broker's configuration file, with a node's label as the rack
     Rack(RackArgs),
-    /// Wait until all members serve, and exchange their secret for an administrator's profile
+    /// Wait until all pods of a StatefulSet are updated and ready
+    Rollout(RolloutArgs),
+    /// Exchange the members' secret for an administrator's profile
     Profile(ProfileArgs),
     /// Write the certificates that clients must trust to the key ca.crt of a ConfigMap
     Authority(AuthorityArgs),
@@ -44,6 +46,22 @@ pub struct RackArgs {
     api: ApiArgs,
 }
 
+/// The brokers' StatefulSet.
+#[derive(Debug, Args)]
+pub struct RolloutArgs {
+    /// Its namespace
+    #[arg(long, value_name = "NAME")]
+    namespace: String,
+    /// Its name
+    #[arg(long, value_name = "NAME")]
+    stateful_set: String,
+    /// Wait up to this long
+    #[arg(long, value_name = "TIME", value_parser = time::parse_duration)]
+    wait: Option<Duration>,
+    #[command(flatten)]
+    api: ApiArgs,
+}
+
 /// The members and their secret.
 #[derive(Debug, Args)]
 pub struct ProfileArgs {
@@ -53,7 +71,7 @@ pub struct ProfileArgs {
     /// The file with the members' secret
     #[arg(long, value_name = "FILE")]
     secret_file: PathBuf,
-    /// Wait up to this long for the members
+    /// Wait up to this long for a member
     #[arg(long, value_name = "TIME", value_parser = time::parse_duration)]
     wait: Option<Duration>,
     /// The file to write
@@ -103,6 +121,7 @@ impl ApiArgs {
 pub async fn run(choice: &ClusterChoice, command: &KubernetesCommand) -> Result<Exit, Failure> {
     match command {
         KubernetesCommand::Rack(args) => write_rack(args).await?,
+        KubernetesCommand::Rollout(args) => wait_for_rollout(args).await?,
         KubernetesCommand::Profile(args) => write_profile(args).await?,
         KubernetesCommand::Authority(args) => publish_authority(choice, args).await?,
     }
@@ -122,30 +141,41 @@ async fn write_rack(RackArgs { node, label, out, api }: &RackArgs) -> Result<(),
     Ok(())
 }
 
-/// Asks every member, because a topic that is created before all have joined gets too few replicas.
-async fn write_profile(args: &ProfileArgs) -> Result<(), Failure> {
-    let (secret, began) = (read_secret(&args.secret_file)?, Instant::now());
-    let addresses: Vec<_> = args.members.iter().map(ToString::to_string).collect();
-    let mut profile = Profile::new(format!("quire://{}", addresses.join(",")));
-    let mut last_reason = String::new();
-    for member in &args.members {
-        let signed = loop {
-            match request_administrator(member, &secret).await {
-                Ok(signed) => break signed,
-                Err(why) if began.elapsed() >= args.wait.unwrap_or_default() => {
-                    return Err(Failure::failed(why));
-                }
-                Err(why) if why == last_reason => {}
-                Err(why) => {
-                    output::note(&format!("waiting: {why}"));
-                    last_reason = why;
-                }
-            }
-            tokio::time::sleep(RETRY_PAUSE).await;
-        };
-        profile =
-            profile.authority_pem(signed.authority_pem).identity_pem(signed.certificate_pem, signed.key_pem);
+/// A topic that is created while a broker joins or restarts gets too few replicas, or none in that broker's rack.
+async fn wait_for_rollout(args: &RolloutArgs) -> Result<(), Failure> {
+    let path = format!("/apis/apps/v1/namespaces/{}/statefulsets/{}", args.namespace, args.stateful_set);
+    let server = args.api.server();
+    retry(args.wait, async || check_rollout(&server.get(&path).await?)).await
+}
+
+fn check_rollout(stateful_set: &Value) -> Result<(), String> {
+    let number = |path: &str| stateful_set.pointer(path).and_then(Value::as_u64).unwrap_or(0);
+    let (all, updated, ready) =
+        (number("/spec/replicas"), number("/status/updatedReplicas"), number("/status/readyReplicas"));
+    let due = match stateful_set["spec"]["updateStrategy"]["type"].as_str() {
+        Some("OnDelete") => 0,
+        _ => all.saturating_sub(number("/spec/updateStrategy/rollingUpdate/partition")),
+    };
+    if number("/status/observedGeneration") < number("/metadata/generation") {
+        Err("Kubernetes has not begun the update".to_owned())
+    } else if updated < due || ready != all {
+        Err(format!("of {all} pods, {updated} are updated and {ready} are ready"))
+    } else {
+        Ok(())
     }
+}
+
+async fn write_profile(args: &ProfileArgs) -> Result<(), Failure> {
+    let secret = read_secret(&args.secret_file)?;
+    let mut members = args.members.iter().cycle();
+    let signed = retry(args.wait, async || {
+        request_administrator(members.next().expect("clap requires a member"), &secret).await
+    })
+    .await?;
+    let addresses: Vec<_> = args.members.iter().map(ToString::to_string).collect();
+    let profile = Profile::new(format!("quire://{}", addresses.join(",")))
+        .authority_pem(signed.authority_pem)
+        .identity_pem(signed.certificate_pem, signed.key_pem);
     Ok(profile.save(&args.out)?)
 }
 
@@ -162,4 +192,24 @@ async fn publish_authority(
         .map_err(Failure::failed)?;
     output::note(&format!("the ConfigMap {config_map} holds the cluster's authority"));
     Ok(())
+}
+
+/// Repeats `attempt` for up to `wait`, and prints each new reason to wait.
+async fn retry<T>(
+    wait: Option<Duration>,
+    mut attempt: impl AsyncFnMut() -> Result<T, String>,
+) -> Result<T, Failure> {
+    let (began, mut last_reason) = (Instant::now(), String::new());
+    loop {
+        match attempt().await {
+            Err(why) if began.elapsed() < wait.unwrap_or_default() => {
+                if why != last_reason {
+                    output::note(&format!("waiting: {why}"));
+                    last_reason = why;
+                }
+                tokio::time::sleep(RETRY_PAUSE).await;
+            }
+            outcome => return outcome.map_err(Failure::failed),
+        }
+    }
 }

@@ -37,6 +37,7 @@ kind: Role
 metadata: {{- nindent 2 $metadata }}
 rules:
   - {apiGroups: [""], resources: [configmaps], resourceNames: [{{ $name }}-authority], verbs: [patch]}
+  - {apiGroups: [apps], resources: [statefulsets], resourceNames: [{{ quote $name }}], verbs: [get]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding

@@ -47,6 +47,17 @@ spec:
       # Failed pods stay, with their logs.
       restartPolicy: Never
       initContainers:
+        - name: rollout
+          {{- nindent 10 $container }}
+          args:
+            - kubernetes
+            - rollout
+            - --account=/run/quire-account
+            - --namespace={{ .Release.Namespace }}
+            - --stateful-set={{ $name }}
+            - {{ $wait }}
+          volumeMounts:
+            - {name: quire-account, mountPath: /run/quire-account, readOnly: true}
         - name: profile
           {{- nindent 10 $container }}
           args:
@@ -59,11 +70,6 @@ spec:
           volumeMounts:
             - {name: profile, mountPath: {{ dir $profile }}}
             - {name: secret, mountPath: /run/quire, readOnly: true}
-        - name: ready
-          {{- nindent 10 $container }}
-          args: [cluster, ready, --profile={{ $profile }}, {{ $wait }}]
-          volumeMounts:
-            - {name: profile, mountPath: {{ dir $profile }}}
         - name: authority
           {{- nindent 10 $container }}
           args:
