@@ -130,7 +130,7 @@ impl Change {
 
     /// Formats `topic orders: partitions 3 -> 6`.
     pub(super) fn describe(&self) -> String {
-        let (name, kind) = (output::one_line(&self.name), self.classify().1);
+        let (name, kind) = (&self.name, self.classify().1);
         let fields = Vec::from_iter(self.fields.iter().map(FieldChange::describe)).join(", ");
         match &self.request {
             Request::AddRole(acl) | Request::RemoveRole(acl) => {
@@ -139,7 +139,7 @@ impl Change {
             Request::AddEntry(entry) | Request::RemoveEntry(entry) => {
                 format!("{kind}: {name} may {}", describe_binding(entry))
             }
-            Request::AlterQuota(..) => format!("{kind} for {}: {fields}", self.name),
+            Request::AlterQuota(..) => format!("{kind} for {name}: {fields}"),
             _ if fields.is_empty() => format!("{kind} {name}"),
             _ => format!("{kind} {name}: {fields}"),
         }
@@ -152,7 +152,7 @@ impl Change {
             Action::Delete => palette.bad("-"),
         };
         let warning = if self.may_lose_data { palette.bad("   ! may lose records") } else { "".into() };
-        format!("{sign} {}{warning}\n", quire_command::printable::escape_cell(&self.describe()))
+        format!("{sign} {}{warning}\n", output::one_line(&self.describe()))
     }
 
     pub(super) fn json(&self, dry_run: bool) -> ChangeJson<'_> {

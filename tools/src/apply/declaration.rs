@@ -5,6 +5,7 @@ use std::collections::btree_map::Entry;
 
 use clap::ValueEnum;
 use quire_broker::checks;
+use quire_client::acl::ResourceType;
 use quire_client::quota::{QuotaChange, QuotaEntity, QuotaName};
 use quire_client::{AclOperation, Permissions};
 use quire_command::flags::JsonArg;
@@ -168,6 +169,10 @@ impl Declaration {
     }
 
     fn store(&mut self, permission: Permission) -> Result<(), String> {
+        // Brokers store a permission on "orders, invoices", although it can match no topic.
+        topic_or_prefix(&permission)
+            .map_or(Ok(()), checks::check_topic_name)
+            .map_err(|why| why.to_string())?;
         match permission {
             Permission::Role(acl) => {
                 let operation = match acl.operation {
@@ -289,6 +294,18 @@ fn described_value(name: &str, given: &str) -> Result<String, TopicConfigError> 
     let config =
         TopicConfig::with_overrides(&in_plain_numbers([(name.to_owned(), plain_number(given))].into()))?;
     Ok(config.entries().find(|(key, _)| *key == name).expect("the setting was parsed").1)
+}
+
+fn topic_or_prefix(permission: &Permission) -> Option<&str> {
+    match permission {
+        Permission::Role(acl) => {
+            (acl.operation != AclOperation::Join && !acl.prefix.is_empty()).then_some(acl.prefix.as_str())
+        }
+        Permission::Entries(entries) => entries
+            .iter()
+            .find(|it| it.resource_type == ResourceType::Topic && !it.is_wildcard())
+            .map(|it| it.name.as_str()),
+    }
 }
 
 /// Returns the arguments of `quire acl add` that an entry stands for.

@@ -92,20 +92,32 @@ pub(super) fn parse(text: &str) -> Result<Node, Problem> {
     let table = DeTable::parse(text).map_err(|error| {
         let is_yaml = first.starts_with(['-', '%'])
             || first.split(['=', '#']).next().is_some_and(|key| key.contains(':'));
+        let at = error.span().map_or(0, |span| span.start);
         let what = match is_yaml {
             true => {
                 "this is YAML, and only TOML and JSON are read; convert it: yq -o json FILE | quire apply -"
                     .to_owned()
             }
-            false => format!("invalid TOML: {}", error.message()),
+            false => format!("invalid TOML: {}", cause_in_line(text, at).unwrap_or(error.message())),
         };
-        Problem { at: error.span().map_or(0, |span| span.start), what }
+        Problem { at, what }
     })?;
     Ok(from_toml(0, &DeValue::Table(table.into_inner())))
 }
 
 fn line_at(bytes: &[u8], at: usize) -> usize {
     bytes.iter().take(at).filter(|byte| **byte == b'\n').count() + 1
+}
+
+/// Names a leftover of copying from a web page, for which a parser's message is misleading.
+fn cause_in_line(text: &str, at: usize) -> Option<&'static str> {
+    match text.lines().nth(line_at(text.as_bytes(), at) - 1)?.trim_ascii_start() {
+        line if line.starts_with("```") => Some("remove the Markdown fence"),
+        line if line.starts_with('/') => Some("only TOML has comments, and they begin with #"),
+        line if line.contains('\u{a0}') => Some("the line has a no-break space"),
+        line if line.contains(['“', '”', '‘', '’']) => Some("the line has typographic quotes"),
+        _ => None,
+    }
 }
 
 fn from_toml(at: usize, value: &DeValue) -> Node {
@@ -163,6 +175,11 @@ fn from_json(text: &str, raw: &RawValue, depth: usize) -> Result<Node, Problem> 
 fn json_problem(json: &str, start: usize, error: &serde_json::Error) -> Problem {
     let before: usize = json.split_inclusive('\n').take(error.line().saturating_sub(1)).map(str::len).sum();
     let why = error.to_string().replace(&format!(" line {}", error.line()), "");
+    let read = json.get(..before + error.column()).and_then(|read| read.strip_suffix(['}', ']']));
+    let why = match read.is_some_and(|read| read.trim_end().ends_with(',')) {
+        true => "a comma precedes the closing bracket",
+        false => cause_in_line(json, before).unwrap_or(&why),
+    };
     Problem { at: start + before, what: format!("invalid JSON: {why}") }
 }
 

@@ -26,7 +26,7 @@ use quire_command::choice::ClusterChoice;
 use quire_command::failure::{Exit, Failure, describe_io};
 use quire_command::flags::{JsonArg, path_parser};
 use quire_command::output::{self, Palette, counted};
-use quire_command::{connect, printable, time};
+use quire_command::{connect, time};
 
 use crate::retry::Wait;
 use crate::user::password;
@@ -211,8 +211,7 @@ fn check_no_loss(changes: &[Change]) -> Result<(), Failure> {
 
 fn refuse(exit: Exit, document: &Document, mut problems: Vec<Problem>) -> Failure {
     problems.sort_by_key(|problem| problem.at);
-    let mut lines =
-        first_lines(problems.iter().map(|problem| printable::escape_cell(&document.describe(problem))));
+    let mut lines = first_lines(problems.iter().map(|problem| output::one_line(&document.describe(problem))));
     Failure::Error { exit, what: lines.remove(0), hints: lines }
 }
 

@@ -2,6 +2,7 @@
 #![cfg(unix)]
 
 mod acls;
+mod apply;
 mod audit;
 mod bench;
 mod bench_compare;

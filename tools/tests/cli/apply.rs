@@ -1,0 +1,149 @@
+//! `quire apply`.
+
+use serde_json::json;
+
+use crate::support::{Dev, Home, path, text, words};
+use crate::three::ThreeBrokers;
+
+/// Applies a file, expects the exit code, and returns stdout and stderr.
+fn apply(home: &Home, file: &str, flags: &str, code: i32) -> (String, String) {
+    let file = home.file("cluster.toml", file);
+    let (out, error) = home.output(&words(format!("apply {} {flags}", path(&file)).trim_end()), code);
+    assert!(!out.contains("pencil") && !error.contains("pencil"), "{out}{error}");
+    (out, error)
+}
+
+fn names(home: &Home, kind: &str) -> Vec<String> {
+    home.json(&[kind, "list", "--json"])
+        .iter()
+        .filter_map(|it| it["name"].as_str().map(str::to_owned))
+        .collect()
+}
+
+fn profile_of(home: &Home, user: &str, may: &str) -> String {
+    let profile = home.file("user.toml", "");
+    home.stdout(&["user", "create", user, "--may", may, "--out", path(&profile)]);
+    format!("--profile {}", path(&profile))
+}
+
+#[test]
+fn the_example_applies_once_and_then_only_a_changed_password() {
+    let dev = Dev::start();
+    let home = &dev.home;
+    let run = |password: &str, flags: &[&str]| {
+        let mut command =
+            home.quire(&["apply", concat!(env!("CARGO_MANIFEST_DIR"), "/../config/apply.toml")]);
+        command.args(flags).env("BILLING_PASSWORD", password).env("SUPPORT_PASSWORD", "another");
+        text(&command.assert().success().get_output().stdout)
+    };
+    let planned = run("pen", &["--dry-run"]);
+    assert_eq!((planned.lines().count(), names(home, "user").len()), (11, 0), "{planned}");
+    assert_eq!(run("pen", &[]), planned);
+    assert_eq!(run("pen", &["--prune", "topics,settings,users,permissions,quotas"]), "");
+    assert!(
+        home.stdout(&words("topic describe orders"))
+            .starts_with("orders   6 partitions   1 replica   sync always   retention 30d")
+    );
+    home.output(&words("acl check support consume --topic orders"), 0);
+    home.output(&words("acl check support consume --topic orders-eu"), 1);
+    assert_eq!(home.json(&words("quota show --user billing --json"))[0]["limit"], 10 << 20);
+
+    assert_eq!(run("pencil", &[]), "~ user billing: new password\n");
+    home.file("secret", "\u{feff}pencil\r\n");
+    let from_file = "\u{feff}users = [{ name = 'billing', password_file = 'secret' }]";
+    assert_eq!(apply(home, from_file, "", 0).0, "");
+    // A viewer must not be able to test guesses.
+    apply(home, from_file, &format!("--dry-run {}", profile_of(home, "viewer", "view")), 4);
+    home.stdout(&words("user revoke billing --yes"));
+    let (changes, warning) = apply(home, from_file, "", 0);
+    assert!(changes.is_empty() && warning.contains("billing is revoked"), "{changes}{warning}");
+}
+
+#[test]
+fn one_refused_entry_prevents_every_change() {
+    let dev = Dev::with_partitions("old", "2");
+    let home = &dev.home;
+    let manager = profile_of(home, "manager", "manage:new");
+    let shorter = "[[topics]]\nname = 'old'\nconfig.retention.ms = '1h'";
+    for (entry, flags, code, expected) in [
+        (
+            "[[users]]\nname = 'u'\npassword_file = 'pencil'",
+            "",
+            2,
+            "line 5: users[0].password_file: for u, the file cannot",
+        ),
+        ("[[users]]\nname = 'u'\npassword_env = 'pencil'", "", 2, "the variable is not set"),
+        (
+            "[[topics]]\nname = 'old'\npartitions = 1",
+            "--allow-data-loss --wait 1h",
+            1,
+            "line 3: topic old: it has 2 partitions",
+        ),
+        ("[[topics]]\nname = 'wide'\nreplicas = 3", "", 1, "the cluster has 1 broker"),
+        ("[[topics]]\nname = 'other'", &manager, 4, "manager may not create topic \"other\""),
+        (shorter, "", 1, "retention.ms 7d -> 1h   ! may lose records"),
+        ("", "--prune topics", 1, "--allow-data-loss"),
+        ("", "--prune users", 2, "the file has no users"),
+    ] {
+        let (_, error) = apply(home, &format!("[[topics]]\nname = 'new'\n{entry}"), flags, code);
+        assert!(error.contains(expected), "{error}");
+    }
+    assert_eq!(names(home, "topic"), ["old"]);
+    assert_eq!(
+        apply(home, "topics = [{ name = 'new' }]", &manager, 0).0,
+        "+ topic new: partitions 1, replicas 1\n"
+    );
+    let changed: serde_json::Value =
+        apply(home, shorter, "--allow-data-loss --json", 0).0.parse().expect("JSON");
+    let expected = json!({
+        "action": "alter", "kind": "topic", "name": "old", "fields": [{ "key": "retention.ms", "from": "604800000", "to": "3600000" }],
+        "description": "topic old: retention.ms 7d -> 1h", "may_lose_data": true, "dry_run": false,
+    });
+    assert_eq!(changed, expected);
+}
+
+#[test]
+fn pruning_spares_the_caller_tools_topics_and_the_denials_of_others() {
+    let dev = Dev::start();
+    let home = &dev.home;
+    let before = "topics = [{ name = '_schemas' }, { name = 'gone' }, { name = 't', config = { sync = 'interval', flush.ms = 5 } }]
+        users = [{ name = 'gone', may = 'member:g' }, { name = 'u', may = ['member:g', 'consume:t'] }]
+        permissions = [{ principal = 'u', operation = 'write', topic = 't', host = '::1' }]
+        quotas = [{ user = 'gone', connections = 1 }, { user = 'u', connections = 2, partitions = 3 }]";
+    let after = "topics = [{ name = 't' }]\nusers = []\nquotas = [{ user = 'u', connections = 2 }]
+        permissions = [{ principal = 'u', operation = 'write', topic = 't', host = '0::1/128' }]";
+    apply(home, before, "", 0);
+    assert_eq!(apply(home, after, "--allow-data-loss", 0).0, "");
+    let pipeline = profile_of(home, "pipeline", "administer");
+    let flags = format!("--prune topics,settings,users,permissions,quotas --allow-data-loss {pipeline}");
+    let expected = "~ quota for user \"u\": partitions 3 -> none\n\
+        - quota for user \"gone\": connections 1 -> none\n\
+        - permission: u may consume topics that begin with \"t\"\n\
+        - permission: gone may read in groups that begin with \"g\"\n\
+        - permission: u may read in groups that begin with \"g\"\n\
+        - permission: u may not reset groups that begin with \"g\"\n\
+        - user gone\n\
+        ~ topic t: flush.ms 5 -> none, sync interval -> always\n\
+        - topic gone   ! may lose records\n";
+    assert_eq!(apply(home, after, &flags, 0).0, expected);
+    assert_eq!(apply(home, after, &flags, 0).0, "");
+    assert_eq!([names(home, "topic"), names(home, "user")], [["_schemas", "t"], ["pipeline", "u"]]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_run_waits_for_a_broker_and_adds_replicas_before_their_minimum() {
+    let mut three = ThreeBrokers::start();
+    three.home.stdout(&words("topic create t --replicas 1"));
+    let wide = "topics = [{ name = 't', partitions = 2, replicas = 4, config.min.insync.replicas = 3 }]";
+    let mut waiting = three.home.spawn(&["apply", path(&three.home.file("wide.toml", wide)), "--wait", "1m"]);
+    let reason = waiting.error_line();
+    assert!(reason.starts_with("waiting: ") && reason.contains("it has 4 replicas"), "{reason}");
+    three.add_broker(1);
+    let ended = waiting.end();
+    let expected = "~ topic t: replicas 1 -> 4\n~ topic t: partitions 1 -> 2, min.insync.replicas 1 -> 3\n";
+    assert_eq!(text(&ended.stdout), expected, "{}", text(&ended.stderr));
+    assert_eq!(apply(&three.home, wide, "", 0).0, "");
+    let (_, error) = apply(&three.home, "topics = [{ name = 't', replicas = 3 }]", "", 1);
+    assert!(error.contains("replicas 4 -> 3   ! may lose records"), "{error}");
+}
