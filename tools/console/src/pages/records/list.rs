@@ -1,18 +1,20 @@
 //! The page with a topic's records. Its rows arrive by the stream, so it appears at once for any topic.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::Response;
 use futures_util::{FutureExt, StreamExt, stream};
 use maud::{Markup, html};
+use quire_client::PartitionIndex;
 use quire_command::connect::existing_topic_failure;
 use quire_command::output::thousands;
 use tokio::sync::mpsc;
 
 use super::query::{Query, Selection};
-use super::{COLUMNS, search, tail};
+use super::{COLUMNS, HeldBack, TopicSource, search, tail};
 use crate::address;
 use crate::command_line::CommandLine;
 use crate::context::Context;
@@ -26,6 +28,8 @@ const TAIL_ROWS_MAX: usize = 500;
 const MENU_PARTITIONS_MAX: usize = 100;
 /// One `quire consume` reads a few hundred partitions at most.
 const COMMAND_PARTITIONS_MAX: usize = 500;
+/// How long a page waits to learn of open transactions. Its stream reports them in any case.
+const HELD_BACK_WAIT: Duration = Duration::from_millis(250);
 
 pub async fn page(
     State(context): State<Arc<Context>>,
@@ -39,11 +43,16 @@ pub async fn page(
     let selection = query.check(partitions);
     let start = selection.as_ref().ok().and_then(Selection::start_time);
     let top = html! { (topics::records_header(&context, &name, start).await) (render_form(&name, &query, partitions)) };
-    if let Err(failure) = selection {
-        let body = html! { (top) (view::failure(&failure)) };
-        return Ok((StatusCode::BAD_REQUEST, Page::new(Section::Topics, &name, body)));
-    }
-    let body = html! { (top) (render_results(&query)) (render_command(&context, &name, &query, partitions)) };
+    let held = match selection {
+        Ok(selection) => {
+            find_held_back(&TopicSource::new(&context, &name, query.reading()), &selection, partitions).await
+        }
+        Err(failure) => {
+            let body = html! { (top) (view::failure(&failure)) };
+            return Ok((StatusCode::BAD_REQUEST, Page::new(Section::Topics, &name, body)));
+        }
+    };
+    let body = html! { (top) (render_results(&name, &query, &held)) (render_command(&context, &name, &query, partitions)) };
     let stream = address::with_query(&format!("{}/records/events", address::topic(&name)), &query);
     Ok((StatusCode::OK, Page::new(Section::Topics, &name, body).with_stream(stream)))
 }
@@ -55,11 +64,11 @@ pub async fn events(
     Params(query): Params<Query>,
 ) -> Response {
     let (sender, mut receiver) = mpsc::channel(1);
-    let client = context.client.clone();
+    let shared = context.clone();
     let work = async move {
         let result = match query.is_tail() {
-            true => tail::run(&client, &name, &query, &sender).await,
-            false => search::run(&client, &name, &query, &sender).await,
+            true => tail::run(&shared, &name, &query, &sender).await,
+            false => search::run(&shared, &name, &query, &sender).await,
         };
         if let Err(failure) = result {
             drop(sender.send(Update::new("status", view::failure(&failure))).await);
@@ -69,6 +78,18 @@ pub async fn events(
     let updates = stream::poll_fn(move |task| receiver.poll_recv(task));
     let updates = stream::select(updates, work.boxed().into_stream().filter_map(std::future::ready));
     live::respond(&context, updates)
+}
+
+/// Lets the page name an open transaction before its rows arrive, unless the lookup would delay it.
+async fn find_held_back(source: &TopicSource<'_>, selection: &Selection, partitions: usize) -> HeldBack {
+    let partitions = match selection.partition {
+        Some(partition) => vec![PartitionIndex(partition)],
+        None if partitions <= MENU_PARTITIONS_MAX => (0..partitions as u32).map(PartitionIndex).collect(),
+        None => return HeldBack::default(),
+    };
+    let held =
+        tokio::time::timeout(HELD_BACK_WAIT, HeldBack::find(source, partitions, selection.until)).await;
+    held.ok().and_then(Result::ok).unwrap_or_default()
 }
 
 /// The list of topics is much smaller than the description of a wide topic. The description explains why a topic is not listed.
@@ -86,7 +107,10 @@ fn render_form(name: &str, query: &Query, partitions: usize) -> Markup {
         let key = (name == "text").then_some("/");
         view::field(
             label,
-            html! { input name=(name) value=[value] placeholder=(placeholder) data-key=[key] autocomplete="off" spellcheck="false"; },
+            html! {
+                input name=(name) value=[value] placeholder=(placeholder) data-key=[key]
+                    autocomplete="off" autocapitalize="none" spellcheck="false";
+            },
         )
     };
     let partition = html! {
@@ -101,14 +125,16 @@ fn render_form(name: &str, query: &Query, partitions: usize) -> Markup {
     };
     html! {
         form.toolbar.record-search role="search" action=(address::topic(name)) {
-            (view::field("Partition", partition))
             (input("Text", "text", &query.text, "in the key or value"))
+            (input("JSON field", "field", &query.field, "user.name=ann && total>9.5"))
             (input("Key", "key", &query.key, "the whole key"))
             (input("Header", "header", &query.header, "name=value"))
+            (view::field("Partition", partition))
             @if !query.is_tail() {
                 (input("From", "from", &query.from, "2h, 2013-06-13T08:00"))
                 (input("Until", "until", &query.until, "end"))
             }
+            (query.reading().fields())
             .actions {
                 @if query.is_tail() {
                     button.primary name="tail" value="true" { "Apply" }
@@ -116,21 +142,27 @@ fn render_form(name: &str, query: &Query, partitions: usize) -> Markup {
                 } @else {
                     button.primary { "Search" }
                     button name="tail" value="true" { "Tail" }
-                    @if query.is_search() { a.button href=(address::topic(name)) { "Clear" } }
+                    @if query.is_search() { a.button href=(address::with_query(&address::topic(name), &query.reading())) { "Clear" } }
                 }
             }
         }
     }
 }
 
-fn render_results(query: &Query) -> Markup {
+fn render_results(name: &str, query: &Query, held: &HeldBack) -> Markup {
+    let download = |format| {
+        address::with_query(
+            &format!("{}/download/{format}", address::topic(name)),
+            &Query { after: None, ..query.clone() },
+        )
+    };
     let (stop, resume) = if query.is_tail() { ("Pause", "Resume") } else { ("Cancel", "Continue") };
     let (swap, rows_max) =
         if query.is_tail() { ("afterbegin", Some(TAIL_ROWS_MAX)) } else { ("beforeend", None) };
     html! {
         section.panel.records {
             .record-status {
-                #status sse-swap="status" { p { "Reading…" } }
+                #status sse-swap="status" { p { "Reading…" } (held.notice(name, &query.uncommitted_address(name))) }
                 span.when-paused { (view::badge(view::Tone::Warning, if query.is_tail() { "Paused" } else { "Cancelled" })) }
                 @if query.is_tail() || query.is_search() {
                     button type="button" data-pause data-key="p" { span.when-running { (stop) } span.when-paused { (resume) } }
@@ -143,6 +175,14 @@ fn render_results(query: &Query) -> Markup {
                 }
             }
             div sse-swap="pager" {}
+            @if !query.is_tail() {
+                // With the attribute `download`, the browser would hide the page that explains a refusal.
+                .pager {
+                    span { "Download all pages, oldest first in each partition" }
+                    a.button href=(download("ndjson")) target="_blank" { "NDJSON" }
+                    a.button href=(download("csv")) target="_blank" { "CSV" }
+                }
+            }
         }
     }
 }
@@ -158,6 +198,7 @@ fn render_command(context: &Context, name: &str, query: &Query, partitions: usiz
         .optional("--key", query.key.as_ref())
         .optional("--header", query.header.as_ref())
         .optional("--contains", query.text.as_ref())
+        .optional("--field", query.field.as_ref())
         .flag(if query.is_tail() { "--follow" } else { "--no-follow" }, true);
     html! {
         .record-command {
@@ -165,7 +206,7 @@ fn render_command(context: &Context, name: &str, query: &Query, partitions: usiz
                 "On the command line, oldest first"
                 @if is_partial { ", for " (COMMAND_PARTITIONS_MAX) " of the " (thousands(partitions as u64)) " partitions at a time" }
             }
-            (line)
+            (query.reading().add_flags(line, &context.options.decoder))
         }
     }
 }

@@ -8,17 +8,15 @@ use std::str::FromStr;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use futures_util::{StreamExt, stream};
-use maud::{Markup, html};
+use maud::Markup;
 use quire_client::Bytes;
 use quire_command::failure::Failure;
 use quire_command::record::filter::FilterArgs;
 use serde::{Deserialize, Serialize};
 
-use super::row::Row;
-use super::source::{OffsetRange, Source};
-
-/// Each read holds its buffer and one batch, so this limits the memory of a page.
-const CONCURRENT_READS: usize = 8;
+use super::row::{Row, render_rows};
+use super::source::{CONCURRENT_READS, OffsetRange, Source, TopicSource};
+use super::undecoded::Undecoded;
 
 /// A record's place in a list. The newest record has the greatest key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -90,6 +88,7 @@ pub struct Matches {
     pub matched: u64,
     pub records_read: u64,
     pub bytes_read: u64,
+    pub undecoded: Undecoded,
     /// The last key in the reader's order that was read, matching or not.
     pub last: Option<SortKey>,
     /// Whether the read stopped early, so that `rows` may lack matches.
@@ -97,8 +96,9 @@ pub struct Matches {
 }
 
 impl Matches {
-    pub fn render_rows(&self) -> Markup {
-        html! { @for (_, row) in &self.rows { (row) } }
+    pub async fn render_rows(&self, source: &TopicSource<'_>) -> Result<Markup, Failure> {
+        let rows = self.rows.iter().map(|(_, row)| row).collect();
+        render_rows(source, rows).await
     }
 }
 
@@ -117,6 +117,7 @@ impl<S: Source> MatchReader<'_, S> {
             all.rows.sort_by(|a, b| self.order.compare(&a.0, &b.0));
             all.rows.truncate(self.rows_max);
             all.bytes_read += one.bytes_read;
+            all.undecoded.add(&one.undecoded);
             all.last = self.order.last(all.last, one.last);
         }
         Ok(Matches { matched: matched.load(Relaxed), records_read: self.progress.swap(0, Relaxed), ..all })
@@ -124,18 +125,19 @@ impl<S: Source> MatchReader<'_, S> {
 
     async fn read_range(&self, range: OffsetRange, matched: &AtomicU64) -> Result<Matches, Failure> {
         let (mut found, mut rows, mut time) = (Matches::default(), VecDeque::new(), self.time_min);
-        let read = self.source.read(range, |record| {
+        let read = self.source.read(range, |record, decoded| {
             time = time.map(|time| time.max(record.timestamp.0));
             let key = SortKey { time, partition: range.partition, offset: record.offset.0 };
             found.last = self.order.last(found.last, Some(key));
             found.bytes_read += record.value.as_ref().map_or(0, Bytes::len) as u64;
             found.is_partial = self.progress.fetch_add(1, Relaxed) >= self.records_max;
-            if self.filter.matches(&record) {
+            found.undecoded.count(&decoded, self.filter);
+            if self.filter.matches_decoded(&record, decoded.key.json(), decoded.value.json()) {
                 found.is_partial |= matched.fetch_add(1, Relaxed) >= self.matches_max;
                 match self.order {
-                    Order::NewestFirst => rows.push_front((key, Row::new(&record))),
+                    Order::NewestFirst => rows.push_front((key, Row::new(&record, &decoded))),
                     Order::OldestFirst if rows.len() == self.rows_max => return ControlFlow::Break(()),
-                    Order::OldestFirst => rows.push_back((key, Row::new(&record))),
+                    Order::OldestFirst => rows.push_back((key, Row::new(&record, &decoded))),
                 }
                 rows.truncate(self.rows_max);
             }

@@ -1,4 +1,4 @@
-//! A topic's records: the newest ones, a search, a tail, and the page of one record.
+//! A topic's records: the newest ones, a search, a tail, a download, and the page of one record.
 //!
 //! ```text
 //! list ─► search ─► scan ─► matches ─► source ─► client
@@ -6,10 +6,14 @@
 //! ```
 
 mod content;
+mod download;
+mod export;
+mod held_back;
 mod limiter;
 mod list;
 mod matches;
 mod query;
+mod reading;
 mod record;
 mod row;
 mod scan;
@@ -17,10 +21,16 @@ mod search;
 mod source;
 mod tail;
 mod time_search;
+mod undecoded;
+mod visibility;
 
 use axum::routing::get;
+pub use held_back::HeldBack;
 pub use limiter::RowLimiter;
-pub use row::{COLUMNS, Row};
+pub use reading::{ReadAs, Reading};
+pub use row::{COLUMNS, Row, render_rows};
+pub use source::TopicSource;
+pub use undecoded::Undecoded;
 
 use crate::context::Routes;
 
@@ -28,6 +38,7 @@ pub fn routes() -> Routes {
     Routes::new()
         .route("/topics/{name}", get(list::page))
         .route("/topics/{name}/records/events", get(list::events))
+        .route("/topics/{name}/download/{format}", get(download::respond))
         .route("/topics/{name}/records/{partition}/{offset}", get(record::page))
         .route("/topics/{name}/records/{partition}/{offset}/{part}", get(record::download))
 }

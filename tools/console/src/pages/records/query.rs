@@ -10,8 +10,11 @@ use quire_command::time;
 use quire_command::topic::partitions::has_known_offsets;
 use serde::{Deserialize, Serialize};
 
+use super::held_back::HeldBack;
 use super::matches::{Order, SortKey};
-use crate::view;
+use super::reading::{ReadAs, Reading};
+use super::source::{OffsetRange, TopicSource};
+use crate::{address, view};
 
 /// The parameters as the user wrote them.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -22,6 +25,10 @@ pub struct Query {
     pub key: Option<String>,
     pub header: Option<String>,
     pub text: Option<String>,
+    pub field: Option<String>,
+    pub uncommitted: Option<bool>,
+    pub key_as: Option<ReadAs>,
+    pub value_as: Option<ReadAs>,
     /// The [`SortKey`] of the last row on the previous page.
     pub after: Option<String>,
     pub tail: Option<bool>,
@@ -46,7 +53,19 @@ impl Query {
     }
 
     pub fn is_search(&self) -> bool {
-        [&self.from, &self.until, &self.key, &self.header, &self.text].iter().any(|it| it.is_some())
+        [&self.from, &self.until, &self.key, &self.header, &self.text, &self.field]
+            .iter()
+            .any(|it| it.is_some())
+    }
+
+    pub fn reading(&self) -> Reading {
+        Reading { uncommitted: self.uncommitted, key_as: self.key_as, value_as: self.value_as }
+    }
+
+    /// Returns the address of the first page with uncommitted records. A tail would start behind those that are held back.
+    pub fn uncommitted_address(&self, topic: &str) -> String {
+        let query = Query { uncommitted: Some(true), after: None, tail: None, ..self.clone() };
+        address::with_query(&address::topic(topic), &query)
     }
 
     /// A range with only a start is shown from that start.
@@ -76,6 +95,7 @@ impl Query {
         let mut filter = FilterArgs::default();
         filter.key.extend(self.key.clone());
         filter.header.extend(parse("Header", &self.header)?);
+        filter.field.extend(parse("JSON field", &self.field)?);
         filter.contains.clone_from(&self.text);
         Ok(Selection {
             partition: self.partition,
@@ -88,7 +108,8 @@ impl Query {
 
     /// Describes the filter as ` with the key “a” and the text “b”`. Renders nothing without a filter.
     pub fn describe_filter(&self) -> Markup {
-        let conditions = [("key", &self.key), ("header", &self.header), ("text", &self.text)];
+        let conditions =
+            [("key", &self.key), ("header", &self.header), ("text", &self.text), ("field", &self.field)];
         let conditions = conditions.into_iter().filter_map(|(name, value)| Some((name, value.as_ref()?)));
         html! {
             @for (index, (name, value)) in conditions.enumerate() {
@@ -105,6 +126,44 @@ impl Selection {
             .iter()
             .filter(|it| self.partition.is_none_or(|chosen| chosen == it.partition.0))
             .collect()
+    }
+
+    /// Returns the selected offsets of each available partition, as `quire consume` resolves them.
+    pub async fn resolve(
+        &self,
+        source: &TopicSource<'_>,
+        topic: &TopicDescription,
+    ) -> Result<(Vec<OffsetRange>, HeldBack), Failure> {
+        let partitions: Vec<_> = self
+            .partitions(topic)
+            .into_iter()
+            .filter(|it| has_known_offsets(it))
+            .map(|it| it.partition)
+            .collect();
+        let (until, end_max) = match self.until {
+            // An end beyond the log is no error.
+            Position::Offset(offset) => (Position::End, offset.0),
+            until => (until, u64::MAX),
+        };
+        // This lookup comes first, because a transaction that ends between the two would otherwise shorten the ranges unreported.
+        let held = match self.until {
+            Position::End => None,
+            until => Some(HeldBack::find(source, partitions.clone(), until).await?),
+        };
+        let ends = source.look_up(partitions, until, source.reading.isolation()).await?;
+        let mut ranges: Vec<_> = ends
+            .iter()
+            .map(|it| OffsetRange {
+                partition: it.partition.0,
+                start: it.log_start.0,
+                end: it.offset.0.min(end_max),
+            })
+            .collect();
+        if self.from != Position::Beginning {
+            let found = source.find(&ranges, self.from).await?;
+            ranges.iter_mut().zip(found).for_each(|(range, found)| range.start = found.offset.0);
+        }
+        Ok((ranges, held.unwrap_or_else(|| HeldBack::at_ends(&ends))))
     }
 
     /// Returns the start of the range, if it is a time.
@@ -140,19 +199,6 @@ pub fn unreadable_notice(partitions: &[&PartitionDescription]) -> Markup {
     }
 }
 
-/// Names the partitions in which an open transaction holds back later records. Renders nothing if there are none.
-pub fn held_back_notice(topic: &str, held: &[u32]) -> Markup {
-    html! {
-        @if !held.is_empty() {
-            p.notice.warning {
-                "An open transaction holds back later records in " (counted(held.len() as u64, "partition"))
-                " (" (list(&held[..held.len().min(8)])) @if held.len() > 8 { ", …" } "). "
-                code { (view::text(&format!("quire transaction list --topic {topic}"))) } " names it."
-            }
-        }
-    }
-}
-
 /// Counts the batches that a read skipped. Renders nothing if there were none.
 pub fn skipped_batches_notice(batches: u64) -> Markup {
     html! { @if batches > 0 { p.notice.warning { "Batches with malformed records were skipped: " (thousands(batches)) "." } } }
@@ -180,6 +226,7 @@ mod tests {
             ("from=1h&until=2h", "Until lies before From"),
             ("until=5", "belongs to one partition"),
             ("header=carrier", "\"Header\" is invalid"),
+            ("field=a%3D", "a value is missing"),
             ("after=1", "\"after\" is invalid"),
         ] {
             let message = check(encoded).expect_err(encoded).to_string();

@@ -1,10 +1,16 @@
 //! One record as a table row.
 
-use maud::{Markup, Render, html};
-use quire_client::{Bytes, ConsumedRecord};
+use maud::{Markup, html};
+use quire_client::{Bytes, ConsumedRecord, Timestamp};
+use quire_command::failure::Failure;
 use quire_command::output::{bytes, thousands};
+use quire_command::schema::{DecodedRecord, Decoding, SchemaId};
 
-use crate::{address, view};
+use super::reading::Reading;
+use super::source::TopicSource;
+use super::visibility::{Hidden, find_hidden};
+use crate::address;
+use crate::view::{self, Tone};
 
 /// The columns of a table of [`Row`]s, for [`view::table`].
 pub const COLUMNS: &[(&str, &str)] = &[
@@ -21,37 +27,98 @@ const VALUE_CHARS_MAX: usize = 160;
 /// A row that links to its record's page. It copies the parts that it shows, because a record keeps its whole batch in memory.
 #[derive(Debug)]
 pub struct Row {
-    start: ConsumedRecord,
+    address: String,
+    /// The partition and the offset.
+    place: (u32, u64),
+    timestamp: Timestamp,
+    key: Cell,
+    value: Cell,
     value_bytes: Option<usize>,
 }
 
-impl Row {
-    pub fn new(record: &ConsumedRecord) -> Row {
-        // A character has at most four bytes, and one more character shows that the text continues.
-        let copy = |content: &Option<Bytes>, chars_max: usize| {
-            content.as_ref().map(|it| Bytes::copy_from_slice(&it[..it.len().min(4 * (chars_max + 1))]))
-        };
-        let (key, value) = (copy(&record.key, KEY_CHARS_MAX), copy(&record.value, VALUE_CHARS_MAX));
-        let start =
-            ConsumedRecord { topic: record.topic.clone(), key, value, headers: Vec::new(), ..*record };
-        Row { start, value_bytes: record.value.as_ref().map(Bytes::len) }
-    }
+/// The start of a key or value, decoded if possible.
+#[derive(Debug)]
+struct Cell {
+    start: Option<Vec<u8>>,
+    chars_max: usize,
+    badge: Option<Markup>,
+    reason: Option<Markup>,
 }
 
-impl Render for Row {
-    fn render(&self) -> Markup {
-        let record = &self.start;
-        let (partition, offset) = (record.partition.0, record.offset.0);
+/// Renders rows that were read from `source`, and marks those that committed readers do not receive.
+pub async fn render_rows(source: &TopicSource<'_>, rows: Vec<&Row>) -> Result<Markup, Failure> {
+    let places = rows.iter().map(|row| row.place).collect();
+    let hidden = find_hidden(source, places).await?;
+    Ok(html! { @for row in rows { (row.render(source.reading, hidden.get(&row.place).copied())) } })
+}
+
+impl Row {
+    pub fn new(record: &ConsumedRecord, decoded: &DecodedRecord) -> Row {
+        Row {
+            address: address::record(&record.topic, record.partition.0, record.offset.0),
+            place: (record.partition.0, record.offset.0),
+            timestamp: record.timestamp,
+            key: Cell::new(record.key.as_deref(), &decoded.key, KEY_CHARS_MAX),
+            value: Cell::new(record.value.as_deref(), &decoded.value, VALUE_CHARS_MAX),
+            value_bytes: record.value.as_ref().map(Bytes::len),
+        }
+    }
+
+    fn render(&self, reading: Reading, hidden: Option<Hidden>) -> Markup {
+        let (partition, offset) = self.place;
+        let tone = if hidden == Some(Hidden::Aborted) { Tone::Bad } else { Tone::Warning };
         html! {
             tr.record {
-                td { a href=(address::record(&record.topic, partition, offset)) { (view::timestamp(record.timestamp)) } }
+                td {
+                    a href=(address::with_query(&self.address, &reading)) { (view::timestamp(self.timestamp)) }
+                    @if let Some(hidden) = hidden { " " (view::badge(tone, hidden.name())) }
+                }
                 td.number.optional { (partition) }
                 td.number.optional { (thousands(offset)) }
-                td.clip.mono { (preview(record.key.as_deref(), KEY_CHARS_MAX)) }
-                td.wide.mono { (preview(record.value.as_deref(), VALUE_CHARS_MAX)) }
+                td.clip.mono { (self.key.render()) }
+                td.wide.mono { (self.value.render()) @if self.value_bytes.is_none() { span.absent { " (tombstone)" } } }
                 td.number.optional.muted { @if let Some(size) = self.value_bytes { (bytes(size as u64)) } }
             }
         }
+    }
+}
+
+impl Cell {
+    fn new(stored: Option<&[u8]>, decoding: &Decoding, chars_max: usize) -> Cell {
+        let content = decoding.json().map(str::as_bytes).or(stored);
+        // A character has at most four bytes, and one more character shows that the text continues.
+        let start = content.map(|it| it[..it.len().min(4 * (chars_max + 1))].to_vec());
+        let (badge, reason) = match decoding {
+            Decoding::Plain => (None, None),
+            Decoding::Json(it) => {
+                let label = html! { (it.format) @if let Some(id) = it.id { " " (short_id(id)) } };
+                (Some(view::badge(Tone::Neutral, label)), None)
+            }
+            Decoding::NoRegistry(id) => {
+                (Some(view::badge(Tone::Warning, format!("schema {}?", short_id(*id)))), None)
+            }
+            Decoding::Failed { reason, .. } => (
+                Some(view::badge(Tone::Warning, "not decoded")),
+                Some(view::line(reason.as_bytes(), chars_max)),
+            ),
+        };
+        Cell { start, chars_max, badge, reason }
+    }
+
+    fn render(&self) -> Markup {
+        html! {
+            @if let Some(badge) = &self.badge { (badge) " " }
+            (preview(self.start.as_deref(), self.chars_max))
+            @if let Some(reason) = &self.reason { .reason { (reason) } }
+        }
+    }
+}
+
+/// A whole GUID would fill its cell.
+fn short_id(id: SchemaId) -> String {
+    match id {
+        SchemaId::Id(number) => format!("#{number}"),
+        SchemaId::Guid(_) => format!("{:.8}…", id.to_string()),
     }
 }
 

@@ -169,6 +169,7 @@ mod tests {
     use futures_util::FutureExt;
     use proptest::prelude::*;
     use quire_client::{ConsumedRecord, Offset, PartitionIndex, PartitionOffset};
+    use quire_command::schema::DecodedRecord;
 
     use super::*;
 
@@ -235,13 +236,13 @@ mod tests {
         async fn read(
             &self,
             range: OffsetRange,
-            mut visit: impl FnMut(ConsumedRecord) -> ControlFlow<()> + Send,
+            mut visit: impl FnMut(ConsumedRecord, DecodedRecord) -> ControlFlow<()> + Send,
         ) -> Result<(), Failure> {
             let mut records =
                 self.0[range.partition as usize].iter().filter(|it| (range.start..range.end).contains(&it.0));
             let _ = records.try_for_each(|&(offset, time)| {
                 self.1.fetch_add(1, Relaxed);
-                visit(ConsumedRecord {
+                let record = ConsumedRecord {
                     topic: "t".into(),
                     partition: PartitionIndex(range.partition),
                     offset: Offset(offset),
@@ -249,7 +250,8 @@ mod tests {
                     key: Some((offset % 3).to_string().into()),
                     value: None,
                     headers: Vec::new(),
-                })
+                };
+                visit(record, DecodedRecord::default())
             });
             Ok(())
         }

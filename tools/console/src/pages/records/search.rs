@@ -4,20 +4,22 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use maud::{Markup, html};
-use quire_client::{Client, PartitionOffset, Position};
+use quire_client::TopicDescription;
 use quire_command::failure::Failure;
 use quire_command::output::{counted, thousands};
 use quire_command::time;
-use quire_command::topic::partitions::has_known_offsets;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc::Sender;
 use tokio::time::{Instant, timeout_at};
 
 use super::matches::{Matches, Order, SortKey};
-use super::query::{Query, Selection, held_back_notice, skipped_batches_notice, unreadable_notice};
+use super::query::{Query, skipped_batches_notice, unreadable_notice};
+use super::reading::ReadAs;
 use super::scan::Scan;
-use super::source::{OffsetRange, TopicSource};
+use super::source::TopicSource;
+use super::undecoded::Undecoded;
 use crate::address;
+use crate::context::Context;
 use crate::live::Update;
 
 const ROWS_PER_PAGE: usize = 50;
@@ -30,30 +32,33 @@ struct SearchState {
     after: Option<SortKey>,
     shown: usize,
     records_read: u64,
+    undecoded: Undecoded,
+    unreadable_batches: u64,
+    /// Whether an offset that was read had no record.
+    has_gaps: bool,
 }
 
 /// Sends the rows and the progress, and at the end a summary.
 pub async fn run(
-    client: &Client,
+    context: &Context,
     name: &str,
     query: &Query,
     updates: &Sender<Update>,
 ) -> Result<(), Failure> {
-    let mut source = TopicSource::new(client, name);
+    let mut source = TopicSource::new(context, name, query.reading());
     let topic = source.describe().await?;
     let selection = query.check(topic.partitions.len())?;
     let resumed = query.cursor.as_deref().and_then(|cursor| serde_json::from_str(cursor).ok());
     let mut state = resumed.unwrap_or(SearchState { after: selection.after, ..SearchState::default() });
     // The index skips the records that an order by time depends on.
-    let is_indexed = topic.config.get("key.index.enable").is_some_and(|value| value == "true");
-    source.indexed_key =
-        query.key.as_deref().filter(|_| is_indexed && state.after.is_none_or(|key| key.time.is_none()));
+    if state.after.is_none_or(|key| key.time.is_none()) {
+        source.indexed_key = indexed_key(context, &source, &topic, query).await;
+    }
+    source.unreadable_batches.store(state.unreadable_batches, Relaxed);
 
     let partitions = selection.partitions(&topic);
-    let readable = partitions.iter().filter(|it| has_known_offsets(it));
-    let ranges: Vec<_> = readable
-        .map(|it| OffsetRange { partition: it.partition.0, start: it.log_start.0, end: it.high_watermark.0 })
-        .collect();
+    let (ranges, held) = selection.resolve(&source, &topic).await?;
+    let lacks_partitions = ranges.len() < partitions.len();
     let covers_topic = ranges.len() == topic.partitions.len();
     let scope = match (&partitions[..], ranges.len()) {
         ([only], 1) => format!("partition {}", only.partition),
@@ -62,7 +67,6 @@ pub async fn run(
     };
     let is_by_time =
         state.after.map_or(partitions.len() > 1 && source.indexed_key.is_none(), |key| key.time.is_some());
-    let (ranges, held) = narrow(&source, ranges, &selection).await?;
     let mut scan = Scan::new(&source, &selection.filter, ranges, query.order(), is_by_time);
     if let Some(after) = state.after {
         scan.skip_to(after).await?;
@@ -70,9 +74,12 @@ pub async fn run(
     if source.indexed_key.is_some() {
         scan.start_with_everything();
     }
-    let has_more = send_rows(&mut scan, &mut state, updates).await?;
+    let has_more = send_rows(&source, &mut scan, &mut state, updates).await?;
 
-    let unreadable = source.unreadable_batches.load(Relaxed);
+    let compares_content = selection.filter.reads_key() || selection.filter.reads_value();
+    let is_incomplete =
+        lacks_partitions || state.unreadable_batches > 0 || (compares_content && state.undecoded.records > 0);
+    let may_hide_records = !source.reading.is_uncommitted() && (state.has_gaps || !held.is_empty());
     let status = html! {
         @if query.is_search() {
             p {
@@ -81,24 +88,23 @@ pub async fn run(
                 @else { "Read " (counted(state.records_read, "record")) " in " }
                 (scope) ", " (selection.describe_range()) @if selection.after.is_some() { ", after the previous page" } ". "
                 @if has_more { "The search stopped at a full page; “" (page_names(query).1) "” continues it." }
+                @else if !held.is_empty() { "The search stopped at an open transaction." }
+                @else if is_incomplete { "The search may have missed records." }
                 @else { "The search is complete." }
             }
-            @if state.shown == 0 && [&query.key, &query.header, &query.text].iter().any(|it| it.is_some()) {
-                p.muted {
-                    "A search compares the stored bytes, so case and spaces must match. \
-                     A record's page adds spaces to JSON, and decodes escapes such as \\u00e9."
-                }
-            }
+            @if state.shown == 0 { (render_advice(query)) }
         } @else if state.shown > 0 {
             p { "This page shows " strong { (counted(state.shown as u64, "record")) } " of " (scope) ", newest first." }
-        } @else if covers_topic && held.is_empty() {
-            p { "The topic has no " @if selection.after.is_some() { "older " } "records." }
         } @else {
-            p { "There are no " @if selection.after.is_some() { "older " } @if !held.is_empty() { "committed " } "records in " (scope) "." }
+            @let kind = html! { @if selection.after.is_some() { "older " } @if may_hide_records { "committed " } "records" };
+            @if covers_topic && held.is_empty() { p { "The topic has no " (kind) "." } }
+            @else { p { "No " (kind) " can be read in " (scope) "." } }
         }
-        (held_back_notice(name, &held))
+        @if state.has_gaps { (explain_gaps(query)) }
+        (held.notice(name, &query.uncommitted_address(name)))
+        (state.undecoded)
         (unreadable_notice(&partitions))
-        (skipped_batches_notice(unreadable))
+        (skipped_batches_notice(state.unreadable_batches))
     };
     let order = match (is_by_time, partitions.len()) {
         (true, _) => {
@@ -117,34 +123,52 @@ pub async fn run(
     Ok(())
 }
 
-/// Limits `ranges` to the selection's positions, as `quire consume` does. Also returns the partitions in which an open transaction ends
-/// the range early.
-async fn narrow(
+/// Returns the query's key if the key index can find it. The index has the stored keys of committed records.
+async fn indexed_key<'a>(
+    context: &Context,
     source: &TopicSource<'_>,
-    mut ranges: Vec<OffsetRange>,
-    selection: &Selection,
-) -> Result<(Vec<OffsetRange>, Vec<u32>), Failure> {
-    let (until, end_max) = match selection.until {
-        // An end beyond the log is no error.
-        Position::Offset(offset) => (Position::End, offset.0),
-        until => (until, u64::MAX),
+    topic: &TopicDescription,
+    query: &'a Query,
+) -> Option<&'a str> {
+    let is_indexed = topic.config.get("key.index.enable").is_some_and(|value| value == "true");
+    let key = query.key.as_deref().filter(|_| is_indexed && !source.reading.is_uncommitted())?;
+    let is_stored_as_text = match query.key_as {
+        Some(format) => format == ReadAs::Stored,
+        None => !context.options.decoder.is_active() || source.has_indexed(key).await,
     };
-    let found = source.find(&ranges, until).await?;
-    // A time that no committed record has resolves to the last stable offset, like the end.
-    let is_held =
-        |it: &&PartitionOffset| it.timestamp.is_none() && it.offset.0 < it.high_watermark.0.min(end_max);
-    let ends_late = matches!(until, Position::End | Position::Timestamp(_));
-    let held = found.iter().filter(|it| ends_late && is_held(it)).map(|it| it.partition.0).collect();
-    ranges.iter_mut().zip(found).for_each(|(range, found)| range.end = found.offset.0.min(end_max));
-    if selection.from != Position::Beginning {
-        let found = source.find(&ranges, selection.from).await?;
-        ranges.iter_mut().zip(found).for_each(|(range, found)| range.start = found.offset.0);
+    is_stored_as_text.then_some(key)
+}
+
+/// Names the likely mistakes of a search that found nothing.
+fn render_advice(query: &Query) -> Markup {
+    html! {
+        @if query.field.is_some() {
+            p.muted {
+                "Only JSON and decoded records have fields, and a path starts at the top: " code { "user.name=ann" } ", "
+                code { "items[0].price>9.5" } ", " code { "note~late && key:id=7" } "."
+            }
+        }
+        @if [&query.key, &query.header, &query.text].iter().any(|it| it.is_some()) {
+            p.muted {
+                "A search compares the stored bytes or the decoded text, so case and spaces must match. \
+                 A record's page adds spaces to JSON, and decodes escapes such as \\u00e9."
+            }
+        }
     }
-    Ok((ranges, held))
+}
+
+fn explain_gaps(query: &Query) -> Markup {
+    html! {
+        p.muted {
+            "Some offsets have no row: those of transactions' markers"
+            @if !query.reading().is_uncommitted() { ", of aborted records" } " or of records that compaction removed."
+        }
+    }
 }
 
 /// Scans until the page is full. Returns whether further records may match.
 async fn send_rows(
+    source: &TopicSource<'_>,
     scan: &mut Scan<'_, TopicSource<'_>>,
     state: &mut SearchState,
     updates: &Sender<Update>,
@@ -153,7 +177,7 @@ async fn send_rows(
     let mut next_report = Instant::now() + PROGRESS_INTERVAL;
     while state.shown < ROWS_PER_PAGE && scan.unread_offsets() > 0 {
         let (in_slice, total) = (AtomicU64::new(0), state.records_read.saturating_add(scan.unread_offsets()));
-        let mut slice = std::pin::pin!(scan.read_slice(ROWS_PER_PAGE - state.shown, time::now(), &in_slice));
+        let mut slice = Box::pin(scan.read_slice(ROWS_PER_PAGE - state.shown, time::now(), &in_slice));
         let matches = loop {
             if let Ok(matches) = timeout_at(next_report, &mut slice).await {
                 break matches?;
@@ -164,8 +188,12 @@ async fn send_rows(
         };
         has_dropped_rows = matches.matched > matches.rows.len() as u64;
         state.advance(&matches);
+        drop(slice);
+        state.has_gaps |=
+            source.indexed_key.is_none() && state.records_read.saturating_add(scan.unread_offsets()) < total;
+        state.unreadable_batches = source.unreadable_batches.load(Relaxed);
         let cursor = serde_json::to_string(&*state).expect("the state has only numbers");
-        drop(updates.send(Update::new("rows", matches.render_rows()).with_cursor(cursor)).await);
+        drop(updates.send(Update::new("rows", matches.render_rows(source).await?).with_cursor(cursor)).await);
     }
     Ok(has_dropped_rows || scan.unread_offsets() > 0)
 }
@@ -173,6 +201,7 @@ async fn send_rows(
 impl SearchState {
     fn advance(&mut self, matches: &Matches) {
         self.shown += matches.rows.len();
+        self.undecoded.add(&matches.undecoded);
         self.records_read = self.records_read.saturating_add(matches.records_read);
         // A full page ends at its last row, because the slice may have further matches.
         let last_row = matches.rows.last().map(|row| row.0).filter(|_| self.shown >= ROWS_PER_PAGE);

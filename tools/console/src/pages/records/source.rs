@@ -5,12 +5,18 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use quire_client::{
-    Client, ConsumeError, ConsumedRecord, IsolationLevel, Offset, PartitionIndex, PartitionOffset, Position,
-    Timestamp, TopicDescription,
+    Client, ConsumeError, ConsumedRecord, Consumer, IsolationLevel, Offset, PartitionIndex, PartitionOffset,
+    Position, Timestamp, TopicDescription,
 };
 use quire_command::connect::existing_topic_failure;
 use quire_command::failure::Failure;
+use quire_command::schema::DecodedRecord;
 
+use super::reading::{Reading, ViewDecoder};
+use crate::context::Context;
+
+/// Each read holds its buffer and one batch, so this limits the memory of a page.
+pub const CONCURRENT_READS: usize = 8;
 /// A page reports an unavailable partition after this time. The client's default is too long for a page.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(4);
 const BUFFER_BYTES_MAX: u64 = 2 * 1024 * 1024;
@@ -46,7 +52,7 @@ pub trait Source: Sync {
     fn read(
         &self,
         range: OffsetRange,
-        visit: impl FnMut(ConsumedRecord) -> ControlFlow<()> + Send,
+        visit: impl FnMut(ConsumedRecord, DecodedRecord) -> ControlFlow<()> + Send,
     ) -> impl Future<Output = Result<(), Failure>> + Send;
 }
 
@@ -54,15 +60,35 @@ pub trait Source: Sync {
 pub struct TopicSource<'a> {
     client: &'a Client,
     topic: &'a str,
+    pub reading: Reading,
+    pub decoder: ViewDecoder,
     /// If set, reads return only the records of this key, through the key index.
     pub indexed_key: Option<&'a str>,
     /// Counts the batches with malformed records, which reads skip.
     pub unreadable_batches: AtomicU64,
 }
 
+/// Reads one range. It skips malformed batches, and records that retention has removed meanwhile.
+#[derive(Default)]
+pub struct RangeReader {
+    /// `None` for an empty range.
+    consumer: Option<Consumer>,
+    pub unreadable_batches: u64,
+    /// The reason why the reader first skipped records.
+    pub first_skip: Option<String>,
+}
+
 impl<'a> TopicSource<'a> {
-    pub fn new(client: &'a Client, topic: &'a str) -> TopicSource<'a> {
-        TopicSource { client, topic, indexed_key: None, unreadable_batches: AtomicU64::new(0) }
+    pub fn new(context: &'a Context, topic: &'a str, reading: Reading) -> TopicSource<'a> {
+        let (client, decoder) = (&context.client, ViewDecoder::new(&context.options.decoder, reading));
+        TopicSource {
+            client,
+            topic,
+            reading,
+            decoder,
+            indexed_key: None,
+            unreadable_batches: AtomicU64::new(0),
+        }
     }
 
     /// Returns the offsets of every partition, or the error that keeps its leader from reporting them.
@@ -71,58 +97,74 @@ impl<'a> TopicSource<'a> {
         described.map_err(|error| existing_topic_failure(self.topic, error))
     }
 
-    /// Resolves `position` in the partition of each range, as committed reads do.
+    /// Resolves `position` in the partition of each range, as this source's reads do.
     pub async fn find(
         &self,
         ranges: &[OffsetRange],
         position: Position,
     ) -> Result<Vec<PartitionOffset>, Failure> {
-        let positions: Vec<_> =
-            ranges.iter().map(|range| (PartitionIndex(range.partition), position)).collect();
-        Ok(self
-            .client
-            .admin()
-            .list_offsets_with(self.topic, positions, IsolationLevel::ReadCommitted)
-            .await?)
+        let partitions = ranges.iter().map(|range| PartitionIndex(range.partition)).collect();
+        self.look_up(partitions, position, self.reading.isolation()).await
     }
 
-    async fn read_log(
+    pub async fn look_up(
+        &self,
+        partitions: Vec<PartitionIndex>,
+        position: Position,
+        isolation: IsolationLevel,
+    ) -> Result<Vec<PartitionOffset>, Failure> {
+        let positions: Vec<_> = partitions.into_iter().map(|partition| (partition, position)).collect();
+        let found = self.client.admin().list_offsets_with(self.topic, positions, isolation).await;
+        found.map_err(|error| existing_topic_failure(self.topic, error))
+    }
+
+    /// Returns whether the key index has a record whose key is stored as this text.
+    pub async fn has_indexed(&self, key: &str) -> bool {
+        let reader = self.client.key_reader(self.topic, key).retry_timeout(RETRY_TIMEOUT);
+        matches!(reader.latest().await, Ok(Some(_)))
+    }
+
+    pub async fn open(
         &self,
         mut range: OffsetRange,
-        mut visit: impl FnMut(ConsumedRecord) -> ControlFlow<()> + Send,
-    ) -> Result<(), ConsumeError> {
-        let mut consumer = loop {
-            if range.count() == 0 {
-                return Ok(());
-            }
+        isolation: IsolationLevel,
+    ) -> Result<RangeReader, ConsumeError> {
+        let mut reader = RangeReader::default();
+        while reader.consumer.is_none() && range.count() > 0 {
             let builder =
                 self.client.consumer().topic(self.topic).partitions([PartitionIndex(range.partition)]);
             let builder = builder
+                .isolation_level(isolation)
                 .from(Position::Offset(Offset(range.start)))
                 .until(Position::Offset(Offset(range.end)));
             // The broker fills the buffer even beyond the end of the range.
             let buffer_bytes = range.count().saturating_mul(1024).min(BUFFER_BYTES_MAX) as usize;
             match builder.memory_bytes(buffer_bytes).retry_timeout(RETRY_TIMEOUT).build().await {
-                Err(ConsumeError::OffsetOutOfRange { log_start, .. }) if range.start < log_start.0 => {
+                Err(ref error @ ConsumeError::OffsetOutOfRange { log_start, .. })
+                    if range.start < log_start.0 =>
+                {
+                    reader.first_skip.get_or_insert_with(|| error.to_string());
                     range.start = log_start.0
                 }
-                built => break built?,
+                built => reader.consumer = Some(built?),
             }
-        };
-        while let Some(next) = consumer.next().await {
-            match next.map(&mut visit) {
-                Ok(ControlFlow::Continue(())) => {}
-                Ok(ControlFlow::Break(())) => break,
-                Err(ConsumeError::UnreadableBatch { .. }) => {
-                    _ = self.unreadable_batches.fetch_add(1, Ordering::Relaxed)
-                }
-                // Retention has removed the next records.
-                Err(error @ ConsumeError::OffsetOutOfRange { .. }) => consumer.recover(error)?,
-                Err(error) => return Err(error),
-            }
-            // Buffered records are always ready, so the loop would otherwise keep its thread.
-            tokio::task::coop::consume_budget().await;
         }
+        Ok(reader)
+    }
+
+    async fn read_log(
+        &self,
+        range: OffsetRange,
+        mut visit: impl FnMut(ConsumedRecord, DecodedRecord) -> ControlFlow<()> + Send,
+    ) -> Result<(), ConsumeError> {
+        let mut reader = self.open(range, self.reading.isolation()).await?;
+        while let Some(record) = reader.next().await? {
+            let decoded = self.decoder.decode(&record).await;
+            if visit(record, decoded).is_break() {
+                break;
+            }
+        }
+        self.unreadable_batches.fetch_add(reader.unreadable_batches, Ordering::Relaxed);
         Ok(())
     }
 
@@ -130,16 +172,40 @@ impl<'a> TopicSource<'a> {
         &self,
         key: &str,
         range: OffsetRange,
-        mut visit: impl FnMut(ConsumedRecord) -> ControlFlow<()> + Send,
+        mut visit: impl FnMut(ConsumedRecord, DecodedRecord) -> ControlFlow<()> + Send,
     ) -> Result<(), Failure> {
         let reader = self.client.key_reader(self.topic, key).partition(PartitionIndex(range.partition));
         let mut reader = reader.from(Offset(range.start)).retry_timeout(RETRY_TIMEOUT);
         while let Some(page) = reader.next_page().await? {
-            if page.into_iter().any(|record| record.offset.0 >= range.end || visit(record).is_break()) {
-                break;
+            for record in page {
+                let decoded = self.decoder.decode(&record).await;
+                if record.offset.0 >= range.end || visit(record, decoded).is_break() {
+                    return Ok(());
+                }
             }
         }
         Ok(())
+    }
+}
+
+impl RangeReader {
+    pub async fn next(&mut self) -> Result<Option<ConsumedRecord>, ConsumeError> {
+        let Some(consumer) = &mut self.consumer else { return Ok(None) };
+        loop {
+            // Buffered records are always ready, so the caller's loop would otherwise keep its thread.
+            tokio::task::coop::consume_budget().await;
+            match consumer.next().await.transpose() {
+                Err(
+                    error @ (ConsumeError::UnreadableBatch { .. } | ConsumeError::OffsetOutOfRange { .. }),
+                ) => {
+                    self.unreadable_batches +=
+                        u64::from(matches!(error, ConsumeError::UnreadableBatch { .. }));
+                    self.first_skip.get_or_insert_with(|| error.to_string());
+                    consumer.recover(error)?;
+                }
+                next => return next,
+            }
+        }
     }
 }
 
@@ -151,7 +217,7 @@ impl Source for TopicSource<'_> {
     async fn read(
         &self,
         range: OffsetRange,
-        visit: impl FnMut(ConsumedRecord) -> ControlFlow<()> + Send,
+        visit: impl FnMut(ConsumedRecord, DecodedRecord) -> ControlFlow<()> + Send,
     ) -> Result<(), Failure> {
         match self.indexed_key {
             Some(key) => self.read_index(key, range, visit).await,

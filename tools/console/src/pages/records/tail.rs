@@ -1,13 +1,13 @@
 //! Streams the records that arrive.
 //!
-//! The tail polls the ends of the partitions and counts new records by their offsets. Without a filter, it reads only those that
-//! it shows.
+//! The tail polls the ends of the partitions and counts new records by their offsets. In a busy topic without a filter, it reads
+//! only those that it shows. Its count is then an upper bound, because markers and aborted records take offsets too.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use maud::{Markup, html};
-use quire_client::{Client, Position};
+use quire_client::Position;
 use quire_command::failure::Failure;
 use quire_command::output::{counted, thousands};
 use quire_command::topic::partitions::has_known_offsets;
@@ -15,9 +15,12 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc::Sender;
 
 use super::RowLimiter;
+use super::held_back::HeldBack;
 use super::matches::{MatchReader, Order};
-use super::query::{Query, held_back_notice, skipped_batches_notice, unreadable_notice};
+use super::query::{Query, skipped_batches_notice, unreadable_notice};
 use super::source::{OffsetRange, TopicSource, count_offsets};
+use super::undecoded::Undecoded;
+use crate::context::Context;
 use crate::live::Update;
 use crate::view;
 
@@ -25,6 +28,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const POLL_INTERVAL_MAX: Duration = Duration::from_secs(2);
 /// A filter skips the older part of a longer backlog, so that the tail stays current.
 const BACKLOG_RECORDS_MAX: u64 = 1_000_000;
+/// A poll with at most this many new offsets reads them all, so that its count is exact.
+const COUNTED_OFFSETS_MAX: u64 = 200;
 /// The cursor becomes part of an address, so it holds the offsets of this many partitions at most.
 const CURSOR_PARTITIONS_MAX: usize = 200;
 
@@ -34,11 +39,12 @@ struct TailState {
     topic_id: Vec<u8>,
     ends: Ends,
     arrived: u64,
-    /// Records that were skipped without applying the filter.
+    /// Offsets that were skipped without applying the filter.
     unread: u64,
     matched: u64,
     shown: u64,
     unreadable_batches: u64,
+    undecoded: Undecoded,
     /// Whether a pause could not be counted, because a partition was unavailable at its start or end.
     is_undercounted: bool,
 }
@@ -56,14 +62,14 @@ enum Ends {
 
 /// Sends rows and counts until the stream is closed. Shows a failure of the cluster, and tries again.
 pub async fn run(
-    client: &Client,
+    context: &Context,
     name: &str,
     query: &Query,
     updates: &Sender<Update>,
 ) -> Result<(), Failure> {
     let resumed = query.cursor.as_deref().and_then(|cursor| serde_json::from_str(cursor).ok());
     let mut tail = Tail {
-        source: TopicSource::new(client, name),
+        source: TopicSource::new(context, name, query.reading()),
         query,
         state: resumed.unwrap_or_default(),
         limiter: RowLimiter::default(),
@@ -106,10 +112,9 @@ impl Tail<'_> {
         let arrived = state.advance(topic.id.as_bytes(), &ends);
 
         let (filter, rows_max) = (&selection.filter, self.limiter.available(Instant::now()));
-        let ranges = keep_newest(
-            arrived.clone(),
-            if filter.is_empty() { rows_max as u64 } else { BACKLOG_RECORDS_MAX },
-        );
+        let is_sampled = filter.is_empty() && count_offsets(&arrived) > COUNTED_OFFSETS_MAX;
+        let ranges =
+            keep_newest(arrived.clone(), if is_sampled { rows_max as u64 } else { BACKLOG_RECORDS_MAX });
         state.unread += count_offsets(&arrived) - count_offsets(&ranges);
         let (source, progress) = (&self.source, &AtomicU64::new(0));
         let reader = MatchReader {
@@ -130,16 +135,19 @@ impl Tail<'_> {
             state.arrived -= offsets_read.saturating_sub(matches.records_read);
         }
         state.unreadable_batches += source.unreadable_batches.load(Relaxed);
+        let rows = matches.render_rows(source).await?;
+        state.undecoded.add(&matches.undecoded);
         state.matched += matches.matched;
         state.shown += self.limiter.admit(matches.rows.len(), Instant::now()) as u64;
         self.state = state;
-        let status = html! { (self.state.describe(self.query)) (held_back_notice(&topic.name, &held)) (unreadable_notice(&partitions)) };
-        Ok(((!matches.rows.is_empty()).then(|| matches.render_rows()), status))
+        let held = held.notice(&topic.name, &self.query.uncommitted_address(&topic.name));
+        let status = html! { (self.state.describe(self.query)) (held) (unreadable_notice(&partitions)) };
+        Ok(((!matches.rows.is_empty()).then_some(rows), status))
     }
 
     /// Lowers each high watermark that has moved to the last stable offset, so that held back records are
     /// read later. Returns the partitions that have such records.
-    async fn stop_at_open_transactions(&self, ends: &mut [(u32, Option<u64>)]) -> Result<Vec<u32>, Failure> {
+    async fn stop_at_open_transactions(&self, ends: &mut [(u32, Option<u64>)]) -> Result<HeldBack, Failure> {
         let known = |index: usize| match &self.state.ends {
             Ends::Each(known) => known.get(index).copied().flatten(),
             Ends::NotStarted | Ends::Sum(_) => None,
@@ -148,12 +156,9 @@ impl Tail<'_> {
             (0..ends.len()).filter(|at| ends[*at].1.is_some() && ends[*at].1 != known(*at)).collect();
         let ranges: Vec<_> =
             moved.iter().map(|at| OffsetRange { partition: ends[*at].0, start: 0, end: 0 }).collect();
-        let mut held = Vec::new();
-        for (at, found) in moved.into_iter().zip(self.source.find(&ranges, Position::End).await?) {
-            ends[at].1 = Some(found.offset.0);
-            held.extend((found.offset < found.high_watermark).then_some(found.partition.0));
-        }
-        Ok(held)
+        let found = self.source.find(&ranges, Position::End).await?;
+        moved.into_iter().zip(&found).for_each(|(at, found)| ends[at].1 = Some(found.offset.0));
+        Ok(HeldBack::at_ends(&found))
     }
 }
 
@@ -212,14 +217,16 @@ impl TailState {
                 @if self.arrived == 0 {
                     "Waiting for new records" (query.describe_filter()) "."
                 } @else {
-                    strong { (counted(self.arrived, "record")) " arrived" }
+                    strong { @if self.unread > 0 { "At most " } (counted(self.arrived, "record")) " arrived" }
                     @if query.is_search() { ", " (thousands(self.matched)) (query.describe_filter()) }
-                    ": " (thousands(self.shown)) " shown, " (thousands(left_out)) " left out."
+                    ": " (thousands(self.shown)) " shown, "
+                    @if self.unread > 0 && !query.is_search() { "at most " } (thousands(left_out)) " left out."
                     @if left_out > 0 { " The tail shows at most " (RowLimiter::ROWS_PER_SECOND) " rows a second." }
-                    @if query.is_search() && self.unread > 0 { " To catch up, the filter skipped " (counted(self.unread, "record")) "." }
+                    @if query.is_search() && self.unread > 0 { " To catch up, the filter skipped " (counted(self.unread, "offset")) "." }
                 }
                 @if self.is_undercounted { " The records of one pause are not counted, because a partition was unavailable." }
             }
+            (self.undecoded)
             (skipped_batches_notice(self.unreadable_batches))
         }
     }
@@ -283,6 +290,17 @@ mod tests {
         let state = after_pause(&TailState { unreadable_batches: 2, ..TailState::default() });
         let query = crate::params::parse("").expect("an empty query");
         assert!(state.describe(&query).0.contains("malformed records were skipped: 2"));
+    }
+
+    #[test]
+    fn offsets_that_were_not_read_make_the_counts_upper_bounds() {
+        let text = TailState { arrived: 300, unread: 250, shown: 50, ..TailState::default() }
+            .describe(&Query::default())
+            .0;
+        assert!(
+            text.contains("At most 300 records arrived</strong>: 50 shown, at most 250 left out."),
+            "{text}"
+        );
     }
 
     #[test]

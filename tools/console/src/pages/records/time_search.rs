@@ -162,6 +162,7 @@ mod tests {
 
     use futures_util::FutureExt;
     use quire_client::{ConsumedRecord, Offset, PartitionIndex, PartitionOffset};
+    use quire_command::schema::DecodedRecord;
 
     use super::*;
 
@@ -206,7 +207,7 @@ mod tests {
         async fn read(
             &self,
             _: OffsetRange,
-            _: impl FnMut(ConsumedRecord) -> ControlFlow<()> + Send,
+            _: impl FnMut(ConsumedRecord, DecodedRecord) -> ControlFlow<()> + Send,
         ) -> Result<(), Failure> {
             unreachable!("the search reads no records")
         }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use maud::{Markup, html};
+use quire_client::acl::{Operation, ResourceType};
 use quire_client::{Client, ConsumeError, Replay, Timestamp};
 use quire_command::failure::Failure;
 use quire_command::output::thousands;
@@ -19,6 +20,7 @@ use super::{TOPIC_LIST, timeline};
 use crate::change::{self, Change, Confirmation, Outcome, Preview};
 use crate::command_line::CommandLine;
 use crate::context::Context;
+use crate::pages::permissions::may;
 use crate::view::{self, Section};
 
 pub const ORIGINS_SHOWN_MAX: usize = 50;
@@ -99,6 +101,12 @@ impl Change for IntoTopic {
     async fn preview(&mut self, context: &Arc<Context>) -> Result<Preview, Failure> {
         let client = &context.client;
         Copy::start(client, &self.into).await?;
+        if !may(context, Operation::Write, ResourceType::Topic, &self.into).await {
+            return Err(Failure::failed(format!(
+                "you have no permission to produce to topic \"{}\"",
+                self.into
+            )));
+        }
         let selection = end_in_the_past(client, self.selection()?).await?;
         Query { from: self.from, length: self.length, .. } = selection.query();
         self.previewed = fingerprint(client, &[&self.topic, &self.into], &selection).await?.0;
@@ -116,7 +124,9 @@ impl Change for IntoTopic {
             })
         })
         .await?;
+        let held = selection.held_back(context).await?;
         let effect = html! {
+            (selection.held_back_notice(&held))
             pre { (view::lines(dry_run.trim_end().as_bytes(), usize::MAX)) }
             @if self.into == self.topic {
                 p.notice.warning { (view::text(&describe_copy_into_itself(&self.topic, records))) " in this window." }
@@ -184,9 +194,10 @@ impl Change for ToOrigin {
             Ok(())
         })
         .await?;
+        let held = selection.held_back(context).await?;
         Ok(Preview {
             title: format!("Send the dead letters of {} back?", self.topic),
-            effect: describe_origins(&sender),
+            effect: html! { (selection.held_back_notice(&held)) (describe_origins(&sender)) },
             command: Some(self.command(context, &selection)),
             confirmation: match sender.sent() {
                 0 => Confirmation::NothingToDo,
@@ -223,7 +234,7 @@ async fn end_in_the_past(client: &Client, selection: Selection) -> Result<Select
         window
     };
     // This lookup also reports a missing topic.
-    let has_rest = timeline::measure(client, &selection.topic, rest).await?.records > 0;
+    let has_rest = timeline::measure(client, &selection, rest).await?.records > 0;
     Ok(if is_open && !has_rest { selection.with_window(Window { until: now, ..window }) } else { selection })
 }
 
@@ -310,6 +321,9 @@ fn start_job(
 ) -> Result<Outcome, Failure> {
     let shared = context.clone();
     context.jobs.start(Section::Replay, title, move |job| async move {
-        job::run(&job, selection, replay, destination, move |rest| command(&shared, rest)).await
+        let held = selection.held_back(&shared).await?.describe();
+        let summary =
+            job::run(&job, selection, replay, destination, move |rest| command(&shared, rest)).await?;
+        Ok(held.into_iter().fold(summary, |summary, held| format!("{summary} {held} They were not sent.")))
     })
 }

@@ -25,7 +25,7 @@ pub struct MergePosition {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Cursor {
     pub position: MergePosition,
-    /// The number of records before the position.
+    /// The number of records since the start of the window, or since a jump into it.
     pub played: u64,
     /// The number of played records that were not drawn.
     pub left_out: u64,
@@ -48,14 +48,14 @@ impl MergePosition {
 }
 
 impl Cursor {
-    pub fn before(clock: Timestamp, played: u64) -> Cursor {
-        Cursor { position: MergePosition::before(clock), played, left_out: 0 }
+    pub fn before(clock: Timestamp) -> Cursor {
+        Cursor { position: MergePosition::before(clock), played: 0, left_out: 0 }
     }
 
     /// Parses a cursor of `window`. Empty text is the start of the window.
     pub fn parse(text: &str, window: Window) -> Result<Cursor, Failure> {
         if text.is_empty() {
-            return Ok(Cursor::before(window.from, 0));
+            return Ok(Cursor::before(window.from));
         }
         let cursor =
             Cursor::parse_numbers(text).filter(|it| (window.from..window.until).contains(&it.position.clock));

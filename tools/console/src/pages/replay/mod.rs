@@ -107,10 +107,11 @@ async fn link_to_last_window(
 }
 
 async fn last_window_address(context: &Context, query: &Query) -> Result<String, Failure> {
-    let (length_ms, pace) = (query.length_ms()?, query.pace()?);
-    let last = context.client.replay().topic(&query.topic).extent().await?.last;
+    let (length_ms, pace, reading) = (query.length_ms()?, query.pace()?, query.reading());
+    let last =
+        context.client.replay().topic(&query.topic).isolation_level(reading.isolation()).extent().await?.last;
     let window = Window::ending_with(last.unwrap_or_else(time::now), length_ms);
-    Ok(Selection { topic: query.topic.clone(), window, pace }.address("/replay", None))
+    Ok(Selection { topic: query.topic.clone(), window, pace, reading }.address("/replay", None))
 }
 
 fn render_heading(topic: &str, topics: &[TopicSummary]) -> Markup {
@@ -153,6 +154,7 @@ fn window_form(typed: &Query, selection: Option<&Selection>) -> Markup {
                 ("skip", if query.skip == Some(true) { "true" } else { "" })]))
             (view::field("From (UTC)", html! { input name="from" value=(query.from) placeholder="The last records" autocomplete="off"; }))
             (view::field("Length", html! { input name="length" value=(query.length) placeholder="1h" autocomplete="off"; }))
+            (query.reading().fields())
             button { "Show" }
             @if let Some(selection) = selection {
                 @let link = |windows| selection.with_window(selection.window.shifted(windows)).address("/replay", None);
@@ -174,11 +176,12 @@ fn render_player(context: &Context, selection: &Selection, cursor: Cursor) -> Ma
             form #pace .toolbar action="/replay" data-address=(address("/replay")) {
                 (hidden_fields(&[("topic", &query.topic), ("from", &query.from), ("length", &query.length),
                     ("cursor", &cursor.to_string()), ("play", "")]))
+                (selection.reading.hidden_fields())
                 button.primary type="button" data-pause data-key="p" title="Key: p" {
                     span.when-paused { "Play" } span.when-running { "Pause" }
                 }
                 button type="button" data-step data-key="n" title="Key: n" { "Step" }
-                a.button href=(selection.address("/replay", Some(Cursor::before(window.from, 0)))) { "Rewind" }
+                a.button href=(selection.address("/replay", Some(Cursor::before(window.from)))) { "Rewind" }
                 (selection.pace.fields())
             }
             .timeline {
@@ -186,15 +189,16 @@ fn render_player(context: &Context, selection: &Selection, cursor: Cursor) -> Ma
                 .playhead sse-swap="playhead" { (player::playhead(window, clock)) }
                 .axis { (view::timestamp(window.from)) (view::timestamp(window.until)) }
             }
-            dl.stats sse-swap="figures" { (player::figures(window, cursor, clock, false)) }
+            dl.stats sse-swap="figures" { (player::figures(window, cursor, clock, None)) }
         }
+        .stack sse-swap="notices" {}
         div sse-swap="problem" {}
         section.panel {
             .scroll.played tabindex="0" role="group" aria-label="Played records, newest first" {
                 table {
                     thead { tr { @for (title, class) in COLUMNS { th scope="col" class=(class) { (title) } } } }
                     tbody sse-swap="rows" hx-swap="afterbegin" data-rows-max=(ROWS_MAX) {
-                        @if cursor.played > 0 {
+                        @if cursor != Cursor::before(window.from) {
                             tr hx-get=(selection.address("/replay/played", Some(cursor))) hx-trigger="load" hx-swap="outerHTML" {}
                         }
                     }
@@ -202,13 +206,15 @@ fn render_player(context: &Context, selection: &Selection, cursor: Cursor) -> Ma
                 (view::empty_state("Played records appear here, newest first."))
             }
         }
-        @if context.allows_changes() {
+        @if context.allows_changes() && selection.reading.is_uncommitted() {
+            p.muted { "The console replays only committed records into a topic, because a copy of an aborted record would be committed." }
+        } @else if context.allows_changes() {
             .columns {
                 (changes::into_topic_panel(context, selection))
                 div hidden hx-get=(address("/replay/dead-letters")) hx-trigger="load" hx-swap="outerHTML" {}
             }
         }
-        (selection.command(context))
+        (selection.reading.add_flags(selection.command(context), &context.options.decoder))
     }
 }
 

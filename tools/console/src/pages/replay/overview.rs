@@ -4,14 +4,16 @@ use std::sync::Arc;
 
 use axum::extract::State;
 use maud::{Markup, html};
-use quire_client::{Client, DeadLetter, Extent, PartitionIndex, Speed};
+use quire_client::{Client, DeadLetter, Extent, PartitionIndex, Position, Speed};
 use quire_command::failure::Failure;
 use quire_command::output::counted;
 use quire_command::time;
 
 use super::selection::{Query, Selection, Window};
 use super::{changes, timeline};
+use crate::address;
 use crate::context::Context;
+use crate::pages::records::HeldBack;
 use crate::params::Params;
 use crate::view::{self, Fragment, PageError};
 
@@ -26,13 +28,14 @@ pub async fn histogram(
     Params(query): Params<Query>,
 ) -> Result<Fragment, PageError> {
     let selection = query.selection(time::now())?;
-    let size = timeline::measure(&context.client, &selection.topic, selection.window).await?;
+    let size = timeline::measure(&context.client, &selection, selection.window).await?;
     if size.records == 0 {
+        let held = selection.held_back(&context).await?;
         let next =
             size.next.map(|next| selection.with_window(Window::new(next.0, selection.window.length_ms())));
         return Ok(Fragment(html! {
             p.empty-window {
-                "This window has no records. "
+                @if held.is_empty() { "This window has no records. " } @else { "This window lies behind an open transaction. " }
                 @if let Some(next) = next { a href=(next.address("/replay", None)) { "Go to the next record" } }
             }
         }));
@@ -50,14 +53,26 @@ pub async fn extent(
     Params(query): Params<Query>,
 ) -> Result<Fragment, PageError> {
     let selection = query.selection(time::now())?;
-    let Extent { records_max, first, last } =
-        context.client.replay().topic(&selection.topic).extent().await?;
+    let partitions = timeline::partitions(&context.client, &selection.topic).await?;
+    let held = HeldBack::find(&selection.source(&context), partitions, Position::End).await?;
+    let uncommitted = Query { uncommitted: Some(true), from: String::new(), ..selection.query() };
+    let limit = html! {
+        @if !held.is_empty() { " before " a href=(address::with_query("/replay", &uncommitted)) { "an open transaction" } }
+    };
+    let whole =
+        context.client.replay().topic(&selection.topic).isolation_level(selection.reading.isolation());
+    let Extent { records_max, first, last } = whole.extent().await?;
     let Some((first, last)) = first.zip(last) else {
-        return Ok(Fragment(html! { "The topic has no records." }));
+        return Ok(Fragment(
+            html! { "The topic has no " @if records_max > 0 { "committed " } "records" (limit) "." },
+        ));
     };
     let link = |window| selection.with_window(window).address("/replay", None);
     Ok(Fragment(html! {
-        "The topic has at most " (counted(records_max, "record")) ", from " (view::timestamp(first)) " to " (view::timestamp(last)) " UTC. "
+        "The topic has at most " (counted(records_max, "record")) (limit)
+        @if first.0 >= 0 { ", from " (view::timestamp(first)) }
+        @if last.0 >= 0 { (if first.0 >= 0 { " to " } else { ", up to " }) (view::timestamp(last)) " UTC" } ". "
+        @if first.0 < 0 { "Its first records have no timestamp, or one before 1970, and are in no window. " }
         a href=(link(Window::new(first.0, selection.window.length_ms()))) { "First" } " · "
         a href=(link(Window::ending_with(last, selection.window.length_ms()))) { "Last" } " · "
         a href=(link(Window::covering(first, last))) { "Whole topic" }
@@ -70,8 +85,7 @@ pub async fn dead_letters(
     Params(query): Params<Query>,
 ) -> Result<Fragment, PageError> {
     let selection = query.selection(time::now())?;
-    let mut partitions =
-        timeline::measure(&context.client, &selection.topic, selection.window).await?.partitions;
+    let mut partitions = timeline::measure(&context.client, &selection, selection.window).await?.partitions;
     partitions.truncate(SAMPLED_PARTITIONS);
     let has_some =
         !partitions.is_empty() && has_dead_letters(&context.client, &selection, partitions).await?;

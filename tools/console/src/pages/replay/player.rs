@@ -8,9 +8,10 @@ use axum::extract::State;
 use axum::response::Response;
 use futures_util::stream::{self, StreamExt};
 use maud::{Markup, html};
-use quire_client::{Client, ConsumeError, Position, Replay, Speed, Timestamp};
+use quire_client::{ConsumeError, Position, Replay, Speed, Timestamp};
 use quire_command::failure::Failure;
 use quire_command::output::{counted, thousands};
+use quire_command::record::filter::FilterArgs;
 use quire_command::time;
 use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -20,7 +21,7 @@ use super::selection::{Query, Selection, Window};
 use super::timeline;
 use crate::context::Context;
 use crate::live::{self, Update};
-use crate::pages::records::{COLUMNS, Row, RowLimiter};
+use crate::pages::records::{COLUMNS, HeldBack, Row, RowLimiter, Undecoded, render_rows};
 use crate::params::Params;
 use crate::view::{self, Fragment, PageError};
 
@@ -33,7 +34,7 @@ const MEMORY_BYTES: usize = 4 * 1024 * 1024;
 
 /// One stream, from a cursor to the end of the window, a failure, or the end of a step.
 struct Player {
-    client: Client,
+    context: Arc<Context>,
     selection: Selection,
     cursor: Cursor,
     is_step: bool,
@@ -50,6 +51,8 @@ struct Player {
     displaced: u64,
     /// The number of records that were left out since the last drawn row.
     gap: u64,
+    held: HeldBack,
+    undecoded: Undecoded,
     problem: Option<Failure>,
 }
 
@@ -66,7 +69,7 @@ pub async fn events(
 ) -> Result<Response, PageError> {
     let selection = query.selection(time::now())?;
     let player = Player {
-        client: context.client.clone(),
+        context: context.clone(),
         cursor: Cursor::parse(&query.cursor, selection.window)?,
         is_window_open: selection.window.until > time::now(),
         selection,
@@ -77,15 +80,21 @@ pub async fn events(
         due: VecDeque::new(),
         displaced: 0,
         gap: 0,
+        held: HeldBack::default(),
+        undecoded: Undecoded::default(),
         problem: None,
     };
     let frames = stream::unfold(Some(player), |player| async move {
         let mut player = player?;
-        let progress = player.play_frame().await.unwrap_or_else(|error| {
-            player.problem = Some(Failure::from(error).hint("reload the page to continue from here"));
+        let with_hint = |failure: Failure| failure.hint("reload the page to continue from here");
+        let progress = player.play_frame().await.unwrap_or_else(|failure| {
+            player.problem = Some(with_hint(failure));
             Progress::Stopped
         });
-        Some((player.draw(progress), (progress == Progress::Playing).then_some(player)))
+        Some(match player.draw(progress).await {
+            Ok(updates) => (updates, (progress == Progress::Playing).then_some(player)),
+            Err(failure) => (vec![Update::new("problem", view::failure(&with_hint(failure)))], None),
+        })
     });
     Ok(live::respond(&context, live::without_repeats(frames.flat_map(stream::iter))))
 }
@@ -97,22 +106,22 @@ pub async fn played_rows(
 ) -> Result<Fragment, PageError> {
     let selection = query.selection(time::now())?;
     let end = Cursor::parse(&query.cursor, selection.window)?.position;
-    let read = timeout(PLAYED_ROWS_TIMEOUT, read_before(&context.client, &selection, end)).await;
+    let read = timeout(PLAYED_ROWS_TIMEOUT, read_before(&context, &selection, end)).await;
     Ok(Fragment(
         match read.unwrap_or_else(|_| Err(Failure::failed("the earlier records could not be read in time"))) {
-            Ok(rows) => html! { @for row in rows.iter().rev() { (row) } },
+            Ok(rows) => rows,
             Err(failure) => html! { tr { td.wrap colspan=(COLUMNS.len()) { (view::failure(&failure)) } } },
         },
     ))
 }
 
-/// Renders the clock and the counts.
-pub fn figures(window: Window, cursor: Cursor, clock: Timestamp, is_at_log_end: bool) -> Markup {
+/// Renders the clock and the counts. `early_end` says why the replay ended before its window did.
+pub fn figures(window: Window, cursor: Cursor, clock: Timestamp, early_end: Option<&str>) -> Markup {
     let percent = (window.fraction(clock) * 100.0).floor();
     html! {
         (view::stat("Replay clock (UTC)", view::timestamp(clock)))
         (view::stat("Progress", html! {
-            @if is_at_log_end { "End of the log" } @else if clock == window.until { "Finished" } @else { (percent) " %" }
+            @if let Some(reason) = early_end { (reason) } @else if clock == window.until { "Finished" } @else { (percent) " %" }
         }))
         (view::stat("Records played", thousands(cursor.played)))
         (view::stat(&format!("Left out (over {}/s)", RowLimiter::ROWS_PER_SECOND), thousands(cursor.left_out)))
@@ -127,13 +136,15 @@ pub fn playhead(window: Window, clock: Timestamp) -> Markup {
 
 impl Player {
     /// Collects the records that are due within one frame.
-    async fn play_frame(&mut self) -> Result<Progress, ConsumeError> {
+    async fn play_frame(&mut self) -> Result<Progress, Failure> {
+        let source = self.selection.source(&self.context);
         let replay = match &mut self.replay {
             Some(replay) => replay,
             unbuilt => {
+                self.held = self.selection.held_back(&self.context).await?;
                 let builder = self
                     .selection
-                    .builder(&self.client)
+                    .builder(&self.context.client)
                     .from(Position::Timestamp(self.cursor.position.clock));
                 unbuilt.insert(builder.speed(Speed::FlatOut).memory_bytes(MEMORY_BYTES).build().await?)
             }
@@ -154,7 +165,9 @@ impl Player {
             if !self.cursor.advance(&record) {
                 continue;
             }
-            if push_bounded(&mut self.due, Row::new(&record), RowLimiter::ROWS_PER_SECOND) {
+            let decoded = source.decoder.decode(&record).await;
+            self.undecoded.count(&decoded, &FilterArgs::default());
+            if push_bounded(&mut self.due, Row::new(&record, &decoded), RowLimiter::ROWS_PER_SECOND) {
                 self.displaced += 1;
             }
             if self.is_step {
@@ -168,12 +181,14 @@ impl Player {
     }
 
     /// Returns the frame's updates. The cursor travels with the rows, so the browser has both or neither.
-    fn draw(&mut self, progress: Progress) -> Vec<Update> {
+    async fn draw(&mut self, progress: Progress) -> Result<Vec<Update>, Failure> {
         let drawn = self.limiter.admit(self.due.len(), Instant::now().into_std());
         let left_out = std::mem::take(&mut self.displaced) + (self.due.len() - drawn) as u64;
         self.cursor.left_out += left_out;
+        let newest = self.due.iter().rev().take(drawn).collect();
+        let newest = render_rows(&self.selection.source(&self.context), newest).await?;
         let rows = html! {
-            @for row in self.due.iter().rev().take(drawn) { (row) }
+            (newest)
             // A gap that has grown gets a new row, and the style sheet hides the previous one.
             @if left_out > 0 {
                 tr.left-out.grown[self.gap > 0] {
@@ -189,32 +204,41 @@ impl Player {
             .as_ref()
             .filter(|_| self.has_resumed)
             .and_then(|it| it.control().position().timestamp);
-        let is_at_log_end = progress == Progress::EndOfWindow && self.is_window_open;
+        let early_end = match progress {
+            Progress::EndOfWindow if !self.held.is_empty() => Some("Held back"),
+            Progress::EndOfWindow if self.is_window_open => Some("End of the log"),
+            _ => None,
+        };
         let clock = match progress {
-            Progress::EndOfWindow if is_at_log_end => cursor.position.clock,
+            Progress::EndOfWindow if early_end.is_some() => cursor.position.clock,
             Progress::EndOfWindow => window.until,
             _ => running.unwrap_or(cursor.position.clock).min(Timestamp(window.until.0 - 1)),
         };
         let updates = [
             (drawn > 0 || left_out > 0).then(|| Update::new("rows", rows)),
-            Some(Update::new("figures", figures(window, cursor, clock, is_at_log_end))),
+            Some(Update::new("figures", figures(window, cursor, clock, early_end))),
             Some(Update::new("playhead", playhead(window, clock))),
+            Some(Update::new(
+                "notices",
+                html! { (self.selection.held_back_notice(&self.held)) (self.undecoded) },
+            )),
             self.problem.take().map(|problem| Update::new("problem", view::failure(&problem))),
         ];
-        updates.into_iter().flatten().map(|update| update.with_cursor(cursor.to_string())).collect()
+        Ok(updates.into_iter().flatten().map(|update| update.with_cursor(cursor.to_string())).collect())
     }
 }
 
 async fn read_before(
-    client: &Client,
+    context: &Context,
     selection: &Selection,
     end: MergePosition,
-) -> Result<VecDeque<Row>, Failure> {
+) -> Result<Markup, Failure> {
+    let (client, source) = (&context.client, selection.source(context));
     // Widens the span until it has enough records, so that a busy window is not read from its start.
     let (mut from, mut span_ms) = (end.clock, 16);
     while from > selection.window.from {
         from = Timestamp(end.clock.0 - span_ms).max(selection.window.from);
-        if timeline::measure(client, &selection.topic, Window { from, until: end.clock }).await?.records
+        if timeline::measure(client, selection, Window { from, until: end.clock }).await?.records
             >= PLAYED_ROWS as u64
         {
             break;
@@ -233,10 +257,10 @@ async fn read_before(
         if position > end {
             break;
         }
-        push_bounded(&mut rows, Row::new(&record), PLAYED_ROWS);
+        push_bounded(&mut rows, Row::new(&record, &source.decoder.decode(&record).await), PLAYED_ROWS);
         consume_budget().await;
     }
-    Ok(rows)
+    render_rows(&source, rows.iter().rev().collect()).await
 }
 
 /// Appends `row`, and returns whether the oldest row had to make room.

@@ -10,8 +10,10 @@ use quire_command::time;
 use serde::{Deserialize, Serialize};
 
 use super::cursor::Cursor;
+use super::timeline;
 use crate::command_line::CommandLine;
 use crate::context::Context;
+use crate::pages::records::{HeldBack, ReadAs, Reading, TopicSource};
 use crate::{address, view};
 
 const MINUTE_MS: i64 = 60_000;
@@ -34,6 +36,9 @@ pub struct Query {
     pub length: String,
     pub speed: String,
     pub skip: Option<bool>,
+    pub uncommitted: Option<bool>,
+    pub key_as: Option<ReadAs>,
+    pub value_as: Option<ReadAs>,
     pub cursor: String,
     /// Plays from the cursor at once. Without it, an address with a cursor opens paused.
     pub play: Option<bool>,
@@ -59,9 +64,14 @@ pub struct Selection {
     pub topic: String,
     pub window: Window,
     pub pace: Pace,
+    pub reading: Reading,
 }
 
 impl Query {
+    pub fn reading(&self) -> Reading {
+        Reading { uncommitted: self.uncommitted, key_as: self.key_as, value_as: self.value_as }
+    }
+
     pub fn length_ms(&self) -> Result<i64, Failure> {
         if self.length.is_empty() {
             return Ok(HOUR_MS);
@@ -93,6 +103,7 @@ impl Query {
             topic: self.topic.clone(),
             window: Window::new(from.0, self.length_ms()?),
             pace: self.pace()?,
+            reading: self.reading(),
         })
     }
 }
@@ -167,6 +178,9 @@ impl Selection {
             length: time::format_exact(Duration::from_millis(self.window.length_ms() as u64)),
             speed: encode_speed(self.pace.speed),
             skip: self.pace.skips_silences.then_some(true),
+            uncommitted: self.reading.uncommitted,
+            key_as: self.reading.key_as,
+            value_as: self.reading.value_as,
             ..Query::default()
         }
     }
@@ -176,9 +190,30 @@ impl Selection {
         address::with_query(path, &Query { cursor, ..self.query() })
     }
 
+    pub fn source<'a>(&'a self, context: &'a Context) -> TopicSource<'a> {
+        TopicSource::new(context, &self.topic, self.reading)
+    }
+
+    /// Finds the open transactions that end the window early.
+    pub async fn held_back(&self, context: &Context) -> Result<HeldBack, Failure> {
+        let partitions = timeline::partitions(&context.client, &self.topic).await?;
+        HeldBack::find(&self.source(context), partitions, Position::Timestamp(self.window.until)).await
+    }
+
+    pub fn held_back_notice(&self, held: &HeldBack) -> Markup {
+        held.notice(
+            &self.topic,
+            &address::with_query("/replay", &Query { uncommitted: Some(true), ..self.query() }),
+        )
+    }
+
     pub fn builder(&self, client: &Client) -> ReplayBuilder {
         let Window { from, until } = self.window;
-        let builder = client.replay().topic(&self.topic).speed(self.pace.speed);
+        let builder = client
+            .replay()
+            .topic(&self.topic)
+            .speed(self.pace.speed)
+            .isolation_level(self.reading.isolation());
         let builder = builder.from(Position::Timestamp(from)).until(Position::Timestamp(until));
         self.pace.gap_max().into_iter().fold(builder, ReplayBuilder::max_gap)
     }
@@ -211,6 +246,7 @@ mod tests {
     fn every_selection_survives_its_own_address() {
         for query in [
             "from=2h",
+            "from=2h&uncommitted=true&key_as=none&value_as=int64",
             "from=2013-06-13&length=1500ms&speed=0.5&skip=true",
             "from=1900-01-01&speed=flat-out",
             "from=9999-06-01&length=9999999d",

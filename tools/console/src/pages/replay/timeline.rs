@@ -1,7 +1,7 @@
 //! Counts the records of a window from lookups by time, without reading them, and draws the counts.
 
 use maud::{Markup, html};
-use quire_client::{Client, IsolationLevel, PartitionIndex, PartitionOffset, Position, Timestamp};
+use quire_client::{Client, PartitionIndex, PartitionOffset, Position, Timestamp};
 use quire_command::connect;
 use quire_command::failure::Failure;
 use quire_command::output::counted;
@@ -14,7 +14,7 @@ const BARS_MAX: usize = 60;
 /// The lookups for the bars. A window with records in many partitions has fewer bars.
 const LOOKUPS_MAX: usize = 12_000;
 
-/// The size of a window. Counts are differences of offsets, so compaction may have left fewer records.
+/// The size of a window. Counts are differences of offsets, which include markers, aborted records and the gaps of compaction.
 pub struct WindowSize {
     pub records: u64,
     /// The partitions that have records in the window.
@@ -29,11 +29,15 @@ pub struct Bar {
     records: u64,
 }
 
-pub async fn measure(client: &Client, topic: &str, window: Window) -> Result<WindowSize, Failure> {
+pub async fn partitions(client: &Client, topic: &str) -> Result<Vec<PartitionIndex>, Failure> {
     let described = client.admin().describe_topic_metadata(topic).await;
     let described = described.map_err(|error| connect::existing_topic_failure(topic, error))?;
-    let all: Vec<_> = described.partitions.iter().map(|it| it.partition).collect();
-    let offsets = look_up(client, topic, &all, &[window.from, window.until]).await?;
+    Ok(described.partitions.iter().map(|it| it.partition).collect())
+}
+
+pub async fn measure(client: &Client, selection: &Selection, window: Window) -> Result<WindowSize, Failure> {
+    let all = partitions(client, &selection.topic).await?;
+    let offsets = look_up(client, selection, &all, &[window.from, window.until]).await?;
     let mut size = WindowSize { records: 0, partitions: Vec::new(), next: None };
     for ends in offsets.chunks_exact(2) {
         let records = count_between(ends);
@@ -54,7 +58,7 @@ pub async fn count_bars(
     let times: Vec<_> =
         (0..=count).map(|index| Timestamp(window.from.0 + window.length_ms() * index / count)).collect();
     let mut bars: Vec<_> = times.windows(2).map(|ends| Bar { from: ends[0], records: 0 }).collect();
-    for offsets in look_up(client, &selection.topic, partitions, &times).await?.chunks_exact(times.len()) {
+    for offsets in look_up(client, selection, partitions, &times).await?.chunks_exact(times.len()) {
         bars.iter_mut().zip(offsets.windows(2)).for_each(|(bar, ends)| bar.records += count_between(ends));
     }
     Ok(bars)
@@ -63,15 +67,12 @@ pub async fn count_bars(
 /// Draws the bars. Each links to its moment; by keyboard, the field "From" does the same.
 pub fn histogram(selection: &Selection, bars: &[Bar]) -> Markup {
     let highest = bars.iter().map(|bar| bar.records).fold(1, u64::max);
-    let cursors = bars.iter().scan(0, |played, bar| {
-        Some(Cursor::before(bar.from, std::mem::replace(played, *played + bar.records)))
-    });
     html! {
         svg.histogram viewBox={ "0 0 " (bars.len()) " 100" } preserveAspectRatio="none" aria-hidden="true" {
-            @for (index, (bar, cursor)) in bars.iter().zip(cursors).enumerate() {
+            @for (index, bar) in bars.iter().enumerate() {
                 @let height = if bar.records == 0 { 0 } else { 4 + 90 * bar.records / highest };
-                a href=(selection.address("/replay", Some(cursor))) tabindex="-1" {
-                    title { (time::show(bar.from)) ": " (counted(bar.records, "record")) }
+                a href=(selection.address("/replay", Some(Cursor::before(bar.from)))) tabindex="-1" {
+                    title { (time::show(bar.from)) ": " @if bar.records > 0 { "at most " } (counted(bar.records, "record")) }
                     rect.column x=(index) width="1" height="100" {}
                     rect.bar x={ (index) ".08" } y=(100 - height) width="0.84" height=(height) {}
                 }
@@ -83,7 +84,7 @@ pub fn histogram(selection: &Selection, bars: &[Bar]) -> Markup {
 /// Returns the offset of each time, partition by partition.
 async fn look_up(
     client: &Client,
-    topic: &str,
+    selection: &Selection,
     partitions: &[PartitionIndex],
     times: &[Timestamp],
 ) -> Result<Vec<PartitionOffset>, Failure> {
@@ -91,7 +92,7 @@ async fn look_up(
         .iter()
         .flat_map(|partition| times.iter().map(|time| (*partition, Position::Timestamp(*time))))
         .collect();
-    Ok(client.admin().list_offsets_with(topic, positions, IsolationLevel::ReadCommitted).await?)
+    Ok(client.admin().list_offsets_with(&selection.topic, positions, selection.reading.isolation()).await?)
 }
 
 fn count_between(ends: &[PartitionOffset]) -> u64 {

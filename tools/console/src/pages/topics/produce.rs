@@ -6,6 +6,7 @@ use std::time::Duration;
 use axum::extract::{Path, State};
 use bytes::Bytes;
 use maud::html;
+use quire_client::acl::{Operation, ResourceType};
 use quire_client::{PartitionIndex, Position, Record, SendError};
 use quire_command::choice::ClusterChoice;
 use quire_command::failure::Failure;
@@ -21,6 +22,7 @@ use crate::address;
 use crate::change::{self, Change, Confirmation, Outcome, Preview};
 use crate::command_line::CommandLine;
 use crate::context::Context;
+use crate::pages::permissions::may_change;
 use crate::view::{self, Page, PageError, Section};
 
 /// A larger record reaches the command through a pipe, because Linux limits an argument to 128 KiB.
@@ -56,14 +58,19 @@ pub async fn page(State(context): State<Arc<Context>>, Path(name): Path<String>)
         (view::field("Value", html! { textarea name="value" rows="12" spellcheck="false" autofocus {} }))
         label.check { input type="checkbox" name="tombstone" value="true"; "Tombstone: a record without a value" }
         (view::field("Headers, one NAME=VALUE a line", html! { textarea name="headers" rows="3" spellcheck="false" {} }))
+        @if context.options.decoder.is_active() {
+            p.muted { "This form writes the text as it is. " code { "quire produce --value-schema" } " encodes JSON with a schema." }
+        }
         button.primary { "Preview" }
     };
     let body = html! {
         (header(&context, &name, "Produce").await)
         @if is_internal_topic(&name) {
             p.notice { "Only brokers write to an internal topic." }
-        } @else if context.allows_changes() {
+        } @else if may_change(&context, Operation::Write, ResourceType::Topic, &name).await {
             section.panel.padded.produce { (change::form::<ProduceRecord>(&context, fields)) }
+        } @else if context.allows_changes() {
+            p.notice { "You have no permission to produce to this topic." }
         } @else {
             p.notice { "This console is read-only, so it cannot produce a record." }
         }
@@ -150,6 +157,7 @@ impl Change for ProduceRecord {
                 dd { @match &record.key { Some(key) => code { (view::line(key, PREVIEW_CHARS_MAX)) }, None => span.muted { "none" } } }
                 dt { "Value" }
                 dd { @match &record.value {
+                    Some(value) if value.is_empty() => span.muted { "empty, which is not a tombstone" },
                     Some(value) => {
                         pre { code { (view::lines(value, PREVIEW_CHARS_MAX)) } }
                         span.muted { (output::bytes(value.len() as u64)) }
