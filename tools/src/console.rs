@@ -12,6 +12,7 @@ use quire_command::choice::{ClusterChoice, name_in_any_directory};
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::JsonArg;
 use quire_command::output::{self, Palette};
+use quire_command::schema::SchemaArgs;
 use quire_command::signals::StopSignals;
 use quire_command::{connect, time};
 use quire_console::{
@@ -46,6 +47,8 @@ pub struct ConsoleArgs {
     output: JsonArg,
     #[command(flatten)]
     shared: SharedArgs,
+    #[command(flatten)]
+    schema: SchemaArgs,
 }
 
 #[derive(Debug, Args)]
@@ -88,6 +91,7 @@ pub async fn run(choice: &ClusterChoice, args: &ConsoleArgs) -> Result<Exit, Fai
         listen: args.listen,
         hosts: args.allow_host.clone(),
         is_read_only: args.read_only,
+        decoder: args.schema.decoder(choice).await?,
         ..Options::default()
     };
     if args.shared.login {

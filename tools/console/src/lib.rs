@@ -37,6 +37,7 @@ use futures_util::future::BoxFuture;
 use quire_client::{BrokerId, ClusterStatus};
 use quire_command::choice::ClusterChoice;
 use quire_command::failure::Failure;
+use quire_command::schema::Decoder;
 
 pub use server::Console;
 pub use shared::{LoginOptions, PublicUrl, SessionTimes, SharedConsole, TlsFiles, read_pem};
@@ -56,6 +57,8 @@ pub struct Options {
     pub is_read_only: bool,
     /// The flags that select the cluster. The commands that the console shows repeat them.
     pub choice: ClusterChoice,
+    /// Decodes keys and values. Its cache, which all users share, holds schemas and no records.
+    pub decoder: Decoder,
     /// The brokers of this process, if the console may stop and start them.
     pub local_brokers: Option<Arc<dyn LocalBrokers>>,
 }

@@ -21,9 +21,11 @@ pub(super) async fn bind(
     if args.no_console {
         return Ok(None);
     }
+    let choice = ClusterChoice { profile: Some(profile.name_in_any_directory()), ..ClusterChoice::default() };
     let bound = Console::bind(Options {
         listen: args.console,
-        choice: ClusterChoice { profile: Some(profile.name_in_any_directory()), ..ClusterChoice::default() },
+        decoder: args.schema.decoder(&choice).await?,
+        choice,
         local_brokers: Some(brokers),
         ..Options::default()
     });

@@ -19,6 +19,7 @@ use quire_command::embedded::{self, CLIENT_PROFILE};
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::{JsonArg, path_parser};
 use quire_command::output::{self, Palette};
+use quire_command::schema::SchemaArgs;
 use quire_command::signals::{self, StopSignals};
 use quire_command::time;
 use quire_console::Console;
@@ -93,6 +94,8 @@ pub struct DevArgs {
     no_console: bool,
     #[command(flatten)]
     output: JsonArg,
+    #[command(flatten)]
+    schema: SchemaArgs,
 }
 
 /// Runs until Ctrl-C or SIGTERM, then stops cleanly.
