@@ -624,6 +624,8 @@ fn exit_code(ending: StopReason) -> Exit {
 
 #[cfg(test)]
 mod tests {
+    use quire_command::flags::HeaderArg;
+
     use super::*;
 
     fn parse_args(line: &str) -> Result<ReplayArgs, clap::Error> {
