@@ -69,7 +69,7 @@ def samples(registry: Any) -> dict[str, Sample]:
     json_schema = order_schema(registry, "JSON", "json", "address.json")
     return {
         "avro": avro(order_schema(registry, "AVRO", "avsc", "shop.Address"), AVRO_ORDER | {"replaces": AVRO_ORDER}),
-        "avro-bytes": avro('"bytes"', b"\xff"),
+        "avro-bytes": avro('"bytes"', b"\xff" * 6),  # the deserializer refuses fewer, even with the id in a header
         "protobuf": protobuf(order),
         "protobuf-nested": protobuf(messages.Refund.Line(amount=-1)),
         "json": Sample(JSONSerializer(json_schema, registry), JSONDeserializer(json_schema, schema_registry_client=registry), BASE),

@@ -34,7 +34,7 @@ PROTOBUF_ORDER = BASE | {
 }
 SAMPLES = {
     "avro": AVRO_ORDER | {"replaces": AVRO_ORDER},
-    "avro-bytes": "/w==",
+    "avro-bytes": "////////",
     "protobuf": PROTOBUF_ORDER,
     "protobuf-nested": {"amount": -1},
     "json": BASE,
@@ -85,4 +85,4 @@ def expect_refusal(quire: Quire, words: list[str], line: str) -> None:
     done = subprocess.run(
         [binary(), "produce", *words], input=line, env=quire.env, capture_output=True, text=True, timeout=SECONDS_MAX
     )
-    assert done.returncode and "line 1" in done.stderr and "field address.city" in done.stderr, done.stderr
+    assert done.returncode and "standard input:1:" in done.stderr and "field address.city" in done.stderr, done.stderr
