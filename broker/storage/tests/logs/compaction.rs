@@ -161,6 +161,16 @@ proptest! {
     }
 }
 
+#[test]
+fn a_follower_copies_a_log_that_was_trimmed_to_its_end() {
+    let mut log = filled_log(1, 1);
+    log.log.delete_before(log.log.end_offset());
+    log.check_follower();
+    assert_eq!(log.log.start_offset(), log.log.end_offset());
+    log.append(&uncompressed_batch(vec![keyed_record(1, 0)]));
+    log.check_follower();
+}
+
 /// With some of these seeds, the interrupted write stores all of its bytes.
 #[test]
 fn a_batch_that_was_written_whole_as_the_process_stopped_may_be_found() {

@@ -416,7 +416,14 @@ impl KeyedLog {
     /// Checks that the log is the same after its checkpoint, epochs and indexes are deleted.
     pub fn check_small_files_are_rebuilt(&mut self) {
         self.commit();
-        let epochs = self.log.epochs().clone();
+        let mut epochs = self.log.epochs().clone();
+        // A crash can lose all frames of the last epoch. Recovery keeps its entry, which no rebuild can restore.
+        assert!(
+            epochs
+                .latest()
+                .is_none_or(|last| last.epoch <= self.epoch && last.start_offset <= self.log.end_offset())
+        );
+        epochs.truncate(self.log.end_offset());
         if self.log.start_offset() == Offset::ZERO {
             assert_eq!(epochs.entries(), self.starts.entries());
         }
@@ -448,7 +455,10 @@ impl KeyedLog {
         self.commit();
         let mut follower = self.new_follower();
         assert_eq!(follower.read().expect("intact"), self.read().expect("intact"));
-        assert_eq!(follower.log.known_chain(), self.log.known_chain());
+        // Frames carry the chain, so a follower of a log that was trimmed to its end learns it with the next append.
+        let is_trimmed_to_end =
+            self.log.start_offset() > Offset::ZERO && self.log.start_offset() == self.log.end_offset();
+        assert_eq!(follower.log.known_chain(), self.log.known_chain().filter(|_| !is_trimmed_to_end));
         follower.compact_by_keys(keys_max);
         follower.check();
         follower.restart(SimDisk::kill);
