@@ -61,10 +61,11 @@ test("transactions and the audit log", async (t) => {
     assert.match(await cluster.quire("transaction", "describe", "--", ID), /(prepare|complete)-abort/);
   });
 
-  await t.test("the audit log has the abort, and no refusal for the pages that the reader opened", async () => {
+  await t.test("the audit log has the abort, and of the reader only the attempt to list quotas", async () => {
     const logged = async () => (await cluster.json("audit", "--action", "transaction")).length;
-    while ((await logged()) === 0);
-    assert.deepEqual(await cluster.json("audit", "--user", "reader", "--result", "refused"), []);
+    for (let attempts = 0; (await logged()) === 0; attempts++) assert.ok(attempts < 1000, "the abort is never recorded");
+    const refusals = await cluster.json("audit", "--user", "reader", "--result", "refused");
+    assert.deepEqual(refusals.map((it) => it.action), ["cluster.describe-configs"]);
     await admin.goto("/audit");
     await admin.getByLabel("Action").fill("topic.create, transaction");
     await admin.getByLabel("User").fill("admin");

@@ -6,8 +6,8 @@ use std::time::Duration;
 use axum::extract::State;
 use axum::response::Response;
 use maud::{Markup, html};
-use quire_client::acl::{Operation, ResourceType};
-use quire_client::quota::{QuotaKind, QuotaUsage};
+use quire_client::ErrorCode;
+use quire_client::quota::{QuotaEntity, QuotaKind, QuotaUsage};
 use quire_command::cluster::quotas;
 use quire_command::failure::Failure;
 use quire_command::output;
@@ -17,7 +17,6 @@ use crate::address;
 use crate::command_line::CommandLine;
 use crate::context::Context;
 use crate::live::{self, Update};
-use crate::pages::permissions::may;
 use crate::params::Params;
 use crate::view::{self, Page, PageError, Section, Tone};
 
@@ -28,7 +27,9 @@ pub async fn page(
     State(context): State<Arc<Context>>,
     Params(query): Params<Query>,
 ) -> Result<Page, PageError> {
-    if !may(&context, Operation::DescribeConfigs, ResourceType::Cluster, "").await {
+    // A check of the permission cannot tell: DescribeConfigs is allowed unless denied, but listing quotas needs a grant.
+    let probe = context.client.admin().find_quota(&QuotaEntity::default()).await;
+    if probe.is_err_and(|error| error.code() == Some(ErrorCode::NotAuthorized)) {
         let own = render_own(&context).await?;
         return Ok(Page::new(Section::Cluster, "Quotas", html! { (super::header("Quotas")) (own) }));
     }
