@@ -16,7 +16,7 @@ const SAMPLED_FROM_PARTITIONS: usize = 4 * SAMPLE_PARTITIONS;
 /// A sample can mislead, so only this many steps follow one.
 const SAMPLED_STEPS_MAX: usize = 6;
 /// A sampled step aims this many of the sample's offsets towards the middle, so that the goal likely lies in the smaller part.
-const SAMPLE_MARGIN: u64 = 3;
+const SAMPLE_MARGIN: u64 = 6;
 
 pub struct TimeSearch {
     /// The offsets with times from `low` to `high`, in the order of their partitions. Only these are looked up.
