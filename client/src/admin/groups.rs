@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use quire_protocol::acl::{Operation, ResourceType};
 use quire_protocol::rpc::control::{self, position, request, response};
 use quire_protocol::{
     BrokerId, ErrorCode, OFFSETS_TOPIC, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition,
@@ -15,7 +16,6 @@ use tokio::time::timeout;
 
 use super::each_broker::{PER_BROKER_TIMEOUT, with_broker_timeout};
 use super::{Admin, TopicDescription, unexpected_response};
-use crate::acl::{Operation, ResourceType};
 use crate::error::Error;
 use crate::group::coordinator::{Coordinator, wrong_response_error};
 use crate::group::{encode_offset, membership};
