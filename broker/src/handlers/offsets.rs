@@ -266,6 +266,11 @@ pub(super) async fn find_by_timestamp(
     timestamp: Timestamp,
     isolation: IsolationLevel,
 ) -> Result<FoundOffset> {
+    // A request may name thousands of partitions without such a record, and a blocking task for each would take most of its time.
+    let end = readable_end(partition, isolation);
+    if partition.reader().max_timestamp() < Some(timestamp) {
+        return Ok(FoundOffset { offset: end, timestamp: Timestamp::NONE });
+    }
     let find =
         move |log: &VisibleLog| Ok(log.offset_at_time(timestamp)?.unwrap_or((log.end, Timestamp::NONE)));
     let (offset, timestamp) = look_up(caller, partition, isolation, find).await?;
