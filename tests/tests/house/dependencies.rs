@@ -72,7 +72,7 @@ const CRATE_RULES: &[CrateRules] = &[
     },
     CrateRules {
         folder: "tools/console",
-        may_use: &["quire-protocol", "quire-client", "quire-command", "quire-schema"],
+        may_use: &["quire-protocol", "quire-client", "quire-command"],
         may_not_touch: FORBIDDEN_IN_TOOLS,
     },
     CrateRules {
@@ -102,7 +102,6 @@ const CRATE_RULES: &[CrateRules] = &[
             "quire-client",
             "quire-command",
             "quire-drill",
-            "quire-schema",
             "quire-bench",
             "quire-console",
         ],
