@@ -125,7 +125,7 @@ test("a user who may only read", async (t) => {
     await page.goto("/topics/shop-pay?tail=true");
     await shows(`Waiting for new records.An open transaction ${place}`);
     for (const [address, end] of [["/replay?topic=shop-pay&from=30m&speed=flat-out", "ProgressHeld back"],
-      ["/topics/shop-pay?from=30m", "The search stopped at an open transaction."]]) {
+      ["/topics/shop-pay?until=end", "The search stopped at an open transaction."]]) {
       await page.goto(address);
       await shows(new RegExp(`${end}.*${place}`));
       assert.deepEqual(await column(5), ["first"]);

@@ -177,7 +177,7 @@ impl Selection {
             Position::Beginning => "the beginning".to_owned(),
             Position::End => "the end".to_owned(),
             Position::Offset(offset) => format!("offset {}", thousands(offset.0)),
-            Position::BeforeEnd(count) => format!("{} before the end", counted(count, "offset")),
+            Position::BeforeEnd(count) => format!("{} before the end", counted(count, "record")),
             Position::Timestamp(at) => time::show(at),
         };
         format!("from {} until {}", describe(self.from), describe(self.until))
