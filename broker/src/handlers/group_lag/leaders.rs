@@ -1,6 +1,7 @@
 //! Both ends of the request that asks a leader for the records after committed offsets.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Instant;
 
 use futures_util::future::join_all;
 use quire_engine::controller::Image;
@@ -39,13 +40,16 @@ pub(super) async fn fetch_backlogs(peers: &Peers, positions: PositionsByLeader) 
 
 async fn fetch_from(peers: &Peers, leader: BrokerId, positions: BTreeSet<Position>) -> Backlogs {
     let mut found = Backlogs::new();
-    for chunk in Vec::from_iter(positions).chunks(POSITIONS_PER_REQUEST) {
+    let positions = Vec::from_iter(positions);
+    let mut rest = &positions[..];
+    while let Some(chunk) = rest.chunks(POSITIONS_PER_REQUEST).next() {
         let body = request::Body::Backlogs(BacklogsRequest { positions: chunk.iter().map(encode).collect() });
         let Ok(response::Body::Backlogs(reply)) =
             peers.call(leader, body, limits::PEER_MESSAGE_TIME_MAX).await
         else {
             break;
         };
+        rest = &rest[reply.backlogs.len().clamp(1, chunk.len())..];
         found.extend(chunk.iter().copied().zip(reply.backlogs).filter(|(_, backlog)| backlog.is_known));
     }
     found
@@ -59,7 +63,13 @@ pub(crate) fn serve(peers: &Peers, partitions: LatePartitions, clock: SystemCloc
     peers.register(request_kind!(Backlogs), (partitions, clock), |(partitions, clock), _, request| {
         blocking(move || {
             let now = clock.now().timestamp;
-            let positions = request.positions.iter().take(POSITIONS_PER_REQUEST);
+            // On a slow disk the response covers only the first positions, so that it arrives in time. The caller asks for the rest.
+            let deadline = Instant::now() + limits::PEER_MESSAGE_TIME_MAX / 2;
+            let positions = request
+                .positions
+                .iter()
+                .take(POSITIONS_PER_REQUEST)
+                .take_while(|_| Instant::now() < deadline);
             let backlogs = positions.map(|position| read_backlog(partitions.get()?, position, now));
             response::Body::Backlogs(BacklogsResponse {
                 backlogs: backlogs.map(Option::unwrap_or_default).collect(),
@@ -68,7 +78,7 @@ pub(crate) fn serve(peers: &Peers, partitions: LatePartitions, clock: SystemCloc
     });
 }
 
-/// Markers and aborted records at the position are no backlog, because many consumers never commit past them.
+/// Markers and aborted records at the position do not count as a backlog, because many consumers never commit past them.
 fn read_backlog(partitions: &Partitions, position: &LogPosition, now: Timestamp) -> Option<Backlog> {
     let id = TopicPartition {
         topic: TopicId::from_slice(&position.topic_id)?,

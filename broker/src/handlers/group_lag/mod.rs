@@ -48,7 +48,7 @@ pub(crate) struct TopicLag {
     /// The time since the oldest unprocessed record was appended.
     pub(crate) age: Duration,
     /// For a backlog without members: the part of `age` since the last commit. Consumers that assign partitions to themselves
-    /// are no members, but they commit.
+    /// are not members, but they commit.
     pub(crate) unattended: Option<Duration>,
 }
 
