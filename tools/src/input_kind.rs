@@ -119,14 +119,14 @@ impl Invocation {
         while let Some(word) = words.next() {
             let (short, long) =
                 (word.get(..2).unwrap_or_default(), word.split('=').next().unwrap_or_default());
-            let is_input = short == "-i" || long == "--input";
+            let is_input = short == "-i" || ["--input", "--key-column", "--delimiter"].contains(&long);
             let is_file = short == "-f" || long == "--file";
             let mut shown = format!(" {}", quoted_word(&word));
             if (is_input || is_file) && (word == short || word == long) {
                 shown += &words.next().map(|value| format!(" {}", quoted_word(&value))).unwrap_or_default();
             }
             match () {
-                () if is_input => typed.input = shown,
+                () if is_input => typed.input += &shown,
                 () if !is_file => typed.command += &shown,
                 () => {}
             }

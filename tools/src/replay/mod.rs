@@ -180,10 +180,14 @@ impl ReplayArgs {
         }
         if selection.has_filter() {
             let selection = Arc::clone(selection);
-            replay = replay.filter(move |record| {
-                let selection = Arc::clone(&selection);
-                async move { selection.select(&record).await.is_some() }
-            });
+            replay =
+                replay.filter(move |record| {
+                    let selection = Arc::clone(&selection);
+                    // A record that could not be checked passes, so that `emit_record` ends the replay there.
+                    async move {
+                        selection.select(&record).await.is_some() || selection.was_registry_unavailable()
+                    }
+                });
         }
         self.filter.header.iter().fold(replay, |replay, header| {
             replay.header(header.name.clone(), header.value.clone().into_bytes())
@@ -448,6 +452,15 @@ impl<'a> ReplayRun<'a> {
 
     /// Sends the record to the sink, waiting for room if necessary.
     async fn emit_record(&mut self, record: ConsumedRecord) -> Result<Option<StopReason>, Failure> {
+        if self.selection.has_filter() && self.selection.was_registry_unavailable() {
+            return Err(Failure::failed(
+                "the schema registry is unavailable, so the filter cannot check records",
+            )
+            .hint(format!(
+                "the replay stopped before offset {} of partition {}",
+                record.offset, record.partition
+            )));
+        }
         let timestamp = record.timestamp.0;
         match &mut self.sink {
             Sink::Output(writer) => {

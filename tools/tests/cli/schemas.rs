@@ -28,7 +28,8 @@ fn start_registry() -> (String, mpsc::Receiver<String>) {
                 .collect();
             let Some(target) = head.first().and_then(|line| line.split(' ').nth(1)) else { continue };
             let (status, body) = match target.strip_prefix("/sr/").map(registered) {
-                None => (503, Value::Null),
+                None if target.starts_with("/down/") => (503, Value::Null),
+                None => (404, json!({ "error_code": 404 })),
                 Some(_) if !head.iter().any(|line| line == "authorization: Basic YW5uOnNlY3JldA==") => {
                     (401, Value::Null)
                 }
@@ -109,7 +110,9 @@ fn a_failing_registry_is_asked_once_and_a_group_loses_no_record() {
     let (url, requests) = start_registry();
     let dev = start_with_orders(&url);
     // The profile's login is for its own address only.
-    for (path, reason) in [("down", "HTTP status 503"), ("sr", "needs a valid login")] {
+    for (path, reason) in
+        [("down", "HTTP status 503"), ("sr", "needs a valid login"), ("typo", "check its address")]
+    {
         requests.try_iter().for_each(drop);
         let (stdout, stderr) =
             dev.home.output(&words(&format!("consume t --json --schema-registry {url}/{path}")), 1);
@@ -118,6 +121,12 @@ fn a_failing_registry_is_asked_once_and_a_group_loses_no_record() {
             (4, 1, 1)
         );
     }
+    let (stdout, stderr) =
+        dev.home.output(&words(&format!("replay t --field id=1 --schema-registry {url}/down")), 1);
+    assert!(
+        stdout.is_empty() && stderr.contains("stopped before offset 0 of partition 0"),
+        "{stdout}{stderr}"
+    );
     let in_group = "consume t --group g --no-follow --field id=1";
     dev.home.quire(&words(in_group)).env("QUIRE_SCHEMA_REGISTRY_PASSWORD", "wrong").assert().code(1);
     assert_eq!(dev.home.stdout(&words(in_group)), format!("{ANN}\n"));
@@ -130,6 +139,10 @@ fn a_failing_registry_is_asked_once_and_a_group_loses_no_record() {
         "{stderr}"
     );
     assert_eq!(requests.try_iter().filter(|path| path == "/sr/schemas/ids/5").count(), 1);
+
+    dev.home.stdout(&words("produce t 5 --value-schema int64"));
+    let number = dev.home.json(&words("consume t --from 11 --json"));
+    assert_eq!(number[0].get("value_error"), None);
 }
 
 #[test]

@@ -147,6 +147,10 @@ async fn decode_registered(cache: &Arc<SchemaCache>, bytes: &[u8], header: Optio
     };
     match cache.schema(framed.id).await {
         Ok(schema) => Decoding::new(&schema, Some(framed.id), schema.decode_framed(&framed)),
+        // Every small int64 starts like this.
+        Err(RegistryError::NoSchema(_)) if header.is_none() && framed.id == SchemaId::Id(0) => {
+            Decoding::Plain
+        }
         Err(RegistryError::NoSchema(reason)) if bytes.len() == size_of::<i64>() && header.is_none() => {
             Decoding::failed(format!("{reason}; these 8 bytes may be an int64"))
         }

@@ -193,6 +193,12 @@ impl Registry {
                     "{registry} did not respond with a whole schema of at most {size} MiB: check its address"
                 ))
             }),
+            // Older registries have no route for GUIDs.
+            404 if is_unknown_route(&response.body)
+                && !matches!(lookup, SchemaLookup::Id(SchemaId::Guid(_))) =>
+            {
+                Err(outage("has no such path (HTTP status 404): check its address"))
+            }
             404 => Err(RegistryError::NoSchema(format!("{registry} has no {lookup}"))),
             401 => Err(outage("needs a valid login (HTTP status 401): see 'quire profile registry --help'")),
             403 => Err(RegistryError::Refused(format!(
@@ -209,6 +215,12 @@ impl Registry {
             ))),
         }
     }
+}
+
+/// Whether a response with status 404 lacks a registry's specific error code, such as 40403 for an unknown schema.
+fn is_unknown_route(body: &[u8]) -> bool {
+    let body: serde_json::Value = serde_json::from_slice(body).unwrap_or_default();
+    body["error_code"].as_u64().is_none_or(|code| code == 404)
 }
 
 fn describe_connection_error(error: &std::io::Error) -> String {
