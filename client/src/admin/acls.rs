@@ -89,7 +89,7 @@ impl Admin {
     }
 
     /// Asks whether a principal may perform an operation on a topic, a group, a transactional id or the
-    /// cluster. The cluster's name is ignored. Another principal than the client's own must be allowed from every host.
+    /// cluster. The cluster's name is ignored. A principal other than the client's own must be allowed from every host.
     ///
     /// # Errors
     /// If the client asks about another principal and may not describe the cluster, the broker is too old, or the request fails.

@@ -58,7 +58,7 @@ impl Admin {
         self.issue_profile(name, false).await
     }
 
-    /// Sets the password with which Kafka's clients log in. Connections that used the one before end.
+    /// Sets a user's password. Connections that used the one before end.
     ///
     /// # Errors
     /// If there is no such user, the password is empty, or the request fails.

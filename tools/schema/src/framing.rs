@@ -1,4 +1,4 @@
-//! Confluent's wire format. These bytes stand before the payload, or in a record header:
+//! Confluent's wire format. These bytes precede the payload, or are in a record header:
 //!
 //! ```text
 //! 0, id (4 bytes, big-endian)  ┐ for Protobuf only: a count and that many message indexes,

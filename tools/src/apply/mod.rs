@@ -66,7 +66,7 @@ pub struct ApplyArgs {
     /// Only show the difference
     #[arg(long)]
     dry_run: bool,
-    /// Also remove those of these kinds that the file does not declare
+    /// Also remove undeclared entries of these kinds
     #[arg(long, value_name = "KIND,...", value_delimiter = ',')]
     prune: Vec<Prune>,
     /// Allow deleting topics, lowering their retention or replicas, and adding a cleanup policy

@@ -151,9 +151,14 @@ impl RecordInput {
             return Some(warning);
         }
         match &self.format {
-LineFormat::Ndjson if self.line == 1 && self.encoded_parts.is_empty() && JsonOutline::of(&self.buffer).has_all(&["value_decoded"]) => {
-Some("the dump's stored bytes are written; to encode its \"value_decoded\" instead, give --value-schema".to_owned())
-}
+            LineFormat::Ndjson
+                if self.line == 1
+                    && self.encoded_parts.is_empty()
+                    && JsonOutline::of(&self.buffer).has_all(&["value_decoded"]) =>
+            {
+                let advice = "to encode its \"value_decoded\" instead, give --value-schema";
+                Some(format!("the dump's stored bytes are written; {advice}"))
+            }
             LineFormat::Lines { key_separator } if self.line == 1 => {
                 self.line_format_warning(if key_separator.is_some() { "key" } else { "value" })
             }

@@ -29,7 +29,7 @@ pub enum UserCommand {
     List(JsonArg),
     /// Write another profile of a user, with a new key; profiles in use renew themselves
     Renew(RenewArgs),
-    /// Set the password with which Kafka's clients log in
+    /// Set a user's password, for Kafka's clients and the console
     Password(PasswordArgs),
     /// Make all profiles and the password of a user invalid, and end its connections
     Revoke(LockOutArgs),
@@ -60,7 +60,7 @@ pub struct CreateArgs {
     /// ('*' is all), view, or administer
     #[arg(long, value_name = "WHAT:PREFIX")]
     may: Vec<String>,
-    /// Also set a password for Kafka's clients: asked for in a terminal, otherwise generated and shown once
+    /// Also set a password: asked for in a terminal, otherwise generated and shown once
     #[arg(long)]
     password: bool,
     #[command(flatten)]

@@ -101,7 +101,7 @@ fn readers_stop_at_an_open_transaction_and_name_it() {
     };
     events_until(&mut stream("/group/stream?name=g"), "quire transaction abort billing-1");
     events_until(&mut stream("/group-list/events"), "waits for a transaction");
-    let held = "An open transaction holds back later records in 1 partition (0)";
+    let held = "An open transaction holds back the records of partition 0 from offset 4 on";
     let page = events_until(&mut stream("/topics/t/records/events"), "This page shows");
     assert!(page.contains(held), "{page}");
     for (path, is_held) in [
@@ -109,14 +109,16 @@ fn readers_stop_at_an_open_transaction_and_name_it() {
         ("/topics/t/records/events?partition=0&until=5", true),
         ("/topics/t/records/events?partition=0&until=4", false),
     ] {
-        let found = events_until(&mut stream(path), "The search is complete");
+        let end =
+            if is_held { "The search stopped at an open transaction" } else { "The search is complete" };
+        let found = events_until(&mut stream(path), end);
         assert_eq!(found.contains(held), is_held, "{path}: {found}");
     }
     assert!(page.contains("kept") && !page.contains("dropped") && !page.contains("pending"), "{page}");
-    assert_responds(browser.send("GET", "/topics/t/records/0/2", ""), "an aborted record");
+    assert_responds(browser.send("GET", "/topics/t/records/0/2", ""), "transaction was aborted");
     assert_responds(
         browser.send("GET", "/topics/t/records/0/4", ""),
-        "A transaction is open from offset 4 on",
+        "the transaction that is open from offset 4 on",
     );
     let mut tail = stream("/topics/t/records/events?tail=true");
     assert!(events_until(&mut tail, "Waiting for new records").contains(held));

@@ -1,4 +1,4 @@
-//! Compares decimal numbers exactly. A float would take neighbouring 64-bit ids for equal.
+//! Compares decimal numbers exactly. A float would treat neighbouring 64-bit ids as equal.
 
 use std::cmp::Ordering;
 

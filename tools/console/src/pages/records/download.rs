@@ -126,7 +126,7 @@ impl Download {
         self.send(source, lines).await
     }
 
-    /// While the registry is unavailable, the filter cannot tell whether a record belongs into the file.
+    /// While the registry is unavailable, the filter cannot tell whether a record belongs in the file.
     fn check_searchable(&self, decoded: &DecodedRecord) -> Result<(), Failure> {
         for part in [(self.filter.reads_key(), &decoded.key), (self.filter.reads_value(), &decoded.value)] {
             if let (true, Decoding::Failed { reason, is_registry_unavailable: true }) = part {

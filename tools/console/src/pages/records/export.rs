@@ -68,7 +68,7 @@ impl Format {
         }
     }
 
-    /// Returns the last line of a failed download. It is no valid record, so an import of the file fails too.
+    /// Returns the last line of a failed download. It is not a valid record, so an import of the file fails too.
     pub fn failure_line(self, reason: &str) -> String {
         let text = format!("The download is incomplete: {reason}");
         match self {

@@ -166,7 +166,7 @@ fn explain_hidden(hidden: Hidden, topic: &str, found: &Lookup) -> Markup {
             Hidden::Aborted => p.notice.bad { "This record's transaction was aborted. Committed readers never receive it." },
             Hidden::HeldBack => p.notice.warning {
                 "This record is held back: committed readers wait for the transaction that is open from offset "
-                (thousands(found.last_stable_offset)) " on. If the record belongs to a transaction, they may never receive it. "
+                (thousands(found.last_stable_offset)) " on. If its transaction aborts, they never receive it. "
                 a href=(address::with_query("/transactions", &[("topic", topic)])) { "See the transaction" }
             },
         }

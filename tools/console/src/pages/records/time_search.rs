@@ -1,4 +1,4 @@
-//! Finds the time from which on a topic has a wanted number of offsets, without reading records.
+//! Finds the time after which a topic has a wanted number of offsets, without reading records.
 //!
 //! A binary search over time takes dozens of steps, and each step costs the brokers one lookup for each partition. So a wide topic
 //! is first searched in a sample of its partitions. One step at the time found there then rules out nearly all partitions.

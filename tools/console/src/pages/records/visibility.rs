@@ -1,7 +1,7 @@
 //! Finds out which of the records of an uncommitted read a committed reader would receive.
 //!
 //! A record does not carry the outcome of its transaction. It was aborted if a committed read skips it and a later uncommitted read
-//! still returns it. The second read excludes that compaction or retention removed it meanwhile.
+//! still returns it. The second read rules out removal by compaction or retention.
 
 use std::collections::{BTreeMap, BTreeSet};
 
