@@ -56,7 +56,8 @@ fn the_example_applies_once_and_then_only_a_changed_password() {
     apply(home, from_file, &format!("--dry-run {}", profile_of(home, "viewer", "view")), 4);
     home.stdout(&words("user revoke billing --yes"));
     let (changes, warning) = apply(home, from_file, "", 0);
-    assert!(changes.is_empty() && warning.contains("billing is revoked"), "{changes}{warning}");
+    assert!(changes.is_empty() && warning.contains("billing stays revoked"), "{changes}{warning}");
+    assert_eq!(apply(home, "users = [{ name = 'support' }]", "--prune users", 0).0, "- user viewer\n");
 }
 
 #[test]

@@ -27,7 +27,11 @@ impl Planner<'_> {
             let stays = |name: &str| {
                 named.contains(name) || name == cluster.principal || BUILT_IN_USERS.contains(&name)
             };
-            let extra = cluster.users.keys().filter(|name| !stays(name));
+            // A revoked user's entry also refuses tokens and external certificates with its name.
+            let extra = cluster
+                .users
+                .keys()
+                .filter(|name| !stays(name) && cluster.users[*name] != UserState::Revoked);
             self.plan.changes.extend(extra.map(|name| Change::new(name, Request::DeleteUser, Vec::new())));
         }
     }
@@ -48,7 +52,7 @@ impl Planner<'_> {
                 // The next scheduled run must not restore a password that was revoked because it leaked.
                 Some(UserState::Revoked) => {
                     self.plan.warnings.insert(format!(
-                        "user {name} is revoked, and stays so; to admit it, replace its secret and run: quire user password {name}"
+                        "user {name} stays revoked; to admit it, replace its secret and run: quire user password {name}"
                     ));
                     continue;
                 }
