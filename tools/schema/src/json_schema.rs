@@ -155,8 +155,10 @@ impl Validator {
             let (mut compiler, mut schemas) = (Compiler::new(), Schemas::new());
             compiler.set_default_draft(Draft::V7);
             compiler.use_loader(Box::new(Loader { source, applicators: applicators.clone() }));
-            match compiler.add_resource(url, root.clone()).and_then(|()| compiler.compile(url, &mut schemas))
-            {
+            compiler
+                .add_resource(url, root.clone())
+                .map_err(|error| format!("{error:#}").replace(REGISTRY_URL, ""))?;
+            match compiler.compile(url, &mut schemas) {
                 Ok(index) => Ok(Self { schemas, index, applicators: applicators.get() }),
                 Err(CompileError::ValidationError { src, .. }) => {
                     Err(format!("the JSON Schema is not valid: {}", explain(&src)))
