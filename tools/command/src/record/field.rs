@@ -13,6 +13,7 @@ use serde::de::{MapAccess, SeqAccess, Visitor};
 use serde_json::value::RawValue;
 
 use super::decimal::Decimal;
+use super::time::FieldTime;
 
 const STEPS_MAX: usize = 32;
 const OPERATOR_CHARS: [char; 5] = ['=', '!', '<', '>', '~'];
@@ -61,6 +62,7 @@ struct Operand {
     /// Quoted text is compared only with strings.
     is_quoted: bool,
     number: Option<Decimal>,
+    time: Option<FieldTime>,
 }
 
 impl FieldCondition {
@@ -123,7 +125,10 @@ impl Operand {
     fn compare(&self, json: &str) -> Option<Ordering> {
         match (unquote(json), &self.number) {
             (Some(_), _) if !self.is_quoted && self.text == "null" => None,
-            (Some(text), None) => Some(str::cmp(&text, &self.text)),
+            (Some(text), None) => {
+                let by_time = self.time.and_then(|time| FieldTime::parse(&text)?.compare(time));
+                by_time.or(Some(str::cmp(&text, &self.text)))
+            }
             // A string such as "12e34" is a hexadecimal id. Decimals and large integers in strings have no exponent.
             (Some(text), Some(_)) if text.contains(['e', 'E']) => {
                 (text == self.text).then_some(Ordering::Equal)
@@ -273,7 +278,7 @@ fn take_quoted(rest: &mut &str) -> Result<Option<String>, String> {
 /// Refuses the syntax of other query languages, which would otherwise be compared as text and find nothing.
 fn take_operand(rest: &mut &str) -> Result<Operand, String> {
     if let Some(text) = take_quoted(rest)? {
-        return Ok(Operand { text, is_quoted: true, number: None });
+        return Ok(Operand { time: FieldTime::parse(&text), text, is_quoted: true, number: None });
     }
     let text;
     (text, *rest) = rest.split_at(rest.find("&&").unwrap_or(rest.len()));
@@ -289,7 +294,14 @@ fn take_operand(rest: &mut &str) -> Result<Operand, String> {
         _ if text.trim_end_matches('=').contains(['=', '<', '>', '~']) => {
             "join conditions with &&, and quote a value that has = < > or ~"
         }
-        _ => return Ok(Operand { text: text.to_owned(), is_quoted: false, number: Decimal::parse(text) }),
+        _ => {
+            return Ok(Operand {
+                text: text.to_owned(),
+                is_quoted: false,
+                number: Decimal::parse(text),
+                time: FieldTime::parse(text),
+            });
+        }
     };
     Err(problem.to_owned())
 }
@@ -302,7 +314,8 @@ mod tests {
 
     const ORDER: &str = r#" {"id": 9007199254740993, "total": "12.50", "zip": "01234", "hash": "0e12", "note": null, "word": "null",
         "paid": true, "user": {"n\u0061me": "Ren\u00e9 B", "a.b": ""}, "at": "2024-05-01T08:00:00Z", "none": [], "twice": 1, "twice": 2,
-        "items": [{"sku": "a", "price": 2.5}, {"sku": "b", "price": 1e1}], "tags": ["x", "y && z"], "grid": [[1], [2, 3]]}"#;
+        "items": [{"sku": "a", "price": 2.5}, {"sku": "b", "price": 1e1}], "tags": ["x", "y && z"], "grid": [[1], [2, 3]],
+        "opens": "09:30:00.000"}"#;
 
     fn holds(condition: &str, value: &str) -> bool {
         condition.parse::<FieldCondition>().expect(condition).matches(Some(b"42"), Some(value.as_bytes()))
@@ -329,6 +342,10 @@ mod tests {
             ("user.\"a.b\"=\"\"", "user.a.b"),
             ("user['a.b']", "user[0]"),
             ("at>=2024-05-01", "at<2024-05-01"),
+            ("at=2024-05-01T08:00:00.000Z", "at>2024-05-01T08:00:00.000Z"),
+            ("at='2024-05-01T10:00+02:00'", "at<2024-05-01T09:00+02:00"),
+            ("at<=2024-05-01 08:00", "at>2024-05-01 09:00"),
+            ("opens=09:30", "opens>09:30:00"),
             ("twice=2", "twice=1"),
             ("items.price=10", "items[0].price=10"),
             ("items[1].sku=b", "items[2]"),

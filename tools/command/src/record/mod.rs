@@ -3,3 +3,4 @@
 mod decimal;
 pub mod field;
 pub mod filter;
+mod time;
