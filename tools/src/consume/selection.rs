@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use quire_client::ConsumedRecord;
 use quire_command::failure::Exit;
 use quire_command::output::{self, counted, one_line};
+use quire_command::record::field::as_json;
 use quire_command::record::filter::FilterArgs;
 use quire_command::schema::{DecodedRecord, Decoder, Decoding};
 
@@ -36,6 +37,16 @@ impl RecordSelection {
     /// Decodes a record, and returns the result if the record passes the filter.
     pub(crate) async fn select(&self, record: &ConsumedRecord) -> Option<DecodedRecord> {
         let decoded = self.decode(record).await;
+        if self.filter.reads_value_field()
+            && matches!(decoded.value, Decoding::Plain)
+            && record.value.as_deref().is_some_and(|value| as_json(value).is_none())
+            && !self.has_hinted.swap(true, Relaxed)
+        {
+            output::note(&format!(
+                "hint: --field skips values that are not JSON, such as offset {} of partition {}; --value-schema decodes them",
+                record.offset, record.partition
+            ));
+        }
         self.filter.matches_decoded(record, decoded.key.json(), decoded.value.json()).then_some(decoded)
     }
 

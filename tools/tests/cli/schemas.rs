@@ -165,6 +165,8 @@ fn csv_gets_the_types_of_a_local_schema_and_a_wrong_row_is_named() {
         dev.home.stdout(&[&words("consume t -f %k%s")[..], &flags].concat()),
         r#"1{"id":1,"paid":true,"note":"a\nb"}2{"id":2,"paid":false,"note":null}4{"id":4,"paid":true,"note":"007"}"#
     );
+    let (_, stderr) = dev.home.output(&words("consume t --field id=1"), 0);
+    assert_eq!(stderr.matches("not JSON").count(), 1, "{stderr}");
     let stderr =
         text(&dev.home.quire(&["produce", "t"]).write_stdin(csv).assert().success().get_output().stderr);
     assert_eq!(stderr.matches("--input csv").count(), 1, "{stderr}");

@@ -37,7 +37,12 @@ impl FilterArgs {
 
     /// Returns whether a condition depends on the value.
     pub fn reads_value(&self) -> bool {
-        self.contains.is_some() || self.field.iter().any(FieldCondition::reads_value)
+        self.contains.is_some() || self.reads_value_field()
+    }
+
+    /// Returns whether a condition names a field of the value.
+    pub fn reads_value_field(&self) -> bool {
+        self.field.iter().any(FieldCondition::reads_value)
     }
 
     /// Returns whether the stored bytes of `record` meet every condition.

@@ -40,7 +40,7 @@ impl Planner<'_> {
             if added > 0 && replicas > cluster.brokers {
                 self.plan
                     .waiting_for_brokers
-                    .push(problem(format!("it has {replicas} replicas, and the cluster has {brokers}")));
+                    .push(problem(format!("it needs {replicas} replicas, and the cluster has {brokers}")));
             } else if added > 0 && total > total_max {
                 let why = format!("{brokers} can hold {total_max} replicas, and this topic makes it {total}");
                 self.plan.waiting_for_brokers.push(problem(why));
