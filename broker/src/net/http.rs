@@ -147,6 +147,10 @@ async fn exchange(
         // The status counts even if the body is truncated or too long.
         let body = match head.status.is_success() {
             true => read_body(Limited::new(body, body_bytes_max), wait_max).await?,
+            // A schema registry says here whether the schema or the path is unknown.
+            false if status == 404 => {
+                read_body(Limited::new(body, body_bytes_max), wait_max).await.unwrap_or_default()
+            }
             false => Bytes::new(),
         };
         Ok(HttpResponse { status, retry_after, body })
