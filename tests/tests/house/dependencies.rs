@@ -73,7 +73,8 @@ const CRATE_RULES: &[CrateRules] = &[
     CrateRules {
         folder: "tools/console",
         may_use: &["quire-protocol", "quire-client", "quire-command"],
-        may_not_touch: FORBIDDEN_IN_TOOLS,
+        // It uses rustls to serve HTTPS.
+        may_not_touch: &["memmap2", "quinn"],
     },
     CrateRules {
         folder: "tools/drill",
