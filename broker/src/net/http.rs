@@ -47,7 +47,7 @@ pub struct HttpResponse {
     /// The HTTP status.
     pub status: u16,
     pub(crate) retry_after: Duration,
-    /// Empty if the request failed, or the body is truncated or too long.
+    /// Empty for a failure other than 404, or if the body is truncated or too long.
     pub body: Bytes,
 }
 

@@ -60,7 +60,11 @@ impl RecordEncoder {
                 .ok_or_else(|| refused("it is not text in UTF-8", "if it is encoded already, leave out"))?;
             let encoded =
                 if self.is_csv && !is_key { encoder.encode_row(text) } else { encoder.encode(text) };
-            *bytes = encoded.map_err(|error| refused(&error.to_string(), "correct the record, or check"))?;
+            let advice = format_args!(
+                "correct the record, or check --input, --{}-message for Protobuf, and",
+                part.name()
+            );
+            *bytes = encoded.map_err(|error| refused(&error.to_string(), &advice.to_string()))?;
             // Readers would prefer the id in a header that a dump has kept.
             record.headers.retain(|header| header.key != part.schema_header());
             record.headers.extend(
