@@ -139,7 +139,7 @@ fn a_run_waits_for_a_broker_and_adds_replicas_before_their_minimum() {
     let wide = "topics = [{ name = 't', partitions = 2, replicas = 4, config.min.insync.replicas = 3 }]";
     let mut waiting = three.home.spawn(&["apply", path(&three.home.file("wide.toml", wide)), "--wait", "1m"]);
     let reason = waiting.error_line();
-    assert!(reason.starts_with("waiting: ") && reason.contains("it has 4 replicas"), "{reason}");
+    assert!(reason.starts_with("waiting: ") && reason.contains("it needs 4 replicas"), "{reason}");
     three.add_broker(1);
     let ended = waiting.end();
     let expected = "~ topic t: replicas 1 -> 4\n~ topic t: partitions 1 -> 2, min.insync.replicas 1 -> 3\n";
