@@ -21,6 +21,7 @@ pub mod controller;
 pub mod coordination;
 pub mod group;
 pub mod machine;
+pub mod mirror;
 pub mod mutant;
 pub mod producer;
 pub mod replication;

@@ -1,0 +1,28 @@
+//! How far a copy has come.
+
+use std::time::Duration;
+
+use quire_protocol::{LeaderEpoch, Offset};
+
+/// A leader's view of one mirrored partition.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct CopyProgress {
+    /// The local leader epoch.
+    pub leader_epoch: LeaderEpoch,
+    /// The source's log start offset, once it has responded to this leader.
+    pub source_start: Option<Offset>,
+    /// The source's high watermark in its last response.
+    pub source_end: Option<Offset>,
+    /// Every batch that the source has before this offset is committed here. It passes the log end if the source ends in a gap.
+    pub copied_to: Offset,
+    /// Whether the source's current leader is known to have the history that was copied.
+    pub is_verified: bool,
+    /// The time since the source last had nothing beyond `copied_to`. It also grows while the source does not respond.
+    pub lag: Duration,
+    /// The estimated time until the copy has caught up; `None` unless it is behind and gaining.
+    pub time_left: Option<Duration>,
+    /// The error that is being retried.
+    pub error: Option<String>,
+    /// Why the partition will halt if the copy stays this slow.
+    pub warning: Option<String>,
+}
