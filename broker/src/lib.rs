@@ -54,6 +54,7 @@ mod listeners;
 mod log_throttle;
 mod metadata_log;
 mod metrics;
+mod mirror;
 mod net;
 mod oauth;
 mod offload;

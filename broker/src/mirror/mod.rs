@@ -1,0 +1,3 @@
+//! Mirrors: topics that copy a topic of another cluster, with the same offsets.
+
+pub(crate) mod settings;

@@ -1,0 +1,242 @@
+//! Translates the effective settings of a source topic into those of its mirror.
+//!
+//! Every setting that has an effect is set explicitly, because the clusters' defaults differ. Settings about the source's own
+//! brokers, such as replicas, throttles and syncing, are left out.
+
+use std::collections::BTreeMap;
+
+use quire_protocol::topic_config::values::Values;
+use quire_protocol::topic_config::{KEY_INDEX, TopicConfig, inert, kafka};
+
+const POLICY: &str = "cleanup.policy";
+const RETENTION_MS: &str = "retention.ms";
+const LAG_MAX: &str = "max.compaction.lag.ms";
+const UNLIMITED: &str = "-1";
+/// Redpanda's longest time, which means no limit.
+const FOREVER_MS: i64 = i64::MAX / 1_000_000;
+/// The default of `message.timestamp.after.max.ms` since Kafka 4.0.
+const TIMESTAMP_AFTER_MS_DEFAULT: &str = "3600000";
+/// The prefixes of settings that Quire accepts, but that describe the source's brokers.
+const LEFT_OUT: [&str; 9] = [
+    "flush.",
+    "follower.",
+    "internal.",
+    "leader.",
+    "local.",
+    "message.downconversion.",
+    "message.format.",
+    "min.insync.",
+    "remote.",
+];
+/// The most characters of a source's value that a note repeats.
+const SHOWN_CHARS_MAX: usize = 64;
+
+/// The settings of a mirrored topic.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct CopiedSettings {
+    /// The settings to create the topic with, spelled as Quire describes them. The controller accepts them.
+    pub settings: BTreeMap<String, String>,
+    /// One sentence for each setting that behaves differently on the mirror. The sentences do not name the topic.
+    pub notes: Vec<String>,
+}
+
+/// Translates a topic's effective settings, as DescribeConfigs returns them.
+pub fn copy_settings(source: &BTreeMap<String, String>) -> CopiedSettings {
+    let mut copied = CopiedSettings::default();
+    for (name, value) in source {
+        copied.add(name, value.trim());
+    }
+    copied.set("sync", "always");
+    let keeps_everything = source.get(POLICY).is_some_and(|policy| matches!(policy.trim(), "" | "none"));
+    // A default must not delete records that the source keeps.
+    if keeps_everything || !copied.settings.contains_key(POLICY) {
+        copied.set(POLICY, "delete");
+        copied.set(RETENTION_MS, UNLIMITED);
+        copied.set("retention.bytes", UNLIMITED);
+        copied
+            .notes
+            .push(format!("{POLICY} is neither delete nor compact, so the mirror keeps every record"));
+    } else if !copied.settings.contains_key(RETENTION_MS) {
+        copied.set(RETENTION_MS, UNLIMITED);
+        copied.notes.push(format!("the source reports no valid {RETENTION_MS}, so the mirror has no limit"));
+    }
+    let number = |name: &str| copied.settings.get(name).and_then(|value| value.parse::<u64>().ok());
+    if let Some((min, max)) = number("min.compaction.lag.ms").zip(number(LAG_MAX))
+        && max < min
+    {
+        copied.set(LAG_MAX, &min.to_string());
+        copied.note(LAG_MAX, &max.to_string(), &format!("becomes {min}, the value of min.compaction.lag.ms"));
+    }
+    copied
+}
+
+impl CopiedSettings {
+    fn add(&mut self, name: &str, value: &str) {
+        if let Some(consequence) = lost_behaviour(name, value) {
+            self.note(name, value, &format!("does not carry over: {consequence}"));
+        }
+        if LEFT_OUT.iter().any(|prefix| name.starts_with(prefix)) {
+            return;
+        }
+        if let Some(key) = inert::find(name) {
+            // Programs read these back.
+            if let Some(value) = key.read(value).ok().filter(|value| !is_default(key, value)) {
+                self.set(name, &value);
+            }
+        } else if let Some(values) = kafka::values(name).or((name == KEY_INDEX).then_some(Values::Flag)) {
+            self.add_effective(name, value, values);
+        }
+    }
+
+    fn add_effective(&mut self, name: &str, value: &str, values: Values) {
+        let wanted = match (name, value.parse::<i64>()) {
+            // Redpanda turns a setting off with -1.
+            ("delete.retention.ms" | "segment.ms", Ok(..0)) => i64::MAX.to_string(),
+            (RETENTION_MS | "retention.bytes", Ok(..0)) | (LAG_MAX, Ok(..0 | FOREVER_MS..)) => {
+                UNLIMITED.to_owned()
+            }
+            (POLICY, _) if matches!(value, "" | "none") => return,
+            _ => values.read(value).unwrap_or_else(|| value.to_owned()),
+        };
+        let nearest = kafka::nearest_effect(name, &wanted, 1);
+        let config = TopicConfig::with_overrides(&BTreeMap::from([(name.to_owned(), nearest.clone())]));
+        let Some((_, described)) =
+            config.ok().and_then(|config| config.entries().find(|(key, _)| *key == name))
+        else {
+            return self.note(name, value, "is left out: Quire does not accept this value");
+        };
+        if nearest != wanted {
+            self.note(name, value, &format!("becomes {described}, the nearest value that Quire accepts"));
+        }
+        self.set(name, &described);
+    }
+
+    fn set(&mut self, name: &str, value: &str) {
+        self.settings.insert(name.to_owned(), value.to_owned());
+    }
+
+    fn note(&mut self, name: &str, value: &str, outcome: &str) {
+        let value: String = value.chars().take(SHOWN_CHARS_MAX).collect();
+        self.notes.push(format!("{name}={} {outcome}", value.escape_debug()));
+    }
+}
+
+fn is_default(key: &inert::InertKey, value: &str) -> bool {
+    value == key.default
+        || value.parse().is_ok_and(|ms: i64| ms == FOREVER_MS)
+        || (key.name, value) == ("message.timestamp.after.max.ms", TIMESTAMP_AFTER_MS_DEFAULT)
+}
+
+/// Explains a setting that clients or operators rely on, and that has no effect on the mirror.
+fn lost_behaviour(name: &str, value: &str) -> Option<&'static str> {
+    let is_on = value.eq_ignore_ascii_case("true");
+    let is_changed = inert::find(name).is_some_and(|key| !is_default(key, value));
+    let (matters, consequence) = match name {
+        "sync" => (value != "always", "mirrored topics have sync=always"),
+        "min.insync.replicas" => {
+            (value.parse().is_ok_and(|min: u32| min > 2), "the topic gets this cluster's default")
+        }
+        "compression.type" => (is_changed, "Quire stores new batches as their producers compressed them"),
+        "message.timestamp.after.max.ms"
+        | "message.timestamp.before.max.ms"
+        | "message.timestamp.difference.max.ms" => (is_changed, "Quire accepts any timestamp"),
+        "max.decompressed.message.bytes" => (is_changed, "Quire has one limit for all topics"),
+        "message.format.version" => (
+            ["0.8", "0.9", "0.10"].iter().any(|old| value.starts_with(old)),
+            "a partition halts at its first message in a format from before Kafka 0.11",
+        ),
+        "remote.storage.enable" | "confluent.tier.enable" | "redpanda.remote.write" => {
+            (is_on, "the brokers' disks must hold the whole topic, including its tiered part")
+        }
+        "confluent.key.schema.validation"
+        | "confluent.value.schema.validation"
+        | "redpanda.key.schema.id.validation"
+        | "redpanda.value.schema.id.validation" => (is_on, "Quire's brokers do not check schema ids"),
+        "confluent.placement.constraints" | "redpanda.leaders.preference" => {
+            (!matches!(value, "" | "none"), "Quire places replicas and leaders by its own rules")
+        }
+        "redpanda.iceberg.mode" => (value != "disabled", "Quire writes no Iceberg tables"),
+        _ => return None,
+    };
+    matters.then_some(consequence)
+}
+
+#[cfg(test)]
+mod tests {
+    use quire_protocol::rng::SplitMix64;
+    use quire_protocol::topic_config::KEYS;
+
+    use super::*;
+
+    fn parse(settings: &str) -> BTreeMap<String, String> {
+        let pairs = settings.split_whitespace().filter_map(|pair| pair.split_once('='));
+        pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
+    }
+
+    /// Both lists of settings are additions to a topic with a day's retention.
+    #[track_caller]
+    fn assert_copied(source: &str, settings: &str, notes: &[&str]) {
+        let base = "cleanup.policy=delete retention.ms=86400000";
+        let copied = copy_settings(&parse(&format!("{base} {source}")));
+        assert_eq!(copied.settings, parse(&format!("{base} sync=always {settings}")));
+        assert_eq!(copied.notes, notes);
+    }
+
+    #[test]
+    fn defaults_of_kafka_and_redpanda_carry_over_without_notes() {
+        assert_copied(
+            "cleanup.policy=delete,compact compression.type=producer max.compaction.lag.ms=9223372036854775807 \
+             max.message.bytes=1048588 message.format.version=2.1-IV2 message.timestamp.after.max.ms=3600000 \
+             min.insync.replicas=2 leader.replication.throttled.replicas=0:1 remote.storage.enable=false",
+            "cleanup.policy=compact,delete max.compaction.lag.ms=-1 max.message.bytes=1048588",
+            &[],
+        );
+        assert_copied(
+            "delete.retention.ms=-1 flush.ms=100 max.compaction.lag.ms=9223372036854 redpanda.iceberg.mode=disabled \
+             message.timestamp.before.max.ms=9223372036854 min.cleanable.dirty.ratio=0.2",
+            "delete.retention.ms=9223372036854775807 max.compaction.lag.ms=-1 min.cleanable.dirty.ratio=0.2",
+            &[],
+        );
+    }
+
+    #[test]
+    fn changed_behaviour_gets_a_note() {
+        assert_copied(
+            "compression.type=zstd confluent.value.schema.validation=true segment.ms=100 sync=interval key.index.enable=true",
+            "compression.type=zstd segment.ms=1000 key.index.enable=true",
+            &[
+                "compression.type=zstd does not carry over: Quire stores new batches as their producers compressed them",
+                "confluent.value.schema.validation=true does not carry over: Quire's brokers do not check schema ids",
+                "segment.ms=100 becomes 1000, the nearest value that Quire accepts",
+                "sync=interval does not carry over: mirrored topics have sync=always",
+            ],
+        );
+    }
+
+    #[test]
+    fn topic_without_cleanup_keeps_every_record() {
+        for policy in ["cleanup.policy=", "cleanup.policy=none"] {
+            let note = "cleanup.policy is neither delete nor compact, so the mirror keeps every record";
+            assert_copied(policy, "retention.ms=-1 retention.bytes=-1", &[note]);
+        }
+    }
+
+    #[test]
+    fn any_source_gives_valid_settings_that_a_second_mirror_keeps() {
+        let values = ["", "-2", "-1", "0", "7", "0.5", "4294967296", "NaN", "TRUE", "compact", "\u{1b}"];
+        for seed in 0..500 {
+            let mut rng = SplitMix64::new(seed);
+            let source = KEYS.iter().filter_map(|key| {
+                values.get(rng.below(16) as usize).map(|value| (key.name.to_owned(), (*value).to_owned()))
+            });
+            let copied = copy_settings(&source.collect());
+            assert_eq!(
+                TopicConfig::with_overrides(&copied.settings).and_then(|config| config.check()),
+                Ok(())
+            );
+            assert!(!copied.notes.concat().contains(char::is_control), "seed {seed}");
+            let again = copy_settings(&copied.settings);
+            assert_eq!(again, CopiedSettings { notes: Vec::new(), ..copied }, "seed {seed}");
+        }
+    }
+}
