@@ -158,6 +158,14 @@ pub mod acl {
     pub use quire_protocol::acl::{AclBinding, Operation, PatternType, PermissionType, ResourceType};
 }
 
+/// Topics that follow another cluster, for [`Admin::start_mirrors`], [`Admin::describe_mirrors`] and [`Admin::promote_mirrors`].
+pub mod mirror {
+    pub use crate::admin::mirrors::{
+        MirrorHalt, MirrorState, MirroredPartition, MirroredTopic, Promotion, StartOptions, StartedMirror,
+        TopicSelection,
+    };
+}
+
 /// Client quotas, for [`Admin::alter_quota`], [`Admin::list_quotas`], [`Admin::applied_quotas`] and [`Admin::quota_usage`].
 pub mod quota {
     pub use quire_protocol::quota::{

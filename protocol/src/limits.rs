@@ -386,6 +386,12 @@ pub const CERTIFICATE_SERIAL_BYTES_MAX: usize = 20;
 pub const REVOKED_CERTIFICATES_MAX: usize = 65_536;
 /// Producer ids that the controller allocates to a broker at once.
 pub const PRODUCER_ID_BLOCK: u64 = 1000;
+/// The reports about mirrored partitions in one request to the controller.
+pub const MIRROR_REPORTS_MAX: usize = 256;
+/// The accepted gaps that are listed for a mirrored partition.
+pub const MIRROR_GAPS_MAX: usize = 16;
+/// The transactions that are listed for a partition after its promotion has aborted them.
+pub const MIRROR_ABORTED_MAX: usize = 256;
 /// Default session timeout: a broker without a heartbeat for this long is fenced.
 pub const BROKER_SESSION_DEFAULT: Duration = Duration::from_secs(1);
 /// Default interval between a broker's heartbeats.

@@ -64,6 +64,8 @@ pub enum Mutant {
     SyncedEndNoted,
     /// A broker whose stored epoch is older than the last one that it served in is suspect.
     RememberedEpoch,
+    /// The promotion of a mirror raises its leader epochs, which fences copying.
+    PromotionRaisesEpoch,
     /// A second process of a broker is rejected while the first is alive.
     OneProcess,
     /// A broker registration replaces only the earlier registration that the request names.

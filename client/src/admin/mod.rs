@@ -19,6 +19,7 @@ mod each_broker;
 mod elections;
 mod groups;
 mod logs;
+pub(crate) mod mirrors;
 mod open_transactions;
 mod quota_usage;
 mod quotas;

@@ -62,6 +62,8 @@ pub enum Feature {
     LogStartInsideBatch,
     /// Negative committed offsets. Older coordinators cannot load their records.
     NegativeOffsets,
+    /// Mirrored topics: their metadata, copied frames, and copied offsets of groups.
+    Mirrors,
 }
 
 impl Level {
@@ -105,6 +107,7 @@ impl Feature {
             | Feature::LargeAccessLists
             | Feature::RepairByRange
             | Feature::LogStartInsideBatch
+            | Feature::Mirrors
             | Feature::NegativeOffsets => Level(3),
         }
     }

@@ -6,7 +6,7 @@
 //! - Requests, by subject: `topics`, `settings`, `brokers`, `in_sync`, `reassignment`, `producers`, `access`,
 //!   `users`, `features`, [`throttles`], [`quotas`]. `placement` assigns replicas, and `leadership` updates a partition's leader and ISR
 //!   after any change.
-//! - [`acls`] evaluates permissions.
+//! - [`acls`] evaluates permissions, and [`mirrors`] has the topics that follow another cluster.
 //! - [`proposals`] runs the controller on a Raft log.
 //! - On the active controller only: [`liveness`] (broker sessions), [`presence`] (duplicate processes),
 //!   [`clocks`] (wrong wall clocks), [`preferred`] (preferred leader election), [`internal_topics`] (their
@@ -28,6 +28,7 @@ mod leadership;
 mod legacy;
 pub mod liveness;
 pub mod logins;
+pub mod mirrors;
 mod placement;
 pub mod preferred;
 pub mod presence;
@@ -192,6 +193,8 @@ impl Controller {
                 let count = quire_protocol::limits::PRODUCER_ID_BLOCK;
                 Ok(Decision { records: vec![record], response: Response::ProducerIds { first, count } })
             }
+            Request::Mirror(request) => empty_response(mirrors::decide(image, now, random, request)?),
+            Request::ReportMirrors(reports) => empty_response(mirrors::report(image, reports)?),
             Request::AddAcl(acl) => empty_response(access::add_acl(image, acl)?),
             Request::RemoveAcl(acl) => empty_response(access::remove_acl(image, acl)?),
             Request::ChangeAcls(change) => empty_response(access::change_acls(image, change)?),

@@ -13,6 +13,7 @@ use quire_protocol::{BrokerId, LeaderEpoch, PartitionIndex, Timestamp, TopicId};
 
 use super::image::{Acl, Broker, BrokerState, KafkaAddress, Partition, Role};
 use super::logins::LoginRecord;
+use super::mirrors::MirrorChange;
 use super::throttles::{self, Rates};
 use super::{ConfigNotes, Level, TopicDefaults, quotas};
 
@@ -122,6 +123,13 @@ pub enum Record {
         config: BTreeMap<String, String>,
         /// Settings without effect, and which overrides came from defaults.
         notes: ConfigNotes,
+    },
+    /// A topic's mirror changed.
+    MirrorChanged {
+        /// The topic.
+        id: TopicId,
+        /// The change.
+        change: MirrorChange,
     },
     /// A topic was deleted. Brokers must remove its logs.
     TopicDeleted {
@@ -315,6 +323,7 @@ impl Record {
             Record::ProducerIdsAllocated { broker, next } => {
                 Body::ProducerIdsAllocated(stored::ProducerIdsAllocated { broker_id: broker.0, next })
             }
+            Record::MirrorChanged { id, change } => Body::MirrorChanged(change.into_stored(id)),
             Record::AclBindingAdded(binding) => Body::AclBindingAdded((&binding).into()),
             Record::AclBindingRemoved(binding) => Body::AclBindingRemoved((&binding).into()),
             Record::QuotasChanged { entity, values } => {
@@ -401,6 +410,10 @@ impl Record {
             Body::ProducerIdsAllocated(record) => {
                 Record::ProducerIdsAllocated { broker: BrokerId(record.broker_id), next: record.next }
             }
+            Body::MirrorChanged(record) => Record::MirrorChanged {
+                id: decode_topic_id(&record.topic_id)?,
+                change: MirrorChange::from_stored(record.change)?,
+            },
             Body::AclBindingAdded(binding) => Record::AclBindingAdded(decode_acl_binding(binding)?),
             Body::AclBindingRemoved(binding) => Record::AclBindingRemoved(decode_acl_binding(binding)?),
             Body::QuotasChanged(record) => {

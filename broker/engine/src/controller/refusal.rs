@@ -54,6 +54,14 @@ pub enum Refusal {
         /// The topic.
         topic: Arc<str>,
     },
+    /// A change that the topic's mirror does not allow, or a topic that cannot become a mirror.
+    #[error("topic \"{topic}\" {why}")]
+    Mirror {
+        /// The topic.
+        topic: Arc<str>,
+        /// The rest of the sentence.
+        why: String,
+    },
     /// A broker would exceed its partition limit.
     #[error("a broker would hold {given} partitions, at most {max} are allowed")]
     BrokerPartitions {
@@ -411,6 +419,7 @@ impl Refusal {
             Refusal::UnknownUser { .. }
             | Refusal::UserExists { .. }
             | Refusal::OlderBroker { .. }
+            | Refusal::Mirror { .. }
             | Refusal::Rotating
             | Refusal::NotRotating
             | Refusal::RotationNeedsBroker { .. } => ErrorCode::NotPossible,

@@ -10,6 +10,7 @@ use super::Level;
 use super::acls::AclChange;
 use super::image::{Acl, KafkaAddress, Partition, Topic};
 use super::logins::LoginRequest;
+use super::mirrors::{MirrorReport, MirrorRequest};
 use super::throttles::ChangeThrottles;
 
 /// A request to the controller.
@@ -171,6 +172,10 @@ pub enum Request {
         /// Partitions below `partitions` whose logs the broker cannot open at present.
         missing: BTreeSet<PartitionIndex>,
     },
+    /// Starts, extends or promotes mirrors.
+    Mirror(MirrorRequest),
+    /// Stores leaders' reports about mirrored partitions. Stale and repeated ones are ignored.
+    ReportMirrors(Vec<MirrorReport>),
     /// Grant a permission.
     AddAcl(Acl),
     /// Revoke a permission.
@@ -342,7 +347,7 @@ pub enum Response {
         /// The broker id assigned to the joiner.
         broker: BrokerId,
     },
-    /// The topic after the change, or as it would be with `validate_only`.
+    /// The topic after the change, or as it would be with `validate_only`. The partitions of its mirror are not sent.
     Topic(Arc<Topic>),
     /// The topic is deleted.
     TopicDeleted {

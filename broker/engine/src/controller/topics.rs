@@ -13,7 +13,7 @@ use super::placement::{Placement, new_partition};
 use super::records::Record;
 use super::refusal::Result;
 use super::settings::{self, SettingsBuilder};
-use super::{AlterTopic, CreateTopic, Feature, Refusal, quotas, throttles};
+use super::{AlterTopic, CreateTopic, Feature, Refusal, mirrors, quotas, throttles};
 use crate::Random;
 
 /// The default replication factor, if the cluster has enough brokers.
@@ -76,6 +76,7 @@ pub(super) fn alter(
     settings.set(request.set_config)?;
     let (config, notes) = settings.finish()?;
     throttles::check_lists(&notes, topic.partitions.len() as u32)?;
+    mirrors::check_alteration(topic, &config, request.partitions)?;
     let keeps_key_index = topic.config.has_key_index && config.contains_key(KEY_INDEX);
     if (&config, &notes) != (&topic.overrides, &topic.notes) {
         records.extend(settings::raise_level_for(image, &config)?);
@@ -89,11 +90,23 @@ pub(super) fn alter(
         if keeps_key_index {
             return Err(Refusal::PartitionsWithKeyIndex { topic: topic.name.clone() });
         }
-        quotas::check_partitions(image, topic.creator.as_deref(), wanted - have)?;
-        let partitions = assign_replicas(image, random, Some(topic), have..wanted, topic.replicas, chosen)?;
-        records.push(Record::TopicPartitionsAdded { id: topic.id, partitions });
+        records.push(add_partitions(image, random, topic, wanted, chosen)?);
     }
     Ok((topic.id, records))
+}
+
+pub(super) fn add_partitions(
+    image: &Image,
+    random: &mut dyn Random,
+    topic: &Topic,
+    wanted: u32,
+    chosen: Option<&[Vec<BrokerId>]>,
+) -> Result<Record> {
+    let have = topic.partitions.len() as u32;
+    check_partitions(wanted, have)?;
+    quotas::check_partitions(image, topic.creator.as_deref(), wanted - have)?;
+    let partitions = assign_replicas(image, random, Some(topic), have..wanted, topic.replicas, chosen)?;
+    Ok(Record::TopicPartitionsAdded { id: topic.id, partitions })
 }
 
 pub(super) fn delete(image: &Image, now: Timestamp, name: &str) -> Result<(TopicId, Record)> {

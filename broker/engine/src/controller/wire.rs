@@ -13,6 +13,7 @@ use super::acls::AclChange;
 use super::image::snapshot::SnapshotError;
 use super::image::{Acl, KafkaAddress, Partition, Topic};
 use super::logins::LoginRequest;
+use super::mirrors::{MirrorReport, MirrorRequest};
 use super::records::{
     DecodeError, decode_acl_binding, decode_array, decode_creator, decode_id_or_zeros, decode_topic_id,
 };
@@ -151,6 +152,10 @@ impl Request {
             Request::ChangeQuotas(changes) => {
                 Body::ChangeQuotas(sent::ChangeQuotas { changes: changes.iter().map(Into::into).collect() })
             }
+            Request::Mirror(request) => Body::Mirror(request.into_wire()),
+            Request::ReportMirrors(reports) => Body::ReportMirrors(sent::MirrorReports {
+                reports: reports.into_iter().map(MirrorReport::into_wire).collect(),
+            }),
             Request::AddAcl(acl) => Body::AddAcl(acl.to_stored()),
             Request::RemoveAcl(acl) => Body::RemoveAcl(acl.to_stored()),
             Request::IssueToken { hash, expires_at } => {
@@ -270,6 +275,10 @@ impl Request {
             Body::ChangeQuotas(sent) => {
                 Request::ChangeQuotas(sent.changes.into_iter().map(Into::into).collect())
             }
+            Body::Mirror(sent) => Request::Mirror(MirrorRequest::from_wire(sent)?),
+            Body::ReportMirrors(sent) => Request::ReportMirrors(
+                sent.reports.into_iter().map(MirrorReport::from_wire).collect::<Result<_, _>>()?,
+            ),
             Body::AddAcl(acl) => Request::AddAcl(Acl::from_stored(Some(acl))?),
             Body::RemoveAcl(acl) => Request::RemoveAcl(Acl::from_stored(Some(acl))?),
             Body::IssueToken(sent) => Request::IssueToken {
@@ -334,14 +343,14 @@ impl RegisterBroker {
 }
 
 impl CreateTopic {
-    fn into_wire(self) -> sent::CreateTopic {
+    pub(super) fn into_wire(self) -> sent::CreateTopic {
         let CreateTopic { name, partitions, replicas, config, validate_only, creator } = self;
         let creator = creator.as_deref().unwrap_or_default().to_owned();
         let (inert, config) = config.into_iter().partition(|(key, _)| inert::find(key).is_some());
         sent::CreateTopic { name, partitions, replicas, config, validate_only, inert, creator }
     }
 
-    fn from_wire(sent: sent::CreateTopic) -> CreateTopic {
+    pub(super) fn from_wire(sent: sent::CreateTopic) -> CreateTopic {
         let sent::CreateTopic { name, partitions, replicas, mut config, validate_only, inert, creator } =
             sent;
         config.extend(inert);
@@ -388,7 +397,14 @@ impl Response {
                 SentResponse::ProducerIds(sent::ProducerIds { first: *first, count: *count })
             }
             Response::TokenRedeemed { broker } => SentResponse::TokenRedeemed(broker.0),
-            Response::Topic(topic) => SentResponse::Topic(topic.to_stored()),
+            Response::Topic(topic) => {
+                let mut topic = topic.to_stored();
+                // The halts of a large topic can exceed a message.
+                if let Some(mirror) = &mut topic.mirror {
+                    mirror.partitions.clear();
+                }
+                SentResponse::Topic(topic)
+            }
             Response::TopicDeleted { id } => SentResponse::TopicDeleted(id.0.to_vec()),
             Response::DeletionConfirmed => SentResponse::DeletionConfirmed(sent::Done {}),
             Response::TopicHeld => SentResponse::TopicHeld(sent::Done {}),

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use quire_engine::controller::acls::{Acl, AclChange, Role};
 use quire_engine::controller::logins::{LoginRequest, ScramMechanism, UserChange};
+use quire_engine::controller::mirrors::MirrorRequest;
 use quire_engine::controller::throttles::ChangeThrottles;
 use quire_engine::controller::{AlterTopic, CreateTopic, Image, Reassign, Request, TopicDefaults};
 use quire_engine::group::request::{
@@ -40,6 +41,16 @@ pub(super) fn of_metadata(image: &Image, request: &Request) -> Vec<Event> {
             Event::change("topic.alter").on(name).with_detail("partitions", *partitions),
             replicas,
         ),
+        Request::Mirror(MirrorRequest::Start(start)) => Event::change("mirror.start")
+            .on(&start.topic.name)
+            .with_detail("source", &*start.source)
+            .with_detail("partitions", start.topic.partitions)
+            .with_detail("replicas", start.topic.replicas)
+            .with_detail("accept_gap", start.accepts_gaps),
+        Request::Mirror(MirrorRequest::Promote { topics, is_forced }) => {
+            let event = |name| Event::change("mirror.promote").on(name).with_detail("force", *is_forced);
+            return topics.iter().filter_map(|(id, _)| Some(event(&*image.topic(*id)?.name))).collect();
+        }
         Request::DeleteTopic { name } => Event::change("topic.delete").on(name),
         Request::Reassign(Reassign { partition, replicas }) => match replicas {
             Some(replicas) => on_partition("topic.reassign", image, *partition)
@@ -87,6 +98,8 @@ pub(super) fn of_metadata(image: &Image, request: &Request) -> Vec<Event> {
         | Request::RevokeCertificate { .. }
         | Request::FenceBroker { .. }
         | Request::RelieveBroker { .. }
+        | Request::Mirror(MirrorRequest::AddPartitions { .. })
+        | Request::ReportMirrors(_)
         | Request::ChangeInSync(_)
         | Request::ReportSuspect { .. }
         | Request::AllocateProducerIds { .. }

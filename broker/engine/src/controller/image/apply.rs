@@ -44,6 +44,7 @@ impl Image {
                     created_at: *created_at,
                     creator: creator.clone(),
                     held: BTreeMap::new(),
+                    mirror: None,
                 };
                 topic.add_partitions(partitions)?;
                 return self.create_topic(topic);
@@ -59,6 +60,12 @@ impl Image {
                     topic.config = Arc::new(TopicConfig::with_overrides(config)?);
                     topic.overrides = config.clone();
                     topic.notes = notes.clone();
+                    Ok(())
+                });
+            }
+            Record::MirrorChanged { id, change } => {
+                return self.change_topic(*id, |topic| {
+                    Arc::make_mut(topic.mirror.get_or_insert_default()).apply(change);
                     Ok(())
                 });
             }

@@ -16,6 +16,7 @@ use quire_protocol::{BrokerId, LeaderEpoch, PartitionIndex, Timestamp, TopicId, 
 use super::acls::Acls;
 pub use super::acls::{Acl, Role};
 use super::logins::Logins;
+use super::mirrors::TopicMirror;
 use super::quotas::Quotas;
 use super::records::Record;
 use super::throttles::Rates;
@@ -129,6 +130,8 @@ pub struct Topic {
     pub creator: Option<Arc<str>>,
     /// The partition logs that each broker has reported on its disk.
     pub held: BTreeMap<BrokerId, LogsOnDisk>,
+    /// Set if the topic is or was copied from another cluster.
+    pub mirror: Option<Arc<TopicMirror>>,
 }
 
 /// The partition logs of a topic that a broker has, or once had, on disk.

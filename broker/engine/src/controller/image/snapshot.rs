@@ -12,6 +12,7 @@ use quire_protocol::{BrokerId, PartitionIndex, Timestamp, TopicId, limits};
 
 use super::{Acl, Broker, DeletedTopic, Image, LogsOnDisk, Partition, PartitionList, Token, Topic};
 use crate::controller::logins::Logins;
+use crate::controller::mirrors::TopicMirror;
 use crate::controller::records::{
     DecodeError, decode_acl_binding, decode_array, decode_creator, decode_topic_id,
 };
@@ -165,6 +166,7 @@ impl Topic {
             created_at: self.created_at.0,
             creator: self.creator.as_deref().unwrap_or_default().to_owned(),
             held: self.held.iter().map(held).collect(),
+            mirror: self.mirror.as_deref().map(TopicMirror::to_stored),
         }
     }
 
@@ -192,6 +194,7 @@ impl Topic {
             created_at: Timestamp(stored.created_at),
             creator: decode_creator(stored.creator),
             held: stored.held.into_iter().map(held).collect(),
+            mirror: stored.mirror.map(TopicMirror::from_stored).transpose()?.map(Arc::new),
         })
     }
 }

@@ -40,6 +40,8 @@ pub(in crate::controller) struct TopicTable {
     displaced: Counts<Arc<str>>,
     /// 1 for each topic whose `min.insync.replicas` can rise, by name.
     capped: Counts<Arc<str>>,
+    /// 1 for each mirrored topic that is not writable yet, by name.
+    mirrored: Counts<Arc<str>>,
 }
 
 /// Has no zeros, so that equal topics make equal tables whatever their history.
@@ -82,6 +84,11 @@ impl Image {
     /// The topics with a partition that has no leader, or another than its preferred one, by name.
     pub fn topics_with_displaced_leaders(&self) -> impl Iterator<Item = &Arc<Topic>> {
         self.topics.displaced.keys().filter_map(|name| self.topic_named(name))
+    }
+
+    /// The mirrored topics that are not writable yet, by name.
+    pub fn mirrored_topics(&self) -> impl Iterator<Item = &Arc<Topic>> {
+        self.topics.mirrored.keys().filter_map(|name| self.topic_named(name))
     }
 
     /// The existing name closest to a mistyped one, if any is close. Among many topics, only names with the same start are compared.
@@ -159,6 +166,7 @@ impl TopicTable {
 
     fn count_topic(&mut self, topic: &Topic, sign: i32) {
         add(&mut self.created, &topic.creator, sign * topic.partitions.len() as i32);
+        add(&mut self.mirrored, topic.active_mirror().map(|_| &topic.name), sign);
         add(&mut self.capped, topic.pending_min_isr().map(|_| &topic.name), sign);
     }
 

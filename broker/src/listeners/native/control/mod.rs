@@ -56,6 +56,9 @@ pub(super) async fn respond(session: &Session, request: Request) -> Result<Respo
         }
         Request::Reassign(request) => Response::Reassign(cluster::reassign(caller, request).await?),
         Request::ElectLeaders(request) => Response::ElectLeaders(elections::elect(caller, request).await?),
+        Request::StartMirrors(_) | Request::DescribeMirrors(_) | Request::PromoteMirrors(_) => {
+            return Err(RequestError::invalid("the request asks for nothing this broker knows"));
+        }
         Request::PlanElection(request) => {
             Response::PlanElection(elections::plan_unclean_election(caller, request).await?)
         }
@@ -161,6 +164,9 @@ pub(super) fn request_label(request: Option<&Request>) -> &'static str {
         Request::PlanRebalance(_) => "plan_rebalance",
         Request::Reassign(_) => "reassign",
         Request::ElectLeaders(_) => "elect_leaders",
+        Request::StartMirrors(_) => "start_mirrors",
+        Request::DescribeMirrors(_) => "describe_mirrors",
+        Request::PromoteMirrors(_) => "promote_mirrors",
         Request::PlanElection(_) => "plan_election",
         Request::ChangeAcl(_) => "change_acl",
         Request::CertifyUser(_) => "certify_user",

@@ -1,0 +1,228 @@
+//! Decides requests and reports about mirrors. Each can be repeated, and then changes nothing.
+
+use std::collections::BTreeMap;
+
+use quire_protocol::topic_config::{Sync, TopicConfig};
+use quire_protocol::{BrokerId, Offset, PartitionIndex, Timestamp, TopicId, is_internal_topic, limits};
+
+use super::{
+    DISTANT_PRODUCER_IDS, MirrorChange, MirrorEvent, MirrorReport, MirrorRequest, MirrorState, StartMirror,
+    TopicMirror,
+};
+use crate::Random;
+use crate::controller::image::{Image, Partition, Topic};
+use crate::controller::refusal::Result;
+use crate::controller::{Feature, Record, Refusal, features, leadership, topics};
+use crate::mutant::{self, Mutant};
+
+pub(in crate::controller) fn decide(
+    image: &Image,
+    now: Timestamp,
+    random: &mut dyn Random,
+    request: MirrorRequest,
+) -> Result<Vec<Record>> {
+    match request {
+        MirrorRequest::Start(request) => match image.topic_named(&request.topic.name) {
+            Some(topic) => resume(topic, &request),
+            None => create(image, now, random, request),
+        },
+        MirrorRequest::AddPartitions { id, partitions } => {
+            let (topic, mirror) = find_mirror(image, id)?;
+            if mirror.state != MirrorState::Copying || partitions as usize <= topic.partitions.len() {
+                return Ok(Vec::new());
+            }
+            if topic.config.has_key_index {
+                return Err(Refusal::PartitionsWithKeyIndex { topic: topic.name.clone() });
+            }
+            Ok(vec![topics::add_partitions(image, random, topic, partitions, None)?])
+        }
+        MirrorRequest::Promote { topics, is_forced } => {
+            let (mut records, mut partitions) = (Vec::new(), 0);
+            for (id, ends) in BTreeMap::from_iter(topics) {
+                let (topic, mirror) = find_mirror(image, id)?;
+                partitions += topic.partitions.len();
+                check_count(
+                    partitions,
+                    "partitions in one promotion",
+                    limits::TOPIC_PARTITIONS_MAX as usize,
+                )?;
+                records.extend(promote(topic, mirror, ends.into_iter().collect(), is_forced)?);
+            }
+            Ok(records)
+        }
+    }
+}
+
+/// Stores the reports that are new. The last promotion offset of a topic makes it writable.
+pub(in crate::controller) fn report(image: &Image, reports: Vec<MirrorReport>) -> Result<Vec<Record>> {
+    check_count(reports.len(), "reports about mirrors from one request", limits::MIRROR_REPORTS_MAX)?;
+    let mut by_topic = BTreeMap::<_, Vec<_>>::new();
+    for MirrorReport { partition, leader_epoch, event } in reports {
+        if image.partition(partition).is_some_and(|current| current.leader_epoch == leader_epoch) {
+            by_topic.entry(partition.topic).or_default().push((partition.partition, event.bounded()));
+        }
+    }
+    let mut records = Vec::new();
+    for (id, mut events) in by_topic {
+        let Ok((topic, mirror)) = find_mirror(image, id) else { continue };
+        let mut mirror = mirror.clone();
+        events.retain(|(index, event)| {
+            let is_new = is_new(&mirror, *index, event);
+            if is_new {
+                mirror.change_partition(*index, |partition| partition.store(event.clone()));
+            }
+            is_new
+        });
+        if events.is_empty() {
+            continue;
+        }
+        records.push(Record::MirrorChanged { id, change: MirrorChange::Reported(events) });
+        if topic.partitions.iter().all(|it| mirror.partition(it.index).promotion_offset.is_some()) {
+            records.push(Record::MirrorChanged { id, change: MirrorChange::Writable });
+        }
+    }
+    Ok(records)
+}
+
+/// Refuses a client's change that would break the copy.
+pub(in crate::controller) fn check_alteration(
+    topic: &Topic,
+    overrides: &BTreeMap<String, String>,
+    partitions: Option<u32>,
+) -> Result<()> {
+    let Some(mirror) = topic.active_mirror() else { return Ok(()) };
+    let config = TopicConfig::with_overrides(overrides)?;
+    let rule = if partitions.is_some_and(|count| count as usize != topic.partitions.len()) {
+        "its partition count follows the source: add the partitions there"
+    } else if config.sync != Sync::Always {
+        "it needs sync=always, because it may hold transactions"
+    } else if config.cleanup.compacts() != topic.config.cleanup.compacts() {
+        "compaction cannot be turned on or off, because the copy would differ from the source"
+    } else {
+        return Ok(());
+    };
+    Err(refusal(
+        &topic.name,
+        format!("is a mirror of \"{}\"; until 'quire mirror promote', {rule}", mirror.source),
+    ))
+}
+
+fn create(
+    image: &Image,
+    now: Timestamp,
+    random: &mut dyn Random,
+    request: StartMirror,
+) -> Result<Vec<Record>> {
+    let StartMirror { mut topic, source, cluster_id, topic_id, accepts_gaps: _ } = request;
+    if is_internal_topic(&topic.name) {
+        return Err(refusal(&topic.name, "is internal, and each cluster keeps its own"));
+    }
+    if image.cluster_id() == Some(&cluster_id) {
+        return Err(refusal(&topic.name, format!("cannot be mirrored: \"{source}\" is this cluster")));
+    }
+    topic.config.insert("sync".to_owned(), "always".to_owned());
+    let mut records = features::raise_level(image, Feature::Mirrors.level())?;
+    let (id, created) = topics::create(image, now, random, topic, None)?;
+    records.extend(created);
+    let mirror = TopicMirror { source, cluster_id, topic_id, started_at: now, ..TopicMirror::default() };
+    records.push(Record::MirrorChanged { id, change: MirrorChange::Started(mirror) });
+    let (first, end) = (DISTANT_PRODUCER_IDS.start, DISTANT_PRODUCER_IDS.end);
+    if image.next_producer_id() < first {
+        // The skipped ids are like a block whose response was lost.
+        let next = first + random.next_u64() % (end - first);
+        records.push(Record::ProducerIdsAllocated { broker: BrokerId::default(), next });
+    }
+    Ok(records)
+}
+
+/// A resumed partition gets a new leader epoch, so that a late repetition of the report does not halt it again.
+fn resume(topic: &Topic, request: &StartMirror) -> Result<Vec<Record>> {
+    let refuse = |why: &str| {
+        Err(refusal(&topic.name, format!("{why}; to copy it from the start, delete it here first")))
+    };
+    let Some(mirror) = &topic.mirror else { return refuse("exists here already, and is not a mirror") };
+    if mirror.state != MirrorState::Copying {
+        return refuse("was promoted");
+    }
+    if (&mirror.source, &mirror.cluster_id) != (&request.source, &request.cluster_id) {
+        return refuse(&format!(
+            "is a mirror of \"{}\" with the cluster id {:?}",
+            mirror.source, mirror.cluster_id
+        ));
+    }
+    if mirror.topic_id.zip(request.topic_id).is_some_and(|(copied, current)| copied != current) {
+        return refuse("was deleted and created again at the source");
+    }
+    let resumed = mirror.halts().filter(|(_, halt)| halt.kind.can_resume(request.accepts_gaps));
+    let resumed = Vec::from_iter(resumed.map(|(index, _)| index));
+    let Some(fence) = raise_leader_epochs(topic, resumed.iter().copied()) else { return Ok(Vec::new()) };
+    Ok(vec![Record::MirrorChanged { id: topic.id, change: MirrorChange::Resumed(resumed) }, fence])
+}
+
+/// The new leader epochs fence the fetches that are under way, and the bridges of a planned promotion that becomes a forced one.
+fn promote(
+    topic: &Topic,
+    mirror: &TopicMirror,
+    mut ends: BTreeMap<PartitionIndex, Offset>,
+    is_forced: bool,
+) -> Result<Vec<Record>> {
+    match mirror.state {
+        MirrorState::Copying => ends.retain(|index, _| topic.partition(*index).is_some()),
+        MirrorState::Promoting if is_forced && !mirror.is_forced => ends.clear(),
+        MirrorState::Promoting | MirrorState::Writable => return Ok(Vec::new()),
+    }
+    if !is_forced {
+        if let Some((index, halt)) = mirror.halts().next() {
+            return Err(refusal(&topic.name, format!("has halted in partition {index}: {}", halt.message)));
+        }
+        if ends.len() != topic.partitions.len() {
+            return Err(refusal(&topic.name, "got more partitions while it was checked: promote it again"));
+        }
+    }
+    let ends = ends.into_iter().map(|(index, end)| (index, MirrorEvent::SourceEnd(end))).collect();
+    let changes = [MirrorChange::Reported(ends), MirrorChange::Promoting { is_forced }];
+    let mut records = Vec::from(changes.map(|change| Record::MirrorChanged { id: topic.id, change }));
+    if !mutant::is_on(Mutant::PromotionRaisesEpoch) {
+        records.extend(raise_leader_epochs(topic, topic.partitions.iter().map(|it| it.index)));
+    }
+    Ok(records)
+}
+
+fn raise_leader_epochs(topic: &Topic, indexes: impl Iterator<Item = PartitionIndex>) -> Option<Record> {
+    let raised = indexes.filter_map(|index| {
+        let mut partition = Partition::clone(topic.partition(index)?);
+        partition.leader_epoch.0 += 1;
+        partition.partition_epoch += 1;
+        Some(partition)
+    });
+    leadership::partitions_record(topic.id, raised.collect())
+}
+
+/// Whether the event fits the mirror's state, and is not stored yet.
+fn is_new(mirror: &TopicMirror, index: PartitionIndex, event: &MirrorEvent) -> bool {
+    let known = mirror.partition(index);
+    match (mirror.state, event) {
+        (MirrorState::Copying, MirrorEvent::Halted(_)) => known.halt.is_none(),
+        (MirrorState::Copying, MirrorEvent::Gap(gap)) => {
+            known.accepted_at.is_some() || !known.gaps.contains(gap)
+        }
+        (MirrorState::Copying, MirrorEvent::CaughtUp(at)) => known.caught_up_at < Some(*at),
+        (MirrorState::Copying, MirrorEvent::SourceEnd(end)) => known.source_end < Some(*end),
+        (MirrorState::Promoting, MirrorEvent::Aborting(open)) => known.aborted.is_empty() && !open.is_empty(),
+        (MirrorState::Promoting, MirrorEvent::Promoted(_)) => known.promotion_offset.is_none(),
+        _ => false,
+    }
+}
+
+fn find_mirror(image: &Image, id: TopicId) -> Result<(&Topic, &TopicMirror)> {
+    let topic = image.topic(id).ok_or(Refusal::UnknownTopicId(id))?;
+    Ok((topic, topic.mirror.as_deref().ok_or_else(|| refusal(&topic.name, "is not a mirror"))?))
+}
+
+fn check_count(count: usize, what: &'static str, max: usize) -> Result<()> {
+    if count > max { Err(Refusal::TooMany { what, max }) } else { Ok(()) }
+}
+
+fn refusal(topic: &str, why: impl Into<String>) -> Refusal {
+    Refusal::Mirror { topic: topic.into(), why: why.into() }
+}

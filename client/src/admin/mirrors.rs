@@ -1,0 +1,323 @@
+//! Mirrored topics: starting them, their status, and their promotion.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::time::Duration;
+
+use quire_protocol::rpc::control::{self, request, response};
+use quire_protocol::{BrokerId, ErrorCode, Offset, PartitionIndex, Timestamp, TopicId};
+
+use super::{Admin, unexpected_response};
+use crate::error::{Error, UNKNOWN_REQUEST_TEXT};
+
+/// The topics that a request is about.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum TopicSelection {
+    /// These topics. An empty list selects none.
+    Named(Vec<String>),
+    /// The topics whose names start with this.
+    Prefix(String),
+    /// Every topic.
+    All,
+}
+
+/// The options of [`Admin::start_mirrors`].
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct StartOptions {
+    /// The replica count of new topics; `None` is the cluster's default.
+    pub replicas: Option<u32>,
+    /// Whether halted partitions continue after records that the source has removed.
+    pub accepts_gaps: bool,
+}
+
+/// The result of [`Admin::start_mirrors`] for one topic.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct StartedMirror {
+    /// The topic's name.
+    pub topic: String,
+    /// Its partition count at the source.
+    pub partitions: u32,
+    /// Whether this request created the topic.
+    pub is_new: bool,
+    /// How many halted partitions continue.
+    pub resumed: u32,
+    /// The settings that differ from the source's, or were left out.
+    pub notes: Vec<String>,
+    /// Why the topic, or a partition of it, is not being copied.
+    pub error: Option<String>,
+}
+
+/// The state of a mirrored topic.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub enum MirrorState {
+    /// The topic follows its source, and is read-only.
+    #[default]
+    Copying,
+    /// Copying has ended, and the topic is about to become writable.
+    Promoting,
+    /// The topic was promoted.
+    Writable,
+}
+
+/// A topic that is or was copied from another cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct MirroredTopic {
+    /// The topic's name, in both clusters.
+    pub name: String,
+    /// The name of the source's section in the brokers' configuration.
+    pub source: String,
+    /// The source's cluster id.
+    pub source_cluster_id: String,
+    /// The topic's id at the source, if the source has topic ids.
+    pub source_topic_id: Option<TopicId>,
+    /// The mirror's state.
+    pub state: MirrorState,
+    /// Whether the promotion was made without the source.
+    pub is_forced: bool,
+    /// When the mirror was started.
+    pub started_at: Timestamp,
+    /// The age of the group offsets from this source; `None` before the first complete round, and once copying has ended.
+    pub group_offsets_age: Option<Duration>,
+    /// Why the last round of group offsets failed.
+    pub group_offsets_error: Option<String>,
+    /// The groups of this source whose offsets are not copied. Only principals that may describe the cluster receive them.
+    pub group_offsets_warnings: Vec<String>,
+    /// Why new partitions of the source were not added.
+    pub warning: Option<String>,
+    /// Every partition, in order.
+    pub partitions: Vec<MirroredPartition>,
+}
+
+/// One partition of a mirrored topic. A number is `None` while it is not known.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct MirroredPartition {
+    /// The partition.
+    pub partition: PartitionIndex,
+    /// Its leader in this cluster.
+    pub leader: Option<BrokerId>,
+    /// The source's log start offset.
+    pub source_start: Option<Offset>,
+    /// The source's last known end.
+    pub source_end: Option<Offset>,
+    /// The first offset that is not copied and committed.
+    pub copied_to: Option<Offset>,
+    /// The time since the copy was last complete. It grows while the source does not respond.
+    pub lag: Option<Duration>,
+    /// The estimated time until the copy has caught up.
+    pub time_left: Option<Duration>,
+    /// Whether the copy works and follows the source closely, or has been promoted.
+    pub is_caught_up: bool,
+    /// The copied transactions that have not ended. A forced promotion aborts them.
+    pub open_transactions: u32,
+    /// The error that is being retried.
+    pub error: Option<String>,
+    /// Why the partition will halt if the copy stays this slow.
+    pub warning: Option<String>,
+    /// Why copying has stopped. It stays after a forced promotion.
+    pub halt: Option<MirrorHalt>,
+    /// The accepted gaps, in which the copy may lack records.
+    pub gaps: Vec<Range<Offset>>,
+    /// The first offset of the records that are produced in this cluster.
+    pub promotion_offset: Option<Offset>,
+    /// The first offset of each transaction that the promotion aborted, by producer id.
+    pub aborted_transactions: BTreeMap<u64, Offset>,
+}
+
+/// Why a partition cannot be copied exactly.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct MirrorHalt {
+    /// `trimmed`, `compacted`, `diverged`, `topic_replaced`, `topic_deleted`, `other_cluster` or `invalid_batch`.
+    pub kind: String,
+    /// The first offset that was not copied.
+    pub offset: Offset,
+    /// The sentence for operators.
+    pub message: String,
+}
+
+/// How far one call has advanced a promotion.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct Promotion {
+    /// Why the call must be repeated; empty once all the topics are writable.
+    pub waiting_for: Vec<String>,
+    /// The groups whose offsets were not copied. Only the call that ends the copying returns them.
+    pub warnings: Vec<String>,
+}
+
+impl MirroredPartition {
+    /// The offsets that the source is known to hold beyond the copy. After a forced promotion, these are missing.
+    pub fn lag_records(&self) -> Option<u64> {
+        Some(self.source_end?.since(self.copied_to?.max(self.source_start.unwrap_or_default())))
+    }
+}
+
+impl Admin {
+    /// Creates mirrors of a source's topics, and resumes the halted partitions of existing ones. A topic that fails does not stop the
+    /// others: see [`StartedMirror::error`].
+    ///
+    /// # Errors
+    /// If the principal is not an administrator, a broker lacks the source's section, the source does not respond or has no topic
+    /// with the prefix, or the request fails. The call can be repeated.
+    pub async fn start_mirrors(
+        &self,
+        source: &str,
+        topics: &TopicSelection,
+        options: &StartOptions,
+    ) -> Result<Vec<StartedMirror>, Error> {
+        let Some((topics, prefix)) = topics.encode() else { return Ok(Vec::new()) };
+        let (mut started, mut next) = (Vec::new(), Some(String::new()));
+        while let Some(first_topic) = next {
+            let request = control::StartMirrorsRequest {
+                topics: topics.clone(),
+                prefix: prefix.clone(),
+                source: source.to_owned(),
+                replicas: options.replicas,
+                accepts_gaps: options.accepts_gaps,
+                first_topic,
+            };
+            let page = explained(async { Ok(ask!(self, "start mirrors", StartMirrors, request).0) }).await?;
+            for control::StartedMirror { topic, partitions, is_new, resumed, notes, error } in page.topics {
+                started.push(StartedMirror { topic, partitions, is_new, resumed, notes, error });
+            }
+            next = page.next_topic;
+        }
+        Ok(started)
+    }
+
+    /// Describes the selected mirrors that the principal may describe, by name. Promoted topics are included.
+    ///
+    /// # Errors
+    /// If a named topic is not a mirror or may not be described, or the request fails.
+    pub async fn describe_mirrors(&self, topics: &TopicSelection) -> Result<Vec<MirroredTopic>, Error> {
+        let Some((topics, prefix)) = topics.encode() else { return Ok(Vec::new()) };
+        let (mut described, mut next) = (Vec::<MirroredTopic>::new(), Some((String::new(), 0)));
+        while let Some((first_topic, first_partition)) = next {
+            let request = control::DescribeMirrorsRequest {
+                topics: topics.clone(),
+                prefix: prefix.clone(),
+                first_topic,
+                first_partition,
+            };
+            let page =
+                explained(async { Ok(ask!(self, "describe mirrors", DescribeMirrors, request).0) }).await?;
+            for topic in page.topics.into_iter().map(|topic| decode_topic(topic, &page.group_offsets)) {
+                match described.last_mut().filter(|last| last.name == topic.name) {
+                    Some(last) => last.partitions.extend(topic.partitions),
+                    None => described.push(topic),
+                }
+            }
+            next = page.next_topic.map(|topic| (topic, page.next_partition));
+        }
+        Ok(described)
+    }
+
+    /// Advances the promotion of mirrors whose source's producers and consumers have stopped. No topic is promoted before all are
+    /// completely copied.
+    ///
+    /// Repeat the call until [`Promotion::waiting_for`] is empty: the topics are then writable.
+    ///
+    /// # Errors
+    /// With [`ErrorCode::NotPossible`] if an obstacle needs an operator; if the principal is not an administrator, or the request fails.
+    pub async fn promote_mirrors(&self, topics: &TopicSelection) -> Result<Promotion, Error> {
+        self.promote(topics, false).await
+    }
+
+    /// Like [`Admin::promote_mirrors`], without asking the source. **Open transactions are aborted, and new records get the offsets of
+    /// those that were not copied.**
+    ///
+    /// # Errors
+    /// If the principal is not an administrator, a named topic is not a mirror, or the request fails.
+    pub async fn force_promote_mirrors(&self, topics: &TopicSelection) -> Result<Promotion, Error> {
+        self.promote(topics, true).await
+    }
+
+    async fn promote(&self, topics: &TopicSelection, is_forced: bool) -> Result<Promotion, Error> {
+        let Some((topics, prefix)) = topics.encode() else { return Ok(Promotion::default()) };
+        let request = control::PromoteMirrorsRequest { topics, prefix, is_forced };
+        let sent = explained(async { Ok(ask!(self, "promote mirrors", PromoteMirrors, request).0) }).await?;
+        Ok(Promotion { waiting_for: sent.waiting_for, warnings: sent.warnings })
+    }
+}
+
+impl TopicSelection {
+    /// Returns a request's names and prefix; `None` if nothing is selected.
+    fn encode(&self) -> Option<(Vec<String>, String)> {
+        match self {
+            TopicSelection::Named(names) => (!names.is_empty()).then(|| (names.clone(), String::new())),
+            TopicSelection::Prefix(prefix) => Some((Vec::new(), prefix.clone())),
+            TopicSelection::All => Some(Default::default()),
+        }
+    }
+}
+
+/// Turns an older broker's rejection into a clear error.
+async fn explained<T>(request: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+    match request.await {
+        Err(Error::Broker { code: ErrorCode::InvalidRequest, message, .. })
+            if message.contains(UNKNOWN_REQUEST_TEXT) =>
+        {
+            Err(Error::broker(ErrorCode::UnsupportedVersion, "mirrors need brokers of 0.1.3 or later"))
+        }
+        result => result,
+    }
+}
+
+fn decode_topic(
+    sent: control::MirroredTopic,
+    groups: &BTreeMap<String, control::CopiedGroupOffsets>,
+) -> MirroredTopic {
+    let groups = groups
+        .get(&sent.source)
+        .filter(|_| sent.state() == control::MirrorState::Copying)
+        .cloned()
+        .unwrap_or_default();
+    MirroredTopic {
+        state: match sent.state() {
+            control::MirrorState::Copying => MirrorState::Copying,
+            control::MirrorState::Promoting => MirrorState::Promoting,
+            control::MirrorState::Writable => MirrorState::Writable,
+        },
+        name: sent.name,
+        source: sent.source,
+        source_cluster_id: sent.source_cluster_id,
+        source_topic_id: sent.source_topic_id.as_deref().and_then(TopicId::from_slice),
+        is_forced: sent.is_forced,
+        started_at: Timestamp(sent.started_at),
+        group_offsets_age: groups.age_ms.map(Duration::from_millis),
+        group_offsets_error: groups.error,
+        group_offsets_warnings: groups.warnings,
+        warning: sent.warning,
+        partitions: sent.partitions.into_iter().map(decode_partition).collect(),
+    }
+}
+
+fn decode_partition(sent: control::MirroredPartition) -> MirroredPartition {
+    MirroredPartition {
+        partition: PartitionIndex(sent.partition),
+        leader: sent.leader.map(BrokerId),
+        source_start: sent.source_start.map(Offset),
+        source_end: sent.source_end.map(Offset),
+        copied_to: sent.copied_to.map(Offset),
+        lag: sent.lag_ms.map(Duration::from_millis),
+        time_left: sent.time_left_ms.map(Duration::from_millis),
+        is_caught_up: sent.is_caught_up,
+        open_transactions: sent.open_transactions,
+        error: sent.error,
+        warning: sent.warning,
+        halt: sent.halt.map(|it| MirrorHalt {
+            kind: it.kind,
+            offset: Offset(it.offset),
+            message: it.message,
+        }),
+        gaps: sent.gaps.iter().map(|gap| Offset(gap.from)..Offset(gap.to)).collect(),
+        promotion_offset: sent.promotion_offset.map(Offset),
+        aborted_transactions: sent.aborted.into_iter().map(|(id, first)| (id, Offset(first))).collect(),
+    }
+}
