@@ -25,7 +25,8 @@ pub const MAGIC: [u8; 4] = *b"QFRM";
 const VERSION: u8 = 1;
 const FLAG_DIGEST_BLAKE3: u8 = 0b0000_0001;
 const FLAG_COMPACTED: u8 = 0b0000_0010;
-const FLAGS_KNOWN: u8 = FLAG_DIGEST_BLAKE3 | FLAG_COMPACTED;
+const FLAG_COPIED: u8 = 0b0000_0100;
+const FLAGS_KNOWN: u8 = FLAG_DIGEST_BLAKE3 | FLAG_COMPACTED | FLAG_COPIED;
 /// Header bytes that the chain covers: all before the chain itself.
 const HASHED_HEADER_LEN: usize = 52;
 const CRC_AT: usize = 84;
@@ -85,6 +86,9 @@ pub struct FrameHeader {
     /// Whether compaction removed records from the batch, or frames before it. Its chain value still covers
     /// the original history and cannot be recomputed, and a gap in offsets may precede it.
     pub is_compacted: bool,
+    /// Whether a mirror appended the frame. Its batch may lack records and have a delete horizon, and its producer belongs to
+    /// another cluster. The chain does not cover this flag, so that consumers can verify the frame without it.
+    pub is_copied: bool,
     /// Length of the batch (bytes).
     pub batch_len: u32,
     /// Offset of the first record.
@@ -187,6 +191,7 @@ impl FrameHeader {
         let mut frame = FrameHeader {
             digest: placement.digest,
             is_compacted: false,
+            is_copied: false,
             batch_len: batch.len() as u32,
             base_offset: placement.base_offset,
             last_offset_delta: header.last_offset_delta,
@@ -220,6 +225,12 @@ impl FrameHeader {
         frame
     }
 
+    /// Returns this header with the CRC for its current fields.
+    #[must_use]
+    pub fn resealed(self, seed: FrameSeed, batch: &[u8]) -> FrameHeader {
+        FrameHeader { crc: self.compute_crc(seed, batch), ..self }
+    }
+
     /// Length of the whole frame (bytes).
     pub fn frame_len(&self) -> usize {
         HEADER_LEN + self.batch_len as usize
@@ -248,7 +259,8 @@ impl FrameHeader {
         out[5] = match self.digest {
             Digest::Crc32c => 0,
             Digest::Blake3 => FLAG_DIGEST_BLAKE3,
-        } | if self.is_compacted { FLAG_COMPACTED } else { 0 };
+        } | if self.is_compacted { FLAG_COMPACTED } else { 0 }
+            | if self.is_copied { FLAG_COPIED } else { 0 };
         out[8..12].copy_from_slice(&self.batch_len.to_le_bytes());
         out[12..20].copy_from_slice(&self.base_offset.0.to_le_bytes());
         out[20..24].copy_from_slice(&self.last_offset_delta.to_le_bytes());
@@ -281,6 +293,7 @@ impl FrameHeader {
         let frame = FrameHeader {
             digest: if flags & FLAG_DIGEST_BLAKE3 == 0 { Digest::Crc32c } else { Digest::Blake3 },
             is_compacted: flags & FLAG_COMPACTED != 0,
+            is_copied: flags & FLAG_COPIED != 0,
             batch_len: u32::from_le_bytes(bytes_at(header, 8)),
             base_offset: Offset(u64::from_le_bytes(bytes_at(header, 12))),
             last_offset_delta: u32::from_le_bytes(bytes_at(header, 20)),
@@ -318,7 +331,7 @@ impl FrameHeader {
         };
         frame.check_crc(seed, batch)?;
         let batch = BatchHeader::check_stored(batch)?;
-        if !frame.is_compacted {
+        if !frame.is_compacted && !frame.is_copied {
             batch.check_producer_batch()?;
         }
         frame.check_matches_batch(&batch)?;
@@ -329,7 +342,7 @@ impl FrameHeader {
     pub fn chain_after(&self, previous: &Chain, batch: &[u8]) -> Chain {
         let mut hasher = blake3::Hasher::new();
         hasher.update(&previous.0);
-        hasher.update(&self.encode()[..HASHED_HEADER_LEN]);
+        hasher.update(&FrameHeader { is_copied: false, ..*self }.encode()[..HASHED_HEADER_LEN]);
         match self.digest {
             Digest::Crc32c => hasher.update(&batch[batch::CRC_AT..batch::CRC_AT + 4]),
             Digest::Blake3 => hasher.update(blake3::hash(batch).as_bytes()),

@@ -12,6 +12,8 @@ pub const MESSAGE_BYTES_DEFAULT: usize = 1024 * 1024 + 4096;
 pub const BATCH_BYTES_TARGET: usize = 256 * 1024;
 /// Most records in one batch.
 pub const BATCH_RECORDS_MAX: usize = 1_000_000;
+/// Most offsets that a mirror advances at once. Their bridges take about 1 MiB.
+pub const MIRROR_GAP_OFFSETS_MAX: u64 = 1 << 44;
 /// Most bytes one batch may decompress to, however small it is compressed.
 pub const BATCH_DECOMPRESSED_BYTES_MAX: usize = 1024 * 1024 * 1024;
 /// Most bytes that are decompressed into memory in one piece: a record, or a Snappy block.

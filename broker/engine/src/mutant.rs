@@ -139,6 +139,14 @@ pub enum Mutant {
     OffsetsAfterMarker,
     /// A group rejects the offsets of a transaction that was confirmed before its coordinator loaded the log.
     EnlistedSinceLoad,
+    /// A mirror's leader appends copied batches only at the log end for which they were fetched.
+    CopyAtExpectedEnd,
+    /// A copied marker ends its transaction.
+    CopiedMarkersApplied,
+    /// Copied frames do not enter the producer state.
+    CopiesOutsideProducerState,
+    /// Copied frames are not flagged as compacted, so a truncation can remove them.
+    CopiesNotCompacted,
     /// A marker ends no offsets of a later transaction.
     MarkerNumberOnOffsets,
     /// A follower does not join two histories below the offset to which its leader has removed tombstones and markers.
@@ -207,6 +215,14 @@ impl Mutant {
         Mutant::OffsetsAfterMarker,
         Mutant::EnlistedSinceLoad,
         Mutant::MarkerNumberOnOffsets,
+    ];
+
+    /// The rules of a mirror's log.
+    pub const MIRROR_LOG_MUTANTS: &'static [Mutant] = &[
+        Mutant::CopyAtExpectedEnd,
+        Mutant::CopiedMarkersApplied,
+        Mutant::CopiesOutsideProducerState,
+        Mutant::CopiesNotCompacted,
     ];
 
     /// The rules of copying compacted logs.

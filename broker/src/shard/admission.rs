@@ -1,5 +1,6 @@
 //! Decides by the topic's settings and the producer state whether a leader appends a batch.
 
+use quire_engine::controller::mirrors::MirrorState;
 use quire_engine::producer::{
     AppendedBatch, MarkerCheck, ProducerBatch, SequenceCheck, SequenceError, UnknownProducerPolicy,
 };
@@ -25,6 +26,25 @@ pub(super) enum NotAppended {
     Duplicate(AppendedBatch),
     /// The batch is a marker whose transaction has already ended in the log.
     DuplicateMarker,
+}
+
+/// Returns the error for a producer's batch if the topic is a mirror.
+pub(super) fn mirror_error(core: &PartitionCore, header: &BatchHeader) -> Option<RequestError> {
+    let topic = core.shared.topic_name();
+    match core.mirror {
+        _ if header.is_control => None,
+        MirrorState::Writable => None,
+        MirrorState::Copying => Some(RequestError::new(
+            ErrorCode::NotPossible,
+            format!(
+                "topic {topic} is a read-only mirror; produce to its source, or run: quire mirror promote {topic}"
+            ),
+        )),
+        MirrorState::Promoting => Some(RequestError::new(
+            ErrorCode::Unavailable,
+            format!("topic {topic} is a mirror that is being promoted; try again"),
+        )),
+    }
 }
 
 /// Returns the error for a transactional batch that no producer state would allow.
@@ -65,6 +85,10 @@ pub(super) fn admit(
                 producers.postpone(&numbering, ErrorCode::NotEnoughReplicas);
             }
             checked
+        }
+        // A mirror has refused the transaction's records. Refusing its marker too would keep the coordinator from ending it.
+        Some(ProducerBatch::Marker(_)) if core.mirror != MirrorState::Writable => {
+            return Err(NotAppended::DuplicateMarker);
         }
         Some(ProducerBatch::Marker(marker)) => {
             return match producers.admit_marker(&marker) {

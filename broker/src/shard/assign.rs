@@ -259,6 +259,7 @@ impl Assigner {
         let id = TopicPartition { topic: topic.id, partition: partition.index };
         Assignment {
             throttle: now.throttles.get(&id).copied(),
+            mirror: topic.mirror_state(),
             ..Assignment::of(&now.image, partition, self.broker, now.registration)
         }
     }

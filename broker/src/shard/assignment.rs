@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quire_engine::controller::image::{BrokerState, Partition};
+use quire_engine::controller::mirrors::MirrorState;
 use quire_engine::controller::{Feature, Image};
 use quire_engine::replication::{Membership, Replica};
 use quire_protocol::{BrokerId, LeaderEpoch};
@@ -32,6 +33,8 @@ pub struct Assignment {
     pub throttle: Option<u64>,
     /// Whether the partition has other replicas, and their brokers serve the frames for holes.
     pub repairs_holes: bool,
+    /// The state of the topic's mirror; writable if it has none.
+    pub mirror: MirrorState,
 }
 
 /// How a partition's leader was elected.
@@ -73,11 +76,12 @@ impl Assignment {
             absent_witnesses: Vec::new(),
             repairs_holes: false,
             throttle: None,
+            mirror: MirrorState::Writable,
         }
     }
 
     /// A restarted broker neither leads nor follows until the image has its new `registration`. The throttle is
-    /// not set, because it depends on all partitions.
+    /// not set, because it depends on all partitions. Nor is the mirror's state, which the topic has.
     pub fn of(
         image: &Image,
         partition: &Partition,
@@ -109,6 +113,7 @@ impl Assignment {
             absent_witnesses: partition.awaited_witnesses().filter(|_| is_stuck).collect(),
             repairs_holes: partition.replicas.len() > 1 && image.supports(Feature::RepairByRange),
             throttle: None,
+            mirror: MirrorState::Writable,
         }
     }
 }

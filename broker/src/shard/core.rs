@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quire_engine::Time;
+use quire_engine::controller::mirrors::MirrorState;
 use quire_engine::mutant::{self, Mutant};
 use quire_engine::producer::{ProducerStates, TruncationOutcome};
 use quire_engine::replication::{Completeness, CopyOrigin, ElectionKind, Health, IsrProposal, Progress};
@@ -58,6 +59,7 @@ pub(super) struct PartitionCore {
     pub(super) limits: Limits,
     pub(super) shared: Arc<SharedPartition>,
     pub(super) config: Arc<TopicConfig>,
+    pub(super) mirror: MirrorState,
     pub(super) log: Log,
     /// Idempotent producer state, kept in step with the log.
     pub(super) producers: ProducerStates,
@@ -156,6 +158,7 @@ impl PartitionCore {
         PartitionCore {
             broker,
             limits,
+            mirror: shared.assignment().mirror,
             shared,
             config,
             earlier_end: None,
@@ -260,6 +263,7 @@ impl PartitionCore {
         }
         self.shared.configure(Arc::clone(assignment), config.clone());
         self.config = config;
+        self.mirror = assignment.mirror;
         if self.config.sync == Sync::Interval
             && self.log.unsynced_bytes() > 0
             && self.health.write_error().is_none()
@@ -412,7 +416,8 @@ impl PartitionCore {
             self.producers.expire(now.timestamp);
         }
         let retention = self.config.retention.filter(|_| is_trusted);
-        match self.config.cleanup.deletes() {
+        // A mirror follows its source's log start instead.
+        match self.config.cleanup.deletes() && self.mirror == MirrorState::Writable {
             true => self.log.retain(retention_clocks(now), retention, self.config.retention_bytes),
             false => self.roll_if_old(now),
         }

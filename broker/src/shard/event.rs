@@ -16,7 +16,7 @@ use super::assignment::Assignment;
 use super::handle::SharedPartition;
 use super::link::{Downlink, Uplink};
 use super::repair::RepairFrames;
-use super::request::{ProduceRequest, Request};
+use super::request::{CopyReply, CopyRequest, ProduceRequest, Request};
 use super::task::{ScrubDone, TaskDone};
 
 /// An input to a shard.
@@ -24,6 +24,8 @@ use super::task::{ScrubDone, TaskDone};
 pub enum Event {
     /// Append a batch.
     Produce(TopicPartition, ProduceRequest),
+    /// Extend the log of a mirror.
+    Copy(TopicPartition, CopyRequest, CopyReply),
     /// Delete committed records before an offset, if this broker leads the partition.
     Trim {
         /// The partition.
@@ -164,6 +166,7 @@ impl From<Request> for Event {
     fn from(request: Request) -> Event {
         match request {
             Request::Produce(partition, request) => Event::Produce(partition, request),
+            Request::Copy(partition, request, reply) => Event::Copy(partition, request, reply),
             Request::Trim { partition, to } => Event::Trim { partition, to },
             Request::DescribeProducers { partition, only, reply } => {
                 Event::DescribeProducers { partition, only, reply }

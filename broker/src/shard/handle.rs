@@ -7,6 +7,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use quire_engine::controller::mirrors::MirrorState;
 use quire_engine::coordination::Leadership;
 use quire_engine::producer::ProducerDescription;
 use quire_engine::transaction::request::MarkerStatus;
@@ -21,7 +22,7 @@ use tokio::time::timeout;
 use super::assignment::{Assignment, Election};
 use super::repair::Holes;
 use super::reply::{Reply, ReplyCollector};
-use super::request::{ProduceRequest, Request};
+use super::request::{CopyRequest, ProduceRequest, Request};
 use super::salvage::LastSurvey;
 use crate::error::RequestError;
 
@@ -239,13 +240,33 @@ impl PartitionHandle {
         Ok(if is_superseded { MarkerStatus::Superseded } else { MarkerStatus::Written })
     }
 
-    /// Deletes committed records before `to`. Returns the new log start.
+    /// Returns the state of the topic's mirror, as the shard has applied it.
+    pub fn mirror_state(&self) -> MirrorState {
+        self.0.assignment.load().mirror
+    }
+
+    /// Extends the log of a mirror. Returns the new log end, which is not committed yet.
+    ///
+    /// # Errors
+    /// [`ErrorCode::InvalidBatch`] if the content can never be appended. After any other error, a part of it may be in the log.
+    pub async fn copy(&self, request: CopyRequest) -> Result<Offset, RequestError> {
+        let (reply, end) = oneshot::channel();
+        self.0
+            .queue
+            .send(Request::Copy(self.0.id, request, reply))
+            .await
+            .map_err(|_| RequestError::shutting_down())?;
+        end.await.map_err(|_| RequestError::shutting_down())?
+    }
+
+    /// Deletes committed records before `to`, or before the oldest open transaction. Returns the new log start.
     ///
     /// # Errors
     /// If this broker no longer leads the partition, or is shutting down.
     pub async fn trim(&self, to: Offset) -> Result<Offset, RequestError> {
         let mut changes = self.changes();
         loop {
+            let to = self.reader().open_transactions().first().map_or(to, |open| to.min(open.first_offset));
             let request = Request::Trim { partition: self.0.id, to };
             self.0.queue.send(request).await.map_err(|_| RequestError::shutting_down())?;
             let is_over = |watermarks: &Watermarks| watermarks.is_closed || watermarks.log_start >= to;

@@ -40,7 +40,7 @@ impl AppliedImage {
             || self.image.brokers().ne(before.image.brokers())
     }
 
-    /// The partitions that were created, changed or deleted, or whose settings or throttle changed. Can have duplicates.
+    /// The partitions that were created, changed or deleted, or whose settings, mirror state or throttle changed. Can have duplicates.
     pub(super) fn changed_partitions(&self, broker: BrokerId, before: &AppliedImage) -> Vec<TopicPartition> {
         let mut changed: Vec<_> =
             self.image.topic_changes(&before.image).flat_map(|it| changed_in_topic(broker, &it)).collect();
@@ -58,6 +58,7 @@ fn changed_in_topic(broker: BrokerId, change: &Difference<'_, TopicId, Arc<Topic
         // The logs must be reported again if the metadata has forgotten them.
         (Some(before), Some(after))
             if before.config == after.config
+                && before.mirror_state() == after.mirror_state()
                 && (after.held.contains_key(&broker) || !before.held.contains_key(&broker)) =>
         {
             before.partitions.diff(&after.partitions).map(|it| id(*it.key)).collect()

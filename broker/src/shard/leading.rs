@@ -33,6 +33,7 @@ use tokio::sync::mpsc;
 use super::admission::{self, NotAppended};
 use super::assignment::Assignment;
 use super::conditional::{ConditionalBatch, ConditionalQueue};
+use super::copying::CopyQueue;
 use super::core::{Outbound, PartitionCore};
 use super::event::{Outcome, SlotProgress};
 use super::handle::PartitionRole;
@@ -54,6 +55,7 @@ pub(super) struct LeaderRole {
     /// Batches not yet in the log, in order.
     queued: VecDeque<QueuedBatch>,
     conditional: ConditionalQueue,
+    pub(super) copies: CopyQueue,
     /// The log is allocating space for the next batch.
     awaits_space: bool,
     /// When to check again, while queued batches wait for the wall clock to be verified.
@@ -132,6 +134,7 @@ impl LeaderRole {
             actions,
             queued: VecDeque::new(),
             conditional: ConditionalQueue::default(),
+            copies: CopyQueue::default(),
             awaits_space: false,
             held_until: None,
             waiters,
@@ -191,7 +194,8 @@ impl LeaderRole {
             return;
         }
         let pending = PendingReply { acks, unknown_producer, reply, permit };
-        let refusal = core.health.write_error().cloned().or_else(|| self.produce_error(leader_epoch, acks));
+        let refusal = admission::mirror_error(core, &header).or_else(|| core.health.write_error().cloned());
+        let refusal = refusal.or_else(|| self.produce_error(leader_epoch, acks));
         let refusal =
             refusal.or_else(|| admission::transaction_error(&header, &core.config, condition.is_some()));
         if let Some(refusal) = refusal {
@@ -390,12 +394,15 @@ impl LeaderRole {
         if self.leader.deadline().is_some_and(|due| due <= now.time) {
             self.handle_input(core, now, LeaderInput::TimePassed);
         }
-        self.held_until = (now.awaits_verdict && (!self.queued.is_empty() || self.conditional.has_batches()))
-            .then(|| now.time + limits::CLOCK_VERDICT_POLL_INTERVAL);
+        let has_batches =
+            !self.queued.is_empty() || self.conditional.has_batches() || self.copies.has_batches();
+        self.held_until =
+            (now.awaits_verdict && has_batches).then(|| now.time + limits::CLOCK_VERDICT_POLL_INTERVAL);
         match self.conditional.has_batches() {
             true => self.append_in_turns(core, now, tasks),
             false => self.append_queued(core, now),
         }
+        self.append_copies(core, now);
         self.wake_followers(core);
         let sync = core.wants_sync(now);
         core.next_jobs(now, sync, tasks);
@@ -538,6 +545,17 @@ impl LeaderRole {
         }
     }
 
+    fn append_copies(&mut self, core: &mut PartitionCore, now: Now) {
+        while self.copies.has_batches() && self.can_append() {
+            let at = self.append_context(core, now);
+            match self.copies.append_group(core, at) {
+                Ok(()) => self.on_appended(core, now, &[], []),
+                Err(kind) => self.on_append_error(core, now, &kind),
+            }
+        }
+        self.copies.release_memory(self.leader.safe_end());
+    }
+
     /// Alternates between ordinary batches and groups of conditional ones, so that neither starves the other.
     fn append_in_turns(&mut self, core: &mut PartitionCore, now: Now, tasks: &mut Vec<Task>) {
         loop {
@@ -623,7 +641,17 @@ impl LeaderRole {
     ) -> Result<Vec<FrameHeader>, AppendError> {
         let parsed: Vec<_> =
             batches.iter().map(|batch| ProducerBatch::parse(&batch.header, &batch.bytes)).collect();
-        let at = AppendContext {
+        let frames = core.log.append(batches, self.append_context(core, now))?;
+        for (frame, batch) in frames.iter().zip(parsed) {
+            if let Some(batch) = batch {
+                core.producers.record(&batch, frame);
+            }
+        }
+        Ok(frames)
+    }
+
+    fn append_context(&self, core: &PartitionCore, now: Now) -> AppendContext {
+        AppendContext {
             leader_epoch: self.leader.leader_epoch(),
             may_set_back: now.may_set_back,
             now: now.timestamp,
@@ -632,14 +660,7 @@ impl LeaderRole {
                 MessageTimestampType::CreateTime => TimestampType::CreateTime,
                 MessageTimestampType::LogAppendTime => TimestampType::LogAppendTime,
             },
-        };
-        let frames = core.log.append(batches, at)?;
-        for (frame, batch) in frames.iter().zip(parsed) {
-            if let Some(batch) = batch {
-                core.producers.record(&batch, frame);
-            }
         }
-        Ok(frames)
     }
 
     /// Returns how many queued batches go into the next write, at least one, or why the first must not be
@@ -788,6 +809,7 @@ impl LeaderRole {
 
     /// Rejects the queued batches, and remembers that their producers may retry them.
     fn refuse_queued(&mut self, core: &mut PartitionCore, error: &RequestError) {
+        self.copies.refuse(error);
         for queued in std::mem::take(&mut self.queued) {
             await_producer_retry(&mut core.producers, &queued.batch.header, error);
             self.refuse(queued.pending, error.clone());

@@ -19,6 +19,7 @@ mod assign;
 mod assignment;
 mod compacting;
 mod conditional;
+mod copying;
 mod core;
 mod doorbell;
 mod event;
@@ -85,7 +86,7 @@ pub use partitions::Partitions;
 pub use pool::{Shards, ShardsOptions};
 pub use repair::{Holes, RepairFrames};
 pub use reply::{OnceReply, ProduceReply, Reply, ReplyCollector};
-pub use request::{Permit, ProduceRequest};
+pub use request::{CopyContent, CopyReply, CopyRequest, Permit, ProduceRequest};
 pub(crate) use router::Router;
 pub use scrubbing::ScrubOptions;
 pub use task::{OpenedLog, ScrubDone, ScrubStep, Task, TaskDone};
@@ -217,7 +218,14 @@ impl Shard {
     /// Applies one event. Appends, jobs and replies follow at the end of the round.
     pub fn apply(&mut self, now: Now, event: Event, tasks: &mut Vec<(TopicPartition, Task)>) {
         match event {
-            Event::Produce(id, request) => self.produce(id, request),
+            Event::Produce(id, request) => match self.partition_to_write(id) {
+                Ok(partition) => partition.produce(request),
+                Err(error) => request.reply.refuse(error),
+            },
+            Event::Copy(id, request, reply) => match self.partition_to_write(id) {
+                Ok(partition) => partition.copy(now, request, reply),
+                Err(error) => drop(reply.send(Err(error))),
+            },
             Event::Done(id, done) => self.on_task_done(now, id, done, tasks),
             Event::ReadFailed { partition, error } => {
                 if let Some(Slot::Open { partition: open, .. }) = self.slots.get_mut(&partition) {
@@ -380,23 +388,22 @@ impl Shard {
         }
     }
 
-    fn produce(&mut self, id: TopicPartition, request: ProduceRequest) {
-        let Some(Slot::Open { partition, .. }) = self.slots.get_mut(&id) else {
+    /// Returns an open partition, and schedules it for the end of the round.
+    fn partition_to_write(&mut self, id: TopicPartition) -> Result<&mut Partition, RequestError> {
+        match self.slots.get_mut(&id) {
+            Some(Slot::Open { partition, .. }) => {
+                if !std::mem::replace(&mut partition.is_touched, true) {
+                    self.touched.push(id);
+                }
+                Ok(partition)
+            }
             // The partition was released since the handle was looked up, or is being reopened.
-            let error = match (&self.closing, self.slots.get(&id)) {
-                (Some(_), _) => RequestError::shutting_down(),
-                (None, Some(Slot::Opening { shared, .. } | Slot::Failed { shared, .. })) => shared
-                    .state()
-                    .error()
-                    .unwrap_or_else(|| RequestError::unavailable("the log is being opened")),
-                (None, _) => deleted_error(),
-            };
-            request.reply.refuse(error);
-            return;
-        };
-        partition.produce(request);
-        if !std::mem::replace(&mut partition.is_touched, true) {
-            self.touched.push(id);
+            _ if self.closing.is_some() => Err(RequestError::shutting_down()),
+            Some(Slot::Opening { shared, .. } | Slot::Failed { shared, .. }) => Err(shared
+                .state()
+                .error()
+                .unwrap_or_else(|| RequestError::unavailable("the log is being opened"))),
+            _ => Err(deleted_error()),
         }
     }
 

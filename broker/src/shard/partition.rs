@@ -30,7 +30,7 @@ use super::leading::{LeaderRole, PendingReplies, await_producer_retry};
 use super::link::Downlink;
 use super::producers::LoadedProducers;
 use super::repair::{Repair, RepairFrames, RepairProgress};
-use super::request::ProduceRequest;
+use super::request::{CopyReply, CopyRequest, ProduceRequest};
 use super::task::Task;
 use crate::clock::Now;
 use crate::error::RequestError;
@@ -194,6 +194,16 @@ impl Partition {
                 let refusal = not_leader_error(self.assignment.leader);
                 await_producer_retry(&mut self.core.producers, &request.header, &refusal);
                 request.reply.refuse(refusal);
+            }
+        }
+    }
+
+    /// Queues a mirror's request, which is appended at the end of the round.
+    pub(super) fn copy(&mut self, now: Now, request: CopyRequest, reply: CopyReply) {
+        match &mut self.role {
+            Role::Leading(leading) => leading.copies.push(&self.core, now, request, reply),
+            Role::Following(_) | Role::Idle => {
+                drop(reply.send(Err(not_leader_error(self.assignment.leader))))
             }
         }
     }

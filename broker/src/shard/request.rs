@@ -10,16 +10,18 @@ use quire_protocol::condition::ConditionalAttempt;
 use quire_protocol::stream::Acks;
 use quire_protocol::transaction::TransactionNumber;
 use quire_protocol::{LeaderEpoch, Offset, ProducerId, Timestamp, TopicPartition};
-use quire_storage::ReadError;
+use quire_storage::{NewBatch, ReadError};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use super::reply::Reply;
 use crate::budget::Reservation;
+use crate::error::RequestError;
 
 /// A request in a shard's bounded queue. The shard applies it as the event of the same name.
 #[derive(Debug)]
 pub enum Request {
     Produce(TopicPartition, ProduceRequest),
+    Copy(TopicPartition, CopyRequest, CopyReply),
     Trim {
         partition: TopicPartition,
         to: Offset,
@@ -85,6 +87,42 @@ impl ProduceRequest {
         }
     }
 }
+
+/// A mirror's request to extend a log. A partition takes one at a time.
+#[derive(Debug)]
+pub struct CopyRequest {
+    /// The local leader epoch in which the request was planned.
+    pub leader_epoch: LeaderEpoch,
+    /// The log end for which the request was planned.
+    pub expected_end: Offset,
+    /// The change to the log.
+    pub content: CopyContent,
+    /// The memory of the batches, released when they are on this broker's disk or rejected.
+    pub permit: Permit,
+}
+
+/// The change that a mirror makes to a log.
+#[derive(Debug)]
+pub enum CopyContent {
+    /// Appends checked batches at their own offsets, which ascend and may have gaps. The mirror must be copying.
+    Batches(Vec<NewBatch>),
+    /// Moves the log end without records. The mirror must be promoting.
+    Bridge {
+        /// The new log end.
+        to: Offset,
+    },
+    /// Passes records that the source has deleted, and aborts the open transactions, whose markers may be among them. The mirror
+    /// must be copying.
+    SkipTo {
+        /// The new log end.
+        to: Offset,
+    },
+    /// Appends an abort marker for each open transaction. The mirror must be promoting.
+    AbortOpenTransactions,
+}
+
+/// Receives the log end once a [`CopyRequest`] is appended.
+pub type CopyReply = oneshot::Sender<Result<Offset, RequestError>>;
 
 /// Memory that is released with the last clone, because the batches of one Kafka request share a buffer.
 #[derive(Debug, Clone, Default)]

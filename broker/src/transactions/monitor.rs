@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quire_engine::controller::mirrors::MirrorState;
+
 use super::Transactions;
 use super::hanging::{self, HangingCheck, PartitionTransaction, PendingWrite};
 use crate::cluster::ClusterView;
@@ -45,6 +47,10 @@ impl Transactions {
             return all;
         }
         for partition in self.local.partitions.open_handles().iter().filter(|it| it.role().is_leading) {
+            // The coordinators of a mirror's transactions are in its source.
+            if partition.mirror_state() != MirrorState::Writable {
+                continue;
+            }
             all.extend(partition.reader().open_transactions().iter().map(|open| PartitionTransaction {
                 partition: partition.id(),
                 write: PendingWrite::Records { first_offset: open.first_offset },

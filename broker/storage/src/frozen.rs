@@ -50,6 +50,7 @@ fn manifest_format_is_stable() {
         next_serial: 6,
         compacted: None,
         is_transactional: false,
+        has_copies: false,
         segments: vec![
             SegmentEntry { name: SEGMENT_NAME, sealed: Some(SEALED_BOUNDS), is_compacted: false },
             SegmentEntry { name: active, sealed: None, is_compacted: false },
@@ -210,6 +211,7 @@ fn frame_header(base_offset: Offset, max_timestamp: Timestamp) -> FrameHeader {
     FrameHeader {
         digest: Digest::Crc32c,
         is_compacted: false,
+        is_copied: false,
         batch_len: 61,
         base_offset,
         last_offset_delta: 99,

@@ -330,6 +330,7 @@ mod tests {
         FrameHeader {
             digest: Digest::Crc32c,
             is_compacted: false,
+            is_copied: false,
             batch_len: 61,
             base_offset,
             last_offset_delta,

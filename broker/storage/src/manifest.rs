@@ -20,6 +20,9 @@ const LOG_VERSION_COMPACTED: u16 = 2;
 const LOG_VERSION_TOMBSTONES: u16 = 3;
 /// The version of a log with transactional frames. A byte after the header holds the version that it would have without them.
 const LOG_VERSION_TRANSACTIONS: u16 = 4;
+/// The versions of a log with copied frames, without and with transactional ones. Both have that byte too.
+const LOG_VERSION_COPIES: u16 = 5;
+const LOG_VERSION_COPIES_AND_TRANSACTIONS: u16 = 6;
 /// Longest segment (bytes): the largest configurable one, exceeded by one frame.
 pub const SEGMENT_LEN_MAX: u64 = limits::SEGMENT_BYTES_MAX + frame::LEN_MAX as u64;
 
@@ -51,6 +54,8 @@ pub struct Manifest {
     pub compacted: Option<CompactionProgress>,
     /// Set if the log may hold frames of transactions.
     pub is_transactional: bool,
+    /// Set if the log may hold frames that a mirror appended.
+    pub has_copies: bool,
     /// In offset order without gaps: each segment but the last is sealed and ends where the next begins.
     pub segments: Vec<SegmentEntry>,
 }
@@ -144,6 +149,7 @@ impl Manifest {
             next_serial: 0,
             compacted: None,
             is_transactional: false,
+            has_copies: false,
             segments: Vec::new(),
         }
     }
@@ -202,14 +208,19 @@ impl Manifest {
             (Some(_), None) => LOG_VERSION_COMPACTED,
             (Some(_), Some(_)) => LOG_VERSION_TOMBSTONES,
         };
-        let stated = if self.is_transactional { LOG_VERSION_TRANSACTIONS } else { version };
+        let stated = match (self.has_copies, self.is_transactional) {
+            (false, false) => version,
+            (false, true) => LOG_VERSION_TRANSACTIONS,
+            (true, false) => LOG_VERSION_COPIES,
+            (true, true) => LOG_VERSION_COPIES_AND_TRANSACTIONS,
+        };
         out.extend_from_slice(&stated.to_le_bytes());
         out.extend_from_slice(self.partition.topic.as_bytes());
         out.extend_from_slice(&self.partition.partition.0.to_le_bytes());
         out.extend_from_slice(&self.log_start.0.to_le_bytes());
         out.extend_from_slice(&self.next_serial.to_le_bytes());
         out.extend_from_slice(&(self.segments.len() as u32).to_le_bytes());
-        if self.is_transactional {
+        if stated != version {
             out.push(version as u8);
         }
         if let Some(next_horizon) = next_horizon {
@@ -225,8 +236,10 @@ impl Manifest {
     pub fn decode(body: &[u8]) -> Result<Manifest, &'static str> {
         let (mut head, mut entries) = body.split_at_checked(HEAD_LEN).ok_or("cut short")?;
         let mut version = head.get_u16_le();
-        let is_transactional = version == LOG_VERSION_TRANSACTIONS;
-        if is_transactional {
+        let is_transactional =
+            matches!(version, LOG_VERSION_TRANSACTIONS | LOG_VERSION_COPIES_AND_TRANSACTIONS);
+        let has_copies = matches!(version, LOG_VERSION_COPIES | LOG_VERSION_COPIES_AND_TRANSACTIONS);
+        if is_transactional || has_copies {
             version = entries.try_get_u8().map_err(|_| "cut short")?.into();
         }
         if !(LOG_VERSION..=LOG_VERSION_TOMBSTONES).contains(&version) {
@@ -255,7 +268,8 @@ impl Manifest {
         while entries.has_remaining() {
             segments.push(SegmentEntry::decode(&mut entries)?);
         }
-        let manifest = Manifest { partition, log_start, next_serial, compacted, is_transactional, segments };
+        let manifest =
+            Manifest { partition, log_start, next_serial, compacted, is_transactional, has_copies, segments };
         manifest.check().map(|()| manifest)
     }
 
@@ -393,7 +407,7 @@ mod tests {
             compacted in 0usize..4,
             horizon in prop::option::of(prop::option::of(any::<i32>())),
             skipped in 0u64..100,
-            is_transactional in any::<bool>(),
+            (is_transactional, has_copies) in any::<(bool, bool)>(),
         ) -> Manifest {
             let mut base_offset = Offset(first);
             let mut segments = Vec::new();
@@ -417,7 +431,7 @@ mod tests {
             let horizon = horizon.or(segments.iter().any(|segment| segment.is_compacted).then_some(None));
             let next_horizon = |at: Option<i32>| at.map(|at| Timestamp(at.into()));
             let compacted = horizon.map(|at| CompactionProgress { next_horizon: next_horizon(at) });
-            Manifest { partition, log_start, next_serial: 40, compacted, is_transactional, segments }
+            Manifest { partition, log_start, next_serial: 40, compacted, is_transactional, has_copies, segments }
         }
     }
 

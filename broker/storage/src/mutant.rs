@@ -11,6 +11,8 @@ std::thread_local! {
     static RECORDS_ARE_DAMAGE: Cell<bool> = const { Cell::new(false) };
     static STABLE_AT_APPEND: Cell<bool> = const { Cell::new(false) };
     static DELETES_OPEN_TRANSACTIONS: Cell<bool> = const { Cell::new(false) };
+    static IGNORES_COPIED_MARKERS: Cell<bool> = const { Cell::new(false) };
+    static COPIES_ARE_COMPACTED: Cell<bool> = const { Cell::new(false) };
     static KEEPS_CUT_MARKERS: Cell<bool> = const { Cell::new(false) };
 }
 
@@ -94,4 +96,22 @@ pub fn keep_cut_markers(keeps: bool) {
 
 pub(crate) fn keeps_cut_markers() -> bool {
     KEEPS_CUT_MARKERS.get()
+}
+
+/// Whether copied markers leave their transactions open in logs on this thread.
+pub fn ignore_copied_markers(ignores: bool) {
+    IGNORES_COPIED_MARKERS.set(ignores);
+}
+
+pub(crate) fn ignores_copied_markers() -> bool {
+    IGNORES_COPIED_MARKERS.get()
+}
+
+/// Whether logs on this thread give copied frames the flag of compacted ones too.
+pub fn flag_copies_as_compacted(flags: bool) {
+    COPIES_ARE_COMPACTED.set(flags);
+}
+
+pub(crate) fn flags_copies_as_compacted() -> bool {
+    COPIES_ARE_COMPACTED.get()
 }

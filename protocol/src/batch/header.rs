@@ -11,6 +11,9 @@ pub const HEADER_LEN: usize = 61;
 /// The position of the CRC-32C, which covers everything after it.
 pub const CRC_AT: usize = 17;
 
+/// The most offsets of one bridge. Kafka counts a batch's offsets in an `i32`.
+pub(super) const BRIDGE_OFFSETS_MAX: usize = i32::MAX as usize;
+
 const LENGTH_AT: usize = 8;
 const EPOCH_AT: usize = 12;
 const MAGIC_AT: usize = 16;
@@ -214,6 +217,11 @@ impl BatchHeader {
         Ok(header)
     }
 
+    /// Whether the batch only takes up offsets: it has neither records nor a producer.
+    pub fn is_bridge(&self) -> bool {
+        self.record_count == 0 && self.producer_id == -1
+    }
+
     /// Whether every offset of the batch has its record.
     pub fn is_whole(&self) -> bool {
         u64::from(self.record_count) == u64::from(self.last_offset_delta) + 1
@@ -335,7 +343,7 @@ pub(super) fn write(batch: &mut [u8], new: &NewHeader) {
     batch[MAGIC_AT] = MAGIC;
     batch[ATTRIBUTES_AT..ATTRIBUTES_AT + 2]
         .copy_from_slice(&i16::from(new.compression.number()).to_be_bytes());
-    batch[23..27].copy_from_slice(&(new.record_count - 1).to_be_bytes());
+    batch[23..27].copy_from_slice(&new.record_count.saturating_sub(1).to_be_bytes());
     batch[BASE_TIMESTAMP_AT..35].copy_from_slice(&new.base_timestamp.to_be_bytes());
     batch[MAX_TIMESTAMP_AT..43].copy_from_slice(&new.max_timestamp.to_be_bytes());
     batch[PRODUCER_ID_AT..51].copy_from_slice(&(-1i64).to_be_bytes());
@@ -345,6 +353,13 @@ pub(super) fn write(batch: &mut [u8], new: &NewHeader) {
         numbering::put_producer_fields(batch, producer, base_sequence);
     }
     batch[RECORD_COUNT_AT..61].copy_from_slice(&new.record_count.to_be_bytes());
+    seal(batch);
+}
+
+/// Gives a batch without records other offsets, and updates its CRC.
+pub(super) fn set_offsets(batch: &mut [u8], base_offset: Offset, last_offset_delta: u32) {
+    batch[..8].copy_from_slice(&base_offset.0.to_be_bytes());
+    batch[23..27].copy_from_slice(&last_offset_delta.to_be_bytes());
     seal(batch);
 }
 
@@ -376,9 +391,11 @@ pub(super) fn rewrite(batch: &mut [u8], new: &RewrittenFields) {
 
 fn parse_counts(header: &[u8; HEADER_LEN]) -> Result<(u32, u32), BatchError> {
     let (delta, records) = (i32_at(header, 23), i32_at(header, RECORD_COUNT_AT));
+    let is_bridge = records == 0 && i64_at(header, PRODUCER_ID_AT) == -1;
+    let offsets_max = if is_bridge { BRIDGE_OFFSETS_MAX } else { limits::BATCH_RECORDS_MAX };
     let plausible = delta >= 0
         && records >= 0
-        && (delta as usize) < limits::BATCH_RECORDS_MAX
+        && (delta as usize) < offsets_max
         && i64::from(records) <= i64::from(delta) + 1;
     if !plausible {
         return Err(BatchError::Count { records, last_offset_delta: delta });

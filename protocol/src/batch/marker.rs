@@ -39,23 +39,28 @@ impl Marker {
     }
 
     /// Reads a marker from a whole batch. Returns `None` for any other batch, and for a marker whose record compaction has removed.
+    ///
+    /// As in Kafka, the type in the key alone decides, whatever its version. The number of a copied marker has no meaning.
     pub fn parse(header: &BatchHeader, batch: &[u8]) -> Option<Marker> {
-        if !header.is_control || !header.is_transactional || header.compression != Compression::None {
+        if !header.is_control || !header.is_transactional {
             return None;
         }
         let batch = Bytes::copy_from_slice(batch.get(..header.len)?);
         let record = Records::open(header, &batch).ok()?.next()?.ok()?;
         let outcome = match record.key?[..] {
-            [0, 0, 0, 0] => TransactionOutcome::Abort,
-            [0, 0, 0, 1] => TransactionOutcome::Commit,
+            [0..0x80, _, 0, 0, ..] => TransactionOutcome::Abort,
+            [0..0x80, _, 0, 1, ..] => TransactionOutcome::Commit,
             _ => return None,
         };
-        let number = i32::from_be_bytes(record.value?.strip_prefix(&[0, 0])?.try_into().ok()?);
+        let number = match record.value.as_deref() {
+            Some(&[0, 0, a @ 0..0x80, b, c, d]) => TransactionNumber(u32::from_be_bytes([a, b, c, d])),
+            _ => TransactionNumber::default(),
+        };
         let producer = ProducerIdentity {
             id: ProducerId(header.producer_id.try_into().ok()?),
             epoch: ProducerEpoch(header.producer_epoch.try_into().ok()?),
         };
-        Some(Marker { producer, number: TransactionNumber(number.try_into().ok()?), outcome })
+        Some(Marker { producer, number, outcome })
     }
 }
 

@@ -7,6 +7,7 @@
 //! ```
 //! All integers here are big-endian, as Kafka has them. The CRC-32C covers everything from the attributes on.
 
+mod bridge;
 mod builder;
 mod compaction;
 mod compression;
@@ -23,6 +24,7 @@ mod tracker;
 mod validation;
 mod varint;
 
+pub use bridge::{bridges, narrow_bridge};
 pub use builder::{BatchBuilder, EncodeError};
 pub use compaction::{Compactable, KeyHasher, RecordKey, without_records};
 pub use compression::{Compression, CompressionError};

@@ -92,6 +92,8 @@ pub fn set_mutant(mutant: Option<Mutant>) {
     quire_storage::mutant::keep_cut_markers(mutant == Some(Mutant::TruncationReopensTransaction));
     quire_storage::mutant::drop_markers_early(mutant == Some(Mutant::KeepMarkerUntilReplicated));
     quire_storage::mutant::map_aborted_keys(mutant == Some(Mutant::AbortedReplacesNothing));
+    quire_storage::mutant::ignore_copied_markers(mutant == Some(Mutant::CopiedMarkersApplied));
+    quire_storage::mutant::flag_copies_as_compacted(mutant == Some(Mutant::CopiesNotCompacted));
 }
 
 /// Panics, because this build cannot disable a rule.

@@ -160,6 +160,10 @@ impl ProducerStates {
     /// Records a frame that was appended, on a leader or a follower. The log is authoritative, even for a batch that would have been
     /// rejected.
     pub fn record(&mut self, batch: &ProducerBatch, frame: &FrameHeader) {
+        // The producer of a copied frame belongs to another cluster, and a local one may have the same id.
+        if frame.is_copied && !mutant::is_on(Mutant::CopiesOutsideProducerState) {
+            return;
+        }
         match batch {
             ProducerBatch::Plain(numbering) => self.on_appended(numbering, frame),
             ProducerBatch::Transactional(numbering) => self.on_transactional_batch(numbering, frame),

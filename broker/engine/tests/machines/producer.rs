@@ -32,6 +32,7 @@ pub(crate) fn frame(base_offset: u64, count: u32, append_time: i64) -> FrameHead
     FrameHeader {
         digest: Digest::Crc32c,
         is_compacted: false,
+        is_copied: false,
         batch_len: 100,
         base_offset: Offset(base_offset),
         last_offset_delta: count - 1,

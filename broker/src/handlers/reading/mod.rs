@@ -5,6 +5,7 @@
 
 mod aborted;
 mod ahead;
+mod copied;
 mod visible;
 
 use std::ops::Range;
@@ -18,6 +19,7 @@ use tokio::sync::{SemaphorePermit, watch};
 
 pub(crate) use self::aborted::remove_aborted_records;
 pub(crate) use self::ahead::ReadAheadState;
+pub(crate) use self::copied::without_copied_flags;
 pub(super) use self::visible::VisibleLog;
 use super::authorized::{AuthorizedPartition, ReadablePartition};
 use crate::budget::Reservation;
@@ -76,16 +78,32 @@ impl<'a> FrameReader<'a> {
     /// Reads on a thread that may block on the disk.
     async fn read_cold(&mut self, next: Offset, bytes_max: usize, end: Offset) -> Result<Read<'a>> {
         let message_bytes_max = self.partition.config().message_bytes_max;
-        let reader = self.partition.handle.reader().clone();
         // One frame may exceed `bytes_max`.
-        let needed = bytes_max.max(frame::HEADER_LEN + message_bytes_max);
+        let mut needed = bytes_max.max(frame::HEADER_LEN + message_bytes_max);
+        loop {
+            let read = self.read_reserved(next..end, bytes_max, needed).await?;
+            if read.slice.bytes <= needed {
+                return Ok(read);
+            }
+            // A mirror copied the batch, or the limit was lowered. No memory is held while waiting for more.
+            needed = read.slice.bytes;
+        }
+    }
+
+    async fn read_reserved(
+        &mut self,
+        offsets: Range<Offset>,
+        bytes_max: usize,
+        needed: usize,
+    ) -> Result<Read<'a>> {
+        let (reader, next) = (self.partition.handle.reader().clone(), offsets.start);
         let permit =
             self.partition.caller.cold_reads.acquire().await.map_err(|_| RequestError::shutting_down())?;
         let memory =
             ColdRead { _permit: permit, _memory: self.partition.caller.cold_read.reserve(needed).await };
         self.partition.caller.context.metrics.consume_cold_reads.increment(1);
         let isolation = self.isolation;
-        let read = move || read_log(&reader, isolation, next..end, bytes_max, Residency::Any);
+        let read = move || read_log(&reader, isolation, offsets, bytes_max, Residency::Any);
         match tokio::task::spawn_blocking(read).await {
             Ok(Ok((slice, aborted))) => {
                 self.ahead.start(slice.next_offset);

@@ -19,7 +19,7 @@ use crate::budget::Account;
 use crate::error::RequestError;
 use crate::handlers::caller::Caller;
 use crate::handlers::fetch::{self, Reader};
-use crate::handlers::reading::{Read, remove_aborted_records};
+use crate::handlers::reading::{Read, remove_aborted_records, without_copied_flags};
 use crate::handlers::throttle::Throttle;
 
 const CREDIT_MESSAGE_LEN: usize = 8;
@@ -40,13 +40,13 @@ pub(super) async fn serve(
             let mut credit = Credit::default();
             credit.grant(header.credit)?;
             let throttle = session.create_throttle(QuotaKind::ConsumeBytes);
-            let old_client_seed = header.isolation.is_none().then(|| FrameSeed::new(header.partition));
             ConsumeStream {
                 sent_range: reader.readable_range(),
                 reader,
                 credit,
                 throttle,
-                old_client_seed,
+                seed: FrameSeed::new(header.partition),
+                is_old_client: header.isolation.is_none(),
                 send,
                 caller,
             }
@@ -109,8 +109,9 @@ struct ConsumeStream<'a> {
     reader: Reader<'a>,
     credit: Credit,
     throttle: Throttle,
-    /// The partition's seed, if the client cannot skip aborted batches. It then gets them without records.
-    old_client_seed: Option<FrameSeed>,
+    seed: FrameSeed,
+    /// Whether the client cannot skip aborted batches. It then gets them without records.
+    is_old_client: bool,
     /// Log start and readable end, as last sent.
     sent_range: (Offset, Offset),
     send: &'a mut SendStream,
@@ -127,11 +128,12 @@ impl<'a> ConsumeStream<'a> {
                 Some(_) => Box::pin(self.read_within_quota(recv)).await?,
             };
             if let Some(Read { mut slice, mut aborted, memory }) = read {
-                if let Some(seed) = self.old_client_seed {
-                    remove_aborted_records(&mut slice, &std::mem::take(&mut aborted), seed);
+                if self.is_old_client {
+                    remove_aborted_records(&mut slice, &std::mem::take(&mut aborted), self.seed);
                 }
-                self.credit.spend(slice.bytes);
-                self.send_frames(aborted.sorted(), slice.frames, slice.bytes, memory.is_some()).await?;
+                let (length, frames) = (slice.bytes, without_copied_flags(slice, self.seed));
+                self.credit.spend(length);
+                self.send_frames(aborted.sorted(), frames, length, memory.is_some()).await?;
                 // A consumer that always finds frames never waits, and must still yield to other tasks.
                 tokio::task::coop::consume_budget().await;
                 continue;

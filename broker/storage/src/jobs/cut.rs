@@ -328,6 +328,7 @@ impl JobContext {
             log_start: at,
             compacted: None,
             is_transactional: false,
+            has_copies: false,
             segments: Vec::new(),
             ..work.manifest.clone()
         };

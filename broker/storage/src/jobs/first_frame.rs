@@ -52,6 +52,7 @@ impl JobContext {
         manifest.next_serial += 1;
         manifest.segments.push(segment.sealed_entry());
         manifest.compacted = header.is_compacted.then(CompactionProgress::default);
+        manifest.has_copies = header.is_copied;
         manifest.is_transactional = batch::is_transactional(batch);
         let transactions = manifest.is_transactional.then(|| {
             // A crash during an earlier reset may have left the files of another history.

@@ -150,6 +150,8 @@ pub(crate) enum MaintenanceWork {
     MarkCompacted(Manifest, Option<Removals>),
     /// Stores the first snapshot of the transactions, and then a manifest whose only change is to allow their frames.
     MarkTransactional(Manifest, TransactionSnapshot),
+    /// Stores a manifest whose only change is to allow copied frames.
+    MarkCopied(Manifest),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -340,7 +342,9 @@ impl Job {
             Task::Repair(_) => JobKind::Repair,
             Task::Maintenance(
                 _,
-                MaintenanceWork::MarkCompacted(..) | MaintenanceWork::MarkTransactional(..),
+                MaintenanceWork::MarkCompacted(..)
+                | MaintenanceWork::MarkTransactional(..)
+                | MaintenanceWork::MarkCopied(_),
             ) => JobKind::MarkCompacted,
             Task::Compact(_) | Task::Cancel(_) | Task::Remove(..) => JobKind::Compact,
             Task::IndexKeys(step) if step.kind == StepKind::Build => JobKind::BuildKeyIndex,
@@ -488,6 +492,10 @@ impl JobContext {
             MaintenanceWork::Swap(work) => self.swap_segments(work),
             MaintenanceWork::MarkCompacted(manifest, removals) => {
                 self.store_removals(removals)?;
+                self.replace_manifest(&manifest)?;
+                Ok(MaintenanceDone::Marked { manifest })
+            }
+            MaintenanceWork::MarkCopied(manifest) => {
                 self.replace_manifest(&manifest)?;
                 Ok(MaintenanceDone::Marked { manifest })
             }

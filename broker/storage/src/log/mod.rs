@@ -9,6 +9,7 @@
 //! writes: jobs open files and allocate space ahead of it.
 
 mod compacting;
+mod copied;
 mod key_indexing;
 mod merging;
 mod removed;
@@ -286,8 +287,17 @@ impl Log {
     /// beyond the log end, or the batches exceed the largest segment.
     pub fn append(
         &mut self,
+        batches: Vec<NewBatch>,
+        at: AppendContext,
+    ) -> Result<Vec<FrameHeader>, AppendError> {
+        self.append_batches(batches, at, false)
+    }
+
+    fn append_batches(
+        &mut self,
         mut batches: Vec<NewBatch>,
         at: AppendContext,
+        is_copied: bool,
     ) -> Result<Vec<FrameHeader>, AppendError> {
         assert!(at.leader_epoch >= self.tail.leader_epoch, "a leader appends in its own epoch");
         assert!(at.high_watermark <= self.tail.next_offset, "the high watermark is within the log");
@@ -296,7 +306,10 @@ impl Log {
         }
         let records = batches.iter().map(|batch| u64::from(batch.header.last_offset_delta) + 1).sum();
         let bytes = batches.iter().map(|batch| (frame::HEADER_LEN + batch.bytes.len()) as u64).sum();
-        match self.prepare_append(bytes, records).and_then(|file| self.write(&*file, &mut batches, &at)) {
+        match self
+            .prepare_append(bytes, records)
+            .and_then(|file| self.write(&*file, &mut batches, &at, is_copied))
+        {
             Ok(frames) => Ok(frames),
             Err(kind) => Err(AppendError { kind, batches }),
         }
@@ -625,14 +638,21 @@ impl Log {
         file: &dyn DiskFile,
         batches: &mut [NewBatch],
         at: &AppendContext,
+        is_copied: bool,
     ) -> Result<Vec<FrameHeader>, AppendErrorKind> {
+        if is_copied {
+            self.gate_copied_frames()?;
+        }
         let is_transactional = batches.iter().any(|batch| batch.header.is_transactional);
         if is_transactional {
             self.gate_transactional_frames(batches.iter().map(|batch| &batch.bytes[..]))?;
         }
         let active = self.active.as_ref().expect("space was found in it");
         let position = active.segment.position();
-        let frames = self.frame_batches(batches, at);
+        let mut frames = self.frame_batches(batches, at);
+        if is_copied {
+            self.flag_as_copied(&mut frames, batches);
+        }
         let headers: Vec<_> = frames.iter().map(FrameHeader::encode).collect();
         let slices: Vec<_> = headers
             .iter()

@@ -39,6 +39,9 @@ impl Log {
             let bytes = frames.iter().map(|frame| frame.len() as u64).sum();
             let file = self.prepare_append(bytes, records)?;
             self.gate_compacted_frames(&headers)?;
+            if headers.iter().any(|header| header.is_copied) {
+                self.gate_copied_frames()?;
+            }
             let batches = frames.iter().map(|frame| &frame[frame::HEADER_LEN..]);
             let is_transactional = batches.clone().any(batch::is_transactional);
             if is_transactional {

@@ -51,7 +51,7 @@ pub struct Slice {
 
 impl Slice {
     /// Returns the header and the batch of each frame.
-    pub(crate) fn batches(&self) -> impl Iterator<Item = (FrameHeader, &[u8])> {
+    pub fn batches(&self) -> impl Iterator<Item = (FrameHeader, &[u8])> {
         self.frames.iter().flat_map(|bytes| {
             let mut rest = &bytes[..];
             std::iter::from_fn(move || {

@@ -162,6 +162,13 @@ impl Transactions {
     }
 
     pub(crate) fn apply(&mut self, header: &FrameHeader, batch: &[u8]) {
+        #[cfg(feature = "mutants")]
+        if crate::mutant::ignores_copied_markers()
+            && header.is_copied
+            && quire_protocol::batch::is_control(batch)
+        {
+            return;
+        }
         let Some(ended) = self.tracker.apply(header, batch) else { return };
         if let Some(entry) = AbortedEntry::of(&ended) {
             self.aborted.push(entry);

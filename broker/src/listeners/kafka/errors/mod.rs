@@ -174,8 +174,10 @@ pub(super) fn error_code(code: ErrorCode, kind: RequestKind) -> i16 {
         }
         // This broker's registration has not reached the controller. Other brokers can assign ids too.
         ErrorCode::UnknownBroker if kind == RequestKind::ProducerId => retriable_code(code, kind),
-        // The topic is compacted.
-        ErrorCode::NotPossible if kind == RequestKind::DeleteRecords => POLICY_VIOLATION,
+        // The topic is compacted, or a mirror.
+        ErrorCode::NotPossible if matches!(kind, RequestKind::DeleteRecords | RequestKind::Produce) => {
+            POLICY_VIOLATION
+        }
         // The handlers validate only the group id.
         ErrorCode::InvalidRequest if matches!(kind, RequestKind::Coordinator | RequestKind::Group) => {
             INVALID_GROUP_ID

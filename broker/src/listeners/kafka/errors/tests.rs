@@ -112,6 +112,7 @@ fn error_codes_match_kafka() {
         (ErrorCode::NotAuthorized, RequestKind::Metadata, 29),
         (ErrorCode::InvalidRequest, RequestKind::Coordinator, 24),
         (ErrorCode::NotPossible, RequestKind::DeleteRecords, 44),
+        (ErrorCode::NotPossible, RequestKind::Produce, 44),
     ] {
         assert_eq!(error_code(code, kind), expected, "{code} about {kind:?}");
     }

@@ -6,7 +6,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use kafka_protocol::messages::fetch_request::FetchPartition;
 use quire_protocol::aborted::AbortedTransactions;
-use quire_protocol::batch::BatchHeader;
+use quire_protocol::batch::{BatchHeader, narrow_bridge};
 use quire_protocol::frame::{self, FrameHeader};
 use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{BrokerId, Offset, TopicPartition, limits};
@@ -294,7 +294,7 @@ fn split_batches(frames: Bytes) -> impl Iterator<Item = (Bytes, Offset)> {
             let header = FrameHeader::parse(&frames[at..]).expect("it was checked when it was read");
             let batch = frames.slice(at + frame::HEADER_LEN..at + header.frame_len());
             at += header.frame_len();
-            (batch, header.next_offset())
+            (if header.is_copied { narrow_bridge(batch) } else { batch }, header.next_offset())
         })
     })
 }

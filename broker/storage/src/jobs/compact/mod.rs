@@ -28,7 +28,7 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quire_protocol::batch::{self, BatchHeader, Compactable, RecordKey};
+use quire_protocol::batch::{self, BatchHeader, Compactable, Marker, RecordKey};
 use quire_protocol::frame::{self, Chain, FrameHeader};
 use quire_protocol::ids::{LeaderEpoch, Offset, Timestamp};
 use quire_protocol::limits;
@@ -286,7 +286,7 @@ impl Compaction {
             let mut walk = FrameCursor::new(&bytes, self.cursor.position..end, READ_CHUNK_BYTES);
             while left > 0 && self.cursor.source == at {
                 let Some((header, frame, cursor)) = self.next_frame(&mut walk)? else { continue };
-                let Ok(batch) = BatchHeader::parse(&frame[frame::HEADER_LEN..]) else { unreachable_batch() };
+                let batch = self.batch_header(&header, &frame[frame::HEADER_LEN..]);
                 if at >= self.plan.compacted {
                     if self.keys.is_full(batch.record_count) {
                         self.finish_offset_map(Some(header.base_offset));
@@ -361,7 +361,7 @@ impl Compaction {
             return self.copy_frame(header, frame).map_err(StepError::Failed);
         }
         let batch = frame.slice(frame::HEADER_LEN..);
-        let Ok(batch_header) = BatchHeader::parse(&batch) else { unreachable_batch() };
+        let batch_header = self.batch_header(header, &batch);
         let is_mapped = header.base_offset < self.mapped_to;
         let end = header.next_offset();
         // Tombstones stay until every replica has them: one that missed them would keep deleted values.
@@ -461,6 +461,20 @@ impl Compaction {
         let mut kept = kept.into_iter();
         let is_kept = |_: &RecordKey<'_>| kept.next().unwrap_or(true);
         opened.retain(is_new.then_some(new_horizon), is_kept).map_or(FrameAction::Keep, FrameAction::Changed)
+    }
+
+    /// Parses the header of the batch at the cursor, without the fields of a copied batch that must have no effect here.
+    fn batch_header(&self, frame: &FrameHeader, batch: &[u8]) -> BatchHeader {
+        let mut header = BatchHeader::parse(batch).expect("the frame was checked, and its batch with it");
+        if frame.is_copied && self.cursor.source >= self.plan.compacted {
+            // This log may still have the values that the source has removed. Their readers need the whole time to reach the tombstones.
+            header.delete_horizon = None;
+        }
+        if frame.is_copied && header.is_control && Marker::parse(&header, batch).is_none() {
+            // An emptied marker, or a control record of another type, ends no transaction.
+            header.is_transactional = false;
+        }
+        header
     }
 
     fn new_delete_horizon(&self) -> Timestamp {
@@ -569,8 +583,4 @@ impl super::JobContext {
         shared.swap_segments(first..first + replaced.len(), segments);
         Ok(super::MaintenanceDone::Compacted { manifest, replaced })
     }
-}
-
-fn unreachable_batch() -> ! {
-    unreachable!("the frame was checked, and its batch with it")
 }

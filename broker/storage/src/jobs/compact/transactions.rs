@@ -81,6 +81,9 @@ impl Compaction {
         batch: &[u8],
         horizon: &mut Option<Timestamp>,
     ) -> FrameAction {
+        if header.record_count == 0 {
+            return FrameAction::Remove;
+        }
         let Some(marker) = Marker::parse(header, batch) else { return FrameAction::Keep };
         if self.transactions.awaiting_marker.contains(&marker.producer.id) {
             return FrameAction::Keep;

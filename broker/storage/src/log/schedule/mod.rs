@@ -342,6 +342,14 @@ impl Log {
             self.maintenance.allocation.is_for_append = true;
             return Some(self.mark_transactional_work());
         }
+        if self.maintenance.due.remove(DueJob::MarkCopied) && !self.manifest.has_copies {
+            #[cfg(feature = "mutants")]
+            if crate::mutant::flags_copies_as_compacted() {
+                self.manifest.compacted.get_or_insert_default();
+            }
+            self.maintenance.allocation.is_for_append = true;
+            return Some(MaintenanceWork::MarkCopied(Manifest { has_copies: true, ..self.manifest.clone() }));
+        }
         // Tried once per waiting append, so that jobs that free space can run in between.
         if self.maintenance.directory != DirectoryState::Unwritten
             && self.maintenance.due.remove(DueJob::MarkBehind)

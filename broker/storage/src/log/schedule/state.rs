@@ -60,6 +60,8 @@ pub(crate) enum DueJob {
     MarkCompacted,
     /// An append waits for a manifest that allows transactional frames.
     MarkTransactional,
+    /// An append waits for a manifest that allows copied frames.
+    MarkCopied,
     /// An append waits for a checkpoint that marks this follower's disk as behind the high watermark.
     MarkBehind,
     Seal,
