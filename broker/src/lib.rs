@@ -107,10 +107,10 @@ pub mod simulation {
     pub use crate::replication::feed::{ChainLookup, ColdRead, Feed, Next, Requests};
     pub use crate::replication::split;
     pub use crate::shard::{
-        Assignment, Closed, Downlink, Event, FetchedFrames, ForFollower, Holes, Limits, Outcome, Outgoing,
-        PartitionHandle, PartitionRole, PartitionState, ProduceReply, ProduceRequest, RepairFrames,
-        ScrubDone, ScrubOptions, ScrubStep, Shard, SharedPartition, SlotProgress, SlowDisk, Store, Task,
-        TaskDone, Uplink, Watermarks, may_remove_replica, remove_topic,
+        Assignment, Closed, CopyContent, CopyReply, CopyRequest, Downlink, Event, FetchedFrames, ForFollower,
+        Holes, Limits, Outcome, Outgoing, PartitionHandle, PartitionRole, PartitionState, ProduceReply,
+        ProduceRequest, RepairFrames, ScrubDone, ScrubOptions, ScrubStep, Shard, SharedPartition,
+        SlotProgress, SlowDisk, Store, Task, TaskDone, Uplink, Watermarks, may_remove_replica, remove_topic,
     };
 }
 
