@@ -1,5 +1,18 @@
-//! Decides how a leader copies a partition of another cluster.
+//! Decides how a leader copies a partition of another cluster, and how it completes the log at a promotion.
+//!
+//! The log end is the only position that a leader inherits. The metadata add halts, accepted gaps, and the age of the backlog.
 
+mod batches;
+mod copy;
+mod halts;
 mod progress;
+mod promoting;
+mod source_ends;
+mod steps;
 
+pub use batches::SourceBatches;
+pub use copy::PartitionCopy;
+pub use halts::{SourceIdentity, find_mismatch};
 pub use progress::CopyProgress;
+pub use promoting::next_promotion_step;
+pub use steps::{CopyContext, CopyStep, CopyWrite, SourceAnswer, SourceBounds, SourceQuery, WriteContent};

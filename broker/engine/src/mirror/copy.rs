@@ -1,0 +1,420 @@
+//! One partition's copy, for one local leader epoch.
+//!
+//! ```text
+//!   ReadingLog ─► Bounds ─► EpochEnd ─► Comparing ─► Copying
+//!                   ▲                                   │ an error, or a new leader at the source
+//!                   └───────────────────────────────────┘
+//! ```
+//! The owner runs one [`CopyStep`] at a time and passes its result back. It may abandon a query.
+
+use std::time::Duration;
+
+use bytes::BytesMut;
+use quire_protocol::batch::BatchHeader;
+use quire_protocol::{LeaderEpoch, Offset, Timestamp};
+
+use super::batches::{end_of, is_same_batch, leader_epoch_of};
+use super::source_ends::{EndSample, SourceEnds};
+use super::{
+    CopyContext, CopyProgress, CopyStep, CopyWrite, SourceAnswer, SourceBatches, SourceBounds, SourceQuery,
+    WriteContent, halts,
+};
+use crate::Time;
+use crate::controller::mirrors::{Gap, Halt, HaltKind, MirrorEvent};
+
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// How often a halted partition asks for the source's end, which the status shows.
+const HALTED_INTERVAL: Duration = Duration::from_secs(2);
+/// How long the source's metadata must contradict the mirror. A restarted broker can have outdated metadata.
+const MISMATCH_TIME_MIN: Duration = Duration::from_secs(5);
+/// A copy that has caught up shows no lag for this long after a response, because an idle fetch waits at the source.
+const SILENCE_MAX: Duration = Duration::from_secs(2);
+/// The shortest interval between a partition's [`MirrorEvent::CaughtUp`] reports.
+const CHECKPOINT_INTERVAL_MIN: Duration = Duration::from_secs(60);
+/// This many empty responses in a row show that compaction left no batch before the source's end.
+const EMPTY_FETCHES_MIN: u32 = 3;
+
+/// Decides what a leader asks the source, what it appends, and when it halts.
+#[derive(Debug)]
+pub struct PartitionCopy {
+    leader_epoch: LeaderEpoch,
+    phase: Phase,
+    /// The local log end.
+    end: Offset,
+    /// The batch that ends there, if it has records.
+    last_batch: Option<BatchHeader>,
+    /// The source's leader epoch of the last batch. The log does not store it.
+    last_epoch: Option<LeaderEpoch>,
+    /// Whether the copy has reached the source's log start. Records that were deleted before that are not missing.
+    has_begun: bool,
+    /// Since when the log can have records whose tombstones are not copied yet.
+    first_fetch_at: Timestamp,
+    source: Option<SourceBounds>,
+    answered_at: Time,
+    ends: SourceEnds,
+    /// The source's log start in its last verified response.
+    trim_to: Offset,
+    /// The source has no record between the log end and this offset.
+    gap_end: Offset,
+    empty_fetches: u32,
+    mismatch_since: Option<Time>,
+    retry_at: Time,
+    error: Option<String>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Phase {
+    ReadingLog,
+    Bounds {
+        was_out_of_range: bool,
+    },
+    EpochEnd(LeaderEpoch),
+    Comparing,
+    Copying,
+    /// A halt or a gap must be stored first.
+    Reporting(MirrorEvent),
+}
+
+const UNVERIFIED: Phase = Phase::Bounds { was_out_of_range: false };
+
+impl PartitionCopy {
+    /// Starts with the local leadership.
+    pub fn new(context: &CopyContext<'_>, leader_epoch: LeaderEpoch) -> PartitionCopy {
+        let caught_up_at = context.stored.caught_up_at.unwrap_or(context.mirror.started_at);
+        PartitionCopy {
+            leader_epoch,
+            phase: Phase::ReadingLog,
+            end: context.high_watermark,
+            last_batch: None,
+            last_epoch: None,
+            has_begun: context.stored.caught_up_at.is_some(),
+            first_fetch_at: caught_up_at,
+            source: None,
+            answered_at: context.now,
+            ends: SourceEnds::new(caught_up_at, context.now),
+            trim_to: Offset::ZERO,
+            gap_end: Offset::ZERO,
+            empty_fetches: 0,
+            mismatch_since: None,
+            retry_at: context.now,
+            error: None,
+        }
+    }
+
+    /// Returns the step that is due, if any. Writes come from [`Self::on_answer`] instead.
+    pub fn next_step(&self, context: &CopyContext<'_>) -> Option<CopyStep> {
+        let source = self.source.unwrap_or_default();
+        let query = match &self.phase {
+            _ if context.now < self.retry_at => return None,
+            Phase::ReadingLog => return Some(CopyStep::ReadLogEnd),
+            // The event names the log end, which the next leader must have too.
+            Phase::Reporting(event) => {
+                return (context.high_watermark >= self.end).then(|| CopyStep::Report(event.clone()));
+            }
+            _ if self.mismatch_since.is_some() => return None,
+            Phase::Bounds { .. } => SourceQuery::Bounds,
+            Phase::EpochEnd(epoch) => SourceQuery::EpochEnd(*epoch),
+            // If the source ends earlier, a fetch at our end distinguishes a truncation from a late high watermark.
+            Phase::Comparing if source.end >= self.end => SourceQuery::Fetch(Offset(self.end.0 - 1)),
+            Phase::Comparing | Phase::Copying => SourceQuery::Fetch(self.end.max(source.start)),
+        };
+        Some(CopyStep::Ask(query))
+    }
+
+    /// Returns the offset before which the log must be trimmed. This runs beside the steps.
+    pub fn due_trim(&self, context: &CopyContext<'_>) -> Option<Offset> {
+        Some(self.trim_to.min(context.high_watermark)).filter(|to| *to > context.log_start)
+    }
+
+    /// Returns a report from which the next leader learns how old or how large its backlog is. This runs beside the steps.
+    pub fn due_checkpoint(&self, context: &CopyContext<'_>) -> Option<MirrorEvent> {
+        // The source may be lost, and a forced promotion must say what is missing.
+        let known = context.stored.source_end.unwrap_or_default().max(self.end);
+        let is_silent = self.error.is_some() && context.now.since(self.answered_at) >= SILENCE_MAX;
+        if let Some(source) = self.source.filter(|source| is_silent && source.end > known) {
+            return Some(MirrorEvent::SourceEnd(source.end));
+        }
+        let at = self.complete_at(context.high_watermark);
+        let interval = (context.config.delete_retention / 8).max(CHECKPOINT_INTERVAL_MIN);
+        let is_due = match context.stored.caught_up_at {
+            None => self.has_begun && context.high_watermark >= self.trim_to,
+            Some(stored) => context.config.cleanup.compacts() && halts::time_between(stored, at) >= interval,
+        };
+        (is_due && self.phase == Phase::Copying).then_some(MirrorEvent::CaughtUp(at))
+    }
+
+    /// Handles the result of [`CopyStep::ReadLogEnd`]. `last_batch` is `None` if the log is empty.
+    pub fn on_log_end(&mut self, end: Offset, last_batch: Option<BatchHeader>) {
+        self.last_batch = last_batch.filter(|last| last.record_count > 0 && end_of(last) == end);
+        self.has_begun |= self.last_batch.is_some();
+        (self.end, self.last_epoch, self.phase) = (end, None, UNVERIFIED);
+        (self.trim_to, self.gap_end) = (Offset::ZERO, Offset::ZERO);
+    }
+
+    /// Handles a failure to read or write the local log. A failed write may have appended some batches.
+    pub fn on_log_error(&mut self, now: Time, error: String) {
+        (self.phase, self.error, self.retry_at) = (Phase::ReadingLog, Some(error), now + RETRY_DELAY);
+    }
+
+    /// Handles a write that the log can never accept. `end` is the log end afterwards.
+    pub fn on_write_refused(&mut self, context: &CopyContext<'_>, end: Offset, why: &str) {
+        (self.end, self.trim_to) = (end, Offset::ZERO);
+        self.report(halts::invalid_batch(context, end, end, &format!("cannot be stored ({why})")));
+    }
+
+    /// Handles a [`CopyStep::Report`] that the metadata now reflect.
+    pub fn on_reported(&mut self) {
+        if let Phase::Reporting(_) = self.phase {
+            (self.phase, self.error) = (Phase::ReadingLog, None);
+        }
+    }
+
+    /// Handles a new leader or leader epoch at the source, or with `error` the lack of one. A query in flight must be abandoned.
+    pub fn on_source_leader(&mut self, error: Option<String>) {
+        if !matches!(self.phase, Phase::ReadingLog | Phase::Reporting(_)) {
+            (self.phase, self.error) = (UNVERIFIED, error.or(self.error.take()));
+        }
+    }
+
+    /// Handles the result of [`super::find_mismatch`] for new metadata of the source.
+    pub fn on_identity(&mut self, context: &CopyContext<'_>, mismatch: Option<(HaltKind, String)>) {
+        let Some((kind, message)) = mismatch else { return self.mismatch_since = None };
+        let since = *self.mismatch_since.get_or_insert(context.now);
+        self.on_source_leader(Some(message.clone()));
+        let is_lasting = context.now.since(since) >= MISMATCH_TIME_MIN;
+        if is_lasting && self.phase == UNVERIFIED && context.stored.halt.is_none() {
+            self.report(MirrorEvent::Halted(Halt { kind, offset: self.end, message }));
+        }
+    }
+
+    /// Handles the response to a query that was sent at `asked_at`. The next step must wait for the returned write.
+    pub fn on_answer(
+        &mut self,
+        context: &CopyContext<'_>,
+        asked_at: Timestamp,
+        answer: SourceAnswer,
+    ) -> Option<CopyWrite> {
+        let expected_end = self.end;
+        if !matches!(answer, SourceAnswer::Failed(_)) {
+            self.answered_at = context.now;
+        }
+        match self.decide(context, asked_at, answer) {
+            Ok(content) => content.map(|content| CopyWrite { expected_end, content }),
+            Err(event) => {
+                self.report(event);
+                None
+            }
+        }
+    }
+
+    /// Returns the partition's status.
+    pub fn progress(&self, context: &CopyContext<'_>) -> CopyProgress {
+        let copied_to = self.copied_to(context);
+        let backlog = self.source.map(|source| source.end.since(copied_to.max(source.start)));
+        let lag = context.now.since(self.ends.before(copied_to).answered_at);
+        let is_running = context.stored.halt.is_none();
+        let is_late = is_running && lag >= SILENCE_MAX;
+        let warn = || {
+            halts::compaction_warning(context, self.complete_at(copied_to))
+                .or_else(|| halts::retention_warning(context, self.source?, self.last_batch.as_ref(), lag))
+        };
+        CopyProgress {
+            leader_epoch: self.leader_epoch,
+            source_start: self.source.map(|source| source.start),
+            source_end: self.source.map(|source| source.end),
+            copied_to,
+            is_verified: self.phase == Phase::Copying,
+            lag: if backlog == Some(0) && lag < SILENCE_MAX { Duration::ZERO } else { lag },
+            time_left: backlog.filter(|_| is_running).and_then(|left| self.ends.time_left(context.now, left)),
+            error: self.error.clone().filter(|_| is_running),
+            warning: is_late.then(warn).flatten(),
+        }
+    }
+
+    /// Returns the frames to append, or the event that must be stored before the copy can continue.
+    fn decide(
+        &mut self,
+        context: &CopyContext<'_>,
+        asked_at: Timestamp,
+        answer: SourceAnswer,
+    ) -> Result<Option<WriteContent>, MirrorEvent> {
+        match (&self.phase, answer) {
+            (Phase::ReadingLog | Phase::Reporting(_), _) => {}
+            (_, SourceAnswer::Failed(error)) => {
+                (self.phase, self.error, self.retry_at) =
+                    (UNVERIFIED, Some(error), context.now + RETRY_DELAY);
+            }
+            (_, SourceAnswer::OutOfRange) => self.phase = Phase::Bounds { was_out_of_range: true },
+            (&Phase::Bounds { was_out_of_range }, SourceAnswer::Bounds(bounds)) => {
+                (self.source, self.empty_fetches, self.gap_end) = (Some(bounds), 0, Offset::ZERO);
+                if context.stored.halt.is_some() {
+                    (self.error, self.retry_at) = (None, context.now + HALTED_INTERVAL);
+                } else if was_out_of_range && bounds.end < self.end {
+                    return Err(halts::truncated(self.end, bounds.end));
+                } else {
+                    let epoch = self.last_epoch.filter(|_| bounds.start < self.end);
+                    self.phase = epoch.map_or_else(|| self.first_fetch_phase(), Phase::EpochEnd);
+                }
+            }
+            (Phase::EpochEnd(_), SourceAnswer::EpochEnd(end)) => match end {
+                Some(end) if end < self.end => return Err(halts::truncated(self.end, end)),
+                _ => self.phase = self.first_fetch_phase(),
+            },
+            (Phase::Comparing | Phase::Copying, SourceAnswer::Fetched { bounds, batches, is_limited }) => {
+                let asked = self.source.unwrap_or_default();
+                let source = bounds.unwrap_or(asked);
+                (self.source, self.error) = (Some(source), None);
+                if batches != SourceBatches::default() || source != asked {
+                    self.empty_fetches = 0;
+                } else if !is_limited && context.config.cleanup.compacts() {
+                    // Other topics have no gaps, and their tiered storage sends empty responses when it is slow.
+                    self.empty_fetches = self.empty_fetches.saturating_add(1);
+                }
+                return self.on_fetched(context, asked_at, asked, batches);
+            }
+            _ => {}
+        }
+        Ok(None)
+    }
+
+    fn first_fetch_phase(&self) -> Phase {
+        let both_have_it = self.last_batch.is_some() && self.source.is_some_and(|it| it.start < self.end);
+        if both_have_it { Phase::Comparing } else { Phase::Copying }
+    }
+
+    /// `asked` are the bounds from which the fetch offset was chosen.
+    fn on_fetched(
+        &mut self,
+        context: &CopyContext<'_>,
+        asked_at: Timestamp,
+        asked: SourceBounds,
+        fetched: SourceBatches,
+    ) -> Result<Option<WriteContent>, MirrorEvent> {
+        let (SourceBatches { mut batches, problem }, source) = (fetched, self.source.unwrap_or(asked));
+        let ends_in_gap = self.empty_fetches >= EMPTY_FETCHES_MIN;
+        let from = self.end.max(asked.start);
+        if let Some(problem) = problem.filter(|_| batches.is_empty()) {
+            return Err(halts::invalid_batch(context, self.end, from, &problem));
+        }
+        if self.phase == Phase::Comparing {
+            let theirs = batches.iter().find(|(header, _)| end_of(header) >= self.end);
+            if asked.end < self.end || (theirs.is_none() && !ends_in_gap) {
+                return Ok(None);
+            }
+            self.compare_last_batch(theirs)?;
+        }
+        batches.retain(|(header, _)| end_of(header) > from);
+        let first = batches.first().map(|(header, _)| header.base_offset);
+        if from > self.end {
+            // The log can start inside a batch, which is copied whole.
+            match first.or((source.end <= from || ends_in_gap).then_some(from)).map(|it| it.min(from)) {
+                None => return Ok(None),
+                Some(to) if to > self.end => return self.skip_deleted(context, to).map(Some),
+                Some(_) => {}
+            }
+        }
+        if first.is_some_and(|first| first < self.end) {
+            return Err(halts::other_batch(self.end, self.end));
+        }
+        let is_empty = !self.has_begun || context.log_start >= self.end;
+        if is_empty {
+            self.first_fetch_at = asked_at;
+        }
+        let sample = EndSample { end: source.end, asked_at, answered_at: context.now };
+        self.ends.record(sample, self.copied_to(context).max(source.start));
+        let gap_end = if ends_in_gap { source.end } else { Offset::ZERO };
+        if !is_empty && context.config.cleanup.compacts() {
+            self.check_removals(context, batches.iter().map(|(header, _)| header), gap_end)?;
+        }
+        (self.has_begun, self.trim_to, self.gap_end) = (true, source.start, self.gap_end.max(gap_end));
+        let Some(&(last, _)) = batches.last() else { return Ok(None) };
+        (self.end, self.last_epoch) = (end_of(&last), batches.last().and_then(leader_epoch_of));
+        self.last_batch = Some(last).filter(|last| last.record_count > 0);
+        Ok(Some(WriteContent::Batches(batches)))
+    }
+
+    /// `theirs` is the source's first batch that reaches our last offset. It starts later if compaction removed ours.
+    fn compare_last_batch(&mut self, theirs: Option<&(BatchHeader, BytesMut)>) -> Result<(), MirrorEvent> {
+        if let Some((ours, theirs)) = self.last_batch.zip(theirs.filter(|it| it.0.base_offset < self.end)) {
+            if !is_same_batch(&ours, &theirs.0) {
+                return Err(halts::other_batch(self.end, ours.base_offset));
+            }
+            self.last_epoch = leader_epoch_of(theirs);
+        }
+        self.phase = Phase::Copying;
+        Ok(())
+    }
+
+    fn skip_deleted(&mut self, context: &CopyContext<'_>, to: Offset) -> Result<WriteContent, MirrorEvent> {
+        if self.has_begun && recorded_gap_end(context, HaltKind::Trimmed, self.end) < to {
+            return Err(
+                match context.stored.accepted_at == Some(self.end) || is_purged_by_its_reader(context) {
+                    true => MirrorEvent::Gap(Gap { kind: HaltKind::Trimmed, offsets: self.end..to }),
+                    false => halts::trimmed(context, self.end..to),
+                },
+            );
+        }
+        (self.end, self.trim_to, self.last_batch, self.last_epoch) = (to, to, None, None);
+        Ok(WriteContent::SkipTo(to))
+    }
+
+    /// Fails if compaction has removed offsets that are old enough to have held a tombstone or a marker for copied records.
+    fn check_removals<'a>(
+        &self,
+        context: &CopyContext<'_>,
+        batches: impl Iterator<Item = &'a BatchHeader>,
+        gap_end: Offset,
+    ) -> Result<(), MirrorEvent> {
+        let mut next = recorded_gap_end(context, HaltKind::Compacted, self.end).max(self.gap_end);
+        let mut has_removal = gap_end > next;
+        for header in batches {
+            has_removal |= end_of(header) > next && (header.base_offset > next || !header.is_whole());
+            if has_removal {
+                break;
+            }
+            next = next.max(end_of(header));
+        }
+        if !has_removal
+            || halts::time_between(self.complete_at(next), context.wall) < context.config.delete_retention
+        {
+            return Ok(());
+        }
+        let offsets = self.end..self.source.unwrap_or_default().end.max(Offset(next.0 + 1));
+        Err(match context.stored.accepted_at == Some(self.end) {
+            true => MirrorEvent::Gap(Gap { kind: HaltKind::Compacted, offsets }),
+            false => halts::compacted(context, self.end),
+        })
+    }
+
+    /// The earliest time at which the source can have started `delete.retention.ms` for a needed tombstone from `offset` on.
+    fn complete_at(&self, offset: Offset) -> Timestamp {
+        self.ends.before(offset).asked_at.max(self.first_fetch_at)
+    }
+
+    fn copied_to(&self, context: &CopyContext<'_>) -> Offset {
+        if context.high_watermark >= self.end {
+            context.high_watermark.max(self.gap_end)
+        } else {
+            context.high_watermark
+        }
+    }
+
+    fn report(&mut self, event: MirrorEvent) {
+        if let MirrorEvent::Halted(halt) = &event {
+            self.error = Some(halt.message.clone());
+        }
+        self.phase = Phase::Reporting(event);
+    }
+}
+
+/// Returns the end of the stored gap that contains `at`, or else `at`.
+fn recorded_gap_end(context: &CopyContext<'_>, kind: HaltKind, at: Offset) -> Offset {
+    let gaps = context.stored.gaps.iter().filter(|gap| gap.kind == kind && gap.offsets.contains(&at));
+    gaps.map(|gap| gap.offsets.end).fold(at, Offset::max)
+}
+
+/// Kafka Streams deletes a repartition topic's records seconds after it has processed them, so any short outage would halt its copy.
+fn is_purged_by_its_reader(context: &CopyContext<'_>) -> bool {
+    let config = context.config;
+    context.topic.ends_with("-repartition") && config.retention.is_none() && config.retention_bytes.is_none()
+}
