@@ -50,6 +50,7 @@ mod findings;
 mod handlers;
 mod hex;
 mod identity;
+mod kafka_wire;
 mod listeners;
 mod log_throttle;
 mod metadata_log;
@@ -96,6 +97,12 @@ pub mod http_client {
     pub use rustls::ClientConfig;
 }
 
+/// The client of a mirror's source, which the command line shares.
+#[doc(hidden)]
+pub mod mirror_source {
+    pub use crate::mirror::source::*;
+}
+
 /// The internals that the simulator drives directly, without threads, network or clock.
 #[doc(hidden)]
 pub mod simulation {
@@ -133,7 +140,7 @@ pub use cluster::ClusterError;
 pub use cluster::join::client::JoinError;
 pub use config::Config;
 pub use identity::DataDirectoryError;
-pub use listeners::kafka::probe::{KafkaProbe, KafkaView};
+pub use kafka_wire::probe::{KafkaProbe, KafkaView};
 #[doc(hidden)]
 pub use net::sockets::Sockets;
 #[doc(hidden)]

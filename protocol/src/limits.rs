@@ -81,6 +81,20 @@ pub const KAFKA_ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 pub const KAFKA_RESPONSE_WAIT_MAX: Duration = Duration::from_secs(10);
 /// Longest throttle time in a Kafka Fetch response, so that a consumer soon notices a raised quota. The rest delays its next request.
 pub const KAFKA_THROTTLE_TIME_MAX: Duration = Duration::from_secs(10);
+/// Longest name of a mirror's source.
+pub const SOURCE_NAME_BYTES_MAX: usize = 64;
+/// Most brokers of a mirror's source.
+pub const SOURCE_BROKERS_MAX: usize = 1024;
+/// Largest response of a source's broker, except to a fetch.
+pub const SOURCE_RESPONSE_BYTES_MAX: usize = 32 * 1024 * 1024;
+/// Most memory of one decoded response of a source.
+pub const SOURCE_DECODED_BYTES_MAX: usize = 128 * 1024 * 1024;
+/// Longest wait for the next bytes of a source's response.
+pub const SOURCE_SILENCE_MAX: Duration = Duration::from_secs(15);
+/// Lowest rate at which a source's response must arrive.
+pub const SOURCE_BYTES_PER_SECOND_MIN: usize = 16 * 1024;
+/// Longest pause that a source's throttling causes between two requests.
+pub const SOURCE_THROTTLE_TIME_MAX: Duration = Duration::from_secs(60);
 /// How often a broker reports that it holds a native produce stream back.
 pub const THROTTLE_NOTICE_INTERVAL: Duration = Duration::from_secs(1);
 /// Quota meters on one broker, beyond which further client ids share a meter.

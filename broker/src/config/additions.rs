@@ -1,13 +1,14 @@
 //! The extensible part of [`Config`]. Programs build `Config` and its sections with struct literals, so a new
 //! field there would break them.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::num::NonZero;
 use std::time::Duration;
 
 use quire_protocol::{BrokerId, limits};
 
-use super::{Config, HostPort, KafkaSecurity, Members, OAuthConfig};
+use super::{Config, HostPort, KafkaSecurity, Members, OAuthConfig, SourceSettings};
 use crate::net::sockets::Sockets;
 use crate::tls::external::ExternalTls;
 
@@ -30,6 +31,8 @@ pub struct Additions {
     pub(crate) oauth: Option<OAuthConfig>,
     /// Whether the broker records changes, logins and refusals in the topic `__quire_audit`.
     pub is_audit_enabled: bool,
+    /// The clusters that topics can be mirrored from, by name.
+    pub mirror_sources: BTreeMap<String, SourceSettings>,
     /// New addresses of brokers that moved while the whole cluster was down.
     pub moved_peers: Vec<(BrokerId, HostPort)>,
     /// Addresses to try when other brokers are unreachable at their known ones.
@@ -95,6 +98,7 @@ impl Default for Additions {
             kafka: KafkaConfig::default(),
             oauth: None,
             is_audit_enabled: false,
+            mirror_sources: BTreeMap::new(),
             moved_peers: Vec::new(),
             peers: Vec::new(),
             round_trip_max: limits::ROUND_TRIP_MAX_DEFAULT,

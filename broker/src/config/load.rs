@@ -3,15 +3,16 @@
 
 use std::ffi::OsString;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
+use quire_protocol::limits;
 use quire_protocol::nearest::nearest;
 use quire_protocol::quantity::{self, Unit};
 use serde::Deserialize;
 use toml::de::{DeTable, DeValue};
 use toml::{Table, Value};
 
-use super::raw;
+use super::{mirror, raw};
 
 /// A configuration that cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -70,6 +71,11 @@ pub enum ConfigError {
     },
 }
 
+pub(super) fn read_file(file: &Path) -> Result<String, ConfigError> {
+    crate::whole_file::read_text(file, limits::CONFIG_FILE_BYTES_MAX)
+        .map_err(|source| ConfigError::Read { file: file.to_owned(), source })
+}
+
 /// Reads `text`, then lets variables override it.
 pub(super) fn parse_raw_config(
     text: &str,
@@ -113,30 +119,49 @@ fn default_options() -> Table {
     Table::try_from(raw::Config::default()).expect("our own options serialise")
 }
 
+fn default_source_options() -> Table {
+    Table::try_from(mirror::RawSource::default()).expect("our own options serialise")
+}
+
+/// Returns the name, the given options and the default options of each known section, and of each source of mirrors.
+/// Deserializing reports a section that is not a table.
+fn given_sections<'a, 'i>(tree: &'a DeTable<'i>, known: &Table) -> Vec<(String, &'a DeTable<'i>, Table)> {
+    let sections = tree.iter().filter_map(|(name, body)| {
+        let name: &str = name.get_ref();
+        Some((name.to_owned(), body.get_ref().as_table()?, known.get(name)?.as_table()?.clone()))
+    });
+    let sources = tree.get("mirror").and_then(|mirror| mirror.get_ref().get("sources")?.get_ref().as_table());
+    let sources = sources.into_iter().flatten().filter_map(|(name, body)| {
+        Some((
+            format!("mirror.sources.{}", name.get_ref()),
+            body.get_ref().as_table()?,
+            default_source_options(),
+        ))
+    });
+    sections.chain(sources).collect()
+}
+
 fn reject_unknown(tree: &DeTable<'_>, known: &Table, text: &str, origin: &str) -> Result<(), ConfigError> {
-    for (section, body) in tree.iter() {
-        let name = section.get_ref().as_ref();
-        let Some(Value::Table(options)) = known.get(name) else {
-            return Err(unknown_key_error(
-                format_location(origin, text, section.span().start),
-                name.to_owned(),
-                known.keys(),
-            ));
+    if let Some(section) = tree.keys().find(|section| !known.contains_key(section.get_ref().as_ref())) {
+        let place = format_location(origin, text, section.span().start);
+        return Err(unknown_key_error(place, section.get_ref().to_string(), known.keys()));
+    }
+    for (section, given, options) in given_sections(tree, known) {
+        let unknown = given.iter().find(|(key, _)| !options.contains_key(key.get_ref().as_ref()));
+        let Some((key, value)) = unknown else { continue };
+        let option: &str = key.get_ref();
+        let (place, name) = (format_location(origin, text, key.span().start), format!("{section}.{option}"));
+        let instead = match section.as_str() {
+            "mirror" => Some("sources.NAME".to_owned()),
+            _ if options.contains_key(&format!("{option}_file")) => Some(format!("{option}_file")),
+            _ => value_text(value.get_ref()).and_then(|value| suggest_known_unit(option, value, &options)),
         };
-        // Deserializing reports a section that is not a table.
-        for key in body.get_ref().as_table().into_iter().flat_map(|body| body.keys()) {
-            let option = key.get_ref().as_ref();
-            if !options.contains_key(option) {
-                let place = format_location(origin, text, key.span().start);
-                let value = body.get_ref().get(option).and_then(|value| value_text(value.get_ref()));
-                if let Some(instead) = value.and_then(|value| suggest_known_unit(option, value, options)) {
-                    let (name, nearest) = (format!("{name}.{option}"), Some(format!("{name}.{instead}")));
-                    return Err(ConfigError::Unknown { place, name, nearest });
-                }
-                let known = qualified_names(name, options);
-                return Err(unknown_key_error(place, format!("{name}.{option}"), &known));
+        return Err(match instead {
+            Some(instead) => {
+                ConfigError::Unknown { place, name, nearest: Some(format!("{section}.{instead}")) }
             }
-        }
+            None => unknown_key_error(place, name, &qualified_names(&section, &options)),
+        });
     }
     Ok(())
 }
@@ -146,11 +171,10 @@ fn reject_unknown(tree: &DeTable<'_>, known: &Table, text: &str, origin: &str) -
 fn expand_units(tree: &DeTable<'_>, known: &Table, text: &str) -> String {
     let mut plain = text.to_owned();
     let mut found = Vec::new();
-    for (section, body) in tree.iter() {
-        for (key, value) in body.get_ref().as_table().into_iter().flat_map(|body| body.iter()) {
+    for (_, body, options) in given_sections(tree, known) {
+        for (key, value) in body {
             let option = key.get_ref().as_ref();
-            let takes_number = known.get(section.get_ref().as_ref()).and_then(|options| options.get(option));
-            if let (Some(Value::Integer(_)), DeValue::String(given)) = (takes_number, value.get_ref())
+            if let (Some(Value::Integer(_)), DeValue::String(given)) = (options.get(option), value.get_ref())
                 && let Some(number) = parse_with_unit(option, given)
             {
                 found.push((value.span(), number));
@@ -198,6 +222,9 @@ fn qualified_names(section: &str, options: &Table) -> Vec<String> {
 fn apply_variable(table: &mut Table, known: &Table, variable: &str, text: &str) -> Result<(), ConfigError> {
     let Some(name) = variable.strip_prefix("QUIRE_").map(str::to_lowercase) else { return Ok(()) };
     let Some((section, option)) = name.split_once('_') else { return Ok(()) };
+    if section == "mirror" {
+        return apply_source_variable(table, option, variable, text);
+    }
     let Some(Value::Table(options)) = known.get(section) else { return Ok(()) };
     let Some(default) = options.get(option) else {
         if text.is_empty() || is_kubernetes_variable(option, text) {
@@ -215,6 +242,40 @@ fn apply_variable(table: &mut Table, known: &Table, variable: &str, text: &str) 
     if let Some(Value::Table(section)) = table.get_mut(section) {
         section.insert(option.to_owned(), value);
     }
+    Ok(())
+}
+
+/// Applies `QUIRE_MIRROR_SOURCES_<NAME>_<OPTION>`. `path` is the part behind the section, in lower case.
+fn apply_source_variable(
+    table: &mut Table,
+    path: &str,
+    variable: &str,
+    text: &str,
+) -> Result<(), ConfigError> {
+    if text.is_empty() || !path.starts_with("source") || is_kubernetes_variable(path, text) {
+        return Ok(());
+    }
+    let options = default_source_options();
+    let found = options.iter().find_map(|(option, default)| {
+        Some((
+            path.strip_prefix("sources_")?.strip_suffix(option.as_str())?.strip_suffix('_')?,
+            option,
+            default,
+        ))
+    });
+    let Some((name, option, default)) = found else {
+        let section = format!("mirror_sources_{}", path.split('_').nth(1).unwrap_or("name"));
+        let names: Vec<String> = options.keys().map(|key| variable_name(&section, key)).collect();
+        return Err(unknown_key_error("environment".to_owned(), variable.to_owned(), &names));
+    };
+    let value = parse_as_type_of(option, default, text)
+        .map_err(|expected| ConfigError::Variable { variable: variable.to_owned(), expected })?;
+    let sources = table["mirror"]["sources"].as_table_mut().expect("the sources serialise as a table");
+    // A shell cannot set a variable with a hyphen in its name.
+    let hyphenated =
+        sources.keys().find(|known| known.replace('-', "_") == name && !sources.contains_key(name));
+    let name = hyphenated.map_or(name, String::as_str).to_owned();
+    sources.entry(name).or_insert_with(|| options.clone().into())[option] = value;
     Ok(())
 }
 

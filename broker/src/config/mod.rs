@@ -16,6 +16,7 @@ mod external;
 mod kafka;
 mod load;
 mod members;
+pub(crate) mod mirror;
 mod oauth;
 mod paths;
 mod raw;
@@ -36,6 +37,8 @@ pub use additions::{Additions, KafkaConfig, KafkaListen};
 pub(crate) use budgets::Budgets;
 pub use load::ConfigError;
 pub use members::{InvalidMembers, Members};
+pub(crate) use mirror::SaslMechanism;
+pub use mirror::SourceSettings;
 pub(crate) use oauth::{KeySource, OAuthConfig};
 pub use paths::{InvalidListen, from_home, listen_address};
 pub use security::KafkaSecurity;
@@ -166,7 +169,7 @@ pub struct MemoryConfig {
 }
 
 /// A host name or address, and a port.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct HostPort {
     /// The host; an IPv6 address has no brackets.
     pub host: String,
@@ -189,8 +192,7 @@ impl Config {
     /// # Errors
     /// If the file cannot be read, or anything in it or in the environment is not an option or out of its range.
     pub fn load(file: &Path) -> Result<Config, ConfigError> {
-        let text = crate::whole_file::read_text(file, limits::CONFIG_FILE_BYTES_MAX)
-            .map_err(|source| ConfigError::Read { file: file.to_owned(), source })?;
+        let text = load::read_file(file)?;
         let config =
             Config::parse(&text, &file.display().to_string(), load::config_variables(std::env::vars_os())?)?;
         Ok(config.with_env_passphrase())

@@ -12,6 +12,7 @@ use super::budgets::{BATCHES_BYTES_MIN, Budgets};
 use super::cgroup::Cgroup;
 use super::kafka::Kafka;
 use super::load::ConfigError;
+use super::mirror::Mirror;
 use super::oauth::OAuth;
 use super::{
     Additions, ClusterConfig, FirstStart, HostPort, MemoryConfig, NetworkConfig, PEER_LISTEN_DEFAULT,
@@ -31,6 +32,7 @@ pub(super) struct Config {
     pub(super) kafka: Kafka,
     pub(super) oauth: OAuth,
     pub(super) audit: Audit,
+    pub(super) mirror: Mirror,
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -178,7 +180,7 @@ const REPLICA_LAG_MS_MAX: u64 = 3_600_000;
 impl Config {
     /// Checks every value against its range.
     pub(super) fn check(self) -> Result<super::Config, ConfigError> {
-        let Config { broker, network, tls, admin, memory, cluster, kafka, oauth, audit } = self;
+        let Config { broker, network, tls, admin, memory, cluster, kafka, oauth, audit, mirror } = self;
         if broker.data_dir.as_os_str().is_empty() {
             return Err(invalid_value("broker.data_dir", "", "a directory"));
         }
@@ -231,6 +233,7 @@ impl Config {
             kafka: kafka.check()?,
             oauth: oauth.check()?,
             is_audit_enabled: audit.enabled,
+            mirror_sources: mirror.check()?,
             ..Additions::default()
         };
         Ok(super::Config {

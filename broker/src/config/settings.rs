@@ -1,6 +1,7 @@
 //! The settings of a running broker, grouped like the sections of `quire.toml`. Each field is described at its source, in [`Config`]
 //! or [`Additions`].
 
+use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::num::NonZero;
 use std::path::PathBuf;
@@ -10,7 +11,7 @@ use quire_protocol::{BrokerId, limits};
 
 use super::{
     Additions, Budgets, Config, ExternalTls, FirstStart, HostPort, KafkaConfig, Members, OAuthConfig,
-    PEER_LISTEN_DEFAULT, Passphrase, ScrubConfig, listen_address,
+    PEER_LISTEN_DEFAULT, Passphrase, ScrubConfig, SourceSettings, listen_address,
 };
 use crate::net::sockets::Sockets;
 
@@ -26,6 +27,7 @@ pub(crate) struct Settings {
     pub(crate) kafka: KafkaConfig,
     pub(crate) oauth: Option<OAuthConfig>,
     pub(crate) is_audit_enabled: bool,
+    pub(crate) mirror_sources: BTreeMap<String, SourceSettings>,
 }
 
 #[derive(Debug)]
@@ -92,6 +94,7 @@ impl Settings {
             kafka,
             oauth,
             is_audit_enabled,
+            mirror_sources,
             moved_peers,
             peers,
             round_trip_max,
@@ -155,6 +158,7 @@ impl Settings {
             kafka,
             oauth,
             is_audit_enabled,
+            mirror_sources,
         }
     }
 

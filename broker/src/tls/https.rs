@@ -42,6 +42,8 @@ fn read_certificates(path: &str) -> Result<Vec<CertificateDer<'static>>, String>
 
 fn read(path: &str) -> Result<Vec<u8>, String> {
     crate::whole_file::read(Path::new(path), limits::PEM_FILE_BYTES_MAX)
+        // The parser would skip a first section behind a byte-order mark.
+        .map(|bytes| bytes.strip_prefix("\u{feff}".as_bytes()).map(<[u8]>::to_vec).unwrap_or(bytes))
         .map_err(|error| format!("cannot read {path}: {error}"))
 }
 

@@ -12,7 +12,6 @@ use super::client::Client;
 use super::frames::{CloseReason, Request};
 use super::offset_codec::{self, TOPIC_ID_VERSION, TXN_TOPIC_ID_VERSION};
 use super::outcomes::{ErrorCodes, HasErrors};
-use super::schema::{self, Schema};
 use super::{
     acls, classic_group, client_quotas, configs, consumer_group, delete_records, elections, epochs, fetch,
     group_admin, groups, isolation, markers, offset_commit, offsets, producers, quorum, reassignments,
@@ -20,6 +19,7 @@ use super::{
 };
 use crate::budget::Reservation;
 use crate::handlers::reading::ColdRead;
+use crate::kafka_wire::schema::{self, Schema};
 use crate::offload::offload;
 
 #[derive(Debug)]

@@ -12,9 +12,9 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::time::{Instant, timeout_at};
 
 use super::api::{self, Api};
-use super::schema;
 use crate::budget::{Account, Reservation, Stalled, Upload, UploadError};
 use crate::handlers::throttle::sanitize_client_id;
+use crate::kafka_wire::schema;
 
 /// Length, API key and version.
 const REQUEST_PREFIX_LEN: usize = 8;

@@ -4,13 +4,12 @@
 //! |---|---|
 //! | `listener.rs` | accepts connections |
 //! | `handshake.rs`, `sasl.rs`, `scram.rs`, `oauthbearer.rs` | TLS and logins |
-//! | `probe.rs` | the client of `quire kafka check` |
 //! | `connection.rs` | pipelines requests and writes responses in order |
 //! | `idle.rs` | decides how long a connection may be idle |
 //! | `frames.rs` | reads requests, within limits and memory budgets |
 //! | `throttle.rs` | holds back clients that exceed a quota |
 //! | `api.rs` | the table of supported APIs, and the dispatch |
-//! | `schema.rs`, `schemas/` | check untrusted bytes before they are decoded |
+//! | `schemas/` | the fields of each request, for the check in `kafka_wire/schema.rs` |
 //! | `errors/` | maps our errors to Kafka's codes |
 //! | `addresses.rs` | broker addresses for clients |
 //! | `partitions.rs` | gets authorized topics and partitions from the handlers |
@@ -51,14 +50,12 @@ mod offsets;
 mod operations;
 pub(super) mod outcomes;
 mod partitions;
-pub(crate) mod probe;
 mod produce;
 mod producers;
 mod quorum;
 mod reassignments;
 mod replicas;
 mod sasl;
-mod schema;
 mod schemas;
 mod scram;
 mod throttle;

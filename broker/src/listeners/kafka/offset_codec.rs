@@ -12,7 +12,7 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::{Decodable, StrBytes};
 use uuid::Uuid;
 
-use super::schema::{put_varint, tags_len};
+use crate::kafka_wire::schema::{put_varint, tags_len};
 
 /// The first version of OffsetCommit and OffsetFetch with topic ids.
 pub(super) const TOPIC_ID_VERSION: i16 = 10;

@@ -27,6 +27,7 @@ use crate::handlers::audit::record_login;
 use crate::handlers::context::Context;
 use crate::handlers::login::{Login, scram_name};
 use crate::handlers::passwords::{self, FAILURE_DELAY, WRONG_CREDENTIALS};
+use crate::kafka_wire::scram::generate_nonce;
 use crate::oauth::{Issuer, TokenError};
 use crate::tls::authority;
 
@@ -212,7 +213,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> SaslExchange<'a, S> {
         let first = ClientFirst::parse(&token)?;
         self.user = passwords::existing_name(&self.context.image(), &first.user);
         let credential = passwords::credential_of(&self.context.image(), &first.user, mechanism);
-        let challenge = Challenge::new(&first, &credential, &scram::generate_nonce());
+        let challenge = Challenge::new(&first, &credential, &generate_nonce());
         self.send_token(challenge.message.clone(), Duration::ZERO).await?;
         let signature = challenge.verify(mechanism, &self.read_token().await?)?;
         let login = Login::by_password(&self.context.image(), &first.user, mechanism, credential)

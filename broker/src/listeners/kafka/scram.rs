@@ -1,4 +1,4 @@
-//! The messages of SCRAM (RFC 5802), without channel binding.
+//! The broker's half of SCRAM (RFC 5802), without channel binding.
 //!
 //! ```text
 //! client   n,,n=USER,r=NONCE
@@ -7,17 +7,14 @@
 //! broker   v=SIGNATURE
 //! ```
 
-use std::num::NonZeroU32;
-
 use aws_lc_rs::constant_time::verify_slices_are_equal;
-use aws_lc_rs::{digest, hmac};
+use aws_lc_rs::digest;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use quire_engine::controller::logins::{ScramCredential, ScramMechanism};
-use quire_protocol::limits;
 
 use crate::handlers::passwords::WRONG_CREDENTIALS;
-use crate::random::random;
+use crate::kafka_wire::scram::{parse_attributes, sign, xor};
 use crate::tls::password;
 
 pub(super) const AUTHZID_MISMATCH: &str = "a user cannot act as another one";
@@ -84,54 +81,4 @@ impl<'a> Challenge<'a> {
         verify_slices_are_equal(stored.as_ref(), &keys.stored).map_err(|_| WRONG_CREDENTIALS)?;
         Ok(format!("v={}", STANDARD.encode(sign(mechanism, &keys.server, &auth_message))))
     }
-}
-
-pub(super) fn client_first(user: &str) -> String {
-    format!("n,,n={},r={}", user.replace('=', "=3D").replace(',', "=2C"), generate_nonce())
-}
-
-/// Returns a client's last message and the reply that it expects, or `None` if the challenge is malformed.
-pub(super) fn client_final(
-    mechanism: ScramMechanism,
-    password: &str,
-    first: &str,
-    challenge: &str,
-) -> Option<(String, String)> {
-    let first = ClientFirst::parse(first).ok()?;
-    let [nonce, salt, iterations] = parse_attributes(challenge, ["r=", "s=", "i="])
-        .filter(|[nonce, ..]| nonce.starts_with(first.nonce))?;
-    let iterations =
-        iterations.parse().ok().filter(|count: &NonZeroU32| count.get() <= limits::SCRAM_ITERATIONS_MAX)?;
-    let salted =
-        password::salt_password(mechanism, password.as_bytes(), &STANDARD.decode(salt).ok()?, iterations);
-    let (client_key, keys) = password::derive_keys(mechanism, &salted);
-    let proven = format!("c={},r={nonce}", STANDARD.encode(first.header));
-    let auth_message = [first.bare, challenge, &proven].join(",");
-    let proof =
-        STANDARD.encode(xor(client_key.as_ref(), sign(mechanism, &keys.stored, &auth_message).as_ref()));
-    Some((
-        format!("{proven},p={proof}"),
-        format!("v={}", STANDARD.encode(sign(mechanism, &keys.server, &auth_message))),
-    ))
-}
-
-pub(super) fn generate_nonce() -> String {
-    format!("{:032x}", u128::from_le_bytes(random()))
-}
-
-/// Returns the values of a message's first attributes, if they have these names and none is empty.
-fn parse_attributes<'a, const N: usize>(message: &'a str, names: [&str; N]) -> Option<[&'a str; N]> {
-    let values = message
-        .split(',')
-        .zip(names)
-        .map(|(field, name)| field.strip_prefix(name).filter(|value| !value.is_empty()));
-    values.collect::<Option<Vec<_>>>()?.try_into().ok()
-}
-
-fn sign(mechanism: ScramMechanism, key: &[u8], auth_message: &str) -> hmac::Tag {
-    hmac::sign(&hmac::Key::new(password::hmac_algorithm(mechanism), key), auth_message.as_bytes())
-}
-
-fn xor(one: &[u8], other: &[u8]) -> Vec<u8> {
-    one.iter().zip(other).map(|(one, other)| one ^ other).collect()
 }

@@ -7,11 +7,11 @@ use kafka_protocol::messages::fetch_request::FetchTopic;
 
 use super::part::PartitionRead;
 use crate::handlers::reading::ColdRead;
+use crate::kafka_wire::schema::put_varint;
 use crate::listeners::kafka::addresses::{Endpoint, NewLeader};
 use crate::listeners::kafka::api::{EncodedResponse, RequestHeader};
 use crate::listeners::kafka::errors;
 use crate::listeners::kafka::outcomes::ErrorCodes;
-use crate::listeners::kafka::schema::put_varint;
 
 /// Batches shorter than this (bytes) are copied between the headers, which is cheaper than a separate slice.
 const ZERO_COPY_BYTES_MIN: usize = 2048;

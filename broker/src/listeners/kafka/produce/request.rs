@@ -6,7 +6,8 @@ use bytes::{Buf, BytesMut};
 use kafka_protocol::messages::TopicName;
 use uuid::Uuid;
 
-use crate::listeners::kafka::{schema, schemas};
+use crate::kafka_wire::schema;
+use crate::listeners::kafka::schemas;
 
 /// From this version on topics are named by their id.
 pub(super) const TOPIC_ID_VERSION: i16 = 13;

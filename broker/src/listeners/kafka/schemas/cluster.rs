@@ -6,7 +6,7 @@ use kafka_protocol::messages::{
     metadata_request::MetadataRequestTopic,
 };
 
-use super::super::schema::{
+use crate::kafka_wire::schema::{
     Field, Kind, Schema, bytes, int8, int16, int32, int32_list, list, text, text_list, uuid,
 };
 

@@ -5,7 +5,7 @@ use kafka_protocol::messages::{
     describe_topic_partitions_request as partitions,
 };
 
-use super::super::schema::{Field, Kind, Schema, int32, int32_list, list, structure, text};
+use crate::kafka_wire::schema::{Field, Kind, Schema, int32, int32_list, list, structure, text};
 
 static QUORUM_PARTITION: &[Field] = &[int32("partition_index")];
 static QUORUM_TOPIC: &[Field] =

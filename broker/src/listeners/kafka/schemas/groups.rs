@@ -10,7 +10,7 @@ use kafka_protocol::messages::{
     txn_offset_commit_request::{TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic},
 };
 
-use super::super::schema::{
+use crate::kafka_wire::schema::{
     Field, Kind, Schema, bytes, int8, int16, int32, int32_list, int64, list, text, text_list, uuid,
 };
 

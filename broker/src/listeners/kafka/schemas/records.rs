@@ -8,7 +8,7 @@ use kafka_protocol::messages::{
     produce_request::{PartitionProduceData, TopicProduceData},
 };
 
-use super::super::schema::{
+use crate::kafka_wire::schema::{
     Field, Kind, Schema, bytes, int8, int16, int32, int32_list, int64, list, structure, text, uuid,
 };
 

@@ -11,7 +11,7 @@ use kafka_protocol::messages::{
     write_txn_markers_request::{WritableTxnMarker, WritableTxnMarkerTopic},
 };
 
-use super::super::schema::{
+use crate::kafka_wire::schema::{
     Field, Kind, Schema, int8, int16, int32, int32_list, int64, list, text, text_list,
 };
 

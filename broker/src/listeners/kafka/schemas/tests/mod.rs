@@ -8,8 +8,8 @@ use kafka_protocol::protocol::{Decodable, Encodable};
 use quire_engine::rng::{Random, SplitMix64};
 
 use super::super::api::{APIS, Api};
-use super::super::schema::{Field, Kind, SchemaError, check};
 use super::super::{offset_codec, offset_commit, produce};
+use crate::kafka_wire::schema::{Field, Kind, SchemaError, check};
 
 fn check_body(api: &Api, version: i16, body: &[u8]) -> Result<BytesMut, SchemaError> {
     check(api.schema, version, body.into())

@@ -1,6 +1,6 @@
-//! Checks an untrusted request against its schema first, as the decoder allocates for each count it reads.
+//! Checks an untrusted request or response against its schema first, as the decoder allocates for each count it reads.
 //!
-//! A [`Schema`] lists a request's fields as Kafka's message definitions do (`schemas/`). [`check`] walks the
+//! A [`Schema`] lists a message's fields as Kafka's message definitions do. [`check`] walks the
 //! bytes field by field. It rejects lengths and counts that the bytes cannot hold, and counts whose decoded
 //! elements would take far more memory than the request itself. Recursion is bounded by the schema's depth.
 //!
@@ -24,32 +24,33 @@ use quire_protocol::limits;
 const DECODE_ALLOWANCE_BYTES: usize = 1024 * 1024;
 /// Memory that the decoder may use for an unknown tagged field (bytes): one tree node.
 const UNKNOWN_TAG_COST: usize = 512;
+const RESPONSE_ALLOWANCE: Allowance = Allowance { cost: limits::SOURCE_DECODED_BYTES_MAX, items: usize::MAX };
 
-/// The fields of one request.
+/// The fields of one request or response.
 #[derive(Debug)]
-pub(super) struct Schema {
+pub(crate) struct Schema {
     /// From this version on lengths are varints, and structures end with tagged fields.
-    pub(super) flexible_from: i16,
-    pub(super) fields: &'static [Field],
+    pub(crate) flexible_from: i16,
+    pub(crate) fields: &'static [Field],
 }
 
 #[derive(Debug)]
-pub(super) struct Field {
-    pub(super) name: &'static str,
-    pub(super) kind: Kind,
+pub(crate) struct Field {
+    pub(crate) name: &'static str,
+    pub(crate) kind: Kind,
     /// The first version with this field.
-    pub(super) since: i16,
+    pub(crate) since: i16,
     /// The last version with this field.
-    pub(super) until: i16,
+    pub(crate) until: i16,
     /// The first version in which the field may be null.
-    pub(super) nullable_from: i16,
+    pub(crate) nullable_from: i16,
     /// The tag number, if it is a tagged field.
-    pub(super) tag: Option<u32>,
+    pub(crate) tag: Option<u32>,
 }
 
 /// A field's wire type.
 #[derive(Debug)]
-pub(super) enum Kind {
+pub(crate) enum Kind {
     /// A field with a fixed length of this many bytes.
     Fixed(usize),
     /// A length and text.
@@ -66,78 +67,78 @@ impl Field {
         Field { name, kind, since: 0, until: i16::MAX, nullable_from: i16::MAX, tag: None }
     }
 
-    pub(super) const fn since(self, version: i16) -> Field {
+    pub(crate) const fn since(self, version: i16) -> Field {
         Field { since: version, ..self }
     }
 
-    pub(super) const fn until(self, version: i16) -> Field {
+    pub(crate) const fn until(self, version: i16) -> Field {
         Field { until: version, ..self }
     }
 
-    pub(super) const fn nullable_from(self, version: i16) -> Field {
+    pub(crate) const fn nullable_from(self, version: i16) -> Field {
         Field { nullable_from: version, ..self }
     }
 
-    pub(super) const fn tagged(self, tag: u32) -> Field {
+    pub(crate) const fn tagged(self, tag: u32) -> Field {
         Field { tag: Some(tag), ..self }
     }
 
-    pub(super) fn is_in_version(&self, version: i16) -> bool {
+    pub(crate) fn is_in_version(&self, version: i16) -> bool {
         (self.since..=self.until).contains(&version)
     }
 }
 
-pub(super) const fn int8(name: &'static str) -> Field {
+pub(crate) const fn int8(name: &'static str) -> Field {
     Field::new(name, Kind::Fixed(1))
 }
 
-pub(super) const fn int16(name: &'static str) -> Field {
+pub(crate) const fn int16(name: &'static str) -> Field {
     Field::new(name, Kind::Fixed(2))
 }
 
-pub(super) const fn int32(name: &'static str) -> Field {
+pub(crate) const fn int32(name: &'static str) -> Field {
     Field::new(name, Kind::Fixed(4))
 }
 
-pub(super) const fn int64(name: &'static str) -> Field {
+pub(crate) const fn int64(name: &'static str) -> Field {
     Field::new(name, Kind::Fixed(8))
 }
 
-pub(super) const fn uuid(name: &'static str) -> Field {
+pub(crate) const fn uuid(name: &'static str) -> Field {
     Field::new(name, Kind::Fixed(16))
 }
 
-pub(super) const fn text(name: &'static str) -> Field {
+pub(crate) const fn text(name: &'static str) -> Field {
     Field::new(name, Kind::Text)
 }
 
-pub(super) const fn bytes(name: &'static str) -> Field {
+pub(crate) const fn bytes(name: &'static str) -> Field {
     Field::new(name, Kind::Bytes)
 }
 
-pub(super) const fn structure(name: &'static str, fields: &'static [Field]) -> Field {
+pub(crate) const fn structure(name: &'static str, fields: &'static [Field]) -> Field {
     Field::new(name, Kind::Struct(fields))
 }
 
 /// `T` is the type that the decoder allocates for each element.
-pub(super) const fn list<T>(name: &'static str, of: &'static Kind) -> Field {
+pub(crate) const fn list<T>(name: &'static str, of: &'static Kind) -> Field {
     Field::new(name, Kind::List(of, size_of::<T>()))
 }
 
-pub(super) const fn int32_list(name: &'static str) -> Field {
+pub(crate) const fn int32_list(name: &'static str) -> Field {
     list::<i32>(name, &Kind::Fixed(4))
 }
 
-pub(super) const fn text_list(name: &'static str) -> Field {
+pub(crate) const fn text_list(name: &'static str) -> Field {
     list::<StrBytes>(name, &Kind::Text)
 }
 
-/// Why a request must not be decoded.
+/// Why a message must not be decoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("{field}: {why}")]
-pub(super) struct SchemaError {
+pub(crate) struct SchemaError {
     /// The field at which the check failed.
-    field: &'static str,
+    pub(super) field: &'static str,
     why: Violation,
 }
 
@@ -158,8 +159,29 @@ enum Violation {
 }
 
 /// Checks a request's body, and returns it ready for the decoder. It is copied only to rewrite a field.
-pub(super) fn check(schema: &Schema, version: i16, mut body: BytesMut) -> Result<BytesMut, SchemaError> {
-    let mut walk = SchemaWalker::new(&body, version, version >= schema.flexible_from);
+pub(crate) fn check(schema: &Schema, version: i16, body: BytesMut) -> Result<BytesMut, SchemaError> {
+    let cost = body.len().saturating_mul(4).saturating_add(DECODE_ALLOWANCE_BYTES);
+    check_within(schema, version, body, Allowance { cost, items: limits::KAFKA_REQUEST_ITEMS_MAX })
+}
+
+/// Like [`check`], for a response. Its lists describe a whole cluster, so only their memory is limited.
+pub(super) fn check_response(schema: &Schema, version: i16, body: BytesMut) -> Result<BytesMut, SchemaError> {
+    check_within(schema, version, body, RESPONSE_ALLOWANCE)
+}
+
+/// Finds the field of bytes in which an incomplete response ends. Returns the position of its length, and that length.
+pub(super) fn find_cut_bytes(schema: &Schema, version: i16, start: &[u8]) -> Option<(Range<usize>, usize)> {
+    let mut walk = SchemaWalker::new(start, version, version >= schema.flexible_from, RESPONSE_ALLOWANCE);
+    walk.check_fields(schema.fields).err().and(walk.cut_bytes)
+}
+
+fn check_within(
+    schema: &Schema,
+    version: i16,
+    mut body: BytesMut,
+    allowance: Allowance,
+) -> Result<BytesMut, SchemaError> {
+    let mut walk = SchemaWalker::new(&body, version, version >= schema.flexible_from, allowance);
     walk.check_fields(schema.fields).map_err(|why| SchemaError { field: walk.field, why })?;
     let (end, rewrites) = (walk.position(), walk.rewrites);
     body.truncate(end);
@@ -178,18 +200,26 @@ pub(super) fn check(schema: &Schema, version: i16, mut body: BytesMut) -> Result
 }
 
 /// Returns the length of the tagged fields at the start of `bytes`, treating all as unknown.
-pub(super) fn tags_len(bytes: &[u8]) -> Option<usize> {
-    let mut walk = SchemaWalker { cost_left: usize::MAX, ..SchemaWalker::new(bytes, 0, true) };
+pub(crate) fn tags_len(bytes: &[u8]) -> Option<usize> {
+    let mut walk = SchemaWalker::new(bytes, 0, true, Allowance { cost: usize::MAX, items: 0 });
     walk.tagged(&[]).ok()?;
     Some(walk.position())
 }
 
-pub(super) fn put_varint(bytes: &mut impl BufMut, mut value: u32) {
+pub(crate) fn put_varint(bytes: &mut impl BufMut, mut value: u32) {
     while value >= 0x80 {
         bytes.put_u8(value as u8 | 0x80);
         value >>= 7;
     }
     bytes.put_u8(value as u8);
+}
+
+/// The limits of a decoded message.
+struct Allowance {
+    /// Memory (bytes).
+    cost: usize,
+    /// List elements.
+    items: usize,
 }
 
 /// Bytes that replace a range of the body.
@@ -210,20 +240,23 @@ struct SchemaWalker<'a> {
     cost_left: usize,
     /// How many more list elements are allowed.
     items_left: usize,
+    /// The result of [`find_cut_bytes`].
+    cut_bytes: Option<(Range<usize>, usize)>,
     /// The current field, for error messages.
     field: &'static str,
 }
 
 impl<'a> SchemaWalker<'a> {
-    fn new(body: &'a [u8], version: i16, is_flexible: bool) -> SchemaWalker<'a> {
+    fn new(body: &'a [u8], version: i16, is_flexible: bool, allowance: Allowance) -> SchemaWalker<'a> {
         SchemaWalker {
             len: body.len(),
             rest: body,
             version,
             is_flexible,
             rewrites: Vec::new(),
-            cost_left: body.len().saturating_mul(4).saturating_add(DECODE_ALLOWANCE_BYTES),
-            items_left: limits::KAFKA_REQUEST_ITEMS_MAX,
+            cost_left: allowance.cost,
+            items_left: allowance.items,
+            cut_bytes: None,
             field: "request",
         }
     }
@@ -253,7 +286,9 @@ impl<'a> SchemaWalker<'a> {
             Kind::Struct(fields) => self.check_fields(fields),
             Kind::Text => self.check_string(is_nullable),
             Kind::Bytes => {
+                let start = self.position();
                 let Some(len) = self.read_length(OTHER_LENGTH_WIDTH, is_nullable)? else { return Ok(()) };
+                self.cut_bytes = (len > self.rest.len()).then(|| (start..self.position(), len));
                 self.take(len).map(|_| ())
             }
             Kind::List(of, cost) => {

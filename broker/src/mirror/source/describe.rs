@@ -1,0 +1,175 @@
+//! A source's topic settings, permissions, users and quotas.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
+use kafka_protocol::messages::describe_configs_response::DescribeConfigsResult;
+use kafka_protocol::messages::{
+    DescribeAclsRequest, DescribeClientQuotasRequest, DescribeConfigsRequest,
+    DescribeUserScramCredentialsRequest,
+};
+use quire_engine::controller::logins::ScramMechanism;
+use quire_protocol::limits;
+
+use super::{NO_VALID_RESULT, ResponseError, Source, SourceError, check_code, wire_name};
+use crate::config::SaslMechanism;
+use crate::kafka_wire::Call;
+
+const TOPIC_RESOURCE: i8 = 2;
+const DYNAMIC_TOPIC_CONFIG: i8 = 1;
+/// The value of each field of an ACL filter that matches everything.
+const ANY: i8 = 1;
+const TOPICS_AT_ONCE: usize = 500;
+
+/// The effective value of a topic's setting.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SourceSetting {
+    /// The value, as the source writes it.
+    pub value: String,
+    /// Whether the topic overrides the source's default.
+    pub is_set_on_topic: bool,
+}
+
+/// An ACL, with the numbers of Kafka's protocol.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct SourceAcl {
+    /// Kafka's `ResourceType`.
+    pub resource_type: i8,
+    /// A name, a prefix or `*`.
+    pub resource_name: String,
+    /// Kafka's `PatternType`.
+    pub pattern_type: i8,
+    /// With its type, as in `User:billing`.
+    pub principal: String,
+    /// An address or `*`.
+    pub host: String,
+    /// Kafka's `AclOperation`.
+    pub operation: i8,
+    /// Kafka's `AclPermissionType`.
+    pub permission_type: i8,
+}
+
+/// The quotas of one entity.
+#[derive(Debug, Clone, PartialEq)]
+pub struct SourceQuota {
+    /// The type and name of each part; `None` is the type's default.
+    pub entity: Vec<(String, Option<String>)>,
+    /// The name and value of each quota.
+    pub values: Vec<(String, f64)>,
+}
+
+impl Source {
+    /// Returns a result for each topic. Settings without a value are absent.
+    pub async fn topic_settings(
+        &self,
+        topics: &[String],
+    ) -> Result<BTreeMap<String, Result<BTreeMap<String, SourceSetting>, ResponseError>>, SourceError> {
+        let mut results: BTreeMap<_, _> =
+            topics.iter().map(|topic| (topic.clone(), Err(NO_VALID_RESULT))).collect();
+        let resource = DescribeConfigsResource::default()
+            .with_resource_type(TOPIC_RESOURCE)
+            .with_configuration_keys(None);
+        for chunk in topics.chunks(TOPICS_AT_ONCE) {
+            let resources =
+                chunk.iter().map(|topic| resource.clone().with_resource_name(wire_name(topic))).collect();
+            let request = DescribeConfigsRequest::default().with_resources(resources);
+            for described in self.describe(&request, "read settings", |_| 0).await?.results {
+                if let Some(result) = results.get_mut(described.resource_name.as_str()) {
+                    *result = parse_settings(&described);
+                }
+            }
+        }
+        Ok(results)
+    }
+
+    /// Returns all ACLs, sorted. Fails with `SecurityDisabled` if the source has no authorizer.
+    pub async fn acls(&self) -> Result<Vec<SourceAcl>, SourceError> {
+        let request = DescribeAclsRequest::default()
+            .with_resource_type_filter(ANY)
+            .with_resource_name_filter(None)
+            .with_pattern_type_filter(ANY)
+            .with_principal_filter(None)
+            .with_host_filter(None)
+            .with_operation(ANY)
+            .with_permission_type(ANY);
+        let response = self.describe(&request, "describe ACLs", |response| response.error_code).await?;
+        // Each ACL gets a copy of its resource's name.
+        let copied: usize = response
+            .resources
+            .iter()
+            .map(|resource| resource.resource_name.len() * resource.acls.len())
+            .sum();
+        if copied > limits::SOURCE_DECODED_BYTES_MAX {
+            return Err(self.error("its ACLs are too large to read", None));
+        }
+        let acls = response.resources.iter().flat_map(|resource| {
+            resource.acls.iter().map(|acl| SourceAcl {
+                resource_type: resource.resource_type,
+                resource_name: resource.resource_name.to_string(),
+                pattern_type: resource.pattern_type,
+                principal: acl.principal.to_string(),
+                host: acl.host.to_string(),
+                operation: acl.operation,
+                permission_type: acl.permission_type,
+            })
+        });
+        Ok(BTreeSet::from_iter(acls).into_iter().collect())
+    }
+
+    /// Returns the users that have SCRAM credentials, with their mechanisms. It needs Kafka 2.7.
+    pub async fn scram_users(&self) -> Result<BTreeMap<String, Vec<&'static str>>, SourceError> {
+        let request = DescribeUserScramCredentialsRequest::default().with_users(None);
+        let response = self.describe(&request, "describe users", |response| response.error_code).await?;
+        let users = response.results.iter().filter(|user| user.error_code == 0).map(|user| {
+            let hashes = user
+                .credential_infos
+                .iter()
+                .filter_map(|info| ScramMechanism::from_number(info.mechanism.into()));
+            (user.user.to_string(), hashes.map(|hash| SaslMechanism::Scram(hash).name()).collect())
+        });
+        Ok(users.collect())
+    }
+
+    /// Returns the quotas of users and clients. It needs Kafka 2.6.
+    pub async fn quotas(&self) -> Result<Vec<SourceQuota>, SourceError> {
+        let request = DescribeClientQuotasRequest::default();
+        let response = self.describe(&request, "describe quotas", |response| response.error_code).await?;
+        let quotas = response.entries.iter().flatten().map(|entry| {
+            let parts = entry
+                .entity
+                .iter()
+                .map(|part| (part.entity_type.to_string(), part.entity_name.as_deref().map(str::to_owned)));
+            let values = entry.values.iter().map(|quota| (quota.key.to_string(), quota.value));
+            SourceQuota { entity: parts.collect(), values: values.collect() }
+        });
+        Ok(quotas.collect())
+    }
+
+    /// Sends a request to any broker.
+    async fn describe<Q: Call + Clone>(
+        &self,
+        request: &Q,
+        action: &str,
+        error_code: fn(&Q::Response) -> i16,
+    ) -> Result<Q::Response, SourceError> {
+        let attempt = |at| async move {
+            let response = self.call(&at, &|_| request.clone()).await?;
+            self.broker(&at).check(action, error_code(&response)).map(|()| response)
+        };
+        self.try_brokers(attempt).await
+    }
+}
+
+fn parse_settings(
+    described: &DescribeConfigsResult,
+) -> Result<BTreeMap<String, SourceSetting>, ResponseError> {
+    check_code(described.error_code)?;
+    let settings = described.configs.iter().filter_map(|config| {
+        let setting = SourceSetting {
+            value: config.value.as_ref()?.to_string(),
+            is_set_on_topic: config.config_source == DYNAMIC_TOPIC_CONFIG,
+        };
+        Some((config.name.to_string(), setting))
+    });
+    Ok(settings.collect())
+}
