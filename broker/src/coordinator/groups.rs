@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use quire_engine::coordination::Now;
 use quire_engine::group::classic::request::ClassicRequest;
 use quire_engine::group::coordinator::{GroupMachine, Notice};
-use quire_engine::group::request::{Commit, ResetOffsets, TransactionalCommit};
+use quire_engine::group::request::{Commit, CopyOffsets, ResetOffsets, TransactionalCommit};
 use quire_engine::group::{EvictedGroup, GroupSettings, Request};
 use quire_protocol::{OFFSETS_TOPIC, limits};
 
@@ -55,6 +55,13 @@ impl HostedCoordinator for GroupMachine {
                 let bytes =
                     offsets.iter().map(|offset| OFFSET_RECORD_BYTES + group.len() + offset.metadata.len());
                 Some(1 + bytes.sum::<usize>() / QUEUE_SLOT_BYTES)
+            }
+            Request::CopyOffsets(CopyOffsets { group, offsets }) => {
+                let metadata = offsets.iter().flat_map(|(_, offset)| offset).map(|it| it.metadata.len());
+                Some(
+                    1 + (offsets.len() * (OFFSET_RECORD_BYTES + group.len()) + metadata.sum::<usize>())
+                        / QUEUE_SLOT_BYTES,
+                )
             }
             _ => Some(1),
         }

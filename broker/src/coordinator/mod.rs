@@ -166,7 +166,8 @@ impl Coordinators {
         self.inspect_all(Groups::unstable_offsets).await
     }
 
-    async fn inspect_all<T: Send + 'static>(
+    /// Reads the memory of the active coordinators that respond in time. It may hold uncommitted changes.
+    pub(crate) async fn inspect_all<T: Send + 'static>(
         &self,
         read: impl Fn(&Groups) -> Vec<T> + Clone + Send + 'static,
     ) -> Vec<T> {

@@ -20,6 +20,7 @@ mod capacity;
 pub mod classic;
 mod consumer;
 pub mod coordinator;
+mod copied;
 pub mod description;
 mod error;
 mod expiry;
@@ -264,6 +265,7 @@ impl ReplicatedMachine for Groups {
                 (Vec::new(), Response::Groups(summaries.collect()))
             }
             Request::ResetOffsets(request) => (self.reset_offsets(now, request)?, Response::Done),
+            Request::CopyOffsets(request) => self.copy_offsets(now, request)?,
             Request::DeleteOffsets(request) => self.delete_offsets(now, &request)?,
             Request::DeleteGroup { group } => (self.delete_group(now, &group)?, Response::Done),
         };

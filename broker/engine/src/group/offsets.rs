@@ -276,7 +276,7 @@ impl GroupUpdate<'_> {
         outcome
     }
 
-    fn store_offset(&mut self, partition: TopicPartition, value: CommittedOffset) {
+    pub(super) fn store_offset(&mut self, partition: TopicPartition, value: CommittedOffset) {
         self.create_group_record();
         self.add(Record::Offset { group: self.id.clone(), partition, value: Some(value) });
     }
@@ -298,7 +298,7 @@ impl GroupUpdate<'_> {
     }
 
     /// Removes a partition's committed offset and its pending ones.
-    fn remove_offset(&mut self, partition: TopicPartition) {
+    pub(super) fn remove_offset(&mut self, partition: TopicPartition) {
         self.remove_pending_where(partition, |_| true);
         if self.state().offsets.contains_key(&partition) {
             let group = self.id.clone();
@@ -306,7 +306,7 @@ impl GroupUpdate<'_> {
         }
     }
 
-    fn remove_group_record(&mut self) {
+    pub(super) fn remove_group_record(&mut self) {
         if self.state().record.is_some() {
             let group = self.id.clone();
             self.add(Record::Group { group, value: None });
@@ -343,6 +343,8 @@ impl GroupUpdate<'_> {
                 metadata: Arc::default(),
                 committed_at,
                 is_by_kafka_client: false,
+                // On a mirror, the source's offset must be able to replace this one.
+                is_copied: self.groups.topics.is_copying(partition.topic),
             };
             let has_capacity = self.groups.additions_fit_quota(&self.id, value.stored_bytes());
             if has_capacity && self.state().has_room_for(partition) {
@@ -377,9 +379,10 @@ impl GroupUpdate<'_> {
         if state.member_count() > 0 || !is_empty_for(retention.unwrap_or(limits::GROUP_EMPTY_RETENTION)) {
             return;
         }
-        // The retention counts from the commit or from when the last member left, whichever is later.
+        // The retention counts from the commit or from when the last member left, whichever is later. Copied offsets stay, because
+        // their group may be in use at the source.
         if let Some(retention) = retention {
-            self.remove_offsets_where(|_| true, |committed| is_over(committed.committed_at, retention));
+            self.remove_offsets_where(|_| true, |it| !it.is_copied && is_over(it.committed_at, retention));
         }
         if self.state().offsets.is_empty() {
             self.remove_group_record();
@@ -416,7 +419,7 @@ impl OffsetToCommit {
     /// Decides whether a native commit replaces the committed offset. See [`Commit`] for the rules.
     fn check_against_committed(&self, have: &CommittedOffset, is_by_member: bool) -> CommitOutcome {
         let named = OffsetChange::Replace { offset: have.offset, committed_at: have.committed_at };
-        let replaces = self.change == named || (is_by_member && have.is_by_kafka_client);
+        let replaces = self.change == named || (is_by_member && (have.is_by_kafka_client || have.is_copied));
         if !replaces && self.is_behind(have) {
             CommitOutcome::Behind { committed: have.offset }
         } else if replaces && self.offset < have.offset {
@@ -449,6 +452,7 @@ impl OffsetToCommit {
             metadata: self.metadata.clone(),
             committed_at: now,
             is_by_kafka_client: false,
+            is_copied: false,
         }
     }
 }

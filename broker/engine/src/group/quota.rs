@@ -4,7 +4,7 @@
 //! bytes. A request beyond them evicts that user's unused groups, never another's, or is rejected.
 //!
 //! All users together may use two full quotas. Beyond that only small users may grow, into a reserve of one
-//! more. Ownerless groups from older releases fit into one quota and count against no user.
+//! more. Ownerless groups, from older releases and from mirrors, fit into one quota and count against no user.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -162,6 +162,16 @@ impl Groups {
         }
         let all = self.groups.len() - self.quotas.user_usage(NO_OWNER).groups;
         check_total_limit("groups of all users", all, usage.groups, 1, max)
+    }
+
+    /// Returns whether a mirror may add `more` bytes to a group, which need not exist. A mirror evicts no group.
+    pub(super) fn copy_fits_quota(&self, id: &str, more: usize) -> bool {
+        let group = self.groups.get(id);
+        let owner = group.map_or(NO_OWNER, owner_name);
+        let usage = self.quotas.user_usage(owner);
+        (group.is_some() || usage.groups < limits::GROUPS_MAX)
+            && (more == 0 || usage.bytes + more <= self.settings.bytes_max)
+            && (owner == NO_OWNER || self.check_quota(id, owner, more).is_ok())
     }
 
     /// Returns whether the offsets of added partitions fit without an eviction. A group with members may

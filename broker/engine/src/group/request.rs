@@ -55,6 +55,8 @@ pub enum Request {
     List,
     /// Replaces the offsets of a group without members.
     ResetOffsets(ResetOffsets),
+    /// Stores offsets of a mirror's source. Only the broker sends it. The response is [`Response::OffsetsCopied`].
+    CopyOffsets(CopyOffsets),
     /// Removes committed offsets.
     DeleteOffsets(DeleteOffsets),
     /// Deletes a group without members, with its offsets.
@@ -143,7 +145,7 @@ pub struct Rematch {
 ///
 /// - It has a later leader epoch.
 /// - It names the offset that it replaces ([`OffsetChange::Replace`]).
-/// - A member replaces the offset of a Kafka client, which was committed before the member joined.
+/// - A member replaces the offset of a Kafka client or a mirror, which was committed before the member joined.
 ///
 /// Kafka's clients can always commit lower offsets.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -233,6 +235,44 @@ pub struct ResetOffsets {
     pub principal: Arc<str>,
 }
 
+/// A group's offsets at a mirror's source. The group is created if it does not exist.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CopyOffsets {
+    /// The group.
+    pub group: Arc<str>,
+    /// The offset for each local partition; `None` if the source no longer has one.
+    pub offsets: Vec<(TopicPartition, Option<SourceOffset>)>,
+}
+
+/// An offset that was committed at a mirror's source.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SourceOffset {
+    /// The committed number, which may be negative.
+    pub offset: i64,
+    /// The client's metadata string. Kafka Streams keeps its stream time there.
+    pub metadata: Arc<str>,
+}
+
+/// Why a group did not get its source's offset.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum NotCopied {
+    /// The topic was promoted or deleted.
+    #[error("the topic is no longer being copied")]
+    NotCopying,
+    /// The group has an offset that was not copied.
+    #[error("it has committed other offsets here, and keeps those")]
+    CommittedHere,
+    /// A member subscribes to the topic.
+    #[error("its members already consume the topic here")]
+    ConsumedHere,
+    /// The offset's metadata string is too long.
+    #[error("their metadata is longer than {} bytes", limits::COMMIT_METADATA_BYTES_MAX)]
+    MetadataTooLong,
+    /// The group has too many offsets, or its quota is exhausted.
+    #[error("the limit on groups or their offsets is reached")]
+    TooMany,
+}
+
 /// Committed offsets to be removed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DeleteOffsets {
@@ -264,6 +304,8 @@ pub enum Response {
     },
     /// The outcome for each partition whose offset was to be removed, in the order of the request.
     OffsetsDeleted(Vec<(TopicPartition, DeleteOutcome)>),
+    /// The partitions whose offsets were not copied.
+    OffsetsCopied(Vec<(TopicPartition, NotCopied)>),
     /// The description of a group.
     Description(Box<GroupDescription>),
     /// All groups, sorted by id.
@@ -355,6 +397,7 @@ impl Request {
             | Request::FetchStableOffsets(FetchOffsets { group, .. })
             | Request::Describe { group }
             | Request::ResetOffsets(ResetOffsets { group, .. })
+            | Request::CopyOffsets(CopyOffsets { group, .. })
             | Request::DeleteOffsets(DeleteOffsets { group, .. })
             | Request::DeleteGroup { group } => Some(group),
             Request::CommitInTransaction(request) => Some(&request.commit.group),

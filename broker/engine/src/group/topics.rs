@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use quire_protocol::{BrokerId, PartitionIndex, Timestamp, TopicId, TopicPartition};
 
+use crate::controller::mirrors::MirrorState;
 use crate::controller::{Image, image};
 use crate::shared_map::SharedMap;
 
@@ -28,6 +29,8 @@ pub struct Topic {
     pub racks: Vec<BTreeSet<Arc<str>>>,
     /// The preferred leader of each partition, by partition index; empty if one broker leads all of them.
     pub leaders: Vec<BrokerId>,
+    /// Whether the topic is a mirror whose promotion has not begun.
+    pub is_copying: bool,
 }
 
 /// Partitions that were added to topics, and partitions of new topics.
@@ -147,6 +150,10 @@ impl Topics {
         self.topic(partition.topic).is_some_and(|topic| partition.partition.0 < topic.partitions)
     }
 
+    pub(super) fn is_copying(&self, id: TopicId) -> bool {
+        self.topic(id).is_some_and(|topic| topic.is_copying)
+    }
+
     /// Returns whether a topic is known to be deleted.
     pub fn is_deleted(&self, id: TopicId) -> bool {
         self.deleted.contains_key(&id)
@@ -176,6 +183,7 @@ impl Topic {
                 .map(|all| all.iter().filter_map(|broker| racks.get(broker).cloned()).collect())
                 .collect(),
             leaders: replicas().filter_map(|all| all.first().copied()).collect(),
+            is_copying: topic.mirror_state() == MirrorState::Copying,
         }
     }
 }

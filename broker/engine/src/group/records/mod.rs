@@ -16,7 +16,7 @@
 //! Kafka's consumer protocol has version 3: the principal is optional there, and an optional pattern follows it.
 //! A group with classic members has version 2, and more fields. A negative offset has version 2, and the same fields.
 //! Three values can have a [`note`]: a group has its owner's name, an offset that a Kafka client committed has `kafka`,
-//! and a current assignment has the epochs in which the member got its partitions.
+//! one that a mirror copied has `copied`, and a current assignment has the epochs in which the member got its partitions.
 //! Only a key's latest value counts, so compaction and a second replay change nothing.
 
 mod assignment_epochs;
@@ -52,6 +52,8 @@ const NEGATIVE_VERSION: u8 = 2;
 
 /// The note of an offset that a Kafka client committed.
 const KAFKA_CLIENT_NOTE: &[u8] = b"kafka";
+/// The note of an offset that a mirror copied.
+const COPIED_NOTE: &[u8] = b"copied";
 
 /// The key of the no-op record, which has no value. A broker that commits one still leads.
 pub const NO_OP_KEY: &[u8] = &[VERSION, 0];
@@ -195,6 +197,8 @@ pub struct CommittedOffset {
     pub committed_at: Timestamp,
     /// Whether a Kafka client committed it. Kafka's tools store any number, also one that was copied from another cluster.
     pub is_by_kafka_client: bool,
+    /// Whether a mirror copied it from its source, and may replace it.
+    pub is_copied: bool,
 }
 
 impl CommittedOffset {
@@ -371,6 +375,7 @@ impl Record {
             Record::Offset { value: Some(CommittedOffset { is_by_kafka_client: true, .. }), .. } => {
                 KAFKA_CLIENT_NOTE.into()
             }
+            Record::Offset { value: Some(CommittedOffset { is_copied: true, .. }), .. } => COPIED_NOTE.into(),
             Record::Current { value: Some(current), .. } => assignment_epochs::encode(current).into(),
             _ => Cow::default(),
         }
@@ -383,7 +388,8 @@ impl Record {
                 group.owner = std::str::from_utf8(note).ok().filter(|name| !name.is_empty()).map(Arc::from);
             }
             Record::Offset { value: Some(offset), .. } => {
-                offset.is_by_kafka_client = note == KAFKA_CLIENT_NOTE
+                offset.is_by_kafka_client = note == KAFKA_CLIENT_NOTE;
+                offset.is_copied = note == COPIED_NOTE;
             }
             Record::Current { value: Some(current), .. } => {
                 current.held_since = assignment_epochs::decode(current, note)
@@ -591,6 +597,7 @@ fn decode_committed(fields: &mut FieldReader<'_>) -> Result<CommittedOffset, Dec
         metadata: fields.read_text(limits::COMMIT_METADATA_BYTES_MAX)?,
         committed_at: Timestamp(fields.read_i64()?),
         is_by_kafka_client: false,
+        is_copied: false,
     })
 }
 

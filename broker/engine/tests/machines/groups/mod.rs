@@ -5,6 +5,7 @@ mod classic;
 mod client;
 mod consumers;
 mod coordinator;
+mod copied;
 mod log;
 mod members;
 mod offsets;

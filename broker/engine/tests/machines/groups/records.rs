@@ -127,6 +127,7 @@ fn any_committed_offset() -> impl Strategy<Value = CommittedOffset> {
             metadata,
             committed_at: Timestamp(committed_at),
             is_by_kafka_client: false,
+            is_copied: false,
         },
     )
 }
@@ -253,6 +254,7 @@ fn record_encoding_is_stable() {
         metadata: "x".into(),
         committed_at: Timestamp(5),
         is_by_kafka_client: false,
+        is_copied: false,
     };
     let value = Some(CommittedOffset { offset: Offset::ZERO, negative: Some(-2), ..committed.clone() });
     let (_, value) = hex(Record::Offset { group: "g".into(), partition: partition("a", 7), value }.encode());

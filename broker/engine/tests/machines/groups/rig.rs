@@ -40,7 +40,14 @@ pub fn partitions(name: &str, indexes: impl IntoIterator<Item = u32>) -> Partiti
 }
 
 pub fn topic(name: &str, partitions: u32) -> Topic {
-    Topic { id: test_topic_id(name), name: name.into(), partitions, racks: Vec::new(), leaders: Vec::new() }
+    Topic {
+        id: test_topic_id(name),
+        name: name.into(),
+        partitions,
+        racks: Vec::new(),
+        leaders: Vec::new(),
+        is_copying: false,
+    }
 }
 
 /// Returns the code of a rejection.

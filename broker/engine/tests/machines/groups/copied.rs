@@ -1,0 +1,89 @@
+//! Offsets that a mirror copies from its source.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quire_engine::group::coordinator::Input;
+use quire_engine::group::request::{Commit, CopyOffsets, FetchOffsets, NotCopied, SourceOffset};
+use quire_engine::group::topics::Topic;
+use quire_engine::group::{GroupSettings, Request, Response, Topics};
+use quire_protocol::limits;
+
+use crate::groups::rig::{GROUP, Rig, commit_request, offset, partition, topic, topics, without_no_ops};
+
+/// Topic "a" is a mirror, and "b" is not.
+fn mirrored(partitions: u32) -> Arc<Topics> {
+    Arc::new(Topics::new([Topic { is_copying: true, ..topic("a", partitions) }, topic("b", 1)], []))
+}
+
+fn copy_to(rig: &mut Rig, group: &str, index: u32, offset: Option<(i64, &str)>) -> Option<NotCopied> {
+    let offset = offset.map(|(offset, metadata)| SourceOffset { offset, metadata: metadata.into() });
+    let request = CopyOffsets { group: group.into(), offsets: vec![(partition("a", index), offset)] };
+    match rig.request(Request::CopyOffsets(request)) {
+        Ok(Response::OffsetsCopied(refused)) => refused.first().map(|(_, why)| *why),
+        other => panic!("{other:?}"),
+    }
+}
+
+fn copy(rig: &mut Rig, index: u32, offset: i64) -> Option<NotCopied> {
+    copy_to(rig, GROUP, index, Some((offset, "")))
+}
+
+#[test]
+fn a_copied_offset_follows_the_source_across_failovers() {
+    let mut rig = Rig::with_topics(mirrored(1));
+    for (number, metadata) in [(10, "stream time"), (10, "later"), (3, ""), (-2, "")] {
+        assert_eq!(copy_to(&mut rig, GROUP, 0, Some((number, metadata))), None);
+        rig.become_leader();
+        let written = without_no_ops(rig.log.clone());
+        assert_eq!(copy_to(&mut rig, GROUP, 0, Some((number, metadata))), None);
+        assert_eq!(without_no_ops(rig.log.clone()), written, "only changes are written");
+        let fetched =
+            rig.request(Request::FetchOffsets(FetchOffsets { group: GROUP.into(), partitions: None }));
+        let Ok(Response::Offsets(offsets)) = fetched else { panic!("{fetched:?}") };
+        let stored = &offsets[0].1;
+        assert_eq!((stored.signed(), &*stored.metadata, stored.leader_epoch), (number, metadata, None));
+    }
+    assert_eq!(copy_to(&mut rig, GROUP, 0, None), None);
+    assert_eq!(rig.coordinator().groups().ids().count(), 0);
+}
+
+#[test]
+fn a_group_that_has_moved_keeps_its_position() {
+    let mut rig = Rig::with_topics(mirrored(2));
+    copy(&mut rig, 0, 5);
+    let commit = commit_request(GROUP, None, vec![offset(partition("a", 0), 4)]);
+    let commit = Commit { may_rewind: true, ..commit };
+    rig.request(Request::Commit(commit)).expect("the group is empty");
+    assert_eq!(copy(&mut rig, 0, 9), Some(NotCopied::CommittedHere));
+    assert_eq!(copy_to(&mut rig, GROUP, 0, None), None);
+    rig.join("m1", &["b"]);
+    assert_eq!(copy(&mut rig, 1, 6), None, "the member reads another topic");
+    rig.join("m2", &["a"]);
+    assert_eq!([copy(&mut rig, 1, 6), copy(&mut rig, 1, 8)], [None, Some(NotCopied::ConsumedHere)]);
+    assert_eq!(rig.offsets(), [(partition("a", 0), 4), (partition("a", 1), 6)].into());
+}
+
+#[test]
+fn added_partitions_are_copied_and_promoted_topics_are_not() {
+    let mut rig = Rig::with_topics(mirrored(1));
+    copy(&mut rig, 0, 5);
+    rig.handle(Input::Topics(mirrored(2)));
+    assert_eq!(copy(&mut rig, 1, 7), None);
+    rig.handle(Input::Topics(topics(&[("a", 2)])));
+    assert_eq!(copy(&mut rig, 0, 9), Some(NotCopied::NotCopying));
+    assert_eq!(rig.offsets(), [(partition("a", 0), 5), (partition("a", 1), 7)].into());
+}
+
+#[test]
+fn copied_offsets_are_neither_evicted_nor_expired() {
+    let offsets_retention = Some(Duration::from_secs(60));
+    let settings = GroupSettings { bytes_max: 1000, offsets_retention, ..GroupSettings::default() };
+    let mut rig = Rig::with_settings(settings, mirrored(1));
+    let (large, too_long) = ("m".repeat(600), "m".repeat(limits::COMMIT_METADATA_BYTES_MAX + 1));
+    assert_eq!(copy_to(&mut rig, GROUP, 0, Some((5, &large))), None);
+    assert_eq!(copy_to(&mut rig, "other", 0, Some((5, &large))), Some(NotCopied::TooMany));
+    assert_eq!(copy_to(&mut rig, GROUP, 0, Some((6, &too_long))), Some(NotCopied::MetadataTooLong));
+    rig.wait(2 * limits::OFFSETS_EXPIRY_INTERVAL);
+    assert_eq!(rig.offsets(), [(partition("a", 0), 5)].into());
+}
