@@ -1,0 +1,238 @@
+//! Copies the offsets of a source's groups. Each broker does that for the groups that it coordinates.
+//!
+//! A round reads the offsets, waits until the records that the source had by then are here too, and writes the changes. Without the
+//! wait, a forced promotion could leave a job's position ahead of its copied output, and that output would never be produced again.
+
+mod changes;
+mod peer;
+mod snapshot;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures_util::{StreamExt, stream};
+use quire_engine::controller::image::Topic;
+use quire_engine::controller::mirrors::MirrorState;
+use quire_engine::group::request::{CopyOffsets, NotCopied};
+use quire_engine::group::{Groups, Request, Response};
+use quire_protocol::{TopicId, TopicPartition};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::Mirrors;
+use super::source::{OffsetSpec, Source};
+use crate::coordinator::Coordinators;
+use crate::metadata_log::Metadata;
+use crate::shutdown::Stopping;
+use crate::threads;
+use changes::{OffsetsByGroup, changed_offsets};
+use snapshot::{Purpose, Snapshot};
+
+const ROUND_INTERVAL: Duration = Duration::from_secs(5);
+/// How long offsets wait for records. A first copy can take days, and must not stop the offsets of other topics.
+const RECORDS_WAIT_MAX: Duration = Duration::from_secs(30);
+const RECORDS_POLL_INTERVAL: Duration = Duration::from_millis(500);
+const REQUESTS_AT_ONCE: usize = 64;
+/// The most warnings that one broker reports for a source. A promotion logs all of them.
+const WARNINGS_MAX: usize = 20;
+
+/// The handle of the tasks that copy group offsets.
+pub(crate) struct GroupCopier {
+    mirrors: Arc<Mirrors>,
+    coordinators: Coordinators,
+    /// By source, while it has mirrors.
+    rounds: Mutex<BTreeMap<String, LastRound>>,
+    /// When the offsets that were written last were read. Writers hold the lock, so an older round never follows a newer one.
+    written: tokio::sync::Mutex<BTreeMap<TopicId, Instant>>,
+}
+
+/// The state of one source's offsets on this broker.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct GroupCopyStatus {
+    /// The time since the last complete round read them.
+    pub(crate) age: Option<Duration>,
+    pub(crate) error: Option<String>,
+    pub(crate) warnings: Vec<String>,
+}
+
+#[derive(Clone, Default)]
+struct LastRound {
+    complete_at: Option<Instant>,
+    error: Option<String>,
+    warnings: Vec<String>,
+}
+
+impl GroupCopier {
+    pub(crate) fn start(mirrors: Arc<Mirrors>, coordinators: Coordinators, stopping: &Stopping) -> Arc<GroupCopier> {
+        let copier = Arc::new(GroupCopier { mirrors, coordinators, rounds: Mutex::default(), written: Default::default() });
+        peer::serve(&copier);
+        for source in copier.mirrors.sources.values() {
+            let (copier, source, mut stopping) = (copier.clone(), source.clone(), stopping.clone());
+            threads::spawn_task("mirror-groups", async move {
+                tokio::select! {
+                    () = copier.run(&source) => {}
+                    () = stopping.wait_for_stop() => {}
+                }
+            });
+        }
+        copier
+    }
+
+    pub(crate) fn status(&self, source: &str) -> GroupCopyStatus {
+        let last = self.rounds.lock().expect("the lock is not poisoned").get(source).cloned().unwrap_or_default();
+        GroupCopyStatus { age: last.complete_at.map(|at| at.elapsed()), error: last.error, warnings: last.warnings }
+    }
+
+    async fn run(&self, source: &Source) {
+        let mut images = self.mirrors.cluster.metadata.changes();
+        loop {
+            if self.copying_topics(source).is_empty() {
+                self.rounds.lock().expect("the lock is not poisoned").remove(source.name());
+                match images.changed().await {
+                    Ok(()) => continue,
+                    Err(_) => return,
+                }
+            }
+            let next = Instant::now() + ROUND_INTERVAL;
+            self.record_round(source, self.copy_once(source).await);
+            sleep_until(next).await;
+        }
+    }
+
+    fn record_round(&self, source: &Source, result: Result<Snapshot, String>) {
+        let mut rounds = self.rounds.lock().expect("the lock is not poisoned");
+        let last = rounds.entry(source.name().to_owned()).or_default();
+        let error = result.map_or_else(Some, |snapshot| {
+            last.complete_at = snapshot.error.is_none().then_some(snapshot.read_at).or(last.complete_at);
+            last.warnings = shortened(snapshot.warnings);
+            snapshot.error
+        });
+        if let (Some(error), None) = (&error, &last.error) {
+            tracing::info!(source = source.name(), %error, "not all group offsets were copied; retrying");
+        }
+        last.error = error;
+    }
+
+    async fn copy_once(&self, source: &Source) -> Result<Snapshot, String> {
+        let mut snapshot = self.read(source, self.copying_topics(source), Purpose::Follow).await?;
+        if changed_offsets(&snapshot.groups, &self.copied_offsets().await, |_| Some(i64::MAX)).is_empty() {
+            return Ok(snapshot);
+        }
+        let behind = self.wait_for_records(source, &snapshot).await;
+        if !behind.is_empty() {
+            // This read fails if the source was lost meanwhile, and the older offsets then stay.
+            snapshot = self.read(source, self.copying_topics(source), Purpose::Follow).await?;
+            let topics = snapshot.name_topics(&behind);
+            snapshot.warnings.insert(0, format!("group offsets may be ahead of the records copied to {topics}"));
+        }
+        self.write(&mut snapshot).await;
+        Ok(snapshot)
+    }
+
+    /// Waits until the copy has reached the source's present ends. Returns the topics that did not in time.
+    async fn wait_for_records(&self, source: &Source, snapshot: &Snapshot) -> BTreeSet<TopicId> {
+        let deadline = Instant::now() + RECORDS_WAIT_MAX;
+        let mut ends: BTreeMap<_, _> = snapshot.partitions.iter().map(|id| (*id, None)).collect();
+        loop {
+            let name = |id: &TopicPartition| &*snapshot.topics[&id.topic].name;
+            let unknown: BTreeSet<_> = ends.iter().filter(|(_, end)| end.is_none()).map(|(id, _)| name(id)).collect();
+            let unknown: Vec<_> = unknown.into_iter().map(str::to_owned).collect();
+            if !unknown.is_empty() && let Ok(metadata) = source.metadata(Some(&unknown)).await {
+                let found = source.offsets(&metadata, &unknown, OffsetSpec::Latest).await;
+                for (id, end) in &mut ends {
+                    *end = end.or_else(|| found.get(name(id))?.get(id.partition.0 as usize)?.clone().ok());
+                }
+            }
+            let copies = self.copy_ends(ends.keys().copied().collect()).await;
+            let image = self.mirrors.cluster.metadata.image();
+            ends.retain(|id, end| {
+                let mirror = image.topic(id.topic).and_then(|topic| topic.mirror.as_ref());
+                mirror.is_some_and(|it| it.state == MirrorState::Copying && it.partition(id.partition).halt.is_none())
+                    && end.zip(copies.get(id)).is_none_or(|(end, copy)| copy.copied_to < end.0)
+            });
+            if ends.is_empty() || Instant::now() >= deadline {
+                return ends.keys().map(|id| id.topic).collect();
+            }
+            sleep(RECORDS_POLL_INTERVAL).await;
+        }
+    }
+
+    /// Writes the offsets that have changed, and adds the failures to the snapshot.
+    async fn write(&self, snapshot: &mut Snapshot) {
+        let used: BTreeSet<_> = snapshot.groups.values().flat_map(BTreeMap::keys).copied().collect();
+        let ends = self.copy_ends(used.iter().copied().collect()).await;
+        if let Some(id) = used.iter().find(|id| !ends.contains_key(id)) {
+            let (topic, index) = (&snapshot.topics[&id.topic].name, id.partition);
+            snapshot.error.get_or_insert(format!("partition {index} of \"{topic}\" has no leader that follows the source"));
+        }
+        let mut written = self.written.lock().await;
+        let image = self.mirrors.cluster.metadata.image();
+        // Another coordinator may have stored newer offsets in between.
+        if snapshot.led != self.led_partitions(&image) {
+            snapshot.error = Some("a group coordinator has moved".to_owned());
+            return;
+        }
+        written.retain(|topic, _| image.topic(*topic).is_some_and(|it| it.mirror_state() == MirrorState::Copying));
+        for topic in snapshot.topics.keys() {
+            let newest = written.entry(*topic).or_insert(snapshot.read_at);
+            *newest = snapshot.read_at.max(*newest);
+            if *newest > snapshot.read_at && snapshot.purpose == Purpose::Promote {
+                snapshot.error.get_or_insert("another round of group offsets came in between".to_owned());
+            }
+        }
+        let stored = match snapshot.purpose {
+            Purpose::Follow => self.copied_offsets().await,
+            // The coordinators' memory may hold uncommitted offsets, so a promotion sends all.
+            Purpose::Promote => OffsetsByGroup::new(),
+        };
+        let limit = |id: TopicPartition| {
+            ends.get(&id).filter(|_| written[&id.topic] == snapshot.read_at).map(|end| end.high_watermark as i64)
+        };
+        let requests = changed_offsets(&snapshot.groups, &stored, limit);
+        self.send(requests, snapshot).await;
+    }
+
+    async fn send(&self, requests: Vec<CopyOffsets>, snapshot: &mut Snapshot) {
+        let send = |request: CopyOffsets| async move {
+            let group = request.group.clone();
+            (self.coordinators.send("", &group, Request::CopyOffsets(request)).await, group)
+        };
+        let mut responses = stream::iter(requests).map(send).buffer_unordered(REQUESTS_AT_ONCE);
+        let mut refusals = BTreeMap::<_, BTreeSet<TopicId>>::new();
+        while let Some((response, group)) = responses.next().await {
+            match response {
+                Ok(Response::OffsetsCopied(refused)) => {
+                    for (id, why) in refused.into_iter().filter(|(_, why)| *why != NotCopied::NotCopying) {
+                        refusals.entry((group.clone(), why.to_string())).or_default().insert(id.topic);
+                    }
+                }
+                Ok(other) => unreachable!("a coordinator responded to CopyOffsets with {other:?}"),
+                Err(error) => snapshot.error = Some(format!("the offsets of group {group:?} cannot be stored: {}", error.message)),
+            }
+        }
+        for ((group, why), topics) in refusals {
+            let topics = snapshot.name_topics(&topics);
+            snapshot.warnings.push(format!("group {group:?} does not get the source's offsets for {topics}: {why}"));
+        }
+    }
+
+    fn copying_topics(&self, source: &Source) -> Vec<Arc<Topic>> {
+        let image = self.mirrors.cluster.metadata.image();
+        let topics = image.mirrored_topics().filter(|topic| {
+            topic.mirror.as_ref().is_some_and(|it| it.state == MirrorState::Copying && *it.source == *source.name())
+        });
+        topics.cloned().collect()
+    }
+
+    async fn copied_offsets(&self) -> OffsetsByGroup {
+        self.coordinators.inspect_all(Groups::copied_offsets).await.into_iter().collect()
+    }
+}
+
+fn shortened(mut warnings: Vec<String>) -> Vec<String> {
+    if warnings.len() > WARNINGS_MAX {
+        let more = warnings.drain(WARNINGS_MAX - 1..).count();
+        warnings.push(format!("{more} more groups do not get the source's offsets; a promotion names them in the brokers' logs"));
+    }
+    warnings
+}

@@ -1,0 +1,126 @@
+//! Both ends of two requests between brokers: for the ends of copies, and for the round of offsets before a promotion.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::{join_all, try_join_all};
+use quire_engine::controller::Image;
+use quire_engine::controller::mirrors::MirrorState;
+use quire_protocol::rpc::peer::{
+    CopyEnd, CopyEndsRequest, CopyEndsResponse, CopyGroupsRequest, CopyGroupsResponse, LogPosition, request, response,
+};
+use quire_protocol::{BrokerId, ErrorCode, OFFSETS_TOPIC, PartitionIndex, TopicId, TopicPartition, limits};
+use tokio::time::timeout;
+
+use super::snapshot::{Purpose, keeps_history};
+use super::{GroupCopier, shortened};
+use crate::coordinator::topic::ensure_offsets_topic;
+use crate::metadata_log::Metadata;
+use crate::peers::{failure, request_kind};
+
+const PARTITIONS_PER_REQUEST: usize = 4096;
+const ROUND_TIME_MAX: Duration = Duration::from_secs(15);
+
+pub(super) fn serve(copier: &Arc<GroupCopier>) {
+    let peers = &copier.mirrors.cluster.peers;
+    peers.register(request_kind!(CopyEnds), Arc::downgrade(copier), |copier, _, request| async move {
+        let Some(copier) = copier.upgrade() else { return stopping() };
+        let image = copier.mirrors.cluster.metadata.image();
+        let ends = request.partitions.iter().map(|it| copier.own_end(&image, it).unwrap_or_default());
+        response::Body::CopyEnds(CopyEndsResponse { ends: ends.collect() })
+    });
+    peers.register(request_kind!(CopyGroups), Arc::downgrade(copier), |copier, _, request| async move {
+        let Some(copier) = copier.upgrade() else { return stopping() };
+        let late = |_| Err(format!("the group offsets were not copied within {} s", ROUND_TIME_MAX.as_secs()));
+        response::Body::CopyGroups(match timeout(ROUND_TIME_MAX, copier.sync(request)).await.unwrap_or_else(late) {
+            Ok(warnings) => CopyGroupsResponse { error: None, warnings },
+            Err(error) => CopyGroupsResponse { error: Some(error), warnings: Vec::new() },
+        })
+    });
+}
+
+impl GroupCopier {
+    /// Makes every coordinator read and commit the offsets for these topics, whose records must have been copied. Returns warnings
+    /// about the groups that did not get theirs. An error is a reason to try again.
+    pub(crate) async fn sync_everywhere(&self, source: &str, topics: &[TopicId]) -> Result<Vec<String>, String> {
+        let cluster = &self.mirrors.cluster;
+        let mut by_leader = BTreeMap::<BrokerId, Vec<u32>>::new();
+        for partition in ensure_offsets_topic(&cluster.metadata).await.map_err(|error| error.message)?.partitions.iter() {
+            let leader = partition.leader.ok_or_else(|| format!("partition {} of {OFFSETS_TOPIC} has no leader", partition.index))?;
+            by_leader.entry(leader).or_default().push(partition.index.0);
+        }
+        let ask = |(broker, coordinators)| async move {
+            let topic_ids = topics.iter().map(|id| id.0.to_vec().into()).collect();
+            let body = request::Body::CopyGroups(CopyGroupsRequest { source: source.to_owned(), topic_ids, coordinators });
+            match cluster.peers.call_for_clients(broker, body, ROUND_TIME_MAX + limits::PEER_MESSAGE_TIME_MAX).await {
+                Ok(response::Body::CopyGroups(reply)) => reply.error.map_or(Ok(reply.warnings), Err),
+                Ok(_) => Err(format!("broker {broker} sent the response to another request")),
+                Err(error) => Err(error.to_string()),
+            }
+        };
+        Ok(try_join_all(by_leader.into_iter().map(ask)).await?.concat())
+    }
+
+    async fn sync(&self, request: CopyGroupsRequest) -> Result<Vec<String>, String> {
+        let (broker, name) = (self.mirrors.cluster.broker, &request.source);
+        let source = self.mirrors.sources.get(name).ok_or_else(|| format!("broker {broker} has no section [mirror.sources.{name}]"))?;
+        let ids: BTreeSet<_> = request.topic_ids.iter().filter_map(|id| TopicId::from_slice(id)).collect();
+        let topics = self.copying_topics(source).into_iter().filter(|topic| ids.contains(&topic.id)).collect();
+        let mut snapshot = self.read(source, topics, Purpose::Promote).await?;
+        let leads_all = request.coordinators.iter().all(|index| snapshot.led.contains_key(&PartitionIndex(*index)));
+        if !leads_all || snapshot.topics.len() < ids.len() {
+            return Err(format!("the metadata of broker {broker} is changing"));
+        }
+        self.write(&mut snapshot).await;
+        if let Some(error) = snapshot.error {
+            return Err(error);
+        }
+        snapshot.warnings.iter().for_each(|warning| tracing::warn!(source = %name, "before a promotion: {warning}"));
+        Ok(shortened(snapshot.warnings))
+    }
+
+    /// Asks the partitions' leaders how far they have copied. Omits the partitions for which that is not known.
+    pub(super) async fn copy_ends(&self, partitions: Vec<TopicPartition>) -> BTreeMap<TopicPartition, CopyEnd> {
+        let image = self.mirrors.cluster.metadata.image();
+        let mut by_leader = BTreeMap::<BrokerId, Vec<TopicPartition>>::new();
+        for id in partitions {
+            if let Some(leader) = image.partition(id).and_then(|partition| partition.leader) {
+                by_leader.entry(leader).or_default().push(id);
+            }
+        }
+        let found = join_all(by_leader.into_iter().map(|(leader, ids)| self.copy_ends_at(leader, ids))).await;
+        found.into_iter().flatten().filter(|(_, end)| end.is_known).collect()
+    }
+
+    async fn copy_ends_at(&self, leader: BrokerId, partitions: Vec<TopicPartition>) -> Vec<(TopicPartition, CopyEnd)> {
+        let encode = |id: &TopicPartition| LogPosition { topic_id: id.topic.0.to_vec().into(), partition: id.partition.0, offset: 0 };
+        let mut found = Vec::new();
+        for chunk in partitions.chunks(PARTITIONS_PER_REQUEST) {
+            let body = request::Body::CopyEnds(CopyEndsRequest { partitions: chunk.iter().map(encode).collect() });
+            let reply = self.mirrors.cluster.peers.call_for_clients(leader, body, limits::PEER_MESSAGE_TIME_MAX).await;
+            let Ok(response::Body::CopyEnds(reply)) = reply else { break };
+            found.extend(chunk.iter().copied().zip(reply.ends));
+        }
+        found
+    }
+
+    fn own_end(&self, image: &Image, asked: &LogPosition) -> Option<CopyEnd> {
+        let id = TopicPartition { topic: TopicId::from_slice(&asked.topic_id)?, partition: PartitionIndex(asked.partition) };
+        // This also stops a coordinator whose metadata does not show the promotion yet.
+        let mirror = image.topic(id.topic)?.mirror.as_ref().filter(|it| it.state == MirrorState::Copying)?;
+        let replica = self.mirrors.partitions.leader_replica(id).ok().filter(|it| it.role().is_settled)?;
+        let copied_to = match &mirror.partition(id.partition).halt {
+            Some(halt) => keeps_history(halt.kind).then_some(halt.offset)?,
+            None => {
+                let progress = self.mirrors.progress.lock().expect("the lock is not poisoned");
+                progress.get(&id).filter(|it| it.is_verified && it.leader_epoch == replica.leader_epoch())?.copied_to
+            }
+        };
+        Some(CopyEnd { is_known: true, high_watermark: replica.reader().high_watermark().0, copied_to: copied_to.0 })
+    }
+}
+
+fn stopping() -> response::Body {
+    failure(ErrorCode::ShuttingDown, "the broker is shutting down")
+}
