@@ -92,6 +92,9 @@ pub enum Command {
     /// client-config, check: connect Kafka's clients
     #[command(subcommand)]
     Kafka(crate::kafka::KafkaCommand),
+    /// move in from Kafka with the same offsets, or keep a standby
+    #[command(subcommand)]
+    Mirror(crate::mirror::MirrorCommand),
     /// run a step of the Helm chart
     #[command(subcommand, hide = true)]
     Kubernetes(crate::kubernetes::KubernetesCommand),

@@ -31,6 +31,7 @@ const COMMAND_GROUPS: &[(&str, &[&str])] = &[
             "apply",
             "audit",
             "kafka",
+            "mirror",
             "completions",
             "man-pages",
         ],

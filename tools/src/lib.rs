@@ -32,6 +32,7 @@ pub mod kafka;
 pub mod kubernetes;
 pub mod log;
 pub mod man_pages;
+pub mod mirror;
 pub mod ping;
 pub mod produce;
 pub mod profile;
@@ -87,6 +88,7 @@ async fn dispatch(choice: &ClusterChoice, command: Command) -> Result<Exit, Fail
         Command::Health(args) => health::run(&args).await,
         Command::User(command) => user::run(choice, &command).await,
         Command::Kafka(command) => kafka::run(choice, &command).await,
+        Command::Mirror(command) => mirror::run(choice, &command).await,
         Command::Acl(command) => acl::run(choice, &command).await,
         Command::Quota(command) => quota::run(choice, &command).await,
         Command::Apply(args) => apply::run(choice, &args).await,

@@ -38,6 +38,16 @@ impl Progress {
         Progress { bar }
     }
 
+    /// Creates a spinner that shows only its message.
+    pub fn spinner() -> Progress {
+        Progress { bar: new_bar(None).with_style(style("{spinner} {msg}")) }
+    }
+
+    /// Returns whether nothing is drawn, because standard error is not a terminal.
+    pub fn is_hidden(&self) -> bool {
+        self.bar.is_hidden()
+    }
+
     /// Sets the position.
     pub fn set_position(&self, position: u64) {
         self.bar.set_position(position);
@@ -83,9 +93,12 @@ mod tests {
 
     #[test]
     fn every_template_is_valid() {
-        for progress in
-            [Progress::with_total("produce", 5), Progress::for_input(Some(5)), Progress::for_input(None)]
-        {
+        for progress in [
+            Progress::with_total("produce", 5),
+            Progress::for_input(Some(5)),
+            Progress::for_input(None),
+            Progress::spinner(),
+        ] {
             progress.set_position(3);
             progress.set_position_with(4, || "four".to_owned());
             progress.clear();

@@ -2,7 +2,7 @@
 //! terminal [`output`], and a [`failure`] with its exit code. This crate defines no command.
 //!
 //! It also holds the explanations and plans that the command line and the console share: [`cluster`], [`topic`], [`group`],
-//! [`record`], [`schema`], [`replay`], [`transaction`] and [`audit`].
+//! [`record`], [`schema`], [`replay`], [`mirror`], [`transaction`] and [`audit`].
 #![forbid(unsafe_code)]
 
 pub mod admin;
@@ -14,6 +14,7 @@ pub mod embedded;
 pub mod failure;
 pub mod flags;
 pub mod group;
+pub mod mirror;
 pub mod output;
 pub mod position;
 pub mod printable;

@@ -1,17 +1,20 @@
 //! `quire cluster status`, `drain` and `remove`.
 
 use clap::Args;
+use quire_client::mirror::TopicSelection;
 use quire_client::{BrokerStatus, Client, ClusterReport, ClusterStatus, FeatureLevel, SuspectReplica};
 use quire_command::cluster::brokers::{self, StatusLine, state_name};
 use quire_command::cluster::leaders::describe_imbalance;
 use quire_command::cluster::verdict::{HealthSummary, summarize_health};
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::JsonArg;
+use quire_command::mirror::{by_source, find_read_only};
 use quire_command::output::{self, Align, Palette, Table, counted, thousands};
 use quire_protocol::BrokerId;
 use serde::Serialize;
 
 use super::details::{self, DetailsJson, FindingJson};
+use crate::mirror::{SummaryJson, format_sources};
 
 /// A broker to drain.
 #[derive(Debug, Args)]
@@ -35,11 +38,17 @@ pub struct RemoveArgs {
 }
 
 pub(super) async fn show_status(client: &Client, json: bool) -> Result<Exit, Failure> {
-    let report = client.admin().cluster_report().await?;
+    let admin = client.admin();
+    let (report, mirrors) =
+        tokio::join!(admin.cluster_report(), find_read_only(&admin, &TopicSelection::All));
+    let report = report?;
     let verdict = summarize_health(&report);
     let imbalance = describe_imbalance(client, &report.status).await;
     match json {
-        true => output::print_json(&StatusJson::new(&verdict, &report, imbalance))?,
+        true => {
+            let mirrors = by_source(&mirrors).values().map(|topics| SummaryJson::new(topics)).collect();
+            output::print_json(&StatusJson { mirrors, ..StatusJson::new(&verdict, &report, imbalance) })?;
+        }
         false => {
             let palette = Palette::stdout();
             let text = match verdict.is_well {
@@ -49,7 +58,11 @@ pub(super) async fn show_status(client: &Client, json: bool) -> Result<Exit, Fai
             let details = details::format_details(&report, palette);
             let imbalance =
                 imbalance.map(|line| format!(" {}\n", palette.warning(&line))).unwrap_or_default();
-            output::print(&format!("{text}\n{}{imbalance}\n{details}", format_status(&report, palette)))?;
+            let mirrors: String = format_sources(&mirrors).lines().map(|line| format!(" {line}\n")).collect();
+            output::print(&format!(
+                "{text}\n{}{imbalance}{mirrors}\n{details}",
+                format_status(&report, palette)
+            ))?;
         }
     }
     Ok(if verdict.is_well { Exit::Done } else { Exit::Failed })
@@ -191,6 +204,8 @@ struct StatusJson<'a> {
     /// Brokers that did not respond, so the state of their replicas is unknown.
     not_asked: Vec<u32>,
     findings: Vec<FindingJson<'a>>,
+    /// One entry for each source with read-only mirrors.
+    mirrors: Vec<SummaryJson>,
     feature_level: Option<FeatureLevelJson<'a>>,
 }
 
@@ -279,6 +294,7 @@ impl<'a> StatusJson<'a> {
             suspect: status.suspect_count,
             suspect_replicas: status.suspects.iter().map(suspect).collect(),
             not_asked: numbers(&status.unasked),
+            mirrors: Vec::new(),
             findings: report.findings.iter().map(FindingJson::from).collect(),
             feature_level: report.feature_level.as_ref().map(|level| FeatureLevelJson {
                 supported: level.supported,

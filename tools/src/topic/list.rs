@@ -1,17 +1,22 @@
 //! `quire topic list`: lists topics with their numbers of offsets and sizes.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::Args;
 use futures_util::{StreamExt, stream};
+use quire_client::mirror::{MirroredTopic, TopicSelection};
 use quire_client::{Client, TopicDescription, TopicSummary};
 use quire_command::failure::Failure;
 use quire_command::flags::JsonArg;
+use quire_command::mirror::{CopySummary, find_read_only};
 use quire_command::output::{self, Align, Palette, Table, counted, thousands};
 use quire_command::topic::partitions::{is_count_known, offset_count_cell, total_offsets};
 use quire_protocol::is_internal_topic;
 use serde::Serialize;
 use tokio::time::{Instant, timeout_at};
+
+use crate::mirror::SummaryJson;
 
 const DESCRIBES_AT_ONCE: usize = 32;
 /// The time limit for describing all topics. Figures that arrive later are omitted.
@@ -31,6 +36,7 @@ pub struct ListArgs {
 struct ListedTopic {
     summary: TopicSummary,
     description: Option<TopicDescription>,
+    mirror: Option<MirroredTopic>,
 }
 
 impl ListedTopic {
@@ -58,9 +64,12 @@ pub(super) async fn run(client: &Client, args: &ListArgs) -> Result<(), Failure>
     let describes = topics.into_iter().map(async |summary| {
         let description =
             timeout_at(until, admin.describe_topic_at_leaders(&summary.name)).await.ok().and_then(Result::ok);
-        ListedTopic { summary, description }
+        ListedTopic { summary, description, mirror: None }
     });
-    let topics: Vec<ListedTopic> = stream::iter(describes).buffered(DESCRIBES_AT_ONCE).collect().await;
+    let described = stream::iter(describes).buffered(DESCRIBES_AT_ONCE).collect::<Vec<_>>();
+    let (mut topics, mirrors) = tokio::join!(described, find_read_only(&admin, &TopicSelection::All));
+    let mut mirrors: BTreeMap<_, _> = mirrors.into_iter().map(|it| (it.name.clone(), it)).collect();
+    topics.iter_mut().for_each(|topic| topic.mirror = mirrors.remove(&topic.summary.name));
     if args.output.json {
         return topics.iter().try_for_each(|topic| output::print_json(&ListedJson::from(topic)));
     }
@@ -95,6 +104,11 @@ fn build_table(topics: &[ListedTopic]) -> Table {
             topic.summary.replicas.to_string(),
             topic.full_description().and_then(offset_count_cell).unwrap_or_else(|| "-".to_owned()),
             topic.size_bytes().map_or_else(|| "-".to_owned(), output::bytes),
+            topic
+                .mirror
+                .as_ref()
+                .map(|it| format!("mirror of {}: {}", it.source, CopySummary::of([it]).text()))
+                .unwrap_or_default(),
         ]);
     }
     table
@@ -109,6 +123,8 @@ struct ListedJson<'a> {
     internal: bool,
     records: Option<u64>,
     size_bytes: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    mirror: Option<SummaryJson>,
 }
 
 impl<'a> From<&'a ListedTopic> for ListedJson<'a> {
@@ -121,6 +137,7 @@ impl<'a> From<&'a ListedTopic> for ListedJson<'a> {
             internal: topic.is_internal(),
             records: topic.full_description().map(total_offsets),
             size_bytes: topic.size_bytes(),
+            mirror: topic.mirror.as_ref().map(|it| SummaryJson::new(&[it])),
         }
     }
 }

@@ -13,6 +13,7 @@ use quire_command::connect;
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::JsonArg;
 pub use quire_command::flags::parse_key_value;
+use quire_command::mirror::{self, CopySummary};
 use quire_command::output::{self, Align, Palette, Table, counted, thousands};
 use quire_command::topic::partitions::{
     Remark, count_offline, count_under_replicated, has_known_offsets, record_count, remark,
@@ -26,6 +27,7 @@ use quire_protocol::{BrokerId, PartitionIndex};
 use serde::Serialize;
 
 use crate::election::{Election, ElectionJson};
+use crate::mirror::{SummaryJson, format_warnings};
 use crate::question;
 use crate::retry::{is_outcome_unknown, retry_if_outcome_unknown};
 
@@ -233,16 +235,26 @@ fn config_differences(args: &CreateArgs, topic: &TopicDescription) -> Vec<String
 
 async fn describe(client: &Client, args: &DescribeArgs) -> Result<(), Failure> {
     for (index, name) in args.topics.iter().enumerate() {
-        let described = client.admin().describe_topic(name).await;
+        let admin = client.admin();
+        let (described, mirror) = tokio::join!(admin.describe_topic(name), mirror::find_one(&admin, name));
         let topic = described.map_err(|error| connect::topic_failure(name, error))?;
         if args.output.json {
-            output::print_json(&TopicJson::from(&topic))?;
+            let mirror = mirror.map(|it| SummaryJson::new(&[&it]));
+            output::print_json(&TopicJson { mirror, ..TopicJson::from(&topic) })?;
             continue;
         }
         let gap = if index == 0 { "" } else { "\n" };
         output::print(&format!("{gap}{}", format_topic(&topic, output::is_verbose(), Palette::stdout())))?;
         if let Some(warning) = unresponsive_warning(&topic) {
             output::print(&format!(" {}\n", Palette::stdout().warning(&format!("! {warning}"))))?;
+        }
+        if let Some(mirror) = mirror {
+            output::print(&format!(
+                " read-only mirror of {}: {}\n",
+                mirror.source,
+                CopySummary::of([&mirror]).text()
+            ))?;
+            output::print(&format_warnings(mirror::list_problems(&[mirror]), Palette::stdout()))?;
         }
         if args.settings {
             output::print(&format!("\n{}", settings_table(&topic, Palette::stdout())))?;
@@ -470,6 +482,8 @@ struct TopicJson<'a> {
     overrides: &'a BTreeMap<String, String>,
     config: &'a BTreeMap<String, String>,
     partitions: Vec<PartitionJson>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    mirror: Option<SummaryJson>,
 }
 
 #[derive(Serialize)]
@@ -514,6 +528,7 @@ impl<'a> From<&'a TopicDescription> for TopicJson<'a> {
             overrides: &topic.overrides,
             config: &topic.config,
             partitions: topic.partitions.iter().map(PartitionJson::from).collect(),
+            mirror: None,
         }
     }
 }

@@ -2,10 +2,12 @@
 
 use std::collections::{BTreeSet, HashMap};
 
+use quire_client::mirror::{MirroredTopic, TopicSelection};
 use quire_client::{Admin, GroupReport, RecordAges, Timestamp, TopicDescription, TopicId};
 use quire_command::failure::Failure;
 use quire_command::group::blocking::add_transactions;
 use quire_command::group::explain::Snapshot;
+use quire_command::mirror::find_read_only;
 use quire_command::time;
 use quire_command::topic::settings::is_compacted;
 use quire_protocol::is_internal_topic;
@@ -26,6 +28,8 @@ pub struct Traffic {
     pub topics: Vec<TopicRow>,
     /// Ordered by name.
     pub groups: Vec<GroupRow>,
+    /// The topics that are read-only mirrors.
+    pub mirrors: Vec<MirroredTopic>,
     /// Why groups may be missing.
     pub missing_groups: Vec<String>,
     /// The number of groups beyond [`MEASURED_PARTITIONS_MAX`].
@@ -71,8 +75,10 @@ impl Source for TrafficSource {
 
     async fn sample(&mut self, admin: &Admin, follows_previous: bool) -> Result<Traffic, Failure> {
         // Groups come first, so that no committed offset is newer than the end of its log.
-        let groups = admin.all_group_reports().await?;
-        let groups_at = time::now();
+        let groups = async { (admin.all_group_reports().await, time::now()) };
+        let ((groups, groups_at), mirrors) =
+            tokio::join!(groups, find_read_only(admin, &TopicSelection::All));
+        let groups = groups?;
         let topics = admin.describe_all_topics().await?;
         let at = time::now();
         let (measured, unmeasured) = split_at_limit(groups.reports, &topics);
@@ -92,7 +98,7 @@ impl Source for TrafficSource {
         let task = tokio::task::spawn_blocking(move || (history.update(round, follows_previous), history));
         let (traffic, history) = task.await.map_err(|error| Failure::failed(error.to_string()))?;
         self.history = history;
-        Ok(traffic)
+        Ok(Traffic { mirrors, ..traffic })
     }
 }
 
@@ -133,6 +139,7 @@ impl History {
         }
         Traffic {
             at: round.at,
+            mirrors: Vec::new(),
             topics,
             groups,
             missing_groups: round.missing_groups,

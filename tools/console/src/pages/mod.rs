@@ -4,6 +4,7 @@ mod audit;
 mod cluster;
 mod groups;
 mod list;
+mod mirrors;
 mod now;
 pub mod permissions;
 mod ranges;

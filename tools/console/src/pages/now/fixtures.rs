@@ -56,6 +56,7 @@ pub fn traffic(groups: Vec<GroupRow>, missing_groups: Vec<String>) -> Reading<Tr
         at: Timestamp(0),
         topics,
         groups,
+        mirrors: Vec::new(),
         missing_groups,
         unmeasured_groups: 0,
         charts,

@@ -59,7 +59,7 @@ pub fn routes() -> Routes {
 async fn page(State(context): State<Arc<Context>>) -> Page {
     let (health, traffic) = tokio::join!(context.monitor.health.read(), context.monitor.traffic.read());
     let readings = Readings { health, traffic };
-    let [sentence, figures, offer, attention, disks] =
+    let [sentence, figures, offer, attention, disks, mirrors] =
         regions(&context, &readings).map(|(_, content)| content);
     let no_charts = Charts::default();
     let charts = readings.traffic.value().map_or(&no_charts, |traffic| &traffic.charts);
@@ -74,6 +74,7 @@ async fn page(State(context): State<Arc<Context>>) -> Page {
             }
             .stack {
                 .health sse-swap="offer" { (offer) }
+                .health.stack sse-swap="mirrors" { (mirrors) }
                 .now-charts {
                     (charts.written.panel("Records written per second"))
                     (charts.committed.panel("Records committed per second"))
@@ -111,7 +112,7 @@ fn updates(context: &Context, readings: &Readings) -> Vec<Update> {
     regions.into_iter().chain([written, committed, lag, behind].map(view::Chart::update)).collect()
 }
 
-fn regions(context: &Context, readings: &Readings) -> [(&'static str, Markup); 5] {
+fn regions(context: &Context, readings: &Readings) -> [(&'static str, Markup); 6] {
     let findings = attention::collect(&context.options.choice, readings);
     [
         ("sentence", sentence::render(readings, findings.first().map(|finding| finding.tone))),
@@ -122,5 +123,9 @@ fn regions(context: &Context, readings: &Readings) -> [(&'static str, Markup); 5
         ),
         ("attention", attention::render(readings, &findings)),
         ("disks", figures::render_disks(readings)),
+        (
+            "mirrors",
+            super::mirrors::render_overview(readings.traffic.value().map_or(&[], |traffic| &traffic.mirrors)),
+        ),
     ]
 }

@@ -8,6 +8,7 @@ use quire_protocol::is_internal_topic;
 
 use crate::address;
 use crate::context::Context;
+use crate::pages::mirrors;
 use crate::pages::permissions::may_change;
 use crate::view::{self, Tone};
 
@@ -25,11 +26,16 @@ async fn render(context: &Context, name: &str, current_tab: &str, replay_from: O
     let from = replay_from.map(time::show).unwrap_or_default();
     let tab = |label, path: &str| (label, format!("{}{path}", address::topic(name)));
     let mut tabs = vec![tab("Records", ""), tab("Partitions", "/partitions"), tab("Settings", "/settings")];
-    if !is_internal_topic(name) && may_change(context, Operation::Write, ResourceType::Topic, name).await {
+    let source = mirrors::source_of(context, name).await;
+    if !is_internal_topic(name)
+        && source.is_none()
+        && may_change(context, Operation::Write, ResourceType::Topic, name).await
+    {
         tabs.push(tab("Produce", "/produce"));
     }
     let actions = html! {
         @if is_internal_topic(name) { (view::badge(Tone::Neutral, "internal")) }
+        @if let Some(source) = source { (view::badge(Tone::Neutral, html! { "read-only mirror of " (view::text(&source)) })) }
         a.button href=(address::with_query("/groups", &[("filter", name)])) { "Consumer groups" }
         a.button href=(address::with_query("/replay", &[("topic", name), ("from", from.as_str())])) {
             "Replay" @if replay_from.is_some() { " from here" }

@@ -8,16 +8,17 @@ use axum::response::Response;
 use axum::routing::get;
 use maud::{Markup, html};
 use quire_client::{BrokerId, PartitionDescription, TopicDescription};
-use quire_command::connect;
 use quire_command::failure::Failure;
 use quire_command::output::{self, thousands};
 use quire_command::topic::partitions::{self, Remark, has_known_offsets, remark};
+use quire_command::{connect, mirror};
 use serde::{Deserialize, Serialize};
 
 use super::{header, lookup};
 use crate::address;
 use crate::context::{Context, Routes};
 use crate::live::{self, Update};
+use crate::pages::mirrors;
 use crate::params::Params;
 use crate::view::{self, Page, PageError, Paging, Section, Tone};
 
@@ -81,7 +82,9 @@ async fn events(
 
 async fn refresh(context: Arc<Context>, name: String, query: Query) -> Vec<Update> {
     let admin = context.client.admin();
-    let content = match tokio::time::timeout(DESCRIBE_TIMEOUT, admin.describe_topic(&name)).await {
+    let described = tokio::time::timeout(DESCRIBE_TIMEOUT, admin.describe_topic(&name));
+    let (described, mirror) = tokio::join!(described, mirror::find_one(&admin, &name));
+    let content = match described {
         Ok(Ok(topic)) => Overview { topic: &topic, query, has_logs: true }.render(),
         Ok(Err(error)) => view::failure(&connect::existing_topic_failure(&name, error)),
         Err(_) => {
@@ -90,7 +93,10 @@ async fn refresh(context: Arc<Context>, name: String, query: Query) -> Vec<Updat
             view::failure(&Failure::failed(what))
         }
     };
-    vec![Update::new("partitions", content)]
+    vec![Update::new(
+        "partitions",
+        html! { @if let Some(mirror) = &mirror { (mirrors::render_topic(mirror)) } (content) },
+    )]
 }
 
 impl Overview<'_> {

@@ -22,6 +22,7 @@ use crate::address;
 use crate::change::{self, Change, Confirmation, Outcome, Preview};
 use crate::command_line::CommandLine;
 use crate::context::Context;
+use crate::pages::mirrors;
 use crate::pages::permissions::may_change;
 use crate::view::{self, Page, PageError, Section};
 
@@ -67,6 +68,8 @@ pub async fn page(State(context): State<Arc<Context>>, Path(name): Path<String>)
         (header(&context, &name, "Produce").await)
         @if is_internal_topic(&name) {
             p.notice { "Only brokers write to an internal topic." }
+        } @else if mirrors::source_of(&context, &name).await.is_some() {
+            (mirrors::read_only_notice())
         } @else if may_change(&context, Operation::Write, ResourceType::Topic, &name).await {
             section.panel.padded.produce { (change::form::<ProduceRecord>(&context, fields)) }
         } @else if context.allows_changes() {

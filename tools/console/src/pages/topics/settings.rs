@@ -14,6 +14,7 @@ use serde::Deserialize;
 use super::change_setting::ChangeSetting;
 use super::{delete, header, lookup, resize, trim};
 use crate::context::Context;
+use crate::pages::mirrors;
 use crate::pages::permissions::{may_administer, may_change};
 use crate::params::Params;
 use crate::view::{self, Page, PageError, Section, Tone};
@@ -42,6 +43,8 @@ pub async fn page(
         may(Operation::Delete),
         may_administer(&context)
     );
+    let is_mirror = mirrors::source_of(&context, &name).await.is_some();
+    let may_resize = may_resize && !is_mirror;
     let list = html! {
         ul.settings { @for (key, value) in &topic.config {
             (render_row(&context, &topic, (key, value), query.edit.as_deref(), may_configure))
@@ -55,6 +58,7 @@ pub async fn page(
                  or change a setting that protects its records."
             }
         }
+        @if is_mirror { (mirrors::read_only_notice()) }
         @let has_forms = may_reassign || may_resize || may_delete;
         .with-aside[has_forms] {
             (view::panel("Settings", list))
@@ -63,7 +67,8 @@ pub async fn page(
                     @if may_reassign { (resize::replicas_panel(&context, &topic)) }
                     @if !is_internal_topic(&name) {
                         @if may_resize { (resize::partitions_panel(&context, &topic)) }
-                        @if may_delete { (trim::render_panel(&context, &name)) (delete::render_panel(&context, &name)) }
+                        @if may_delete && !is_mirror { (trim::render_panel(&context, &name)) }
+                        @if may_delete { (delete::render_panel(&context, &name)) }
                     }
                 }
             }

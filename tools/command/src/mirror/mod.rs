@@ -1,0 +1,212 @@
+//! Summarizes mirrors, in the words that the command line and the console share.
+
+pub mod losses;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use quire_client::Admin;
+use quire_client::mirror::{MirrorState, MirroredPartition, MirroredTopic, TopicSelection};
+
+use crate::output::{counted, thousands};
+use crate::time::format_duration;
+
+/// How long a view of something else waits for the mirrors.
+const LOOKUP_TIME_MAX: Duration = Duration::from_secs(4);
+
+/// The state of some mirrored partitions, worst last.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum CopyState {
+    /// They are writable.
+    Promoted,
+    /// They follow the source closely.
+    CaughtUp,
+    /// They are about to become writable.
+    Promoting,
+    /// They are behind the source.
+    Copying,
+    /// Copying has failed, and is tried again.
+    Retrying,
+    /// Copying has stopped until an operator acts.
+    Halted,
+}
+
+/// The figures of some mirrored partitions. A figure is `None` if a partition lacks it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CopySummary {
+    /// The worst state.
+    pub state: CopyState,
+    /// The number of halted partitions.
+    pub halted: u64,
+    /// The offsets that are left to copy.
+    pub lag_records: Option<u64>,
+    /// The longest lag.
+    pub lag: Option<Duration>,
+    /// The time until the slowest partition has caught up.
+    pub time_left: Option<Duration>,
+    /// The share of the source's offsets that is copied, rounded down.
+    pub percent: Option<u64>,
+}
+
+impl CopyState {
+    /// Returns a partition's state.
+    pub fn of(topic: &MirroredTopic, partition: &MirroredPartition) -> CopyState {
+        match topic.state {
+            MirrorState::Writable => CopyState::Promoted,
+            MirrorState::Promoting => CopyState::Promoting,
+            _ if partition.halt.is_some() => CopyState::Halted,
+            _ if partition.error.is_some() => CopyState::Retrying,
+            _ if partition.is_caught_up => CopyState::CaughtUp,
+            _ => CopyState::Copying,
+        }
+    }
+
+    /// Returns the name that users see.
+    pub fn name(self) -> &'static str {
+        match self {
+            CopyState::Promoted => "promoted",
+            CopyState::CaughtUp => "caught up",
+            CopyState::Promoting => "promoting",
+            CopyState::Copying => "copying",
+            CopyState::Retrying => "retrying",
+            CopyState::Halted => "halted",
+        }
+    }
+}
+
+impl CopySummary {
+    /// Sums up the partitions of these topics.
+    pub fn of<'a>(topics: impl IntoIterator<Item = &'a MirroredTopic>) -> CopySummary {
+        let all = topics
+            .into_iter()
+            .flat_map(|topic| topic.partitions.iter().map(|it| (CopyState::of(topic, it), it)));
+        let all: Vec<_> = all.collect();
+        let sum = |count: fn(&MirroredPartition) -> Option<u64>| {
+            all.iter().try_fold(0_u64, |sum, (_, it)| Some(sum.saturating_add(count(it)?)))
+        };
+        let lag_records = sum(MirroredPartition::lag_records);
+        let total = sum(|it| Some(it.source_end?.since(it.source_start?)));
+        let percent = |(left, total): (u64, u64)| {
+            (u128::from(total.saturating_sub(left)) * 100).checked_div(total.into())
+        };
+        let mut behind = all.iter().filter(|(state, _)| *state >= CopyState::Copying);
+        CopySummary {
+            state: all.iter().map(|(state, _)| *state).max().unwrap_or(CopyState::Promoted),
+            halted: all.iter().filter(|(state, _)| *state == CopyState::Halted).count() as u64,
+            lag_records,
+            lag: all.iter().try_fold(Duration::ZERO, |max, (_, it)| Some(max.max(it.lag?))),
+            time_left: behind.try_fold(None, |max, (_, it)| Some(Some(it.time_left?).max(max))).flatten(),
+            percent: lag_records.zip(total).and_then(percent).map(|percent| percent as u64),
+        }
+    }
+
+    /// Formats the state: `copying, 40 %, about 3 min left`.
+    pub fn state_text(&self) -> String {
+        let mut parts = vec![self.state.name().to_owned()];
+        match self.state {
+            CopyState::Halted => return format!("{} halted", counted(self.halted, "partition")),
+            CopyState::Copying => {
+                parts.extend(self.percent.map(|percent| format!("{percent} %")));
+                parts.extend(
+                    self.time_left
+                        .map(|left| format!("about {} left", format_age(left.max(Duration::from_secs(1))))),
+                );
+            }
+            _ => {}
+        }
+        parts.join(", ")
+    }
+
+    /// Formats the state and the lag.
+    pub fn text(&self) -> String {
+        let lag = match (self.state, self.lag_records, self.lag) {
+            (CopyState::Promoted | CopyState::Promoting, ..) | (CopyState::CaughtUp, Some(0), _) => {
+                return self.state_text();
+            }
+            (_, Some(records), Some(time)) => format!("{}, {}", counted(records, "record"), format_age(time)),
+            (_, Some(records), None) => counted(records, "record"),
+            (_, None, _) => "unknown".to_owned(),
+        };
+        format!("{}; lag {lag}", self.state_text())
+    }
+}
+
+/// Returns the mirrors that are still read-only, for views that must also work without them, as with an older broker.
+pub async fn find_read_only(admin: &Admin, topics: &TopicSelection) -> Vec<MirroredTopic> {
+    let found = tokio::time::timeout(LOOKUP_TIME_MAX, admin.describe_mirrors(topics)).await;
+    found.into_iter().flatten().flatten().filter(|topic| topic.state != MirrorState::Writable).collect()
+}
+
+/// Like [`find_read_only`], for one topic.
+pub async fn find_one(admin: &Admin, topic: &str) -> Option<MirroredTopic> {
+    find_read_only(admin, &TopicSelection::Named(vec![topic.to_owned()])).await.pop()
+}
+
+/// Groups the read-only mirrors by their source.
+pub fn by_source(topics: &[MirroredTopic]) -> BTreeMap<&str, Vec<&MirroredTopic>> {
+    let mut sources = BTreeMap::<_, Vec<_>>::new();
+    for topic in topics.iter().filter(|topic| topic.state != MirrorState::Writable) {
+        sources.entry(topic.source.as_str()).or_default().push(topic);
+    }
+    sources
+}
+
+/// Describes one source's topics in a line.
+pub fn source_text(topics: &[&MirroredTopic]) -> String {
+    let offsets =
+        match topics.iter().find(|it| it.state == MirrorState::Copying).map(|it| it.group_offsets_age) {
+            Some(Some(age)) => format!("; group offsets {} old", format_age(age)),
+            Some(None) => "; group offsets pending".to_owned(),
+            None => String::new(),
+        };
+    format!(
+        "{}, {}{offsets}",
+        counted(topics.len() as u64, "topic"),
+        CopySummary::of(topics.iter().copied()).text()
+    )
+}
+
+/// Lists halts, then errors, then warnings. Partitions with the same problem share a line.
+pub fn list_problems(topics: &[MirroredTopic]) -> Vec<String> {
+    let copying = || topics.iter().filter(|topic| topic.state != MirrorState::Writable);
+    let mut places = BTreeMap::<_, Vec<_>>::new();
+    for topic in copying() {
+        for partition in &topic.partitions {
+            let problems = [
+                partition.halt.as_ref().map(|halt| &halt.message),
+                partition.error.as_ref(),
+                partition.warning.as_ref(),
+            ];
+            if let Some(worst) = problems.into_iter().enumerate().find_map(|(rank, text)| Some((rank, text?)))
+            {
+                places.entry(worst).or_default().push((&topic.name, partition.partition));
+            }
+        }
+    }
+    let lines = places.into_iter().map(|((rank, text), places)| {
+        let (topic, index) = places[0];
+        let more = if places.len() > 1 {
+            format!(" and {} more", thousands(places.len() as u64 - 1))
+        } else {
+            String::new()
+        };
+        (rank, places[0], format!("{topic} partition {index}{more}: {text}"))
+    });
+    let lines = BTreeSet::from_iter(lines).into_iter().map(|(.., line)| line);
+    lines.chain(copying().filter_map(|it| Some(format!("{}: {}", it.name, it.warning.as_ref()?)))).collect()
+}
+
+/// Lists the warnings about groups, each once.
+pub fn group_warnings(topics: &[MirroredTopic]) -> BTreeSet<String> {
+    topics.iter().flat_map(|topic| &topic.group_offsets_warnings).cloned().collect()
+}
+
+/// Formats a duration without parts of a second.
+pub fn format_age(age: Duration) -> String {
+    match age.as_secs() {
+        0 => "0 s".to_owned(),
+        seconds => format_duration(Duration::from_secs(seconds)),
+    }
+}

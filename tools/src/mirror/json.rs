@@ -1,0 +1,89 @@
+//! Mirrors as JSON.
+
+use std::time::Duration;
+
+use quire_client::mirror::{MirrorState, MirroredPartition, MirroredTopic};
+use quire_command::failure::Failure;
+use quire_command::mirror::{CopyState, CopySummary};
+use quire_command::output;
+use serde::Serialize;
+use serde_json::{Value, json};
+
+/// The figures of one topic, or of all topics of one source.
+#[derive(Serialize)]
+pub(crate) struct SummaryJson {
+    source: String,
+    caught_up: bool,
+    halted: u64,
+    lag_records: Option<u64>,
+    lag_ms: Option<u64>,
+    time_left_ms: Option<u64>,
+    offsets_age_ms: Option<u64>,
+}
+
+#[derive(Serialize)]
+struct MirrorJson<'a> {
+    topic: &'a str,
+    state: &'static str,
+    forced: bool,
+    #[serde(flatten)]
+    summary: SummaryJson,
+    offsets_error: Option<&'a str>,
+    warnings: Vec<&'a String>,
+    partitions: Vec<Value>,
+}
+
+impl SummaryJson {
+    pub(crate) fn new(topics: &[&MirroredTopic]) -> SummaryJson {
+        let summary = CopySummary::of(topics.iter().copied());
+        SummaryJson {
+            source: topics.first().map(|topic| topic.source.clone()).unwrap_or_default(),
+            caught_up: summary.state <= CopyState::CaughtUp,
+            halted: summary.halted,
+            lag_records: summary.lag_records,
+            lag_ms: millis(summary.lag),
+            time_left_ms: millis(summary.time_left),
+            offsets_age_ms: millis(topics.iter().filter_map(|topic| topic.group_offsets_age).max()),
+        }
+    }
+}
+
+pub(super) fn print_topic(topic: &MirroredTopic, warnings: &[String]) -> Result<(), Failure> {
+    output::print_json(&MirrorJson {
+        topic: &topic.name,
+        state: match topic.state {
+            MirrorState::Writable => "writable",
+            MirrorState::Promoting => "promoting",
+            _ => "copying",
+        },
+        forced: topic.is_forced,
+        summary: SummaryJson::new(&[topic]),
+        offsets_error: topic.group_offsets_error.as_deref(),
+        warnings: topic.warning.iter().chain(warnings).collect(),
+        partitions: topic.partitions.iter().map(partition_json).collect(),
+    })
+}
+
+fn partition_json(partition: &MirroredPartition) -> Value {
+    let aborted = partition
+        .aborted_transactions
+        .iter()
+        .map(|(id, first)| json!({ "producer_id": id, "first_offset": first.0 }));
+    json!({
+        "partition": partition.partition.0,
+        "copied_to": partition.copied_to.map(|it| it.0),
+        "source_end": partition.source_end.map(|it| it.0),
+        "lag_records": partition.lag_records(),
+        "lag_ms": millis(partition.lag),
+        "halt": partition.halt.as_ref().map(|it| json!({ "kind": it.kind, "offset": it.offset.0, "message": it.message })),
+        "error": partition.error,
+        "warning": partition.warning,
+        "gaps": Vec::from_iter(partition.gaps.iter().map(|gap| json!({ "from": gap.start.0, "to": gap.end.0 }))),
+        "promotion_offset": partition.promotion_offset.map(|it| it.0),
+        "aborted_transactions": Vec::from_iter(aborted),
+    })
+}
+
+fn millis(time: Option<Duration>) -> Option<u64> {
+    time.map(|time| time.as_millis() as u64)
+}

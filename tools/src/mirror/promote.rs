@@ -1,0 +1,143 @@
+//! `quire mirror promote`: ends the copying, and makes mirrors writable.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use clap::Args;
+use quire_client::mirror::{MirrorState, MirroredTopic, TopicSelection};
+use quire_client::{Admin, Client};
+use quire_command::failure::{Exit, Failure};
+use quire_command::flags::JsonArg;
+use quire_command::mirror::group_warnings;
+use quire_command::mirror::losses::{list_losses, list_risks};
+use quire_command::output::{self, Palette, counted, one_line};
+use quire_command::time;
+
+use super::waiting::Waiting;
+use super::{SelectionArgs, format_warnings, json};
+use crate::question;
+
+/// Which mirrors to promote.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Stop the source's producers and consumers first. The command waits until their last records and offsets are copied.
+It can be repeated after an interruption. A promotion cannot be undone.
+
+Examples:
+  quire mirror promote orders payments
+  quire mirror promote --all
+  quire mirror promote --all --force")]
+pub struct PromoteArgs {
+    #[command(flatten)]
+    topics: SelectionArgs,
+    /// Promote without the source, and give up the records that were not copied
+    #[arg(long)]
+    force: bool,
+    /// Do not ask; --force requires this without a terminal
+    #[arg(short, long)]
+    yes: bool,
+    /// Stop waiting after this long, and exit with 1
+    #[arg(long, value_name = "TIME", value_parser = time::parse_duration, default_value = "5m")]
+    timeout: Duration,
+    #[command(flatten)]
+    output: JsonArg,
+}
+
+pub(super) async fn run(client: &Client, args: &PromoteArgs) -> Result<Exit, Failure> {
+    let (admin, selection) = (client.admin(), args.topics.selection());
+    let describe = async || {
+        Waiting::new(Some(args.timeout)).retry(async || admin.describe_mirrors(&selection).await).await
+    };
+    let mut before = describe().await?;
+    if before.is_empty() {
+        return Err(
+            Failure::failed("nothing promoted: no mirror matches").hint("to list them: quire mirror status")
+        );
+    }
+    let read_only: BTreeSet<_> =
+        before.iter().filter(|it| it.state != MirrorState::Writable).map(|it| it.name.clone()).collect();
+    before.retain(|topic| topic.state == MirrorState::Copying);
+    let mut warnings = if before.is_empty() { Vec::new() } else { confirm(args, &before)? };
+    let shown = warnings.len();
+    let promoted = promote(&admin, args, &selection, &mut warnings).await;
+    note_warnings(&warnings[shown..]);
+    promoted?;
+
+    let mut topics = describe().await?;
+    if args.output.json {
+        return topics.iter().try_for_each(|topic| json::print_topic(topic, &warnings)).map(|()| Exit::Done);
+    }
+    topics.retain(|topic| read_only.is_empty() || read_only.contains(&topic.name));
+    let verb = if read_only.is_empty() { "already promoted:" } else { "promoted" };
+    output::print(&format!(
+        "{verb} {}\n{}",
+        name_topics(&topics),
+        format_warnings(list_losses(&topics), Palette::stdout())
+    ))?;
+    if args.force {
+        output::note("keep the applications away from the source if it returns");
+    }
+    output::note("next: restart the applications with this cluster's address: quire kafka client-config");
+    Ok(Exit::Done)
+}
+
+/// Shows the known consequences while the promotion can still be called off, and returns them.
+fn confirm(args: &PromoteArgs, topics: &[MirroredTopic]) -> Result<Vec<String>, Failure> {
+    let warnings = if args.force { list_risks(topics) } else { Vec::from_iter(group_warnings(topics)) };
+    note_warnings(&warnings);
+    if !args.yes && (args.force || !warnings.is_empty() && question::is_interactive()) {
+        question::require_confirmation(
+            &format!("promote {} anyway?", name_topics(topics)),
+            "nothing promoted",
+        )?;
+    }
+    Ok(warnings)
+}
+
+/// Repeats the request until the topics are writable, and adds new warnings.
+async fn promote(
+    admin: &Admin,
+    args: &PromoteArgs,
+    topics: &TopicSelection,
+    warnings: &mut Vec<String>,
+) -> Result<(), Failure> {
+    let mut waiting = Waiting::new(Some(args.timeout));
+    let request = async || {
+        if args.force {
+            admin.force_promote_mirrors(topics).await
+        } else {
+            admin.promote_mirrors(topics).await
+        }
+    };
+    loop {
+        let mut promotion = waiting.retry(&request).await?;
+        promotion.warnings.retain(|warning| !warnings.contains(warning));
+        warnings.append(&mut promotion.warnings);
+        let reason = match promotion.waiting_for.as_slice() {
+            [] => return Ok(()),
+            [only] => only.clone(),
+            [first, others @ ..] => format!("{first} (and {})", counted(others.len() as u64, "more reason")),
+        };
+        if let Err(failure) = waiting.pause(&reason).await {
+            let others = promotion.waiting_for.iter().skip(1).take(super::LINES_MAX);
+            let failure = others.fold(failure, |failure, other| failure.hint(one_line(other)));
+            return Err(
+                failure.hint("repeat the command to continue; quire mirror status shows each topic's state")
+            );
+        }
+    }
+}
+
+/// Prints every warning, because the command cannot show them again.
+fn note_warnings(warnings: &[String]) {
+    for warning in warnings {
+        output::note(&format!("{} {}", Palette::stderr().warning("warning:"), one_line(warning)));
+    }
+}
+
+fn name_topics(topics: &[MirroredTopic]) -> String {
+    match topics.len() {
+        1..=3 => Vec::from_iter(topics.iter().map(|topic| topic.name.as_str())).join(", "),
+        count => counted(count as u64, "topic"),
+    }
+}

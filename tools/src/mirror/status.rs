@@ -1,0 +1,206 @@
+//! `quire mirror status`: the progress, lag and halts of mirrors.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use clap::Args;
+use quire_client::mirror::{MirrorState, MirroredTopic, TopicSelection};
+use quire_client::{Client, Offset};
+use quire_command::failure::{Exit, Failure};
+use quire_command::flags::JsonArg;
+use quire_command::mirror::losses::list_losses;
+use quire_command::mirror::{
+    CopyState, CopySummary, by_source, format_age, group_warnings, list_problems, source_text,
+};
+use quire_command::output::{self, Align, Palette, Table, counted, thousands};
+use quire_command::time;
+
+use super::waiting::Waiting;
+use super::{LINES_MAX, format_warnings, json};
+
+/// Which mirrors to show.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+LAG counts the offsets that are left to copy, and BEHIND is the time since the copy was last complete.
+The command exits with 1 if a partition is halted.
+
+Examples:
+  quire mirror status
+  quire mirror status orders
+  quire mirror status --wait --timeout 2h")]
+pub struct StatusArgs {
+    /// Show each partition of these topics [default: a line for each mirror]
+    #[arg(value_name = "TOPIC")]
+    topics: Vec<String>,
+    /// Wait until the mirrors have caught up, or a partition halts
+    #[arg(long)]
+    wait: bool,
+    /// Stop waiting after this long, and exit with 1
+    #[arg(long, value_name = "TIME", value_parser = time::parse_duration, requires = "wait")]
+    timeout: Option<Duration>,
+    #[command(flatten)]
+    output: JsonArg,
+}
+
+pub(super) async fn run(client: &Client, args: &StatusArgs) -> Result<Exit, Failure> {
+    let selection =
+        if args.topics.is_empty() { TopicSelection::All } else { TopicSelection::Named(args.topics.clone()) };
+    let topics = match args.wait {
+        true => wait_caught_up(client, &selection, args.timeout).await?,
+        false => client.admin().describe_mirrors(&selection).await?,
+    };
+    let (state, palette) = (CopySummary::of(&topics).state, Palette::stdout());
+    if args.output.json {
+        topics.iter().try_for_each(|topic| json::print_topic(topic, &topic.group_offsets_warnings))?;
+    } else if topics.is_empty() {
+        output::note("no mirrors yet   next: quire mirror check SOURCE");
+    } else {
+        let table = if args.topics.is_empty() {
+            format_topics(&topics, palette)
+        } else {
+            format_partitions(&topics, palette)
+        };
+        output::print(&format!("{}{table}{}", format_sources(&topics), format_problems(&topics, palette)))?;
+        next_step(state).into_iter().for_each(output::note);
+    }
+    Ok(if state == CopyState::Halted { Exit::Failed } else { Exit::Done })
+}
+
+async fn wait_caught_up(
+    client: &Client,
+    selection: &TopicSelection,
+    limit: Option<Duration>,
+) -> Result<Vec<MirroredTopic>, Failure> {
+    let mut waiting = Waiting::new(limit);
+    loop {
+        let topics = waiting.retry(async || client.admin().describe_mirrors(selection).await).await?;
+        let summary = CopySummary::of(topics.iter().filter(|topic| topic.state != MirrorState::Writable));
+        let reason = match summary.state {
+            CopyState::Promoted | CopyState::CaughtUp | CopyState::Halted => return Ok(topics),
+            CopyState::Retrying => list_problems(&topics).swap_remove(0),
+            CopyState::Copying | CopyState::Promoting => summary.text(),
+        };
+        waiting.pause(&reason).await?;
+    }
+}
+
+fn next_step(state: CopyState) -> Option<&'static str> {
+    match state {
+        CopyState::Promoted | CopyState::Halted => None,
+        CopyState::CaughtUp => {
+            Some("to switch over: quire mirror compare, stop the applications, then quire mirror promote")
+        }
+        CopyState::Copying | CopyState::Promoting => Some("to follow it: quire mirror status --wait"),
+        CopyState::Retrying => Some("to test the source: quire mirror check SOURCE"),
+    }
+}
+
+/// Formats a line for each source that still has read-only mirrors.
+pub(crate) fn format_sources(topics: &[MirroredTopic]) -> String {
+    by_source(topics)
+        .iter()
+        .map(|(source, topics)| format!("mirror of {source}: {}\n", source_text(topics)))
+        .collect()
+}
+
+fn format_problems(topics: &[MirroredTopic], palette: Palette) -> String {
+    let of_offsets = |it: &MirroredTopic| {
+        Some(format!("group offsets of {}: {}", it.source, it.group_offsets_error.as_ref()?))
+    };
+    let of_groups =
+        BTreeSet::from_iter(topics.iter().filter_map(of_offsets)).into_iter().chain(group_warnings(topics));
+    [list_problems(topics), of_groups.collect(), list_losses(topics)]
+        .map(|lines| format_warnings(lines, palette))
+        .concat()
+}
+
+/// Formats a row for each topic. Of many topics, only those that need attention most are shown.
+fn format_topics(topics: &[MirroredTopic], palette: Palette) -> String {
+    let mut rows: Vec<_> = topics.iter().map(|topic| (topic, CopySummary::of([topic]))).collect();
+    let mut rest = String::new();
+    if rows.len() > LINES_MAX && !output::is_verbose() {
+        rows.sort_by_key(|(_, summary)| Reverse((summary.state, summary.lag_records)));
+        let hidden = rows.split_off(LINES_MAX - 1);
+        let states = hidden.chunk_by(|a, b| a.1.state == b.1.state);
+        let states = Vec::from_iter(
+            states.map(|same| format!("{} {}", thousands(same.len() as u64), same[0].1.state.name())),
+        );
+        rest = format!(
+            " … and {}, which -v shows: {}\n",
+            counted(hidden.len() as u64, "more topic"),
+            states.join(", ")
+        );
+    }
+    let mut table = Table::new(&[
+        ("TOPIC", Align::Left),
+        ("SOURCE", Align::Left),
+        ("PARTITIONS", Align::Right),
+        ("LAG", Align::Right),
+        ("BEHIND", Align::Right),
+        ("STATE", Align::Left),
+    ])
+    .optional_columns(&["SOURCE", "PARTITIONS"]);
+    for (topic, summary) in rows {
+        let [lag, behind] = lag_cells(topic, summary.lag_records, summary.lag);
+        let state = state_cell(topic, summary.state, &summary.state_text(), palette);
+        table.row(vec![
+            topic.name.clone(),
+            topic.source.clone(),
+            thousands(topic.partitions.len() as u64),
+            lag,
+            behind,
+            state,
+        ]);
+    }
+    table.render(palette) + &rest
+}
+
+fn format_partitions(topics: &[MirroredTopic], palette: Palette) -> String {
+    let mut table = Table::new(&[
+        ("TOPIC", Align::Left),
+        ("PART", Align::Right),
+        ("COPIED TO", Align::Right),
+        ("SOURCE END", Align::Right),
+        ("LAG", Align::Right),
+        ("BEHIND", Align::Right),
+        ("STATE", Align::Left),
+    ])
+    .optional_columns(&["SOURCE END", "COPIED TO"]);
+    let cell = |offset: Option<Offset>| offset.map_or_else(|| "-".to_owned(), |it| thousands(it.0));
+    for topic in topics {
+        for it in &topic.partitions {
+            let ([lag, behind], state) =
+                (lag_cells(topic, it.lag_records(), it.lag), CopyState::of(topic, it));
+            let at = it
+                .promotion_offset
+                .map(|offset| format!(" at offset {}", thousands(offset.0)))
+                .unwrap_or_default();
+            let state = state_cell(topic, state, &format!("{}{at}", state.name()), palette);
+            table.row(vec![
+                topic.name.clone(),
+                it.partition.to_string(),
+                cell(it.copied_to),
+                cell(it.source_end),
+                lag,
+                behind,
+                state,
+            ]);
+        }
+    }
+    table.render(palette)
+}
+
+fn lag_cells(topic: &MirroredTopic, records: Option<u64>, time: Option<Duration>) -> [String; 2] {
+    let cells = [records.map(thousands), time.map(format_age)];
+    cells.map(|cell| cell.filter(|_| topic.state == MirrorState::Copying).unwrap_or_else(|| "-".to_owned()))
+}
+
+fn state_cell(topic: &MirroredTopic, state: CopyState, text: &str, palette: Palette) -> String {
+    match state {
+        CopyState::Halted => palette.bad(text).into_owned(),
+        CopyState::Retrying => palette.warning(text).into_owned(),
+        _ if topic.is_forced => format!("{text} (forced)"),
+        _ => text.to_owned(),
+    }
+}
