@@ -384,3 +384,51 @@ tests:
               summary: one has dropped audit events.
               runbook: docs/monitoring.md#quireauditeventsdropped
       - {alertname: QuireAuditEventsDropped, eval_time: 130m}
+
+  - interval: 1m
+    input_series:
+      - series: 'quire_mirror_halted_partitions{job="quire",instance="one",source="kafka"}'
+        values: 0x59 1x60
+      - series: 'quire_mirror_halted_partitions{job="quire",instance="two",source="kafka"}'
+        values: 0x120
+    alert_rule_test:
+      - {alertname: QuireMirrorHalted, eval_time: 60m}
+      - alertname: QuireMirrorHalted
+        eval_time: 70m
+        exp_alerts:
+          - exp_labels: {job: quire, severity: critical, source: "kafka"}
+            exp_annotations:
+              summary: The mirror of kafka has halted partitions.
+              runbook: docs/monitoring.md#quiremirrorhalted
+
+  - interval: 1m
+    input_series:
+      - series: 'quire_mirror_lag_seconds{job="quire",instance="one",source="kafka"}'
+        values: 50x59 90x60
+      - series: 'quire_mirror_lag_seconds{job="quire",instance="two",source="kafka"}'
+        values: 50x120
+    alert_rule_test:
+      - {alertname: QuireMirrorLagging, eval_time: 60m}
+      - alertname: QuireMirrorLagging
+        eval_time: 70m
+        exp_alerts:
+          - exp_labels: {job: quire, severity: warning, source: "kafka"}
+            exp_annotations:
+              summary: The mirror of kafka is more than a minute behind.
+              runbook: docs/monitoring.md#quiremirrorlagging
+
+  - interval: 1m
+    input_series:
+      - series: 'quire_mirror_group_offsets_age_seconds{job="quire",instance="one",source="kafka"}'
+        values: 60x59 400x60
+      - series: 'quire_mirror_group_offsets_age_seconds{job="quire",instance="two",source="kafka"}'
+        values: 60x120
+    alert_rule_test:
+      - {alertname: QuireMirrorOffsetsStale, eval_time: 60m}
+      - alertname: QuireMirrorOffsetsStale
+        eval_time: 70m
+        exp_alerts:
+          - exp_labels: {job: quire, severity: warning, source: "kafka"}
+            exp_annotations:
+              summary: The group offsets from kafka are more than five minutes old.
+              runbook: docs/monitoring.md#quiremirroroffsetsstale

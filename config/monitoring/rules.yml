@@ -238,3 +238,27 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has dropped audit events."
           runbook: docs/monitoring.md#quireauditeventsdropped
+
+      - alert: QuireMirrorHalted
+        expr: sum by (job, source) (quire_mirror_halted_partitions) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The mirror of {{ $labels.source }} has halted partitions."
+          runbook: docs/monitoring.md#quiremirrorhalted
+
+      - alert: QuireMirrorLagging
+        expr: max by (job, source) (quire_mirror_lag_seconds) > 60
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The mirror of {{ $labels.source }} is more than a minute behind."
+          runbook: docs/monitoring.md#quiremirrorlagging
+
+      - alert: QuireMirrorOffsetsStale
+        expr: max by (job, source) (quire_mirror_group_offsets_age_seconds) > 300
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The group offsets from {{ $labels.source }} are more than five minutes old."
+          runbook: docs/monitoring.md#quiremirroroffsetsstale

@@ -139,6 +139,7 @@ pub(super) fn of_group(context: &Context, request: &group::Request) -> Option<Ev
         | group::Request::FetchStableOffsets(_)
         | group::Request::CommitInTransaction(_)
         | group::Request::WriteMarker { .. }
+        | group::Request::CopyOffsets(_)
         | group::Request::Describe { .. }
         | group::Request::List => None,
     }
