@@ -56,7 +56,7 @@ pub(super) async fn run(client: &Client, args: &PromoteArgs) -> Result<Exit, Fai
     }
     let read_only: BTreeSet<_> =
         before.iter().filter(|it| it.state != MirrorState::Writable).map(|it| it.name.clone()).collect();
-    before.retain(|topic| topic.state == MirrorState::Copying);
+    before.retain(|topic| topic.state != MirrorState::Writable && !topic.is_forced);
     let mut warnings = if before.is_empty() { Vec::new() } else { confirm(args, &before)? };
     let shown = warnings.len();
     let promoted = promote(&admin, args, &selection, &mut warnings).await;

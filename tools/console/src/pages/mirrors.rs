@@ -1,7 +1,6 @@
 //! The panels about mirrors, on the first page and on a topic's page.
 
 use std::cmp::Reverse;
-use std::time::Duration;
 
 use maud::{Markup, html};
 use quire_client::mirror::MirroredTopic;
@@ -17,19 +16,12 @@ use crate::context::Context;
 use crate::view::{self, Tone};
 
 const ROWS_MAX: usize = 8;
-/// A stopped leader must not delay a page for long. The brokers refuse a write that a page then offers.
-const LOOKUP_TIME_MAX: Duration = Duration::from_millis(500);
 const COLUMNS: [(&str, &str); 4] =
     [("Topic", "wide"), ("Lag", "number"), ("Behind", "number optional"), ("State", "")];
 
 /// Returns the name of the topic's source, if the topic is a read-only mirror.
 pub async fn source_of(context: &Context, topic: &str) -> Option<String> {
-    Some(
-        tokio::time::timeout(LOOKUP_TIME_MAX, mirror::find_one(&context.client.admin(), topic))
-            .await
-            .ok()??
-            .source,
-    )
+    Some(mirror::find_one(&context.client.admin(), topic).await?.source)
 }
 
 pub fn read_only_notice() -> Markup {
