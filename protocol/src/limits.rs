@@ -408,6 +408,8 @@ pub const MIRROR_REPORTS_MAX: usize = 256;
 pub const MIRROR_GAPS_MAX: usize = 16;
 /// The transactions that are listed for a partition after its promotion has aborted them.
 pub const MIRROR_ABORTED_MAX: usize = 256;
+/// The warnings, or the reasons to wait, that a response about mirrors lists.
+pub const MIRROR_SENTENCES_MAX: usize = 32;
 /// Default session timeout: a broker without a heartbeat for this long is fenced.
 pub const BROKER_SESSION_DEFAULT: Duration = Duration::from_secs(1);
 /// Default interval between a broker's heartbeats.

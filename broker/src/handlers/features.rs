@@ -8,6 +8,7 @@ use super::throttle::QuotaUsage;
 use crate::audit::AuditLog;
 use crate::cluster::join::admit::JoinServer;
 use crate::coordinator::Coordinators;
+use crate::mirror::admin::MirrorAdmin;
 use crate::producer_ids::ProducerIds;
 use crate::status::BrokerStatus;
 use crate::tls::live::Certificates;
@@ -22,6 +23,7 @@ pub(crate) struct Features {
     pub(crate) joins: Arc<JoinServer>,
     pub(crate) lag: LagMeter,
     pub(crate) logins: LoginState,
+    pub(crate) mirrors: Arc<MirrorAdmin>,
     pub(crate) producer_ids: Arc<ProducerIds>,
     pub(crate) quotas: QuotaUsage,
     pub(crate) status: BrokerStatus,

@@ -28,6 +28,7 @@ pub(crate) async fn abort(
     last_ended: Option<TransactionNumber>,
 ) -> Result<bool> {
     authorize(caller)?;
+    caller.image().topic(id.topic).map_or(Ok(()), |topic| super::mirrors::check_writable(topic))?;
     let partition = caller.context.partitions.leader_replica(id)?;
     let Some(marker) = plan_marker(&partition, producer, last_ended).await? else { return Ok(false) };
     tracing::warn!(%partition, producer = %producer.id, principal = caller.principal, "aborting a transaction in one partition on request");

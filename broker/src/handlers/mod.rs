@@ -26,6 +26,7 @@ pub(crate) mod join;
 pub(crate) mod keys;
 mod leadership;
 pub(crate) mod login;
+pub(crate) mod mirrors;
 pub(crate) mod offsets;
 pub(crate) mod passwords;
 pub(crate) mod produce;

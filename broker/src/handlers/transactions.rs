@@ -269,7 +269,7 @@ fn check_partition_accepts(caller: &Caller, id: TopicPartition) -> Result<()> {
         }
         (ErrorCode::InvalidConfig, why.to_owned())
     } else {
-        return Ok(());
+        return super::mirrors::check_writable(topic);
     };
     Err(RequestError::new(code, format!("topic \"{}\" {why}", topic.name)))
 }

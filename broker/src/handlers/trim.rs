@@ -12,7 +12,7 @@ use super::access::{self, Operation, Resource};
 use super::audit::{self, PendingChange};
 use super::caller::Caller;
 use super::internal_topics::{self, TopicChange};
-use super::{leadership, offsets};
+use super::{leadership, mirrors, offsets};
 use crate::audit::Event;
 use crate::error::{RequestError, Result};
 use crate::metadata_log::ProposeError;
@@ -48,6 +48,7 @@ pub(crate) async fn trim(caller: &Caller, request: TrimRequest) -> Result<Vec<Re
     };
     access::authorize(caller, Operation::Delete, Resource::Topic(&known.name))?;
     internal_topics::check(caller, &known.name, TopicChange::Trim)?;
+    mirrors::check_writable(known)?;
     reject_duplicates(&request.before)?;
     if !request.validate_only {
         let partitions = request.before.len();

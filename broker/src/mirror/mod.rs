@@ -1,4 +1,63 @@
 //! Mirrors: topics that copy a topic of another cluster, with the same offsets.
 
+pub(crate) mod admin;
+pub(crate) mod groups;
+pub(crate) mod monitor;
+mod peer;
+pub(crate) mod promote;
 pub(crate) mod settings;
 pub(crate) mod source;
+pub(crate) mod start;
+pub(crate) mod status;
+mod topics;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+
+use quire_engine::mirror::CopyProgress;
+use quire_protocol::TopicPartition;
+
+use crate::clock::SystemClock;
+use crate::cluster::ClusterView;
+use crate::config::Settings;
+use crate::coordinator::Coordinators;
+use crate::shard::Partitions;
+use crate::shutdown::Stopping;
+use admin::MirrorAdmin;
+use groups::GroupCopier;
+use source::Source;
+
+/// The state that a broker's tasks for mirrors share.
+pub(crate) struct Mirrors {
+    cluster: ClusterView,
+    partitions: Partitions,
+    clock: SystemClock,
+    /// The sections of this broker's configuration, by name.
+    sources: BTreeMap<String, Arc<Source>>,
+    /// The mirrored partitions that this broker leads.
+    progress: Mutex<BTreeMap<TopicPartition, CopyProgress>>,
+}
+
+/// Starts the tasks. They connect to a source only while it has mirrors.
+pub(crate) fn start(
+    settings: &Settings,
+    cluster: &ClusterView,
+    partitions: Partitions,
+    coordinators: Coordinators,
+    clock: SystemClock,
+    stopping: &Stopping,
+) -> Arc<MirrorAdmin> {
+    let sources = settings
+        .mirror_sources
+        .iter()
+        .map(|(name, it)| (name.clone(), Arc::new(Source::new(name.as_str(), it.clone()))));
+    let mirrors = Arc::new(Mirrors {
+        cluster: cluster.clone(),
+        partitions,
+        clock,
+        sources: sources.collect(),
+        progress: Mutex::default(),
+    });
+    let groups = GroupCopier::start(mirrors.clone(), coordinators, stopping);
+    MirrorAdmin::start(mirrors, groups, stopping.clone())
+}

@@ -21,7 +21,7 @@ use crate::tls::live::Certificates;
 use crate::tls::signer::Signer;
 use crate::traces::{Exporter, Tracer};
 use crate::transactions::Transactions;
-use crate::{elections, peers, rebuild, replication, usage};
+use crate::{elections, mirror, peers, rebuild, replication, usage};
 
 /// The handles of the first stage.
 pub(super) struct EarlyFeatures {
@@ -90,6 +90,14 @@ pub(super) fn start(
     );
     let features = Features {
         coordinators: groups.clone(),
+        mirrors: mirror::start(
+            settings,
+            cluster,
+            partitions.clone(),
+            groups.clone(),
+            clock.clone(),
+            stopping,
+        ),
         transactions: Transactions::start(cluster, partitions, groups, clock.clone(), stopping.clone()),
         logins: login::start(metadata.changes(), stopping.clone()),
         audit: settings.is_audit_enabled.then(|| AuditLog::start(cluster.broker, clock.clone(), metrics)),

@@ -85,7 +85,7 @@ pub struct MirroredTopic {
     pub group_offsets_age: Option<Duration>,
     /// Why the last round of group offsets failed.
     pub group_offsets_error: Option<String>,
-    /// The groups of this source whose offsets are not copied. Only principals that may describe the cluster receive them.
+    /// The groups of this source whose offsets are not copied. Only administrators receive them.
     pub group_offsets_warnings: Vec<String>,
     /// Why new partitions of the source were not added.
     pub warning: Option<String>,

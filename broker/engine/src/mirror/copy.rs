@@ -224,6 +224,8 @@ impl PartitionCopy {
             source_end: self.source.map(|source| source.end),
             copied_to,
             is_verified: self.phase == Phase::Copying,
+            has_caught_up: backlog == Some(0)
+                || (Offset(1)..=copied_to).contains(&self.ends.before(copied_to).end),
             lag: if backlog == Some(0) && lag < SILENCE_MAX { Duration::ZERO } else { lag },
             time_left: backlog.filter(|_| is_running).and_then(|left| self.ends.time_left(context.now, left)),
             error: self.error.clone().filter(|_| is_running),

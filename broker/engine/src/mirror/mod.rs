@@ -7,6 +7,7 @@ mod copy;
 mod halts;
 mod progress;
 mod promoting;
+pub mod promotion;
 mod source_ends;
 mod steps;
 

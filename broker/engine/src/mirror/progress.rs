@@ -17,6 +17,8 @@ pub struct CopyProgress {
     pub copied_to: Offset,
     /// Whether the source's current leader is known to have the history that was copied.
     pub is_verified: bool,
+    /// Whether the copy has reached an end that the source reported to this leader. Until then `lag` is only a lower bound.
+    pub has_caught_up: bool,
     /// The time since the source last had nothing beyond `copied_to`. It also grows while the source does not respond.
     pub lag: Duration,
     /// The estimated time until the copy has caught up; `None` unless it is behind and gaining.

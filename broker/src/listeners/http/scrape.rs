@@ -20,6 +20,7 @@ use crate::handlers::resources::user_expiries;
 use crate::handlers::throttle::{self, Usage};
 use crate::listeners::kafka::outcomes::code_name;
 use crate::metrics::Page;
+use crate::mirror::monitor::SourceSummary;
 use crate::process;
 use crate::shard::PartitionState;
 use crate::threads::blocking;
@@ -43,6 +44,7 @@ pub(super) async fn scrape(context: Arc<Context>) -> Page {
         write_hanging_transactions(&mut page, &context, &image);
         write_group_metrics(&mut page, &coordinated, &image);
         write_lag_metrics(&mut page, &lags, &image);
+        write_mirror_metrics(&mut page, &context);
         write_transaction_counts(&mut page, &transactions);
         if context.cluster.is_controller() {
             write_member_metrics(&mut page, &context, &image);
@@ -279,6 +281,26 @@ fn write_replica_metrics(page: &mut Page, context: &Context, image: &Image) {
         "Segments at which a replica takes no more records.",
         limits::SEGMENTS_MAX,
     );
+}
+
+fn write_mirror_metrics(page: &mut Page, context: &Context) {
+    let sources = context.features.mirrors.summaries.borrow().clone();
+    let mut each = |name, help, value: fn(&SourceSummary) -> f64| {
+        let mut family = page.add_family(name, help);
+        for (source, summary) in &sources {
+            family.add(&[("source", source)], value(summary));
+        }
+    };
+    let help = "Mirrored partitions that this broker leads, until their promotion.";
+    each("quire_mirror_partitions", help, |it| it.partitions as f64);
+    let help = "Mirrored partitions that this broker leads, and that cannot be copied exactly.";
+    each("quire_mirror_halted_partitions", help, |it| it.halted as f64);
+    let help = "Offsets that the source is known to hold beyond the copy, summed over the partitions that this broker leads.";
+    each("quire_mirror_lag_records", help, |it| it.lag_records as f64);
+    let help = "Time since the slowest of this broker's copies was complete, halted ones aside. It grows while the source is down.";
+    each("quire_mirror_lag_seconds", help, |it| it.lag.as_secs_f64());
+    let help = "Time since this broker last copied the offsets of all the groups that it coordinates.";
+    each("quire_mirror_group_offsets_age_seconds", help, |it| it.group_offsets_age.as_secs_f64());
 }
 
 fn write_transaction_counts(page: &mut Page, counts: &TransactionCounts) {

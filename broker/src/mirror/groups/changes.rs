@@ -54,7 +54,8 @@ mod tests {
             (None, None, None),
         ] {
             let source = [("billing".into(), [(id, source.map(at))].into())].into();
-            let expected = expected.map(|it| CopyOffsets { group: "billing".into(), offsets: vec![(id, it.map(at))] });
+            let expected =
+                expected.map(|it| CopyOffsets { group: "billing".into(), offsets: vec![(id, it.map(at))] });
             assert_eq!(changed_offsets(&source, &stored, |_| limit), Vec::from_iter(expected));
         }
     }

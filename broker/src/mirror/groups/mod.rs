@@ -63,8 +63,17 @@ struct LastRound {
 }
 
 impl GroupCopier {
-    pub(crate) fn start(mirrors: Arc<Mirrors>, coordinators: Coordinators, stopping: &Stopping) -> Arc<GroupCopier> {
-        let copier = Arc::new(GroupCopier { mirrors, coordinators, rounds: Mutex::default(), written: Default::default() });
+    pub(crate) fn start(
+        mirrors: Arc<Mirrors>,
+        coordinators: Coordinators,
+        stopping: &Stopping,
+    ) -> Arc<GroupCopier> {
+        let copier = Arc::new(GroupCopier {
+            mirrors,
+            coordinators,
+            rounds: Mutex::default(),
+            written: Default::default(),
+        });
         peer::serve(&copier);
         for source in copier.mirrors.sources.values() {
             let (copier, source, mut stopping) = (copier.clone(), source.clone(), stopping.clone());
@@ -79,8 +88,13 @@ impl GroupCopier {
     }
 
     pub(crate) fn status(&self, source: &str) -> GroupCopyStatus {
-        let last = self.rounds.lock().expect("the lock is not poisoned").get(source).cloned().unwrap_or_default();
-        GroupCopyStatus { age: last.complete_at.map(|at| at.elapsed()), error: last.error, warnings: last.warnings }
+        let last =
+            self.rounds.lock().expect("the lock is not poisoned").get(source).cloned().unwrap_or_default();
+        GroupCopyStatus {
+            age: last.complete_at.map(|at| at.elapsed()),
+            error: last.error,
+            warnings: last.warnings,
+        }
     }
 
     async fn run(&self, source: &Source) {
@@ -123,7 +137,9 @@ impl GroupCopier {
             // This read fails if the source was lost meanwhile, and the older offsets then stay.
             snapshot = self.read(source, self.copying_topics(source), Purpose::Follow).await?;
             let topics = snapshot.name_topics(&behind);
-            snapshot.warnings.insert(0, format!("group offsets may be ahead of the records copied to {topics}"));
+            snapshot
+                .warnings
+                .insert(0, format!("group offsets may be ahead of the records copied to {topics}"));
         }
         self.write(&mut snapshot).await;
         Ok(snapshot)
@@ -135,9 +151,12 @@ impl GroupCopier {
         let mut ends: BTreeMap<_, _> = snapshot.partitions.iter().map(|id| (*id, None)).collect();
         loop {
             let name = |id: &TopicPartition| &*snapshot.topics[&id.topic].name;
-            let unknown: BTreeSet<_> = ends.iter().filter(|(_, end)| end.is_none()).map(|(id, _)| name(id)).collect();
+            let unknown: BTreeSet<_> =
+                ends.iter().filter(|(_, end)| end.is_none()).map(|(id, _)| name(id)).collect();
             let unknown: Vec<_> = unknown.into_iter().map(str::to_owned).collect();
-            if !unknown.is_empty() && let Ok(metadata) = source.metadata(Some(&unknown)).await {
+            if !unknown.is_empty()
+                && let Ok(metadata) = source.metadata(Some(&unknown)).await
+            {
                 let found = source.offsets(&metadata, &unknown, OffsetSpec::Latest).await;
                 for (id, end) in &mut ends {
                     *end = end.or_else(|| found.get(name(id))?.get(id.partition.0 as usize)?.clone().ok());
@@ -147,8 +166,9 @@ impl GroupCopier {
             let image = self.mirrors.cluster.metadata.image();
             ends.retain(|id, end| {
                 let mirror = image.topic(id.topic).and_then(|topic| topic.mirror.as_ref());
-                mirror.is_some_and(|it| it.state == MirrorState::Copying && it.partition(id.partition).halt.is_none())
-                    && end.zip(copies.get(id)).is_none_or(|(end, copy)| copy.copied_to < end.0)
+                mirror.is_some_and(|it| {
+                    it.state == MirrorState::Copying && it.partition(id.partition).halt.is_none()
+                }) && end.zip(copies.get(id)).is_none_or(|(end, copy)| copy.copied_to < end.0)
             });
             if ends.is_empty() || Instant::now() >= deadline {
                 return ends.keys().map(|id| id.topic).collect();
@@ -163,7 +183,9 @@ impl GroupCopier {
         let ends = self.copy_ends(used.iter().copied().collect()).await;
         if let Some(id) = used.iter().find(|id| !ends.contains_key(id)) {
             let (topic, index) = (&snapshot.topics[&id.topic].name, id.partition);
-            snapshot.error.get_or_insert(format!("partition {index} of \"{topic}\" has no leader that follows the source"));
+            snapshot.error.get_or_insert(format!(
+                "partition {index} of \"{topic}\" has no leader that follows the source"
+            ));
         }
         let mut written = self.written.lock().await;
         let image = self.mirrors.cluster.metadata.image();
@@ -172,7 +194,9 @@ impl GroupCopier {
             snapshot.error = Some("a group coordinator has moved".to_owned());
             return;
         }
-        written.retain(|topic, _| image.topic(*topic).is_some_and(|it| it.mirror_state() == MirrorState::Copying));
+        written.retain(|topic, _| {
+            image.topic(*topic).is_some_and(|it| it.mirror_state() == MirrorState::Copying)
+        });
         for topic in snapshot.topics.keys() {
             let newest = written.entry(*topic).or_insert(snapshot.read_at);
             *newest = snapshot.read_at.max(*newest);
@@ -186,7 +210,9 @@ impl GroupCopier {
             Purpose::Promote => OffsetsByGroup::new(),
         };
         let limit = |id: TopicPartition| {
-            ends.get(&id).filter(|_| written[&id.topic] == snapshot.read_at).map(|end| end.high_watermark as i64)
+            ends.get(&id)
+                .filter(|_| written[&id.topic] == snapshot.read_at)
+                .map(|end| end.high_watermark as i64)
         };
         let requests = changed_offsets(&snapshot.groups, &stored, limit);
         self.send(requests, snapshot).await;
@@ -207,19 +233,27 @@ impl GroupCopier {
                     }
                 }
                 Ok(other) => unreachable!("a coordinator responded to CopyOffsets with {other:?}"),
-                Err(error) => snapshot.error = Some(format!("the offsets of group {group:?} cannot be stored: {}", error.message)),
+                Err(error) => {
+                    snapshot.error =
+                        Some(format!("the offsets of group {group:?} cannot be stored: {}", error.message))
+                }
             }
         }
         for ((group, why), topics) in refusals {
             let topics = snapshot.name_topics(&topics);
-            snapshot.warnings.push(format!("group {group:?} does not get the source's offsets for {topics}: {why}"));
+            snapshot
+                .warnings
+                .push(format!("group {group:?} does not get the source's offsets for {topics}: {why}"));
         }
     }
 
     fn copying_topics(&self, source: &Source) -> Vec<Arc<Topic>> {
         let image = self.mirrors.cluster.metadata.image();
         let topics = image.mirrored_topics().filter(|topic| {
-            topic.mirror.as_ref().is_some_and(|it| it.state == MirrorState::Copying && *it.source == *source.name())
+            topic
+                .mirror
+                .as_ref()
+                .is_some_and(|it| it.state == MirrorState::Copying && *it.source == *source.name())
         });
         topics.cloned().collect()
     }
@@ -232,7 +266,9 @@ impl GroupCopier {
 fn shortened(mut warnings: Vec<String>) -> Vec<String> {
     if warnings.len() > WARNINGS_MAX {
         let more = warnings.drain(WARNINGS_MAX - 1..).count();
-        warnings.push(format!("{more} more groups do not get the source's offsets; a promotion names them in the brokers' logs"));
+        warnings.push(format!(
+            "{more} more groups do not get the source's offsets; a promotion names them in the brokers' logs"
+        ));
     }
     warnings
 }

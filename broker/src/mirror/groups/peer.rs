@@ -8,7 +8,8 @@ use futures_util::future::{join_all, try_join_all};
 use quire_engine::controller::Image;
 use quire_engine::controller::mirrors::MirrorState;
 use quire_protocol::rpc::peer::{
-    CopyEnd, CopyEndsRequest, CopyEndsResponse, CopyGroupsRequest, CopyGroupsResponse, LogPosition, request, response,
+    CopyEnd, CopyEndsRequest, CopyEndsResponse, CopyGroupsRequest, CopyGroupsResponse, LogPosition, request,
+    response,
 };
 use quire_protocol::{BrokerId, ErrorCode, OFFSETS_TOPIC, PartitionIndex, TopicId, TopicPartition, limits};
 use tokio::time::timeout;
@@ -32,28 +33,47 @@ pub(super) fn serve(copier: &Arc<GroupCopier>) {
     });
     peers.register(request_kind!(CopyGroups), Arc::downgrade(copier), |copier, _, request| async move {
         let Some(copier) = copier.upgrade() else { return stopping() };
-        let late = |_| Err(format!("the group offsets were not copied within {} s", ROUND_TIME_MAX.as_secs()));
-        response::Body::CopyGroups(match timeout(ROUND_TIME_MAX, copier.sync(request)).await.unwrap_or_else(late) {
-            Ok(warnings) => CopyGroupsResponse { error: None, warnings },
-            Err(error) => CopyGroupsResponse { error: Some(error), warnings: Vec::new() },
-        })
+        let late =
+            |_| Err(format!("the group offsets were not copied within {} s", ROUND_TIME_MAX.as_secs()));
+        response::Body::CopyGroups(
+            match timeout(ROUND_TIME_MAX, copier.sync(request)).await.unwrap_or_else(late) {
+                Ok(warnings) => CopyGroupsResponse { error: None, warnings },
+                Err(error) => CopyGroupsResponse { error: Some(error), warnings: Vec::new() },
+            },
+        )
     });
 }
 
 impl GroupCopier {
     /// Makes every coordinator read and commit the offsets for these topics, whose records must have been copied. Returns warnings
     /// about the groups that did not get theirs. An error is a reason to try again.
-    pub(crate) async fn sync_everywhere(&self, source: &str, topics: &[TopicId]) -> Result<Vec<String>, String> {
+    pub(crate) async fn sync_everywhere(
+        &self,
+        source: &str,
+        topics: &[TopicId],
+    ) -> Result<Vec<String>, String> {
         let cluster = &self.mirrors.cluster;
         let mut by_leader = BTreeMap::<BrokerId, Vec<u32>>::new();
-        for partition in ensure_offsets_topic(&cluster.metadata).await.map_err(|error| error.message)?.partitions.iter() {
-            let leader = partition.leader.ok_or_else(|| format!("partition {} of {OFFSETS_TOPIC} has no leader", partition.index))?;
+        for partition in
+            ensure_offsets_topic(&cluster.metadata).await.map_err(|error| error.message)?.partitions.iter()
+        {
+            let leader = partition
+                .leader
+                .ok_or_else(|| format!("partition {} of {OFFSETS_TOPIC} has no leader", partition.index))?;
             by_leader.entry(leader).or_default().push(partition.index.0);
         }
         let ask = |(broker, coordinators)| async move {
             let topic_ids = topics.iter().map(|id| id.0.to_vec().into()).collect();
-            let body = request::Body::CopyGroups(CopyGroupsRequest { source: source.to_owned(), topic_ids, coordinators });
-            match cluster.peers.call_for_clients(broker, body, ROUND_TIME_MAX + limits::PEER_MESSAGE_TIME_MAX).await {
+            let body = request::Body::CopyGroups(CopyGroupsRequest {
+                source: source.to_owned(),
+                topic_ids,
+                coordinators,
+            });
+            match cluster
+                .peers
+                .call_for_clients(broker, body, ROUND_TIME_MAX + limits::PEER_MESSAGE_TIME_MAX)
+                .await
+            {
                 Ok(response::Body::CopyGroups(reply)) => reply.error.map_or(Ok(reply.warnings), Err),
                 Ok(_) => Err(format!("broker {broker} sent the response to another request")),
                 Err(error) => Err(error.to_string()),
@@ -64,11 +84,17 @@ impl GroupCopier {
 
     async fn sync(&self, request: CopyGroupsRequest) -> Result<Vec<String>, String> {
         let (broker, name) = (self.mirrors.cluster.broker, &request.source);
-        let source = self.mirrors.sources.get(name).ok_or_else(|| format!("broker {broker} has no section [mirror.sources.{name}]"))?;
+        let source = self
+            .mirrors
+            .sources
+            .get(name)
+            .ok_or_else(|| format!("broker {broker} has no section [mirror.sources.{name}]"))?;
         let ids: BTreeSet<_> = request.topic_ids.iter().filter_map(|id| TopicId::from_slice(id)).collect();
-        let topics = self.copying_topics(source).into_iter().filter(|topic| ids.contains(&topic.id)).collect();
+        let topics =
+            self.copying_topics(source).into_iter().filter(|topic| ids.contains(&topic.id)).collect();
         let mut snapshot = self.read(source, topics, Purpose::Promote).await?;
-        let leads_all = request.coordinators.iter().all(|index| snapshot.led.contains_key(&PartitionIndex(*index)));
+        let leads_all =
+            request.coordinators.iter().all(|index| snapshot.led.contains_key(&PartitionIndex(*index)));
         if !leads_all || snapshot.topics.len() < ids.len() {
             return Err(format!("the metadata of broker {broker} is changing"));
         }
@@ -76,12 +102,18 @@ impl GroupCopier {
         if let Some(error) = snapshot.error {
             return Err(error);
         }
-        snapshot.warnings.iter().for_each(|warning| tracing::warn!(source = %name, "before a promotion: {warning}"));
+        snapshot
+            .warnings
+            .iter()
+            .for_each(|warning| tracing::warn!(source = %name, "before a promotion: {warning}"));
         Ok(shortened(snapshot.warnings))
     }
 
     /// Asks the partitions' leaders how far they have copied. Omits the partitions for which that is not known.
-    pub(super) async fn copy_ends(&self, partitions: Vec<TopicPartition>) -> BTreeMap<TopicPartition, CopyEnd> {
+    pub(super) async fn copy_ends(
+        &self,
+        partitions: Vec<TopicPartition>,
+    ) -> BTreeMap<TopicPartition, CopyEnd> {
         let image = self.mirrors.cluster.metadata.image();
         let mut by_leader = BTreeMap::<BrokerId, Vec<TopicPartition>>::new();
         for id in partitions {
@@ -93,12 +125,26 @@ impl GroupCopier {
         found.into_iter().flatten().filter(|(_, end)| end.is_known).collect()
     }
 
-    async fn copy_ends_at(&self, leader: BrokerId, partitions: Vec<TopicPartition>) -> Vec<(TopicPartition, CopyEnd)> {
-        let encode = |id: &TopicPartition| LogPosition { topic_id: id.topic.0.to_vec().into(), partition: id.partition.0, offset: 0 };
+    async fn copy_ends_at(
+        &self,
+        leader: BrokerId,
+        partitions: Vec<TopicPartition>,
+    ) -> Vec<(TopicPartition, CopyEnd)> {
+        let encode = |id: &TopicPartition| LogPosition {
+            topic_id: id.topic.0.to_vec().into(),
+            partition: id.partition.0,
+            offset: 0,
+        };
         let mut found = Vec::new();
         for chunk in partitions.chunks(PARTITIONS_PER_REQUEST) {
-            let body = request::Body::CopyEnds(CopyEndsRequest { partitions: chunk.iter().map(encode).collect() });
-            let reply = self.mirrors.cluster.peers.call_for_clients(leader, body, limits::PEER_MESSAGE_TIME_MAX).await;
+            let body =
+                request::Body::CopyEnds(CopyEndsRequest { partitions: chunk.iter().map(encode).collect() });
+            let reply = self
+                .mirrors
+                .cluster
+                .peers
+                .call_for_clients(leader, body, limits::PEER_MESSAGE_TIME_MAX)
+                .await;
             let Ok(response::Body::CopyEnds(reply)) = reply else { break };
             found.extend(chunk.iter().copied().zip(reply.ends));
         }
@@ -106,7 +152,10 @@ impl GroupCopier {
     }
 
     fn own_end(&self, image: &Image, asked: &LogPosition) -> Option<CopyEnd> {
-        let id = TopicPartition { topic: TopicId::from_slice(&asked.topic_id)?, partition: PartitionIndex(asked.partition) };
+        let id = TopicPartition {
+            topic: TopicId::from_slice(&asked.topic_id)?,
+            partition: PartitionIndex(asked.partition),
+        };
         // This also stops a coordinator whose metadata does not show the promotion yet.
         let mirror = image.topic(id.topic)?.mirror.as_ref().filter(|it| it.state == MirrorState::Copying)?;
         let replica = self.mirrors.partitions.leader_replica(id).ok().filter(|it| it.role().is_settled)?;
@@ -114,10 +163,17 @@ impl GroupCopier {
             Some(halt) => keeps_history(halt.kind).then_some(halt.offset)?,
             None => {
                 let progress = self.mirrors.progress.lock().expect("the lock is not poisoned");
-                progress.get(&id).filter(|it| it.is_verified && it.leader_epoch == replica.leader_epoch())?.copied_to
+                progress
+                    .get(&id)
+                    .filter(|it| it.is_verified && it.leader_epoch == replica.leader_epoch())?
+                    .copied_to
             }
         };
-        Some(CopyEnd { is_known: true, high_watermark: replica.reader().high_watermark().0, copied_to: copied_to.0 })
+        Some(CopyEnd {
+            is_known: true,
+            high_watermark: replica.reader().high_watermark().0,
+            copied_to: copied_to.0,
+        })
     }
 }
 

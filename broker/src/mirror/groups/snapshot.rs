@@ -14,7 +14,9 @@ use super::GroupCopier;
 use super::changes::OffsetsByGroup;
 use crate::coordinator::topic::{ensure_offsets_topic, partition_of};
 use crate::metadata_log::Metadata;
-use crate::mirror::source::{GroupOffset, ResponseError, Source, SourceError, SourceGroup, SourceMetadata, explain};
+use crate::mirror::source::{
+    GroupOffset, ResponseError, Source, SourceError, SourceGroup, SourceMetadata, explain,
+};
 
 /// Up to this product of groups and partitions, a promotion names each partition. Only then does Kafka report a group's first commit
 /// while its transaction is open.
@@ -48,11 +50,18 @@ pub(super) struct Snapshot {
 type FetchedOffsets = Result<Vec<GroupOffset>, SourceError>;
 
 impl GroupCopier {
-    pub(super) async fn read(&self, source: &Source, topics: Vec<Arc<Topic>>, purpose: Purpose) -> Result<Snapshot, String> {
+    pub(super) async fn read(
+        &self,
+        source: &Source,
+        topics: Vec<Arc<Topic>>,
+        purpose: Purpose,
+    ) -> Result<Snapshot, String> {
         let local = &self.mirrors.cluster.metadata;
-        let coordinator_count = ensure_offsets_topic(local).await.map_err(|error| error.message)?.partitions.len();
+        let coordinator_count =
+            ensure_offsets_topic(local).await.map_err(|error| error.message)?.partitions.len();
         let (read_at, led) = (Instant::now(), self.led_partitions(&local.image()));
-        let names: Vec<_> = topics.iter().map(|it| &*it.name).chain([OFFSETS_TOPIC]).map(str::to_owned).collect();
+        let names: Vec<_> =
+            topics.iter().map(|it| &*it.name).chain([OFFSETS_TOPIC]).map(str::to_owned).collect();
         let before = source.metadata(Some(&names)).await.map_err(|error| error.to_string())?;
         let mut partitions = matching_partitions(&topics, &before);
         let mut stored = self.copied_offsets().await;
@@ -60,10 +69,14 @@ impl GroupCopier {
 
         let listed = source.groups(&before).await;
         let mut groups = with_unlisted(listed.groups, &stored, &before);
-        groups.retain(|it| it.protocol_type != "share" && led.contains_key(&partition_of(&it.name, coordinator_count)));
+        groups.retain(|it| {
+            it.protocol_type != "share" && led.contains_key(&partition_of(&it.name, coordinator_count))
+        });
         let fetched = if purpose == Purpose::Promote && groups.len() * partitions.len() <= NAMED_OFFSETS_MAX {
-            let all = topics.iter().flat_map(|topic| topic.partitions.iter().map(|it| (&topic.name, it.index.0)));
-            let named: Vec<_> = all.filter_map(|(name, index)| Some(before.partition(name, index)?.0)).collect();
+            let all =
+                topics.iter().flat_map(|topic| topic.partitions.iter().map(|it| (&topic.name, it.index.0)));
+            let named: Vec<_> =
+                all.filter_map(|(name, index)| Some(before.partition(name, index)?.0)).collect();
             source.group_offsets_of(&groups, &named).await
         } else {
             source.group_offsets(&groups).await
@@ -74,15 +87,28 @@ impl GroupCopier {
 
         let error = listed.failures.first().map(ToString::to_string).or_else(|| missing_coordinator(&before));
         let topics = topics.into_iter().map(|topic| (topic.id, topic)).collect();
-        let mut snapshot = Snapshot { purpose, read_at, led, topics, partitions, groups: BTreeMap::new(), error, warnings: Vec::new() };
+        let mut snapshot = Snapshot {
+            purpose,
+            read_at,
+            led,
+            topics,
+            partitions,
+            groups: BTreeMap::new(),
+            error,
+            warnings: Vec::new(),
+        };
         snapshot.check_topics();
         snapshot.add_groups(best_responses(groups, fetched), &stored);
         Ok(snapshot)
     }
 
     pub(super) fn led_partitions(&self, image: &Image) -> BTreeMap<PartitionIndex, LeaderEpoch> {
-        let partitions = image.topic_named(OFFSETS_TOPIC).into_iter().flat_map(|topic| topic.partitions.iter());
-        partitions.filter(|it| it.leader == Some(self.mirrors.cluster.broker)).map(|it| (it.index, it.leader_epoch)).collect()
+        let partitions =
+            image.topic_named(OFFSETS_TOPIC).into_iter().flat_map(|topic| topic.partitions.iter());
+        partitions
+            .filter(|it| it.leader == Some(self.mirrors.cluster.broker))
+            .map(|it| (it.index, it.leader_epoch))
+            .collect()
     }
 }
 
@@ -101,11 +127,15 @@ impl Snapshot {
     fn check_topics(&mut self) {
         for topic in self.topics.values() {
             let is_left_out = |partition| {
-                let is_halted = topic.mirror.as_ref().is_some_and(|it| it.partition(partition).halt.is_some());
+                let is_halted =
+                    topic.mirror.as_ref().is_some_and(|it| it.partition(partition).halt.is_some());
                 !self.partitions.contains(&TopicPartition { topic: topic.id, partition }) && !is_halted
             };
             if topic.partitions.iter().any(|it| is_left_out(it.index)) {
-                self.error.get_or_insert(format!("the source does not list the topic that \"{}\" was copied from", topic.name));
+                self.error.get_or_insert(format!(
+                    "the source does not list the topic that \"{}\" was copied from",
+                    topic.name
+                ));
             }
         }
     }
@@ -117,33 +147,50 @@ impl Snapshot {
                 Ok(offsets) => offsets,
                 Err(error) if error.code() == Some(ResponseError::GroupIdNotFound) => Vec::new(),
                 Err(error) if error.code() == Some(ResponseError::GroupAuthorizationFailed) => {
-                    self.warnings.push(format!("group {group:?} is not copied: the source's user may not describe it"));
+                    self.warnings.push(format!(
+                        "group {group:?} is not copied: the source's user may not describe it"
+                    ));
                     continue;
                 }
                 Err(error) => {
-                    self.error.get_or_insert(format!("the offsets of group {group:?} cannot be read: {error}"));
+                    self.error
+                        .get_or_insert(format!("the offsets of group {group:?} cannot be read: {error}"));
                     continue;
                 }
             };
             let known = stored.get(&*group).into_iter().flat_map(BTreeMap::keys);
-            let mut offsets: BTreeMap<_, _> = known.filter(|id| self.partitions.contains(id)).map(|id| (*id, None)).collect();
+            let mut offsets: BTreeMap<_, _> =
+                known.filter(|id| self.partitions.contains(id)).map(|id| (*id, None)).collect();
             for GroupOffset { topic, index, offset, metadata } in fetched {
-                let id = ids.get(&topic).map(|id| TopicPartition { topic: *id, partition: PartitionIndex(index) });
+                let id =
+                    ids.get(&topic).map(|id| TopicPartition { topic: *id, partition: PartitionIndex(index) });
                 let Some(id) = id.filter(|id| self.partitions.contains(id)) else { continue };
                 offsets.remove(&id);
                 match offset {
-                    Ok(offset) => _ = offsets.insert(id, Some(SourceOffset { offset: offset.0 as i64, metadata: metadata.into() })),
+                    Ok(offset) => {
+                        _ = offsets.insert(
+                            id,
+                            Some(SourceOffset { offset: offset.0 as i64, metadata: metadata.into() }),
+                        )
+                    }
                     Err(ResponseError::UnstableOffsetCommit) if self.purpose == Purpose::Follow => {}
                     Err(ResponseError::UnstableOffsetCommit) => {
-                        self.error = Some(format!("group {group:?} has offsets for \"{topic}\" in an open transaction at the source"));
+                        self.error = Some(format!(
+                            "group {group:?} has offsets for \"{topic}\" in an open transaction at the source"
+                        ));
                     }
-                    Err(code) => self.error = Some(format!("the offsets of group {group:?} cannot be read: {}", explain(code))),
+                    Err(code) => {
+                        self.error =
+                            Some(format!("the offsets of group {group:?} cannot be read: {}", explain(code)))
+                    }
                 }
             }
             match group_name::check_len(&group) {
                 _ if offsets.is_empty() => {}
                 Ok(()) => _ = self.groups.insert(group.into(), offsets),
-                Err(error) => self.warnings.push(format!("group {:?} is not copied: {error}", format!("{group:.60}…"))),
+                Err(error) => {
+                    self.warnings.push(format!("group {:?} is not copied: {error}", format!("{group:.60}…")))
+                }
             }
         }
     }
@@ -153,7 +200,9 @@ impl Snapshot {
 fn matching_partitions(topics: &[Arc<Topic>], source: &SourceMetadata) -> BTreeSet<TopicPartition> {
     let mut partitions = BTreeSet::new();
     for topic in topics {
-        let Some((mirror, found)) = topic.mirror.as_ref().zip(source.topics.get(&*topic.name)) else { continue };
+        let Some((mirror, found)) = topic.mirror.as_ref().zip(source.topics.get(&*topic.name)) else {
+            continue;
+        };
         let is_replaced = mirror.topic_id.zip(found.id).is_some_and(|(copied, found)| copied != found);
         if *mirror.cluster_id != *source.cluster_id || found.error != 0 || is_replaced {
             continue;
@@ -173,7 +222,11 @@ pub(super) fn keeps_history(kind: HaltKind) -> bool {
 
 /// Adds the groups that were copied earlier and are not listed, once for each broker. A listing also lacks the groups whose coordinator
 /// is moving or down, so only a coordinator's own response shows that a group was deleted.
-fn with_unlisted(mut groups: Vec<SourceGroup>, stored: &OffsetsByGroup, source: &SourceMetadata) -> Vec<SourceGroup> {
+fn with_unlisted(
+    mut groups: Vec<SourceGroup>,
+    stored: &OffsetsByGroup,
+    source: &SourceMetadata,
+) -> Vec<SourceGroup> {
     let listed: BTreeSet<_> = groups.iter().map(|group| group.name.clone()).collect();
     for name in stored.keys().filter(|name| !listed.contains(&***name)) {
         groups.extend(source.brokers.values().map(|broker| SourceGroup {
@@ -188,7 +241,10 @@ fn with_unlisted(mut groups: Vec<SourceGroup>, stored: &OffsetsByGroup, source: 
 }
 
 /// Keeps one response for each group, preferring that of its coordinator.
-fn best_responses(groups: Vec<SourceGroup>, fetched: Vec<FetchedOffsets>) -> BTreeMap<String, FetchedOffsets> {
+fn best_responses(
+    groups: Vec<SourceGroup>,
+    fetched: Vec<FetchedOffsets>,
+) -> BTreeMap<String, FetchedOffsets> {
     let rank = |fetched: &FetchedOffsets| match fetched {
         Ok(offsets) => 2 + offsets.len(),
         Err(error) => usize::from(error.code().is_some_and(|code| code != ResponseError::NotCoordinator)),
@@ -204,5 +260,7 @@ fn best_responses(groups: Vec<SourceGroup>, fetched: Vec<FetchedOffsets>) -> BTr
 
 fn missing_coordinator(source: &SourceMetadata) -> Option<String> {
     let index = source.topics.get(OFFSETS_TOPIC)?.partitions.iter().position(|it| it.leader.is_none())?;
-    Some(format!("partition {index} of the source's {OFFSETS_TOPIC} has no leader, so its groups are unknown"))
+    Some(format!(
+        "partition {index} of the source's {OFFSETS_TOPIC} has no leader, so its groups are unknown"
+    ))
 }

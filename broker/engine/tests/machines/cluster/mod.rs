@@ -5,6 +5,7 @@ mod copies;
 mod election;
 mod features;
 mod membership;
+mod mirrors;
 mod quotas;
 mod reassignments;
 mod rebalance_plans;

@@ -78,6 +78,8 @@ impl TransactionRequest {
             // A broker is too old. librdkafka retries forever unless the code is 31 or 53, and Java's client drops the message of 53.
             (ErrorCode::NotPossible, FindCoordinator) => CLUSTER_AUTHORIZATION_FAILED,
             (_, FindCoordinator) => error_code(code, RequestKind::Coordinator),
+            // The topic is a mirror.
+            (ErrorCode::NotPossible, AddPartitionsToTxn(_)) => error_code(code, RequestKind::Produce),
             (ErrorCode::NotAuthorized, AddPartitionsToTxn(_)) => TOPIC_AUTHORIZATION_FAILED,
             (ErrorCode::LimitExceeded, _) => error_code(code, RequestKind::Topic),
             (ErrorCode::RecordTooLarge, _) => UNKNOWN_SERVER_ERROR,

@@ -5,6 +5,7 @@ mod cluster;
 mod elections;
 mod groups;
 mod keys;
+mod mirrors;
 mod offsets;
 mod page;
 mod quotas;
@@ -56,8 +57,12 @@ pub(super) async fn respond(session: &Session, request: Request) -> Result<Respo
         }
         Request::Reassign(request) => Response::Reassign(cluster::reassign(caller, request).await?),
         Request::ElectLeaders(request) => Response::ElectLeaders(elections::elect(caller, request).await?),
-        Request::StartMirrors(_) | Request::DescribeMirrors(_) | Request::PromoteMirrors(_) => {
-            return Err(RequestError::invalid("the request asks for nothing this broker knows"));
+        Request::StartMirrors(request) => Response::StartMirrors(mirrors::start(caller, request).await?),
+        Request::DescribeMirrors(request) => {
+            Response::DescribeMirrors(mirrors::describe(caller, request).await?)
+        }
+        Request::PromoteMirrors(request) => {
+            Response::PromoteMirrors(mirrors::promote(caller, request).await?)
         }
         Request::PlanElection(request) => {
             Response::PlanElection(elections::plan_unclean_election(caller, request).await?)

@@ -1,0 +1,211 @@
+//! Starts, describes and promotes mirrors. Only administrators change them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use quire_engine::controller::image::Topic;
+use quire_engine::controller::mirrors::{MirrorRequest, MirrorState};
+use quire_engine::controller::{Feature, Request, check_topic_name};
+use quire_protocol::{ErrorCode, PartitionIndex};
+use tokio::time::Instant;
+
+use super::access::{self, Operation, Resource};
+use super::caller::Caller;
+use super::{audit, topics};
+use crate::error::{RequestError, Result};
+use crate::metadata_log::ProposeError;
+use crate::mirror::admin::TopicSelection;
+use crate::mirror::promote::PromotionPlan;
+use crate::mirror::start::{PlannedStart, StartRequest};
+use crate::mirror::status::StatusPage;
+
+/// The topics that are planned and proposed together.
+const STARTS_AT_ONCE: usize = 64;
+/// After this many topics or this time, a response asks the client to continue with another request.
+const STARTS_PER_REQUEST: usize = 1024;
+const START_TIME: Duration = Duration::from_secs(5);
+
+/// The result of starting one topic.
+#[derive(Default)]
+pub(crate) struct StartedMirror {
+    pub(crate) topic: String,
+    pub(crate) partitions: u32,
+    pub(crate) is_new: bool,
+    pub(crate) resumed: u32,
+    pub(crate) notes: Vec<String>,
+    pub(crate) error: Option<String>,
+}
+
+/// Starts some of the selected topics, which fail independently. Also returns the first topic that is left.
+pub(crate) async fn start(
+    caller: &Caller,
+    request: StartRequest,
+) -> Result<(Vec<StartedMirror>, Option<String>)> {
+    access::authorize(caller, Operation::Alter, Resource::Cluster)?;
+    check_names(&request.topics)?;
+    topics::decide_on_copy(&caller.context, Request::enable_feature(Feature::Mirrors))?;
+    let (admin, began) = (&caller.context.features.mirrors, Instant::now());
+    let metadata = admin.select_source_topics(&request).await?;
+    let (names, mut started) = (Vec::from_iter(metadata.topics.keys().cloned()), Vec::new());
+    for names in names.chunks(STARTS_AT_ONCE) {
+        let plans = admin.plan_starts(&request, &metadata, names).await?;
+        for result in
+            join_all(names.iter().zip(plans).map(|(name, plan)| start_topic(caller, name, plan))).await
+        {
+            started.push(result?);
+        }
+        if started.len() >= STARTS_PER_REQUEST || began.elapsed() >= START_TIME {
+            break;
+        }
+    }
+    let next = names.get(started.len()).cloned();
+    Ok((started, next))
+}
+
+/// Returns one page of the selected mirrors that the caller may describe.
+pub(crate) async fn describe(
+    caller: &Caller,
+    selection: &TopicSelection,
+    first: (&str, PartitionIndex),
+) -> Result<StatusPage> {
+    let topics = select(caller, selection, first.0)?;
+    let mut page = caller.context.features.mirrors.status(&topics, first).await;
+    if !is_administrator(caller) {
+        // These texts name groups and other topics.
+        for status in page.group_offsets.values_mut() {
+            status.warnings.clear();
+            status.error = status.error.take().map(|_| "only administrators see the reason".to_owned());
+        }
+    }
+    Ok(page)
+}
+
+/// Advances the promotion as far as it can go now.
+pub(crate) async fn promote(
+    caller: &Caller,
+    selection: &TopicSelection,
+    is_forced: bool,
+) -> Result<PromotionPlan> {
+    access::authorize(caller, Operation::Alter, Resource::Cluster)?;
+    let (admin, topics) = (&caller.context.features.mirrors, select(caller, selection, "")?);
+    if topics.is_empty() {
+        return Err(RequestError::new(
+            ErrorCode::NotPossible,
+            "no mirror is selected; 'quire mirror status' lists them",
+        ));
+    }
+    let mut plan = if is_forced {
+        admin.plan_forced_promotion(&topics).await
+    } else {
+        admin.plan_promotion(&topics).await?
+    };
+    if plan.waiting_for.is_empty() {
+        for request in plan.take_requests(is_forced) {
+            audit::propose(caller, Request::Mirror(request)).await?;
+            tracing::info!(
+                topics = topics.len(),
+                is_forced,
+                principal = caller.principal,
+                "promoting mirrors"
+            );
+        }
+        plan.waiting_for = admin.wait_for_leaders(&topics).await;
+    }
+    Ok(plan)
+}
+
+/// Fails while the topic is a mirror that has not been promoted.
+pub(super) fn check_writable(topic: &Topic) -> Result<()> {
+    let Some(mirror) = topic.active_mirror() else { return Ok(()) };
+    let (name, source) = (&topic.name, &mirror.source);
+    Err(match mirror.state {
+        MirrorState::Copying => RequestError::new(
+            ErrorCode::NotPossible,
+            format!(
+                "topic \"{name}\" is a mirror of \"{source}\", and read-only until 'quire mirror promote'"
+            ),
+        ),
+        _ => RequestError::new(ErrorCode::Unavailable, format!("topic \"{name}\" is being promoted")),
+    })
+}
+
+async fn start_topic(
+    caller: &Caller,
+    name: &str,
+    plan: Result<PlannedStart, String>,
+) -> Result<StartedMirror> {
+    let failed =
+        |why| Ok(StartedMirror { topic: name.to_owned(), error: Some(why), ..StartedMirror::default() });
+    let PlannedStart { request, notes } = match plan {
+        Ok(plan) => plan,
+        Err(why) => return failed(why),
+    };
+    let before = caller.image().topic_named(name).and_then(|topic| topic.mirror.clone());
+    let (resumed, halted): (Vec<_>, Vec<_>) = before
+        .iter()
+        .flat_map(|mirror| mirror.halts())
+        .partition(|(_, halt)| halt.kind.can_resume(request.accepts_gaps));
+    let started = StartedMirror {
+        topic: name.to_owned(),
+        partitions: request.topic.partitions,
+        is_new: before.is_none(),
+        resumed: resumed.len() as u32,
+        notes: if before.is_none() { notes } else { Vec::new() },
+        error: halted.first().map(|(index, halt)| format!("{name}-{index} stays halted: {}", halt.message)),
+    };
+    match topics::propose(caller, Request::Mirror(MirrorRequest::Start(request))).await {
+        Ok(_) => {
+            tracing::info!(
+                topic = name,
+                is_new = started.is_new,
+                principal = caller.principal,
+                "mirror started"
+            );
+            Ok(started)
+        }
+        Err(ProposeError::Refused(why)) => failed(why.to_string()),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Returns the selected mirrors from the name `first` on, promoted ones included. Administrators see all, because they promote them.
+fn select(caller: &Caller, selection: &TopicSelection, first: &str) -> Result<Vec<Arc<Topic>>> {
+    check_names(selection)?;
+    let (image, sees_all) = (caller.image(), is_administrator(caller));
+    let find = |name: &String| {
+        if !sees_all {
+            access::authorize(caller, Operation::Describe, Resource::Topic(name))?;
+        }
+        match image.topic_named(name) {
+            Some(topic) if topic.mirror.is_some() => Ok(topic.clone()),
+            Some(_) => {
+                Err(RequestError::new(ErrorCode::NotPossible, format!("topic \"{name}\" is not a mirror")))
+            }
+            None => Err(RequestError::new(ErrorCode::UnknownTopic, format!("no topic \"{name}\""))),
+        }
+    };
+    match selection {
+        TopicSelection::Named(names) => names.range(first.to_owned()..).map(find).collect(),
+        TopicSelection::Prefix(prefix) => {
+            let topics =
+                image.topics_from(first.max(prefix)).take_while(|topic| topic.name.starts_with(prefix));
+            let is_visible = |name| sees_all || access::may_describe(&image, caller.requester(), name);
+            Ok(topics.filter(|topic| topic.mirror.is_some() && is_visible(&topic.name)).cloned().collect())
+        }
+    }
+}
+
+/// Errors quote the names, and the source receives them.
+fn check_names(selection: &TopicSelection) -> Result<()> {
+    let checked = match selection {
+        TopicSelection::Named(names) => names.iter().try_for_each(|name| check_topic_name(name)),
+        TopicSelection::Prefix(prefix) if matches!(prefix.as_str(), "" | "." | "..") => Ok(()),
+        TopicSelection::Prefix(prefix) => check_topic_name(prefix),
+    };
+    Ok(checked.map_err(ProposeError::Refused)?)
+}
+
+fn is_administrator(caller: &Caller) -> bool {
+    access::is_allowed(&caller.image(), caller.requester(), Operation::Alter, Resource::Cluster)
+}

@@ -1,0 +1,126 @@
+//! Translates the requests about mirrors.
+
+use std::time::Duration;
+
+use quire_engine::controller::mirrors::{MirrorState, PartitionMirror};
+use quire_protocol::PartitionIndex;
+use quire_protocol::rpc::control as sent;
+
+use crate::error::Result;
+use crate::handlers::caller::Caller;
+use crate::handlers::mirrors::{self, StartedMirror};
+use crate::mirror::admin::TopicSelection;
+use crate::mirror::start::StartRequest;
+use crate::mirror::status::{PartitionStatus, TopicStatus};
+
+pub(super) async fn start(
+    caller: &Caller,
+    request: sent::StartMirrorsRequest,
+) -> Result<sent::StartMirrorsResponse> {
+    let sent::StartMirrorsRequest { topics, prefix, source, replicas, accepts_gaps, first_topic } = request;
+    let request =
+        StartRequest { source, topics: selection(topics, prefix), first_topic, replicas, accepts_gaps };
+    let (started, next_topic) = mirrors::start(caller, request).await?;
+    let encode = |StartedMirror { topic, partitions, is_new, resumed, notes, error }| sent::StartedMirror {
+        topic,
+        partitions,
+        is_new,
+        resumed,
+        notes,
+        error,
+    };
+    Ok(sent::StartMirrorsResponse { topics: started.into_iter().map(encode).collect(), next_topic })
+}
+
+pub(super) async fn describe(
+    caller: &Caller,
+    request: sent::DescribeMirrorsRequest,
+) -> Result<sent::DescribeMirrorsResponse> {
+    let first = (request.first_topic.as_str(), PartitionIndex(request.first_partition));
+    let page = mirrors::describe(caller, &selection(request.topics, request.prefix), first).await?;
+    let group_offsets = page.group_offsets.into_iter().map(|(source, it)| {
+        (
+            source.to_string(),
+            sent::CopiedGroupOffsets { age_ms: it.age.map(millis), error: it.error, warnings: it.warnings },
+        )
+    });
+    Ok(sent::DescribeMirrorsResponse {
+        topics: page.topics.into_iter().map(encode_topic).collect(),
+        next_partition: page.next.as_ref().map_or(0, |(_, index)| index.0),
+        next_topic: page.next.map(|(name, _)| name.to_string()),
+        group_offsets: group_offsets.collect(),
+    })
+}
+
+pub(super) async fn promote(
+    caller: &Caller,
+    request: sent::PromoteMirrorsRequest,
+) -> Result<sent::PromoteMirrorsResponse> {
+    let plan =
+        mirrors::promote(caller, &selection(request.topics, request.prefix), request.is_forced).await?;
+    Ok(sent::PromoteMirrorsResponse { waiting_for: plan.waiting_for, warnings: plan.warnings })
+}
+
+fn selection(names: Vec<String>, prefix: String) -> TopicSelection {
+    if names.is_empty() {
+        TopicSelection::Prefix(prefix)
+    } else {
+        TopicSelection::Named(names.into_iter().collect())
+    }
+}
+
+fn encode_topic(TopicStatus { name, mirror, warning, partitions }: TopicStatus) -> sent::MirroredTopic {
+    let state = match mirror.state {
+        MirrorState::Copying => sent::MirrorState::Copying,
+        MirrorState::Promoting => sent::MirrorState::Promoting,
+        MirrorState::Writable => sent::MirrorState::Writable,
+    };
+    sent::MirroredTopic {
+        name: name.to_string(),
+        source: mirror.source.to_string(),
+        source_cluster_id: mirror.cluster_id.to_string(),
+        source_topic_id: mirror.topic_id.map(|id| id.0.to_vec()),
+        state: state.into(),
+        is_forced: mirror.is_forced,
+        started_at: mirror.started_at.0,
+        warning,
+        partitions: partitions
+            .into_iter()
+            .map(|it| encode_partition(mirror.partition(it.index), it))
+            .collect(),
+    }
+}
+
+fn encode_partition(stored: &PartitionMirror, status: PartitionStatus) -> sent::MirroredPartition {
+    let lag_ms = status.copy.as_ref().map(|copy| millis(copy.progress.lag));
+    let copy = status.copy.unwrap_or_default();
+    sent::MirroredPartition {
+        partition: status.index.0,
+        leader: status.leader.map(|broker| broker.0),
+        source_start: copy.progress.source_start.map(|offset| offset.0),
+        source_end: status.source_end.map(|offset| offset.0),
+        copied_to: status.copied_to.map(|offset| offset.0),
+        lag_ms,
+        time_left_ms: copy.progress.time_left.map(millis),
+        is_caught_up: status.is_caught_up,
+        open_transactions: copy.open_transactions,
+        error: status.error,
+        warning: copy.progress.warning,
+        halt: stored.halt.clone().map(|it| sent::MirrorHalt {
+            kind: it.kind.name().to_owned(),
+            offset: it.offset.0,
+            message: it.message,
+        }),
+        gaps: stored
+            .gaps
+            .iter()
+            .map(|it| sent::OffsetRange { from: it.offsets.start.0, to: it.offsets.end.0 })
+            .collect(),
+        promotion_offset: stored.promotion_offset.map(|offset| offset.0),
+        aborted: stored.aborted.iter().map(|(producer, first)| (producer.0, first.0)).collect(),
+    }
+}
+
+fn millis(time: Duration) -> u64 {
+    time.as_millis() as u64
+}

@@ -1,0 +1,96 @@
+//! The handle through which clients' requests reach the mirrors.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use quire_engine::controller::image::Topic;
+use quire_engine::controller::mirrors::MirrorState;
+use quire_protocol::{BrokerId, ErrorCode, TopicId};
+use tokio::sync::watch;
+
+use super::Mirrors;
+use super::groups::GroupCopier;
+use super::monitor::SourceSummary;
+use super::source::Source;
+use crate::error::{RequestError, Result};
+use crate::shutdown::Stopping;
+
+/// Plans starts and promotions, and reports the status. The handlers propose the plans, so that they are audited.
+pub(crate) struct MirrorAdmin {
+    pub(super) mirrors: Arc<Mirrors>,
+    pub(super) groups: Arc<GroupCopier>,
+    /// On the active controller: why new partitions of the source were not added.
+    pub(super) warnings: watch::Sender<BTreeMap<TopicId, String>>,
+    /// This broker's part of each source that is being copied.
+    pub(crate) summaries: watch::Sender<BTreeMap<Arc<str>, SourceSummary>>,
+}
+
+/// The topics of a request.
+pub(crate) enum TopicSelection {
+    Named(BTreeSet<String>),
+    Prefix(String),
+}
+
+impl MirrorAdmin {
+    pub(crate) fn start(
+        mirrors: Arc<Mirrors>,
+        groups: Arc<GroupCopier>,
+        mut stopping: Stopping,
+    ) -> Arc<MirrorAdmin> {
+        let admin = Arc::new(MirrorAdmin {
+            mirrors,
+            groups,
+            warnings: Default::default(),
+            summaries: Default::default(),
+        });
+        admin.serve_status();
+        let running = admin.clone();
+        tokio::spawn(async move {
+            tokio::select! {
+                () = running.follow_partition_counts() => {}
+                () = running.monitor() => {}
+                () = stopping.wait_for_stop() => {}
+            }
+        });
+        admin
+    }
+
+    pub(super) fn source(&self, name: &str) -> Result<&Arc<Source>> {
+        let Mirrors { sources, cluster, .. } = &*self.mirrors;
+        sources.get(name).ok_or_else(|| {
+            let mut message = missing_section(cluster.broker, name);
+            if !sources.is_empty() {
+                message += &format!("; it has: {}", Vec::from_iter(sources.keys().cloned()).join(", "));
+            }
+            not_possible(message)
+        })
+    }
+}
+
+pub(super) fn missing_section(broker: BrokerId, source: &str) -> String {
+    let source = String::from_iter(source.escape_debug().take(64));
+    format!(
+        "broker {broker} has no section [mirror.sources.{source}]: add it to every broker's configuration, and restart them"
+    )
+}
+
+pub(super) fn not_possible(message: impl ToString) -> RequestError {
+    RequestError::new(ErrorCode::NotPossible, message.to_string())
+}
+
+/// Groups the topics that are being copied by the name of their source.
+pub(super) fn copying_by_source<'a>(
+    topics: impl IntoIterator<Item = &'a Arc<Topic>>,
+) -> BTreeMap<Arc<str>, Vec<Arc<Topic>>> {
+    let mut sources = BTreeMap::<_, Vec<_>>::new();
+    for topic in topics {
+        if let Some(mirror) = topic.mirror.as_ref().filter(|mirror| mirror.state == MirrorState::Copying) {
+            sources.entry(mirror.source.clone()).or_default().push(topic.clone());
+        }
+    }
+    sources
+}
+
+pub(super) fn topic_names(topics: &[Arc<Topic>]) -> Vec<String> {
+    topics.iter().map(|topic| topic.name.to_string()).collect()
+}

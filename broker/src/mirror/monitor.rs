@@ -1,0 +1,158 @@
+//! Watches this broker's copies, for its findings and metrics.
+//!
+//! Findings name no topic and no group, because principals that may not describe those can read them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quire_engine::controller::image::Topic;
+use quire_protocol::{BrokerId, TopicPartition};
+use tokio::time::{Instant, sleep};
+
+use super::admin::{MirrorAdmin, copying_by_source, missing_section};
+use super::status::partitions_of;
+use crate::findings::{Finding, HealthCheck, RoundedDuration};
+use crate::metadata_log::Metadata;
+
+const INTERVAL: Duration = Duration::from_secs(1);
+/// The lag, and the age of the group offsets, that is a finding.
+const LATE_AFTER: Duration = Duration::from_secs(60);
+
+/// This broker's part of one source.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct SourceSummary {
+    pub(crate) partitions: usize,
+    pub(crate) halted: usize,
+    pub(crate) lag_records: u64,
+    /// The highest lag of the partitions that have not halted.
+    pub(crate) lag: Duration,
+    pub(crate) group_offsets_age: Duration,
+    /// The partitions that will halt if they stay this slow.
+    endangered: usize,
+    /// The topics that lack partitions of the source.
+    incomplete: usize,
+    is_configured: bool,
+}
+
+impl MirrorAdmin {
+    pub(super) async fn monitor(&self) {
+        let (cluster, mut first_seen) = (&self.mirrors.cluster, BTreeMap::new());
+        loop {
+            sleep(INTERVAL).await;
+            let sources = copying_by_source(cluster.metadata.image().mirrored_topics());
+            first_seen.retain(|source, _| sources.contains_key(source));
+            let summaries = BTreeMap::from_iter(sources.iter().map(|(source, topics)| {
+                let known_for = first_seen.entry(source.clone()).or_insert_with(Instant::now).elapsed();
+                (source.clone(), self.summarize(source, topics, known_for))
+            }));
+            let findings =
+                summaries.iter().flat_map(|(source, summary)| summary.findings(cluster.broker, source));
+            cluster.findings.report(HealthCheck::Mirrors, findings.collect());
+            self.summaries.send_replace(summaries);
+        }
+    }
+
+    /// `known_for` stands in for the ages of a source from which nothing has arrived.
+    fn summarize(&self, source: &str, topics: &[Arc<Topic>], known_for: Duration) -> SourceSummary {
+        let is_configured = self.mirrors.sources.contains_key(source);
+        let mut summary = SourceSummary {
+            is_configured,
+            lag: if is_configured { Duration::ZERO } else { known_for },
+            group_offsets_age: self.groups.status(source).age.unwrap_or(known_for),
+            incomplete: topics.iter().filter(|topic| self.warnings.borrow().contains_key(&topic.id)).count(),
+            ..SourceSummary::default()
+        };
+        for (topic, led) in
+            partitions_of(topics).filter(|(_, it)| it.leader == Some(self.mirrors.cluster.broker))
+        {
+            let Some(mirror) = &topic.mirror else { continue };
+            let (id, stored) =
+                (TopicPartition { topic: topic.id, partition: led.index }, mirror.partition(led.index));
+            summary.partitions += 1;
+            summary.halted += usize::from(stored.halt.is_some());
+            let Some(progress) = self.own_progress(id, led.leader_epoch) else { continue };
+            let next = progress.copied_to.max(progress.source_start.unwrap_or_default());
+            let lag = progress.source_end.or(stored.source_end).map_or(0, |end| end.since(next));
+            summary.lag_records = summary.lag_records.saturating_add(lag);
+            if stored.halt.is_none() {
+                summary.lag = summary.lag.max(progress.lag);
+                summary.endangered += usize::from(progress.warning.is_some());
+            }
+        }
+        summary
+    }
+}
+
+impl SourceSummary {
+    fn findings(&self, broker: BrokerId, source: &str) -> Vec<Finding> {
+        let finding = |what: &str, detail: String, needs_action| Finding {
+            summary: format!("the mirror of \"{source}\" on broker {broker} {what}"),
+            detail: format!("{detail}; see 'quire mirror status'"),
+            needs_action,
+        };
+        if !self.is_configured {
+            return vec![finding("cannot run", missing_section(broker, source), true)];
+        }
+        let SourceSummary { partitions, halted, endangered, incomplete, lag_records, .. } = *self;
+        let (lag, age) = (RoundedDuration(self.lag), RoundedDuration(self.group_offsets_age));
+        let all = [
+            (halted > 0).then(|| {
+                finding(
+                    "has halted",
+                    format!("{halted} of its {partitions} partitions cannot be copied exactly"),
+                    true,
+                )
+            }),
+            (endangered > 0).then(|| {
+                finding(
+                    "is too slow",
+                    format!("{endangered} of its {partitions} partitions will halt at this rate"),
+                    true,
+                )
+            }),
+            (incomplete > 0).then(|| {
+                finding(
+                    "lacks partitions",
+                    format!("the source has more of them in {incomplete} of the topics"),
+                    true,
+                )
+            }),
+            (lag.0 >= LATE_AFTER).then(|| {
+                finding("lags", format!("it is {lag} and at least {lag_records} records behind"), false)
+            }),
+            (age.0 >= LATE_AFTER).then(|| {
+                finding("has stale group offsets", format!("they have not been copied for {age}"), false)
+            }),
+        ];
+        all.into_iter().flatten().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_problem_of_a_mirror_is_one_finding() {
+        let lag = LATE_AFTER - Duration::from_millis(1);
+        let well =
+            || SourceSummary { is_configured: true, lag, group_offsets_age: lag, ..Default::default() };
+        assert_eq!(well().findings(BrokerId(1), "k"), []);
+        for (summary, what, needs_action) in [
+            (SourceSummary { is_configured: false, lag: LATE_AFTER, ..well() }, "cannot run", true),
+            (SourceSummary { halted: 1, ..well() }, "has halted", true),
+            (SourceSummary { endangered: 1, ..well() }, "is too slow", true),
+            (SourceSummary { incomplete: 1, ..well() }, "lacks partitions", true),
+            (SourceSummary { lag: LATE_AFTER, ..well() }, "lags", false),
+            (SourceSummary { group_offsets_age: LATE_AFTER, ..well() }, "has stale group offsets", false),
+        ] {
+            let found =
+                summary.findings(BrokerId(1), "k").into_iter().map(|it| (it.summary, it.needs_action));
+            assert_eq!(
+                Vec::from_iter(found),
+                [(format!("the mirror of \"k\" on broker 1 {what}"), needs_action)]
+            );
+        }
+    }
+}

@@ -1,0 +1,245 @@
+//! Plans promotions. The engine's [`check_promotion`] decides; this file asks the source and the leaders.
+//!
+//! Nothing is remembered between attempts, so any broker can continue a promotion that another has begun.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+use quire_engine::controller::Image;
+use quire_engine::controller::image::Topic;
+use quire_engine::controller::mirrors::{MirrorRequest, MirrorState};
+use quire_engine::mirror::promotion::{Obstacle, SourceOffsets, TopicSurvey, check_promotion};
+use quire_protocol::{Offset, PartitionIndex, TopicId, limits};
+use tokio::time::{Instant, sleep_until, timeout};
+
+use super::admin::{MirrorAdmin, copying_by_source, not_possible, topic_names};
+use super::peer::first_sentences;
+use super::source::{OffsetSpec, ResponseError, Source, SourceError, SourceMetadata, explain};
+use super::status::partitions_of;
+use crate::error::Result;
+use crate::metadata_log::Metadata;
+
+/// How long the source's ends must stand still. A producer that pauses for longer is not noticed.
+const QUIET_TIME: Duration = Duration::from_secs(2);
+/// These two leave time for the controller within a client's default request timeout.
+const CHECK_TIME_MAX: Duration = Duration::from_secs(22);
+const LEADERS_WAIT_MAX: Duration = Duration::from_secs(2);
+
+/// The result of one attempt.
+#[derive(Default)]
+pub(crate) struct PromotionPlan {
+    /// The topics that are ready, with the source's ends.
+    ready: Vec<(Arc<Topic>, SourceEnds)>,
+    pub(crate) waiting_for: Vec<String>,
+    pub(crate) warnings: Vec<String>,
+}
+
+type SourceEnds = Vec<(PartitionIndex, Offset)>;
+
+/// The source's responses at one moment.
+struct Survey {
+    /// In the order of the topics.
+    topics: Vec<TopicSurvey>,
+    /// Why a group with members may have been missed.
+    failure: Option<String>,
+}
+
+impl MirrorAdmin {
+    /// Checks the topics that are still being copied. Either all of them are ready, or none.
+    pub(crate) async fn plan_promotion(&self, topics: &[Arc<Topic>]) -> Result<PromotionPlan> {
+        let sources = copying_by_source(topics);
+        let checks = try_join_all(sources.iter().map(|(source, topics)| self.check_source(source, topics)));
+        let plans = timeout(CHECK_TIME_MAX, checks).await.unwrap_or_else(|_| {
+            let why = format!(
+                "the source has not responded to all checks within {} seconds; if this lasts, promote fewer topics at once, or use \
+                 --force if the source is lost",
+                CHECK_TIME_MAX.as_secs()
+            );
+            Ok(vec![PromotionPlan::waiting(vec![why])])
+        })?;
+        let mut whole = PromotionPlan::default();
+        for plan in plans {
+            whole.ready.extend(plan.ready);
+            whole.waiting_for.extend(plan.waiting_for);
+            whole.warnings.extend(plan.warnings);
+        }
+        if !whole.waiting_for.is_empty() {
+            return Ok(PromotionPlan::waiting(first_sentences(whole.waiting_for)));
+        }
+        Ok(PromotionPlan { warnings: first_sentences(whole.warnings), ..whole })
+    }
+
+    /// Takes the source's last known ends from the leaders that respond.
+    pub(crate) async fn plan_forced_promotion(&self, topics: &[Arc<Topic>]) -> PromotionPlan {
+        let mut topics = topics.to_vec();
+        topics.retain(|topic| topic.active_mirror().is_some_and(|mirror| !mirror.is_forced));
+        let reports = self.collect_reports(&Vec::from_iter(partitions_of(&topics))).await;
+        let ready = topics.iter().map(|topic| {
+            let ends = topic
+                .partitions
+                .iter()
+                .filter_map(|it| Some((it.index, reports.copy(topic, it).ok()?.progress.source_end?)));
+            (topic.clone(), ends.collect())
+        });
+        PromotionPlan { ready: ready.collect(), ..PromotionPlan::default() }
+    }
+
+    /// Waits a moment for the leaders' promotion offsets, and says for each topic that is not writable why.
+    pub(crate) async fn wait_for_leaders(&self, topics: &[Arc<Topic>]) -> Vec<String> {
+        let mut images = self.mirrors.cluster.metadata.changes();
+        let is_done =
+            |image: &Arc<Image>| topics.iter().all(|topic| missing_leader(image, topic.id).is_none());
+        drop(timeout(LEADERS_WAIT_MAX, images.wait_for(is_done)).await);
+        let image = images.borrow().clone();
+        first_sentences(topics.iter().filter_map(|topic| missing_leader(&image, topic.id)).collect())
+    }
+
+    async fn check_source(&self, name: &str, topics: &[Arc<Topic>]) -> Result<PromotionPlan> {
+        let source = self.source(name)?;
+        let earlier = survey(source, topics).await?;
+        let quiet_at = Instant::now() + QUIET_TIME;
+        let mut first = self.check_topics(topics, &earlier, &earlier).await?;
+        // The groups' offsets are limited to the copied records, so their last round must follow the complete copy.
+        if first.waiting_for.is_empty() {
+            let ids = Vec::from_iter(topics.iter().map(|topic| topic.id));
+            match self.groups.sync_everywhere(name, &ids).await {
+                Ok(warnings) => first.warnings = warnings,
+                Err(why) => first.waiting_for.push(format!("the groups' offsets are not copied yet: {why}")),
+            }
+        }
+        // An incomplete copy is surveyed again too, because waiting does not help while producers write.
+        sleep_until(quiet_at).await;
+        let second = self.check_topics(topics, &earlier, &survey(source, topics).await?).await?;
+        Ok(if second.waiting_for.is_empty() { first } else { second })
+    }
+
+    async fn check_topics(
+        &self,
+        topics: &[Arc<Topic>],
+        earlier: &Survey,
+        later: &Survey,
+    ) -> Result<PromotionPlan> {
+        let reports = self.collect_reports(&Vec::from_iter(partitions_of(topics))).await;
+        let mut plan = PromotionPlan::waiting(Vec::from_iter(later.failure.clone()));
+        for (topic, (earlier, later)) in topics.iter().zip(earlier.topics.iter().zip(&later.topics)) {
+            let copies = Vec::from_iter(topic.partitions.iter().map(|it| reports.copy(topic, it)));
+            match (check_promotion(topic, earlier, later, &copies), reports.warnings.get(&*topic.name)) {
+                (Ok(ends), _) => plan.ready.push((topic.clone(), ends)),
+                (Err(Obstacle::Wait(_)), Some(warning)) => {
+                    plan.waiting_for.push(format!("{}: {warning}", topic.name))
+                }
+                (Err(Obstacle::Wait(why)), None) => plan.waiting_for.push(why),
+                (Err(Obstacle::Refuse(why)), _) => return Err(not_possible(why)),
+            }
+        }
+        Ok(plan)
+    }
+}
+
+impl PromotionPlan {
+    /// Returns as few requests as the controller's limit allows.
+    pub(crate) fn take_requests(&mut self, is_forced: bool) -> Vec<MirrorRequest> {
+        let (mut requests, mut room) = (Vec::<Vec<_>>::new(), 0);
+        for (topic, ends) in self.ready.drain(..) {
+            match requests.last_mut().filter(|_| topic.partitions.len() <= room) {
+                Some(last) => last.push((topic.id, ends)),
+                None => {
+                    requests.push(vec![(topic.id, ends)]);
+                    room = limits::TOPIC_PARTITIONS_MAX as usize;
+                }
+            }
+            room -= topic.partitions.len();
+        }
+        requests.into_iter().map(|topics| MirrorRequest::Promote { topics, is_forced }).collect()
+    }
+
+    fn waiting(waiting_for: Vec<String>) -> PromotionPlan {
+        PromotionPlan { waiting_for, ..PromotionPlan::default() }
+    }
+}
+
+async fn survey(source: &Source, topics: &[Arc<Topic>]) -> Result<Survey> {
+    let refuse = |why: String| {
+        not_possible(format!("{why}; if the source is lost, --force promotes the copy as it is"))
+    };
+    let names = topic_names(topics);
+    let metadata = source.metadata(Some(&names)).await.map_err(|error| refuse(error.to_string()))?;
+    let consumers = consuming_groups(source, &metadata).await;
+    let mut starts = source.offsets(&metadata, &names, OffsetSpec::Earliest).await;
+    let mut ends = source.offsets(&metadata, &names, OffsetSpec::Latest).await;
+    let mut stable = source.offsets(&metadata, &names, OffsetSpec::LastStable).await;
+    let topics = names.iter().map(|name| {
+        let topic = metadata.topics.get(name);
+        let error = topic.and_then(|topic| ResponseError::try_from_code(topic.error));
+        if let Some(error) = error.filter(|error| *error != ResponseError::LeaderNotAvailable) {
+            return Err(refuse(format!("the source does not describe topic \"{name}\": {}", explain(error))));
+        }
+        let [starts, ends, stable] = [&mut starts, &mut ends, &mut stable].map(|all| {
+            all.remove(name).into_iter().flatten().map(|offset| offset.map_err(|error| error.to_string()))
+        });
+        let logs = starts.zip(ends).zip(stable).map(|((start, end), stable)| {
+            Ok(SourceOffsets { start: start?, end: end?, last_stable: stable? })
+        });
+        Ok(TopicSurvey {
+            cluster_id: metadata.cluster_id.clone(),
+            topic_id: topic.and_then(|topic| topic.id),
+            logs: logs.collect(),
+            consuming_group: consumers.as_ref().ok().and_then(|groups| groups.get(name).cloned()),
+        })
+    });
+    let topics = topics.collect::<Result<_>>()?;
+    Ok(Survey {
+        topics,
+        failure: consumers.err().map(|error| format!("the source's groups are not known: {error}")),
+    })
+}
+
+/// Returns a group with members for each topic that has one. Groups that the source's user may not describe are not mirrored.
+async fn consuming_groups(
+    source: &Source,
+    metadata: &SourceMetadata,
+) -> Result<BTreeMap<String, String>, SourceError> {
+    let is_hidden = |error: &SourceError| {
+        matches!(error.code(), Some(ResponseError::GroupAuthorizationFailed | ResponseError::GroupIdNotFound))
+    };
+    let mut listed = source.groups(metadata).await;
+    listed.failures.pop().map_or(Ok(()), Err)?;
+    listed.groups.retain(|group| !matches!(group.state.as_deref(), Some("Empty" | "Dead")));
+    let subscriptions = source.subscriptions(&listed.groups).await;
+    let (mut subscribed, mut unknown) = (Vec::new(), Vec::new());
+    for (group, subscription) in listed.groups.into_iter().zip(subscriptions) {
+        match subscription.map(|it| (it.members, it.topics)) {
+            Err(error) if !is_hidden(&error) => return Err(error),
+            Err(_) | Ok((0, _)) => {}
+            Ok((_, Some(topics))) => subscribed.push((group.name, topics)),
+            Ok((_, None)) => unknown.push(group),
+        }
+    }
+    let committed = source.group_offsets(&unknown).await;
+    for (group, offsets) in unknown.into_iter().zip(committed) {
+        let offsets = offsets.or_else(|error| if is_hidden(&error) { Ok(Vec::new()) } else { Err(error) })?;
+        subscribed.push((group.name, BTreeSet::from_iter(offsets.iter().map(|it| it.topic.to_string()))));
+    }
+    Ok(subscribed
+        .into_iter()
+        .flat_map(|(group, topics)| topics.into_iter().map(move |topic| (topic, group.clone())))
+        .collect())
+}
+
+/// Names the first partition of a topic whose promotion offset is missing.
+fn missing_leader(image: &Image, id: TopicId) -> Option<String> {
+    let topic = image.topic(id).filter(|topic| topic.mirror_state() != MirrorState::Writable)?;
+    let mirror = topic.mirror.as_ref()?;
+    let partition =
+        topic.partitions.iter().find(|it| mirror.partition(it.index).promotion_offset.is_none())?;
+    let why = match partition.leader {
+        Some(leader) if partition.in_sync.len() >= topic.config.min_insync_replicas as usize => {
+            format!("broker {leader} has not reported the promotion offset yet")
+        }
+        _ => "too few replicas are in sync to complete the promotion: start the brokers that are down"
+            .to_owned(),
+    };
+    Some(format!("{}-{}: {why}", topic.name, partition.index))
+}

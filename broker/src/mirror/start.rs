@@ -1,0 +1,119 @@
+//! Plans the start of mirrors from the source's topics and their settings.
+
+use std::collections::BTreeMap;
+
+use quire_engine::controller::CreateTopic;
+use quire_engine::controller::mirrors::StartMirror;
+use quire_protocol::is_internal_topic;
+
+use super::admin::{MirrorAdmin, TopicSelection, not_possible};
+use super::settings::copy_settings;
+use super::source::{ResponseError, SourceMetadata, SourceTopic, explain};
+use crate::error::{RequestError, Result};
+use crate::metadata_log::Metadata;
+
+/// A client's request to start mirrors.
+pub(crate) struct StartRequest {
+    pub(crate) source: String,
+    pub(crate) topics: TopicSelection,
+    /// Earlier requests have handled the topics before this name.
+    pub(crate) first_topic: String,
+    pub(crate) replicas: Option<u32>,
+    pub(crate) accepts_gaps: bool,
+}
+
+/// The request to the controller for one topic.
+pub(crate) struct PlannedStart {
+    pub(crate) request: StartMirror,
+    /// The settings that differ from the source's, or are left out.
+    pub(crate) notes: Vec<String>,
+}
+
+impl MirrorAdmin {
+    /// Returns the source's metadata, with only the topics that the request has left to start.
+    pub(crate) async fn select_source_topics(&self, request: &StartRequest) -> Result<SourceMetadata> {
+        let name = &request.source;
+        let source = self.source(name)?;
+        let reports = self.collect_reports(&[]).await;
+        for (broker, response) in &reports.sources {
+            response.as_ref().map_err(|why| RequestError::unavailable(why))?;
+            reports.source(*broker, name).map_err(not_possible)?;
+        }
+        let named = match &request.topics {
+            TopicSelection::Named(names) => {
+                Some(Vec::from_iter(names.range(request.first_topic.clone()..).cloned()))
+            }
+            TopicSelection::Prefix(_) => None,
+        };
+        let metadata = source.metadata(named.as_deref()).await;
+        let mut metadata =
+            metadata.map_err(|error| not_possible(format!("{error}; see 'quire mirror check {name}'")))?;
+        if self.mirrors.cluster.metadata.image().cluster_id() == Some(&metadata.cluster_id) {
+            return Err(not_possible(format!(
+                "the source \"{name}\" is this cluster: correct its bootstrap addresses"
+            )));
+        }
+        match &request.topics {
+            TopicSelection::Named(names) => metadata.topics.retain(|name, _| names.contains(name)),
+            TopicSelection::Prefix(prefix) => {
+                metadata.topics.retain(|name, topic| name.starts_with(prefix) && !is_internal(name, topic));
+                if metadata.topics.is_empty() {
+                    let which = if prefix.is_empty() {
+                        String::new()
+                    } else {
+                        format!(" with the prefix {prefix:?}")
+                    };
+                    return Err(not_possible(format!(
+                        "the source \"{name}\" has no topic{which} that its user may describe"
+                    )));
+                }
+            }
+        }
+        metadata.topics = metadata.topics.split_off(&request.first_topic);
+        Ok(metadata)
+    }
+
+    /// Plans these of the selected topics, or says for each why it cannot be mirrored.
+    pub(crate) async fn plan_starts(
+        &self,
+        request: &StartRequest,
+        metadata: &SourceMetadata,
+        names: &[String],
+    ) -> Result<Vec<Result<PlannedStart, String>>> {
+        let mut settings = self.source(&request.source)?.topic_settings(names).await.map_err(not_possible)?;
+        let plan = |name: &String| {
+            let topic = &metadata.topics[name];
+            if is_internal(name, topic) {
+                return Err(format!("topic {name:?} is internal, and each cluster keeps its own"));
+            }
+            if let Some(error) = ResponseError::try_from_code(topic.error) {
+                return Err(format!("the source does not describe topic {name:?}: {}", explain(error)));
+            }
+            let settings = settings.remove(name).unwrap_or(Err(ResponseError::UnknownTopicOrPartition));
+            let settings = settings.map_err(|error| {
+                format!("the source does not return the settings of topic {name:?}: {}", explain(error))
+            })?;
+            let copied =
+                copy_settings(&BTreeMap::from_iter(settings.into_iter().map(|(key, it)| (key, it.value))));
+            let request = StartMirror {
+                topic: CreateTopic {
+                    name: name.clone(),
+                    partitions: topic.partitions.len() as u32,
+                    replicas: request.replicas,
+                    config: copied.settings,
+                    ..CreateTopic::default()
+                },
+                source: request.source.as_str().into(),
+                cluster_id: metadata.cluster_id.as_str().into(),
+                topic_id: topic.id,
+                accepts_gaps: request.accepts_gaps,
+            };
+            Ok(PlannedStart { request, notes: copied.notes })
+        };
+        Ok(names.iter().map(plan).collect())
+    }
+}
+
+fn is_internal(name: &str, topic: &SourceTopic) -> bool {
+    topic.is_internal || is_internal_topic(name)
+}

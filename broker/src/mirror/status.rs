@@ -1,0 +1,137 @@
+//! The status of mirrors, one page of partitions at a time.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use quire_engine::controller::image::{Partition, Topic};
+use quire_engine::controller::mirrors::{MirrorState, PartitionMirror, TopicMirror};
+use quire_engine::mirror::promotion::LocalCopy;
+use quire_protocol::{BrokerId, Offset, PartitionIndex};
+
+use super::admin::MirrorAdmin;
+use super::groups::GroupCopyStatus;
+use super::peer::{BrokerReports, ITEMS_AT_ONCE, first_sentences};
+
+/// A copy that has been complete before counts as caught up with this lag, because a source with producers is always a little ahead.
+const CAUGHT_UP_LAG_MAX: Duration = Duration::from_secs(1);
+/// These aborted transactions take as much of a response as one partition's texts.
+const ABORTED_PER_ITEM: usize = 100;
+
+#[derive(Default)]
+pub(crate) struct StatusPage {
+    pub(crate) topics: Vec<TopicStatus>,
+    /// By source.
+    pub(crate) group_offsets: BTreeMap<Arc<str>, GroupCopyStatus>,
+    /// The first partition of the next page.
+    pub(crate) next: Option<(Arc<str>, PartitionIndex)>,
+}
+
+pub(crate) struct TopicStatus {
+    pub(crate) name: Arc<str>,
+    pub(crate) mirror: Arc<TopicMirror>,
+    pub(crate) warning: Option<String>,
+    pub(crate) partitions: Vec<PartitionStatus>,
+}
+
+/// The leader's report, with the metadata's values in place of those that it lacks.
+pub(crate) struct PartitionStatus {
+    pub(crate) index: PartitionIndex,
+    pub(crate) leader: Option<BrokerId>,
+    pub(crate) copy: Option<LocalCopy>,
+    pub(crate) source_end: Option<Offset>,
+    pub(crate) copied_to: Option<Offset>,
+    pub(crate) is_caught_up: bool,
+    pub(crate) error: Option<String>,
+}
+
+impl MirrorAdmin {
+    /// Describes the partitions of these mirrors from `first` on. The topics must be in the order of their names.
+    pub(crate) async fn status(&self, topics: &[Arc<Topic>], first: (&str, PartitionIndex)) -> StatusPage {
+        let (mut page, mut partitions, mut items) = (StatusPage::default(), Vec::new(), 0);
+        for (topic, partition) in
+            partitions_of(topics).skip_while(|(topic, it)| (&*topic.name, it.index) < first)
+        {
+            if items >= ITEMS_AT_ONCE {
+                page.next = Some((topic.name.clone(), partition.index));
+                break;
+            }
+            let aborted =
+                topic.mirror.as_ref().map_or(0, |mirror| mirror.partition(partition.index).aborted.len());
+            items += 1 + aborted.div_ceil(ABORTED_PER_ITEM) + usize::from(partition.index.0 == 0);
+            partitions.push((topic, partition));
+        }
+        let mut copying = partitions.clone();
+        copying.retain(|(topic, _)| topic.mirror_state() == MirrorState::Copying);
+        let reports =
+            if copying.is_empty() { BrokerReports::default() } else { self.collect_reports(&copying).await };
+        for of_topic in partitions.chunk_by(|one, next| one.0.id == next.0.id) {
+            let topic = of_topic[0].0;
+            let Some(mirror) = topic.mirror.clone() else { continue };
+            let is_copying = mirror.state == MirrorState::Copying;
+            if is_copying {
+                page.group_offsets
+                    .entry(mirror.source.clone())
+                    .or_insert_with(|| group_offsets(&reports, &mirror.source));
+            }
+            let partitions = of_topic.iter().map(|(_, it)| {
+                PartitionStatus::new(
+                    it,
+                    mirror.partition(it.index),
+                    is_copying.then(|| reports.copy(topic, it)),
+                )
+            });
+            let (partitions, warning) = (partitions.collect(), reports.warnings.get(&*topic.name).cloned());
+            page.topics.push(TopicStatus { name: topic.name.clone(), mirror, warning, partitions });
+        }
+        page
+    }
+}
+
+impl PartitionStatus {
+    fn new(
+        partition: &Partition,
+        stored: &PartitionMirror,
+        report: Option<Result<LocalCopy, String>>,
+    ) -> PartitionStatus {
+        let (copy, error) = match report {
+            Some(Ok(copy)) => (Some(copy.clone()), copy.progress.error),
+            Some(Err(error)) => (None, Some(error)),
+            None => (None, None),
+        };
+        let progress = copy.as_ref().map(|copy| &copy.progress);
+        // The markers of the aborted transactions follow the copied records.
+        let promoted_at =
+            stored.promotion_offset.map(|it| Offset(it.0.saturating_sub(stored.aborted.len() as u64)));
+        let is_close =
+            progress.is_some_and(|it| it.is_verified && it.has_caught_up && it.lag <= CAUGHT_UP_LAG_MAX);
+        PartitionStatus {
+            index: partition.index,
+            leader: partition.leader,
+            source_end: progress.and_then(|it| it.source_end).or(stored.source_end),
+            copied_to: promoted_at
+                .or(progress.map(|it| it.copied_to))
+                .or(stored.halt.as_ref().map(|it| it.offset)),
+            is_caught_up: promoted_at.is_some() || (is_close && error.is_none() && stored.halt.is_none()),
+            error: error.filter(|_| stored.halt.is_none()),
+            copy,
+        }
+    }
+}
+
+pub(super) fn partitions_of(topics: &[Arc<Topic>]) -> impl Iterator<Item = (&Topic, &Partition)> {
+    topics.iter().flat_map(|topic| topic.partitions.iter().map(move |partition| (&**topic, &**partition)))
+}
+
+/// Joins the brokers' reports: the oldest age counts, and it is unknown if any broker's is.
+fn group_offsets(reports: &BrokerReports, source: &str) -> GroupCopyStatus {
+    let (mut ages, mut error, mut warnings) = (Vec::new(), None, BTreeSet::new());
+    for broker in reports.sources.keys() {
+        let report = reports.source(*broker, source);
+        ages.push(report.as_ref().ok().and_then(|it| it.group_offsets_age_ms));
+        warnings.extend(report.iter().flat_map(|it| it.group_offsets_warnings.clone()));
+        error = error.or(report.map_or_else(Some, |it| it.group_offsets_error.clone()));
+    }
+    let age = ages.into_iter().max_by_key(|age| age.unwrap_or(u64::MAX)).flatten().map(Duration::from_millis);
+    GroupCopyStatus { age, error, warnings: first_sentences(Vec::from_iter(warnings)) }
+}

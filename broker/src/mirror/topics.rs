@@ -1,0 +1,74 @@
+//! On the active controller: adds the partitions that the source has added.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use quire_engine::controller::Request;
+use quire_engine::controller::image::Topic;
+use quire_engine::controller::mirrors::MirrorRequest;
+use quire_protocol::TopicId;
+
+use super::admin::{MirrorAdmin, copying_by_source, topic_names};
+use crate::metadata_log::{Metadata, ProposeError};
+
+const INTERVAL: Duration = Duration::from_secs(3);
+
+impl MirrorAdmin {
+    pub(super) async fn follow_partition_counts(&self) {
+        let cluster = &self.mirrors.cluster;
+        loop {
+            tokio::time::sleep(INTERVAL).await;
+            let sources = if cluster.is_controller() {
+                copying_by_source(cluster.metadata.image().mirrored_topics())
+            } else {
+                BTreeMap::new()
+            };
+            let warnings =
+                join_all(sources.iter().map(|(source, topics)| self.add_partitions(source, topics))).await;
+            self.warnings.send_replace(warnings.into_iter().flatten().collect());
+        }
+    }
+
+    /// Returns the controller's refusals. The leaders report a source that does not respond, or that has other topics.
+    async fn add_partitions(&self, source: &str, topics: &[Arc<Topic>]) -> Vec<(TopicId, String)> {
+        let mut refusals = Vec::new();
+        let Ok(source) = self.source(source) else { return refusals };
+        let Ok(metadata) = source.metadata(Some(&topic_names(topics))).await else { return refusals };
+        for topic in topics {
+            let (Some(mirror), Some(current)) = (&topic.mirror, metadata.topics.get(&*topic.name)) else {
+                continue;
+            };
+            let is_same = metadata.cluster_id == *mirror.cluster_id
+                && mirror.topic_id.zip(current.id).is_none_or(|(copied, current)| copied == current);
+            // Without topic ids, only a halt shows that the source's topic is another one.
+            let can_continue =
+                mirror.topic_id.is_some() || mirror.halts().all(|(_, halt)| halt.kind.can_resume(true));
+            if !is_same || !can_continue || current.partitions.len() <= topic.partitions.len() {
+                continue;
+            }
+            let (id, partitions) = (topic.id, current.partitions.len() as u32);
+            match self
+                .mirrors
+                .cluster
+                .metadata
+                .propose(Request::Mirror(MirrorRequest::AddPartitions { id, partitions }))
+                .await
+            {
+                Ok(_) => {
+                    tracing::info!(topic = %topic.name, partitions, "partitions added, as at the source")
+                }
+                Err(ProposeError::Refused(why)) => {
+                    let have = topic.partitions.len();
+                    refusals.push((
+                        id,
+                        format!("only {have} of the source's {partitions} partitions are copied: {why}"),
+                    ));
+                }
+                Err(_) => break,
+            }
+        }
+        refusals
+    }
+}
