@@ -100,6 +100,7 @@ pub mod http_client {
 /// The client of a mirror's source, which the command line shares.
 #[doc(hidden)]
 pub mod mirror_source {
+    pub use crate::mirror::settings::{CopiedSettings, copy_settings};
     pub use crate::mirror::source::*;
 }
 

@@ -53,6 +53,11 @@ impl Progress {
         self.bar.set_position(position);
     }
 
+    /// Adds to the position.
+    pub fn advance(&self, count: u64) {
+        self.bar.inc(count);
+    }
+
     /// Sets the position and the message.
     pub fn set_position_with(&self, position: u64, message: impl FnOnce() -> String) {
         self.bar.set_position(position);

@@ -138,7 +138,7 @@ async fn list(client: &Client, args: &ListArgs) -> Result<(), Failure> {
 
 /// An entry in Kafka's form. It has no `topic_prefix` or `group_prefix`, so that no script mistakes it for an allowed prefix.
 #[derive(Serialize)]
-struct EntryJson<'a> {
+pub(crate) struct EntryJson<'a> {
     principal: &'a str,
     principal_type: &'a str,
     permission: &'static str,

@@ -1,7 +1,11 @@
 //! `quire mirror`: copies topics from another cluster with their offsets, and switches over to the copy.
 
+mod acls;
+mod check;
+mod compare;
 mod json;
 mod promote;
+mod sources;
 mod start;
 mod status;
 mod waiting;
@@ -22,10 +26,16 @@ const LINES_MAX: usize = 20;
 /// Copy topics from another cluster.
 #[derive(Debug, Subcommand)]
 pub enum MirrorCommand {
+    /// try a source's brokers and permissions, and list what would not carry over
+    Check(check::CheckArgs),
     /// create read-only copies of a source's topics, and keep them up to date
     Start(start::StartArgs),
+    /// show a source's permissions, and add them with --execute
+    Acls(acls::AclsArgs),
     /// show the progress, lag and halts of mirrors
     Status(status::StatusArgs),
+    /// compare records, settings and group offsets with the source's
+    Compare(compare::CompareArgs),
     /// stop copying, and make the topics writable
     Promote(promote::PromoteArgs),
 }
@@ -61,6 +71,9 @@ impl SelectionArgs {
 /// If a request fails, or the output cannot be written.
 pub async fn run(choice: &ClusterChoice, command: &MirrorCommand) -> Result<Exit, Failure> {
     match command {
+        MirrorCommand::Check(args) => check::run(choice, args).await,
+        MirrorCommand::Acls(args) => acls::run(choice, args).await,
+        MirrorCommand::Compare(args) => compare::run(choice, args).await,
         MirrorCommand::Start(args) => {
             connect::with_client(choice, async |client| start::run(client, args).await).await
         }

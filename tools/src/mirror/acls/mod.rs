@@ -1,0 +1,132 @@
+//! `quire mirror acls`: shows a source's permissions as this cluster would store them, and adds them.
+
+pub(super) mod plan;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use clap::Args;
+use quire_broker::mirror_source::{ResponseError, Source, SourceAcl};
+use quire_client::Client;
+use quire_client::acl::{AclBinding, ResourceType};
+use quire_client::mirror::TopicSelection;
+use quire_command::choice::ClusterChoice;
+use quire_command::cluster::users::{describe_binding, principal_of};
+use quire_command::connect;
+use quire_command::failure::{Exit, Failure};
+use quire_command::flags::JsonArg;
+use quire_command::output::{self, one_line};
+use serde_json::json;
+
+use super::sources::ConfigArg;
+use crate::acl::EntryJson;
+use plan::{PlannedAcl, plan_acls};
+
+pub(super) const NO_AUTHORIZER: &str = "the source has no authorizer, so its users may do everything; here each user needs permissions: quire acl add";
+
+/// The source whose permissions are copied.
+#[derive(Debug, Args)]
+pub struct AclsArgs {
+    /// The source's name in the configuration
+    source: String,
+    /// Add the entries that this cluster lacks; none is removed
+    #[arg(long)]
+    execute: bool,
+    #[command(flatten)]
+    config: ConfigArg,
+    #[command(flatten)]
+    output: JsonArg,
+}
+
+pub(super) async fn run(choice: &ClusterChoice, args: &AclsArgs) -> Result<Exit, Failure> {
+    let source = args.config.source(&args.source)?;
+    match source.acls().await {
+        Ok(acls) => {
+            connect::with_client(choice, async |client: &Client| copy(client, &source, &acls, args).await)
+                .await?
+        }
+        Err(error) if error.code() == Some(ResponseError::SecurityDisabled) => output::note(NO_AUTHORIZER),
+        Err(error) if error.code() == Some(ResponseError::ClusterAuthorizationFailed) => {
+            return Err(
+                Failure::failed(error.to_string()).hint("grant the source's user Describe on the cluster")
+            );
+        }
+        Err(error) => return Err(Failure::failed(error.to_string())),
+    }
+    Ok(Exit::Done)
+}
+
+async fn copy(client: &Client, source: &Source, acls: &[SourceAcl], args: &AclsArgs) -> Result<(), Failure> {
+    // Kafka lists its users since 2.7. Every renamed principal gets a note in any case.
+    let users = source.scram_users().await.unwrap_or_default();
+    let mut plan = plan_acls(acls, &users.into_keys().collect());
+    note_other_topics(client, source, &mut plan).await?;
+    let stored = BTreeSet::from_iter(client.admin().list_permissions().await?.bindings);
+    let copied =
+        plan.iter().filter(|planned| !planned.is_left_out).filter_map(|planned| planned.entry.clone());
+    let missing: BTreeSet<_> = copied.filter(|entry| !stored.contains(entry)).collect();
+    if args.execute {
+        client.admin().add_acl_bindings(&Vec::from_iter(missing.iter().cloned())).await?;
+    }
+    let mut counts = BTreeMap::<_, u64>::new();
+    for planned in &plan {
+        let status = match &planned.entry {
+            _ if planned.is_left_out => "left-out",
+            Some(entry) if stored.contains(entry) => "present",
+            _ if args.execute => "added",
+            _ => "new",
+        };
+        *counts.entry(status).or_default() += 1;
+        print_entry(planned, status, args.output.json)?;
+    }
+    let counts = Vec::from_iter(
+        counts.iter().map(|(status, count)| format!("{} {status}", output::thousands(*count))),
+    );
+    output::note(&if counts.is_empty() {
+        "the source has no entries".to_owned()
+    } else {
+        counts.join("   ")
+    });
+    output::note(
+        "Kafka's super.users and allow.everyone.if.no.acl.found are not entries, and do not carry over",
+    );
+    if !args.execute && !missing.is_empty() {
+        output::note("nothing was changed; --execute adds the new entries");
+    }
+    Ok(())
+}
+
+/// Notes the entries that also cover topics of this cluster that are not mirrors of the source.
+async fn note_other_topics(client: &Client, source: &Source, plan: &mut [PlannedAcl]) -> Result<(), Failure> {
+    let mut others =
+        BTreeSet::from_iter(client.admin().list_topics().await?.into_iter().map(|topic| topic.name));
+    let mirrors = client.admin().describe_mirrors(&TopicSelection::All).await?;
+    for mirror in mirrors.iter().filter(|mirror| mirror.source == source.name()) {
+        others.remove(&mirror.name);
+    }
+    for planned in plan.iter_mut().filter(|planned| !planned.is_left_out) {
+        let Some(entry) = planned.entry.as_ref().filter(|entry| entry.resource_type == ResourceType::Topic)
+        else {
+            continue;
+        };
+        let first =
+            if entry.is_wildcard() { others.first() } else { others.range(entry.name.clone()..).next() };
+        if let Some(topic) = first.filter(|topic| entry.covers(topic)) {
+            planned.notes.push(format!("it also covers this cluster's own topics, such as \"{topic}\""));
+        }
+    }
+    Ok(())
+}
+
+fn print_entry(planned: &PlannedAcl, status: &str, json: bool) -> Result<(), Failure> {
+    let PlannedAcl { source_principal, entry, notes, .. } = planned;
+    if json {
+        let entry = entry.as_ref().map(EntryJson::from);
+        return output::print_json(
+            &json!({ "status": status, "source_principal": source_principal, "entry": entry, "notes": notes }),
+        );
+    }
+    let describe = |entry: &AclBinding| format!("{} may {}", principal_of(entry), describe_binding(entry));
+    let sentence = entry.as_ref().map_or_else(|| format!("an entry for {source_principal}"), describe);
+    output::print(&format!("{status:8}  {}\n", one_line(&sentence)))?;
+    notes.iter().try_for_each(|note| output::print(&format!("{:8}  ! {}\n", "", one_line(note))))
+}

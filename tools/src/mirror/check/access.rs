@@ -1,0 +1,145 @@
+//! Checks a source's groups, permissions, users and quotas.
+
+use std::collections::BTreeSet;
+
+use quire_broker::checks::Acl;
+use quire_broker::mirror_source::{ResponseError, Source, SourceError, SourceGroup, SourceMetadata};
+use quire_client::acl::{AclBinding, Operation, ResourceType};
+use quire_command::cluster::users::{describe_binding, principal_of};
+use quire_protocol::group_name;
+
+use super::PROBE_NAME;
+use super::findings::{Findings, Level, Subject};
+use crate::mirror::acls::NO_AUTHORIZER;
+use crate::mirror::acls::plan::plan_acls;
+use crate::mirror::sources::is_share_group;
+
+pub(super) async fn check_groups(source: &Source, metadata: &SourceMetadata, findings: &mut Findings) {
+    let listed = source.groups(metadata).await;
+    for error in &listed.failures {
+        findings.add(Level::Problem, Subject::Groups, error);
+    }
+    if hides_groups(source, metadata).await {
+        let message = "the user's permission Describe does not cover every group: the source may hide some, and their offsets are not copied";
+        findings.add(Level::Warning, Subject::Groups, message);
+    }
+    let (share_groups, groups): (Vec<_>, Vec<_>) = listed.groups.into_iter().partition(is_share_group);
+    for group in share_groups {
+        findings.add_for(&group.name, Level::Warning, Subject::Groups, "share groups do not carry over");
+    }
+    let mut copied = 0;
+    for (group, offsets) in groups.iter().zip(source.group_offsets(&groups).await) {
+        let mut add = |level, message: &str| findings.add_for(&group.name, level, Subject::Groups, message);
+        match (offsets, group_name::check_len(&group.name)) {
+            (Err(error), _) if is_group_refused(&error) => {
+                add(
+                    Level::Warning,
+                    "the user lacks the permission Describe on these groups, so their offsets are not copied",
+                );
+            }
+            (Err(error), _) => add(Level::Problem, &error.to_string()),
+            (Ok(offsets), _)
+                if !offsets.iter().any(|offset| metadata.topics.contains_key(&*offset.topic)) => {}
+            (Ok(_), Err(error)) => add(Level::Warning, &format!("these groups do not carry over: {error}")),
+            (Ok(_), Ok(())) => {
+                copied += 1;
+                if group.protocol_type == "streams" {
+                    add(Level::Warning, "these Kafka Streams applications need group.protocol=classic here");
+                }
+            }
+        }
+    }
+    findings.passed(Subject::Groups, "read the offsets of", copied, "group");
+}
+
+/// Returns the source's users, by the names that they would have here.
+pub(super) async fn check_permissions(source: &Source, findings: &mut Findings) -> BTreeSet<String> {
+    let users =
+        source.scram_users().await.map_err(|error| add_unknown(findings, Subject::Users, "Describe", &error));
+    let mut users = BTreeSet::from_iter(users.unwrap_or_default().into_keys());
+    let acls =
+        source.acls().await.map_err(|error| add_unknown(findings, Subject::Permissions, "Describe", &error));
+    let (own, mut copied) = (source.settings().user(), 0);
+    for planned in plan_acls(&acls.unwrap_or_default(), &users) {
+        let Some(entry) = planned.entry.filter(|_| !planned.is_left_out) else {
+            let message = format!("an entry does not carry over: {}", planned.notes.concat());
+            findings.add_for(&planned.source_principal, Level::Warning, Subject::Permissions, message);
+            continue;
+        };
+        // The user of a client certificate is not known here.
+        let may_apply = own.is_none_or(|own| [own, AclBinding::WILDCARD].contains(&entry.principal.as_str()));
+        let hides = entry.resource_type == ResourceType::Topic
+            && matches!(entry.operation, Operation::Describe | Operation::All);
+        if entry.is_denial() && may_apply && hides {
+            let denial = format!("{} may {}", principal_of(&entry), describe_binding(&entry));
+            findings.add_for(
+                &denial,
+                Level::Warning,
+                Subject::Topics,
+                "these denials may hide topics from the mirror",
+            );
+        }
+        copied += 1;
+        users.extend((!entry.is_denial()).then_some(entry.principal));
+    }
+    findings.passed(Subject::Permissions, "quire mirror acls would copy", copied, "permission");
+    users.retain(|user| {
+        ![Some(AclBinding::WILDCARD), Some(Acl::ADMINISTRATOR), own].contains(&Some(user.as_str()))
+    });
+    users
+}
+
+pub(super) async fn check_quotas(source: &Source, findings: &mut Findings) {
+    let quotas = source
+        .quotas()
+        .await
+        .map_err(|error| add_unknown(findings, Subject::Quotas, "DescribeConfigs", &error));
+    for quota in quotas.unwrap_or_default() {
+        let entity = quota
+            .entity
+            .iter()
+            .map(|(kind, name)| format!("{kind}={}", name.as_deref().unwrap_or("<default>")));
+        let words =
+            Vec::from_iter(entity.chain(quota.values.iter().map(|(name, value)| format!("{name}={value}"))));
+        findings.add_for(
+            &words.join(" "),
+            Level::Warning,
+            Subject::Quotas,
+            "quotas do not carry over: see quire quota set",
+        );
+    }
+}
+
+/// Without Describe on the cluster, ListGroups omits the groups that the user may not describe, and reports no error.
+async fn hides_groups(source: &Source, metadata: &SourceMetadata) -> bool {
+    let operations = source.cluster_operations().await.ok().flatten();
+    let lists_all = operations.is_some_and(|bits| bits & (1 << Operation::Describe.code()) != 0);
+    let Some(coordinator) = metadata.brokers.values().next().filter(|_| !lists_all).cloned() else {
+        return false;
+    };
+    // A broker checks the permission before it checks that it is the coordinator.
+    let probe = SourceGroup {
+        name: PROBE_NAME.to_owned(),
+        coordinator,
+        protocol_type: String::new(),
+        state: None,
+        kind: None,
+    };
+    source.group_offsets(&[probe]).await.iter().any(|offsets| offsets.as_ref().is_err_and(is_group_refused))
+}
+
+fn is_group_refused(error: &SourceError) -> bool {
+    error.code() == Some(ResponseError::GroupAuthorizationFailed)
+}
+
+/// Reports the failure of a request that needs `operation` on the cluster. Copying works without it.
+fn add_unknown(findings: &mut Findings, subject: Subject, operation: &str, error: &SourceError) {
+    let message = match error.code() {
+        Some(ResponseError::SecurityDisabled) => NO_AUTHORIZER.to_owned(),
+        Some(ResponseError::ClusterAuthorizationFailed) => {
+            format!("not listed: the user lacks the permission {operation} on the cluster")
+        }
+        _ => format!("not listed: {error}"),
+    };
+    findings.add(Level::Warning, subject, message);
+}

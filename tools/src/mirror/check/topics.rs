@@ -1,0 +1,93 @@
+//! Checks the names and settings of a source's topics.
+
+use quire_broker::checks::check_topic_name;
+use quire_broker::mirror_source::{ResponseError, Source, SourceMetadata, SourceTopic, explain};
+use quire_protocol::{is_internal_topic, limits};
+
+use super::findings::{Findings, Level, Subject};
+use super::{CheckArgs, PROBE_NAME};
+use crate::mirror::sources::mirror_settings;
+
+/// Keeps the selected topics that can be mirrored.
+pub(super) async fn select(
+    source: &Source,
+    args: &CheckArgs,
+    metadata: &mut SourceMetadata,
+    findings: &mut Findings,
+) {
+    if args.topics.is_empty() {
+        let prefix = args.prefix.as_deref().unwrap_or_default();
+        metadata
+            .topics
+            .retain(|name, topic| name.starts_with(prefix) && !topic.is_internal && !is_internal_topic(name));
+        if metadata.topics.is_empty() {
+            let level = if prefix.is_empty() { Level::Warning } else { Level::Problem };
+            findings.add(level, Subject::Topics, "the source lists no matching topic to this user");
+        }
+        let probe = source.metadata(Some(&[format!("{prefix}{PROBE_NAME}")])).await;
+        if probe.is_ok_and(|it| {
+            it.topics.values().any(|topic| topic.error == ResponseError::TopicAuthorizationFailed.code())
+        }) {
+            let message = "the user's permission Describe does not cover every topic: the source may hide some, and they are not mirrored";
+            findings.add(Level::Warning, Subject::Topics, message);
+        }
+    }
+    metadata.topics.retain(|name, topic| {
+        obstacle(name, topic)
+            .inspect(|why| findings.add_for(name, Level::Problem, Subject::Topics, why))
+            .is_none()
+    });
+    findings.passed(Subject::Topics, "found", metadata.topics.len(), "topic");
+}
+
+pub(super) async fn check_settings(source: &Source, topics: &[String], findings: &mut Findings) {
+    let all = match source.topic_settings(topics).await {
+        Ok(all) => all,
+        Err(error) => return findings.add(Level::Problem, Subject::Settings, error),
+    };
+    findings.passed(Subject::Settings, "read the settings of", all.values().flatten().count(), "topic");
+    for (topic, settings) in &all {
+        let settings = match settings {
+            Ok(settings) => settings,
+            Err(code) => {
+                findings.add_for(
+                    topic,
+                    Level::Problem,
+                    Subject::Settings,
+                    explain_refusal(*code, "DescribeConfigs"),
+                );
+                continue;
+            }
+        };
+        for note in mirror_settings(settings).notes {
+            findings.add_for(topic, Level::Warning, Subject::Settings, note);
+        }
+        let bytes_max = settings.get("max.message.bytes").and_then(|setting| setting.value.parse().ok());
+        if bytes_max > Some(limits::BATCH_BYTES_MAX) {
+            let message = "the source accepts batches over 16 MiB, at which a partition halts; only the oldest batch was checked";
+            findings.add_for(topic, Level::Warning, Subject::Records, message);
+        }
+    }
+}
+
+/// Explains the error of a request that needs `operation` on its topic.
+pub(super) fn explain_refusal(code: ResponseError, operation: &str) -> String {
+    match code {
+        ResponseError::TopicAuthorizationFailed => {
+            format!("the user lacks the permission {operation} on these topics")
+        }
+        code => explain(code),
+    }
+}
+
+fn obstacle(name: &str, topic: &SourceTopic) -> Option<String> {
+    if let Some(code) = ResponseError::try_from_code(topic.error) {
+        Some(explain_refusal(code, "Describe"))
+    } else if topic.is_internal || is_internal_topic(name) {
+        Some("internal topics are never mirrored".to_owned())
+    } else if topic.partitions.len() > limits::TOPIC_PARTITIONS_MAX as usize {
+        Some(format!("a topic has at most {} partitions here", limits::TOPIC_PARTITIONS_MAX))
+    } else {
+        check_topic_name(name).err().map(|refusal| refusal.to_string())
+    }
+}
