@@ -27,3 +27,49 @@ pub(crate) fn without_copied_flags(slice: Slice, seed: FrameSeed) -> Vec<Bytes> 
     });
     pieces.collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use quire_protocol::batch::bridges;
+    use quire_protocol::frame::{Chain, Digest, HEADER_LEN, Placement};
+    use quire_protocol::{LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition};
+
+    use super::*;
+    use crate::replication::tests::test_batch;
+
+    #[test]
+    fn consumers_get_a_gap_for_a_bridge_and_can_verify_the_next_frame() {
+        let seed = FrameSeed::new(TopicPartition { topic: TopicId([1; 16]), partition: PartitionIndex(0) });
+        let bridge = bridges(Offset::ZERO..Offset(2_000_000)).next().expect("the range is not empty");
+        let (mut stored, mut chain, mut next_offset) = (Vec::new(), Chain::START, Offset::ZERO);
+        for mut batch in [bridge.to_vec(), test_batch("v").to_vec()] {
+            let at = Placement {
+                base_offset: next_offset,
+                leader_epoch: LeaderEpoch(1),
+                append_time: Timestamp(1),
+                durable_floor: next_offset,
+                digest: Digest::Crc32c,
+            };
+            let frame = FrameHeader::seal(
+                seed,
+                &chain,
+                at,
+                &BatchHeader::parse(&batch).expect("it was built"),
+                &mut batch,
+            );
+            stored.extend(FrameHeader { is_copied: true, ..frame }.resealed(seed, &batch).encode());
+            stored.extend(batch);
+            (chain, next_offset) = (frame.chain, frame.next_offset());
+        }
+        let bytes = stored.len();
+        let sent =
+            without_copied_flags(Slice { frames: vec![stored.into()], bytes, next_offset }, seed).concat();
+        let first = FrameHeader::check(seed, &sent).expect("it is intact");
+        let rest = &sent[first.frame_len()..];
+        let second = FrameHeader::check(seed, rest).expect("it is intact");
+        let fields =
+            [first, second].map(|it| (it.base_offset.0, it.last_offset_delta, it.is_copied, it.is_compacted));
+        assert_eq!(fields, [(1_999_999, 0, false, true), (2_000_000, 0, false, false)]);
+        assert_eq!((second.chain_after(&first.chain, &rest[HEADER_LEN..]), sent.len()), (chain, bytes));
+    }
+}

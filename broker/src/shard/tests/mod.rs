@@ -6,6 +6,7 @@ mod admission;
 mod catching_up;
 mod compacting;
 mod conditional;
+mod copying;
 mod failures;
 mod group_commit;
 mod inline_sync;

@@ -2,6 +2,7 @@
 
 mod backups;
 mod cases;
+mod copied;
 mod model;
 mod removals;
 mod repairs;
@@ -23,7 +24,7 @@ use quire_storage::{
     AppendErrorKind, CompactionSettings, KeyLookupError, Log, LogOptions, NewBatch, Residency,
 };
 
-use crate::harness::{DIR, Harness, NO_SYNC, SYNC, append_to, context, open, small_options};
+use crate::harness::{DIR, Harness, NO_SYNC, SYNC, append_to, context, copy_to, open, small_options};
 use crate::keyed::eager_compaction;
 
 const KEYS: u8 = 6;
@@ -40,6 +41,8 @@ struct Changelog {
     /// The next sequence number of each producer.
     sequences: BTreeMap<u64, Sequence>,
     markers: u32,
+    /// Whether batches are appended as a mirror's.
+    is_mirror: bool,
     epoch: LeaderEpoch,
     now: Timestamp,
 }
@@ -86,6 +89,7 @@ impl Changelog {
             records: BTreeMap::new(),
             sequences: BTreeMap::new(),
             markers: 0,
+            is_mirror: false,
             epoch: LeaderEpoch(0),
             now: Timestamp(1_000_000),
         }
@@ -128,7 +132,21 @@ impl Changelog {
         self.end(producer, outcome);
     }
 
+    /// Appends the bridges over a gap in a mirror's source.
+    fn bridge(&mut self, offsets: u64) {
+        batch::bridges(Offset::ZERO..Offset(offsets)).for_each(|bridge| self.append_copied(&bridge));
+    }
+
+    fn append_copied(&mut self, bytes: &[u8]) {
+        let context = context(&self.leader.log, self.epoch, self.now);
+        copy_to(&mut self.leader.log, bytes, context);
+        self.leader.commit();
+    }
+
     fn append(&mut self, bytes: &[u8]) {
+        if self.is_mirror {
+            return self.append_copied(&copied::with_past_horizon(bytes));
+        }
         let batch =
             NewBatch { header: BatchHeader::check(bytes).expect("it was built"), bytes: bytes.into() };
         let context = context(&self.leader.log, self.epoch, self.now);

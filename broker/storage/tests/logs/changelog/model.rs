@@ -32,6 +32,13 @@ pub(super) enum Step {
         ms: i64,
     },
     Epoch,
+    /// Switches between copied and produced batches.
+    Mirror,
+    Bridge {
+        offsets: u64,
+    },
+    /// A mirror copies a control batch of this producer that is no marker.
+    OtherControl(u64),
 }
 
 pub(super) fn any_step() -> impl Strategy<Value = Step> {
@@ -49,6 +56,9 @@ pub(super) fn any_step() -> impl Strategy<Value = Step> {
         4 => (1usize..900).prop_map(|max_bytes| Step::Fetch { max_bytes }),
         4 => prop_oneof![4 => 0..3000i64, 1 => Just(DAY_MS)].prop_map(|ms| Step::Tick { ms }),
         1 => Just(Step::Epoch),
+        1 => Just(Step::Mirror),
+        2 => prop_oneof![1u64..5, Just(1 << 32)].prop_map(|offsets| Step::Bridge { offsets }),
+        1 => (0u64..2).prop_map(Step::OtherControl),
     ]
 }
 
@@ -83,6 +93,11 @@ impl Changelog {
             Step::Copy { frames } => self.copy(frames),
             Step::NewFollower => self.follower = Replica::new(),
             Step::Fetch { max_bytes } => consumer.fetch(&self.leader, max_bytes),
+            Step::Mirror => self.is_mirror = !self.is_mirror,
+            Step::Bridge { offsets } => self.bridge(offsets),
+            Step::OtherControl(producer) => {
+                self.append_copied(&copied::control_batch(producer, &[0, 0, 0, 9], None))
+            }
             Step::Tick { ms } => self.now.0 += ms,
             Step::Epoch => self.epoch = LeaderEpoch(self.epoch.0 + 1),
         }

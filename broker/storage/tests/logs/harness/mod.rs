@@ -134,6 +134,23 @@ pub fn append_to(log: &mut Log, mut batches: Vec<NewBatch>, context: AppendConte
     }
 }
 
+/// Like [`append_to`], for a batch that a mirror has copied.
+pub fn copy_to(log: &mut Log, bytes: &[u8], context: AppendContext) {
+    let mut batches = vec![placed_at(log.end_offset(), bytes)];
+    while let Err(error) = log.append_copied(batches, context) {
+        assert_eq!(error.kind, AppendErrorKind::NoSpaceYet);
+        batches = error.batches;
+        log.run_jobs(NO_SYNC);
+    }
+}
+
+/// Returns the batch as a source has it at this offset.
+pub fn placed_at(offset: Offset, bytes: &[u8]) -> NewBatch {
+    let mut bytes = bytes::BytesMut::from(bytes);
+    quire_protocol::batch::stamp(&mut bytes, offset, LeaderEpoch(99));
+    NewBatch { header: BatchHeader::check_stored(&bytes).expect("it is intact"), bytes }
+}
+
 /// Returns the first job of this kind, after running those due before it.
 pub fn next_job(log: &mut Log, want: JobOptions, kind: JobKind) -> Job {
     loop {

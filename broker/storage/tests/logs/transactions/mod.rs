@@ -18,6 +18,8 @@ use crate::harness::{new_batch, split_frames};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Batch {
     Plain,
+    /// A mirror's bridge over this many offsets.
+    Bridge(u64),
     Records(u64),
     Commit(u64),
     Abort(u64),
@@ -42,6 +44,9 @@ impl Batch {
         };
         match self {
             Batch::Plain => new_batch(records, 200, 0, Timestamp(1)),
+            Batch::Bridge(offsets) => {
+                checked(&batch::bridges(Offset::ZERO..Offset(offsets)).next().expect("one"))
+            }
             Batch::Commit(id) => marker(id, TransactionOutcome::Commit),
             Batch::Abort(id) => marker(id, TransactionOutcome::Abort),
             Batch::Records(id) => {
@@ -77,6 +82,7 @@ fn consume(reader: &LogReader, mut from: Offset, max_bytes: usize) -> Vec<u64> {
                 Some(TransactionOutcome::Abort) => drop(aborting.remove(&header.producer_id)),
                 Some(TransactionOutcome::Commit) => {}
                 None if header.is_transactional && aborting.contains(&header.producer_id) => {}
+                None if header.is_bridge() => {}
                 None => delivered.push(frame.header.base_offset.0),
             }
         }

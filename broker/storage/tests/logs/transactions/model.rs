@@ -11,7 +11,7 @@ use quire_storage::{AppendErrorKind, Job, Log, MergeSettings};
 
 use super::{Batch, consume, producer};
 use crate::harness::{
-    DIR, Harness, NO_SYNC, SYNC, context, open, proptest_cases, small_options, test_partition,
+    DIR, Harness, NO_SYNC, SYNC, context, open, placed_at, proptest_cases, small_options, test_partition,
 };
 use crate::merging::EAGER_MERGE;
 
@@ -20,6 +20,8 @@ const PRODUCERS: u64 = 3;
 #[derive(Debug, Clone)]
 enum Step {
     Append(Vec<(Batch, usize)>),
+    /// A mirror appends a bridge over this many offsets, and then the batches.
+    Copy(u64, Vec<(Batch, usize)>),
     Sync,
     /// Raises the high watermark to a batch that need not be durable.
     Raise(Index),
@@ -49,8 +51,11 @@ fn any_steps() -> impl Strategy<Value = Vec<Step>> {
         2 => (0..PRODUCERS).prop_map(Batch::Commit),
         4 => (0..PRODUCERS).prop_map(Batch::Abort),
     ];
+    let batches = prop::collection::vec((batch, 1usize..3), 1..8);
+    let gap = prop_oneof![1u64..5, Just(i32::MAX as u64)];
     let step = prop_oneof![
-        30 => prop::collection::vec((batch, 1usize..3), 1..8).prop_map(Step::Append),
+        6 => (gap, batches.clone()).prop_map(|(gap, batches)| Step::Copy(gap, batches)),
+        30 => batches.prop_map(Step::Append),
         4 => Just(Step::Sync),
         6 => any::<Index>().prop_map(Step::Raise),
         8 => Just(Step::Commit),
@@ -102,7 +107,10 @@ impl World {
             self.disk.inject(Fault::StopsAfter { operations });
         }
         match step {
-            Step::Append(batches) => self.append(batches),
+            Step::Append(batches) => self.append(batches, false),
+            Step::Copy(gap, batches) => {
+                self.append(&[&[(Batch::Bridge(*gap), 0)], &batches[..]].concat(), true)
+            }
             Step::Sync => self.run_jobs(),
             Step::Raise(to) => self.log.set_high_watermark(self.boundary(to, self.log.high_watermark())),
             Step::Commit => {
@@ -163,15 +171,18 @@ impl World {
         self.batches.retain(|(offset, _)| *offset < end);
     }
 
-    fn append(&mut self, new: &[(Batch, usize)]) {
+    fn append(&mut self, new: &[(Batch, usize)], is_copied: bool) {
         let mut batches: Vec<_> = new.iter().map(|(batch, records)| batch.build(*records)).collect();
         // The model gets them first, because an interrupted write may leave some of them.
         let mut offset = self.log.end_offset().0;
-        for ((batch, _), built) in new.iter().zip(&batches) {
+        for ((batch, _), built) in new.iter().zip(&mut batches) {
+            *built = placed_at(Offset(offset), &built.bytes);
             self.batches.push((offset, *batch));
-            offset += u64::from(built.header.record_count);
+            offset += u64::from(built.header.last_offset_delta) + 1;
         }
-        while let Err(error) = self.log.append(batches, context(&self.log, LeaderEpoch(0), Timestamp(1))) {
+        let append = if is_copied { Log::append_copied } else { Log::append };
+        let at = context(&self.log, LeaderEpoch(0), Timestamp(1));
+        while let Err(error) = append(&mut self.log, batches, at) {
             if self.disk.is_stopped() {
                 return;
             }
