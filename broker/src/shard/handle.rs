@@ -126,6 +126,8 @@ pub struct PartitionRole {
     pub is_readable: bool,
     /// Whether the ISR is large enough to commit.
     pub has_enough_replicas: bool,
+    /// Whether every in-sync follower has truncated its log to this leader's. Set only while a mirror is being promoted.
+    pub is_followed: bool,
 }
 
 /// A handle to a partition whose log is open.

@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use quire_engine::Time;
 use quire_engine::condition::ConditionCheck;
+use quire_engine::controller::mirrors::MirrorState;
 use quire_engine::machine::EventMachine;
 use quire_engine::mutant::{self, Mutant};
 use quire_engine::producer::{AppendedBatch, ProducerBatch, ProducerStates};
@@ -507,6 +508,7 @@ impl LeaderRole {
             is_settled: self.leader.has_committed_epoch_start(),
             is_readable: true,
             has_enough_replicas: self.leader.has_enough_replicas(),
+            is_followed: assignment.mirror == MirrorState::Promoting && self.leader.is_followed(),
         }
     }
 

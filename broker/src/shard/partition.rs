@@ -643,6 +643,7 @@ impl Partition {
                 is_readable: matches!(self.role, Role::Following(_))
                     && self.assignment.membership.in_sync.contains(&self.core.broker),
                 has_enough_replicas: false,
+                is_followed: false,
             },
         };
         self.core.shared.publish_role(role);

@@ -166,6 +166,14 @@ impl Leader {
         self.membership.in_sync.iter().filter(on_disk).count() as u32
     }
 
+    /// Whether enough replicas are in sync, and each has reported progress in this leader epoch. No replica that can be elected
+    /// cleanly has records of an earlier leader beyond this log then.
+    pub fn is_followed(&self) -> bool {
+        let has_reported =
+            |id| self.progress_of(id).is_some() && self.peers.get(&id).is_none_or(|peer| peer.has_reported);
+        self.has_enough_replicas() && self.maximal_in_sync().into_iter().all(has_reported)
+    }
+
     /// The progress of the leader, or of a follower in this leader epoch with its current broker epoch.
     pub fn progress_of(&self, id: BrokerId) -> Option<Progress> {
         if id == self.broker {
