@@ -237,10 +237,11 @@ impl SegmentRepair {
         let is_useless =
             fill.len() == 0 && fill.offsets.start > hole.offsets.start.max(self.target.log_start);
         let mut is_ready = !is_useless;
-        // A segment ends with a frame, so the replacement must include the next segment.
+        // A segment ends with a frame, so the replacement must include the next segment. With a mirror's bridges, it may then span more
+        // offsets than an index covers. Reads are slower there until the next compaction.
         if is_ready && hole.offsets.end == self.target.bounds.end_offset {
             match &self.next {
-                Some(next) if !self.target.can_absorb(next, self.len_with(&fill)) => return false,
+                Some(next) if self.len_with(&fill) + next.bounds.len > SEGMENT_LEN_MAX => return false,
                 Some(_) => {}
                 None => (self.needs_next_sealed, is_ready) = (true, false),
             }

@@ -25,7 +25,7 @@ use quire_protocol::frame::Chain;
 use quire_protocol::ids::Offset;
 
 use crate::index::SegmentIndex;
-use crate::manifest::{SEGMENT_LEN_MAX, SealedBounds};
+use crate::manifest::SealedBounds;
 use crate::reader::{LogReader, Residency};
 use crate::recovery;
 use crate::segment::Segment;
@@ -150,12 +150,6 @@ impl DamagedSegment {
 
     fn reader(&self) -> LogReader {
         LogReader::new(Arc::clone(&self.shared))
-    }
-
-    /// Whether one segment can hold `len` bytes of this one's offsets, and all of `next`.
-    fn can_absorb(&self, next: &DamagedSegment, len: u64) -> bool {
-        len + next.bounds.len <= SEGMENT_LEN_MAX
-            && next.bounds.end_offset.since(self.segment.base_offset()) <= u64::from(u32::MAX)
     }
 
     fn find_holes(&self, bytes: &SegmentBytes) -> io::Result<(Vec<Hole>, SegmentIndex)> {

@@ -134,6 +134,19 @@ fn a_log_remembers_how_far_the_frames_of_others_are_compacted() {
     assert_eq!(log.leader.log.reader().compaction_bounds().compacted_to, Offset(8));
 }
 
+/// A repair refused to join two segments that span more than 2³² offsets, so the hole stayed.
+#[test]
+fn a_hole_in_a_long_bridge_is_filled_after_the_leader_has_removed_it() {
+    let mut log = Changelog::new();
+    log.bridge(1 << 33);
+    log.write(None, &[(0, true)]);
+    log.copy(usize::MAX);
+    log.compact_one(true);
+    log.follower.damage(Damage::Flip, 1 << 31);
+    log.repair_both();
+    log.check_from_now_on();
+}
+
 #[test]
 fn a_substitution_can_be_interrupted_anywhere() {
     for is_leader in [true, false] {
@@ -169,12 +182,12 @@ proptest! {
             prop::collection::vec(any_step(), 10..50),
             any::<bool>(),
             prop::sample::select(vec![Damage::Flip, Damage::Zero, Damage::Shorten, Damage::Remove]),
-            any::<u64>(),
+            any::<prop::sample::Index>(),
         ), 1..5),
     ) {
         let (mut log, mut consumer) = (Changelog::new(), Consumer::default());
         log.write(None, &[(0, true)]);
-        for (steps, is_leader, damage, offset) in rounds {
+        for (steps, is_leader, damage, frame) in rounds {
             for step in &steps {
                 log.hold_for_repairs();
                 log.run_step(step, &mut consumer);
@@ -184,7 +197,8 @@ proptest! {
             log.leader.log.run_jobs(SYNC);
             log.follower.log.run_jobs(SYNC);
             let replica = log.replica(is_leader);
-            replica.damage(damage, offset % replica.log.end_offset().0);
+            let frames = Vec::from_iter(replica.log.reader().frames_since(Offset::ZERO).map(|it| it.expect("intact").0));
+            replica.damage(damage, frame.get(&frames).base_offset.0);
             log.repair_both();
             log.check_both();
         }

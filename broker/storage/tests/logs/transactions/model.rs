@@ -128,7 +128,11 @@ impl World {
             Step::Retain(bytes) => self.delete(|log| log.retain(Timestamp(1), None, Some(*bytes))),
             Step::Trim(to) => {
                 let (start, high_watermark) = (self.log.start_offset(), self.log.high_watermark());
-                let to = Offset(start.0 + to.index(high_watermark.since(start) as usize + 1) as u64);
+                // Few offsets of each batch, because a long bridge would get nearly all trims.
+                let near = self.batches.iter().flat_map(|(base, _)| [Offset(*base), Offset(base + 1)]);
+                let offsets =
+                    near.filter(|offset| (start..high_watermark).contains(offset)).chain([high_watermark]);
+                let to = *to.get(&Vec::from_iter(offsets));
                 self.delete(|log| log.delete_before(to));
             }
             Step::Merge => {
