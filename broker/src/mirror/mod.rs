@@ -1,6 +1,7 @@
 //! Mirrors: topics that copy a topic of another cluster, with the same offsets.
 
 pub(crate) mod admin;
+mod copier;
 pub(crate) mod groups;
 pub(crate) mod monitor;
 mod peer;
@@ -58,6 +59,7 @@ pub(crate) fn start(
         sources: sources.collect(),
         progress: Mutex::default(),
     });
+    tokio::spawn(copier::run(mirrors.clone(), stopping.clone()));
     let groups = GroupCopier::start(mirrors.clone(), coordinators, stopping);
     MirrorAdmin::start(mirrors, groups, stopping.clone())
 }

@@ -17,3 +17,6 @@ pub use halts::{SourceIdentity, find_mismatch};
 pub use progress::CopyProgress;
 pub use promoting::next_promotion_step;
 pub use steps::{CopyContext, CopyStep, CopyWrite, SourceAnswer, SourceBounds, SourceQuery, WriteContent};
+
+#[cfg(test)]
+mod tests;

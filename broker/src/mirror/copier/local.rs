@@ -1,0 +1,46 @@
+//! Runs a copy's steps on the local log.
+
+use quire_engine::mirror::{CopyWrite, WriteContent};
+use quire_protocol::batch::BatchHeader;
+use quire_protocol::{LeaderEpoch, Offset, frame};
+use quire_storage::{NewBatch, Residency};
+
+use crate::error::RequestError;
+use crate::shard::{CopyContent, CopyRequest, PartitionHandle, Permit};
+use crate::threads::blocking;
+
+/// Returns the log end, and the header of the batch before it.
+pub(super) async fn read_log_end(handle: PartitionHandle) -> Result<(Offset, Option<BatchHeader>), RequestError> {
+    let reader = handle.reader().clone();
+    let end = reader.end_offset();
+    if end <= reader.log_start() {
+        return Ok((end, None));
+    }
+    match blocking(move || reader.read(Offset(end.0 - 1), 1, end, Residency::Any)).await {
+        Ok(slice) => Ok((end, slice.frames.first().and_then(|it| BatchHeader::parse(&it[frame::HEADER_LEN..]).ok()))),
+        Err(error) => Err(handle.read_failed(error).await),
+    }
+}
+
+/// Appends, and waits until the previous write is committed. So the next fetch overlaps this write's sync and replication, and the
+/// leader never runs away from its followers.
+pub(super) async fn write(
+    handle: PartitionHandle,
+    leader_epoch: LeaderEpoch,
+    permit: Permit,
+    CopyWrite { expected_end, content }: CopyWrite,
+) -> Result<(), RequestError> {
+    let content = match content {
+        WriteContent::Batches(batches) => {
+            CopyContent::Batches(batches.into_iter().map(|(header, bytes)| NewBatch { header, bytes }).collect())
+        }
+        WriteContent::SkipTo(to) => CopyContent::SkipTo { to },
+        WriteContent::Bridge(to) => CopyContent::Bridge { to },
+        WriteContent::AbortOpenTransactions => CopyContent::AbortOpenTransactions,
+    };
+    handle.copy(CopyRequest { leader_epoch, expected_end, content, permit }).await?;
+    let is_deposed = || !handle.role().is_leading || handle.leader_epoch() != leader_epoch;
+    // The handle keeps the sender alive.
+    let _ = handle.changes().wait_for(|it| it.high_watermark >= expected_end || it.is_closed || is_deposed()).await;
+    Ok(())
+}

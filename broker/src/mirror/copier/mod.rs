@@ -1,0 +1,315 @@
+//! Copies the mirrored partitions that this broker leads, and completes their promotion.
+//!
+//! One loop for each source owns the partitions' machines. It runs their steps as tasks, and applies the results as events. Fetches
+//! and appends follow each other at once; everything else waits for the next tick.
+
+mod links;
+mod local;
+mod partition;
+mod round;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, PoisonError};
+use std::time::Duration;
+
+use quire_engine::Time;
+use quire_engine::controller::Request;
+use quire_engine::controller::mirrors::MirrorReport;
+use quire_engine::mirror::{CopyStep, CopyWrite};
+use quire_engine::token_bucket::TokenBucket;
+use quire_protocol::batch::BatchHeader;
+use quire_protocol::{ErrorCode, Offset, TopicPartition, limits};
+use tokio::task::JoinSet;
+use tokio::time::MissedTickBehavior;
+
+use super::Mirrors;
+use super::source::{Source, SourceError, SourceMetadata};
+use crate::budget::{Account, Budget};
+use crate::clock::{Clock, Now};
+use crate::error::RequestError;
+use crate::metadata_log::Metadata;
+use crate::shard::Permit;
+use crate::shutdown::Stopping;
+use links::{FinishedRound, Link};
+use partition::{LedPartition, LocalPartition, RunningStep};
+use round::SourceBroker;
+
+const TICK: Duration = Duration::from_millis(200);
+/// How often the source's metadata are requested, and how often while a partition has an error or no leader.
+const METADATA_INTERVAL: Duration = Duration::from_secs(5);
+const METADATA_RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// The memory for batches that are appended and not yet on disk. No reservation may exceed half of it.
+const MEMORY_BYTES: usize = 4 * limits::BATCH_BYTES_MAX;
+/// The most logs whose last batch is read at once, each on a blocking thread.
+const LOG_READS_MAX: usize = 4;
+
+/// Runs a loop for each source that has mirrored topics. A forced promotion needs one even if the source is not configured.
+pub(super) async fn run(mirrors: Arc<Mirrors>, mut stopping: Stopping) {
+    let (memory, mut images) = (Budget::new(MEMORY_BYTES, MEMORY_BYTES), mirrors.cluster.metadata.changes());
+    let (mut copiers, mut names) = (JoinSet::new(), BTreeSet::new());
+    loop {
+        let image = images.borrow_and_update().clone();
+        for mirror in image.mirrored_topics().filter_map(|topic| topic.mirror.as_ref()) {
+            if names.insert(mirror.source.clone()) {
+                let account = memory.open_account(&mirror.source);
+                copiers.spawn(Copier::new(mirrors.clone(), mirror.source.clone(), account).run());
+            }
+        }
+        tokio::select! {
+            () = stopping.wait_for_stop() => return,
+            Ok(()) = images.changed() => {}
+            Some(Ok(name)) = copiers.join_next() => drop(names.remove(&name)),
+        }
+    }
+}
+
+struct Copier {
+    mirrors: Arc<Mirrors>,
+    name: Arc<str>,
+    source: Option<Arc<Source>>,
+    partitions: BTreeMap<TopicPartition, LedPartition>,
+    links: BTreeMap<SourceBroker, Link>,
+    tasks: JoinSet<Event>,
+    /// The number of the last step.
+    steps: u64,
+    memory: Account,
+    log_reads: Account,
+    rate: Option<TokenBucket>,
+    /// When the source's metadata last arrived, or failed to.
+    metadata_at: Option<Time>,
+    awaits_metadata: bool,
+    awaits_controller: bool,
+}
+
+/// The result of a task.
+enum Event {
+    Metadata(Result<SourceMetadata, SourceError>),
+    Round(Box<FinishedRound>),
+    LogEnd(TopicPartition, RunningStep, Result<(Offset, Option<BatchHeader>), RequestError>),
+    Written(TopicPartition, RunningStep, Result<(), RequestError>),
+    Trimmed(TopicPartition),
+    Reported { step: RunningStep, is_stored: bool },
+}
+
+impl Copier {
+    fn new(mirrors: Arc<Mirrors>, name: Arc<str>, memory: Account) -> Copier {
+        let source = mirrors.sources.get(&*name).cloned();
+        let rate = source.as_ref().and_then(|source| source.settings().bytes_per_second);
+        Copier {
+            rate: rate.map(|rate| TokenBucket::new(mirrors.clock.now().time, rate)),
+            log_reads: Budget::new(LOG_READS_MAX, LOG_READS_MAX).open_account(&name),
+            mirrors,
+            name,
+            source,
+            partitions: BTreeMap::new(),
+            links: BTreeMap::new(),
+            tasks: JoinSet::new(),
+            steps: 0,
+            memory,
+            metadata_at: None,
+            awaits_metadata: false,
+            awaits_controller: false,
+        }
+    }
+
+    /// Returns the source's name once it has no mirrored topic.
+    async fn run(mut self) -> Arc<str> {
+        let mut ticks = tokio::time::interval(TICK);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            tokio::select! {
+                _ = ticks.tick() => {
+                    let now = self.mirrors.clock.now();
+                    if !self.follow_leaderships(now) {
+                        return self.name;
+                    }
+                    self.on_tick(now);
+                }
+                Some(done) = self.tasks.join_next() => match done {
+                    Ok(event) => self.apply(self.mirrors.clock.now(), event),
+                    Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+                    Err(_) => {}
+                },
+            }
+        }
+    }
+
+    /// Keeps one machine for each local leadership. Returns whether the source has a mirrored topic.
+    fn follow_leaderships(&mut self, now: Now) -> bool {
+        let (image, broker) = (self.mirrors.cluster.metadata.image(), self.mirrors.cluster.broker);
+        let mut progress = self.mirrors.progress.lock().unwrap_or_else(PoisonError::into_inner);
+        self.partitions.retain(|id, LedPartition { local, .. }| {
+            let is_led = local.handle.role().is_leading
+                && image.partition(*id).is_some_and(|partition| partition.leader_epoch == local.leader_epoch);
+            let topic = image.topic(id.topic).filter(|topic| is_led && topic.active_mirror().is_some());
+            match topic {
+                Some(topic) => local.topic.clone_from(topic),
+                None => drop(progress.remove(id)),
+            }
+            topic.is_some()
+        });
+        let mut has_topics = false;
+        for topic in image.mirrored_topics().filter(|it| it.mirror.as_ref().is_some_and(|it| it.source == self.name)) {
+            has_topics = true;
+            for partition in topic.partitions.iter().filter(|partition| partition.leader == Some(broker)) {
+                let (id, leader_epoch) = (TopicPartition { topic: topic.id, partition: partition.index }, partition.leader_epoch);
+                if !self.partitions.contains_key(&id)
+                    && let Ok(handle) = self.mirrors.partitions.leader_replica(id)
+                    && handle.leader_epoch() == leader_epoch
+                {
+                    let local = LocalPartition { handle, leader_epoch, topic: topic.clone() };
+                    self.partitions.insert(id, LedPartition::new(local, now));
+                    self.metadata_at = None;
+                }
+            }
+        }
+        has_topics
+    }
+
+    fn on_tick(&mut self, now: Now) {
+        let has_trouble = self.publish_progress(now);
+        let interval = if has_trouble { METADATA_RETRY_INTERVAL } else { METADATA_INTERVAL };
+        if !self.awaits_metadata && self.metadata_at.is_none_or(|at| now.time.since(at) >= interval) {
+            self.request_metadata();
+        }
+        self.start_local_steps(now);
+        self.start_all_rounds(now);
+    }
+
+    /// Returns whether newer metadata of the source may help a partition.
+    fn publish_progress(&self, now: Now) -> bool {
+        let mut all = self.mirrors.progress.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut has_trouble = false;
+        for (id, partition) in &self.partitions {
+            let context = partition.local.context(now);
+            let progress = partition.copy.progress(&context);
+            has_trouble |= context.stored.halt.is_none() && !progress.is_verified;
+            all.insert(*id, progress);
+        }
+        has_trouble
+    }
+
+    fn request_metadata(&mut self) {
+        let Some(source) = self.source.clone() else {
+            let broker = self.mirrors.cluster.broker;
+            return self.on_no_metadata(&format!("the configuration of broker {broker} lacks [mirror.sources.{}]", self.name));
+        };
+        let copying = self.partitions.values().filter(|partition| partition.local.is_copying());
+        let names = BTreeSet::from_iter(copying.map(|partition| &*partition.local.topic.name));
+        let names = Vec::from_iter(names.into_iter().map(str::to_owned));
+        if !names.is_empty() {
+            self.awaits_metadata = true;
+            self.tasks.spawn(async move { Event::Metadata(source.metadata(Some(&names)).await) });
+        }
+    }
+
+    /// Partitions with a known leader continue, and report their own errors.
+    fn on_no_metadata(&mut self, error: &str) {
+        for partition in self.partitions.values_mut().filter(|it| it.leader.is_none() && it.local.is_copying()) {
+            partition.copy.on_source_leader(Some(error.to_owned()));
+        }
+    }
+
+    /// Starts the steps that need no source.
+    fn start_local_steps(&mut self, now: Now) {
+        let (step, report_step) = (RunningStep::Local(self.next_number()), RunningStep::Local(self.next_number()));
+        let (mut reports, mut writes) = (Vec::new(), Vec::new());
+        for (&id, partition) in &mut self.partitions {
+            let (context, LocalPartition { handle, leader_epoch, .. }) = (partition.local.context(now), &partition.local);
+            let can_report = !self.awaits_controller && reports.len() < limits::MIRROR_REPORTS_MAX;
+            let report = |event| MirrorReport { partition: id, leader_epoch: *leader_epoch, event };
+            match partition.next_step(now) {
+                Some(CopyStep::ReadLogEnd) => {
+                    let (handle, turns) = (handle.clone(), self.log_reads.clone());
+                    partition.running = Some(step);
+                    self.tasks.spawn(async move {
+                        let _turn = turns.reserve_briefly().await;
+                        Event::LogEnd(id, step, local::read_log_end(handle).await)
+                    });
+                }
+                Some(CopyStep::Write(write)) => writes.push((id, write)),
+                Some(CopyStep::Report(event)) if can_report => {
+                    partition.running = Some(report_step);
+                    reports.push(report(event));
+                }
+                _ if can_report => reports.extend(partition.copy.due_checkpoint(&context).map(report)),
+                _ => {}
+            }
+            if let Some(to) = partition.copy.due_trim(&context).filter(|_| !partition.is_trimming) {
+                let handle = handle.clone();
+                partition.is_trimming = true;
+                self.tasks.spawn(async move {
+                    // A trim that fails is due again.
+                    let _ = handle.trim(to).await;
+                    Event::Trimmed(id)
+                });
+            }
+        }
+        writes.into_iter().for_each(|(id, write)| self.start_write(id, write, Permit::default()));
+        if !reports.is_empty() {
+            let proposal = self.mirrors.cluster.metadata.propose(Request::ReportMirrors(reports));
+            self.awaits_controller = true;
+            self.tasks.spawn(async move { Event::Reported { step: report_step, is_stored: proposal.await.is_ok() } });
+        }
+    }
+
+    fn start_write(&mut self, id: TopicPartition, write: CopyWrite, permit: Permit) {
+        let step = RunningStep::Local(self.next_number());
+        let Some(LedPartition { local, running, .. }) = self.partitions.get_mut(&id) else { return };
+        *running = Some(step);
+        let writing = local::write(local.handle.clone(), local.leader_epoch, permit, write);
+        self.tasks.spawn(async move { Event::Written(id, step, writing.await) });
+    }
+
+    fn apply(&mut self, now: Now, event: Event) {
+        match event {
+            Event::Metadata(metadata) => {
+                (self.awaits_metadata, self.metadata_at) = (false, Some(now.time));
+                match metadata {
+                    Ok(metadata) => self.on_source_metadata(now, &metadata),
+                    Err(error) => self.on_no_metadata(&error.to_string()),
+                }
+            }
+            Event::Round(round) => self.on_round(now, *round),
+            Event::LogEnd(id, step, result) => match (self.finish(id, step), result) {
+                (Some(partition), Ok((end, last_batch))) => partition.copy.on_log_end(end, last_batch),
+                (Some(partition), Err(error)) => partition.copy.on_log_error(now.time, error.message),
+                (None, _) => {}
+            },
+            Event::Written(id, step, result) => {
+                if let (Some(LedPartition { local, copy, .. }), Err(error)) = (self.finish(id, step), result) {
+                    let end = local.handle.reader().end_offset();
+                    match error.code {
+                        ErrorCode::InvalidBatch => copy.on_write_refused(&local.context(now), end, &error.message),
+                        _ => copy.on_log_error(now.time, error.message),
+                    }
+                }
+                self.on_written(now, id);
+            }
+            Event::Trimmed(id) => {
+                self.partitions.entry(id).and_modify(|partition| partition.is_trimming = false);
+            }
+            Event::Reported { step, is_stored } => {
+                self.awaits_controller = false;
+                // The next step must see the metadata with the report.
+                self.follow_leaderships(now);
+                for partition in self.partitions.values_mut() {
+                    if partition.finish(step) && is_stored {
+                        partition.copy.on_reported();
+                    }
+                }
+            }
+        }
+    }
+
+    /// Ends a step, and returns its partition if the result counts.
+    fn finish(&mut self, id: TopicPartition, step: RunningStep) -> Option<&mut LedPartition> {
+        let partition = self.partitions.get_mut(&id)?;
+        partition.finish(step).then_some(partition)
+    }
+
+    fn next_number(&mut self) -> u64 {
+        self.steps += 1;
+        self.steps
+    }
+}

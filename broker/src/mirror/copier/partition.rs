@@ -1,0 +1,105 @@
+//! A mirrored partition that this broker leads: its machine, its leader at the source, and its step in flight.
+
+use std::sync::Arc;
+
+use quire_engine::controller::image::Topic;
+use quire_engine::controller::mirrors::MirrorState;
+use quire_engine::mirror::{
+    CopyContext, CopyStep, PartitionCopy, SourceIdentity, find_mismatch, next_promotion_step,
+};
+use quire_protocol::LeaderEpoch;
+
+use super::round::{SourceBroker, source_error};
+use crate::clock::Now;
+use crate::mirror::source::{ResponseError, SourceMetadata, SourcePartition};
+use crate::shard::PartitionHandle;
+
+pub(super) struct LedPartition {
+    pub(super) local: LocalPartition,
+    pub(super) copy: PartitionCopy,
+    pub(super) leader: Option<(SourceBroker, SourcePartition)>,
+    pub(super) running: Option<RunningStep>,
+    pub(super) is_trimming: bool,
+}
+
+pub(super) struct LocalPartition {
+    pub(super) handle: PartitionHandle,
+    pub(super) leader_epoch: LeaderEpoch,
+    pub(super) topic: Arc<Topic>,
+}
+
+/// A step in flight. A result counts only if its number is still the partition's.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum RunningStep {
+    Query(u64),
+    Local(u64),
+}
+
+impl LocalPartition {
+    pub(super) fn context(&self, now: Now) -> CopyContext<'_> {
+        let mirror = self.topic.mirror.as_ref().expect("a topic keeps its mirror");
+        CopyContext {
+            now: now.time,
+            wall: now.timestamp,
+            topic: &self.topic.name,
+            config: &self.topic.config,
+            mirror,
+            stored: mirror.partition(self.handle.id().partition),
+            log_start: self.handle.reader().log_start(),
+            high_watermark: self.handle.reader().high_watermark(),
+        }
+    }
+
+    pub(super) fn is_copying(&self) -> bool {
+        self.topic.mirror_state() == MirrorState::Copying
+    }
+}
+
+impl LedPartition {
+    pub(super) fn new(local: LocalPartition, now: Now) -> LedPartition {
+        let copy = PartitionCopy::new(&local.context(now), local.leader_epoch);
+        LedPartition { local, copy, leader: None, running: None, is_trimming: false }
+    }
+
+    pub(super) fn next_step(&self, now: Now) -> Option<CopyStep> {
+        let (context, reader) = (self.local.context(now), self.local.handle.reader());
+        match self.running {
+            Some(_) => None,
+            None if self.local.is_copying() => self.copy.next_step(&context),
+            None => next_promotion_step(&context, reader.end_offset(), &reader.open_transactions()),
+        }
+    }
+
+    /// Ends a step, and returns whether its result counts.
+    pub(super) fn finish(&mut self, step: RunningStep) -> bool {
+        self.running.take_if(|running| *running == step).is_some()
+    }
+
+    pub(super) fn on_source_metadata(&mut self, now: Now, metadata: &SourceMetadata) {
+        let (context, index) = (self.local.context(now), self.local.handle.id().partition.0);
+        // The partition may be newer than the request.
+        let Some(topic) = metadata.topics.get(context.topic) else { return };
+        let error = ResponseError::try_from_code(topic.error);
+        let is_missing = match error {
+            Some(error) => error == ResponseError::UnknownTopicOrPartition,
+            None => topic.partitions.len() <= index as usize,
+        };
+        let identity = SourceIdentity { cluster_id: &metadata.cluster_id, topic_id: topic.id, is_missing };
+        let mismatch = find_mismatch(context.mirror, identity);
+        let found = metadata.partition(context.topic, index).filter(|_| mismatch.is_none());
+        let leader = found.and_then(|(partition, address)| {
+            Some((SourceBroker { address: address?.clone(), cluster_id: metadata.cluster_id.clone() }, partition))
+        });
+        // Brokers take turns to respond, and one can be behind. Epochs also restart with a new topic, but then requests fail.
+        let is_outdated = leader.as_ref().zip(self.leader.as_ref()).is_some_and(|(new, known)| {
+            new.1.leader_epoch < known.1.leader_epoch && self.copy.progress(&context).error.is_none()
+        });
+        if !is_outdated && (leader.is_none() || leader != self.leader) {
+            let why = || error.map_or_else(|| "the partition has no leader at the source".to_owned(), source_error);
+            self.copy.on_source_leader(leader.is_none().then(why));
+            self.running.take_if(|running| matches!(running, RunningStep::Query(_)));
+            self.leader = leader;
+        }
+        self.copy.on_identity(&context, mismatch);
+    }
+}
