@@ -59,7 +59,7 @@ pub(crate) fn start(
         sources: sources.collect(),
         progress: Mutex::default(),
     });
-    tokio::spawn(copier::run(mirrors.clone(), stopping.clone()));
+    crate::threads::spawn_task("mirror-copier", copier::run(mirrors.clone(), stopping.clone()));
     let groups = GroupCopier::start(mirrors.clone(), coordinators, stopping);
     MirrorAdmin::start(mirrors, groups, stopping.clone())
 }

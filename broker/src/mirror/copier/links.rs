@@ -58,7 +58,9 @@ impl Copier {
     }
 
     pub(super) fn start_all_rounds(&mut self, now: Now) {
-        self.links.retain(|_, link| link.is_asking || link.members.iter().any(|id| self.partitions.contains_key(id)));
+        self.links.retain(|_, link| {
+            link.is_asking || link.members.iter().any(|id| self.partitions.contains_key(id))
+        });
         for broker in Vec::from_iter(self.links.keys().cloned()) {
             self.start_round(now, broker);
         }
@@ -108,7 +110,9 @@ impl Copier {
         let (mut round, mut asked) = (Round::default(), <[Vec<_>; 3]>::default());
         for id in &link.members {
             let Some(partition) = self.partitions.get_mut(id) else { continue };
-            if let (Some(CopyStep::Ask(query)), Some((_, at_source))) = (partition.next_step(now), &partition.leader) {
+            if let (Some(CopyStep::Ask(query)), Some((_, at_source))) =
+                (partition.next_step(now), &partition.leader)
+            {
                 asked[round.push(at_source.clone(), query)].push(*id);
                 partition.running = Some(step);
             } else if partition.running.is_some() {

@@ -10,14 +10,18 @@ use crate::shard::{CopyContent, CopyRequest, PartitionHandle, Permit};
 use crate::threads::blocking;
 
 /// Returns the log end, and the header of the batch before it.
-pub(super) async fn read_log_end(handle: PartitionHandle) -> Result<(Offset, Option<BatchHeader>), RequestError> {
+pub(super) async fn read_log_end(
+    handle: PartitionHandle,
+) -> Result<(Offset, Option<BatchHeader>), RequestError> {
     let reader = handle.reader().clone();
     let end = reader.end_offset();
     if end <= reader.log_start() {
         return Ok((end, None));
     }
     match blocking(move || reader.read(Offset(end.0 - 1), 1, end, Residency::Any)).await {
-        Ok(slice) => Ok((end, slice.frames.first().and_then(|it| BatchHeader::parse(&it[frame::HEADER_LEN..]).ok()))),
+        Ok(slice) => {
+            Ok((end, slice.frames.first().and_then(|it| BatchHeader::parse(&it[frame::HEADER_LEN..]).ok())))
+        }
         Err(error) => Err(handle.read_failed(error).await),
     }
 }
@@ -31,9 +35,9 @@ pub(super) async fn write(
     CopyWrite { expected_end, content }: CopyWrite,
 ) -> Result<(), RequestError> {
     let content = match content {
-        WriteContent::Batches(batches) => {
-            CopyContent::Batches(batches.into_iter().map(|(header, bytes)| NewBatch { header, bytes }).collect())
-        }
+        WriteContent::Batches(batches) => CopyContent::Batches(
+            batches.into_iter().map(|(header, bytes)| NewBatch { header, bytes }).collect(),
+        ),
         WriteContent::SkipTo(to) => CopyContent::SkipTo { to },
         WriteContent::Bridge(to) => CopyContent::Bridge { to },
         WriteContent::AbortOpenTransactions => CopyContent::AbortOpenTransactions,
@@ -41,6 +45,9 @@ pub(super) async fn write(
     handle.copy(CopyRequest { leader_epoch, expected_end, content, permit }).await?;
     let is_deposed = || !handle.role().is_leading || handle.leader_epoch() != leader_epoch;
     // The handle keeps the sender alive.
-    let _ = handle.changes().wait_for(|it| it.high_watermark >= expected_end || it.is_closed || is_deposed()).await;
+    let _ = handle
+        .changes()
+        .wait_for(|it| it.high_watermark >= expected_end || it.is_closed || is_deposed())
+        .await;
     Ok(())
 }

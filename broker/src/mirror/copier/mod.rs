@@ -19,7 +19,7 @@ use quire_engine::mirror::{CopyStep, CopyWrite};
 use quire_engine::token_bucket::TokenBucket;
 use quire_protocol::batch::BatchHeader;
 use quire_protocol::{ErrorCode, Offset, TopicPartition, limits};
-use tokio::task::JoinSet;
+use tokio::task::{JoinError, JoinSet};
 use tokio::time::MissedTickBehavior;
 
 use super::Mirrors;
@@ -58,7 +58,7 @@ pub(super) async fn run(mirrors: Arc<Mirrors>, mut stopping: Stopping) {
         tokio::select! {
             () = stopping.wait_for_stop() => return,
             Ok(()) = images.changed() => {}
-            Some(Ok(name)) = copiers.join_next() => drop(names.remove(&name)),
+            Some(done) = copiers.join_next() => drop(output_of(done).map(|name| names.remove(&name))),
         }
     }
 }
@@ -125,11 +125,11 @@ impl Copier {
                     }
                     self.on_tick(now);
                 }
-                Some(done) = self.tasks.join_next() => match done {
-                    Ok(event) => self.apply(self.mirrors.clock.now(), event),
-                    Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
-                    Err(_) => {}
-                },
+                Some(done) = self.tasks.join_next() => {
+                    if let Some(event) = output_of(done) {
+                        self.apply(self.mirrors.clock.now(), event);
+                    }
+                }
             }
         }
     }
@@ -149,10 +149,13 @@ impl Copier {
             topic.is_some()
         });
         let mut has_topics = false;
-        for topic in image.mirrored_topics().filter(|it| it.mirror.as_ref().is_some_and(|it| it.source == self.name)) {
+        for topic in
+            image.mirrored_topics().filter(|it| it.mirror.as_ref().is_some_and(|it| it.source == self.name))
+        {
             has_topics = true;
             for partition in topic.partitions.iter().filter(|partition| partition.leader == Some(broker)) {
-                let (id, leader_epoch) = (TopicPartition { topic: topic.id, partition: partition.index }, partition.leader_epoch);
+                let (id, leader_epoch) =
+                    (TopicPartition { topic: topic.id, partition: partition.index }, partition.leader_epoch);
                 if !self.partitions.contains_key(&id)
                     && let Ok(handle) = self.mirrors.partitions.leader_replica(id)
                     && handle.leader_epoch() == leader_epoch
@@ -192,7 +195,10 @@ impl Copier {
     fn request_metadata(&mut self) {
         let Some(source) = self.source.clone() else {
             let broker = self.mirrors.cluster.broker;
-            return self.on_no_metadata(&format!("the configuration of broker {broker} lacks [mirror.sources.{}]", self.name));
+            return self.on_no_metadata(&format!(
+                "the configuration of broker {broker} lacks [mirror.sources.{}]",
+                self.name
+            ));
         };
         let copying = self.partitions.values().filter(|partition| partition.local.is_copying());
         let names = BTreeSet::from_iter(copying.map(|partition| &*partition.local.topic.name));
@@ -205,17 +211,21 @@ impl Copier {
 
     /// Partitions with a known leader continue, and report their own errors.
     fn on_no_metadata(&mut self, error: &str) {
-        for partition in self.partitions.values_mut().filter(|it| it.leader.is_none() && it.local.is_copying()) {
+        for partition in
+            self.partitions.values_mut().filter(|it| it.leader.is_none() && it.local.is_copying())
+        {
             partition.copy.on_source_leader(Some(error.to_owned()));
         }
     }
 
     /// Starts the steps that need no source.
     fn start_local_steps(&mut self, now: Now) {
-        let (step, report_step) = (RunningStep::Local(self.next_number()), RunningStep::Local(self.next_number()));
+        let (step, report_step) =
+            (RunningStep::Local(self.next_number()), RunningStep::Local(self.next_number()));
         let (mut reports, mut writes) = (Vec::new(), Vec::new());
         for (&id, partition) in &mut self.partitions {
-            let (context, LocalPartition { handle, leader_epoch, .. }) = (partition.local.context(now), &partition.local);
+            let (context, LocalPartition { handle, leader_epoch, .. }) =
+                (partition.local.context(now), &partition.local);
             let can_report = !self.awaits_controller && reports.len() < limits::MIRROR_REPORTS_MAX;
             let report = |event| MirrorReport { partition: id, leader_epoch: *leader_epoch, event };
             match partition.next_step(now) {
@@ -249,7 +259,9 @@ impl Copier {
         if !reports.is_empty() {
             let proposal = self.mirrors.cluster.metadata.propose(Request::ReportMirrors(reports));
             self.awaits_controller = true;
-            self.tasks.spawn(async move { Event::Reported { step: report_step, is_stored: proposal.await.is_ok() } });
+            self.tasks.spawn(async move {
+                Event::Reported { step: report_step, is_stored: proposal.await.is_ok() }
+            });
         }
     }
 
@@ -277,10 +289,13 @@ impl Copier {
                 (None, _) => {}
             },
             Event::Written(id, step, result) => {
-                if let (Some(LedPartition { local, copy, .. }), Err(error)) = (self.finish(id, step), result) {
+                if let (Some(LedPartition { local, copy, .. }), Err(error)) = (self.finish(id, step), result)
+                {
                     let end = local.handle.reader().end_offset();
                     match error.code {
-                        ErrorCode::InvalidBatch => copy.on_write_refused(&local.context(now), end, &error.message),
+                        ErrorCode::InvalidBatch => {
+                            copy.on_write_refused(&local.context(now), end, &error.message)
+                        }
                         _ => copy.on_log_error(now.time, error.message),
                     }
                 }
@@ -311,5 +326,13 @@ impl Copier {
     fn next_number(&mut self) -> u64 {
         self.steps += 1;
         self.steps
+    }
+}
+
+/// Passes a task's panic on. A task is cancelled only when the runtime stops.
+fn output_of<T>(done: Result<T, JoinError>) -> Option<T> {
+    match done {
+        Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+        done => done.ok(),
     }
 }

@@ -88,14 +88,18 @@ impl LedPartition {
         let mismatch = find_mismatch(context.mirror, identity);
         let found = metadata.partition(context.topic, index).filter(|_| mismatch.is_none());
         let leader = found.and_then(|(partition, address)| {
-            Some((SourceBroker { address: address?.clone(), cluster_id: metadata.cluster_id.clone() }, partition))
+            Some((
+                SourceBroker { address: address?.clone(), cluster_id: metadata.cluster_id.clone() },
+                partition,
+            ))
         });
         // Brokers take turns to respond, and one can be behind. Epochs also restart with a new topic, but then requests fail.
         let is_outdated = leader.as_ref().zip(self.leader.as_ref()).is_some_and(|(new, known)| {
             new.1.leader_epoch < known.1.leader_epoch && self.copy.progress(&context).error.is_none()
         });
         if !is_outdated && (leader.is_none() || leader != self.leader) {
-            let why = || error.map_or_else(|| "the partition has no leader at the source".to_owned(), source_error);
+            let why =
+                || error.map_or_else(|| "the partition has no leader at the source".to_owned(), source_error);
             self.copy.on_source_leader(leader.is_none().then(why));
             self.running.take_if(|running| matches!(running, RunningStep::Query(_)));
             self.leader = leader;

@@ -54,12 +54,19 @@ impl Round {
         }
     }
 
-    pub(super) async fn run(self, mut connection: Connection, mut limits: FetchLimits) -> Result<RoundResult, SourceError> {
+    pub(super) async fn run(
+        self,
+        mut connection: Connection,
+        mut limits: FetchLimits,
+    ) -> Result<RoundResult, SourceError> {
         let mut answers = Vec::new();
         if !self.bounds.is_empty() {
             let starts = connection.list_offsets(&self.bounds, OffsetSpec::Earliest).await?;
             let ends = connection.list_offsets(&self.bounds, OffsetSpec::Latest).await?;
-            let bounds = starts.into_iter().zip(ends).map(|(start, end)| Ok(SourceBounds { start: start?, end: end? }));
+            let bounds = starts
+                .into_iter()
+                .zip(ends)
+                .map(|(start, end)| Ok(SourceBounds { start: start?, end: end? }));
             answers.extend(bounds.map(|bounds| bounds.map_or_else(failed, SourceAnswer::Bounds)));
         }
         if !self.epochs.is_empty() {
@@ -82,7 +89,11 @@ impl Round {
 }
 
 impl RoundResult {
-    async fn fetch(&mut self, fetches: &[(SourcePartition, Offset)], limits: FetchLimits) -> Result<(), SourceError> {
+    async fn fetch(
+        &mut self,
+        fetches: &[(SourcePartition, Offset)],
+        limits: FetchLimits,
+    ) -> Result<(), SourceError> {
         let response = self.connection.fetch(fetches, limits).await?;
         self.bytes = response.partitions.iter().flat_map(|(_, it)| it).map(|it| it.records.len()).sum();
         let (first, is_limited) = (self.answers.len(), response.is_throttled || self.bytes > 0);
@@ -105,7 +116,9 @@ impl SourceBroker {
         let mut connection = source.connect(&self.address).await.map_err(|error| error.to_string())?;
         match connection.cluster_id().await.map_err(|error| error.to_string())? {
             found if found == self.cluster_id => Ok(connection),
-            found => Err(format!("{} belongs to the cluster {found}, not to {}", self.address, self.cluster_id)),
+            found => {
+                Err(format!("{} belongs to the cluster {found}, not to {}", self.address, self.cluster_id))
+            }
         }
     }
 }
