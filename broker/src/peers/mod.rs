@@ -293,7 +293,7 @@ impl Peers {
         self.call_on(&link, to, request, time_limit).await
     }
 
-    /// Like [`Peers::call`] to another broker, but on a data connection of its own. These requests grow with the clients' load, and
+    /// Like [`Peers::call`], but on a data connection of its own. These requests grow with the clients' load, and
     /// must neither delay heartbeats nor wait behind replication.
     pub(crate) async fn call_for_clients(
         &self,
@@ -301,6 +301,9 @@ impl Peers {
         request: request::Body,
         time_limit: Duration,
     ) -> Result<response::Body, PeerError> {
+        if to == self.shared.broker {
+            return self.call_self(request, time_limit).await;
+        }
         let link = self.shared.link(to, Lane::Data, limits::PEER_DATA_CONNECTIONS)?;
         self.call_on(&link, to, request, time_limit).await
     }
