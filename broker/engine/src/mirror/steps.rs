@@ -67,7 +67,7 @@ pub enum SourceAnswer {
         bounds: Option<SourceBounds>,
         /// The partition's records.
         batches: SourceBatches,
-        /// Whether a quota, or the records of other partitions, can explain a lack of records.
+        /// Whether a quota, a short wait, or the records of other partitions, can explain a lack of records.
         is_limited: bool,
     },
     /// The fetch offset is outside the source's log.

@@ -7,8 +7,8 @@ use quire_engine::Time;
 use quire_engine::mirror::{CopyStep, SourceAnswer};
 use quire_protocol::{Timestamp, TopicPartition};
 
-use super::partition::RunningStep;
-use super::round::{Round, RoundResult, SourceBroker};
+use super::partition::{LedPartition, RunningStep};
+use super::round::{LONG_FETCH_WAIT, Round, RoundResult, SourceBroker};
 use super::{Copier, Event, TICK};
 use crate::clock::{Clock, Now};
 use crate::mirror::source::{Connection, FetchLimits, SourceMetadata};
@@ -17,10 +17,19 @@ use crate::shard::Permit;
 /// The records of one fetch, and of the fetches from all brokers of a source together (bytes).
 const FETCH_BYTES_MAX: usize = 8 << 20;
 const ALL_FETCHES_BYTES_MAX: usize = 24 << 20;
+const HALVINGS_MAX: u32 = 8;
 /// How long an idle fetch waits at the source.
 const FETCH_WAIT: Duration = Duration::from_millis(500);
 /// The shortest interval between rounds once the copy has caught up. Each round costs a sync on every replica.
 const ROUND_INTERVAL_MIN: Duration = Duration::from_millis(50);
+
+/// Names a connection. Partitions that are behind and receive nothing get a second one, so that the records of others do not end
+/// their fetches early.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct LinkId {
+    broker: SourceBroker,
+    is_for_stalled: bool,
+}
 
 /// The partitions that one source broker leads, and the connection to it.
 #[derive(Default)]
@@ -33,10 +42,12 @@ pub(super) struct Link {
     writes: BTreeSet<TopicPartition>,
     writes_due: Time,
     next_round_at: Time,
+    /// How often the fetch size is halved. Kafka discards a response that exceeds a quota, so a large one might never pass.
+    halvings: u32,
 }
 
 pub(super) struct FinishedRound {
-    broker: SourceBroker,
+    link_id: LinkId,
     step: RunningStep,
     asked_at: Timestamp,
     /// In the order of the answers.
@@ -50,8 +61,9 @@ impl Copier {
         self.links.values_mut().for_each(|link| link.members.clear());
         for (id, partition) in self.partitions.iter_mut().filter(|(_, it)| it.local.is_copying()) {
             partition.on_source_metadata(now, metadata);
-            if let Some((broker, _)) = &partition.leader {
-                self.links.entry(broker.clone()).or_default().members.push(*id);
+            partition.check_for_stall(now);
+            if let Some(link_id) = link_of(partition) {
+                self.links.entry(link_id).or_default().members.push(*id);
             }
         }
         self.start_all_rounds(now);
@@ -61,18 +73,22 @@ impl Copier {
         self.links.retain(|_, link| {
             link.is_asking || link.members.iter().any(|id| self.partitions.contains_key(id))
         });
-        for broker in Vec::from_iter(self.links.keys().cloned()) {
-            self.start_round(now, broker);
+        for link_id in Vec::from_iter(self.links.keys().cloned()) {
+            self.start_round(now, link_id);
         }
     }
 
     pub(super) fn on_round(&mut self, now: Now, round: FinishedRound) {
-        let FinishedRound { broker, step, asked_at, partitions, result, permit } = round;
-        let link = self.links.get_mut(&broker).expect("a link stays during its round");
+        let FinishedRound { link_id, step, asked_at, partitions, result, permit } = round;
+        let link = self.links.get_mut(&link_id).expect("a link stays during its round");
         (link.is_asking, link.writes_due) = (false, now.time + TICK);
         let answers = match result {
-            Ok(RoundResult { connection, answers, bytes, has_more }) => {
+            Ok(RoundResult { connection, answers, is_throttled, bytes, has_more }) => {
                 link.connection = Some(connection);
+                link.halvings = match is_throttled && bytes == 0 {
+                    true => (link.halvings + 1).min(HALVINGS_MAX),
+                    false => link.halvings.saturating_sub(1),
+                };
                 if has_more {
                     link.next_round_at = now.time;
                 }
@@ -82,30 +98,35 @@ impl Copier {
                 }
                 answers
             }
-            Err(error) => vec![SourceAnswer::Failed(error); partitions.len()],
+            Err(error) => vec![Some(SourceAnswer::Failed(error)); partitions.len()],
         };
         let writes = Vec::from_iter(partitions.into_iter().zip(answers).filter_map(|(id, answer)| {
             let partition = self.partitions.get_mut(&id)?;
             let context = partition.finish(step).then(|| partition.local.context(now))?;
-            Some((id, partition.copy.on_answer(&context, asked_at, answer)?))
+            Some((id, partition.copy.on_answer(&context, asked_at, answer?)?))
         }));
         link.writes = writes.iter().map(|(id, _)| *id).collect();
         writes.into_iter().for_each(|(id, write)| self.start_write(id, write, permit.clone()));
-        self.start_round(now, broker);
+        self.start_round(now, link_id);
     }
 
     pub(super) fn on_written(&mut self, now: Now, id: TopicPartition) {
-        let Some((broker, _)) = self.partitions.get(&id).and_then(|it| it.leader.as_ref()) else { return };
-        if self.links.get_mut(broker).is_some_and(|link| link.writes.remove(&id) && link.writes.is_empty()) {
-            self.start_round(now, broker.clone());
+        let Some(link_id) = self.partitions.get(&id).and_then(link_of) else { return };
+        if self.links.get_mut(&link_id).is_some_and(|link| link.writes.remove(&id) && link.writes.is_empty())
+        {
+            self.start_round(now, link_id);
         }
     }
 
-    fn start_round(&mut self, now: Now, broker: SourceBroker) {
+    fn start_round(&mut self, now: Now, link_id: LinkId) {
         let (step, mut limits) = (RunningStep::Query(self.next_number()), self.fetch_limits());
-        let (Some(link), Some(source)) = (self.links.get_mut(&broker), self.source.clone()) else { return };
+        let (Some(link), Some(source)) = (self.links.get_mut(&link_id), self.source.clone()) else { return };
         if link.is_asking || (!link.writes.is_empty() && now.time < link.writes_due) {
             return;
+        }
+        limits.bytes_max = (limits.bytes_max >> link.halvings).max(1);
+        if link_id.is_for_stalled {
+            limits.wait = LONG_FETCH_WAIT;
         }
         let (mut round, mut asked) = (Round::default(), <[Vec<_>; 3]>::default());
         for id in &link.members {
@@ -135,14 +156,14 @@ impl Copier {
             let asking = async {
                 let connection = match connection {
                     Some(connection) => connection,
-                    None => broker.connect(&source).await?,
+                    None => link_id.broker.connect(&source).await?,
                 };
                 round.run(connection, limits).await.map_err(|error| error.to_string())
             };
             let result = asking.await;
             // Reserved after the fetch, because an idle fetch would hold memory while it waits.
             let permit = memory.reserve(result.as_ref().map_or(0, |result| result.bytes)).await.into();
-            Event::Round(Box::new(FinishedRound { broker, step, asked_at, partitions, result, permit }))
+            Event::Round(Box::new(FinishedRound { link_id, step, asked_at, partitions, result, permit }))
         });
     }
 
@@ -153,4 +174,8 @@ impl Copier {
         let bytes_max = (total / self.links.len().max(1)).clamp(2, FETCH_BYTES_MAX);
         FetchLimits { wait: FETCH_WAIT, bytes_max, partition_bytes_max: bytes_max / 2 }
     }
+}
+
+fn link_of(partition: &LedPartition) -> Option<LinkId> {
+    Some(LinkId { broker: partition.leader.as_ref()?.0.clone(), is_for_stalled: partition.is_stalled })
 }

@@ -30,9 +30,8 @@ use crate::error::RequestError;
 use crate::metadata_log::Metadata;
 use crate::shard::Permit;
 use crate::shutdown::Stopping;
-use links::{FinishedRound, Link};
+use links::{FinishedRound, Link, LinkId};
 use partition::{LedPartition, LocalPartition, RunningStep};
-use round::SourceBroker;
 
 const TICK: Duration = Duration::from_millis(200);
 /// How often the source's metadata are requested, and how often while a partition has an error or no leader.
@@ -68,7 +67,7 @@ struct Copier {
     name: Arc<str>,
     source: Option<Arc<Source>>,
     partitions: BTreeMap<TopicPartition, LedPartition>,
-    links: BTreeMap<SourceBroker, Link>,
+    links: BTreeMap<LinkId, Link>,
     tasks: JoinSet<Event>,
     /// The number of the last step.
     steps: u64,

@@ -2,14 +2,15 @@
 
 use std::sync::Arc;
 
+use quire_engine::Time;
 use quire_engine::controller::image::Topic;
 use quire_engine::controller::mirrors::MirrorState;
 use quire_engine::mirror::{
     CopyContext, CopyStep, PartitionCopy, SourceIdentity, find_mismatch, next_promotion_step,
 };
-use quire_protocol::LeaderEpoch;
+use quire_protocol::{LeaderEpoch, Offset};
 
-use super::round::{SourceBroker, source_error};
+use super::round::{LONG_FETCH_WAIT, SourceBroker, source_error};
 use crate::clock::Now;
 use crate::mirror::source::{ResponseError, SourceMetadata, SourcePartition};
 use crate::shard::PartitionHandle;
@@ -20,6 +21,9 @@ pub(super) struct LedPartition {
     pub(super) leader: Option<(SourceBroker, SourcePartition)>,
     pub(super) running: Option<RunningStep>,
     pub(super) is_trimming: bool,
+    pub(super) is_stalled: bool,
+    /// Since when the copy has stood at an offset before the source's end.
+    waiting_at: Option<(Offset, Time)>,
 }
 
 pub(super) struct LocalPartition {
@@ -58,7 +62,15 @@ impl LocalPartition {
 impl LedPartition {
     pub(super) fn new(local: LocalPartition, now: Now) -> LedPartition {
         let copy = PartitionCopy::new(&local.context(now), local.leader_epoch);
-        LedPartition { local, copy, leader: None, running: None, is_trimming: false }
+        LedPartition {
+            local,
+            copy,
+            leader: None,
+            running: None,
+            is_trimming: false,
+            is_stalled: false,
+            waiting_at: None,
+        }
     }
 
     pub(super) fn next_step(&self, now: Now) -> Option<CopyStep> {
@@ -73,6 +85,24 @@ impl LedPartition {
     /// Ends a step, and returns whether its result counts.
     pub(super) fn finish(&mut self, step: RunningStep) -> bool {
         self.running.take_if(|running| *running == step).is_some()
+    }
+
+    /// A partition that has stalled keeps its long fetches until it has caught up.
+    pub(super) fn check_for_stall(&mut self, now: Now) {
+        let context = self.local.context(now);
+        let progress = self.copy.progress(&context);
+        let expects_records = !progress.is_verified || progress.source_end > Some(progress.copied_to);
+        let is_behind = expects_records
+            && progress.lag >= LONG_FETCH_WAIT
+            && progress.error.is_none()
+            && context.stored.halt.is_none();
+        let since =
+            self.waiting_at.filter(|(at, _)| *at == progress.copied_to).map_or(now.time, |(_, since)| since);
+        self.waiting_at = is_behind.then_some((progress.copied_to, since));
+        let is_stalled = is_behind && (self.is_stalled || now.time.since(since) >= LONG_FETCH_WAIT);
+        if std::mem::replace(&mut self.is_stalled, is_stalled) != is_stalled {
+            self.running.take_if(|running| matches!(running, RunningStep::Query(_)));
+        }
     }
 
     pub(super) fn on_source_metadata(&mut self, now: Now, metadata: &SourceMetadata) {

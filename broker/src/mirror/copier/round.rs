@@ -10,6 +10,9 @@ use crate::mirror::source::{
     Connection, FetchLimits, OffsetSpec, ResponseError, Source, SourceError, SourcePartition, explain,
 };
 
+/// Tiered storage can abandon a read when the fetch's wait ends. Only an empty response after this wait suggests a gap.
+pub(super) const LONG_FETCH_WAIT: Duration = Duration::from_secs(5);
+
 /// A source broker. The cluster id is part of it, because another cluster can take over the address.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct SourceBroker {
@@ -27,8 +30,9 @@ pub(super) struct Round {
 
 pub(super) struct RoundResult {
     pub(super) connection: Connection,
-    /// In the order of [`SourceQuery`]'s variants, and then in the order of the queries.
-    pub(super) answers: Vec<SourceAnswer>,
+    /// In the order of [`SourceQuery`]'s variants, and then in the order of the queries. A quota can leave a fetch unanswered.
+    pub(super) answers: Vec<Option<SourceAnswer>>,
+    pub(super) is_throttled: bool,
     /// The bytes of records.
     pub(super) bytes: usize,
     /// Whether the source has more records than it sent.
@@ -80,7 +84,8 @@ impl Round {
             // Those partitions must not wait for the records of others.
             limits.wait = Duration::ZERO;
         }
-        let mut result = RoundResult { connection, answers, bytes: 0, has_more: false };
+        let answers = answers.into_iter().map(Some).collect();
+        let mut result = RoundResult { connection, answers, is_throttled: false, bytes: 0, has_more: false };
         if !self.fetches.is_empty() {
             result.fetch(&self.fetches, limits).await?;
         }
@@ -96,16 +101,18 @@ impl RoundResult {
     ) -> Result<(), SourceError> {
         let response = self.connection.fetch(fetches, limits).await?;
         self.bytes = response.partitions.iter().flat_map(|(_, it)| it).map(|it| it.records.len()).sum();
-        let (first, is_limited) = (self.answers.len(), response.is_throttled || self.bytes > 0);
+        self.is_throttled = response.is_throttled;
+        let (first, is_limited) =
+            (self.answers.len(), self.is_throttled || self.bytes > 0 || limits.wait < LONG_FETCH_WAIT);
         let unchanged = SourceAnswer::Fetched { bounds: None, batches: SourceBatches::default(), is_limited };
-        self.answers.resize(first + fetches.len(), unchanged);
+        self.answers.resize(first + fetches.len(), (!self.is_throttled).then_some(unchanged));
         for (at, fetched) in response.partitions {
-            self.answers[first + at] = fetched.map_or_else(failed, |fetched| {
+            self.answers[first + at] = Some(fetched.map_or_else(failed, |fetched| {
                 let bounds = SourceBounds { start: fetched.log_start, end: fetched.high_watermark };
                 let batches = SourceBatches::parse(fetched.records.into());
                 self.has_more |= batches.end().is_some_and(|end| fetches[at].1 < end && end < bounds.end);
                 SourceAnswer::Fetched { bounds: Some(bounds), batches, is_limited }
-            });
+            }));
         }
         Ok(())
     }
