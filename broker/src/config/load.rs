@@ -130,8 +130,7 @@ fn given_sections<'a, 'i>(tree: &'a DeTable<'i>, known: &Table) -> Vec<(String, 
         let name: &str = name.get_ref();
         Some((name.to_owned(), body.get_ref().as_table()?, known.get(name)?.as_table()?.clone()))
     });
-    let sources = tree.get("mirror").and_then(|mirror| mirror.get_ref().get("sources")?.get_ref().as_table());
-    let sources = sources.into_iter().flatten().filter_map(|(name, body)| {
+    let sources = given_sources(tree).into_iter().flatten().filter_map(|(name, body)| {
         Some((
             format!("mirror.sources.{}", name.get_ref()),
             body.get_ref().as_table()?,
@@ -141,10 +140,22 @@ fn given_sections<'a, 'i>(tree: &'a DeTable<'i>, known: &Table) -> Vec<(String, 
     sections.chain(sources).collect()
 }
 
+fn given_sources<'a, 'i>(tree: &'a DeTable<'i>) -> Option<&'a DeTable<'i>> {
+    tree.get("mirror")?.get_ref().get("sources")?.get_ref().as_table()
+}
+
 fn reject_unknown(tree: &DeTable<'_>, known: &Table, text: &str, origin: &str) -> Result<(), ConfigError> {
     if let Some(section) = tree.keys().find(|section| !known.contains_key(section.get_ref().as_ref())) {
         let place = format_location(origin, text, section.span().start);
         return Err(unknown_key_error(place, section.get_ref().to_string(), known.keys()));
+    }
+    if let Some((key, _)) =
+        given_sources(tree).into_iter().flatten().find(|(_, body)| !body.get_ref().is_table())
+    {
+        let (place, option) = (format_location(origin, text, key.span().start), key.get_ref());
+        let (name, nearest) =
+            (format!("mirror.sources.{option}"), Some(format!("mirror.sources.NAME.{option}")));
+        return Err(ConfigError::Unknown { place, name, nearest });
     }
     for (section, given, options) in given_sections(tree, known) {
         let unknown = given.iter().find(|(key, _)| !options.contains_key(key.get_ref().as_ref()));

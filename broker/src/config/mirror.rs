@@ -52,7 +52,7 @@ pub(super) struct Mirror {
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields, expecting = "a section [mirror.sources.NAME]")]
+#[serde(default, deny_unknown_fields)]
 pub(super) struct RawSource {
     bootstrap: Vec<String>,
     tls: bool,
@@ -188,5 +188,75 @@ impl RawSource {
         let password_file = parse_file_option("password_file", &self.password_file)?
             .ok_or_else(|| invalid_value("password_file", "", "a file with the user's password"))?;
         Ok(Some(SourceLogin { mechanism, user: user.to_owned(), password_file }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(text: &str, variables: &[(&str, &str)]) -> Result<BTreeMap<String, SourceSettings>, String> {
+        let variables =
+            variables.iter().map(|(name, value)| (format!("QUIRE_MIRROR_{name}"), value.to_string()));
+        let config =
+            crate::config::Config::parse(text, "quire.toml", variables).map_err(|error| error.to_string())?;
+        Ok(config.additions().mirror_sources.clone())
+    }
+
+    #[test]
+    fn variables_change_and_add_sources() {
+        let text = "\u{feff}[mirror.sources.eu-1]\r\nbootstrap = ['a:1, b:2']\r\nbytes_per_second = '50MiB'\r\nuser = 'u'\r\n";
+        let variables = [
+            ("SOURCES_EU_1_PASSWORD_FILE", "/p"),
+            ("SOURCES_MY_TLS_BOOTSTRAP", "a:1,b:2"),
+            ("SOURCES_MY_TLS_TLS", "false"),
+            ("SOURCES_UNSET_USER", ""),
+            ("SOURCE_SERVICE_HOST", "of Kubernetes"),
+            ("URL", "of another program"),
+        ];
+        let plain = SourceSettings::plaintext(vec!["a:1".parse().unwrap(), "b:2".parse().unwrap()]);
+        let mechanism = SaslMechanism::Scram(ScramMechanism::Sha512);
+        let secure = SourceSettings {
+            bytes_per_second: Some(50 << 20),
+            tls: Some(SourceTls { ca_file: None, identity: None }),
+            login: Some(SourceLogin { mechanism, user: "u".into(), password_file: "/p".into() }),
+            ..plain.clone()
+        };
+        assert_eq!(parse(text, &variables), Ok([("eu-1".into(), secure), ("my_tls".into(), plain)].into()));
+        let typo = parse("", &[("SOURCES_K_BOOTSTRP", "a:1")]).unwrap_err();
+        assert!(typo.ends_with("did you mean \"QUIRE_MIRROR_SOURCES_K_BOOTSTRAP\"?"), "{typo}");
+    }
+
+    #[test]
+    fn errors_name_the_option_and_quote_no_secret() {
+        for (lines, expected) in [
+            ("password = 'secret'", "did you mean \"mirror.sources.k.password_file\"?"),
+            ("usr = 'u'", "line 3: no option \"mirror.sources.k.usr\""),
+            ("user = 'u'", "mirror.sources.k.password_file = "),
+            ("password_file = 'secret'", "mirror.sources.k.user = "),
+            ("key_file = '-----secret'", "not its contents"),
+            ("key_file = 'k'", "mirror.sources.k.certificate_file = "),
+            ("tls = false\nca_file = 'c'", "mirror.sources.k.tls = "),
+            ("tls = false\nsasl_mechanism = 'plain'", "PLAIN sends the password itself"),
+            ("sasl_mechanism = 'GSSAPI'", "SCRAM-SHA-256 or PLAIN"),
+            ("[mirror.sources.b]", "mirror.sources.b.bootstrap = "),
+            ("[mirror.sources.b]\nbootstrap = ['SSL://a:1']", "HOST:PORT"),
+            ("[mirror.sources.B]", "lower-case"),
+            ("[mirror.b]", "mirror.sources.NAME"),
+            ("[mirror.sources]\nbootstrap = ['a:1']", "mirror.sources.NAME"),
+        ] {
+            let error = parse(&format!("[mirror.sources.k]\nbootstrap = ['a:1']\n{lines}"), &[]).unwrap_err();
+            assert!(error.contains(expected) && !error.contains("secret"), "{error}");
+        }
+    }
+
+    #[test]
+    fn the_sample_lists_every_option_of_a_source() {
+        for (option, default) in toml::Table::try_from(RawSource::default()).unwrap() {
+            assert!(
+                include_str!("../../../config/quire.toml").contains(&format!("\n#{option} = {default}\n")),
+                "{option}"
+            );
+        }
     }
 }

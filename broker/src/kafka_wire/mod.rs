@@ -16,6 +16,8 @@ mod responses;
 pub(crate) mod schema;
 pub(crate) mod scram;
 mod stream;
+#[cfg(test)]
+pub(crate) mod tests;
 
 use std::io;
 

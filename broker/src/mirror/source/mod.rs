@@ -21,6 +21,8 @@ mod offsets;
 mod pool;
 mod session;
 mod subscriptions;
+#[cfg(test)]
+mod tests;
 
 use std::sync::{Arc, Mutex};
 

@@ -19,6 +19,7 @@ mod key_index;
 mod leniency;
 mod logins;
 mod malformed;
+mod mirror_source;
 mod oauth;
 mod offsets_by_id;
 mod offsets_topic;

@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::{APIS, Api, corrupt_bytes, random_request_with};
+use super::{APIS, Api, corrupt_bytes, random_message};
 use crate::Broker;
 
 /// ApiVersions follows each tested request. It ends a long poll, and gets a response even if that has none.
@@ -46,7 +46,7 @@ async fn every_advertised_version_is_served_despite_damaged_requests() -> anyhow
     for (api, version) in versions.cycle().take(requests) {
         // Metadata 1 creates the topic that the requests name.
         assert!(gets_response(address, &APIS[3], 1, b"\0\0\0\x01\0\x05topic").await);
-        let mut body = random_request_with(api, version, &mut random, true);
+        let mut body = random_message(api.schema, version, &mut random, true);
         let is_acks_none = api.name == "Produce"
             && super::produce::request::parse(body[..].into(), version)
                 .is_some_and(|request| request.acks == 0);
