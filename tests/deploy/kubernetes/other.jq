@@ -13,6 +13,14 @@ expect("the brokers' pod"; $broker | .metadata.labels.tier, (.spec | .serviceAcc
     ["true", "mine", 1000000]),
 expect("containers"; $broker.spec | .initContainers[].name, .containers[].name; ["rack", "first", "broker", "sidecar"]),
 expect("overrides"; $broker.spec.containers[0] | .securityContext.readOnlyRootFilesystem, .livenessProbe.failureThreshold; [false, 9]),
+expect("sources"; $broker.spec.containers[0].env[] | "\(.name)=\(.value)" | scan("^QUIRE_MIRROR_SOURCES_(.*)")[];
+    ["EU-1_BOOTSTRAP=a.example.com:1", "EU-1_CERTIFICATE_FILE=/run/quire-mirror/eu-1/tls.crt",
+        "EU-1_KEY_FILE=/run/quire-mirror/eu-1/tls.key", "EU-1_PASSWORD_FILE=/run/quire-mirror/eu-1/password", "EU-1_USER=$$(POD_NAME)",
+        "OPEN_BOOTSTRAP=a.example.com:1,b.example.com:2", "OPEN_BYTES_PER_SECOND=50000000", "OPEN_TLS=false"]),
+expect("the sources' secrets";
+    $broker.spec | .containers[0].volumeMounts[], .volumes[] | select(.name == "quire-mirror")
+        | .mountPath // (.projected.sources[].secret | "\(.name) \(.items[].key) \(.items[].path)");
+    ["/run/quire-mirror", "own tls.crt eu-1/tls.crt", "own tls.key eu-1/tls.key", "old pass eu-1/password"]),
 expect("affinity"; $broker.spec.affinity.podAntiAffinity[][].podAffinityTerm.topologyKey;
     ["row", "topology.kubernetes.io/zone", "kubernetes.io/hostname"]),
 expect("spread"; $broker.spec.topologySpreadConstraints[] | [.topologyKey, .whenUnsatisfiable, (.labelSelector.matchLabels | selected)];

@@ -35,6 +35,10 @@ sidecars: [&sidecar {name: sidecar, image: other, securityContext: {allowPrivile
 initContainers: [{<<: *sidecar, name: first}]
 volumes: [{name: tls, secret: {secretName: tls}}]
 volumeMounts: [{name: tls, mountPath: /tls}]
+mirror:
+  sources:
+    eu-1: {bootstrap: "a.example.com:1", certificateSecret: own, user: "$(POD_NAME)", passwordSecret: {name: old, key: pass}}
+    open: {bootstrap: ["a.example.com:1", "b.example.com:2"], tls: false, bytesPerSecond: 50000000}
 oauth: {issuer: "https://login.example.com", audiences: [a, b], jwks: "https://login.example.com/keys", authoritySecret: {name: company}}
 monitoring: {podMonitor: true}
 networkPolicy:

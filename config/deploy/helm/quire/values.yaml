@@ -80,6 +80,19 @@ oauth:
   # {name: SECRET, key: ca.crt} with a private authority for jwks.
   authoritySecret: {}
 
+mirror:
+  # The clusters that 'quire mirror' copies from, by name. Only bootstrap is required; config/quire.toml describes the options.
+  # kafka:
+  #   bootstrap: ["kafka-1.example.com:9093"]
+  #   tls: true
+  #   authoritySecret: {name: SECRET, key: ca.crt}
+  #   certificateSecret: SECRET, with a client certificate in tls.crt and tls.key
+  #   saslMechanism: SCRAM-SHA-512
+  #   user: mirror
+  #   passwordSecret: {name: SECRET, key: password}
+  #   bytesPerSecond: 50MiB
+  sources: {}
+
 # Declarations in the format of docs/apply.md. A Job applies them at each install and upgrade.
 # - {name: orders, partitions: 6, config: {retention.ms: 7d}}
 topics: []

@@ -32,22 +32,26 @@
 {{- if (.Values.tls).existingSecret }}
 {{- $_ := merge $options (dict "QUIRE_TLS_CERTIFICATE" "/run/quire-tls/tls.crt" "QUIRE_TLS_KEY" "/run/quire-tls/tls.key") }}
 {{- end }}
-{{- $_ := merge $options (include "quire.oauthOptions" . | fromJson) }}
+{{- $_ := merge $options (include "quire.oauthOptions" . | fromJson) (include "quire.mirror" . | fromJson).options }}
 {{- range $section, $values := .Values.config }}
 {{- range $option, $value := $values }}
 {{- $variable := printf "QUIRE_%s_%s" $section $option | upper }}
 {{- if hasKey $options $variable }}
 {{- fail (printf "config.%s.%s is set by the chart; remove it from the values" $section $option) }}
 {{- end }}
-{{- /* toJson writes large numbers without an exponent. */}}
-{{- $text := ternary (join "," $value) (toJson $value) (or (kindIs "string" $value) (kindIs "slice" $value)) }}
-{{- $_ := set $options $variable $text }}
+{{- $_ := set $options $variable (include "quire.optionText" (list $value)) }}
 {{- end }}
 {{- end -}}
 {{- $_ := set $options "QUIRE_TLS_NAMES" (append $names $options.QUIRE_TLS_NAMES | compact | uniq | join ",") }}
 {{- /* A variable of the values wins. Server-side apply refuses a name that is listed twice. */}}
 {{- range .Values.env }}{{ $_ := unset $options .name }}{{ end }}
 {{- toJson $options }}
+{{- end -}}
+
+{{/* Takes a list of one value, and returns the text of its variable. toJson writes large numbers without an exponent. */}}
+{{- define "quire.optionText" -}}
+{{- $value := first . }}
+{{- ternary (join "," $value) (toJson $value) (or (kindIs "string" $value) (kindIs "slice" $value)) }}
 {{- end -}}
 
 {{- define "quire.oauthOptions" -}}

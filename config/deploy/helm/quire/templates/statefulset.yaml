@@ -14,6 +14,7 @@
 {{- if and $racks.enabled ((.Values.config).broker).rack }}
 {{- fail "config.broker.rack would put all brokers in one rack; remove it, or disable racks" }}
 {{- end }}
+{{- $mirror := include "quire.mirror" . | fromJson }}
 {{- $oauth := .Values.oauth | default dict -}}
 apiVersion: apps/v1
 kind: StatefulSet
@@ -113,7 +114,7 @@ spec:
           volumeMounts:
             - {name: data, mountPath: /var/lib/quire}
             - {name: secret, mountPath: /run/quire, readOnly: true}
-            {{- range $volume, $isUsed := dict
+            {{- range $volume, $isUsed := dict "mirror" $mirror.files
               "rack" $racks.enabled "account" $oauth.kubernetes "oauth" $oauth.authoritySecret "tls" (.Values.tls).existingSecret }}
             {{- if $isUsed }}
             - {name: quire-{{ $volume }}, mountPath: /run/quire-{{ $volume }}, readOnly: true}
@@ -132,6 +133,11 @@ spec:
         {{- end }}
         {{- if $racks.enabled }}
         - {name: quire-rack, emptyDir: {medium: Memory}}
+        {{- end }}
+        {{- with $mirror.files }}
+        - name: quire-mirror
+          projected:
+            sources: {{ toJson . }}
         {{- end }}
         {{- with $oauth.authoritySecret }}
         - name: quire-oauth
