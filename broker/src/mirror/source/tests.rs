@@ -3,11 +3,13 @@
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
+use kafka_protocol::messages::describe_groups_response::*;
 use kafka_protocol::messages::fetch_response::{FetchableTopicResponse, PartitionData};
 use kafka_protocol::messages::list_offsets_response::*;
 use kafka_protocol::messages::metadata_response::*;
 use kafka_protocol::messages::offset_fetch_response::*;
 use kafka_protocol::messages::{ApiKey, FetchRequest, FetchResponse, OffsetFetchRequest};
+use kafka_protocol::protocol::Decodable;
 use quire_engine::rng::{Random, SplitMix64};
 use quire_protocol::{TopicId, limits};
 use tokio::net::TcpListener;
@@ -15,6 +17,7 @@ use tokio::net::TcpListener;
 use super::session::{FetchSession, SessionOptions};
 use super::*;
 use crate::config::HostPort;
+use crate::kafka_wire::Call;
 use crate::kafka_wire::tests::all_calls;
 use crate::kafka_wire::tests::generator::{corrupt_bytes, random_message};
 use crate::kafka_wire::tests::mock::{MockRequest, serve};
@@ -226,6 +229,44 @@ async fn old_broker_gives_each_group_its_own_result_over_a_reused_connection() {
             expected
         );
     }
+}
+
+#[test]
+fn random_fetch_responses_give_ordered_offsets_for_requested_partitions() {
+    let (mut random, mut session, mut valid) = (SplitMix64::new(1), FetchSession::default(), 0);
+    for round in 0..10_000 {
+        let all = wanted(&[(0, 0), (1, 0), (2, 0)][round % 3..]);
+        let request = session.next_request(&all, BY_NAME);
+        let bytes = random_message(FetchRequest::RESPONSE, 11, &mut random, true);
+        let response = FetchResponse::decode(&mut &bytes[..], 11).unwrap().with_error_code(0);
+        for (position, result) in session.on_response(&request, response).unwrap().partitions {
+            assert!(position < all.len());
+            let Ok(Fetched { log_start, last_stable, high_watermark, .. }) = result else { continue };
+            assert!(log_start.max(last_stable) <= high_watermark && high_watermark <= Offset::MAX);
+            valid += 1;
+        }
+    }
+    assert!(valid > 20, "{valid}");
+}
+
+#[tokio::test]
+async fn unreadable_subscription_has_unknown_topics() {
+    let respond = |request: &MockRequest| {
+        let groups = [("whole", b"\0\x03\0\0\0\x01\0\x01t.."), ("cut", b"\0\x03\xff\0\0\0\0\x01t..")].map(
+            |(name, bytes)| {
+                let member = DescribedGroupMember::default().with_member_metadata(bytes[..].into());
+                DescribedGroup::default()
+                    .with_group_id(wire_name(name))
+                    .with_protocol_type("consumer".into())
+                    .with_members(vec![member])
+            },
+        );
+        request.reply(DescribeGroupsResponse::default().with_groups(groups.into()))
+    };
+    let (source, at, _) = start(false, respond).await;
+    let expected =
+        [None, Some(["t".to_owned()].into())].map(|topics| Ok(Subscription { members: 1, topics }));
+    assert_eq!(source.subscriptions(&[group("cut", &at), group("whole", &at)]).await, expected);
 }
 
 /// The tasks are spawned, which also checks that every request can move between threads.
