@@ -80,7 +80,7 @@ pub(crate) enum TlsProblem {
     Authority,
     /// It is invalid for another reason.
     Certificate,
-    /// The broker sent an alert.
+    /// The broker speaks TLS, but did not finish the handshake.
     Rejected,
     NoTls,
 }

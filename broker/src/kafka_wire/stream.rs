@@ -106,8 +106,9 @@ fn tls_error(error: &io::Error) -> ClientError {
             CertificateError::UnknownIssuer | CertificateError::BadSignature => TlsProblem::Authority,
             _ => TlsProblem::Certificate,
         },
-        Some(RustlsError::AlertReceived(_) | RustlsError::PeerIncompatible(_)) => TlsProblem::Rejected,
-        _ => TlsProblem::NoTls,
+        Some(RustlsError::InvalidMessage(_)) | None => TlsProblem::NoTls,
+        // Kafka 2.1 may repeat a handshake message instead of sending an alert.
+        Some(_) => TlsProblem::Rejected,
     };
     ClientError::Tls(problem, printable(&error.to_string()))
 }

@@ -140,7 +140,9 @@ impl Source {
         let Some(expected) = expected else { return Ok(connection) };
         match connection.cluster_id().await? {
             found if found == expected => Ok(connection),
-            found => Err(connection.broker.error(&format!("the source advertises this address, but it leads to cluster {found}, not {expected}; check advertised.listeners"))),
+            found => Err(connection.broker.error(&format!(
+                "the source advertises this address, but it leads to cluster {found}, not {expected}; check advertised.listeners"
+            ))),
         }
     }
 
