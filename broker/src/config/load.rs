@@ -512,7 +512,10 @@ mod tests {
     fn the_sample_lists_every_option_with_its_default() {
         let text = include_str!("../../../config/quire.toml");
         let sample: Table = text.parse().expect("the sample is TOML");
-        assert_eq!(sample, default_options(), "config/quire.toml and the options differ");
+        // The sample has this section as a comment, because earlier releases refuse it.
+        let mut options = default_options();
+        options.remove("mirror");
+        assert_eq!(sample, options, "config/quire.toml and the options differ");
         let lines: Vec<&str> = text.lines().collect();
         for (number, pair) in lines.windows(2).enumerate() {
             let is_option = !pair[1].starts_with(['#', '[']) && pair[1].contains('=');

@@ -66,9 +66,7 @@ impl Login {
         // Extensions may follow the signature.
         match response.auth_bytes.split(|byte| *byte == b',').next() == Some(expected.as_bytes()) {
             true => Ok(response),
-            false => {
-                Err(ClientError::Login("the broker does not know the password that it accepted".to_owned()))
-            }
+            false => Err(ClientError::Login("the broker's SCRAM signature is wrong".to_owned())),
         }
     }
 }

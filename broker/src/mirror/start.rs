@@ -1,7 +1,5 @@
 //! Plans the start of mirrors from the source's topics and their settings.
 
-use std::collections::BTreeMap;
-
 use quire_engine::controller::CreateTopic;
 use quire_engine::controller::mirrors::StartMirror;
 use quire_protocol::is_internal_topic;
@@ -93,8 +91,7 @@ impl MirrorAdmin {
             let settings = settings.map_err(|error| {
                 format!("the source does not return the settings of topic {name:?}: {}", explain(error))
             })?;
-            let copied =
-                copy_settings(&BTreeMap::from_iter(settings.into_iter().map(|(key, it)| (key, it.value))));
+            let copied = copy_settings(&settings);
             let request = StartMirror {
                 topic: CreateTopic {
                     name: name.clone(),

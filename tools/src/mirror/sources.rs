@@ -1,12 +1,9 @@
 //! Finds a source in a broker's configuration, for the subcommands that connect to it themselves.
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use clap::Args;
-use quire_broker::mirror_source::{
-    CopiedSettings, Source, SourceGroup, SourceSetting, copy_settings, load_sources,
-};
+use quire_broker::mirror_source::{Source, SourceGroup, load_sources};
 use quire_command::failure::Failure;
 use quire_command::flags::path_parser;
 use quire_protocol::limits;
@@ -37,11 +34,6 @@ impl ConfigArg {
         };
         Err(Failure::usage(format!("the configuration has no source \"{name}\"")).hint(hint))
     }
-}
-
-/// Returns the settings that a new mirror of the topic would get.
-pub(super) fn mirror_settings(source: &BTreeMap<String, SourceSetting>) -> CopiedSettings {
-    copy_settings(&source.iter().map(|(name, setting)| (name.clone(), setting.value.clone())).collect())
 }
 
 /// Names the first batch of a fetch if a mirror would halt at it. All of Kafka's formats begin with the same 17 bytes.

@@ -152,7 +152,7 @@ async fn login_is_repeated_after_half_of_the_session() {
 #[tokio::test]
 async fn scram_refuses_a_broker_without_the_password_or_with_a_bad_challenge() {
     for (challenge, expected) in [
-        ("r=NONCE,s=c2FsdA==,i=4096", "does not know the password"),
+        ("r=NONCE,s=c2FsdA==,i=4096", "signature is wrong"),
         ("r=NONCE,s=c2FsdA==,i=4095", "4095 SCRAM iterations"),
         ("r=NONCE,s=c2FsdA==,i=16385", "16385 SCRAM iterations"),
         ("r=other,s=c2FsdA==,i=4096", "malformed"),

@@ -16,19 +16,9 @@ use crate::config::SaslMechanism;
 use crate::kafka_wire::Call;
 
 const TOPIC_RESOURCE: i8 = 2;
-const DYNAMIC_TOPIC_CONFIG: i8 = 1;
 /// The value of each field of an ACL filter that matches everything.
 const ANY: i8 = 1;
 const TOPICS_AT_ONCE: usize = 500;
-
-/// The effective value of a topic's setting.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SourceSetting {
-    /// The value, as the source writes it.
-    pub value: String,
-    /// Whether the topic overrides the source's default.
-    pub is_set_on_topic: bool,
-}
 
 /// An ACL, with the numbers of Kafka's protocol.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -59,11 +49,11 @@ pub struct SourceQuota {
 }
 
 impl Source {
-    /// Returns a result for each topic. Settings without a value are absent.
+    /// Returns the effective settings of each topic. Settings without a value are absent.
     pub async fn topic_settings(
         &self,
         topics: &[String],
-    ) -> Result<BTreeMap<String, Result<BTreeMap<String, SourceSetting>, ResponseError>>, SourceError> {
+    ) -> Result<BTreeMap<String, Result<BTreeMap<String, String>, ResponseError>>, SourceError> {
         let mut results: BTreeMap<_, _> =
             topics.iter().map(|topic| (topic.clone(), Err(NO_VALID_RESULT))).collect();
         let resource = DescribeConfigsResource::default()
@@ -118,7 +108,8 @@ impl Source {
 
     /// Returns the users that have SCRAM credentials, with their mechanisms. It needs Kafka 2.7.
     pub async fn scram_users(&self) -> Result<BTreeMap<String, Vec<&'static str>>, SourceError> {
-        let request = DescribeUserScramCredentialsRequest::default().with_users(None);
+        // An empty list means all users. So does null, but Kafka 4.4 then sends no response to a user without the permission.
+        let request = DescribeUserScramCredentialsRequest::default().with_users(Some(Vec::new()));
         let response = self.describe(&request, "describe users", |response| response.error_code).await?;
         let users = response.results.iter().filter(|user| user.error_code == 0).map(|user| {
             let hashes = user
@@ -160,16 +151,11 @@ impl Source {
     }
 }
 
-fn parse_settings(
-    described: &DescribeConfigsResult,
-) -> Result<BTreeMap<String, SourceSetting>, ResponseError> {
+fn parse_settings(described: &DescribeConfigsResult) -> Result<BTreeMap<String, String>, ResponseError> {
     check_code(described.error_code)?;
-    let settings = described.configs.iter().filter_map(|config| {
-        let setting = SourceSetting {
-            value: config.value.as_ref()?.to_string(),
-            is_set_on_topic: config.config_source == DYNAMIC_TOPIC_CONFIG,
-        };
-        Some((config.name.to_string(), setting))
-    });
+    let settings = described
+        .configs
+        .iter()
+        .filter_map(|config| Some((config.name.to_string(), config.value.as_ref()?.to_string())));
     Ok(settings.collect())
 }

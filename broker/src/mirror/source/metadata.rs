@@ -38,8 +38,6 @@ pub struct SourceTopic {
     pub is_internal: bool,
     /// By partition index.
     pub partitions: Vec<SourceLeader>,
-    /// See [`Source::metadata_with_operations`].
-    pub operations: Option<u32>,
 }
 
 /// The leader of a partition.
@@ -65,20 +63,7 @@ pub struct SourcePartition {
 }
 
 impl Source {
-    /// Describes these topics, or all that the user may describe. It never creates one.
-    pub async fn metadata(&self, topics: Option<&[String]>) -> Result<SourceMetadata, SourceError> {
-        self.request_metadata(topics, false).await
-    }
-
-    /// Also returns the user's permissions on each topic, from Kafka 2.3 on. Each bit is the number of one of Kafka's operations.
-    pub async fn metadata_with_operations(
-        &self,
-        topics: Option<&[String]>,
-    ) -> Result<SourceMetadata, SourceError> {
-        self.request_metadata(topics, true).await
-    }
-
-    /// Returns the user's permissions on the cluster, like [`Source::metadata_with_operations`].
+    /// Returns the user's permissions on the cluster, from Kafka 2.3 on. Each bit is the number of one of Kafka's operations.
     pub async fn cluster_operations(&self) -> Result<Option<u32>, SourceError> {
         let build = &|version: &mut i16| {
             *version = CLUSTER_OPERATIONS_VERSION_MAX.min(*version);
@@ -90,17 +75,13 @@ impl Source {
         Ok(response.cluster_authorized_operations.try_into().ok())
     }
 
-    async fn request_metadata(
-        &self,
-        topics: Option<&[String]>,
-        wants_operations: bool,
-    ) -> Result<SourceMetadata, SourceError> {
-        let build = &|version: &mut i16| {
+    /// Describes these topics, or all that the user may describe. It never creates one.
+    pub async fn metadata(&self, topics: Option<&[String]>) -> Result<SourceMetadata, SourceError> {
+        let build = &|_: &mut i16| {
             let named = |name: &String| MetadataRequestTopic::default().with_name(Some(wire_name(name)));
             MetadataRequest::default()
                 .with_topics(topics.map(|names| names.iter().map(named).collect()))
                 .with_allow_auto_topic_creation(false)
-                .with_include_topic_authorized_operations(wants_operations && *version >= OPERATIONS_VERSION)
         };
         let attempt = |at| async move {
             SourceMetadata::parse(self.call(&at, build).await?, topics)
@@ -169,7 +150,6 @@ impl SourceTopic {
             id: (!topic.topic_id.is_nil()).then(|| TopicId(topic.topic_id.into_bytes())),
             is_internal: topic.is_internal,
             partitions: leaders.collect(),
-            operations: topic.topic_authorized_operations.try_into().ok(),
         }
     }
 

@@ -88,8 +88,8 @@ async fn source_reads_records_settings_and_group_offsets() -> Result<()> {
         assert_eq!(source.offsets(&metadata, &topics, spec).await[TOPIC][0], Ok(Offset(offset)));
     }
     let settings = source.topic_settings(&topics).await?[TOPIC].clone()?;
-    assert_eq!(settings["retention.ms"].value, "123456789");
-    assert!(settings["retention.ms"].is_set_on_topic && !settings["cleanup.policy"].is_set_on_topic);
+    assert_eq!(settings["retention.ms"], "123456789");
+    assert_eq!(settings["cleanup.policy"], "delete");
 
     let (partition, leader) = metadata.partition(TOPIC, 0).context("it exists")?;
     let mut connection = source.connect(leader.context("it has a leader")?).await?;

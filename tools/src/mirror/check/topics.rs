@@ -1,12 +1,13 @@
 //! Checks the names and settings of a source's topics.
 
 use quire_broker::checks::check_topic_name;
-use quire_broker::mirror_source::{ResponseError, Source, SourceMetadata, SourceTopic, explain};
+use quire_broker::mirror_source::{
+    ResponseError, Source, SourceMetadata, SourceTopic, copy_settings, explain,
+};
 use quire_protocol::{is_internal_topic, limits};
 
 use super::findings::{Findings, Level, Subject};
 use super::{CheckArgs, PROBE_NAME};
-use crate::mirror::sources::mirror_settings;
 
 /// Keeps the selected topics that can be mirrored.
 pub(super) async fn select(
@@ -59,10 +60,10 @@ pub(super) async fn check_settings(source: &Source, topics: &[String], findings:
                 continue;
             }
         };
-        for note in mirror_settings(settings).notes {
+        for note in copy_settings(settings).notes {
             findings.add_for(topic, Level::Warning, Subject::Settings, note);
         }
-        let bytes_max = settings.get("max.message.bytes").and_then(|setting| setting.value.parse().ok());
+        let bytes_max = settings.get("max.message.bytes").and_then(|value| value.parse().ok());
         if bytes_max > Some(limits::BATCH_BYTES_MAX) {
             let message = "the source accepts batches over 16 MiB, at which a partition halts; only the oldest batch was checked";
             findings.add_for(topic, Level::Warning, Subject::Records, message);

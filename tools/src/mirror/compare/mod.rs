@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use clap::Args;
-use quire_broker::mirror_source::{ResponseError, Source, SourceMetadata, explain};
+use quire_broker::mirror_source::{ResponseError, Source, SourceMetadata, copy_settings, explain};
 use quire_client::mirror::{MirroredPartition, MirroredTopic, TopicSelection};
 use quire_client::{Client, Offset};
 use quire_command::choice::ClusterChoice;
@@ -27,7 +27,7 @@ use quire_command::output::{self, Palette};
 use quire_protocol::topic_config::inert;
 use tokio::task::JoinSet;
 
-use super::sources::{ConfigArg, mirror_settings};
+use super::sources::ConfigArg;
 use crate::progress::Progress;
 use logs::{Connections, MirrorLog, SourceLog};
 use partition::{PartitionComparison, Promotion};
@@ -130,7 +130,7 @@ async fn compare_source(
         let local =
             client.admin().describe_topic_at_leaders(&topic.name).await.map_err(|error| error.to_string())?;
         let wanted = match settings.get(&topic.name).unwrap_or(&Err(ResponseError::UnknownTopicOrPartition)) {
-            Ok(settings) => mirror_settings(settings).settings,
+            Ok(settings) => copy_settings(settings).settings,
             Err(code) => {
                 report.errors.push(format!("the settings were not compared: {}", explain(*code)));
                 BTreeMap::new()
