@@ -8,7 +8,8 @@ use quire_tests::chaos::{quick_or_chaos_rounds, rounds};
 use quire_tests::sim::mutants;
 use quire_tests::sim::world::membership::{self, Change};
 use quire_tests::sim::world::{
-    Coverage, FIRST_COPIES_SEED, FIRST_EXTENDED_SEED, Options, World, try_options, try_seed, years,
+    Coverage, FIRST_COPIES_SEED, FIRST_EXTENDED_SEED, FIRST_MIRROR_SEED, Options, World, try_options,
+    try_seed, years,
 };
 
 #[global_allocator]
@@ -139,6 +140,34 @@ fn replicas_that_copy_a_compacted_log_from_several_leaders_say_the_same() {
 fn a_replica_copies_a_log_that_starts_inside_a_batch() {
     let seeds = (FIRST_EXTENDED_SEED + 0x1e6..).filter(|seed| Options::from_seed(*seed).has_trims());
     assert!(seeds.take(200).any(|seed| run_seed(seed).trimmed_batches_copied > 0));
+}
+
+/// Runs seeds until each scenario has occurred.
+#[test]
+#[ignore = "slow"]
+fn a_mirror_equals_its_source_whatever_fails() {
+    let mut sum = Coverage::default();
+    let is_covered = (0..300).any(|index| {
+        sum.add(&run_seed(FIRST_MIRROR_SEED + index));
+        let counts = [
+            sum.trimmed_gaps,
+            sum.compacted_gaps,
+            sum.diverged_copies,
+            sum.planned_promotions,
+            sum.forced_promotions,
+            sum.aborted_by_promotion,
+        ];
+        index + 1 >= u64::from(rounds(15, 200)) && !counts.contains(&0)
+    });
+    assert!(is_covered, "a scenario never occurs: {sum:?}");
+}
+
+#[test]
+#[ignore = "slow; needs mutants"]
+fn a_rule_of_mirrors_left_out_is_noticed() {
+    for mutant in mutants::mirror_mutants() {
+        assert!(mutants::find_killing_seed(mutant, 500).is_some(), "{mutant:?} was not noticed in 500 seeds");
+    }
 }
 
 /// Runs seeds from `QUIRE_SIM_FROM` for `QUIRE_SIM_SECONDS`.

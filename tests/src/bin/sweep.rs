@@ -109,7 +109,11 @@ fn all_mutants() -> impl Iterator<Item = Mutant> {
     let others =
         [Mutant::ALL, Mutant::GROUP_MUTANTS, Mutant::MIXED_GROUP_MUTANTS, Mutant::COMPACTED_COPY_MUTANTS]
             .concat();
-    others.into_iter().chain(mutants::transaction_mutants()).chain(Mutant::REPAIR_MUTANTS.iter().copied())
+    others
+        .into_iter()
+        .chain(mutants::transaction_mutants())
+        .chain(Mutant::REPAIR_MUTANTS.iter().copied())
+        .chain(mutants::mirror_mutants())
 }
 
 fn check_mutants(names: &[String]) -> ExitCode {

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use quire_protocol::Offset;
-use quire_protocol::batch::{BatchHeader, Marker, Records};
+use quire_protocol::batch::{BatchHeader, Marker, RecordView, Records};
 use quire_protocol::frame::{FrameHeader, HEADER_LEN};
 use quire_protocol::transaction::{AbortedTransaction, TransactionOutcome};
 use quire_storage::{LogReader, ReadError, Residency};
@@ -21,6 +21,8 @@ const READ_BYTES: usize = 1024 * 1024;
 pub struct CommittedView {
     /// Where the read ends: at the first transaction without an outcome.
     stable_offset: Offset,
+    /// The records that the consumer delivers.
+    pub records: Vec<RecordView>,
     /// The last value of each key that is not deleted.
     values: BTreeMap<Bytes, Bytes>,
     /// The outcome of each transactional batch that still has records, by its base offset.
@@ -92,6 +94,7 @@ impl CommittedView {
     fn apply_records(&mut self, header: &BatchHeader, batch: &Bytes) {
         let Ok(records) = Records::open(header, batch) else { return };
         for record in records.map_while(Result::ok) {
+            self.records.push(record.clone());
             match (record.key, record.value) {
                 (Some(key), Some(value)) => drop(self.values.insert(key, value)),
                 (Some(key), None) => drop(self.values.remove(&key)),

@@ -93,6 +93,8 @@ pub enum Violation {
     Condition { what: String },
     /// An invariant of transactions does not hold.
     Transaction { invariant: TransactionInvariant, what: String },
+    /// A mirror contradicts its source or its promotion.
+    Mirror { broker: BrokerId, partition: TopicPartition, what: String },
     /// A committed metadata entry cannot be applied, or brokers' metadata differ.
     Metadata { what: String },
     /// A second process replaced a live one.
@@ -683,7 +685,7 @@ fn has_last_frame(handle: &PartitionHandle, frames: &[Frame]) -> bool {
 }
 
 /// The frames of a log in a range, with their batches, as far as they can be read.
-fn read_frames(
+pub fn read_frames(
     broker: BrokerId,
     handle: &PartitionHandle,
     from: Offset,

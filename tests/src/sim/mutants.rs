@@ -2,7 +2,7 @@
 
 use quire_engine::mutant::Mutant;
 
-use super::world::{FIRST_COPIES_SEED, FIRST_EXTENDED_SEED, Options, try_options};
+use super::world::{FIRST_COPIES_SEED, FIRST_EXTENDED_SEED, FIRST_MIRROR_SEED, Options, try_options};
 
 /// A deliberately disabled safety rule (a mutant) that the simulation detected.
 #[derive(Debug)]
@@ -21,6 +21,7 @@ pub fn find_killing_seed(mutant: Mutant, seeds_max: u64) -> Option<KilledMutant>
         Mutant::EnlistedSinceLoad => FIRST_EXTENDED_SEED,
         _ if Mutant::REPAIR_MUTANTS.contains(&mutant) => FIRST_COPIES_SEED,
         _ if Mutant::COMPACTED_COPY_MUTANTS.contains(&mutant) => FIRST_COPIES_SEED,
+        _ if mirror_mutants().any(|other| other == mutant) => FIRST_MIRROR_SEED,
         _ => 0,
     };
     find_killing_seed_from(mutant, first, seeds_max)
@@ -51,6 +52,11 @@ pub fn transaction_mutants() -> impl Iterator<Item = Mutant> {
         Mutant::TRANSACTIONAL_OFFSET_MUTANTS,
     ];
     lists.into_iter().flatten().copied()
+}
+
+/// Returns the rules of mirrors.
+pub fn mirror_mutants() -> impl Iterator<Item = Mutant> {
+    Mutant::MIRROR_LOG_MUTANTS.iter().copied().chain([Mutant::PromotionRaisesEpoch])
 }
 
 fn is_about_transactions(mutant: Mutant) -> bool {

@@ -115,6 +115,8 @@ pub enum CallPurpose {
     Confirm(TopicId),
     /// Requests a block of producer ids.
     ProducerIds,
+    /// Reports an event of a mirrored partition.
+    Mirror(TopicPartition),
 }
 
 /// The outcome of a request to the controller.
@@ -564,7 +566,7 @@ impl RunningBroker {
                     continue;
                 }
                 is_replicated.insert(id);
-                let assignment = self.assignment(&image, partition);
+                let assignment = self.assignment(&image, id.topic, partition);
                 let config = local_config(self.id, topic);
                 match self.held.get_mut(&id) {
                     Some(held) => configure_replica(held, id, assignment, config, &mut self.events),
@@ -620,7 +622,7 @@ impl RunningBroker {
         let elsewhere: Vec<_> = self.held.keys().copied().filter(|id| !is_replicated.contains(id)).collect();
         for id in elsewhere {
             let Some(partition) = image.partition(id) else { continue };
-            let assignment = self.assignment(image, partition);
+            let assignment = self.assignment(image, id.topic, partition);
             if may_remove_replica(self.id, image, self.registration, id) {
                 self.schedule_removal(RemovalTarget::Replica(id), vec![id]);
             } else if let Some(held) = self.held.get_mut(&id) {
@@ -694,7 +696,7 @@ impl RunningBroker {
         }
     }
 
-    fn call_controller(&mut self, purpose: CallPurpose, request: Request, effects: &mut Vec<Effect>) {
+    pub fn call_controller(&mut self, purpose: CallPurpose, request: Request, effects: &mut Vec<Effect>) {
         if self.in_flight.insert(purpose.clone()) {
             effects.push(Effect::Call(purpose, request));
         }

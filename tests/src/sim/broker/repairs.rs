@@ -6,15 +6,16 @@ use std::sync::Arc;
 use quire_broker::simulation::{Assignment, Event, RepairFrames, Store};
 use quire_engine::controller::Image;
 use quire_engine::controller::image::Partition;
-use quire_protocol::{Offset, TopicPartition};
+use quire_protocol::{Offset, TopicId, TopicPartition};
 
 use super::{Effect, RunningBroker, TOPICS_DIR};
 
 impl RunningBroker {
     /// Returns a replica's assignment. Without repairs, the brokers act as they do beside one of an older release.
-    pub(super) fn assignment(&self, image: &Image, partition: &Partition) -> Assignment {
+    pub(super) fn assignment(&self, image: &Image, topic: TopicId, partition: &Partition) -> Assignment {
         let assignment = Assignment::of(image, partition, self.id, self.registration);
-        Assignment { repairs_holes: assignment.repairs_holes && self.repairs_holes, ..assignment }
+        let mirror = image.topic(topic).expect("it has this partition").mirror_state();
+        Assignment { mirror, repairs_holes: assignment.repairs_holes && self.repairs_holes, ..assignment }
     }
 
     /// Serves another replica's request for frames; `None` if that fails.

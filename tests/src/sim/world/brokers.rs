@@ -157,6 +157,7 @@ impl World {
         }
         self.check_changed_replicas(id, &changed)?;
         self.check_conditions()?;
+        changed.iter().try_for_each(|(handle, _)| self.check_mirrored_frames(id, handle))?;
         changed.iter().try_for_each(|(handle, _)| self.check_transactions(id, handle))?;
         changed.iter().try_for_each(|(handle, _)| self.check_commits_survived(id, handle))?;
         self.prune_hidden_rollbacks()?;
@@ -261,6 +262,7 @@ impl World {
             }
             self.invariants.forget_log(id, partition);
         }
+        self.check_mirrored_reset(id, partition, &task)?;
         self.record_reset_task(id, partition, &task);
         self.record_repair_task(id, partition, &task);
         self.forget_replaced_replay(id, partition, &task);

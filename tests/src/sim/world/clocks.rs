@@ -20,7 +20,7 @@ pub(super) const CLOCK_OFFSET_MAX: Duration = Duration::from_secs(3);
 const LEARNED_TIME_ERROR_MAX: Duration = REQUEST_DELAY_MAX.saturating_add(Duration::from_millis(500));
 /// In a healthy cluster, a broker with a wrong clock loses its leaderships within this time.
 const HANDOVER_TIME_MAX: Duration = Duration::from_secs(2);
-const START_TIMESTAMP: i64 = 1_700_000_000_000;
+pub(super) const START_TIMESTAMP: i64 = 1_700_000_000_000;
 const DAY_MS: u64 = 24 * 3600 * 1000;
 
 #[derive(Debug)]

@@ -159,6 +159,18 @@ pub struct Coverage {
     pub compacted_moves: u64,
     /// Leader changes while the new replica of such a move was copying.
     pub leader_changes_during_copies: u64,
+    /// Accepted gaps of records that a mirror's source had deleted.
+    pub trimmed_gaps: u64,
+    /// Accepted gaps in which the source may have removed tombstones.
+    pub compacted_gaps: u64,
+    /// Copies that halted after an unclean election at the source.
+    pub diverged_copies: u64,
+    /// Runs with a planned promotion.
+    pub planned_promotions: u64,
+    /// Runs with a forced promotion.
+    pub forced_promotions: u64,
+    /// Transactions that a promotion aborted.
+    pub aborted_by_promotion: u64,
     /// Log truncations.
     pub truncations: u64,
     /// Runs that ended with an offline partition.
@@ -188,6 +200,7 @@ impl Coverage {
             late_requests_refused, markers_repeated, transactional_cuts, aborted_records_skipped, compacted_records_skipped,
             inputs_copied, unstable_offsets, transactions_blocked, transactions_unchecked, batches_behind_enlistment,
             pipelines_postponed, commits_stalled_over_load, trims_beyond_stable_offset, trims_inside_batch, trimmed_batches_copied,
-            open_at_topic_deletion, ending_at_topic_deletion);
+            open_at_topic_deletion, ending_at_topic_deletion, trimmed_gaps, compacted_gaps, diverged_copies, planned_promotions,
+            forced_promotions, aborted_by_promotion);
     }
 }

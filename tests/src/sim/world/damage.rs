@@ -77,7 +77,8 @@ impl World {
     }
 
     fn damageable_partitions(&self) -> Vec<TopicPartition> {
-        [self.consumable_partitions(), self.transactions.partitions.clone()].concat()
+        [self.consumable_partitions(), self.transactions.partitions.clone(), self.mirrored_partitions()]
+            .concat()
     }
 
     /// Makes a leader append a batch with invalid gzip data, and looks up its timestamp on all replicas.

@@ -62,6 +62,7 @@ impl World {
         self.why_logs_are_not_healed()
             .or_else(|| self.writers.why_not_healed())
             .or_else(|| self.why_transactions_are_not_healed())
+            .or_else(|| self.why_mirror_is_not_healed())
             .or_else(|| self.why_groups_are_not_healed())
             .or_else(|| self.why_consumers_are_not_healed())
     }
@@ -176,6 +177,7 @@ impl World {
         self.coverage.with_fenced_member = u64::from(self.coverage.members_fenced > 0);
         self.coverage.with_rebalance = u64::from(self.coverage.rebalances > self.members.len() as u64);
         self.check_groups_rebuilt()?;
+        self.check_mirror_healed()?;
         self.check_transactions_healed()
     }
 

@@ -21,6 +21,7 @@ mod healing;
 mod hosting;
 mod members;
 pub mod membership;
+mod mirrors;
 mod operators;
 mod readers;
 mod repairs;
@@ -61,6 +62,7 @@ pub use coverage::Coverage;
 use disks::{DiskFault, DiskFaults};
 use extra_faults::ExtraFault;
 use first_copies::FirstCopies;
+pub use mirrors::FIRST_MIRROR_SEED;
 use operators::Operator;
 use readers::ReadPositions;
 pub use transactions::FIRST_EXTENDED_SEED;
@@ -97,6 +99,8 @@ pub struct Options {
     transactions: Option<TransactionOptions>,
     /// Whether a compacted topic is moved, while its replicas compact at different times.
     has_first_copies: bool,
+    /// Whether a topic is mirrored from another cluster.
+    has_mirror: bool,
     /// The settings of the initial topics.
     topics: Vec<BTreeMap<String, String>>,
     /// Mean time between faults.
@@ -127,18 +131,21 @@ impl Options {
             false => rng.between(60, 500),
         });
         let mut topics: Vec<_> = (0..rng.between(1, 2)).map(|_| topic_settings(&mut rng)).collect();
-        let writers = writers::draw_writers(seed, &mut topics);
+        let has_mirror = seed >= FIRST_MIRROR_SEED;
+        let writers = if has_mirror { 0 } else { writers::draw_writers(seed, &mut topics) };
         let damaged = rng.chance(250).then(|| BrokerId(rng.between(1, brokers.into()) as u32));
         let clients = rng.between(1, 3) as u32;
-        let groups = members::draw_groups(&mut Rng::new(seed ^ 0x9709_b5a3));
+        let groups =
+            if has_mirror { Vec::new() } else { members::draw_groups(&mut Rng::new(seed ^ 0x9709_b5a3)) };
         let extra_faults = extra_faults::draw_extra_faults(seed, brokers, damaged);
         Options {
             seed,
             brokers,
-            clients,
+            clients: if has_mirror { 1 } else { clients },
             writers,
-            transactions: TransactionOptions::draw(seed),
-            has_first_copies: first_copies::draw_first_copies(seed),
+            transactions: TransactionOptions::draw(seed).filter(|_| !has_mirror),
+            has_first_copies: !has_mirror && first_copies::draw_first_copies(seed),
+            has_mirror,
             topics,
             fault_every,
             damaged,
@@ -343,6 +350,8 @@ enum SimEvent {
     Transaction(TransactionEvent),
     /// A record or a marker is written to the compacted topic that is moved.
     WriteProfile,
+    /// The mirror's source, copiers, operator and producers take a step.
+    Mirror,
     /// The standalone consumer polls.
     ReadOn,
     FetchRequest {
@@ -446,6 +455,7 @@ pub struct World {
     writers: Writers,
     transactions: Transactions,
     first_copies: FirstCopies,
+    mirror: mirrors::Mirror,
     readings: ReadPositions,
     next_request: u64,
     reader_rng: Rng,
@@ -512,6 +522,7 @@ impl World {
             writers: Writers::new(seed, options.writers),
             transactions: Transactions::new(seed, options.transactions.as_ref()),
             first_copies: FirstCopies::new(seed),
+            mirror: mirrors::Mirror::new(seed, options.has_mirror),
             registrations: Registrations::default(),
             suspicions: suspects::SuspectCauses::default(),
             network: Network::new(rng.split()),
@@ -605,6 +616,9 @@ impl World {
         }
         self.start_writers();
         self.start_transactions();
+        if self.options.has_mirror {
+            self.schedule.after(Duration::from_millis(150), SimEvent::Mirror);
+        }
         if self.options.has_first_copies {
             self.schedule.after(Duration::from_millis(200), SimEvent::WriteProfile);
         }
@@ -758,6 +772,7 @@ impl World {
             SimEvent::Writer(event) => self.on_writer_event(event)?,
             SimEvent::Transaction(event) => self.on_transaction_event(event)?,
             SimEvent::WriteProfile => self.write_profile_under_faults()?,
+            SimEvent::Mirror => self.run_mirror()?,
             SimEvent::ReadOn => self.step_standalone_reader(),
             SimEvent::FetchRequest { leader, fetch } => self.deliver_fetch(leader, fetch)?,
             SimEvent::Read { fetch, result } => self.on_fetched(fetch, result)?,

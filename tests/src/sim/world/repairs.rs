@@ -192,10 +192,10 @@ impl World {
     fn has_damaged_tail(&self, id: BrokerId, partition: TopicPartition) -> bool {
         let Some(handle) = self.partition_handle(id, partition) else { return false };
         let (reader, frames) = (handle.reader(), self.live_frames(id, partition));
-        let mut tail =
+        let tail =
             reader.high_watermark().0.saturating_sub(1).max(reader.log_start().0)..reader.end_offset().0;
         reader.high_watermark() < reader.end_offset()
-            && tail.any(|offset| !frames.iter().any(|frame| frame.offsets().contains(&Offset(offset))))
+            && !covers(frames.iter().map(|frame| frame.offsets().start.0..frame.offsets().end.0), &tail)
     }
 
     /// Whether a partition has a leader, and holes on every in-sync replica that no other replica has filled.
@@ -409,8 +409,8 @@ impl World {
         let others = Vec::from_iter(others.map(|other| self.live_frames(*other, partition)));
         let has_copy = if self.is_compacted(partition) {
             let elsewhere = others.iter().flat_map(|frames| known_offsets(frames.iter()));
-            let known = BTreeSet::from_iter(elsewhere.chain(known_offsets(left.iter().copied())));
-            known_offsets(own.iter()).iter().all(|offset| known.contains(offset))
+            let known = Vec::from_iter(elsewhere.chain(known_offsets(left.iter().copied())));
+            known_offsets(own.iter()).iter().all(|offsets| covers(known.iter().cloned(), offsets))
         } else {
             hit.iter()
                 .all(|frame| others.iter().flatten().any(|copy| copy.header.chain == frame.header.chain))
@@ -459,15 +459,23 @@ impl World {
     }
 }
 
+/// Whether each of `offsets` is in some range. A mirror's bridges have too many to try each.
+fn covers(ranges: impl Iterator<Item = Range<u64>>, offsets: &Range<u64>) -> bool {
+    let mut ranges = Vec::from_iter(ranges.filter(|it| it.start < offsets.end && offsets.start < it.end));
+    ranges.sort_by_key(|it| it.start);
+    ranges.iter().fold(offsets.start, |end, it| if it.start <= end { end.max(it.end) } else { end })
+        >= offsets.end
+}
+
 /// The offsets that these frames of one replica hold, or show as removed by compaction. A gap beside damage shows nothing.
-fn known_offsets<'a>(frames: impl Iterator<Item = &'a IntactFrame>) -> Vec<u64> {
+fn known_offsets<'a>(frames: impl Iterator<Item = &'a IntactFrame>) -> Vec<Range<u64>> {
     let (mut known, mut previous) = (Vec::new(), None::<&IntactFrame>);
     for frame in frames {
         let adjacent = previous.filter(|it| it.path == frame.path && it.bytes().end == frame.bytes().start);
         let name = frame.path.file_name().and_then(|name| name.to_str()).filter(|_| frame.bytes().start == 0);
         let base_offset = name.and_then(|name| name.split('-').next()?.parse().ok());
         let start = adjacent.map(|it| it.offsets().end.0).or(base_offset).unwrap_or(frame.offsets().start.0);
-        known.extend(start..frame.offsets().end.0);
+        known.push(start..frame.offsets().end.0);
         previous = Some(frame);
     }
     known

@@ -33,6 +33,7 @@ impl World {
             writers: 0,
             transactions: None,
             has_first_copies: false,
+            has_mirror: false,
             topics: Vec::new(),
             fault_every: Duration::MAX,
             damaged: None,
