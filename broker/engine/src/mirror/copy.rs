@@ -25,7 +25,7 @@ use crate::controller::mirrors::{Gap, Halt, HaltKind, MirrorEvent};
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// How often a halted partition asks for the source's end, which the status shows.
 const HALTED_INTERVAL: Duration = Duration::from_secs(2);
-/// How long the source's metadata must contradict the mirror. A restarted broker can have outdated metadata.
+/// How long the source must contradict the mirror. A broker can have outdated metadata, and a deposed leader a shorter log.
 const MISMATCH_TIME_MIN: Duration = Duration::from_secs(5);
 /// A copy that has caught up shows no lag for this long after a response, because an idle fetch waits at the source.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
@@ -48,7 +48,7 @@ pub struct PartitionCopy {
     /// Whether the copy has reached the source's log start. Records that were deleted before that are not missing.
     has_begun: bool,
     /// Since when the log can have records whose tombstones are not copied yet.
-    first_fetch_at: Timestamp,
+    first_fetch: EndSample,
     source: Option<SourceBounds>,
     answered_at: Time,
     ends: SourceEnds,
@@ -58,6 +58,8 @@ pub struct PartitionCopy {
     gap_end: Offset,
     empty_fetches: u32,
     mismatch_since: Option<Time>,
+    /// Since when the source's current leader is known to lack copied records, and its end then.
+    shorter_since: Option<(Time, Offset)>,
     retry_at: Time,
     error: Option<String>,
 }
@@ -81,6 +83,8 @@ impl PartitionCopy {
     /// Starts with the local leadership.
     pub fn new(context: &CopyContext<'_>, leader_epoch: LeaderEpoch) -> PartitionCopy {
         let caught_up_at = context.stored.caught_up_at.unwrap_or(context.mirror.started_at);
+        let delay = halts::time_between(caught_up_at, context.wall);
+        let inherited = EndSample { end: Offset::ZERO, answered_at: context.now, delay };
         PartitionCopy {
             leader_epoch,
             phase: Phase::ReadingLog,
@@ -88,14 +92,15 @@ impl PartitionCopy {
             last_batch: None,
             last_epoch: None,
             has_begun: context.stored.caught_up_at.is_some(),
-            first_fetch_at: caught_up_at,
+            first_fetch: inherited,
             source: None,
             answered_at: context.now,
-            ends: SourceEnds::new(caught_up_at, context.now),
+            ends: SourceEnds::new(inherited),
             trim_to: Offset::ZERO,
             gap_end: Offset::ZERO,
             empty_fetches: 0,
             mismatch_since: None,
+            shorter_since: None,
             retry_at: context.now,
             error: None,
         }
@@ -127,6 +132,7 @@ impl PartitionCopy {
     }
 
     /// Returns a report from which the next leader learns how old or how large its backlog is. This runs beside the steps.
+    /// The wall clock must be trusted, because a stored time in the future would hide the age of later backlogs.
     pub fn due_checkpoint(&self, context: &CopyContext<'_>) -> Option<MirrorEvent> {
         // The source may be lost, and a forced promotion must say what is missing.
         let known = context.stored.source_end.unwrap_or_default().max(self.end);
@@ -134,7 +140,7 @@ impl PartitionCopy {
         if let Some(source) = self.source.filter(|source| is_silent && source.end > known) {
             return Some(MirrorEvent::SourceEnd(source.end));
         }
-        let at = self.complete_at(context.high_watermark);
+        let at = self.complete_at(context, context.high_watermark);
         let interval = (context.config.delete_retention / 8).max(CHECKPOINT_INTERVAL_MIN);
         let is_due = match context.stored.caught_up_at {
             None => self.has_begun && context.high_watermark >= self.trim_to,
@@ -171,6 +177,7 @@ impl PartitionCopy {
 
     /// Handles a new leader or leader epoch at the source, or with `error` the lack of one. A query in flight must be abandoned.
     pub fn on_source_leader(&mut self, error: Option<String>) {
+        self.shorter_since = None;
         if !matches!(self.phase, Phase::ReadingLog | Phase::Reporting(_)) {
             (self.phase, self.error) = (UNVERIFIED, error.or(self.error.take()));
         }
@@ -215,7 +222,7 @@ impl PartitionCopy {
         let is_running = context.stored.halt.is_none();
         let is_late = is_running && lag >= SILENCE_MAX;
         let warn = || {
-            halts::compaction_warning(context, self.complete_at(copied_to))
+            halts::compaction_warning(context, self.complete_at(context, copied_to))
                 .or_else(|| halts::retention_warning(context, self.source?, self.last_batch.as_ref(), lag))
         };
         CopyProgress {
@@ -251,8 +258,8 @@ impl PartitionCopy {
                 (self.source, self.empty_fetches, self.gap_end) = (Some(bounds), 0, Offset::ZERO);
                 if context.stored.halt.is_some() {
                     (self.error, self.retry_at) = (None, context.now + HALTED_INTERVAL);
-                } else if was_out_of_range && bounds.end < self.end {
-                    return Err(halts::truncated(self.end, bounds.end));
+                } else if self.shorter_since.is_some() || (was_out_of_range && bounds.end < self.end) {
+                    self.on_shorter_log(context.now, bounds.end)?;
                 } else {
                     let epoch = self.last_epoch.filter(|_| bounds.start < self.end);
                     self.phase = epoch.map_or_else(|| self.first_fetch_phase(), Phase::EpochEnd);
@@ -277,6 +284,19 @@ impl PartitionCopy {
             _ => {}
         }
         Ok(None)
+    }
+
+    /// Waits for metadata that name another leader. A leader that commits as far as the copy has another history.
+    fn on_shorter_log(&mut self, now: Time, end: Offset) -> Result<(), MirrorEvent> {
+        let (since, shortest) = *self.shorter_since.get_or_insert((now, end));
+        if end >= self.end || now.since(since) >= MISMATCH_TIME_MIN {
+            return Err(halts::truncated(self.end, shortest));
+        }
+        self.error = Some(format!(
+            "the source's leader ends at offset {end}, before the copy; it may have been deposed"
+        ));
+        self.retry_at = now + RETRY_DELAY;
+        Ok(())
     }
 
     fn first_fetch_phase(&self) -> Phase {
@@ -318,11 +338,13 @@ impl PartitionCopy {
         if first.is_some_and(|first| first < self.end) {
             return Err(halts::other_batch(self.end, self.end));
         }
-        let is_empty = !self.has_begun || context.log_start >= self.end;
+        let delay = halts::time_between(asked_at, context.wall);
+        let sample = EndSample { end: source.end, answered_at: context.now, delay };
+        // An inherited log can have records although it ends in a bridge.
+        let is_empty = (!self.has_begun && self.trim_to >= self.end) || context.log_start >= self.end;
         if is_empty {
-            self.first_fetch_at = asked_at;
+            self.first_fetch = sample;
         }
-        let sample = EndSample { end: source.end, asked_at, answered_at: context.now };
         self.ends.record(sample, self.copied_to(context).max(source.start));
         let gap_end = if ends_in_gap { source.end } else { Offset::ZERO };
         if !is_empty && context.config.cleanup.compacts() {
@@ -348,13 +370,14 @@ impl PartitionCopy {
     }
 
     fn skip_deleted(&mut self, context: &CopyContext<'_>, to: Offset) -> Result<WriteContent, MirrorEvent> {
-        if self.has_begun && recorded_gap_end(context, HaltKind::Trimmed, self.end) < to {
-            return Err(
-                match context.stored.accepted_at == Some(self.end) || is_purged_by_its_reader(context) {
-                    true => MirrorEvent::Gap(Gap { kind: HaltKind::Trimmed, offsets: self.end..to }),
-                    false => halts::trimmed(context, self.end..to),
-                },
-            );
+        let recorded_to = recorded_gap_end(context, HaltKind::Trimmed, self.end);
+        if self.has_begun && recorded_to < to {
+            // The source may have deleted more while the accepted gap was being stored.
+            let is_accepted = context.stored.accepted_at == Some(self.end) || recorded_to > self.end;
+            return Err(match is_accepted || is_purged_by_its_reader(context) {
+                true => MirrorEvent::Gap(Gap { kind: HaltKind::Trimmed, offsets: self.end..to }),
+                false => halts::trimmed(context, self.end..to),
+            });
         }
         (self.end, self.trim_to, self.last_batch, self.last_epoch) = (to, to, None, None);
         Ok(WriteContent::SkipTo(to))
@@ -377,7 +400,8 @@ impl PartitionCopy {
             next = next.max(end_of(header));
         }
         if !has_removal
-            || halts::time_between(self.complete_at(next), context.wall) < context.config.delete_retention
+            || halts::time_between(self.complete_at(context, next), context.wall)
+                < context.config.delete_retention
         {
             return Ok(());
         }
@@ -389,8 +413,9 @@ impl PartitionCopy {
     }
 
     /// The earliest time at which the source can have started `delete.retention.ms` for a needed tombstone from `offset` on.
-    fn complete_at(&self, offset: Offset) -> Timestamp {
-        self.ends.before(offset).asked_at.max(self.first_fetch_at)
+    fn complete_at(&self, context: &CopyContext<'_>, offset: Offset) -> Timestamp {
+        let age = self.ends.before(offset).age(context.now).min(self.first_fetch.age(context.now));
+        Timestamp(context.wall.0.saturating_sub_unsigned(age.as_millis() as u64))
     }
 
     fn copied_to(&self, context: &CopyContext<'_>) -> Offset {

@@ -7,13 +7,17 @@ use super::{CopyContext, CopyStep, CopyWrite, WriteContent};
 use crate::controller::mirrors::MirrorEvent;
 
 /// Returns the step that is due while the topic is promoting. `open` must be read after `end`.
+///
+/// `is_followed` says that every electable replica has followed this leader. Until then one may have a longer, uncommitted copy, which it
+/// would commit beyond the promotion offset as the next leader.
 pub fn next_promotion_step(
     context: &CopyContext<'_>,
+    is_followed: bool,
     end: Offset,
     open: &[OpenTransaction],
 ) -> Option<CopyStep> {
     let stored = context.stored;
-    if stored.promotion_offset.is_some() || context.high_watermark < end {
+    if stored.promotion_offset.is_some() || !is_followed || context.high_watermark < end {
         return None;
     }
     let write = |content| CopyStep::Write(CopyWrite { expected_end: end, content });

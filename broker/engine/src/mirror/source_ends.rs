@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use quire_protocol::{Offset, Timestamp};
+use quire_protocol::Offset;
 
 use crate::Time;
 
@@ -15,8 +15,9 @@ const RATE_PERIOD: Duration = Duration::from_secs(15);
 #[derive(Debug, Clone, Copy)]
 pub(super) struct EndSample {
     pub(super) end: Offset,
-    pub(super) asked_at: Timestamp,
     pub(super) answered_at: Time,
+    /// How old that fact could be by then.
+    pub(super) delay: Duration,
 }
 
 #[derive(Debug)]
@@ -27,12 +28,16 @@ pub(super) struct SourceEnds {
     backlogs: Option<[(Time, u64); 2]>,
 }
 
+impl EndSample {
+    /// Counts in monotonic time, so that a jump of the wall clock makes no backlog look young.
+    pub(super) fn age(&self, now: Time) -> Duration {
+        self.delay.saturating_add(now.since(self.answered_at))
+    }
+}
+
 impl SourceEnds {
-    pub(super) fn new(asked_at: Timestamp, answered_at: Time) -> SourceEnds {
-        SourceEnds {
-            samples: [EndSample { end: Offset::ZERO, asked_at, answered_at }].into(),
-            backlogs: None,
-        }
+    pub(super) fn new(first: EndSample) -> SourceEnds {
+        SourceEnds { samples: [first].into(), backlogs: None }
     }
 
     pub(super) fn record(&mut self, sample: EndSample, copied_to: Offset) {
