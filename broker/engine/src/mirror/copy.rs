@@ -128,7 +128,7 @@ impl PartitionCopy {
 
     /// Returns the offset before which the log must be trimmed. This runs beside the steps.
     pub fn due_trim(&self, context: &CopyContext<'_>) -> Option<Offset> {
-        Some(self.trim_to.min(context.high_watermark)).filter(|to| *to > context.log_start)
+        Some(self.trim_to.min(context.last_stable)).filter(|to| *to > context.log_start)
     }
 
     /// Returns a report from which the next leader learns how old or how large its backlog is. This runs beside the steps.
@@ -236,7 +236,10 @@ impl PartitionCopy {
             lag: if backlog == Some(0) && lag < SILENCE_MAX { Duration::ZERO } else { lag },
             time_left: backlog.filter(|_| is_running).and_then(|left| self.ends.time_left(context.now, left)),
             error: self.error.clone().filter(|_| is_running),
-            warning: is_late.then(warn).flatten(),
+            warning: is_late
+                .then(warn)
+                .flatten()
+                .or_else(|| halts::hanging_warning(context, self.source.filter(|_| is_running && !is_late)?)),
         }
     }
 
@@ -327,6 +330,14 @@ impl PartitionCopy {
         }
         batches.retain(|(header, _)| end_of(header) > from);
         let first = batches.first().map(|(header, _)| header.base_offset);
+        if first.is_some() {
+            // The empty responses may have come from slow tiered storage.
+            self.gap_end = Offset::ZERO;
+        }
+        if context.stored.accepted_at == Some(self.end) && context.high_watermark < self.end {
+            // The last stable offset does not show yet whether a transaction is open at the gap.
+            return Ok(None);
+        }
         if from > self.end {
             // The log can start inside a batch, which is copied whole.
             match first.or((source.end <= from || ends_in_gap).then_some(from)).map(|it| it.min(from)) {
@@ -407,6 +418,8 @@ impl PartitionCopy {
         }
         let offsets = self.end..self.source.unwrap_or_default().end.max(Offset(next.0 + 1));
         Err(match context.stored.accepted_at == Some(self.end) {
+            // Without its marker, an aborted transaction would be committed with the producer's next one.
+            true if context.last_stable < self.end => halts::compacted_in_transaction(context, self.end),
             true => MirrorEvent::Gap(Gap { kind: HaltKind::Compacted, offsets }),
             false => halts::compacted(context, self.end),
         })

@@ -81,6 +81,15 @@ pub(super) fn compacted(context: &CopyContext<'_>, end: Offset) -> MirrorEvent {
     halt(HaltKind::Compacted, end, message)
 }
 
+pub(super) fn compacted_in_transaction(context: &CopyContext<'_>, end: Offset) -> MirrorEvent {
+    let message = format!(
+        "the gap from offset {end} on cannot be accepted: the source may have removed the marker of the transaction at offset {}, \
+         so its outcome is unknown. {START_OVER}",
+        context.last_stable
+    );
+    halt(HaltKind::Compacted, end, message)
+}
+
 pub(super) fn invalid_batch(
     context: &CopyContext<'_>,
     end: Offset,
@@ -116,6 +125,17 @@ pub(super) fn retention_warning(
     let is_near = config.retention.is_some_and(is_old) || (config.retention_bytes.is_some() && is_oldest);
     let warning = "the source's retention may delete records before they are copied; raise it there until the copy has caught up";
     (is_near && config.cleanup.deletes()).then(|| warning.to_owned())
+}
+
+/// Warns when the source has deleted the start of a transaction that is still open, because trims stop there.
+pub(super) fn hanging_warning(context: &CopyContext<'_>, source: SourceBounds) -> Option<String> {
+    (context.last_stable < source.start.min(context.high_watermark)).then(|| {
+        format!(
+            "the transaction at offset {} is still open, so records that the source has deleted stay here; look for it at the source \
+             with 'kafka-transactions find-hanging'",
+            context.last_stable
+        )
+    })
 }
 
 pub(super) fn time_between(earlier: Timestamp, later: Timestamp) -> Duration {

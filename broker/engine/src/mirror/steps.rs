@@ -28,6 +28,8 @@ pub struct CopyContext<'a> {
     pub log_start: Offset,
     /// The local high watermark.
     pub high_watermark: Offset,
+    /// The local last stable offset.
+    pub last_stable: Offset,
 }
 
 /// What a leader does next.

@@ -23,6 +23,7 @@ struct Local {
     stored: PartitionMirror,
     end: Offset,
     last: Option<BatchHeader>,
+    open_since: Option<Offset>,
 }
 
 struct Leader {
@@ -41,6 +42,7 @@ impl Local {
             stored: &self.stored,
             log_start: Offset::ZERO,
             high_watermark: self.end,
+            last_stable: self.open_since.unwrap_or(self.end),
         }
     }
 }
@@ -164,6 +166,8 @@ fn deleted_records_are_skipped_only_after_their_gap_is_stored() {
         assert_eq!((end, leader.step()), (3, Some(CopyStep::Report(MirrorEvent::Gap(gap.clone())))));
     }
     assert_eq!(overtake(&|local| local.stored.gaps.push(gap.clone())).0, 8);
+    let (_, grown) = overtake(&|local| local.stored.gaps.push(Gap { offsets: Offset(3)..Offset(6), ..gap }));
+    assert_eq!(grown.step(), Some(CopyStep::Report(MirrorEvent::Gap(gap))));
 }
 
 #[test]
@@ -197,7 +201,45 @@ fn truncated_source_halts_and_a_late_high_watermark_does_not() {
     assert_eq!(leader.fetch(3, 0..2, &[]), 3);
     leader.answer(SourceQuery::Fetch(Offset(3)), SourceAnswer::OutOfRange);
     leader.bounds(0..2);
+    assert_eq!(leader.step(), None);
+    assert!(leader.progress().error.is_some_and(|it| it.contains("may have been deposed")));
+    leader.local.seconds = 5;
+    leader.bounds(0..2);
     assert_eq!(leader.halt(), Some((HaltKind::Diverged, 3)));
+}
+
+#[test]
+fn shorter_log_is_excused_only_by_another_leader() {
+    for was_deposed in [true, false] {
+        let mut leader = Leader::after_first_batch(CleanupPolicy::Delete, 3);
+        leader.answer(SourceQuery::Fetch(Offset(3)), SourceAnswer::OutOfRange);
+        leader.bounds(0..2);
+        leader.local.seconds = 1;
+        if was_deposed {
+            leader.copy.on_source_leader(None);
+        }
+        leader.bounds(0..9);
+        assert_eq!(leader.halt(), (!was_deposed).then_some((HaltKind::Diverged, 3)));
+    }
+}
+
+#[test]
+fn promotion_offset_waits_for_the_followers() {
+    let local = Local { end: Offset(3), ..Local::default() };
+    let steps =
+        [false, true].map(|is_followed| next_promotion_step(&local.context(), is_followed, local.end, &[]));
+    assert_eq!(steps, [None, Some(CopyStep::Report(MirrorEvent::Promoted(Offset(3))))]);
+}
+
+#[test]
+fn wall_clock_that_is_set_back_does_not_hide_an_old_backlog() {
+    let mut leader = Leader::after_first_batch(CleanupPolicy::Compact, 6);
+    leader.local.seconds = DAY;
+    let context = CopyContext { wall: Timestamp(0), ..leader.local.context() };
+    let answer =
+        SourceAnswer::Fetched { bounds: None, batches: parse(&batch_of(5..6, "b")), is_limited: false };
+    assert_eq!(leader.copy.on_answer(&context, context.wall, answer), None);
+    assert_eq!(leader.halt(), Some((HaltKind::Compacted, 3)));
 }
 
 #[test]
@@ -239,6 +281,44 @@ fn only_a_compacted_source_can_end_in_a_gap() {
         }
         assert_eq!(leader.progress().copied_to, Offset(copied_to));
     }
+}
+
+#[test]
+fn batch_after_empty_responses_shows_that_there_was_no_gap() {
+    let mut leader = Leader::after_first_batch(CleanupPolicy::Compact, 9);
+    for _ in 0..3 {
+        leader.fetch(3, 0..9, &[]);
+    }
+    leader.fetch(3, 0..9, &[batch_of(3..5, "b")]);
+    assert_eq!(leader.progress().copied_to, Offset(5));
+}
+
+#[test]
+fn compacted_gap_is_not_accepted_inside_a_transaction() {
+    let accept = |open_since| {
+        let mut leader = Leader::after_first_batch(CleanupPolicy::Compact, 6);
+        (leader.local.seconds, leader.local.open_since) = (DAY, open_since);
+        leader.local.stored.accepted_at = Some(Offset(3));
+        leader.fetch(3, 0..6, &[batch_of(5..6, "b")]);
+        leader
+    };
+    let gap = Gap { kind: HaltKind::Compacted, offsets: Offset(3)..Offset(6) };
+    assert_eq!(accept(None).step(), Some(CopyStep::Report(MirrorEvent::Gap(gap))));
+    let halted = accept(Some(Offset(0)));
+    assert_eq!(halted.halt(), Some((HaltKind::Compacted, 3)));
+    assert!(halted.progress().error.is_some_and(|it| !it.contains("--accept-gap")));
+}
+
+#[test]
+fn transaction_that_stops_trims_is_a_warning() {
+    let mut leader = Leader::after_first_batch(CleanupPolicy::Delete, 3);
+    leader.local.open_since = Some(Offset(1));
+    assert_eq!(leader.progress().warning, None);
+    leader.fetch(3, 2..3, &[]);
+    assert_eq!(leader.copy.due_trim(&leader.local.context()), Some(Offset(1)));
+    assert!(
+        leader.progress().warning.is_some_and(|it| it.contains("offset 1") && it.contains("find-hanging"))
+    );
 }
 
 #[test]

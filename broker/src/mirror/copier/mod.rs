@@ -241,7 +241,9 @@ impl Copier {
                     partition.running = Some(report_step);
                     reports.push(report(event));
                 }
-                _ if can_report => reports.extend(partition.copy.due_checkpoint(&context).map(report)),
+                _ if can_report && now.is_trusted => {
+                    reports.extend(partition.copy.due_checkpoint(&context).map(report))
+                }
                 _ => {}
             }
             if let Some(to) = partition.copy.due_trim(&context).filter(|_| !partition.is_trimming) {

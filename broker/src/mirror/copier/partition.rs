@@ -51,6 +51,8 @@ impl LocalPartition {
             stored: mirror.partition(self.handle.id().partition),
             log_start: self.handle.reader().log_start(),
             high_watermark: self.handle.reader().high_watermark(),
+            // Read second, so that a lower one always means an open transaction.
+            last_stable: self.handle.reader().last_stable_offset(),
         }
     }
 
@@ -78,7 +80,12 @@ impl LedPartition {
         match self.running {
             Some(_) => None,
             None if self.local.is_copying() => self.copy.next_step(&context),
-            None => next_promotion_step(&context, reader.end_offset(), &reader.open_transactions()),
+            None => next_promotion_step(
+                &context,
+                self.local.handle.role().is_followed,
+                reader.end_offset(),
+                &reader.open_transactions(),
+            ),
         }
     }
 

@@ -220,5 +220,6 @@ fn context<'a>(now: Now, topic: &'a Topic, handle: &PartitionHandle) -> CopyCont
         stored: mirror.partition(handle.id().partition),
         log_start: handle.reader().log_start(),
         high_watermark: handle.reader().high_watermark(),
+        last_stable: handle.reader().last_stable_offset(),
     }
 }

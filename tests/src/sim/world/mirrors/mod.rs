@@ -331,7 +331,7 @@ impl World {
     fn operate_mirror(&mut self) -> Option<MirrorRequest> {
         let Some(topic) = self.mirrored_topic() else { return Some(self.mirror.start_request()) };
         let (mirror, now) = (topic.active_mirror()?, self.schedule.now());
-        let is_stuck = mirror.halts().any(|(_, halt)| !halt.kind.leaves_gap());
+        let is_stuck = mirror.halts().any(|(_, halt)| !halt.message.contains("--accept-gap"));
         let is_impatient =
             mirror.state == MirrorState::Promoting && !self.is_healing && self.mirror.rng.chance(100);
         if is_stuck || is_impatient {
