@@ -104,7 +104,7 @@ impl MirrorAdmin {
         // The groups' offsets are limited to the copied records, so their last round must follow the complete copy.
         if first.waiting_for.is_empty() {
             let ids = Vec::from_iter(topics.iter().map(|topic| topic.id));
-            match self.groups.sync_everywhere(name, &ids).await {
+            match self.groups.copy_final_offsets(name, &ids).await {
                 Ok(warnings) => first.warnings = warnings,
                 Err(why) => first.waiting_for.push(format!("the groups' offsets are not copied yet: {why}")),
             }

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use quire_protocol::{Offset, Timestamp, TopicPartition, group_name, limits};
+use quire_protocol::{Timestamp, TopicPartition, group_name, limits};
 
 use super::error::Result;
 use super::records::{CommittedOffset, Record};
@@ -24,6 +24,10 @@ impl Groups {
         groups.filter(|(_, offsets)| !offsets.is_empty()).collect()
     }
 
+    pub(super) fn follows_source(&self, partition: &TopicPartition, offset: &CommittedOffset) -> bool {
+        offset.is_copied && self.topics.is_copying(partition.topic)
+    }
+
     pub(super) fn copy_offsets(
         &mut self,
         now: Timestamp,
@@ -39,7 +43,7 @@ impl Groups {
                 change.copy_offset(partition, offset, subscribed.contains(&partition.topic)).err()?,
             ))
         });
-        let response = Response::OffsetsCopied(refused.collect());
+        let response = Response::OffsetsCopied { refused: refused.collect() };
         let state = change.state();
         let is_unused = state.offsets.is_empty() && state.unused_since().is_some() && state.owner().is_none();
         if is_unused && !change.records.is_empty() {
@@ -50,6 +54,18 @@ impl Groups {
 }
 
 impl GroupUpdate<'_> {
+    /// Renews the commit time of old offsets that still follow the source, so that they expire neither before nor just after a promotion.
+    pub(super) fn renew_copied_offsets(&mut self, is_old: impl Fn(Timestamp) -> bool) {
+        let old = self
+            .state()
+            .offsets
+            .iter()
+            .filter(|(id, it)| self.groups.follows_source(id, it) && is_old(it.committed_at));
+        for (partition, offset) in Vec::from_iter(old.map(|(id, it)| (*id, it.clone()))) {
+            self.store_offset(partition, CommittedOffset { committed_at: self.now, ..offset });
+        }
+    }
+
     fn copy_offset(
         &mut self,
         partition: TopicPartition,
@@ -61,7 +77,7 @@ impl GroupUpdate<'_> {
             return Err(NotCopied::NotCopying);
         }
         let known = state.offsets.get(&partition);
-        if known.map(SourceOffset::of) == offset {
+        if known.filter(|it| it.negative.is_none()).map(SourceOffset::of) == offset {
             return Ok(());
         }
         let has_own = known.is_some_and(|known| !known.is_copied) || state.pending.has_partition(partition);
@@ -80,8 +96,8 @@ impl GroupUpdate<'_> {
             Some(offset) => offset,
         };
         let value = CommittedOffset {
-            offset: Offset(offset.offset.max(0) as u64),
-            negative: (offset.offset < 0).then_some(offset.offset),
+            offset: offset.offset,
+            negative: None,
             // The source's leader epochs mean nothing here.
             leader_epoch: None,
             metadata: offset.metadata,
@@ -100,6 +116,6 @@ impl GroupUpdate<'_> {
 
 impl SourceOffset {
     fn of(committed: &CommittedOffset) -> SourceOffset {
-        SourceOffset { offset: committed.signed(), metadata: committed.metadata.clone() }
+        SourceOffset { offset: committed.offset, metadata: committed.metadata.clone() }
     }
 }

@@ -169,8 +169,9 @@ impl Groups {
     pub fn committed_offsets(&self, limit: usize) -> Vec<GroupOffsets> {
         let mut left = limit;
         let positions = self.groups.iter().take(limit).map(|(id, group)| {
-            let offsets: Vec<_> =
-                group.offsets.iter().filter_map(|(id, it)| Some((*id, it.position()?))).take(left).collect();
+            // A standby's groups have their members at the source, and must not raise alerts here.
+            let own = group.offsets.iter().filter(|(id, it)| !self.follows_source(id, it));
+            let offsets: Vec<_> = own.filter_map(|(id, it)| Some((*id, it.position()?))).take(left).collect();
             let commits = group.offsets.iter().take(left).map(|(_, it)| it.committed_at);
             let committed_at = commits.max().unwrap_or(Timestamp::NONE);
             left -= offsets.len();

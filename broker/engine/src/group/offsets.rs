@@ -372,6 +372,9 @@ impl GroupUpdate<'_> {
             |topic| topics.topic(topic).is_none(),
             |committed| is_over(committed.committed_at, limits::GROUP_EMPTY_RETENTION),
         );
+        if let Some(retention) = self.groups.settings.offsets_retention {
+            self.renew_copied_offsets(|at| is_over(at, retention / 2));
+        }
         let state = self.state();
         let empty_since = state.record.as_ref().and_then(|record| record.empty_since);
         let is_empty_for = |time| empty_since.is_none_or(|since| is_over(since, time));
@@ -379,10 +382,9 @@ impl GroupUpdate<'_> {
         if state.member_count() > 0 || !is_empty_for(retention.unwrap_or(limits::GROUP_EMPTY_RETENTION)) {
             return;
         }
-        // The retention counts from the commit or from when the last member left, whichever is later. Copied offsets stay, because
-        // their group may be in use at the source.
+        // The retention counts from the commit or from when the last member left, whichever is later.
         if let Some(retention) = retention {
-            self.remove_offsets_where(|_| true, |it| !it.is_copied && is_over(it.committed_at, retention));
+            self.remove_offsets_where(|_| true, |it| is_over(it.committed_at, retention));
         }
         if self.state().offsets.is_empty() {
             self.remove_group_record();

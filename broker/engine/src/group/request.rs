@@ -247,8 +247,8 @@ pub struct CopyOffsets {
 /// An offset that was committed at a mirror's source.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SourceOffset {
-    /// The committed number, which may be negative.
-    pub offset: i64,
+    /// The next record to be processed.
+    pub offset: Offset,
     /// The client's metadata string. Kafka Streams keeps its stream time there.
     pub metadata: Arc<str>,
 }
@@ -304,8 +304,11 @@ pub enum Response {
     },
     /// The outcome for each partition whose offset was to be removed, in the order of the request.
     OffsetsDeleted(Vec<(TopicPartition, DeleteOutcome)>),
-    /// The partitions whose offsets were not copied.
-    OffsetsCopied(Vec<(TopicPartition, NotCopied)>),
+    /// The outcome of copying a source's offsets.
+    OffsetsCopied {
+        /// The partitions whose offsets were not copied.
+        refused: Vec<(TopicPartition, NotCopied)>,
+    },
     /// The description of a group.
     Description(Box<GroupDescription>),
     /// All groups, sorted by id.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quire_engine::group::request::{CopyOffsets, SourceOffset};
-use quire_protocol::TopicPartition;
+use quire_protocol::{Offset, TopicPartition};
 
 /// With the longest metadata, this many offsets still fit into one append and into one user's share of the queue.
 const OFFSETS_PER_REQUEST: usize = 512;
@@ -16,7 +16,7 @@ pub(super) type OffsetsByGroup<T = SourceOffset> = BTreeMap<Arc<str>, BTreeMap<T
 pub(super) fn changed_offsets(
     source: &OffsetsByGroup<Option<SourceOffset>>,
     stored: &OffsetsByGroup,
-    limit: impl Fn(TopicPartition) -> Option<i64>,
+    limit: impl Fn(TopicPartition) -> Option<Offset>,
 ) -> Vec<CopyOffsets> {
     let mut requests = Vec::new();
     for (group, offsets) in source {
@@ -42,7 +42,7 @@ mod tests {
     #[test]
     fn only_changes_are_sent_and_none_lies_beyond_the_copy() {
         let id = TopicPartition { topic: TopicId([1; 16]), partition: PartitionIndex(0) };
-        let at = |offset| SourceOffset { offset, metadata: "time".into() };
+        let at = |offset| SourceOffset { offset: Offset(offset), metadata: "time".into() };
         let stored = [("billing".into(), [(id, at(5))].into())].into();
         for (source, limit, expected) in [
             (Some(5), Some(9), None),
@@ -56,7 +56,7 @@ mod tests {
             let source = [("billing".into(), [(id, source.map(at))].into())].into();
             let expected =
                 expected.map(|it| CopyOffsets { group: "billing".into(), offsets: vec![(id, it.map(at))] });
-            assert_eq!(changed_offsets(&source, &stored, |_| limit), Vec::from_iter(expected));
+            assert_eq!(changed_offsets(&source, &stored, |_| limit.map(Offset)), Vec::from_iter(expected));
         }
     }
 }

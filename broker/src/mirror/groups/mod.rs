@@ -16,10 +16,11 @@ use quire_engine::controller::image::Topic;
 use quire_engine::controller::mirrors::MirrorState;
 use quire_engine::group::request::{CopyOffsets, NotCopied};
 use quire_engine::group::{Groups, Request, Response};
-use quire_protocol::{TopicId, TopicPartition};
+use quire_protocol::{Offset, TopicId, TopicPartition};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Mirrors;
+use super::admin::copying_by_source;
 use super::source::{OffsetSpec, Source};
 use crate::coordinator::Coordinators;
 use crate::metadata_log::Metadata;
@@ -35,6 +36,9 @@ const RECORDS_POLL_INTERVAL: Duration = Duration::from_millis(500);
 const REQUESTS_AT_ONCE: usize = 64;
 /// The most warnings that one broker reports for a source. A promotion logs all of them.
 const WARNINGS_MAX: usize = 20;
+
+/// The source's high watermarks, where it has reported them.
+type SourceEnds = BTreeMap<TopicPartition, Option<Offset>>;
 
 /// The handle of the tasks that copy group offsets.
 pub(crate) struct GroupCopier {
@@ -99,6 +103,7 @@ impl GroupCopier {
 
     async fn run(&self, source: &Source) {
         let mut images = self.mirrors.cluster.metadata.changes();
+        let mut missing = SourceEnds::new();
         loop {
             if self.copying_topics(source).is_empty() {
                 self.rounds.lock().expect("the lock is not poisoned").remove(source.name());
@@ -108,7 +113,7 @@ impl GroupCopier {
                 }
             }
             let next = Instant::now() + ROUND_INTERVAL;
-            self.record_round(source, self.copy_once(source).await);
+            self.record_round(source, self.copy_once(source, &mut missing).await);
             sleep_until(next).await;
         }
     }
@@ -127,54 +132,72 @@ impl GroupCopier {
         last.error = error;
     }
 
-    async fn copy_once(&self, source: &Source) -> Result<Snapshot, String> {
+    /// `missing` holds the records that the copy lacked when offsets were last written.
+    async fn copy_once(&self, source: &Source, missing: &mut SourceEnds) -> Result<Snapshot, String> {
         let mut snapshot = self.read(source, self.copying_topics(source), Purpose::Follow).await?;
-        if changed_offsets(&snapshot.groups, &self.copied_offsets().await, |_| Some(i64::MAX)).is_empty() {
-            return Ok(snapshot);
+        if changed_offsets(&snapshot.groups, &self.copied_offsets().await, |_| Some(Offset::MAX)).is_empty() {
+            missing.retain(|id, _| snapshot.topics.contains_key(&id.topic));
+            self.remove_reached(source, &snapshot, missing).await;
+        } else {
+            *missing = self.wait_for_records(source, &snapshot).await?;
+            self.write(&mut snapshot).await;
         }
-        let behind = self.wait_for_records(source, &snapshot).await;
-        if !behind.is_empty() {
-            // This read fails if the source was lost meanwhile, and the older offsets then stay.
-            snapshot = self.read(source, self.copying_topics(source), Purpose::Follow).await?;
-            let topics = snapshot.name_topics(&behind);
+        if !missing.is_empty() {
+            let topics = snapshot.name_topics(&missing.keys().map(|id| id.topic).collect());
             snapshot
                 .warnings
                 .insert(0, format!("group offsets may be ahead of the records copied to {topics}"));
         }
-        self.write(&mut snapshot).await;
         Ok(snapshot)
     }
 
-    /// Waits until the copy has reached the source's present ends. Returns the topics that did not in time.
-    async fn wait_for_records(&self, source: &Source, snapshot: &Snapshot) -> BTreeSet<TopicId> {
+    /// Waits until the copy has reached the source's present ends. Returns those of halted and late partitions. Fails if the source was
+    /// lost meanwhile, so that the older offsets stay.
+    async fn wait_for_records(&self, source: &Source, snapshot: &Snapshot) -> Result<SourceEnds, String> {
         let deadline = Instant::now() + RECORDS_WAIT_MAX;
-        let mut ends: BTreeMap<_, _> = snapshot.partitions.iter().map(|id| (*id, None)).collect();
-        loop {
-            let name = |id: &TopicPartition| &*snapshot.topics[&id.topic].name;
-            let unknown: BTreeSet<_> =
-                ends.iter().filter(|(_, end)| end.is_none()).map(|(id, _)| name(id)).collect();
-            let unknown: Vec<_> = unknown.into_iter().map(str::to_owned).collect();
-            if !unknown.is_empty()
-                && let Ok(metadata) = source.metadata(Some(&unknown)).await
-            {
-                let found = source.offsets(&metadata, &unknown, OffsetSpec::Latest).await;
-                for (id, end) in &mut ends {
-                    *end = end.or_else(|| found.get(name(id))?.get(id.partition.0 as usize)?.clone().ok());
-                }
-            }
-            let copies = self.copy_ends(ends.keys().copied().collect()).await;
+        let mut ends = SourceEnds::new();
+        for topic in snapshot.topics.values() {
+            ends.extend(
+                topic
+                    .partitions
+                    .iter()
+                    .map(|it| (TopicPartition { topic: topic.id, partition: it.index }, None)),
+            );
+        }
+        while Instant::now() < deadline {
+            self.remove_reached(source, snapshot, &mut ends).await;
             let image = self.mirrors.cluster.metadata.image();
-            ends.retain(|id, end| {
-                let mirror = image.topic(id.topic).and_then(|topic| topic.mirror.as_ref());
-                mirror.is_some_and(|it| {
-                    it.state == MirrorState::Copying && it.partition(id.partition).halt.is_none()
-                }) && end.zip(copies.get(id)).is_none_or(|(end, copy)| copy.copied_to < end.0)
-            });
-            if ends.is_empty() || Instant::now() >= deadline {
-                return ends.keys().map(|id| id.topic).collect();
+            let is_running = |id: &TopicPartition| {
+                let mirror = image.topic(id.topic).and_then(|topic| topic.active_mirror());
+                mirror.is_some_and(|it| it.partition(id.partition).halt.is_none())
+            };
+            if !ends.keys().any(is_running) {
+                return Ok(ends);
             }
             sleep(RECORDS_POLL_INTERVAL).await;
         }
+        source.metadata(Some(&[])).await.map(|_| ends).map_err(|error| error.to_string())
+    }
+
+    /// Asks the source for the unknown ends, and removes the partitions that have reached theirs or are no longer copied.
+    async fn remove_reached(&self, source: &Source, snapshot: &Snapshot, ends: &mut SourceEnds) {
+        let name = |id: &TopicPartition| &*snapshot.topics[&id.topic].name;
+        let unknown = ends.iter().filter(|(id, end)| end.is_none() && snapshot.partitions.contains(id));
+        let unknown = Vec::from_iter(BTreeSet::from_iter(unknown.map(|(id, _)| name(id).to_owned())));
+        if !unknown.is_empty()
+            && let Ok(metadata) = source.metadata(Some(&unknown)).await
+        {
+            let found = source.offsets(&metadata, &unknown, OffsetSpec::Latest).await;
+            for (id, end) in &mut *ends {
+                *end = end.or_else(|| found.get(name(id))?.get(id.partition.0 as usize)?.clone().ok());
+            }
+        }
+        let copies = self.copy_ends(ends.keys().copied().collect()).await;
+        let image = self.mirrors.cluster.metadata.image();
+        ends.retain(|id, end| {
+            image.topic(id.topic).is_some_and(|it| it.mirror_state() == MirrorState::Copying)
+                && end.zip(copies.get(id)).is_none_or(|(end, copy)| copy.copied_to < end.0)
+        });
     }
 
     /// Writes the offsets that have changed, and adds the failures to the snapshot.
@@ -210,9 +233,13 @@ impl GroupCopier {
             Purpose::Promote => OffsetsByGroup::new(),
         };
         let limit = |id: TopicPartition| {
-            ends.get(&id)
-                .filter(|_| written[&id.topic] == snapshot.read_at)
-                .map(|end| end.high_watermark as i64)
+            let end = ends.get(&id).filter(|_| written[&id.topic] == snapshot.read_at)?;
+            // A planned promotion extends the log over a gap at the source's end.
+            Some(Offset(if snapshot.purpose == Purpose::Promote {
+                end.copied_to.max(end.high_watermark)
+            } else {
+                end.high_watermark
+            }))
         };
         let requests = changed_offsets(&snapshot.groups, &stored, limit);
         self.send(requests, snapshot).await;
@@ -227,7 +254,7 @@ impl GroupCopier {
         let mut refusals = BTreeMap::<_, BTreeSet<TopicId>>::new();
         while let Some((response, group)) = responses.next().await {
             match response {
-                Ok(Response::OffsetsCopied(refused)) => {
+                Ok(Response::OffsetsCopied { refused }) => {
                     for (id, why) in refused.into_iter().filter(|(_, why)| *why != NotCopied::NotCopying) {
                         refusals.entry((group.clone(), why.to_string())).or_default().insert(id.topic);
                     }
@@ -249,13 +276,7 @@ impl GroupCopier {
 
     fn copying_topics(&self, source: &Source) -> Vec<Arc<Topic>> {
         let image = self.mirrors.cluster.metadata.image();
-        let topics = image.mirrored_topics().filter(|topic| {
-            topic
-                .mirror
-                .as_ref()
-                .is_some_and(|it| it.state == MirrorState::Copying && *it.source == *source.name())
-        });
-        topics.cloned().collect()
+        copying_by_source(image.mirrored_topics()).remove(source.name()).unwrap_or_default()
     }
 
     async fn copied_offsets(&self) -> OffsetsByGroup {

@@ -18,6 +18,7 @@ use super::snapshot::{Purpose, keeps_history};
 use super::{GroupCopier, shortened};
 use crate::coordinator::topic::ensure_offsets_topic;
 use crate::metadata_log::Metadata;
+use crate::mirror::admin::missing_section;
 use crate::peers::{failure, request_kind};
 
 const PARTITIONS_PER_REQUEST: usize = 4096;
@@ -47,7 +48,7 @@ pub(super) fn serve(copier: &Arc<GroupCopier>) {
 impl GroupCopier {
     /// Makes every coordinator read and commit the offsets for these topics, whose records must have been copied. Returns warnings
     /// about the groups that did not get theirs. An error is a reason to try again.
-    pub(crate) async fn sync_everywhere(
+    pub(crate) async fn copy_final_offsets(
         &self,
         source: &str,
         topics: &[TopicId],
@@ -84,11 +85,7 @@ impl GroupCopier {
 
     async fn sync(&self, request: CopyGroupsRequest) -> Result<Vec<String>, String> {
         let (broker, name) = (self.mirrors.cluster.broker, &request.source);
-        let source = self
-            .mirrors
-            .sources
-            .get(name)
-            .ok_or_else(|| format!("broker {broker} has no section [mirror.sources.{name}]"))?;
+        let source = self.mirrors.sources.get(name).ok_or_else(|| missing_section(broker, name))?;
         let ids: BTreeSet<_> = request.topic_ids.iter().filter_map(|id| TopicId::from_slice(id)).collect();
         let topics =
             self.copying_topics(source).into_iter().filter(|topic| ids.contains(&topic.id)).collect();

@@ -7,6 +7,7 @@ use quire_engine::controller::Image;
 use quire_engine::controller::image::Topic;
 use quire_engine::controller::mirrors::HaltKind;
 use quire_engine::group::request::SourceOffset;
+use quire_engine::mirror::{SourceIdentity, find_mismatch};
 use quire_protocol::{LeaderEpoch, OFFSETS_TOPIC, PartitionIndex, TopicId, TopicPartition, group_name};
 use tokio::time::Instant;
 
@@ -60,8 +61,10 @@ impl GroupCopier {
         let coordinator_count =
             ensure_offsets_topic(local).await.map_err(|error| error.message)?.partitions.len();
         let (read_at, led) = (Instant::now(), self.led_partitions(&local.image()));
+        // The source may deny this topic and log that, so only a promotion asks for it.
+        let offsets_topic = (purpose == Purpose::Promote).then_some(OFFSETS_TOPIC);
         let names: Vec<_> =
-            topics.iter().map(|it| &*it.name).chain([OFFSETS_TOPIC]).map(str::to_owned).collect();
+            topics.iter().map(|it| &*it.name).chain(offsets_topic).map(str::to_owned).collect();
         let before = source.metadata(Some(&names)).await.map_err(|error| error.to_string())?;
         let mut partitions = matching_partitions(&topics, &before);
         let mut stored = self.copied_offsets().await;
@@ -168,10 +171,7 @@ impl Snapshot {
                 offsets.remove(&id);
                 match offset {
                     Ok(offset) => {
-                        _ = offsets.insert(
-                            id,
-                            Some(SourceOffset { offset: offset.0 as i64, metadata: metadata.into() }),
-                        )
+                        _ = offsets.insert(id, Some(SourceOffset { offset, metadata: metadata.into() }))
                     }
                     Err(ResponseError::UnstableOffsetCommit) if self.purpose == Purpose::Follow => {}
                     Err(ResponseError::UnstableOffsetCommit) => {
@@ -203,8 +203,12 @@ fn matching_partitions(topics: &[Arc<Topic>], source: &SourceMetadata) -> BTreeS
         let Some((mirror, found)) = topic.mirror.as_ref().zip(source.topics.get(&*topic.name)) else {
             continue;
         };
-        let is_replaced = mirror.topic_id.zip(found.id).is_some_and(|(copied, found)| copied != found);
-        if *mirror.cluster_id != *source.cluster_id || found.error != 0 || is_replaced {
+        let identity = SourceIdentity {
+            cluster_id: &source.cluster_id,
+            topic_id: found.id,
+            is_missing: found.error != 0,
+        };
+        if find_mismatch(mirror, identity).is_some() {
             continue;
         }
         let matching = topic.partitions.iter().map(|it| it.index).filter(|index| {

@@ -3,6 +3,7 @@
 pub mod away;
 pub mod blocking;
 pub mod explain;
+pub mod mirrored;
 pub mod reset;
 #[doc(hidden)]
 pub mod sample;
@@ -41,6 +42,7 @@ pub async fn snapshot(client: &Client, name: &str) -> Result<Snapshot, Failure> 
     let progress = admin.group_progress(&report.description).await?;
     let mut snapshot = Snapshot::new(report, progress, time::now());
     blocking::add_transactions(&admin, std::slice::from_mut(&mut snapshot)).await;
+    mirrored::mark(&admin, &mut snapshot).await;
     Ok(snapshot)
 }
 

@@ -84,6 +84,7 @@ pub fn snapshot(members: Vec<GroupMember>, progress: Vec<GroupProgress>) -> Snap
     };
     let (unassigned, removed) = (Vec::new(), Vec::new());
     Snapshot {
+        is_mirrored: false,
         group,
         unassigned,
         offsets_retention: None,

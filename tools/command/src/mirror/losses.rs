@@ -21,11 +21,13 @@ pub fn list_risks(topics: &[MirroredTopic]) -> Vec<String> {
             ));
         }
         let summary = CopySummary::of(topics.iter().copied());
-        risks.push(match summary.lag.filter(|_| summary.lag_records.is_some()) {
-            Some(lag) if lag.as_secs() > 0 => format!("records that \"{source}\" received in the last {} may be missing", format_age(lag)),
-            Some(_) => format!("the newest records of \"{source}\" may be missing, and it may still be running"),
-            None => format!("the ends of some partitions at \"{source}\" are unknown, so any number of records may be missing"),
-        });
+        // The lag starts again with each local leader, so it is only a lower bound.
+        let extent = match summary.lag.filter(|_| summary.lag_records.is_some()) {
+            Some(lag) if lag.as_secs() > 0 => format!("the copy is at least {} behind", format_age(lag)),
+            Some(_) => "it may still be running".to_owned(),
+            None => "the ends of some of its partitions are unknown".to_owned(),
+        };
+        risks.push(format!("the newest records of \"{source}\" may be missing: {extent}"));
         if let open @ 1.. = partitions().filter(|it| it.open_transactions > 0).count() {
             let open = counted(open as u64, "partition");
             risks.push(format!(
@@ -45,7 +47,7 @@ pub fn list_risks(topics: &[MirroredTopic]) -> Vec<String> {
     risks
 }
 
-/// Lists the accepted gaps, and the offsets and transactions that a forced promotion gave up.
+/// Lists the accepted gaps, and the offsets and transactions that a promotion gave up.
 pub fn list_losses(topics: &[MirroredTopic]) -> Vec<String> {
     let mut lines = Vec::new();
     for topic in topics {
@@ -55,10 +57,12 @@ pub fn list_losses(topics: &[MirroredTopic]) -> Vec<String> {
             for gap in &partition.gaps {
                 add(format!("records may be missing at {} (an accepted gap)", format_offsets(gap)));
             }
-            if !topic.is_forced || topic.state != MirrorState::Writable {
+            if topic.state != MirrorState::Writable {
                 continue;
             }
-            if let Some((end, missing @ 1..)) = partition.source_end.zip(partition.lag_records()) {
+            if let Some((end, missing @ 1..)) =
+                partition.source_end.zip(partition.lag_records()).filter(|_| topic.is_forced)
+            {
                 add(format!(
                     "the promotion left out the source's {}",
                     format_offsets(&(Offset(end.0 - missing)..end))

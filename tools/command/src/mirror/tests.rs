@@ -47,7 +47,7 @@ fn a_forced_promotion_names_the_missing_offsets() {
     let mut topics = [orders(&[200, 150])];
     let expected = [
         "the copy lacks 50 offsets that \"kafka\" is known to have",
-        "records that \"kafka\" received in the last 50 s may be missing",
+        "the newest records of \"kafka\" may be missing: the copy is at least 50 s behind",
     ];
     assert_eq!(losses::list_risks(&topics)[..2], expected);
     assert_eq!(losses::list_losses(&topics), [""; 0]);

@@ -38,6 +38,8 @@ pub struct GroupRow {
     pub trend: Option<Trend>,
     /// Whether the group has reached an open transaction in one of its partitions.
     pub waits_for_transaction: bool,
+    /// Whether its consumers run at a mirror's source.
+    pub is_mirrored: bool,
     /// The producer ids of the open transactions that hold the group up.
     pub blocking_producers: Vec<u64>,
     /// The worst finding that needs a person.
@@ -62,7 +64,7 @@ impl GroupRow {
     }
 
     pub fn needs_attention(&self) -> bool {
-        self.is_behind() || self.finding.is_some()
+        !self.is_mirrored && (self.is_behind() || self.finding.is_some())
     }
 
     pub fn is_stuck(&self) -> bool {
@@ -117,6 +119,7 @@ impl GroupHistory {
         });
         let summary = now.group.summary.clone();
         GroupRow {
+            is_mirrored: now.is_mirrored,
             topics: topics_of(&now.group).into_iter().cloned().collect(),
             name: summary.name,
             state: summary.state,

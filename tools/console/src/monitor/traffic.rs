@@ -7,6 +7,7 @@ use quire_client::{Admin, GroupReport, RecordAges, Timestamp, TopicDescription, 
 use quire_command::failure::Failure;
 use quire_command::group::blocking::add_transactions;
 use quire_command::group::explain::Snapshot;
+use quire_command::group::mirrored;
 use quire_command::mirror::find_read_only;
 use quire_command::time;
 use quire_command::topic::settings::is_compacted;
@@ -85,6 +86,7 @@ impl Source for TrafficSource {
         let progress = admin.progress_of_groups(&measured, &topics, &mut self.ages).await;
         let snapshot = |(report, progress)| Snapshot::new(report, progress, groups_at);
         let mut measured: Vec<_> = measured.into_iter().zip(progress).map(snapshot).collect();
+        mirrored::mark_all(&mut measured, &mirrors);
         add_transactions(admin, &mut measured).await;
         let round = Round {
             at,

@@ -40,7 +40,8 @@ pub fn render_overview(topics: &[MirroredTopic]) -> Markup {
                 p.padded { (source_text(&topics)) }
                 (view::table(&format!("Topics from {source}"), &COLUMNS, render_rows(&topics)))
                 @if topics.len() > ROWS_MAX {
-                    p.padded.muted { code { "quire mirror status -v" } " lists " (counted((topics.len() - ROWS_MAX) as u64, "more topic")) "." }
+                    @let more = counted((topics.len() - ROWS_MAX) as u64, "more topic");
+                    .padded { p.muted { code { "quire mirror status -v" } " lists " (more) "." } }
                 }
             }))
         }

@@ -7,7 +7,7 @@ use quire_engine::group::coordinator::Input;
 use quire_engine::group::request::{Commit, CopyOffsets, FetchOffsets, NotCopied, SourceOffset};
 use quire_engine::group::topics::Topic;
 use quire_engine::group::{GroupSettings, Request, Response, Topics};
-use quire_protocol::limits;
+use quire_protocol::{Offset, limits};
 
 use crate::groups::rig::{GROUP, Rig, commit_request, offset, partition, topic, topics, without_no_ops};
 
@@ -16,23 +16,24 @@ fn mirrored(partitions: u32) -> Arc<Topics> {
     Arc::new(Topics::new([Topic { is_copying: true, ..topic("a", partitions) }, topic("b", 1)], []))
 }
 
-fn copy_to(rig: &mut Rig, group: &str, index: u32, offset: Option<(i64, &str)>) -> Option<NotCopied> {
-    let offset = offset.map(|(offset, metadata)| SourceOffset { offset, metadata: metadata.into() });
+fn copy_to(rig: &mut Rig, group: &str, index: u32, offset: Option<(u64, &str)>) -> Option<NotCopied> {
+    let offset =
+        offset.map(|(offset, metadata)| SourceOffset { offset: Offset(offset), metadata: metadata.into() });
     let request = CopyOffsets { group: group.into(), offsets: vec![(partition("a", index), offset)] };
     match rig.request(Request::CopyOffsets(request)) {
-        Ok(Response::OffsetsCopied(refused)) => refused.first().map(|(_, why)| *why),
+        Ok(Response::OffsetsCopied { refused }) => refused.first().map(|(_, why)| *why),
         other => panic!("{other:?}"),
     }
 }
 
-fn copy(rig: &mut Rig, index: u32, offset: i64) -> Option<NotCopied> {
+fn copy(rig: &mut Rig, index: u32, offset: u64) -> Option<NotCopied> {
     copy_to(rig, GROUP, index, Some((offset, "")))
 }
 
 #[test]
 fn a_copied_offset_follows_the_source_across_failovers() {
     let mut rig = Rig::with_topics(mirrored(1));
-    for (number, metadata) in [(10, "stream time"), (10, "later"), (3, ""), (-2, "")] {
+    for (number, metadata) in [(10, "stream time"), (10, "later"), (3, "")] {
         assert_eq!(copy_to(&mut rig, GROUP, 0, Some((number, metadata))), None);
         rig.become_leader();
         let written = without_no_ops(rig.log.clone());
@@ -42,7 +43,7 @@ fn a_copied_offset_follows_the_source_across_failovers() {
             rig.request(Request::FetchOffsets(FetchOffsets { group: GROUP.into(), partitions: None }));
         let Ok(Response::Offsets(offsets)) = fetched else { panic!("{fetched:?}") };
         let stored = &offsets[0].1;
-        assert_eq!((stored.signed(), &*stored.metadata, stored.leader_epoch), (number, metadata, None));
+        assert_eq!((stored.offset.0, &*stored.metadata, stored.leader_epoch), (number, metadata, None));
     }
     assert_eq!(copy_to(&mut rig, GROUP, 0, None), None);
     assert_eq!(rig.coordinator().groups().ids().count(), 0);
@@ -76,7 +77,7 @@ fn added_partitions_are_copied_and_promoted_topics_are_not() {
 }
 
 #[test]
-fn copied_offsets_are_neither_evicted_nor_expired() {
+fn copied_offsets_are_not_evicted_and_count_as_unused_only_after_the_promotion() {
     let offsets_retention = Some(Duration::from_secs(60));
     let settings = GroupSettings { bytes_max: 1000, offsets_retention, ..GroupSettings::default() };
     let mut rig = Rig::with_settings(settings, mirrored(1));
@@ -86,4 +87,9 @@ fn copied_offsets_are_neither_evicted_nor_expired() {
     assert_eq!(copy_to(&mut rig, GROUP, 0, Some((6, &too_long))), Some(NotCopied::MetadataTooLong));
     rig.wait(2 * limits::OFFSETS_EXPIRY_INTERVAL);
     assert_eq!(rig.offsets(), [(partition("a", 0), 5)].into());
+    assert_eq!(rig.coordinator().groups().committed_offsets(9)[0].offsets, []);
+    rig.handle(Input::Topics(topics(&[("a", 1)])));
+    assert_eq!(rig.coordinator().groups().committed_offsets(9)[0].offsets, [(partition("a", 0), Offset(5))]);
+    rig.wait(2 * limits::OFFSETS_EXPIRY_INTERVAL);
+    assert_eq!(rig.offsets(), [].into());
 }

@@ -78,6 +78,8 @@ pub struct Snapshot {
     pub member_details: std::collections::BTreeMap<String, quire_client::MemberDetails>,
     /// The partitions for which open transactions hold offsets of the group.
     pub pending: Vec<PendingOffset>,
+    /// Whether the group has no members and reads only read-only mirrors, so that its consumers run at their source.
+    pub is_mirrored: bool,
     /// The open transactions that hold the group up, once [`add_transactions`](super::blocking::add_transactions) has looked for them.
     pub transactions: Vec<BlockingTransaction>,
     /// The progress of the group's partitions.
@@ -90,6 +92,7 @@ impl Snapshot {
     /// Combines a coordinator's report, which was received `at` this time, with the progress of its group.
     pub fn new(report: GroupReport, progress: Vec<GroupProgress>, at: Timestamp) -> Snapshot {
         Snapshot {
+            is_mirrored: false,
             group: report.description,
             unassigned: report.unassigned,
             offsets_retention: report.offsets_retention,
@@ -273,6 +276,11 @@ fn check_empty_group(now: &Snapshot, findings: &mut Vec<Finding>) {
     let is_known = now.progress.iter().all(|progress| progress.log.is_ok() && !is_beyond_end(progress));
     let start = || format!("start its consumers, e.g. {}", consume_command(now, topic));
     let (weight, waiting, todo) = match total_lag(now) {
+        _ if now.is_mirrored => (
+            Severity::Note,
+            "its topics are mirrors".to_owned(),
+            "start its consumers here after the promotion: quire mirror status".to_owned(),
+        ),
         lag if is_known && (lag > 0 || now.progress.is_empty()) && is_group_blocked(now) => (
             Severity::Note,
             "a new member would wait for an open transaction".to_owned(),

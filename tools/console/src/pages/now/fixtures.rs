@@ -44,6 +44,7 @@ pub fn group(name: &str, members: u32, behind_s: Option<u64>, trend: Option<Tren
         recent_lags: Vec::new(),
         trend,
         waits_for_transaction: false,
+        is_mirrored: false,
         blocking_producers: Vec::new(),
         finding: None,
     }

@@ -86,7 +86,8 @@ fn about_groups(traffic: &Traffic, sees_all_groups: bool) -> Clause<'_> {
         };
         return (Some(&worst.name), format!("{}{others}", predicate(worst)));
     }
-    let readers: Vec<_> = traffic.groups.iter().filter(|group| !group.topics.is_empty()).collect();
+    let readers: Vec<_> =
+        traffic.groups.iter().filter(|group| !group.topics.is_empty() && !group.is_mirrored).collect();
     let words =
         match (readers.as_slice(), readers.iter().filter(|group| group.behind.is_none()).count() as u64) {
             _ if !traffic.missing_groups.is_empty() => "the state of some groups is unknown".to_owned(),
