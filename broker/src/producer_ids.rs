@@ -52,3 +52,20 @@ impl ProducerIds {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::replication::tests::SharedMetadata;
+
+    #[tokio::test]
+    async fn first_mirror_ends_the_current_block() {
+        let metadata = SharedMetadata::with_current_broker();
+        let ids = ProducerIds::new(metadata.clone(), BrokerId(0));
+        let next = async || ids.allocate().await.expect("an id").0;
+        assert_eq!(next().await, 1);
+        metadata.start_mirror("t", 1);
+        let first = metadata.image().next_producer_id();
+        assert_eq!([next().await, next().await], [first, first + 1]);
+    }
+}

@@ -2,6 +2,8 @@
 
 pub(crate) mod admin;
 mod copier;
+#[cfg(test)]
+mod fixtures;
 pub(crate) mod groups;
 pub(crate) mod monitor;
 mod peer;

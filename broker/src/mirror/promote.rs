@@ -243,3 +243,24 @@ fn missing_leader(image: &Image, id: TopicId) -> Option<String> {
     };
     Some(format!("{}-{}: {why}", topic.name, partition.index))
 }
+
+#[cfg(test)]
+mod tests {
+    use quire_engine::controller::Request;
+
+    use super::*;
+    use crate::replication::tests::SharedMetadata;
+
+    #[test]
+    fn large_promotion_is_split_into_requests_that_the_controller_accepts() {
+        let metadata = SharedMetadata::with_current_broker();
+        let ready = [("a", 9999), ("b", 1), ("c", 1)]
+            .map(|(name, count)| (metadata.start_mirror(name, count), Vec::new()));
+        let requests = PromotionPlan { ready: ready.into(), ..PromotionPlan::default() }.take_requests(true);
+        assert_eq!(requests.len(), 2);
+        for request in requests {
+            metadata.apply_request(Request::Mirror(request)).expect("it is within the limit");
+        }
+        assert!(metadata.image().topics().all(|topic| topic.mirror_state() == MirrorState::Promoting));
+    }
+}

@@ -18,13 +18,15 @@ const CAUGHT_UP_LAG_MAX: Duration = Duration::from_secs(1);
 /// These aborted transactions take as much of a response as one partition's texts.
 const ABORTED_PER_ITEM: usize = 100;
 
+/// The topic and the partition with which a page begins.
+type PageStart = (Arc<str>, PartitionIndex);
+
 #[derive(Default)]
 pub(crate) struct StatusPage {
     pub(crate) topics: Vec<TopicStatus>,
     /// By source.
     pub(crate) group_offsets: BTreeMap<Arc<str>, GroupCopyStatus>,
-    /// The first partition of the next page.
-    pub(crate) next: Option<(Arc<str>, PartitionIndex)>,
+    pub(crate) next: Option<PageStart>,
 }
 
 pub(crate) struct TopicStatus {
@@ -48,19 +50,8 @@ pub(crate) struct PartitionStatus {
 impl MirrorAdmin {
     /// Describes the partitions of these mirrors from `first` on. The topics must be in the order of their names.
     pub(crate) async fn status(&self, topics: &[Arc<Topic>], first: (&str, PartitionIndex)) -> StatusPage {
-        let (mut page, mut partitions, mut items) = (StatusPage::default(), Vec::new(), 0);
-        for (topic, partition) in
-            partitions_of(topics).skip_while(|(topic, it)| (&*topic.name, it.index) < first)
-        {
-            if items >= ITEMS_AT_ONCE {
-                page.next = Some((topic.name.clone(), partition.index));
-                break;
-            }
-            let aborted =
-                topic.mirror.as_ref().map_or(0, |mirror| mirror.partition(partition.index).aborted.len());
-            items += 1 + aborted.div_ceil(ABORTED_PER_ITEM) + usize::from(partition.index.0 == 0);
-            partitions.push((topic, partition));
-        }
+        let (partitions, next) = select_page(topics, first);
+        let mut page = StatusPage { next, ..StatusPage::default() };
         let mut copying = partitions.clone();
         copying.retain(|(topic, _)| topic.mirror_state() == MirrorState::Copying);
         let reports =
@@ -123,6 +114,26 @@ pub(super) fn partitions_of(topics: &[Arc<Topic>]) -> impl Iterator<Item = (&Top
     topics.iter().flat_map(|topic| topic.partitions.iter().map(move |partition| (&**topic, &**partition)))
 }
 
+/// Returns as many partitions as one response holds, and the start of the next page.
+fn select_page<'a>(
+    topics: &'a [Arc<Topic>],
+    first: (&str, PartitionIndex),
+) -> (Vec<(&'a Topic, &'a Partition)>, Option<PageStart>) {
+    let (mut page, mut items) = (Vec::new(), 0);
+    for (topic, partition) in partitions_of(topics).skip_while(|(topic, it)| (&*topic.name, it.index) < first)
+    {
+        if items >= ITEMS_AT_ONCE {
+            return (page, Some((topic.name.clone(), partition.index)));
+        }
+        let aborted =
+            topic.mirror.as_ref().map_or(0, |mirror| mirror.partition(partition.index).aborted.len());
+        // The topic itself is an item too.
+        items += 1 + aborted.div_ceil(ABORTED_PER_ITEM) + usize::from(partition.index.0 == 0);
+        page.push((topic, partition));
+    }
+    (page, None)
+}
+
 /// Joins the brokers' reports: the oldest age counts, and it is unknown if any broker's is.
 fn group_offsets(reports: &BrokerReports, source: &str) -> GroupCopyStatus {
     let (mut ages, mut error, mut warnings) = (Vec::new(), None, BTreeSet::new());
@@ -134,4 +145,26 @@ fn group_offsets(reports: &BrokerReports, source: &str) -> GroupCopyStatus {
     }
     let age = ages.into_iter().max_by_key(|age| age.unwrap_or(u64::MAX)).flatten().map(Duration::from_millis);
     GroupCopyStatus { age, error, warnings: first_sentences(Vec::from_iter(warnings)) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::replication::tests::SharedMetadata;
+
+    #[test]
+    fn pages_list_each_partition_once() {
+        let metadata = SharedMetadata::with_current_broker();
+        let topics =
+            [("a", 2047), ("b", 1), ("c", 1500)].map(|(name, count)| metadata.start_mirror(name, count));
+        let (mut pages, mut next) = (Vec::new(), Some(PageStart::default()));
+        while let Some((name, index)) = next {
+            let (page, after) = select_page(&topics, (&name, index));
+            pages.push(page);
+            next = after;
+        }
+        assert_eq!(Vec::from_iter(pages.iter().map(Vec::len)), [1023, 1024, 1022, 479]);
+        let key = |(topic, it): (&Topic, &Partition)| (topic.id, it.index);
+        assert!(pages.into_iter().flatten().map(key).eq(partitions_of(&topics).map(key)));
+    }
 }

@@ -10,6 +10,7 @@ mod failures;
 mod grouping;
 mod managing;
 mod migrating;
+mod mirroring;
 mod own_loops;
 mod permissions;
 mod producing;
