@@ -161,8 +161,8 @@ pub mod acl {
 /// Topics that follow another cluster, for [`Admin::start_mirrors`], [`Admin::describe_mirrors`] and [`Admin::promote_mirrors`].
 pub mod mirror {
     pub use crate::admin::mirrors::{
-        MirrorHalt, MirrorState, MirroredPartition, MirroredTopic, Promotion, StartOptions, StartedMirror,
-        TopicSelection,
+        MirrorHalt, MirrorState, MirroredPartition, MirroredTopic, PromotionProgress, StartOptions,
+        StartedMirror, TopicSelection,
     };
 }
 

@@ -14,6 +14,7 @@ use super::monitor::SourceSummary;
 use super::source::Source;
 use crate::error::{RequestError, Result};
 use crate::shutdown::Stopping;
+use crate::threads::spawn_task;
 
 /// Plans starts and promotions, and reports the status. The handlers propose the plans, so that they are audited.
 pub(crate) struct MirrorAdmin {
@@ -45,7 +46,7 @@ impl MirrorAdmin {
         });
         admin.serve_status();
         let running = admin.clone();
-        tokio::spawn(async move {
+        spawn_task("mirror monitor", async move {
             tokio::select! {
                 () = running.follow_partition_counts() => {}
                 () = running.monitor() => {}

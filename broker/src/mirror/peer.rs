@@ -103,18 +103,11 @@ impl MirrorAdmin {
                     .map(|id| id.0.to_vec().into())
                     .collect(),
             };
-            let response = if broker == cluster.broker {
-                self.own_status(&request)
-            } else {
-                match cluster
-                    .peers
-                    .call_for_clients(broker, request::Body::MirrorStatus(request), RESPONSE_TIME_MAX)
-                    .await
-                {
-                    Ok(response::Body::MirrorStatus(response)) => response,
-                    Ok(_) => return Err(format!("broker {broker} sent an unexpected response")),
-                    Err(error) => return Err(error.to_string()),
-                }
+            let request = request::Body::MirrorStatus(request);
+            let response = match cluster.peers.call_for_clients(broker, request, RESPONSE_TIME_MAX).await {
+                Ok(response::Body::MirrorStatus(response)) => response,
+                Ok(_) => return Err(format!("broker {broker} sent an unexpected response")),
+                Err(error) => return Err(error.to_string()),
             };
             whole.partitions.extend(response.partitions);
             whole.warnings.extend(response.warnings);
@@ -195,8 +188,7 @@ pub(super) fn first_sentences(sentences: Vec<String>) -> Vec<String> {
 }
 
 fn shortened(mut text: String) -> String {
-    let end = (0..=limits::ERROR_TEXT_BYTES_MAX.min(text.len())).rfind(|at| text.is_char_boundary(*at));
-    text.truncate(end.unwrap_or_default());
+    text.truncate(text.floor_char_boundary(limits::ERROR_TEXT_BYTES_MAX));
     text
 }
 

@@ -10,7 +10,7 @@ use futures_util::future::try_join_all;
 use quire_engine::controller::Image;
 use quire_engine::controller::image::Topic;
 use quire_engine::controller::mirrors::{MirrorRequest, MirrorState};
-use quire_engine::mirror::promotion::{Obstacle, SourceOffsets, TopicSurvey, check_promotion};
+use quire_engine::mirror::promotion::{Obstacle, SourceLogBounds, TopicSurvey, check_promotion};
 use quire_protocol::{Offset, PartitionIndex, TopicId, limits};
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -31,12 +31,12 @@ const LEADERS_WAIT_MAX: Duration = Duration::from_secs(2);
 #[derive(Default)]
 pub(crate) struct PromotionPlan {
     /// The topics that are ready, with the source's ends.
-    ready: Vec<(Arc<Topic>, SourceEnds)>,
+    ready: Vec<(Arc<Topic>, PartitionEnds)>,
     pub(crate) waiting_for: Vec<String>,
     pub(crate) warnings: Vec<String>,
 }
 
-type SourceEnds = Vec<(PartitionIndex, Offset)>;
+type PartitionEnds = Vec<(PartitionIndex, Offset)>;
 
 /// The source's responses at one moment.
 struct Survey {
@@ -180,7 +180,7 @@ async fn survey(source: &Source, topics: &[Arc<Topic>]) -> Result<Survey> {
             all.remove(name).into_iter().flatten().map(|offset| offset.map_err(|error| error.to_string()))
         });
         let logs = starts.zip(ends).zip(stable).map(|((start, end), stable)| {
-            Ok(SourceOffsets { start: start?, end: end?, last_stable: stable? })
+            Ok(SourceLogBounds { start: start?, end: end?, last_stable: stable? })
         });
         Ok(TopicSurvey {
             cluster_id: metadata.cluster_id.clone(),
@@ -211,6 +211,10 @@ async fn consuming_groups(
     let (mut subscribed, mut unknown) = (Vec::new(), Vec::new());
     for (group, subscription) in listed.groups.into_iter().zip(subscriptions) {
         match subscription.map(|it| (it.members, it.topics)) {
+            // The group also consumes a topic that the user may not describe.
+            Err(error) if error.code() == Some(ResponseError::TopicAuthorizationFailed) => {
+                unknown.push(group)
+            }
             Err(error) if !is_hidden(&error) => return Err(error),
             Err(_) | Ok((0, _)) => {}
             Ok((_, Some(topics))) => subscribed.push((group.name, topics)),

@@ -1,7 +1,7 @@
 //! Plans the start of mirrors from the source's topics and their settings.
 
 use quire_engine::controller::CreateTopic;
-use quire_engine::controller::mirrors::StartMirror;
+use quire_engine::controller::mirrors::{MirrorState, StartMirror};
 use quire_protocol::is_internal_topic;
 
 use super::admin::{MirrorAdmin, TopicSelection, not_possible};
@@ -46,7 +46,8 @@ impl MirrorAdmin {
         let metadata = source.metadata(named.as_deref()).await;
         let mut metadata =
             metadata.map_err(|error| not_possible(format!("{error}; see 'quire mirror check {name}'")))?;
-        if self.mirrors.cluster.metadata.image().cluster_id() == Some(&metadata.cluster_id) {
+        let image = self.mirrors.cluster.metadata.image();
+        if image.cluster_id() == Some(&metadata.cluster_id) {
             return Err(not_possible(format!(
                 "the source \"{name}\" is this cluster: correct its bootstrap addresses"
             )));
@@ -63,6 +64,17 @@ impl MirrorAdmin {
                     };
                     return Err(not_possible(format!(
                         "the source \"{name}\" has no topic{which} that its user may describe"
+                    )));
+                }
+                metadata.topics.retain(|topic, _| {
+                    let mirror = image.topic_named(topic).and_then(|topic| topic.mirror.as_ref());
+                    !mirror.is_some_and(|it| {
+                        it.state != MirrorState::Copying && *it.cluster_id == metadata.cluster_id
+                    })
+                });
+                if metadata.topics.is_empty() {
+                    return Err(not_possible(format!(
+                        "every selected topic of \"{name}\" was promoted here already"
                     )));
                 }
             }

@@ -8,6 +8,7 @@ use futures_util::future::join_all;
 use quire_engine::controller::Request;
 use quire_engine::controller::image::Topic;
 use quire_engine::controller::mirrors::MirrorRequest;
+use quire_engine::mirror::{SourceIdentity, find_mismatch};
 use quire_protocol::TopicId;
 
 use super::admin::{MirrorAdmin, copying_by_source, topic_names};
@@ -40,8 +41,9 @@ impl MirrorAdmin {
             let (Some(mirror), Some(current)) = (&topic.mirror, metadata.topics.get(&*topic.name)) else {
                 continue;
             };
-            let is_same = metadata.cluster_id == *mirror.cluster_id
-                && mirror.topic_id.zip(current.id).is_none_or(|(copied, current)| copied == current);
+            let found =
+                SourceIdentity { cluster_id: &metadata.cluster_id, topic_id: current.id, is_missing: false };
+            let is_same = find_mismatch(mirror, found).is_none();
             // Without topic ids, only a halt shows that the source's topic is another one.
             let can_continue =
                 mirror.topic_id.is_some() || mirror.halts().all(|(_, halt)| halt.kind.can_resume(true));

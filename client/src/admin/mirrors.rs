@@ -144,7 +144,7 @@ pub struct MirrorHalt {
 /// How far one call has advanced a promotion.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
-pub struct Promotion {
+pub struct PromotionProgress {
     /// Why the call must be repeated; empty once all the topics are writable.
     pub waiting_for: Vec<String>,
     /// The groups whose offsets were not copied. Only the call that ends the copying returns them.
@@ -221,11 +221,11 @@ impl Admin {
     /// Advances the promotion of mirrors whose source's producers and consumers have stopped. No topic is promoted before all are
     /// completely copied.
     ///
-    /// Repeat the call until [`Promotion::waiting_for`] is empty: the topics are then writable.
+    /// Repeat the call until [`PromotionProgress::waiting_for`] is empty: the topics are then writable.
     ///
     /// # Errors
     /// With [`ErrorCode::NotPossible`] if an obstacle needs an operator; if the principal is not an administrator, or the request fails.
-    pub async fn promote_mirrors(&self, topics: &TopicSelection) -> Result<Promotion, Error> {
+    pub async fn promote_mirrors(&self, topics: &TopicSelection) -> Result<PromotionProgress, Error> {
         self.promote(topics, false).await
     }
 
@@ -234,15 +234,15 @@ impl Admin {
     ///
     /// # Errors
     /// If the principal is not an administrator, a named topic is not a mirror, or the request fails.
-    pub async fn force_promote_mirrors(&self, topics: &TopicSelection) -> Result<Promotion, Error> {
+    pub async fn force_promote_mirrors(&self, topics: &TopicSelection) -> Result<PromotionProgress, Error> {
         self.promote(topics, true).await
     }
 
-    async fn promote(&self, topics: &TopicSelection, is_forced: bool) -> Result<Promotion, Error> {
-        let Some((topics, prefix)) = topics.encode() else { return Ok(Promotion::default()) };
+    async fn promote(&self, topics: &TopicSelection, is_forced: bool) -> Result<PromotionProgress, Error> {
+        let Some((topics, prefix)) = topics.encode() else { return Ok(PromotionProgress::default()) };
         let request = control::PromoteMirrorsRequest { topics, prefix, is_forced };
         let sent = explained(async { Ok(ask!(self, "promote mirrors", PromoteMirrors, request).0) }).await?;
-        Ok(Promotion { waiting_for: sent.waiting_for, warnings: sent.warnings })
+        Ok(PromotionProgress { waiting_for: sent.waiting_for, warnings: sent.warnings })
     }
 }
 

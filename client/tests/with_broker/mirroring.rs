@@ -122,4 +122,8 @@ async fn consumer_at_the_source_delays_the_promotion_of_every_topic() {
     let offsets = Vec::from_iter(described().await.iter().map(|it| it.partitions[0].promotion_offset));
     assert_eq!(offsets, [Some(Offset(1)), Some(Offset(0))]);
     assert_eq!(admin.promote_mirrors(&all).await.expect("it can be repeated"), Default::default());
+
+    clusters.source.admin().create_topic(NewTopic::new("v")).await.expect("created");
+    let started = admin.start_mirrors("old", &all, &StartOptions::default()).await.expect("started");
+    assert_eq!(Vec::from_iter(started.iter().map(|it| &it.topic)), ["v"], "promoted topics are skipped");
 }

@@ -5,7 +5,7 @@
 
 use quire_protocol::{Offset, PartitionIndex, TopicId};
 
-use super::CopyProgress;
+use super::{CopyProgress, SourceIdentity, find_mismatch};
 use crate::controller::image::Topic;
 
 /// Why a topic is not promoted now.
@@ -25,14 +25,14 @@ pub struct TopicSurvey {
     /// The topic's id at the source.
     pub topic_id: Option<TopicId>,
     /// Each partition's offsets, or why they are not known.
-    pub logs: Vec<Result<SourceOffsets, String>>,
+    pub logs: Vec<Result<SourceLogBounds, String>>,
     /// A group whose members consume the topic at the source.
     pub consuming_group: Option<String>,
 }
 
 /// The offsets of a partition at the source.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct SourceOffsets {
+pub struct SourceLogBounds {
     /// The log start offset.
     pub start: Offset,
     /// The last stable offset. It is read after `end`, so a lower one always means an open transaction.
@@ -94,17 +94,12 @@ pub fn check_promotion(
 fn check_identity(topic: &Topic, survey: &TopicSurvey) -> Result<(), String> {
     let name = &topic.name;
     let mirror = topic.mirror.as_ref().ok_or_else(|| format!("\"{name}\" is not a mirror"))?;
+    let found =
+        SourceIdentity { cluster_id: &survey.cluster_id, topic_id: survey.topic_id, is_missing: false };
     let why = if let Some((index, halt)) = mirror.halts().next() {
         format!("{name}-{index} has halted: {}", halt.message)
-    } else if survey.cluster_id != *mirror.cluster_id {
-        format!(
-            "\"{name}\" was copied from cluster {:?}, but \"{}\" now leads to cluster {:?}: correct its address",
-            mirror.cluster_id, mirror.source, survey.cluster_id
-        )
-    } else if mirror.topic_id.zip(survey.topic_id).is_some_and(|(copied, current)| copied != current) {
-        format!(
-            "\"{name}\" was deleted and created again at the source: delete it here, and start its mirror again"
-        )
+    } else if let Some((_, why)) = find_mismatch(mirror, found) {
+        format!("{name}: {why}")
     } else if survey.logs.len() > topic.partitions.len() && topic.config.has_key_index {
         format!(
             "\"{name}\" has more partitions at the source, which are not added while it has a key index: \
@@ -113,7 +108,7 @@ fn check_identity(topic: &Topic, survey: &TopicSurvey) -> Result<(), String> {
     } else {
         return Ok(());
     };
-    Err(format!("{why}; --force promotes the copy as it is"))
+    Err(if why.contains("--force") { why } else { format!("{why}; --force promotes the copy as it is") })
 }
 
 /// The marker that ends a stopped producer's transaction also moves the end, and is no reason to refuse.
@@ -134,7 +129,7 @@ fn check_no_producers(name: &str, earlier: &TopicSurvey, later: &TopicSurvey) ->
     Ok(())
 }
 
-fn check_copy(source: SourceOffsets, copy: &LocalCopy) -> Result<Offset, String> {
+fn check_copy(source: SourceLogBounds, copy: &LocalCopy) -> Result<Offset, String> {
     let progress = &copy.progress;
     if source.last_stable < source.end {
         Err(format!(

@@ -138,7 +138,10 @@ fn create(
 /// A resumed partition gets a new leader epoch, so that a late repetition of the report does not halt it again.
 fn resume(topic: &Topic, request: &StartMirror) -> Result<Vec<Record>> {
     let refuse = |why: &str| {
-        Err(refusal(&topic.name, format!("{why}; to copy it from the start, delete it here first")))
+        Err(refusal(
+            &topic.name,
+            format!("{why}; a new copy needs it deleted, which loses the records that are only here"),
+        ))
     };
     let Some(mirror) = &topic.mirror else { return refuse("exists here already, and is not a mirror") };
     if mirror.state != MirrorState::Copying {

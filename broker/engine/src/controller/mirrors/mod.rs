@@ -293,8 +293,7 @@ impl MirrorEvent {
     fn bounded(mut self) -> MirrorEvent {
         match &mut self {
             MirrorEvent::Halted(Halt { message, .. }) => {
-                let end = (0..=limits::ERROR_TEXT_BYTES_MAX).rfind(|at| message.is_char_boundary(*at));
-                message.truncate(end.unwrap_or_default());
+                message.truncate(message.floor_char_boundary(limits::ERROR_TEXT_BYTES_MAX));
             }
             MirrorEvent::Aborting(transactions) => transactions.truncate(limits::MIRROR_ABORTED_MAX),
             _ => {}

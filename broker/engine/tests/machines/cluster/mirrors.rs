@@ -7,7 +7,7 @@ use quire_engine::controller::mirrors::{
     PartitionMirror, StartMirror,
 };
 use quire_engine::mirror::CopyProgress;
-use quire_engine::mirror::promotion::{LocalCopy, Obstacle, SourceOffsets, TopicSurvey, check_promotion};
+use quire_engine::mirror::promotion::{LocalCopy, Obstacle, SourceLogBounds, TopicSurvey, check_promotion};
 use quire_protocol::{Offset, ProducerId, limits};
 
 use super::*;
@@ -212,8 +212,8 @@ fn messages_about_the_largest_topic_stay_within_their_limits() {
 #[test]
 fn planned_promotion_needs_a_complete_copy_of_a_quiet_source() {
     type Fault = fn(&mut [TopicSurvey; 2], &mut LocalCopy);
-    fn log(start: u64, last_stable: u64, end: u64) -> Vec<Result<SourceOffsets, String>> {
-        vec![Ok(SourceOffsets { start: Offset(start), last_stable: Offset(last_stable), end: Offset(end) })]
+    fn log(start: u64, last_stable: u64, end: u64) -> Vec<Result<SourceLogBounds, String>> {
+        vec![Ok(SourceLogBounds { start: Offset(start), last_stable: Offset(last_stable), end: Offset(end) })]
     }
     let check = |cluster: &Cluster, fault: Fault| {
         let survey = TopicSurvey {
@@ -235,8 +235,14 @@ fn planned_promotion_needs_a_complete_copy_of_a_quiet_source() {
     let cases: &[(Fault, &str)] = &[
         (|_, _| (), "ready at 9"),
         (|_, copy| copy.log_start = Offset(3), "ready at 9"),
-        (|[_, later], _| later.cluster_id = "k-2".into(), "refuse: \"flights\" was copied from cluster"),
-        (|[_, later], _| later.topic_id = Some(TopicId([8; 16])), "refuse: \"flights\" was deleted"),
+        (
+            |[_, later], _| later.cluster_id = "k-2".into(),
+            "refuse: flights: the source is now the cluster k-2",
+        ),
+        (
+            |[_, later], _| later.topic_id = Some(TopicId([8; 16])),
+            "refuse: flights: the source's topic was deleted",
+        ),
         (|[earlier, _], _| earlier.logs = log(2, 8, 8), "refuse: flights-0 is still being written"),
         (|[earlier, _], _| earlier.logs = log(2, 4, 5), "refuse: flights-0 is still being written"),
         (|[earlier, _], _| earlier.logs = log(2, 7, 8), "wait: flights-0: a transaction is open"),
