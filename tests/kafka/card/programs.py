@@ -3,6 +3,8 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from harness.quire import Cluster, Dev, Quire
+from moving import afternoon, halts, judging, standby, way_back
+from moving.mirrors import MirrorCluster
 from programs import builds, capturing, counting, describing, invoicing, mirroring, permitting, quotas, throttling
 from programs.exactly_once import connect, flink, streams
 from programs.schemas import envelope, serializers, team
@@ -51,6 +53,54 @@ PROGRAMS = [
         builds.flink,
         flink.copy_topic,
         Cluster,
+    ),
+    Program(
+        "move",
+        "`quire mirror` from three brokers of Kafka 4.4.0, with TLS, SCRAM and ACLs",
+        "keeps every offset while brokers of both sides are killed; groups, Streams with `exactly_once_v2` and Debezium continue",
+        afternoon.install,
+        afternoon.move,
+        MirrorCluster,
+    ),
+    Program(
+        "move-small",
+        "`quire mirror` from one broker of Kafka 4.4.0",
+        "moves compacted, trimmed and transactional topics in five codecs, with live producers, groups and a killed leader",
+        judging.reader,
+        afternoon.move_briefly,
+        MirrorCluster,
+    ),
+    Program(
+        "move-2.1",
+        "`quire mirror` from Kafka 2.1.0",
+        "does the same; halts at messages from before 0.11, and at a topic that was created again",
+        afternoon.install_older,
+        afternoon.move_from_older,
+        MirrorCluster,
+    ),
+    Program(
+        "move-halts",
+        "`quire mirror` from Kafka 4.4.0",
+        "names a wrong address, login or permission; halts at lost records, a replaced topic or cluster, and unclean elections",
+        judging.reader,
+        halts.halt,
+        MirrorCluster,
+    ),
+    Program(
+        "move-back",
+        "MirrorMaker 2 of Kafka 4.3.1",
+        "continues Kafka's old topics from the promotion offsets, with each record once; groups read their next record",
+        way_back.install,
+        way_back.go_back,
+        MirrorCluster,
+    ),
+    Program(
+        "standby",
+        "`quire mirror` from Quire, with 50 ms of delay each way",
+        "takes over from a lost cluster with `--force`; that cluster then follows the standby and takes over again",
+        judging.reader,
+        standby.fail_over,
+        MirrorCluster,
     ),
     Program(
         "mirror-maker",

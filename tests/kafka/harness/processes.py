@@ -40,6 +40,11 @@ def processor_seconds(process: Process) -> float:
     return (int(user) + int(system)) / os.sysconf("SC_CLK_TCK")
 
 
+def memory_mib(process: Process) -> float:
+    """Without mapped files: they are the page cache, which every broker uses."""
+    return int(Path(f"/proc/{process.pid}/status").read_text().partition("RssAnon:")[2].split()[0]) / 1024
+
+
 def wait_for(what: str, condition: Callable[[], T | None], seconds: float = SECONDS_MAX) -> T:
     """Returns the first true value of `condition`. A failed command or connection counts as false."""
     deadline, pause = time.monotonic() + seconds, 0.02

@@ -107,6 +107,7 @@ class Standalone(Quire):
     """For measurements: a broker with default settings, except that it frees the space of a deleted topic at once."""
 
     name, replicas = "standalone", 1
+    options: tuple[object, ...] = ()
 
     def listeners(self) -> str:
         return self.address
@@ -114,7 +115,7 @@ class Standalone(Quire):
     def start(self) -> None:
         self.address, data = reserve_address(), self.folder / "data"
         env = self.env | {"QUIRE_KAFKA_LISTEN": self.listeners(), "QUIRE_BROKER_DELETION_GRACE_MS": "0"}
-        command = [binary(), "broker", "--data", data, "--listen", "127.0.0.1:0", "--no-admin", "--stop-on-eof"]
+        command = [binary(), "broker", "--data", data, "--listen", "127.0.0.1:0", "--no-admin", "--stop-on-eof", *self.options]
         self.process = self.processes[1] = start(command, self.folder / "broker.log", env=env)
         wait_for("the broker", lambda: self("cluster", "profile", "--data", data) is not None)
         self("acl", "add", "anonymous", "administer")

@@ -96,9 +96,10 @@ def stored_positions(rest: Callable[..., Any]) -> list[int]:
 
 
 def events(quire: Quire) -> list[tuple[int, str, str | None]]:
+    return [event(record.key, record.value) for record in quire.consume(TOPIC)]
+
+
+def event(key: bytes | None, value: bytes | None) -> tuple[int, str, str | None]:
     """The row's id, the operation, and the name afterwards."""
-    found = []
-    for record in quire.consume(TOPIC):
-        change: Any = json.loads(record.value) if record.value else {"op": "tombstone", "after": None}
-        found.append((json.loads(record.key or "")["id"], change["op"], change["after"] and change["after"]["name"]))
-    return found
+    change: Any = json.loads(value) if value else {"op": "tombstone", "after": None}
+    return json.loads(key or "")["id"], change["op"], change["after"] and change["after"]["name"]

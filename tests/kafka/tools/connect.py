@@ -6,14 +6,14 @@ import contextlib
 import json
 import urllib.request
 from collections.abc import Callable, Iterator
-from typing import Any
+from pathlib import Path
+from typing import Any, Protocol
 
-from harness.installs import connect_jars, java
-from harness.processes import SECONDS_MAX, assert_equal, kill, reserve_address, start, wait_for
-from harness.quire import Quire
+from harness.installs import LIGHT_JVM, connect_jars, java
+from harness.processes import SECONDS_MAX, Process, assert_equal, kill, reserve_address, start, wait_for
 
 PROPERTIES = """
-bootstrap.servers={quire.address}
+bootstrap.servers={brokers.address}
 group.id=connect
 listeners=http://{address}
 plugin.discovery=service_load
@@ -25,30 +25,46 @@ offset.flush.interval.ms=500
 config.storage.topic=connect-configs
 offset.storage.topic=connect-offsets
 status.storage.topic=connect-status
-config.storage.replication.factor={quire.replicas}
-offset.storage.replication.factor={quire.replicas}
-status.storage.replication.factor={quire.replicas}
+config.storage.replication.factor={brokers.replicas}
+offset.storage.replication.factor={brokers.replicas}
+status.storage.replication.factor={brokers.replicas}
 """
 
 
+class Brokers(Protocol):
+    """Quire, or Apache Kafka."""
+
+    address: str
+    replicas: int
+    folder: Path
+
+
 @contextlib.contextmanager
-def worker(quire: Quire, more_properties: str = "") -> Iterator[Callable[..., Any]]:
+def worker(brokers: Brokers, more_properties: str = "", jars: Callable[[], Path] = connect_jars) -> Iterator[Callable[..., Any]]:
     """Yields a function that calls the worker's REST interface."""
-    address, properties = reserve_address(), quire.folder / "worker.properties"
-    properties.write_text(PROPERTIES.format(quire=quire, address=address) + more_properties)
+    with worker_process(brokers, more_properties, jars, LIGHT_JVM) as (_, rest):
+        yield rest
+
+
+@contextlib.contextmanager
+def worker_process(
+    brokers: Brokers, more_properties: str, jars: Callable[[], Path], jvm: list[str]
+) -> Iterator[tuple[Process, Callable[..., Any]]]:
+    address, properties = reserve_address(), brokers.folder / "worker.properties"
+    properties.write_text(PROPERTIES.format(brokers=brokers, address=address) + more_properties)
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
-    def rest(path, put=None):
+    def rest(path, put=None, method=None):
         body, headers = put and json.dumps(put).encode(), {"Content-Type": "application/json"}
-        request = urllib.request.Request(f"http://{address}/{path}", body, headers, method="PUT" if put else "GET")
+        request = urllib.request.Request(f"http://{address}/{path}", body, headers, method=method or ("PUT" if put else "GET"))
         with opener.open(request, timeout=SECONDS_MAX) as response:
-            return json.load(response)
+            return json.loads(response.read() or "null")
 
-    command = java("org.apache.kafka.connect.cli.ConnectDistributed", jars=connect_jars)
-    process = start([*command, properties], quire.folder / "worker.log")
+    command = java("org.apache.kafka.connect.cli.ConnectDistributed", jvm=jvm, jars=jars)
+    process = start([*command, properties], brokers.folder / "worker.log")
     try:
         wait_for("the worker", lambda: rest("health"))
-        yield rest
+        yield process, rest
     finally:
         kill(process)
 

@@ -32,6 +32,7 @@ public class FlightCounter {
             System.out.println("state: " + state);
             if (state == KafkaStreams.State.ERROR) Runtime.getRuntime().halt(1);
         });
+        Runtime.getRuntime().addShutdownHook(new Thread(streams::close));
         streams.start();
     }
 

@@ -1,0 +1,88 @@
+"""A second Quire follows the first from afar. The first is lost, the second takes over, and the first later follows it."""
+import json
+
+from harness.processes import assert_equal
+from harness.quire import Quire
+
+from . import history, judging
+from .history import GROUPS, LIVE, Traffic, varied
+from .mirrors import MirrorCluster, as_mirror
+from .side import wait_until_equal
+from .sources import LEAST_PERMISSIONS, USER
+
+DELAY_SECONDS = 0.05  # in each direction
+WRITERS = (history.orders, history.payments, history.trimmed, history.emptied, history.stamped)
+UNCOMPACTED = [*(writer.__name__ for writer in WRITERS), "clicks", "transfers"]
+
+
+def fail_over(quire: Quire, _: list[object]) -> None:
+    first, billing = as_mirror(quire), {"billing": GROUPS["billing"]}
+    with MirrorCluster(quire.folder.with_name(f"{quire.folder.name}-second")) as second:
+        for cluster in (first, second):
+            cluster.link.delay = DELAY_SECONDS
+            cluster.add_user(USER)
+            cluster.side.add_acls(USER, *LEAST_PERMISSIONS)
+        first.add_sources(second=second.section())
+        second.add_sources(first=first.section())
+        for writer in WRITERS:
+            writer(first.side, writer.__name__)
+        for topic, offsets in billing["billing"].items():
+            first.side.commit("billing", topic, offsets)
+        traffic = Traffic(first.side)
+        with traffic.running(first.side):
+            follow(second, "first")
+            first.kill(2)
+            first.heal()
+        lose(first, second)
+        judging.assert_groups_resume(second.side, billing)
+
+        with traffic.running(second.side):
+            first.link.restore()
+            first.heal()
+            second.mirror("compare", "orders", code=1)
+            first.mirror("start", "second", "orders", code=1, saying="exists")
+            for topic in {*UNCOMPACTED, *LIVE}:
+                first.side.delete(topic)
+            follow(first, "second")
+        billing = {"billing": billing["billing"] | {"orders": [50, 60, 70]}}
+        second.side.commit("billing", "orders", billing["billing"]["orders"])
+        first.mirror("promote", "--all")
+        judging.assert_moved(second.side, first.side, *UNCOMPACTED)
+        judging.assert_groups_resume(first.side, billing)
+        # The first cluster's producers meet batches with the producer ids that this cluster gave out earlier.
+        with traffic.running(first.side):
+            judging.assert_writable(second.side, first.side, ["orders", "payments", "emptied"])
+        traffic.assert_kept(first.side)
+
+
+def follow(cluster: MirrorCluster, source: str) -> None:
+    cluster.mirror("check", source)
+    cluster.mirror("start", source, "--all")
+    cluster.catch_up()
+    for topic, offsets in GROUPS["billing"].items():
+        wait_until_equal("the group's offsets", lambda: cluster.side.committed("billing", topic), offsets)
+    cluster.mirror("compare")
+
+
+def lose(first: MirrorCluster, second: MirrorCluster) -> None:
+    """The standby lacks the last records, and the commit of a transaction."""
+    producer = first.side.producer({"transactional.id": "torn", "transaction.timeout.ms": 300_000})
+    torn = producer.begin("payments", varied(500, 510))
+    judging.wait_for_copy(first.side, second.side, *UNCOMPACTED)
+    wait_until_equal("the compacted topic", lambda: second.side.ends("balances"), first.side.ends("balances"))
+    copied, ends = first.side.read(*UNCOMPACTED), first.side.ends("orders")
+    first.link.cut()
+    producer.end(commit=True)
+    first.side.produce("orders", varied(500, 530, 3))
+    first.kill_all()
+
+    second.mirror("promote", "--all", "--timeout", "5s", code=1, saying="--force")
+    assert second.attempt("promote", "--all", "--force").returncode, "a forced promotion needs a confirmation"
+    judging.assert_read_only(second.side, "orders")
+    report = json.loads(second.mirror("promote", "payments", "--force", "--yes", "--json"))
+    aborted = [[one["first_offset"] for one in partition["aborted_transactions"]] for partition in report["partitions"]]
+    assert_equal(aborted, [[torn[0].offset], []])
+    second.mirror("promote", "--all", "--force", "--yes", saying="missing")
+    assert_equal(second.promotion_offsets("orders"), ends)
+    second.side.wait_until_stable("payments")
+    assert_equal(second.side.read(*UNCOMPACTED), copied)
