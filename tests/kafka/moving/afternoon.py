@@ -186,6 +186,7 @@ def commit_last(source: Side) -> dict[str, dict[str, list[int]]]:
 
 def judge(source: Side, cluster: MirrorCluster, traffic: Traffic, groups: dict[str, dict[str, list[int]]]) -> None:
     judging.assert_moved(source, cluster.side, *TOPICS, "clicks", "transfers")
+    judging.assert_same_batches(source, cluster.side, *TOPICS, "clicks", "transfers")
     judging.assert_same_seeks(source, cluster.side, "orders", "profiles", "trimmed", "stamped")
     assert_equal(cluster.promotion_offsets("emptied"), [40, 0])
     with traffic.running(cluster.side):

@@ -1,11 +1,14 @@
 """Kafka's clients read both sides of a move, and must get the same."""
-from collections.abc import Iterable
+import struct
+from collections.abc import Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from harness import installs
 from harness.installs import installed
 from harness.processes import SECONDS_MAX, assert_equal, run
+from oracle.batches import split
+from oracle.connection import Connection
 
 from .history import YESTERDAY, varied
 from .side import Side, library, wait_until_equal
@@ -50,6 +53,29 @@ def assert_moved(source: Side, copy: Side, *topics: str) -> None:
         got, expected = pool.map(lambda side: sorted(run(*reader(), side.address, *topics).splitlines()), (copy, source))
     assert expected, "Java's consumer read nothing"
     assert_equal(got, expected)
+
+
+def assert_same_batches(source: Side, copy: Side, *topics: str) -> None:
+    """Batches keep their bytes, and so their codecs and producer ids."""
+    for topic in topics:
+        assert_equal(list(batches(copy, topic)), list(batches(source, topic)))
+
+
+def batches(side: Side, topic: str) -> Iterator[tuple[str, int, int, bytes]]:
+    """Leaves out leader epochs, and batches without records, with which a mirror bridges gaps."""
+    brokers, partitions = side.brokers(), side.topics()[topic]
+    for index, (offset, end) in enumerate(zip(side.starts(topic), side.ends(topic))):
+        with Connection(brokers[partitions[index].leader]) as connection:
+            while offset < end:
+                place = {"Partition": index, "FetchOffset": offset, "PartitionMaxBytes": 1 << 20}
+                answer = connection.call("Fetch", 10, Topics=[{"Topic": topic, "Partitions": [place]}])
+                (fetched,) = answer["Responses"][0]["Partitions"]
+                assert fetched["Records"], f"{topic} at {offset}: {fetched}"
+                for batch in split(fetched["Records"]):
+                    last_offset_delta, records = struct.unpack_from(">7xi30xi", batch["Bytes"])
+                    offset = batch["BaseOffset"] + last_offset_delta + 1
+                    if records:
+                        yield topic, index, batch["BaseOffset"], batch["Bytes"]
 
 
 def assert_same_seeks(source: Side, copy: Side, *topics: str) -> None:

@@ -124,9 +124,10 @@ class Side:
     def trim(self, topic: str, offset: int, partition: int = 0) -> None:
         results(self.admin.delete_records([library().TopicPartition(topic, partition, offset)]))
 
-    def brokers(self) -> set[int]:
+    def brokers(self) -> dict[int, str]:
         with asserting():
-            return set(self.admin.list_topics(timeout=ATTEMPT_SECONDS).brokers)
+            brokers = self.admin.list_topics(timeout=ATTEMPT_SECONDS).brokers
+        return {number: f"{broker.host}:{broker.port}" for number, broker in brokers.items()}
 
     def topics(self) -> dict[str, Any]:
         """The metadata of each topic's partitions, by their index."""

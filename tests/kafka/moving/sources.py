@@ -33,6 +33,7 @@ ssl.keystore.location={folder}/broker.p12
 ssl.keystore.password={password}
 super.users=User:ANONYMOUS
 auto.create.topics.enable=false
+auto.leader.rebalance.enable=false
 min.insync.replicas={majority}
 offsets.topic.replication.factor={replicas}
 offsets.topic.num.partitions={replicas}
@@ -129,7 +130,7 @@ class Kafka(contextlib.AbstractContextManager["Kafka"]):
 
         def is_whole() -> bool:
             partitions = [partition for topic in side.topics().values() for partition in topic.values()]
-            return all(set(one.isrs) == running & set(one.replicas) for one in partitions) and side.brokers() == running
+            return all(set(one.isrs) == running & set(one.replicas) for one in partitions) and set(side.brokers()) == running
 
         wait_for("Kafka's replicas", is_whole, START_SECONDS_MAX)
         return side
