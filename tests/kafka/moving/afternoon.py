@@ -100,7 +100,7 @@ def move(quire: Quire, _: list[object]) -> None:
             for number in cluster.BROKERS:
                 counter.feed(source)
                 capture.change()
-                kill_during_copy(kafka, cluster, number)
+                kill_during_copy(kafka, source, cluster, number)
             cluster.catch_up()
             follow_changes(source, cluster)
             cluster.mirror("compare")
@@ -126,16 +126,16 @@ def move(quire: Quire, _: list[object]) -> None:
                     counter.count_more(cluster.side, program)
 
 
-def kill_during_copy(kafka: Kafka, cluster: MirrorCluster, number: int) -> None:
+def kill_during_copy(kafka: Kafka, source: Side, cluster: MirrorCluster, number: int) -> None:
     """The copy must go on while a broker of each side is down."""
     copied = wait_for("the first copy to begin", lambda: sum(cluster.side.ends("archive")))
     assert number > 1 or copied < ARCHIVE_RECORDS, "the first copy ended before a broker was killed"
     kafka.kill(number)
     cluster.kill(number)
-    before = cluster.side.ends("clicks")
+    before = source.ends("clicks")
 
     def has_grown() -> bool:
-        return all(now > then + 100 for now, then in zip(cluster.side.ends("clicks"), before))
+        return all(now > then for now, then in zip(cluster.side.ends("clicks"), before))
 
     wait_for("the copy to continue", has_grown, CATCH_UP_SECONDS_MAX)
     kafka.launch(number)

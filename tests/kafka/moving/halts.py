@@ -4,7 +4,8 @@ import shutil
 import subprocess
 import time
 
-from harness.processes import assert_equal, reserve_address, wait_for
+from card.logins import config_command
+from harness.processes import assert_equal, reserve_address, run, wait_for
 from harness.quire import Quire, binary
 from harness.records import Record
 
@@ -32,6 +33,7 @@ def halt(quire: Quire, _: list[object]) -> None:
             faults.source.produce("healthy", varied(0, 10))
             wait_for_copy(faults.source, cluster.side, "healthy")
         faults.late_writer()
+        faults.quota()
         faults.other_cluster()
 
 
@@ -121,7 +123,7 @@ class Faults:
             source.delete(topic)
         source.create("replaced")
         for topic in ("trimmed", "expired", "replaced"):
-            source.produce(topic, varied(10, 40))
+            source.produce(topic, varied(10, 40), {"batch.num.messages": 10})
         source.trim("trimmed", 25)
         source.configure("expired", {"retention.ms": 3_600_000})
         wait_until_equal("Kafka's retention", lambda: source.starts("expired"), [40])
@@ -192,6 +194,16 @@ class Faults:
         self.source.produce("late", varied(20, 25))
         self.cluster.mirror("compare", "late", code=1, saying="promot")
         self.assert_holds("late", varied(0, 20))
+
+    def quota(self) -> None:
+        """Kafka answers a throttled fetch without records, and a full fetch is larger than this quota allows."""
+        user = ("--entity-type", "users", "--entity-name", USER, "--add-config", "consumer_byte_rate=100000")
+        run(*config_command(), "--bootstrap-server", self.source.address, "--alter", *user)
+        self.source.create("throttled", 3)
+        self.source.produce("throttled", [noise(50_000 + n, n % 3) for n in range(60)], {"batch.num.messages": 1})
+        self.cluster.mirror("start", "kafka", "throttled")
+        self.cluster.catch_up("throttled")
+        wait_for_copy(self.source, self.cluster.side, "throttled")
 
     def other_cluster(self) -> None:
         copied = self.cluster.side.read("healthy")

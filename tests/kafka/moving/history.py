@@ -177,7 +177,7 @@ class Traffic:
                 self.acknowledged[topic] += sent if commit else []
             else:
                 self.acknowledged[topic] += producer.send(topic, records)
-            if stop.wait(0.1) and count >= 3:
+            if stop.wait(0.4) and count >= 3:
                 return
 
     def assert_kept(self, side: Side) -> None:

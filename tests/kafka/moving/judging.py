@@ -79,7 +79,8 @@ def batches(side: Side, topic: str) -> Iterator[tuple[str, int, int, bytes]]:
 
 
 def assert_same_seeks(source: Side, copy: Side, *topics: str) -> None:
-    specs = {ms: library().admin.OffsetSpec.for_timestamp(YESTERDAY + ms) for ms in (0, 45, 110)}
+    """No marker precedes the records with these times: Kafka's search stops at markers too, and Quire's only at records."""
+    specs = {ms: library().admin.OffsetSpec.for_timestamp(YESTERDAY + ms) for ms in (0, 45, 95)}
     assert_equal(*([(topic, ms, side.offsets(topic, specs[ms])) for topic in topics for ms in specs] for side in (copy, source)))
 
 

@@ -1,5 +1,6 @@
 """One side of a move, as librdkafka sees it. The same calls go to Apache Kafka and to Quire."""
 import contextlib
+import ctypes
 import functools
 import importlib
 import sys
@@ -95,6 +96,8 @@ class Side:
         self.address, self.replicas, self.folder = address, replicas, folder
         self.config = {**CLIENT, **login, "bootstrap.servers": address}
         self.admin = library().admin.AdminClient(self.config)
+        # librdkafka can wait forever when it destroys an admin client whose brokers are gone, so this one is never freed.
+        ctypes.pythonapi.Py_IncRef(ctypes.py_object(self.admin))
 
     def create(self, topic: str, partitions: int = 1, settings: Settings = {}, on: list[int] | None = None) -> None:
         placement = {"replica_assignment": [on] * partitions} if on else {"replication_factor": self.replicas}
