@@ -338,11 +338,17 @@ impl PartitionCopy {
             // The last stable offset does not show yet whether a transaction is open at the gap.
             return Ok(None);
         }
+        // A first batch around the source's log start counts only once it is appended.
+        self.has_begun |= self.last_batch.is_some() || self.last_epoch.is_some();
         if from > self.end {
+            self.check_deleted(context, from)?;
             // The log can start inside a batch, which is copied whole.
             match first.or((source.end <= from || ends_in_gap).then_some(from)).map(|it| it.min(from)) {
                 None => return Ok(None),
-                Some(to) if to > self.end => return self.skip_deleted(context, to).map(Some),
+                Some(to) if to > self.end => {
+                    (self.end, self.trim_to, self.last_batch, self.last_epoch) = (to, to, None, None);
+                    return Ok(Some(WriteContent::SkipTo(to)));
+                }
                 Some(_) => {}
             }
         }
@@ -361,7 +367,8 @@ impl PartitionCopy {
         if !is_empty && context.config.cleanup.compacts() {
             self.check_removals(context, batches.iter().map(|(header, _)| header), gap_end)?;
         }
-        (self.has_begun, self.trim_to, self.gap_end) = (true, source.start, self.gap_end.max(gap_end));
+        self.has_begun |= from == self.end;
+        (self.trim_to, self.gap_end) = (source.start, self.gap_end.max(gap_end));
         let Some(&(last, _)) = batches.last() else { return Ok(None) };
         (self.end, self.last_epoch) = (end_of(&last), batches.last().and_then(leader_epoch_of));
         self.last_batch = Some(last).filter(|last| last.record_count > 0);
@@ -380,7 +387,8 @@ impl PartitionCopy {
         Ok(())
     }
 
-    fn skip_deleted(&mut self, context: &CopyContext<'_>, to: Offset) -> Result<WriteContent, MirrorEvent> {
+    /// Fails unless the offsets before the source's log start `to` may be missing.
+    fn check_deleted(&self, context: &CopyContext<'_>, to: Offset) -> Result<(), MirrorEvent> {
         let recorded_to = recorded_gap_end(context, HaltKind::Trimmed, self.end);
         if self.has_begun && recorded_to < to {
             // The source may have deleted more while the accepted gap was being stored.
@@ -390,8 +398,7 @@ impl PartitionCopy {
                 false => halts::trimmed(context, self.end..to),
             });
         }
-        (self.end, self.trim_to, self.last_batch, self.last_epoch) = (to, to, None, None);
-        Ok(WriteContent::SkipTo(to))
+        Ok(())
     }
 
     /// Fails if compaction has removed offsets that are old enough to have held a tombstone or a marker for copied records.

@@ -171,6 +171,24 @@ fn deleted_records_are_skipped_only_after_their_gap_is_stored() {
 }
 
 #[test]
+fn deletion_inside_the_next_batch_halts_unless_it_is_the_first() {
+    let mut leader = Leader::elect(Local::default());
+    for _ in 0..2 {
+        // The first append fails.
+        leader.local.end = Offset::ZERO;
+        leader.copy.on_log_end(Offset::ZERO, None);
+        leader.bounds(1..6);
+        assert_eq!(leader.fetch(1, 1..6, &[batch_of(0..3, "a")]), 3);
+    }
+    leader.answer(SourceQuery::Fetch(Offset(3)), SourceAnswer::OutOfRange);
+    leader.bounds(5..6);
+    assert_eq!(
+        (leader.fetch(5, 5..6, &[batch_of(3..6, "b")]), leader.halt()),
+        (3, Some((HaltKind::Trimmed, 3)))
+    );
+}
+
+#[test]
 fn new_leader_compares_its_last_batch() {
     let next = batch_of(5..6, "b");
     for (theirs, is_same) in [
