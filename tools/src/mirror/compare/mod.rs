@@ -233,6 +233,7 @@ impl WorkQueue {
             },
             mirror: MirrorLog { client: &self.client, topic, index },
             is_compacted: job.is_compacted,
+            is_caught_up: job.partition.is_caught_up,
             promotion: job
                 .partition
                 .promotion_offset

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::ops::Range;
+use std::time::Duration;
 
 use quire_client::{IsolationLevel, Offset};
 use quire_command::failure::describe_io;
@@ -17,6 +18,7 @@ use super::report::PartitionReport;
 const ATTEMPTS_MAX: u32 = 5;
 /// Compaction continues while the later records are read, so each round reads those that arrived during the previous one.
 const LATER_RECORDS_ROUNDS: u32 = 3;
+const OVERLAP_WAIT: Duration = Duration::from_millis(500);
 const PROGRESS_RECORDS: u64 = 4096;
 
 /// The point at which a partition stopped copying.
@@ -30,6 +32,7 @@ pub(super) struct PartitionComparison<'a> {
     pub source: SourceLog<'a>,
     pub mirror: MirrorLog<'a>,
     pub is_compacted: bool,
+    pub is_caught_up: bool,
     pub promotion: Option<Promotion>,
     /// Receives the offset that the comparison has reached.
     pub on_progress: &'a mut (dyn FnMut(Offset) + Send),
@@ -38,8 +41,11 @@ pub(super) struct PartitionComparison<'a> {
 impl PartitionComparison<'_> {
     pub(super) async fn run(mut self) -> PartitionReport {
         let mut why = "one side deletes records faster than they can be compared".to_owned();
-        for _ in 0..ATTEMPTS_MAX {
+        for attempt in 1..=ATTEMPTS_MAX {
+            let may_wait = self.is_caught_up && self.promotion.is_none() && attempt < ATTEMPTS_MAX;
             match self.attempt().await {
+                // Kafka Streams trims its topics to the newest records, which are copied and committed a moment later.
+                Ok(report) if report.has_no_overlap && may_wait => tokio::time::sleep(OVERLAP_WAIT).await,
                 Ok(report) => return report,
                 Err(ReadError::Trimmed) => {}
                 Err(ReadError::Failed(failure)) => {
@@ -214,6 +220,7 @@ pub(super) fn plan(
         _ => report.notes.extend(skipped(copied_end.max(start), source.end, "they are not copied yet")),
     }
     if start >= end && source.start < source.end {
+        report.has_no_overlap = true;
         report.errors.push("none of the source's records could be compared".to_owned());
     }
     (start..end, report)

@@ -54,6 +54,8 @@ pub(super) struct PartitionReport {
     pub notes: Vec<String>,
     #[serde(skip)]
     pub has_unreadable: bool,
+    #[serde(skip)]
+    pub has_no_overlap: bool,
 }
 
 #[derive(Debug, Serialize)]
@@ -87,8 +89,11 @@ impl TopicReport {
     }
 
     pub(super) fn render(&self, palette: Palette) -> String {
+        let has_exceptions = self.partitions.iter().any(|partition| !partition.notes.is_empty())
+            || self.groups.iter().any(|offset| offset.state != OffsetState::Equal);
         let verdict = match self.verdict {
-            Verdict::Equal => palette.good("equal records and settings"),
+            Verdict::Equal if has_exceptions => palette.good("equal, except as listed"),
+            Verdict::Equal => palette.good("equal"),
             Verdict::Incomplete => palette.warning("incomplete"),
             Verdict::Different => palette.bad("different"),
         };
