@@ -27,6 +27,7 @@ mod kubernetes;
 mod lag_metrics;
 mod links;
 mod logs;
+mod mirrors;
 mod operations;
 mod outages;
 mod profiles;

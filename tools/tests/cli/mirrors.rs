@@ -1,0 +1,328 @@
+//! `quire mirror`, with one broker as the source of another.
+
+use std::net::TcpListener;
+
+use quire_client::{Client, Profile, Record};
+use quire_test_support::block_until;
+use serde_json::{Value, json};
+use tokio::runtime::Runtime;
+
+use crate::support::{ChildProcess, Home, numbered, path, text, words};
+
+/// A broker whose Kafka clients have the permissions of `anonymous`.
+struct Site {
+    broker: Option<ChildProcess>,
+    home: Home,
+    kafka: String,
+}
+
+impl Site {
+    /// Starts a broker that has `source` under the name `old`.
+    fn start(source: Option<&Site>) -> Site {
+        let mut site = Site { broker: None, home: Home::new(), kafka: String::new() };
+        site.configure(source.map(|source| source.kafka.as_str()));
+        site.resume();
+        site
+    }
+
+    /// Starts a source with the topic `t`, and a broker to mirror it to.
+    fn pair() -> (Site, Site) {
+        let source = Site::start(None);
+        source.admit_mirrors();
+        source.run("topic create t --partitions 1");
+        let mirror = Site::start(Some(&source));
+        (source, mirror)
+    }
+
+    fn configure(&self, source: Option<&str>) {
+        let section =
+            source.map(|address| format!("[mirror.sources.old]\nbootstrap = [\"{address}\"]\ntls = false\n"));
+        self.home.file("quire.toml", section.unwrap_or_default());
+    }
+
+    fn resume(&mut self) {
+        let (config, data) = (self.home.path().join("quire.toml"), self.home.path().join("broker"));
+        let mut args = words("broker --listen 127.0.0.1:0 --kafka 127.0.0.1:0 --no-admin");
+        args.extend(["--config", path(&config), "--data", path(&data)]);
+        let mut broker = self.home.spawn(&args);
+        let mut log = std::iter::repeat_with(|| broker.error_line()).take_while(|line| !line.is_empty());
+        let kafka = log.find_map(|line| {
+            Some(line.strip_prefix("Kafka's clients are served on ")?.split_once(';')?.0.to_owned())
+        });
+        self.kafka = kafka.expect("the broker starts");
+        self.broker = Some(broker);
+    }
+
+    /// Grants the permissions that the help of `check` names.
+    fn admit_mirrors(&self) {
+        self.run("acl add anonymous consume");
+        self.run("acl add anonymous describe --all-groups");
+    }
+
+    fn command(&self, line: &str) -> assert_cmd::Command {
+        let mut command = self.home.quire(&words(line));
+        command.current_dir(self.home.path()).env("QUIRE_PROFILE", "broker/client-profile.toml");
+        command
+    }
+
+    /// Returns stdout, then stderr.
+    #[track_caller]
+    fn output(&self, line: &str, code: i32) -> (String, String) {
+        let ran = self.command(line).assert().code(code);
+        (text(&ran.get_output().stdout), text(&ran.get_output().stderr))
+    }
+
+    #[track_caller]
+    fn run(&self, line: &str) -> String {
+        self.output(line, 0).0
+    }
+
+    #[track_caller]
+    fn json(&self, line: &str, code: i32) -> Vec<Value> {
+        self.output(&format!("{line} --json"), code)
+            .0
+            .lines()
+            .map(|line| serde_json::from_str(line).expect(line))
+            .collect()
+    }
+
+    fn produce(&self, topic: &str, numbers: std::ops::Range<u32>) {
+        self.command(&format!("produce {topic}")).write_stdin(numbered(numbers)).assert().success();
+    }
+
+    #[track_caller]
+    fn compare(&self, topic: &str, code: i32) -> Value {
+        self.json(&format!("mirror compare {topic} -c quire.toml"), code).remove(0)
+    }
+
+    /// Waits until a field below `partitions` in the topic's status has this value.
+    fn await_status(&self, topic: &str, pointer: &str, expected: impl Into<Value>) {
+        let expected = expected.into();
+        block_until(&format!("{pointer} is {expected}"), || {
+            let status: Value = serde_json::from_slice(
+                &self.command(&format!("mirror status {topic} --json")).output()?.stdout,
+            )?;
+            anyhow::ensure!(status["partitions"].pointer(pointer) == Some(&expected), "{status}");
+            Ok(true)
+        })
+        .expect("the mirror advances");
+    }
+
+    /// Returns one line for each finding of `check`.
+    #[track_caller]
+    fn check(&self, arguments: &str, code: i32) -> String {
+        let report = self.json(&format!("mirror check {arguments} -c quire.toml"), code).remove(0);
+        let findings = report["findings"].as_array().expect("a list").iter();
+        findings
+            .map(|it| format!("{}: {} {}\n", it["level"], it["message"], it["names"]).replace('"', ""))
+            .collect()
+    }
+}
+
+#[track_caller]
+fn assert_contains(text: &str, parts: &[&str]) {
+    for part in parts {
+        assert!(text.contains(part), "no {part:?} in {text}");
+    }
+}
+
+#[test]
+fn planned_move_keeps_records_and_groups_along_a_chain() {
+    let (a, b) = Site::pair();
+    a.produce("t", 0..10);
+    a.run("consume t --group g --no-follow -n 6");
+    a.run("topic trim t --before 3 --yes");
+    b.admit_mirrors();
+    assert_eq!(b.json("mirror start old --all", 0)[0]["created"], true);
+    assert_eq!(b.json("mirror start old t", 0)[0]["created"], false);
+    let c = Site::start(Some(&b));
+    c.run("mirror start old t");
+    a.produce("t", 10..12);
+    c.await_status("t", "/0/copied_to", 12);
+    b.run("mirror status --wait");
+    for refused in ["produce t x", "topic trim t --before 5 --yes", "topic alter t --partitions 2"] {
+        assert_contains(&b.output(refused, 1).1, &["mirror"]);
+    }
+    assert_eq!(b.json("mirror promote t", 0)[0]["partitions"][0]["promotion_offset"], 12);
+    assert_eq!(
+        b.run("mirror compare -c quire.toml"),
+        "t   equal\n  partition 0: equal up to offset 12 (9 records)\n  \
+         group offsets: 1 equal, 0 behind the source's, 0 ahead\n"
+    );
+    assert_eq!(b.json("produce t 12", 0)[0]["base_offset"], 12);
+    assert_eq!(b.run("consume t --group g --no-follow -n 2"), "6\n7\n");
+    assert_eq!(b.compare("t", 0)["groups"][0]["state"], "ahead");
+    c.run("mirror promote --all");
+    assert_eq!(c.run("consume t --group g --no-follow"), numbered(8..13));
+    assert_eq!(c.run("consume t --until 12 --json"), a.run("consume t --json"));
+
+    a.run("produce t late");
+    a.run("consume t --group g --no-follow");
+    a.run("topic alter t --config retention.ms=1d");
+    let report = b.compare("t", 1);
+    let differences = [
+        "retention.ms: 86400000 on the source, 604800000 here",
+        "copying has ended with 1 group offset behind the source's",
+    ];
+    assert_eq!(report["differences"], json!(differences));
+    let message = "the source continues beyond the promotion offset, up to 13";
+    assert_eq!(report["partitions"][0]["difference"], json!({ "offset": 12, "message": message }));
+}
+
+#[test]
+fn forced_promotion_aborts_an_open_transaction_and_compare_finds_it() {
+    let (a, b) = Site::pair();
+    a.run("topic create table --partitions 1 --config cleanup.policy=compact");
+    let runtime = Runtime::new().expect("a runtime");
+    let profile = Profile::load_file(&a.home.path().join("broker/client-profile.toml")).expect("it exists");
+    let client = runtime.block_on(Client::connect_with(profile)).expect("it connects");
+    let mut producer =
+        runtime.block_on(async { client.producer().transactional("p").start().await }).expect("it starts");
+    let send = async |transaction: &quire_client::Transaction<'_>, value: &'static str| {
+        for topic in ["t", "table"] {
+            transaction.send(topic, Record::new("k", value)).await.expect("it is sent");
+        }
+    };
+    let open = runtime.block_on(async {
+        let transaction = producer.transaction().await.expect("it begins");
+        send(&transaction, "dropped").await;
+        transaction.abort().await.expect("it aborts");
+        let transaction = producer.transaction().await.expect("it begins");
+        send(&transaction, "kept").await;
+        transaction.commit().await.expect("it commits");
+        let transaction = producer.transaction().await.expect("it begins");
+        send(&transaction, "torn").await;
+        transaction
+    });
+    b.run("mirror start old --prefix t");
+    for topic in ["t", "table"] {
+        b.await_status(topic, "/0/copied_to", 5);
+        let partition = &b.compare(topic, 0)["partitions"][0];
+        assert_eq!([&partition["equal_up_to"], &partition["records"]], [4, 1]);
+    }
+    let promoted = b.json("mirror promote --all --force --yes", 0);
+    assert_eq!(promoted[0]["partitions"][0]["aborted_transactions"][0]["first_offset"], 4);
+    b.run("produce t new");
+    assert_eq!(b.run("consume t"), "kept\nnew\n");
+    runtime.block_on(open.commit()).expect("it commits");
+    for (topic, message) in
+        [("t", "only the source has a record"), ("table", "only the source has this last value of a key")]
+    {
+        block_until("the marker is written", || a.run(&format!("consume {topic}")) == "kept\ntorn\n");
+        assert_eq!(
+            b.compare(topic, 1)["partitions"][0]["difference"],
+            json!({ "offset": 4, "message": message })
+        );
+    }
+}
+
+#[test]
+fn changes_during_an_outage_halt_or_extend_the_mirror() {
+    let (a, mut b) = Site::pair();
+    a.run("topic create replaced --partitions 1");
+    a.run("topic create grown --partitions 1");
+    b.run("mirror start old --all");
+    for topic in ["t", "replaced"] {
+        a.produce(topic, 0..3);
+        b.await_status(topic, "/0/copied_to", 3);
+    }
+    b.broker = None;
+    a.produce("t", 3..10);
+    a.run("topic trim t --before 7 --yes");
+    a.run("topic delete replaced");
+    a.run("topic create replaced --partitions 1");
+    a.produce("replaced", 10..20);
+    a.run("topic alter grown --partitions 2");
+    a.run("produce grown x --partition 1");
+    b.resume();
+
+    b.await_status("t", "/0/halt/kind", "trimmed");
+    assert_eq!(b.compare("t", 1)["verdict"], "incomplete");
+    assert_contains(&b.output("mirror promote t", 1).1, &["halted"]);
+    b.run("mirror start old t --accept-gap");
+    b.await_status("t", "/0/copied_to", 10);
+    b.await_status("t", "/0/gaps", json!([{ "from": 3, "to": 7 }]));
+    assert_contains(
+        &b.run("mirror compare t -c quire.toml"),
+        &["equal up to offset 10 (3 records)", "offsets 3 to 6 are an accepted gap"],
+    );
+    b.await_status("replaced", "/0/halt/kind", "topic_replaced");
+    b.output("mirror start old replaced --accept-gap", 1);
+    assert_eq!(b.run("consume replaced"), numbered(0..3));
+    assert_eq!(
+        b.compare("replaced", 1)["differences"],
+        json!(["the source's topic was deleted and created again"])
+    );
+    b.await_status("grown", "/1/copied_to", 1);
+    assert_eq!(b.compare("grown", 0)["partitions"][1]["records"], 1);
+}
+
+#[test]
+fn check_names_what_is_missing_and_acls_are_copied_once() {
+    let a = Site::start(None);
+    let b = Site::start(Some(&a));
+    a.run("topic create t --partitions 2 --config compression.type=zstd");
+    assert_contains(
+        &b.check("old t", 1),
+        &["problem: the user lacks the permission Describe on these topics [t]"],
+    );
+    a.run("acl add anonymous describe --topic t");
+    let missing = [
+        "Read on these topics [t]",
+        "DescribeConfigs on these topics [t]",
+        "cover every topic",
+        "cover every group",
+    ];
+    assert_contains(&b.check("old", 1), &missing);
+    a.run("acl add anonymous administer");
+    a.run("acl add billing read --prefix t --host 10.1.0.0/16");
+    a.run("acl add billing read --topic taxes --deny");
+    a.run("quota set --user billing --produce 1MiB");
+    let found = b.check("old", 0);
+    assert_contains(
+        &found,
+        &["start of 2 partitions", "compression.type=zstd", "user create [billing]", "[user=billing"],
+    );
+    assert!(!found.contains("cover every"), "{found}");
+    b.run("topic create t --partitions 1");
+    assert_contains(&b.check("old", 1), &["problem: other topics of this cluster have these names [t]"]);
+    b.output("mirror start old t", 1);
+
+    for (flags, status) in [("", "new"), (" --execute", "added"), (" --execute", "present")] {
+        for line in b.json(&format!("mirror acls old -c quire.toml{flags}"), 0) {
+            assert_eq!(
+                line["status"],
+                if line["source_principal"] == "User:billing" { status } else { "left-out" }
+            );
+        }
+    }
+    assert_eq!(b.run("acl list"), a.run("acl list --principal billing"));
+    assert_contains(
+        &b.run("mirror acls old -c quire.toml"),
+        &["covers this cluster's own topics, such as \"t\""],
+    );
+    assert_contains(
+        &b.output("mirror check odl -c quire.toml", 2).1,
+        &["no source \"odl\"", "its sources are: old"],
+    );
+}
+
+/// A relay stands for the broker's own address, which is not known before it starts.
+#[test]
+fn cluster_does_not_mirror_itself() {
+    let relay = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let mut site = Site { broker: None, home: Home::new(), kafka: String::new() };
+    site.configure(Some(&relay.local_addr().expect("it is bound").to_string()));
+    site.resume();
+    let (runtime, target) = (Runtime::new().expect("a runtime"), site.kafka.clone());
+    runtime.spawn(async move {
+        relay.set_nonblocking(true).expect("it is open");
+        let relay = tokio::net::TcpListener::from_std(relay).expect("a runtime");
+        while let Ok((mut client, _)) = relay.accept().await {
+            let mut broker = tokio::net::TcpStream::connect(&target).await.expect("it listens");
+            tokio::spawn(async move { tokio::io::copy_bidirectional(&mut client, &mut broker).await });
+        }
+    });
+    assert_contains(&site.check("old", 1), &["problem: the source is this cluster itself"]);
+    assert_contains(&site.output("mirror start old --all", 1).1, &["this cluster"]);
+}
