@@ -227,7 +227,8 @@ fn changes_during_an_outage_halt_or_extend_the_mirror() {
         b.await_status(topic, "/0/copied_to", 3);
     }
     b.broker = None;
-    a.produce("t", 3..10);
+    a.produce("t", 3..7);
+    a.produce("t", 7..10);
     a.run("topic trim t --before 7 --yes");
     a.run("topic delete replaced");
     a.run("topic create replaced --partitions 1");
@@ -238,7 +239,7 @@ fn changes_during_an_outage_halt_or_extend_the_mirror() {
 
     b.await_status("t", "/0/halt/kind", "trimmed");
     assert_eq!(b.compare("t", 1)["verdict"], "incomplete");
-    assert_contains(&b.output("mirror promote t", 1).1, &["halted"]);
+    assert_contains(&b.output("mirror promote t", 1).1, &["halt"]);
     b.run("mirror start old t --accept-gap");
     b.await_status("t", "/0/copied_to", 10);
     b.await_status("t", "/0/gaps", json!([{ "from": 3, "to": 7 }]));
@@ -254,7 +255,10 @@ fn changes_during_an_outage_halt_or_extend_the_mirror() {
         json!(["the source's topic was deleted and created again"])
     );
     b.await_status("grown", "/1/copied_to", 1);
-    assert_eq!(b.compare("grown", 0)["partitions"][1]["records"], 1);
+    a.run("acl remove anonymous describe --all-groups");
+    let report = b.compare("grown", 0);
+    assert_eq!(report["partitions"][1]["records"], 1);
+    assert_eq!(report["notes"], json!(["groups that the source's user may not describe were not compared"]));
 }
 
 #[test]

@@ -3,16 +3,15 @@
 use std::collections::BTreeSet;
 
 use quire_broker::checks::Acl;
-use quire_broker::mirror_source::{ResponseError, Source, SourceError, SourceGroup, SourceMetadata};
+use quire_broker::mirror_source::{ResponseError, Source, SourceError, SourceMetadata};
 use quire_client::acl::{AclBinding, Operation, ResourceType};
 use quire_command::cluster::users::{describe_binding, principal_of};
 use quire_protocol::group_name;
 
-use super::PROBE_NAME;
 use super::findings::{Findings, Level, Subject};
 use crate::mirror::acls::NO_AUTHORIZER;
 use crate::mirror::acls::plan::plan_acls;
-use crate::mirror::sources::is_share_group;
+use crate::mirror::sources::{hides_groups, is_group_refused, is_share_group};
 
 pub(super) async fn check_groups(source: &Source, metadata: &SourceMetadata, findings: &mut Findings) {
     let listed = source.groups(metadata).await;
@@ -108,28 +107,6 @@ pub(super) async fn check_quotas(source: &Source, findings: &mut Findings) {
             "quotas do not carry over: see quire quota set",
         );
     }
-}
-
-/// Without Describe on the cluster, ListGroups omits the groups that the user may not describe, and reports no error.
-async fn hides_groups(source: &Source, metadata: &SourceMetadata) -> bool {
-    let operations = source.cluster_operations().await.ok().flatten();
-    let lists_all = operations.is_some_and(|bits| bits & (1 << Operation::Describe.code()) != 0);
-    let Some(coordinator) = metadata.brokers.values().next().filter(|_| !lists_all).cloned() else {
-        return false;
-    };
-    // A broker checks the permission before it checks that it is the coordinator.
-    let probe = SourceGroup {
-        name: PROBE_NAME.to_owned(),
-        coordinator,
-        protocol_type: String::new(),
-        state: None,
-        kind: None,
-    };
-    source.group_offsets(&[probe]).await.iter().any(|offsets| offsets.as_ref().is_err_and(is_group_refused))
-}
-
-fn is_group_refused(error: &SourceError) -> bool {
-    error.code() == Some(ResponseError::GroupAuthorizationFailed)
 }
 
 /// Reports the failure of a request that needs `operation` on the cluster. Copying works without it.

@@ -17,9 +17,6 @@ use serde_json::json;
 use super::sources::ConfigArg;
 use findings::{Findings, Level, Subject};
 
-/// A topic and a group that do not exist. A source refuses to describe them unless the user may describe any name.
-const PROBE_NAME: &str = "0-quire-mirror-check";
-
 /// The source and topics to check.
 #[derive(Debug, Args)]
 #[command(after_help = "\

@@ -6,8 +6,9 @@ use quire_broker::mirror_source::{
 };
 use quire_protocol::{is_internal_topic, limits};
 
+use super::CheckArgs;
 use super::findings::{Findings, Level, Subject};
-use super::{CheckArgs, PROBE_NAME};
+use crate::mirror::sources::PROBE_NAME;
 
 /// Keeps the selected topics that can be mirrored.
 pub(super) async fn select(

@@ -2,14 +2,16 @@
 
 use std::cmp::Ordering;
 use std::collections::HashMap;
+use std::time::Instant;
 
 use quire_broker::mirror_source::{ResponseError, Source, explain};
 use quire_client::Client;
 use quire_client::mirror::{MirrorState, MirroredTopic};
 use quire_command::output::counted;
 
+use super::logs::{RETRY_DELAY, RETRY_TIMEOUT};
 use super::report::{GroupOffsetReport, OffsetState, TopicReport};
-use crate::mirror::sources::is_share_group;
+use crate::mirror::sources::{hides_groups, is_group_refused, is_share_group};
 
 /// Fails with the first reason why groups are missing, after it has compared the others.
 pub(super) async fn compare_groups(
@@ -18,13 +20,22 @@ pub(super) async fn compare_groups(
     topics: &[MirroredTopic],
     reports: &mut [TopicReport],
 ) -> Result<(), String> {
-    // In this order, the copied offsets of a running group are never ahead.
-    let local = client.admin().all_group_reports().await.map_err(|error| error.to_string())?;
+    let started = Instant::now();
+    let (local, metadata, mut listed) = loop {
+        // In this order, the copied offsets of a running group are never ahead.
+        let local = client.admin().all_group_reports().await.map_err(|error| error.to_string())?;
+        let metadata = source.metadata(Some(&[])).await.map_err(|error| error.to_string())?;
+        let listed = source.groups(&metadata).await;
+        // A coordinator that has just moved lists its groups a moment later.
+        if (local.unknown.is_empty() && listed.failures.is_empty()) || started.elapsed() > RETRY_TIMEOUT {
+            break (local, metadata, listed);
+        }
+        tokio::time::sleep(RETRY_DELAY).await;
+    };
     if let Some(why) = local.unknown.first() {
         return Err(why.clone());
     }
-    let mut listed =
-        source.groups(&source.metadata(Some(&[])).await.map_err(|error| error.to_string())?).await;
+    let mut has_hidden = hides_groups(source, &metadata).await;
     listed.groups.retain(|group| !is_share_group(group));
     let mut failure = listed.failures.first().map(ToString::to_string);
     let mut here = HashMap::new();
@@ -39,6 +50,10 @@ pub(super) async fn compare_groups(
         compared.map(|(topic, report)| (topic.name.as_str(), (topic.state, report))).collect();
     for (group, offsets) in listed.groups.iter().zip(source.group_offsets(&listed.groups).await) {
         let name = group.name.as_str();
+        if offsets.as_ref().is_err_and(is_group_refused) {
+            has_hidden = true;
+            continue;
+        }
         failure =
             failure.or_else(|| offsets.as_ref().err().map(|error| format!("group \"{name}\": {error}")));
         for committed in offsets.unwrap_or_default() {
@@ -66,6 +81,9 @@ pub(super) async fn compare_groups(
         }
     }
     for (state, report) in by_name.into_values() {
+        if has_hidden {
+            report.notes.push("groups that the source's user may not describe were not compared".to_owned());
+        }
         report.groups.sort_by(|a, b| (&a.group, a.partition).cmp(&(&b.group, b.partition)));
         let behind = report.groups.iter().filter(|offset| offset.state == OffsetState::Behind).count() as u64;
         if behind > 0 && state != MirrorState::Copying {

@@ -21,8 +21,8 @@ const READ_BYTES: usize = 2 * 1024 * 1024;
 const FETCH_LIMITS: FetchLimits =
     FetchLimits { wait: Duration::from_millis(500), bytes_max: READ_BYTES, partition_bytes_max: READ_BYTES };
 /// Retries outlast the election after a source broker's failure.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
-const RETRY_DELAY: Duration = Duration::from_millis(500);
+pub(super) const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const RETRY_DELAY: Duration = Duration::from_millis(500);
 const EMPTY_FETCHES_MAX: u32 = 20;
 
 #[derive(Debug)]

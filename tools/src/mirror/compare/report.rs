@@ -36,6 +36,7 @@ pub(super) struct TopicReport {
     pub differences: Vec<String>,
     /// The reasons why the comparison is incomplete.
     pub errors: Vec<String>,
+    pub notes: Vec<String>,
     pub partitions: Vec<PartitionReport>,
     pub groups: Vec<GroupOffsetReport>,
 }
@@ -89,7 +90,8 @@ impl TopicReport {
     }
 
     pub(super) fn render(&self, palette: Palette) -> String {
-        let has_exceptions = self.partitions.iter().any(|partition| !partition.notes.is_empty())
+        let has_exceptions = !self.notes.is_empty()
+            || self.partitions.iter().any(|partition| !partition.notes.is_empty())
             || self.groups.iter().any(|offset| offset.state != OffsetState::Equal);
         let verdict = match self.verdict {
             Verdict::Equal if has_exceptions => palette.good("equal, except as listed"),
@@ -97,7 +99,7 @@ impl TopicReport {
             Verdict::Incomplete => palette.warning("incomplete"),
             Verdict::Different => palette.bad("different"),
         };
-        let mut lines = [&self.differences[..], &self.errors].concat();
+        let mut lines = [&self.differences[..], &self.errors, &self.notes].concat();
         for partition in &self.partitions {
             lines.extend(partition.lines().map(|line| format!("partition {}: {line}", partition.partition)));
         }
