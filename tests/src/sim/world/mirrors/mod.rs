@@ -14,7 +14,7 @@ use quire_engine::Time;
 use quire_engine::controller::image::Topic;
 use quire_engine::controller::mirrors::{HaltKind, MirrorEvent, MirrorRequest, MirrorState, StartMirror};
 use quire_engine::controller::{CreateTopic, Request};
-use quire_engine::mirror::promotion::{Obstacle, SourceOffsets, TopicSurvey, check_promotion};
+use quire_engine::mirror::promotion::{Obstacle, SourceLogBounds, TopicSurvey, check_promotion};
 use quire_engine::producer::UnknownProducerPolicy;
 use quire_protocol::batch::{BatchHeader, Record};
 use quire_protocol::stream::Acks;
@@ -384,7 +384,7 @@ impl World {
             {
                 self.mirror.ending = Ending::Forced;
             }
-            survey.logs.push(Ok(SourceOffsets {
+            survey.logs.push(Ok(SourceLogBounds {
                 start: source.start,
                 last_stable: source.last_stable(),
                 end: source.end,
