@@ -51,8 +51,8 @@ def move_from_older(quire: Quire, _: list[object]) -> None:
         source.produce("replaced", varied(0, 10))
         cluster.mirror("start", "kafka", "replaced", *formats)
         for topic in formats:
-            cluster.expect_halt(topic, "invalid_batch", 3)
-            cluster.mirror("status", topic, code=1, saying=r"0\.11")
+            cluster.expect_halt(topic, "invalid_batch")
+            cluster.mirror("status", topic, code=1, saying=r"offset 3 .*0\.11")
 
         judging.wait_for_copy(source, cluster.side, "replaced")
         copied = source.read("replaced")

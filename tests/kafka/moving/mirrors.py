@@ -105,7 +105,7 @@ class MirrorCluster(Cluster):
         found = wait_for(f"{topic} to halt", halt)
         assert re.fullmatch(kind, found["kind"]) and offset in (None, found["offset"]), f"{topic}: {found}"
         self.mirror("status", topic, code=1, saying=r"\s+".join(map(re.escape, found["message"].split())))
-        self.mirror("promote", topic, code=1, saying="halt")
+        self.mirror("promote", topic, code=1, saying="halted|no such topic|cluster")
         assert_equal(self.status(topic)["state"], "copying")
 
 

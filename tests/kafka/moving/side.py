@@ -185,17 +185,17 @@ class Side:
         places = [library().TopicPartition(topic, index, offset, "", leader_epoch) for index, offset in enumerate(offsets)]
 
         def is_committed() -> bool:
-            request = [library().ConsumerGroupTopicPartitions(group, places)]
-            (answer,) = results(self.admin.alter_consumer_group_offsets(request, request_timeout=ATTEMPT_SECONDS))
-            return not any(place.error for place in answer.topic_partitions)
+            with asserting(), self.consumer(group) as consumer:
+                return not any(place.error for place in consumer.commit(offsets=places, asynchronous=False))
 
         wait_for(f"the commit of {group}", is_committed)
 
     def committed(self, group: str, topic: str) -> list[int]:
+        """A new consumer asks, because the admin client remembers a coordinator that has been killed."""
+
         def ask() -> list[int]:
-            request = [library().ConsumerGroupTopicPartitions(group, self.places(topic))]
-            (answer,) = results(self.admin.list_consumer_group_offsets(request, request_timeout=ATTEMPT_SECONDS))
-            return [place.offset for place in sorted(answer.topic_partitions, key=lambda place: place.partition)]
+            with asserting(), self.consumer(group) as consumer:
+                return [place.offset for place in consumer.committed(self.places(topic), ATTEMPT_SECONDS)]
 
         return wait_for(f"the offsets of {group}", ask)
 
