@@ -33,6 +33,7 @@ Operations
   apply        set up topics, users, permissions and quotas from a file
   audit        who did what: changes, logins and refusals
   kafka        client-config, check: connect Kafka's clients
+  mirror       move in from Kafka with the same offsets, or keep a standby
   completions  print completions for a shell
   man-pages    write a manual page for each command
 
