@@ -8,7 +8,7 @@ import shutil
 from pathlib import Path
 
 from harness import installs
-from harness.apache import CLUSTER_ID, DELETE_SOON
+from harness.apache import CLUSTER_ID
 from harness.installs import installed, java
 from harness.processes import Process, connect, kill, reserve_address, run, start, wait_for
 
@@ -42,6 +42,7 @@ transaction.state.log.min.isr={majority}
 transaction.state.log.num.partitions={replicas}
 transaction.abort.timed.out.transaction.cleanup.interval.ms=500
 group.initial.rebalance.delay.ms=0
+log.initial.task.delay.ms=0
 log.cleaner.backoff.ms=200
 log.cleaner.dedupe.buffer.size=4000000
 log.retention.check.interval.ms=500
@@ -102,7 +103,7 @@ class Kafka(contextlib.AbstractContextManager["Kafka"]):
             shared = {"folder": self.folder, "password": PASSWORD, "replicas": self.replicas, "majority": self.replicas // 2 + 1}
             text = BROKER.format(data=data, plain=self.plain[number], advertised=self.advertised[number], **shared)
             listeners = f"PLAINTEXT://{self.plain[number]},SASL_SSL://{self.secured[number]}"
-            file.write_text(text + DELETE_SOON + self.membership(number, listeners))
+            file.write_text(text + self.membership(number, listeners))
             if not data.exists():
                 self.format(file)
             self.processes[number] = start([*java("kafka.Kafka", jars=self.jars), file], self.folder / f"kafka-{number}.log")
