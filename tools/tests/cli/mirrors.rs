@@ -3,7 +3,7 @@
 use std::net::TcpListener;
 
 use quire_client::{Client, Profile, Record};
-use quire_test_support::block_until;
+use quire_test_support::{Retry, block_until};
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
@@ -98,14 +98,14 @@ impl Site {
     /// Waits until a field below `partitions` in the topic's status has this value.
     fn await_status(&self, topic: &str, pointer: &str, expected: impl Into<Value>) {
         let expected = expected.into();
-        block_until(&format!("{pointer} is {expected}"), || {
+        let attempt = || -> anyhow::Result<()> {
             let status: Value = serde_json::from_slice(
                 &self.command(&format!("mirror status {topic} --json")).output()?.stdout,
             )?;
             anyhow::ensure!(status["partitions"].pointer(pointer) == Some(&expected), "{status}");
-            Ok(true)
-        })
-        .expect("the mirror advances");
+            Ok(())
+        };
+        block_until(&format!("{pointer} is {expected}"), || Retry(attempt()));
     }
 
     /// Returns one line for each finding of `check`.
