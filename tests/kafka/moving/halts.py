@@ -35,6 +35,8 @@ def halt(quire: Quire, _: list[object]) -> None:
         faults.late_writer()
         faults.quota()
         faults.other_cluster()
+        # The gap that was accepted after the outage is still reported.
+        assert_equal([(gap["from"], gap["to"]) for gap in cluster.status("trimmed")["partitions"][0]["gaps"]], [(10, 25)])
 
 
 class Faults:
@@ -144,9 +146,8 @@ class Faults:
         assert "halted" in health, health
         cluster.mirror("start", "kafka", "trimmed", "expired", "compacted", "--accept-gap")
         wait_for_copy(source, cluster.side, "trimmed", "expired")
-        assert_equal([(gap["from"], gap["to"]) for gap in cluster.status("trimmed")["partitions"][0]["gaps"]], [(10, 25)])
         cluster.catch_up("compacted", "idle")
-        cluster.mirror("compare", "compacted", code=1, saying="key 3")
+        cluster.mirror("compare", "compacted", code=1, saying="differs at offset 3:")
 
     def unclean_elections(self) -> None:
         """Broker 3 takes over without the last ten records. The new logs are shorter or longer, and `whole` has lost nothing."""
