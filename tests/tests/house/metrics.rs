@@ -8,9 +8,11 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use quire_broker::config::HostPort;
-use quire_broker::{Broker, KafkaProbe};
+use quire_broker::mirror_source::SourceSettings;
+use quire_broker::{Broker, Config, KafkaProbe};
+use quire_client::mirror::{StartOptions, TopicSelection};
 use quire_client::quota::{QuotaChange, QuotaEntity, QuotaKind};
-use quire_client::{Client, NewTopic, Record};
+use quire_client::{Acl, AclOperation, Client, NewTopic, Record};
 use quire_test_support::{EmbeddedCluster, Retry, http_get, wait_until};
 use tokio::time::timeout;
 
@@ -38,11 +40,14 @@ async fn the_manual_has_each_metric() -> Result<()> {
         .admin()
         .alter_quota(&QuotaChange::new(QuotaEntity::user("limited")).set(QuotaKind::Connections, 9))
         .await?;
+    let mirrored = tempfile::tempdir()?;
+    let mirror = start_mirror(mirrored.path(), &cluster.brokers[0], &client).await?;
     cluster.brokers.pop().context("three were started")?.shutdown().await;
     // The leader rejects this producer's stream, because a replica is missing.
     let producer = client.producer().build();
     let _refused = producer.enqueue("strict", Record::new("key", "value")).await?;
 
+    cluster.brokers.push(mirror);
     let restored = tempfile::tempdir()?;
     cluster.brokers.push(timeout(TIMEOUT, start_with_hanging_transaction(restored.path())).await??);
 
@@ -100,6 +105,32 @@ async fn exercise_cluster(broker: &Broker) -> Result<Client> {
     let listener = HostPort { host: kafka.ip().to_string(), port: kafka.port() };
     KafkaProbe::default().look(&listener).await.map_err(anyhow::Error::msg)?;
     Ok(client)
+}
+
+/// Starts a standalone broker that mirrors the topics of `source`, which `client` administers.
+async fn start_mirror(data: &Path, source: &Broker, client: &Client) -> Result<Broker> {
+    client
+        .admin()
+        .add_acl(Acl {
+            principal: "anonymous".into(),
+            operation: AclOperation::Consume,
+            prefix: String::new(),
+        })
+        .await?;
+    let kafka = source.kafka_address().context("no Kafka listener")?;
+    let section =
+        SourceSettings::plaintext(vec![HostPort { host: kafka.ip().to_string(), port: kafka.port() }]);
+    let mut config = Config::new(data);
+    config.additions_mut().mirror_sources.insert("old".into(), section);
+    let any_port = Some(SocketAddr::from(([127, 0, 0, 1], 0)));
+    let broker = Broker::builder().config(config).data_dir(data).shards(1).admin(any_port).start().await?;
+    let admin = Client::connect_with(quire::embedded::profile(&broker)).await?.admin();
+    wait_until("the source has the permission", async || {
+        let started = admin.start_mirrors("old", &TopicSelection::All, &StartOptions::default()).await;
+        started.is_ok_and(|topics| topics.iter().all(|it| it.error.is_none()))
+    })
+    .await;
+    Ok(broker)
 }
 
 /// Starts a standalone broker whose only partition is restored from before the commit of a transaction.

@@ -132,15 +132,15 @@ fn changes_that_would_break_the_copy_wait_for_the_promotion() {
     cluster.assert_refusal_says(cluster.promotion(&[4], false), "more partitions");
     cluster.forward(&cluster.promotion(&[4, 0], false));
     assert!(!cluster.forward(&grow(3)));
-    assert!((0..2).all(|index| cluster.report_mirror(index, 1, MirrorEvent::Promoted(Offset(4)))));
+    assert!((0..2).all(|index| cluster.report_mirror(index, 2, MirrorEvent::Promoted(Offset(4)))));
     assert!(changes.iter().all(|change| cluster.forward(change)));
 }
 
 #[test]
 fn start_ends_only_the_halts_that_can_end() {
     let mut cluster = Cluster::with_mirror(7);
-    assert!((0..).zip(HaltKind::ALL).all(|(index, kind)| cluster.report_mirror(index, 0, halt(kind))));
-    assert!(!cluster.report_mirror(2, 0, halt(HaltKind::Trimmed)), "the first halt stays");
+    assert!((0..).zip(HaltKind::ALL).all(|(index, kind)| cluster.report_mirror(index, 1, halt(kind))));
+    assert!(!cluster.report_mirror(2, 1, halt(HaltKind::Trimmed)), "the first halt stays");
     cluster.assert_refusal_says(cluster.promotion(&[5; 7], false), "has halted in partition 0");
     for (accepts_gaps, halted, accepted) in [(false, 0..4, 0..0), (true, 2..4, 0..2)] {
         cluster.forward(&start(|it| it.accepts_gaps = accepts_gaps));
@@ -149,12 +149,12 @@ fn start_ends_only_the_halts_that_can_end() {
             (0..7).filter(|index| cluster.mirror_facts(*index).accepted_at == Some(Offset(5))).eq(accepted)
         );
     }
-    assert!(!cluster.report_mirror(0, 0, halt(HaltKind::Trimmed)), "a late repetition is fenced");
+    assert!(!cluster.report_mirror(0, 1, halt(HaltKind::Trimmed)), "a late repetition is fenced");
 
     let gap =
         |from| MirrorEvent::Gap(Gap { kind: HaltKind::Trimmed, offsets: Offset(from)..Offset(from + 2) });
-    assert_eq!([5, 5].map(|from| cluster.report_mirror(0, 1, gap(from))), [true, false]);
-    assert!((1..=16).all(|number| cluster.report_mirror(0, 1, gap(10 * number))));
+    assert_eq!([5, 5].map(|from| cluster.report_mirror(0, 2, gap(from))), [true, false]);
+    assert!((1..=16).all(|number| cluster.report_mirror(0, 2, gap(10 * number))));
     let facts = cluster.mirror_facts(0);
     assert_eq!(
         (facts.accepted_at, facts.gaps.len(), facts.gaps[0].offsets.clone()),
@@ -167,17 +167,17 @@ fn promotion_fences_leaders_and_ends_with_the_last_report() {
     let mut cluster = Cluster::with_mirror(2);
     let promoted = |offset| MirrorEvent::Promoted(Offset(offset));
     let aborting = |producer| MirrorEvent::Aborting(vec![(ProducerId(producer), Offset(3))]);
-    assert!(cluster.report_mirror(1, 0, MirrorEvent::CaughtUp(NOW)));
-    assert!(!cluster.report_mirror(0, 0, promoted(1)));
+    assert!(cluster.report_mirror(1, 1, MirrorEvent::CaughtUp(NOW)));
+    assert!(!cluster.report_mirror(0, 1, promoted(1)));
     let (planned, forced) = (cluster.promotion(&[10, 20], false), cluster.promotion(&[1, 2], true));
     assert_eq!([&planned, &planned].map(|it| cluster.forward(it)), [true, false]);
-    assert_eq!([0, 1, 1].map(|epoch| cluster.report_mirror(0, epoch, promoted(10))), [false, true, false]);
-    assert!(!cluster.report_mirror(1, 1, MirrorEvent::SourceEnd(Offset(30))));
+    assert_eq!([1, 2, 2].map(|epoch| cluster.report_mirror(0, epoch, promoted(10))), [false, true, false]);
+    assert!(!cluster.report_mirror(1, 2, MirrorEvent::SourceEnd(Offset(30))));
 
     assert_eq!([&forced, &forced, &planned].map(|it| cluster.forward(it)), [true, false, false]);
-    assert_eq!([8, 9].map(|producer| cluster.report_mirror(1, 2, aborting(producer))), [true, false]);
+    assert_eq!([8, 9].map(|producer| cluster.report_mirror(1, 3, aborting(producer))), [true, false]);
     assert_eq!(cluster.mirrored().mirror_state(), MirrorState::Promoting);
-    assert!(cluster.report_mirror(1, 2, promoted(18)));
+    assert!(cluster.report_mirror(1, 3, promoted(18)));
     assert_eq!(cluster.mirrored().mirror_state(), MirrorState::Writable);
     let expected = PartitionMirror {
         caught_up_at: Some(NOW),
@@ -196,7 +196,7 @@ fn promotion_fences_leaders_and_ends_with_the_last_report() {
 fn messages_about_the_largest_topic_stay_within_their_limits() {
     let mut cluster = Cluster::with_mirror(limits::TOPIC_PARTITIONS_MAX);
     let halts = (0..limits::TOPIC_PARTITIONS_MAX)
-        .map(|index| cluster.mirror_report(index, 0, halt(HaltKind::Trimmed)));
+        .map(|index| cluster.mirror_report(index, 1, halt(HaltKind::Trimmed)));
     for reports in Vec::from_iter(halts).chunks(limits::MIRROR_REPORTS_MAX) {
         assert!(cluster.forward(&Request::ReportMirrors(reports.to_vec())));
     }
@@ -205,7 +205,7 @@ fn messages_about_the_largest_topic_stay_within_their_limits() {
     assert!(cluster.forward(&cluster.promotion(&vec![Offset::MAX.0; 10_000], true)));
     let open = MirrorEvent::Aborting(vec![(ProducerId(1 << 62), Offset::MAX); 1024]);
     let reports =
-        (0..limits::MIRROR_REPORTS_MAX as u32).map(|index| cluster.mirror_report(index, 2, open.clone()));
+        (0..limits::MIRROR_REPORTS_MAX as u32).map(|index| cluster.mirror_report(index, 3, open.clone()));
     assert!(cluster.forward(&Request::ReportMirrors(reports.collect())));
 }
 
@@ -269,6 +269,6 @@ fn planned_promotion_needs_a_complete_copy_of_a_quiet_source() {
         check(&cluster, |[_, later], _| later.logs.extend(log(0, 0, 0)))
             .starts_with("refuse: \"flights\" has more")
     );
-    cluster.report_mirror(0, 0, halt(HaltKind::Diverged));
+    cluster.report_mirror(0, 1, halt(HaltKind::Diverged));
     assert!(check(&cluster, |_, _| ()).starts_with("refuse: flights-0 has halted"));
 }
