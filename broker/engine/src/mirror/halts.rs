@@ -27,7 +27,8 @@ pub struct SourceIdentity<'a> {
 pub fn find_mismatch(mirror: &TopicMirror, found: SourceIdentity<'_>) -> Option<(HaltKind, String)> {
     if found.cluster_id != &*mirror.cluster_id {
         let message = format!(
-            "the source is now the cluster {}, and the topic was copied from {}. Correct mirror.sources.{}, and repeat 'quire mirror start'",
+            "the source is now the cluster {}, and the topic was copied from {}. Correct mirror.sources.{}, \
+             and repeat 'quire mirror start'",
             found.cluster_id, mirror.cluster_id, mirror.source
         );
         Some((HaltKind::OtherCluster, message))

@@ -21,7 +21,8 @@ use super::sources::ConfigArg;
 use crate::acl::EntryJson;
 use plan::{PlannedAcl, plan_acls};
 
-pub(super) const NO_AUTHORIZER: &str = "the source has no authorizer, so its users may do everything; here each user needs permissions: quire acl add";
+pub(super) const NO_AUTHORIZER: &str = "the source has no authorizer, so its users may do everything; \
+    here each user needs permissions: quire acl add";
 
 /// The source whose permissions are copied.
 #[derive(Debug, Args)]

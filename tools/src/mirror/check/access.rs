@@ -19,7 +19,8 @@ pub(super) async fn check_groups(source: &Source, metadata: &SourceMetadata, fin
         findings.add(Level::Problem, Subject::Groups, error);
     }
     if hides_groups(source, metadata).await {
-        let message = "the user's permission Describe does not cover every group: the source may hide some, and their offsets are not copied";
+        let message = "the user's permission Describe does not cover every group: the source may hide some, \
+            and their offsets are not copied";
         findings.add(Level::Warning, Subject::Groups, message);
     }
     let (share_groups, groups): (Vec<_>, Vec<_>) = listed.groups.into_iter().partition(is_share_group);
