@@ -32,7 +32,7 @@ pub struct CopyContext<'a> {
     pub last_stable: Offset,
 }
 
-/// What a leader does next.
+/// A leader's next action.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CopyStep {
     /// Read the log end and the header of the batch before it.

@@ -15,7 +15,7 @@ use quire_protocol::{LeaderEpoch, Offset};
 use super::source::{SourceBatch, SourceLog, decode_records, last_offsets};
 use crate::sim::committed_view::CommittedView;
 
-/// What is known about the committed copy of one partition.
+/// The known state of one partition's committed copy.
 #[derive(Debug, Default)]
 pub(super) struct CopyHistory {
     /// From the first to the last of the source's batches that were committed here.
