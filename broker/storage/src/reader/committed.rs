@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
-use quire_protocol::batch::{self, BatchHeader, ProducerIdentity};
+use quire_protocol::batch::{self, BatchHeader, Marker, ProducerIdentity};
 use quire_protocol::ids::{Offset, ProducerId};
 use quire_protocol::transaction::{AbortedTransaction, OpenTransaction};
 
@@ -89,8 +89,8 @@ impl LogReader {
         Ok(found)
     }
 
-    /// Returns the aborted transactions with a record or a marker in the slice. An empty batch does not count, because its marker may be
-    /// gone, and a client would then drop the producer's later transactions too.
+    /// Returns the aborted transactions with a record or a marker in the slice. An empty batch, or a control batch of another type, does
+    /// not count: its marker may be gone, and a client would then drop the producer's later transactions too.
     fn aborted_in(&self, slice: &Slice, residency: Residency) -> Result<Vec<AbortedTransaction>> {
         let first = slice.batches().next().map_or(slice.next_offset, |(frame, _)| frame.base_offset);
         let mut aborted = self.aborted_between(first..slice.next_offset, residency)?;
@@ -102,6 +102,9 @@ impl LogReader {
             .filter(|(_, batch)| batch::is_transactional(batch))
             .filter_map(|(frame, batch)| {
                 let header = BatchHeader::parse(batch).ok().filter(|header| header.record_count > 0)?;
+                if header.is_control && Marker::parse(&header, batch).is_none() {
+                    return None;
+                }
                 Some((ProducerId(header.producer_id.try_into().ok()?), frame.base_offset))
             })
             .collect();

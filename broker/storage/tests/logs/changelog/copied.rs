@@ -58,6 +58,24 @@ fn the_key_alone_decides_a_marker() {
     assert_eq!(read_offsets(&log.leader), [0, 6]);
 }
 
+/// The control batch outlived the abort marker and kept the transaction listed, so readers dropped the producer's later commits.
+#[test]
+fn another_control_batch_does_not_list_a_transaction_whose_marker_is_gone() {
+    let mut log = mirror();
+    log.write(Some(1), &[(2, true)]);
+    log.append(&control_batch(1, &[0, 0, 0, 9], None));
+    log.end(1, Abort);
+    log.transact(1, 3, Commit);
+    log.copy(usize::MAX);
+    for _ in 0..3 {
+        log.compact();
+        log.now.0 += DAY_MS;
+    }
+    let after = log.leader.log.reader().frames_since(Offset(2)).next().expect("a frame").expect("intact");
+    assert_eq!(after.0.base_offset, Offset(3), "the marker is gone");
+    assert_eq!(read_offsets(&log.leader), [3]);
+}
+
 #[test]
 fn a_copied_tombstone_gets_a_new_delete_horizon() {
     let mut log = mirror();
