@@ -50,8 +50,13 @@ const CRATE_RULES: &[CrateRules] = &[
         may_not_touch: &["tokio", "quinn", "rustls", "axum", "futures-util"],
     },
     CrateRules {
+        folder: "broker/archive",
+        may_use: &["quire-protocol", "quire-storage"],
+        may_not_touch: &["quinn", "axum", "memmap2", "rand", "getrandom"],
+    },
+    CrateRules {
         folder: "broker",
-        may_use: &["quire-protocol", "quire-transport", "quire-engine", "quire-storage"],
+        may_use: &["quire-protocol", "quire-transport", "quire-engine", "quire-storage", "quire-archive"],
         may_not_touch: &["memmap2"],
     },
     CrateRules {
@@ -104,6 +109,7 @@ const CRATE_RULES: &[CrateRules] = &[
             "quire-command",
             "quire-drill",
             "quire-bench",
+            "quire-archive",
             "quire-console",
         ],
         may_not_touch: FORBIDDEN_IN_TOOLS,
