@@ -3,7 +3,7 @@
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed=proto");
     let files = protox::compile(
-        ["control.proto", "metadata.proto", "peer.proto", "join.proto", "raft.proto"],
+        ["catalog.proto", "control.proto", "metadata.proto", "peer.proto", "join.proto", "raft.proto"],
         ["proto"],
     )?;
     prost_build::Config::new()

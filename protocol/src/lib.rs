@@ -10,6 +10,7 @@ pub mod acl;
 pub mod batch;
 pub mod condition;
 pub mod contents;
+pub mod cut;
 pub mod error_code;
 pub mod frame;
 pub mod group_name;

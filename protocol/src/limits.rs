@@ -638,6 +638,8 @@ pub const TRANSACTIONS_BYTES_MAX: usize = 64 * 1024 * 1024;
 pub const TRANSACTION_USER_QUOTAS: usize = 4;
 /// Largest list of transactional ids that one broker returns (bytes).
 pub const TRANSACTION_LIST_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// Longest delay of a commit's markers for a cut of the archive. The cut is then given up.
+pub const CUT_HOLD_TIME_MAX: Duration = Duration::from_millis(250);
 /// Longest wait for a transaction's markers. After it, a commit or abort that is already decided succeeds; other requests must retry.
 pub const TRANSACTION_WAIT_MAX: Duration = Duration::from_secs(1);
 /// Most requests that wait for the markers of one transaction.

@@ -12,6 +12,12 @@ pub mod metadata {
     include!(concat!(env!("OUT_DIR"), "/quire.metadata.v1.rs"));
 }
 
+/// The archive's catalog (`proto/catalog.proto`).
+#[allow(missing_docs, clippy::all, reason = "generated; documented in the schema")]
+pub mod catalog {
+    include!(concat!(env!("OUT_DIR"), "/quire.catalog.v1.rs"));
+}
+
 /// Requests between brokers (`proto/peer.proto`).
 #[allow(missing_docs, clippy::all, reason = "generated; documented in the schema")]
 pub mod peer {
