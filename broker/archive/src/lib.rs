@@ -1,1 +1,24 @@
-//! The archive.
+//! Quire's cold tier: the objects in a bucket, and the functions that write, read and check them.
+//!
+//! ```text
+//!   head (in the metadata) ──► manifest ──► page ──► footer ──► block of frames
+//!                                  └──────────────────┘
+//! ```
+//! Each arrow carries a BLAKE3 hash, so a head identifies every archived byte of its partition. An object never changes.
+//!
+//! Only the two real buckets use tokio. The rest has no runtime, clock or randomness, so that the simulator can poll it.
+//! `FORMAT.md` specifies every byte.
+
+mod bucket;
+mod codec;
+mod error;
+mod manifest;
+pub mod names;
+mod object;
+
+pub use bucket::{Bucket, BucketError, BucketErrorKind, BucketFuture, MemoryBucket, RequestCounts};
+pub use error::ArchiveError;
+pub use manifest::{
+    Manifest, PAGE_ENTRIES, Page, PageEntry, Retired, load_manifest, load_page, store_manifest, store_page,
+};
+pub use object::{BLOCK_BYTES, Block, Footer, ObjectBuilder, ObjectEntry, load_blocks, load_footer};

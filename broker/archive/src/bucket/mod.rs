@@ -1,0 +1,68 @@
+//! The interface to object storage, and its implementations.
+
+mod memory;
+
+use std::fmt::Debug;
+use std::ops::Range;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+
+pub use memory::{MemoryBucket, RequestCounts};
+
+/// A request to a bucket.
+pub type BucketFuture<'a, T> = BoxFuture<'a, Result<T, BucketError>>;
+
+/// Stores objects by name. A name is the whole key below the archive's URL, with `/` between its parts.
+/// A prefix is empty or ends with `/`.
+///
+/// A put or delete that failed or was dropped may still take effect. Lists may be stale.
+pub trait Bucket: Debug + Send + Sync {
+    /// Stores the concatenated `parts`, atomically and durably.
+    fn put<'a>(&'a self, name: &'a str, parts: Vec<Bytes>) -> BucketFuture<'a, ()>;
+
+    /// Returns an object, or a range of it that is not empty. The result is shorter, or empty, if the object ends earlier.
+    fn get<'a>(&'a self, name: &'a str, range: Option<Range<u64>>) -> BucketFuture<'a, Bytes>;
+
+    /// Returns the whole names of the objects at any depth below `prefix`, sorted.
+    fn list<'a>(&'a self, prefix: &'a str) -> BucketFuture<'a, Vec<String>>;
+
+    /// Returns the folders directly below `prefix`, sorted, without the prefix and without `/`. A folder may be empty.
+    fn list_folders<'a>(&'a self, prefix: &'a str) -> BucketFuture<'a, Vec<String>>;
+
+    /// Removes an object. It succeeds if there is none.
+    fn delete<'a>(&'a self, name: &'a str) -> BucketFuture<'a, ()>;
+}
+
+/// A request to a bucket failed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
+pub struct BucketError {
+    /// The class of the failure.
+    pub kind: BucketErrorKind,
+    /// The request and the cause, without secrets.
+    pub message: String,
+}
+
+/// The class of a [`BucketError`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum BucketErrorKind {
+    /// The bucket exists, and has no such object.
+    NotFound,
+    /// The credentials are wrong or lack a permission.
+    Denied,
+    /// Any other failure, including a missing bucket.
+    Unavailable,
+}
+
+impl BucketError {
+    /// Creates an error.
+    pub fn new(kind: BucketErrorKind, message: impl Into<String>) -> BucketError {
+        BucketError { kind, message: message.into() }
+    }
+}
+
+/// Returns the part of `range` that an object of `len` bytes has.
+fn clamp(range: Option<Range<u64>>, len: u64) -> Range<u64> {
+    range.map_or(0..len, |range| range.start.min(len)..range.end.min(len))
+}

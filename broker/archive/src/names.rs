@@ -1,0 +1,92 @@
+//! Builds and parses the names of objects. Leading numbers have 20 digits, so that names sort by them.
+
+use std::sync::Arc;
+
+use quire_protocol::{LeaderEpoch, Offset, TopicId, TopicPartition};
+
+/// The kind of a partition's object.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ObjectKind {
+    /// Frames from this offset on.
+    Frames(Offset),
+    /// The manifest of this generation.
+    Manifest(u64),
+    /// A page of a manifest.
+    Page,
+}
+
+/// The last part of the name of a partition's object.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ObjectName {
+    /// The kind of object.
+    pub kind: ObjectKind,
+    /// The epoch of the leader that wrote it.
+    pub leader_epoch: LeaderEpoch,
+    /// Distinguishes the attempts of one leader.
+    pub random: u64,
+}
+
+impl ObjectName {
+    /// Returns the whole name below a [`partition_prefix`].
+    pub fn under(self, prefix: &str) -> Arc<str> {
+        let ObjectName { kind, leader_epoch, random } = self;
+        Arc::from(match kind {
+            ObjectKind::Frames(first) => format!("{prefix}{first:020}-{leader_epoch}-{random:016x}.frames"),
+            ObjectKind::Manifest(generation) => {
+                format!("{prefix}{generation:020}-{leader_epoch}-{random:016x}.manifest")
+            }
+            ObjectKind::Page => format!("{prefix}{leader_epoch}-{random:016x}.page"),
+        })
+    }
+
+    /// Parses the last part of a whole name. Returns `None` for any name that Quire does not write.
+    pub fn parse(name: &str) -> Option<ObjectName> {
+        let last = name.rsplit('/').next()?;
+        let (stem, extension) = last.split_once('.')?;
+        let mut numbers = stem.split('-');
+        let kind = match extension {
+            "frames" => ObjectKind::Frames(Offset(numbers.next()?.parse().ok()?)),
+            "manifest" => ObjectKind::Manifest(numbers.next()?.parse().ok()?),
+            "page" => ObjectKind::Page,
+            _ => return None,
+        };
+        let leader_epoch = LeaderEpoch(numbers.next()?.parse().ok()?);
+        let random = u64::from_str_radix(numbers.next()?, 16).ok()?;
+        Some(ObjectName { kind, leader_epoch, random }).filter(|parsed| *parsed.under("") == *last)
+    }
+}
+
+/// Returns the prefix of a topic's objects.
+pub fn topic_prefix(cluster: &str, topic: TopicId) -> String {
+    format!("{cluster}/{topic}/")
+}
+
+/// Returns the prefix of a partition's objects.
+pub fn partition_prefix(cluster: &str, partition: TopicPartition) -> String {
+    format!("{cluster}/{}/{}/", partition.topic, partition.partition)
+}
+
+/// Returns the prefix of a cluster's catalogs.
+pub fn catalog_prefix(cluster: &str) -> String {
+    format!("{cluster}/catalog/")
+}
+
+/// Returns the name of the catalog at a metadata index.
+pub fn catalog(cluster: &str, index: u64) -> String {
+    format!("{cluster}/catalog/{index:020}")
+}
+
+/// Returns the metadata index in a catalog's name.
+pub fn catalog_index(name: &str) -> Option<u64> {
+    name.rsplit('/').next().filter(|digits| digits.len() == 20)?.parse().ok()
+}
+
+/// Returns the name of an object that checks whether all brokers use the same bucket.
+pub fn probe(cluster: &str, random: u64) -> String {
+    format!("{cluster}/{random:016x}.probe")
+}
+
+/// Returns whether `cluster` wrote the object. A cluster deletes no other object.
+pub fn is_own(cluster: &str, name: &str) -> bool {
+    name.split_once('/').is_some_and(|(first, _)| first == cluster)
+}
