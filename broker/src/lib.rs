@@ -38,6 +38,7 @@ pub mod traces;
 #[doc(hidden)]
 pub mod whole_file;
 
+mod archive;
 mod audit;
 mod budget;
 mod clock;

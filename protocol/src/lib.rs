@@ -7,6 +7,7 @@
 
 pub mod aborted;
 pub mod acl;
+pub mod archive;
 pub mod batch;
 pub mod condition;
 pub mod contents;

@@ -404,6 +404,10 @@ pub const REVOKED_CERTIFICATES_MAX: usize = 65_536;
 pub const PRODUCER_ID_BLOCK: u64 = 1000;
 /// The reports about mirrored partitions in one request to the controller.
 pub const MIRROR_REPORTS_MAX: usize = 256;
+/// The archive heads in one request to the controller.
+pub const ARCHIVE_HEADS_MAX: usize = 1024;
+/// The partitions whose cut one request to the controller reports.
+pub const ARCHIVE_CUTS_MAX: usize = 8192;
 /// The accepted gaps that are listed for a mirrored partition.
 pub const MIRROR_GAPS_MAX: usize = 16;
 /// The transactions that are listed for a partition after its promotion has aborted them.

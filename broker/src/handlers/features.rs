@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::group_lag::LagMeter;
 use super::login::LoginState;
 use super::throttle::QuotaUsage;
+use crate::archive::Archive;
 use crate::audit::AuditLog;
 use crate::cluster::join::admit::JoinServer;
 use crate::coordinator::Coordinators;
@@ -16,6 +17,7 @@ use crate::traces::Tracer;
 use crate::transactions::Transactions;
 
 pub(crate) struct Features {
+    pub(crate) archive: Arc<Archive>,
     /// `None` while auditing is off.
     pub(crate) audit: Option<AuditLog>,
     pub(crate) certificates: Arc<Certificates>,

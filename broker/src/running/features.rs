@@ -5,6 +5,7 @@ use std::sync::Arc;
 use quire_engine::group::GroupSettings;
 
 use super::opening::OpenStorage;
+use crate::archive::{self, ArchiveOptions};
 use crate::audit::{self, AuditLog, AuditWriter};
 use crate::cluster::{Cluster, ClusterOptions};
 use crate::config::Settings;
@@ -88,7 +89,19 @@ pub(super) fn start(
         partitions.clone(),
         stopping.clone(),
     );
+    let transactions =
+        Transactions::start(cluster, partitions.clone(), groups.clone(), clock.clone(), stopping.clone());
+    let archive = ArchiveOptions {
+        settings,
+        cluster,
+        cluster_id: &logs.directory.identity.cluster_id,
+        partitions: partitions.clone(),
+        coordinators: groups.clone(),
+        transactions: transactions.clone(),
+        clock: clock.clone(),
+    };
     let features = Features {
+        archive: archive::start(archive, stopping),
         coordinators: groups.clone(),
         mirrors: mirror::start(
             settings,
@@ -98,7 +111,7 @@ pub(super) fn start(
             clock.clone(),
             stopping,
         ),
-        transactions: Transactions::start(cluster, partitions, groups, clock.clone(), stopping.clone()),
+        transactions,
         logins: login::start(metadata.changes(), stopping.clone()),
         audit: settings.is_audit_enabled.then(|| AuditLog::start(cluster.broker, clock.clone(), metrics)),
         producer_ids: ProducerIds::new(metadata, cluster.broker),

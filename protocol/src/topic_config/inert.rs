@@ -2,9 +2,11 @@
 //! read back, so they are validated, stored and described.
 //!
 //! The two lists of throttled replicas are stored with them, and have an effect only while a broker has a throttle rate.
+//! So are the settings of the [`archive`], which have an effect only once that is enabled.
 
-use super::TopicConfigError;
 use super::values::Values;
+use super::{TopicConfigError, archive};
+use crate::quantity::Unit;
 
 /// Longest value (bytes).
 pub const VALUE_BYTES_MAX: usize = 1024;
@@ -37,6 +39,7 @@ const fn inert_key(name: &'static str, default: &'static str, values: Values) ->
 
 /// All settings without effect, in alphabetical order.
 pub const KEYS: &[InertKey] = &[
+    inert_key(archive::INTERVAL_MS, "600000", Values::Long(100)),
     inert_key("compression.gzip.level", "-1", Values::Int(-1, 9)),
     inert_key("compression.lz4.level", "9", Values::Int(1, 17)),
     inert_key(
@@ -53,8 +56,8 @@ pub const KEYS: &[InertKey] = &[
     inert_key("index.interval.bytes", "4096", Values::Int(0, i32::MAX)),
     inert_key(INTERNAL_SEGMENT_BYTES, "0", Values::Int(i32::MIN, i32::MAX)),
     inert_key(THROTTLED_LEADERS, "", Values::Replicas),
-    inert_key("local.retention.bytes", "-2", Values::Long(-2)),
-    inert_key("local.retention.ms", "-2", Values::Long(-2)),
+    inert_key(archive::LOCAL_RETENTION_BYTES, "-2", Values::Long(-2)),
+    inert_key(archive::LOCAL_RETENTION_MS, "-2", Values::Long(-2)),
     inert_key("max.decompressed.message.bytes", "2147483639", Values::Int(1, 2_147_483_639)),
     inert_key("message.downconversion.enable", "true", Values::Flag),
     inert_key("message.format.version", "3.0-IV1", Values::Text),
@@ -64,9 +67,9 @@ pub const KEYS: &[InertKey] = &[
     inert_key("preallocate", "false", Values::Flag),
     inert_key("remote.copy.lag.bytes", "-1", Values::Long(-1)),
     inert_key("remote.copy.lag.ms", "0", Values::Long(-1)),
-    inert_key("remote.log.copy.disable", "false", Values::Flag),
-    inert_key("remote.log.delete.on.disable", "false", Values::Flag),
-    inert_key("remote.storage.enable", "false", Values::Flag),
+    inert_key(archive::COPY_DISABLE, "false", Values::Flag),
+    inert_key(archive::DELETE_ON_DISABLE, "false", Values::Flag),
+    inert_key(archive::ENABLE, "false", Values::Flag),
     inert_key("segment.index.bytes", "10485760", Values::Int(4, i32::MAX)),
     inert_key("segment.jitter.ms", "0", Values::Long(0)),
 ];
@@ -77,13 +80,18 @@ pub fn find(name: &str) -> Option<&'static InertKey> {
 }
 
 impl InertKey {
-    /// Returns the value as Kafka describes it.
+    /// Returns the value as Kafka describes it. The archive's times and sizes may have a unit.
     ///
     /// # Errors
     /// If it is not of the setting's type, or too long.
     pub fn read(&self, value: &str) -> Result<String, TopicConfigError> {
         let max = if self.values == Values::Replicas { REPLICA_LIST_BYTES_MAX } else { VALUE_BYTES_MAX };
-        let expected = match self.values.read(value) {
+        let with_unit = || {
+            let unit =
+                Unit::of(self.name).filter(|_| archive::is_setting(self.name) && value.len() <= max)?;
+            self.values.read(&unit.count(value)?.to_string())
+        };
+        let expected = match self.values.read(value).or_else(with_unit) {
             _ if value.len() > max => format!("at most {max} bytes"),
             Some(read) => return Ok(read),
             None => self.values.describe_valid(),

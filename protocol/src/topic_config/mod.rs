@@ -1,5 +1,6 @@
 //! A topic's configuration: the keys users set, their defaults, their bounds.
 
+pub mod archive;
 pub mod inert;
 pub mod kafka;
 pub mod values;

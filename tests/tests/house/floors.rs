@@ -13,6 +13,7 @@ const MODULE_LAYERS: &[&[&str]] = &[
     &["listeners"],
     &["handlers"],
     &["mirror"],
+    &["archive"],
     &["audit", "elections", "rebuild", "transactions"],
     &["cluster"],
     &["coordinator", "oauth", "replication", "status", "traces", "usage"],

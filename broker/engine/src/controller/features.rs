@@ -64,6 +64,8 @@ pub enum Feature {
     NegativeOffsets,
     /// Mirrored topics: their metadata, copied frames, and copied offsets of groups.
     Mirrors,
+    /// The archive: its metadata, and logs that start after the log start that clients see.
+    Archive,
 }
 
 impl Level {
@@ -108,6 +110,7 @@ impl Feature {
             | Feature::RepairByRange
             | Feature::LogStartInsideBatch
             | Feature::Mirrors
+            | Feature::Archive
             | Feature::NegativeOffsets => Level(3),
         }
     }

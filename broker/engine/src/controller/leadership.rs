@@ -282,3 +282,17 @@ pub(super) fn elect_replica(
     let changed = Partition { unclean_epoch: Some(changed.leader_epoch), ..changed };
     Ok(partitions_record(id.topic, vec![changed]).into_iter().collect())
 }
+
+/// Fences the work that the partitions' leaders have under way.
+pub(super) fn raise_leader_epochs(
+    topic: &Topic,
+    indexes: impl Iterator<Item = PartitionIndex>,
+) -> Option<Record> {
+    let raised = indexes.filter_map(|index| {
+        let mut partition = Partition::clone(topic.partition(index)?);
+        partition.leader_epoch.0 += 1;
+        partition.partition_epoch += 1;
+        Some(partition)
+    });
+    partitions_record(topic.id, raised.collect())
+}

@@ -6,7 +6,7 @@
 //! - Requests, by subject: `topics`, `settings`, `brokers`, `in_sync`, `reassignment`, `producers`, `access`,
 //!   `users`, `features`, [`throttles`], [`quotas`]. `placement` assigns replicas, and `leadership` updates a partition's leader and ISR
 //!   after any change.
-//! - [`acls`] evaluates permissions, and [`mirrors`] has the topics that follow another cluster.
+//! - [`acls`] evaluates permissions, [`mirrors`] has the topics that follow another cluster, and [`archive`] the heads of archived ones.
 //! - [`proposals`] runs the controller on a Raft log.
 //! - On the active controller only: [`liveness`] (broker sessions), [`presence`] (duplicate processes),
 //!   [`clocks`] (wrong wall clocks), [`preferred`] (preferred leader election), [`internal_topics`] (their
@@ -16,6 +16,7 @@
 
 mod access;
 pub mod acls;
+pub mod archive;
 mod balance;
 mod brokers;
 pub mod clocks;
@@ -195,6 +196,17 @@ impl Controller {
             }
             Request::Mirror(request) => empty_response(mirrors::decide(image, now, random, request)?),
             Request::ReportMirrors(reports) => empty_response(mirrors::report(image, reports)?),
+            Request::EnableArchive => empty_response(archive::enable(image)?),
+            Request::CommitArchiveHeads(proposals) => {
+                empty_response(archive::commit_heads(image, proposals)?)
+            }
+            Request::TrimArchive { partition, leader_epoch, to } => {
+                empty_response(archive::trim(image, partition, leader_epoch, to)?)
+            }
+            Request::CatalogStored { index, cuts } => {
+                empty_response(archive::store_catalog(image, index, cuts)?)
+            }
+            Request::ArchiveRemoved { topic } => empty_response(archive::confirm_removal(image, topic)),
             Request::AddAcl(acl) => empty_response(access::add_acl(image, acl)?),
             Request::RemoveAcl(acl) => empty_response(access::remove_acl(image, acl)?),
             Request::ChangeAcls(change) => empty_response(access::change_acls(image, change)?),

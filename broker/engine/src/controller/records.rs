@@ -11,6 +11,7 @@ use quire_protocol::quota::{QuotaEntity, QuotaValues};
 use quire_protocol::rpc::metadata::{self as stored, metadata_record::Body};
 use quire_protocol::{BrokerId, LeaderEpoch, PartitionIndex, Timestamp, TopicId};
 
+use super::archive::ArchiveChange;
 use super::image::{Acl, Broker, BrokerState, KafkaAddress, Partition, Role};
 use super::logins::LoginRecord;
 use super::mirrors::MirrorChange;
@@ -131,6 +132,8 @@ pub enum Record {
         /// The change.
         change: MirrorChange,
     },
+    /// The archive's state changed.
+    Archive(ArchiveChange),
     /// A topic was deleted. Brokers must remove its logs.
     TopicDeleted {
         /// The topic.
@@ -324,6 +327,7 @@ impl Record {
                 Body::ProducerIdsAllocated(stored::ProducerIdsAllocated { broker_id: broker.0, next })
             }
             Record::MirrorChanged { id, change } => Body::MirrorChanged(change.into_stored(id)),
+            Record::Archive(change) => Body::ArchiveChanged(change.to_stored()),
             Record::AclBindingAdded(binding) => Body::AclBindingAdded((&binding).into()),
             Record::AclBindingRemoved(binding) => Body::AclBindingRemoved((&binding).into()),
             Record::QuotasChanged { entity, values } => {
@@ -414,6 +418,7 @@ impl Record {
                 id: decode_topic_id(&record.topic_id)?,
                 change: MirrorChange::from_stored(record.change)?,
             },
+            Body::ArchiveChanged(change) => Record::Archive(ArchiveChange::from_stored(change)?),
             Body::AclBindingAdded(binding) => Record::AclBindingAdded(decode_acl_binding(binding)?),
             Body::AclBindingRemoved(binding) => Record::AclBindingRemoved(decode_acl_binding(binding)?),
             Body::QuotasChanged(record) => {

@@ -74,6 +74,7 @@ pub fn recover_from_survivor(image: &Image, survivor: BrokerId) -> Option<Recove
         recovered.topics.insert(topic);
         topics.push(report);
     }
+    recovered.recover_archive();
     Some(Recovery { image: recovered, removed, topics })
 }
 

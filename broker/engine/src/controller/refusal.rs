@@ -62,6 +62,28 @@ pub enum Refusal {
         /// The rest of the sentence.
         why: String,
     },
+    /// Settings that the topic's archive does not allow.
+    #[error("topic \"{topic}\" {why}")]
+    ArchiveSettings {
+        /// The topic.
+        topic: Arc<str>,
+        /// The rest of the sentence.
+        why: String,
+    },
+    /// A default for the archive in a cluster without one. Older brokers cannot create topics with such a default.
+    #[error("{key} can be a default only once the archive is enabled: quire archive enable")]
+    ArchiveDefault {
+        /// The setting.
+        key: &'static str,
+    },
+    /// A trim of a partition whose head may be older than the bucket.
+    #[error(
+        "the cluster was recovered, and the leader of {partition} has not read its archive yet; 'quire archive status' shows why"
+    )]
+    ArchiveNotAdopted {
+        /// The partition's name.
+        partition: String,
+    },
     /// A broker would exceed its partition limit.
     #[error("a broker would hold {given} partitions, at most {max} are allowed")]
     BrokerPartitions {
@@ -393,6 +415,8 @@ impl Refusal {
             Refusal::MinInsyncReplicas { .. } | Refusal::TooManySettings { .. } | Refusal::Config(_) => {
                 ErrorCode::InvalidConfig
             }
+            Refusal::ArchiveSettings { .. } | Refusal::ArchiveDefault { .. } => ErrorCode::InvalidConfig,
+            Refusal::ArchiveNotAdopted { .. } => ErrorCode::Unavailable,
             Refusal::UnknownBroker { .. } => ErrorCode::UnknownBroker,
             Refusal::StaleBrokerEpoch { .. } | Refusal::OtherRegistration { .. } => {
                 ErrorCode::FencedBrokerEpoch

@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quire_protocol::quota::QuotaChange;
-use quire_protocol::{BrokerId, LeaderEpoch, PartitionIndex, Timestamp, TopicId, TopicPartition};
+use quire_protocol::{BrokerId, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition};
 
 use super::Level;
 use super::acls::AclChange;
+use super::archive::HeadProposal;
 use super::image::{Acl, KafkaAddress, Partition, Topic};
 use super::logins::LoginRequest;
 use super::mirrors::{MirrorReport, MirrorRequest};
@@ -176,6 +177,31 @@ pub enum Request {
     Mirror(MirrorRequest),
     /// Stores leaders' reports about mirrored partitions. Stale and repeated ones are ignored.
     ReportMirrors(Vec<MirrorReport>),
+    /// Gives effect to the topics' settings for the archive, and raises the feature level.
+    EnableArchive,
+    /// Stores new heads. Stale proposals are ignored, so the proposer reads the outcome in the image.
+    CommitArchiveHeads(Vec<HeadProposal>),
+    /// Raises the start of a partition's head. It changes nothing if the topic is not archived.
+    TrimArchive {
+        /// The partition.
+        partition: TopicPartition,
+        /// The epoch in which the sender leads.
+        leader_epoch: LeaderEpoch,
+        /// The first offset to keep.
+        to: Offset,
+    },
+    /// Reports a catalog that is in the bucket. Several requests with one index may each bring a part of the cuts.
+    CatalogStored {
+        /// The position in the metadata log that the catalog covers.
+        index: u64,
+        /// The ends in its cut. Only those of compacted topics are stored.
+        cuts: Vec<(TopicPartition, Offset)>,
+    },
+    /// Confirms that a topic's objects are removed from the bucket.
+    ArchiveRemoved {
+        /// One of [`super::Image::archive_removals`].
+        topic: TopicId,
+    },
     /// Grant a permission.
     AddAcl(Acl),
     /// Revoke a permission.

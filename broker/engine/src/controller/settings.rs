@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quire_protocol::topic_config::kafka::{self, REQUESTED};
-use quire_protocol::topic_config::{self, KEY_INDEX, TopicConfig, TopicConfigError, inert};
+use quire_protocol::topic_config::{self, KEY_INDEX, TopicConfig, TopicConfigError, archive, inert};
 use quire_protocol::{is_internal_topic, limits};
 
 use super::Refusal;
@@ -63,10 +63,15 @@ impl TopicDefaults {
         config
     }
 
+    /// Returns the defaults for the archive, which are not stored among a topic's overrides.
+    pub fn archive_settings(&self) -> BTreeMap<String, String> {
+        self.0.clone().into_iter().filter(|(key, _)| archive::is_setting(key)).collect()
+    }
+
     /// Returns the defaults that are topic settings, with `min.insync.replicas` capped at `replicas`.
     fn topic_settings(&self, replicas: u32) -> BTreeMap<String, String> {
         let mut config = self.0.clone();
-        config.retain(|key, _| !is_count_setting(key));
+        config.retain(|key, _| !is_count_setting(key) && !archive::is_setting(key));
         if let Some(min) = config.get_mut(MIN_ISR_KEY)
             && min.parse().is_ok_and(|min: u32| min > replicas)
         {
@@ -108,7 +113,8 @@ pub(super) struct SettingsBuilder {
 impl SettingsBuilder {
     pub(super) fn of_new_topic(image: &Image, name: &str, replicas: u32) -> SettingsBuilder {
         let config = defaults_for(image, name).of_new_topic(replicas);
-        let notes = ConfigNotes { inert: BTreeMap::new(), inherited: config.keys().cloned().collect() };
+        let inert = defaults_for(image, name).archive_settings();
+        let notes = ConfigNotes { inherited: config.keys().chain(inert.keys()).cloned().collect(), inert };
         SettingsBuilder { config, notes, replicas }
     }
 
@@ -131,6 +137,7 @@ impl SettingsBuilder {
     pub(super) fn set(&mut self, set: BTreeMap<String, String>) -> Result<(), Refusal> {
         for (name, value) in topic_config::in_plain_numbers(set) {
             if let Some(key) = inert::find(&name) {
+                self.notes.inherited.remove(&name);
                 self.notes.inert.insert(name, key.read(&value)?);
             } else if let Some(name) = name.strip_suffix(REQUESTED) {
                 self.notes.inherited.remove(name);
@@ -182,6 +189,11 @@ impl SettingsBuilder {
             self.notes.inert.remove(&requested_value_key(name));
             self.notes.inert.remove(name);
             if inert::find(name).is_some() {
+                self.notes.inherited.remove(name);
+                if let Some(value) = defaults_for(image, &topic.name).0.get(name) {
+                    self.notes.inert.insert(name.clone(), value.clone());
+                    self.notes.inherited.insert(name.clone());
+                }
                 continue;
             }
             if let Some(value) = defaults.get(name) {
@@ -204,12 +216,17 @@ pub(super) fn change_defaults(
 ) -> Result<Vec<Record>, Refusal> {
     let mut defaults = image.topic_defaults().clone();
     for name in unset {
-        if !is_count_setting(name) {
+        if !is_count_setting(name) && !archive::is_setting(name) {
             check_setting_name(name)?;
         }
         defaults.0.remove(name);
     }
     defaults.0.extend(topic_config::in_plain_numbers(set));
+    for key in inert::KEYS.iter().filter(|key| archive::is_setting(key.name)) {
+        let Some(value) = defaults.0.get_mut(key.name) else { continue };
+        image.archive().ok_or(Refusal::ArchiveDefault { key: key.name })?;
+        *value = key.read(value)?;
+    }
     for (key, max) in [
         (TopicDefaults::PARTITIONS, limits::TOPIC_PARTITIONS_MAX),
         (TopicDefaults::REPLICAS, limits::REPLICAS_MAX as u32),

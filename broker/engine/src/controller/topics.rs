@@ -13,7 +13,7 @@ use super::placement::{Placement, new_partition};
 use super::records::Record;
 use super::refusal::Result;
 use super::settings::{self, SettingsBuilder};
-use super::{AlterTopic, CreateTopic, Feature, Refusal, mirrors, quotas, throttles};
+use super::{AlterTopic, CreateTopic, Feature, Refusal, archive, mirrors, quotas, throttles};
 use crate::Random;
 
 /// The default replication factor, if the cluster has enough brokers.
@@ -59,6 +59,12 @@ pub(super) fn create(
         created_at: now,
         creator,
     });
+    if image.archive().is_some() {
+        archive::check_settings(
+            image,
+            image.with_records(&records).topic(id).expect("the topic was created"),
+        )?;
+    }
     Ok((id, records))
 }
 
@@ -83,6 +89,10 @@ pub(super) fn alter(
         records.push(Record::TopicConfigChanged { id: topic.id, config, notes });
         let after = image.with_records(&records);
         records.extend(reconcile_topic(&after, topic.id));
+        if image.archive().is_some() {
+            let after = image.with_records(&records);
+            records.extend(archive::alter(image, topic, find_topic(&after, &topic.name)?)?);
+        }
     }
     let have = topic.partitions.len() as u32;
     if let Some(wanted) = request.partitions.filter(|wanted| *wanted != have) {

@@ -6,10 +6,14 @@ use prost::Message;
 use quire_protocol::rpc::controller::{self as sent, request::Body, response::Body as SentResponse};
 use quire_protocol::rpc::metadata::{BrokerLevel, KafkaAdvertised};
 use quire_protocol::topic_config::inert;
-use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, PartitionIndex, Timestamp, TopicPartition, limits};
+use quire_protocol::{
+    BrokerId, ErrorCode, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicPartition, limits,
+};
 use std::sync::Arc;
 
 use super::acls::AclChange;
+use super::archive::HeadProposal;
+use super::archive::wire::{decode_cuts, encode_catalog};
 use super::image::snapshot::SnapshotError;
 use super::image::{Acl, KafkaAddress, Partition, Topic};
 use super::logins::LoginRequest;
@@ -156,6 +160,17 @@ impl Request {
             Request::ReportMirrors(reports) => Body::ReportMirrors(sent::MirrorReports {
                 reports: reports.into_iter().map(MirrorReport::into_wire).collect(),
             }),
+            Request::EnableArchive => Body::EnableArchive(true),
+            Request::CommitArchiveHeads(proposals) => Body::CommitArchiveHeads(sent::HeadProposals {
+                proposals: proposals.iter().map(HeadProposal::to_wire).collect(),
+            }),
+            Request::TrimArchive { partition, leader_epoch, to } => Body::TrimArchive(sent::TrimArchive {
+                partition: Some(partition_to_wire(partition)),
+                leader_epoch: leader_epoch.0,
+                to: to.0,
+            }),
+            Request::CatalogStored { index, cuts } => Body::CatalogStored(encode_catalog(index, &cuts)),
+            Request::ArchiveRemoved { topic } => Body::ArchiveRemoved(topic.0.to_vec()),
             Request::AddAcl(acl) => Body::AddAcl(acl.to_stored()),
             Request::RemoveAcl(acl) => Body::RemoveAcl(acl.to_stored()),
             Request::IssueToken { hash, expires_at } => {
@@ -279,6 +294,19 @@ impl Request {
             Body::ReportMirrors(sent) => Request::ReportMirrors(
                 sent.reports.into_iter().map(MirrorReport::from_wire).collect::<Result<_, _>>()?,
             ),
+            Body::EnableArchive(_) => Request::EnableArchive,
+            Body::CommitArchiveHeads(sent) => Request::CommitArchiveHeads(
+                sent.proposals.into_iter().map(HeadProposal::from_wire).collect::<Result<_, _>>()?,
+            ),
+            Body::TrimArchive(sent) => Request::TrimArchive {
+                partition: partition_from_wire(sent.partition)?,
+                leader_epoch: LeaderEpoch(sent.leader_epoch),
+                to: Offset(sent.to),
+            },
+            Body::CatalogStored(sent) => {
+                Request::CatalogStored { index: sent.index, cuts: decode_cuts(&sent.cuts)? }
+            }
+            Body::ArchiveRemoved(topic) => Request::ArchiveRemoved { topic: decode_topic_id(&topic)? },
             Body::AddAcl(acl) => Request::AddAcl(Acl::from_stored(Some(acl))?),
             Body::RemoveAcl(acl) => Request::RemoveAcl(Acl::from_stored(Some(acl))?),
             Body::IssueToken(sent) => Request::IssueToken {

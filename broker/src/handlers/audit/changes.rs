@@ -100,6 +100,10 @@ pub(super) fn of_metadata(image: &Image, request: &Request) -> Vec<Event> {
         | Request::RelieveBroker { .. }
         | Request::Mirror(MirrorRequest::AddPartitions { .. })
         | Request::ReportMirrors(_)
+        | Request::CommitArchiveHeads(_)
+        | Request::TrimArchive { .. }
+        | Request::CatalogStored { .. }
+        | Request::ArchiveRemoved { .. }
         | Request::ChangeInSync(_)
         | Request::ReportSuspect { .. }
         | Request::AllocateProducerIds { .. }

@@ -7,6 +7,7 @@ use quire_protocol::topic_config::TopicConfig;
 use quire_protocol::{BrokerId, PartitionIndex, Timestamp, TopicId, TopicPartition};
 
 use super::{Broker, BrokerState, Conflict, DeletedTopic, Image, Partition, PartitionList, Token, Topic};
+use crate::controller::archive::ArchiveChange;
 use crate::controller::records::Record;
 
 impl Image {
@@ -69,6 +70,7 @@ impl Image {
                     Ok(())
                 });
             }
+            Record::Archive(change) => self.apply_archive_change(change),
             Record::TopicDeleted { id, deleted_at } => return self.delete_topic(*id, *deleted_at),
             Record::TopicDeletionConfirmed { id, broker } => self.confirm_deletion(*id, *broker),
             Record::TopicHeld { id, broker, partitions, missing } => {
@@ -216,6 +218,9 @@ impl Image {
     }
 
     fn delete_topic(&mut self, id: TopicId, deleted_at: Timestamp) -> Result<(), Conflict> {
+        if self.topic(id).is_some_and(|topic| self.is_archived(topic)) {
+            self.apply_archive_change(&ArchiveChange::Dropped(id));
+        }
         let topic = self.topics.remove(id).ok_or(Conflict::NoSuchTopic(id))?;
         let holders = topic.partitions.iter().flat_map(|p| &p.replicas).chain(topic.held.keys());
         let unconfirmed: BTreeSet<_> = holders.copied().filter(|id| self.brokers.contains_key(id)).collect();

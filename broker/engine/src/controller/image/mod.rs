@@ -15,6 +15,7 @@ use quire_protocol::{BrokerId, LeaderEpoch, PartitionIndex, Timestamp, TopicId, 
 
 use super::acls::Acls;
 pub use super::acls::{Acl, Role};
+use super::archive::ArchiveState;
 use super::logins::Logins;
 use super::mirrors::TopicMirror;
 use super::quotas::Quotas;
@@ -46,6 +47,7 @@ pub struct Image {
     /// By broker; `None` has the defaults for all. No entry is empty.
     pub(super) throttles: BTreeMap<Option<BrokerId>, Rates>,
     pub(super) level: Level,
+    pub(super) archive: ArchiveState,
 }
 
 /// A registered broker.
@@ -324,6 +326,11 @@ impl Topic {
     /// One of the topic's partitions.
     pub fn partition(&self, index: PartitionIndex) -> Option<&Arc<Partition>> {
         self.partitions.get(usize::try_from(index.0).ok()?)
+    }
+
+    /// The ids of the topic's partitions, in order.
+    pub fn partition_ids(&self) -> impl Iterator<Item = TopicPartition> {
+        self.partitions.iter().map(|it| TopicPartition { topic: self.id, partition: it.index })
     }
 
     /// Whether this replica's log must exist on the broker's disk: the broker has reported it before, and the

@@ -42,6 +42,8 @@ pub(in crate::controller) struct TopicTable {
     capped: Counts<Arc<str>>,
     /// 1 for each mirrored topic that is not writable yet, by name.
     mirrored: Counts<Arc<str>>,
+    /// 1 for each topic with `remote.storage.enable`, by name.
+    archived: Counts<Arc<str>>,
 }
 
 /// Has no zeros, so that equal topics make equal tables whatever their history.
@@ -89,6 +91,11 @@ impl Image {
     /// The mirrored topics that are not writable yet, by name.
     pub fn mirrored_topics(&self) -> impl Iterator<Item = &Arc<Topic>> {
         self.topics.mirrored.keys().filter_map(|name| self.topic_named(name))
+    }
+
+    /// The topics that have a [`Topic::requested_archive_policy`], by name.
+    pub fn topics_requesting_archive(&self) -> impl Iterator<Item = &Arc<Topic>> {
+        self.topics.archived.keys().filter_map(|name| self.topic_named(name))
     }
 
     /// The existing name closest to a mistyped one, if any is close. Among many topics, only names with the same start are compared.
@@ -167,6 +174,7 @@ impl TopicTable {
     fn count_topic(&mut self, topic: &Topic, sign: i32) {
         add(&mut self.created, &topic.creator, sign * topic.partitions.len() as i32);
         add(&mut self.mirrored, topic.active_mirror().map(|_| &topic.name), sign);
+        add(&mut self.archived, topic.requests_archive().then_some(&topic.name), sign);
         add(&mut self.capped, topic.pending_min_isr().map(|_| &topic.name), sign);
     }
 

@@ -10,9 +10,10 @@ use super::{
     TopicMirror,
 };
 use crate::Random;
-use crate::controller::image::{Image, Partition, Topic};
+use crate::controller::image::{Image, Topic};
+use crate::controller::leadership::raise_leader_epochs;
 use crate::controller::refusal::Result;
-use crate::controller::{Feature, Record, Refusal, features, leadership, topics};
+use crate::controller::{Feature, Record, Refusal, features, topics};
 use crate::mutant::{self, Mutant};
 
 pub(in crate::controller) fn decide(
@@ -189,16 +190,6 @@ fn promote(
         records.extend(raise_leader_epochs(topic, topic.partitions.iter().map(|it| it.index)));
     }
     Ok(records)
-}
-
-fn raise_leader_epochs(topic: &Topic, indexes: impl Iterator<Item = PartitionIndex>) -> Option<Record> {
-    let raised = indexes.filter_map(|index| {
-        let mut partition = Partition::clone(topic.partition(index)?);
-        partition.leader_epoch.0 += 1;
-        partition.partition_epoch += 1;
-        Some(partition)
-    });
-    leadership::partitions_record(topic.id, raised.collect())
 }
 
 /// Whether the event fits the mirror's state, and is not stored yet.

@@ -1,0 +1,106 @@
+//! Decides the requests about the archive. Each can be repeated, and then changes nothing.
+
+use std::collections::BTreeMap;
+
+use quire_protocol::archive::ArchiveHead;
+use quire_protocol::{LeaderEpoch, Offset, TopicId, TopicPartition, limits};
+
+use super::{ArchiveChange, HeadProposal};
+use crate::controller::refusal::Result;
+use crate::controller::{Feature, Image, Record, Refusal, features, topics};
+
+pub(in crate::controller) fn enable(image: &Image) -> Result<Vec<Record>> {
+    let mut records = features::raise_level(image, Feature::Archive.level())?;
+    records.extend(record_if(image.archive().is_none(), ArchiveChange::Enabled));
+    Ok(records)
+}
+
+pub(in crate::controller) fn commit_heads(
+    image: &Image,
+    proposals: Vec<HeadProposal>,
+) -> Result<Vec<Record>> {
+    if proposals.len() > limits::ARCHIVE_HEADS_MAX {
+        return Err(Refusal::TooMany {
+            what: "archive heads from one request",
+            max: limits::ARCHIVE_HEADS_MAX,
+        });
+    }
+    let mut heads = BTreeMap::new();
+    for proposal in proposals.into_iter().filter(|proposal| is_next(image, proposal)) {
+        heads.entry(proposal.partition).or_insert(proposal.head);
+    }
+    Ok(record_if(!heads.is_empty(), ArchiveChange::Heads(heads.into_iter().collect())))
+}
+
+/// The new generation fences an upload that is under way, which would bring the records back.
+pub(in crate::controller) fn trim(
+    image: &Image,
+    id: TopicPartition,
+    given: LeaderEpoch,
+    to: Offset,
+) -> Result<Vec<Record>> {
+    let (topic, partition) = topics::find_partition(image, id)?;
+    if partition.leader_epoch != given {
+        return Err(Refusal::LeaderEpoch { partition: id, have: partition.leader_epoch, given });
+    }
+    if image.must_adopt(id) {
+        return Err(Refusal::ArchiveNotAdopted { partition: image.partition_name(id) });
+    }
+    let current = current_head(image, id);
+    let head = current.trimmed(to);
+    let is_change = image.is_archived(topic) && to > current.start && head.is_valid();
+    Ok(record_if(is_change, ArchiveChange::Heads(vec![(id, head)])))
+}
+
+pub(in crate::controller) fn store_catalog(
+    image: &Image,
+    index: u64,
+    mut cuts: Vec<(TopicPartition, Offset)>,
+) -> Result<Vec<Record>> {
+    let Some(state) = image.archive().filter(|state| state.catalog_index <= index) else {
+        return Ok(Vec::new());
+    };
+    cuts.retain(|(id, end)| {
+        topics::find_partition(image, *id)
+            .is_ok_and(|(topic, _)| image.is_archived(topic) && topic.config.cleanup.compacts())
+            && image.stored_cut(*id) < Some(*end)
+    });
+    if cuts.len() > limits::ARCHIVE_CUTS_MAX {
+        return Err(Refusal::TooMany { what: "cuts from one request", max: limits::ARCHIVE_CUTS_MAX });
+    }
+    Ok(record_if(
+        state.catalog_index < index || !cuts.is_empty(),
+        ArchiveChange::CatalogStored { index, cuts },
+    ))
+}
+
+pub(in crate::controller) fn confirm_removal(image: &Image, topic: TopicId) -> Vec<Record> {
+    record_if(image.archive.removals.contains_key(&topic), ArchiveChange::Removed(topic))
+}
+
+/// Whether the proposal comes from the current leader, and continues the current head.
+fn is_next(image: &Image, proposal: &HeadProposal) -> bool {
+    let HeadProposal { partition: id, leader_epoch, head, is_adopted } = proposal;
+    let Ok((topic, partition)) = topics::find_partition(image, *id) else { return false };
+    let current = current_head(image, *id);
+    let is_leader = partition.leader_epoch == *leader_epoch;
+    let is_next_generation = match is_adopted {
+        true => head.generation > current.generation || *head == current,
+        false => head.generation == current.generation + 1,
+    };
+    image.is_archived(topic)
+        && is_leader
+        && *is_adopted == image.must_adopt(*id)
+        && is_next_generation
+        && head.is_valid()
+        && head.start >= current.start
+        && head.end >= current.end
+}
+
+fn current_head(image: &Image, id: TopicPartition) -> ArchiveHead {
+    image.archive_head(id).map(|head| ArchiveHead::clone(head)).unwrap_or_default()
+}
+
+fn record_if(is_change: bool, change: ArchiveChange) -> Vec<Record> {
+    Vec::from_iter(is_change.then_some(Record::Archive(change)))
+}

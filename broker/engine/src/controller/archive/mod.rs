@@ -1,0 +1,172 @@
+//! The archive's metadata: whether it is enabled, and the head of each archived partition.
+//!
+//! Heads are not part of [`super::image::Partition`], because a change there raises the partition epoch, which would fail the leader's
+//! proposals of its ISR.
+
+mod decide;
+mod policy;
+pub(super) mod wire;
+
+use std::sync::Arc;
+
+use quire_protocol::archive::ArchiveHead;
+use quire_protocol::{LeaderEpoch, Offset, TopicId, TopicPartition};
+
+use super::image::{Image, Topic};
+use crate::shared_map::{Difference, SharedMap};
+pub(super) use decide::{commit_heads, confirm_removal, enable, store_catalog, trim};
+pub use policy::ArchivePolicy;
+pub(super) use policy::{alter, check_settings};
+
+/// The archive's part of the metadata image.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct ArchiveState {
+    /// The position in the metadata log that the newest stored catalog covers; 0 before the first one.
+    pub catalog_index: u64,
+    is_enabled: bool,
+    heads: SharedMap<TopicPartition, Arc<ArchiveHead>>,
+    cuts: SharedMap<TopicPartition, Offset>,
+    adopting: SharedMap<TopicPartition, ()>,
+    removals: SharedMap<TopicId, ()>,
+}
+
+/// A leader's proposal of a partition's next head.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HeadProposal {
+    /// The partition.
+    pub partition: TopicPartition,
+    /// The epoch in which the proposer leads.
+    pub leader_epoch: LeaderEpoch,
+    /// The next generation. Neither its start nor its end may be lower than the current one.
+    pub head: ArchiveHead,
+    /// Ends [`Image::must_adopt`]. The head is then of any later generation, or the current head, or the default if there is none.
+    pub is_adopted: bool,
+}
+
+/// One committed change of the [`ArchiveState`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ArchiveChange {
+    /// The topics' settings for the archive take effect.
+    Enabled,
+    /// New heads. Each ends its partition's [`Image::must_adopt`]; one of generation 0 does only that.
+    Heads(Vec<(TopicPartition, ArchiveHead)>),
+    /// A catalog is in the bucket.
+    CatalogStored {
+        /// The position in the metadata log that it covers.
+        index: u64,
+        /// The partitions of compacted topics whose cut has risen.
+        cuts: Vec<(TopicPartition, Offset)>,
+    },
+    /// A topic loses its heads, and its objects must be removed.
+    Dropped(TopicId),
+    /// A topic's objects are removed.
+    Removed(TopicId),
+    /// The metadata of these partitions may be older than the bucket.
+    Recovered(Vec<TopicPartition>),
+}
+
+impl Image {
+    /// The state of the archive; `None` until it is enabled.
+    pub fn archive(&self) -> Option<&ArchiveState> {
+        self.archive.is_enabled.then_some(&self.archive)
+    }
+
+    /// A partition's head; `None` before its first upload or trim.
+    pub fn archive_head(&self, id: TopicPartition) -> Option<&Arc<ArchiveHead>> {
+        self.archive.heads.get(&id)
+    }
+
+    /// The heads that were added, changed or dropped since `earlier`. Unchanged heads cost nothing.
+    pub fn archive_head_changes<'a>(
+        &'a self,
+        earlier: &'a Image,
+    ) -> impl Iterator<Item = Difference<'a, TopicPartition, Arc<ArchiveHead>>> {
+        earlier.archive.heads.diff(&self.archive.heads)
+    }
+
+    /// The partitions whose head, stored cut or [`Image::must_adopt`] changed since `earlier`. One may appear more than once.
+    pub fn archive_changes<'a>(&'a self, earlier: &'a Image) -> impl Iterator<Item = TopicPartition> {
+        let cuts = earlier.archive.cuts.diff(&self.archive.cuts).map(|it| *it.key);
+        let adopting = earlier.archive.adopting.diff(&self.archive.adopting).map(|it| *it.key);
+        self.archive_head_changes(earlier).map(|it| *it.key).chain(cuts).chain(adopting)
+    }
+
+    /// The topics that have an [`Image::archive_policy`], by name.
+    pub fn archived_topics(&self) -> impl Iterator<Item = &Arc<Topic>> {
+        self.topics_requesting_archive().take_while(|_| self.archive.is_enabled)
+    }
+
+    /// Whether the bucket may have a newer manifest than the head names, because the cluster was recovered from one broker.
+    pub fn must_adopt(&self, id: TopicPartition) -> bool {
+        self.archive.adopting.contains_key(&id)
+    }
+
+    /// The end of a compacted topic's partition in the newest stored cut.
+    pub fn stored_cut(&self, id: TopicPartition) -> Option<Offset> {
+        self.archive.cuts.get(&id).copied()
+    }
+
+    /// The topics whose objects must be removed: they were deleted, or their archive was turned off.
+    pub fn archive_removals(&self) -> impl ExactSizeIterator<Item = TopicId> {
+        self.archive.removals.keys().copied()
+    }
+
+    pub(super) fn apply_archive_change(&mut self, change: &ArchiveChange) {
+        let state = &mut self.archive;
+        match change {
+            ArchiveChange::Enabled => state.is_enabled = true,
+            ArchiveChange::Heads(heads) => {
+                for (id, head) in heads {
+                    state.adopting.remove(id);
+                    if head.generation > 0 {
+                        state.heads.insert(*id, Arc::new(head.clone()));
+                    }
+                }
+            }
+            ArchiveChange::CatalogStored { index, cuts } => {
+                state.catalog_index = *index;
+                for (id, end) in cuts {
+                    state.cuts.insert(*id, *end);
+                }
+            }
+            ArchiveChange::Dropped(topic) => {
+                state.removals.insert(*topic, ());
+                for id in self.topic(*topic).cloned().iter().flat_map(|topic| topic.partition_ids()) {
+                    self.archive.heads.remove(&id);
+                    self.archive.cuts.remove(&id);
+                    self.archive.adopting.remove(&id);
+                }
+            }
+            ArchiveChange::Removed(topic) => _ = state.removals.remove(topic),
+            ArchiveChange::Recovered(partitions) => {
+                state.adopting = partitions.iter().map(|id| (*id, ())).collect()
+            }
+        }
+    }
+
+    /// Pauses uploads and deletion, because the lost controllers may have committed later heads and catalogs.
+    pub(super) fn recover_archive(&mut self) {
+        let partitions = self.archived_topics().flat_map(|topic| topic.partition_ids()).collect();
+        self.apply_archive_change(&ArchiveChange::Recovered(partitions));
+        self.archive.catalog_index = 0;
+    }
+}
+
+impl ArchiveState {
+    /// Returns the changes that build this state, for a snapshot.
+    pub(super) fn to_changes(&self) -> Vec<ArchiveChange> {
+        if !self.is_enabled {
+            return Vec::new();
+        }
+        let cuts = self.cuts.iter().map(|(id, end)| (*id, *end)).collect();
+        let others = [
+            ArchiveChange::Enabled,
+            ArchiveChange::Heads(
+                self.heads.iter().map(|(id, head)| (*id, ArchiveHead::clone(head))).collect(),
+            ),
+            ArchiveChange::CatalogStored { index: self.catalog_index, cuts },
+            ArchiveChange::Recovered(self.adopting.keys().copied().collect()),
+        ];
+        self.removals.keys().copied().map(ArchiveChange::Dropped).chain(others).collect()
+    }
+}

@@ -1,0 +1,66 @@
+//! The archive: partitions' history in a bucket, and the catalog from which a cluster can be restored.
+
+use std::sync::Arc;
+
+use quire_archive::Bucket;
+use quire_protocol::ErrorCode;
+
+use crate::clock::SystemClock;
+use crate::cluster::ClusterView;
+use crate::config::Settings;
+use crate::coordinator::Coordinators;
+use crate::error::{RequestError, Result};
+use crate::shard::Partitions;
+use crate::shutdown::Stopping;
+use crate::transactions::Transactions;
+
+/// The state that a broker's tasks for the archive share.
+pub(crate) struct Archive {
+    cluster: ClusterView,
+    /// The first part of the names that this cluster writes.
+    cluster_id: Arc<str>,
+    partitions: Partitions,
+    coordinators: Coordinators,
+    transactions: Arc<Transactions>,
+    clock: SystemClock,
+    /// `None` if this broker's configuration has no `archive.url`.
+    bucket: Option<Arc<dyn Bucket>>,
+}
+
+/// The parts of the broker that the archive uses.
+pub(crate) struct ArchiveOptions<'a> {
+    pub(crate) settings: &'a Settings,
+    pub(crate) cluster: &'a ClusterView,
+    pub(crate) cluster_id: &'a str,
+    pub(crate) partitions: Partitions,
+    pub(crate) coordinators: Coordinators,
+    pub(crate) transactions: Arc<Transactions>,
+    pub(crate) clock: SystemClock,
+}
+
+/// Starts the tasks. They use the bucket only once the archive is enabled.
+pub(crate) fn start(options: ArchiveOptions<'_>, stopping: &Stopping) -> Arc<Archive> {
+    let ArchiveOptions { settings, cluster, cluster_id, partitions, coordinators, transactions, clock } =
+        options;
+    let bucket = settings.archive.bucket();
+    let archive = Arc::new(Archive {
+        cluster: cluster.clone(),
+        cluster_id: cluster_id.into(),
+        partitions,
+        coordinators,
+        transactions,
+        clock,
+        bucket,
+    });
+    archive
+}
+
+impl Archive {
+    /// Returns the bucket, or the error for a broker without one.
+    fn bucket(&self) -> Result<&Arc<dyn Bucket>> {
+        self.bucket.as_ref().ok_or_else(|| {
+            let message = format!("broker {} has no archive.url in its configuration", self.cluster.broker);
+            RequestError::new(ErrorCode::NotPossible, message)
+        })
+    }
+}

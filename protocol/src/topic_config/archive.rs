@@ -1,0 +1,64 @@
+//! The topic settings of the archive. They take effect once the cluster's archive is enabled.
+//!
+//! They are stored with the [`super::inert`] settings, because released clients reject an unknown key among a topic's overrides.
+
+use std::collections::BTreeMap;
+
+/// Whether the topic is archived.
+pub const ENABLE: &str = "remote.storage.enable";
+/// Stops uploads, and keeps the archived records.
+pub const COPY_DISABLE: &str = "remote.log.copy.disable";
+/// Allows [`ENABLE`] to be turned off, which deletes the archived records.
+pub const DELETE_ON_DISABLE: &str = "remote.log.delete.on.disable";
+/// The age up to which archived records stay on disk.
+pub const LOCAL_RETENTION_MS: &str = "local.retention.ms";
+/// The size up to which archived records stay on disk.
+pub const LOCAL_RETENTION_BYTES: &str = "local.retention.bytes";
+/// The longest wait of a record for its upload. Kafka does not have this setting.
+pub const INTERVAL_MS: &str = "archive.interval.ms";
+
+/// Each setting with its effect, for users, in alphabetical order.
+pub const KEYS: &[(&str, &str)] = &[
+    (
+        INTERVAL_MS,
+        "The longest time that a committed record waits for its upload. Shorter times cost more requests to the bucket.",
+    ),
+    (
+        LOCAL_RETENTION_BYTES,
+        "Archived segments leave the disk when a partition exceeds this size there; -2 is retention.bytes.",
+    ),
+    (
+        LOCAL_RETENTION_MS,
+        "An archived segment leaves the disk this long after the append of its newest record; -2 is retention.ms.",
+    ),
+    (COPY_DISABLE, "true: uploads stop. Archived records stay readable until retention deletes them."),
+    (
+        DELETE_ON_DISABLE,
+        "true: remote.storage.enable can be turned off, which deletes the topic's records from the archive.",
+    ),
+    (
+        ENABLE,
+        "true: committed records are uploaded to the archive, and retention.ms and retention.bytes apply to them there.",
+    ),
+];
+
+/// Returns the effect of a setting of the archive; `None` for other settings.
+pub fn doc(name: &str) -> Option<&'static str> {
+    KEYS.iter().find(|(key, _)| *key == name).map(|(_, doc)| *doc)
+}
+
+/// Whether this is a setting of the archive.
+pub fn is_setting(name: &str) -> bool {
+    doc(name).is_some()
+}
+
+/// Whether a flag is set among stored settings.
+pub fn is_on(settings: &BTreeMap<String, String>, name: &str) -> bool {
+    settings.get(name).is_some_and(|value| value == "true")
+}
+
+/// Returns a number among stored settings, or else its default; `None` if it is negative.
+pub fn number(settings: &BTreeMap<String, String>, name: &str) -> Option<u64> {
+    let default = || Some(super::inert::find(name)?.default);
+    settings.get(name).map(String::as_str).or_else(default)?.parse().ok()
+}
