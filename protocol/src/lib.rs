@@ -8,6 +8,7 @@
 pub mod aborted;
 pub mod acl;
 pub mod archive;
+pub mod archive_job;
 pub mod batch;
 pub mod condition;
 pub mod contents;

@@ -23,7 +23,7 @@ const PAGE_MAGIC: [u8; 4] = *b"QAPA";
 pub struct Manifest {
     /// The generation of the head that first named this manifest.
     pub generation: u64,
-    /// The first retained offset. A later trim raises only the head's start. The first page may list removed objects below it.
+    /// The first retained offset. A later trim raises only the head's start.
     pub start: Offset,
     /// The older objects, by offset.
     pub pages: Vec<PageEntry>,
@@ -31,12 +31,29 @@ pub struct Manifest {
     pub objects: Vec<ObjectEntry>,
     /// The leader epochs of the archived frames.
     pub epochs: EpochCache,
-    /// Objects that wait for their removal.
+    /// A few earlier manifests, oldest first. They may have been removed.
     pub retired: Vec<Retired>,
     /// The transactions that a restore aborted. Readers add them to those of the footers.
     pub aborted: Vec<AbortedTransaction>,
+    /// When the manifest was written.
+    pub written_at: Timestamp,
+    /// The objects of a compacted topic may lack tombstones and markers below this offset.
+    pub removed_to: Offset,
+    /// When the first object was uploaded, or all were last replaced.
+    pub replaced_at: Timestamp,
 }
-stored!(Manifest { generation, start, pages, objects, epochs, retired, aborted });
+stored!(Manifest {
+    generation,
+    start,
+    pages,
+    objects,
+    epochs,
+    retired,
+    aborted,
+    written_at,
+    removed_to,
+    replaced_at
+});
 
 /// Describes a page in a manifest.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -62,17 +79,17 @@ pub struct Page {
 }
 stored!(Page { objects });
 
-/// An object that only earlier manifests need.
+/// An earlier manifest. Once it is older than the grace period, the objects that it had left behind are removed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Retired {
-    /// The object's whole name.
-    pub name: Arc<str>,
-    /// The first generation that does not need it.
+    /// The manifest's name and hash.
+    pub manifest: ObjectRef,
+    /// Its generation.
     pub generation: u64,
-    /// When it was retired.
-    pub time: Timestamp,
+    /// When it was written.
+    pub written_at: Timestamp,
 }
-stored!(Retired { name, generation, time });
+stored!(Retired { manifest, generation, written_at });
 
 impl Manifest {
     /// Returns the first offset after the archived ones.

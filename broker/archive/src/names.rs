@@ -9,8 +9,8 @@ use quire_protocol::{LeaderEpoch, Offset, TopicId, TopicPartition};
 pub enum ObjectKind {
     /// Frames from this offset on.
     Frames(Offset),
-    /// The manifest of this generation.
-    Manifest(u64),
+    /// A manifest.
+    Manifest,
     /// A page of a manifest.
     Page,
 }
@@ -20,6 +20,8 @@ pub enum ObjectKind {
 pub struct ObjectName {
     /// The kind of object.
     pub kind: ObjectKind,
+    /// The generation of the manifest that it was written for. No later manifest references it unless that one does.
+    pub generation: u64,
     /// The epoch of the leader that wrote it.
     pub leader_epoch: LeaderEpoch,
     /// Distinguishes the attempts of one leader.
@@ -29,13 +31,15 @@ pub struct ObjectName {
 impl ObjectName {
     /// Returns the whole name below a [`partition_prefix`].
     pub fn under(self, prefix: &str) -> Arc<str> {
-        let ObjectName { kind, leader_epoch, random } = self;
+        let ObjectName { kind, generation, leader_epoch, random } = self;
         Arc::from(match kind {
-            ObjectKind::Frames(first) => format!("{prefix}{first:020}-{leader_epoch}-{random:016x}.frames"),
-            ObjectKind::Manifest(generation) => {
+            ObjectKind::Frames(first) => {
+                format!("{prefix}{first:020}-{generation}-{leader_epoch}-{random:016x}.frames")
+            }
+            ObjectKind::Manifest => {
                 format!("{prefix}{generation:020}-{leader_epoch}-{random:016x}.manifest")
             }
-            ObjectKind::Page => format!("{prefix}{leader_epoch}-{random:016x}.page"),
+            ObjectKind::Page => format!("{prefix}{generation:020}-{leader_epoch}-{random:016x}.page"),
         })
     }
 
@@ -46,13 +50,15 @@ impl ObjectName {
         let mut numbers = stem.split('-');
         let kind = match extension {
             "frames" => ObjectKind::Frames(Offset(numbers.next()?.parse().ok()?)),
-            "manifest" => ObjectKind::Manifest(numbers.next()?.parse().ok()?),
+            "manifest" => ObjectKind::Manifest,
             "page" => ObjectKind::Page,
             _ => return None,
         };
+        let generation = numbers.next()?.parse().ok()?;
         let leader_epoch = LeaderEpoch(numbers.next()?.parse().ok()?);
         let random = u64::from_str_radix(numbers.next()?, 16).ok()?;
-        Some(ObjectName { kind, leader_epoch, random }).filter(|parsed| *parsed.under("") == *last)
+        Some(ObjectName { kind, generation, leader_epoch, random })
+            .filter(|parsed| *parsed.under("") == *last)
     }
 }
 

@@ -16,6 +16,7 @@
 //! - [`wall_clock`]: whether a broker can trust its own clock.
 #![forbid(unsafe_code)]
 
+pub mod archive;
 pub mod condition;
 pub mod controller;
 pub mod coordination;

@@ -9,6 +9,7 @@ mod by_time;
 mod committed;
 mod frames;
 mod scrub;
+mod size;
 mod source;
 
 use std::sync::Arc;

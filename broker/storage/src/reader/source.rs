@@ -130,7 +130,7 @@ impl<'a> SegmentView<'a> {
     }
 
     /// Finds the frame that holds `from`, or the one after a compaction gap, following only intact frames.
-    fn find_frame_checked(&self, start: u64, from: Offset) -> Result<u64> {
+    pub(super) fn find_frame_checked(&self, start: u64, from: Offset) -> Result<u64> {
         let mut walk = self.cursor_at(start);
         let mut damage = None;
         loop {

@@ -1,0 +1,8 @@
+//! Decides the uploads to the archive, and the cuts from which a cluster is restored.
+
+mod upload;
+mod view;
+
+pub use quire_protocol::archive_job::UploadCause;
+pub use upload::{PartitionUpload, UploadProgress};
+pub use view::{UploadClock, UploadView};

@@ -1,0 +1,375 @@
+//! Decides which job is due for the archive of one partition, during one leadership.
+//!
+//! ```text
+//!   idle ── start ──► running ── on_job_done ──► proposing ── the image has another head ──► idle
+//! ```
+//! A sweep runs beside that cycle. Each kind of job has its own retry delay, so that one that keeps failing does not stop the others.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use quire_protocol::archive::ArchiveHead;
+use quire_protocol::archive_job::{
+    ArchiveJob, JobReport, ManifestSummary, UploadCause, UploadLimits, UploadRange,
+};
+use quire_protocol::{Offset, Timestamp};
+
+use super::view::UploadView;
+use crate::Time;
+
+/// An object spans at most this fraction of `retention.ms`, unless the interval is longer.
+const OBJECTS_PER_RETENTION: u32 = 8;
+
+/// The uploads of a partition that this broker leads. Call [`PartitionUpload::observe`] before each decision.
+#[derive(Debug, Default)]
+pub struct PartitionUpload {
+    limits: UploadLimits,
+    state: State,
+    /// The generation of the head that was last observed.
+    generation: u64,
+    /// Describes that head's manifest, once a job has read or written it.
+    summary: Option<ManifestSummary>,
+    waiting: Option<Waiting>,
+    /// Records below this offset do not wait for the interval.
+    flush_to: Offset,
+    sweeps: Sweeps,
+    retries: BTreeMap<Step, Retry>,
+}
+
+/// How far a partition's archive is behind its log.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct UploadProgress {
+    /// The committed offsets beyond the head's end.
+    pub lag: u64,
+    /// The append time of the first of them.
+    pub oldest_waiting: Option<Timestamp>,
+    /// Why the archive does not advance.
+    pub cause: Option<UploadCause>,
+}
+
+#[derive(Debug, Default)]
+enum State {
+    #[default]
+    Idle,
+    /// The job started from the head of this generation.
+    Running {
+        generation: u64,
+    },
+    Proposing(Box<Proposal>),
+}
+
+#[derive(Debug)]
+struct Proposal {
+    head: ArchiveHead,
+    summary: ManifestSummary,
+    delivery: Delivery,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Delivery {
+    Due,
+    Sent,
+    Answered(Time),
+}
+
+/// The first committed record beyond the head's end.
+#[derive(Debug, Clone, Copy)]
+struct Waiting {
+    offset: Offset,
+    seen_at: Time,
+    append_time: Timestamp,
+}
+
+#[derive(Debug, Default)]
+struct Sweeps {
+    is_running: bool,
+    /// The generation that the last sweep used.
+    done: Option<u64>,
+    orphans_due: Option<Time>,
+    /// No stored catalog has a head before this generation.
+    cataloged: u64,
+    /// A later generation, and the metadata index that a catalog must reach to have it.
+    awaited: Option<(u64, u64)>,
+}
+
+/// The steps that fail separately, in the order in which their causes are reported.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Step {
+    Propose,
+    Upload,
+    Adopt,
+    Load,
+    Expire,
+    Replace,
+    Sweep,
+}
+
+#[derive(Debug)]
+struct Retry {
+    at: Time,
+    delay: Duration,
+    /// `None` after a job that found nothing to do.
+    cause: Option<UploadCause>,
+}
+
+impl PartitionUpload {
+    /// Creates the machine of a new leadership.
+    pub fn new(limits: UploadLimits) -> PartitionUpload {
+        PartitionUpload { limits, ..PartitionUpload::default() }
+    }
+
+    /// Uploads the records below `to` without waiting for the interval.
+    pub fn flush(&mut self, to: Offset) {
+        self.flush_to = self.flush_to.max(to);
+    }
+
+    /// Applies the current metadata, log and time.
+    pub fn observe(&mut self, view: &UploadView<'_>) {
+        self.observe_head(view);
+        self.observe_waiting(view);
+        let sweeps = &mut self.sweeps;
+        sweeps.orphans_due.get_or_insert(view.now.time + self.limits.grace);
+        // A busy partition's newest head is never in the catalog, so an earlier one is awaited.
+        if let Some((generation, _)) = sweeps.awaited.take_if(|(_, index)| *index <= view.catalog_index) {
+            sweeps.cataloged = generation;
+        }
+        match view.head_index <= view.catalog_index {
+            true => sweeps.cataloged = self.generation,
+            false => sweeps.awaited = sweeps.awaited.or(Some((self.generation, view.head_index))),
+        }
+        if !self.retries.is_empty() && self.summary.is_some() {
+            let due = self.due_jobs(view);
+            self.retries.retain(|step, _| {
+                *step == Step::Propose || due.iter().flatten().any(|job| Step::of(job) == *step)
+            });
+        }
+    }
+
+    /// Returns the most urgent job that can start now.
+    pub fn next_job(&self, view: &UploadView<'_>) -> Option<ArchiveJob> {
+        self.due_jobs(view).into_iter().flatten().find(|job| {
+            let is_free = match job {
+                ArchiveJob::Sweep { .. } => !self.sweeps.is_running,
+                _ => matches!(self.state, State::Idle),
+            };
+            is_free && self.may_try(Step::of(job), view.now.time)
+        })
+    }
+
+    /// Notes that the job from [`PartitionUpload::next_job`] runs, with the head of that view.
+    pub fn start(&mut self, view: &UploadView<'_>, job: &ArchiveJob) {
+        match job {
+            ArchiveJob::Sweep { .. } => return self.sweeps.is_running = true,
+            // A job may take only a part, and the rest is due too.
+            ArchiveJob::Upload(range) if view.log.ready_bytes < self.limits.object_bytes => {
+                self.flush(range.below)
+            }
+            _ => {}
+        }
+        self.state = State::Running { generation: self.generation };
+    }
+
+    /// Applies the result of a job.
+    pub fn on_job_done(&mut self, now: Time, job: &ArchiveJob, result: Result<JobReport, UploadCause>) {
+        let step = Step::of(job);
+        let is_current = matches!(self.state, State::Running { generation } if generation == self.generation);
+        match step {
+            Step::Sweep => self.sweeps.is_running = false,
+            _ => self.state = State::Idle,
+        }
+        match (job, result) {
+            (_, Err(cause)) => return self.postpone(step, now, Some(cause)),
+            (ArchiveJob::Sweep { generation }, Ok(_)) => {
+                self.sweeps.done = self.sweeps.done.max(*generation);
+                self.sweeps.orphans_due = Some(now + self.limits.orphan_interval);
+            }
+            // A trim has changed the head meanwhile.
+            _ if !is_current => return self.postpone(step, now, None),
+            (_, Ok(JobReport { head: Some(head), summary })) => {
+                self.state = State::Proposing(Box::new(Proposal { head, summary, delivery: Delivery::Due }));
+            }
+            (ArchiveJob::Load, Ok(report)) => self.summary = Some(report.summary),
+            (_, Ok(_)) => return self.postpone(step, now, None),
+        }
+        self.retries.remove(&step);
+    }
+
+    /// Returns the head to send to the controller. [`PartitionUpload::on_proposed`] must follow.
+    pub fn take_proposal(&mut self, now: Time) -> Option<ArchiveHead> {
+        let may_try = self.may_try(Step::Propose, now);
+        match &mut self.state {
+            State::Proposing(proposal) if may_try && proposal.delivery == Delivery::Due => {
+                proposal.delivery = Delivery::Sent;
+                Some(proposal.head.clone())
+            }
+            _ => None,
+        }
+    }
+
+    /// Applies the controller's response. Only the image shows whether the head was accepted.
+    pub fn on_proposed(&mut self, now: Time, result: Result<(), String>) {
+        let State::Proposing(proposal) = &mut self.state else { return };
+        match result {
+            _ if proposal.delivery != Delivery::Sent => {}
+            Ok(()) => proposal.delivery = Delivery::Answered(now),
+            Err(why) => {
+                proposal.delivery = Delivery::Due;
+                self.postpone(Step::Propose, now, Some(UploadCause::Controller(why)));
+            }
+        }
+    }
+
+    /// Returns the lag and its cause.
+    pub fn progress(&self, view: &UploadView<'_>) -> UploadProgress {
+        let blocker = || match self.waiting {
+            Some(_) if !self.has_waited(view) => None,
+            Some(_) if !view.is_continuing => {
+                Some(UploadCause::Log("the leader's log does not continue the archive yet".to_owned()))
+            }
+            Some(waiting) if view.log.stable_end <= waiting.offset => {
+                Some(UploadCause::OpenTransaction(view.log.stable_end))
+            }
+            _ => None,
+        };
+        UploadProgress {
+            lag: self.waiting.map_or(0, |waiting| view.log.high_watermark.0.saturating_sub(waiting.offset.0)),
+            oldest_waiting: self.waiting.map(|waiting| waiting.append_time),
+            cause: self.retries.values().find_map(|retry| retry.cause.clone()).or_else(blocker),
+        }
+    }
+
+    fn observe_head(&mut self, view: &UploadView<'_>) {
+        let generation = view.head.map_or(0, |head| head.generation);
+        let is_new = std::mem::replace(&mut self.generation, generation) != generation;
+        if is_new {
+            self.summary = None;
+            self.retries.remove(&Step::Propose);
+        }
+        let State::Proposing(proposal) = &mut self.state else { return };
+        if is_new {
+            self.summary = (view.head == Some(&proposal.head)).then(|| std::mem::take(&mut proposal.summary));
+            self.state = State::Idle;
+        } else if matches!(proposal.delivery, Delivery::Answered(at) if view.now.time.since(at) >= self.limits.retry_delay_max)
+        {
+            self.state = State::Idle;
+            self.retries.remove(&Step::Propose);
+            self.postpone(
+                Step::Upload,
+                view.now.time,
+                Some(UploadCause::Controller("it ignored the new head".to_owned())),
+            );
+        }
+    }
+
+    fn observe_waiting(&mut self, view: &UploadView<'_>) {
+        let offset = view.upload_start();
+        let known = self.waiting.filter(|waiting| waiting.offset == offset);
+        let mut waiting =
+            known.unwrap_or(Waiting { offset, seen_at: view.now.time, append_time: view.now.timestamp });
+        if let Some(append_time) = self.summary.as_ref().and_then(|summary| summary.next_append_time) {
+            waiting.append_time = waiting.append_time.min(append_time);
+        }
+        self.waiting = (view.is_copying && view.log.high_watermark > offset).then_some(waiting);
+    }
+
+    /// Returns the jobs that are due, most urgent first. Expiry and replacement precede the upload, which may always be due.
+    fn due_jobs(&self, view: &UploadView<'_>) -> [Option<ArchiveJob>; 4] {
+        match &self.summary {
+            _ if view.must_adopt => [Some(ArchiveJob::Adopt), None, None, None],
+            _ if !view.is_continuing => [None; 4],
+            None => [Some(ArchiveJob::Load), None, None, None],
+            Some(summary) => [
+                due_expiry(view, summary),
+                self.due_replacement(view, summary),
+                self.due_upload(view),
+                self.due_sweep(view, summary),
+            ],
+        }
+    }
+
+    fn due_upload(&self, view: &UploadView<'_>) -> Option<ArchiveJob> {
+        // An empty log that starts later needs a head too, if a cut waits for it.
+        let end = view.head.map_or(Offset::ZERO, |head| head.end);
+        let is_due =
+            view.log.ready_bytes >= self.limits.object_bytes || self.flush_to > end || self.has_waited(view);
+        (is_due && view.is_copying && end < view.log.stable_end)
+            .then(|| ArchiveJob::Upload(upload_range(view)))
+    }
+
+    /// The append time counts too, so that frequent changes of the leader do not postpone an upload forever.
+    fn has_waited(&self, view: &UploadView<'_>) -> bool {
+        self.waiting.is_some_and(|waiting| {
+            view.now.time.since(waiting.seen_at).max(view.now.age_of(waiting.append_time)) >= view.interval
+        })
+    }
+
+    fn due_replacement(&self, view: &UploadView<'_>, summary: &ManifestSummary) -> Option<ArchiveJob> {
+        let (head, stored_cut, log) = (view.head?, view.stored_cut?, &view.log);
+        let is_possible = view.is_copying
+            && log.compacted_to <= stored_cut
+            && log.start <= head.start
+            && head.end <= log.stable_end;
+        let is_bloated = head.bytes > log.bytes.saturating_mul(2) && log.compacted_to > head.start;
+        let has_deleted_keys = log.removed_to > summary.removed_to.max(head.start)
+            && view.now.age_of(summary.replaced_at) >= view.delete_retention.max(view.interval);
+        (is_possible && (is_bloated || has_deleted_keys))
+            .then(|| ArchiveJob::Replace { range: upload_range(view), stored_cut })
+    }
+
+    fn due_sweep(&self, view: &UploadView<'_>, summary: &ManifestSummary) -> Option<ArchiveJob> {
+        view.head?;
+        let is_released = |(generation, written_at): &&(u64, Timestamp)| {
+            *generation <= self.sweeps.cataloged
+                && view.now.is_trusted
+                && view.now.age_of(*written_at) >= self.limits.grace
+        };
+        let generation = summary.generations.iter().rfind(is_released).map(|(generation, _)| *generation);
+        let is_due =
+            generation > self.sweeps.done || self.sweeps.orphans_due.is_some_and(|at| at <= view.now.time);
+        is_due.then_some(ArchiveJob::Sweep { generation })
+    }
+
+    fn may_try(&self, step: Step, now: Time) -> bool {
+        self.retries.get(&step).is_none_or(|retry| retry.at <= now)
+    }
+
+    fn postpone(&mut self, step: Step, now: Time, cause: Option<UploadCause>) {
+        let delay = self.retries.get(&step).map_or(self.limits.retry_delay_min, |retry| retry.delay * 2);
+        // A job that found nothing to do can stay due on an idle partition, where each attempt costs a request.
+        let is_futile = cause.is_none() && step == Step::Expire;
+        let delay = delay.min(if is_futile { self.limits.grace } else { self.limits.retry_delay_max });
+        self.retries.insert(step, Retry { at: now + delay, delay, cause });
+    }
+}
+
+impl Step {
+    fn of(job: &ArchiveJob) -> Step {
+        match job {
+            ArchiveJob::Load => Step::Load,
+            ArchiveJob::Adopt => Step::Adopt,
+            ArchiveJob::Upload(_) => Step::Upload,
+            ArchiveJob::Replace { .. } => Step::Replace,
+            ArchiveJob::Expire { .. } => Step::Expire,
+            ArchiveJob::Sweep { .. } => Step::Sweep,
+        }
+    }
+}
+
+/// The size counts each offset once: in the archive, or else in the log.
+fn due_expiry(view: &UploadView<'_>, summary: &ManifestSummary) -> Option<ArchiveJob> {
+    let (head, oldest, keep_bytes) = (view.head?, summary.oldest?, view.retention_bytes);
+    let age_ms =
+        view.retention.filter(|_| view.now.is_trusted).and_then(|age| i64::try_from(age.as_millis()).ok());
+    let before = age_ms.map(|age_ms| Timestamp(view.now.timestamp.0.saturating_sub(age_ms)));
+    let is_due = oldest.end <= head.start
+        || before.is_some_and(|before| oldest.max_append_time < before)
+        || keep_bytes
+            .is_some_and(|keep| head.bytes + view.log.unarchived_bytes >= keep.saturating_add(oldest.bytes));
+    is_due.then_some(ArchiveJob::Expire { before, keep_bytes })
+}
+
+fn upload_range(view: &UploadView<'_>) -> UploadRange {
+    let span_max =
+        view.retention.map(|age| (age / OBJECTS_PER_RETENTION).max(view.interval.saturating_mul(2)));
+    UploadRange { below: view.log.stable_end, span_max }
+}
