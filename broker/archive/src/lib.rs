@@ -16,9 +16,15 @@ mod manifest;
 pub mod names;
 mod object;
 
-pub use bucket::{Bucket, BucketError, BucketErrorKind, BucketFuture, MemoryBucket, RequestCounts};
+pub use bucket::{
+    Bucket, BucketError, BucketErrorKind, BucketFuture, BucketUrl, DirectoryBucket, InvalidBucketUrl,
+    MemoryBucket, RequestCounts, S3Credentials, S3Options,
+};
 pub use error::ArchiveError;
 pub use manifest::{
     Manifest, PAGE_ENTRIES, Page, PageEntry, Retired, load_manifest, load_page, store_manifest, store_page,
 };
-pub use object::{BLOCK_BYTES, Block, Footer, ObjectBuilder, ObjectEntry, load_blocks, load_footer};
+pub use object::{
+    BLOCK_BYTES, Block, Footer, ObjectBuilder, ObjectEntry, check_block, check_footer, load_blocks,
+    load_footer,
+};

@@ -35,6 +35,8 @@ pub struct ObjectEntry {
     pub bytes: u64,
     /// The chain of the last frame.
     pub end_chain: Chain,
+    /// The first block's length (bytes), so that a reader can download it at the same time as the footer.
+    pub first_block_len: u32,
     /// The footer's length (bytes).
     pub footer_len: u32,
     /// The footer's BLAKE3.
@@ -47,6 +49,7 @@ stored!(ObjectEntry {
     max_append_time,
     bytes,
     end_chain,
+    first_block_len,
     footer_len,
     footer_hash
 });
@@ -206,6 +209,7 @@ impl ObjectBuilder {
             max_append_time: self.max_append_time,
             bytes: self.open.range.end,
             end_chain: self.last_frame.map_or(Chain::START, |header| header.chain),
+            first_block_len: footer.blocks[0].bytes() as u32,
             footer_len: encoded.len() as u32,
             footer_hash: blake3::hash(&encoded).into(),
         };
@@ -237,9 +241,14 @@ pub async fn load_footer(bucket: &dyn Bucket, entry: &ObjectEntry) -> Result<Foo
     let range = entry.bytes..entry.bytes.saturating_add(entry.footer_len.into());
     let loaded = bucket.get(&entry.name, Some(range)).await;
     let bytes = loaded.map_err(|error| ArchiveError::from_get(&entry.name, entry.offsets.clone(), error))?;
+    check_footer(entry, &bytes)
+}
+
+/// Verifies and decodes a downloaded footer.
+pub fn check_footer(entry: &ObjectEntry, bytes: &[u8]) -> Result<Footer, ArchiveError> {
     let damaged = |why: String| ArchiveError::damaged(&entry.name, entry.offsets.clone(), why);
-    codec::check_hash(&bytes, &entry.footer_hash).map_err(damaged)?;
-    let footer: Footer = codec::open(FOOTER_MAGIC, &bytes).map_err(damaged)?;
+    codec::check_hash(bytes, &entry.footer_hash).map_err(damaged)?;
+    let footer: Footer = codec::open(FOOTER_MAGIC, bytes).map_err(damaged)?;
     if !footer.covers(entry) {
         return Err(damaged("its footer contradicts the manifest".to_owned()));
     }
@@ -259,10 +268,15 @@ pub async fn load_blocks(
         loaded.map_err(|error| ArchiveError::from_get(&entry.name, entry.offsets.clone(), error))?;
     let verified = blocks.iter().map(|block| {
         let bytes = rest.split_to(block.bytes().min(rest.len()));
-        let damaged = |why| ArchiveError::damaged(&entry.name, block.offsets.clone(), why);
-        codec::check_hash(&bytes, &block.hash).map(|()| bytes).map_err(damaged)
+        check_block(entry, block, &bytes).map(|()| bytes)
     });
     verified.collect()
+}
+
+/// Verifies a downloaded block.
+pub fn check_block(entry: &ObjectEntry, block: &Block, bytes: &[u8]) -> Result<(), ArchiveError> {
+    codec::check_hash(bytes, &block.hash)
+        .map_err(|why| ArchiveError::damaged(&entry.name, block.offsets.clone(), why))
 }
 
 /// Some producers leave a batch's max timestamp unset. Its records are read here, so that no lookup must download it for that.

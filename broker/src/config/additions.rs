@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use quire_protocol::{BrokerId, limits};
 
-use super::{Config, HostPort, KafkaSecurity, Members, OAuthConfig, SourceSettings};
+use super::{ArchiveConfig, Config, HostPort, KafkaSecurity, Members, OAuthConfig, SourceSettings};
 use crate::net::sockets::Sockets;
 use crate::tls::external::ExternalTls;
 
@@ -33,6 +33,8 @@ pub struct Additions {
     pub is_audit_enabled: bool,
     /// The clusters that topics can be mirrored from, by name.
     pub mirror_sources: BTreeMap<String, SourceSettings>,
+    /// The bucket for archived records.
+    pub archive: ArchiveConfig,
     /// New addresses of brokers that moved while the whole cluster was down.
     pub moved_peers: Vec<(BrokerId, HostPort)>,
     /// Addresses to try when other brokers are unreachable at their known ones.
@@ -99,6 +101,7 @@ impl Default for Additions {
             oauth: None,
             is_audit_enabled: false,
             mirror_sources: BTreeMap::new(),
+            archive: ArchiveConfig::default(),
             moved_peers: Vec::new(),
             peers: Vec::new(),
             round_trip_max: limits::ROUND_TRIP_MAX_DEFAULT,

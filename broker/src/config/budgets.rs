@@ -7,6 +7,8 @@ use std::num::NonZero;
 
 use quire_protocol::limits;
 
+use super::archive;
+
 /// The smallest limit at which all budgets have their full size (bytes).
 const AMPLE_MEMORY_BYTES: usize = 2 * 1024 * 1024 * 1024;
 /// The memory needed per shard or validation thread, each of which may hold a compaction's keys or
@@ -20,6 +22,8 @@ pub(super) const BATCHES_BYTES_MIN: usize = 2 * limits::BATCH_BYTES_MAX;
 pub(crate) struct Budgets {
     pub(crate) produce_bytes: usize,
     pub(crate) cold_read_bytes: usize,
+    /// The default of `archive.cache_bytes`.
+    pub(super) archive_cache_bytes: usize,
     /// Memory for frames fetched from leaders and not yet appended.
     pub(crate) replica_bytes: usize,
     /// The size of each budget for requests and responses that carry no records.
@@ -46,6 +50,7 @@ impl Budgets {
         Budgets {
             produce_bytes: scaled(limits::PRODUCE_MEMORY_BYTES_DEFAULT, BATCHES_BYTES_MIN),
             cold_read_bytes: scaled(limits::COLD_READ_MEMORY_BYTES_DEFAULT, BATCHES_BYTES_MIN),
+            archive_cache_bytes: scaled(archive::CACHE_BYTES_DEFAULT, archive::CACHE_BYTES_MIN),
             replica_bytes: scaled(limits::REPLICA_MEMORY_BYTES, limits::FETCH_CREDIT_BYTES_MAX),
             rpc_bytes: scaled(limits::RPC_MEMORY_BYTES, 2 * limits::RPC_CONNECTION_BYTES),
             connection_window_bytes: window(limits::CONNECTION_WINDOW_BYTES),

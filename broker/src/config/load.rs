@@ -76,6 +76,15 @@ pub(super) fn read_file(file: &Path) -> Result<String, ConfigError> {
         .map_err(|source| ConfigError::Read { file: file.to_owned(), source })
 }
 
+/// Reads a broker's file, if there is one, and only the variables that start with `prefix`.
+pub(super) fn read_for_section(file: Option<&Path>, prefix: &str) -> Result<raw::Config, ConfigError> {
+    let text = file.map(read_file).transpose()?.unwrap_or_default();
+    let origin = file.map(|file| file.display().to_string()).unwrap_or_default();
+    let variables =
+        std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(prefix.as_bytes()));
+    parse_raw_config(&text, &origin, config_variables(variables)?)
+}
+
 /// Reads `text`, then lets variables override it.
 pub(super) fn parse_raw_config(
     text: &str,

@@ -67,11 +67,7 @@ pub(super) struct RawSource {
 
 /// Reads the sources from a broker's file and the environment. The values of other sections are not checked.
 pub fn load_sources(file: Option<&Path>) -> Result<BTreeMap<String, SourceSettings>, ConfigError> {
-    let text = file.map(load::read_file).transpose()?.unwrap_or_default();
-    let origin = file.map(|file| file.display().to_string()).unwrap_or_default();
-    let variables =
-        std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"QUIRE_MIRROR_"));
-    load::parse_raw_config(&text, &origin, load::config_variables(variables)?)?.mirror.check()
+    load::read_for_section(file, "QUIRE_MIRROR_")?.mirror.check()
 }
 
 impl SourceSettings {

@@ -11,6 +11,7 @@
 pub mod cgroup;
 
 mod additions;
+mod archive;
 mod budgets;
 mod external;
 mod kafka;
@@ -34,6 +35,7 @@ use quire_protocol::limits;
 pub use crate::tls::external::{ExternalTls, PrincipalRule};
 use crate::tls::token::JoinToken;
 pub use additions::{Additions, KafkaConfig, KafkaListen};
+pub use archive::{ArchiveConfig, BucketUrl};
 pub(crate) use budgets::Budgets;
 pub use load::ConfigError;
 pub use members::{InvalidMembers, Members};

@@ -8,6 +8,7 @@ use quire_protocol::{BrokerId, limits};
 use rustls_pki_types::ServerName;
 use serde::{Deserialize, Serialize};
 
+use super::archive::Archive;
 use super::budgets::{BATCHES_BYTES_MIN, Budgets};
 use super::cgroup::Cgroup;
 use super::kafka::Kafka;
@@ -33,6 +34,7 @@ pub(super) struct Config {
     pub(super) oauth: OAuth,
     pub(super) audit: Audit,
     pub(super) mirror: Mirror,
+    pub(super) archive: Archive,
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -156,7 +158,7 @@ impl Default for Admin {
 const SHARDS_MAX: usize = 256;
 const CONNECTIONS_MAX: usize = 1_000_000;
 const MEMORY_LIMIT_BYTES_MIN: usize = 1 << 20;
-const MEMORY_BYTES_MAX: usize = 1 << 40;
+pub(super) const MEMORY_BYTES_MAX: usize = 1 << 40;
 const SESSION_MS_MIN: u64 = 300;
 const SESSION_MS_MAX: u64 = 600_000;
 const HEARTBEAT_MS_MIN: u64 = 10;
@@ -180,7 +182,8 @@ const REPLICA_LAG_MS_MAX: u64 = 3_600_000;
 impl Config {
     /// Checks every value against its range.
     pub(super) fn check(self) -> Result<super::Config, ConfigError> {
-        let Config { broker, network, tls, admin, memory, cluster, kafka, oauth, audit, mirror } = self;
+        let Config { broker, network, tls, admin, memory, cluster, kafka, oauth, audit, mirror, archive } =
+            self;
         if broker.data_dir.as_os_str().is_empty() {
             return Err(invalid_value("broker.data_dir", "", "a directory"));
         }
@@ -234,6 +237,7 @@ impl Config {
             oauth: oauth.check()?,
             is_audit_enabled: audit.enabled,
             mirror_sources: mirror.check()?,
+            archive: archive.check(budgets.archive_cache_bytes)?,
             ..Additions::default()
         };
         Ok(super::Config {

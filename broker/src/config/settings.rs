@@ -10,8 +10,8 @@ use std::time::Duration;
 use quire_protocol::{BrokerId, limits};
 
 use super::{
-    Additions, Budgets, Config, ExternalTls, FirstStart, HostPort, KafkaConfig, Members, OAuthConfig,
-    PEER_LISTEN_DEFAULT, Passphrase, ScrubConfig, SourceSettings, listen_address,
+    Additions, ArchiveConfig, Budgets, Config, ExternalTls, FirstStart, HostPort, KafkaConfig, Members,
+    OAuthConfig, PEER_LISTEN_DEFAULT, Passphrase, ScrubConfig, SourceSettings, listen_address,
 };
 use crate::net::sockets::Sockets;
 
@@ -28,6 +28,7 @@ pub(crate) struct Settings {
     pub(crate) oauth: Option<OAuthConfig>,
     pub(crate) is_audit_enabled: bool,
     pub(crate) mirror_sources: BTreeMap<String, SourceSettings>,
+    pub(crate) archive: ArchiveConfig,
 }
 
 #[derive(Debug)]
@@ -95,6 +96,7 @@ impl Settings {
             oauth,
             is_audit_enabled,
             mirror_sources,
+            archive,
             moved_peers,
             peers,
             round_trip_max,
@@ -159,6 +161,7 @@ impl Settings {
             oauth,
             is_audit_enabled,
             mirror_sources,
+            archive,
         }
     }
 

@@ -5,6 +5,7 @@ mod embedded;
 mod files;
 mod http;
 mod poll;
+pub mod s3;
 
 pub use embedded::{EmbeddedCluster, start_when_free};
 pub use files::copy_all;

@@ -1,14 +1,21 @@
 //! The interface to object storage, and its implementations.
 
+mod directory;
 mod memory;
+#[cfg(feature = "s3")]
+mod s3;
+mod url;
 
 use std::fmt::Debug;
 use std::ops::Range;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
+pub use directory::DirectoryBucket;
 pub use memory::{MemoryBucket, RequestCounts};
+pub use url::{BucketUrl, InvalidBucketUrl};
 
 /// A request to a bucket.
 pub type BucketFuture<'a, T> = BoxFuture<'a, Result<T, BucketError>>;
@@ -53,6 +60,52 @@ pub enum BucketErrorKind {
     Denied,
     /// Any other failure, including a missing bucket.
     Unavailable,
+}
+
+/// The address of an S3 bucket, and the credentials for it.
+pub struct S3Options {
+    /// The bucket's name.
+    pub bucket: String,
+    /// The start of every key. It is empty or ends with `/`.
+    pub prefix: String,
+    /// The server's URL; `None` for AWS.
+    pub endpoint: Option<String>,
+    /// The bucket's region.
+    pub region: String,
+    /// The source of the keys that sign requests.
+    pub credentials: S3Credentials,
+    /// All trusted certificate authorities (DER).
+    pub authorities: Vec<Vec<u8>>,
+}
+
+/// The source of the keys that sign requests.
+pub enum S3Credentials {
+    /// Fixed keys.
+    Keys {
+        /// The access key id.
+        id: String,
+        /// The secret access key.
+        secret: String,
+        /// The token of temporary keys.
+        session_token: Option<String>,
+    },
+    /// The role of the pod, task or virtual machine. Its keys come from the platform, over the network.
+    Instance,
+}
+
+impl S3Options {
+    /// Creates the bucket's client, without a request.
+    pub fn open(self) -> Result<Arc<dyn Bucket>, String> {
+        #[cfg(feature = "s3")]
+        return Ok(Arc::new(s3::S3Bucket::new(self)?));
+        #[cfg(not(feature = "s3"))]
+        Err("an s3:// archive needs the feature \"s3\" of quire-broker".to_owned())
+    }
+
+    /// Returns whether the endpoint has no TLS.
+    pub fn is_plaintext(&self) -> bool {
+        self.endpoint.as_ref().is_some_and(|endpoint| endpoint.to_ascii_lowercase().starts_with("http:"))
+    }
 }
 
 impl BucketError {

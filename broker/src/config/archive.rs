@@ -1,0 +1,244 @@
+//! The section `[archive]`: the bucket, and the credentials for it.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+pub use quire_archive::BucketUrl;
+use quire_archive::{Bucket, DirectoryBucket, InvalidBucketUrl, S3Credentials, S3Options};
+use quire_protocol::limits;
+use quire_storage::disk::OsDisk;
+use rustls::RootCertStore;
+use rustls_pki_types::CertificateDer;
+use rustls_pki_types::pem::PemObject;
+use serde::{Deserialize, Serialize};
+
+use super::external::parse_file_option;
+use super::load::{self, ConfigError};
+use super::paths::from_home;
+use super::raw::{MEMORY_BYTES_MAX, check_range, invalid_value};
+use crate::net::http::Url;
+use crate::tls::roots::system_roots;
+use crate::whole_file;
+
+pub(super) const CACHE_BYTES_DEFAULT: usize = 256 * 1024 * 1024;
+pub(super) const CACHE_BYTES_MIN: usize = 16 * 1024 * 1024;
+
+const ENDPOINT_FORM: &str = "https://HOST[:PORT] or http://HOST[:PORT], without a login";
+
+/// The checked options of the archive. [`Config::parse`](super::Config::parse) builds one for S3.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ArchiveConfig {
+    /// The archive's location; `None` if the broker has no archive.
+    pub url: Option<BucketUrl>,
+    /// The memory for downloaded blocks.
+    pub cache_bytes: u64,
+    endpoint: Option<String>,
+    region: Option<String>,
+    access_key_id: Option<String>,
+    secret_access_key_file: Option<PathBuf>,
+    uses_instance_role: bool,
+    ca_file: Option<PathBuf>,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct Archive {
+    url: String,
+    endpoint: String,
+    region: String,
+    credentials: String,
+    access_key_id: String,
+    secret_access_key_file: String,
+    ca_file: String,
+    cache_bytes: usize,
+}
+
+/// Looks up an environment variable that is not empty.
+type Environment<'a> = &'a dyn Fn(&str) -> Option<String>;
+
+impl Default for ArchiveConfig {
+    fn default() -> ArchiveConfig {
+        Archive::default().check(CACHE_BYTES_DEFAULT).expect("the defaults are in range")
+    }
+}
+
+impl ArchiveConfig {
+    /// Reads the section from a broker's file and the environment. The values of other sections are not checked.
+    #[doc(hidden)]
+    pub fn load(file: Option<&Path>) -> Result<ArchiveConfig, ConfigError> {
+        load::read_for_section(file, "QUIRE_ARCHIVE_")?.archive.check(CACHE_BYTES_DEFAULT)
+    }
+
+    /// Reads the credentials and creates the bucket's client, without a request. AWS's variables stand in for empty options.
+    #[doc(hidden)]
+    pub fn open(&self) -> Result<Option<Arc<dyn Bucket>>, String> {
+        match &self.url {
+            None => Ok(None),
+            Some(BucketUrl::Directory(root)) => {
+                Ok(Some(Arc::new(DirectoryBucket::new(Arc::new(OsDisk), root.clone()))))
+            }
+            Some(BucketUrl::S3 { bucket, prefix }) => self
+                .s3_options(bucket, prefix, &|name| non_empty(&std::env::var(name).ok()?))?
+                .open()
+                .map(Some),
+        }
+    }
+
+    fn s3_options(
+        &self,
+        bucket: &str,
+        prefix: &str,
+        environment: Environment<'_>,
+    ) -> Result<S3Options, String> {
+        let first = |option: &Option<String>, variables: [&str; 2]| {
+            option.clone().or_else(|| variables.into_iter().find_map(environment))
+        };
+        let endpoint = first(&self.endpoint, ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"]);
+        if !endpoint.as_deref().is_none_or(is_endpoint) {
+            return Err(format!("AWS_ENDPOINT_URL_S3 or AWS_ENDPOINT_URL: expected {ENDPOINT_FORM}"));
+        }
+        let region = first(&self.region, ["AWS_REGION", "AWS_DEFAULT_REGION"])
+            .unwrap_or_else(|| "us-east-1".to_owned());
+        if !region.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte)) {
+            return Err(format!(
+                "archive.region or AWS_REGION is {region:?}: expected a name such as eu-west-1"
+            ));
+        }
+        let (credentials, authorities) = (self.credentials(environment)?, self.authorities()?);
+        let options = S3Options {
+            bucket: bucket.to_owned(),
+            prefix: prefix.to_owned(),
+            endpoint,
+            region,
+            credentials,
+            authorities,
+        };
+        if options.authorities.is_empty() && !options.is_plaintext() {
+            return Err("this system has no certificate authorities: set archive.ca_file".to_owned());
+        }
+        Ok(options)
+    }
+
+    fn credentials(&self, environment: Environment<'_>) -> Result<S3Credentials, String> {
+        if self.uses_instance_role {
+            return Ok(S3Credentials::Instance);
+        }
+        let id = self.access_key_id.clone().or_else(|| environment("AWS_ACCESS_KEY_ID")).ok_or(
+            "the archive has no credentials: set archive.access_key_id and archive.secret_access_key_file, \
+             or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or archive.credentials = \"instance\"",
+        )?;
+        let (secret, session_token) = match &self.secret_access_key_file {
+            Some(file) => {
+                // The message omits the path, because a secret key that was put there by mistake looks like one.
+                let text = whole_file::read_text(file, limits::PEM_FILE_BYTES_MAX).map_err(|error| {
+                    format!("cannot read the file in archive.secret_access_key_file: {error}")
+                })?;
+                let secret = non_empty(&text).filter(|secret| !secret.contains(char::is_control));
+                (
+                    secret.ok_or(
+                        "the file in archive.secret_access_key_file must hold only the key, on one line",
+                    )?,
+                    None,
+                )
+            }
+            None => {
+                let missing = "the archive has no secret key: set archive.secret_access_key_file or AWS_SECRET_ACCESS_KEY";
+                (environment("AWS_SECRET_ACCESS_KEY").ok_or(missing)?, environment("AWS_SESSION_TOKEN"))
+            }
+        };
+        if !session_token.iter().chain([&id]).all(|text| text.bytes().all(|byte| byte.is_ascii_graphic())) {
+            return Err(
+                "the archive's access key id and session token must be ASCII without spaces".to_owned()
+            );
+        }
+        Ok(S3Credentials::Keys { id, secret, session_token })
+    }
+
+    fn authorities(&self) -> Result<Vec<Vec<u8>>, String> {
+        let usable =
+            |der: CertificateDer<'_>| RootCertStore::empty().add(der.clone()).is_ok().then(|| der.to_vec());
+        let mut found = Vec::new();
+        if let Some(file) = &self.ca_file {
+            let pem = whole_file::read_text(file, limits::PEM_FILE_BYTES_MAX)
+                .map_err(|error| format!("cannot read archive.ca_file {}: {error}", file.display()))?;
+            found.extend(CertificateDer::pem_slice_iter(pem.as_bytes()).flatten().filter_map(usable));
+            if found.is_empty() {
+                return Err(format!("archive.ca_file {} has no certificate in PEM form", file.display()));
+            }
+        }
+        // The service that issues a role's keys has a public certificate.
+        if self.ca_file.is_none() || self.uses_instance_role {
+            found.extend(system_roots().into_iter().filter_map(usable));
+        }
+        Ok(found)
+    }
+}
+
+impl Archive {
+    pub(super) fn check(self, cache_bytes_default: usize) -> Result<ArchiveConfig, ConfigError> {
+        let url = non_empty(&self.url).map(|url| from_home(url.into()).to_string_lossy().parse());
+        let url = url
+            .transpose()
+            .map_err(|InvalidBucketUrl(expected)| invalid_url("archive.url", &self.url, expected))?;
+        let endpoint = non_empty(&self.endpoint);
+        if !endpoint.as_deref().is_none_or(is_endpoint) {
+            return Err(invalid_url("archive.endpoint", &self.endpoint, ENDPOINT_FORM));
+        }
+        if endpoint.is_some() && matches!(url, Some(BucketUrl::Directory(_))) {
+            return Err(invalid_url(
+                "archive.url",
+                &self.url,
+                "s3://BUCKET/PREFIX, because archive.endpoint is set",
+            ));
+        }
+        let access_key_id = non_empty(&self.access_key_id);
+        let secret_access_key_file =
+            parse_file_option("archive.secret_access_key_file", &self.secret_access_key_file)?;
+        let uses_instance_role = match self.credentials.trim() {
+            "" => false,
+            "instance" if access_key_id.is_none() && secret_access_key_file.is_none() => true,
+            "instance" => {
+                return Err(invalid_value(
+                    "archive.credentials",
+                    "instance",
+                    "\"\", because an access key is set",
+                ));
+            }
+            _ => {
+                return Err(invalid_value(
+                    "archive.credentials",
+                    "...",
+                    "\"instance\", or \"\" for an access key",
+                ));
+            }
+        };
+        let cache_bytes = match self.cache_bytes {
+            0 => cache_bytes_default,
+            bytes => check_range("archive.cache_bytes", bytes, CACHE_BYTES_MIN, MEMORY_BYTES_MAX)?,
+        };
+        Ok(ArchiveConfig {
+            url,
+            cache_bytes: cache_bytes as u64,
+            endpoint,
+            region: non_empty(&self.region),
+            access_key_id,
+            secret_access_key_file,
+            uses_instance_role,
+            ca_file: parse_file_option("archive.ca_file", &self.ca_file)?,
+        })
+    }
+}
+
+/// Trims the text, because a variable that is filled from a file often ends with a newline.
+fn non_empty(text: &str) -> Option<String> {
+    Some(text.trim().to_owned()).filter(|text| !text.is_empty())
+}
+
+fn is_endpoint(text: &str) -> bool {
+    Url::parse(text).is_some() && !text.contains(['?', '#'])
+}
+
+/// Hides a URL that may contain a login.
+fn invalid_url(option: &'static str, url: &str, expected: &str) -> ConfigError {
+    invalid_value(option, if url.contains(['@', '?']) { "..." } else { url }, expected)
+}
