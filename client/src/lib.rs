@@ -158,6 +158,11 @@ pub mod acl {
     pub use quire_protocol::acl::{AclBinding, Operation, PatternType, PermissionType, ResourceType};
 }
 
+/// Topics' history in object storage, for [`Admin::describe_archive`].
+pub mod archive {
+    pub use crate::admin::archive::{ArchiveStatus, ArchivedPartition, ArchivedTopic};
+}
+
 /// Topics that follow another cluster, for [`Admin::start_mirrors`], [`Admin::describe_mirrors`] and [`Admin::promote_mirrors`].
 pub mod mirror {
     pub use crate::admin::mirrors::{

@@ -92,6 +92,11 @@ pub fn probe(cluster: &str, random: u64) -> String {
     format!("{cluster}/{random:016x}.probe")
 }
 
+/// Returns the name of the object that marks the bucket in which a cluster's archive was enabled.
+pub fn marker(cluster: &str) -> String {
+    format!("{cluster}/enabled")
+}
+
 /// Returns whether `cluster` wrote the object. A cluster deletes no other object.
 pub fn is_own(cluster: &str, name: &str) -> bool {
     name.split_once('/').is_some_and(|(first, _)| first == cluster)

@@ -1,5 +1,9 @@
 //! The archive: partitions' history in a bucket, and the catalog from which a cluster can be restored.
 
+mod enable;
+pub(crate) mod status;
+mod watched;
+
 use std::sync::Arc;
 
 use quire_archive::Bucket;
@@ -13,6 +17,7 @@ use crate::error::{RequestError, Result};
 use crate::shard::Partitions;
 use crate::shutdown::Stopping;
 use crate::transactions::Transactions;
+use watched::WatchedBucket;
 
 /// The state that a broker's tasks for the archive share.
 pub(crate) struct Archive {
@@ -25,6 +30,8 @@ pub(crate) struct Archive {
     clock: SystemClock,
     /// `None` if this broker's configuration has no `archive.url`.
     bucket: Option<Arc<dyn Bucket>>,
+    /// The same bucket.
+    watched: Option<Arc<WatchedBucket>>,
 }
 
 /// The parts of the broker that the archive uses.
@@ -43,6 +50,9 @@ pub(crate) fn start(options: ArchiveOptions<'_>, stopping: &Stopping) -> Arc<Arc
     let ArchiveOptions { settings, cluster, cluster_id, partitions, coordinators, transactions, clock } =
         options;
     let bucket = settings.archive.bucket();
+    let watched =
+        bucket.map(|it| Arc::new(WatchedBucket::new(it, Arc::new(cluster.metadata.clone()), cluster_id)));
+    let bucket = watched.clone().map(|it| it as Arc<dyn Bucket>);
     let archive = Arc::new(Archive {
         cluster: cluster.clone(),
         cluster_id: cluster_id.into(),
@@ -51,16 +61,24 @@ pub(crate) fn start(options: ArchiveOptions<'_>, stopping: &Stopping) -> Arc<Arc
         transactions,
         clock,
         bucket,
+        watched,
     });
+    archive.serve_probes();
+    status::start(&archive, stopping.clone());
     archive
 }
 
 impl Archive {
     /// Returns the bucket, or the error for a broker without one.
     fn bucket(&self) -> Result<&Arc<dyn Bucket>> {
-        self.bucket.as_ref().ok_or_else(|| {
-            let message = format!("broker {} has no archive.url in its configuration", self.cluster.broker);
-            RequestError::new(ErrorCode::NotPossible, message)
-        })
+        self.bucket.as_ref().ok_or_else(|| self.missing_url())
+    }
+
+    fn missing_url(&self) -> RequestError {
+        let message = format!(
+            "broker {} has no archive.url: set it in every broker's configuration, and restart them",
+            self.cluster.broker
+        );
+        RequestError::new(ErrorCode::NotPossible, message)
     }
 }

@@ -21,7 +21,7 @@ pub(crate) fn topic_defaults(image: &Image) -> BTreeMap<String, String> {
         (TopicDefaults::REPLICAS, replicas),
     ];
     let all = config.entries().chain(counts.map(|(name, count)| (name, count.to_string())));
-    all.map(|(name, value)| (name.to_owned(), value)).collect()
+    all.map(|(name, value)| (name.to_owned(), value)).chain(defaults.archive_settings()).collect()
 }
 
 /// Fails if the caller has no permission, an older broker could ignore the defaults, or the controller refuses.

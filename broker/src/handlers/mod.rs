@@ -3,6 +3,7 @@
 
 mod access;
 pub(crate) mod acl;
+pub(crate) mod archive;
 pub(crate) mod audit;
 pub(crate) mod authority;
 pub(crate) mod authorized;

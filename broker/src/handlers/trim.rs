@@ -1,4 +1,6 @@
 //! Deletes records before an offset. As with retention, the log start moves on the leader, then on followers.
+//!
+//! In an archived topic, the controller first commits the start in the archive's head. That needs no bucket.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -72,7 +74,7 @@ pub(crate) async fn trim(caller: &Caller, request: TrimRequest) -> Result<Vec<Re
                 let event = Event::change("topic.trim").on(&known.name);
                 event.with_detail("partition", handle.id().partition.0).with_detail("before", to.0)
             });
-            change.finish(delete_before(&handle, to).await)
+            change.finish(delete_before(caller, &handle, to).await)
         }
         Err(error) => Err(error),
     });
@@ -133,10 +135,10 @@ async fn find_new_log_start(
         TrimPoint::HighWatermark => reader.high_watermark(),
     };
     if before > reader.high_watermark() {
-        return Err(RequestError::out_of_range(before, reader.log_start(), reader.high_watermark()));
+        return Err(RequestError::out_of_range(before, partition.log_start(), reader.high_watermark()));
     }
     // The records of a transaction stay until its marker is committed.
-    let to = before.min(reader.last_stable_offset()).max(reader.log_start());
+    let to = before.min(reader.last_stable_offset()).max(partition.log_start());
     if caller.image().is_enabled(Feature::LogStartInsideBatch) {
         return Ok((partition, to));
     }
@@ -160,7 +162,15 @@ async fn allow_start_inside_batch(caller: &Caller, validate_only: bool) -> Resul
 }
 
 /// Returns the resulting log start.
-async fn delete_before(partition: &PartitionHandle, to: Offset) -> Result<Offset> {
+async fn delete_before(caller: &Caller, partition: &PartitionHandle, to: Offset) -> Result<Offset> {
+    let (image, id) = (caller.image(), partition.id());
+    if let Some(state) = image.partition(id)
+        && image.topic(id.topic).is_some_and(|topic| image.is_archived(topic))
+    {
+        let request =
+            controller::Request::TrimArchive { partition: id, leader_epoch: state.leader_epoch, to };
+        caller.context.metadata.propose(request).await?;
+    }
     timeout(WAIT_TIME_MAX, partition.trim(to)).await.unwrap_or_else(|_| {
         let message = "the records are not deleted yet: the log is busy, or its disk does not answer";
         Err(RequestError::new(ErrorCode::TimedOut, message))

@@ -17,7 +17,8 @@ const FOREVER_MS: i64 = i64::MAX / 1_000_000;
 /// The default of `message.timestamp.after.max.ms` since Kafka 4.0.
 const TIMESTAMP_AFTER_MS_DEFAULT: &str = "3600000";
 /// The prefixes of settings that Quire accepts, but that describe the source's brokers.
-const LEFT_OUT: [&str; 9] = [
+const LEFT_OUT: [&str; 10] = [
+    "archive.",
     "flush.",
     "follower.",
     "internal.",
@@ -145,9 +146,10 @@ fn lost_behaviour(name: &str, value: &str) -> Option<&'static str> {
             ["0.8", "0.9", "0.10"].iter().any(|old| value.starts_with(old)),
             "a partition halts at its first message in a format from before Kafka 0.11",
         ),
-        "remote.storage.enable" | "confluent.tier.enable" | "redpanda.remote.write" => {
-            (is_on, "the brokers' disks must hold the whole topic, including its tiered part")
-        }
+        "remote.storage.enable" | "confluent.tier.enable" | "redpanda.remote.write" => (
+            is_on,
+            "the brokers' disks must hold the whole topic, including its tiered part, unless it is archived here",
+        ),
         "confluent.key.schema.validation"
         | "confluent.value.schema.validation"
         | "redpanda.key.schema.id.validation"

@@ -13,6 +13,7 @@ macro_rules! ask {
 
 mod acls;
 mod all_groups;
+pub(crate) mod archive;
 mod cluster;
 mod defaults;
 mod each_broker;

@@ -203,8 +203,8 @@ impl Controller {
             Request::TrimArchive { partition, leader_epoch, to } => {
                 empty_response(archive::trim(image, partition, leader_epoch, to)?)
             }
-            Request::CatalogStored { index, cuts } => {
-                empty_response(archive::store_catalog(image, index, cuts)?)
+            Request::CatalogStored { index, cuts, cut_time } => {
+                empty_response(archive::store_catalog(image, index, cuts, cut_time)?)
             }
             Request::ArchiveRemoved { topic } => empty_response(archive::confirm_removal(image, topic)),
             Request::AddAcl(acl) => empty_response(access::add_acl(image, acl)?),

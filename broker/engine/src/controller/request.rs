@@ -192,10 +192,12 @@ pub enum Request {
     },
     /// Reports a catalog that is in the bucket. Several requests with one index may each bring a part of the cuts.
     CatalogStored {
-        /// The position in the metadata log that the catalog covers.
+        /// The [`super::archive::ArchiveState::revision`] that the catalog covers.
         index: u64,
         /// The ends in its cut. Only those of compacted topics are stored.
         cuts: Vec<(TopicPartition, Offset)>,
+        /// The time of its cut.
+        cut_time: Option<Timestamp>,
     },
     /// Confirms that a topic's objects are removed from the bucket.
     ArchiveRemoved {

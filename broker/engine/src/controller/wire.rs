@@ -169,7 +169,9 @@ impl Request {
                 leader_epoch: leader_epoch.0,
                 to: to.0,
             }),
-            Request::CatalogStored { index, cuts } => Body::CatalogStored(encode_catalog(index, &cuts)),
+            Request::CatalogStored { index, cuts, cut_time } => {
+                Body::CatalogStored(encode_catalog(index, &cuts, cut_time))
+            }
             Request::ArchiveRemoved { topic } => Body::ArchiveRemoved(topic.0.to_vec()),
             Request::AddAcl(acl) => Body::AddAcl(acl.to_stored()),
             Request::RemoveAcl(acl) => Body::RemoveAcl(acl.to_stored()),
@@ -303,9 +305,11 @@ impl Request {
                 leader_epoch: LeaderEpoch(sent.leader_epoch),
                 to: Offset(sent.to),
             },
-            Body::CatalogStored(sent) => {
-                Request::CatalogStored { index: sent.index, cuts: decode_cuts(&sent.cuts)? }
-            }
+            Body::CatalogStored(sent) => Request::CatalogStored {
+                index: sent.index,
+                cuts: decode_cuts(&sent.cuts)?,
+                cut_time: sent.cut_time.map(Timestamp),
+            },
             Body::ArchiveRemoved(topic) => Request::ArchiveRemoved { topic: decode_topic_id(&topic)? },
             Body::AddAcl(acl) => Request::AddAcl(Acl::from_stored(Some(acl))?),
             Body::RemoveAcl(acl) => Request::RemoveAcl(Acl::from_stored(Some(acl))?),

@@ -51,6 +51,7 @@ pub(super) fn of_metadata(image: &Image, request: &Request) -> Vec<Event> {
             let event = |name| Event::change("mirror.promote").on(name).with_detail("force", *is_forced);
             return topics.iter().filter_map(|(id, _)| Some(event(&*image.topic(*id)?.name))).collect();
         }
+        Request::EnableArchive => Event::change("archive.enable"),
         Request::DeleteTopic { name } => Event::change("topic.delete").on(name),
         Request::Reassign(Reassign { partition, replicas }) => match replicas {
             Some(replicas) => on_partition("topic.reassign", image, *partition)

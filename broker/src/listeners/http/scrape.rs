@@ -44,6 +44,7 @@ pub(super) async fn scrape(context: Arc<Context>) -> Page {
         write_hanging_transactions(&mut page, &context, &image);
         write_group_metrics(&mut page, &coordinated, &image);
         write_lag_metrics(&mut page, &lags, &image);
+        write_archive_metrics(&mut page, &context, &image);
         write_mirror_metrics(&mut page, &context);
         write_transaction_counts(&mut page, &transactions);
         if context.cluster.is_controller() {
@@ -281,6 +282,35 @@ fn write_replica_metrics(page: &mut Page, context: &Context, image: &Image) {
         "Segments at which a replica takes no more records.",
         limits::SEGMENTS_MAX,
     );
+}
+
+fn write_archive_metrics(page: &mut Page, context: &Context, image: &Image) {
+    let Some(summary) = context.features.archive.summarize(image) else { return };
+    page.add_scalar(
+        "quire_archive_bytes",
+        "Archived bytes of the partitions that this broker leads.",
+        summary.bytes,
+    );
+    let help =
+        "Committed offsets that wait for their upload, summed over the partitions that this broker leads.";
+    page.add_scalar("quire_archive_lag_records", help, summary.lag_records);
+    let help =
+        "The longest time that a record has waited for its upload beyond its topic's archive.interval.ms.";
+    page.add_scalar("quire_archive_overdue_seconds", help, summary.overdue.as_secs_f64());
+    let help = "1 if this broker's last request to the bucket failed, or it has no archive.url.";
+    page.add_scalar("quire_archive_bucket_failing", help, u8::from(summary.bucket.failure.is_some()));
+    let help = "Partitions that this broker leads, and whose archive does not advance.";
+    let mut blocked = page.add_family("quire_archive_blocked_partitions", help);
+    for (cause, count) in summary.blocked {
+        blocked.add(&[("cause", &cause)], count);
+    }
+    let mut requests = page.add_family(
+        "quire_archive_requests_total",
+        "Requests to the bucket. Retries and a list's pages count once.",
+    );
+    for (operation, count) in summary.bucket.requests {
+        requests.add(&[("operation", &operation)], count);
+    }
 }
 
 fn write_mirror_metrics(page: &mut Page, context: &Context) {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use quire_protocol::archive::ArchiveHead;
-use quire_protocol::{LeaderEpoch, Offset, TopicId, TopicPartition, limits};
+use quire_protocol::{LeaderEpoch, Offset, Timestamp, TopicId, TopicPartition, limits};
 
 use super::{ArchiveChange, HeadProposal};
 use crate::controller::refusal::Result;
@@ -56,8 +56,10 @@ pub(in crate::controller) fn store_catalog(
     image: &Image,
     index: u64,
     mut cuts: Vec<(TopicPartition, Offset)>,
+    cut_time: Option<Timestamp>,
 ) -> Result<Vec<Record>> {
-    let Some(state) = image.archive().filter(|state| state.catalog_index <= index) else {
+    let Some(state) = image.archive().filter(|state| (state.catalog_index..=state.revision).contains(&index))
+    else {
         return Ok(Vec::new());
     };
     cuts.retain(|(id, end)| {
@@ -69,8 +71,8 @@ pub(in crate::controller) fn store_catalog(
         return Err(Refusal::TooMany { what: "cuts from one request", max: limits::ARCHIVE_CUTS_MAX });
     }
     Ok(record_if(
-        state.catalog_index < index || !cuts.is_empty(),
-        ArchiveChange::CatalogStored { index, cuts },
+        (state.catalog_index, state.cut_time) != (index, cut_time) || !cuts.is_empty(),
+        ArchiveChange::CatalogStored { index, cuts, cut_time },
     ))
 }
 

@@ -10,7 +10,7 @@ pub(super) mod wire;
 use std::sync::Arc;
 
 use quire_protocol::archive::ArchiveHead;
-use quire_protocol::{LeaderEpoch, Offset, TopicId, TopicPartition};
+use quire_protocol::{LeaderEpoch, Offset, Timestamp, TopicId, TopicPartition};
 
 use super::image::{Image, Topic};
 use crate::shared_map::{Difference, SharedMap};
@@ -21,13 +21,20 @@ pub(super) use policy::{alter, check_settings};
 /// The archive's part of the metadata image.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ArchiveState {
-    /// The position in the metadata log that the newest stored catalog covers; 0 before the first one.
+    /// Counts the records of heads, and the dropped topics.
+    pub revision: u64,
+    /// The revision that the newest stored catalog covers; 0 before the first one.
     pub catalog_index: u64,
+    /// The time of that catalog's cut: the moment to which a restore would lead.
+    pub cut_time: Option<Timestamp>,
     is_enabled: bool,
     heads: SharedMap<TopicPartition, Arc<ArchiveHead>>,
     cuts: SharedMap<TopicPartition, Offset>,
     adopting: SharedMap<TopicPartition, ()>,
-    removals: SharedMap<TopicId, ()>,
+    /// The revision of each head's last change.
+    revisions: SharedMap<TopicPartition, u64>,
+    /// The revision at which each topic was dropped.
+    removals: SharedMap<TopicId, u64>,
 }
 
 /// A leader's proposal of a partition's next head.
@@ -52,17 +59,17 @@ pub enum ArchiveChange {
     Heads(Vec<(TopicPartition, ArchiveHead)>),
     /// A catalog is in the bucket.
     CatalogStored {
-        /// The position in the metadata log that it covers.
+        /// The revision that it covers.
         index: u64,
         /// The partitions of compacted topics whose cut has risen.
         cuts: Vec<(TopicPartition, Offset)>,
+        /// The time of its cut.
+        cut_time: Option<Timestamp>,
     },
     /// A topic loses its heads, and its objects must be removed.
     Dropped(TopicId),
     /// A topic's objects are removed.
     Removed(TopicId),
-    /// The metadata of these partitions may be older than the bucket.
-    Recovered(Vec<TopicPartition>),
 }
 
 impl Image {
@@ -106,9 +113,18 @@ impl Image {
         self.archive.cuts.get(&id).copied()
     }
 
-    /// The topics whose objects must be removed: they were deleted, or their archive was turned off.
-    pub fn archive_removals(&self) -> impl ExactSizeIterator<Item = TopicId> {
-        self.archive.removals.keys().copied()
+    /// The [`ArchiveState::revision`] of a head's last change; 0 without a head.
+    pub fn archive_head_index(&self, id: TopicPartition) -> u64 {
+        self.archive.revisions.get(&id).copied().unwrap_or(0)
+    }
+
+    /// The topics whose objects can be removed: they were deleted or their archive was turned off, and no stored catalog has them.
+    pub fn archive_removals(&self) -> impl Iterator<Item = TopicId> {
+        self.archive
+            .removals
+            .iter()
+            .filter(|(_, revision)| **revision <= self.archive.catalog_index)
+            .map(|(id, _)| *id)
     }
 
     pub(super) fn apply_archive_change(&mut self, change: &ArchiveChange) {
@@ -116,57 +132,40 @@ impl Image {
         match change {
             ArchiveChange::Enabled => state.is_enabled = true,
             ArchiveChange::Heads(heads) => {
+                state.revision += 1;
                 for (id, head) in heads {
                     state.adopting.remove(id);
                     if head.generation > 0 {
+                        state.revisions.insert(*id, state.revision);
                         state.heads.insert(*id, Arc::new(head.clone()));
                     }
                 }
             }
-            ArchiveChange::CatalogStored { index, cuts } => {
+            ArchiveChange::CatalogStored { index, cuts, cut_time } => {
+                state.cut_time = *cut_time;
                 state.catalog_index = *index;
                 for (id, end) in cuts {
                     state.cuts.insert(*id, *end);
                 }
             }
             ArchiveChange::Dropped(topic) => {
-                state.removals.insert(*topic, ());
+                state.revision += 1;
+                state.removals.insert(*topic, state.revision);
                 for id in self.topic(*topic).cloned().iter().flat_map(|topic| topic.partition_ids()) {
                     self.archive.heads.remove(&id);
+                    self.archive.revisions.remove(&id);
                     self.archive.cuts.remove(&id);
                     self.archive.adopting.remove(&id);
                 }
             }
             ArchiveChange::Removed(topic) => _ = state.removals.remove(topic),
-            ArchiveChange::Recovered(partitions) => {
-                state.adopting = partitions.iter().map(|id| (*id, ())).collect()
-            }
         }
     }
 
     /// Pauses uploads and deletion, because the lost controllers may have committed later heads and catalogs.
     pub(super) fn recover_archive(&mut self) {
-        let partitions = self.archived_topics().flat_map(|topic| topic.partition_ids()).collect();
-        self.apply_archive_change(&ArchiveChange::Recovered(partitions));
+        self.archive.adopting =
+            self.archived_topics().flat_map(|topic| topic.partition_ids()).map(|id| (id, ())).collect();
         self.archive.catalog_index = 0;
-    }
-}
-
-impl ArchiveState {
-    /// Returns the changes that build this state, for a snapshot.
-    pub(super) fn to_changes(&self) -> Vec<ArchiveChange> {
-        if !self.is_enabled {
-            return Vec::new();
-        }
-        let cuts = self.cuts.iter().map(|(id, end)| (*id, *end)).collect();
-        let others = [
-            ArchiveChange::Enabled,
-            ArchiveChange::Heads(
-                self.heads.iter().map(|(id, head)| (*id, ArchiveHead::clone(head))).collect(),
-            ),
-            ArchiveChange::CatalogStored { index: self.catalog_index, cuts },
-            ArchiveChange::Recovered(self.adopting.keys().copied().collect()),
-        ];
-        self.removals.keys().copied().map(ArchiveChange::Dropped).chain(others).collect()
     }
 }

@@ -3,9 +3,9 @@
 use quire_protocol::archive::ArchiveHead;
 use quire_protocol::rpc::controller as sent;
 use quire_protocol::rpc::metadata::{self as stored, archive_changed::Change};
-use quire_protocol::{LeaderEpoch, Offset, PartitionIndex, TopicPartition};
+use quire_protocol::{LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicPartition};
 
-use super::{ArchiveChange, HeadProposal};
+use super::{ArchiveChange, ArchiveState, HeadProposal};
 use crate::controller::records::{DecodeError, decode_topic_id};
 
 type Result<T> = std::result::Result<T, DecodeError>;
@@ -17,14 +17,11 @@ impl ArchiveChange {
             ArchiveChange::Heads(heads) => Change::Heads(stored::ArchiveHeads {
                 heads: heads.iter().map(|(id, head)| encode_head(*id, Some(head))).collect(),
             }),
-            ArchiveChange::CatalogStored { index, cuts } => {
-                Change::CatalogStored(encode_catalog(*index, cuts))
+            ArchiveChange::CatalogStored { index, cuts, cut_time } => {
+                Change::CatalogStored(encode_catalog(*index, cuts, *cut_time))
             }
             ArchiveChange::Dropped(topic) => Change::Dropped(topic.0.to_vec()),
             ArchiveChange::Removed(topic) => Change::Removed(topic.0.to_vec()),
-            ArchiveChange::Recovered(ids) => Change::Recovered(stored::ArchiveHeads {
-                heads: ids.iter().map(|id| encode_head(*id, None)).collect(),
-            }),
         };
         stored::ArchiveChanged { change: Some(change) }
     }
@@ -35,15 +32,56 @@ impl ArchiveChange {
             Change::Heads(list) => {
                 ArchiveChange::Heads(list.heads.into_iter().map(decode_head).collect::<Result<_>>()?)
             }
-            Change::CatalogStored(it) => {
-                ArchiveChange::CatalogStored { index: it.index, cuts: decode_cuts(&it.cuts)? }
-            }
+            Change::CatalogStored(it) => ArchiveChange::CatalogStored {
+                index: it.index,
+                cuts: decode_cuts(&it.cuts)?,
+                cut_time: it.cut_time.map(Timestamp),
+            },
             Change::Dropped(topic) => ArchiveChange::Dropped(decode_topic_id(&topic)?),
             Change::Removed(topic) => ArchiveChange::Removed(decode_topic_id(&topic)?),
-            Change::Recovered(list) => ArchiveChange::Recovered(
-                list.heads.iter().map(|it| decode_id(&it.topic_id, it.partition)).collect::<Result<_>>()?,
-            ),
         })
+    }
+}
+
+impl ArchiveState {
+    pub(in crate::controller) fn to_stored(&self) -> stored::ArchiveImage {
+        let cuts = Vec::from_iter(self.cuts.iter().map(|(id, end)| (*id, *end)));
+        let heads = self.heads.iter().zip(self.revisions.values());
+        let heads = heads.map(|((id, head), revision)| stored::PartitionHead {
+            revision: *revision,
+            ..encode_head(*id, Some(head))
+        });
+        stored::ArchiveImage {
+            revision: self.revision,
+            catalog: Some(encode_catalog(self.catalog_index, &cuts, self.cut_time)),
+            heads: heads.collect(),
+            adopting: self.adopting.keys().map(|id| encode_head(*id, None)).collect(),
+            removals: self.removals.iter().map(|(id, revision)| (*revision, id.0.to_vec())).collect(),
+        }
+    }
+
+    pub(in crate::controller) fn from_stored(stored: stored::ArchiveImage) -> Result<ArchiveState> {
+        let catalog = stored.catalog.unwrap_or_default();
+        let mut state = ArchiveState {
+            is_enabled: true,
+            revision: stored.revision,
+            catalog_index: catalog.index,
+            cut_time: catalog.cut_time.map(Timestamp),
+            cuts: decode_cuts(&catalog.cuts)?.into_iter().collect(),
+            ..ArchiveState::default()
+        };
+        for entry in stored.heads {
+            let (revision, (id, head)) = (entry.revision, decode_head(entry)?);
+            state.revisions.insert(id, revision);
+            state.heads.insert(id, head.into());
+        }
+        for entry in stored.adopting {
+            state.adopting.insert(decode_id(&entry.topic_id, entry.partition)?, ());
+        }
+        for (revision, id) in stored.removals {
+            state.removals.insert(decode_topic_id(&id)?, revision);
+        }
+        Ok(state)
     }
 }
 
@@ -67,13 +105,14 @@ impl HeadProposal {
 pub(in crate::controller) fn encode_catalog(
     index: u64,
     cuts: &[(TopicPartition, Offset)],
+    cut_time: Option<Timestamp>,
 ) -> stored::CatalogStored {
     let cuts = cuts.iter().map(|(id, end)| stored::StoredCut {
         topic_id: id.topic.0.to_vec(),
         partition: id.partition.0,
         end: end.0,
     });
-    stored::CatalogStored { index, cuts: cuts.collect() }
+    stored::CatalogStored { index, cuts: cuts.collect(), cut_time: cut_time.map(|time| time.0) }
 }
 
 pub(in crate::controller) fn decode_cuts(
@@ -87,6 +126,7 @@ fn encode_head(id: TopicPartition, head: Option<&ArchiveHead>) -> stored::Partit
         topic_id: id.topic.0.to_vec(),
         partition: id.partition.0,
         head: head.map(ArchiveHead::to_stored),
+        revision: 0,
     }
 }
 

@@ -11,7 +11,7 @@ use quire_protocol::topic_config::{TopicConfig, TopicConfigError};
 use quire_protocol::{BrokerId, PartitionIndex, Timestamp, TopicId, limits};
 
 use super::{Acl, Broker, DeletedTopic, Image, LogsOnDisk, Partition, PartitionList, Token, Topic};
-use crate::controller::archive::ArchiveChange;
+use crate::controller::archive::ArchiveState;
 use crate::controller::logins::Logins;
 use crate::controller::mirrors::TopicMirror;
 use crate::controller::records::{
@@ -78,7 +78,7 @@ impl Image {
             quotas: self.quotas.entries().map(|(entity, values)| quotas::to_stored(entity, values)).collect(),
             tokens: self.tokens.iter().map(token).collect(),
             authority: self.authority.as_deref().unwrap_or_default().to_vec(),
-            archive: self.archive.to_changes().iter().map(ArchiveChange::to_stored).collect(),
+            archive: self.archive().map(ArchiveState::to_stored),
             logins: self.logins.to_stored(),
             revoked_certificates: self.revoked.iter().map(|serial| serial.to_vec()).collect(),
         };
@@ -107,6 +107,7 @@ impl Image {
             revoked: snapshot.revoked_certificates.into_iter().map(Into::into).collect(),
             topic_defaults: TopicDefaults(snapshot.topic_defaults),
             level: Level(if snapshot.version > VERSION_MIN { snapshot.version } else { 0 }),
+            archive: snapshot.archive.map(ArchiveState::from_stored).transpose()?.unwrap_or_default(),
             ..Image::default()
         };
         for broker in snapshot.brokers {
@@ -124,9 +125,6 @@ impl Image {
         for topic in snapshot.deleted_topics {
             let topic = DeletedTopic::from_stored(topic)?;
             image.deleted.insert(topic.id, topic);
-        }
-        for change in snapshot.archive {
-            image.apply_archive_change(&ArchiveChange::from_stored(change)?);
         }
         let acls = Arc::make_mut(&mut image.acls);
         for acl in snapshot.acls {

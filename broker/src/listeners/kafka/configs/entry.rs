@@ -3,7 +3,7 @@
 use quire_engine::controller::TopicDefaults;
 use quire_engine::controller::image::Topic;
 use quire_protocol::topic_config::values::Values;
-use quire_protocol::topic_config::{self, TopicConfig, inert, kafka};
+use quire_protocol::topic_config::{self, TopicConfig, archive, inert, kafka};
 
 use crate::listeners::kafka::errors::{self, Failure};
 
@@ -91,13 +91,16 @@ pub(in crate::listeners::kafka) fn topic_entries(topic: &Topic) -> Vec<ConfigEnt
             kind: ConfigType::of(key.values),
             doc: match key.values {
                 Values::Replicas => "The replicas to which the brokers' throttle rates apply.",
-                _ => "Kept and shown; it has no effect.",
+                _ => archive::doc(key.name).unwrap_or("Kept and shown; it has no effect."),
             },
             overridden: None,
         };
         match topic.notes.inert.get(key.name) {
+            Some(value) if topic.notes.inherited.contains(key.name) => {
+                entry.override_value(value.clone(), SOURCE_CLUSTER)
+            }
             Some(value) => entry.override_value(kafka::describe(key.name, value), SOURCE_TOPIC),
-            None if key.name == inert::INTERNAL_SEGMENT_BYTES => continue,
+            None if [inert::INTERNAL_SEGMENT_BYTES, archive::INTERVAL_MS].contains(&key.name) => continue,
             None => {}
         }
         entries.push(entry);

@@ -1,6 +1,7 @@
 //! Translates control messages: a protobuf request becomes a handler's call, and its result a response.
 
 mod acl;
+mod archive;
 mod cluster;
 mod elections;
 mod groups;
@@ -57,6 +58,10 @@ pub(super) async fn respond(session: &Session, request: Request) -> Result<Respo
         }
         Request::Reassign(request) => Response::Reassign(cluster::reassign(caller, request).await?),
         Request::ElectLeaders(request) => Response::ElectLeaders(elections::elect(caller, request).await?),
+        Request::EnableArchive(_) => Response::EnableArchive(archive::enable(caller).await?),
+        Request::DescribeArchive(request) => {
+            Response::DescribeArchive(archive::describe(caller, request).await?)
+        }
         Request::StartMirrors(request) => Response::StartMirrors(mirrors::start(caller, request).await?),
         Request::DescribeMirrors(request) => {
             Response::DescribeMirrors(mirrors::describe(caller, request).await?)
@@ -169,6 +174,8 @@ pub(super) fn request_label(request: Option<&Request>) -> &'static str {
         Request::PlanRebalance(_) => "plan_rebalance",
         Request::Reassign(_) => "reassign",
         Request::ElectLeaders(_) => "elect_leaders",
+        Request::EnableArchive(_) => "enable_archive",
+        Request::DescribeArchive(_) => "describe_archive",
         Request::StartMirrors(_) => "start_mirrors",
         Request::DescribeMirrors(_) => "describe_mirrors",
         Request::PromoteMirrors(_) => "promote_mirrors",

@@ -1,0 +1,214 @@
+//! Reports the progress of uploads: the whole cluster's to clients, and this broker's as findings and metrics.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use quire_engine::archive::UploadProgress;
+use quire_engine::controller::Image;
+use quire_protocol::rpc::peer::{
+    ArchiveProgress, ArchiveStatusRequest, ArchiveStatusResponse, request, response,
+};
+use quire_protocol::{BrokerId, ErrorCode, PartitionIndex, TopicId, TopicPartition, limits};
+use tokio::time::{sleep, timeout};
+
+use super::Archive;
+use super::watched::BucketState;
+use crate::clock::Clock;
+use crate::findings::{Finding, HealthCheck};
+use crate::metadata_log::Metadata;
+use crate::peers::{failure, request_kind};
+use crate::shutdown::Stopping;
+
+/// The partitions of one request. Each adds at most one error text to the response.
+pub(crate) const PARTITIONS_AT_ONCE: usize = 1024;
+const _: () = assert!(2 * PARTITIONS_AT_ONCE * limits::ERROR_TEXT_BYTES_MAX <= limits::RPC_BYTES_MAX);
+const RESPONSE_TIME_MAX: Duration = Duration::from_secs(2);
+const MONITOR_INTERVAL: Duration = Duration::from_secs(2);
+/// A record that waits this much longer than its topic's interval is a finding.
+const LATE_AFTER: Duration = Duration::from_secs(300);
+
+/// The responses of the brokers that are not fenced.
+#[derive(Default)]
+pub(crate) struct BrokerReports {
+    pub(crate) partitions: BTreeMap<TopicPartition, ArchiveProgress>,
+    pub(crate) problems: Vec<String>,
+}
+
+/// This broker's bucket, and the archived partitions that it leads.
+#[derive(Default)]
+pub(crate) struct ArchiveSummary {
+    pub(crate) bucket: BucketState,
+    pub(crate) bytes: u64,
+    pub(crate) lag_records: u64,
+    /// The longest wait of a record beyond its topic's interval.
+    pub(crate) overdue: Duration,
+    /// The partitions whose archive does not advance, by cause.
+    pub(crate) blocked: BTreeMap<&'static str, usize>,
+}
+
+pub(super) fn start(archive: &Arc<Archive>, mut stopping: Stopping) {
+    archive.cluster.peers.register(
+        request_kind!(ArchiveStatus),
+        Arc::downgrade(archive),
+        |archive, _, request| async move {
+            match archive.upgrade() {
+                Some(archive) => response::Body::ArchiveStatus(archive.own_status(&request)),
+                None => failure(ErrorCode::ShuttingDown, "the broker is stopping"),
+            }
+        },
+    );
+    let archive = archive.clone();
+    crate::threads::spawn_task("archive monitor", async move {
+        tokio::select! {
+            () = archive.monitor() => {}
+            () = stopping.wait_for_stop() => {}
+        }
+    });
+}
+
+impl Archive {
+    /// Asks every broker about its bucket, and about those of the partitions that it leads.
+    pub(crate) async fn collect_reports(
+        &self,
+        image: &Image,
+        partitions: &[TopicPartition],
+    ) -> BrokerReports {
+        let mut led =
+            BTreeMap::from_iter(image.brokers().filter(|it| it.is_active()).map(|it| (it.id, Vec::new())));
+        let mut reports = BrokerReports::default();
+        for id in partitions {
+            match image.partition(*id).and_then(|it| it.leader) {
+                Some(leader) => led.entry(leader).or_default().push(*id),
+                None => {
+                    reports.partitions.entry(*id).or_default().problem =
+                        Some("the partition has no leader".to_owned())
+                }
+            }
+        }
+        let responses = join_all(led.iter().map(|(broker, led)| self.ask_for_status(*broker, led))).await;
+        for (led, response) in led.into_values().zip(responses) {
+            reports.partitions.extend(led.into_iter().zip(response.partitions));
+            reports.problems.extend(response.problem);
+        }
+        reports
+    }
+
+    /// Returns `None` until the archive is enabled.
+    pub(crate) fn summarize(&self, image: &Image) -> Option<ArchiveSummary> {
+        image.archive()?;
+        let mut summary = ArchiveSummary { bucket: self.bucket_state(), ..ArchiveSummary::default() };
+        for (id, progress) in self.uploads.progress() {
+            let Some(policy) = image.topic(id.topic).and_then(|topic| image.archive_policy(topic)) else {
+                continue;
+            };
+            summary.bytes += image.archive_head(id).map_or(0, |head| head.bytes);
+            if policy.is_copying {
+                summary.lag_records = summary.lag_records.saturating_add(progress.lag);
+                let waiting = Duration::from_millis(self.waiting_ms(&progress).unwrap_or(0));
+                summary.overdue = summary.overdue.max(waiting.saturating_sub(policy.interval));
+            }
+            if let Some(cause) = &progress.cause {
+                *summary.blocked.entry(cause.label()).or_default() += 1;
+            }
+        }
+        Some(summary)
+    }
+
+    async fn monitor(&self) {
+        if self.cluster.metadata.changes().wait_for(|image| image.archive().is_some()).await.is_err() {
+            return;
+        }
+        loop {
+            if let Some(bucket) = &self.watched {
+                // The bucket records the outcome. Without this request, a failure would stay reported while nothing else uses the bucket.
+                let _ = timeout(limits::MESSAGE_TIME_MAX, bucket.verify()).await;
+            }
+            let finding =
+                self.summarize(&self.cluster.metadata.image()).and_then(|it| it.finding(self.cluster.broker));
+            self.cluster.findings.report(HealthCheck::ArchiveUploads, Vec::from_iter(finding));
+            sleep(MONITOR_INTERVAL).await;
+        }
+    }
+
+    async fn ask_for_status(&self, broker: BrokerId, led: &[TopicPartition]) -> ArchiveStatusResponse {
+        let request = request::Body::ArchiveStatus(ArchiveStatusRequest {
+            topic_ids: led.iter().map(|id| id.topic.0.to_vec().into()).collect(),
+            partitions: led.iter().map(|id| id.partition.0).collect(),
+        });
+        let problem = match self.cluster.peers.call_for_clients(broker, request, RESPONSE_TIME_MAX).await {
+            Ok(response::Body::ArchiveStatus(response)) => return response,
+            Ok(_) => format!("broker {broker} sent an unexpected response"),
+            Err(error) => error.to_string(),
+        };
+        ArchiveStatusResponse { partitions: Vec::new(), problem: Some(problem) }
+    }
+
+    fn own_status(&self, request: &ArchiveStatusRequest) -> ArchiveStatusResponse {
+        let all = self.uploads.progress();
+        let partitions = request.topic_ids.iter().zip(&request.partitions).take(PARTITIONS_AT_ONCE).map(
+            |(topic, index)| {
+                let id =
+                    TopicPartition { topic: TopicId::from_slice(topic)?, partition: PartitionIndex(*index) };
+                let progress = all.get(&id)?;
+                Some(ArchiveProgress {
+                    local_start: self.partitions.leader_replica(id).ok().map(|it| it.reader().log_start().0),
+                    lag: Some(progress.lag),
+                    waiting_ms: self.waiting_ms(progress),
+                    problem: progress.cause.as_ref().map(|cause| shortened(&cause.to_string())),
+                })
+            },
+        );
+        let problem =
+            |why| shortened(&format!("broker {} cannot use the bucket: {why}", self.cluster.broker));
+        ArchiveStatusResponse {
+            partitions: partitions.map(Option::unwrap_or_default).collect(),
+            problem: self.bucket_state().failure.map(problem),
+        }
+    }
+
+    fn bucket_state(&self) -> BucketState {
+        match &self.watched {
+            Some(bucket) => bucket.state().clone(),
+            None => BucketState {
+                failure: Some("its configuration has no archive.url".to_owned()),
+                ..BucketState::default()
+            },
+        }
+    }
+
+    fn waiting_ms(&self, progress: &UploadProgress) -> Option<u64> {
+        Some(self.clock.now().wall.0.saturating_sub(progress.oldest_waiting?.0).max(0) as u64)
+    }
+}
+
+impl ArchiveSummary {
+    /// A finding names no topic, because principals that may not describe the topic can read it.
+    fn finding(&self, broker: BrokerId) -> Option<Finding> {
+        let (is_late, lag) = (self.overdue >= LATE_AFTER, self.lag_records);
+        let causes = String::from_iter(
+            self.blocked.iter().map(|(cause, count)| format!("; {cause}: {count} of its partitions")),
+        );
+        let (summary, detail) = match &self.bucket.failure {
+            Some(why) => (format!("broker {broker} cannot use the archive's bucket"), shortened(why)),
+            None if is_late => (
+                format!("the archive lags on broker {broker}"),
+                format!("{lag} offsets wait on its disk{causes}"),
+            ),
+            None => return None,
+        };
+        Some(Finding {
+            summary,
+            detail: format!("{detail}; see 'quire archive status'"),
+            needs_action: is_late && !causes.is_empty(),
+        })
+    }
+}
+
+fn shortened(text: &str) -> String {
+    text.char_indices()
+        .take_while(|(at, it)| at + it.len_utf8() <= limits::ERROR_TEXT_BYTES_MAX)
+        .map(|(_, it)| it)
+        .collect()
+}

@@ -1,0 +1,78 @@
+//! Enables and describes the archive. Only administrators enable it.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use quire_engine::controller::{Image, Request, check_topic_name};
+use quire_protocol::{ErrorCode, PartitionIndex, TopicPartition};
+
+use super::access::{self, Operation, Resource};
+use super::audit::PendingChange;
+use super::caller::Caller;
+use super::topics;
+use crate::archive::status::{BrokerReports, PARTITIONS_AT_ONCE};
+use crate::error::{RequestError, Result};
+use crate::metadata_log::ProposeError;
+
+/// Some of the partitions with `remote.storage.enable`.
+pub(crate) struct ArchivePage {
+    pub(crate) image: Arc<Image>,
+    pub(crate) url: Option<String>,
+    pub(crate) partitions: Vec<TopicPartition>,
+    pub(crate) reports: BrokerReports,
+    /// The first partition of the next page.
+    pub(crate) next: Option<TopicPartition>,
+}
+
+pub(crate) async fn enable(caller: &Caller) -> Result<()> {
+    access::authorize(caller, Operation::Alter, Resource::Cluster)?;
+    let change = PendingChange::of_metadata(caller, &Request::EnableArchive);
+    let enabled = async {
+        // An older broker would only report an unknown request for the probe.
+        topics::decide_on_copy(&caller.context, Request::EnableArchive)?;
+        caller.context.features.archive.enable().await
+    };
+    change.finish(enabled.await)
+}
+
+/// Returns a page of the named topics, or of all that the caller may describe. Administrators see all, because they enable the archive.
+pub(crate) async fn describe(
+    caller: &Caller,
+    names: BTreeSet<String>,
+    first: (&str, PartitionIndex),
+) -> Result<ArchivePage> {
+    let image = caller.image();
+    let is_administrator =
+        access::is_allowed(&image, caller.requester(), Operation::Alter, Resource::Cluster);
+    let mut topics = Vec::new();
+    for name in &names {
+        check_topic_name(name).map_err(ProposeError::Refused)?;
+        if !is_administrator {
+            access::authorize(caller, Operation::Describe, Resource::Topic(name))?;
+        }
+        topics.push(
+            image
+                .topic_named(name)
+                .ok_or_else(|| RequestError::new(ErrorCode::UnknownTopic, format!("no topic \"{name}\"")))?,
+        );
+    }
+    if names.is_empty() {
+        topics.extend(image.topics_requesting_archive());
+    }
+    let mut partitions: Vec<_> = topics
+        .into_iter()
+        .filter(|topic| &*topic.name >= first.0 && topic.requested_archive_policy().is_some())
+        .filter(|topic| is_administrator || access::may_describe(&image, caller.requester(), &topic.name))
+        .flat_map(|topic| topic.partition_ids().filter(move |id| (&*topic.name, id.partition) >= first))
+        .take(PARTITIONS_AT_ONCE + 1)
+        .collect();
+    let next = partitions.get(PARTITIONS_AT_ONCE).copied();
+    partitions.truncate(PARTITIONS_AT_ONCE);
+    let reports = match image.archive().is_some() && (names.is_empty() || !partitions.is_empty()) {
+        true => caller.context.features.archive.collect_reports(&image, &partitions).await,
+        false => BrokerReports::default(),
+    };
+    let url =
+        caller.context.settings.archive.url.as_ref().filter(|_| is_administrator).map(ToString::to_string);
+    Ok(ArchivePage { image, url, partitions, reports, next })
+}
