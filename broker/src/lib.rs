@@ -108,6 +108,7 @@ pub mod mirror_source {
 /// The internals that the simulator drives directly, without threads, network or clock.
 #[doc(hidden)]
 pub mod simulation {
+    pub use crate::archive::refill::fetch_refill;
     pub use crate::clock::Now;
     pub use crate::coordinator::topic::offsets_topic_config;
     pub use crate::error::RequestError;
@@ -118,8 +119,9 @@ pub mod simulation {
     pub use crate::shard::{
         Assignment, Closed, CopyContent, CopyReply, CopyRequest, Downlink, Event, FetchedFrames, ForFollower,
         Holes, Limits, Outcome, Outgoing, PartitionHandle, PartitionRole, PartitionState, ProduceReply,
-        ProduceRequest, RepairFrames, ScrubDone, ScrubOptions, ScrubStep, Shard, SharedPartition,
-        SlotProgress, SlowDisk, Store, Task, TaskDone, Uplink, Watermarks, may_remove_replica, remove_topic,
+        ProduceRequest, RefillData, RefillRequest, RepairFrames, ScrubDone, ScrubOptions, ScrubStep, Shard,
+        SharedPartition, SlotProgress, SlowDisk, Store, Task, TaskDone, Uplink, Watermarks,
+        may_remove_replica, remove_topic,
     };
 }
 

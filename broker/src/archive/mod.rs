@@ -1,6 +1,7 @@
 //! The archive: partitions' history in a bucket, and the catalog from which a cluster can be restored.
 
 mod enable;
+pub(crate) mod refill;
 pub(crate) mod status;
 mod watched;
 
@@ -64,6 +65,7 @@ pub(crate) fn start(options: ArchiveOptions<'_>, stopping: &Stopping) -> Arc<Arc
         watched,
     });
     archive.serve_probes();
+    crate::threads::spawn_task("archive-refill", refill::run(archive.clone(), stopping.clone()));
     status::start(&archive, stopping.clone());
     archive
 }

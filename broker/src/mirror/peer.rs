@@ -158,7 +158,7 @@ impl MirrorAdmin {
             time_left_ms: progress.time_left.map(|time| time.as_millis() as u64),
             error: progress.error.map(shortened),
             warning: progress.warning.map(shortened),
-            log_start: partition.reader().log_start().0,
+            log_start: partition.log_start().0,
             open_transactions: partition.reader().open_transactions().len() as u32,
         })
     }

@@ -82,7 +82,8 @@ fn respond(partitions: Option<&Partitions>, request: &LogStartsRequest) -> respo
             topic: TopicId::from_slice(&request.topic_id)?,
             partition: PartitionIndex(*index),
         };
-        Some(partitions?.find_replica(id).ok()?.reader().log_start().0)
+        let replica = partitions?.find_replica(id).ok()?;
+        Some(replica.log_start().min(replica.reader().log_start()).0)
     };
     let offsets = request.partitions.iter().map(|index| log_start(index).unwrap_or(0)).collect();
     response::Body::LogStarts(LogStartsResponse { offsets })

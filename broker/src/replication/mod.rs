@@ -22,7 +22,7 @@ use tokio::task::{JoinHandle, JoinSet};
 use crate::metadata_log::Metadata;
 use crate::peers::{Peers, request_kind};
 use crate::replication::proposals::{propose_isr_change, report_suspect_leader};
-use crate::shard::{Outgoing, Partitions, Router};
+use crate::shard::{Outgoing, Partitions};
 
 pub use follower::split;
 
@@ -33,18 +33,23 @@ pub(crate) fn start(
     partitions: Partitions,
     outgoing: mpsc::UnboundedReceiver<(usize, Outgoing)>,
 ) -> JoinHandle<()> {
-    let router = partitions.router().clone();
+    let task = ReplicationTask {
+        broker: peers.own_id(),
+        metadata,
+        partitions: partitions.clone(),
+        peers: peers.clone(),
+    };
     peers.register(request_kind!(Repair), partitions.clone(), repair::respond);
     peers.register_replicate_streams(move |from, send, recv| {
         leader::serve(partitions.clone(), from, send, recv)
     });
-    tokio::spawn(ReplicationTask { broker: peers.own_id(), metadata, router, peers }.run(outgoing))
+    tokio::spawn(task.run(outgoing))
 }
 
 struct ReplicationTask {
     broker: BrokerId,
     metadata: Arc<dyn Metadata>,
-    router: Router,
+    partitions: Partitions,
     peers: Peers,
 }
 
@@ -92,7 +97,7 @@ impl ReplicationTask {
                     continue;
                 }
             };
-            let (router, metadata) = (self.router.clone(), Arc::clone(&self.metadata));
+            let (router, metadata) = (self.partitions.router().clone(), Arc::clone(&self.metadata));
             match wanted {
                 Outgoing::Connect(uplink) => {
                     let key = (shard, uplink.leader());
@@ -114,6 +119,7 @@ impl ReplicationTask {
                         offsets,
                     ));
                 }
+                Outgoing::Refill(request) => self.partitions.request_refill(request),
                 Outgoing::Propose { partition, proposal } => {
                     under_way.spawn(propose_isr_change(metadata, router, self.broker, partition, proposal));
                 }

@@ -12,6 +12,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use quire_engine::controller::image::{DeletedTopic, Partition, Topic};
 use quire_engine::controller::{Image, Request};
+use quire_engine::replication::ArchiveAssignment;
 use quire_protocol::{BrokerId, PartitionIndex, TopicId, TopicPartition};
 use quire_storage::remove_log;
 use tokio::sync::{oneshot, watch};
@@ -260,6 +261,7 @@ impl Assigner {
         Assignment {
             throttle: now.throttles.get(&id).copied(),
             mirror: topic.mirror_state(),
+            archive: ArchiveAssignment::of(&now.image, id),
             ..Assignment::of(&now.image, partition, self.broker, now.registration)
         }
     }

@@ -1,11 +1,12 @@
 //! The metadata that a broker needs about a partition that it replicates.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use quire_engine::controller::image::{BrokerState, Partition};
 use quire_engine::controller::mirrors::MirrorState;
 use quire_engine::controller::{Feature, Image};
-use quire_engine::replication::{Membership, Replica};
+use quire_engine::replication::{ArchiveAssignment, Membership, Replica};
 use quire_protocol::{BrokerId, LeaderEpoch};
 
 /// A partition's metadata, from the view of one replica.
@@ -35,6 +36,8 @@ pub struct Assignment {
     pub repairs_holes: bool,
     /// The state of the topic's mirror; writable if it has none.
     pub mirror: MirrorState,
+    /// The partition's archive, if the topic has one.
+    pub archive: Option<Arc<ArchiveAssignment>>,
 }
 
 /// How a partition's leader was elected.
@@ -77,11 +80,12 @@ impl Assignment {
             repairs_holes: false,
             throttle: None,
             mirror: MirrorState::Writable,
+            archive: None,
         }
     }
 
     /// A restarted broker neither leads nor follows until the image has its new `registration`. The throttle is
-    /// not set, because it depends on all partitions. Nor is the mirror's state, which the topic has.
+    /// not set, because it depends on all partitions. Nor are the mirror's state and the archive, which need the topic.
     pub fn of(
         image: &Image,
         partition: &Partition,
@@ -114,6 +118,7 @@ impl Assignment {
             repairs_holes: partition.replicas.len() > 1 && image.supports(Feature::RepairByRange),
             throttle: None,
             mirror: MirrorState::Writable,
+            archive: None,
         }
     }
 }

@@ -8,7 +8,9 @@ use quire_engine::Time;
 use quire_engine::controller::mirrors::MirrorState;
 use quire_engine::mutant::{self, Mutant};
 use quire_engine::producer::{ProducerStates, TruncationOutcome};
-use quire_engine::replication::{Completeness, CopyOrigin, ElectionKind, Health, IsrProposal, Progress};
+use quire_engine::replication::{
+    ArchiveAssignment, Completeness, CopyOrigin, ElectionKind, Health, IsrProposal, Progress,
+};
 use quire_protocol::topic_config::{Sync, TopicConfig};
 use quire_protocol::{BrokerId, LeaderEpoch, Offset, limits};
 use quire_storage::{
@@ -19,6 +21,7 @@ use quire_storage::{
 use super::assignment::{Assignment, Election};
 use super::handle::{PartitionState, SharedPartition, damaged_replica_error, is_damage};
 use super::producers::{self, LoadedProducers};
+use super::resuming::RefillRequest;
 use super::task::Task;
 use crate::clock::Now;
 use crate::error::RequestError;
@@ -39,6 +42,8 @@ pub struct Limits {
     pub merging: MergeSettings,
     /// The entries that a key index keeps in memory. The sizes of its files and steps scale with it.
     pub key_index_run_entries: usize,
+    /// How long local retention keeps the archived batches that a producer may send again.
+    pub producer_hold: Duration,
 }
 
 impl Default for Limits {
@@ -48,6 +53,7 @@ impl Default for Limits {
             fetch_bytes: limits::REPLICA_MEMORY_BYTES,
             merging: MergeSettings::default(),
             key_index_run_entries: limits::KEY_INDEX_RUN_ENTRIES,
+            producer_hold: limits::PRODUCER_IDLE_TIME,
         }
     }
 }
@@ -60,6 +66,7 @@ pub(super) struct PartitionCore {
     pub(super) shared: Arc<SharedPartition>,
     pub(super) config: Arc<TopicConfig>,
     pub(super) mirror: MirrorState,
+    pub(super) archive: Option<Arc<ArchiveAssignment>>,
     pub(super) log: Log,
     /// Idempotent producer state, kept in step with the log.
     pub(super) producers: ProducerStates,
@@ -104,6 +111,8 @@ pub(super) enum Outbound {
     Compacted { leader: BrokerId, slot: u32, end: Offset },
     /// Asks another replica for the frames of a hole.
     FetchFrames { source: BrokerId, offsets: Range<Offset> },
+    /// Asks for a part of the archive.
+    Refill(RefillRequest),
     /// Asks the controller to change the ISR.
     Propose(IsrProposal),
     /// Reports to the controller that this replica may lack committed records.
@@ -113,9 +122,14 @@ pub(super) enum Outbound {
 }
 
 pub(super) fn log_options(config: &TopicConfig, assignment: &Assignment, limits: &Limits) -> LogOptions {
+    // Only whole segments are deleted, so one must not span much more than the local retention.
+    let policy =
+        assignment.archive.as_ref().map(|archive| &archive.policy).filter(|policy| !policy.is_whole_on_disk);
+    let local_age = policy.and_then(|policy| policy.local_retention).unwrap_or(Duration::MAX);
+    let segment_age = config.segment_age.min(local_age.max(limits::PRODUCER_IDLE_TIME));
     LogOptions {
         segment_bytes: config.segment_bytes,
-        segment_age_ms: u64::try_from(config.segment_age.as_millis()).unwrap_or(u64::MAX),
+        segment_age_ms: u64::try_from(segment_age.as_millis()).unwrap_or(u64::MAX),
         is_synced: config.sync == Sync::Always,
         has_key_index: config.has_key_index,
         key_index_run_entries: limits.key_index_run_entries,
@@ -125,7 +139,7 @@ pub(super) fn log_options(config: &TopicConfig, assignment: &Assignment, limits:
 }
 
 /// Returns the clocks by which retention measures the age of records.
-fn retention_clocks(now: Now) -> RetentionClocks {
+pub(super) fn retention_clocks(now: Now) -> RetentionClocks {
     let uptime = now.time.since(Time::ZERO);
     RetentionClocks {
         wall: now.timestamp,
@@ -159,6 +173,7 @@ impl PartitionCore {
             broker,
             limits,
             mirror: shared.assignment().mirror,
+            archive: shared.assignment().archive.clone(),
             shared,
             config,
             earlier_end: None,
@@ -264,6 +279,8 @@ impl PartitionCore {
         self.shared.configure(Arc::clone(assignment), config.clone());
         self.config = config;
         self.mirror = assignment.mirror;
+        self.offsets_changed |= self.archive != assignment.archive;
+        self.archive.clone_from(&assignment.archive);
         if self.config.sync == Sync::Interval
             && self.log.unsynced_bytes() > 0
             && self.health.write_error().is_none()
@@ -375,7 +392,8 @@ impl PartitionCore {
         self.jobs_under_way -= 1;
         let mut completed = self.shared.span().in_scope(|| self.log.complete(done));
         if let Some(DeletedRange { from, to, reason }) = completed.retained {
-            tracing::info!(partition = %self.shared, from = from.0, to = to.0, %reason, "records were deleted");
+            let what = if self.log_start() < to { "local copies of archived records" } else { "records" };
+            tracing::info!(partition = %self.shared, from = from.0, to = to.0, %reason, "{what} were deleted");
         }
         self.offsets_changed |= completed.log_start.is_some() || completed.cut.is_some();
         if completed.cut.is_some() {
@@ -415,6 +433,9 @@ impl PartitionCore {
         if is_trusted {
             self.producers.expire(now.timestamp);
         }
+        if self.delete_archived(now) {
+            return;
+        }
         let retention = self.config.retention.filter(|_| is_trusted);
         // A mirror follows its source's log start instead.
         match self.config.cleanup.deletes() && self.mirror == MirrorState::Writable {
@@ -449,8 +470,14 @@ impl PartitionCore {
             let (config, merging) = (&self.config, self.limits.merging);
             if config.cleanup.compacts() {
                 // Compaction fills its segments itself.
-                self.log.compact(now.timestamp, &compaction_settings(config));
-            } else if config.retention.is_some() || config.retention_bytes.is_some() {
+                let end = self
+                    .archive
+                    .as_ref()
+                    .and_then(|archive| archive.compactable_end())
+                    .unwrap_or(Offset::MAX);
+                self.log.compact(now.timestamp, &CompactionSettings { end, ..compaction_settings(config) });
+            } else if config.retention.is_some() || config.retention_bytes.is_some() || self.archive.is_some()
+            {
                 self.log.merge(now.timestamp, &merging.adjust_for_retention());
             } else {
                 self.log.merge(now.timestamp, &merging);

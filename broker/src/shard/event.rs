@@ -17,6 +17,7 @@ use super::handle::SharedPartition;
 use super::link::{Downlink, Uplink};
 use super::repair::RepairFrames;
 use super::request::{CopyReply, CopyRequest, ProduceRequest, Request};
+use super::resuming::{RefillData, RefillRequest};
 use super::task::{ScrubDone, TaskDone};
 
 /// An input to a shard.
@@ -60,6 +61,8 @@ pub enum Event {
         /// The response; `None` if there was none.
         response: Option<RepairFrames>,
     },
+    /// A download from the archive has ended; without data if it failed.
+    Refilled(RefillRequest, Option<RefillData>),
     /// The whole log must count as damaged.
     Damaged {
         /// The partition.
@@ -219,6 +222,8 @@ pub enum Outgoing {
         /// The offsets that are wanted.
         offsets: Range<Offset>,
     },
+    /// Download a part of the archive. [`Event::Refilled`] delivers the outcome.
+    Refill(RefillRequest),
     /// Ask the controller to change the ISR. [`Event::ProposalAnswered`] delivers the outcome.
     Propose {
         /// The partition.

@@ -59,8 +59,10 @@ pub(super) struct FollowerRole {
     removals: Option<(Offset, Offset)>,
     /// Progress to report to the leader.
     report: Option<quire_engine::replication::Progress>,
-    /// The new start offset, while the log is being reset.
-    resets_at: Option<Offset>,
+    /// The new start offset while the log is being reset, and whether the archive has all records that it drops.
+    resets_at: Option<(Offset, bool)>,
+    /// The leader's log start, as far as it is committed here.
+    leader_start: Offset,
     /// Whether a log message has reported that the leader lacks committed records.
     has_logged_lack: bool,
     /// It was logged that the replica waits for witnesses that are down.
@@ -102,6 +104,7 @@ impl FollowerRole {
             removals: None,
             report: None,
             resets_at: None,
+            leader_start: Offset::ZERO,
             has_logged_lack: false,
             has_logged_wait: false,
         };
@@ -153,6 +156,13 @@ impl FollowerRole {
         self.handle_input(core, now, FollowerInput::Reconfigured { sync, is_counted, discardable_before });
     }
 
+    /// Deletes what the leader has deleted. The leader may know a newer head, and until this broker does, its readers need the records.
+    pub(super) fn follow_log_start(&self, core: &mut PartitionCore) {
+        if self.follower.is_fetching() {
+            core.log.advance_log_start(self.leader_start.min(core.deletable_end().unwrap_or(Offset::MAX)));
+        }
+    }
+
     pub(super) fn on_link_change(&mut self, core: &mut PartitionCore, now: Now, is_up: bool) {
         self.forget_request();
         self.handle_input(core, now, if is_up { FollowerInput::LinkUp } else { FollowerInput::LinkDown });
@@ -179,6 +189,7 @@ impl FollowerRole {
         self.tombstones_to = Offset::ZERO;
         self.compacted_to = Offset::ZERO;
         self.removals = None;
+        self.leader_start = Offset::ZERO;
         self.report = None;
         self.owed = 0;
     }
@@ -374,7 +385,10 @@ impl FollowerRole {
     }
 
     fn on_truncated(&mut self, core: &mut PartitionCore, now: Now) {
-        let reset_at = self.resets_at.take().inspect(|_| core.on_reset_done());
+        let (reset_at, is_archived) = self.resets_at.take().unzip();
+        if is_archived == Some(false) {
+            core.on_reset_done();
+        }
         // A log that was reset with its first frame is not empty.
         match reset_at.filter(|at| *at == core.log.end_offset()) {
             Some(at) => self.handle_input(core, now, FollowerInput::ResetDone { at }),
@@ -382,6 +396,10 @@ impl FollowerRole {
                 let (ends, last_epoch) = (core.end_offsets(), last_epoch(core));
                 self.handle_input(core, now, FollowerInput::Truncated { ends, last_epoch });
             }
+        }
+        if is_archived == Some(true) && !core.is_intact() {
+            // Such a reset does not clear damage that was found while it ran.
+            self.on_damage(core, now);
         }
     }
 
@@ -411,7 +429,10 @@ impl FollowerRole {
         if let Some(first) = self.queued.pop_front_if(|frame| core.log.starts_inside(frame)) {
             self.cancel_follow(core);
             self.handle_input(core, now, FollowerInput::StartsInsideFrame);
-            core.log.restart_with(first);
+            match self.resets_at {
+                Some((at, true)) => core.log.restart_for_archive(at, Some(first)),
+                _ => core.log.restart_with(first),
+            }
             return;
         }
         let bytes_max = core.append_bytes_max();
@@ -523,7 +544,10 @@ impl FollowerRole {
                 core.log.set_high_watermark(to);
                 core.offsets_changed = true;
             }
-            FollowerAction::AdvanceLogStart { to } => core.log.advance_log_start(to),
+            FollowerAction::AdvanceLogStart { to } => {
+                self.leader_start = to;
+                self.follow_log_start(core);
+            }
             FollowerAction::Report(ends) => self.report = Some(ends),
             FollowerAction::ReportSuspect => core.report_suspect(),
             FollowerAction::LeaderLacks { from } => self.on_leader_missing_records(core, from),
@@ -585,6 +609,13 @@ impl FollowerRole {
     fn restart_log_at(&mut self, core: &mut PartitionCore, at: Offset, is_committed: bool) {
         let end = core.log.end_offset();
         self.queued.clear();
+        let is_archived =
+            core.archive_head().is_some_and(|head| end <= at && at <= head.end) && core.is_intact();
+        self.resets_at = Some((at, is_archived));
+        if is_archived {
+            tracing::info!(partition = %core.shared, %at, "the log continues at the leader's log start: earlier records are archived");
+            return core.log.restart_for_archive(at, None);
+        }
         if core.log.start_offset() == end {
             tracing::info!(
                 partition = %core.shared, %at, leader = %self.leader,
@@ -596,7 +627,6 @@ impl FollowerRole {
                 "resetting the log: it is fetched again from the leader, and its segments are kept until the copy has passed them"
             );
         }
-        self.resets_at = Some(at);
         core.health.on_reset_started(core.log.is_poisoned());
         core.log.restart_at(at);
     }

@@ -10,6 +10,7 @@ use arc_swap::ArcSwap;
 use quire_engine::controller::mirrors::MirrorState;
 use quire_engine::coordination::Leadership;
 use quire_engine::producer::ProducerDescription;
+use quire_engine::replication::ArchiveAssignment;
 use quire_engine::transaction::request::MarkerStatus;
 use quire_protocol::batch::Marker;
 use quire_protocol::frame::Chain;
@@ -103,7 +104,7 @@ impl PartitionState {
 /// The readable range of a partition. Readers wait for it to change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Watermarks {
-    /// The log start offset.
+    /// The start of the local log. Clients see [`PartitionHandle::log_start`].
     pub log_start: Offset,
     /// The first offset that cannot be read yet.
     pub high_watermark: Offset,
@@ -247,6 +248,10 @@ impl PartitionHandle {
         self.0.assignment.load().mirror
     }
 
+    pub(super) fn archive(&self) -> Option<Arc<ArchiveAssignment>> {
+        self.0.assignment.load().archive.clone()
+    }
+
     /// Extends the log of a mirror. Returns the new log end, which is not committed yet.
     ///
     /// # Errors
@@ -262,6 +267,7 @@ impl PartitionHandle {
     }
 
     /// Deletes committed records before `to`, or before the oldest open transaction. Returns the new log start.
+    /// In an archived topic this only waits until the log has followed the head's start.
     ///
     /// # Errors
     /// If this broker no longer leads the partition, or is shutting down.
@@ -271,9 +277,11 @@ impl PartitionHandle {
             let to = self.reader().open_transactions().first().map_or(to, |open| to.min(open.first_offset));
             let request = Request::Trim { partition: self.0.id, to };
             self.0.queue.send(request).await.map_err(|_| RequestError::shutting_down())?;
-            let is_over = |watermarks: &Watermarks| watermarks.is_closed || watermarks.log_start >= to;
+            let is_over = |watermarks: &Watermarks| {
+                watermarks.is_closed || watermarks.log_start.min(self.log_start()) >= to
+            };
             match timeout(TRIM_RETRY_INTERVAL, changes.wait_for(is_over)).await {
-                Ok(Ok(watermarks)) if !watermarks.is_closed => return Ok(watermarks.log_start),
+                Ok(Ok(watermarks)) if !watermarks.is_closed => return Ok(self.log_start()),
                 Ok(_) => return Err(RequestError::shutting_down()),
                 Err(_) if !self.role().is_leading => return Err(not_leader_error(self.role().leader)),
                 // Retention by age or size may have chosen another offset meanwhile.

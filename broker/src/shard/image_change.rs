@@ -37,13 +37,16 @@ impl AppliedImage {
     pub(super) fn concerns_all_replicas(&self, before: &AppliedImage) -> bool {
         self.registration != before.registration
             || self.image.supported_level() != before.image.supported_level()
+            || self.image.archive().is_some() != before.image.archive().is_some()
             || self.image.brokers().ne(before.image.brokers())
     }
 
-    /// The partitions that were created, changed or deleted, or whose settings, mirror state or throttle changed. Can have duplicates.
+    /// The partitions that were created, changed or deleted, or whose settings, mirror state, archive or throttle changed. Can have
+    /// duplicates.
     pub(super) fn changed_partitions(&self, broker: BrokerId, before: &AppliedImage) -> Vec<TopicPartition> {
         let mut changed: Vec<_> =
             self.image.topic_changes(&before.image).flat_map(|it| changed_in_topic(broker, &it)).collect();
+        changed.extend(self.image.archive_changes(&before.image));
         if !Arc::ptr_eq(&self.throttles, &before.throttles) {
             let throttled = self.throttles.keys().chain(before.throttles.keys());
             changed.extend(throttled.filter(|id| self.throttles.get(id) != before.throttles.get(id)));
@@ -58,6 +61,7 @@ fn changed_in_topic(broker: BrokerId, change: &Difference<'_, TopicId, Arc<Topic
         // The logs must be reported again if the metadata has forgotten them.
         (Some(before), Some(after))
             if before.config == after.config
+                && before.requested_archive_policy() == after.requested_archive_policy()
                 && before.mirror_state() == after.mirror_state()
                 && (after.held.contains_key(&broker) || !before.held.contains_key(&broker)) =>
         {

@@ -178,6 +178,12 @@ impl LeaderRole {
         }
     }
 
+    /// Makes every follower ask again, before the log is replaced within the leader epoch.
+    pub(super) fn drop_followers(&mut self, core: &mut PartitionCore) {
+        self.actions.extend(self.followers.keys().copied().map(LeaderAction::DropFollower));
+        self.run_actions(core);
+    }
+
     /// Queues a batch, which is appended at the end of the round.
     pub(super) fn produce(&mut self, core: &mut PartitionCore, request: ProduceRequest) {
         let ProduceRequest {
@@ -488,7 +494,7 @@ impl LeaderRole {
         let safe = SafeOffsets {
             high_watermark: leader.high_watermark(),
             leader: leader.safe_end(),
-            log_start: core.log.start_offset(),
+            log_start: core.log_start(),
         };
         self.waiters.send_due_replies(safe, |end| match leader.sync() {
             Sync::Always => leader.replicas_on_disk(end),

@@ -12,9 +12,11 @@
 //! - Other brokers: `replication` tracks followed leaders, `link` has the mailboxes of the streams.
 //! - The disk: the threads of `flush` run each `task`, `scrubbing` looks for damage, `repair` fills the holes, `health` tracks whether
 //!   the broker can write, `salvage` rebuilds a log after an unclean election.
+//! - The archive: `archived` applies its head, and `resuming` is the role of a new leader whose log does not continue it.
 //! - `assign` gives each partition its `assignment` from the metadata. `pool` starts and stops everything.
 
 mod admission;
+mod archived;
 mod assign;
 mod assignment;
 mod compacting;
@@ -42,6 +44,7 @@ mod repair;
 mod replication;
 mod reply;
 mod request;
+mod resuming;
 mod router;
 mod run;
 mod salvage;
@@ -87,6 +90,7 @@ pub use pool::{Shards, ShardsOptions};
 pub use repair::{Holes, RepairFrames};
 pub use reply::{OnceReply, ProduceReply, Reply, ReplyCollector};
 pub use request::{CopyContent, CopyReply, CopyRequest, Permit, ProduceRequest};
+pub use resuming::{RefillData, RefillRequest};
 pub(crate) use router::Router;
 pub use scrubbing::ScrubOptions;
 pub use task::{OpenedLog, ScrubDone, ScrubStep, Task, TaskDone};
@@ -280,6 +284,7 @@ impl Shard {
             | Event::LinkDown { .. }
             | Event::FromLeader { .. }
             | Event::RepairResponse { .. }
+            | Event::Refilled(..)
             | Event::ProposalAnswered { .. } => self.on_replication_event(now, event),
             Event::BrokerRemoved(broker) => self.replication.forget_leader(broker),
             Event::Remove { partition, done } => {

@@ -3,6 +3,7 @@
 //! ```text
 //!              ┌── Leading:   batches in, replies out          (leading.rs)
 //!   Partition ─┼── Following: frames in, progress out          (following.rs)
+//!      │       ├── Resuming:  elected, and behind the archive  (resuming.rs)
 //!      │       └── Idle:      no leader, or none known
 //!      └── Core: the log, its health, its running jobs         (core.rs)
 //! ```
@@ -12,7 +13,7 @@ use std::sync::Arc;
 
 use quire_engine::Time;
 use quire_engine::producer::ProducerStates;
-use quire_engine::replication::{Completeness, Health, WriteStatus};
+use quire_engine::replication::{ArchiveCheck, Completeness, Health, WriteStatus};
 use quire_protocol::replicate::{Follow, LeaderMessage, Progress};
 use quire_protocol::topic_config::TopicConfig;
 use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, Offset};
@@ -31,6 +32,7 @@ use super::link::Downlink;
 use super::producers::LoadedProducers;
 use super::repair::{Repair, RepairFrames, RepairProgress};
 use super::request::{CopyReply, CopyRequest, ProduceRequest};
+use super::resuming::{RefillData, RefillRequest, ResumingRole};
 use super::task::Task;
 use crate::clock::Now;
 use crate::error::RequestError;
@@ -70,6 +72,7 @@ pub(super) struct OpenedPartition {
 enum Role {
     Leading(Box<LeaderRole>),
     Following(Box<FollowerRole>),
+    Resuming(Box<ResumingRole>),
     /// No leader is known, or the replica can neither lead nor follow. Committed records can still be read.
     Idle,
 }
@@ -153,7 +156,9 @@ impl Partition {
         match &mut self.role {
             Role::Leading(leading) => leading.on_job_done(&mut self.core, now, failed),
             Role::Following(following) => following.on_job_done(&mut self.core, now, failed),
-            Role::Idle => drop(self.core.on_write_failure("the log could not be written")),
+            Role::Resuming(_) | Role::Idle => {
+                drop(self.core.on_write_failure("the log could not be written"))
+            }
         }
     }
 
@@ -176,7 +181,7 @@ impl Partition {
     pub(super) fn followed_leader(&self) -> Option<BrokerId> {
         match &self.role {
             Role::Following(following) => Some(following.leader()),
-            Role::Leading(_) | Role::Idle => None,
+            Role::Leading(_) | Role::Resuming(_) | Role::Idle => None,
         }
     }
 
@@ -189,7 +194,7 @@ impl Partition {
     pub(super) fn produce(&mut self, request: ProduceRequest) {
         match &mut self.role {
             Role::Leading(leading) => leading.produce(&mut self.core, request),
-            Role::Following(_) | Role::Idle => {
+            Role::Following(_) | Role::Resuming(_) | Role::Idle => {
                 // This broker may lead again before the producer's next batch arrives.
                 let refusal = not_leader_error(self.assignment.leader);
                 await_producer_retry(&mut self.core.producers, &request.header, &refusal);
@@ -202,7 +207,7 @@ impl Partition {
     pub(super) fn copy(&mut self, now: Now, request: CopyRequest, reply: CopyReply) {
         match &mut self.role {
             Role::Leading(leading) => leading.copies.push(&self.core, now, request, reply),
-            Role::Following(_) | Role::Idle => {
+            Role::Following(_) | Role::Resuming(_) | Role::Idle => {
                 drop(reply.send(Err(not_leader_error(self.assignment.leader))))
             }
         }
@@ -210,6 +215,7 @@ impl Partition {
 
     /// Applies a change of the metadata.
     pub(super) fn configure(&mut self, now: Now, assignment: Arc<Assignment>, config: Arc<TopicConfig>) {
+        let has_new_archive = self.core.archive != assignment.archive;
         self.core.configure(now, &assignment, config);
         self.repair.on_replicas_changed(now);
         self.is_role_pending |= self.core.resume_if_epoch_reached(&assignment);
@@ -222,6 +228,9 @@ impl Partition {
         self.core.on_metadata(&assignment);
         self.assignment = assignment;
         self.is_role_pending |= is_new_role;
+        if has_new_archive {
+            self.on_archive_changed(now);
+        }
         if self.is_role_pending {
             self.apply_role(now);
             return;
@@ -229,16 +238,34 @@ impl Partition {
         match &mut self.role {
             Role::Leading(leading) => leading.configure(&mut self.core, now, &self.assignment),
             Role::Following(following) => following.configure(&mut self.core, now, &self.assignment),
+            Role::Resuming(_) | Role::Idle => {}
+        }
+    }
+
+    /// Applies a new head or policy. A leader checks again, because an adopted head can be ahead of its log.
+    fn on_archive_changed(&mut self, now: Now) {
+        match &mut self.role {
+            _ if self.is_role_pending => {}
+            Role::Leading(leading) if self.core.check_archive() != ArchiveCheck::Continues => {
+                leading.drop_followers(&mut self.core);
+                self.is_role_pending = true;
+            }
+            Role::Leading(_) => {
+                self.core.continue_archived_chain();
+                self.core.delete_archived(now);
+            }
+            Role::Following(following) => following.follow_log_start(&mut self.core),
+            Role::Resuming(_) => self.is_role_pending = true,
             Role::Idle => {}
         }
     }
 
     /// Starts the assigned role, unless the log is still being truncated for the previous one.
     fn apply_role(&mut self, now: Now) {
-        if let Role::Following(following) = &self.role
-            && following.is_truncating()
-        {
-            return;
+        match &self.role {
+            Role::Following(following) if following.is_truncating() => return,
+            Role::Resuming(_) if self.core.log.is_truncating() => return,
+            _ => {}
         }
         self.is_role_pending = false;
         self.has_new_role = true;
@@ -250,6 +277,9 @@ impl Partition {
             self.core.on_elected(&assignment);
         }
         let leads = is_elected && self.core.may_lead(&assignment);
+        if leads && !self.core.log.awaits_repair() && self.core.check_archive() != ArchiveCheck::Continues {
+            return self.resume_archive();
+        }
         let pending = self.end_role(leads);
         self.role = match assignment.leader {
             _ if self.awaits_salvage() => {
@@ -276,13 +306,31 @@ impl Partition {
         self.publish_role();
     }
 
+    /// Starts to bring the log to the head's end. A download of the same head continues across leader epochs.
+    fn resume_archive(&mut self) {
+        let head = Arc::clone(self.core.archive_head().expect("only a head fails the check"));
+        if !matches!(&self.role, Role::Resuming(resuming) if resuming.head == head) {
+            self.end_role(false);
+            self.role = Role::Resuming(Box::new(ResumingRole::start(&mut self.core, head)));
+        }
+        self.publish_role();
+    }
+
+    pub(super) fn on_refilled(&mut self, now: Now, request: &RefillRequest, data: Option<RefillData>) {
+        if let Role::Resuming(resuming) = &mut self.role {
+            resuming.on_refilled(now, request, data);
+        }
+    }
+
     fn become_leader(&mut self, now: Now, assignment: &Assignment, pending: PendingReplies) -> Role {
+        self.core.continue_archived_chain();
         #[allow(unused_mut)]
         let mut leading = LeaderRole::start(&mut self.core, now, assignment, pending);
         #[cfg(feature = "mutants")]
         if let Some(earlier) = &self.earlier {
             leading.keep_progress_of(earlier);
         }
+        self.core.delete_archived(now);
         Role::Leading(Box::new(leading))
     }
 
@@ -301,7 +349,7 @@ impl Partition {
                 leading.end(&mut self.core, &not_leader_error(self.assignment.leader), &leadership_lost());
             }
             Role::Following(following) => following.end(&mut self.core),
-            Role::Idle => {}
+            Role::Resuming(_) | Role::Idle => {}
         }
         PendingReplies::default()
     }
@@ -310,7 +358,7 @@ impl Partition {
     pub(super) fn on_follow(&mut self, now: Now, link: &Arc<Downlink>, follow: &Follow) {
         match &mut self.role {
             Role::Leading(leading) => leading.on_follow(&mut self.core, now, link, follow),
-            Role::Following(_) | Role::Idle => link.refuse(follow, ErrorCode::NotLeader),
+            Role::Following(_) | Role::Resuming(_) | Role::Idle => link.refuse(follow, ErrorCode::NotLeader),
         }
     }
 
@@ -358,7 +406,7 @@ impl Partition {
     pub(super) fn on_follow_request(&mut self, slot: u32, credit: u32) -> u32 {
         match &mut self.role {
             Role::Following(following) => following.on_follow_request(slot, credit),
-            Role::Leading(_) | Role::Idle => credit,
+            Role::Leading(_) | Role::Resuming(_) | Role::Idle => credit,
         }
     }
 
@@ -372,7 +420,7 @@ impl Partition {
     pub(super) fn take_progress(&mut self) -> Option<Progress> {
         match &mut self.role {
             Role::Following(following) => following.take_progress(self.core.health.shortage().is_some()),
-            Role::Leading(_) | Role::Idle => None,
+            Role::Leading(_) | Role::Resuming(_) | Role::Idle => None,
         }
     }
 
@@ -430,7 +478,7 @@ impl Partition {
         match &mut self.role {
             Role::Leading(leading) => leading.on_damage(&mut self.core, now),
             Role::Following(following) => following.on_damage(&mut self.core, now),
-            Role::Idle => self.report_suspect(),
+            Role::Resuming(_) | Role::Idle => self.report_suspect(),
         }
     }
 
@@ -467,6 +515,15 @@ impl Partition {
             Role::Leading(leading) => leading.on_job_done(&mut self.core, now, completed),
             Role::Following(following) => {
                 following.on_job_done(&mut self.core, now, completed);
+                if self.is_role_pending {
+                    self.apply_role(now);
+                }
+            }
+            Role::Resuming(resuming) => {
+                resuming.on_job_done(&completed);
+                if completed.poisoned.is_some() {
+                    self.core.on_write_failure("a write or sync of its log failed");
+                }
                 if self.is_role_pending {
                     self.apply_role(now);
                 }
@@ -519,6 +576,8 @@ impl Partition {
     /// Deletes committed records before `to`, if this broker leads.
     pub(super) fn trim(&mut self, to: Offset) {
         if let Role::Leading(leading) = &self.role {
+            let archive = self.core.archive.as_ref().filter(|archive| archive.deletable_end().is_some());
+            let to = archive.map_or(to, |archive| to.min(archive.start()));
             self.core.log.delete_before(to.min(leading.state_machine().high_watermark()));
         }
     }
@@ -527,7 +586,7 @@ impl Partition {
     pub(super) fn apply_retention(&mut self, now: Now) {
         match self.role {
             Role::Leading(_) => self.core.apply_retention(now),
-            Role::Following(_) | Role::Idle => {
+            Role::Following(_) | Role::Resuming(_) | Role::Idle => {
                 self.core.expire_follower_producers(now);
                 self.core.roll_if_old(now);
             }
@@ -538,7 +597,7 @@ impl Partition {
 
     /// Starts a due compaction; returns whether one is pending. Each replica compacts its committed records.
     pub(super) fn compact(&mut self, now: Now) -> bool {
-        self.core.compact(now)
+        !matches!(self.role, Role::Resuming(_)) && self.core.compact(now)
     }
 
     /// `None` while a hole hides a part of the state.
@@ -552,6 +611,11 @@ impl Partition {
 
     /// Appends queued batches and collects the jobs that are due.
     pub(super) fn write(&mut self, now: Now, tasks: &mut Vec<Task>) {
+        if let Role::Resuming(resuming) = &mut self.role
+            && resuming.advance(&mut self.core, now)
+        {
+            self.apply_role(now);
+        }
         self.clear_suspicion_if_in_sync();
         if self.core.config.cleanup.compacts() {
             match &mut self.role {
@@ -564,12 +628,13 @@ impl Partition {
                     self.core.log.follow_tombstone_removal(following.tombstone_drop_limit());
                     following.report_compaction(&mut self.core);
                 }
-                Role::Idle => self.core.log.allow_tombstone_removal(Offset::ZERO),
+                Role::Resuming(_) | Role::Idle => self.core.log.allow_tombstone_removal(Offset::ZERO),
             }
         }
         match &mut self.role {
             Role::Leading(leading) => leading.write(&mut self.core, now, tasks),
             Role::Following(following) => following.write(&mut self.core, now, tasks),
+            Role::Resuming(_) => self.core.next_jobs(now, true, tasks),
             Role::Idle => self.core.next_jobs(now, self.core.wants_sync(now), tasks),
         }
     }
@@ -588,6 +653,7 @@ impl Partition {
         let role = match &self.role {
             Role::Leading(leading) => leading.deadline(),
             Role::Following(following) => following.deadline(),
+            Role::Resuming(resuming) => resuming.deadline(),
             Role::Idle => None,
         };
         [self.core.sync_due(), role, self.repair.deadline()].into_iter().flatten().min()
@@ -635,12 +701,13 @@ impl Partition {
     fn publish_role(&mut self) {
         let role = match &self.role {
             Role::Leading(leading) => leading.role(&self.assignment),
-            Role::Following(_) | Role::Idle => PartitionRole {
+            Role::Following(_) | Role::Resuming(_) | Role::Idle => PartitionRole {
                 leader: self.assignment.leader.filter(|leader| *leader != self.core.broker),
                 leader_epoch: self.assignment.leader_epoch,
                 is_leading: false,
                 is_settled: false,
                 is_readable: matches!(self.role, Role::Following(_))
+                    && self.core.log.end_offset() >= self.core.archive_end()
                     && self.assignment.membership.in_sync.contains(&self.core.broker),
                 has_enough_replicas: false,
                 is_followed: false,

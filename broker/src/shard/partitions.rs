@@ -6,12 +6,13 @@ use arc_swap::ArcSwap;
 use quire_engine::controller::Image;
 use quire_engine::shared_map::SharedMap;
 use quire_protocol::{BrokerId, ErrorCode, TopicId, TopicPartition};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Mutex, mpsc, watch};
 
 use super::Store;
 use super::handle::{PartitionHandle, PartitionState, SharedPartition, not_leader_error};
 use super::health::DiskHealth;
 use super::request::Request;
+use super::resuming::RefillRequest;
 use super::router::Router;
 use crate::error::RequestError;
 use crate::metadata_log::Metadata;
@@ -31,6 +32,8 @@ pub struct Partitions {
     router: Router,
     health: Arc<DiskHealth>,
     store: Store,
+    /// The shards' requests for archived frames. A partition waits for the response before it asks again.
+    refills: (mpsc::UnboundedSender<RefillRequest>, Arc<Mutex<mpsc::UnboundedReceiver<RefillRequest>>>),
 }
 
 /// The held partitions. Each change publishes a clone.
@@ -54,7 +57,9 @@ impl Partitions {
         health: Arc<DiskHealth>,
         store: Store,
     ) -> Partitions {
+        let (refills, queued) = mpsc::unbounded_channel();
         Partitions {
+            refills: (refills, Arc::new(Mutex::new(queued))),
             held: Arc::default(),
             assigner: Arc::default(),
             metadata,
@@ -76,6 +81,15 @@ impl Partitions {
 
     pub(crate) fn router(&self) -> &Router {
         &self.router
+    }
+
+    pub(crate) fn request_refill(&self, request: RefillRequest) {
+        self.refills.0.send(request).expect("the partitions keep the receiver");
+    }
+
+    /// Waits for a shard's request for archived frames. Cancel-safe.
+    pub(crate) async fn next_refill(&self) -> Option<RefillRequest> {
+        self.refills.1.lock().await.recv().await
     }
 
     /// Returns how many requests are queued for the shards.
@@ -105,6 +119,14 @@ impl Partitions {
         let role = handle.role();
         if role.is_leading {
             return Ok(handle);
+        }
+        let is_elected =
+            || self.metadata.image().partition(id).is_some_and(|it| it.leader == Some(self.broker));
+        if handle.archive_head().is_some_and(|head| handle.reader().end_offset() < head.end) && is_elected() {
+            return Err(RequestError::new(
+                ErrorCode::NotLeader,
+                "the partition's leader is loading it from the archive",
+            ));
         }
         Err(not_leader_error(role.leader))
     }

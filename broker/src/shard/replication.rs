@@ -166,6 +166,12 @@ impl Shard {
                     self.mark_dirty(id);
                 }
             }
+            Event::Refilled(request, data) => {
+                if let Some(partition) = self.open_partition(request.partition) {
+                    partition.on_refilled(now, &request, data);
+                    self.mark_dirty(request.partition);
+                }
+            }
             other => unreachable!("{other:?} is not about another broker"),
         }
     }
@@ -246,6 +252,7 @@ impl Shard {
                 Outbound::FetchFrames { source, offsets } => {
                     replication.outgoing.push(Outgoing::FetchFrames { partition: id, source, offsets });
                 }
+                Outbound::Refill(request) => replication.outgoing.push(Outgoing::Refill(request)),
                 Outbound::Propose(proposal) => {
                     replication.outgoing.push(Outgoing::Propose { partition: id, proposal });
                 }

@@ -86,12 +86,23 @@ impl Log {
         retention: Option<Duration>,
         retention_bytes: Option<u64>,
     ) {
-        let now = now.into();
+        self.retain_below(Offset::MAX, now.into(), retention, retention_bytes);
+    }
+
+    /// Like [`Log::retain`], but the log start does not move beyond `end`.
+    pub fn retain_below(
+        &mut self,
+        end: Offset,
+        now: RetentionClocks,
+        retention: Option<Duration>,
+        retention_bytes: Option<u64>,
+    ) {
         self.record_segment_growth(now, true);
         if retention.is_some() {
             self.fix_active_append_time(now);
         }
-        let (log_start, deletable_end) = (self.start_offset(), self.deletable_end());
+        let log_start = self.start_offset();
+        let deletable_end = self.deletable_end().min(end.max(log_start));
         let segments = self.segments();
         let is_older = |at: usize| {
             retention

@@ -588,6 +588,15 @@ impl ProducerStates {
         (may_have_missed || may_have_evicted) && !self.producers.values().any(is_older)
     }
 
+    /// Returns the lowest offset of the remembered batches that were appended after `time`.
+    pub fn first_offset_since(&self, time: Timestamp) -> Option<Offset> {
+        let recent = self
+            .producers
+            .values()
+            .filter_map(|known| known.batches.iter().find(|batch| batch.append_time > time));
+        recent.map(|batch| batch.base_offset).min()
+    }
+
     fn count_batches(&mut self) {
         self.batches = self.producers.values().map(|known| known.batches.len()).sum();
         self.open_transactions = self.producers.values().filter(|known| known.transactions.is_open()).count();

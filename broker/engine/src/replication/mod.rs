@@ -11,8 +11,10 @@
 //! metadata, `epochs` compares two logs, `progress` derives the high watermark, and `in_sync` measures lag. `health` is the state machine
 //! that decides whether a replica is suspect and whether it accepts writes, and `repair` chooses the replicas that fill its holes.
 //! `joining` decides whether a log may continue with a compacted leader's frames, and `substitution` whether such frames may fill a hole.
+//! `archive` decides whether a log continues the archive, and how much of it may be deleted.
 
 pub mod action;
+pub mod archive;
 pub mod epochs;
 pub mod follower;
 pub mod health;
@@ -27,6 +29,7 @@ pub mod repair;
 pub mod substitution;
 
 pub use action::{FollowRejection, FollowResponse, FollowerAction, IsrProposal, LeaderAction, ResignReason};
+pub use archive::{ArchiveAssignment, ArchiveCheck, LogAtHead};
 pub use epochs::{EpochEnd, FollowRequest};
 pub use follower::{Follower, FollowerStart};
 pub use health::{Completeness, ElectionKind, Health, WriteStatus};

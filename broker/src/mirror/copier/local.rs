@@ -1,11 +1,13 @@
 //! Runs a copy's steps on the local log.
 
+use quire_engine::controller::Request;
 use quire_engine::mirror::{CopyWrite, WriteContent};
 use quire_protocol::batch::BatchHeader;
 use quire_protocol::{LeaderEpoch, Offset, frame};
 use quire_storage::{NewBatch, Residency};
 
 use crate::error::RequestError;
+use crate::metadata_log::Metadata;
 use crate::shard::{CopyContent, CopyRequest, PartitionHandle, Permit};
 use crate::threads::blocking;
 
@@ -23,6 +25,25 @@ pub(super) async fn read_log_end(
             Ok((end, slice.frames.first().and_then(|it| BatchHeader::parse(&it[frame::HEADER_LEN..]).ok())))
         }
         Err(error) => Err(handle.read_failed(error).await),
+    }
+}
+
+/// Follows the source's log start.
+pub(super) async fn trim(
+    handle: PartitionHandle,
+    metadata: impl Metadata,
+    leader_epoch: LeaderEpoch,
+    to: Offset,
+) -> Result<(), RequestError> {
+    if handle.is_trimmed_by_archive() {
+        metadata.propose(Request::TrimArchive { partition: handle.id(), leader_epoch, to }).await?;
+        return Ok(());
+    }
+    let mut changes = handle.changes();
+    tokio::select! {
+        trimmed = handle.trim(to) => trimmed.map(drop),
+        // The shard would wait for the head from then on.
+        _ = changes.wait_for(|_| handle.is_trimmed_by_archive()) => Ok(()),
     }
 }
 

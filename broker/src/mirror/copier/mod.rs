@@ -247,11 +247,12 @@ impl Copier {
                 _ => {}
             }
             if let Some(to) = partition.copy.due_trim(&context).filter(|_| !partition.is_trimming) {
-                let handle = handle.clone();
+                let trim =
+                    local::trim(handle.clone(), self.mirrors.cluster.metadata.clone(), *leader_epoch, to);
                 partition.is_trimming = true;
                 self.tasks.spawn(async move {
                     // A trim that fails is due again.
-                    let _ = handle.trim(to).await;
+                    let _ = trim.await;
                     Event::Trimmed(id)
                 });
             }

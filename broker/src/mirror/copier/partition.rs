@@ -49,7 +49,7 @@ impl LocalPartition {
             config: &self.topic.config,
             mirror,
             stored: mirror.partition(self.handle.id().partition),
-            log_start: self.handle.reader().log_start(),
+            log_start: self.handle.log_start(),
             high_watermark: self.handle.reader().high_watermark(),
             // Read second, so that a lower one always means an open transaction.
             last_stable: self.handle.reader().last_stable_offset(),

@@ -49,6 +49,8 @@ pub(crate) struct TruncateWork {
     pub(crate) to: TruncateTarget,
     /// The frame that holds the log start after a reset, if it begins before it.
     pub(crate) first_frame: Option<Bytes>,
+    /// A reset neither sets segments aside nor makes the replica suspect.
+    pub(crate) is_for_archive: bool,
     pub(crate) index_interval: u64,
     /// The log syncs before it acknowledges.
     pub(crate) is_synced: bool,
@@ -99,7 +101,8 @@ impl JobContext {
     pub(super) fn truncate_or_reset(&self, work: TruncateWork) -> Result<MaintenanceDone, Failure> {
         let is_reset = matches!(work.to, TruncateTarget::Reset(at) if !(work.is_new && at == Offset::ZERO));
         // Mark the replica suspect before removing its records: it must not lead until it has caught up.
-        let held = match is_reset {
+        let is_suspect = is_reset && !work.is_for_archive;
+        let held = match is_suspect {
             true => {
                 Suspicion::UNCLEAN.add(&*self.disk, &self.dir).map_err(fatal_failure(RESET_OPERATION_NAME))?
             }
@@ -112,6 +115,7 @@ impl JobContext {
                 Some(done) => done,
                 None => return Ok(MaintenanceDone::CutRefused),
             },
+            TruncateTarget::Reset(at) if work.is_for_archive => self.start_empty_log(&work, at)?,
             TruncateTarget::Reset(at) => self.reset(&work, at)?,
         };
         // After a crash before this point, recovery removes the runs beyond the log end.
@@ -125,7 +129,7 @@ impl JobContext {
             transactions::remove_files(&*self.disk, &self.dir);
         }
         // Other reasons for suspicion applied to the records that are now gone.
-        if is_reset && held != Suspicion::UNCLEAN {
+        if is_suspect && held != Suspicion::UNCLEAN {
             Suspicion::UNCLEAN.store(&*self.disk, &self.dir).map_err(fatal_failure(RESET_OPERATION_NAME))?;
         }
         let done = match work.first_frame.as_ref().filter(|_| is_reset) {

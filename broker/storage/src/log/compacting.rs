@@ -34,6 +34,8 @@ pub struct CompactionSettings {
     /// The longest span of append times (ms) in one output segment, so that time-based retention can still
     /// delete old records. `None` without such retention.
     pub span_ms_max: Option<u64>,
+    /// Records from this offset on are neither removed nor replace others.
+    pub end: Offset,
 }
 
 impl Default for CompactionSettings {
@@ -45,6 +47,7 @@ impl Default for CompactionSettings {
             delete_retention_ms: 24 * 3600 * 1000,
             keys_max: limits::COMPACTION_KEYS_MAX,
             span_ms_max: None,
+            end: Offset::MAX,
         }
     }
 }
@@ -276,7 +279,7 @@ impl Log {
     }
 
     fn eligible_segments(&self, now: Timestamp, settings: &CompactionSettings) -> EligibleSegments {
-        let committed = self.last_stable_offset().min(self.durable.next_offset);
+        let committed = self.last_stable_offset().min(self.durable.next_offset).min(settings.end);
         let entries = &self.manifest.segments;
         let mut eligible = EligibleSegments { count: 0, compacted: 0, compacted_bytes: 0, dirty_bytes: 0 };
         let mut dirty_bytes = 0;
@@ -323,6 +326,10 @@ impl Log {
     ) -> bool {
         // A truncation has sealed the last segment, and only a roll makes it eligible.
         let Some(active) = &self.active else { return true };
+        if active.segment.base_offset() > settings.end {
+            // The previous segment still waits.
+            return false;
+        }
         let len = active.segment.position();
         let is_large = len >= limits::COMPACTION_SEAL_BYTES_MIN.min(active.segment.size_limit() / 2)
             && len >= eligible.compacted_bytes + eligible.dirty_bytes;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quire_protocol::batch;
-use quire_protocol::frame::{self, FrameHeader};
+use quire_protocol::frame::{self, Chain, FrameHeader};
 use quire_protocol::ids::Offset;
 
 use super::Log;
@@ -162,6 +162,24 @@ impl Log {
     pub fn restart_at(&mut self, at: Offset) {
         self.maintenance.due.cut = Some(TruncateTarget::Reset(at));
         self.maintenance.due.first_frame = None;
+        self.maintenance.due.is_for_archive = false;
+    }
+
+    /// Like [`Log::restart_at`] or [`Log::restart_with`], for an intact log whose records the archive has or overrules. The replica
+    /// loses nothing that it vouched for, so it does not become suspect. No segment is set aside, because a salvage would bring it back.
+    pub fn restart_for_archive(&mut self, at: Offset, first_frame: Option<Bytes>) {
+        match first_frame {
+            Some(frame) => self.restart_with(frame),
+            None => self.restart_at(at),
+        }
+        self.maintenance.due.is_for_archive = true;
+    }
+
+    /// Sets the chain that the next frame continues, if the log is empty and has none.
+    pub fn continue_chain(&mut self, chain: Chain) {
+        if !self.is_chain_known && self.start_offset() == self.end_offset() {
+            (self.tail.chain, self.durable.chain, self.is_chain_known) = (chain, chain, true);
+        }
     }
 
     /// Whether this log is empty, and its start lies inside this intact frame. Only [`Log::restart_with`] can add such a frame.
@@ -205,7 +223,7 @@ impl Log {
     }
 
     /// Whether a truncation or reset is pending.
-    pub(super) fn is_truncating(&self) -> bool {
+    pub fn is_truncating(&self) -> bool {
         self.maintenance.due.cut.is_some()
     }
 
@@ -225,6 +243,7 @@ impl Log {
             durable_end: self.durable.next_offset,
             to,
             first_frame: self.maintenance.due.first_frame.clone(),
+            is_for_archive: self.maintenance.due.is_for_archive,
             index_interval: self.options.index_interval_bytes,
             is_synced: self.options.is_synced,
             may_have_key_index: self.key_indexing.may_have_files,
@@ -265,7 +284,8 @@ impl Log {
             let is_unwritten = is_new && self.aside.files().is_empty();
             self.suspicion = if is_unwritten { Suspicion::default() } else { Suspicion::UNCLEAN };
         }
-        let suspicion_update = self.maintenance.due.suspicion_update.take().filter(|_| !is_reset);
+        let is_replaced = is_reset && !self.maintenance.due.is_for_archive;
+        let suspicion_update = self.maintenance.due.suspicion_update.take().filter(|_| !is_replaced);
         let directory = if is_new { DirectoryState::Unwritten } else { DirectoryState::InUse };
         self.maintenance = Maintenance::new(directory, end, self.high_watermark());
         self.maintenance.due.suspicion_update = suspicion_update;

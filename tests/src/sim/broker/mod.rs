@@ -375,6 +375,7 @@ impl Broker {
             fetch_bytes: limits::REPLICA_MEMORY_BYTES,
             // Small, so that key indexes write and merge files.
             key_index_run_entries: 16,
+            producer_hold: limits::PRODUCER_IDLE_TIME,
             // Two of three brokers merge even the smallest segments.
             merging: match self.directory % 3 {
                 0 => MergeSettings::default(),
@@ -865,6 +866,7 @@ impl RunningBroker {
                 let stream = self.ups.remove(&leader).and_then(|up| up.stream);
                 effects.extend(stream.map(|stream| Effect::Disconnect(stream, StreamEnd::Opener)));
             }
+            Outgoing::Refill(_) => {}
             Outgoing::FetchFrames { partition, source, offsets } => {
                 effects.push(Effect::FetchFrames(source, partition, offsets))
             }

@@ -46,6 +46,8 @@ pub(crate) struct DueJobs {
     pub(crate) cut: Option<TruncateTarget>,
     /// The frame that the log starts inside, once it is reset.
     pub(crate) first_frame: Option<bytes::Bytes>,
+    /// Whether the reset drops only records that the archive has or overrules.
+    pub(crate) is_for_archive: bool,
     pub(crate) suspicion_update: Option<SuspicionUpdate>,
     pub(crate) space: Option<SpaceJob>,
     pub(crate) deletion: Option<Deletion>,
