@@ -24,6 +24,7 @@ pub(crate) struct Finding {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum HealthCheck {
     ArchiveUploads,
+    Cuts,
     Links,
     Mirrors,
     Outages,

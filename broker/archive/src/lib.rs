@@ -10,6 +10,7 @@
 //! `FORMAT.md` specifies every byte.
 
 mod bucket;
+pub mod catalog;
 mod codec;
 mod error;
 mod manifest;

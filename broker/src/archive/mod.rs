@@ -1,5 +1,7 @@
 //! The archive: partitions' history in a bucket, and the catalog from which a cluster can be restored.
 
+pub(crate) mod catalog;
+mod cuts;
 mod enable;
 pub(crate) mod refill;
 pub(crate) mod status;
@@ -28,6 +30,7 @@ pub(crate) struct Archive {
     partitions: Partitions,
     coordinators: Coordinators,
     transactions: Arc<Transactions>,
+    cuts: cuts::Cuts,
     clock: SystemClock,
     /// `None` if this broker's configuration has no `archive.url`.
     bucket: Option<Arc<dyn Bucket>>,
@@ -60,6 +63,7 @@ pub(crate) fn start(options: ArchiveOptions<'_>, stopping: &Stopping) -> Arc<Arc
         partitions,
         coordinators,
         transactions,
+        cuts: cuts::Cuts::default(),
         clock,
         bucket,
         watched,
@@ -67,6 +71,7 @@ pub(crate) fn start(options: ArchiveOptions<'_>, stopping: &Stopping) -> Arc<Arc
     archive.serve_probes();
     crate::threads::spawn_task("archive-refill", refill::run(archive.clone(), stopping.clone()));
     status::start(&archive, stopping.clone());
+    cuts::start(&archive, stopping);
     archive
 }
 

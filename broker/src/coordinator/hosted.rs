@@ -136,6 +136,26 @@ impl<M: HostedCoordinator> Runners<M> {
         join_all(replies).await.into_iter().filter_map(|it| it.ok()?.ok()).collect()
     }
 
+    /// Like [`Self::inspect_all`] for these coordinators. Fails unless each is active in the given leader epoch.
+    pub(crate) async fn inspect_each<T: Send + 'static>(
+        &self,
+        coordinators: &[(TopicPartition, LeaderEpoch)],
+        read: fn(&Coordinator<M>) -> T,
+    ) -> Result<Vec<T>, RequestError> {
+        let found = self.inspect_all(move |index, it| ((index, it.active_epoch()), read(it))).await;
+        let mut found: HashMap<_, _> = found.into_iter().collect();
+        let results = coordinators.iter().map(|(id, epoch)| {
+            found.remove(&(id.partition, Some(*epoch))).ok_or_else(|| {
+                RequestError::unavailable(&format!(
+                    "the coordinator of {}-{} is not ready",
+                    M::TOPIC,
+                    id.partition
+                ))
+            })
+        });
+        results.collect()
+    }
+
     pub(super) fn lock_queues(&self) -> MutexGuard<'_, HashMap<TopicPartition, Arc<Queue<M>>>> {
         self.running.lock().expect("the lock is not poisoned")
     }

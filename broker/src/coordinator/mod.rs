@@ -21,7 +21,8 @@ use quire_engine::group::coordinator::GroupMachine;
 use quire_engine::group::description::GroupOffsets;
 use quire_engine::group::{CoordinatorError, GroupSettings, Groups, Request, Response, UnstableOffset};
 use quire_protocol::batch::Marker;
-use quire_protocol::{BrokerId, ErrorCode, PartitionIndex, TopicPartition, limits};
+use quire_protocol::cut::GroupCut;
+use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, PartitionIndex, TopicPartition, limits};
 use tokio::time::timeout;
 
 use crate::clock::{Clock, SystemClock};
@@ -159,6 +160,15 @@ impl Coordinators {
         let mut groups = self.inspect_all(move |groups| groups.committed_offsets(limit)).await;
         groups.sort_unstable_by(|a, b| a.group.cmp(&b.group));
         groups
+    }
+
+    /// Returns all groups of these coordinators, for a cut of the archive.
+    pub(crate) async fn offsets_for_cut(
+        &self,
+        coordinators: &[(TopicPartition, LeaderEpoch)],
+    ) -> Result<Vec<(Arc<str>, GroupCut)>> {
+        let found = self.groups.inspect_each(coordinators, |it| it.groups().offsets_for_cut()).await?;
+        Ok(found.into_iter().flatten().collect())
     }
 
     /// Returns the offsets of open transactions in the groups that this broker coordinates.

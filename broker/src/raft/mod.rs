@@ -384,6 +384,13 @@ impl RaftMetadata {
         self.node.has_quorum(&self.node.metrics())
     }
 
+    /// Whether a majority confirms that this node still leads in `term`. The image then has every change from before the call.
+    pub(crate) async fn confirm_leadership(&self, term: u64) -> bool {
+        let confirmed = self.node.raft.ensure_linearizable(openraft::ReadPolicy::ReadIndex);
+        let confirmed = tokio::time::timeout(limits::RAFT_ELECTION_TIME_MAX, confirmed).await;
+        matches!(confirmed, Ok(Ok(_))) && self.quorum().term == term
+    }
+
     /// Returns how long ago a majority acknowledged this node, if it leads other voters.
     pub(crate) fn quorum_silent_for(&self) -> Option<Duration> {
         let metrics = self.node.metrics();

@@ -1,6 +1,7 @@
 //! Hosts the transaction state machine on `__transaction_state`, writes its markers, and finds hanging transactions.
 
 pub(crate) mod hanging;
+mod hold;
 mod markers;
 mod monitor;
 mod participants;
@@ -220,9 +221,9 @@ impl HostedCoordinator for TransactionMachine {
         limits::GROUP_RESPONSE_TIME_MAX
     }
 
-    /// Results of markers take no slot, because the requests that hold the slots wait for them.
+    /// Results of markers and releases take no slot, because the requests that hold the slots wait for them.
     fn queue_slots(request: &Request) -> Option<usize> {
-        (!matches!(request, Request::MarkerResult { .. })).then_some(1)
+        (!matches!(request, Request::MarkerResult { .. } | Request::ReleaseCommits(_))).then_some(1)
     }
 
     fn on_notice(context: &Arc<TransactionContext>, _: Now, notice: Notice) {

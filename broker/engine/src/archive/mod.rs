@@ -1,5 +1,6 @@
 //! Decides the uploads to the archive, and the cuts from which a cluster is restored.
 
+pub mod cut;
 mod upload;
 mod view;
 

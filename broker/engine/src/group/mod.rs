@@ -21,6 +21,7 @@ pub mod classic;
 mod consumer;
 pub mod coordinator;
 mod copied;
+mod cut;
 pub mod description;
 mod error;
 mod expiry;

@@ -76,6 +76,14 @@ impl Ending {
         self.next_round.into_iter().chain(self.parked.front().map(|parked| parked.until)).min()
     }
 
+    /// Returns when the request that ended the transaction stops waiting for the markers; `None` if it does not wait.
+    pub(super) fn response_deadline(&self) -> Option<Time> {
+        self.parked
+            .front()
+            .filter(|parked| matches!(parked.next, Continuation::Respond(_)))
+            .map(|parked| parked.until)
+    }
+
     /// Returns the participants to send the marker to now.
     pub(super) fn take_due(&mut self, now: Time) -> Vec<Participant> {
         if self.next_round.is_none_or(|at| at > now) {

@@ -17,6 +17,7 @@ use quire_protocol::{Offset, ProducerId, Timestamp, limits};
 use super::TransactionSettings;
 use super::ending::{Continuation, Ending, ParkedRequest};
 use super::error::TransactionError;
+use super::hold::Hold;
 use super::record::{self, DecodeError, EndCause, TransactionEnd, TransactionRecord};
 use super::request::{
     MarkerOutcome, Markers, Participant, Request, Response, TransactionDescription, TransactionFilter,
@@ -30,6 +31,10 @@ use crate::mutant::{self, Mutant};
 use crate::{Random, Time};
 
 type Output = coordination::Output<TransactionMachine>;
+
+const HOLD_LAPSED: &str = "the commits of transactions could not be held back long enough";
+const MARKERS_MISSING: &str =
+    "a committed transaction still lacks markers; 'quire transaction list' shows it";
 
 /// Work for the machine's owner, or an event for the operator.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -65,6 +70,7 @@ pub struct TransactionMachine {
     last_appends: BTreeMap<Arc<str>, AppendSerial>,
     timers: Timers,
     next_expiry: Option<Time>,
+    hold: Option<Hold>,
 }
 
 /// At most one timer for each id. By the id's state it is the timeout, the deadline of its ending, or the time to store its completion.
@@ -130,11 +136,13 @@ impl StateMachine for TransactionMachine {
     }
 
     fn deadline(&self) -> Option<Time> {
-        self.timers.by_time.first().map(|(at, _)| *at).into_iter().chain(self.next_expiry).min()
+        let hold = self.hold.as_ref().map(|hold| hold.until);
+        self.timers.by_time.first().map(|(at, _)| *at).into_iter().chain(self.next_expiry).chain(hold).min()
     }
 
     fn tick(&mut self, now: Now, output: &mut Output) {
         self.on_commits(now, output);
+        self.end_hold_if(now, output, |hold| hold.until <= now.time);
         while let Some(id) = self.timers.pop_due(now.time) {
             let record = &self.store.records()[&id];
             if record.is_ending() {
@@ -145,6 +153,7 @@ impl StateMachine for TransactionMachine {
                 self.write(now, &id, self.rules(now).abort(record, EndCause::Timeout), output);
             }
         }
+        self.confirm_hold(output);
         if self.next_expiry.is_some_and(|at| at <= now.time) {
             self.next_expiry = Some(now.time + limits::OFFSETS_EXPIRY_INTERVAL);
             if now.is_trusted {
@@ -157,7 +166,9 @@ impl StateMachine for TransactionMachine {
     }
 
     fn take_parked(&mut self) -> Vec<RequestId> {
-        self.endings.values_mut().flat_map(|ending| ending.parked.drain(..)).map(|parked| parked.id).collect()
+        let parked =
+            self.endings.values_mut().flat_map(|ending| ending.parked.drain(..)).map(|parked| parked.id);
+        parked.chain(self.hold.as_mut().and_then(|hold| hold.waiting.take())).collect()
     }
 }
 
@@ -199,6 +210,17 @@ impl TransactionMachine {
                 self.on_marker_result(now, markers, result, output);
                 return output.respond_at_once(id, Ok(Response::Done));
             }
+            Request::HoldCommits(cut) => {
+                self.end_hold_if(now, output, |_| true);
+                self.hold = Some(Hold::new(now.time, *cut, id));
+                return;
+            }
+            Request::ReleaseCommits(cut) => {
+                let has_lasted = self.end_hold_if(now, output, |hold| hold.cut == *cut);
+                let result =
+                    has_lasted.then_some(Response::Done).ok_or(TransactionError::InvalidState(HOLD_LAPSED));
+                return output.respond_at_once(id, result);
+            }
             Request::Init { transactional_id, .. }
             | Request::Abort { transactional_id }
             | Request::Describe { transactional_id } => transactional_id.clone(),
@@ -233,6 +255,8 @@ impl TransactionMachine {
                 Continuation::Decide(request)
             }
             Ok(Transition::Wait(response)) => {
+                // A repeated commit succeeds here without its markers.
+                self.end_hold_if(now, output, |_| response.is_some());
                 return output.respond(id, response.ok_or(TransactionError::Concurrent), false);
             }
         };
@@ -353,12 +377,45 @@ impl TransactionMachine {
                 self.last_appends.remove(&id);
             }
             let Some(end) = decided else { continue };
-            if let Some(ending) = self.endings.get_mut(&id) {
-                ending.start(now.time);
-                self.timers.set(&id, ending.deadline());
+            match (&mut self.hold, self.endings.get(&id)) {
+                (Some(hold), Some(ending)) if end.outcome == TransactionOutcome::Commit => {
+                    hold.add(now.time, id.clone(), ending)
+                }
+                _ => self.start_markers(now, &id),
             }
             output.notify(Notice::Decided { transactional_id: id, end });
         }
+    }
+
+    fn start_markers(&mut self, now: Now, id: &Arc<str>) {
+        if let Some(ending) = self.endings.get_mut(id) {
+            ending.start(now.time);
+            self.timers.set(id, ending.deadline());
+        }
+    }
+
+    /// Responds to the hold once no commit is writing markers. The controller checks later that this broker still led.
+    fn confirm_hold(&mut self, output: &mut Output) {
+        let Some(hold) = &mut self.hold else { return };
+        let is_committing = |it: &Ending| it.has_started() && it.marker.outcome == TransactionOutcome::Commit;
+        if let Some(request) = hold.waiting.take_if(|_| !self.endings.values().any(is_committing)) {
+            output.respond_at_once(request, Ok(Response::Done));
+        }
+    }
+
+    /// Returns whether a hold was ended.
+    fn end_hold_if(
+        &mut self,
+        now: Now,
+        output: &mut Output,
+        condition: impl FnOnce(&mut Hold) -> bool,
+    ) -> bool {
+        let Some(hold) = self.hold.take_if(condition) else { return false };
+        hold.held.iter().for_each(|id| self.start_markers(now, id));
+        if let Some(request) = hold.waiting {
+            output.respond_at_once(request, Err(TransactionError::InvalidState(MARKERS_MISSING)));
+        }
+        true
     }
 
     fn on_marker_result(&mut self, now: Now, markers: &Markers, result: &MarkerOutcome, output: &mut Output) {

@@ -11,6 +11,7 @@
 
 mod ending;
 mod error;
+mod hold;
 mod machine;
 pub mod record;
 pub mod request;

@@ -8,6 +8,8 @@ use quire_protocol::batch::{Marker, ProducerIdentity};
 use quire_protocol::transaction::{TransactionNumber, TransactionOutcome};
 use quire_protocol::{ProducerId, Timestamp, TopicPartition};
 
+use crate::archive::cut::CutId;
+
 /// A partition or group that gets a marker when the transaction ends.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Participant {
@@ -92,6 +94,10 @@ pub enum Request {
     },
     /// Lists transactional ids, without their participants. The response is [`Response::Transactions`].
     List(TransactionFilter),
+    /// Holds back the markers of new commits for a cut. The response is [`Response::Done`], once earlier commits have all their markers.
+    HoldCommits(CutId),
+    /// Ends the hold. The response is [`Response::Done`] only if the hold has lasted until now.
+    ReleaseCommits(CutId),
     /// Reports on markers that the coordinator has asked for. The response is [`Response::Done`].
     MarkerResult {
         /// The markers, for any of the participants.

@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use quire_protocol::batch::{self, BatchHeader, Marker, ProducerIdentity};
+use quire_protocol::cut::PartitionCut;
 use quire_protocol::ids::{Offset, ProducerId};
 use quire_protocol::transaction::{AbortedTransaction, OpenTransaction};
 
@@ -28,6 +29,14 @@ impl LogReader {
     /// The transactions without a marker before the log's end, oldest first.
     pub fn open_transactions(&self) -> Vec<OpenTransaction> {
         self.shared.transactions.lock().tracker.open().collect()
+    }
+
+    /// Returns the high watermark and the transactions that are open at it; `None` if damage hides them.
+    pub fn cut(&self) -> Option<PartitionCut> {
+        // The lock comes first, because the owner forgets a transaction once the high watermark has passed its marker.
+        let state = self.shared.transactions.lock();
+        let end = self.high_watermark();
+        state.damage.is_none().then(|| PartitionCut { end, open: state.open_at(end) })
     }
 
     /// Whether the producer has a transaction of this epoch without a marker before the log's end.

@@ -20,6 +20,7 @@ use quire_protocol::batch::{EndedTransaction, TransactionTracker};
 use quire_protocol::frame::FrameHeader;
 use quire_protocol::ids::Offset;
 use quire_protocol::limits;
+use quire_protocol::transaction::OpenTransaction;
 
 use crate::error::ReadError;
 use crate::manifest::Manifest;
@@ -190,10 +191,18 @@ impl Transactions {
     /// Returns the state at `covers`, which is at least every offset that was passed to [`Transactions::settle`].
     pub(crate) fn snapshot(&mut self, covers: Offset, block_entries: usize) -> TransactionSnapshot {
         self.settle(covers);
-        let open = self.ended.iter().map(|ended| ended.open).chain(self.tracker.open());
-        let mut open: Vec<_> = open.filter(|open| open.first_offset < covers).collect();
-        open.sort_unstable_by_key(|open| open.first_offset);
+        let open = self.open_at(covers);
         TransactionSnapshot { covers, open, aborted: self.aborted.take_snapshot(covers, block_entries) }
+    }
+
+    /// Returns the transactions with records, but no marker, below `end`; oldest first. No later offset may have been settled.
+    pub(crate) fn open_at(&self, end: Offset) -> Vec<OpenTransaction> {
+        let ended_later =
+            self.ended.iter().filter(|ended| ended.marker_offset >= end).map(|ended| ended.open);
+        let mut open: Vec<_> =
+            ended_later.chain(self.tracker.open()).filter(|open| open.first_offset < end).collect();
+        open.sort_unstable_by_key(|open| open.first_offset);
+        open
     }
 
     /// The first offset of the oldest transaction without a marker below the high watermark, or of the damage that may hide one.

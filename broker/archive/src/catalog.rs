@@ -1,0 +1,219 @@
+//! The catalog: the one object from which a cluster's archived topics are verified and restored. It holds no secrets.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use prost::Message;
+use quire_protocol::archive::ArchiveHead;
+use quire_protocol::cut::Cut;
+use quire_protocol::rpc::catalog as stored;
+use quire_protocol::{LeaderEpoch, Offset, Timestamp, TopicId};
+
+use crate::codec::{self, Stored};
+use crate::{ArchiveError, Bucket, BucketError, BucketErrorKind, names};
+
+const MAGIC: [u8; 4] = *b"QCAT";
+/// A running cluster may replace its catalog between a list and a download.
+const LOAD_ATTEMPTS: usize = 5;
+
+/// A cluster's archived topics and permissions at one position of its metadata log.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Catalog {
+    /// The cluster that wrote it.
+    pub cluster_id: Arc<str>,
+    /// Orders a cluster's catalogs. It is the position in the metadata log, or higher if a recovery has set that log back.
+    pub index: u64,
+    /// When it was written.
+    pub written_at: Timestamp,
+    /// The archived topics, by name.
+    pub topics: Vec<CatalogTopic>,
+    /// The names of the other topics, except internal ones.
+    pub unarchived: Vec<Arc<str>>,
+    /// Encoded metadata records with the permissions, quotas and topic defaults.
+    pub records: Vec<Vec<u8>>,
+    /// The first unallocated producer id.
+    pub next_producer_id: u64,
+    /// The newest cut that the heads have reached; `None` if there has been none. A head may start beyond it.
+    pub cut: Option<Cut>,
+}
+
+/// An archived topic.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CatalogTopic {
+    /// The topic id.
+    pub id: TopicId,
+    /// The topic's name.
+    pub name: Arc<str>,
+    /// The replication factor.
+    pub replicas: u32,
+    /// The settings that were set explicitly.
+    pub settings: BTreeMap<String, String>,
+    /// The archive's settings, and those without effect.
+    pub inert: BTreeMap<String, String>,
+    /// The settings that the topic got as defaults.
+    pub inherited: BTreeSet<String>,
+    /// When the topic was created.
+    pub created_at: Timestamp,
+    /// The user whose quota the partitions count against.
+    pub creator: Option<Arc<str>>,
+    /// The partitions, by index.
+    pub partitions: Vec<CatalogPartition>,
+}
+
+/// A partition of an archived topic.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CatalogPartition {
+    /// The head; `None` before the first upload.
+    pub head: Option<ArchiveHead>,
+    /// The current leader epoch.
+    pub leader_epoch: LeaderEpoch,
+}
+
+/// Returns the ids of the clusters that have a catalog in the bucket, sorted.
+///
+/// # Errors
+/// If the bucket fails.
+pub async fn clusters(bucket: &dyn Bucket) -> Result<Vec<String>, ArchiveError> {
+    let mut found = Vec::new();
+    for folder in bucket.list_folders("").await? {
+        if !list(bucket, &folder).await?.is_empty() {
+            found.push(folder);
+        }
+    }
+    Ok(found)
+}
+
+/// Loads a cluster's newest catalog, if it has one.
+///
+/// # Errors
+/// If the bucket fails, or that catalog is damaged.
+pub async fn load_newest(bucket: &dyn Bucket, cluster: &str) -> Result<Option<Catalog>, ArchiveError> {
+    for _ in 0..LOAD_ATTEMPTS {
+        let Some(index) = list(bucket, cluster).await?.pop() else { return Ok(None) };
+        let name = names::catalog(cluster, index);
+        let bytes = match bucket.get(&name, None).await {
+            Err(error) if error.kind == BucketErrorKind::NotFound => continue,
+            result => result?,
+        };
+        let damaged = |why: String| ArchiveError::damaged(&name, Offset::ZERO..Offset::ZERO, why);
+        let catalog = Catalog::decode(&bytes).map_err(damaged)?;
+        if catalog.name() != name {
+            return Err(damaged("it was written under another name".to_owned()));
+        }
+        return Ok(Some(catalog));
+    }
+    let message = format!("the bucket lists a catalog of cluster {cluster} that it does not have");
+    Err(BucketError::new(BucketErrorKind::Unavailable, message).into())
+}
+
+/// Stores a catalog and removes the older ones, because their objects may be removed from then on. It can be repeated.
+///
+/// # Errors
+/// If the bucket fails.
+pub async fn store(bucket: &dyn Bucket, catalog: &Catalog) -> Result<(), BucketError> {
+    bucket.put(&catalog.name(), vec![catalog.encode()]).await?;
+    for index in list(bucket, &catalog.cluster_id).await? {
+        if index < catalog.index {
+            bucket.delete(&names::catalog(&catalog.cluster_id, index)).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns the indexes of a cluster's catalogs, oldest first.
+async fn list(bucket: &dyn Bucket, cluster: &str) -> Result<Vec<u64>, BucketError> {
+    let listed = bucket.list(&names::catalog_prefix(cluster)).await?;
+    let index =
+        |name: &String| names::catalog_index(name).filter(|index| names::catalog(cluster, *index) == *name);
+    Ok(listed.iter().filter_map(index).collect())
+}
+
+impl Catalog {
+    /// Returns the name of the catalog's object.
+    pub fn name(&self) -> String {
+        names::catalog(&self.cluster_id, self.index)
+    }
+
+    fn encode(&self) -> Bytes {
+        codec::seal(MAGIC, self)
+    }
+
+    fn decode(bytes: &[u8]) -> Result<Catalog, String> {
+        codec::open(MAGIC, bytes)
+    }
+}
+
+impl Stored for Catalog {
+    fn put(&self, out: &mut Vec<u8>) {
+        let catalog = stored::Catalog {
+            cluster_id: self.cluster_id.to_string(),
+            index: self.index,
+            written_at: self.written_at.0,
+            topics: self.topics.iter().map(CatalogTopic::to_stored).collect(),
+            unarchived_topics: self.unarchived.iter().map(ToString::to_string).collect(),
+            records: self.records.clone(),
+            next_producer_id: self.next_producer_id,
+            cut: self.cut.as_ref().map(Cut::to_stored),
+        };
+        catalog.encode(out).expect("a vector grows");
+    }
+
+    fn take(input: &mut &[u8]) -> Option<Catalog> {
+        let catalog = stored::Catalog::decode(input).ok()?;
+        Some(Catalog {
+            cluster_id: catalog.cluster_id.into(),
+            index: catalog.index,
+            written_at: Timestamp(catalog.written_at),
+            topics: catalog.topics.into_iter().map(CatalogTopic::from_stored).collect::<Option<_>>()?,
+            unarchived: catalog.unarchived_topics.into_iter().map(Arc::from).collect(),
+            records: catalog.records,
+            next_producer_id: catalog.next_producer_id,
+            cut: match catalog.cut {
+                Some(cut) => Some(Cut::from_stored(cut)?),
+                None => None,
+            },
+        })
+    }
+}
+
+impl CatalogTopic {
+    fn to_stored(&self) -> stored::Topic {
+        let partitions = self.partitions.iter().map(|it| stored::Partition {
+            leader_epoch: it.leader_epoch.0,
+            head: it.head.as_ref().map(|head| head.to_stored().encode_to_vec()),
+        });
+        stored::Topic {
+            id: self.id.0.to_vec(),
+            name: self.name.to_string(),
+            replicas: self.replicas,
+            settings: self.settings.clone(),
+            inert: self.inert.clone(),
+            inherited: self.inherited.iter().cloned().collect(),
+            created_at: self.created_at.0,
+            creator: self.creator.as_deref().map(str::to_owned),
+            partitions: partitions.collect(),
+        }
+    }
+
+    fn from_stored(topic: stored::Topic) -> Option<CatalogTopic> {
+        let partitions = topic.partitions.into_iter().map(|it| {
+            let head = match it.head {
+                Some(bytes) => Some(ArchiveHead::from_stored(Message::decode(bytes.as_slice()).ok()?)?),
+                None => None,
+            };
+            Some(CatalogPartition { head, leader_epoch: LeaderEpoch(it.leader_epoch) })
+        });
+        Some(CatalogTopic {
+            id: TopicId::from_slice(&topic.id)?,
+            name: topic.name.into(),
+            replicas: topic.replicas,
+            settings: topic.settings,
+            inert: topic.inert,
+            inherited: topic.inherited.into_iter().collect(),
+            created_at: Timestamp(topic.created_at),
+            creator: topic.creator.map(Arc::from),
+            partitions: partitions.collect::<Option<_>>()?,
+        })
+    }
+}

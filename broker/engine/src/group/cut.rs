@@ -1,0 +1,21 @@
+//! The groups' part of a cut of the archive.
+
+use std::sync::Arc;
+
+use quire_protocol::cut::{CutOffset, GroupCut};
+
+use super::Groups;
+
+impl Groups {
+    /// Returns every group's offsets, without those of open transactions. A plain commit counts before it is committed in the log,
+    /// because the application has already processed its records.
+    pub fn offsets_for_cut(&self) -> Vec<(Arc<str>, GroupCut)> {
+        let groups = self.groups.iter().map(|(group, state)| {
+            let offsets = state.offsets.iter().map(|(id, it)| {
+                (*id, CutOffset { offset: it.offset, negative: it.negative, metadata: it.metadata.clone() })
+            });
+            (group.clone(), GroupCut { owner: state.owner().cloned(), offsets: offsets.collect() })
+        });
+        groups.collect()
+    }
+}

@@ -1,0 +1,178 @@
+//! Keeps the catalog in the bucket current, during one term of the active controller.
+
+use quire_archive::catalog::{self, Catalog, CatalogPartition, CatalogTopic};
+use quire_archive::{ArchiveError, names};
+use quire_engine::archive::cut::carry_forward;
+use quire_engine::controller::{Image, Record, Request};
+use quire_protocol::cut::Cut;
+use quire_protocol::{Offset, TopicPartition, is_internal_topic, limits};
+
+use super::Archive;
+use crate::clock::Clock;
+use crate::metadata_log::Metadata;
+
+pub(super) struct CatalogWriter {
+    term: u64,
+    /// The newest catalog in the bucket.
+    pub(super) stored: Option<Catalog>,
+    /// The highest index that a catalog has had; 0 if there has been none.
+    last_index: u64,
+    /// A catalog whose put has failed. It is repeated unchanged, because that put may still take effect.
+    unconfirmed: Option<Catalog>,
+    /// The newest cut that is wholly uploaded.
+    cut: Option<Cut>,
+}
+
+impl CatalogWriter {
+    /// Continues from the catalog of the previous controller.
+    pub(super) async fn load(archive: &Archive, term: u64) -> Result<CatalogWriter, String> {
+        archive.confirm_controller(term).await?;
+        let bucket = archive.bucket().map_err(|error| error.message)?;
+        let recorded = recorded_index(&archive.cluster.metadata.image());
+        let (last_index, stored) = match catalog::load_newest(&**bucket, &archive.cluster_id).await {
+            Ok(newest) => (newest.as_ref().map_or(0, |it| it.index), newest),
+            Err(ArchiveError::Bucket(error)) => return Err(error.message),
+            Err(ArchiveError::Damaged { name, why, .. }) => {
+                tracing::warn!(%name, why, "the archive's catalog is damaged; the next cut replaces it");
+                (names::catalog_index(&name).unwrap_or(recorded), None)
+            }
+        };
+        let cut = stored.as_ref().and_then(|it| it.cut.clone());
+        Ok(CatalogWriter { term, stored, last_index, unconfirmed: None, cut })
+    }
+
+    /// Takes an uploaded cut. Unless it `is_requested`, one that differs only in its time is dropped, so an idle cluster writes nothing.
+    pub(super) fn set_cut(&mut self, cut: Cut, is_requested: bool) {
+        if is_requested
+            || self.cut.as_ref().is_none_or(|it| it.partitions != cut.partitions || it.groups != cut.groups)
+        {
+            self.cut = Some(cut);
+        }
+    }
+
+    /// Stores a catalog if anything in it has changed, and then allows the removal of the objects that only older ones needed.
+    pub(super) async fn update(&mut self, archive: &Archive) -> Result<(), String> {
+        self.put(archive).await?;
+        let metadata = &archive.cluster.metadata;
+        // The image is published before its position, so it covers at least that.
+        let (index, image) = (metadata.quorum().applied, metadata.image());
+        check_ready(&image)?;
+        let mut next = build_catalog(&image, self.cut.take());
+        self.cut.clone_from(&next.cut);
+        // After a damaged catalog or a stale list, compaction may have passed the cut that this controller has.
+        let is_behind = |id| {
+            image.stored_cut(id)
+                > next.cut.as_ref().and_then(|cut| Some(cut.partitions.get(&id)?.stable_end()))
+        };
+        if image.archived_topics().flat_map(|topic| topic.partition_ids()).any(is_behind) {
+            return Err("the bucket lacks the last cut, so the catalog waits for a new one".to_owned());
+        }
+        let cuts = risen_cuts(&image, &next);
+        if let Some(stored) = &self.stored {
+            (next.index, next.written_at) = (stored.index, stored.written_at);
+        }
+        // A cluster that waits for a restore must not look like one that can be restored.
+        if self.stored.as_ref() != Some(&next) && (self.last_index > 0 || !next.topics.is_empty()) {
+            self.last_index = index.max(self.last_index.saturating_add(1));
+            self.unconfirmed =
+                Some(Catalog { index: self.last_index, written_at: archive.clock.now().timestamp, ..next });
+            self.put(archive).await?;
+        } else if cuts.is_empty() && index <= recorded_index(&image) + 1 {
+            // The only new entry is the last confirmation itself.
+            return Ok(());
+        }
+        // The put has then ended before the next controller's term, which therefore starts from this catalog.
+        archive.confirm_controller(self.term).await?;
+        for first in (0..cuts.len().max(1)).step_by(limits::ARCHIVE_CUTS_MAX) {
+            let cuts = cuts[first..].iter().take(limits::ARCHIVE_CUTS_MAX).copied().collect();
+            metadata
+                .propose(Request::CatalogStored { index, cuts })
+                .await
+                .map_err(|error| error.to_string())?;
+        }
+        Ok(())
+    }
+
+    async fn put(&mut self, archive: &Archive) -> Result<(), String> {
+        let Some(next) = &self.unconfirmed else { return Ok(()) };
+        let bucket = archive.bucket().map_err(|error| error.message)?;
+        catalog::store(&**bucket, next).await.map_err(|error| error.message)?;
+        self.stored = self.unconfirmed.take();
+        Ok(())
+    }
+}
+
+/// Returns the catalog of an image, without an index and a time. The image's heads must have reached the cut.
+pub fn build_catalog(image: &Image, mut cut: Option<Cut>) -> Catalog {
+    let cluster_id = image.cluster_id().unwrap_or_default();
+    let topics = image.archived_topics().map(|topic| {
+        let partitions =
+            topic.partition_ids().zip(topic.partitions.iter()).map(|(id, partition)| CatalogPartition {
+                head: image.archive_head(id).map(|head| (**head).clone()),
+                leader_epoch: partition.leader_epoch,
+            });
+        CatalogTopic {
+            id: topic.id,
+            name: topic.name.clone(),
+            replicas: topic.replicas,
+            settings: topic.overrides.clone(),
+            inert: topic.notes.inert.clone(),
+            inherited: topic.notes.inherited.clone(),
+            created_at: topic.created_at,
+            creator: topic.creator.clone(),
+            partitions: partitions.collect(),
+        }
+    });
+    let unarchived =
+        image.topics().filter(|topic| !image.is_archived(topic) && !is_internal_topic(&topic.name));
+    let roles = image.acls().roles().cloned().map(Record::AclAdded);
+    let bindings = image.acls().bindings().cloned().map(Record::AclBindingAdded);
+    let quotas = image
+        .quotas()
+        .entries()
+        .map(|(entity, values)| Record::QuotasChanged { entity: entity.clone(), values: values.clone() });
+    let defaults = Record::TopicDefaultsChanged {
+        cluster_id: cluster_id.into(),
+        defaults: image.topic_defaults().clone(),
+    };
+    if let Some(cut) = &mut cut {
+        carry_forward(cut, image);
+    }
+    Catalog {
+        cluster_id: cluster_id.into(),
+        topics: topics.collect(),
+        unarchived: unarchived.map(|topic| topic.name.clone()).collect(),
+        records: roles
+            .chain(bindings)
+            .chain(quotas)
+            .chain([defaults])
+            .map(|record| record.encode())
+            .collect(),
+        next_producer_id: image.next_producer_id(),
+        cut,
+        ..Catalog::default()
+    }
+}
+
+/// Fails while the metadata does not describe the whole archive.
+pub(super) fn check_ready(image: &Image) -> Result<(), String> {
+    match image.archived_topics().flat_map(|topic| topic.partition_ids()).find(|id| image.must_adopt(*id)) {
+        Some(id) => Err(format!(
+            "partition {} has not found its newest manifest since the recovery",
+            image.partition_name(id)
+        )),
+        None => Ok(()),
+    }
+}
+
+/// Returns the new limits of compaction. A record of an open transaction must replace no other, because a restore aborts it.
+fn risen_cuts(image: &Image, catalog: &Catalog) -> Vec<(TopicPartition, Offset)> {
+    let ends = catalog.cut.iter().flat_map(|cut| &cut.partitions).map(|(id, it)| (*id, it.stable_end()));
+    let is_compacted =
+        |id: &TopicPartition| image.topic(id.topic).is_some_and(|topic| topic.config.cleanup.compacts());
+    ends.filter(|(id, end)| is_compacted(id) && image.stored_cut(*id) < Some(*end)).collect()
+}
+
+fn recorded_index(image: &Image) -> u64 {
+    image.archive().map_or(0, |state| state.catalog_index)
+}

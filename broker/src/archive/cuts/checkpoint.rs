@@ -1,0 +1,160 @@
+//! Takes a cut for an operator. Its uploads may outlast a request, so the client waits with a ticket.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use prost::Message;
+use quire_archive::catalog::Catalog;
+use quire_protocol::rpc::control::CheckpointArchiveResponse;
+use quire_protocol::rpc::peer::{CheckpointRequest, CheckpointResponse, request, response};
+use quire_protocol::{BrokerId, ErrorCode, limits};
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use crate::archive::Archive;
+use crate::error::{RequestError, Result};
+use crate::metadata_log::Metadata;
+use crate::peers::{PeerError, failure};
+use crate::random::random;
+
+/// After this time, the response has a ticket.
+const WAIT_MAX: Duration = Duration::from_secs(1);
+const TICKET_BYTES: usize = 16;
+
+/// The checkpoints that were requested from this process, numbered from 1.
+pub(super) struct Checkpoints {
+    /// Begins every ticket, so that another controller's ticket counts as a new request.
+    issuer: [u8; 8],
+    pub(super) requested: watch::Sender<u64>,
+    progress: watch::Sender<Progress>,
+}
+
+#[derive(Default)]
+struct Progress {
+    /// The last checkpoint that is in the bucket.
+    served: u64,
+    response: CheckpointArchiveResponse,
+    delay: String,
+}
+
+impl Default for Checkpoints {
+    fn default() -> Checkpoints {
+        Checkpoints {
+            issuer: random(),
+            requested: watch::Sender::default(),
+            progress: watch::Sender::default(),
+        }
+    }
+}
+
+impl Checkpoints {
+    pub(super) fn served(&self) -> u64 {
+        self.progress.borrow().served
+    }
+
+    pub(super) fn set_delay(&self, why: String) {
+        self.progress.send_modify(|progress| progress.delay = why);
+    }
+
+    /// Completes the checkpoints up to `served`.
+    pub(super) fn on_stored(&self, served: u64, catalog: Option<&Catalog>) {
+        let Some(catalog @ Catalog { cut: Some(cut), .. }) = catalog else { return };
+        let open = cut.partitions.values().flat_map(|it| &it.open).map(|it| it.producer.id);
+        let response = CheckpointArchiveResponse {
+            time_ms: cut.time.0,
+            catalog: catalog.name(),
+            topics: cut.partitions.keys().filter(|id| id.partition.0 == 0).count() as u32,
+            partitions: cut.partitions.len() as u32,
+            groups: cut.groups.len() as u32,
+            open_transactions: BTreeSet::from_iter(open).len() as u32,
+            unarchived_topics: catalog.unarchived.len() as u32,
+            ..CheckpointArchiveResponse::default()
+        };
+        self.progress.send_modify(|progress| (progress.served, progress.response) = (served, response));
+    }
+
+    async fn wait(&self, ticket: &[u8]) -> CheckpointArchiveResponse {
+        let own = ticket.strip_prefix(&self.issuer).and_then(|number| number.try_into().ok());
+        let mut number = own.map_or(0, u64::from_le_bytes);
+        self.requested.send_if_modified(|last| {
+            let is_new = !(1..=*last).contains(&number);
+            if is_new {
+                *last += 1;
+                number = *last;
+            }
+            is_new
+        });
+        let mut changes = self.progress.subscribe();
+        if let Ok(Ok(progress)) = timeout(WAIT_MAX, changes.wait_for(|it| it.served >= number)).await {
+            return progress.response.clone();
+        }
+        let delay = Some(self.progress.borrow().delay.clone()).filter(|why| !why.is_empty());
+        CheckpointArchiveResponse {
+            ticket: [self.issuer, number.to_le_bytes()].concat(),
+            delay: delay.unwrap_or_else(|| "the controller waits for the brokers or the bucket".to_owned()),
+            ..CheckpointArchiveResponse::default()
+        }
+    }
+}
+
+impl Archive {
+    /// Asks the active controller for a cut, or with a ticket for the state of an earlier one.
+    pub(crate) async fn checkpoint(&self, mut ticket: Vec<u8>) -> Result<CheckpointArchiveResponse> {
+        let (_, controller) = self.cluster.metadata.quorum().leader.ok_or_else(no_controller)?;
+        ticket.truncate(TICKET_BYTES);
+        let request = request::Body::Checkpoint(CheckpointRequest { ticket: ticket.into() });
+        let response = match self
+            .cluster
+            .peers
+            .call_for_clients(controller, request, WAIT_MAX + limits::PEER_MESSAGE_TIME_MAX)
+            .await
+        {
+            Ok(response::Body::Checkpoint(it)) => CheckpointArchiveResponse::decode(it.response).ok(),
+            Ok(_) => None,
+            // The controller runs an older release.
+            Err(PeerError::Failed { code: ErrorCode::InvalidRequest, .. }) => return Err(not_enabled()),
+            Err(PeerError::Failed { code, message, .. }) => return Err(RequestError::new(code, message)),
+            Err(error) => return Err(RequestError::unavailable(&error.to_string())),
+        };
+        response.ok_or_else(|| {
+            RequestError::new(ErrorCode::Internal, "the controller sent an unexpected response")
+        })
+    }
+}
+
+/// Serves the request that a broker has passed on.
+pub(super) async fn respond(
+    archive: Arc<Archive>,
+    _: BrokerId,
+    request: CheckpointRequest,
+) -> response::Body {
+    if let Err(error) = check_possible(&archive) {
+        return failure(error.code, error.message);
+    }
+    let response = archive.cuts.checkpoints.wait(&request.ticket).await;
+    response::Body::Checkpoint(CheckpointResponse { response: response.encode_to_vec().into() })
+}
+
+fn check_possible(archive: &Archive) -> Result<()> {
+    let image = archive.cluster.metadata.image();
+    if !archive.cluster.metadata.quorum().is_leader() {
+        return Err(no_controller());
+    }
+    image.archive().ok_or_else(not_enabled)?;
+    if image.archived_topics().next().is_none() {
+        return Err(RequestError::new(
+            ErrorCode::NotPossible,
+            "no topic is archived; set remote.storage.enable=true on one",
+        ));
+    }
+    archive.bucket().map(|_| ())
+}
+
+fn no_controller() -> RequestError {
+    RequestError::unavailable("the cluster is electing a controller")
+}
+
+fn not_enabled() -> RequestError {
+    RequestError::new(ErrorCode::NotPossible, "the archive is not enabled; run: quire archive enable")
+}

@@ -1,0 +1,205 @@
+//! The active controller's task that takes cuts, waits for their uploads, and writes the catalog.
+//!
+//! `quire_engine::archive::cut` explains a cut. `steps` carries it out between brokers, and `checkpoint` lets an operator ask for one.
+
+mod checkpoint;
+mod steps;
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use quire_engine::archive::cut::{PendingCut, cut_interval};
+use quire_engine::controller::Image;
+use quire_protocol::TopicPartition;
+use quire_protocol::cut::PartitionCut;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::Archive;
+use super::catalog::{CatalogWriter, check_ready};
+use crate::findings::{Finding, HealthCheck, RoundedDuration};
+use crate::metadata_log::Metadata;
+use crate::peers::request_kind;
+use crate::shutdown::Stopping;
+use crate::threads;
+use checkpoint::Checkpoints;
+
+/// Longest time before a change reaches the catalog.
+const CATALOG_INTERVAL: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The pause after a failure doubles between these, because each attempt at a cut may delay commits.
+const PAUSE_MIN: Duration = Duration::from_millis(50);
+const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// A cut or catalog that is this late is reported to operators.
+const REPORT_AFTER: Duration = Duration::from_secs(120);
+
+/// This broker's part in cuts.
+#[derive(Default)]
+pub(super) struct Cuts {
+    notes: Mutex<Option<steps::Notes>>,
+    checkpoints: Checkpoints,
+}
+
+/// The state of one term as the active controller.
+#[derive(Default)]
+struct Term {
+    term: u64,
+    writer: Option<CatalogWriter>,
+    /// The cut that is being uploaded, and the last checkpoint that was requested before it began.
+    pending: Option<(PendingCut, u64)>,
+    /// The last checkpoint that the writer's cut covers.
+    covered: u64,
+    cuts: Schedule,
+    catalogs: Schedule,
+}
+
+/// When a recurring job is due, and why it is late.
+#[derive(Default)]
+struct Schedule {
+    last_done: Option<Instant>,
+    retry: Option<(Instant, Duration)>,
+    delay: Option<(Instant, String)>,
+}
+
+pub(super) fn start(archive: &Arc<Archive>, stopping: &Stopping) {
+    archive.cluster.peers.register(request_kind!(Cut), archive.clone(), steps::respond);
+    archive.cluster.peers.register(request_kind!(Checkpoint), archive.clone(), checkpoint::respond);
+    let (archive, mut stopping) = (archive.clone(), stopping.clone());
+    threads::spawn_task("cuts", async move {
+        tokio::select! {
+            () = run(&archive) => {}
+            () = stopping.wait_for_stop() => {}
+        }
+    });
+}
+
+async fn run(archive: &Archive) {
+    let metadata = &archive.cluster.metadata;
+    let (mut images, mut requests) = (metadata.changes(), archive.cuts.checkpoints.requested.subscribe());
+    if images.wait_for(|image| image.archive().is_some()).await.is_err() {
+        return;
+    }
+    let mut state = Term::default();
+    loop {
+        let quorum = metadata.quorum();
+        if state.term != quorum.term || !quorum.is_leader() {
+            state = Term { term: quorum.term, covered: archive.cuts.checkpoints.served(), ..Term::default() };
+        }
+        let interval = cut_interval(&images.borrow_and_update());
+        if quorum.is_leader() {
+            state.advance(archive, interval).await;
+        }
+        state.report(archive);
+        let pauses = [state.cuts.retry, state.catalogs.retry].into_iter().flatten().map(|(_, pause)| pause);
+        let pause = pauses.chain(interval).fold(POLL_INTERVAL, Duration::min);
+        tokio::select! {
+            requested = timeout(pause, requests.changed()) => if requested.is_ok() {
+                (state.cuts.retry, state.catalogs.retry) = (None, None);
+            },
+            // Each check visits all awaited partitions, so several changes share one.
+            _ = images.changed(), if state.pending.is_some() => sleep(PAUSE_MIN).await,
+        }
+    }
+}
+
+impl Term {
+    async fn advance(&mut self, archive: &Archive, interval: Option<Duration>) {
+        if self.writer.is_none() && self.catalogs.is_due(Duration::ZERO) {
+            match CatalogWriter::load(archive, self.term).await {
+                Ok(writer) => (self.writer, self.catalogs) = (Some(writer), Schedule::default()),
+                Err(why) => self.catalogs.on_failure(why),
+            }
+        }
+        if let Err(why) = self.advance_cut(archive, interval).await {
+            self.cuts.on_failure(why);
+        }
+        let interval = interval.map_or(CATALOG_INTERVAL, |interval| interval.min(CATALOG_INTERVAL));
+        let Some(writer) = self.writer.as_mut().filter(|_| self.catalogs.is_due(interval)) else { return };
+        match writer.update(archive).await {
+            Ok(()) => {
+                self.catalogs = Schedule { last_done: Some(Instant::now()), ..Schedule::default() };
+                archive.cuts.checkpoints.on_stored(self.covered, writer.stored.as_ref());
+            }
+            Err(why) => self.catalogs.on_failure(why),
+        }
+    }
+
+    async fn advance_cut(&mut self, archive: &Archive, interval: Option<Duration>) -> Result<(), String> {
+        let (Some(writer), Some(interval)) = (&mut self.writer, interval) else {
+            (self.pending, self.cuts) = Default::default();
+            return Ok(());
+        };
+        let requested = *archive.cuts.checkpoints.requested.borrow();
+        let (mut pending, covers) = match self.pending.take() {
+            Some(pending) => pending,
+            None if self.cuts.is_due(if requested > self.covered { Duration::ZERO } else { interval }) => {
+                check_ready(&archive.cluster.metadata.image())?;
+                self.cuts.last_done = Some(Instant::now());
+                (steps::take_cut(archive, self.term).await?, requested)
+            }
+            None => return Ok(()),
+        };
+        let image = archive.cluster.metadata.image();
+        if let Some((id, awaited)) = pending.check(&image).map_err(|error| error.to_string())? {
+            self.cuts.on_delay(describe_wait(&image, id, awaited));
+            self.pending = Some((pending, covers));
+            return Ok(());
+        }
+        writer.set_cut(pending.into_cut(), covers > self.covered);
+        self.covered = covers;
+        (self.cuts.retry, self.cuts.delay, self.catalogs.last_done) = (None, None, None);
+        Ok(())
+    }
+
+    fn report(&self, archive: &Archive) {
+        let delays = Vec::from_iter(self.catalogs.delay.iter().chain(&self.cuts.delay));
+        let why = Vec::from_iter(delays.iter().map(|(_, why)| why.as_str())).join("; ");
+        let late = delays.iter().map(|(since, _)| since.elapsed()).max().filter(|late| *late >= REPORT_AFTER);
+        let finding = late.map(|late| Finding {
+            summary: "the archive's checkpoint is late, so a restore would lose more".to_owned(),
+            // The cause names topics, which not every reader of the status may describe.
+            detail: format!(
+                "it is {} late; 'quire archive checkpoint' shows the cause",
+                RoundedDuration(late)
+            ),
+            needs_action: false,
+        });
+        archive.cluster.findings.report(HealthCheck::Cuts, Vec::from_iter(finding));
+        archive.cuts.checkpoints.set_delay(why);
+    }
+}
+
+impl Schedule {
+    fn is_due(&self, interval: Duration) -> bool {
+        self.retry.is_none_or(|(at, pause)| at.elapsed() >= pause)
+            && self.last_done.is_none_or(|at| at.elapsed() >= interval)
+    }
+
+    fn on_delay(&mut self, why: String) {
+        let since = self.delay.take().map_or_else(Instant::now, |(since, _)| since);
+        self.delay = Some((since, why));
+    }
+
+    fn on_failure(&mut self, why: String) {
+        tracing::debug!(why, "the archive's checkpoint is tried again");
+        let pause = self.retry.map_or(PAUSE_MIN, |(_, pause)| (2 * pause).min(PAUSE_MAX));
+        (self.last_done, self.retry) = (None, Some((Instant::now(), pause)));
+        self.on_delay(why);
+    }
+}
+
+impl Archive {
+    /// Fails unless this broker is still the controller of `term`. Its image then has every change from before the call.
+    pub(super) async fn confirm_controller(&self, term: u64) -> Result<(), String> {
+        let is_confirmed = self.cluster.metadata.confirm_leadership(term).await;
+        is_confirmed.then_some(()).ok_or_else(|| "no majority has confirmed the controller".to_owned())
+    }
+}
+
+fn describe_wait(image: &Image, id: TopicPartition, cut: &PartitionCut) -> String {
+    let archived = image.archive_head(id).map(|head| head.end).unwrap_or_default();
+    let cause = match cut.open.iter().find(|open| open.first_offset == archived) {
+        Some(open) => format!("a transaction of producer {} must end first", open.producer.id),
+        None => "'quire archive status' shows the uploads".to_owned(),
+    };
+    format!("{} is archived up to offset {archived} of {}; {cause}", image.partition_name(id), cut.end)
+}

@@ -1,0 +1,170 @@
+//! Carries out the steps of a cut: the controller sends them, and each leader keeps its notes until they are collected.
+
+use std::sync::{Arc, MutexGuard};
+
+use bytes::Bytes;
+use futures_util::future::{join_all, try_join_all};
+use prost::Message;
+use quire_engine::archive::cut::{CUT_TIME_MAX, CutId, CutPlan, CutStep, PendingCut};
+use quire_protocol::cut::{Cut, PartitionCut};
+use quire_protocol::rpc::peer::{CutLeadership, CutRequest, CutResponse, request, response};
+use quire_protocol::{BrokerId, LeaderEpoch, PartitionIndex, TopicId, TopicPartition};
+
+use crate::archive::Archive;
+use crate::clock::Clock;
+use crate::error::{RequestError, Result};
+use crate::metadata_log::Metadata;
+use crate::peers::{PeerError, failure};
+use crate::random::random;
+
+/// Notes are sent in pieces of this size, because markers use the same connection.
+const PIECE_BYTES: usize = 256 * 1024;
+
+/// This broker's part of one cut.
+pub(super) struct Notes {
+    id: CutId,
+    cut: Cut,
+    /// Replaces `cut` when the controller begins to collect it.
+    encoded: Option<Bytes>,
+}
+
+/// Takes a cut as the controller of `term`.
+pub(super) async fn take_cut(archive: &Archive, term: u64) -> Result<PendingCut, String> {
+    let metadata = &archive.cluster.metadata;
+    let plan = CutPlan::new(&metadata.image()).map_err(|error| error.to_string())?;
+    let (id, time) = (CutId(u64::from_le_bytes(random())), archive.clock.now().timestamp);
+    let noted = async {
+        send_step(archive, id, &plan, CutStep::Hold).await?;
+        send_step(archive, id, &plan, CutStep::NoteOffsets).await?;
+        send_step(archive, id, &plan, CutStep::NoteEnds).await
+    };
+    let noted = noted.await;
+    noted.and(send_step(archive, id, &plan, CutStep::Release).await)?;
+    let brokers = plan.requests(CutStep::Collect).into_keys();
+    let notes = try_join_all(brokers.map(|broker| collect(archive, id, broker))).await?;
+    archive.confirm_controller(term).await?;
+    plan.finish(&metadata.image(), time, notes).map_err(|error| error.to_string())
+}
+
+/// Waits for every response, so that a release does not overtake a hold.
+async fn send_step(archive: &Archive, id: CutId, plan: &CutPlan, step: CutStep) -> Result<(), String> {
+    let calls = plan.requests(step).into_iter().map(|(broker, led)| {
+        let partitions = led.into_iter().map(|(id, epoch)| CutLeadership {
+            topic_id: Bytes::copy_from_slice(id.topic.as_bytes()),
+            partition: id.partition.0,
+            leader_epoch: epoch.0,
+        });
+        call(
+            archive,
+            broker,
+            CutRequest { cut_id: id.0, step: step as u32, partitions: partitions.collect(), position: 0 },
+        )
+    });
+    join_all(calls).await.into_iter().try_for_each(|result| result.map(drop))
+}
+
+async fn collect(archive: &Archive, id: CutId, broker: BrokerId) -> Result<Cut, String> {
+    let mut bytes = Vec::new();
+    loop {
+        let (step, position) = (CutStep::Collect as u32, bytes.len() as u64);
+        let piece =
+            call(archive, broker, CutRequest { cut_id: id.0, step, partitions: Vec::new(), position })
+                .await?;
+        bytes.extend_from_slice(&piece.notes);
+        if !piece.has_more {
+            let cut = Message::decode(bytes.as_slice()).ok().and_then(Cut::from_stored);
+            return cut.ok_or_else(|| format!("broker {broker} sent a malformed cut"));
+        }
+    }
+}
+
+async fn call(archive: &Archive, broker: BrokerId, request: CutRequest) -> Result<CutResponse, String> {
+    // A hold lapses first, so that its response can name the cause.
+    match archive.cluster.peers.call_for_clients(broker, request::Body::Cut(request), 2 * CUT_TIME_MAX).await
+    {
+        Ok(response::Body::Cut(response)) => Ok(response),
+        Ok(_) => Err(format!("broker {broker} sent an unexpected response")),
+        Err(PeerError::Failed { message, .. }) => Err(format!("broker {broker}: {message}")),
+        Err(error) => Err(error.to_string()),
+    }
+}
+
+/// Serves the controller's request.
+pub(super) async fn respond(archive: Arc<Archive>, _: BrokerId, request: CutRequest) -> response::Body {
+    run_step(&archive, request)
+        .await
+        .map_or_else(|error| failure(error.code, error.message), response::Body::Cut)
+}
+
+async fn run_step(archive: &Archive, request: CutRequest) -> Result<CutResponse> {
+    let led: Option<Vec<_>> = request.partitions.iter().map(decode_leadership).collect();
+    let step = CutStep::ALL.into_iter().find(|step| *step as u32 == request.step);
+    let (step, led) =
+        step.zip(led).ok_or_else(|| RequestError::invalid("the step of the cut is malformed"))?;
+    let id = CutId(request.cut_id);
+    match step {
+        CutStep::Hold => archive.transactions.hold_commits(id, &led).await?,
+        CutStep::NoteOffsets => {
+            let groups = archive.coordinators.offsets_for_cut(&led).await?;
+            let cut = Cut { groups: groups.into_iter().collect(), ..Cut::default() };
+            *lock_notes(archive) = Some(Notes { id, cut, encoded: None });
+        }
+        CutStep::NoteEnds => {
+            let ends = led
+                .into_iter()
+                .map(|(partition, epoch)| Ok((partition, note_end(archive, partition, epoch)?)));
+            let partitions = ends.collect::<Result<_>>()?;
+            lock_notes(archive)
+                .as_mut()
+                .filter(|notes| notes.id == id)
+                .ok_or_else(notes_lost)?
+                .cut
+                .partitions = partitions;
+        }
+        CutStep::Release => archive.transactions.release_commits(id, &led).await?,
+        CutStep::Collect => return next_piece(archive, id, request.position),
+    }
+    Ok(CutResponse::default())
+}
+
+fn note_end(archive: &Archive, id: TopicPartition, epoch: LeaderEpoch) -> Result<PartitionCut> {
+    // A new leader's high watermark may lie before committed records, and its log may yet give way to the archive.
+    let leader = archive.partitions.leader_replica(id).ok().filter(|partition| {
+        let role = partition.role();
+        role.leader_epoch == epoch && role.is_settled && partition.is_continuing_archive()
+    });
+    leader.and_then(|partition| partition.reader().cut()).ok_or_else(|| {
+        let name = archive.cluster.metadata.image().partition_name(id);
+        RequestError::unavailable(&format!("the leader of {name} is not ready"))
+    })
+}
+
+fn next_piece(archive: &Archive, id: CutId, position: u64) -> Result<CutResponse> {
+    let mut slot = lock_notes(archive);
+    let notes = slot.as_mut().filter(|notes| notes.id == id).ok_or_else(notes_lost)?;
+    let encoded = notes.encoded.get_or_insert_with(|| {
+        let cut = std::mem::take(&mut notes.cut);
+        cut.partitions.iter().for_each(|(partition, it)| archive.uploads.flush(*partition, it.end));
+        cut.to_stored().encode_to_vec().into()
+    });
+    let rest = encoded.slice(position.min(encoded.len() as u64) as usize..);
+    let has_more = rest.len() > PIECE_BYTES;
+    if !has_more {
+        *slot = None;
+    }
+    Ok(CutResponse { notes: rest.slice(..rest.len().min(PIECE_BYTES)), has_more })
+}
+
+fn notes_lost() -> RequestError {
+    RequestError::unavailable("another cut has replaced this one")
+}
+
+fn lock_notes(archive: &Archive) -> MutexGuard<'_, Option<Notes>> {
+    archive.cuts.notes.lock().expect("the lock is not poisoned")
+}
+
+fn decode_leadership(it: &CutLeadership) -> Option<(TopicPartition, LeaderEpoch)> {
+    let id =
+        TopicPartition { topic: TopicId::from_slice(&it.topic_id)?, partition: PartitionIndex(it.partition) };
+    Some((id, LeaderEpoch(it.leader_epoch)))
+}
