@@ -16,6 +16,7 @@ mod error;
 mod manifest;
 pub mod names;
 mod object;
+pub mod read;
 
 pub use bucket::{
     Bucket, BucketError, BucketErrorKind, BucketFuture, BucketUrl, DirectoryBucket, InvalidBucketUrl,
