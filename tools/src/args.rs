@@ -95,6 +95,9 @@ pub enum Command {
     /// move in from Kafka with the same offsets, or keep a standby
     #[command(subcommand)]
     Mirror(crate::mirror::MirrorCommand),
+    /// keep history in object storage, and restore from it
+    #[command(subcommand)]
+    Archive(crate::archive::ArchiveCommand),
     /// run a step of the Helm chart
     #[command(subcommand, hide = true)]
     Kubernetes(crate::kubernetes::KubernetesCommand),

@@ -32,6 +32,7 @@ const COMMAND_GROUPS: &[(&str, &[&str])] = &[
             "audit",
             "kafka",
             "mirror",
+            "archive",
             "completions",
             "man-pages",
         ],

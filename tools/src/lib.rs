@@ -4,6 +4,7 @@
 //! everything else to standard error ([`output`]). [`failure`] defines errors and exit codes.
 #![forbid(unsafe_code)]
 
+pub mod archive;
 pub mod args;
 mod election;
 pub mod flights;
@@ -88,6 +89,7 @@ async fn dispatch(choice: &ClusterChoice, command: Command) -> Result<Exit, Fail
         Command::Health(args) => health::run(&args).await,
         Command::User(command) => user::run(choice, &command).await,
         Command::Kafka(command) => kafka::run(choice, &command).await,
+        Command::Archive(command) => archive::run(choice, &command).await,
         Command::Mirror(command) => mirror::run(choice, &command).await,
         Command::Acl(command) => acl::run(choice, &command).await,
         Command::Quota(command) => quota::run(choice, &command).await,

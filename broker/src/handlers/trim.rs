@@ -163,12 +163,9 @@ async fn allow_start_inside_batch(caller: &Caller, validate_only: bool) -> Resul
 
 /// Returns the resulting log start.
 async fn delete_before(caller: &Caller, partition: &PartitionHandle, to: Offset) -> Result<Offset> {
-    let (image, id) = (caller.image(), partition.id());
-    if let Some(state) = image.partition(id)
-        && image.topic(id.topic).is_some_and(|topic| image.is_archived(topic))
-    {
-        let request =
-            controller::Request::TrimArchive { partition: id, leader_epoch: state.leader_epoch, to };
+    let (image, id, role) = (caller.image(), partition.id(), partition.role());
+    if role.is_leading && image.topic(id.topic).is_some_and(|topic| image.is_archived(topic)) {
+        let request = controller::Request::TrimArchive { partition: id, leader_epoch: role.leader_epoch, to };
         caller.context.metadata.propose(request).await?;
     }
     timeout(WAIT_TIME_MAX, partition.trim(to)).await.unwrap_or_else(|_| {

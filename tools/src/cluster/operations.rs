@@ -3,6 +3,7 @@
 use clap::Args;
 use quire_client::mirror::TopicSelection;
 use quire_client::{BrokerStatus, Client, ClusterReport, ClusterStatus, FeatureLevel, SuspectReplica};
+use quire_command::archive;
 use quire_command::cluster::brokers::{self, StatusLine, state_name};
 use quire_command::cluster::leaders::describe_imbalance;
 use quire_command::cluster::verdict::{HealthSummary, summarize_health};
@@ -14,6 +15,7 @@ use quire_protocol::BrokerId;
 use serde::Serialize;
 
 use super::details::{self, DetailsJson, FindingJson};
+use crate::archive::ArchiveJson;
 use crate::mirror::{SummaryJson, format_sources};
 
 /// A broker to drain.
@@ -39,15 +41,22 @@ pub struct RemoveArgs {
 
 pub(super) async fn show_status(client: &Client, json: bool) -> Result<Exit, Failure> {
     let admin = client.admin();
-    let (report, mirrors) =
-        tokio::join!(admin.cluster_report(), find_read_only(&admin, &TopicSelection::All));
+    let (report, mirrors, archive) = tokio::join!(
+        admin.cluster_report(),
+        find_read_only(&admin, &TopicSelection::All),
+        archive::find_enabled(&admin)
+    );
     let report = report?;
     let verdict = summarize_health(&report);
     let imbalance = describe_imbalance(client, &report.status).await;
     match json {
         true => {
             let mirrors = by_source(&mirrors).values().map(|topics| SummaryJson::new(topics)).collect();
-            output::print_json(&StatusJson { mirrors, ..StatusJson::new(&verdict, &report, imbalance) })?;
+            output::print_json(&StatusJson {
+                mirrors,
+                archive: archive.as_ref().map(ArchiveJson::new),
+                ..StatusJson::new(&verdict, &report, imbalance)
+            })?;
         }
         false => {
             let palette = Palette::stdout();
@@ -58,9 +67,11 @@ pub(super) async fn show_status(client: &Client, json: bool) -> Result<Exit, Fai
             let details = details::format_details(&report, palette);
             let imbalance =
                 imbalance.map(|line| format!(" {}\n", palette.warning(&line))).unwrap_or_default();
+            let archive =
+                archive.map(|it| format!(" archive: {}\n", archive::cluster_text(&it))).unwrap_or_default();
             let mirrors: String = format_sources(&mirrors).lines().map(|line| format!(" {line}\n")).collect();
             output::print(&format!(
-                "{text}\n{}{imbalance}{mirrors}\n{details}",
+                "{text}\n{}{imbalance}{mirrors}{archive}\n{details}",
                 format_status(&report, palette)
             ))?;
         }
@@ -206,6 +217,8 @@ struct StatusJson<'a> {
     findings: Vec<FindingJson<'a>>,
     /// One entry for each source with read-only mirrors.
     mirrors: Vec<SummaryJson>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    archive: Option<ArchiveJson>,
     feature_level: Option<FeatureLevelJson<'a>>,
 }
 
@@ -295,6 +308,7 @@ impl<'a> StatusJson<'a> {
             suspect_replicas: status.suspects.iter().map(suspect).collect(),
             not_asked: numbers(&status.unasked),
             mirrors: Vec::new(),
+            archive: None,
             findings: report.findings.iter().map(FindingJson::from).collect(),
             feature_level: report.feature_level.as_ref().map(|level| FeatureLevelJson {
                 supported: level.supported,

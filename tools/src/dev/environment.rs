@@ -58,6 +58,12 @@ impl Environment {
                 }
             }
         }
+        if let Some(folder) = &args.archive {
+            variables.retain(|(name, _)| {
+                !name.starts_with("QUIRE_ARCHIVE_") || name == "QUIRE_ARCHIVE_CACHE_BYTES"
+            });
+            variables.push(("QUIRE_ARCHIVE_URL".to_owned(), super::archive::create_folder(folder)?));
+        }
         let processors = std::thread::available_parallelism().map_or(1, NonZero::get);
         let environment =
             Environment { variables, memory_limit_bytes: Cgroup::lowest_limit_bytes(), processors };

@@ -1,6 +1,7 @@
 //! `quire dev`: runs a local broker and writes its profile, so that other commands need no flags.
 
 mod addresses;
+mod archive;
 mod cluster;
 mod console;
 mod environment;
@@ -64,6 +65,9 @@ pub struct DevArgs {
     /// Keep data in a temporary folder that is removed at the end
     #[arg(long)]
     ephemeral: bool,
+    /// Archive new topics to this folder, which --ephemeral does not remove
+    #[arg(long, value_name = "DIR", value_parser = path_parser())]
+    archive: Option<PathBuf>,
     /// Listen for clients here; port 0 takes any free one [default: 127.0.0.1:9440 or the next free port]
     #[arg(long, value_name = "ADDRESS:PORT", value_parser = listen_address)]
     listen: Option<SocketAddr>,
@@ -123,9 +127,11 @@ pub async fn run(name: Option<&str>, args: &DevArgs) -> Result<Exit, Failure> {
     }
     let brokers = cluster.local_brokers();
     let announce = async {
+        let archive = archive::set_up(args, &cluster).await?;
         let profile = WrittenProfile::write(name, &cluster, args.ephemeral)?;
         let console = console::bind(args, &profile, brokers.clone()).await?;
         print_ready(args, &cluster, data.path(), is_new, &profile, console.as_ref().map(Console::link))?;
+        archive.iter().for_each(|line| output::note(line));
         crate::console::warn_if_exposed(args.console);
         Ok((profile, console))
     };

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand};
 use quire_client::{Client, Error, ErrorCode, NewTopic, PartitionDescription, TopicDescription};
+use quire_command::archive;
 use quire_command::choice::ClusterChoice;
 use quire_command::connect;
 use quire_command::failure::{Exit, Failure};
@@ -26,6 +27,7 @@ use quire_protocol::topic_config::kafka::REQUESTED;
 use quire_protocol::{BrokerId, PartitionIndex};
 use serde::Serialize;
 
+use crate::archive::ArchiveJson;
 use crate::election::{Election, ElectionJson};
 use crate::mirror::{SummaryJson, format_warnings};
 use crate::question;
@@ -238,9 +240,14 @@ async fn describe(client: &Client, args: &DescribeArgs) -> Result<(), Failure> {
         let admin = client.admin();
         let (described, mirror) = tokio::join!(admin.describe_topic(name), mirror::find_one(&admin, name));
         let topic = described.map_err(|error| connect::topic_failure(name, error))?;
+        let archive = archive::find_topic(&admin, &topic).await;
         if args.output.json {
             let mirror = mirror.map(|it| SummaryJson::new(&[&it]));
-            output::print_json(&TopicJson { mirror, ..TopicJson::from(&topic) })?;
+            output::print_json(&TopicJson {
+                mirror,
+                archive: archive.as_ref().map(ArchiveJson::new),
+                ..TopicJson::from(&topic)
+            })?;
             continue;
         }
         let gap = if index == 0 { "" } else { "\n" };
@@ -255,6 +262,10 @@ async fn describe(client: &Client, args: &DescribeArgs) -> Result<(), Failure> {
                 CopySummary::of([&mirror]).text()
             ))?;
             output::print(&format_warnings(mirror::list_problems(&[mirror]), Palette::stdout()))?;
+        }
+        if let Some(status) = archive {
+            let problems = format_warnings(archive::list_problems(&status), Palette::stdout());
+            output::print(&format!(" archive: {}\n{problems}", archive::topic_text(&status.topics[0])))?;
         }
         if args.settings {
             output::print(&format!("\n{}", settings_table(&topic, Palette::stdout())))?;
@@ -484,6 +495,8 @@ struct TopicJson<'a> {
     partitions: Vec<PartitionJson>,
     #[serde(skip_serializing_if = "Option::is_none")]
     mirror: Option<SummaryJson>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    archive: Option<ArchiveJson>,
 }
 
 #[derive(Serialize)]
@@ -529,6 +542,7 @@ impl<'a> From<&'a TopicDescription> for TopicJson<'a> {
             config: &topic.config,
             partitions: topic.partitions.iter().map(PartitionJson::from).collect(),
             mirror: None,
+            archive: None,
         }
     }
 }

@@ -6,7 +6,9 @@ use std::time::Duration;
 use quire_client::TopicDescription;
 use quire_protocol::quantity::Unit;
 use quire_protocol::topic_config::kafka::REQUESTED;
-use quire_protocol::topic_config::{KEY_INDEX, KEYS, TopicConfig, TopicConfigError, in_plain_numbers, inert};
+use quire_protocol::topic_config::{
+    KEY_INDEX, KEYS, TopicConfig, TopicConfigError, archive, in_plain_numbers, inert,
+};
 
 use crate::failure::Failure;
 use crate::{output, time};
@@ -34,6 +36,8 @@ pub fn setting_note(topic: &TopicDescription, key: &str) -> &'static str {
         "the nearest possible value is in effect"
     } else if [inert::THROTTLED_FOLLOWERS, inert::THROTTLED_LEADERS].contains(&key) {
         "applies while brokers have a throttle rate"
+    } else if archive::is_setting(key) {
+        "applies once the cluster's archive is enabled"
     } else if inert::find(key).is_some() {
         "has no effect"
     } else {
@@ -55,7 +59,7 @@ pub fn meaning(key: &str) -> Option<&'static str> {
 
 /// Formats a time, size or rate for people: `7d`, `128.0 MiB`, `no limit`. Returns `None` for other values.
 pub fn format_value(key: &str, value: &str) -> Option<String> {
-    meaning(key)?;
+    meaning(key).or(archive::doc(key))?;
     match (key, special_value(key, value), Unit::of(key)) {
         (_, Some(words), _) => Some(words.to_owned()),
         ("catch.up.bytes.per.second", ..) => Some(format!("{}/s", output::bytes(value.parse().ok()?))),
@@ -103,6 +107,9 @@ pub fn check_value(topic: &TopicDescription, key: &str, value: &str) -> Result<S
 
 /// Returns the value that a reset gives: the cluster's default if it has one, or else the built-in one.
 pub fn value_after_reset(key: &str, cluster_default: Option<String>, replicas: u32) -> Option<String> {
+    if archive::is_setting(key) {
+        return cluster_default;
+    }
     let overrides = BTreeMap::from_iter(cluster_default.map(|value| (key.to_owned(), value)));
     let mut config = TopicConfig::with_overrides(&overrides).ok()?;
     config.min_insync_replicas = config.min_insync_replicas.min(replicas);
@@ -118,6 +125,7 @@ pub fn may_delete_records(key: &str, old: &str, new: Option<&str>) -> bool {
         "retention.ms" | "retention.bytes" | "delete.retention.ms" | "min.compaction.lag.ms" => {
             new.is_none_or(|new| limit(new) < limit(old))
         }
+        archive::ENABLE => old == "true" && new != Some("true"),
         CLEANUP_POLICY_KEY => new.is_none_or(|new| new.split(',').any(|policy| !old.contains(policy))),
         _ => false,
     }

@@ -7,11 +7,12 @@ use axum::extract::{Path, State};
 use axum::response::Response;
 use axum::routing::get;
 use maud::{Markup, html};
+use quire_client::archive::ArchiveStatus;
 use quire_client::{BrokerId, PartitionDescription, TopicDescription};
 use quire_command::failure::Failure;
 use quire_command::output::{self, thousands};
 use quire_command::topic::partitions::{self, Remark, has_known_offsets, remark};
-use quire_command::{connect, mirror};
+use quire_command::{archive, connect, mirror};
 use serde::{Deserialize, Serialize};
 
 use super::{header, lookup};
@@ -85,7 +86,11 @@ async fn refresh(context: Arc<Context>, name: String, query: Query) -> Vec<Updat
     let described = tokio::time::timeout(DESCRIBE_TIMEOUT, admin.describe_topic(&name));
     let (described, mirror) = tokio::join!(described, mirror::find_one(&admin, &name));
     let content = match described {
-        Ok(Ok(topic)) => Overview { topic: &topic, query, has_logs: true }.render(),
+        Ok(Ok(topic)) => {
+            let status = archive::find_topic(&admin, &topic).await;
+            let overview = Overview { topic: &topic, query, has_logs: true };
+            html! { @if let Some(status) = &status { (render_archive(status)) } (overview.render()) }
+        }
         Ok(Err(error)) => view::failure(&connect::existing_topic_failure(&name, error)),
         Err(_) => {
             let what =
@@ -97,6 +102,19 @@ async fn refresh(context: Arc<Context>, name: String, query: Query) -> Vec<Updat
         "partitions",
         html! { @if let Some(mirror) = &mirror { (mirrors::render_topic(mirror)) } (content) },
     )]
+}
+
+fn render_archive(status: &ArchiveStatus) -> Markup {
+    const PROBLEMS_MAX: usize = 5;
+    let problems = archive::list_problems(status);
+    let tone = if problems.is_empty() { Tone::Neutral } else { Tone::Warning };
+    html! {
+        .notice.health.(tone.class()) {
+            @for topic in &status.topics { p { strong { "Archive: " } (archive::topic_text(topic)) } }
+            @for problem in problems.iter().take(PROBLEMS_MAX) { p { (view::text(problem)) } }
+            @if problems.len() > PROBLEMS_MAX { p { code { "quire archive status -v" } " lists more." } }
+        }
+    }
 }
 
 impl Overview<'_> {

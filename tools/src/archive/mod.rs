@@ -1,0 +1,35 @@
+//! `quire archive`: keeps topics' history in object storage, and restores a cluster from it.
+
+mod enable;
+mod status;
+
+use clap::Subcommand;
+use quire_command::choice::ClusterChoice;
+use quire_command::connect;
+use quire_command::failure::{Exit, Failure};
+
+pub(crate) use status::ArchiveJson;
+
+/// Keep history in object storage.
+#[derive(Debug, Subcommand)]
+pub enum ArchiveCommand {
+    /// check the brokers' bucket, and start archiving the topics with remote.storage.enable
+    Enable(enable::EnableArgs),
+    /// show what is archived, what waits, and why
+    Status(status::StatusArgs),
+}
+
+/// Runs an `archive` subcommand.
+///
+/// # Errors
+/// If a request fails, or the output cannot be written.
+pub async fn run(choice: &ClusterChoice, command: &ArchiveCommand) -> Result<Exit, Failure> {
+    match command {
+        ArchiveCommand::Enable(args) => {
+            connect::with_client(choice, async |client| enable::run(client, args).await).await
+        }
+        ArchiveCommand::Status(args) => {
+            connect::with_client(choice, async |client| status::run(client, args).await).await
+        }
+    }
+}
