@@ -24,7 +24,7 @@ pub fn start(cli: &Cli) {
 fn default_level(cli: &Cli) -> &'static str {
     let is_broker = matches!(cli.command, Command::Broker(_));
     match cli.common.verbose {
-        0 if is_broker => "info,openraft=off",
+        0 if is_broker => "info,openraft=off,object_store=warn",
         // Also log when a warning or an error is resolved.
         0 if matches!(cli.command, Command::Dev(_)) => "warn,openraft=off,quire_broker::findings=info",
         0 => "warn,openraft=off",

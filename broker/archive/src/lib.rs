@@ -8,6 +8,7 @@
 //!
 //! Only the two real buckets use tokio. The rest has no runtime, clock or randomness, so that the simulator can poll it.
 //! `FORMAT.md` specifies every byte.
+#![forbid(unsafe_code)]
 
 mod bucket;
 pub mod catalog;
@@ -17,6 +18,7 @@ mod manifest;
 pub mod names;
 mod object;
 pub mod read;
+pub mod verify;
 
 pub use bucket::{
     Bucket, BucketError, BucketErrorKind, BucketFuture, BucketUrl, DirectoryBucket, InvalidBucketUrl,

@@ -46,6 +46,8 @@ impl ObjectName {
     /// Parses the last part of a whole name. Returns `None` for any name that Quire does not write.
     pub fn parse(name: &str) -> Option<ObjectName> {
         let last = name.rsplit('/').next()?;
+        // An interrupted upload to a directory leaves a temporary file, which is removed like any unreferenced object.
+        let last = if last.ends_with(".tmp") { last.split_inclusive(".frames").next()? } else { last };
         let (stem, extension) = last.split_once('.')?;
         let mut numbers = stem.split('-');
         let kind = match extension {

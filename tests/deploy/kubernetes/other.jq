@@ -21,6 +21,14 @@ expect("the sources' secrets";
     $broker.spec | .containers[0].volumeMounts[], .volumes[] | select(.name == "quire-mirror")
         | .mountPath // (.projected.sources[].secret | "\(.name) \(.items[].key) \(.items[].path)");
     ["/run/quire-mirror", "own tls.crt eu-1/tls.crt", "own tls.key eu-1/tls.key", "old pass eu-1/password"]),
+expect("archive";
+    $broker.spec.containers[0].env[] | "\(.name)=\(.value // .valueFrom.secretKeyRef.key)" | scan("^QUIRE_ARCHIVE_(.*)")[];
+    ["CA_FILE=/run/quire-archive/ca.crt", "ENDPOINT=https://s3.example.com", "SECRET_ACCESS_KEY_FILE=/run/quire-archive/secret",
+        "URL=s3://logs/quire", "ACCESS_KEY_ID=id"]),
+expect("the archive's secrets";
+    $broker.spec | .containers[0].volumeMounts[], .volumes[] | select(.name == "quire-archive")
+        | .mountPath // (.projected.sources[].secret | "\(.name) \(.items[].key) \(.items[].path)");
+    ["/run/quire-archive", "company ca.crt ca.crt", "s3 AWS_SECRET_ACCESS_KEY secret"]),
 expect("affinity"; $broker.spec.affinity.podAntiAffinity[][].podAffinityTerm.topologyKey;
     ["row", "topology.kubernetes.io/zone", "kubernetes.io/hostname"]),
 expect("spread"; $broker.spec.topologySpreadConstraints[] | [.topologyKey, .whenUnsatisfiable, (.labelSelector.matchLabels | selected)];

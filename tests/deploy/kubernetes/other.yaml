@@ -35,6 +35,7 @@ sidecars: [&sidecar {name: sidecar, image: other, securityContext: {allowPrivile
 initContainers: [{<<: *sidecar, name: first}]
 volumes: [{name: tls, secret: {secretName: tls}}]
 volumeMounts: [{name: tls, mountPath: /tls}]
+archive: {url: "s3://logs/quire", endpoint: "https://s3.example.com", keySecret: {name: s3, idKey: id}, authoritySecret: {name: company}}
 mirror:
   sources:
     eu-1: {bootstrap: "a.example.com:1", certificateSecret: own, user: "$(POD_NAME)", passwordSecret: {name: old, key: pass}}

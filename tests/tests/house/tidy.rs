@@ -13,6 +13,7 @@ const CRATE_FOLDERS: &[&str] = &[
     "protocol/",
     "broker/engine/",
     "broker/storage/",
+    "broker/archive/",
     "broker/",
     "client/",
     "client/testing/",

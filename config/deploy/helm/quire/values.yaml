@@ -93,6 +93,20 @@ mirror:
   #   bytesPerSecond: 50MiB
   sources: {}
 
+# The bucket for archived records; config/quire.toml describes the options. Run 'quire archive enable' once it is set.
+archive:
+  # s3://BUCKET/PREFIX, or the path of a volume that all brokers share.
+  url: ""
+  # Empty: AWS.
+  endpoint: ""
+  region: ""
+  # {name: SECRET, idKey: AWS_ACCESS_KEY_ID, secretKey: AWS_SECRET_ACCESS_KEY} with an access key.
+  keySecret: {}
+  # "instance" uses the role of the service account or the node instead.
+  credentials: ""
+  # {name: SECRET, key: ca.crt} with a private authority for the endpoint.
+  authoritySecret: {}
+
 # Declarations in the format of docs/apply.md. A Job applies them at each install and upgrade.
 # - {name: orders, partitions: 6, config: {retention.ms: 7d}}
 topics: []

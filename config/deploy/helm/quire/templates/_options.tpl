@@ -33,6 +33,7 @@
 {{- $_ := merge $options (dict "QUIRE_TLS_CERTIFICATE" "/run/quire-tls/tls.crt" "QUIRE_TLS_KEY" "/run/quire-tls/tls.key") }}
 {{- end }}
 {{- $_ := merge $options (include "quire.oauthOptions" . | fromJson) (include "quire.mirror" . | fromJson).options }}
+{{- $_ := merge $options (include "quire.archive" . | fromJson).options }}
 {{- range $section, $values := .Values.config }}
 {{- range $option, $value := $values }}
 {{- $variable := printf "QUIRE_%s_%s" $section $option | upper }}

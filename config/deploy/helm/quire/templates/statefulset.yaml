@@ -15,6 +15,7 @@
 {{- fail "config.broker.rack would put all brokers in one rack; remove it, or disable racks" }}
 {{- end }}
 {{- $mirror := include "quire.mirror" . | fromJson }}
+{{- $archive := include "quire.archive" . | fromJson }}
 {{- $oauth := .Values.oauth | default dict -}}
 apiVersion: apps/v1
 kind: StatefulSet
@@ -95,6 +96,11 @@ spec:
             - name: {{ $variable }}
               value: {{ quote $value }}
             {{- end }}
+            {{- with (.Values.archive).keySecret }}
+            - name: QUIRE_ARCHIVE_ACCESS_KEY_ID
+              valueFrom:
+                secretKeyRef: {name: {{ quote .name }}, key: {{ .idKey | default "AWS_ACCESS_KEY_ID" | quote }}}
+            {{- end }}
             {{- with .Values.env }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
@@ -114,7 +120,7 @@ spec:
           volumeMounts:
             - {name: data, mountPath: /var/lib/quire}
             - {name: secret, mountPath: /run/quire, readOnly: true}
-            {{- range $volume, $isUsed := dict "mirror" $mirror.files
+            {{- range $volume, $isUsed := dict "mirror" $mirror.files "archive" $archive.files
               "rack" $racks.enabled "account" $oauth.kubernetes "oauth" $oauth.authoritySecret "tls" (.Values.tls).existingSecret }}
             {{- if $isUsed }}
             - {name: quire-{{ $volume }}, mountPath: /run/quire-{{ $volume }}, readOnly: true}
@@ -136,6 +142,11 @@ spec:
         {{- end }}
         {{- with $mirror.files }}
         - name: quire-mirror
+          projected:
+            sources: {{ toJson . }}
+        {{- end }}
+        {{- with $archive.files }}
+        - name: quire-archive
           projected:
             sources: {{ toJson . }}
         {{- end }}
