@@ -8,14 +8,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quire_engine::Time;
+use quire_engine::controller::recovery::EPOCHS_SKIPPED;
 use quire_engine::producer::ProducerBatch;
 use quire_engine::replication::ArchiveCheck;
 use quire_protocol::archive::ArchiveHead;
-use quire_protocol::batch::{BatchHeader, Marker, ProducerIdentity, TimestampType};
-use quire_protocol::frame::{self, FrameHeader};
+use quire_protocol::batch::{self, BatchHeader, Marker, ProducerIdentity, TimestampType};
+use quire_protocol::frame::{self, FrameHeader, FrameSeed};
 use quire_protocol::transaction::{OpenTransaction, TransactionNumber, TransactionOutcome};
 use quire_protocol::{Offset, TopicPartition};
-use quire_storage::{AppendContext, AppendErrorKind, AppendFramesErrorKind, JobEffects, NewBatch};
+use quire_storage::{AppendContext, AppendErrorKind, AppendFramesErrorKind, JobEffects, Log, NewBatch};
 
 use super::core::{Outbound, PartitionCore};
 use super::request::Permit;
@@ -156,7 +157,9 @@ impl ResumingRole {
             bytes += frame.len();
             bytes <= core.append_bytes_max()
         });
-        let group = Vec::from_iter(queued.iter().take(fitting.count().max(1)).cloned());
+        let group = Vec::from_iter(
+            queued.iter().take(fitting.count().max(1)).map(|frame| flag_if_restored(core, frame)),
+        );
         let mut headers = group.iter().filter_map(|frame| FrameHeader::parse(frame).ok());
         if headers.clone().any(|header| header.leader_epoch > core.role_epoch) {
             return self.start_again(core, now, "they have a later leader epoch than the metadata");
@@ -183,12 +186,14 @@ impl ResumingRole {
     fn append_marker(&mut self, core: &mut PartitionCore, now: Now) {
         let Some(&(producer, outcome)) = self.received.outcomes.last() else { return };
         // The lost marker had at least this number, so the producer's later transactions are not taken for repetitions.
-        let last = core.producers.describe(Some(producer.id)).first().and_then(|known| known.last_ended);
+        let known = core.producers.describe(Some(producer.id)).pop();
+        let last = known.and_then(|known| known.last_ended);
         let marker =
             Marker { producer, number: last.map(TransactionNumber::next).unwrap_or_default(), outcome };
         // The wall clock may not be verified yet.
         let time = if now.awaits_verdict { core.log.last_append_time() } else { now.timestamp };
-        let bytes = marker.encode(time);
+        let mut bytes = marker.encode(time);
+        batch::stamp(&mut bytes, core.log.end_offset(), core.role_epoch);
         let header = BatchHeader::parse(&bytes).expect("the marker was just encoded");
         let at = AppendContext {
             leader_epoch: core.role_epoch,
@@ -197,7 +202,9 @@ impl ResumingRole {
             high_watermark: core.log.high_watermark(),
             timestamp_type: TimestampType::CreateTime,
         };
-        match core.log.append(vec![NewBatch { header, bytes }], at) {
+        // A transaction without producer state consists of copied frames.
+        let append = if known.is_some() { Log::append } else { Log::append_copied };
+        match append(&mut core.log, vec![NewBatch { header, bytes }], at) {
             Ok(frames) => {
                 self.received.outcomes.pop();
                 core.producers.record(&ProducerBatch::Marker(marker), &frames[0]);
@@ -233,4 +240,14 @@ impl ResumingRole {
     fn retry_later(&mut self, now: Now) {
         (self.received, self.retry_at) = (RefillData::default(), Some(now.time + RETRY_INTERVAL));
     }
+}
+
+/// Flags a lost cluster's frame as copied, because a producer that started before the restore can have the same id as the frame's.
+fn flag_if_restored(core: &PartitionCore, frame: &Bytes) -> Bytes {
+    let seed = FrameSeed::new(core.shared.id);
+    let is_restored =
+        |header: &FrameHeader| header.leader_epoch.0.saturating_add(EPOCHS_SKIPPED) <= core.role_epoch.0;
+    let Some(header) = FrameHeader::check(seed, frame).ok().filter(is_restored) else { return frame.clone() };
+    let batch = &frame[frame::HEADER_LEN..];
+    [&FrameHeader { is_copied: true, ..header }.resealed(seed, batch).encode(), batch].concat().into()
 }

@@ -12,7 +12,7 @@ use quire_protocol::{BrokerId, PartitionIndex, limits};
 use super::image::{Broker, BrokerState, Image, Partition, Topic};
 
 /// How many broker, leader and partition epochs, and blocks of producer ids, are skipped.
-const EPOCHS_SKIPPED: u32 = 1 << 16;
+pub const EPOCHS_SKIPPED: u32 = 1 << 16;
 const BROKER_IDS_SKIPPED: u32 = 10;
 const MIN_ISR_KEY: &str = "min.insync.replicas";
 

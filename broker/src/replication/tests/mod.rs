@@ -1,5 +1,6 @@
 //! Three brokers in one process over real QUIC on loopback, with a metadata log that they share.
 
+mod archived;
 mod integrity;
 mod reassignment;
 mod repair;

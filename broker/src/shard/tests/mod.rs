@@ -3,6 +3,7 @@
 
 mod acknowledgements;
 mod admission;
+mod archived;
 mod catching_up;
 mod compacting;
 mod conditional;
