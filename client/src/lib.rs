@@ -161,6 +161,7 @@ pub mod acl {
 /// Topics' history in object storage, for [`Admin::describe_archive`].
 pub mod archive {
     pub use crate::admin::archive::{ArchiveStatus, ArchivedPartition, ArchivedTopic};
+    pub use crate::admin::checkpoint::ArchiveCheckpoint;
 }
 
 /// Topics that follow another cluster, for [`Admin::start_mirrors`], [`Admin::describe_mirrors`] and [`Admin::promote_mirrors`].

@@ -42,6 +42,7 @@ pub mod replay;
 pub mod topic;
 pub mod transaction;
 pub mod user;
+mod waiting;
 
 mod logging;
 mod obstacles;

@@ -217,3 +217,105 @@ impl CatalogTopic {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+    use quire_protocol::batch::ProducerIdentity;
+    use quire_protocol::cut::{CutOffset, GroupCut, PartitionCut};
+    use quire_protocol::rng::SplitMix64;
+    use quire_protocol::transaction::OpenTransaction;
+    use quire_protocol::{PartitionIndex, ProducerEpoch, ProducerId, TopicPartition};
+
+    use super::*;
+    use crate::MemoryBucket;
+
+    fn ready<T>(future: impl Future<Output = T>) -> T {
+        future.now_or_never().expect("the bucket is in memory")
+    }
+
+    fn sample(index: u64) -> Catalog {
+        let id = TopicPartition { topic: TopicId([7; 16]), partition: PartitionIndex(1) };
+        let heads = [None, Some(ArchiveHead::default().trimmed(Offset(12)))];
+        let topic = CatalogTopic {
+            id: id.topic,
+            name: "orders".into(),
+            replicas: 3,
+            settings: [("retention.ms".into(), "-1".into())].into(),
+            inert: [("remote.storage.enable".into(), "true".into())].into(),
+            inherited: ["retention.ms".into()].into(),
+            created_at: Timestamp(4),
+            creator: Some("shop".into()),
+            partitions: heads.map(|head| CatalogPartition { head, leader_epoch: LeaderEpoch(5) }).into(),
+        };
+        let producer = ProducerIdentity { id: ProducerId(6), epoch: ProducerEpoch(2) };
+        let open = vec![OpenTransaction { producer, first_offset: Offset(8), started_at: Timestamp(9) }];
+        let offsets =
+            [(id, CutOffset { offset: Offset(7), negative: Some(-2), metadata: "é".into() })].into();
+        Catalog {
+            cluster_id: "c".into(),
+            index,
+            written_at: Timestamp(14),
+            topics: vec![topic],
+            unarchived: vec!["scratch".into()],
+            records: vec![vec![1, 2]],
+            next_producer_id: 1001,
+            cut: Some(Cut {
+                time: Timestamp(13),
+                partitions: [(id, PartitionCut { end: Offset(11), open })].into(),
+                groups: [("billing".into(), GroupCut { owner: Some("bills".into()), offsets })].into(),
+            }),
+        }
+    }
+
+    #[test]
+    fn the_newest_catalog_survives_interrupted_and_late_stores() {
+        for requests in 0..3 {
+            let bucket = MemoryBucket::new();
+            bucket.set("other/catalog/notes.txt", Some(Bytes::new()));
+            assert_eq!(ready(load_newest(&bucket, "c")), Ok(None));
+            ready(store(&bucket, &sample(9))).expect("stored");
+            bucket.fail_after(requests, BucketErrorKind::Unavailable);
+            assert!(ready(store(&bucket, &sample(10))).is_err());
+            bucket.heal();
+            ready(store(&bucket, &sample(8))).expect("a deposed controller's put succeeds");
+            assert_eq!(
+                ready(load_newest(&bucket, "c")),
+                Ok(Some(sample(if requests == 0 { 9 } else { 10 })))
+            );
+            ready(store(&bucket, &sample(10))).expect("it can be repeated");
+            assert_eq!(ready(list(&bucket, "c")), Ok(vec![10]));
+            assert_eq!(ready(clusters(&bucket)), Ok(vec!["c".to_owned()]));
+        }
+    }
+
+    #[test]
+    fn a_damaged_catalog_is_named_and_no_older_one_takes_its_place() {
+        let (bucket, name, intact) = (MemoryBucket::new(), sample(10).name(), sample(10).encode());
+        ready(store(&bucket, &sample(9))).expect("stored");
+        let flipped = (0..intact.len())
+            .map(|at| Bytes::from([&intact[..at], &[!intact[at]], &intact[at + 1..]].concat()));
+        for bytes in
+            flipped.chain((0..intact.len()).map(|len| intact.slice(..len))).chain([sample(9).encode()])
+        {
+            bucket.set(&name, Some(bytes));
+            assert!(
+                matches!(ready(load_newest(&bucket, "c")), Err(ArchiveError::Damaged { name: named, .. }) if *named == *name)
+            );
+        }
+    }
+
+    #[test]
+    fn a_mutated_body_is_refused_or_round_trips() {
+        let mut random = SplitMix64::new(1);
+        for _ in 0..1000 {
+            let mut body = Vec::new();
+            sample(1).put(&mut body);
+            let at = random.below(body.len() as u64) as usize;
+            body[at] = random.below(256) as u8;
+            if let Some(catalog) = <Catalog as Stored>::take(&mut body.as_slice()) {
+                assert_eq!(Catalog::decode(&catalog.encode()), Ok(catalog));
+            }
+        }
+    }
+}

@@ -28,13 +28,12 @@ impl CatalogWriter {
     pub(super) async fn load(archive: &Archive, term: u64) -> Result<CatalogWriter, String> {
         archive.confirm_controller(term).await?;
         let bucket = archive.bucket().map_err(|error| error.message)?;
-        let recorded = recorded_index(&archive.cluster.metadata.image());
         let (last_index, stored) = match catalog::load_newest(&**bucket, &archive.cluster_id).await {
             Ok(newest) => (newest.as_ref().map_or(0, |it| it.index), newest),
             Err(ArchiveError::Bucket(error)) => return Err(error.message),
             Err(ArchiveError::Damaged { name, why, .. }) => {
                 tracing::warn!(%name, why, "the archive's catalog is damaged; the next cut replaces it");
-                (names::catalog_index(&name).unwrap_or(recorded), None)
+                (names::catalog_index(&name).unwrap_or_default(), None)
             }
         };
         let cut = stored.as_ref().and_then(|it| it.cut.clone());
@@ -57,6 +56,7 @@ impl CatalogWriter {
         // The image is published before its position, so it covers at least that.
         let (index, image) = (metadata.quorum().applied, metadata.image());
         check_ready(&image)?;
+        let Some(state) = image.archive() else { return Ok(()) };
         let mut next = build_catalog(&image, self.cut.take());
         self.cut.clone_from(&next.cut);
         // After a damaged catalog or a stale list, compaction may have passed the cut that this controller has.
@@ -67,7 +67,7 @@ impl CatalogWriter {
         if image.archived_topics().flat_map(|topic| topic.partition_ids()).any(is_behind) {
             return Err("the bucket lacks the last cut, so the catalog waits for a new one".to_owned());
         }
-        let cuts = risen_cuts(&image, &next);
+        let (cuts, cut_time) = (risen_cuts(&image, &next), next.cut.as_ref().map(|cut| cut.time));
         if let Some(stored) = &self.stored {
             (next.index, next.written_at) = (stored.index, stored.written_at);
         }
@@ -77,8 +77,7 @@ impl CatalogWriter {
             self.unconfirmed =
                 Some(Catalog { index: self.last_index, written_at: archive.clock.now().timestamp, ..next });
             self.put(archive).await?;
-        } else if cuts.is_empty() && index <= recorded_index(&image) + 1 {
-            // The only new entry is the last confirmation itself.
+        } else if cuts.is_empty() && state.catalog_index == state.revision && state.cut_time >= cut_time {
             return Ok(());
         }
         // The put has then ended before the next controller's term, which therefore starts from this catalog.
@@ -86,7 +85,7 @@ impl CatalogWriter {
         for first in (0..cuts.len().max(1)).step_by(limits::ARCHIVE_CUTS_MAX) {
             let cuts = cuts[first..].iter().take(limits::ARCHIVE_CUTS_MAX).copied().collect();
             metadata
-                .propose(Request::CatalogStored { index, cuts })
+                .propose(Request::CatalogStored { index: state.revision, cuts, cut_time })
                 .await
                 .map_err(|error| error.to_string())?;
         }
@@ -171,8 +170,4 @@ fn risen_cuts(image: &Image, catalog: &Catalog) -> Vec<(TopicPartition, Offset)>
     let is_compacted =
         |id: &TopicPartition| image.topic(id.topic).is_some_and(|topic| topic.config.cleanup.compacts());
     ends.filter(|(id, end)| is_compacted(id) && image.stored_cut(*id) < Some(*end)).collect()
-}
-
-fn recorded_index(image: &Image) -> u64 {
-    image.archive().map_or(0, |state| state.catalog_index)
 }

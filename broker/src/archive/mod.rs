@@ -20,6 +20,7 @@ use crate::error::{RequestError, Result};
 use crate::shard::Partitions;
 use crate::shutdown::Stopping;
 use crate::transactions::Transactions;
+pub(crate) use cuts::CheckpointState;
 use watched::WatchedBucket;
 
 /// The state that a broker's tasks for the archive share.

@@ -10,6 +10,7 @@ use super::access::{self, Operation, Resource};
 use super::audit::PendingChange;
 use super::caller::Caller;
 use super::topics;
+use crate::archive::CheckpointState;
 use crate::archive::status::{BrokerReports, PARTITIONS_AT_ONCE};
 use crate::error::{RequestError, Result};
 use crate::metadata_log::ProposeError;
@@ -75,4 +76,10 @@ pub(crate) async fn describe(
     let url =
         caller.context.settings.archive.url.as_ref().filter(|_| is_administrator).map(ToString::to_string);
     Ok(ArchivePage { image, url, partitions, reports, next })
+}
+
+/// Takes a cut, or waits again for that of a ticket. The cluster takes the same cuts by itself, so this is not audited.
+pub(crate) async fn checkpoint(caller: &Caller, ticket: Vec<u8>) -> Result<CheckpointState> {
+    access::authorize(caller, Operation::Alter, Resource::Cluster)?;
+    caller.context.features.archive.checkpoint(ticket).await
 }

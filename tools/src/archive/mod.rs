@@ -1,5 +1,6 @@
 //! `quire archive`: keeps topics' history in object storage, and restores a cluster from it.
 
+mod checkpoint;
 mod enable;
 mod status;
 
@@ -15,6 +16,8 @@ pub(crate) use status::ArchiveJson;
 pub enum ArchiveCommand {
     /// check the brokers' bucket, and start archiving the topics with remote.storage.enable
     Enable(enable::EnableArgs),
+    /// store the present moment in the bucket, so that a restore reaches it
+    Checkpoint(checkpoint::CheckpointArgs),
     /// show what is archived, what waits, and why
     Status(status::StatusArgs),
 }
@@ -27,6 +30,9 @@ pub async fn run(choice: &ClusterChoice, command: &ArchiveCommand) -> Result<Exi
     match command {
         ArchiveCommand::Enable(args) => {
             connect::with_client(choice, async |client| enable::run(client, args).await).await
+        }
+        ArchiveCommand::Checkpoint(args) => {
+            connect::with_client(choice, async |client| checkpoint::run(client, args).await).await
         }
         ArchiveCommand::Status(args) => {
             connect::with_client(choice, async |client| status::run(client, args).await).await

@@ -8,7 +8,6 @@ mod promote;
 mod sources;
 mod start;
 mod status;
-mod waiting;
 
 use clap::{Args, Subcommand};
 use quire_client::mirror::TopicSelection;

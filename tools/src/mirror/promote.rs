@@ -13,9 +13,9 @@ use quire_command::mirror::losses::{list_losses, list_risks};
 use quire_command::output::{self, Palette, counted, one_line};
 use quire_command::time;
 
-use super::waiting::Waiting;
 use super::{SelectionArgs, format_warnings, json};
 use crate::question;
+use crate::waiting::Waiting;
 
 /// Which mirrors to promote.
 #[derive(Debug, Args)]

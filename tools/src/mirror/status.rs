@@ -16,8 +16,8 @@ use quire_command::mirror::{
 use quire_command::output::{self, Align, Palette, Table, counted, thousands};
 use quire_command::time;
 
-use super::waiting::Waiting;
 use super::{LINES_MAX, format_warnings, json};
+use crate::waiting::Waiting;
 
 /// Which mirrors to show.
 #[derive(Debug, Args)]

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use prost::Message;
 use quire_archive::catalog::Catalog;
-use quire_protocol::rpc::control::CheckpointArchiveResponse;
 use quire_protocol::rpc::peer::{CheckpointRequest, CheckpointResponse, request, response};
 use quire_protocol::{BrokerId, ErrorCode, limits};
 use tokio::sync::watch;
@@ -22,6 +21,9 @@ use crate::random::random;
 const WAIT_MAX: Duration = Duration::from_secs(1);
 const TICKET_BYTES: usize = 16;
 
+/// A stored checkpoint, or a ticket and the reason for the wait. Brokers pass it on unchanged.
+pub(crate) type CheckpointState = quire_protocol::rpc::control::CheckpointArchiveResponse;
+
 /// The checkpoints that were requested from this process, numbered from 1.
 pub(super) struct Checkpoints {
     /// Begins every ticket, so that another controller's ticket counts as a new request.
@@ -34,7 +36,7 @@ pub(super) struct Checkpoints {
 struct Progress {
     /// The last checkpoint that is in the bucket.
     served: u64,
-    response: CheckpointArchiveResponse,
+    response: CheckpointState,
     delay: String,
 }
 
@@ -61,7 +63,7 @@ impl Checkpoints {
     pub(super) fn on_stored(&self, served: u64, catalog: Option<&Catalog>) {
         let Some(catalog @ Catalog { cut: Some(cut), .. }) = catalog else { return };
         let open = cut.partitions.values().flat_map(|it| &it.open).map(|it| it.producer.id);
-        let response = CheckpointArchiveResponse {
+        let response = CheckpointState {
             time_ms: cut.time.0,
             catalog: catalog.name(),
             topics: cut.partitions.keys().filter(|id| id.partition.0 == 0).count() as u32,
@@ -69,12 +71,12 @@ impl Checkpoints {
             groups: cut.groups.len() as u32,
             open_transactions: BTreeSet::from_iter(open).len() as u32,
             unarchived_topics: catalog.unarchived.len() as u32,
-            ..CheckpointArchiveResponse::default()
+            ..CheckpointState::default()
         };
         self.progress.send_modify(|progress| (progress.served, progress.response) = (served, response));
     }
 
-    async fn wait(&self, ticket: &[u8]) -> CheckpointArchiveResponse {
+    async fn wait(&self, ticket: &[u8]) -> CheckpointState {
         let own = ticket.strip_prefix(&self.issuer).and_then(|number| number.try_into().ok());
         let mut number = own.map_or(0, u64::from_le_bytes);
         self.requested.send_if_modified(|last| {
@@ -90,17 +92,17 @@ impl Checkpoints {
             return progress.response.clone();
         }
         let delay = Some(self.progress.borrow().delay.clone()).filter(|why| !why.is_empty());
-        CheckpointArchiveResponse {
+        CheckpointState {
             ticket: [self.issuer, number.to_le_bytes()].concat(),
             delay: delay.unwrap_or_else(|| "the controller waits for the brokers or the bucket".to_owned()),
-            ..CheckpointArchiveResponse::default()
+            ..CheckpointState::default()
         }
     }
 }
 
 impl Archive {
     /// Asks the active controller for a cut, or with a ticket for the state of an earlier one.
-    pub(crate) async fn checkpoint(&self, mut ticket: Vec<u8>) -> Result<CheckpointArchiveResponse> {
+    pub(crate) async fn checkpoint(&self, mut ticket: Vec<u8>) -> Result<CheckpointState> {
         let (_, controller) = self.cluster.metadata.quorum().leader.ok_or_else(no_controller)?;
         ticket.truncate(TICKET_BYTES);
         let request = request::Body::Checkpoint(CheckpointRequest { ticket: ticket.into() });
@@ -110,7 +112,7 @@ impl Archive {
             .call_for_clients(controller, request, WAIT_MAX + limits::PEER_MESSAGE_TIME_MAX)
             .await
         {
-            Ok(response::Body::Checkpoint(it)) => CheckpointArchiveResponse::decode(it.response).ok(),
+            Ok(response::Body::Checkpoint(it)) => CheckpointState::decode(it.response).ok(),
             Ok(_) => None,
             // The controller runs an older release.
             Err(PeerError::Failed { code: ErrorCode::InvalidRequest, .. }) => return Err(not_enabled()),

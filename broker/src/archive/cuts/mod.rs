@@ -21,6 +21,7 @@ use crate::metadata_log::Metadata;
 use crate::peers::request_kind;
 use crate::shutdown::Stopping;
 use crate::threads;
+pub(crate) use checkpoint::CheckpointState;
 use checkpoint::Checkpoints;
 
 /// Longest time before a change reaches the catalog.

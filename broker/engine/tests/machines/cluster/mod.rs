@@ -2,6 +2,7 @@
 
 mod acls;
 mod copies;
+mod cuts;
 mod election;
 mod features;
 mod membership;

@@ -1,5 +1,6 @@
 //! The transaction coordinator, driven as a broker drives it.
 
+mod hold;
 mod limits;
 mod markers;
 mod protocol;

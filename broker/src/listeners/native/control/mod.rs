@@ -58,6 +58,9 @@ pub(super) async fn respond(session: &Session, request: Request) -> Result<Respo
         }
         Request::Reassign(request) => Response::Reassign(cluster::reassign(caller, request).await?),
         Request::ElectLeaders(request) => Response::ElectLeaders(elections::elect(caller, request).await?),
+        Request::CheckpointArchive(request) => {
+            Response::CheckpointArchive(crate::handlers::archive::checkpoint(caller, request.ticket).await?)
+        }
         Request::EnableArchive(_) => Response::EnableArchive(archive::enable(caller).await?),
         Request::DescribeArchive(request) => {
             Response::DescribeArchive(archive::describe(caller, request).await?)
@@ -174,6 +177,7 @@ pub(super) fn request_label(request: Option<&Request>) -> &'static str {
         Request::PlanRebalance(_) => "plan_rebalance",
         Request::Reassign(_) => "reassign",
         Request::ElectLeaders(_) => "elect_leaders",
+        Request::CheckpointArchive(_) => "checkpoint_archive",
         Request::EnableArchive(_) => "enable_archive",
         Request::DescribeArchive(_) => "describe_archive",
         Request::StartMirrors(_) => "start_mirrors",

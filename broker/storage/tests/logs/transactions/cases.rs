@@ -347,3 +347,22 @@ fn a_concurrent_reader_never_receives_an_aborted_record() {
         }
     });
 }
+
+#[test]
+fn a_cut_has_the_transactions_that_are_open_at_the_high_watermark() {
+    let leader = log_of(&[Records(1), Records(2), Abort(1), Records(1), Commit(2), Commit(1)]);
+    let mut follower = Harness::new(SimDisk::new(2), small_options());
+    for frame in &leader.frames {
+        while let Err(error) = follower.log.append_frames(vec![frame.bytes.clone().into()]) {
+            assert!(matches!(error.kind, AppendFramesErrorKind::Append(AppendErrorKind::NoSpaceYet)));
+            follower.log.run_jobs(SYNC);
+        }
+    }
+    let expected: [&[u64]; 7] = [&[], &[0], &[0, 1], &[1], &[1, 3], &[3], &[]];
+    for (end, open) in (0..).map(Offset).zip(expected) {
+        follower.log.set_high_watermark(end);
+        let cut = follower.log.reader().cut().expect("intact");
+        assert_eq!(Vec::from_iter(cut.open.iter().map(|it| it.first_offset.0)), open, "at {end}");
+        assert_eq!((cut.end, cut.stable_end()), (end, follower.log.last_stable_offset()));
+    }
+}

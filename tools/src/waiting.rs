@@ -1,4 +1,4 @@
-//! Polls a mirror for minutes or days, and reports why without filling the screen.
+//! Waits for minutes or days, and reports why without filling the screen.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Reasons contain figures that change with every poll. Without a terminal, each is a line.
 const NOTE_INTERVAL: Duration = Duration::from_secs(5);
 
-pub(super) struct Waiting {
+pub(crate) struct Waiting {
     began: Instant,
     limit: Option<Duration>,
     progress: Progress,
@@ -21,19 +21,26 @@ pub(super) struct Waiting {
 }
 
 impl Waiting {
-    pub(super) fn new(limit: Option<Duration>) -> Waiting {
+    pub(crate) fn new(limit: Option<Duration>) -> Waiting {
         Waiting { began: Instant::now(), limit, progress: Progress::spinner(), noted: None }
     }
 
     /// Shows the reason, and sleeps until the next attempt. Fails with the reason if the time is up.
-    pub(super) async fn pause(&mut self, reason: &str) -> Result<(), Failure> {
-        let reason = output::one_line(reason);
+    pub(crate) async fn pause(&mut self, reason: &str) -> Result<(), Failure> {
         if let Some(limit) = self.limit.filter(|limit| self.began.elapsed() >= *limit) {
             return Err(Failure::failed(format!(
-                "still waiting after {}: {reason}",
-                time::format_exact(limit)
+                "still waiting after {}: {}",
+                time::format_exact(limit),
+                output::one_line(reason)
             )));
         }
+        self.show(reason);
+        sleep(POLL_INTERVAL).await;
+        Ok(())
+    }
+
+    pub(crate) fn show(&mut self, reason: &str) {
+        let reason = output::one_line(reason);
         self.progress.set_position_with(0, || format!("waiting: {reason}"));
         let is_due =
             self.noted.as_ref().is_none_or(|(at, noted)| *noted != reason && at.elapsed() >= NOTE_INTERVAL);
@@ -41,12 +48,10 @@ impl Waiting {
             output::note(&format!("waiting: {reason}"));
             self.noted = Some((Instant::now(), reason));
         }
-        sleep(POLL_INTERVAL).await;
-        Ok(())
     }
 
     /// Repeats a request while its error is retriable, as when a broker has stopped.
-    pub(super) async fn retry<T>(
+    pub(crate) async fn retry<T>(
         &mut self,
         request: impl AsyncFn() -> Result<T, Error>,
     ) -> Result<T, Failure> {

@@ -1,0 +1,77 @@
+//! Holding back commit markers for a cut of the archive.
+
+use std::time::Duration;
+
+use quire_engine::archive::cut::{CUT_TIME_MAX, CutId};
+use quire_engine::transaction::request::TransactionProtocol::V2;
+use quire_engine::transaction::request::{Markers, Request, Response};
+use quire_protocol::limits;
+use quire_protocol::transaction::TransactionOutcome::{Abort, Commit};
+
+use super::rig::{Rig, add, end, identity, partition, producer};
+
+const HOLD: Request = Request::HoldCommits(CutId(1));
+const RELEASE: Request = Request::ReleaseCommits(CutId(1));
+const MILLISECOND: Duration = Duration::from_millis(1);
+
+fn open() -> Rig {
+    let mut rig = Rig::initialized();
+    rig.call(add(identity(1, 0), &[0, 1])).expect("it begins");
+    rig
+}
+
+#[test]
+fn a_hold_begins_once_earlier_commits_have_every_marker() {
+    let mut rig = open();
+    rig.send(end(identity(1, 0), Commit, V2));
+    rig.commit_all();
+    let too_early = rig.send(HOLD);
+    rig.pass(CUT_TIME_MAX);
+    assert!(rig.replies[&too_early].as_ref().is_err_and(|error| error.to_string().contains("lacks markers")));
+    let (hold, markers) = (rig.send(HOLD), rig.markers.remove(0));
+    for index in 0..2 {
+        assert!(!rig.replies.contains_key(&hold));
+        rig.report(Markers { participants: vec![partition(index)], ..markers.clone() }, true);
+    }
+    assert_eq!(rig.replies[&hold], Ok(Response::Done));
+}
+
+#[test]
+fn a_hold_delays_commits_until_its_release_and_no_abort() {
+    let mut rig = open();
+    let stored = rig.log.len();
+    assert_eq!((rig.call(HOLD), rig.log.len()), (Ok(Response::Done), stored));
+    assert_eq!(rig.call(end(identity(1, 0), Abort, V2)), producer(1, 1));
+    rig.call(add(identity(1, 1), &[0])).expect("it begins");
+    // Only the time for which a commit waits counts.
+    rig.pass(4 * limits::CUT_HOLD_TIME_MAX);
+    let commit = rig.send(end(identity(1, 1), Commit, V2));
+    rig.commit_all();
+    rig.pass(limits::CUT_HOLD_TIME_MAX - MILLISECOND);
+    assert!(rig.call(Request::ReleaseCommits(CutId(2))).is_err());
+    assert!(!rig.replies.contains_key(&commit));
+    assert_eq!(rig.call(RELEASE), Ok(Response::Done));
+    assert_eq!(rig.replies[&commit], producer(1, 2));
+}
+
+#[test]
+fn a_release_fails_if_a_held_commit_has_gone_on() {
+    let interruptions: [(Duration, fn(&mut Rig)); 4] = [
+        (Duration::ZERO, |rig| rig.pass(limits::CUT_HOLD_TIME_MAX)),
+        (Duration::ZERO, Rig::fail_over),
+        (Duration::ZERO, |rig| _ = rig.send(Request::HoldCommits(CutId(2)))),
+        // The producer gets its response now, with or without markers.
+        (limits::TRANSACTION_WAIT_MAX - MILLISECOND, |rig| rig.pass(MILLISECOND)),
+    ];
+    for (append_time, interrupt) in interruptions {
+        let mut rig = open();
+        rig.send(end(identity(1, 0), Commit, V2));
+        rig.pass(append_time);
+        rig.send(HOLD);
+        rig.commit_all();
+        assert_eq!(rig.markers.len(), 0);
+        interrupt(&mut rig);
+        assert_eq!(rig.markers.len(), 1);
+        assert!(rig.call(RELEASE).is_err());
+    }
+}

@@ -1,0 +1,67 @@
+//! `quire archive checkpoint`: stores the cluster's present moment in the bucket.
+
+use std::time::Duration;
+
+use clap::Args;
+use quire_client::Client;
+use quire_command::failure::{Exit, Failure};
+use quire_command::flags::JsonArg;
+use quire_command::output::{self, Palette, counted};
+use quire_command::time;
+use serde_json::json;
+
+use crate::waiting::Waiting;
+
+/// How long to wait for the checkpoint.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+The cluster also takes one in every archive.interval.ms, and each replaces the one before.
+Transactions that are open in archived topics must end first.
+
+Examples:
+  quire archive checkpoint
+  quire archive checkpoint --timeout 1h --json")]
+pub struct CheckpointArgs {
+    /// Stop waiting after this long, and exit with 1
+    #[arg(long, value_name = "TIME", value_parser = time::parse_duration, default_value = "5m")]
+    timeout: Duration,
+    #[command(flatten)]
+    output: JsonArg,
+}
+
+pub(super) async fn run(client: &Client, args: &CheckpointArgs) -> Result<Exit, Failure> {
+    let mut waiting = Waiting::new(None);
+    let stored = client.admin().checkpoint_archive(args.timeout, |reason| waiting.show(reason)).await?;
+    drop(waiting);
+    if args.output.json {
+        output::print_json(&json!({
+            "time": time::show(stored.time),
+            "catalog": stored.catalog,
+            "topics": stored.topics,
+            "partitions": stored.partitions,
+            "groups": stored.groups,
+            "open_transactions": stored.open_transactions,
+            "unarchived_topics": stored.unarchived_topics,
+        }))?;
+        return Ok(Exit::Done);
+    }
+    output::print(&format!(
+        "stored the checkpoint of {}: {}, {}, {}\n",
+        time::show(stored.time),
+        counted(stored.topics.into(), "topic"),
+        counted(stored.partitions.into(), "partition"),
+        counted(stored.groups.into(), "group")
+    ))?;
+    if stored.open_transactions > 0 {
+        output::note(&format!(
+            "a restore would abort {}",
+            counted(stored.open_transactions.into(), "open transaction")
+        ));
+    }
+    if stored.unarchived_topics > 0 {
+        let (warning, topics) =
+            (Palette::stderr().warning("warning:"), counted(stored.unarchived_topics.into(), "topic"));
+        output::note(&format!("{warning} a restore would lack {topics} without remote.storage.enable"));
+    }
+    Ok(Exit::Done)
+}
