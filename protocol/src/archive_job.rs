@@ -100,6 +100,8 @@ pub struct UploadRange {
     pub below: Offset,
     /// The longest span of append times in one object, because retention drops only whole objects.
     pub span_max: Option<Duration>,
+    /// Whether the topic is compacted. The archive of any other is never replaced, because its log may have lost records.
+    pub is_compacted: bool,
 }
 
 /// The result of a job.

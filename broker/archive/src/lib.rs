@@ -14,6 +14,7 @@ mod bucket;
 pub mod catalog;
 mod codec;
 mod error;
+pub mod jobs;
 mod manifest;
 pub mod names;
 mod object;

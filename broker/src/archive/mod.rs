@@ -5,6 +5,7 @@ mod cuts;
 mod enable;
 pub(crate) mod refill;
 pub(crate) mod status;
+mod uploader;
 mod watched;
 
 use std::sync::Arc;
@@ -37,6 +38,7 @@ pub(crate) struct Archive {
     bucket: Option<Arc<dyn Bucket>>,
     /// The same bucket.
     watched: Option<Arc<WatchedBucket>>,
+    uploads: uploader::Uploads,
 }
 
 /// The parts of the broker that the archive uses.
@@ -68,9 +70,11 @@ pub(crate) fn start(options: ArchiveOptions<'_>, stopping: &Stopping) -> Arc<Arc
         clock,
         bucket,
         watched,
+        uploads: uploader::Uploads::default(),
     });
     archive.serve_probes();
     crate::threads::spawn_task("archive-refill", refill::run(archive.clone(), stopping.clone()));
+    tokio::spawn(uploader::run(archive.clone(), stopping.clone()));
     status::start(&archive, stopping.clone());
     cuts::start(&archive, stopping);
     archive

@@ -1,14 +1,14 @@
 //! Decides which job is due for the archive of one partition, during one leadership.
 //!
 //! ```text
-//!   idle ── start ──► running ── on_job_done ──► proposing ── the image has another head ──► idle
+//!   idle ── start ──► running ── on_job_done ──► proposing ── the image has another manifest ──► idle
 //! ```
 //! A sweep runs beside that cycle. Each kind of job has its own retry delay, so that one that keeps failing does not stop the others.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quire_protocol::archive::ArchiveHead;
+use quire_protocol::archive::{ArchiveHead, ObjectRef};
 use quire_protocol::archive_job::{
     ArchiveJob, JobReport, ManifestSummary, UploadCause, UploadLimits, UploadRange,
 };
@@ -25,8 +25,8 @@ const OBJECTS_PER_RETENTION: u32 = 8;
 pub struct PartitionUpload {
     limits: UploadLimits,
     state: State,
-    /// The generation of the head that was last observed.
-    generation: u64,
+    /// The head that was last observed.
+    head: ArchiveHead,
     /// Describes that head's manifest, once a job has read or written it.
     summary: Option<ManifestSummary>,
     waiting: Option<Waiting>,
@@ -51,10 +51,8 @@ pub struct UploadProgress {
 enum State {
     #[default]
     Idle,
-    /// The job started from the head of this generation.
-    Running {
-        generation: u64,
-    },
+    /// The job started from this manifest.
+    Running(Option<ObjectRef>),
     Proposing(Box<Proposal>),
 }
 
@@ -88,7 +86,7 @@ struct Sweeps {
     orphans_due: Option<Time>,
     /// No stored catalog has a head before this generation.
     cataloged: u64,
-    /// A later generation, and the metadata index that a catalog must reach to have it.
+    /// A later generation, and the revision that a catalog must reach to have it.
     awaited: Option<(u64, u64)>,
 }
 
@@ -125,7 +123,10 @@ impl PartitionUpload {
 
     /// Applies the current metadata, log and time.
     pub fn observe(&mut self, view: &UploadView<'_>) {
-        self.observe_head(view);
+        if let Some(head) = view.head.filter(|head| head.generation != self.head.generation) {
+            self.observe_head(head);
+        }
+        self.give_up_ignored_proposal(view.now.time);
         self.observe_waiting(view);
         let sweeps = &mut self.sweeps;
         sweeps.orphans_due.get_or_insert(view.now.time + self.limits.grace);
@@ -134,10 +135,10 @@ impl PartitionUpload {
             sweeps.cataloged = generation;
         }
         match view.head_index <= view.catalog_index {
-            true => sweeps.cataloged = self.generation,
-            false => sweeps.awaited = sweeps.awaited.or(Some((self.generation, view.head_index))),
+            true => sweeps.cataloged = self.head.generation,
+            false => sweeps.awaited = sweeps.awaited.or(Some((self.head.generation, view.head_index))),
         }
-        if !self.retries.is_empty() && self.summary.is_some() {
+        if !self.retries.is_empty() && self.summary.is_some() && view.is_continuing {
             let due = self.due_jobs(view);
             self.retries.retain(|step, _| {
                 *step == Step::Propose || due.iter().flatten().any(|job| Step::of(job) == *step)
@@ -166,13 +167,13 @@ impl PartitionUpload {
             }
             _ => {}
         }
-        self.state = State::Running { generation: self.generation };
+        self.state = State::Running(self.head.manifest.clone());
     }
 
     /// Applies the result of a job.
     pub fn on_job_done(&mut self, now: Time, job: &ArchiveJob, result: Result<JobReport, UploadCause>) {
         let step = Step::of(job);
-        let is_current = matches!(self.state, State::Running { generation } if generation == self.generation);
+        let is_current = matches!(&self.state, State::Running(base) if *base == self.head.manifest);
         match step {
             Step::Sweep => self.sweeps.is_running = false,
             _ => self.state = State::Idle,
@@ -183,8 +184,8 @@ impl PartitionUpload {
                 self.sweeps.done = self.sweeps.done.max(*generation);
                 self.sweeps.orphans_due = Some(now + self.limits.orphan_interval);
             }
-            // A trim has changed the head meanwhile.
-            _ if !is_current => return self.postpone(step, now, None),
+            // The controller has stored a proposal that was given up.
+            _ if !is_current => {}
             (_, Ok(JobReport { head: Some(head), summary })) => {
                 self.state = State::Proposing(Box::new(Proposal { head, summary, delivery: Delivery::Due }));
             }
@@ -200,7 +201,9 @@ impl PartitionUpload {
         match &mut self.state {
             State::Proposing(proposal) if may_try && proposal.delivery == Delivery::Due => {
                 proposal.delivery = Delivery::Sent;
-                Some(proposal.head.clone())
+                // Trims since the job's start are applied to its result, so that frequent ones cannot stop the uploads.
+                let generation = proposal.head.generation.max(self.head.generation + 1);
+                Some(ArchiveHead { generation, ..proposal.head.trimmed(self.head.start) })
             }
             _ => None,
         }
@@ -238,24 +241,32 @@ impl PartitionUpload {
         }
     }
 
-    fn observe_head(&mut self, view: &UploadView<'_>) {
-        let generation = view.head.map_or(0, |head| head.generation);
-        let is_new = std::mem::replace(&mut self.generation, generation) != generation;
-        if is_new {
-            self.summary = None;
-            self.retries.remove(&Step::Propose);
+    fn observe_head(&mut self, head: &ArchiveHead) {
+        let before = std::mem::replace(&mut self.head, head.clone());
+        let is_trim = before.manifest == head.manifest;
+        self.retries.remove(&Step::Propose);
+        self.summary.take_if(|_| !is_trim || before.end != head.end);
+        match &mut self.state {
+            State::Proposing(proposal) if is_trim => proposal.delivery = Delivery::Due,
+            State::Proposing(proposal) => {
+                let is_own = proposal.head.manifest == head.manifest && proposal.head.end == head.end;
+                self.summary = is_own.then(|| std::mem::take(&mut proposal.summary));
+                self.state = State::Idle;
+            }
+            State::Idle | State::Running(_) => {}
         }
-        let State::Proposing(proposal) = &mut self.state else { return };
-        if is_new {
-            self.summary = (view.head == Some(&proposal.head)).then(|| std::mem::take(&mut proposal.summary));
-            self.state = State::Idle;
-        } else if matches!(proposal.delivery, Delivery::Answered(at) if view.now.time.since(at) >= self.limits.retry_delay_max)
+    }
+
+    fn give_up_ignored_proposal(&mut self, now: Time) {
+        if let State::Proposing(proposal) = &self.state
+            && let Delivery::Answered(at) = proposal.delivery
+            && now.since(at) >= self.limits.retry_delay_max
         {
             self.state = State::Idle;
             self.retries.remove(&Step::Propose);
             self.postpone(
                 Step::Upload,
-                view.now.time,
+                now,
                 Some(UploadCause::Controller("it ignored the new head".to_owned())),
             );
         }
@@ -371,5 +382,5 @@ fn due_expiry(view: &UploadView<'_>, summary: &ManifestSummary) -> Option<Archiv
 fn upload_range(view: &UploadView<'_>) -> UploadRange {
     let span_max =
         view.retention.map(|age| (age / OBJECTS_PER_RETENTION).max(view.interval.saturating_mul(2)));
-    UploadRange { below: view.log.stable_end, span_max }
+    UploadRange { below: view.log.stable_end, span_max, is_compacted: view.is_compacted }
 }

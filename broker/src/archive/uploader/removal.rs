@@ -1,0 +1,58 @@
+//! The active controller removes the objects of topics that were deleted, or whose archive was turned off.
+
+use std::time::Duration;
+
+use quire_archive::{Bucket, BucketError, jobs, names};
+use quire_engine::controller::Request;
+use quire_protocol::TopicId;
+
+use crate::archive::Archive;
+use crate::log_throttle::LogThrottle;
+use crate::metadata_log::Metadata;
+
+const INTERVAL: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_secs(15);
+
+pub(super) async fn run(archive: &Archive) {
+    let Ok(bucket) = archive.bucket() else { return };
+    let failures = LogThrottle::default();
+    loop {
+        let mut delay = INTERVAL;
+        for topic in due_topics(archive) {
+            if let Err(error) = remove(archive, &**bucket, topic).await {
+                if let Some(suppressed) = failures.try_log() {
+                    tracing::warn!(%topic, %error, suppressed, "the archive of a topic cannot be removed; retrying");
+                }
+                delay = RETRY_DELAY;
+            }
+        }
+        tokio::time::sleep(delay).await;
+    }
+}
+
+fn due_topics(archive: &Archive) -> Vec<TopicId> {
+    match archive.cluster.is_controller() {
+        true => archive.cluster.metadata.image().archive_removals().collect(),
+        false => Vec::new(),
+    }
+}
+
+/// Reports the removal only after a later round has found no object, because a leader's last put can arrive late.
+async fn remove(archive: &Archive, bucket: &dyn Bucket, topic: TopicId) -> Result<(), BucketError> {
+    let Archive { cluster, cluster_id, .. } = archive;
+    let (prefix, mut is_empty) = (names::topic_prefix(cluster_id, topic), true);
+    for folder in bucket.list_folders(&prefix).await? {
+        let objects = bucket.list(&format!("{prefix}{folder}/")).await?;
+        // If another controller has finished the removal, the topic may be archived again, and the list may have new objects.
+        if !due_topics(archive).contains(&topic) {
+            return Ok(());
+        }
+        jobs::remove_objects(bucket, &objects).await?;
+        is_empty &= objects.is_empty();
+    }
+    if is_empty {
+        // After a failure, the removal is still due.
+        let _ = cluster.metadata.propose(Request::ArchiveRemoved { topic }).await;
+    }
+    Ok(())
+}
