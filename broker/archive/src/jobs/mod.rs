@@ -125,3 +125,6 @@ pub async fn run(job: ArchiveJob, context: &JobContext<'_>) -> Result<JobOutput>
         ArchiveJob::Sweep { generation } => sweep::sweep(draft.await?, generation).await,
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -37,8 +37,8 @@ pub(super) async fn sweep(draft: Draft<'_>, generation: Option<u64>) -> Result<J
     if let Some(retired) = retired {
         match without_referenced(bucket, retired, earlier).await {
             Ok(names) => unused.extend(names),
-            // Another leader has swept with a later manifest, or a page is lost. A later generation covers the same objects.
-            Err(ArchiveError::Damaged { .. }) => {}
+            // Another leader has swept with a later manifest.
+            Err(ArchiveError::Damaged { name, .. }) if name == retired.manifest.name => {}
             Err(error) => return Err(error.into()),
         }
     }

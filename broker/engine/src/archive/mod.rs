@@ -7,3 +7,6 @@ mod view;
 pub use quire_protocol::archive_job::UploadCause;
 pub use upload::{PartitionUpload, UploadProgress};
 pub use view::{UploadClock, UploadView};
+
+#[cfg(test)]
+mod upload_tests;
