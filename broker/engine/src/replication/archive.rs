@@ -82,8 +82,9 @@ impl ArchiveAssignment {
     /// also catches an only replica that lost unsynced records without a new election.
     pub fn check(&self, log: &LogAtHead) -> ArchiveCheck {
         let Some(head) = &self.head else { return ArchiveCheck::Continues };
-        let has_other_chain = head.chain.zip(log.chain).is_some_and(|(archived, own)| archived != own);
-        let continues = log.end >= head.end && !log.has_other_epoch && !has_other_chain;
+        let differs =
+            head.chain.zip(log.chain).map_or(log.has_other_epoch, |(archived, own)| archived != own);
+        let continues = log.end >= head.end && !differs;
         match (continues, self.policy.is_whole_on_disk && self.has_records()) {
             (true, true) if log.first_open.is_some_and(|first| first < head.end) => {
                 ArchiveCheck::EndTransactions
