@@ -108,6 +108,7 @@ pub mod mirror_source {
 /// The internals that the simulator drives directly, without threads, network or clock.
 #[doc(hidden)]
 pub mod simulation {
+    pub use crate::archive::catalog::{CatalogHost, CatalogWriter};
     pub use crate::archive::refill::fetch_refill;
     pub use crate::clock::Now;
     pub use crate::coordinator::topic::offsets_topic_config;

@@ -1,17 +1,36 @@
 //! Keeps the catalog in the bucket current, during one term of the active controller.
 
+use std::sync::Arc;
+
 use quire_archive::catalog::{self, Catalog, CatalogPartition, CatalogTopic};
-use quire_archive::{ArchiveError, names};
+use quire_archive::{ArchiveError, Bucket, names};
 use quire_engine::archive::cut::carry_forward;
 use quire_engine::controller::{Image, Record, Request};
 use quire_protocol::cut::Cut;
-use quire_protocol::{Offset, TopicPartition, is_internal_topic, limits};
+use quire_protocol::{Offset, Timestamp, TopicPartition, is_internal_topic, limits};
 
 use super::Archive;
 use crate::clock::Clock;
 use crate::metadata_log::Metadata;
 
-pub(super) struct CatalogWriter {
+/// The controller that writes the catalog. The simulator has its own.
+pub trait CatalogHost {
+    /// Returns the cluster's id.
+    fn cluster_id(&self) -> &str;
+    /// Returns the bucket, if the broker has one.
+    fn bucket(&self) -> Result<&dyn Bucket, String>;
+    /// Returns a position in the metadata log, and an image that covers at least that.
+    fn metadata(&self) -> (u64, Arc<Image>);
+    /// Returns the time that an append would get.
+    fn now(&self) -> Timestamp;
+    /// Fails unless this is still the controller of `term`.
+    fn confirm_controller(&self, term: u64) -> impl Future<Output = Result<(), String>> + Send;
+    /// Changes the metadata.
+    fn propose(&self, request: Request) -> impl Future<Output = Result<(), String>> + Send;
+}
+
+/// Writes the catalogs of one term.
+pub struct CatalogWriter {
     term: u64,
     /// The newest catalog in the bucket.
     pub(super) stored: Option<Catalog>,
@@ -25,10 +44,9 @@ pub(super) struct CatalogWriter {
 
 impl CatalogWriter {
     /// Continues from the catalog of the previous controller.
-    pub(super) async fn load(archive: &Archive, term: u64) -> Result<CatalogWriter, String> {
-        archive.confirm_controller(term).await?;
-        let bucket = archive.bucket().map_err(|error| error.message)?;
-        let (last_index, stored) = match catalog::load_newest(&**bucket, &archive.cluster_id).await {
+    pub async fn load(host: &impl CatalogHost, term: u64) -> Result<CatalogWriter, String> {
+        host.confirm_controller(term).await?;
+        let (last_index, stored) = match catalog::load_newest(host.bucket()?, host.cluster_id()).await {
             Ok(newest) => (newest.as_ref().map_or(0, |it| it.index), newest),
             Err(ArchiveError::Bucket(error)) => return Err(error.message),
             Err(ArchiveError::Damaged { name, why, .. }) => {
@@ -41,7 +59,7 @@ impl CatalogWriter {
     }
 
     /// Takes an uploaded cut. Unless it `is_requested`, one that differs only in its time is dropped, so an idle cluster writes nothing.
-    pub(super) fn set_cut(&mut self, cut: Cut, is_requested: bool) {
+    pub fn set_cut(&mut self, cut: Cut, is_requested: bool) {
         if is_requested
             || self.cut.as_ref().is_none_or(|it| it.partitions != cut.partitions || it.groups != cut.groups)
         {
@@ -50,11 +68,9 @@ impl CatalogWriter {
     }
 
     /// Stores a catalog if anything in it has changed, and then allows the removal of the objects that only older ones needed.
-    pub(super) async fn update(&mut self, archive: &Archive) -> Result<(), String> {
-        self.put(archive).await?;
-        let metadata = &archive.cluster.metadata;
-        // The image is published before its position, so it covers at least that.
-        let (index, image) = (metadata.quorum().applied, metadata.image());
+    pub async fn update(&mut self, host: &impl CatalogHost) -> Result<(), String> {
+        self.put(host).await?;
+        let (index, image) = host.metadata();
         check_ready(&image)?;
         let Some(state) = image.archive() else { return Ok(()) };
         let mut next = build_catalog(&image, self.cut.take());
@@ -74,30 +90,52 @@ impl CatalogWriter {
         // A cluster that waits for a restore must not look like one that can be restored.
         if self.stored.as_ref() != Some(&next) && (self.last_index > 0 || !next.topics.is_empty()) {
             self.last_index = index.max(self.last_index.saturating_add(1));
-            self.unconfirmed =
-                Some(Catalog { index: self.last_index, written_at: archive.clock.now().timestamp, ..next });
-            self.put(archive).await?;
+            self.unconfirmed = Some(Catalog { index: self.last_index, written_at: host.now(), ..next });
+            self.put(host).await?;
         } else if cuts.is_empty() && state.catalog_index == state.revision && state.cut_time >= cut_time {
             return Ok(());
         }
         // The put has then ended before the next controller's term, which therefore starts from this catalog.
-        archive.confirm_controller(self.term).await?;
+        host.confirm_controller(self.term).await?;
         for first in (0..cuts.len().max(1)).step_by(limits::ARCHIVE_CUTS_MAX) {
             let cuts = cuts[first..].iter().take(limits::ARCHIVE_CUTS_MAX).copied().collect();
-            metadata
-                .propose(Request::CatalogStored { index: state.revision, cuts, cut_time })
-                .await
-                .map_err(|error| error.to_string())?;
+            host.propose(Request::CatalogStored { index: state.revision, cuts, cut_time }).await?;
         }
         Ok(())
     }
 
-    async fn put(&mut self, archive: &Archive) -> Result<(), String> {
+    async fn put(&mut self, host: &impl CatalogHost) -> Result<(), String> {
         let Some(next) = &self.unconfirmed else { return Ok(()) };
-        let bucket = archive.bucket().map_err(|error| error.message)?;
-        catalog::store(&**bucket, next).await.map_err(|error| error.message)?;
+        catalog::store(host.bucket()?, next).await.map_err(|error| error.message)?;
         self.stored = self.unconfirmed.take();
         Ok(())
+    }
+}
+
+impl CatalogHost for Archive {
+    fn cluster_id(&self) -> &str {
+        &self.cluster_id
+    }
+
+    fn bucket(&self) -> Result<&dyn Bucket, String> {
+        Ok(&**Archive::bucket(self).map_err(|error| error.message)?)
+    }
+
+    fn metadata(&self) -> (u64, Arc<Image>) {
+        // The image is published before its position.
+        (self.cluster.metadata.quorum().applied, self.cluster.metadata.image())
+    }
+
+    fn now(&self) -> Timestamp {
+        self.clock.now().timestamp
+    }
+
+    async fn confirm_controller(&self, term: u64) -> Result<(), String> {
+        Archive::confirm_controller(self, term).await
+    }
+
+    async fn propose(&self, request: Request) -> Result<(), String> {
+        self.cluster.metadata.propose(request).await.map(drop).map_err(|error| error.to_string())
     }
 }
 
