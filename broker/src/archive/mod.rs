@@ -74,7 +74,7 @@ pub(crate) fn start(options: ArchiveOptions<'_>, stopping: &Stopping) -> Arc<Arc
     });
     archive.serve_probes();
     crate::threads::spawn_task("archive-refill", refill::run(archive.clone(), stopping.clone()));
-    tokio::spawn(uploader::run(archive.clone(), stopping.clone()));
+    crate::threads::spawn_task("archive-upload", uploader::run(archive.clone(), stopping.clone()));
     status::start(&archive, stopping.clone());
     cuts::start(&archive, stopping);
     archive

@@ -96,11 +96,7 @@ impl LedPartition {
                     if let (Some(stored), Some(manifest)) =
                         (&report.head.as_ref().unwrap_or(&head).manifest, manifest)
                     {
-                        archive.reader.remember_manifest(
-                            head.manifest.as_ref().filter(|it| *it != stored),
-                            stored,
-                            &manifest,
-                        );
+                        archive.reader.remember_manifest(head.manifest.as_ref(), stored, &manifest);
                     }
                     Ok(Box::new(report))
                 }
