@@ -4,6 +4,7 @@ mod acks;
 mod backups;
 mod certificates;
 mod chaos;
+mod checkpoints;
 mod clocks;
 mod compaction;
 mod compat;

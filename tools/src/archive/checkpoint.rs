@@ -35,7 +35,7 @@ pub(super) async fn run(client: &Client, args: &CheckpointArgs) -> Result<Exit, 
     drop(waiting);
     if args.output.json {
         output::print_json(&json!({
-            "time": time::show(stored.time),
+            "cut_time": stored.time.0,
             "catalog": stored.catalog,
             "topics": stored.topics,
             "partitions": stored.partitions,
