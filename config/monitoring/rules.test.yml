@@ -432,3 +432,23 @@ tests:
             exp_annotations:
               summary: The group offsets from kafka are more than five minutes old.
               runbook: docs/monitoring.md#quiremirroroffsetsstale
+
+  - interval: 1m
+    input_series:
+      - series: 'quire_archive_bucket_failing{job="quire",instance="one"}'
+        values: 0x59 1x60
+      - series: 'quire_archive_overdue_seconds{job="quire",instance="two"}'
+        values: 200x59 400x60
+    alert_rule_test:
+      - {alertname: QuireArchiveStalled, eval_time: 60m}
+      - alertname: QuireArchiveStalled
+        eval_time: 70m
+        exp_alerts:
+          - exp_labels: {job: quire, severity: warning, instance: one}
+            exp_annotations:
+              summary: one cannot use the archive's bucket, or its uploads are late.
+              runbook: docs/monitoring.md#quirearchivestalled
+          - exp_labels: {job: quire, severity: warning, instance: two}
+            exp_annotations:
+              summary: two cannot use the archive's bucket, or its uploads are late.
+              runbook: docs/monitoring.md#quirearchivestalled

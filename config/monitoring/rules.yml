@@ -239,6 +239,14 @@ groups:
           summary: "{{ $labels.instance }} has dropped audit events."
           runbook: docs/monitoring.md#quireauditeventsdropped
 
+      - alert: QuireArchiveStalled
+        expr: quire_archive_bucket_failing > 0 or quire_archive_overdue_seconds > 300
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot use the archive's bucket, or its uploads are late."
+          runbook: docs/monitoring.md#quirearchivestalled
+
       - alert: QuireMirrorHalted
         expr: sum by (job, source) (quire_mirror_halted_partitions) > 0
         for: 1m

@@ -109,7 +109,7 @@ impl Archive {
     }
 
     fn unguarded_bucket(&self) -> Result<&dyn Bucket> {
-        Ok(&*self.watched.as_ref().ok_or_else(|| self.missing_url())?.unguarded)
+        Ok(&*self.watched.as_ref().map_err(|_| self.missing_bucket())?.unguarded)
     }
 
     fn unusable(&self, why: impl std::fmt::Display) -> RequestError {

@@ -36,8 +36,8 @@ pub(crate) struct Archive {
     clock: SystemClock,
     /// `None` if this broker's configuration has no `archive.url`.
     bucket: Option<Arc<dyn Bucket>>,
-    /// The same bucket.
-    watched: Option<Arc<WatchedBucket>>,
+    /// The same bucket, or why there is none. A broker starts without it, because producers do not need it.
+    watched: Result<Arc<WatchedBucket>, String>,
     uploads: uploader::Uploads,
 }
 
@@ -56,10 +56,14 @@ pub(crate) struct ArchiveOptions<'a> {
 pub(crate) fn start(options: ArchiveOptions<'_>, stopping: &Stopping) -> Arc<Archive> {
     let ArchiveOptions { settings, cluster, cluster_id, partitions, coordinators, transactions, clock } =
         options;
-    let bucket = settings.archive.bucket();
+    let bucket = settings
+        .archive
+        .open()
+        .inspect_err(|why| tracing::error!("the archive's bucket cannot be opened: {why}"));
+    let bucket = bucket.and_then(|it| it.ok_or_else(|| "its configuration has no archive.url".to_owned()));
     let watched =
         bucket.map(|it| Arc::new(WatchedBucket::new(it, Arc::new(cluster.metadata.clone()), cluster_id)));
-    let bucket = watched.clone().map(|it| it as Arc<dyn Bucket>);
+    let bucket = watched.clone().ok().map(|it| it as Arc<dyn Bucket>);
     let archive = Arc::new(Archive {
         cluster: cluster.clone(),
         cluster_id: cluster_id.into(),
@@ -83,12 +87,13 @@ pub(crate) fn start(options: ArchiveOptions<'_>, stopping: &Stopping) -> Arc<Arc
 impl Archive {
     /// Returns the bucket, or the error for a broker without one.
     fn bucket(&self) -> Result<&Arc<dyn Bucket>> {
-        self.bucket.as_ref().ok_or_else(|| self.missing_url())
+        self.bucket.as_ref().ok_or_else(|| self.missing_bucket())
     }
 
-    fn missing_url(&self) -> RequestError {
+    fn missing_bucket(&self) -> RequestError {
+        let why = self.watched.as_ref().err().map_or("", String::as_str);
         let message = format!(
-            "broker {} has no archive.url: set it in every broker's configuration, and restart them",
+            "broker {} has no bucket: {why}; correct its section [archive], and restart it",
             self.cluster.broker
         );
         RequestError::new(ErrorCode::NotPossible, message)

@@ -121,7 +121,7 @@ impl Archive {
             return;
         }
         loop {
-            if let Some(bucket) = &self.watched {
+            if let Ok(bucket) = &self.watched {
                 // The bucket records the outcome. Without this request, a failure would stay reported while nothing else uses the bucket.
                 let _ = timeout(limits::MESSAGE_TIME_MAX, bucket.verify()).await;
             }
@@ -170,11 +170,8 @@ impl Archive {
 
     fn bucket_state(&self) -> BucketState {
         match &self.watched {
-            Some(bucket) => bucket.state().clone(),
-            None => BucketState {
-                failure: Some("its configuration has no archive.url".to_owned()),
-                ..BucketState::default()
-            },
+            Ok(bucket) => bucket.state().clone(),
+            Err(why) => BucketState { failure: Some(why.clone()), ..BucketState::default() },
         }
     }
 
@@ -211,4 +208,25 @@ fn shortened(text: &str) -> String {
         .take_while(|(at, it)| at + it.len_utf8() <= limits::ERROR_TEXT_BYTES_MAX)
         .map(|(_, it)| it)
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_outage_is_reported_at_once_and_needs_action_once_records_are_late() {
+        let found =
+            |summary: &ArchiveSummary| summary.finding(BrokerId(1)).map(|it| (it.summary, it.needs_action));
+        let mut summary = ArchiveSummary {
+            overdue: LATE_AFTER / 2,
+            blocked: [("bucket", 2)].into(),
+            ..ArchiveSummary::default()
+        };
+        assert_eq!(found(&summary), None);
+        summary.bucket.failure = Some("no route".into());
+        assert_eq!(found(&summary), Some(("broker 1 cannot use the archive's bucket".into(), false)));
+        (summary.overdue, summary.bucket.failure) = (LATE_AFTER, None);
+        assert_eq!(found(&summary), Some(("the archive lags on broker 1".into(), true)));
+    }
 }

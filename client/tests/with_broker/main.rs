@@ -1,5 +1,6 @@
 //! The client against a real broker, over UDP and TLS.
 
+mod archive_status;
 mod cluster;
 mod committed_reads;
 mod conditions;

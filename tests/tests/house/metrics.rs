@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use quire_broker::config::HostPort;
+use quire_broker::config::{BucketUrl, HostPort};
 use quire_broker::mirror_source::SourceSettings;
 use quire_broker::{Broker, Config, KafkaProbe};
 use quire_client::mirror::{StartOptions, TopicSelection};
@@ -107,7 +107,7 @@ async fn exercise_cluster(broker: &Broker) -> Result<Client> {
     Ok(client)
 }
 
-/// Starts a standalone broker that mirrors the topics of `source`, which `client` administers.
+/// Starts a standalone broker that mirrors the topics of `source`, which `client` administers. Its archive loses its bucket.
 async fn start_mirror(data: &Path, source: &Broker, client: &Client) -> Result<Broker> {
     client
         .admin()
@@ -122,9 +122,15 @@ async fn start_mirror(data: &Path, source: &Broker, client: &Client) -> Result<B
         SourceSettings::plaintext(vec![HostPort { host: kafka.ip().to_string(), port: kafka.port() }]);
     let mut config = Config::new(data);
     config.additions_mut().mirror_sources.insert("old".into(), section);
+    let bucket = tempfile::tempdir()?;
+    config.additions_mut().archive.url = Some(BucketUrl::Directory(bucket.path().into()));
     let any_port = Some(SocketAddr::from(([127, 0, 0, 1], 0)));
     let broker = Broker::builder().config(config).data_dir(data).shards(1).admin(any_port).start().await?;
     let admin = Client::connect_with(quire::embedded::profile(&broker)).await?.admin();
+    admin.enable_archive().await?;
+    std::fs::rename(bucket.path(), tempfile::tempdir()?.path())?;
+    let defaults = [("remote.storage.enable", "true"), ("archive.interval.ms", "100")];
+    admin.change_topic_defaults(defaults.map(|(key, value)| (key.into(), value.into())), []).await?;
     wait_until("the source has the permission", async || {
         let started = admin.start_mirrors("old", &TopicSelection::All, &StartOptions::default()).await;
         started.is_ok_and(|topics| topics.iter().all(|it| it.error.is_none()))

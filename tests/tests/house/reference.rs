@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use quire_protocol::ErrorCode;
-use quire_protocol::topic_config::{KEYS, TopicConfig, TopicConfigError, inert};
+use quire_protocol::topic_config::{KEYS, TopicConfig, TopicConfigError, archive, inert};
 use quire_tests::repository::shipped_files;
 
 use crate::generated::{assert_generated, read, table};
@@ -19,7 +19,19 @@ fn the_manual_has_each_topic_setting() {
     });
     let settings = table(["setting", "default", "values", "meaning"], rows);
     assert_generated("docs/topic-settings.md", "settings", &settings);
-    let inert: Vec<_> = inert::KEYS.iter().map(|key| format!("`{}`", key.name)).collect();
+    let rows = inert::KEYS.iter().filter_map(|key| {
+        Some([format!("`{}`", key.name), format!("`{}`", key.default), archive::doc(key.name)?.to_owned()])
+    });
+    assert_generated(
+        "docs/topic-settings.md",
+        "archive settings",
+        &table(["setting", "default", "meaning"], rows),
+    );
+    let inert: Vec<_> = inert::KEYS
+        .iter()
+        .filter(|key| !archive::is_setting(key.name))
+        .map(|key| format!("`{}`", key.name))
+        .collect();
     assert_generated("docs/topic-settings.md", "settings without effect", &(inert.join(",\n") + ".\n"));
 }
 

@@ -190,8 +190,9 @@ async fn broker_failures_fire_alerts() -> Result<()> {
     }
     let rules = fs::read_to_string(shipped_file("rules.yml"))?;
     let words = rules.split(|c: char| !c.is_alphanumeric() && !"_:".contains(c));
-    // This cluster has no mirrors.
-    let words = words.filter(|word| !word.starts_with("quire_mirror_"));
+    // This cluster has no mirrors and no archive.
+    let words =
+        words.filter(|word| !word.starts_with("quire_mirror_") && !word.starts_with("quire_archive_"));
     // Only a restore or a loss of records gives this metric a series. The test of the manual's metrics causes one.
     for metric in words.filter(|word| word.starts_with("quire_") && *word != "quire_transaction_hanging") {
         prometheus.wait_for_result(metric).await?;

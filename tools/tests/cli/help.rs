@@ -34,6 +34,7 @@ Operations
   audit        who did what: changes, logins and refusals
   kafka        client-config, check: connect Kafka's clients
   mirror       move in from Kafka with the same offsets, or keep a standby
+  archive      keep history in object storage, and restore from it
   completions  print completions for a shell
   man-pages    write a manual page for each command
 

@@ -3,6 +3,7 @@
 
 mod acls;
 mod apply;
+mod archive_status;
 mod audit;
 mod bench;
 mod bench_compare;

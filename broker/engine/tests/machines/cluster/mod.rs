@@ -1,6 +1,7 @@
 //! Tests of brokers, elections and the ISR: each request's effect, and the invariants after any sequence.
 
 mod acls;
+mod archive;
 mod copies;
 mod cuts;
 mod election;

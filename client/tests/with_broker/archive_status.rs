@@ -1,0 +1,58 @@
+//! Enabling the archive, and its status.
+
+use std::path::Path;
+
+use anyhow::Result;
+use quire_broker::Config;
+use quire_broker::config::BucketUrl;
+use quire_client::{Acl, AclOperation, Client, ErrorCode, NewTopic, Profile};
+use quire_test_support::EmbeddedCluster;
+
+use crate::support::connect;
+
+/// Starts a broker for each bucket.
+async fn start(buckets: &[Option<&Path>]) -> Result<EmbeddedCluster> {
+    let configure = |index: usize, builder: quire_broker::Builder| {
+        let mut config = Config::new("unused");
+        config.additions_mut().archive.url = buckets[index].map(|path| BucketUrl::Directory(path.into()));
+        config.tls.anonymous = true;
+        builder.config(config)
+    };
+    EmbeddedCluster::start(buckets.len(), configure).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_directory_that_is_not_shared_is_refused() -> Result<()> {
+    let (first, second) = (tempfile::tempdir()?, tempfile::tempdir()?);
+    let cluster = start(&[Some(first.path()), Some(second.path())]).await?;
+    let admin = connect(&cluster.brokers[0]).await.admin();
+    let error = admin.enable_archive().await.expect_err("the probe is missing").to_string();
+    assert!(error.contains("one shared directory"), "{error}");
+    assert!(!admin.describe_archive(&[]).await?.is_enabled);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_administrators_enable_and_others_see_their_topics() -> Result<()> {
+    let cluster = start(&[None]).await?;
+    let broker = &cluster.brokers[0];
+    let admin = connect(broker).await.admin();
+    for name in ["t", "u"] {
+        admin.create_topic(NewTopic::new(name).config("remote.storage.enable", "true")).await?;
+    }
+    let error = admin.enable_archive().await.expect_err("there is no bucket").to_string();
+    assert!(error.contains("no archive.url"), "{error}");
+    admin
+        .add_acl(Acl { principal: "anonymous".into(), operation: AclOperation::Manage, prefix: "t".into() })
+        .await?;
+    let profile = Profile::new(format!("quire://{}", broker.address()))
+        .authority_pem(broker.credentials().authority_pem);
+    let guest = Client::connect_with(profile).await?.admin();
+    assert_eq!(
+        Vec::from_iter(guest.describe_archive(&[]).await?.topics.into_iter().map(|it| it.name)),
+        ["t"]
+    );
+    let errors = [guest.describe_archive(&["u"]).await.err(), guest.enable_archive().await.err()];
+    assert_eq!(errors.map(|error| error?.code()), [Some(ErrorCode::NotAuthorized); 2]);
+    Ok(())
+}

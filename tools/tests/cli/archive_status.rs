@@ -1,0 +1,61 @@
+//! `quire dev --archive`, `quire archive enable` and `quire archive status`.
+
+use quire_test_support::block_until;
+use serde_json::{Value, json};
+
+use crate::support::{Dev, Home, numbered, path, words};
+
+fn status(home: &Home) -> Value {
+    serde_json::from_str(&home.stdout_unchecked(&words("archive status t --json"))).expect("one object")
+}
+
+#[test]
+fn status_follows_uploads_an_outage_and_a_trim_without_the_bucket() {
+    let home = Home::new();
+    let [bucket, away] = ["bucket", "away"].map(|name| home.path().join(name));
+    let dev = Dev::start_in(home, &["--ephemeral", "--archive", path(&bucket)]);
+    let home = &dev.home;
+    let partition = || status(home)["topics"][0]["partitions"][0].take();
+    home.stdout(&words(
+        "topic create t --partitions 1 --config archive.interval.ms=100 --config local.retention.ms=1h",
+    ));
+    home.run_with_stdin(&words("produce t"), numbered(0..5));
+    block_until("the records are uploaded", || partition()["end"] == 5 && partition()["lag_records"] == 0);
+    let described = home.stdout(&words("topic describe t"));
+    assert!(described.contains("up to date; on disk: the last 1h"), "{described}");
+
+    std::fs::rename(&bucket, &away).expect("it is moved");
+    home.run_with_stdin(&words("produce t"), numbered(5..8));
+    block_until("the outage is reported", || {
+        partition()["problem"].is_string() && partition()["lag_records"] == 3
+    });
+    let (shown, _) = home.output(&words("archive status"), 1);
+    assert!(
+        shown.contains("3 offsets not uploaded") && shown.contains("broker 1 cannot use the bucket"),
+        "{shown}"
+    );
+    home.stdout(&words("topic trim t --before 2 --yes"));
+    assert_eq!((partition()["start"].take(), home.stdout(&words("consume t"))), (json!(2), numbered(2..8)));
+    assert!(home.expect_failure(&words("archive enable"), 1).contains("cannot use its archive.url"));
+
+    std::fs::rename(&away, &bucket).expect("nothing was written in its place");
+    block_until("uploads continue", || partition()["end"] == 8);
+}
+
+#[test]
+fn enable_lists_the_topics_and_needs_consent() {
+    let (home, bucket) = (Home::new(), Home::new());
+    let args =
+        words("dev --json --ephemeral --listen 127.0.0.1:0 --admin 127.0.0.1:0 --no-kafka --no-console");
+    let mut broker = home.spawn_with(&args, &[("QUIRE_ARCHIVE_URL", bucket.path())]);
+    broker.line();
+    home.stdout(&words("topic create t --config remote.storage.enable=true --config local.retention.ms=1h"));
+    let (_, refused) = home.output(&words("archive enable"), 1);
+    assert!(
+        refused.contains("t has remote.storage.enable; on disk: the last 1h") && refused.contains("--yes"),
+        "{refused}"
+    );
+    assert_eq!(std::fs::read_dir(bucket.path()).expect("it exists").count(), 0);
+    assert_eq!(home.json(&words("archive enable --yes --json"))[0]["topics"], json!(["t"]));
+    assert_eq!(status(&home)["is_enabled"], true);
+}
